@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::{
     admission::{config::Plugins, policy::Policies, webhook::AdmissionWebhooks},
-    config::Access,
+    config::AccessControlFiles,
     error::Error,
     request::{info::RequestInfo, options::DryRun, user::Identity},
     storage::index::WatchedIndex,
@@ -42,7 +42,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    pub fn load(access: &Access) -> Result<Admission, Error> {
+    pub fn load(access: &AccessControlFiles) -> Result<Admission, Error> {
         let plugin_config = Reloadable::load(access.admission.clone())?;
         Ok(Admission { plugin_config, webhooks: WatchedIndex::default(), policies: WatchedIndex::default() })
     }
@@ -115,8 +115,8 @@ impl AdmissionRequest<'_> {
 pub struct MatchResources {
     rules: Vec<Rule>,
     exclude_rules: Vec<Rule>,
-    namespaces: Option<Selector>,
-    objects: Option<Selector>,
+    namespace_selector: Option<Selector>,
+    object_selector: Option<Selector>,
     /// `matchPolicy: Exact`.
     is_exact: bool,
 }
@@ -134,7 +134,7 @@ struct Rule {
 
 impl Rule {
     fn matches(&self, request: &AdmissionRequest<'_>, kind: &Kind) -> bool {
-        let lists = |list: &[String], value: &str| list.iter().any(|entry| entry == "*" || entry == value);
+        let includes = |list: &[String], value: &str| list.iter().any(|entry| entry == "*" || entry == value);
         let subresource = request.target.subresource();
         let matches_resource = |resource: &String| {
             let (resource_name, rule_subresource) = resource.split_once('/').unwrap_or((resource, ""));
@@ -143,9 +143,9 @@ impl Rule {
         };
         // Namespaces are cluster-scoped.
         let scope = if kind.scope == Scope::Namespaced { "Namespaced" } else { "Cluster" };
-        lists(&self.operations, request.operation)
-            && lists(&self.api_groups, &kind.group)
-            && lists(&self.api_versions, &kind.version)
+        includes(&self.operations, request.operation)
+            && includes(&self.api_groups, &kind.group)
+            && includes(&self.api_versions, &kind.version)
             && self.resources.iter().any(matches_resource)
             && (self.resource_names.is_empty() || self.resource_names.iter().any(|name| name == request.name))
             && (matches!(&*self.scope, "" | "*") || self.scope == scope)
@@ -162,8 +162,8 @@ impl MatchResources {
         MatchResources {
             rules: all_rules,
             exclude_rules: rules("excludeResourceRules"),
-            namespaces: selector("namespaceSelector"),
-            objects: selector("objectSelector"),
+            namespace_selector: selector("namespaceSelector"),
+            object_selector: selector("objectSelector"),
             is_exact: str_field(spec, "matchPolicy") == "Exact",
         }
     }
@@ -186,14 +186,14 @@ impl MatchResources {
 
     /// Evaluates the namespace selector, and the object selector on the new and old object.
     pub fn selects(&self, namespace: Option<&Value>, objects: [&Value; 2]) -> bool {
-        let in_namespace = match (&self.namespaces, namespace) {
+        let in_namespace = match (&self.namespace_selector, namespace) {
             (Some(selector), Some(namespace)) => selector.matches_object(namespace),
             _ => true,
         };
         let matches = |selector: &Selector| {
             objects.iter().filter(|object| object.is_object()).any(|object| selector.matches_object(object))
         };
-        in_namespace && self.objects.as_ref().is_none_or(matches)
+        in_namespace && self.object_selector.as_ref().is_none_or(matches)
     }
 }
 

@@ -70,12 +70,13 @@ pub async fn run(app: Arc<App>) {
             found.map(|kv| (*app.storage.parse_cache.of(&kv)).clone()).collect()
         };
         autoregister::reconcile(&app, &api_services).await;
-        let served: Vec<&Value> = api_services.iter().filter(|object| object["spec"]["service"].is_object()).collect();
-        register_pending(&app.kinds, &served);
+        let remote_services: Vec<&Value> =
+            api_services.iter().filter(|object| object["spec"]["service"].is_object()).collect();
+        register_pending(&app.kinds, &remote_services);
         // Poll concurrently, so that a slow server does not delay the others.
-        let discovered = join_all(served.iter().map(|object| discover(&app, &object["spec"]))).await;
+        let discovered = join_all(remote_services.iter().map(|object| discover(&app, &object["spec"]))).await;
         let mut remotes = Vec::new();
-        for (object, discovered) in served.iter().zip(discovered) {
+        for (object, discovered) in remote_services.iter().zip(discovered) {
             update_availability(&app, object, discovered.as_ref().err()).await;
             let remote = discovered.unwrap_or_else(|_| unavailable_remote(&app.kinds, &object["spec"]));
             remotes.push(Arc::new(remote));
@@ -100,16 +101,16 @@ pub async fn run(app: Arc<App>) {
             // Only the leader writes, so react to leadership changes.
             changed = membership.changed() => if changed.is_err() { return },
             is_open = wait_for_change(&app.storage, &mut watcher) => if !is_open { return },
-            () = tokio::time::sleep(period), if !served.is_empty() => {}
+            () = tokio::time::sleep(period), if !remote_services.is_empty() => {}
         }
     }
 }
 
 /// Registers new APIServices as unavailable before their first poll, so that requests get 503 instead of 404.
-fn register_pending(kinds: &ServedKinds, served: &[&Value]) {
+fn register_pending(kinds: &ServedKinds, remote_services: &[&Value]) {
     let mut remotes = kinds.catalog.borrow().aggregated_apis().to_vec();
     let previous_count = remotes.len();
-    for spec in served.iter().map(|object| &object["spec"]) {
+    for spec in remote_services.iter().map(|object| &object["spec"]) {
         if !remotes
             .iter()
             .any(|entry| entry.group == str_field(spec, "group") && entry.version == str_field(spec, "version"))
@@ -247,7 +248,7 @@ pub async fn forward(
 ) -> Result<Response<Body>, Status> {
     let remote = &*info.remote;
     if !remote.available {
-        return Err(unavailable(&app.storage, remote)?);
+        return Err(unavailable_status(&app.storage, remote)?);
     }
     let mut proxy_request = ProxyRequest::new(request);
     let headers = proxy_request.request.headers_mut();
@@ -260,25 +261,25 @@ pub async fn forward(
     set_identity_headers(headers, user)?;
     let is_long_running = info.verb == Verb::Watch || headers.contains_key(header::UPGRADE);
     let address = service_address(&remote.spec);
-    let result = async {
-        let result = proxy::forward(proxy_request, connect(app, remote).await?, &address).await?;
+    let response_future = async {
+        let response = proxy::forward(proxy_request, connect(app, remote).await?, &address).await?;
         // Clients would follow it with their credentials: CVE-2022-3172.
-        if result.status().is_redirection() && result.headers().contains_key(header::LOCATION) {
+        if response.status().is_redirection() && response.headers().contains_key(header::LOCATION) {
             return Err(Status { code: 502, ..Status::internal(format!("{address} responded with a redirect")) });
         }
-        Ok(result)
+        Ok(response)
     };
     if is_long_running {
-        return result.await;
+        return response_future.await;
     }
-    timeout(RESPONSE_TIMEOUT, result).await.unwrap_or_else(|_| {
+    timeout(RESPONSE_TIMEOUT, response_future).await.unwrap_or_else(|_| {
         let detail = format!("{address} did not respond within {} s", RESPONSE_TIMEOUT.as_secs());
         Err(Status::new(Reason::Timeout, format!("Timeout: {detail}")))
     })
 }
 
 /// Builds a 503 from the APIService's `Available` condition.
-fn unavailable(storage: &Storage, remote: &AggregatedApi) -> Result<Status, Status> {
+fn unavailable_status(storage: &Storage, remote: &AggregatedApi) -> Result<Status, Status> {
     let name = format!("{}.{}", remote.version, remote.group);
     let object = storage.find(api_service_kind(), "", &name)?.unwrap_or_default();
     let condition = items(&object["status"], "conditions").iter().find(|entry| str_field(entry, "type") == "Available");
@@ -323,7 +324,7 @@ async fn update_availability(app: &App, object: &Value, failure: Option<&String>
 }
 
 /// Builds the ConfigMap that extension servers use to authenticate proxied requests.
-pub fn authentication(pki: &Pki) -> Value {
+pub fn authentication_config_map(pki: &Pki) -> Value {
     json!({"metadata": {"name": "extension-apiserver-authentication"}, "data": {
         "client-ca-file": pki.ca_pem,
         "requestheader-client-ca-file": pki.front_ca_pem(),

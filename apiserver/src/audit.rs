@@ -124,12 +124,12 @@ pub struct Audit {
 #[derive(Clone)]
 struct Backends {
     log: Log,
-    hook: Option<AuditWebhook>,
+    webhook: Option<AuditWebhook>,
 }
 
 impl Backends {
     async fn emit(&self, line: String) {
-        if let Some(hook) = &self.hook {
+        if let Some(hook) = &self.webhook {
             hook.enqueue(&line);
         }
         self.log.write(line).await;
@@ -150,7 +150,7 @@ impl Audit {
         let webhook_config = Arc::new(Reloadable::load(webhook)?);
         let log = options.as_ref().map(Log::open).transpose()?;
         let backends =
-            log.map(|log| Backends { log, hook: has_hook.then(|| AuditWebhook::open(webhook_config.clone())) });
+            log.map(|log| Backends { log, webhook: has_hook.then(|| AuditWebhook::open(webhook_config.clone())) });
         Ok(Audit { options, policy, webhook_config, backends })
     }
 
@@ -167,7 +167,7 @@ impl Audit {
 
     /// Flushes pending events.
     pub async fn close(&self) {
-        if let Some(Backends { log, hook }) = &self.backends {
+        if let Some(Backends { log, webhook: hook }) = &self.backends {
             log.close().await;
             if let Some(hook) = hook {
                 hook.close().await;
@@ -253,7 +253,7 @@ impl Record {
     }
 
     /// Serializes the event for a stage, unless the policy omits it.
-    fn line(&self, stage: Stage) -> Option<String> {
+    fn event_line(&self, stage: Stage) -> Option<String> {
         if self.decision.omitted_stages.contains(&stage) {
             return None;
         }
@@ -264,12 +264,12 @@ impl Record {
     }
 
     async fn write(&self, stage: Stage) {
-        if let Some(line) = self.line(stage) {
+        if let Some(line) = self.event_line(stage) {
             self.backends.emit(line).await;
         }
     }
 
-    fn object(&self, content_type: &str, bytes: &[u8]) -> Option<Value> {
+    fn body_object(&self, content_type: &str, bytes: &[u8]) -> Option<Value> {
         // Patches are JSON or YAML, and the YAML parser reads both.
         let format = negotiation::body(content_type).unwrap_or(BodyFormat::Yaml);
         let (mut object, _) = body::parse(format, bytes, FieldValidation::Ignore).ok()?;
@@ -291,7 +291,7 @@ impl Record {
             return Ok(());
         }
         let bytes = body::read(std::mem::take(request.body_mut())).await?;
-        if let Some(object) = self.object(header_text(request.headers(), header::CONTENT_TYPE), &bytes) {
+        if let Some(object) = self.body_object(header_text(request.headers(), header::CONTENT_TYPE), &bytes) {
             self.set("requestObject", object);
         }
         *request.body_mut() = Body::from(bytes);
@@ -327,7 +327,7 @@ impl Record {
         if self.decision.level == Level::RequestResponse {
             body = match body.collect().await.map(Collected::to_bytes) {
                 Ok(bytes) => {
-                    if let Some(object) = self.object(header_text(&head.headers, header::CONTENT_TYPE), &bytes) {
+                    if let Some(object) = self.body_object(header_text(&head.headers, header::CONTENT_TYPE), &bytes) {
                         self.set("responseObject", object);
                     }
                     Body::from(bytes)
@@ -350,7 +350,7 @@ fn strip_managed_fields(object: &mut Value) {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        let line = if self.is_complete { None } else { self.line(Stage::ResponseComplete) };
+        let line = if self.is_complete { None } else { self.event_line(Stage::ResponseComplete) };
         if let (Some(line), Ok(runtime)) = (line, tokio::runtime::Handle::try_current()) {
             let backends = self.backends.clone();
             runtime.spawn(async move { backends.emit(line).await });

@@ -26,7 +26,7 @@ use self::{
     signing_keys::{KeyRing, SigningKeys},
 };
 use crate::{
-    config::Access,
+    config::AccessControlFiles,
     endpoints::websocket,
     error::Error,
     pki::{Pki, TokenKey},
@@ -48,9 +48,9 @@ pub struct Authentication {
 }
 
 impl Authentication {
-    pub fn load(access: &Access, storage: Arc<Storage>, pki: &Pki) -> Result<Authentication, Error> {
+    pub fn load(access: &AccessControlFiles, storage: Arc<Storage>, pki: &Pki) -> Result<Authentication, Error> {
         Ok(Authentication {
-            signing_keys: Arc::new(SigningKeys::new(storage.store.clone(), pki.service_accounts.clone())),
+            signing_keys: Arc::new(SigningKeys::new(storage.store.clone(), pki.service_account_key.clone())),
             storage,
             oidc_issuers: Reloadable::load(access.authentication.clone())?,
             token_webhook: Reloadable::load(access.token_webhook.clone())?,
@@ -84,11 +84,11 @@ pub struct Claims {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub jti: String,
     #[serde(rename = "kubernetes.io")]
-    pub bound: Bound,
+    pub bound: BoundObjects,
 }
 
 #[derive(Debug, Serialize, Deserialize, PartialEq, Eq)]
-pub struct Bound {
+pub struct BoundObjects {
     pub namespace: String,
     pub serviceaccount: Reference,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -193,7 +193,7 @@ fn service_account(
     now: i64,
 ) -> Result<Option<(Identity, Vec<String>)>, Status> {
     let Some(Claims { bound, jti, aud, .. }) = verify(token, audiences, keys, now) else { return Ok(None) };
-    let Bound { namespace, serviceaccount, pod, secret, node } = bound;
+    let BoundObjects { namespace, serviceaccount, pod, secret, node } = bound;
     let snapshot = store.snapshot();
     let still_exists = |resource: &str, namespace: &str, bound: &Reference| {
         let namespace_prefix = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
@@ -217,11 +217,11 @@ fn service_account(
         }
     }
     let Reference { name, uid } = serviceaccount;
-    Ok(Some((Identity { uid, extra: extra(&jti, pod, node), ..account(&namespace, &name) }, aud)))
+    Ok(Some((Identity { uid, extra: extra(&jti, pod, node), ..service_account_identity(&namespace, &name) }, aud)))
 }
 
 /// Returns a service account's identity without token-specific details.
-pub fn account(namespace: &str, name: &str) -> Identity {
+pub fn service_account_identity(namespace: &str, name: &str) -> Identity {
     let groups = vec![SERVICE_ACCOUNTS.into(), format!("{SERVICE_ACCOUNTS}:{namespace}"), AUTHENTICATED.into()];
     Identity { user: format!("system:serviceaccount:{namespace}:{name}"), groups, ..Identity::default() }
 }
@@ -251,7 +251,7 @@ mod tests {
     use crate::pki::PkiInputs;
 
     fn keys(dir: &Path) -> KeyRing {
-        let subject = PkiInputs {
+        let inputs = PkiInputs {
             cluster_name: "minik8s",
             data_dir: dir,
             sans: BTreeSet::new(),
@@ -259,12 +259,13 @@ mod tests {
             token: None,
             now: 1_800_000_000,
         };
-        KeyRing::of(&Pki::load(&subject).unwrap().service_accounts)
+        KeyRing::of(&Pki::load(&inputs).unwrap().service_account_key)
     }
 
     fn claims() -> Claims {
         let account = Reference { name: "a".into(), uid: "u".into() };
-        let bound = Bound { namespace: "n".into(), serviceaccount: account, pod: None, secret: None, node: None };
+        let bound =
+            BoundObjects { namespace: "n".into(), serviceaccount: account, pod: None, secret: None, node: None };
         let (iss, sub) = (ISSUER.to_owned(), "system:serviceaccount:n:a".to_owned());
         Claims { aud: vec![iss.clone()], iss, sub, exp: 200, iat: 100, nbf: 100, jti: "j".into(), bound }
     }

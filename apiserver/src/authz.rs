@@ -17,7 +17,7 @@ use self::{
     rbac::{Attributes, RbacIndex},
 };
 use crate::{
-    config::Access,
+    config::AccessControlFiles,
     error::Error,
     request::{
         info::{RequestInfo, Route, Verb},
@@ -37,7 +37,7 @@ pub struct Authorization {
 }
 
 impl Authorization {
-    pub fn load(access: &Access, storage: Arc<Storage>) -> Result<Authorization, Error> {
+    pub fn load(access: &AccessControlFiles, storage: Arc<Storage>) -> Result<Authorization, Error> {
         let authorizers = Reloadable::load(access.authorization.clone())?;
         Ok(Authorization { storage, authorizers, rbac: WatchedIndex::default(), node_graph: WatchedIndex::default() })
     }

@@ -6,15 +6,15 @@ use api::net::{cidr::Cidr, ip_family::Dual};
 
 /// The service CIDRs.
 #[derive(Clone, Copy, Debug)]
-pub struct Ranges {
+pub struct ServiceRanges {
     pub services: Dual<Cidr>,
     /// The cluster DNS IP, allocated only on explicit request.
     pub dns: IpAddr,
 }
 
-impl Ranges {
+impl ServiceRanges {
     /// The ClusterIP of the `kubernetes` Service. Startup checks that the range has one.
-    pub fn api_server(&self) -> IpAddr {
+    pub fn api_server_ip(&self) -> IpAddr {
         let services = self.services.first();
         services.nth(1).unwrap_or(services.base())
     }
@@ -26,12 +26,12 @@ impl Ranges {
 
 /// This server's advertised address.
 #[derive(Clone, Copy, Debug)]
-pub struct Advertised {
+pub struct AdvertisedAddress {
     pub address: IpAddr,
     pub port: u16,
 }
 
-impl Advertised {
+impl AdvertisedAddress {
     /// Returns `HOST:PORT`.
     pub fn authority(&self) -> String {
         SocketAddr::new(self.address, self.port).to_string()
@@ -46,9 +46,9 @@ impl Advertised {
 /// The cluster's address ranges. Node addresses must lie outside them.
 #[derive(Clone, Copy, Debug)]
 pub struct Network {
-    pub ranges: Ranges,
+    pub ranges: ServiceRanges,
     pub pods: Dual<Cidr>,
-    pub advertised: Advertised,
+    pub advertised: AdvertisedAddress,
 }
 
 impl Network {
@@ -87,9 +87,9 @@ mod tests {
     fn rejects_invalid_node_addresses() {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         let network = |server: &str| Network {
-            ranges: Ranges { services: "10.96.0.0/16,fd00:96::/112".parse().unwrap(), dns: ip("10.96.0.10") },
+            ranges: ServiceRanges { services: "10.96.0.0/16,fd00:96::/112".parse().unwrap(), dns: ip("10.96.0.10") },
             pods: "10.244.0.0/16,fd00:244::/56".parse().unwrap(),
-            advertised: Advertised { address: ip(server), port: 6443 },
+            advertised: AdvertisedAddress { address: ip(server), port: 6443 },
         };
         for (address, is_valid) in [
             ("10.85.0.2", true),

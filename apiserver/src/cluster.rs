@@ -42,7 +42,7 @@ pub struct ClusterState {
     /// Serializes membership changes.
     membership_lock: Mutex<()>,
     /// The address of a newer cluster generation that this server is not part of.
-    pub superseded: watch::Sender<Option<String>>,
+    pub superseded_by: watch::Sender<Option<String>>,
     /// True once this server has seen no leader for a while. Watches end then, because it may be partitioned and stale.
     pub partitioned: watch::Sender<bool>,
 }
@@ -69,7 +69,7 @@ impl ClusterState {
             raft_thread,
             local_node: LocalNode::new(&pki.join_token.ca_hash, config.node_monitor_grace),
             membership_lock: Mutex::default(),
-            superseded: watch::Sender::new(None),
+            superseded_by: watch::Sender::new(None),
             partitioned: watch::Sender::new(false),
         }
     }

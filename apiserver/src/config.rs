@@ -12,7 +12,7 @@ use api::net::{
     ip_family::{Dual, Family, HasIpFamily},
 };
 
-use crate::{audit::AuditOptions, cidrs::Ranges, cluster::peers::Peers, error::Error};
+use crate::{audit::AuditOptions, cidrs::ServiceRanges, cluster::peers::Peers, error::Error};
 
 #[derive(Clone)]
 pub struct Config {
@@ -43,14 +43,14 @@ pub struct Config {
     pub etcd_urls: Vec<String>,
     /// Resources whose objects are encrypted in the store, such as `secrets` or `deployments.apps`.
     pub encrypt: Vec<String>,
-    pub access: Access,
+    pub access: AccessControlFiles,
     /// How long a node may miss heartbeats before it counts as lost.
     pub node_monitor_grace: Duration,
 }
 
 /// Authentication, authorization, admission and audit configuration files.
 #[derive(Clone, Debug, Default)]
-pub struct Access {
+pub struct AccessControlFiles {
     /// An `AuthenticationConfiguration`.
     pub authentication: Option<PathBuf>,
     /// The token authentication webhook's kubeconfig.
@@ -64,13 +64,13 @@ pub struct Access {
 }
 
 /// Validates and returns the service CIDRs.
-pub fn ranges(config: &Config) -> Result<Ranges, Error> {
+pub fn service_ranges(config: &Config) -> Result<ServiceRanges, Error> {
     let services = networks("service-cidr", &config.service_cidr)?;
-    let ranges = Ranges { services, dns: config.cluster_dns };
+    let ranges = ServiceRanges { services, dns: config.cluster_dns };
     let reject = |problem| Err(Error::Flag { flag: "cluster-dns", value: config.cluster_dns.to_string(), problem });
     if !ranges.contains(config.cluster_dns) {
         reject("must be an address of --service-cidr")
-    } else if config.cluster_dns == ranges.api_server() {
+    } else if config.cluster_dns == ranges.api_server_ip() {
         reject("must not be the first address of --service-cidr, which is the API server's")
     } else {
         Ok(ranges)
@@ -78,7 +78,7 @@ pub fn ranges(config: &Config) -> Result<Ranges, Error> {
 }
 
 /// Validates and returns the pod CIDRs.
-pub fn pods(config: &Config, ranges: &Ranges) -> Result<Dual<Cidr>, Error> {
+pub fn pod_cidrs(config: &Config, ranges: &ServiceRanges) -> Result<Dual<Cidr>, Error> {
     let pods = networks("cluster-cidr", &config.cluster_cidr)?;
     let reject = |problem| Err(Error::Flag { flag: "cluster-cidr", value: config.cluster_cidr.clone(), problem });
     if !pods.families().eq(ranges.services.families()) {
@@ -93,7 +93,7 @@ pub fn pods(config: &Config, ranges: &Ranges) -> Result<Dual<Cidr>, Error> {
 }
 
 /// Returns the advertised address. It must be in the primary IP family, like the `kubernetes` Service.
-pub fn advertised(config: &Config, ranges: &Ranges) -> Result<IpAddr, Error> {
+pub fn advertised(config: &Config, ranges: &ServiceRanges) -> Result<IpAddr, Error> {
     let address = advertise_address(config);
     if Some(Family::of(address)) == ranges.services.families().next() {
         return Ok(address);

@@ -39,7 +39,7 @@ impl ServedKinds {
     }
 }
 
-/// The CRDs as of the watch's progress.
+/// Watches CRDs, and holds the kinds of those seen so far.
 pub struct CrdWatcher {
     store: Arc<EncryptedStore>,
     kinds: Arc<ServedKinds>,

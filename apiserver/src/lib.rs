@@ -84,7 +84,7 @@ pub use cluster::join_tokens::derive_for_one_day as derive_one_day_token;
 pub use cluster::members::{ServerJoinRequest, ServerJoinResponse, save_join_response};
 pub use cluster::peers::Peers;
 pub use cluster::snapshot::{Snapshot, SnapshotArchive, Snapshots};
-pub use config::{Access, Config, advertise_address, outgoing_address};
+pub use config::{AccessControlFiles, Config, advertise_address, outgoing_address};
 pub use error::Error;
 pub use metrics::ComponentProbes;
 pub use request::user::Identity;
@@ -109,7 +109,7 @@ use crate::{
     server::{cert_rotation, lifecycle::Lifecycle},
     storage::{Storage, encryption},
 };
-use cidrs::{Advertised, Network};
+use cidrs::{AdvertisedAddress, Network};
 use storage::encryption::EncryptedStore;
 
 /// A running API server.
@@ -129,12 +129,12 @@ impl Server {
     /// Starts the server. Returns once it serves and the bootstrap objects exist; its data directory files are written
     /// before that.
     pub async fn start(config: Config, store: Store) -> Result<Self, Error> {
-        let ranges = config::ranges(&config)?;
-        let pods = config::pods(&config, &ranges)?;
+        let ranges = config::service_ranges(&config)?;
+        let pods = config::pod_cidrs(&config, &ranges)?;
         let advertise_ip = config::advertised(&config, &ranges)?;
         let listener = server::listen(config::listen_address(&config)).await?;
         let address = listener.local_addr().map_err(|source| Error::Listen { address: config.bind, source })?;
-        let advertised = Advertised { address: advertise_ip, port: address.port() };
+        let advertised = AdvertisedAddress { address: advertise_ip, port: address.port() };
         let network = Network { ranges, pods, advertised };
         let (pki, tls) = cert_rotation::load(&config, &network)?;
         let (raft_guard, raft_stop) = oneshot::channel::<Infallible>();
@@ -323,7 +323,7 @@ impl Drop for Server {
 }
 
 async fn superseded(app: Arc<App>) -> String {
-    let mut superseded = app.cluster.superseded.subscribe();
+    let mut superseded = app.cluster.superseded_by.subscribe();
     match superseded.wait_for(Option::is_some).await {
         Ok(url) => url.clone().unwrap_or_default(),
         // The sender lives as long as the server.

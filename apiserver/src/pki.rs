@@ -53,16 +53,16 @@ pub const SERVER_CLIENT_USER: &str = "minik8s-apiserver";
 /// The common name of the serving certificate.
 const SERVING_COMMON_NAME: &str = "kube-apiserver";
 
-const DAY: u64 = 24 * 3600;
-const CA_VALIDITY: Duration = Duration::from_secs(3652 * DAY);
-const LEAF_VALIDITY: Duration = Duration::from_secs(365 * DAY);
+const DAY_SECONDS: u64 = 24 * 3600;
+const CA_VALIDITY: Duration = Duration::from_secs(3652 * DAY_SECONDS);
+const LEAF_VALIDITY: Duration = Duration::from_secs(365 * DAY_SECONDS);
 /// A third of the leaf lifetime.
-const RENEW_BEFORE: Duration = Duration::from_secs(122 * DAY);
-/// Certificates are backdated for nodes whose clocks are behind.
-const CLOCK_SKEW: Duration = Duration::from_secs(3600);
+const RENEW_BEFORE: Duration = Duration::from_secs(122 * DAY_SECONDS);
+/// Backdating for short-lived certificates, for nodes whose clocks are behind.
+const SHORT_BACKDATE: Duration = Duration::from_secs(3600);
 /// Backdating for one-year certificates. The signer's clock may be ahead (14 hours if it takes local time for UTC) and
 /// be corrected later; a node with a not-yet-valid certificate could not renew it.
-const CLOCK_AHEAD: Duration = Duration::from_secs(7 * DAY);
+const LONG_BACKDATE: Duration = Duration::from_secs(7 * DAY_SECONDS);
 /// The start of 2026. A machine without an RTC may boot in 1970, and its certificates must stay valid once the clock is
 /// set.
 const EARLIEST_PLAUSIBLE_TIME: i64 = 1_767_225_600;
@@ -81,7 +81,7 @@ pub struct Pki {
     /// The client certificate for kubelets and peers.
     pub node_client: Leaf,
     /// The first service account signing key. Later ones are in the store.
-    pub service_accounts: Arc<TokenKey>,
+    pub service_account_key: Arc<TokenKey>,
     pub join_token: JoinToken,
     /// Whether `--token` set it, which disables rotation.
     pub token_from_flag: bool,
@@ -182,29 +182,35 @@ impl TokenKey {
 impl Pki {
     /// Loads or generates all files, and writes `kubeconfig.yaml`, `token` and `server-token`.
     pub fn load(inputs: &PkiInputs<'_>) -> Result<Self, Error> {
-        let tls = inputs.data_dir.join("tls");
+        let tls_dir = inputs.data_dir.join("tls");
         create_dir(inputs.data_dir)?;
-        create_dir(&tls)?;
+        create_dir(&tls_dir)?;
 
-        let (ca_pem, ca) = load_ca(&tls, inputs.now)?;
+        let (ca_pem, ca) = load_ca(&tls_dir, inputs.now)?;
         let ca_der =
-            parse_certificate(&ca_pem).map_err(|problem| Error::Damaged { path: tls.join("ca.crt"), problem })?;
+            parse_certificate(&ca_pem).map_err(|problem| Error::Damaged { path: tls_dir.join("ca.crt"), problem })?;
         let ca_hash = hex::encode(&Sha256::digest(&ca_der));
 
-        let ca_key = tls.join("ca.key");
+        let ca_key = tls_dir.join("ca.key");
         let derived = Derived::of(&read(&ca_key)?.unwrap_or_default());
         let derived = derived.map_err(|problem| Error::Damaged { path: ca_key, problem })?;
-        let issue = |source| Error::Issue { subject: "the kubelet serving CA".into(), source };
-        let kubelet_ca = derived.kubelet_serving_ca().map_err(issue)?;
-        let issue = |source| Error::Issue { subject: "the front-proxy CA".into(), source };
-        let front_proxy_ca = derived.front_proxy_ca().map_err(issue)?;
+        let issue_error = |source| Error::Issue { subject: "the kubelet serving CA".into(), source };
+        let kubelet_ca = derived.kubelet_serving_ca().map_err(issue_error)?;
+        let issue_error = |source| Error::Issue { subject: "the front-proxy CA".into(), source };
+        let front_proxy_ca = derived.front_proxy_ca().map_err(issue_error)?;
 
-        let server = leaf(&tls, "server", &ca, inputs.now, &Profile::server(inputs.sans.clone()))?;
-        let admin = leaf(&tls, "admin", &ca, inputs.now, &Profile::client("minik8s-admin"))?;
-        let node_client = leaf(&tls, "apiserver-node-client", &ca, inputs.now, &Profile::client(SERVER_CLIENT_USER))?;
+        let server = load_or_issue_leaf(&tls_dir, "server", &ca, inputs.now, &Profile::server(inputs.sans.clone()))?;
+        let admin = load_or_issue_leaf(&tls_dir, "admin", &ca, inputs.now, &Profile::client("minik8s-admin"))?;
+        let node_client = load_or_issue_leaf(
+            &tls_dir,
+            "apiserver-node-client",
+            &ca,
+            inputs.now,
+            &Profile::client(SERVER_CLIENT_USER),
+        )?;
         // Only written for `etcdctl`.
-        leaf(&tls, "etcd-client", &ca, inputs.now, &Profile::client("minik8s-etcd-client"))?;
-        let service_accounts = Arc::new(token_key(&tls)?);
+        load_or_issue_leaf(&tls_dir, "etcd-client", &ca, inputs.now, &Profile::client("minik8s-etcd-client"))?;
+        let service_accounts = Arc::new(token_key(&tls_dir)?);
         let server_token = token(&inputs.data_dir.join(SERVER_TOKEN), &ca_hash, None)?;
         let join_token = token(&inputs.data_dir.join(JOIN_TOKEN), &ca_hash, inputs.token)?;
         if join_token.secret == server_token.secret {
@@ -222,7 +228,7 @@ impl Pki {
             front_proxy_ca,
             server,
             node_client,
-            service_accounts,
+            service_account_key: service_accounts,
             join_token,
             token_from_flag: inputs.token.is_some(),
             server_token,
@@ -237,25 +243,25 @@ impl Pki {
         Ok(Arc::new(config))
     }
 
-    fn listener_config(&self, clients: ClientAuthMode) -> Result<rustls::ServerConfig, Error> {
-        let tls = |e: &dyn std::fmt::Display| Error::Tls { problem: e.to_string() };
+    fn listener_config(&self, client_auth: ClientAuthMode) -> Result<rustls::ServerConfig, Error> {
+        let tls_error = |e: &dyn std::fmt::Display| Error::Tls { problem: e.to_string() };
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut roots = rustls::RootCertStore::empty();
-        roots.add(self.ca_der.clone()).map_err(|e| tls(&e))?;
+        roots.add(self.ca_der.clone()).map_err(|e| tls_error(&e))?;
         let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
-        let verifier = match clients {
+        let verifier = match client_auth {
             ClientAuthMode::Optional => verifier.allow_unauthenticated(),
             ClientAuthMode::Required => verifier,
         };
-        let verifier = verifier.build().map_err(|e| tls(&e))?;
-        let certificate = parse_certificate(&self.server.certificate).map_err(|e| tls(&e))?;
-        let key = PrivateKeyDer::from_pem_slice(self.server.key.as_bytes()).map_err(|e| tls(&e))?;
+        let verifier = verifier.build().map_err(|e| tls_error(&e))?;
+        let certificate = parse_certificate(&self.server.certificate).map_err(|e| tls_error(&e))?;
+        let key = PrivateKeyDer::from_pem_slice(self.server.key.as_bytes()).map_err(|e| tls_error(&e))?;
         rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(|e| tls(&e))?
+            .map_err(|e| tls_error(&e))?
             .with_client_cert_verifier(verifier)
             .with_single_cert(vec![certificate], key)
-            .map_err(|e| tls(&e))
+            .map_err(|e| tls_error(&e))
     }
 
     /// The etcd API's TLS configuration. It requires a client certificate; see also [`is_allowed_on_etcd`].
@@ -280,19 +286,19 @@ impl Pki {
         &self,
         trusted: impl IntoIterator<Item = &'a CertificateDer<'static>>,
     ) -> Result<Arc<rustls::ClientConfig>, Error> {
-        let tls = |e: &dyn std::fmt::Display| Error::Tls { problem: e.to_string() };
+        let tls_error = |e: &dyn std::fmt::Display| Error::Tls { problem: e.to_string() };
         let mut roots = rustls::RootCertStore::empty();
         for root in trusted {
-            roots.add(root.clone()).map_err(|e| tls(&e))?;
+            roots.add(root.clone()).map_err(|e| tls_error(&e))?;
         }
-        let certificate = parse_certificate(&self.node_client.certificate).map_err(|e| tls(&e))?;
-        let key = PrivateKeyDer::from_pem_slice(self.node_client.key.as_bytes()).map_err(|e| tls(&e))?;
+        let certificate = parse_certificate(&self.node_client.certificate).map_err(|e| tls_error(&e))?;
+        let key = PrivateKeyDer::from_pem_slice(self.node_client.key.as_bytes()).map_err(|e| tls_error(&e))?;
         let mut config = rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
             .with_safe_default_protocol_versions()
-            .map_err(|e| tls(&e))?
+            .map_err(|e| tls_error(&e))?
             .with_root_certificates(roots)
             .with_client_auth_cert(vec![certificate], key)
-            .map_err(|e| tls(&e))?;
+            .map_err(|e| tls_error(&e))?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Arc::new(config))
     }
@@ -393,7 +399,7 @@ impl Profile {
 
 fn set_validity(params: &mut CertificateParams, now: i64, validity: Duration) {
     let to_date = |second: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(second.max(0).unsigned_abs());
-    params.not_before = to_date(now) - if validity < LEAF_VALIDITY { CLOCK_SKEW } else { CLOCK_AHEAD };
+    params.not_before = to_date(now) - if validity < LEAF_VALIDITY { SHORT_BACKDATE } else { LONG_BACKDATE };
     params.not_after = to_date(now.max(EARLIEST_PLAUSIBLE_TIME)) + validity;
     let mut serial = util::random::bytes::<16>();
     // A serial number is a positive integer.
@@ -401,8 +407,8 @@ fn set_validity(params: &mut CertificateParams, now: i64, validity: Duration) {
     params.serial_number = Some(SerialNumber::from_slice(&serial));
 }
 
-fn load_ca(tls: &Path, now: i64) -> Result<(String, Issuer<'static, KeyPair>), Error> {
-    let (certificate, key) = (tls.join("ca.crt"), tls.join("ca.key"));
+fn load_ca(tls_dir: &Path, now: i64) -> Result<(String, Issuer<'static, KeyPair>), Error> {
+    let (certificate, key) = (tls_dir.join("ca.crt"), tls_dir.join("ca.key"));
     let damaged = |path: &Path, e: rcgen::Error| Error::Damaged { path: path.to_owned(), problem: e.to_string() };
     if let Some(key_pem) = read(&key)? {
         let pair = KeyPair::from_pem(&key_pem).map_err(|e| damaged(&key, e))?;
@@ -412,8 +418,8 @@ fn load_ca(tls: &Path, now: i64) -> Result<(String, Issuer<'static, KeyPair>), E
         }
         return Err(Error::Damaged { path: certificate, problem: "it is missing while ca.key exists".into() });
     }
-    let issue = |source| Error::Issue { subject: "the cluster's certificate authority".into(), source };
-    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue)?;
+    let issue_error = |source| Error::Issue { subject: "the cluster's certificate authority".into(), source };
+    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue_error)?;
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, "minik8s-ca");
@@ -422,16 +428,22 @@ fn load_ca(tls: &Path, now: i64) -> Result<(String, Issuer<'static, KeyPair>), E
     set_validity(&mut params, now, CA_VALIDITY);
     // The CA cannot be reissued if the clock was ahead and is corrected.
     params.not_before = rcgen::date_time_ymd(1970, 1, 1);
-    let pem = params.self_signed(&pair).map_err(issue)?.pem();
+    let pem = params.self_signed(&pair).map_err(issue_error)?.pem();
     // Write the key last: its presence implies both files.
     write(&certificate, pem.as_bytes())?;
     write(&key, pair.serialize_pem().as_bytes())?;
-    let issuer = Issuer::from_ca_cert_pem(&pem, pair).map_err(issue)?;
+    let issuer = Issuer::from_ca_cert_pem(&pem, pair).map_err(issue_error)?;
     Ok((pem, issuer))
 }
 
-fn leaf(tls: &Path, name: &str, ca: &Issuer<'_, KeyPair>, now: i64, profile: &Profile) -> Result<Leaf, Error> {
-    let (certificate_path, key_path) = (tls.join(format!("{name}.crt")), tls.join(format!("{name}.key")));
+fn load_or_issue_leaf(
+    tls_dir: &Path,
+    name: &str,
+    ca: &Issuer<'_, KeyPair>,
+    now: i64,
+    profile: &Profile,
+) -> Result<Leaf, Error> {
+    let (certificate_path, key_path) = (tls_dir.join(format!("{name}.crt")), tls_dir.join(format!("{name}.key")));
     let mut previous_start = None;
     if let (Some(certificate), Some(key)) = (read(&certificate_path)?, read(&key_path)?) {
         if is_current(&certificate, &key, now, profile) {
@@ -439,8 +451,8 @@ fn leaf(tls: &Path, name: &str, ca: &Issuer<'_, KeyPair>, now: i64, profile: &Pr
         }
         previous_start = validity_of(&certificate).map(|(not_before, _)| not_before);
     }
-    let issue = |source| Error::Issue { subject: profile.common_name.clone(), source };
-    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue)?;
+    let issue_error = |source| Error::Issue { subject: profile.common_name.clone(), source };
+    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue_error)?;
     let signed = profile.params(now).and_then(|mut params| {
         // The clock is behind the one that signed the last certificate. Make this one valid by both.
         if let Some(not_before) = previous_start.filter(|not_before| *not_before > now) {
@@ -449,7 +461,7 @@ fn leaf(tls: &Path, name: &str, ca: &Issuer<'_, KeyPair>, now: i64, profile: &Pr
         }
         params.signed_by(&pair, ca)
     });
-    let certificate = signed.map_err(issue)?.pem();
+    let certificate = signed.map_err(issue_error)?.pem();
     let leaf = Leaf { certificate, key: pair.serialize_pem() };
     write(&key_path, leaf.key.as_bytes())?;
     write(&certificate_path, leaf.certificate.as_bytes())?;
@@ -490,13 +502,13 @@ fn names(names: &[x509_parser::extensions::GeneralName<'_>]) -> BTreeSet<String>
     names.iter().filter_map(name).collect()
 }
 
-fn token_key(tls: &Path) -> Result<TokenKey, Error> {
-    let path = tls.join("service-account.key");
+fn token_key(tls_dir: &Path) -> Result<TokenKey, Error> {
+    let path = tls_dir.join("service-account.key");
     let pem = match read(&path)? {
         Some(pem) => pem,
         None => {
-            let issue = |source| Error::Issue { subject: "service-account tokens".into(), source };
-            let pem = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue)?.serialize_pem();
+            let issue_error = |source| Error::Issue { subject: "service-account tokens".into(), source };
+            let pem = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue_error)?.serialize_pem();
             write(&path, pem.as_bytes())?;
             pem
         }
@@ -624,8 +636,8 @@ mod tests {
         assert_eq!(first.ca_pem, second.ca_pem);
         assert_eq!(first.server.certificate, second.server.certificate);
         assert!(first.join_token == second.join_token);
-        assert!(second.service_accounts.verify(b"x", &first.service_accounts.sign(b"x")));
-        assert!(!second.service_accounts.verify(b"y", &first.service_accounts.sign(b"x")));
+        assert!(second.service_account_key.verify(b"x", &first.service_account_key.sign(b"x")));
+        assert!(!second.service_account_key.verify(b"y", &first.service_account_key.sign(b"x")));
         first.server_config().unwrap();
         first.node_client_config().unwrap();
         for file in ["tls/ca.key", "tls/server.key", "token", "kubeconfig.yaml"] {
@@ -641,13 +653,13 @@ mod tests {
         let first = load(&["a"], NOW);
         let renamed = load(&["a", "10.0.0.1"], NOW);
         assert_ne!(first, renamed);
-        assert_eq!(renamed, load(&["a", "10.0.0.1"], NOW + 200 * DAY as i64));
-        assert_ne!(renamed, load(&["a", "10.0.0.1"], NOW + 250 * DAY as i64));
+        assert_eq!(renamed, load(&["a", "10.0.0.1"], NOW + 200 * DAY_SECONDS as i64));
+        assert_ne!(renamed, load(&["a", "10.0.0.1"], NOW + 250 * DAY_SECONDS as i64));
     }
 
     #[test]
     fn certificates_survive_clock_correction() {
-        const MONTH: i64 = 30 * DAY as i64;
+        const MONTH: i64 = 30 * DAY_SECONDS as i64;
         for (first, second, valid_at) in [
             // Without an RTC the clock starts in 1970: at the first start, and at a later one.
             (

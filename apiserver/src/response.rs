@@ -32,24 +32,24 @@ use crate::{
 };
 
 /// Large enough to be cheap, small enough that a thousand concurrent lists fit in memory.
-const LIST_CHUNK: usize = 128 << 10;
+const LIST_CHUNK_BYTES: usize = 128 << 10;
 
 /// A protobuf list is length-prefixed and so fully buffered. Larger lists are streamed as JSON.
 const MAX_PROTOBUF_LIST_BYTES: usize = 32 << 20;
 
 pub struct ListMeta {
     pub revision: u64,
-    pub next: Option<String>,
-    pub remaining: Option<usize>,
+    pub continue_token: Option<String>,
+    pub remaining_item_count: Option<usize>,
 }
 
 impl ListMeta {
     pub fn to_json(&self) -> Value {
         let mut out = json!({"resourceVersion": self.revision.to_string()});
-        if let Some(next) = &self.next {
+        if let Some(next) = &self.continue_token {
             out["continue"] = next.as_str().into();
         }
-        if let Some(remaining) = self.remaining {
+        if let Some(remaining) = self.remaining_item_count {
             out["remainingItemCount"] = remaining.into();
         }
         out
@@ -144,7 +144,7 @@ fn write(form: Form, value: &Value) -> Vec<u8> {
 /// Responds with a stored object.
 pub fn object(code: StatusCode, view: &View, value: &Bytes, revision: u64) -> Response<Body> {
     if let Shape::PartialList(_) = view.form.shape {
-        return failure(&Status::not_acceptable(negotiation::RESPONSES));
+        return failure(&Status::not_acceptable(negotiation::RESPONSE_MEDIA_TYPES));
     }
     if view.is_plain() {
         let mut out = Vec::with_capacity(value.len() + storage::codec::MAX_SPLICE_BYTES);
@@ -165,16 +165,16 @@ pub fn object(code: StatusCode, view: &View, value: &Bytes, revision: u64) -> Re
 pub fn subresource_view(
     target: &RequestInfo,
     form: Form,
-    rendered: &storage::codec::StoredValue<'_>,
+    stored: &storage::codec::StoredValue<'_>,
 ) -> Result<Response<Body>, Status> {
-    let object = storage::codec::decode(rendered.value, rendered.revision).map_err(Status::internal)?;
+    let object = storage::codec::decode(stored.value, stored.revision).map_err(Status::internal)?;
     let rendered = subresource::view(&target.kind, target.action(), &object);
     Ok(value(StatusCode::OK, Form { shape: Shape::Object, ..form }, &rendered))
 }
 
 pub fn list(view: &View, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta, lists: &ListCache) -> Response<Body> {
     if let Shape::Partial(_) = view.form.shape {
-        return failure(&Status::not_acceptable(negotiation::RESPONSES));
+        return failure(&Status::not_acceptable(negotiation::RESPONSE_MEDIA_TYPES));
     }
     let size = if view.is_protobuf() { items.iter().map(|kv| kv.value.len()).sum() } else { 0 };
     if view.is_plain() || size > MAX_PROTOBUF_LIST_BYTES && view.form.format == (Format::Protobuf { or_json: true }) {
@@ -182,7 +182,7 @@ pub fn list(view: &View, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta, lists:
     }
     if view.is_protobuf() {
         let write = |items: &[Arc<KeyValue>]| protobuf::items(&view.kind, items);
-        let rendered = if size > LIST_CHUNK { lists.get(items, write) } else { write(&items).into() };
+        let rendered = if size > LIST_CHUNK_BYTES { lists.get(items, write) } else { write(&items).into() };
         let head = protobuf::list_head(&view.kind, list_meta, rendered.len());
         let body = futures_util::stream::iter([head.into(), rendered].map(Ok::<Bytes, Infallible>));
         return bytes(StatusCode::OK, view.form.content_type(), Body::from_stream(body));
@@ -218,7 +218,7 @@ fn plain_list(kind: &Kind, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta) -> R
     );
     let size: usize = items.iter().map(|kv| kv.value.len() + storage::codec::MAX_SPLICE_BYTES).sum();
     let mut chunks = Chunks { head: Some(head), items: items.into_iter().peekable(), done: false };
-    if size <= LIST_CHUNK {
+    if size <= LIST_CHUNK_BYTES {
         let body = chunks.next().unwrap_or_default();
         return bytes(StatusCode::OK, Form::JSON.content_type(), body);
     }
@@ -240,7 +240,7 @@ impl<I: Iterator<Item = Arc<KeyValue>>> Iterator for Chunks<I> {
         if self.done {
             return None;
         }
-        let mut out = Vec::with_capacity(LIST_CHUNK + LIST_CHUNK / 8);
+        let mut out = Vec::with_capacity(LIST_CHUNK_BYTES + LIST_CHUNK_BYTES / 8);
         if let Some(head) = self.head.take() {
             out.extend_from_slice(head.as_bytes());
         }
@@ -249,7 +249,7 @@ impl<I: Iterator<Item = Arc<KeyValue>>> Iterator for Chunks<I> {
             if self.items.peek().is_some() {
                 out.push(b',');
             }
-            if out.len() >= LIST_CHUNK {
+            if out.len() >= LIST_CHUNK_BYTES {
                 return Some(out);
             }
         }
@@ -282,12 +282,12 @@ pub fn success(code: StatusCode, form: Form) -> Response<Body> {
     value(code, Form { shape: Shape::Object, ..form }, &status)
 }
 
-/// In bytes. Further warnings are dropped, since clients limit header size.
-const MAX_WARNINGS: usize = 4 << 10;
+/// The total for one response. Further warnings are dropped, since clients limit header size.
+const MAX_WARNING_BYTES: usize = 4 << 10;
 
 /// Adds `Warning` headers.
 pub fn warn(response: &mut Response<Body>, warnings: &[String]) {
-    let mut remaining = MAX_WARNINGS;
+    let mut remaining = MAX_WARNING_BYTES;
     for warning in warnings {
         let Some(rest) = remaining.checked_sub(warning.len()) else { continue };
         remaining = rest;
@@ -340,7 +340,7 @@ mod tests {
     async fn lists_of_any_length_are_complete() {
         for count in [0, 1, 2, 500] {
             let items: Vec<_> = (0..count).map(|i| kv(&format!("c{i}"), 10 + i, 1000)).collect();
-            let list_meta = ListMeta { revision: 99, next: Some("t".into()), remaining: Some(3) };
+            let list_meta = ListMeta { revision: 99, continue_token: Some("t".into()), remaining_item_count: Some(3) };
             let rendered = read(list(&view(""), items, &list_meta, &ListCache::default())).await;
             assert_eq!(rendered["kind"], "ConfigMapList");
             assert_eq!(
@@ -358,7 +358,7 @@ mod tests {
 
     #[tokio::test]
     async fn renders_table_metadata_and_yaml() {
-        let list_meta = ListMeta { revision: 9, next: None, remaining: None };
+        let list_meta = ListMeta { revision: 9, continue_token: None, remaining_item_count: None };
         let table = list(
             &view("application/json;as=Table;g=meta.k8s.io;v=v1"),
             vec![kv("a", 5, 1)],
@@ -379,17 +379,17 @@ mod tests {
 
     #[test]
     fn warnings_are_quoted() {
-        for (warning, rendered) in
+        for (warning, escaped) in
             [("unknown field \"a\"", "unknown field \\\"a\\\""), ("two\nlines, é", "two lines, é")]
         {
             let mut response = text("");
             warn(&mut response, &[warning.into()]);
-            assert_eq!(response.headers()[header::WARNING], format!("299 - \"{rendered}\""));
+            assert_eq!(response.headers()[header::WARNING], format!("299 - \"{escaped}\""));
         }
         let many: Vec<String> = (0..1000).map(|i| format!("unknown field \"{i}\"")).collect();
         let mut response = text("");
         warn(&mut response, &many);
         let size: usize = response.headers().get_all(header::WARNING).iter().map(|v| v.len()).sum();
-        assert!((MAX_WARNINGS..2 * MAX_WARNINGS).contains(&size), "{size}");
+        assert!((MAX_WARNING_BYTES..2 * MAX_WARNING_BYTES).contains(&size), "{size}");
     }
 }

@@ -32,7 +32,7 @@ use crate::{
     error::Error,
     flowcontrol::{
         FlowControl,
-        client_limits::SEND_BUFFER,
+        client_limits::SEND_BUFFER_BYTES,
         connection_limits::{ClientAddress, ConnectionSlot},
     },
     pki,
@@ -49,12 +49,12 @@ use crate::{
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Also the HTTP/1.1 idle timeout. Longer than clients' (90 s), so that a request does not race with the close.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(100);
-/// In seconds. A dead peer is detected within a minute.
-const KEEP_ALIVE_IDLE: u32 = 30;
-const KEEP_ALIVE_INTERVAL: u32 = 10;
+/// A dead peer is detected within a minute.
+const KEEP_ALIVE_IDLE_SECONDS: u32 = 30;
+const KEEP_ALIVE_INTERVAL_SECONDS: u32 = 10;
 const KEEP_ALIVE_COUNT: u32 = 3;
 /// `TCP_USER_TIMEOUT` in milliseconds, for clients that stop reading. Tunnels are exempt.
-const SEND_TIMEOUT: u32 = 60_000;
+const SEND_TIMEOUT_MILLIS: u32 = 60_000;
 /// The desired open file limit, for clients, kubelets and the store. The hard limit may be lower.
 const MAX_OPEN_FILES: u64 = 32_768;
 /// How long shutdown waits for running requests.
@@ -111,7 +111,7 @@ async fn idle_at_shutdown(slot: &Arc<ConnectionSlot>, stop: &mut watch::Receiver
     stopped(stop).await;
     let mut previous = None;
     loop {
-        let requests = slot.idle_request_count();
+        let requests = slot.total_requests_if_idle();
         if requests.is_some() && requests == previous {
             return;
         }
@@ -146,10 +146,10 @@ fn raise_file_limit() {
 
 fn keep_alive(stream: &TcpStream) -> nix::Result<()> {
     setsockopt(stream, sockopt::KeepAlive, &true)?;
-    setsockopt(stream, sockopt::TcpKeepIdle, &KEEP_ALIVE_IDLE)?;
-    setsockopt(stream, sockopt::TcpKeepInterval, &KEEP_ALIVE_INTERVAL)?;
+    setsockopt(stream, sockopt::TcpKeepIdle, &KEEP_ALIVE_IDLE_SECONDS)?;
+    setsockopt(stream, sockopt::TcpKeepInterval, &KEEP_ALIVE_INTERVAL_SECONDS)?;
     setsockopt(stream, sockopt::TcpKeepCount, &KEEP_ALIVE_COUNT)?;
-    setsockopt(stream, sockopt::TcpUserTimeout, &SEND_TIMEOUT)
+    setsockopt(stream, sockopt::TcpUserTimeout, &SEND_TIMEOUT_MILLIS)
 }
 
 /// An accepted connection.
@@ -256,7 +256,7 @@ where
     }
     let service = service_fn(move |request: Request<Incoming>| reply(request.map(Body::new)).map(Ok::<_, Infallible>));
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(SEND_BUFFER);
+    builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(SEND_BUFFER_BYTES);
     let mut connection =
         pin!(builder.serve_connection(TokioIo::new(CoalescingStream::new(stream)), service).with_upgrades());
     tokio::select! {

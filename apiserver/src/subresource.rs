@@ -84,8 +84,8 @@ pub fn scaled(kind: &Kind, fields: &Scale, scale: &Value, old: &Value) -> Result
         return Err(Status::invalid(kind, meta::name(old), vec![cause]));
     }
     let mut object = old.clone();
-    let steps = fields.replicas.trim_start_matches('/').split('/');
-    *steps.fold(&mut object, |value, step| &mut value[step]) = replicas.into();
+    let path_segments = fields.replicas.trim_start_matches('/').split('/');
+    *path_segments.fold(&mut object, |value, step| &mut value[step]) = replicas.into();
     Ok(object)
 }
 

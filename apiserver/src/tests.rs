@@ -136,8 +136,8 @@ impl Cluster {
         read(self.send(Identity::master("tester"), request).await).await
     }
 
-    async fn patch(&self, uri: &str, kind: &str, body: Value) -> TestResponse {
-        let content_type = format!("application/{kind}+json");
+    async fn patch(&self, uri: &str, patch_type: &str, body: Value) -> TestResponse {
+        let content_type = format!("application/{patch_type}+json");
         self.call_as(Identity::master("tester"), "PATCH", uri, &content_type, body.to_string()).await
     }
 
@@ -178,7 +178,7 @@ fn config(dir: &TempDir) -> Config {
         service_cidr: "10.96.0.0/16".into(),
         cluster_dns: "10.96.0.10".parse().unwrap(),
         encrypt: vec!["secrets".into()],
-        access: config::Access::default(),
+        access: config::AccessControlFiles::default(),
         node_monitor_grace: controllers::NODE_MONITOR_GRACE,
     }
 }
@@ -543,7 +543,7 @@ async fn nodes_and_anonymous_users_are_restricted() {
 #[tokio::test]
 async fn rejects_oversized_or_malformed_bodies() {
     let cluster = Cluster::start().await;
-    let large = cluster.call("POST", CONFIG_MAPS, config_map("a", &"x".repeat(body::MAX_BODY))).await;
+    let large = cluster.call("POST", CONFIG_MAPS, config_map("a", &"x".repeat(body::MAX_BODY_BYTES))).await;
     assert_eq!(large.code, 413);
     for text in ["", "{", "[]", "\"x\"", "{\"kind\": 5}", "{\"metadata\": []}", "{\"metadata\": {\"name\": 5}}"] {
         let response = cluster.call_as(Identity::master("t"), "POST", CONFIG_MAPS, "application/json", text).await;
@@ -575,8 +575,8 @@ async fn discovery_and_openapi() {
 #[tokio::test]
 async fn openapi_v2_has_etag() {
     let cluster = Cluster::start().await;
-    let json = cluster.get("/openapi/v2", "").await;
-    assert_eq!((json.code, &json.body["swagger"]), (200, &json!("2.0")));
+    let json_response = cluster.get("/openapi/v2", "").await;
+    assert_eq!((json_response.code, &json_response.body["swagger"]), (200, &json!("2.0")));
     let protobuf = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
     let fetch = |tag: Option<&http::HeaderValue>| {
         let request = Request::get("/openapi/v2").header("accept", protobuf);
@@ -584,10 +584,13 @@ async fn openapi_v2_has_etag() {
         cluster.send(Identity::master("t"), request.body(Body::empty()).unwrap())
     };
     let first = fetch(None).await;
-    let valid = protobuf.replace('@', ".");
-    assert_eq!((first.status(), first.headers()["content-type"].to_str().unwrap()), (StatusCode::OK, &*valid));
+    let expected_content_type = protobuf.replace('@', ".");
+    assert_eq!(
+        (first.status(), first.headers()["content-type"].to_str().unwrap()),
+        (StatusCode::OK, &*expected_content_type)
+    );
     let tag = first.headers()["etag"].clone();
-    assert_ne!(tag, json.headers["etag"]);
+    assert_ne!(tag, json_response.headers["etag"]);
     // "swagger" is the first field, and "2.0" its value.
     assert!(first.into_body().collect().await.unwrap().to_bytes().starts_with(b"\x0a\x032.0"));
     assert_eq!(fetch(Some(&tag)).await.status(), StatusCode::NOT_MODIFIED);
@@ -607,12 +610,12 @@ async fn error_names_port_in_use() {
 #[tokio::test]
 async fn rejects_wrong_methods() {
     let cluster = Cluster::start().await;
-    let method = |m: Method| m.to_string();
+    let method_name = |m: Method| m.to_string();
     for (verb, uri, code) in [
-        (method(Method::PUT), CONFIG_MAPS, 405),
-        (method(Method::POST), "/api/v1/configmaps", 405),
-        (method(Method::DELETE), "/api/v1/namespaces", 405),
-        (method(Method::GET), "/api/v1/nonsense", 404),
+        (method_name(Method::PUT), CONFIG_MAPS, 405),
+        (method_name(Method::POST), "/api/v1/configmaps", 405),
+        (method_name(Method::DELETE), "/api/v1/namespaces", 405),
+        (method_name(Method::GET), "/api/v1/nonsense", 404),
     ] {
         assert_eq!(cluster.call(&verb, uri, json!({})).await.code, code, "{verb} {uri}");
     }

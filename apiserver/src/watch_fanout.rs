@@ -36,25 +36,26 @@ struct Registry {
     last_id: u64,
 }
 
-/// A key range and its encoding.
+/// What identical watches have in common: the key range, and the selectors and format that determine the encoded
+/// events.
 #[derive(PartialEq, Eq, Hash)]
 struct GroupKey {
     start: Bytes,
     end: Bytes,
-    group_key: Arc<str>,
+    encoding_key: Arc<str>,
 }
 
 impl WatchGroups {
     const MIN_PRUNE_SIZE: usize = 64;
 
-    /// Joins the group of watches with the same range and `group_key`.
-    pub fn subscribe(&self, range: &keys::Range, group_key: &Arc<str>, sender: StreamSender) -> WatchSubscriber {
+    /// Joins the group of watches with the same range and `encoding_key`.
+    pub fn subscribe(&self, range: &keys::Range, encoding_key: &Arc<str>, sender: StreamSender) -> WatchSubscriber {
         let mut registry = lock(&self.0);
         if registry.groups.len() >= registry.prune_at {
             registry.groups.retain(|_, group| group.strong_count() > 0);
             registry.prune_at = (2 * registry.groups.len()).max(Self::MIN_PRUNE_SIZE);
         }
-        let key = GroupKey { start: range.start.clone(), end: range.end.clone(), group_key: group_key.clone() };
+        let key = GroupKey { start: range.start.clone(), end: range.end.clone(), encoding_key: encoding_key.clone() };
         let entry = registry.groups.entry(key).or_default();
         let group = entry.upgrade().unwrap_or_default();
         *entry = Arc::downgrade(&group);
@@ -153,7 +154,8 @@ impl WatchSubscriber {
         watcher.next().await
     }
 
-    /// Parks the watch. Returns `None` if its stream is closed or it has just missed a delivery.
+    /// Parks the watch. Returns a guard and a receiver that resolves when it is woken, or `None` if its stream is
+    /// closed or it has just missed a delivery.
     fn park<'a>(&'a self, watcher: &'a mut Watcher) -> Option<(Parked<'a>, oneshot::Receiver<()>)> {
         let (member_id, after) =
             (MemberId { connection: self.sender.connection()?, subscriber: self.id }, watcher.cursor());

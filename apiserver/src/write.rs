@@ -262,11 +262,12 @@ fn prepare_object(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
     change.new = match &change.write.op {
         _ if is_new => {
             if !target.name.is_empty() {
-                prepare::name(kind, &mut body, &target.name)?;
+                prepare::check_and_set_name(kind, &mut body, &target.name)?;
             }
             // An explicit name overrides `generateName`.
             change.has_generated_name = meta::name(&body).is_empty() && !meta::generate_name_base(&body).is_empty();
-            let random = if change.has_generated_name { util::random::bytes() } else { [0; meta::GENERATED_SUFFIX] };
+            let random =
+                if change.has_generated_name { util::random::bytes() } else { [0; meta::GENERATED_SUFFIX_LEN] };
             let generated = prepare::Generated { uid: &util::random::uid(), random: &random };
             prepare::create(kind, &target.namespace, body, generated, &context)?
         }

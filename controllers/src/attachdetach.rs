@@ -121,8 +121,8 @@ fn is_in_use(input: &Input<'_>, attachment: &VolumeAttachment) -> bool {
         ready.status != "True" && input.now.duration_since(since.max(input.started)) > FORCE_DETACH_TIMEOUT
     });
     // Match by attachment name, because the PersistentVolume may be gone.
-    let is_same_volume = |mounting_node: &String| {
-        let handle = mounting_node.strip_prefix(&unique_volume_name(&attachment.spec.attacher, ""));
+    let is_same_volume = |unique_name: &String| {
+        let handle = unique_name.strip_prefix(&unique_volume_name(&attachment.spec.attacher, ""));
         handle.is_some_and(|handle| {
             let source = k8s_openapi::api::core::v1::CSIPersistentVolumeSource {
                 driver: attachment.spec.attacher.clone(),
@@ -176,7 +176,7 @@ mod tests {
             .for_each(|condition| condition.last_transition_time = None);
         let taint = json!({"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"});
         out_of_service.spec = Some(from_value(json!({"taints": [taint]})).expect("a spec"));
-        for (case, mode, node, desired_volumes, attachments, expected) in [
+        for (case, mode, node, is_desired, attachments, expected) in [
             ("a needed volume is attached", "ReadWriteOnce", Some(&idle_node), true, vec![], "create"),
             ("an existing attachment is kept", "ReadWriteOnce", Some(&idle_node), true, vec![local.clone()], ""),
             ("attached to another node", "ReadWriteOnce", Some(&idle_node), true, vec![remote.clone()], ""),
@@ -195,7 +195,7 @@ mod tests {
             ("the node is gone", "ReadWriteOnce", None, false, vec![local], "delete"),
             ("created by another client", "ReadWriteOnce", Some(&idle_node), false, vec![Arc::new(foreign)], ""),
         ] {
-            let desired_volumes: Vec<_> = desired_volumes.then(|| (volume(mode), pod.clone())).into_iter().collect();
+            let desired_volumes: Vec<_> = is_desired.then(|| (volume(mode), pod.clone())).into_iter().collect();
             let input = Input {
                 name: "a",
                 node,

@@ -48,8 +48,8 @@ pub struct Version {
     pub storage: bool,
 }
 
-fn deserialize_trimmed_metadata<'de, D: Deserializer<'de>>(metadata: D) -> Result<ObjectMeta, D::Error> {
-    let mut metadata = ObjectMeta::deserialize(metadata)?;
+fn deserialize_trimmed_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMeta, D::Error> {
+    let mut metadata = ObjectMeta::deserialize(deserializer)?;
     if let Some(annotations) = &mut metadata.annotations {
         annotations.retain(|name, _| name == naming::APPROVAL);
     }

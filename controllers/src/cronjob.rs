@@ -18,7 +18,7 @@ const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 /// Widening windows, in seconds, in which to search for the most recent missed time, so that a long outage does not
 /// iterate over every minute. The last covers the longest possible gap: four years, for February 29.
-const SEARCH_WINDOWS: [i64; 5] = [3600, DAY, 32 * DAY, 366 * DAY, 4 * 366 * DAY];
+const SEARCH_WINDOW_SECONDS: [i64; 5] = [3600, DAY, 32 * DAY, 366 * DAY, 4 * 366 * DAY];
 const DAY: i64 = 24 * 3600;
 
 /// More missed start times than this produce a warning event.
@@ -72,12 +72,12 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let plan = plan.then(prune_history(cron, jobs));
     let due = if cron.spec.suspend == Some(true) { Due::default() } else { Due::evaluate(cron, since, now) };
     let plan = due.warning.into_iter().fold(plan, |plan, note| plan.with_event(reference(cron), note));
-    let (plan, new) = start_job(plan.requeue_after(due.next), input, &active, due.missed);
-    if let Some(time) = due.missed.filter(|_| new != StartOutcome::Blocked) {
+    let (plan, outcome) = start_job(plan.requeue_after(due.next), input, &active, due.missed);
+    if let Some(time) = due.missed.filter(|_| outcome != StartOutcome::Blocked) {
         status.last_schedule_time = Some(Time(time));
     }
     let recorded = |job: &Job| old.active.iter().flatten().find(|recorded| recorded.uid == job.metadata.uid).cloned();
-    let still_active = active.iter().filter(|_| new != StartOutcome::Replaced);
+    let still_active = active.iter().filter(|_| outcome != StartOutcome::Replaced);
     // Keep the first recorded reference, so that the status does not change with every Job update.
     let still_active = still_active.map(|job| recorded(job).unwrap_or_else(|| reference(&***job)));
     status.active = Some(still_active.collect::<Vec<_>>()).filter(|active| !active.is_empty());
@@ -107,13 +107,13 @@ fn record_finished_jobs(plan: Plan, cron: &CronJob, jobs: &[Arc<Job>]) -> Plan {
 
 /// Deletes finished Jobs beyond the history limits, oldest first.
 fn prune_history(cron: &CronJob, jobs: &[Arc<Job>]) -> Step {
-    let deletes_over_limit = |kind: &'static str, limit: Option<i32>, default_limit: usize| {
+    let deletes_over_limit = |terminal_condition: &'static str, limit: Option<i32>, default_limit: usize| {
         let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(default_limit);
         let mut finished_jobs: Vec<(Timestamp, &Arc<Job>)> = jobs
             .iter()
             .filter_map(|job| {
                 finished(job)
-                    .filter(|(condition_type, _)| *condition_type == kind)
+                    .filter(|(condition_type, _)| *condition_type == terminal_condition)
                     .map(|(_, timestamp)| (timestamp, job))
             })
             .collect();
@@ -196,7 +196,7 @@ fn latest(schedule: &Schedule, zone: &TimeZone, begin: i64, end: i64) -> Option<
         }
         latest
     };
-    SEARCH_WINDOWS.into_iter().find_map(latest)
+    SEARCH_WINDOW_SECONDS.into_iter().find_map(latest)
 }
 
 fn zone(cron: &CronJob) -> TimeZone {
@@ -217,8 +217,8 @@ enum StartOutcome {
 fn start_job(plan: Plan, input: &Input<'_>, active: &[&Arc<Job>], due: Option<Timestamp>) -> (Plan, StartOutcome) {
     let Input { cron, jobs, .. } = *input;
     let Some(due) = due else { return (plan, StartOutcome::Started) };
-    let unit = if is_sub_minute(cron) { 1 } else { 60 };
-    let name = format!("{}-{}", object::name(cron), due.as_second().div_euclid(unit));
+    let unit_seconds = if is_sub_minute(cron) { 1 } else { 60 };
+    let name = format!("{}-{}", object::name(cron), due.as_second().div_euclid(unit_seconds));
     // The Job was created but the status write failed.
     if jobs.iter().any(|job| object::name(&**job) == name) {
         return (plan, StartOutcome::Started);
@@ -247,8 +247,8 @@ fn start_job(plan: Plan, input: &Input<'_>, active: &[&Arc<Job>], due: Option<Ti
 
 /// Returns whether two Jobs can be due in one minute, so that names need second resolution.
 fn is_sub_minute(cron: &CronJob) -> bool {
-    const MINUTE: i64 = 60_000_000_000;
-    matches!(Schedule::parse(&cron.spec.schedule), Ok(Schedule::Every(nanos)) if nanos < MINUTE)
+    const MINUTE_NANOS: i64 = 60_000_000_000;
+    matches!(Schedule::parse(&cron.spec.schedule), Ok(Schedule::Every(nanos)) if nanos < MINUTE_NANOS)
 }
 
 fn new_job(cron: &CronJob, name: String, due: Timestamp) -> Job {
@@ -306,14 +306,14 @@ mod tests {
 
     /// Lists created (`+`) and deleted (`-`) names.
     fn actions(plan: &Plan) -> Vec<String> {
-        let event = plan.writes().filter_map(|write| match &write.action {
+        let names = plan.writes().filter_map(|write| match &write.action {
             Action::Create { object, .. } => {
                 Some(format!("+{}", object["metadata"]["name"].as_str().unwrap_or_default()))
             }
             Action::Delete { target, .. } => Some(format!("-{}", target.name)),
             _ => None,
         });
-        event.collect()
+        names.collect()
     }
 
     #[test]

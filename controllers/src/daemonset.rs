@@ -33,15 +33,16 @@ use crate::{
     deployment::{Round, resolve_int_or_percent},
     framework::{
         controller_ref,
-        history::{HASH, History, Revisioned},
+        history::{History, REVISION_HASH_LABEL, Revisioned},
         plan::{EventNote, ObjectRef, Plan, Step, Write, batch_size, earliest, reference, value},
         pod_util::{self, Availability},
     },
 };
 
-const BURST: usize = 250;
-const GENERATION: &str = "deprecated.daemonset.template.generation";
-const POD_GENERATION: &str = "pod-template-generation";
+/// The most pods that one plan creates, and the most that it deletes.
+const BURST_REPLICAS: usize = 250;
+const TEMPLATE_GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
+const TEMPLATE_GENERATION_LABEL: &str = "pod-template-generation";
 
 /// Minimum age of a failed pod before it is replaced, so that a pod that the kubelet rejects is not recreated in a hot
 /// loop.
@@ -59,7 +60,7 @@ const DEFAULT_TOLERATIONS: [(&str, &str); 7] = [
 ];
 
 impl Revisioned for DaemonSet {
-    const LABEL: &'static str = HASH;
+    const LABEL: &'static str = REVISION_HASH_LABEL;
 
     fn template(&self) -> &PodTemplateSpec {
         &self.spec.template
@@ -69,11 +70,11 @@ impl Revisioned for DaemonSet {
         &self.spec.selector
     }
 
-    fn limit(&self) -> Option<i32> {
+    fn revision_history_limit(&self) -> Option<i32> {
         self.spec.revision_history_limit
     }
 
-    fn collisions(&self) -> i32 {
+    fn collision_count(&self) -> i32 {
         self.status.as_ref().and_then(|status| status.collision_count).unwrap_or(0)
     }
 }
@@ -116,7 +117,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
         return plan;
     }
     let history = History::of(set, input.revisions);
-    let hash = object::label(&history.current, HASH).unwrap_or_default();
+    let hash = object::label(&history.current, REVISION_HASH_LABEL).unwrap_or_default();
     let (spec, mut by_node) = (daemon_pod_spec(set), by_node(&owned));
     let mut entries: Vec<NodePods<'_>> = Vec::new();
     for node in input.nodes {
@@ -124,7 +125,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
         let pods = by_node.remove(name).unwrap_or_default();
         entries.push(NodePods { name, eligibility: eligibility(&spec, node), pods });
     }
-    let mut changes = PodChanges { set, hash, now, create: Vec::new(), delete: Vec::new(), after: None };
+    let mut changes = PodChanges { set, hash, now, create: Vec::new(), delete: Vec::new(), requeue_after: None };
     entries.iter().for_each(|entry| changes.sync_node(entry));
     changes.rolling_update(&entries);
     // Pods that are bound to a missing node are left to the pod garbage collector, which waits for the node to return.
@@ -135,9 +136,10 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let (status, next_available) = status(input, &entries, hash);
     let (creates, deletes) = changes.steps(&spec);
     let write = Write::status(set, &value(&set.status), &value(&status)).into_iter().collect();
-    let prune =
-        history.prune(set, |old| owned.iter().any(|pod| object::label(&**pod, HASH) == object::label(old, HASH)));
-    let (status, after) = (Step::parallel(write), earliest(changes.after, next_available));
+    let prune = history.prune(set, |old| {
+        owned.iter().any(|pod| object::label(&**pod, REVISION_HASH_LABEL) == object::label(old, REVISION_HASH_LABEL))
+    });
+    let (status, after) = (Step::parallel(write), earliest(changes.requeue_after, next_available));
     let plan = plan.then(history.writes).requeue_after(after);
     // As for ReplicaSets, write the status first after a failure.
     let steps = match input.failure {
@@ -169,9 +171,9 @@ fn eligibility(pod: &PodSpec, node: &Node) -> Eligibility {
     let (name, no_labels) = (object::name(node), BTreeMap::new());
     let candidate = node_affinity::Node { name, labels: node.metadata.labels.as_ref().unwrap_or(&no_labels) };
     let affinity = pod.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
-    let is_named =
+    let matches_node_name =
         pod.node_name.as_deref().is_none_or(|requested_node| requested_node.is_empty() || requested_node == name);
-    if !is_named || !candidate.satisfies(pod.node_selector.iter().flatten(), affinity) {
+    if !matches_node_name || !candidate.satisfies(pod.node_selector.iter().flatten(), affinity) {
         return Eligibility::Excluded;
     }
     let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
@@ -219,19 +221,19 @@ struct PodChanges<'a> {
     now: Timestamp,
     create: Vec<&'a str>,
     delete: Vec<Arc<Pod>>,
-    after: Option<Duration>,
+    requeue_after: Option<Duration>,
 }
 
 impl<'a> PodChanges<'a> {
     fn is_new(&self, pod: &Pod) -> bool {
-        object::label(pod, HASH) == Some(self.hash)
+        object::label(pod, REVISION_HASH_LABEL) == Some(self.hash)
     }
 
     fn is_available(&mut self, pod: &Pod) -> bool {
         match pod_util::availability(pod, self.set.spec.min_ready_seconds.unwrap_or(0), self.now) {
             Availability::Available => !object::is_deleting(pod),
             Availability::In(delay) => {
-                self.after = earliest(self.after, Some(delay));
+                self.requeue_after = earliest(self.requeue_after, Some(delay));
                 false
             }
             Availability::Unready => false,
@@ -248,7 +250,7 @@ impl<'a> PodChanges<'a> {
         for terminated in entry.pods.iter().filter(is_live).filter(|pod| pod_util::is_finished(pod)) {
             let created_at = terminated.metadata.creation_timestamp.as_ref().map_or(self.now, |time| time.0);
             match pod_util::remaining(created_at, FAILED_POD_MIN_AGE, self.now) {
-                Some(delay) => self.after = earliest(self.after, Some(delay)),
+                Some(delay) => self.requeue_after = earliest(self.requeue_after, Some(delay)),
                 None => self.delete.push(Arc::clone(terminated)),
             }
         }
@@ -290,9 +292,7 @@ impl<'a> PodChanges<'a> {
             let new_pod = active.iter().find(|pod| self.is_new(pod)).map(|pod| Arc::clone(pod));
             unavailable += i32::from(!has_available_pod);
             match (old_pod, new_pod) {
-                (Some(old_pod), Some(next_available)) if self.is_available(&next_available) => {
-                    self.delete.push(old_pod)
-                }
+                (Some(old_pod), Some(replacement)) if self.is_available(&replacement) => self.delete.push(old_pod),
                 (Some(_), Some(_)) => surging += 1,
                 (Some(old_pod), None) => old.push((entry.name, has_available_pod, old_pod)),
                 _ => {}
@@ -314,9 +314,10 @@ impl<'a> PodChanges<'a> {
         }
     }
 
+    /// Returns the step that creates pods and the step that deletes them.
     fn steps(&self, spec: &PodSpec) -> (Step, Step) {
         let set_ref = reference(self.set);
-        let batch = if self.create.is_empty() { 0 } else { batch_size(&self.set.spec.template, BURST) };
+        let batch = if self.create.is_empty() { 0 } else { batch_size(&self.set.spec.template, BURST_REPLICAS) };
         let create = self.create.iter().take(batch).map(|node| {
             Write::create(&new_pod(self.set, spec, self.hash, node)).with_events(
                 set_ref.clone(),
@@ -325,13 +326,14 @@ impl<'a> PodChanges<'a> {
             )
         });
         let mut seen = BTreeSet::new();
-        let delete = self.delete.iter().filter(|pod| seen.insert(object::uid(&***pod))).take(BURST).map(|pod| {
-            Write::delete(ObjectRef::of(&**pod), DeleteOptions::uid(object::uid(&**pod))).with_events(
-                set_ref.clone(),
-                Some(EventNote::normal("SuccessfulDelete", format!("Deleted pod: {}", object::name(&**pod)))),
-                Some(EventNote::warning("FailedDelete", "Error deleting: {}")),
-            )
-        });
+        let delete =
+            self.delete.iter().filter(|pod| seen.insert(object::uid(&***pod))).take(BURST_REPLICAS).map(|pod| {
+                Write::delete(ObjectRef::of(&**pod), DeleteOptions::uid(object::uid(&**pod))).with_events(
+                    set_ref.clone(),
+                    Some(EventNote::normal("SuccessfulDelete", format!("Deleted pod: {}", object::name(&**pod)))),
+                    Some(EventNote::warning("FailedDelete", "Error deleting: {}")),
+                )
+            });
         let delete = delete.collect();
         (Step::slow_start(create.collect()), Step::parallel(delete))
     }
@@ -356,9 +358,9 @@ fn termination_event(pod: &Pod) -> Option<EventNote> {
 fn new_pod(set: &DaemonSet, spec: &PodSpec, hash: &str, node: &str) -> WholePod {
     let template_meta = set.spec.template.metadata.clone().unwrap_or_default();
     let mut labels = template_meta.labels.unwrap_or_default();
-    labels.insert(HASH.to_owned(), hash.to_owned());
-    if let Some(generation) = object::annotation(set, GENERATION) {
-        labels.insert(POD_GENERATION.to_owned(), generation.to_owned());
+    labels.insert(REVISION_HASH_LABEL.to_owned(), hash.to_owned());
+    if let Some(generation) = object::annotation(set, TEMPLATE_GENERATION_ANNOTATION) {
+        labels.insert(TEMPLATE_GENERATION_LABEL.to_owned(), generation.to_owned());
     }
     let metadata = ObjectMeta {
         generate_name: Some(format!("{}-", object::name(set))),
@@ -405,7 +407,7 @@ fn status(input: &Input<'_>, entries: &[NodePods<'_>], hash: &str) -> (DaemonSet
         };
         status.current_number_scheduled += 1;
         status.number_ready += i32::from(pod_util::is_ready(pod));
-        updated += i32::from(object::label(&**pod, HASH) == Some(hash));
+        updated += i32::from(object::label(&**pod, REVISION_HASH_LABEL) == Some(hash));
         match pod_util::availability(pod, set.spec.min_ready_seconds.unwrap_or(0), input.now) {
             Availability::Available => available += 1,
             Availability::In(delay) => next_available = earliest(next_available, Some(delay)),

@@ -150,7 +150,7 @@ fn assemble(input: &Input<'_>, rollout: &Rollout<'_>, claims: Vec<Write>, cleanu
         return plan.then(Step::parallel(status.into_iter().collect())).then(Step::parallel(rollout.set_writes()));
     }
     let status = match rollout.revision() {
-        Some(number) => Some(with_revision(input.deployment, status, number)),
+        Some(number) => Some(with_revision_annotation(input.deployment, status, number)),
         None => status,
     };
     let (sets, status) = (Step::parallel(rollout.set_writes()), Step::parallel(status.into_iter().collect()));
@@ -158,7 +158,7 @@ fn assemble(input: &Input<'_>, rollout: &Rollout<'_>, claims: Vec<Write>, cleanu
 }
 
 /// Adds the revision annotation to the status write. A separate annotation update would bump the generation.
-fn with_revision(deployment: &Deployment, status: Option<Write>, number: &str) -> Write {
+fn with_revision_annotation(deployment: &Deployment, status: Option<Write>, number: &str) -> Write {
     let mut patch = match status.map(|write| write.action) {
         Some(Action::Merge { patch, .. }) => patch,
         _ => json!({}),
@@ -197,7 +197,7 @@ fn claim_sets(input: &Input<'_>, selector: &Selector) -> ClaimedSets {
 impl<'a> Rollout<'a> {
     fn new(deployment: &'a Deployment, mut owned: Vec<Arc<ReplicaSet>>) -> Rollout<'a> {
         // Oldest first, the order in which old ReplicaSets scale down.
-        owned.sort_by(|a, b| age(a).cmp(&age(b)));
+        owned.sort_by(|a, b| creation_order(a).cmp(&creation_order(b)));
         let new = owned.iter().position(|set| revision::has_template(set, deployment));
         let sets = owned.into_iter().map(|observed| PlannedSet { set: (*observed).clone(), observed }).collect();
         Rollout { deployment, limits: Limits::of(deployment), sets, new, created: None, collision: false }
@@ -300,7 +300,7 @@ impl<'a> Rollout<'a> {
             self.old().map(|(_, entry)| entry).filter(|entry| !object::is_deleting(&*entry.observed)).collect();
         let surplus = old.len().saturating_sub(limit);
         old.sort_by_key(|entry| revision::revision_of(&entry.set));
-        let idle = |entry: &&&PlannedSet| {
+        let is_idle = |entry: &&&PlannedSet| {
             let status = entry.observed.status.as_ref();
             let is_observed = status.and_then(|s| s.observed_generation) >= entry.observed.metadata.generation;
             entry.planned_replicas() == 0
@@ -308,14 +308,15 @@ impl<'a> Rollout<'a> {
                 && status.is_none_or(|s| s.replicas == 0)
                 && is_observed
         };
-        let removable = old.iter().take(surplus).filter(idle);
+        let removable = old.iter().take(surplus).filter(is_idle);
         removable
             .map(|entry| Write::delete(ObjectRef::of(&entry.set), DeleteOptions::uid(object::uid(&entry.set))))
             .collect()
     }
 }
 
-fn age(set: &ReplicaSet) -> (Option<Timestamp>, &str) {
+/// Sort key: oldest first, then by name.
+fn creation_order(set: &ReplicaSet) -> (Option<Timestamp>, &str) {
     (set.metadata.creation_timestamp.as_ref().map(|t| t.0), object::name(set))
 }
 

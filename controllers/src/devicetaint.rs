@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The DeviceTaintRule condition type.
-const IN_PROGRESS: &str = "EvictionInProgress";
+const EVICTION_IN_PROGRESS: &str = "EvictionInProgress";
 /// Minimum interval between status updates of a rule.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -86,7 +86,8 @@ pub struct RuleInput<'a> {
 pub fn plan_rule(input: &RuleInput<'_>) -> Plan {
     let rule = input.rule;
     let mut conditions = rule.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
-    let old = conditions.iter().position(|item| item.type_ == IN_PROGRESS).map(|index| conditions.remove(index));
+    let old =
+        conditions.iter().position(|item| item.type_ == EVICTION_IN_PROGRESS).map(|index| conditions.remove(index));
     let current = old.as_ref().filter(|old| old.observed_generation == rule.metadata.generation);
     let previous_reason = current.map_or("", |old| &old.reason);
     let active = input.pods.iter().filter(|pod| pod_util::is_active(pod));
@@ -128,7 +129,7 @@ pub fn plan_rule(input: &RuleInput<'_>) -> Plan {
         return Plan::nothing().requeue_after(Some(delay));
     }
     conditions.push(Condition {
-        type_: IN_PROGRESS.to_owned(),
+        type_: EVICTION_IN_PROGRESS.to_owned(),
         status: status.to_owned(),
         reason: reason.to_owned(),
         message,
@@ -186,7 +187,8 @@ mod tests {
             let spec = json!({"deviceSelector": {}, "taint": {"key": "k", "effect": effect}});
             let mut conditions = Vec::new();
             if let Some(reason) = previous_reason.as_str() {
-                conditions.push(json!({"type": IN_PROGRESS, "status": "False", "reason": reason, "message": "",
+                conditions
+                    .push(json!({"type": EVICTION_IN_PROGRESS, "status": "False", "reason": reason, "message": "",
                     "observedGeneration": 1, "lastTransitionTime": time(5)}));
             }
             let rule =

@@ -24,7 +24,8 @@ use crate::{
     },
 };
 
-const ALLOWED: &str = "DisruptionAllowed";
+/// The PodDisruptionBudget condition type.
+const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
 
 /// An evicted pod that still exists after this long no longer counts as disrupted.
 const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
@@ -55,7 +56,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
         is_pending
     });
     let counts = pod_counts(input);
-    let healthy = healthy(input.pods, &disrupted);
+    let healthy = count_healthy(input.pods, &disrupted);
     let (expected, desired) = *counts.as_ref().unwrap_or(&(0, 0));
     let allowed = if expected > 0 { (healthy - desired).max(0) } else { 0 };
     let (status, reason, message) = match &counts {
@@ -125,7 +126,7 @@ fn warning(input: &Input<'_>) -> Option<EventNote> {
     Some(EventNote::warning("UnmanagedPods", message))
 }
 
-fn healthy(pods: &[Arc<Pod>], disrupted: &BTreeMap<String, Time>) -> i32 {
+fn count_healthy(pods: &[Arc<Pod>], disrupted: &BTreeMap<String, Time>) -> i32 {
     let is_healthy = |pod: &&Arc<Pod>| {
         !object::is_deleting(&***pod)
             && !disrupted.contains_key(object::name(&***pod))
@@ -142,15 +143,18 @@ fn condition(
     generation: Option<i64>,
     now: Timestamp,
 ) -> Condition {
-    let previous =
-        old.conditions.iter().flatten().find(|previous| previous.type_ == ALLOWED && previous.status == status);
+    let previous = old
+        .conditions
+        .iter()
+        .flatten()
+        .find(|previous| previous.type_ == DISRUPTION_ALLOWED && previous.status == status);
     Condition {
         last_transition_time: previous.map_or(Time(now), |previous| previous.last_transition_time.clone()),
         message: message.to_owned(),
         observed_generation: generation,
         reason: reason.to_owned(),
         status: status.to_owned(),
-        type_: ALLOWED.to_owned(),
+        type_: DISRUPTION_ALLOWED.to_owned(),
     }
 }
 

@@ -53,7 +53,7 @@ fn labels(service: &Service, extra: &[(&str, &str)]) -> Labels {
     labels
 }
 
-/// The pod's addresses of one family, as `status` shows them.
+/// Returns the pod's IP address of one family.
 pub fn address(pod: &Pod, family: Family) -> Option<&str> {
     let status = pod.status.as_ref()?;
     let listed = status.pod_ips.iter().flatten().map(|ip| ip.ip.as_str());
@@ -104,7 +104,7 @@ fn hostname(pod: &Pod, service: &Service) -> Option<String> {
     spec.hostname.clone().filter(|h| is_subdomain && !h.is_empty())
 }
 
-pub fn target(pod: &Pod) -> ObjectReference {
+pub fn target_ref(pod: &Pod) -> ObjectReference {
     ObjectReference {
         kind: Some("Pod".to_owned()),
         namespace: pod.metadata.namespace.clone(),

@@ -12,7 +12,7 @@ use crate::framework::plan::{Plan, Step, Write, value};
 
 const DANGLING: &str = "Dangling";
 
-pub fn level(schema: &FlowSchema) -> &str {
+pub fn priority_level_name(schema: &FlowSchema) -> &str {
     &schema.spec.priority_level_configuration.name
 }
 
@@ -29,7 +29,7 @@ pub fn plan(schema: &FlowSchema, has_level: bool, now: Timestamp) -> Plan {
         conditions.iter().position(|condition| condition.type_ == DANGLING).map(|index| conditions.remove(index));
     let has_changed = previous.as_ref().and_then(|previous| previous.status.as_deref()) != Some(status);
     let since = previous.and_then(|previous| previous.last_transition_time).filter(|_| !has_changed);
-    let name = level(schema);
+    let name = priority_level_name(schema);
     conditions.push(FlowSchemaCondition {
         type_: DANGLING.to_owned(),
         status: Some(status.to_owned()),

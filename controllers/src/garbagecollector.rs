@@ -13,7 +13,7 @@ use crate::framework::plan::{EventNote, ObjectRef, Plan, Step, Subresource, Writ
 
 /// The state of an owner, confirmed with the API server where it matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Owner {
+pub enum OwnerState {
     Alive,
     /// In foreground deletion, waiting for its dependents.
     Waiting,
@@ -39,7 +39,7 @@ pub struct Input<'a> {
     /// Freshly read from the API server.
     pub metadata: &'a Metadata,
     /// The state of each of `metadata.owner_references`, in order.
-    pub owners: &'a [Owner],
+    pub owners: &'a [OwnerState],
     /// The object's dependents. Needed while it is orphaning or in foreground deletion, or its owner is waiting.
     pub dependents: &'a [Dependent],
     /// Whether the object is part of a foreground deletion cycle.
@@ -65,20 +65,23 @@ pub fn plan(input: &Input<'_>) -> Plan {
 
 /// Deletes an object without live owners. If one remains, only removes the dangling references.
 fn collect_if_unowned(input: &Input<'_>) -> Plan {
-    let any_owner = |state: Owner| input.owners.contains(&state);
+    let any_owner = |state: OwnerState| input.owners.contains(&state);
     let warnings = warn_invalid_namespace(input);
     // Leave the object alone if an owner cannot be resolved.
-    if any_owner(Owner::Unresolvable) || any_owner(Owner::Unknown) || input.owners.iter().all(|o| *o == Owner::Alive) {
+    if any_owner(OwnerState::Unresolvable)
+        || any_owner(OwnerState::Unknown)
+        || input.owners.iter().all(|o| *o == OwnerState::Alive)
+    {
         return warnings;
     }
     let references = &input.metadata.owner_references;
-    if any_owner(Owner::Alive) {
-        let alive = references.iter().zip(input.owners).filter(|(_, o)| **o == Owner::Alive);
+    if any_owner(OwnerState::Alive) {
+        let alive = references.iter().zip(input.owners).filter(|(_, o)| **o == OwnerState::Alive);
         let remaining: Vec<OwnerReference> = alive.map(|(r, _)| r.clone()).collect();
         return warnings.then(single_step(set_owners(&input.target, input.metadata, &remaining)));
     }
     let has_finalizer = |finalizer: &str| input.metadata.finalizers.iter().any(|f| f == finalizer);
-    let policy = if any_owner(Owner::Waiting) && !input.dependents.is_empty() {
+    let policy = if any_owner(OwnerState::Waiting) && !input.dependents.is_empty() {
         // Foreground deletion cascades to this object's dependents.
         Propagation::Foreground
     } else if has_finalizer(ORPHAN) {
@@ -115,7 +118,7 @@ fn warn_invalid_namespace(input: &Input<'_>) -> Plan {
         field_path: None,
     };
     let owners = input.metadata.owner_references.iter().zip(input.owners);
-    let invalid = owners.filter(|(_, state)| matches!(state, Owner::OtherNamespace | Owner::Unresolvable));
+    let invalid = owners.filter(|(_, state)| matches!(state, OwnerState::OtherNamespace | OwnerState::Unresolvable));
     invalid.fold(Plan::nothing(), |plan, (owner, _)| {
         let OwnerReference { api_version, kind, name, uid, .. } = owner;
         let message = format!(
@@ -128,9 +131,9 @@ fn warn_invalid_namespace(input: &Input<'_>) -> Plan {
 /// Orphans every dependent, then removes the finalizer.
 fn orphan(input: &Input<'_>) -> Plan {
     let uid = &input.metadata.uid;
-    let release =
+    let owned_dependents =
         input.dependents.iter().filter(|dependent| dependent.metadata.owner_references.iter().any(|o| o.uid == *uid));
-    let releases = release.map(|dependent| {
+    let releases = owned_dependents.map(|dependent| {
         let remaining: Vec<OwnerReference> =
             dependent.metadata.owner_references.iter().filter(|o| o.uid != *uid).cloned().collect();
         set_owners(&dependent.target, &dependent.metadata, &remaining)

@@ -114,37 +114,37 @@ pub fn certificate_refs(graph: GatewayGraph<'_>) -> BTreeSet<CertificateRef> {
 
 pub fn plan(input: &Input<'_>) -> Plan {
     let (graph, mut route_index) = (input.graph, RouteIndex::default());
-    let mut writes: Vec<Write> = classes(input);
+    let mut writes: Vec<Write> = plan_classes(input);
     for route in graph.routes() {
         writes.extend(route_index.route(input, route));
     }
-    writes.extend(policies(input, &route_index));
+    writes.extend(plan_policies(input, &route_index));
     let gateways = graph.gateways();
-    let served: Vec<&Value> = gateways.iter().copied().filter(|gateway| accepted(gateway).is_ok()).collect();
+    let served: Vec<&Value> = gateways.iter().copied().filter(|gateway| accepted_reason(gateway).is_ok()).collect();
     let (addresses, address_writes) = addresses::plan(&served, &input.cluster);
     writes.extend(address_writes);
     for gateway in gateways {
-        let existing = addresses.get(meta::uid(gateway)).map(Vec::as_slice).unwrap_or_default();
-        let new = status_of_gateway(input, &route_index, gateway, existing);
+        let assigned_addresses = addresses.get(meta::uid(gateway)).map(Vec::as_slice).unwrap_or_default();
+        let new = status_of_gateway(input, &route_index, gateway, assigned_addresses);
         writes.extend(update_status(kind("gateways"), gateway, &new));
     }
     Plan::nothing().then(Step::parallel(writes))
 }
 
 /// Creates the default GatewayClass if it is missing, and accepts this controller's classes.
-fn classes(input: &Input<'_>) -> Vec<Write> {
+fn plan_classes(input: &Input<'_>) -> Vec<Write> {
     let (gateway_classes, class_kind) = (input.graph.list_objects("gatewayclasses"), kind("gatewayclasses"));
     let exists = gateway_classes.iter().any(|class| meta::name(class) == CLASS);
     let default_class = json!({"metadata": {"name": CLASS}, "spec": {"controllerName": CONTROLLER}});
-    let new = (!exists).then(|| Write::create_dynamic(class_kind, default_class));
+    let create_default = (!exists).then(|| Write::create_dynamic(class_kind, default_class));
     let managed = gateway_classes.into_iter().filter(|class| str_field(&class["spec"], "controllerName") == CONTROLLER);
-    let entries = managed.filter_map(|class| {
+    let status_writes = managed.filter_map(|class| {
         let existing = &class["status"]["conditions"];
         let features: Vec<Value> = FEATURES.iter().map(|name| json!({"name": name})).collect();
         let conditions = conditions(class, existing, &[("Accepted", Ok("Accepted"))], input.now);
         update_status(class_kind, class, &json!({"conditions": conditions, "supportedFeatures": features}))
     });
-    new.into_iter().chain(entries).collect()
+    create_default.into_iter().chain(status_writes).collect()
 }
 
 /// Facts collected while processing routes.
@@ -157,9 +157,10 @@ struct RouteIndex<'a> {
 }
 
 impl<'a> RouteIndex<'a> {
+    /// Records a route's attachments. Returns the write of its status, if that changed.
     fn route(&mut self, input: &Input<'a>, route: Route<'a>) -> Option<Write> {
         let (graph, mut entries, mut attached_listeners) = (input.graph, Vec::new(), BTreeSet::new());
-        let resolved = resolved(input, route);
+        let resolved = resolved_refs_reason(input, route);
         for (parent, gateway) in graph.parents(route) {
             let attached = graph.attach(route, (parent, gateway));
             let gateway = (meta::namespace(gateway), meta::name(gateway));
@@ -178,7 +179,7 @@ impl<'a> RouteIndex<'a> {
 }
 
 /// Returns a route's `ResolvedRefs` reason.
-fn resolved(input: &Input<'_>, route: Route<'_>) -> Result<&'static str, &'static str> {
+fn resolved_refs_reason(input: &Input<'_>, route: Route<'_>) -> Result<&'static str, &'static str> {
     for rule in route.rules() {
         let backends = items(rule, "backendRefs");
         let filters = items(rule, "filters").iter().chain(backends.iter().flat_map(|target| items(target, "filters")));
@@ -202,7 +203,7 @@ fn resolved(input: &Input<'_>, route: Route<'_>) -> Result<&'static str, &'stati
 }
 
 /// Computes BackendTLSPolicy statuses. Of two policies with the same target, the older wins.
-fn policies(input: &Input<'_>, route_index: &RouteIndex<'_>) -> Vec<Write> {
+fn plan_policies(input: &Input<'_>, route_index: &RouteIndex<'_>) -> Vec<Write> {
     let (mut claimed_targets, mut writes) = (BTreeSet::new(), Vec::new());
     for policy in input.graph.list_objects("backendtlspolicies") {
         let namespace = meta::namespace(policy);
@@ -244,7 +245,7 @@ fn policies(input: &Input<'_>, route_index: &RouteIndex<'_>) -> Vec<Write> {
 }
 
 /// Returns a Gateway's `Accepted` reason.
-fn accepted(gateway: &Value) -> Result<&'static str, &'static str> {
+fn accepted_reason(gateway: &Value) -> Result<&'static str, &'static str> {
     let (spec, listeners) = (&gateway["spec"], listeners(gateway));
     let is_ip = |address: &Value| non_empty_str(address, "type").is_none_or(|kind| kind == "IPAddress");
     if spec["infrastructure"]["parametersRef"].is_object() {
@@ -263,11 +264,11 @@ fn accepted(gateway: &Value) -> Result<&'static str, &'static str> {
 fn status_of_gateway(input: &Input<'_>, route_index: &RouteIndex<'_>, gateway: &Value, addresses: &[String]) -> Value {
     let requested = items(&gateway["spec"], "addresses").iter().filter_map(|address| non_empty_str(address, "value"));
     let requested: Vec<&str> = requested.collect();
-    let exists = |requested: &&str| addresses.iter().any(|address| address == requested);
-    let (programmed, published) = match accepted(gateway) {
+    let is_assigned = |requested: &&str| addresses.iter().any(|address| address == requested);
+    let (programmed, published) = match accepted_reason(gateway) {
         Err(_) => (Err("Invalid"), Vec::new()),
         Ok(_) if addresses.is_empty() => (Err("AddressNotAssigned"), Vec::new()),
-        Ok(_) if !requested.iter().all(exists) => (Err("AddressNotUsable"), Vec::new()),
+        Ok(_) if !requested.iter().all(is_assigned) => (Err("AddressNotUsable"), Vec::new()),
         Ok(_) if requested.is_empty() => {
             (Ok("Programmed"), addresses.iter().take(MAX_STATUS_ENTRIES).map(|address| &**address).collect())
         }
@@ -275,7 +276,7 @@ fn status_of_gateway(input: &Input<'_>, route_index: &RouteIndex<'_>, gateway: &
     };
     let published: Vec<Value> =
         published.into_iter().map(|address| json!({"type": "IPAddress", "value": address})).collect();
-    let results = [("Accepted", accepted(gateway)), ("Programmed", programmed)];
+    let results = [("Accepted", accepted_reason(gateway)), ("Programmed", programmed)];
     let gateway_listeners = listeners(gateway);
     let mut new = gateway["status"].clone();
     new["addresses"] = published.into();

@@ -24,9 +24,9 @@ pub mod controller;
 mod replica_calculator;
 
 /// How often each HPA is reconciled.
-pub const PERIOD: Duration = Duration::from_secs(15);
+pub const SYNC_PERIOD: Duration = Duration::from_secs(15);
 /// The default scale-down stabilization window, in seconds.
-const DEFAULT_SCALE_DOWN_WINDOW: i32 = 300;
+const DEFAULT_SCALE_DOWN_WINDOW_SECONDS: i32 = 300;
 
 /// The condition that marks a target that the HPA scaled to zero. A target scaled to zero by a user stays there.
 const SCALED_TO_ZERO: &str = "ScaledToZero";
@@ -35,7 +35,7 @@ const SCALED_TO_ZERO: &str = "ScaledToZero";
 pub struct Target {
     pub resource: ObjectRef,
     /// Its resource version, so that a concurrent resize is not overwritten.
-    pub version: String,
+    pub resource_version: String,
     pub replicas: i32,
 }
 
@@ -169,7 +169,7 @@ impl StatusBuilder<'_> {
         };
         // A single high or low reading must not change the size.
         let lowest = recent(true, 0).min().unwrap_or(desired);
-        let highest = recent(false, DEFAULT_SCALE_DOWN_WINDOW).max().unwrap_or(desired);
+        let highest = recent(false, DEFAULT_SCALE_DOWN_WINDOW_SECONDS).max().unwrap_or(desired);
         let stabilized = current.clamp(lowest, highest);
         let (reason, detail) = match stabilized == desired {
             true => ("ReadyForNewScale", "recommended size matches current size"),
@@ -210,7 +210,7 @@ impl StatusBuilder<'_> {
     fn finish(self, plan: Plan) -> Plan {
         let hpa = self.input.hpa;
         let write = Write::status(hpa, &value(&hpa.status), &value(&self.status));
-        plan.then(Step::parallel(write.into_iter().collect())).requeue_after(Some(PERIOD))
+        plan.then(Step::parallel(write.into_iter().collect())).requeue_after(Some(SYNC_PERIOD))
     }
 }
 
@@ -308,8 +308,8 @@ pub fn plan(input: &Input<'_>, history: &mut History) -> Plan {
     builder.set_condition("AbleToScale", true, "SucceededRescale", &message);
     builder.set_scaled_to_zero(bounded == 0 && can_scale_from_zero);
     builder.status.last_scale_time = Some(Time(now));
-    let size = json!({"metadata": {"resourceVersion": target.version}, "spec": {"replicas": bounded}});
-    let rescale = Write::merge(target.resource.clone(), Subresource::Scale, size).with_events(
+    let scale_patch = json!({"metadata": {"resourceVersion": target.resource_version}, "spec": {"replicas": bounded}});
+    let rescale = Write::merge(target.resource.clone(), Subresource::Scale, scale_patch).with_events(
         reference(hpa),
         Some(EventNote::normal("SuccessfulRescale", format!("New size: {bounded}; reason: {detail}"))),
         Some(EventNote::warning("FailedRescale", format!("New size: {bounded}; reason: {detail}; error: {{}}"))),
@@ -341,6 +341,7 @@ fn scale_limit(
     let configured = rules.and_then(|rules| rules.policies.as_deref()).filter(|policies| !policies.is_empty());
     let limits: Vec<i32> = match configured {
         Some(policies) => policies.iter().map(|item| policy(&item.type_, item.value, item.period_seconds)).collect(),
+        // Kubernetes' default policies: up by 4 pods or 100%, and down by 100%, every 15 seconds.
         None if scales_up => vec![policy("Pods", 4, 15), policy("Percent", 100, 15)],
         None => vec![policy("Percent", 100, 15)],
     };

@@ -16,7 +16,7 @@ use shared::ingress::{Annotations, AuthServer, is_served, service_guards};
 use crate::framework::plan::{EventNote, Plan, Step, Write, reference, value};
 
 /// The ports on which nodes serve Ingresses.
-pub const PORTS: [i32; 2] = [80, 443];
+pub const INGRESS_PORTS: [i32; 2] = [80, 443];
 
 /// An Ingress can have thousands of invalid paths.
 const MAX_PATH_EVENTS: usize = 16;
@@ -30,7 +30,7 @@ pub struct IngressContext<'a> {
     pub services: &'a [Arc<Service>],
     /// The node addresses.
     pub addresses: &'a [String],
-    /// A Service that occupies one of [`PORTS`].
+    /// One of [`INGRESS_PORTS`] that a Service occupies, and that Service.
     pub port_owner: Option<(i32, Key)>,
 }
 

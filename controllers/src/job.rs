@@ -25,7 +25,7 @@ use crate::framework::{
     pod_util,
 };
 pub use pods::PodBackoff;
-use pods::index;
+use pods::completion_index;
 use policy::FailureAction;
 use shared::views::pod::Pod;
 
@@ -34,12 +34,12 @@ mod pods;
 mod policy;
 
 /// Stays on a pod until it is counted.
-const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
+const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
 const CONTROLLER_NAME: &str = "kubernetes.io/job-controller";
 
 /// The maximum number of pods that one plan creates.
-const BURST: usize = 500;
+const MAX_CREATES_PER_SYNC: usize = 500;
 
 /// The observed state of one Job.
 pub struct Input<'a> {
@@ -61,7 +61,7 @@ pub fn name_of(pod: &Pod) -> Option<&str> {
 }
 
 fn is_tracked(pod: &Pod) -> bool {
-    pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER)
+    pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == TRACKING_FINALIZER)
 }
 
 /// Selects pods by the job name label.
@@ -77,8 +77,8 @@ pub fn remove_finalizers<'p>(pods: impl IntoIterator<Item = &'p Arc<Pod>>) -> St
 
 /// Adds or removes the tracking finalizer.
 fn set_finalizer(pod: &Pod, is_present: bool) -> Write {
-    let others = pod.metadata.finalizers.iter().flatten().filter(|finalizer| *finalizer != FINALIZER);
-    let tracking = is_present.then(|| FINALIZER.to_owned());
+    let others = pod.metadata.finalizers.iter().flatten().filter(|finalizer| *finalizer != TRACKING_FINALIZER);
+    let tracking = is_present.then(|| TRACKING_FINALIZER.to_owned());
     let finalizers: Vec<String> = others.cloned().chain(tracking).collect();
     let meta = &pod.metadata;
     let patch =
@@ -104,7 +104,7 @@ pub fn plan(base: Plan, input: &Input<'_>) -> Plan {
         return expire(plan.then(remove_finalizers(&owned)), job, spec, since, input.now);
     }
     let mut sync = JobSync::new(input, spec, owned);
-    sync.count();
+    sync.count_terminated_pods();
     sync.advance();
     let JobSync { status, owned, steps, note, after, .. } = sync;
     let write = Write::status(job, &value(&job.status), &value(&status));
@@ -178,9 +178,9 @@ struct JobSync<'a> {
 impl<'a> JobSync<'a> {
     fn new(input: &Input<'a>, spec: &'a JobSpec, owned: Vec<Arc<Pod>>) -> JobSync<'a> {
         let status = input.job.status.clone().unwrap_or_default();
-        let read =
+        let parse_indexes =
             |text: &Option<String>| Indexes::parse(text.as_deref().unwrap_or_default(), i64::MAX).unwrap_or_default();
-        let (completed, failed_set) = (read(&status.completed_indexes), read(&status.failed_indexes));
+        let (completed, failed_set) = (parse_indexes(&status.completed_indexes), parse_indexes(&status.failed_indexes));
         let Input { job, now, backoff: pod_backoff, .. } = *input;
         JobSync {
             job,
@@ -207,7 +207,7 @@ impl<'a> JobSync<'a> {
     }
 
     /// Counts the pods that terminated since the last reconcile.
-    fn count(&mut self) {
+    fn count_terminated_pods(&mut self) {
         let tracked: HashSet<&str> = self.owned.iter().filter(|p| is_tracked(p)).map(|p| object::uid(&**p)).collect();
         let mut uncounted = self.status.uncounted_terminated_pods.take().unwrap_or_default();
         let move_to_counter = |pods: &mut Option<Vec<String>>, total: &mut Option<i32>| {
@@ -228,8 +228,8 @@ impl<'a> JobSync<'a> {
             if succeeded.contains(&uid) || failed.contains(&uid) {
                 continue;
             }
-            let index =
-                index(pod).filter(|index| self.completions().is_none_or(|completion_count| *index < completion_count));
+            let index = completion_index(pod)
+                .filter(|index| self.completions().is_none_or(|completion_count| *index < completion_count));
             if is_indexed && index.is_none() {
                 continue;
             }
@@ -244,7 +244,7 @@ impl<'a> JobSync<'a> {
                 FailureAction::Ignore => continue,
                 FailureAction::Count => {
                     if let (Some(index), Some(limit)) = (index, spec.backoff_limit_per_index)
-                        && pods::failures(pod) >= limit
+                        && pods::index_failure_count(pod) >= limit
                         && !is_finishing
                     {
                         self.failed_indexes.insert(index);
@@ -301,17 +301,17 @@ impl<'a> JobSync<'a> {
             }
             None if is_suspended => {
                 self.status.start_time = None;
-                self.remove(&active, true);
-                self.suspend("True", "JobSuspended", EventNote::normal("Suspended", "Job suspended"));
+                self.delete_pods(&active, true);
+                self.set_suspended_condition("True", "JobSuspended", EventNote::normal("Suspended", "Job suspended"));
                 0
             }
             None => {
                 if true_condition(&self.job.status, &["Suspended"]).is_some() {
-                    self.suspend("False", "JobResumed", EventNote::normal("Resumed", "Job resumed"));
+                    self.set_suspended_condition("False", "JobResumed", EventNote::normal("Resumed", "Job resumed"));
                     self.status.start_time = None;
                 }
                 self.status.start_time.get_or_insert(Time(self.now));
-                self.after = earliest(self.after, self.deadline());
+                self.after = earliest(self.after, self.time_until_deadline());
                 self.manage_pods(&active, terminating)
             }
         };
@@ -337,15 +337,16 @@ impl<'a> JobSync<'a> {
         }
         let [succeeded, failed] = self.totals();
         let limit = spec.backoff_limit.unwrap_or(6);
-        let restarts = active.iter().flat_map(|pod| pod_util::containers(pod)).map(|item| item.restart_count);
+        let restarts = active.iter().flat_map(|pod| pod_util::container_statuses(pod)).map(|item| item.restart_count);
         let restarts = restarts.fold(0, i32::saturating_add);
         let counts_restarts =
             spec.template.spec.as_ref().and_then(|s| s.restart_policy.as_deref()) == Some("OnFailure");
         if failed > limit || counts_restarts && restarts > 0 && restarts >= limit {
             return JobOutcome::failure("BackoffLimitExceeded", "Job has reached the specified backoff limit");
         }
-        let is_past_deadline =
-            spec.suspend != Some(true) && spec.active_deadline_seconds.is_some() && self.deadline().is_none();
+        let is_past_deadline = spec.suspend != Some(true)
+            && spec.active_deadline_seconds.is_some()
+            && self.time_until_deadline().is_none();
         if is_past_deadline && self.status.start_time.is_some() {
             return JobOutcome::failure("DeadlineExceeded", "Job was active longer than specified deadline");
         }
@@ -362,7 +363,9 @@ impl<'a> JobSync<'a> {
             return JobOutcome::failure("FailedIndexes", "Job has failed indexes");
         }
         // Failure criteria take precedence over success criteria.
-        if let Some(rule) = self.is_indexed().then(|| policy::success(spec, &self.completed_indexes)).flatten() {
+        if let Some(rule) =
+            self.is_indexed().then(|| policy::matching_success_rule(spec, &self.completed_indexes)).flatten()
+        {
             return JobOutcome::success("SuccessPolicy", &format!("Matched rules at index {rule}"));
         }
         let reached = || JobOutcome::success("CompletionsReached", "Reached expected number of succeeded pods");
@@ -374,7 +377,7 @@ impl<'a> JobSync<'a> {
     }
 
     /// Returns the time left until `activeDeadlineSeconds`, or `None` if it is unset or exceeded.
-    fn deadline(&self) -> Option<Duration> {
+    fn time_until_deadline(&self) -> Option<Duration> {
         let span = Duration::from_secs(self.spec.active_deadline_seconds?.unsigned_abs());
         pod_util::remaining(self.status.start_time.as_ref()?.0, span, self.now)
     }
@@ -382,17 +385,17 @@ impl<'a> JobSync<'a> {
     /// Sets the interim condition, and the terminal one once all pods have terminated.
     fn finish(&mut self, outcome: &JobOutcome, active: &[Arc<Pod>], terminating: usize) {
         self.status.start_time.get_or_insert(Time(self.now));
-        let [target, last] =
+        let [interim_type, terminal_type] =
             if outcome.succeeded { ["SuccessCriteriaMet", "Complete"] } else { ["FailureTarget", "Failed"] };
-        self.set_condition(target, "True", &outcome.reason, &outcome.message);
+        self.set_condition(interim_type, "True", &outcome.reason, &outcome.message);
         // Pods stopped because the Job failed count as failures.
-        self.remove(active, outcome.succeeded);
+        self.delete_pods(active, outcome.succeeded);
         let uncounted = self.status.uncounted_terminated_pods.as_ref();
         let has_uncounted = uncounted.is_some_and(|pods| pods.succeeded.is_some() || pods.failed.is_some());
         if has_uncounted || terminating > 0 || !active.is_empty() {
             return;
         }
-        self.set_condition(last, "True", &outcome.reason, &outcome.message);
+        self.set_condition(terminal_type, "True", &outcome.reason, &outcome.message);
         if outcome.succeeded {
             self.status.completion_time = Some(Time(self.now));
             self.note = Some(EventNote::normal("Completed", "Job completed"));
@@ -401,7 +404,7 @@ impl<'a> JobSync<'a> {
         }
     }
 
-    fn suspend(&mut self, status: &str, reason: &str, note: EventNote) {
+    fn set_suspended_condition(&mut self, status: &str, reason: &str, note: EventNote) {
         if self.set_condition("Suspended", status, reason, &note.message) {
             self.note = Some(note);
         }
@@ -426,7 +429,7 @@ impl<'a> JobSync<'a> {
     }
 
     /// Deletes pods. With `untrack`, they count as neither succeeded nor failed.
-    fn remove(&mut self, pods: &[Arc<Pod>], untrack: bool) {
+    fn delete_pods(&mut self, pods: &[Arc<Pod>], untrack: bool) {
         if untrack {
             self.steps.push(remove_finalizers(pods));
         }
@@ -460,7 +463,7 @@ impl<'a> JobSync<'a> {
         let untracked = active.iter().filter(|pod| !is_tracked(pod)).filter(is_retained);
         self.steps.push(Step::parallel(untracked.map(|pod| set_finalizer(pod, true)).collect()));
         let running = active.len() - surplus.len();
-        self.remove(&surplus, true);
+        self.delete_pods(&surplus, true);
         // With `podReplacementPolicy: Failed`, a terminating pod keeps its slot.
         let waits_for_termination = spec.pod_replacement_policy.as_deref() == Some("Failed");
         let occupied = if waits_for_termination { running + terminating } else { running };
@@ -468,11 +471,11 @@ impl<'a> JobSync<'a> {
         if missing == 0 {
             return running;
         }
-        let missing = missing.min(batch_size(&spec.template, BURST));
+        let missing = missing.min(batch_size(&spec.template, MAX_CREATES_PER_SYNC));
         let new = if self.is_indexed() {
             self.next_indexes(active, &surplus, missing)
         } else {
-            let wait = self.backoff.wait(self.now);
+            let wait = self.backoff.remaining_delay(self.now);
             self.after = earliest(self.after, wait);
             vec![None; if wait.is_some() { 0 } else { missing }]
         };
@@ -497,16 +500,18 @@ impl<'a> JobSync<'a> {
             .iter()
             .filter(|pod| waits_for_termination && object::is_deleting(&***pod) && !pod_util::is_finished(pod));
         let occupied: HashSet<i64> =
-            active.iter().filter(is_retained).chain(terminating).filter_map(|pod| index(pod)).collect();
+            active.iter().filter(is_retained).chain(terminating).filter_map(|pod| completion_index(pod)).collect();
         let is_per_index = self.spec.backoff_limit_per_index.is_some();
         // Without `backoffLimitPerIndex`, all indexes share one backoff.
-        let wait = if is_per_index { None } else { self.backoff.wait(self.now) };
+        let wait = if is_per_index { None } else { self.backoff.remaining_delay(self.now) };
         self.after = earliest(self.after, wait);
         if wait.is_some() {
             return Vec::new();
         }
         let mut index_backoffs: HashMap<i64, PodBackoff> = HashMap::new();
-        for (pod, index) in self.owned.iter().filter_map(|pod| Some((pod, index(pod).filter(|_| is_per_index)?))) {
+        for (pod, index) in
+            self.owned.iter().filter_map(|pod| Some((pod, completion_index(pod).filter(|_| is_per_index)?)))
+        {
             index_backoffs.entry(index).or_default().observe(pod);
         }
         let (mut new, completion_count) = (Vec::new(), self.completions().unwrap_or(0));
@@ -522,7 +527,7 @@ impl<'a> JobSync<'a> {
             (*index < completion_count).then(|| unfinished(index + 1))
         });
         for next in pending_indexes.filter(|index| *index < completion_count && !occupied.contains(index)) {
-            match index_backoffs.get(&next).and_then(|pod_backoff| pod_backoff.wait(self.now)) {
+            match index_backoffs.get(&next).and_then(|pod_backoff| pod_backoff.remaining_delay(self.now)) {
                 Some(wait) => self.after = earliest(self.after, Some(wait)),
                 None => new.push(Some(next)),
             }

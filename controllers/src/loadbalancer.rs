@@ -24,7 +24,9 @@ use crate::{
 };
 use pool::{Allocations, Pool};
 use shared::{
-    load_balancer::{FROM_POOL, SourceRanges, exceeds_rule_limit, ingress_ips, is_eligible_node, is_managed, pool_ips},
+    load_balancer::{
+        FROM_POOL_CONDITION, SourceRanges, exceeds_rule_limit, ingress_ips, is_eligible_node, is_managed, pool_ips,
+    },
     views::endpoint_slice::EndpointState,
 };
 
@@ -40,8 +42,7 @@ pub struct Input<'a> {
 
 /// Returns whether a Service needs its ports on the node addresses.
 pub fn uses_node_addresses(service: &Service, pool: &Pool) -> bool {
-    let uses_pool =
-        |family| pool.ingress_addresses(family) || pool_ips(service).iter().any(|ip| Family::of(*ip) == family);
+    let uses_pool = |family| pool.has_family(family) || pool_ips(service).iter().any(|ip| Family::of(*ip) == family);
     is_managed(service) && !endpoints::families(service).into_iter().all(uses_pool)
 }
 
@@ -87,7 +88,9 @@ pub fn port_conflict(
     if let Some((_, port)) = ports(service).find(|(protocol, port)| *protocol == "TCP" && reserved.contains(port)) {
         return Some(format!("port {port} is reserved for the API server or kubelet"));
     }
-    let mut older = others.iter().filter(|other| uses_node_addresses(other, pool) && age(other) < age(service));
+    let mut older = others
+        .iter()
+        .filter(|other| uses_node_addresses(other, pool) && creation_order(other) < creation_order(service));
     older.find_map(|other| {
         let (protocol, port) = ports(service).find(|requested| ports(other).any(|used| used == *requested))?;
         Some(format!("{protocol} port {port} is in use by Service {}", Key::of(&**other)))
@@ -95,7 +98,7 @@ pub fn port_conflict(
 }
 
 /// A sort key that puts older Services first.
-fn age(service: &Service) -> (Option<Timestamp>, &str, &str) {
+fn creation_order(service: &Service) -> (Option<Timestamp>, &str, &str) {
     let created = service.metadata.creation_timestamp.as_ref().map(|created| created.0);
     (created, object::namespace(service), object::name(service))
 }
@@ -177,10 +180,10 @@ fn plan_status(input: &Input<'_>) -> Plan {
 
 /// Sets or removes the condition that lists the pool addresses.
 fn with_pool_condition(mut conditions: Vec<Condition>, addresses: String, now: Timestamp) -> Vec<Condition> {
-    conditions.retain(|item| item.type_ != FROM_POOL || item.message == addresses);
-    if !addresses.is_empty() && conditions.iter().all(|item| item.type_ != FROM_POOL) {
+    conditions.retain(|item| item.type_ != FROM_POOL_CONDITION || item.message == addresses);
+    if !addresses.is_empty() && conditions.iter().all(|item| item.type_ != FROM_POOL_CONDITION) {
         conditions.push(Condition {
-            type_: FROM_POOL.to_owned(),
+            type_: FROM_POOL_CONDITION.to_owned(),
             status: "True".to_owned(),
             reason: "Allocated".to_owned(),
             message: addresses,
@@ -192,7 +195,7 @@ fn with_pool_condition(mut conditions: Vec<Condition>, addresses: String, now: T
 }
 
 /// Returns the nodes on which a slice has a ready endpoint.
-pub fn hosts(slice: &EndpointSlice) -> impl Iterator<Item = &str> {
+pub fn ready_endpoint_nodes(slice: &EndpointSlice) -> impl Iterator<Item = &str> {
     let endpoints = slice.endpoints.iter().flatten();
     let ready = endpoints.filter(|e| EndpointState::of(e.conditions.as_ref()) == EndpointState::Ready);
     ready.filter_map(|endpoint| endpoint.node_name.as_deref())
@@ -360,13 +363,13 @@ mod tests {
     }
 
     #[test]
-    fn hosts_lists_nodes_with_ready_endpoints() {
+    fn lists_nodes_with_ready_endpoints() {
         let endpoint = |node: &str, ready: bool| json!({"addresses": ["10.244.0.1"], "nodeName": node, "conditions": {"ready": ready}});
         let endpoints =
             [endpoint("a", true), endpoint("b", false), endpoint("a", true), json!({"addresses": ["1.1.1.1"]})];
         let slice = json!({"metadata": {}, "addressType": "IPv4", "endpoints": endpoints});
         let slice = serde_json::from_value(slice).expect("a slice");
-        assert_eq!(hosts(&slice).collect::<Vec<_>>(), ["a", "a"]);
+        assert_eq!(ready_endpoint_nodes(&slice).collect::<Vec<_>>(), ["a", "a"]);
     }
 
     #[test]

@@ -92,12 +92,12 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let deletes =
         to_delete.filter(has_undeleted).map(|r| Write::delete_all(ObjectRef::named(r.resource.clone(), name, "")));
     let deletes: Vec<Write> = deletes.collect();
-    let status = status(input);
+    let status = update_conditions(input);
     Plan::nothing().then(Step::parallel(deletes)).then(Step::parallel(status.into_iter().collect()))
 }
 
 /// Sets the conditions that explain what deletion is waiting for.
-fn status(input: &Input<'_>) -> Option<Write> {
+fn update_conditions(input: &Input<'_>) -> Option<Write> {
     let remaining: Vec<String> = input
         .remaining
         .iter()
@@ -310,7 +310,7 @@ mod tests {
         let undiscovered = undiscovered_apis(&built_in().with_aggregated_apis(vec![remote("v1"), Arc::new(absent)]));
         assert_eq!(undiscovered, ["b.io/v1: the aggregated API server has not responded yet"]);
 
-        let (terminating, discovery_errors) = (namespace(true), ["it does not answer".to_owned()]);
+        let (terminating, discovery_errors) = (namespace(true), ["connection refused".to_owned()]);
         let waiting_plan =
             plan(&Input { namespace: &terminating, remaining: &[], discovery_errors: &discovery_errors, now: at(9) });
         let Action::Merge { patch, .. } = &waiting_plan.steps[0].writes[0].action else {

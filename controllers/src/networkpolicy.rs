@@ -22,7 +22,7 @@ use crate::{
     endpoints::{
         address, named_port,
         slices::{DesiredEndpoints, MANAGED_BY, Ports, SliceReconciler, deletes_last},
-        target,
+        target_ref,
     },
     framework::{
         plan::{EventNote, ObjectRef, Plan, Write, reference},
@@ -46,10 +46,10 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let peer_of = |slice: &EndpointSlice| object::label(slice, PEER).unwrap_or_default().to_owned();
     let mut writes = Vec::new();
     for (peer_selector, pods) in *peers {
-        let labels = BTreeMap::from([(MANAGED_BY, MANAGER), (PEER, &peer_selector.peer)]);
+        let labels = BTreeMap::from([(MANAGED_BY, MANAGER), (PEER, &peer_selector.peer_id)]);
         let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         for &family in *families {
-            let mut existing: Vec<_> = slices.iter().filter(|slice| peer_of(slice) == peer_selector.peer).collect();
+            let mut existing: Vec<_> = slices.iter().filter(|slice| peer_of(slice) == peer_selector.peer_id).collect();
             existing.retain(|slice| slice.address_type == family.name());
             let desired = desired_endpoints(peer_selector, family, pods);
             // Only the primary family gets an empty placeholder slice.
@@ -61,7 +61,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
         }
     }
     let stale =
-        slices.iter().filter(|slice| !peers.iter().any(|(peer_selector, _)| peer_selector.peer == peer_of(slice)));
+        slices.iter().filter(|slice| !peers.iter().any(|(peer_selector, _)| peer_selector.peer_id == peer_of(slice)));
     writes.extend(stale.map(|slice| Write::delete(ObjectRef::of(&**slice), DeleteOptions::uid(object::uid(&**slice)))));
     match defect(policy) {
         None => deletes_last(writes),
@@ -78,7 +78,7 @@ fn desired_endpoints(peer_selector: &PeerSelector<'_>, family: Family, pods: &[A
             Some(((*name).to_owned(), Some(named_port(pod, name, protocol)?), (*protocol).to_owned(), None))
         };
         let endpoint =
-            Endpoint { addresses: vec![ip.to_owned()], target_ref: Some(target(pod)), ..Endpoint::default() };
+            Endpoint { addresses: vec![ip.to_owned()], target_ref: Some(target_ref(pod)), ..Endpoint::default() };
         // Port names must be unique within a slice and sorted to match existing slices. A pod may use one name for
         // several protocols.
         let mut groups: BTreeMap<&str, Ports> = BTreeMap::new();
@@ -155,7 +155,10 @@ mod tests {
             slices.iter().map(summarize).collect::<Vec<_>>(),
             [(Some(80), "10.0.0.1 10.0.0.3".into()), (Some(81), "10.0.0.2".into())]
         );
-        assert_eq!(slices[0].metadata.labels.as_ref().unwrap()[PEER], network_policy::peer_selectors(&policy)[0].peer);
+        assert_eq!(
+            slices[0].metadata.labels.as_ref().unwrap()[PEER],
+            network_policy::peer_selectors(&policy)[0].peer_id
+        );
         assert_eq!(run(&pods, &slices).writes().count(), 0, "a second reconcile writes nothing");
         assert_eq!(run(&pods[..1], &slices).writes().count(), 2, "one slice shrinks and one is deleted");
         // An empty peer gets one slice, in the first family.

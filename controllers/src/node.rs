@@ -17,7 +17,7 @@ pub mod zones;
 
 pub use api::{
     scheduling::taint::NO_EXECUTE,
-    validation::names::{NOT_READY, UNREACHABLE},
+    validation::names::{NOT_READY_TAINT, UNREACHABLE_TAINT},
 };
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 
@@ -28,7 +28,7 @@ const CONDITION_TAINTS: [(&str, &str); 4] = [
     ("PIDPressure", "node.kubernetes.io/pid-pressure"),
     ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
 ];
-const CORDONED: &str = "node.kubernetes.io/unschedulable";
+const UNSCHEDULABLE_TAINT: &str = "node.kubernetes.io/unschedulable";
 /// Set by an administrator to confirm that an unresponsive node is shut down.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
@@ -52,7 +52,7 @@ pub fn condition_taints(node: &Node) -> Vec<&'static str> {
     let is_true = |kind: &str| condition(node, kind).is_some_and(|condition| condition.status == "True");
     let by_condition = CONDITION_TAINTS.iter().filter(|(kind, _)| is_true(kind)).map(|(_, taint)| *taint);
     let is_cordoned = node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
-    by_condition.chain(is_cordoned.then_some(CORDONED)).collect()
+    by_condition.chain(is_cordoned.then_some(UNSCHEDULABLE_TAINT)).collect()
 }
 
 /// Returns whether a node is not ready and has the out-of-service taint.
@@ -61,8 +61,8 @@ pub fn is_out_of_service(node: &Node) -> bool {
 }
 
 /// Returns the node's not-ready or unreachable `NoExecute` taint.
-pub fn drain_taint(node: &Node) -> Option<&Taint> {
-    taints(node).iter().find(|t| t.effect == NO_EXECUTE && (t.key == NOT_READY || t.key == UNREACHABLE))
+pub fn eviction_taint(node: &Node) -> Option<&Taint> {
+    taints(node).iter().find(|t| t.effect == NO_EXECUTE && (t.key == NOT_READY_TAINT || t.key == UNREACHABLE_TAINT))
 }
 
 pub fn no_execute_taints(node: &Node) -> Vec<&Taint> {

@@ -7,7 +7,7 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use api::{
     kinds::core::persistent_volume_claim::PROTECTION_FINALIZER as PVC_PROTECTION, meta::selector::Labels,
-    scheduling::node_affinity, util::hollow::HOLLOW,
+    scheduling::node_affinity, util::hollow::HOLLOW_AGENT_LABEL,
 };
 use client::{Object, object};
 use jiff::Timestamp;
@@ -27,8 +27,9 @@ use shared::{
     resources,
     storage::{
         DEFAULT_CLASS, DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER, PROTECTION_FINALIZER,
-        PROVISIONED_BY, SELECTED_NODE, VOLUME_NODE_LABEL, class, data_source, ephemeral_claim_name, fits, has_class,
-        is_bound, is_reclaimable, local_unsupported_reason, matches_node_affinity, size, volume_name,
+        PROVISIONED_BY_ANNOTATION, SELECTED_NODE_ANNOTATION, VOLUME_NODE_LABEL, capacity_bytes, class, data_source,
+        ephemeral_claim_name, fits, has_class, is_bound, is_reclaimable, local_unsupported_reason,
+        matches_node_affinity, volume_name,
     },
     views::pod::Pod,
 };
@@ -38,12 +39,12 @@ use crate::framework::{
     pod_util,
 };
 
-const HOST_NAME: &str = "kubernetes.io/hostname";
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// The condition that says since when a claim has been without pods.
-const UNUSED: &str = "Unused";
+const UNUSED_CONDITION: &str = "Unused";
 /// The annotations by which an external provisioner finds its claims: current and deprecated.
-const PROVISIONER: [&str; 2] =
+const PROVISIONER_ANNOTATIONS: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
 
 /// The observed state of one claim.
@@ -62,9 +63,9 @@ pub struct ClaimInput<'a> {
 
 /// Returns the default StorageClass: the newest one so annotated. The API server sets it on new claims.
 pub fn default_class_name(classes: &[Arc<StorageClass>]) -> Option<&str> {
-    let default_class = classes.iter().filter(|class| object::annotation(&***class, DEFAULT_CLASS) == Some("true"));
+    let defaults = classes.iter().filter(|class| object::annotation(&***class, DEFAULT_CLASS) == Some("true"));
     let newest =
-        default_class.max_by_key(|class| (class.metadata.creation_timestamp.clone(), Reverse(object::name(&***class))));
+        defaults.max_by_key(|class| (class.metadata.creation_timestamp.clone(), Reverse(object::name(&***class))));
     newest.map(|class| object::name(&**class))
 }
 
@@ -126,8 +127,8 @@ fn has_had_volume(claim: &PersistentVolumeClaim) -> bool {
 /// Expands a local volume by raising its capacity. The node applies the change.
 fn expand(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Plan> {
     let requested = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?;
-    let is_local = object::annotation(volume, PROVISIONED_BY) == Some(LOCAL_PROVISIONER);
-    (is_local && resources::parse(requested).units() > size(volume)).then(|| {
+    let is_local = object::annotation(volume, PROVISIONED_BY_ANNOTATION) == Some(LOCAL_PROVISIONER);
+    (is_local && resources::parse(requested).units() > capacity_bytes(volume)).then(|| {
         let version = &volume.metadata.resource_version;
         let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"capacity": {"storage": requested}}});
         Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(volume), Subresource::Main, patch)]))
@@ -200,12 +201,12 @@ fn bind_or_provision(input: &ClaimInput<'_>) -> Plan {
     let (claim, no_labels) = (input.claim, Labels::new());
     let waits_for_consumer =
         input.class.is_some_and(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"));
-    let selected = object::annotation(claim, SELECTED_NODE);
+    let selected = object::annotation(claim, SELECTED_NODE_ANNOTATION);
     let node = selected.and_then(|name| input.nodes.iter().find(|node| object::name(&***node) == name));
     // The selected node cannot provide the volume, so let the scheduler choose again.
     let reschedule = || {
         let version = &claim.metadata.resource_version;
-        let patch = json!({"metadata": {"resourceVersion": version, "annotations": {SELECTED_NODE: null}}});
+        let patch = json!({"metadata": {"resourceVersion": version, "annotations": {SELECTED_NODE_ANNOTATION: null}}});
         Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(claim), Subresource::Main, patch)]))
     };
     if selected.is_some() && node.is_none() {
@@ -225,7 +226,8 @@ fn bind_or_provision(input: &ClaimInput<'_>) -> Plan {
         .filter(|volume| fits(volume, claim) && (is_prebound(volume) || is_on_selected_node(volume)));
     // A pre-bound volume needs no selected node.
     let candidates = candidates.filter(|volume| !waits_for_consumer || node.is_some() || is_prebound(volume));
-    if let Some(volume) = candidates.min_by_key(|volume| (!is_prebound(volume), size(volume), object::name(&***volume)))
+    if let Some(volume) =
+        candidates.min_by_key(|volume| (!is_prebound(volume), capacity_bytes(volume), object::name(&***volume)))
     {
         return Plan::nothing()
             .then(Step::parallel(vec![bind_volume(volume, claim)]))
@@ -280,10 +282,10 @@ fn bind_or_provision(input: &ClaimInput<'_>) -> Plan {
 
 /// Sets the provisioner annotations if they are missing.
 fn request_provisioning(claim: &PersistentVolumeClaim, provisioner: &str) -> Option<Plan> {
-    if PROVISIONER.iter().all(|key| object::annotation(claim, key) == Some(provisioner)) {
+    if PROVISIONER_ANNOTATIONS.iter().all(|key| object::annotation(claim, key) == Some(provisioner)) {
         return None;
     }
-    let annotations: BTreeMap<&str, &str> = PROVISIONER.iter().map(|key| (*key, provisioner)).collect();
+    let annotations: BTreeMap<&str, &str> = PROVISIONER_ANNOTATIONS.iter().map(|key| (*key, provisioner)).collect();
     let patch = json!({"metadata": {"resourceVersion": claim.metadata.resource_version, "annotations": annotations}});
     Some(Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(claim), Subresource::Main, patch)])))
 }
@@ -315,15 +317,15 @@ fn bind_claim(claim: &PersistentVolumeClaim, volume: &str) -> Step {
 /// Creates a local volume. The node creates the directory when it sees it.
 fn provision_local(claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node) -> Plan {
     let (name, requested) = (format!("pvc-{}", object::uid(claim)), claim.spec.clone().unwrap_or_default());
-    let host = object::label(node, HOST_NAME).unwrap_or(object::name(node)).to_owned();
+    let host = object::label(node, HOSTNAME_LABEL).unwrap_or(object::name(node)).to_owned();
     let on_this_host =
-        NodeSelectorRequirement { key: HOST_NAME.to_owned(), operator: "In".to_owned(), values: Some(vec![host]) };
+        NodeSelectorRequirement { key: HOSTNAME_LABEL.to_owned(), operator: "In".to_owned(), values: Some(vec![host]) };
     let term = NodeSelectorTerm { match_expressions: Some(vec![on_this_host]), match_fields: None };
     let metadata = ObjectMeta {
         name: Some(name.clone()),
         labels: Some([(VOLUME_NODE_LABEL.to_owned(), object::name(node).to_owned())].into()),
         annotations: Some(
-            [(PROVISIONED_BY, LOCAL_PROVISIONER), (DIRECTORY_ANNOTATION, DIRECTORY_PENDING)]
+            [(PROVISIONED_BY_ANNOTATION, LOCAL_PROVISIONER), (DIRECTORY_ANNOTATION, DIRECTORY_PENDING)]
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
                 .into(),
         ),
@@ -363,27 +365,27 @@ fn write_status(input: &ClaimInput<'_>, phase: &str, volume: Option<&PersistentV
         phase: Some(phase.to_owned()),
         access_modes: volume.and_then(|volume| volume.access_modes.clone()),
         capacity: current_capacity.or_else(|| volume.and_then(|volume| volume.capacity.clone())),
-        conditions: if volume.is_some() { Some(with_usage(input)) } else { old.conditions.clone() },
+        conditions: if volume.is_some() { Some(with_unused_condition(input)) } else { old.conditions.clone() },
         ..old.clone()
     };
     Plan::nothing().then(Step::parallel(Write::status(claim, &value(&old), &value(&new)).into_iter().collect()))
 }
 
 /// Returns the claim's conditions with `Unused` updated.
-fn with_usage(input: &ClaimInput<'_>) -> Vec<PersistentVolumeClaimCondition> {
+fn with_unused_condition(input: &ClaimInput<'_>) -> Vec<PersistentVolumeClaimCondition> {
     let (status, reason, message) = match is_used(input.claim, input.pods) {
         true => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
         false => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
     };
     let mut conditions = input.claim.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
-    if !conditions.iter().any(|item| item.type_ == UNUSED && item.status == status) {
-        conditions.retain(|item| item.type_ != UNUSED);
+    if !conditions.iter().any(|item| item.type_ == UNUSED_CONDITION && item.status == status) {
+        conditions.retain(|item| item.type_ != UNUSED_CONDITION);
         conditions.push(PersistentVolumeClaimCondition {
             last_transition_time: Some(Time(input.now)),
             message: Some(message.to_owned()),
             reason: Some(reason.to_owned()),
             status: status.to_owned(),
-            type_: UNUSED.to_owned(),
+            type_: UNUSED_CONDITION.to_owned(),
             ..PersistentVolumeClaimCondition::default()
         });
     }
@@ -415,8 +417,8 @@ pub fn plan_pod(pod: &WholePod, exists: impl Fn(&str) -> bool) -> Plan {
 /// Returns whether the claim's UID matches the volume's `claimRef`, which rules out an earlier claim with the same
 /// name.
 pub fn matches_claim_ref(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
-    let claim_reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
-    claim_reference.is_none_or(|uid| uid.is_empty() || uid == object::uid(claim))
+    let claim_ref_uid = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
+    claim_ref_uid.is_none_or(|uid| uid.is_empty() || uid == object::uid(claim))
 }
 
 /// The observed state of one volume.
@@ -431,7 +433,7 @@ pub struct VolumeInput<'a> {
 /// Returns the reason and message if a released volume's reclaim policy cannot be applied.
 fn reclaim_failure(volume: &PersistentVolume) -> Option<(&'static str, &'static str)> {
     let spec = volume.spec.as_ref()?;
-    let is_driver_managed = spec.csi.is_some() || object::annotation(volume, PROVISIONED_BY).is_some();
+    let is_driver_managed = spec.csi.is_some() || object::annotation(volume, PROVISIONED_BY_ANNOTATION).is_some();
     match spec.persistent_volume_reclaim_policy.as_deref() {
         Some("Recycle") => Some(("VolumeFailedRecycle", "No recycler plugin found for the volume!")),
         Some("Delete") if !is_driver_managed => Some((
@@ -458,7 +460,7 @@ pub fn plan_volume(input: &VolumeInput<'_>) -> Plan {
     if old.phase.as_deref() == Some(phase) {
         let node = object::label(volume, VOLUME_NODE_LABEL);
         // A hollow node has no directory to clear.
-        let has_directories = |node: &Arc<Node>| object::label(&**node, HOLLOW).is_none();
+        let has_directories = |node: &Arc<Node>| object::label(&**node, HOLLOW_AGENT_LABEL).is_none();
         let node_exists = node
             .is_some_and(|name| input.nodes.iter().any(|item| object::name(&**item) == name && has_directories(item)));
         return match (phase, object::is_deleting(volume)) {
@@ -478,10 +480,10 @@ pub fn plan_volume(input: &VolumeInput<'_>) -> Plan {
         message: failure.map(|(_, cause)| cause.to_owned()),
         ..old.clone()
     };
-    let events = failure.map(|(reason, cause)| EventNote::warning(reason, cause));
+    let event = failure.map(|(reason, cause)| EventNote::warning(reason, cause));
     let write = Write::status(volume, &value(&old), &value(&new));
     let write =
-        write.map(|write| if events.is_some() { write.with_events(reference(volume), events, None) } else { write });
+        write.map(|write| if event.is_some() { write.with_events(reference(volume), event, None) } else { write });
     Plan::nothing().then(Step::parallel(write.into_iter().collect()))
 }
 
@@ -505,8 +507,9 @@ mod tests {
         let mode = if waits_for_consumer { "WaitForFirstConsumer" } else { "Immediate" };
         let class = json!({"metadata": {"name": "local"}, "provisioner": LOCAL_PROVISIONER, "volumeBindingMode": mode, "reclaimPolicy": "Delete"});
         cluster.add(&from_value::<StorageClass>(class).expect("a class"));
-        cluster
-            .add(&from_value::<Node>(json!({"metadata": {"name": "a", "labels": {HOST_NAME: "a"}}})).expect("a node"));
+        cluster.add(
+            &from_value::<Node>(json!({"metadata": {"name": "a", "labels": {HOSTNAME_LABEL: "a"}}})).expect("a node"),
+        );
         cluster
     }
 
@@ -549,9 +552,12 @@ mod tests {
         let mut cluster = new_cluster(true);
         let volume = json!({"metadata": {"name": "pvc-u"}, "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "local",
             "capacity": {"storage": "1Gi"}, "claimRef": {"namespace": "default", "name": "c", "uid": "u"},
-            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": HOST_NAME, "operator": "In", "values": ["b"]}]}]}}}});
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": HOSTNAME_LABEL, "operator": "In", "values": ["b"]}]}]}}}});
         cluster.add(&from_value::<PersistentVolume>(volume).expect("a volume"));
-        cluster.change::<PersistentVolumeClaim>("c", &json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
+        cluster.change::<PersistentVolumeClaim>(
+            "c",
+            &json!({"metadata": {"annotations": {SELECTED_NODE_ANNOTATION: "a"}}}),
+        );
         cluster.settle(reconcile);
         assert_eq!(phases(&cluster), (json!("Bound"), json!("Bound")));
     }
@@ -561,7 +567,10 @@ mod tests {
         let mut cluster = new_cluster(true);
         cluster.settle(reconcile);
         assert_eq!(phases(&cluster), (Value::Null, Value::Null));
-        cluster.change::<PersistentVolumeClaim>("c", &json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
+        cluster.change::<PersistentVolumeClaim>(
+            "c",
+            &json!({"metadata": {"annotations": {SELECTED_NODE_ANNOTATION: "a"}}}),
+        );
         cluster.settle(reconcile);
         assert_eq!(phases(&cluster), (json!("Bound"), json!("Bound")));
         let volume = cluster.one::<PersistentVolume>();
@@ -581,11 +590,11 @@ mod tests {
             .change::<PersistentVolumeClaim>("c", &json!({"metadata": {"deletionTimestamp": crate::testing::time(1)}}));
         cluster.settle(reconcile);
         assert_eq!(phases(&cluster), (json!("Bound"), json!("Bound")));
-        cluster.pod("p", "Succeeded", false);
+        cluster.set_pod_status("p", "Succeeded", false);
         cluster.change::<Pod>("p", &json!({"metadata": {"deletionTimestamp": crate::testing::time(1)}}));
         cluster.settle(reconcile);
         assert_eq!(phases(&cluster), (Value::Null, json!("Released")));
-        cluster.change::<Node>("a", &json!({"metadata": {"labels": {HOLLOW: "t"}}}));
+        cluster.change::<Node>("a", &json!({"metadata": {"labels": {HOLLOW_AGENT_LABEL: "t"}}}));
         cluster.settle(reconcile);
         assert_eq!(phases(&cluster), (Value::Null, Value::Null), "a hollow node does not block deletion");
     }
@@ -602,7 +611,7 @@ mod tests {
             (data_source_ref("example.com", "Hello"), "Provisioning"),
         ] {
             let mut cluster = new_cluster(true);
-            let change = json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}, "spec": spec});
+            let change = json!({"metadata": {"annotations": {SELECTED_NODE_ANNOTATION: "a"}}, "spec": spec});
             cluster.change::<PersistentVolumeClaim>("c", &change);
             let (claim, class) = (&cluster.one::<PersistentVolumeClaim>(), cluster.one::<StorageClass>());
             let (class, nodes) = (Some(&*class), &cluster.all::<Node>());
@@ -625,10 +634,13 @@ mod tests {
     fn populator_rebinds_its_volume() {
         let mut cluster = new_cluster(true);
         let mut populated = value(&*cluster.one::<PersistentVolumeClaim>());
-        cluster.change::<PersistentVolumeClaim>("c", &json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
+        cluster.change::<PersistentVolumeClaim>(
+            "c",
+            &json!({"metadata": {"annotations": {SELECTED_NODE_ANNOTATION: "a"}}}),
+        );
         cluster.settle(reconcile);
         let source = json!({"apiGroup": "example.com", "kind": "Hello", "name": "x"});
-        let new_metadata = json!({"name": "d", "uid": "w", "annotations": {SELECTED_NODE: "a"}});
+        let new_metadata = json!({"name": "d", "uid": "w", "annotations": {SELECTED_NODE_ANNOTATION: "a"}});
         crate::testing::merge(&mut populated, &json!({"metadata": new_metadata, "spec": {"dataSourceRef": source}}));
         cluster.add(&from_value::<PersistentVolumeClaim>(populated).expect("a claim"));
         cluster.change::<PersistentVolume>("pvc-u", &json!({"spec": {"claimRef": {"name": "d", "uid": "w"}}}));
@@ -642,7 +654,10 @@ mod tests {
     #[test]
     fn bound_volume_is_protected_and_expands() {
         let mut cluster = new_cluster(true);
-        cluster.change::<PersistentVolumeClaim>("c", &json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
+        cluster.change::<PersistentVolumeClaim>(
+            "c",
+            &json!({"metadata": {"annotations": {SELECTED_NODE_ANNOTATION: "a"}}}),
+        );
         cluster.settle(reconcile);
         let size = |cluster: &TestCluster| {
             value(&*cluster.one::<PersistentVolumeClaim>())["status"]["capacity"]["storage"].clone()

@@ -25,7 +25,7 @@ use crate::framework::{
 };
 
 /// The maximum number of pods that one plan creates or deletes, so that a huge set cannot monopolize the API server.
-const BURST: usize = 500;
+const BURST_REPLICAS: usize = 500;
 
 /// Backoff for pods that fail immediately, as when the kubelet rejects them. Each round of failures doubles the delay,
 /// from one second to five minutes. Failures outside the window are ignored.
@@ -167,7 +167,7 @@ fn manage_replicas<S: ReplicatedSet>(input: &Input<'_, S>, active: &[Arc<Pod>]) 
     let involved_object = reference(set);
     if active.len() < desired {
         let Some(template) = set.template() else { return Step::parallel(Vec::new()) };
-        let missing = (desired - active.len()).min(batch_size(template, BURST));
+        let missing = (desired - active.len()).min(batch_size(template, BURST_REPLICAS));
         let create = Write::create(&new_pod(set, template)).with_events(
             involved_object,
             Some(EventNote::normal("SuccessfulCreate", "Created pod: {}")),
@@ -175,7 +175,7 @@ fn manage_replicas<S: ReplicatedSet>(input: &Input<'_, S>, active: &[Arc<Pod>]) 
         );
         return Step::slow_start(vec![create; missing]);
     }
-    let surplus = (active.len() - desired).min(BURST);
+    let surplus = (active.len() - desired).min(BURST_REPLICAS);
     let victims = deletion_order::to_delete(active, surplus, input.pods_per_node, input.now);
     let deletes = victims.iter().map(|victim| {
         let options = DeleteOptions::uid(object::uid(&**victim));
@@ -223,11 +223,11 @@ fn status<S: ReplicatedSet>(
     }
     let terminating = owned.iter().filter(|p| !pod_util::is_finished(p) && object::is_deleting(&***p)).count();
     let status = ReplicaSetStatus {
-        replicas: count(active.len()),
+        replicas: saturating_i32(active.len()),
         fully_labeled_replicas: non_zero(labeled),
         ready_replicas: non_zero(ready),
         available_replicas: non_zero(available),
-        terminating_replicas: Some(count(terminating)),
+        terminating_replicas: Some(saturating_i32(terminating)),
         observed_generation: set.meta().generation,
         conditions: conditions(input, &old, active.len()),
     };
@@ -269,7 +269,7 @@ fn conditions<S: ReplicatedSet>(
     (!conditions.is_empty()).then_some(conditions)
 }
 
-fn count(n: usize) -> i32 {
+fn saturating_i32(n: usize) -> i32 {
     i32::try_from(n).unwrap_or(i32::MAX)
 }
 

@@ -12,8 +12,8 @@ use k8s_openapi::{
 use serde_json::{Value, json};
 use shared::{
     resource_claim::{
-        DELETE_PROTECTION, MAX_CONSUMERS, POD_CLAIM_NAME, consumers, is_allocated, is_reserved_for, name_of,
-        pod_consumer,
+        DELETE_PROTECTION_FINALIZER, MAX_CONSUMERS, POD_CLAIM_NAME_ANNOTATION, consumers, is_allocated,
+        is_reserved_for, name_of, pod_consumer,
     },
     views::pod::Pod,
 };
@@ -44,17 +44,18 @@ pub fn plan_pod(
     let recorded = pod.status.as_ref().and_then(|status| status.resource_claim_statuses.as_deref());
     let mut statuses = Vec::new();
     for claim in pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten()) {
-        let Some(from) = &claim.resource_claim_template_name else { continue };
+        let Some(template_name) = &claim.resource_claim_template_name else { continue };
         let is_for_claim =
-            |owned: &&Arc<ResourceClaim>| object::annotation(&***owned, POD_CLAIM_NAME) == Some(&claim.name);
+            |owned: &&Arc<ResourceClaim>| object::annotation(&***owned, POD_CLAIM_NAME_ANNOTATION) == Some(&claim.name);
         if let Some(owned) = owned.iter().find(is_for_claim) {
             statuses.push(json!({"name": claim.name, "resourceClaimName": object::name(&**owned)}));
             continue;
         }
-        match template(from) {
+        match template(template_name) {
             Some(template) => writes.push(create_claim(pod, &claim.name, &template)),
             None => {
-                let message = format!("PodResourceClaim {}: resource claim template {from:?}: not found", claim.name);
+                let message =
+                    format!("PodResourceClaim {}: resource claim template {template_name:?}: not found", claim.name);
                 plan = plan.with_event(reference(pod), EventNote::warning("FailedResourceClaimCreation", message));
             }
         }
@@ -74,18 +75,18 @@ pub fn plan_pod(
     plan.then(Step::parallel(writes))
 }
 
-fn create_claim(pod: &Pod, claim: &str, template: &ResourceClaimTemplate) -> Write {
+fn create_claim(pod: &Pod, pod_claim_name: &str, template: &ResourceClaimTemplate) -> Write {
     let template_spec = template.spec.clone().unwrap_or_default();
-    let from = template_spec.metadata.unwrap_or_default();
-    let mut annotations = from.annotations.unwrap_or_default();
-    annotations.insert(POD_CLAIM_NAME.to_owned(), claim.to_owned());
+    let template_meta = template_spec.metadata.unwrap_or_default();
+    let mut annotations = template_meta.annotations.unwrap_or_default();
+    annotations.insert(POD_CLAIM_NAME_ANNOTATION.to_owned(), pod_claim_name.to_owned());
     // If the names are too long together, truncate each proportionally.
-    let (pod_name, total_len) = (object::name(pod), object::name(pod).len() + claim.len() + 2);
+    let (pod_name, total_len) = (object::name(pod), object::name(pod).len() + pod_claim_name.len() + 2);
     let truncate = |name: &str| name[..name.len() * MAX_PREFIX_LEN.min(total_len) / total_len].to_owned();
     let metadata = ObjectMeta {
-        generate_name: Some(format!("{}-{}-", truncate(pod_name), truncate(claim))),
+        generate_name: Some(format!("{}-{}-", truncate(pod_name), truncate(pod_claim_name))),
         namespace: pod.metadata.namespace.clone(),
-        labels: from.labels,
+        labels: template_meta.labels,
         annotations: Some(annotations),
         owner_references: Some(vec![OwnerReference {
             block_owner_deletion: None,
@@ -93,7 +94,7 @@ fn create_claim(pod: &Pod, claim: &str, template: &ResourceClaimTemplate) -> Wri
         }]),
         ..ObjectMeta::default()
     };
-    let failed = EventNote::warning("FailedResourceClaimCreation", format!("PodResourceClaim {claim}: {{}}"));
+    let failed = EventNote::warning("FailedResourceClaimCreation", format!("PodResourceClaim {pod_claim_name}: {{}}"));
     let claim = ResourceClaim { metadata, spec: template_spec.spec, status: None };
     Write::create(&claim).with_events(reference(pod), None, Some(failed))
 }
@@ -144,7 +145,9 @@ pub fn plan_claim(ClaimInput { claim, pods }: &ClaimInput<'_>) -> Plan {
     }
     if object::is_deleting(*claim) {
         // Keep the finalizer on a claim that is only unused: the scheduler adds it just before allocating.
-        let Some(remaining) = object::finalizers_without(*claim, DELETE_PROTECTION) else { return Plan::nothing() };
+        let Some(remaining) = object::finalizers_without(*claim, DELETE_PROTECTION_FINALIZER) else {
+            return Plan::nothing();
+        };
         let patch = json!({"metadata": {"resourceVersion": version, "finalizers": remaining}});
         return Plan::nothing().then(Step::parallel(vec![Write::merge(
             ObjectRef::of(*claim),
@@ -217,8 +220,7 @@ mod tests {
         assert_eq!(claims(&cluster.one::<Pod>()).collect::<Vec<_>>(), [&*name, "x"]);
 
         // A pod bound without the scheduler also gets a reservation.
-        let allocated =
-            json!({"metadata": {"finalizers": [DELETE_PROTECTION]}, "status": {"allocation": {"devices": {}}}});
+        let allocated = json!({"metadata": {"finalizers": [DELETE_PROTECTION_FINALIZER]}, "status": {"allocation": {"devices": {}}}});
         cluster.change::<ResourceClaim>(&name, &allocated);
         cluster.change::<Pod>("p", &json!({"spec": {"nodeName": "n"}}));
         cluster.settle(plan);
@@ -233,7 +235,7 @@ mod tests {
     fn deallocates_after_last_pod() {
         let status =
             json!({"allocation": {"devices": {}}, "reservedFor": [pod_consumer("p", "u"), pod_consumer("q", "v")]});
-        let claim = json!({"metadata": {"name": "x", "finalizers": [DELETE_PROTECTION]}, "spec": {}, "status": status});
+        let claim = json!({"metadata": {"name": "x", "finalizers": [DELETE_PROTECTION_FINALIZER]}, "spec": {}, "status": status});
         let mut cluster = TestCluster::with(&from_value::<ResourceClaim>(claim).expect("a claim"));
         cluster.add(&pod(json!([{"name": "x", "resourceClaimName": "x"}])));
         cluster.settle(plan);

@@ -33,7 +33,7 @@ pub fn needs_sync(quota: &ResourceQuota) -> bool {
 }
 
 /// Returns the group and plural of each resource that a quota counts.
-pub fn kinds(quota: &ResourceQuota) -> BTreeSet<(&str, &str)> {
+pub fn counted_resources(quota: &ResourceQuota) -> BTreeSet<(&str, &str)> {
     let hard = quota.spec.iter().flat_map(|spec| spec.hard.iter().flatten());
     hard.map(|(resource, _)| consumer_of(resource)).collect()
 }
@@ -80,7 +80,7 @@ mod tests {
     fn computes_usage() {
         let uncounted = quota(json!({}));
         assert!(needs_sync(&uncounted));
-        assert_eq!(kinds(&uncounted), BTreeSet::from([("", "pods"), ("", "secrets")]));
+        assert_eq!(counted_resources(&uncounted), BTreeSet::from([("", "pods"), ("", "secrets")]));
         let pod = json!({"spec": {"containers": [{"resources": {"requests": {"cpu": "300m"}}}]}});
         let mut terminating = pod.clone();
         terminating["metadata"] =

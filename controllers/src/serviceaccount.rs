@@ -14,10 +14,10 @@ use k8s_openapi::{
 
 use crate::framework::plan::{Plan, Step, Write};
 
-pub const ACCOUNT: &str = "default";
-pub const ROOT_CA: &str = "kube-root-ca.crt";
+pub const DEFAULT_ACCOUNT_NAME: &str = "default";
+pub const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 const CA_KEY: &str = "ca.crt";
-const DESCRIPTION: (&str, &str) = (
+const DESCRIPTION_ANNOTATION: (&str, &str) = (
     "kubernetes.io/description",
     "The certificate authority that vouches for the API server at its addresses inside the cluster.",
 );
@@ -37,14 +37,15 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let namespace = object::name(input.namespace);
     let mut writes = Vec::new();
     if input.account.is_none() {
-        let metadata = meta(namespace, ACCOUNT);
+        let metadata = meta(namespace, DEFAULT_ACCOUNT_NAME);
         writes.push(Write::create(&ServiceAccount { metadata, ..ServiceAccount::default() }));
     }
     let data: Labels = [(CA_KEY.to_owned(), input.root_ca_pem.to_owned())].into();
     match input.root_ca {
         None => {
-            let mut metadata = meta(namespace, ROOT_CA);
-            metadata.annotations = Some([(DESCRIPTION.0.to_owned(), DESCRIPTION.1.to_owned())].into());
+            let mut metadata = meta(namespace, ROOT_CA_CONFIG_MAP);
+            metadata.annotations =
+                Some([(DESCRIPTION_ANNOTATION.0.to_owned(), DESCRIPTION_ANNOTATION.1.to_owned())].into());
             writes.push(Write::create(&ConfigMap { metadata, data: Some(data), ..ConfigMap::default() }));
         }
         Some(existing) if existing.data.as_ref() != Some(&data) => {

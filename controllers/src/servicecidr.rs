@@ -24,29 +24,35 @@ const DEFAULT_NAME: &str = "kubernetes";
 /// How long after deletion a Service that was just allocated an address may still appear. Also the recheck interval.
 const DELETION_GRACE: Duration = Duration::from_secs(5);
 
-/// `ranges` are all ServiceCIDRs.
-pub fn plan(range: &ServiceCIDR, ranges: &[Arc<ServiceCIDR>], services: &[Arc<Service>], now: Timestamp) -> Plan {
-    let finalizers = range.metadata.finalizers.iter().flatten().map(String::as_str);
+/// `service_cidrs` are all ServiceCIDRs, including this one.
+pub fn plan(
+    service_cidr: &ServiceCIDR,
+    service_cidrs: &[Arc<ServiceCIDR>],
+    services: &[Arc<Service>],
+    now: Timestamp,
+) -> Plan {
+    let finalizers = service_cidr.metadata.finalizers.iter().flatten().map(String::as_str);
     let others = finalizers.clone().filter(|finalizer| *finalizer != FINALIZER);
     let has_finalizer = finalizers.clone().any(|finalizer| finalizer == FINALIZER);
     let set_finalizers = |entries: Vec<&str>| {
-        let patch = json!({"metadata": {"resourceVersion": range.metadata.resource_version, "finalizers": entries}});
-        Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(range), Subresource::Main, patch)]))
+        let patch =
+            json!({"metadata": {"resourceVersion": service_cidr.metadata.resource_version, "finalizers": entries}});
+        Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(service_cidr), Subresource::Main, patch)]))
     };
-    let Some(Time(deleted)) = range.metadata.deletion_timestamp else {
-        if !has_finalizer && object::name(range) != DEFAULT_NAME {
+    let Some(Time(deleted)) = service_cidr.metadata.deletion_timestamp else {
+        if !has_finalizer && object::name(service_cidr) != DEFAULT_NAME {
             return set_finalizers(others.chain([FINALIZER]).collect());
         }
-        return set_ready(range, "True", "InUse", "Kubernetes Service CIDR is ready", now);
+        return set_ready(service_cidr, "True", "InUse", "Kubernetes Service CIDR is ready", now);
     };
-    let remaining_cidrs: Vec<Cidr> = ranges
+    let remaining_cidrs: Vec<Cidr> = service_cidrs
         .iter()
         .filter(|candidate| !object::is_deleting(&***candidate))
         .flat_map(|candidate| networks(candidate))
         .collect();
     let contains = |entries: &[Cidr], ip: IpAddr| entries.iter().any(|network| network.contains(ip));
     let mut ips = services.iter().flat_map(|service| ip_address::names(service)).filter_map(|ip| ip.parse().ok());
-    let own_cidrs = networks(range);
+    let own_cidrs = networks(service_cidr);
     if has_finalizer
         && now >= deleted + DELETION_GRACE
         && !ips.any(|ip| contains(&own_cidrs, ip) && !contains(&remaining_cidrs, ip))
@@ -54,21 +60,26 @@ pub fn plan(range: &ServiceCIDR, ranges: &[Arc<ServiceCIDR>], services: &[Arc<Se
         return set_finalizers(others.collect());
     }
     let message = "No new addresses are allocated from this ServiceCIDR. It is deleted once no Service depends on it";
-    set_ready(range, "False", "Terminating", message, now).requeue_after(has_finalizer.then_some(DELETION_GRACE))
+    set_ready(service_cidr, "False", "Terminating", message, now).requeue_after(has_finalizer.then_some(DELETION_GRACE))
 }
 
-fn networks(range: &ServiceCIDR) -> Vec<Cidr> {
-    range.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten()).filter_map(|network| network.parse().ok()).collect()
+fn networks(service_cidr: &ServiceCIDR) -> Vec<Cidr> {
+    service_cidr
+        .spec
+        .iter()
+        .flat_map(|spec| spec.cidrs.iter().flatten())
+        .filter_map(|network| network.parse().ok())
+        .collect()
 }
 
 /// Sets the `Ready` condition.
-fn set_ready(range: &ServiceCIDR, status: &str, reason: &str, message: &str, now: Timestamp) -> Plan {
-    let old = range.status.clone().unwrap_or_default();
+fn set_ready(service_cidr: &ServiceCIDR, status: &str, reason: &str, message: &str, now: Timestamp) -> Plan {
+    let old = service_cidr.status.clone().unwrap_or_default();
     let mut new = old.clone();
-    let entries = new.conditions.get_or_insert_default();
-    if !entries.iter().any(|condition| condition.type_ == READY && condition.status == status) {
-        entries.retain(|condition| condition.type_ != READY);
-        entries.push(Condition {
+    let conditions = new.conditions.get_or_insert_default();
+    if !conditions.iter().any(|condition| condition.type_ == READY && condition.status == status) {
+        conditions.retain(|condition| condition.type_ != READY);
+        conditions.push(Condition {
             type_: READY.to_owned(),
             status: status.to_owned(),
             reason: reason.to_owned(),
@@ -77,7 +88,7 @@ fn set_ready(range: &ServiceCIDR, status: &str, reason: &str, message: &str, now
             last_transition_time: Time(now),
         });
     }
-    Plan::nothing().then(Step::parallel(Write::status(range, &value(&old), &value(&new)).into_iter().collect()))
+    Plan::nothing().then(Step::parallel(Write::status(service_cidr, &value(&old), &value(&new)).into_iter().collect()))
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ impl Fault {
 
     fn inject(self, (component, _): &Task, plan: &mut Plan) {
         match (self, component) {
-            (Fault::SkipGarbageCollection, ControllerKind::Garbage) => plan.steps.clear(),
+            (Fault::SkipGarbageCollection, ControllerKind::GarbageCollector) => plan.steps.clear(),
             (Fault::CreateExtraPod, ControllerKind::ReplicaSets) => {
                 for step in &mut plan.steps {
                     let new = step.writes.iter().find(|write| matches!(write.action, Action::Create { .. })).cloned();
@@ -109,7 +109,7 @@ fn seeds_run_clean() {
     let time_limit = max_seeds.map_or(Duration::from_secs(env_number("MODEL_SECONDS").unwrap_or(5)), |_| Duration::MAX);
     let workers = thread::available_parallelism().map_or(1, |count| count.get() as u64);
     let work = |worker: u64| {
-        let mut outcome = 0_u64;
+        let mut passed = 0_u64;
         for seed in (first + worker..first + max_seeds.unwrap_or(1 << 32)).step_by(workers as usize) {
             if started.elapsed() >= time_limit {
                 break;
@@ -119,9 +119,9 @@ fn seeds_run_clean() {
                     "seed {seed}: {failure}\nreplay with: MODEL_SEED={seed} MODEL_SEEDS=1 cargo test -p controllers --lib sim::seeds_run_clean"
                 );
             }
-            outcome += 1;
+            passed += 1;
         }
-        outcome
+        passed
     };
     let seeds_run: u64 = thread::scope(|scope| {
         let threads: Vec<_> = (0..workers).map(|worker| scope.spawn(move || work(worker))).collect();

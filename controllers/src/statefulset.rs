@@ -23,17 +23,17 @@ use crate::{
     deployment::{Round, resolve_int_or_percent},
     framework::{
         controller_ref,
-        history::{HASH, History, Revisioned},
+        history::{History, REVISION_HASH_LABEL, Revisioned},
         plan::{EventNote, ObjectRef, Plan, Step, Subresource, Write, batch_size, earliest, reference, value},
         pod_util::{self, Availability},
     },
 };
 
-const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
-const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
+const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
+const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
 /// The maximum number of pods that one plan creates under the `Parallel` policy. The next plan creates more.
-const BURST: usize = 500;
+const MAX_CREATES_PER_SYNC: usize = 500;
 
 impl Revisioned for StatefulSet {
     const LABEL: &'static str = "controller.kubernetes.io/hash";
@@ -46,11 +46,11 @@ impl Revisioned for StatefulSet {
         &self.spec.selector
     }
 
-    fn limit(&self) -> Option<i32> {
+    fn revision_history_limit(&self) -> Option<i32> {
         self.spec.revision_history_limit
     }
 
-    fn collisions(&self) -> i32 {
+    fn collision_count(&self) -> i32 {
         self.status.as_ref().and_then(|status| status.collision_count).unwrap_or(0)
     }
 }
@@ -87,15 +87,23 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let existing = set.status.as_ref().and_then(|status| status.current_revision.clone());
     let current = existing.filter(|name| history.template(name).is_some()).unwrap_or_else(|| update.clone());
     let pods = owned.iter().filter_map(|pod| Some((ordinal(set, pod)?, Arc::clone(pod)))).collect();
-    let mut sync = StatefulSetSync { input, history, update, current, pods, steps: Vec::new(), requeue_after: None };
+    let mut sync = StatefulSetSync {
+        input,
+        history,
+        update_revision: update,
+        current_revision: current,
+        pods,
+        steps: Vec::new(),
+        requeue_after: None,
+    };
     sync.advance();
     let status = sync.status();
     let write = Write::status(set, &value(&set.status), &value(&status)).into_iter().collect();
     let status = Step::parallel(write);
-    let StatefulSetSync { history, steps, requeue_after, current, .. } = sync;
+    let StatefulSetSync { history, steps, requeue_after, current_revision: current, .. } = sync;
     let prune = history.prune(set, |old| {
         let name = object::name(old);
-        name == current || owned.iter().any(|pod| object::label(&**pod, HASH) == Some(name))
+        name == current || owned.iter().any(|pod| object::label(&**pod, REVISION_HASH_LABEL) == Some(name))
     });
     let plan = plan.then(history.writes).requeue_after(requeue_after);
     // As for ReplicaSets, write the status first after a failure.
@@ -107,9 +115,10 @@ pub fn plan(input: &Input<'_>) -> Plan {
 struct StatefulSetSync<'a> {
     input: &'a Input<'a>,
     history: History,
-    /// The names of the update revision and, below, the current revision.
-    update: String,
-    current: String,
+    /// The name of the revision with the set's template.
+    update_revision: String,
+    /// The name of the revision from which the rollout started.
+    current_revision: String,
     pods: BTreeMap<i32, Arc<Pod>>,
     steps: Vec<Step>,
     requeue_after: Option<Duration>,
@@ -120,12 +129,13 @@ impl StatefulSetSync<'_> {
         self.input.set.spec.pod_management_policy.as_deref() != Some("Parallel")
     }
 
-    fn start(&self) -> i32 {
+    fn first_ordinal(&self) -> i32 {
         self.input.set.spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0)
     }
 
-    fn end(&self) -> i32 {
-        self.start().saturating_add(self.input.set.spec.replicas.unwrap_or(1))
+    /// Returns one past the highest desired ordinal.
+    fn end_ordinal(&self) -> i32 {
+        self.first_ordinal().saturating_add(self.input.set.spec.replicas.unwrap_or(1))
     }
 
     /// Returns the lowest ordinal to update, or `None` for the `OnDelete` strategy.
@@ -133,12 +143,16 @@ impl StatefulSetSync<'_> {
         let strategy = self.input.set.spec.update_strategy.as_ref();
         let is_rolling = strategy.and_then(|strategy| strategy.type_.as_deref()) != Some("OnDelete");
         let partition = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.partition).unwrap_or(0);
-        is_rolling.then(|| self.start().saturating_add(partition))
+        is_rolling.then(|| self.first_ordinal().saturating_add(partition))
     }
 
     /// Returns the revision for a new pod with this ordinal.
     fn revision(&self, ordinal: i32) -> &str {
-        if self.partition().is_some_and(|partition| ordinal < partition) { &self.current } else { &self.update }
+        if self.partition().is_some_and(|partition| ordinal < partition) {
+            &self.current_revision
+        } else {
+            &self.update_revision
+        }
     }
 
     fn is_available(&mut self, pod: &Pod) -> bool {
@@ -154,7 +168,7 @@ impl StatefulSetSync<'_> {
     }
 
     fn advance(&mut self) {
-        self.assign_claims();
+        self.apply_claim_retention_policy();
         if self.scale_up() && self.scale_down() {
             self.rolling_update();
         }
@@ -163,9 +177,9 @@ impl StatefulSetSync<'_> {
     /// Creates missing pods, in order unless the policy is `Parallel`. Returns whether the next phase may proceed.
     fn scale_up(&mut self) -> bool {
         let (mut created, mut batch) = (0, None);
-        for ordinal in self.start()..self.end() {
+        for ordinal in self.first_ordinal()..self.end_ordinal() {
             let Some(pod) = self.pods.get(&ordinal).cloned() else {
-                if created == *batch.get_or_insert_with(|| batch_size(&self.input.set.spec, BURST)) {
+                if created == *batch.get_or_insert_with(|| batch_size(&self.input.set.spec, MAX_CREATES_PER_SYNC)) {
                     return false;
                 }
                 created += usize::from(self.create(ordinal));
@@ -178,7 +192,8 @@ impl StatefulSetSync<'_> {
                 // Its claims may have been deleted in the meantime.
                 self.ensure_claims(ordinal);
             }
-            let is_outdated = self.partition().is_some() && object::label(&*pod, HASH) != Some(self.revision(ordinal));
+            let is_outdated =
+                self.partition().is_some() && object::label(&*pod, REVISION_HASH_LABEL) != Some(self.revision(ordinal));
             if !object::is_deleting(&*pod) {
                 if pod_util::is_finished(&pod) {
                     self.delete(&pod);
@@ -197,7 +212,7 @@ impl StatefulSetSync<'_> {
     /// Deletes pods outside the ordinal range, highest first. If ordered, each waits for its predecessors to be
     /// available.
     fn scale_down(&mut self) -> bool {
-        let desired = self.start()..self.end();
+        let desired = self.first_ordinal()..self.end_ordinal();
         let pods: Vec<(i32, Arc<Pod>)> = self.pods.iter().map(|(ordinal, pod)| (*ordinal, Arc::clone(pod))).collect();
         let is_ordered = self.is_ordered();
         let mut is_done = true;
@@ -229,11 +244,12 @@ impl StatefulSetSync<'_> {
             })
             .max(1);
         let mut outdated = Vec::new();
-        for ordinal in (self.start()..self.end()).rev() {
+        for ordinal in (self.first_ordinal()..self.end_ordinal()).rev() {
             let pod = self.pods.get(&ordinal).cloned();
             let is_healthy = pod.as_ref().is_some_and(|pod| self.is_available(pod));
             unavailable_budget -= i32::from(!is_healthy);
-            let has_old_revision = |pod: &Arc<Pod>| object::label(&**pod, HASH) != Some(&self.update);
+            let has_old_revision =
+                |pod: &Arc<Pod>| object::label(&**pod, REVISION_HASH_LABEL) != Some(&self.update_revision);
             outdated
                 .extend(pod.filter(|pod| ordinal >= partition && has_old_revision(pod)).map(|pod| (pod, is_healthy)));
         }
@@ -309,8 +325,8 @@ impl StatefulSetSync<'_> {
 
     /// Applies the claim retention policy before pods are deleted, by making the set, the condemned pod or nothing the
     /// claim's owner. The garbage collector does the rest.
-    fn assign_claims(&mut self) {
-        let (set, desired_ordinals) = (self.input.set, self.start()..self.end());
+    fn apply_claim_retention_policy(&mut self) {
+        let (set, desired_ordinals) = (self.input.set, self.first_ordinal()..self.end_ordinal());
         let policy = set.spec.persistent_volume_claim_retention_policy.as_ref();
         let delete_with_pod = policy.and_then(|policy| policy.when_scaled.as_deref()) == Some("Delete");
         let mut writes = Vec::new();
@@ -348,31 +364,33 @@ impl StatefulSetSync<'_> {
     fn status(&mut self) -> StatefulSetStatus {
         let (set, pods) = (self.input.set, self.pods.values().cloned().collect::<Vec<_>>());
         let count_at_revision = |revision: &str| {
-            let is_counted =
-                |pod: &&Arc<Pod>| !object::is_deleting(&***pod) && object::label(&***pod, HASH) == Some(revision);
+            let is_counted = |pod: &&Arc<Pod>| {
+                !object::is_deleting(&***pod) && object::label(&***pod, REVISION_HASH_LABEL) == Some(revision)
+            };
             i32::try_from(pods.iter().filter(is_counted).count()).unwrap_or(i32::MAX)
         };
-        let (mut current, updated) = (count_at_revision(&self.current), count_at_revision(&self.update));
+        let (mut current, updated) =
+            (count_at_revision(&self.current_revision), count_at_revision(&self.update_revision));
         let ready = pods.iter().filter(|pod| pod_util::phase(pod) == "Running" && pod_util::is_ready(pod)).count();
         let ready = i32::try_from(ready).unwrap_or(i32::MAX);
         let available = pods.iter().filter(|pod| self.is_available(pod)).count();
         let replicas = i32::try_from(pods.len()).unwrap_or(i32::MAX);
         // The rollout is complete, so the update revision becomes the current one.
-        let desired = self.end() - self.start();
+        let desired = self.end_ordinal() - self.first_ordinal();
         if [replicas, updated, ready] == [desired; 3] {
-            (self.current, current) = (self.update.clone(), updated);
+            (self.current_revision, current) = (self.update_revision.clone(), updated);
         }
         let non_zero = |count: i32| (count != 0).then_some(count);
         StatefulSetStatus {
             available_replicas: Some(i32::try_from(available).unwrap_or(i32::MAX)),
-            collision_count: Some(self.input.set.collisions()),
+            collision_count: Some(self.input.set.collision_count()),
             conditions: set.status.as_ref().and_then(|old| old.conditions.clone()),
             current_replicas: non_zero(current),
-            current_revision: Some(self.current.clone()),
+            current_revision: Some(self.current_revision.clone()),
             observed_generation: set.metadata.generation,
             ready_replicas: non_zero(ready),
             replicas,
-            update_revision: Some(self.update.clone()),
+            update_revision: Some(self.update_revision.clone()),
             updated_replicas: non_zero(updated),
         }
     }
@@ -381,10 +399,10 @@ impl StatefulSetSync<'_> {
 /// Whether it is known that none of the pod's containers has ever run. A pod is also Pending while an init container
 /// restores or migrates its data.
 fn has_not_started(pod: &Pod) -> bool {
-    let is_status_known = pod_util::node(pod).is_empty() || pod_util::containers(pod).next().is_some();
+    let is_status_known = pod_util::node(pod).is_empty() || pod_util::container_statuses(pod).next().is_some();
     pod_util::phase(pod) == "Pending"
         && is_status_known
-        && !pod_util::containers(pod).any(|container| container.has_started())
+        && !pod_util::container_statuses(pod).any(|container| container.has_started())
 }
 
 fn owners(claim: &PersistentVolumeClaim) -> impl Iterator<Item = &OwnerReference> {
@@ -429,9 +447,9 @@ fn new_pod(set: &StatefulSet, template: PodTemplateSpec, ordinal: i32, revision:
     let template_meta = template.metadata.unwrap_or_default();
     let name = format!("{}-{ordinal}", object::name(set));
     let mut labels = template_meta.labels.unwrap_or_default();
-    labels.insert(HASH.to_owned(), revision);
-    labels.insert(POD_NAME.to_owned(), name.clone());
-    labels.insert(POD_INDEX.to_owned(), ordinal.to_string());
+    labels.insert(REVISION_HASH_LABEL.to_owned(), revision);
+    labels.insert(POD_NAME_LABEL.to_owned(), name.clone());
+    labels.insert(POD_INDEX_LABEL.to_owned(), ordinal.to_string());
     let metadata = ObjectMeta {
         name: Some(name.clone()),
         // Identifies the set's pods, as it does for pods with generated names.

@@ -150,7 +150,7 @@ impl TestCluster {
     }
 
     /// Sets a pod's phase and readiness.
-    pub fn pod(&mut self, name: &str, phase: &str, ready: bool) {
+    pub fn set_pod_status(&mut self, name: &str, phase: &str, ready: bool) {
         let ready = if ready { "True" } else { "False" };
         let condition = json!({"type": "Ready", "status": ready, "lastTransitionTime": time(self.now)});
         self.change::<Pod>(name, &json!({"status": {"phase": phase, "conditions": [condition]}}));
@@ -202,7 +202,7 @@ impl TestCluster {
                 return reasons;
             }
             for write in plan.writes() {
-                reasons.extend(write.events.iter().filter_map(|reasons| Some(reasons.on_success.as_ref()?.reason)));
+                reasons.extend(write.events.iter().filter_map(|event| Some(event.on_success.as_ref()?.reason)));
                 self.write(write);
             }
         }

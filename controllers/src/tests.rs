@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use api::kinds::core::secret::{ACCOUNT, ACCOUNT_UID};
+use api::kinds::core::secret::{SERVICE_ACCOUNT_NAME_ANNOTATION, SERVICE_ACCOUNT_UID_ANNOTATION};
 use client::{CacheUpdate, Client, DeleteOptions, Object, Patch, Propagation, object};
 use k8s_openapi::{
     api::{
@@ -17,7 +17,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{LabelSelector, MicroTime, ObjectMeta},
 };
 use serde_json::{Value, json};
-use shared::storage::SELECTED_NODE;
+use shared::storage::SELECTED_NODE_ANNOTATION;
 use tokio::task::JoinSet;
 
 use crate::{
@@ -211,7 +211,8 @@ async fn token_secret_is_deleted_with_account() {
     let Harness { fake, client, tasks: _tasks } = harness();
     let account = ServiceAccount { metadata: named("robot"), ..ServiceAccount::default() };
     let account = client.create(&account).await.expect("an account");
-    let annotations = [(ACCOUNT, "robot"), (ACCOUNT_UID, object::uid(&account))];
+    let annotations =
+        [(SERVICE_ACCOUNT_NAME_ANNOTATION, "robot"), (SERVICE_ACCOUNT_UID_ANNOTATION, object::uid(&account))];
     let annotations = annotations.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let metadata = ObjectMeta { annotations: Some(annotations.into()), ..named("token") };
     client.create(&Secret { metadata, ..Secret::default() }).await.expect("a secret");
@@ -251,8 +252,10 @@ async fn unresponsive_node_is_evicted_and_recovers() {
     });
     fake.wait("node b tainted and its pod evicted", |s| {
         let b = s.all("nodes")[1];
-        let keys: Vec<&Value> = b["spec"]["taints"].as_array().into_iter().flatten().map(|t| &t["effect"]).collect();
-        condition(b, "Ready")["status"] == "Unknown" && keys == ["NoSchedule", "NoExecute"] && s.all("pods").is_empty()
+        let effects: Vec<&Value> = b["spec"]["taints"].as_array().into_iter().flatten().map(|t| &t["effect"]).collect();
+        condition(b, "Ready")["status"] == "Unknown"
+            && effects == ["NoSchedule", "NoExecute"]
+            && s.all("pods").is_empty()
     })
     .await;
     assert_eq!(condition(fake.state().all("nodes")[0], "Ready")["status"], "True");
@@ -310,7 +313,7 @@ async fn unlistable_volumes_block_only_pods_with_claims() {
     tasks.spawn(scheduler::run(fake.client(), Default::default()));
     fake.wait("scheduling of the pod without a claim", |s| s.all("pods")[1]["spec"]["nodeName"] == "n").await;
     let has_selected_node =
-        |s: &State| s.all("persistentvolumeclaims")[0]["metadata"]["annotations"][SELECTED_NODE] == "n";
+        |s: &State| s.all("persistentvolumeclaims")[0]["metadata"]["annotations"][SELECTED_NODE_ANNOTATION] == "n";
     assert!(!has_selected_node(&fake.state()), "no node may be selected while volumes cannot be listed");
     fake.state().undecodable_resource = "";
     fake.wait("a selected node for the claim", has_selected_node).await;

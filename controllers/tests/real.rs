@@ -60,7 +60,7 @@ async fn harness() -> Harness {
         service_cidr: "10.96.0.0/16".into(),
         cluster_dns: "10.96.0.10".parse().expect("an address"),
         encrypt: vec!["secrets".into()],
-        access: apiserver::Access::default(),
+        access: apiserver::AccessControlFiles::default(),
         node_monitor_grace: controllers::NODE_MONITOR_GRACE,
     };
     let server = apiserver::Server::start(settings, store).await.expect("a server");
@@ -528,8 +528,12 @@ async fn crd_deletion_removes_its_objects() {
         harness.client.get::<CustomResourceDefinition>("", "widgets.example.org").await.expect("a definition");
     assert_eq!(object::revision(&widgets), object::revision(&before.items[0]), "the CRD was written unnecessarily");
 
-    let gone = DeleteOptions::default();
-    harness.client.delete::<CustomResourceDefinition>("", "widgets.example.org", &gone).await.expect("deleted");
+    let delete_options = DeleteOptions::default();
+    harness
+        .client
+        .delete::<CustomResourceDefinition>("", "widgets.example.org", &delete_options)
+        .await
+        .expect("deleted");
     let is_blocked = |objects: &[CustomResourceDefinition]| {
         let expected = "True InstanceDeletionInProgress: 1 object is left, held by example.org/hold";
         objects.iter().any(|it| condition_of(it, "Terminating") == expected)
@@ -543,7 +547,11 @@ async fn crd_deletion_removes_its_objects() {
         objects.len() == 1 && condition_of(&objects[0], "Established").starts_with("True")
     };
     harness.wait("deletion of the first CRD", "", replaced).await;
-    harness.client.delete::<CustomResourceDefinition>("", "others.example.org", &gone).await.expect("deleted");
+    harness
+        .client
+        .delete::<CustomResourceDefinition>("", "others.example.org", &delete_options)
+        .await
+        .expect("deleted");
     harness.wait("deletion of the second CRD", "", <[CustomResourceDefinition]>::is_empty).await;
 
     harness.create::<CustomResourceDefinition>(crd("widgets")).await;

@@ -139,7 +139,8 @@ fn start_writer(cluster: &Cluster, with_claim: bool) -> Result<()> {
     cluster.pods_ready("app=writer -n shop", 1, DEADLINE).map(drop)
 }
 
-/// Checks that the cluster takes a write, and that exec, volumes, DNS and the Service work. Returns the written object.
+/// Checks that the cluster takes a write, and that exec, volumes, DNS and the Service work. Returns the name of the
+/// ConfigMap that it wrote.
 fn check_available(cluster: &Cluster, upgraded: &str) -> Result<String> {
     let name = format!("after-{upgraded}");
     let marker = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::mutation::Change;
 
-const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+const DISCOVERY_ACCEPT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 /// Long enough for a namespace to get its service account, or for an object to be deleted.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -86,7 +86,7 @@ impl Cluster {
         self.wait_for_status(&account, 200).await?;
         for (number, object) in objects.iter().enumerate() {
             let (mut object, path) = (object.clone(), kinds.collection(object, namespace)?);
-            object["metadata"]["name"] = name(number).into();
+            object["metadata"]["name"] = object_name(number).into();
             self.send(Method::POST, &path, "application/json", Some((JSON, &object))).await?;
         }
         self.settle(namespace, kinds, objects).await
@@ -99,7 +99,7 @@ impl Cluster {
             loop {
                 let mut current = Vec::new();
                 for (number, object) in objects.iter().enumerate() {
-                    let path = format!("{}/{}", kinds.collection(object, namespace)?, name(number));
+                    let path = format!("{}/{}", kinds.collection(object, namespace)?, object_name(number));
                     let (_, mut found) = self.send(Method::GET, &path, JSON, None).await?;
                     current.push(found["metadata"]["resourceVersion"].take());
                 }
@@ -115,7 +115,7 @@ impl Cluster {
 
     pub async fn clear(&self, namespace: &str, kinds: &Kinds, objects: &[Value]) -> Result<()> {
         for (number, object) in objects.iter().enumerate() {
-            let path = format!("{}/{}", kinds.collection(object, namespace)?, name(number));
+            let path = format!("{}/{}", kinds.collection(object, namespace)?, object_name(number));
             self.send(Method::DELETE, &path, "application/json", None).await?;
         }
         let path = format!("/api/v1/namespaces/{namespace}");
@@ -142,10 +142,10 @@ async fn send_request(request: RequestBuilder) -> Result<(u16, Value)> {
 }
 
 const JSON: &str = "application/json";
-const MERGE: &str = "application/merge-patch+json";
-const STRATEGIC: &str = "application/strategic-merge-patch+json";
+const MERGE_PATCH: &str = "application/merge-patch+json";
+const STRATEGIC_MERGE_PATCH: &str = "application/strategic-merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
-const APPLY: &str = "application/apply-patch+yaml";
+const APPLY_PATCH: &str = "application/apply-patch+yaml";
 /// The Accept headers that objects are read with.
 const ACCEPT_HEADERS: [&str; 4] = [
     JSON,
@@ -167,7 +167,7 @@ const SELECTORS: [&str; 10] = [
     "resourceVersion=a",
 ];
 
-fn name(number: usize) -> String {
+fn object_name(number: usize) -> String {
     format!("d-{number}")
 }
 
@@ -178,13 +178,14 @@ impl Kinds {
     pub async fn of(cluster: &Cluster) -> Result<Kinds> {
         let mut kinds = HashMap::new();
         for root in ["/api", "/apis"] {
-            let (_, groups) = cluster.send(Method::GET, root, DISCOVERY, None).await?;
+            let (_, groups) = cluster.send(Method::GET, root, DISCOVERY_ACCEPT, None).await?;
             for group in groups["items"].as_array().context("no discovery")? {
                 let group_name = group["metadata"]["name"].as_str().unwrap_or_default();
                 for version in group["versions"].as_array().into_iter().flatten() {
                     let text = |value: &Value, key: &str| value[key].as_str().unwrap_or_default().to_owned();
-                    let number = text(version, "version");
-                    let api_version = if group_name.is_empty() { number } else { format!("{group_name}/{number}") };
+                    let version_name = text(version, "version");
+                    let api_version =
+                        if group_name.is_empty() { version_name } else { format!("{group_name}/{version_name}") };
                     for resource in version["resources"].as_array().into_iter().flatten() {
                         let kind = text(&resource["responseKind"], "kind");
                         let resource_info = (text(resource, "resource"), resource["scope"] == "Namespaced");
@@ -214,10 +215,10 @@ impl Kinds {
 
     /// Builds a dry-run update of the prepared object, and one patch of each type.
     pub fn update(&self, change: &Change, namespace: &str, number: usize) -> Result<Vec<Request>> {
-        let path = format!("{}/{}?dryRun=All", self.collection(&change.object, namespace)?, name(number));
+        let path = format!("{}/{}?dryRun=All", self.collection(&change.object, namespace)?, object_name(number));
         let with_name = |mut body: Value| {
             if !change.path.starts_with("metadata.name") && body["metadata"].is_object() {
-                body["metadata"]["name"] = name(number).into();
+                body["metadata"]["name"] = object_name(number).into();
             }
             body
         };
@@ -231,17 +232,17 @@ impl Kinds {
         let operations = json!([{"op": operation, "path": change.pointer, "value": change.value}]);
         Ok(vec![
             replace,
-            patch(MERGE, path.clone(), with_name(change.object.clone())),
-            patch(STRATEGIC, path.clone(), change.minimal.clone()),
+            patch(MERGE_PATCH, path.clone(), with_name(change.object.clone())),
+            patch(STRATEGIC_MERGE_PATCH, path.clone(), change.minimal.clone()),
             patch(JSON_PATCH, path.clone(), operations),
-            patch(APPLY, format!("{path}&fieldManager=a"), applied.clone()),
-            patch(APPLY, format!("{path}&fieldManager=a&force=true"), applied),
+            patch(APPLY_PATCH, format!("{path}&fieldManager=a"), applied.clone()),
+            patch(APPLY_PATCH, format!("{path}&fieldManager=a&force=true"), applied),
         ])
     }
 
     /// Builds reads of the prepared object in each format, and lists with each selector.
     pub fn read(&self, object: &Value, namespace: &str, number: usize) -> Result<Vec<Request>> {
-        let (list, name) = (self.collection(object, namespace)?, name(number));
+        let (list, name) = (self.collection(object, namespace)?, object_name(number));
         let read = |path: String, accept: &'static str| {
             let what = format!(
                 "{} GET {} {accept}:",

@@ -162,19 +162,19 @@ fn requests(args: &Args, kinds: &Kinds, schemas: &Schemas, objects: &[Value]) ->
         for change in mutation::all(schemas, schema, object) {
             let mutations =
                 iter::once(kinds.create(&change, NAMESPACE)?).chain(kinds.update(&change, NAMESPACE, number)?);
-            let case_key = |request: Request| {
+            let with_case_key = |request: Request| {
                 let case_key =
                     (&change.type_path, change.description, &change.value, &request.method, &request.content_type);
                 (format!("{case_key:?}"), request)
             };
-            requests.extend(mutations.map(case_key));
+            requests.extend(mutations.map(with_case_key));
         }
         let read = kinds.read(object, NAMESPACE, number)?;
         requests.extend(read.into_iter().map(|request| (format!("{} {}", request.path, request.accept), request)));
     }
     fastrand::Rng::with_seed(args.seed).shuffle(&mut requests);
     let mut seen = HashSet::new();
-    requests.retain(|(what, _)| args.everywhere || seen.insert(what.clone()));
+    requests.retain(|(key, _)| args.everywhere || seen.insert(key.clone()));
     println!("{} of {} requests", args.count.min(requests.len()), requests.len());
     requests.truncate(args.count);
     Ok(requests.into_iter().map(|(_, request)| (request, None)).collect())

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use crate::schema::{Schemas, reference};
 
 /// The maximum nesting depth of generated values.
-const DEPTH: u32 = 3;
+const MAX_DEPTH: u32 = 3;
 
 /// An object with one mutation.
 pub struct Change {
@@ -47,9 +47,9 @@ pub fn all(schemas: &Schemas, schema: &Value, object: &Value) -> Vec<Change> {
         pointer: String::new(),
         minimal: json!({}),
     };
-    let mut changes = MutationBuilder { schemas, schema, object, changes: vec![unchanged] };
-    changes.mutate_children(schema, object, &[]);
-    changes.changes
+    let mut builder = MutationBuilder { schemas, schema, object, changes: vec![unchanged] };
+    builder.mutate_children(schema, object, &[]);
+    builder.changes
 }
 
 impl MutationBuilder<'_> {
@@ -115,7 +115,7 @@ impl MutationBuilder<'_> {
                     for (name, value) in fields.iter().take(1) {
                         self.mutate(inner, value, &step(PathSegment::Field(name.clone())));
                     }
-                    let generated = self.value(inner, DEPTH);
+                    let generated = self.value(inner, MAX_DEPTH);
                     for key in ["", "A b", "a/b/c", "kubernetes.io/a"] {
                         self.push(&step(PathSegment::Field(key.into())), "key", generated.clone());
                     }
@@ -128,7 +128,7 @@ impl MutationBuilder<'_> {
                 if let Some(first) = items.first() {
                     self.push(steps, "double", [items.clone(), vec![first.clone()]].concat().into());
                 }
-                let generated = self.value(&schema["items"], DEPTH);
+                let generated = self.value(&schema["items"], MAX_DEPTH);
                 self.push(steps, "longer", [items.clone(), vec![generated]].concat().into());
             }
             _ => {}
@@ -140,7 +140,7 @@ impl MutationBuilder<'_> {
         let schema = self.schemas.resolve(schema);
         self.push(steps, "null", Value::Null);
         self.push(steps, "of a wrong type", if value.is_object() { json!("a") } else { json!({"a": "b"}) });
-        self.scalars(schema, steps);
+        self.try_scalars(schema, steps);
         match value {
             Value::Object(_) => self.push(steps, "empty", json!({})),
             Value::Array(_) => self.push(steps, "empty", json!([])),
@@ -150,7 +150,7 @@ impl MutationBuilder<'_> {
     }
 
     /// Tries boundary values for a scalar type.
-    fn scalars(&mut self, schema: &Value, steps: &[PathSegment]) {
+    fn try_scalars(&mut self, schema: &Value, steps: &[PathSegment]) {
         for value in schema["enum"].as_array().into_iter().flatten() {
             self.push(steps, "named", value.clone());
         }
@@ -175,14 +175,14 @@ impl MutationBuilder<'_> {
     /// Tries values for an absent field.
     fn add_absent(&mut self, schema: &Value, steps: &[PathSegment]) {
         let schema = self.schemas.resolve(schema);
-        self.scalars(schema, steps);
+        self.try_scalars(schema, steps);
         if schema["type"] == "object" || schema["properties"].is_object() {
             self.push(steps, "empty", json!({}));
         }
         if schema["type"] == "array" {
             self.push(steps, "empty", json!([]));
         }
-        for depth in 1..=DEPTH {
+        for depth in 1..=MAX_DEPTH {
             let value = self.value(schema, depth);
             self.push(steps, "made up", value);
         }
@@ -207,7 +207,7 @@ impl MutationBuilder<'_> {
                     |name: &str| schema["required"].as_array().is_some_and(|all| all.iter().any(|r| r == name));
                 let mut generated = Map::new();
                 for (name, inner) in schema["properties"].as_object().into_iter().flatten() {
-                    if required(name) || depth > 1 && DEPTH > depth {
+                    if required(name) || depth > 1 && MAX_DEPTH > depth {
                         generated.insert(name.clone(), self.value(inner, depth.saturating_sub(1)));
                     }
                 }

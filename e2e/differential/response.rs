@@ -96,7 +96,7 @@ impl NormalizedResponse {
         if let Some((kind, fragment, ours, theirs)) = listed {
             return Some(format!("{kind} {fragment:?}: {ours} where Kubernetes has {theirs}").trim_start().to_owned());
         }
-        let has_port = |response: &NormalizedResponse| {
+        let has_node_port_cause = |response: &NormalizedResponse| {
             response.causes.iter().any(|cause| cause.to_lowercase().contains("nodeport "))
         };
         let request_matches = |what: &str| request.what.contains(what) || request.example == what;
@@ -111,7 +111,7 @@ impl NormalizedResponse {
             ),
             (
                 "a dry run checks node ports",
-                has_port(self) && expected.code != 409 || self.code == 422 && has_port(expected),
+                has_node_port_cause(self) && expected.code != 409 || self.code == 422 && has_node_port_cause(expected),
             ),
             (
                 "an apply may set a null or a server's timestamp",
@@ -230,8 +230,9 @@ fn mask(object: &mut Value, request: &Request) {
 fn mask_read(value: &mut Value) {
     match value {
         Value::Object(fields) => {
-            fields
-                .retain(|key, _| !GENERATED_FIELDS.contains(&key.as_str()) && !UNSTABLE_FIELDS.contains(&key.as_str()));
+            fields.retain(|key, _| {
+                !GENERATED_FIELDS.contains(&key.as_str()) && !SERVER_SPECIFIC_FIELDS.contains(&key.as_str())
+            });
             if fields.contains_key("generateName") {
                 fields.remove("name");
             }
@@ -276,7 +277,7 @@ const UNSTABLE_TABLE_KINDS: [&str; 7] = [
 ];
 
 /// Other server-specific fields: requester, allocated addresses and ports, UIDs, and status.
-const UNSTABLE_FIELDS: &[&str] = &[
+const SERVER_SPECIFIC_FIELDS: &[&str] = &[
     "description",
     "deprecated.daemonset.template.generation",
     "autoscaling.alpha.kubernetes.io/conditions",

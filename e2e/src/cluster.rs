@@ -29,20 +29,20 @@ static CLUSTER_LOCK: Mutex<()> = Mutex::new(());
 
 /// The IP families of a cluster. Its hosts always have IPv4 addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Families {
+pub enum IpFamilies {
     V4,
     Both,
     V6,
 }
 
-impl Families {
+impl IpFamilies {
     fn flags(self) -> &'static [&'static str] {
         match self {
-            Families::V4 => &[],
-            Families::Both => {
+            IpFamilies::V4 => &[],
+            IpFamilies::Both => {
                 &["--cluster-cidr", "10.244.0.0/16,fd00:10:244::/56", "--service-cidr", "10.96.0.0/16,fd00:10:96::/112"]
             }
-            Families::V6 => &["--cluster-cidr", "fd00:10:244::/56", "--service-cidr", "fd00:10:96::/112"],
+            IpFamilies::V6 => &["--cluster-cidr", "fd00:10:244::/56", "--service-cidr", "fd00:10:96::/112"],
         }
     }
 }
@@ -59,7 +59,7 @@ pub struct Cluster {
     pub server_flags: Vec<&'static str>,
     /// The binary that the server and the agents run at their next start.
     pub binary: PathBuf,
-    families: Families,
+    families: IpFamilies,
     server: Option<Child>,
     pub dir: TempDir,
     // Declared last, so that the namespaces are dropped after everything that runs in them.
@@ -87,24 +87,24 @@ impl Cluster {
     /// Starts a cluster that runs another binary, such as an earlier release.
     pub fn start_binary(test: &str, workers: &[&str], binary: PathBuf) -> Result<Cluster> {
         let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        Cluster::launch(test, workers, Families::V4, Some(lock), binary)
+        Cluster::launch(test, workers, IpFamilies::V4, Some(lock), binary)
     }
 
     /// Starts a cluster with the given IP families.
-    pub fn start_with(test: &str, workers: &[&str], families: Families) -> Result<Cluster> {
+    pub fn start_with(test: &str, workers: &[&str], families: IpFamilies) -> Result<Cluster> {
         let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         Cluster::launch(test, workers, families, Some(lock), binary()?)
     }
 
     /// Starts a second cluster on hosts of its own, with no link to this one.
     pub fn start_second(&self, test: &str, workers: &[&str]) -> Result<Cluster> {
-        Cluster::launch(test, workers, Families::V4, None, binary()?)
+        Cluster::launch(test, workers, IpFamilies::V4, None, binary()?)
     }
 
     fn launch(
         test: &str,
         workers: &[&str],
-        families: Families,
+        families: IpFamilies,
         lock: Option<MutexGuard<'static, ()>>,
         binary: PathBuf,
     ) -> Result<Cluster> {
@@ -119,7 +119,7 @@ impl Cluster {
             let name = spec.split(' ').next().unwrap_or_default();
             hosts.push(network.host(test, name, &format!("10.77.0.{}", 11 + i))?);
         }
-        if families != Families::V4 {
+        if families != IpFamilies::V4 {
             hosts.iter().chain([&server_host, &client_host]).try_for_each(Host::enable_v6)?;
         }
         let test = test.to_owned();
@@ -208,8 +208,8 @@ impl Cluster {
         let token = fs::read_to_string(self.path("m/token")).context("read the join token")?;
         let worker = &self.workers[index];
         let server = match self.families {
-            Families::V4 | Families::Both => format!("https://{}:6443", self.server_host.address),
-            Families::V6 => format!("https://[{}]:6443", self.server_host.address_v6()),
+            IpFamilies::V4 | IpFamilies::Both => format!("https://{}:6443", self.server_host.address),
+            IpFamilies::V6 => format!("https://[{}]:6443", self.server_host.address_v6()),
         };
         let (data, run) = (self.path_string(&worker.name), self.path_string(&format!("{}-run", worker.name)));
         let registries = self.path_string("registries.yaml");
@@ -219,9 +219,9 @@ impl Cluster {
         // With dual-stack, the first node gets `--node-ip` and the others detect their addresses.
         let dual_stack_ips = format!("{},{}", worker.host.address, worker.host.address_v6());
         match self.families {
-            Families::V4 => args.extend(["--node-ip", &worker.host.address]),
-            Families::Both if index == 0 => args.extend(["--node-ip", &dual_stack_ips]),
-            Families::Both | Families::V6 => {}
+            IpFamilies::V4 => args.extend(["--node-ip", &worker.host.address]),
+            IpFamilies::Both if index == 0 => args.extend(["--node-ip", &dual_stack_ips]),
+            IpFamilies::Both | IpFamilies::V6 => {}
         }
         args.extend(worker.labels.iter().flat_map(|label| ["--node-label", label]));
         args.extend(worker.flags.iter().map(String::as_str));
@@ -232,7 +232,7 @@ impl Cluster {
 
     /// Returns a host's address in the cluster's primary IP family.
     fn address(&self, host: &Host) -> String {
-        if self.families == Families::V6 { host.address_v6() } else { host.address.clone() }
+        if self.families == IpFamilies::V6 { host.address_v6() } else { host.address.clone() }
     }
 
     fn path_string(&self, name: &str) -> String {
@@ -431,10 +431,11 @@ fn stop(mut child: Child) -> Result<()> {
 
 /// Whether a process has a handler for SIGTERM.
 fn handles_sigterm(pid: u32) -> bool {
-    const SIGTERM: u64 = 1 << (15 - 1);
+    /// The bit of signal 15 in `SigCgt`.
+    const SIGTERM_MASK: u64 = 1 << (15 - 1);
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
-    caught.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & SIGTERM != 0)
+    caught.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & SIGTERM_MASK != 0)
 }
 
 /// Returns a condition's status, or an empty string.

@@ -33,11 +33,11 @@ const DEFAULT_INPUTS: u64 = 50;
 /// Time limit per input, on a machine that is busy with other tests.
 const INPUT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Memory limit per input, including one-time initialization.
-const MEMORY_LIMIT: i64 = 256 << 20;
+const MEMORY_LIMIT_BYTES: i64 = 256 << 20;
 /// The stack size of the server's threads. Unoptimized code needs several times more.
 const STACK_SIZE: usize = if cfg!(debug_assertions) { 8 << 20 } else { 2 << 20 };
 /// The maximum number of bytes that one mutation adds.
-const MAX_GROWTH: usize = 64 << 10;
+const MAX_GROWTH_BYTES: usize = 64 << 10;
 
 /// Fuzzes all targets, one per CPU at a time.
 pub fn run(targets: &[Target]) {
@@ -89,7 +89,7 @@ fn run_input(target: &Target, seed: u64, input: &Arc<Vec<u8>>) -> Result<(), &'s
     let (read, input) = (target.read, Arc::clone(input));
     let thread = thread::Builder::new().name(format!("{}, FUZZ_SEED={seed}", target.name)).stack_size(STACK_SIZE);
     let spawned = thread.spawn(move || {
-        BUDGET.set(MEMORY_LIMIT);
+        BUDGET.set(MEMORY_LIMIT_BYTES);
         read(&input);
         BUDGET.set(UNBOUNDED);
         let _ = done_sender.send(());
@@ -229,7 +229,7 @@ fn mutate_json(value: &mut Value, other: &Value, rng: &mut Rng) {
         }
     }
     let size = value.to_string().len() + 8;
-    let repetitions = (MAX_GROWTH / size).min(1 << rng.usize(..14));
+    let repetitions = (MAX_GROWTH_BYTES / size).min(1 << rng.usize(..14));
     match (rng.usize(..8), &mut *value) {
         (0, _) => *value = edge_case(rng),
         (1 | 2, _) => *value = subtree(other, rng).clone(),

@@ -62,12 +62,12 @@ impl Network {
              ip -n {ns} addr add {address}/24 dev eth0; ip -n {ns} route add default via 10.{link}.0.254",
             ns = host.netns,
             switch = self.name,
-            link = host.link(),
+            link = host.subnet(),
         ))
     }
 
     /// Sets a host's bridge port `up` or `down`.
-    pub fn link(&self, name: &str, state: &str) -> Result<()> {
+    pub fn set_link(&self, name: &str, state: &str) -> Result<()> {
         sh(&format!("ip -n {} link set p-{name} {state}", self.name))
     }
 }
@@ -110,16 +110,16 @@ impl Host {
     /// Returns the IPv6 address that [`enable_v6`](Host::enable_v6) assigns.
     pub fn address_v6(&self) -> String {
         let number = self.address.rsplit('.').next().unwrap_or_default();
-        format!("fd{}::{number}", self.link())
+        format!("fd{}::{number}", self.subnet())
     }
 
     /// The subnet's number: 77 or 78.
-    fn link(&self) -> &str {
+    fn subnet(&self) -> &str {
         self.address.split('.').nth(1).unwrap_or_default()
     }
 
     pub fn enable_v6(&self) -> Result<()> {
-        let (address, link) = (self.address_v6(), self.link());
+        let (address, link) = (self.address_v6(), self.subnet());
         self.sh(&format!("ip addr add {address}/64 dev eth0 nodad && ip -6 route replace default via fd{link}::fe"))
             .map(drop)
     }

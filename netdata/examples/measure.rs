@@ -39,7 +39,7 @@ use netdata::{
 };
 
 const ROUNDS: usize = 30;
-const ENDPOINTS: u32 = 3;
+const ENDPOINTS_PER_SERVICE: u32 = 3;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -53,8 +53,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     let mut ruleset = Ruleset::default();
     let started = Instant::now();
-    ruleset.apply((0..services).map(|n| (key(n), Some(rules(n, 0, ENDPOINTS)))));
-    println!("{services} services of {ENDPOINTS} endpoints, compiled: {:?}", started.elapsed());
+    ruleset.apply((0..services).map(|n| (key(n), Some(rules(n, 0, ENDPOINTS_PER_SERVICE)))));
+    println!("{services} services of {ENDPOINTS_PER_SERVICE} endpoints, compiled: {:?}", started.elapsed());
     let started = Instant::now();
     nft::apply_text(&base_chains::replace(&base, LegacyTable::Absent, &ruleset).collect::<String>()).await?;
     println!("full table loaded: {:?}", started.elapsed());
@@ -66,14 +66,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
         for encoding in [Encoding::Typed, Encoding::Text] {
             let version = u32::try_from(round)? * 2 + u32::from(encoding == Encoding::Text);
             let n = u32::try_from(round)? * 97 % services;
-            for (label, endpoints) in [("one endpoint replaced", ENDPOINTS), ("one endpoint less", ENDPOINTS - 1)] {
+            for (label, endpoints) in
+                [("one endpoint replaced", ENDPOINTS_PER_SERVICE), ("one endpoint less", ENDPOINTS_PER_SERVICE - 1)]
+            {
                 let (until_commit, until_exit) =
                     timed(&mut ruleset, n, rules(n, version, endpoints), encoding, base.table(), &commits).await?;
                 let times = times.entry(format!("{label}, {encoding:?}")).or_default();
                 times.0.push(until_commit);
                 times.1.push(until_exit);
             }
-            let restore = ruleset.apply([(key(n), Some(rules(n, version, ENDPOINTS)))]);
+            let restore = ruleset.apply([(key(n), Some(rules(n, version, ENDPOINTS_PER_SERVICE)))]);
             nft::apply(&[(base.table(), restore.batch)]).await?;
         }
     }
@@ -82,7 +84,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         report(&format!("{label}, until nft exited"), until_exit);
     }
     attach().await?;
-    nft::apply_typed(&json::delete_table(NfFamily::IP, &names().table)).await?;
+    nft::apply_json(&json::delete_table(NfFamily::IP, &names().table)).await?;
     Ok(())
 }
 
@@ -98,7 +100,7 @@ impl Encoding {
         match self {
             Encoding::Typed => {
                 let change = [(table, batch)];
-                nft::apply_typed(&json::encode(&change).ok_or("the change declares a map")?).await?
+                nft::apply_json(&json::encode(&change).ok_or("the change declares a map")?).await?
             }
             Encoding::Text => nft::apply_text(&text::encode(table, &batch)).await?,
         }
@@ -159,7 +161,8 @@ async fn attach() -> Result<(), Box<dyn Error>> {
         let started = Instant::now();
         let ip = allocator.allocate(&name)?;
         let (name_of_link, gateways) = (names.pod_link(pods.first(), ip), ipam::gateways(pods));
-        let link = PodLink { netns: &netns, name: name_of_link, ips: ip.into(), gateways, mtu: 1500, bridge };
+        let link =
+            PodLink { netns: &netns, name: name_of_link, ips: ip.into(), gateways, mtu: 1500, bridge_index: bridge };
         let connected = links.connect_pod(&link).await;
         times.push(started.elapsed());
         Command::new("ip").args(["netns", "del", &name]).status()?;
@@ -186,7 +189,7 @@ fn rules(n: u32, version: u32, endpoints: u32) -> Rules {
     let endpoint = |i| {
         // The first changes from version to version; the others stay.
         let moved = if i == 0 { version * 7 } else { 0 };
-        SocketAddr::new(Ipv4Addr::from_bits(base + (n * ENDPOINTS + i + moved) % 65_000).into(), 8080)
+        SocketAddr::new(Ipv4Addr::from_bits(base + (n * ENDPOINTS_PER_SERVICE + i + moved) % 65_000).into(), 8080)
     };
     let action = FrontendAction::Balance((0..endpoints).map(endpoint).collect());
     Rules { frontends: BTreeMap::from([(frontend, action)]), ..Rules::default() }

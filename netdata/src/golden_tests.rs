@@ -27,14 +27,14 @@ use crate::{
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/rules.txt");
 const DASHES: &str = "----\n";
 /// Begins a step.
-const STEP: &str = "\n## ";
+const STEP_PREFIX: &str = "\n## ";
 
 /// By kind and name.
 type Objects = BTreeMap<(String, String), Value>;
 
 /// Node `a` of zone `z`, in one family.
 struct FamilyState {
-    local: ProxyConfig,
+    proxy_config: ProxyConfig,
     base: BaseChains,
     /// None before the first step.
     ruleset: Option<Ruleset>,
@@ -52,13 +52,14 @@ impl FamilyState {
         let (names, cluster_dns) = (Names::new("0000000a"), [10, 96, 0, 10].into());
         let base =
             BaseChains { names, cluster_cidr: pods, service_cidr, cluster_dns, network_mode: NetworkMode::Bridge };
-        let local = ProxyConfig { node_name: "a".to_owned(), pods, services: service_cidr, cluster_dns };
-        FamilyState { local, base, ruleset: None, policies: String::new() }
+        let local =
+            ProxyConfig { node_name: "a".to_owned(), cluster_cidr: pods, service_cidr: service_cidr, cluster_dns };
+        FamilyState { proxy_config: local, base, ruleset: None, policies: String::new() }
     }
 
     /// Returns the commands that sync the tables to `objects`.
     fn sync(&mut self, objects: &Objects) -> String {
-        let FamilyState { local, base, ruleset, policies } = self;
+        let FamilyState { proxy_config: local, base, ruleset, policies } = self;
         let Some(ruleset) = ruleset else {
             return base_chains::replace(base, LegacyTable::Absent, ruleset.insert(Ruleset::default())).collect();
         };
@@ -76,14 +77,14 @@ impl FamilyState {
 
         let local_pod = |pod: &Arc<Pod>| {
             let mut ips = pod.status.iter().flat_map(|it| it.pod_ips.iter().flatten()).flat_map(|it| it.ip.parse());
-            Some(LocalPod { ip: ips.find(|ip| local.pods.contains(*ip))?, pod: Arc::clone(pod) })
+            Some(LocalPod { ip: ips.find(|ip| local.cluster_cidr.contains(*ip))?, pod: Arc::clone(pod) })
         };
         let local_pods: Vec<LocalPod> = pods.iter().filter_map(local_pod).collect();
         let network_policies = all::<NetworkPolicy>(objects, "NetworkPolicy");
         let script = policy::compile::compile(
             &base.names,
             base.network_mode,
-            local.pods.family(),
+            local.cluster_cidr.family(),
             &local_pods,
             &network_policies,
             &slices,
@@ -103,8 +104,8 @@ fn rules_match_golden_file() {
     let mut families =
         [FamilyState::new("10.244.0.0/16", "10.96.0.0/16"), FamilyState::new("fd00:244::/56", "fd00:96::/112")];
     let (mut objects, mut steps) = (Objects::new(), Vec::new());
-    let is_rewritten = env::var_os("GOLDEN_REWRITE").is_some();
-    for step in script.split(STEP) {
+    let should_rewrite = env::var_os("GOLDEN_REWRITE").is_some();
+    for step in script.split(STEP_PREFIX) {
         let (input, expected) = step.split_once(DASHES).expect("a line of dashes");
         let (title, list) = input.split_once('\n').expect("a title");
         for mut object in serde_saphyr::from_str::<Vec<Value>>(list).expect("a list of objects") {
@@ -113,10 +114,10 @@ fn rules_match_golden_file() {
             objects.insert((kind.to_owned(), name.to_owned()), object.clone());
         }
         let actual: String = families.iter_mut().map(|family| family.sync(&objects)).collect();
-        assert!(is_rewritten || actual == expected, "{title}: got\n{actual}\nexpected\n{expected}");
+        assert!(should_rewrite || actual == expected, "{title}: got\n{actual}\nexpected\n{expected}");
         steps.push(format!("{input}{DASHES}{actual}"));
     }
-    if is_rewritten {
-        fs::write(SCRIPT, steps.join(STEP)).expect("the script is written");
+    if should_rewrite {
+        fs::write(SCRIPT, steps.join(STEP_PREFIX)).expect("the script is written");
     }
 }

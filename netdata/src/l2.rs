@@ -45,7 +45,7 @@ use crate::{
     host::monitor,
     podnet::{self, links::Links},
     status::{NetworkComponent, NetworkHealth},
-    trace::{Onward, Target, TraceRequest, TraceResult},
+    trace::{NextHop, Target, TraceRequest, TraceResult},
 };
 use election::{Election, NodeId, TICK, TickActions};
 use plan::{Host, Input, Link};
@@ -56,7 +56,7 @@ use shared::views::{
 use sockets::{LinkSockets, Received};
 
 /// Name and only key of the index of Services with pool IPs.
-const POOLED: &str = "pooled";
+const POOL_IP_INDEX: &str = "pooled";
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -71,15 +71,17 @@ pub struct Announcer {
     /// Only the loop writes it.
     elections: Mutex<BTreeMap<Link, Election>>,
     heartbeat: Arc<Heartbeat>,
-    problems: NetworkHealth,
+    network_health: NetworkHealth,
 }
 
 type SocketsByLink = BTreeMap<Link, LinkSockets>;
 
 impl Announcer {
-    pub fn new(client: &Client, config: Arc<Config>, links: Arc<Links>, problems: NetworkHealth) -> Announcer {
+    pub fn new(client: &Client, config: Arc<Config>, links: Arc<Links>, network_health: NetworkHealth) -> Announcer {
         let services = client.cache::<Service>();
-        services.add_index(POOLED, |it| if it.pool_ips.is_empty() { Vec::new() } else { vec![POOLED.to_owned()] });
+        services.add_index(POOL_IP_INDEX, |it| {
+            if it.pool_ips.is_empty() { Vec::new() } else { vec![POOL_IP_INDEX.to_owned()] }
+        });
         Announcer {
             node_id: NodeId::of(&config.node_name),
             config,
@@ -90,7 +92,7 @@ impl Announcer {
             nodes: client.cache(),
             elections: Mutex::default(),
             heartbeat: client.watchdog().register("loop/announce", watchdog::CONTROLLER_STALL_TIMEOUT),
-            problems,
+            network_health,
         }
     }
 
@@ -102,7 +104,7 @@ impl Announcer {
     pub fn write_metrics(&self, page: &mut MetricsPage) {
         let name = "minik8s_load_balancer_announced";
         page.family(name, MetricType::Gauge, "Load balancer IPs that this node announces.");
-        for service in self.pooled() {
+        for service in self.services_with_pool_ips() {
             for ip in service.pool_ips.iter().filter(|ip| self.holder(**ip) == Some(Some(self.node_id))) {
                 let (Key { namespace, name: service }, ip) = (&service.identity.key, ip.to_string());
                 page.sample(name, &[("namespace", namespace), ("service", service), ("ip", &ip)], 1.0);
@@ -123,7 +125,7 @@ impl Announcer {
                 "no node on its subnet is Ready, not excluded and (for externalTrafficPolicy Local) has an endpoint";
             return Some(TraceResult::failure(format!("no node announces {ip}: {reason}")));
         };
-        let onward = Onward { node: node.to_owned(), from, to: SocketAddr::new(ip, query.port) };
+        let onward = NextHop { node: node.to_owned(), from, to: SocketAddr::new(ip, query.port) };
         Some(TraceResult {
             lines: vec![format!("node {node} announces {ip}")],
             failure: None,
@@ -136,8 +138,8 @@ impl Announcer {
         lock(&self.elections).values().find(|election| election.contains(ip)).map(|election| election.holder(ip))
     }
 
-    fn pooled(&self) -> Vec<Arc<Service>> {
-        self.services.by_index(POOLED, POOLED)
+    fn services_with_pool_ips(&self) -> Vec<Arc<Service>> {
+        self.services.by_index(POOL_IP_INDEX, POOL_IP_INDEX)
     }
 
     async fn run_loop(&self) {
@@ -146,7 +148,7 @@ impl Announcer {
         loop {
             lock(&self.elections).clear();
             let mut services = self.services.subscribe();
-            while self.pooled().is_empty() {
+            while self.services_with_pool_ips().is_empty() {
                 self.heartbeat.beat();
                 if self.heartbeat.while_waiting(services.next()).await.is_none() {
                     return;
@@ -168,10 +170,10 @@ impl Announcer {
     async fn run_elections(&self, mut host: watch::Receiver<Result<Host>>, recorder: &Recorder) {
         let (mut services, mut slices, mut nodes) =
             (self.services.subscribe(), self.slices.subscribe(), self.nodes.subscribe());
-        let has_pooled = |service: &Service| !service.pool_ips.is_empty();
+        let has_pool_ips = |service: &Service| !service.pool_ips.is_empty();
         let is_of_local_policy_service = |slice: &EndpointSlice| {
             let service = slice.service().and_then(|key| self.services.by_key(&key));
-            service.is_some_and(|service| service.external_traffic == TrafficPolicy::Local && has_pooled(&service))
+            service.is_some_and(|service| service.external_traffic == TrafficPolicy::Local && has_pool_ips(&service))
         };
         let (mut all_sockets, mut off_subnet, mut is_stale) = (SocketsByLink::new(), BTreeSet::new(), true);
         let (mut ticks, mut retries, mut has_failed) = (interval(TICK), interval(RETRY_INTERVAL), false);
@@ -179,7 +181,7 @@ impl Announcer {
         retries.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                Some(update) = services.next() => is_stale |= affects(&update, has_pooled),
+                Some(update) = services.next() => is_stale |= affects(&update, has_pool_ips),
                 Some(update) = slices.next() => is_stale |= affects(&update, is_of_local_policy_service),
                 Some(update) = nodes.next() => is_stale |= affects(&update, |it| object::name(it) == self.config.node_name),
                 Ok(()) = host.changed() => is_stale = true,
@@ -189,7 +191,7 @@ impl Announcer {
                     self.heartbeat.beat();
                     // Replan at most once per tick.
                     if std::mem::take(&mut is_stale) {
-                        let services = self.pooled();
+                        let services = self.services_with_pool_ips();
                         if services.is_empty() {
                             return;
                         }
@@ -197,7 +199,7 @@ impl Announcer {
                             off_subnet = self.warn_off_subnet(&host, &services, &off_subnet, recorder);
                             self.sync_links(&host, &services, &mut all_sockets)
                         });
-                        self.problems.record(NetworkComponent::Announcements, &result);
+                        self.network_health.record(NetworkComponent::Announcements, &result);
                         has_failed = result.is_err();
                     }
                     self.tick(&all_sockets, recorder).await;
@@ -248,7 +250,7 @@ impl Announcer {
     async fn tick(&self, all_sockets: &SocketsByLink, recorder: &Recorder) {
         for (link, sockets) in all_sockets {
             let actions = lock(&self.elections).get_mut(link).map(Election::tick);
-            let TickActions { advertise, announce, acquired: taken } = actions.unwrap_or_default();
+            let TickActions { advertise, announce, acquired: acquired } = actions.unwrap_or_default();
             let send = async {
                 for packet in advertise.iter().flat_map(packets::encode_advertisement).collect::<Vec<_>>() {
                     sockets.election.send(&packet).await;
@@ -259,7 +261,7 @@ impl Announcer {
             };
             // A blocked link must not delay the others; everything is sent again later.
             let _ = timeout(TICK / 2, send).await;
-            self.record_events(&taken, recorder, |node, ip| {
+            self.record_events(&acquired, recorder, |node, ip| {
                 EventNote::normal("Announcing", format!("Node {node} announces {ip}"))
             });
         }
@@ -288,7 +290,7 @@ impl Announcer {
         if addresses.is_empty() {
             return;
         }
-        for service in self.pooled() {
+        for service in self.services_with_pool_ips() {
             for ip in service.pool_ips.iter().filter(|ip| addresses.contains(ip)) {
                 recorder.record("load-balancer", object::reference(&*service), note(&self.config.node_name, *ip));
             }

@@ -16,7 +16,7 @@ use std::{
 use api::net::{cidr::Cidr, ip_family::Dual};
 use client::{
     Cache, Client, Informer,
-    state_file::{MAX_PAUSE, StateFile},
+    state_file::{MAX_SAVE_INTERVAL, StateFile},
 };
 use futures_util::{FutureExt, future::select_all};
 use k8s_openapi::api::{
@@ -46,7 +46,7 @@ pub struct LastKnown {
 
 /// The decoded form of the file that [`encode::State`] writes.
 #[derive(Deserialize)]
-struct Saved {
+struct SavedState {
     services: Vec<Service>,
     slices: Vec<EndpointSlice>,
     namespaces: Vec<Namespace>,
@@ -70,7 +70,7 @@ impl LastKnown {
 
     /// Preloads the caches that have not synced yet.
     pub async fn restore(&self, node_name: &str, cluster_cidr: Dual<Cidr>) {
-        let Some(mut saved) = self.file.load::<Saved>().await else { return };
+        let Some(mut saved) = self.file.load::<SavedState>().await else { return };
         if !self.boot_marker.exists() {
             // The reboot ended this node's pods, and other pods may get their addresses.
             for slice in &mut saved.slices {
@@ -94,15 +94,15 @@ impl LastKnown {
             informer.synced().await;
         }
         loop {
-            let saved = self.revisions();
+            let saved_revisions = self.revisions();
             sleep(self.save().await).await;
             // Not subscribed during the pause: a subscription keeps the old versions of changed objects in memory.
             let mut subscriptions = self.informers().map(Informer::subscribe);
-            if self.revisions() == saved {
+            if self.revisions() == saved_revisions {
                 let changes: Vec<_> =
                     subscriptions.iter_mut().map(|it| async move { _ = it.next().await }.boxed()).collect();
                 // The timeout retries a failed write.
-                _ = timeout(MAX_PAUSE, select_all(changes)).await;
+                _ = timeout(MAX_SAVE_INTERVAL, select_all(changes)).await;
                 sleep(SAVE_DEBOUNCE).await;
             }
         }

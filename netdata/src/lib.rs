@@ -112,7 +112,7 @@ pub struct Config {
     /// If set, CNI plugins connect pods, and the node has no bridge, routes or tunnels.
     pub cni: Option<cni::Dirs>,
     /// If set, pod traffic between nodes is encrypted with WireGuard on this port.
-    pub wireguard: Option<u16>,
+    pub wireguard_port: Option<u16>,
 }
 
 impl Config {
@@ -155,10 +155,10 @@ impl Config {
     /// Returns the Service proxy configuration for each IP family.
     fn family_configs(&self) -> Vec<FamilyConfig> {
         let family_config = |(cluster_cidr, service_cidr)| FamilyConfig {
-            local: ProxyConfig {
+            proxy: ProxyConfig {
                 node_name: self.node_name.clone(),
-                pods: cluster_cidr,
-                services: service_cidr,
+                cluster_cidr: cluster_cidr,
+                service_cidr: service_cidr,
                 cluster_dns: self.cluster_dns,
             },
             base: BaseChains {
@@ -334,7 +334,7 @@ impl Netdata {
     /// Connects a pod to the bridge, waiting for the node's podCIDR. Idempotent.
     async fn connect(&self, netns: &Path, pod: &Pod) -> Result<Dual<IpAddr>> {
         let bandwidth = Bandwidth::of(pod)?;
-        let network = self.network().await?;
+        let network = self.wait_for_network().await?;
         let ip = self.addresses.allocate(network.pods, netns, object::uid(pod))?;
         let link = network.pod_link(&self.config.names, ip, netns);
         self.links.connect_pod(&link).await?;
@@ -395,7 +395,7 @@ impl Netdata {
                 Some(((network, ip), ifb)) => links
                     .delete(&ifb)
                     .await
-                    .and(links.remove_static_neighbor(network.bridge, ipam::pod_ips(network.pods, ip)).await),
+                    .and(links.remove_static_neighbor(network.bridge_index, ipam::pod_ips(network.pods, ip)).await),
                 None => Ok(()),
             };
             let freed = deleted.and(cleaned_up).and_then(|()| ip.map_or(Ok(()), |ip| addresses.free(ip)));
@@ -433,7 +433,7 @@ impl Netdata {
             claim.adopt_legacy_sysctls(&config.legacy_sysctl_file()).await,
             podnet::remove_legacy(config, &links).await,
             cleanup::remove_named_objects(&links, &config.names, config.cluster_cidr.families()).await,
-            match claim.extent() {
+            match claim.scope() {
                 ClaimScope::Everything => {
                     cleanup::remove_addressed_objects(&links, &config.family_networks(), config.cluster_dns).await
                 }
@@ -460,7 +460,7 @@ impl Netdata {
             return Ok(TraceResult::failure(reason.to_owned()));
         };
         let own_addresses = self.links.addresses().await?.into_iter().map(|address| address.ip).collect();
-        let local_networks = RouteSyncer::local_links(&self.links).await?;
+        let local_networks = RouteSyncer::local_networks(&self.links).await?;
         let host = Host { host_ips: own_addresses, local_networks, node_ips: self.config.node_ips, pods };
         let (services, policies) = (Arc::clone(&self.services), Arc::clone(&self.policies));
         let addresses = Arc::clone(&self.addresses);
@@ -489,11 +489,11 @@ impl Netdata {
     }
 
     /// Watches the node's pod network.
-    pub fn networks(&self) -> watch::Receiver<Option<Network>> {
+    pub fn watch_network(&self) -> watch::Receiver<Option<Network>> {
         self.network.clone()
     }
 
-    async fn network(&self) -> Result<Network> {
+    async fn wait_for_network(&self) -> Result<Network> {
         let mut network = self.network.clone();
         let assigned = timeout(POD_CIDR_TIMEOUT, network.wait_for(Option::is_some)).await;
         let assigned = assigned.map_err(|_| Error::NoPodCidr { seconds: POD_CIDR_TIMEOUT.as_secs() })?;

@@ -53,12 +53,12 @@ impl Names {
     }
 
     /// Returns the name of the NetworkPolicy table.
-    pub fn policies(&self) -> String {
+    pub fn policy_table(&self) -> String {
         format!("{}-policies", self.table)
     }
 
     /// Returns the name of the table that keeps pod traffic from bypassing WireGuard.
-    pub fn encryption(&self) -> String {
+    pub fn wireguard_table(&self) -> String {
         format!("{}-wireguard", self.table)
     }
 
@@ -82,13 +82,13 @@ impl Names {
 
     /// Returns a pod's host-side veth name. It encodes the pod IP, which the anti-spoofing rules rely on.
     pub fn pod_link(&self, pods: Cidr, ip: IpAddr) -> String {
-        self.numbered(pods.index_of(ip).unwrap_or_default())
+        self.numbered_link(pods.index_of(ip).unwrap_or_default())
     }
 
     /// Returns the ifb device that shapes a pod's egress. The name has no space for another letter, so one bit
     /// distinguishes it from the veth.
     pub fn pod_ifb(&self, pods: Cidr, ip: IpAddr) -> String {
-        self.numbered(pods.index_of(ip).unwrap_or_default() | IFB_BIT)
+        self.numbered_link(pods.index_of(ip).unwrap_or_default() | IFB_BIT)
     }
 
     pub fn is_pod_ifb(&self, name: &str) -> bool {
@@ -96,7 +96,7 @@ impl Names {
         number.is_some_and(|number| number & IFB_BIT != 0)
     }
 
-    fn numbered(&self, number: u32) -> String {
+    fn numbered_link(&self, number: u32) -> String {
         format!("{}{:04x}", self.pod_link_prefix(), number & 0xffff)
     }
 }

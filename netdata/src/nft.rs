@@ -34,7 +34,7 @@ use crate::error::{Error, Result};
 const NFT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Not in the `PATH` under cron or after a plain `su`.
-const SBIN: [&str; 3] = ["/usr/sbin", "/sbin", "/usr/local/sbin"];
+const SBIN_DIRS: [&str; 3] = ["/usr/sbin", "/sbin", "/usr/local/sbin"];
 
 /// nft's errors repeat the whole failing command, so they are truncated.
 const MAX_ERROR_CHARS: usize = 400;
@@ -42,7 +42,7 @@ const MAX_ERROR_CHARS: usize = 400;
 /// Applies the batches atomically, as JSON if possible and otherwise as text.
 pub async fn apply(changes: &[(Table<'_>, Batch)]) -> Result<()> {
     match json::encode(changes) {
-        Some(transaction) => apply_typed(&transaction).await,
+        Some(transaction) => apply_json(&transaction).await,
         None => {
             let texts = changes.iter().map(|(table, batch)| text::encode(*table, batch));
             apply_text(&texts.collect::<String>()).await
@@ -51,7 +51,7 @@ pub async fn apply(changes: &[(Table<'_>, Batch)]) -> Result<()> {
 }
 
 /// Applies a JSON transaction atomically.
-pub async fn apply_typed(transaction: &Nftables<'_>) -> Result<()> {
+pub async fn apply_json(transaction: &Nftables<'_>) -> Result<()> {
     let bytes = serde_json::to_vec(transaction).map_err(|e| Error::NftEncode { source: e.into() })?;
     run(&["-j", "-f", "-"], Script::of(&bytes)?.input()?).await.map(drop)
 }
@@ -120,15 +120,15 @@ pub async fn list_chain(chain: &str) -> Result<String> {
 
 /// Returns the path of `nft`.
 pub fn program() -> Option<PathBuf> {
-    find(program_dirs().into_iter(), "nft")
+    find_executable(program_dirs().into_iter(), "nft")
 }
 
 /// Returns the executable search path.
 pub(crate) fn program_dirs() -> Vec<PathBuf> {
-    env::var_os("PATH").iter().flat_map(env::split_paths).chain(SBIN.map(PathBuf::from)).collect()
+    env::var_os("PATH").iter().flat_map(env::split_paths).chain(SBIN_DIRS.map(PathBuf::from)).collect()
 }
 
-pub(crate) fn find(mut dirs: impl Iterator<Item = PathBuf>, program: &str) -> Option<PathBuf> {
+pub(crate) fn find_executable(mut dirs: impl Iterator<Item = PathBuf>, program: &str) -> Option<PathBuf> {
     dirs.find_map(|dir| {
         let file = dir.join(program);
         let is_program = file.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0);
@@ -145,7 +145,7 @@ async fn run(arguments: &[&str], input: Stdio) -> Result<Vec<u8>> {
     if output.status.success() {
         return Ok(output.stdout);
     }
-    Err(Error::Nft { message: first_lines(&String::from_utf8_lossy(&output.stderr)) })
+    Err(Error::Nft { message: summarize_error(&String::from_utf8_lossy(&output.stderr)) })
 }
 
 /// Resets the OOM score adjustment that a child inherits from the agent.
@@ -156,7 +156,8 @@ pub(crate) fn reset_oom_score(child: &Child) {
     }
 }
 
-pub(crate) fn first_lines(text: &str) -> String {
+/// Truncates error output and joins its lines into one.
+pub(crate) fn summarize_error(text: &str) -> String {
     let short: String = text.trim().chars().take(MAX_ERROR_CHARS).collect();
     short.lines().map(str::trim).collect::<Vec<_>>().join(" | ")
 }
@@ -174,9 +175,9 @@ mod tests {
             std::fs::write(dir.join("nft"), "").expect("written");
             std::fs::set_permissions(dir.join("nft"), PermissionsExt::from_mode(mode)).expect("set");
         }
-        assert_eq!(find([missing.clone(), not_executable.clone()].into_iter(), "nft"), None);
+        assert_eq!(find_executable([missing.clone(), not_executable.clone()].into_iter(), "nft"), None);
         assert_eq!(
-            find([missing, not_executable, executable.clone()].into_iter(), "nft"),
+            find_executable([missing, not_executable, executable.clone()].into_iter(), "nft"),
             Some(executable.join("nft"))
         );
         std::fs::remove_dir_all(root).expect("removed");
@@ -184,7 +185,7 @@ mod tests {
 
     #[test]
     fn error_output_is_truncated_to_one_line() {
-        assert_eq!(first_lines("  a: Error: b\n   ^^^ \n"), "a: Error: b | ^^^");
-        assert_eq!(first_lines(&"x".repeat(10_000)).len(), MAX_ERROR_CHARS);
+        assert_eq!(summarize_error("  a: Error: b\n   ^^^ \n"), "a: Error: b | ^^^");
+        assert_eq!(summarize_error(&"x".repeat(10_000)).len(), MAX_ERROR_CHARS);
     }
 }

@@ -70,7 +70,7 @@ const DEBOUNCE: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
     pub pods: Dual<Cidr>,
-    pub bridge: u32,
+    pub bridge_index: u32,
     pub mtu: u32,
     pub anti_spoofing: AntiSpoofing,
 }
@@ -89,7 +89,7 @@ impl Network {
             ips: ipam::pod_ips(self.pods, ip),
             gateways: self.gateways(),
             mtu: self.mtu,
-            bridge: self.bridge,
+            bridge_index: self.bridge_index,
         }
     }
 }
@@ -147,7 +147,7 @@ impl PodNetworkController {
         let mut route_syncers: Vec<RouteSyncer> = self.networks.iter().cloned().map(RouteSyncer::new).collect();
         let mut interface = Interface::of(&self.config);
         let mut table_deletions =
-            interface.is_some().then(|| monitor::watch_table_deletion(self.config.names.encryption()));
+            interface.is_some().then(|| monitor::watch_table_deletion(self.config.names.wireguard_table()));
         let mut link_events = monitor::subscribe(self.config.cluster_cidr.families(), affects_routes);
         if self.nodes.is_preloaded() {
             // After a reboot, routes to the last known nodes are better than none.
@@ -204,7 +204,7 @@ impl PodNetworkController {
         let Some(network) = *self.network.borrow() else { return Ok(()) };
         let nodes = self.nodes.list();
         let other_nodes = nodes.iter().filter(|node| node.metadata.name.as_deref() != Some(&*self.config.node_name));
-        let local = RouteSyncer::local_links(&self.links).await?;
+        let local = RouteSyncer::local_networks(&self.links).await?;
         let mut results = Vec::new();
         if scope == SyncScope::Full {
             results.push(self.sync_mtu(network).await);
@@ -215,7 +215,7 @@ impl PodNetworkController {
             let Some(gateway) = network.gateways().get(family) else { continue };
             let peers: Vec<Peer> = other_nodes.clone().filter_map(|node| routes::peer(node, family)).collect();
             let desired = if interface.is_some() { Routes::default() } else { routes::plan(&peers, node_ip, &local) };
-            results.push(self.sync_routes(syncer, &desired, network.bridge, gateway, scope).await);
+            results.push(self.sync_routes(syncer, &desired, network.bridge_index, gateway, scope).await);
         }
         results.push(self.sync_wireguard(interface, other_nodes).await);
         // A failure in one IP family does not block the other.
@@ -256,7 +256,7 @@ impl PodNetworkController {
         }
         let (records, pods) = (IpamStore::open(&self.config.run_dir)?, network.pods.first());
         let mut results = Vec::new();
-        for port in self.links.ports_with_other_mtu(network.bridge, mtu).await? {
+        for port in self.links.ports_with_other_mtu(network.bridge_index, mtu).await? {
             let mut pod_ips = ipam::offsets(network.pods).filter_map(|offset| pods.nth(offset));
             let ip = pod_ips.find(|ip| names.pod_link(pods, *ip) == port);
             // A pod without a record is being deleted.
@@ -311,16 +311,16 @@ fn routing_fields(node: &Node) -> (Option<Dual<Cidr>>, [Option<Peer>; 2], Option
     (routes::pod_cidrs(node), [Family::V4, Family::V6].map(|family| routes::peer(node, family)), Identity::of(node))
 }
 
-async fn table_deleted(table: Option<&mut mpsc::Receiver<()>>) -> Option<()> {
-    table?.recv().await
+async fn table_deleted(deletions: Option<&mut mpsc::Receiver<()>>) -> Option<()> {
+    deletions?.recv().await
 }
 
 /// Returns the pod MTU for an uplink MTU. If that is below the IPv6 minimum, WireGuard fragments.
-fn pod_mtu(config: &Config, link: u32) -> u32 {
-    if config.wireguard.is_none() {
-        return link;
+fn pod_mtu(config: &Config, uplink_mtu: u32) -> u32 {
+    if config.wireguard_port.is_none() {
+        return uplink_mtu;
     }
-    let tunnel_mtu = link.saturating_sub(overhead(config.node_ips.first().family()));
+    let tunnel_mtu = uplink_mtu.saturating_sub(overhead(config.node_ips.first().family()));
     if config.cluster_cidr.get(Family::V6).is_some() { tunnel_mtu.max(route_sync::MIN_MTU_V6) } else { tunnel_mtu }
 }
 
@@ -395,7 +395,7 @@ pub async fn set_up(config: &Config, links: &Links, pods: Dual<Cidr>) -> Result<
     }
     tc::sweep(links, &config.names, pods, &IpamStore::open(&config.run_dir)?).await?;
     let anti_spoofing = apply_anti_spoofing(&config.names, pods).await;
-    Ok(Network { pods, bridge, mtu, anti_spoofing })
+    Ok(Network { pods, bridge_index: bridge, mtu, anti_spoofing })
 }
 
 /// Installs the anti-spoofing rules. The network still works on kernels without bridge rules.
@@ -421,7 +421,7 @@ pub async fn adopt_legacy_bridge(config: &Config, links: &Links, pods: Dual<Cidr
 pub async fn remove_legacy(config: &Config, links: &Links) -> Result<()> {
     let Some(pods) = saved_pod_cidrs(config) else { return Ok(()) };
     if !config.migration_marker().exists() {
-        nft::apply_typed(&json::delete_table(NfFamily::IP, LEGACY_NAMES.table)).await?;
+        nft::apply_json(&json::delete_table(NfFamily::IP, LEGACY_NAMES.table)).await?;
     }
     adopt_legacy_bridge(config, links, pods).await
 }

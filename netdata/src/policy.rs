@@ -102,12 +102,12 @@ pub struct PolicyController {
 #[derive(Default)]
 struct DropCounts {
     /// Totals from replaced tables.
-    carried_over: Packets,
+    carried_over: PacketCounts,
     /// The policies behind each current counter, per IP family.
     current: Vec<(Family, BTreeMap<String, CounterOwners>)>,
 }
 
-type Packets = BTreeMap<(Direction, Key), u64>;
+type PacketCounts = BTreeMap<(Direction, Key), u64>;
 
 struct Changes {
     policies: Subscription<NetworkPolicy>,
@@ -182,12 +182,13 @@ impl PolicyController {
         }
     }
 
-    fn dropped_packets(&self) -> Packets {
+    fn dropped_packets(&self) -> PacketCounts {
         let dropped = lock(&self.dropped);
         let mut totals = dropped.carried_over.clone();
         for (family, counters) in &dropped.current {
             // A missing table has dropped nothing.
-            let counted = counters::counters(AddressFamily::Ip(*family), &self.names.policies()).unwrap_or_default();
+            let counted =
+                counters::counters(AddressFamily::Ip(*family), &self.names.policy_table()).unwrap_or_default();
             for (name, (direction, policies)) in counters {
                 let packets = counted.get(name).copied().unwrap_or_default();
                 for policy in policies {
@@ -223,7 +224,7 @@ impl PolicyController {
         // A fixed interval, so that other events do not postpone the check.
         let mut table_check = interval(TABLE_CHECK_INTERVAL);
         table_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut table_deletions = monitor::watch_table_deletion(self.names.policies());
+        let mut table_deletions = monitor::watch_table_deletion(self.names.policy_table());
         let mut applied = None;
         loop {
             self.heartbeat.beat();
@@ -289,7 +290,7 @@ impl PolicyController {
 
     /// Returns whether a table that should have rules is missing.
     async fn is_table_missing(&self, applied: &[CompiledPolicies]) -> bool {
-        let name = self.names.policies();
+        let name = self.names.policy_table();
         let with_rules = self.families.iter().zip(applied).filter(|(_, table)| compile::has_rules(&table.script));
         let table_names: Vec<String> =
             with_rules.map(|(family, _)| Table { family: *family, name: &name }.to_string()).collect();

@@ -45,7 +45,8 @@ pub fn has_nft() -> bool {
 
 /// Returns whether the same checks already passed since the last boot.
 pub fn is_known_good(family: Family) -> bool {
-    fs::read_to_string(cache_file(family)).is_ok_and(|results| results == ProbeObjects::new(family).fingerprint())
+    fs::read_to_string(cache_file(family))
+        .is_ok_and(|saved_fingerprint| saved_fingerprint == ProbeObjects::new(family).fingerprint())
 }
 
 fn cache_file(family: Family) -> PathBuf {

@@ -74,7 +74,7 @@ const TABLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The proxy configuration of one IP family.
 pub struct FamilyConfig {
-    pub local: ProxyConfig,
+    pub proxy: ProxyConfig,
     pub base: BaseChains,
 }
 
@@ -126,7 +126,7 @@ struct SyncState {
     trigger_times: HashMap<Key, Timestamp>,
     /// Whether the kernel's tables are known to match `rulesets`.
     table_state: TableState,
-    retry: Duration,
+    retry_delay: Duration,
     retry_at: Option<Instant>,
     /// When to check the tables next; `None` if due. Other events do not postpone it.
     next_table_check: Option<Instant>,
@@ -139,12 +139,12 @@ struct SyncState {
 
 impl SyncState {
     fn initial(configs: &[FamilyConfig]) -> SyncState {
-        let families = configs.iter().map(|config| config.local.pods.family());
+        let families = configs.iter().map(|config| config.proxy.cluster_cidr.family());
         SyncState {
             dirty: HashSet::new(),
             trigger_times: HashMap::new(),
             table_state: TableState::Unknown,
-            retry: INITIAL_BACKOFF,
+            retry_delay: INITIAL_BACKOFF,
             retry_at: None,
             next_table_check: None,
             flows: Flows::new(),
@@ -265,8 +265,8 @@ impl ServiceProxy {
             return TraceResult::failure("this node has not synced its Services yet".to_owned());
         };
         let mut configs = self.settings.configs.iter().zip(&rulesets);
-        let family = query.family(index, configs.clone().map(|(config, _)| config.local.pods.family()));
-        let config = configs.find(|(config, _)| Some(config.local.pods.family()) == family);
+        let family = query.family(index, configs.clone().map(|(config, _)| config.proxy.cluster_cidr.family()));
+        let config = configs.find(|(config, _)| Some(config.proxy.cluster_cidr.family()) == family);
         let (Some((config, ruleset)), Some(pods)) = (config, family.and_then(|family| host.pods.get(family))) else {
             return TraceResult::failure(
                 "the source and destination have no IP family in common on this node".to_owned(),
@@ -342,7 +342,7 @@ impl ServiceProxy {
                 Some(CacheUpdate::Change(change)) => {
                     // Only a pod's ports and IPs affect the rules.
                     let rules = |pod: &Option<Arc<Pod>>| -> Vec<Option<Rules>> {
-                        let family_rules = |config: &FamilyConfig| host_ports::pod_rules(&config.local, pod.as_deref()?);
+                        let family_rules = |config: &FamilyConfig| host_ports::pod_rules(&config.proxy, pod.as_deref()?);
                         self.settings.configs.iter().map(family_rules).collect()
                     };
                     if rules(&change.old) != rules(&change.new) {
@@ -361,15 +361,15 @@ impl ServiceProxy {
     async fn check_tables(&self, state: &mut SyncState) {
         let (ProxySettings { names, configs, .. }, network) = (&self.settings, *self.settings.network.borrow());
         let Ok(chains) = nft::chains().await else { return };
-        let check = if state.table_state == TableState::Unknown { SyncPass::First } else { SyncPass::Again };
+        let pass = if state.table_state == TableState::Unknown { SyncPass::First } else { SyncPass::Again };
         let firewall_result =
-            host_firewall::allow_pod_traffic(&chains, configs.iter().map(|config| &config.base), check).await;
+            host_firewall::allow_pod_traffic(&chains, configs.iter().map(|config| &config.base), pass).await;
         self.settings.network_health.record(NetworkComponent::HostFirewall, &firewall_result);
         if state.table_state == TableState::Unknown {
             return;
         }
         let tables = nft::tables_in(&chains);
-        let families = configs.iter().map(|config| config.local.pods.family());
+        let families = configs.iter().map(|config| config.proxy.cluster_cidr.family());
         let missing = missing_tables(names, families, &tables, network.map(|network| network.anti_spoofing));
         if missing.rules {
             tracing::warn!("the Service rules table was deleted by another process; restoring it");
@@ -442,16 +442,15 @@ impl ServiceProxy {
         if table_state == TableState::Unknown && result.is_ok() {
             sysctl::raise_conntrack_limits();
         }
-        let has_v4 = self.settings.configs.iter().any(|config| config.local.pods.family() == Family::V4);
+        let has_v4 = self.settings.configs.iter().any(|config| config.proxy.cluster_cidr.family() == Family::V4);
         let result = result.and_then(|()| if has_v4 { sysctl::enable_route_localnet() } else { Ok(()) });
         self.settings.network_health.record(NetworkComponent::Rules, &result);
         if result.is_ok() {
-            state.retry = INITIAL_BACKOFF;
+            state.retry_delay = INITIAL_BACKOFF;
             if has_changes {
                 let (elapsed, now) = (started.elapsed(), Timestamp::now());
                 // With clock skew, a future trigger time counts as now.
-                let age =
-                    |(_, trigger_times)| Duration::try_from(now.duration_since(trigger_times)).unwrap_or_default();
+                let age = |(_, trigger_time)| Duration::try_from(now.duration_since(trigger_time)).unwrap_or_default();
                 self.syncs.record_success(elapsed, state.trigger_times.drain().map(age));
             }
             return;
@@ -459,8 +458,8 @@ impl ServiceProxy {
         self.syncs.record_failure();
         // The kernel's state is unknown, so the next attempt replaces everything.
         state.table_state = TableState::Unknown;
-        state.retry_at = Some(Instant::now() + state.retry);
-        state.retry = (state.retry * 2).min(MAX_BACKOFF);
+        state.retry_at = Some(Instant::now() + state.retry_delay);
+        state.retry_delay = (state.retry_delay * 2).min(MAX_BACKOFF);
     }
 
     #[tracing::instrument(name = "sync", level = "debug", skip_all, fields(services = state.dirty.len()))]
@@ -490,7 +489,7 @@ impl ServiceProxy {
             let zone = state.zone.as_deref();
             for owners in dirty.chunks(if is_incremental { usize::MAX } else { CHUNK_SIZE }) {
                 let compiled =
-                    owners.iter().map(|owner| (owner.clone(), self.rules(&config.local, zone, index.as_ref(), owner)));
+                    owners.iter().map(|owner| (owner.clone(), self.rules(&config.proxy, zone, index.as_ref(), owner)));
                 let change = ruleset.apply(compiled);
                 state.flows.extend(change.flows);
                 changes.extend(is_incremental.then(|| (config.base.table(), change.batch)));
@@ -500,11 +499,11 @@ impl ServiceProxy {
         changes
     }
 
-    fn rules(&self, local: &ProxyConfig, zone: Option<&str>, index: Option<&Index>, owner: &Owner) -> Option<Rules> {
+    fn rules(&self, config: &ProxyConfig, zone: Option<&str>, index: Option<&Index>, owner: &Owner) -> Option<Rules> {
         match owner {
             Owner::Service(key) => {
                 let index = index?;
-                Some(compile::service(local, zone, index.service(key)?, &index.slices(key)))
+                Some(compile::service(config, zone, index.service(key)?, &index.slices(key)))
             }
             Owner::Pod(key) => {
                 let pod = self.pods.by_key(key)?;
@@ -514,18 +513,18 @@ impl ServiceProxy {
                         .as_ref()
                         .is_some_and(|attachments| attachments.handles_host_ports(object::uid(&*pod)))
                 };
-                host_ports::pod_rules(local, &pod).filter(|_| !handled_by_cni())
+                host_ports::pod_rules(config, &pod).filter(|_| !handled_by_cni())
             }
         }
     }
 
-    /// Builds the script that replaces all tables, and returns its affinity set declarations. As one string, it would
-    /// take a sixth of the heap.
+    /// Builds the script that replaces all tables, and also returns its affinity set declarations. The script is
+    /// written in chunks: as one string, it would take a sixth of the heap.
     fn script(&self, legacy: LegacyTable) -> Result<(nft::Script, String)> {
         let (mut script, mut sets) = (nft::Script::of(b"")?, String::new());
         for (config, ruleset) in self.settings.configs.iter().zip(&*self.rulesets()) {
             for chunk in base_chains::replace(&config.base, legacy, ruleset) {
-                sets.extend(affinity::declared(&chunk));
+                sets.extend(affinity::set_declarations(&chunk));
                 script.add(chunk.as_bytes())?;
             }
         }
@@ -633,7 +632,12 @@ mod tests {
             node_name: "a".to_owned(),
             names: names(),
             configs: vec![FamilyConfig {
-                local: ProxyConfig { node_name: "a".to_owned(), pods, services: cidr("10.96.0.0/16"), cluster_dns },
+                proxy: ProxyConfig {
+                    node_name: "a".to_owned(),
+                    cluster_cidr: pods,
+                    service_cidr: cidr("10.96.0.0/16"),
+                    cluster_dns,
+                },
                 base: BaseChains {
                     names: names(),
                     cluster_cidr: pods,

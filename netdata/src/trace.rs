@@ -77,7 +77,7 @@ pub enum RouteTarget {
     /// To a pod IP in no node's podCIDR.
     NoRoute,
     /// By the host's own routes.
-    Out,
+    HostRoutes,
 }
 
 impl NodeNetwork<'_> {
@@ -104,7 +104,7 @@ impl NodeNetwork<'_> {
         matched.or_else(no_service).or_else(|| lookup(FrontendKind::Node)).unwrap_or(ServiceMatch::Unmatched)
     }
 
-    pub fn exit(&self, to: IpAddr) -> RouteTarget {
+    pub fn route_target(&self, to: IpAddr) -> RouteTarget {
         let node = || self.routes.to.iter().find(|(pods, _)| pods.contains(to));
         if self.is_host_address(to) {
             RouteTarget::Host
@@ -115,13 +115,13 @@ impl NodeNetwork<'_> {
         } else if self.in_cluster_cidr(to) {
             RouteTarget::NoRoute
         } else {
-            RouteTarget::Out
+            RouteTarget::HostRoutes
         }
     }
 
     /// Returns a packet's source address after masquerading.
     pub fn source(&self, packet: &Packet, is_dnat: bool) -> IpAddr {
-        let (from, to, exit) = (packet.from, packet.to.ip(), self.exit(packet.to.ip()));
+        let (from, to, exit) = (packet.from, packet.to.ip(), self.route_target(packet.to.ip()));
         let is_masqueraded = match exit {
             RouteTarget::Host => false,
             _ if from.is_loopback() || is_dnat && from == to => true,
@@ -130,30 +130,31 @@ impl NodeNetwork<'_> {
             RouteTarget::Node(_, RouteKind::WireGuard { .. }) => true,
             _ => is_dnat,
         };
-        if is_masqueraded { self.address(exit) } else { from }
+        if is_masqueraded { self.masquerade_address(exit) } else { from }
     }
 
     /// Returns the source address that the host itself uses for `to`.
     pub fn host_source(&self, to: IpAddr) -> IpAddr {
-        match self.exit(to) {
+        match self.route_target(to) {
             RouteTarget::Host => to,
             // The pod and Service routes set this source.
             RouteTarget::Pod | RouteTarget::Node(..) => self.gateway(),
-            RouteTarget::NoRoute | RouteTarget::Out if self.base.service_cidr.contains(to) => self.gateway(),
-            RouteTarget::NoRoute | RouteTarget::Out => self.node_ip,
+            RouteTarget::NoRoute | RouteTarget::HostRoutes if self.base.service_cidr.contains(to) => self.gateway(),
+            RouteTarget::NoRoute | RouteTarget::HostRoutes => self.node_ip,
         }
     }
 
     /// Returns the egress interface's address, which masquerading uses.
-    fn address(&self, exit: RouteTarget) -> IpAddr {
+    fn masquerade_address(&self, exit: RouteTarget) -> IpAddr {
         match exit {
             RouteTarget::Pod
-            | RouteTarget::Node(_, RouteKind::Vxlan | RouteKind::WireGuard { .. } | RouteKind::Closed) => {
+            | RouteTarget::Node(_, RouteKind::Vxlan | RouteKind::WireGuard { .. } | RouteKind::Unreachable) => {
                 self.gateway()
             }
-            RouteTarget::Host | RouteTarget::Node(_, RouteKind::Direct) | RouteTarget::NoRoute | RouteTarget::Out => {
-                self.node_ip
-            }
+            RouteTarget::Host
+            | RouteTarget::Node(_, RouteKind::Direct)
+            | RouteTarget::NoRoute
+            | RouteTarget::HostRoutes => self.node_ip,
         }
     }
 
@@ -240,11 +241,12 @@ pub struct TraceResult {
     pub failure: Option<String>,
     /// The nodes where the trace continues.
     #[serde(rename = "onward")]
-    pub next_nodes: Vec<Onward>,
+    pub next_nodes: Vec<NextHop>,
 }
 
+/// A node where the trace continues, and the packet as it arrives there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Onward {
+pub struct NextHop {
     pub node: String,
     /// The source address as that node sees it.
     pub from: IpAddr,
@@ -290,11 +292,11 @@ impl Tracer<'_> {
             Target::Service(key) => self.addresses(&mut result, key, port, protocol),
         };
         // An unusable Service ends the trace.
-        let called = destinations.unwrap_or_else(|reason| {
+        let destination_ips = destinations.unwrap_or_else(|reason| {
             result.fail(reason);
             Vec::new()
         });
-        for ip in called.into_iter().take(MAX_TRACED_ENDPOINTS) {
+        for ip in destination_ips.into_iter().take(MAX_TRACED_ENDPOINTS) {
             let from =
                 request.from.and_then(|from| from.get(self.family())).unwrap_or_else(|| self.network.host_source(ip));
             self.trace_packet(&mut result, &Packet { from, to: SocketAddr::new(ip, port), protocol });
@@ -422,7 +424,7 @@ impl Tracer<'_> {
     /// Traces a packet after DNAT: policies, routing and masquerading.
     fn trace_routing(&self, result: &mut TraceResult, packet: &Packet, is_dnat: bool) {
         let Packet { to, protocol, .. } = *packet;
-        let (exit, source) = (self.network.exit(to.ip()), self.network.source(packet, is_dnat));
+        let (exit, source) = (self.network.route_target(to.ip()), self.network.source(packet, is_dnat));
         let (mut steps, mut failure_reason) = (Vec::new(), None);
         // Policies do not apply to host traffic or to a pod's traffic to itself.
         let policies_apply =
@@ -455,14 +457,14 @@ impl Tracer<'_> {
             RouteTarget::Node(ip, RouteKind::WireGuard { .. }) => {
                 steps.push(format!("goes through WireGuard to node {}", node(ip)))
             }
-            RouteTarget::Node(ip, RouteKind::Closed) => {
+            RouteTarget::Node(ip, RouteKind::Unreachable) => {
                 failure_reason = failure_reason
                     .or_else(|| Some(format!("only one of this node and node {} has --wireguard", node(ip))));
             }
             RouteTarget::NoRoute => {
                 failure_reason = failure_reason.or_else(|| Some(format!("no node has pods at {}", to.ip())))
             }
-            RouteTarget::Out => steps.push("leaves by the host's routes".to_owned()),
+            RouteTarget::HostRoutes => steps.push("leaves by the host's routes".to_owned()),
         }
         if source != packet.from {
             steps.push(format!("is masqueraded as {source}"));
@@ -471,12 +473,12 @@ impl Tracer<'_> {
         result.lines.push(format!("{} to {to}/{protocol}: {}", packet.from, steps.join("; ")));
         let next = match exit {
             RouteTarget::Node(ip, _) => self.nodes.get(&ip),
-            RouteTarget::Out => self.nodes.get(&to.ip()),
+            RouteTarget::HostRoutes => self.nodes.get(&to.ip()),
             RouteTarget::Host | RouteTarget::Pod | RouteTarget::NoRoute => None,
         };
         match (failure_reason, next) {
             (Some(reason), _) => result.fail(format!("{to}/{protocol} is unreachable: {reason}")),
-            (None, Some(node)) => result.next_nodes.push(Onward { node: node.clone(), from: source, to }),
+            (None, Some(node)) => result.next_nodes.push(NextHop { node: node.clone(), from: source, to }),
             (None, None) => {}
         }
     }

@@ -64,7 +64,7 @@ pub struct Agent {
     config: Config,
     node_ip: IpAddr,
     /// The node IP of the second family in a dual-stack cluster; loopback while the host has none.
-    second_ip: Option<IpAddr>,
+    secondary_ip: Option<IpAddr>,
     tasks: Mutex<JoinSet<()>>,
     /// The ingress listeners, which stop last.
     listeners: Mutex<JoinSet<()>>,
@@ -95,7 +95,7 @@ impl Agent {
         let servers = bootstrap::servers(&config, &paths.identity())?;
         // Pods may write setuid binaries to their volumes, so host users get no access.
         for dir in [paths.pods(), paths.storage()] {
-            paths::private_dir(&dir).map_err(Error::io("protect", &dir))?;
+            paths::create_private_dir(&dir).map_err(Error::io("protect", &dir))?;
         }
         let (node_ip, listener) = listen(&config, &servers).await?;
         if let Err(error) = node_id::record_address(&paths.identity(), SocketAddr::new(node_ip, config.port)) {
@@ -123,10 +123,11 @@ impl Agent {
         runtime.images().preload_archives(&paths.archives()).await;
         let current_flags =
             NodeFlags { labels: labels.keys().cloned().collect(), taints: config.taints.iter().cloned().collect() };
-        let mut facts = NodeProperties::gather(&config.node_name, node_ips, &labels, taints, config.data_dir.clone());
-        facts.port = config.port;
-        facts.flags = labels::FlagChange { previous: labels::load(&paths.identity())?, current: current_flags };
-        let components = Components { config, joined, runtime, sysctls, paths, facts, settings, claim };
+        let mut properties =
+            NodeProperties::gather(&config.node_name, node_ips, &labels, taints, config.data_dir.clone());
+        properties.port = config.port;
+        properties.flags = labels::FlagChange { previous: labels::load(&paths.identity())?, current: current_flags };
+        let components = Components { config, joined, runtime, sysctls, paths, properties, settings, claim };
         Ok(components.run(listener, locks))
     }
 
@@ -160,7 +161,7 @@ impl Agent {
         let servers = || server_list::merged(&configured, &server_list::load(&dir).unwrap_or_default());
         let find_node_ip = async || bootstrap::source_address(&servers()).await.ok();
         let second = async {
-            match self.second_ip {
+            match self.secondary_ip {
                 Some(from) => {
                     netdata::host::monitor::wait_for_address_change(from, async || {
                         bootstrap::other_family_address(self.node_ip)
@@ -184,7 +185,7 @@ impl Agent {
                 node_ip,
                 dir,
             };
-            if let Err(error) = bootstrap::identity(&join_params).await {
+            if let Err(error) = bootstrap::load_or_join(&join_params).await {
                 tracing::error!(%error, "failed to change the node IP to {to}");
             }
         }
@@ -213,7 +214,9 @@ impl Agent {
                 None => self.claim.release().await,
             }
         };
-        for leftover in uninstall::clear(&self.runtime, &self.config.data_dir, &self.config.run_dir, network).await {
+        for leftover in
+            uninstall::remove_node_state(&self.runtime, &self.config.data_dir, &self.config.run_dir, network).await
+        {
             tracing::error!("{leftover}");
         }
     }
@@ -243,8 +246,8 @@ struct Prepared {
 
 impl Prepared {
     async fn prepare(config: &Config) -> Result<Prepared, Error> {
-        let labels = labels::labels(&config.labels)?;
-        let taints = config.taints.iter().map(|t| labels::taint(t)).collect::<Result<Vec<_>, _>>()?;
+        let labels = labels::parse_labels(&config.labels)?;
+        let taints = config.taints.iter().map(|t| labels::parse_taint(t)).collect::<Result<Vec<_>, _>>()?;
         paths::component(&config.node_name)
             .map_err(|_| Error::Refused(format!("{:?} is not a valid node name: use --node-name", config.node_name)))?;
         preflight::check().await?;
@@ -278,7 +281,7 @@ struct Components {
     runtime: Runtime,
     sysctls: AllowedSysctls,
     paths: Paths,
-    facts: NodeProperties,
+    properties: NodeProperties,
     settings: netdata::Config,
     claim: Arc<HeldClaim>,
 }
@@ -305,10 +308,10 @@ impl Components {
         let ingress = ingress::Settings {
             client: client.clone(),
             record_event: Box::new(move |note| events.node(&name, note)),
-            node_ips: self.facts.ips,
+            node_ips: self.properties.ips,
             dir: self.paths.identity(),
             trusted_proxies: self.config.trusted_proxies.clone(),
-            has_access_log: self.config.has_access_log,
+            has_access_log: self.config.access_log_enabled,
             metrics: Arc::clone(&kubelet_state.ingress),
             closing: closing.subscribe(),
         };
@@ -322,9 +325,9 @@ impl Components {
         );
         listeners.spawn(supervise(&client, "loop/ingress", ingress::STALL_TIMEOUT, Arc::new(ingress), ingress::run));
         tasks.spawn(recorder_task.boxed());
-        let certificate = self.joined.renewal.server.subscribe();
+        let certificate = self.joined.renewal.serving_config.subscribe();
         tasks.spawn(server::run(listener, self.joined.servers.clone(), certificate, kubelet_state).boxed());
-        let Components { config, joined, runtime, paths, facts, settings, claim, .. } = self;
+        let Components { config, joined, runtime, paths, properties, settings, claim, .. } = self;
         let (node_ip, servers) = (joined.renewal.node_ip, joined.servers.clone());
         let second = settings.cluster_cidr.families().nth(1);
         joined.spawn_loops(client.cache(), &mut tasks);
@@ -338,7 +341,7 @@ impl Components {
             paths,
             config,
             node_ip,
-            second_ip: second.map(|family| facts.ips.get(family).unwrap_or(family.loopback())),
+            secondary_ip: second.map(|family| properties.ips.get(family).unwrap_or(family.loopback())),
             tasks: Mutex::new(tasks),
             listeners: Mutex::new(listeners),
             closing,
@@ -363,13 +366,13 @@ impl Components {
             volume_stats: Arc::default(),
             services: client.cache(),
             node: NodeView {
-                ips: self.facts.ips.iter().map(|ip| ip.to_string()).collect(),
+                ips: self.properties.ips.iter().map(|ip| ip.to_string()).collect(),
                 storage: self.paths.storage(),
                 kubelet: self.paths.kubelet(),
-                allocatable: self.facts.allocatable.clone(),
+                allocatable: self.properties.allocatable.clone(),
                 exec_limits: crate::host::info::exec_limits(),
             },
-            node_memory: self.facts.memory,
+            node_memory_bytes: self.properties.memory_bytes,
             dns: ClusterDns { server: cluster.cluster_dns, domain: netdata::CLUSTER_DOMAIN.to_owned() },
             permits: Permits::default(),
             shutdown: NodeShutdown::default(),
@@ -399,20 +402,20 @@ impl Components {
         let node = pod::node_affinity::OwnNode { nodes: Arc::clone(&nodes), registration: registration.subscribe() };
         let status_loop = node_status::StatusLoop {
             client: client.clone(),
-            properties: self.facts.clone(),
+            properties: self.properties.clone(),
             nodes: Arc::clone(&nodes),
             network,
             devices: Arc::clone(devices),
             runtime: self.runtime.clone(),
-            in_use: drivers.in_use.subscribe(),
+            in_use_changed: drivers.in_use_changed.subscribe(),
             registration,
         };
         let plugins = PluginWatcher {
             client: client.clone(),
             node: name.clone(),
             kubelet: paths.kubelet(),
-            storage: Arc::clone(drivers),
-            devices: Arc::clone(&devices.claims),
+            csi_drivers: Arc::clone(drivers),
+            dra_drivers: Arc::clone(&devices.dra_drivers),
         };
         let pod_resources =
             PodResourcesServer { kubelet: paths.kubelet(), pods: Arc::clone(pods), devices: Arc::clone(devices) };
@@ -458,9 +461,9 @@ impl Components {
         let stats_loop = VolumeStatsLoop {
             stats: Arc::clone(&context.volume_stats),
             pods: Arc::clone(pods),
-            directories: local_provisioner::directories(client, name),
+            local_volumes: local_provisioner::local_volumes_cache(client, name),
             events: context.events.clone(),
-            permit: Arc::clone(&context.permits.disk_scans),
+            scan_permits: Arc::clone(&context.permits.disk_scans),
         };
         tasks.spawn(supervise(
             client,

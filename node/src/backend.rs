@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// A container's resource limits.
+/// A container and its resource limits.
 pub type ContainerLimits = (ContainerId, Resources);
 
 pub type BackendFuture<'a, T, E = Error> = Pin<Box<dyn Future<Output = Result<T, E>> + Send + 'a>>;
@@ -134,7 +134,7 @@ impl ContainerRuntime for Runtime {
     }
 
     fn writable_layer(&self, id: &ContainerId) -> Option<PathBuf> {
-        Some(Runtime::writable(self, id))
+        Some(Runtime::writable_layer_dir(self, id))
     }
 
     fn sandbox_dir(&self, pod_uid: &str) -> Option<PathBuf> {

@@ -15,7 +15,7 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 pub struct Config {
     /// Server URLs (`https://host:port`). Previously discovered servers are also tried.
-    pub join: Vec<String>,
+    pub server_urls: Vec<String>,
     /// The server in this process, if any. Tried first.
     pub local_server: Option<String>,
     /// The join token. Needed on first start and after the certificate has expired; otherwise the certificate is
@@ -40,18 +40,18 @@ pub struct Config {
     /// Proxies in front of Ingresses and Gateways whose forwarded client addresses are trusted.
     pub trusted_proxies: Vec<Cidr>,
     /// Whether Ingress and Gateway requests are logged to stdout.
-    pub has_access_log: bool,
+    pub access_log_enabled: bool,
     /// If set, CNI plugins replace the built-in pod network.
     pub cni: Option<cni::Dirs>,
     /// If set, pod traffic between nodes uses WireGuard on this port.
-    pub wireguard: Option<u16>,
+    pub wireguard_port: Option<u16>,
 }
 
 impl Config {
     /// Validates the flags, and the files that they name. Writes nothing.
     pub fn validate(&self) -> Result<(), Error> {
-        labels::labels(&self.labels)?;
-        self.taints.iter().try_for_each(|taint| labels::taint(taint).map(drop))?;
+        labels::parse_labels(&self.labels)?;
+        self.taints.iter().try_for_each(|taint| labels::parse_taint(taint).map(drop))?;
         AllowedSysctls::parse(&self.unsafe_sysctls).map_err(Error::Refused)?;
         if let Some(path) = &self.registries {
             Registries::load(path).map_err(|error| Error::Refused(error.to_string()))?;
@@ -62,6 +62,6 @@ impl Config {
     /// Returns the configured servers, the local one first.
     pub fn servers(&self) -> Vec<String> {
         let local_server: Vec<String> = self.local_server.iter().cloned().collect();
-        server_list::merged(&local_server, &self.join)
+        server_list::merged(&local_server, &self.server_urls)
     }
 }

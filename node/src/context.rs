@@ -29,7 +29,7 @@ pub struct Context {
     pub volume_stats: Arc<VolumeStats>,
     pub services: Arc<Cache<Service>>,
     pub node: NodeView,
-    pub node_memory: i64,
+    pub node_memory_bytes: i64,
     pub dns: ClusterDns,
     pub permits: Permits,
     pub shutdown: NodeShutdown,
@@ -47,9 +47,10 @@ pub const STARTUP_PERMIT_TIMEOUT: Duration = Duration::from_millis(250);
 pub struct Permits {
     pub pod_startups: Semaphore,
     pub status_writes: Semaphore,
-    pub sandboxes: Semaphore,
-    pub starts: Semaphore,
-    /// Keyed by pod and slot; bounds concurrent container creation within a pod.
+    pub sandbox_creations: Semaphore,
+    pub container_starts: Semaphore,
+    /// Bounds concurrent container creation within a pod. Each pod has a fixed number of keys, one per concurrent
+    /// creation.
     pub(crate) launches: KeyedMutex,
     pub disk_scans: Arc<Semaphore>,
 }
@@ -63,9 +64,9 @@ impl Default for Permits {
             // and sandboxes.
             pod_startups: Semaphore::new(2 * host::info::cores().max(2)),
             // CPU-bound.
-            sandboxes: Semaphore::new(host::info::cores().max(2)),
+            sandbox_creations: Semaphore::new(host::info::cores().max(2)),
             // Beyond a few, container starts contend on kernel locks and every pod gets slower.
-            starts: Semaphore::new(8),
+            container_starts: Semaphore::new(8),
             launches: KeyedMutex::default(),
             // Volumes can hold any number of files and share one disk.
             disk_scans: Arc::new(Semaphore::new(1)),

@@ -50,9 +50,9 @@ impl Events {
     }
 }
 
-/// Returns the longest prefix of `text` of at most `max` bytes.
-pub(crate) fn truncated(text: &str, max: usize) -> &str {
-    (0..=max.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+/// Returns the longest prefix of `text` of at most `max_bytes` bytes.
+pub(crate) fn truncated(text: &str, max_bytes: usize) -> &str {
+    (0..=max_bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
 }
 
 fn pod_reference(pod: &Pod, container: Option<&str>) -> ObjectReference {

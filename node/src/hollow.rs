@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use api::util::hollow::{self, HOLLOW};
+use api::util::hollow::{self, HOLLOW_AGENT_LABEL};
 use client::{
     Cache, CacheUpdate, Change, Client, DeleteOptions, Heartbeat, Key, ListParams, Patch, object,
     watchdog::CONTROLLER_STALL_TIMEOUT,
@@ -72,35 +72,35 @@ pub struct Hollow {
 impl Hollow {
     /// Joins the cluster and starts `count` nodes. Host-specific settings are ignored.
     pub async fn start(config: Config, count: usize) -> Result<Hollow, Error> {
-        let agent = config.node_name.clone();
-        if agent.len() > MAX_NAME_LEN {
-            return Err(Error::Refused(format!("{agent:?} is too long for a hollow node name: use --node-name")));
+        let agent_name = config.node_name.clone();
+        if agent_name.len() > MAX_NAME_LEN {
+            return Err(Error::Refused(format!("{agent_name:?} is too long for a hollow node name: use --node-name")));
         }
-        let mut labels = labels::labels(&config.labels)?;
-        labels.insert(HOLLOW.to_owned(), agent.clone());
-        let taints = config.taints.iter().map(|t| labels::taint(t)).collect::<Result<Vec<_>, _>>()?;
+        let mut labels = labels::parse_labels(&config.labels)?;
+        labels.insert(HOLLOW_AGENT_LABEL.to_owned(), agent_name.clone());
+        let taints = config.taints.iter().map(|t| labels::parse_taint(t)).collect::<Result<Vec<_>, _>>()?;
         let dir = Paths::hollow(&config.data_dir);
         let lock = dir_lock::lock(&dir)?;
         let servers = bootstrap::servers(&config, &dir)?;
-        let node_name = hollow::name(&agent, 0);
+        let node_name = hollow::name(&agent_name, 0);
         let joined = JoinedNode::join(&config, &servers, &node_name, UNROUTABLE_IP, dir).await?;
         let client = joined.renewal.client.clone();
 
-        let mut facts = NodeProperties::gather(&node_name, UNROUTABLE_IP.into(), &labels, taints, config.data_dir);
+        let mut properties = NodeProperties::gather(&node_name, UNROUTABLE_IP.into(), &labels, taints, config.data_dir);
         let capacity = CAPACITY.map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())));
-        (facts.capacity, facts.allocatable) = (capacity.clone().into(), capacity.into());
-        facts.info.container_runtime_version = format!("hollow://{}", env!("CARGO_PKG_VERSION"));
-        let nodes = Arc::new(Nodes {
-            nodes: client.cache_with_selectors(ListParams::labels(format!("{HOLLOW}={agent}"))),
-            pods: client.cache_with_selectors(ListParams::fields(format!("{HOLLOW}={agent}"))),
+        (properties.capacity, properties.allocatable) = (capacity.clone().into(), capacity.into());
+        properties.info.container_runtime_version = format!("hollow://{}", env!("CARGO_PKG_VERSION"));
+        let nodes = Arc::new(HollowNodes {
+            nodes: client.cache_with_selectors(ListParams::labels(format!("{HOLLOW_AGENT_LABEL}={agent_name}"))),
+            pods: client.cache_with_selectors(ListParams::fields(format!("{HOLLOW_AGENT_LABEL}={agent_name}"))),
             families: network::families(&joined.renewal.identity.cluster)?.collect(),
             client: client.clone(),
-            agent,
+            agent_name,
             count,
-            facts,
+            properties,
         });
         let mut tasks = JoinSet::new();
-        tasks.spawn(supervise(&client, "loop/hollow", CONTROLLER_STALL_TIMEOUT, nodes, Nodes::run));
+        tasks.spawn(supervise(&client, "loop/hollow", CONTROLLER_STALL_TIMEOUT, nodes, HollowNodes::run));
         let kubernetes_service = ListParams::fields("metadata.namespace=default,metadata.name=kubernetes");
         joined.spawn_loops(client.cache_with_selectors(kubernetes_service), &mut tasks);
         Ok(Hollow { _tasks: tasks, _lock: lock })
@@ -121,19 +121,19 @@ enum WorkItem {
     Pod(Key),
 }
 
-struct Nodes {
+struct HollowNodes {
     client: Client,
-    agent: String,
+    agent_name: String,
     count: usize,
-    /// Shared by all nodes.
-    facts: NodeProperties,
+    /// The template for every node's properties.
+    properties: NodeProperties,
     families: Vec<Family>,
     nodes: Arc<Cache<Node>>,
     /// Pods that need action.
     pods: Arc<Cache<Pod>>,
 }
 
-impl Nodes {
+impl HollowNodes {
     /// Simulates the nodes until dropped.
     async fn run(self: Arc<Self>, heartbeat: Arc<Heartbeat>) {
         let (mut node_updates, mut pod_updates) = (self.nodes.subscribe(), self.pods.subscribe());
@@ -191,7 +191,7 @@ impl Nodes {
 
     async fn reconcile(&self, due: WorkItem) -> (WorkItem, Result<(), client::Error>) {
         let result = match &due {
-            WorkItem::Node(number) => self.reconcile_node(&hollow::name(&self.agent, *number)).await,
+            WorkItem::Node(number) => self.reconcile_node(&hollow::name(&self.agent_name, *number)).await,
             WorkItem::Pod(key) => self.reconcile_pod(key).await,
         };
         if let Err(error) = &result {
@@ -207,14 +207,14 @@ impl Nodes {
         let exists = cached.is_some();
         if let Some(node) = cached.filter(|node| !is_ready(node)) {
             let old_status = node.status.clone().unwrap_or_default();
-            let new_status = self.status(&self.facts_of(name), &old_status);
+            let new_status = self.status(&self.properties_of(name), &old_status);
             let revision = node_status::patch_status(&self.client, name, &new_status, &old_status).await?;
             // A stale cache would cause a duplicate write.
             let _ = timeout(CACHE_WAIT_TIMEOUT, self.nodes.wait_for(revision)).await;
             self.restore_pod_readiness(name).await?;
         } else if !exists {
-            let facts = self.facts_of(name);
-            node_status::register(&self.client, &facts, &self.status(&facts, &NodeStatus::default())).await?;
+            let properties = self.properties_of(name);
+            node_status::register(&self.client, &properties, &self.status(&properties, &NodeStatus::default())).await?;
         }
         let terms = lease::LeaseTerms { node: name, renew_interval: renewal_interval(self.count) };
         match lease::renew(&self.client, &terms, &self.nodes, exists).await {
@@ -224,14 +224,14 @@ impl Nodes {
         }
     }
 
-    fn facts_of(&self, name: &str) -> NodeProperties {
-        let mut facts = NodeProperties { name: name.to_owned(), ..self.facts.clone() };
-        facts.labels.insert("kubernetes.io/hostname".to_owned(), name.to_owned());
-        facts
+    fn properties_of(&self, name: &str) -> NodeProperties {
+        let mut properties = NodeProperties { name: name.to_owned(), ..self.properties.clone() };
+        properties.labels.insert("kubernetes.io/hostname".to_owned(), name.to_owned());
+        properties
     }
 
-    fn status(&self, facts: &NodeProperties, old_status: &NodeStatus) -> NodeStatus {
-        let mut status = node_status::status(facts, &Ok(()), Pressure::default(), old_status, Timestamp::now());
+    fn status(&self, properties: &NodeProperties, old_status: &NodeStatus) -> NodeStatus {
+        let mut status = node_status::status(properties, &Ok(()), Pressure::default(), old_status, Timestamp::now());
         // Publish no address that the API server could dial.
         status.addresses.iter_mut().for_each(|addresses| addresses.retain(|address| address.type_ == "Hostname"));
         status.daemon_endpoints = None;

@@ -38,7 +38,7 @@ pub use reference::{Reference, is_digest};
 pub use registry_config::{Endpoint, Registries, Tls};
 pub(crate) use rooted_fs::Root;
 pub use store::ImageStore;
-pub use types::{Auth, Collect, Collected, Image, ImageConfig, ImageError, PullPolicy};
+pub use types::{Auth, GcOutcome, GcScope, Image, ImageConfig, ImageError, PullPolicy};
 
 /// Lower-case hexadecimal.
 pub(crate) fn hex(bytes: &[u8]) -> String {

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
     host::disk::Disk,
-    image::{Collect, Image, ImageError, ImageStore},
+    image::{GcScope, Image, ImageError, ImageStore},
     registration::node_status::PRESSURE_INTERVAL,
     runtime::Runtime,
     util::pod_object::containers,
@@ -65,8 +65,8 @@ pub async fn run(runtime: Runtime, pods: Arc<Cache<Pod>>, heartbeat: Arc<Heartbe
         let work = move || {
             if is_startup {
                 let images = runtime.images();
-                let protected = runtime.unrecorded_images().into_iter().chain(images.preloaded_ids()).collect();
-                images.gc(&protected, Collect::Unreferenced)?;
+                let protected = runtime.unleased_images().into_iter().chain(images.preloaded_ids()).collect();
+                images.gc(&protected, GcScope::Unreferenced)?;
             }
             free_space(&runtime, &pods)
         };
@@ -81,17 +81,17 @@ pub async fn run(runtime: Runtime, pods: Arc<Cache<Pod>>, heartbeat: Arc<Heartbe
 fn free_space(runtime: &Runtime, pods: &Cache<Pod>) -> Result<(), ImageError> {
     let images = runtime.images();
     let disk_usage = || Disk::of(images.root()).map_err(ImageError::io("get disk usage of", images.root()));
-    if !disk_usage()?.above(HIGH_THRESHOLD_PERCENT) {
+    if !disk_usage()?.is_above_percent(HIGH_THRESHOLD_PERCENT) {
         return Ok(());
     }
     let assigned = pods.list();
     let mut protected = pod_image_ids(images, assigned.iter().map(AsRef::as_ref));
-    protected.append(&mut runtime.unrecorded_images());
+    protected.append(&mut runtime.unleased_images());
     protected.append(&mut images.preloaded_ids());
     // One round per image, as every round but the last removes one or spares one more.
     for _ in 0..=images.list()?.len() {
         let disk = disk_usage()?;
-        if !disk.above(LOW_THRESHOLD_PERCENT) {
+        if !disk.is_above_percent(LOW_THRESHOLD_PERCENT) {
             break;
         }
         let now = SystemTime::now();
@@ -111,7 +111,7 @@ fn free_space(runtime: &Runtime, pods: &Cache<Pod>) -> Result<(), ImageError> {
             }
             Err(error) => return Err(error),
         }
-        let freed = images.gc(&protected, Collect::Unreferenced)?;
+        let freed = images.gc(&protected, GcScope::Unreferenced)?;
         tracing::info!(image = id, bytes = freed.bytes, "removed an unused image, as the disk is nearly full");
     }
     Ok(())

@@ -26,24 +26,24 @@ const BLOCK_SIZE: usize = 64 * 1024;
 /// Longer records are dropped; the runtime already splits lines at 16 KiB.
 const MAX_LINE_BYTES: usize = 256 * 1024;
 /// An upper bound on the length of a record's time, stream and tag.
-const RECORD_HEAD: usize = 64;
+const MAX_RECORD_HEAD_BYTES: usize = 64;
 /// Attempts to find the next file while logs are being rotated.
 const MAX_ROTATION_RETRIES: usize = 8;
 
 /// The options of a log request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    pub tail: Option<u64>,
+    pub tail_lines: Option<u64>,
     pub since: Option<Timestamp>,
     pub timestamps: bool,
-    pub limit: Option<u64>,
+    pub limit_bytes: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
     More,
-    /// The limit is reached.
-    Full,
+    /// The byte limit is reached.
+    LimitReached,
 }
 
 /// Converts raw records to output. Pure.
@@ -61,13 +61,13 @@ impl Filter {
         Filter {
             since: options.since,
             timestamps: options.timestamps,
-            bytes_left: options.limit,
+            bytes_left: options.limit_bytes,
             in_partial_line: false,
         }
     }
 
     /// Takes one raw line without its newline.
-    pub fn line(&mut self, raw: &[u8], out: &mut Vec<u8>) -> Flow {
+    pub fn push_record(&mut self, raw: &[u8], out: &mut Vec<u8>) -> Flow {
         let mut parts = raw.splitn(4, |b| *b == b' ');
         let (Some(time), Some(_stream), Some(tag), Some(text)) =
             (parts.next(), parts.next(), parts.next(), parts.next())
@@ -96,7 +96,7 @@ impl Filter {
             out.truncate(out.len().min(from.saturating_add(remaining)));
             *bytes_left -= (out.len() - from) as u64;
             if *bytes_left == 0 {
-                return Flow::Full;
+                return Flow::LimitReached;
             }
         }
         Flow::More
@@ -131,7 +131,7 @@ pub struct Reader {
 impl Reader {
     pub async fn open(path: &Path, options: &Options) -> io::Result<Reader> {
         let mut file = File::from_std(open(path)?);
-        if let Some(lines) = options.tail {
+        if let Some(lines) = options.tail_lines {
             let from = tail_offset(&mut file, lines).await?;
             file.seek(io::SeekFrom::Start(from)).await?;
         }
@@ -181,7 +181,7 @@ impl Reader {
             self.partial.extend_from_slice(&block[..count]);
             let mut start = 0;
             while let Some(length) = self.partial[start..].iter().position(|b| *b == b'\n') {
-                if self.filter.line(&self.partial[start..start + length], &mut out) == Flow::Full {
+                if self.filter.push_record(&self.partial[start..start + length], &mut out) == Flow::LimitReached {
                     self.done = true;
                     break;
                 }
@@ -224,7 +224,7 @@ async fn tail_offset(file: &mut File, lines: u64) -> io::Result<u64> {
         let size = usize::try_from(position).unwrap_or(BLOCK_SIZE).min(BLOCK_SIZE);
         position -= size as u64;
         // A record may begin at the end of one block and have its tag in the next.
-        let next_block_head: Vec<u8> = block.iter().take(RECORD_HEAD).copied().collect();
+        let next_block_head: Vec<u8> = block.iter().take(MAX_RECORD_HEAD_BYTES).copied().collect();
         block.resize(size, 0);
         file.seek(io::SeekFrom::Start(position)).await?;
         file.read_exact(&mut block).await?;
@@ -254,7 +254,7 @@ fn is_partial(record: &[u8]) -> bool {
     head.splitn(4, |byte| *byte == b' ').nth(2).is_some_and(|tag| tag.starts_with(b"P"))
 }
 
-/// Wakes when a file grows.
+/// Wakes when a file grows, or is moved or deleted.
 #[derive(Debug)]
 pub struct Watcher {
     inotify: AsyncFd<Source>,
@@ -344,12 +344,12 @@ mod tests {
         let table = [
             (defaults.clone(), "one\ntwo halves\n\nfour\n"),
             (Options { since: since("2026-01-01T00:00:02.9Z"), ..defaults.clone() }, "\nfour\n"),
-            (Options { tail: Some(1), ..defaults.clone() }, "four\n"),
-            (Options { tail: Some(0), ..defaults.clone() }, ""),
-            (Options { tail: Some(4), ..defaults.clone() }, "two halves\n\nfour\n"),
-            (Options { tail: Some(100), limit: Some(5), ..defaults.clone() }, "one\nt"),
+            (Options { tail_lines: Some(1), ..defaults.clone() }, "four\n"),
+            (Options { tail_lines: Some(0), ..defaults.clone() }, ""),
+            (Options { tail_lines: Some(4), ..defaults.clone() }, "two halves\n\nfour\n"),
+            (Options { tail_lines: Some(100), limit_bytes: Some(5), ..defaults.clone() }, "one\nt"),
             (
-                Options { timestamps: true, limit: Some(200), tail: Some(4), ..defaults },
+                Options { timestamps: true, limit_bytes: Some(200), tail_lines: Some(4), ..defaults },
                 "2026-01-01T00:00:02.000000000Z two halves\n2026-01-01T00:00:03.000000000Z \n2026-01-01T00:00:04.000000000Z four\n",
             ),
         ];
@@ -369,7 +369,7 @@ mod tests {
             let text =
                 format!("{time} stdout F one\n{time} stdout P {long}\n{time} stdout F two\n{time} stdout F end\n");
             std::fs::write(&path, text).expect("written");
-            let options = Options { tail: Some(2), ..Options::default() };
+            let options = Options { tail_lines: Some(2), ..Options::default() };
             let mut reader = Reader::open(&path, &options).await.expect("opened");
             let mut out = Vec::new();
             read_all(&mut reader, &mut out).await;

@@ -156,7 +156,7 @@ pub fn settings(
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
         cni: config.cni.clone(),
-        wireguard: config.wireguard,
+        wireguard_port: config.wireguard_port,
     })
 }
 
@@ -170,7 +170,7 @@ pub async fn check_conflicts(config: &Config, cluster: &Cluster) -> Result<(), E
 
 /// Checks that WireGuard is usable, if it is enabled.
 pub async fn check_wireguard(config: &Config) -> Result<(), Error> {
-    let Some(port) = config.wireguard else { return Ok(()) };
+    let Some(port) = config.wireguard_port else { return Ok(()) };
     netdata::podnet::wireguard::check(&Names::new(&stored_node_id(config)), port).await.map_err(conflict_error)
 }
 
@@ -230,9 +230,9 @@ pub async fn bring_up(
     if last_error.is_some() {
         tracing::warn!("the pod network is up now");
     }
-    let mut networks = network.networks();
+    let mut networks = network.watch_network();
     publisher.network.send_replace(Some(Arc::clone(&network)));
-    let state = |failure: Option<String>| {
+    let publish_state = |failure: Option<String>| {
         publisher.ready.send_if_modified(|current| {
             let new = failure.map_or(Ok(()), Err);
             let changed = *current != new;
@@ -240,7 +240,7 @@ pub async fn bring_up(
             changed
         });
     };
-    let ranges = async {
+    let publish_pod_cidrs = async {
         loop {
             let pod_cidrs = networks.borrow_and_update().map(|network| network.pods);
             publisher.pod_cidrs.send_if_modified(|published| std::mem::replace(published, pod_cidrs) != pod_cidrs);
@@ -251,5 +251,9 @@ pub async fn bring_up(
         }
     };
     let record_event = |note| events.node(&settings.node_name, note);
-    tokio::join!(network.problems().forward(state), ranges, network.self_test(&client, &record_event));
+    tokio::join!(
+        network.problems().forward(publish_state),
+        publish_pod_cidrs,
+        network.self_test(&client, &record_event)
+    );
 }

@@ -12,7 +12,7 @@ use nix::mount::{MsFlags, mount};
 use crate::host::mounts;
 
 /// Longest name that the API allows, and that a file system takes.
-const COMPONENT_MAX: usize = 253;
+const MAX_COMPONENT_LEN: usize = 253;
 
 /// A name that is not a safe path component. Checked again here, although the API server validates it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -22,7 +22,7 @@ pub struct UnsafeName(pub String);
 /// Checks that a name stays within the directory it is joined to.
 pub fn component(name: &str) -> Result<&str, UnsafeName> {
     let has_safe_chars = name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_'));
-    if name.is_empty() || name.len() > COMPONENT_MAX || name.starts_with('.') || !has_safe_chars {
+    if name.is_empty() || name.len() > MAX_COMPONENT_LEN || name.starts_with('.') || !has_safe_chars {
         return Err(UnsafeName(name.to_owned()));
     }
     Ok(name)
@@ -34,13 +34,13 @@ pub fn canonical(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Creates a directory and restricts it to root.
-pub fn private_dir(path: &Path) -> io::Result<()> {
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path)?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o700))
 }
 
 /// The well-known kubelet root directory.
-const KUBELET: &str = "/var/lib/kubelet";
+const KUBELET_DIR: &str = "/var/lib/kubelet";
 /// Its expected subdirectories.
 const KUBELET_SUBDIRS: [&str; 6] =
     ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods", "seccomp"];
@@ -50,7 +50,7 @@ pub const POD_LOGS: &str = "/var/log/pods";
 pub const LOG_LINKS: &str = "/var/log/containers";
 
 /// The node's own subdirectory for each well-known path.
-const PATH_MAP: [(&str, &str); 3] = [(KUBELET, "kubelet"), (POD_LOGS, "logs"), (LOG_LINKS, "log-links")];
+const PATH_MAP: [(&str, &str); 3] = [(KUBELET_DIR, "kubelet"), (POD_LOGS, "logs"), (LOG_LINKS, "log-links")];
 
 /// Maps well-known kubelet paths to per-node directories, since several nodes may share a host.
 #[derive(Clone, Debug, Default)]
@@ -74,10 +74,10 @@ impl KubeletDirs {
         if let Some(logs) = [POD_LOGS, LOG_LINKS].iter().find(|logs| well_known.starts_with(logs)) {
             return fs::create_dir_all(self.resolve(Path::new(logs)));
         }
-        if !well_known.starts_with(KUBELET) {
+        if !well_known.starts_with(KUBELET_DIR) {
             return Ok(());
         }
-        let node_dir = self.resolve(Path::new(KUBELET));
+        let node_dir = self.resolve(Path::new(KUBELET_DIR));
         KUBELET_SUBDIRS.iter().try_for_each(|part| fs::create_dir_all(node_dir.join(part)))?;
         if !mounts::is_mounted(&node_dir) {
             let none = None::<&str>;
@@ -88,20 +88,20 @@ impl KubeletDirs {
     }
 
     /// Unmounts everything in the kubelet directory.
-    pub fn clear(&self) -> io::Result<()> {
-        mounts::unmount_below(&self.resolve(Path::new(KUBELET)))
+    pub fn unmount_all(&self) -> io::Result<()> {
+        mounts::unmount_below(&self.resolve(Path::new(KUBELET_DIR)))
     }
 }
 
 /// The directories under `--data-dir`.
 #[derive(Clone, Debug)]
 pub struct Paths {
-    data: PathBuf,
+    agent_dir: PathBuf,
 }
 
 impl Paths {
     pub fn new(data_dir: &Path) -> Paths {
-        Paths { data: data_dir.join("agent") }
+        Paths { agent_dir: data_dir.join("agent") }
     }
 
     /// Returns the directory for hollow nodes, separate from a real node's.
@@ -109,14 +109,14 @@ impl Paths {
         data_dir.join("hollow")
     }
 
-    /// Certificate and key.
+    /// The directory of the node's certificate, key and other small state files.
     pub fn identity(&self) -> PathBuf {
-        self.data.clone()
+        self.agent_dir.clone()
     }
 
     /// One directory per pod: volumes, managed files, the checkpoint.
     pub fn pods(&self) -> PathBuf {
-        self.data.join("pods")
+        self.agent_dir.join("pods")
     }
 
     pub fn pod(&self, uid: &str) -> Result<PathBuf, UnsafeName> {
@@ -124,33 +124,33 @@ impl Paths {
     }
 
     pub fn kubelet(&self) -> KubeletDirs {
-        KubeletDirs(self.data.clone())
+        KubeletDirs(self.agent_dir.clone())
     }
 
     /// The default static pod manifest directory.
     pub fn pod_manifests(&self) -> PathBuf {
-        self.data.join("pod-manifests")
+        self.agent_dir.join("pod-manifests")
     }
 
     /// Resolves a Localhost seccomp profile under the kubelet's `seccomp` directory.
     pub fn seccomp_profile(&self, name: &str) -> Result<PathBuf, UnsafeName> {
-        let profiles_dir = self.kubelet().resolve(&Path::new(KUBELET).join("seccomp"));
+        let profiles_dir = self.kubelet().resolve(&Path::new(KUBELET_DIR).join("seccomp"));
         name.split('/').try_fold(profiles_dir, |path, part| Ok(path.join(component(part)?)))
     }
 
     /// One directory per local PersistentVolume, kept until it is released.
     pub fn storage(&self) -> PathBuf {
-        self.data.join("storage")
+        self.agent_dir.join("storage")
     }
 
     /// The optional directory of image archives to preload.
     pub fn archives(&self) -> PathBuf {
-        self.data.join("images")
+        self.agent_dir.join("images")
     }
 
     /// One directory per pod, kept until its object is gone.
     pub fn logs(&self) -> PathBuf {
-        self.data.join("logs")
+        self.agent_dir.join("logs")
     }
 
     pub fn pod_logs(&self, pod: &Pod) -> Result<PathBuf, UnsafeName> {

@@ -109,11 +109,11 @@ const PROBE_PREREQUISITES: [&str; 2] = ["root", "nft"];
 fn quick_checks() -> Vec<Requirement> {
     let must = |name, state| Requirement { name, necessity: Necessity::Required, state };
     vec![
-        must("root", root()),
-        must("nft", nft()),
+        must("root", check_root()),
+        must("nft", check_nft()),
         must("overlayfs", check_filesystem("overlay")),
-        must("cgroups", cgroups()),
-        must("IP forwarding", forwarding("/proc/sys/net/ipv4/ip_forward")),
+        must("cgroups", check_cgroups()),
+        must("IP forwarding", check_forwarding("/proc/sys/net/ipv4/ip_forward")),
     ]
 }
 
@@ -122,14 +122,14 @@ pub fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-fn root() -> Result<(), String> {
+fn check_root() -> Result<(), String> {
     if is_root() {
         return Ok(());
     }
     Err("a node creates namespaces, interfaces and firewall rules: start it as root, for example with sudo".to_owned())
 }
 
-fn nft() -> Result<(), String> {
+fn check_nft() -> Result<(), String> {
     if network::has_nft() {
         return Ok(());
     }
@@ -151,7 +151,7 @@ fn check_filesystem(name: &str) -> Result<(), String> {
     Err(format!("this kernel has no {name}, which container images need: use one that has it, such as Debian's own"))
 }
 
-fn cgroups() -> Result<(), String> {
+fn check_cgroups() -> Result<(), String> {
     match Cgroups::detect() {
         Ok(cgroups) if cgroups.supports("memory") || cgroups.supports("pids") || cgroups.supports("cpu") => Ok(()),
         Ok(_) => Err(
@@ -167,10 +167,10 @@ fn check_ipv6_sysctls() -> Result<(), String> {
     if !Path::new("/proc/sys/net/ipv6/conf").exists() {
         return Err("the cluster uses IPv6, but it is disabled in this kernel: boot without ipv6.disable=1".to_owned());
     }
-    forwarding("/proc/sys/net/ipv6/conf/all/forwarding")
+    check_forwarding("/proc/sys/net/ipv6/conf/all/forwarding")
 }
 
-fn forwarding(path: &str) -> Result<(), String> {
+fn check_forwarding(path: &str) -> Result<(), String> {
     let is_enabled = fs::read_to_string(path).is_ok_and(|text| text.trim() == "1");
     // Tests writability without writing.
     match fs::OpenOptions::new().write(true).open(path) {

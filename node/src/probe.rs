@@ -71,7 +71,7 @@ pub async fn run(spec: ProbeSpec, runtime: Arc<dyn ContainerRuntime>, reports: m
     let period = seconds(spec.probe.period_seconds, 10).max(Duration::from_secs(1));
     let timeout = seconds(spec.probe.timeout_seconds, 1).max(Duration::from_secs(1));
     let delay = seconds(spec.probe.initial_delay_seconds, 0).saturating_sub(spec.age);
-    let mut tally = ThresholdCounter::new(spec.kind, &spec.probe);
+    let mut counter = ThresholdCounter::new(spec.kind, &spec.probe);
     let mut fast_retry_delay =
         (spec.kind != ProbeKind::Liveness && delay.is_zero()).then_some(INITIAL_FAST_RETRY_DELAY);
     let started = Instant::now();
@@ -90,8 +90,8 @@ pub async fn run(spec: ProbeSpec, runtime: Arc<dyn ContainerRuntime>, reports: m
         fast_retry_delay = None;
         let kind = spec.kind.name();
         let (verdict, failure) = match result {
-            Ok(()) => (tally.record(true), None),
-            Err(ProbeError::Failed(reason)) => (tally.record(false), Some(format!("{kind} probe failed: {reason}"))),
+            Ok(()) => (counter.record(true), None),
+            Err(ProbeError::Failed(reason)) => (counter.record(false), Some(format!("{kind} probe failed: {reason}"))),
             // Discarded, as by the kubelet: it counts neither as a success nor as a failure.
             Err(ProbeError::Errored(reason)) => {
                 (None, Some(format!("{kind} probe errored and resulted in unknown state: {reason}")))

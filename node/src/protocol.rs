@@ -22,11 +22,11 @@ pub const PID_FILE: &str = "shim.pid";
 /// The log of the shim and libcontainer.
 pub const LOG_FILE: &str = "shim.log";
 /// An annotation in `config.json`: the program name for error messages. The real one may hold a Secret's value.
-pub const PROGRAM_NAME: &str = "minik8s.io/program-name";
+pub const PROGRAM_NAME_ANNOTATION: &str = "minik8s.io/program-name";
 /// Where the pod's namespaces are pinned.
-pub const NAMESPACES: &str = "ns";
+pub const NAMESPACES_DIR: &str = "ns";
 /// The pod's /dev/shm: POSIX shared memory belongs to the IPC namespace, so containers share both.
-pub const SHM: &str = "shm";
+pub const SHM_DIR: &str = "shm";
 /// The first argument when the shim binary runs as a hook for a container that mounts its own `/dev`. It is followed by
 /// the container's root and pairs of (staged, target) paths, outermost first.
 pub const DEV_MOUNTS_FLAG: &str = "--cover";

@@ -35,14 +35,14 @@ use tokio::sync::{Semaphore, SemaphorePermit, broadcast};
 
 pub use cdi_edits::{CdiMount, DeviceNode, Edits};
 pub use error::Error;
-pub use exec::{AttachSpec, EXEC_SYNC_OUTPUT, ExecSession, Reader, Resizer, Writer};
+pub use exec::{AttachSpec, ExecSession, MAX_EXEC_SYNC_OUTPUT_BYTES, Reader, Resizer, Writer};
 pub(crate) use rootfs::check_overlay_support;
 pub use types::*;
 
 pub use crate::protocol::{Exit, Qos, Resources, RunState, SandboxSpec};
 
 use crate::image::ImageStore;
-use crate::paths::{component, private_dir};
+use crate::paths::{component, create_private_dir};
 use features::HostFeatures;
 use sealed_exe::SealedExe;
 
@@ -70,10 +70,10 @@ struct Inner {
     /// `/minik8s/<node name>`: the cgroup of pods started by older versions.
     legacy_cgroup: String,
     events: broadcast::Sender<RuntimeEvent>,
-    watched: Mutex<HashSet<String>>,
-    warned: Mutex<HashSet<&'static str>>,
+    watched_pods: Mutex<HashSet<String>>,
+    warned_settings: Mutex<HashSet<&'static str>>,
     /// The IDs of images in use whose leases could not be written.
-    unrecorded: Mutex<BTreeSet<String>>,
+    unleased_images: Mutex<BTreeSet<String>>,
     operation_permits: Semaphore,
 }
 
@@ -86,7 +86,7 @@ impl Runtime {
         std::fs::create_dir_all(&config.run_dir).map_err(Error::io("create directory", &config.run_dir))?;
         // Containers may write setuid binaries, so host users get no access.
         let containers = config.data_dir.join("containers");
-        private_dir(&containers).map_err(Error::io("protect directory", &containers))?;
+        create_private_dir(&containers).map_err(Error::io("protect directory", &containers))?;
         let images = ImageStore::open(&config.data_dir, config.registries.clone())?;
         let host_features = HostFeatures::detect().map_err(Error::io("inspect", "/proc"))?;
         let program = match &config.shim_exe {
@@ -107,9 +107,9 @@ impl Runtime {
             cgroup,
             legacy_cgroup,
             events,
-            watched: Mutex::default(),
-            warned: Mutex::default(),
-            unrecorded: Mutex::default(),
+            watched_pods: Mutex::default(),
+            warned_settings: Mutex::default(),
+            unleased_images: Mutex::default(),
             operation_permits,
         };
         let runtime = Runtime { inner: Arc::new(inner) };
@@ -146,8 +146,8 @@ impl Runtime {
         self.inner.config.run_dir.join("pods").join(uid)
     }
 
-    fn watched(&self) -> MutexGuard<'_, HashSet<String>> {
-        lock(&self.inner.watched)
+    fn watched_pods(&self) -> MutexGuard<'_, HashSet<String>> {
+        lock(&self.inner.watched_pods)
     }
 
     async fn permit(&self) -> Option<SemaphorePermit<'_>> {
@@ -157,7 +157,7 @@ impl Runtime {
 
     /// Logs a host limitation once, not per pod.
     fn warn_once(&self, setting: &'static str, detail: &str) {
-        if lock(&self.inner.warned).insert(setting) {
+        if lock(&self.inner.warned_settings).insert(setting) {
             tracing::warn!(setting, detail, "the host rejects this setting; continuing without it");
         }
     }

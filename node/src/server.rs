@@ -89,7 +89,7 @@ impl KubeletState {
         let pod_stats = stats::collect_pod_stats(&self.pods, &*self.runtime, &self.volumes).await;
         let host_stats = HostStats {
             cores: host::info::cores(),
-            memory: host::info::meminfo("MemTotal"),
+            memory_bytes: host::info::meminfo("MemTotal"),
             usage: host::info::usage(),
             disk: volumes::stats::file_system_stats(&self.paths.pods()).ok(),
         };
@@ -197,7 +197,7 @@ fn metrics_response(text: String) -> Response {
 /// Traces a connection described by the query.
 async fn trace(State(kubelet): State<KubeletState>, uri: Uri) -> Response {
     let query = query(&uri);
-    let Some(request) = TraceRequest::read(|name| value(&query, name)) else {
+    let Some(request) = TraceRequest::read(|name| query_value(&query, name)) else {
         return (StatusCode::BAD_REQUEST, "the destination, port and protocol are required\n").into_response();
     };
     let Some(network) = kubelet.network.current() else {
@@ -216,7 +216,7 @@ async fn healthz(State(kubelet): State<KubeletState>, uri: Uri) -> Response {
 
 fn health_response(components: &[ComponentHealth], query: &[(String, String)]) -> Response {
     let healthy = !components.iter().any(ComponentHealth::is_stalled);
-    if healthy && value(query, "verbose").is_none() {
+    if healthy && query_value(query, "verbose").is_none() {
         return "ok".into_response();
     }
     let checks: Vec<Check> =
@@ -268,12 +268,12 @@ pub(crate) fn query(uri: &Uri) -> Vec<(String, String)> {
     parsed.map(|url| url.query_pairs().into_owned().collect()).unwrap_or_default()
 }
 
-/// Python's client says `True`.
-pub(crate) fn flag(query: &[(String, String)], name: &str) -> bool {
+/// Whether a boolean query parameter is set. Other spellings than `true` count, since Python's client sends `True`.
+pub(crate) fn query_flag(query: &[(String, String)], name: &str) -> bool {
     query.iter().any(|(key, value)| key == name && api::validation::field::is_truthy(value))
 }
 
-pub(crate) fn value<'a>(query: &'a [(String, String)], name: &str) -> Option<&'a str> {
+pub(crate) fn query_value<'a>(query: &'a [(String, String)], name: &str) -> Option<&'a str> {
     query.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str()).filter(|v| !v.is_empty())
 }
 
@@ -306,8 +306,8 @@ mod tests {
         let query = query(&uri);
         let commands: Vec<&str> = query.iter().filter(|(k, _)| k == "command").map(|(_, v)| v.as_str()).collect();
         assert_eq!(commands, ["sh", "-c", "echo \"x\" y"]);
-        assert!(flag(&query, "tty") && !flag(&query, "stdin") && !flag(&query, "stdout"));
-        assert_eq!(value(&query, "container"), None);
+        assert!(query_flag(&query, "tty") && !query_flag(&query, "stdin") && !query_flag(&query, "stdout"));
+        assert_eq!(query_value(&query, "container"), None);
     }
 
     #[tokio::test]

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The file that records the agent's last run directory.
-const RUN_DIR: &str = "run-dir";
+const RUN_DIR_FILE: &str = "run-dir";
 /// Subdirectories that may be mounted from separate disks, such as keys or volumes.
 const MOUNTABLE_DIRS: [&str; 8] =
     ["agent/storage", "agent", "containers", "images", "manifests", "snapshots", "store", "tls"];
@@ -39,12 +39,12 @@ const CONCURRENT_REMOVALS: usize = 8;
 /// Records the run directory of a data directory.
 pub fn record_run_dir(paths: &Paths, run_dir: &Path) -> Result<(), Error> {
     let run_dir = std::path::absolute(run_dir).map_err(Error::io("resolve", run_dir))?;
-    state_files::write(&paths.identity(), RUN_DIR, &run_dir.to_string_lossy())
+    state_files::write(&paths.identity(), RUN_DIR_FILE, &run_dir.to_string_lossy())
 }
 
 /// Returns the recorded run directory, or `None` if there is no node.
 pub fn run_dir(data_dir: &Path) -> Result<Option<PathBuf>, Error> {
-    Ok(state_files::read(&Paths::new(data_dir).identity(), RUN_DIR)?.map(PathBuf::from))
+    Ok(state_files::read(&Paths::new(data_dir).identity(), RUN_DIR_FILE)?.map(PathBuf::from))
 }
 
 /// Rejects a different run directory while pods exist in the old one: they would be orphaned and run twice.
@@ -63,19 +63,19 @@ pub fn check_run_dir(data_dir: &Path, new_dir: &Path) -> Result<(), Error> {
 }
 
 /// An installed node, locked against agents while this is held.
-pub struct Installed {
+pub struct InstalledNode {
     data_dir: PathBuf,
     run_dir: PathBuf,
     _locks: Locks,
 }
 
-impl Installed {
+impl InstalledNode {
     /// Fails if the node's agent is running.
-    pub fn find(data_dir: &Path, run_dir: &Path) -> Result<Installed, Error> {
+    pub fn find(data_dir: &Path, run_dir: &Path) -> Result<InstalledNode, Error> {
         let locks = Locks::take(data_dir, run_dir)?;
         // mountinfo lists canonical paths.
         let canonicalize = |path: &Path| paths::canonical(path).map_err(Error::io("find", path));
-        Ok(Installed { data_dir: canonicalize(data_dir)?, run_dir: canonicalize(run_dir)?, _locks: locks })
+        Ok(InstalledNode { data_dir: canonicalize(data_dir)?, run_dir: canonicalize(run_dir)?, _locks: locks })
     }
 
     /// Removes the node's pods, mounts, cgroups and network. Returns its node name, if it ever joined.
@@ -106,7 +106,8 @@ impl Installed {
         // Node IPs do not matter for cleanup.
         let settings = network::settings(&config, None, &identity.cluster, &node_ids.id)?;
         let claim = network::claim(&settings, PriorState::Removing).await?;
-        let failures = clear(&runtime, &self.data_dir, &self.run_dir, Netdata::remove(&settings, &claim)).await;
+        let failures =
+            remove_node_state(&runtime, &self.data_dir, &self.run_dir, Netdata::remove(&settings, &claim)).await;
         match &failures[..] {
             [] => Ok(Some(node_name)),
             failures => Err(Error::CleanupIncomplete(failures.join("; "))),
@@ -115,7 +116,7 @@ impl Installed {
 }
 
 /// Removes the node's pods, volumes, network and cgroups, in that order. Continues after failures and returns them all.
-pub async fn clear(
+pub async fn remove_node_state(
     runtime: &Runtime,
     data_dir: &Path,
     run_dir: &Path,
@@ -143,7 +144,7 @@ pub async fn clear(
     );
     let (pods, kubelet) = (paths.pods(), paths.kubelet());
     if let Ok(Err(error)) =
-        tokio::task::spawn_blocking(move || kubelet.clear().and_then(|()| volumes::remove(&pods))).await
+        tokio::task::spawn_blocking(move || kubelet.unmount_all().and_then(|()| volumes::remove(&pods))).await
     {
         failures.push(format!("failed to remove volumes: {error}"));
     }
@@ -191,16 +192,16 @@ mod tests {
     fn rejects_new_run_dir_while_pods_exist() {
         let tmp = tempfile::tempdir().expect("a directory");
         let tmp = tmp.path().canonicalize().expect("canonical path");
-        let (data_dir, old_dir, next) = (tmp.join("data"), tmp.join("run"), tmp.join("next"));
-        check_run_dir(&data_dir, &next).expect("a new node");
+        let (data_dir, old_dir, new_dir) = (tmp.join("data"), tmp.join("run"), tmp.join("next"));
+        check_run_dir(&data_dir, &new_dir).expect("a new node");
         let paths = Paths::new(&data_dir);
         fs::create_dir_all(paths.identity()).expect("made");
         record_run_dir(&paths, &old_dir).expect("written");
         fs::create_dir_all(old_dir.join("pods")).expect("made");
-        check_run_dir(&data_dir, &next).expect("no pod runs");
+        check_run_dir(&data_dir, &new_dir).expect("no pod runs");
         fs::create_dir(old_dir.join("pods/u")).expect("made");
         check_run_dir(&data_dir, &old_dir).expect("an unchanged run directory is accepted");
-        let error = check_run_dir(&data_dir, &next).expect_err("a pod runs").to_string();
+        let error = check_run_dir(&data_dir, &new_dir).expect_err("a pod runs").to_string();
         assert!(error.contains(&format!("--run-dir {}", old_dir.display())), "{error}");
     }
 

@@ -25,14 +25,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::{kinds::core::pod::PROVIDED_VOLUMES, meta::quantity};
+use api::{kinds::core::pod::SUPPORTED_VOLUME_TYPES, meta::quantity};
 use client::object;
 use k8s_openapi::api::core::v1::{
     Container, EmptyDirVolumeSource, FileKeySelector, HostPathVolumeSource, PersistentVolume, Pod, Volume,
     VolumeDevice, VolumeMount,
 };
 use nix::mount::{MsFlags, mount};
-use shared::storage::{LOCAL_PROVISIONER, claim_of, is_block, size};
+use shared::storage::{LOCAL_PROVISIONER, capacity_bytes, claim_of, is_block};
 
 use self::payload::{Budget, Secrecy};
 use crate::{
@@ -111,7 +111,7 @@ fn is_used(pod: &Pod, volume: &str) -> bool {
     pod.spec.iter().flat_map(containers).any(|container| {
         container.volume_mounts.iter().flatten().any(|mount| mount.name == volume)
             || container.volume_devices.iter().flatten().any(|device| device.name == volume)
-            || env::files(container).any(|file| file.volume_name == volume)
+            || env::file_key_refs(container).any(|file| file.volume_name == volume)
     })
 }
 
@@ -133,12 +133,12 @@ fn prepare_one(
         return Ok(PreparedVolume::new(dir.to_owned(), Access::Projected));
     }
     if let Some(source) = &volume.empty_dir {
-        empty_dir(dir, source, sources.memory, fs_group(pod)).map_err(failed)?;
+        empty_dir(dir, source, sources.memory_limit_bytes, fs_group(pod)).map_err(failed)?;
         return Ok(PreparedVolume::new(dir.to_owned(), Access::Write));
     }
     if let Some(source) = &volume.host_path {
         let path = host_path(source, &sources.node.kubelet)?;
-        return Ok(PreparedVolume { path, access: Access::Write, create_if_missing: is_untyped(source) });
+        return Ok(PreparedVolume { path, access: Access::Write, create_if_missing: is_untyped_host_path(source) });
     }
     if let Some(source) = &volume.csi {
         let path = csi::mount_point(&sources.node.kubelet, pod, &volume.name)
@@ -154,23 +154,24 @@ fn prepare_one(
         return Ok(PreparedVolume::new(dir.to_owned(), Access::Read));
     }
     if let Some(claim) = claim_of(pod, volume) {
-        let found = sources.claimed.get(&claim).cloned();
+        let found = sources.bound_claims.get(&claim).cloned();
         let found = found.unwrap_or_else(|| Err(format!("persistentvolumeclaim {claim:?} not found")));
         let access = access_for(volume.persistent_volume_claim.as_ref().and_then(|claim| claim.read_only));
         let found = found.map_err(|error| VolumeError::set_up(&volume.name, error))?.volume;
         let path = prepare_persistent_volume(&found, dir, &sources.node, pod, access)
             .map_err(|error| VolumeError::set_up(&volume.name, error))?;
-        let create_if_missing = found.spec.as_ref().and_then(|spec| spec.host_path.as_ref()).is_some_and(is_untyped);
+        let create_if_missing =
+            found.spec.as_ref().and_then(|spec| spec.host_path.as_ref()).is_some_and(is_untyped_host_path);
         return Ok(PreparedVolume { path, access, create_if_missing });
     }
     let kind = source_type(volume);
     Err(VolumeError::set_up(
         &volume.name,
-        format!("unsupported volume type: {kind}; supported types: {}", PROVIDED_VOLUMES.join(", ")),
+        format!("unsupported volume type: {kind}; supported types: {}", SUPPORTED_VOLUME_TYPES.join(", ")),
     ))
 }
 
-fn is_untyped(source: &HostPathVolumeSource) -> bool {
+fn is_untyped_host_path(source: &HostPathVolumeSource) -> bool {
     source.type_.as_deref().unwrap_or_default().is_empty()
 }
 
@@ -199,7 +200,7 @@ fn prepare_persistent_volume(
             return csi::mount_point(&node.kubelet, pod, object::name(volume));
         }
         let dir = local::provide(&node.storage, volume, pod).map_err(|error| error.to_string())?;
-        let limited = project_quota::limit(&dir, size(volume).unsigned_abs());
+        let limited = project_quota::set_limit(&dir, capacity_bytes(volume).unsigned_abs());
         limited.map_err(|error| format!("set the project quota of {}: {error}", dir.display()))?;
         return local(dir);
     }
@@ -291,11 +292,12 @@ fn empty_dir(dir: &Path, source: &EmptyDirVolumeSource, memory: Option<i64>, gro
 const MAX_ENV_FILE_BYTES: u64 = 64 << 10;
 /// No more env files are read for a container once they have this size together: all are held in memory.
 const MAX_ENV_FILES_BYTES: usize = 4 << 20;
-/// `PATH_MAX`: the kernel resolves no longer path.
+/// `PATH_MAX`: the kernel rejects longer paths.
 const MAX_SUB_PATH_BYTES: usize = 4096;
 
-/// Reads a container's env files, keyed by volume and path.
-pub fn files(
+/// Reads a container's env files, keyed by volume and path. Each value is the file's text, `None` if the file is
+/// missing, or why it is unreadable.
+pub fn read_env_files(
     prepared: &PreparedVolumes,
     container: &Container,
 ) -> HashMap<(String, String), Result<Option<String>, String>> {
@@ -306,7 +308,7 @@ pub fn files(
         text.map_err(|_| "not valid UTF-8".to_owned())
     };
     let (mut files, mut bytes) = (HashMap::new(), 0);
-    for selector in env::files(container) {
+    for selector in env::file_key_refs(container) {
         files.entry((selector.volume_name.clone(), selector.path.clone())).or_insert_with(|| {
             if bytes >= MAX_ENV_FILES_BYTES {
                 return Err(format!("the container's env files are larger than {} MiB", MAX_ENV_FILES_BYTES >> 20));
@@ -367,7 +369,9 @@ pub fn mounts(
         };
         // Errors show the path as the pod spells it: once expanded, it may hold a Secret's value.
         let resolved_sub_path = match (&mount_spec.sub_path_expr, &mount_spec.sub_path) {
-            (Some(expression), _) if !expression.is_empty() => Some((sub_path(expression, env)?, expression)),
+            (Some(expression), _) if !expression.is_empty() => {
+                Some((expand_sub_path_expr(expression, env)?, expression))
+            }
             (_, Some(path)) if !path.is_empty() => Some((path.clone(), path)),
             _ => None,
         };
@@ -440,7 +444,7 @@ fn access(volume: &PreparedVolume, mount_spec: &VolumeMount) -> Access {
     }
 }
 
-fn sub_path(expression: &str, env: &Environment) -> Result<String, VolumeError> {
+fn expand_sub_path_expr(expression: &str, env: &Environment) -> Result<String, VolumeError> {
     // An empty variable would expose the whole volume instead of a subdirectory.
     let path = expand(expression, MAX_SUB_PATH_BYTES, |name| env.get(name).filter(|value| !value.is_empty()));
     let path = path.map_err(|TooLong| {
@@ -632,7 +636,7 @@ mod tests {
         let mut env = Environment::default();
         for (value, expected) in [("a", Some("a")), ("", None)] {
             env.set("V".to_owned(), value.to_owned());
-            assert_eq!(sub_path("$(V)", &env).ok().as_deref(), expected);
+            assert_eq!(expand_sub_path_expr("$(V)", &env).ok().as_deref(), expected);
         }
     }
 

@@ -268,7 +268,7 @@ async fn orders_mounts_and_protects_proc() {
     let layers: [&[u8]; 2] = [&common::busybox_layer(), &tar.into_inner().unwrap()];
     fs::write(&archive, common::docker_archive("links:1", &layers, "")).unwrap();
     let image = host.runtime.images().import(&archive).await.unwrap().remove(0).id;
-    // (Without any /proc libcontainer does not get far enough to say why.)
+    // Without a /proc, libcontainer fails before it can report the cause.
     for (attempt, container_path, expected) in
         [(10, "/all", ""), (11, "/some", "a mount covers /proc/sys, which belongs to the kernel")]
     {
@@ -412,7 +412,7 @@ async fn host_users_cannot_reach_container_files() {
     host.runtime.create_sandbox(&host.sandbox("suid")).await.unwrap();
     let id =
         host.run(&host.container("suid", "cp /bin/busybox /tmp/suid; chmod 4755 /tmp/suid; exec sleep 1000")).await;
-    let upper = host.runtime.writable(&id);
+    let upper = host.runtime.writable_layer_dir(&id);
     common::wait_until("the setuid program exists", || {
         fs::metadata(upper.join("tmp/suid")).is_ok_and(|m| m.permissions().mode() & 0o4000 != 0)
     })

@@ -89,7 +89,8 @@ impl Registry {
         digest(body.as_bytes())
     }
 
-    /// An image of these layers, given as (uncompressed, as stored).
+    /// Pushes an image of these layers, each given as (uncompressed, as stored). Returns the manifest's digest and
+    /// size.
     async fn push(&self, repository: &str, tag: &str, layers: &[(Vec<u8>, Vec<u8>)]) -> (String, u64) {
         let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
         let ids: Vec<String> = layers.iter().map(|(uncompressed, _)| digest(uncompressed)).collect();
@@ -215,10 +216,10 @@ async fn an_image_is_pulled_through_a_mirror_and_runs() {
     // An image in use survives removal and garbage collection.
     let refused = runtime.images().remove(&image.id).unwrap_err();
     assert_eq!(refused, ImageError::InUse { image: image.id.clone(), pods: vec!["default/pod".into()] });
-    runtime.images().gc(&BTreeSet::new(), Collect::Unused).unwrap();
+    runtime.images().gc(&BTreeSet::new(), GcScope::Unused).unwrap();
     assert_eq!(layers_in(&dir.path().join("data")), 2);
     runtime.remove_sandbox(uid).await.unwrap();
-    let collected = runtime.images().gc(&BTreeSet::new(), Collect::Unused).unwrap();
+    let collected = runtime.images().gc(&BTreeSet::new(), GcScope::Unused).unwrap();
     assert!(!collected.images.is_empty() && collected.bytes > 0, "{collected:?}");
     assert_eq!(layers_in(&dir.path().join("data")), 0);
     runtime.remove_node_resources().unwrap();
@@ -343,9 +344,9 @@ async fn pull_always_follows_moved_tag() {
     assert_ne!(second.id, first.id);
     // The old image loses its tag but stays while in use.
     assert_eq!(images.get(&first.id).unwrap().reference, "");
-    images.gc(&BTreeSet::from([first.id.clone()]), Collect::Unreferenced).unwrap();
+    images.gc(&BTreeSet::from([first.id.clone()]), GcScope::Unreferenced).unwrap();
     assert_eq!(layers_in(dir.path()), 2);
-    let collected = images.gc(&BTreeSet::new(), Collect::Unreferenced).unwrap();
+    let collected = images.gc(&BTreeSet::new(), GcScope::Unreferenced).unwrap();
     assert_eq!(collected.images, [first.id]);
     assert_eq!(layers_in(dir.path()), 1);
     // A deleted layer is fetched again.
@@ -434,7 +435,7 @@ async fn check_preload(archive: &Path) {
     images.preload_archives(&preload_dir).await;
     let preloaded = images.get("tool:v1").expect("the image of the archive");
     assert_eq!(images.preloaded_ids(), BTreeSet::from([preloaded.id.clone()]));
-    assert_eq!(images.gc(&images.preloaded_ids(), Collect::Unused).unwrap().images.len(), 0);
+    assert_eq!(images.gc(&images.preloaded_ids(), GcScope::Unused).unwrap().images.len(), 0);
     let index = || fs::metadata(images.root().join("index.json")).unwrap().modified().unwrap();
     let before = index();
     images.preload_archives(&preload_dir).await;

@@ -60,6 +60,7 @@ async fn container_is_confined_by_default() {
         |field: &str| text.lines().find_map(|l| l.strip_prefix(field)).map(|v| v.trim().to_owned()).unwrap_or_default();
     assert_eq!(value("CapInh:"), "0000000000000000", "{text}");
     assert_eq!(value("CapAmb:"), "0000000000000000", "{text}");
+    // The bit mask of the default capabilities of Docker and containerd.
     assert!(value("CapEff:").ends_with("a80425fb"), "{text}");
     assert_eq!(value("Seccomp:"), "2", "{text}");
     assert_eq!(value("NoNewPrivs:"), "0", "{text}");

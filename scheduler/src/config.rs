@@ -15,7 +15,7 @@ const IGNORED_FIELDS: &str = "apiVersion kind clientConnection leaderElection pa
                               enableContentionProfiling delayCacheUntilActive";
 const PREEMPTION: &str = "DefaultPreemption";
 /// Kubernetes plugins whose behavior is always on here.
-const ALWAYS_ENABLED: [&str; 4] = ["PrioritySort", "SchedulingGates", "VolumeZone", "DefaultBinder"];
+const ALWAYS_ENABLED_PLUGINS: [&str; 4] = ["PrioritySort", "SchedulingGates", "VolumeZone", "DefaultBinder"];
 /// Without these filters, a pod could be bound where its volumes or devices are unavailable.
 const REQUIRED_FILTERS: [&str; 2] = ["VolumeBinding", "DynamicResources"];
 
@@ -26,7 +26,7 @@ pub fn read(file: &Value) -> Result<Profiles, String> {
     file.get("apiVersion").one_of(&["kubescheduler.config.k8s.io/v1"])?;
     file.get("kind").one_of(&["KubeSchedulerConfiguration"])?;
     let percent_scored = file.get("percentageOfNodesToScore").number(0..=100)?.unwrap_or_default() as usize;
-    let base = Profile { percent_scored, ..Profile::default() };
+    let base = Profile { percentage_of_nodes_to_score: percent_scored, ..Profile::default() };
     let mut profiles = Profiles(Vec::new());
     for field in file.get("profiles").items()? {
         let profile = parse_profile(&field, base.clone())?;
@@ -44,7 +44,7 @@ fn parse_profile(field: &Field<'_>, mut profile: Profile) -> Result<Profile, Str
         field.get("schedulerName").text()?.clone_into(&mut profile.name);
     }
     if let Some(percent) = field.get("percentageOfNodesToScore").number(0..=100)? {
-        profile.percent_scored = percent as usize;
+        profile.percentage_of_nodes_to_score = percent as usize;
     }
     // A specific extension point overrides `multiPoint`. `preFilter` and `preScore` are ignored: plugins prepare on
     // demand.
@@ -75,7 +75,7 @@ fn apply_plugins(profile: &mut Profile, point: &str, field: &Field<'_>) -> Resul
     for (list, is_enabled) in [("disabled", false), ("enabled", true)] {
         for plugin in field.get(list).items()? {
             plugin.allow_only("name weight")?;
-            if is_enabled && ALWAYS_ENABLED.iter().any(|always| plugin.value["name"] == *always) {
+            if is_enabled && ALWAYS_ENABLED_PLUGINS.iter().any(|always| plugin.value["name"] == *always) {
                 continue;
             }
             let name = plugin.get("name").one_of(&allowed)?;
@@ -237,7 +237,7 @@ mod tests {
             disabled_filters: ["NodePorts"].into(),
             weights: score::ALL.iter().map(|row| row.name).zip([0, 1, 0, 0, 5, 0, 0, 0]).collect(),
             preempts: false,
-            percent_scored: 50,
+            percentage_of_nodes_to_score: 50,
             fit: Fit { strategy: Strategy::Shape(vec![(0, 0), (90, 100)]), resources },
         };
         assert_eq!(read_profiles(field), Ok(Profiles(vec![Arc::default(), Arc::new(packed)])));

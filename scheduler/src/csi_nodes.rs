@@ -112,9 +112,8 @@ mod tests {
             assert!(drivers.check("any").is_ok() && drivers.check("unknown").is_ok());
             assert_eq!(drivers.check("none").is_ok(), new == ["e/x"]);
         }
-        let required_drivers =
-            CsiConstraints::compute(&volumes(&["d/x"]), &nodes, &HashMap::new(), |driver| driver == "d");
-        assert!(required_drivers.check("two").is_ok());
-        assert_eq!(required_drivers.check("unknown"), Err("d CSI driver is not installed on the node".to_owned()));
+        let constraints = CsiConstraints::compute(&volumes(&["d/x"]), &nodes, &HashMap::new(), |driver| driver == "d");
+        assert!(constraints.check("two").is_ok());
+        assert_eq!(constraints.check("unknown"), Err("d CSI driver is not installed on the node".to_owned()));
     }
 }

@@ -26,10 +26,10 @@ pub enum Decision {
 pub struct Cursor(usize);
 
 impl Cursor {
-    /// Iterates over all slots, starting here and wrapping around.
-    pub fn slots_from_here(&self, slots: usize) -> impl Iterator<Item = usize> + use<> {
-        let start = self.0.min(slots);
-        (start..slots).chain(0..start)
+    /// Iterates over all indexes into the snapshot's node slots, starting here and wrapping around.
+    pub fn slots_from_here(&self, slot_count: usize) -> impl Iterator<Item = usize> + use<> {
+        let start = self.0.min(slot_count);
+        (start..slot_count).chain(0..start)
     }
 
     /// Starts the next search after this slot.
@@ -42,7 +42,7 @@ impl Cursor {
 /// feasible: its volumes may be ready by now, or its victims gone.
 pub fn decide(snapshot: &Snapshot, pod: &PodInfo, cursor: &mut Cursor) -> Decision {
     let slots = snapshot.slots();
-    let max_feasible = MIN_FEASIBLE_NODES.max(snapshot.node_count() * pod.profile().percent_scored / 100);
+    let max_feasible = MIN_FEASIBLE_NODES.max(snapshot.node_count() * pod.profile().percentage_of_nodes_to_score / 100);
     let inter_pod = InterPodState::for_pod(pod, snapshot).with_preferences(pod, snapshot);
     let nominated = pod.node.as_deref().and_then(|node| snapshot.slot_of(node));
     let mut feasible: Vec<Candidate> = Vec::new();
@@ -74,8 +74,8 @@ pub fn decide(snapshot: &Snapshot, pod: &PodInfo, cursor: &mut Cursor) -> Decisi
 }
 
 /// `0/3 nodes are available: 1 Insufficient cpu, 2 node(s) were unschedulable.`
-fn unschedulable_message(nodes: usize, reasons: BTreeMap<Cow<str>, usize>) -> String {
-    if nodes == 0 {
+fn unschedulable_message(node_count: usize, reasons: BTreeMap<Cow<str>, usize>) -> String {
+    if node_count == 0 {
         return "no nodes available to schedule pods".to_owned();
     }
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
@@ -86,7 +86,7 @@ fn unschedulable_message(nodes: usize, reasons: BTreeMap<Cow<str>, usize>) -> St
     }
     let mut parts: Vec<String> = counts.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
     parts.sort();
-    format!("0/{nodes} nodes are available: {}.", parts.join(", "))
+    format!("0/{node_count} nodes are available: {}.", parts.join(", "))
 }
 
 #[cfg(test)]

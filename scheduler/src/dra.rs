@@ -36,7 +36,7 @@ use inventory::{Inventory, id};
 use select::{DeviceAlternative, SelectorCache};
 use shared::{
     resource_claim::{
-        MAX_CONSUMERS, POD_CLAIM_NAME, allocated_devices, consumers, is_allocated, is_reserved_for, name_of,
+        MAX_CONSUMERS, POD_CLAIM_NAME_ANNOTATION, allocated_devices, consumers, is_allocated, is_reserved_for, name_of,
         requested_devices,
     },
     views::pod::Pod,
@@ -81,11 +81,11 @@ pub struct Claimant<'a> {
 #[derive(Debug)]
 pub struct ClaimState {
     /// The claims that are already allocated.
-    allocated: Vec<Arc<ResourceClaim>>,
-    /// Their devices with taints that the pod does not tolerate.
-    tainted: Vec<usize>,
+    allocated_claims: Vec<Arc<ResourceClaim>>,
+    /// The inventory indexes of their devices with taints that the pod does not tolerate.
+    tainted_devices: Vec<usize>,
     /// Whether a binding condition of theirs failed or timed out.
-    has_failed: bool,
+    binding_failed: bool,
     problem: AllocationProblem,
 }
 
@@ -106,13 +106,13 @@ impl ClaimState {
             let nodes = allocation.and_then(|allocation| allocation.node_selector.as_ref());
             nodes.is_none_or(|nodes| nodes.node_selector_terms.iter().any(|term| node.matches(term)))
         };
-        if !self.allocated.iter().all(is_on_node) {
+        if !self.allocated_claims.iter().all(is_on_node) {
             return Err("resourceclaim not available on the node".to_owned());
         }
-        if self.has_failed {
+        if self.binding_failed {
             return Err("resourceclaim has devices that cannot be made ready".to_owned());
         }
-        if self.tainted.iter().any(|index| self.problem.inventory.items[*index].may_be_on(node.name)) {
+        if self.tainted_devices.iter().any(|index| self.problem.inventory.devices[*index].may_be_on(node.name)) {
             return Err("resourceclaim has tainted devices".to_owned());
         }
         if self.problem.requests.is_empty() { Ok(()) } else { allocate(&self.problem, node).map(drop) }
@@ -120,7 +120,7 @@ impl ClaimState {
 
     /// Returns the claims to reserve and allocate for a pod on a node.
     pub fn allocations(&self, pod_uid: &str, node: Node<'_>) -> Result<Vec<ClaimAllocation>, String> {
-        let unreserved = self.allocated.iter().filter(|claim| !is_reserved_for(claim, pod_uid));
+        let unreserved = self.allocated_claims.iter().filter(|claim| !is_reserved_for(claim, pod_uid));
         let unreserved = unreserved.map(|claim| (Arc::clone(claim), None));
         let new = self.problem.claims.iter().cloned().zip(allocate(&self.problem, node)?.into_iter().map(Some));
         Ok(unreserved.chain(new).collect())
@@ -128,7 +128,7 @@ impl ClaimState {
 
     /// Returns the allocated claims that can be deallocated when the pod fits nowhere.
     pub fn deallocatable(&self, pod_uid: &str) -> Vec<Arc<ResourceClaim>> {
-        self.allocated.iter().filter(|claim| can_release(claim, pod_uid)).cloned().collect()
+        self.allocated_claims.iter().filter(|claim| can_release(claim, pod_uid)).cloned().collect()
     }
 }
 
@@ -144,16 +144,16 @@ struct Caches {
 pub struct DraManager {
     client: Client,
     caches: Option<Caches>,
-    changed: mpsc::Sender<Option<Key>>,
+    change_sender: mpsc::Sender<Option<Key>>,
     /// Changed claims, whose pods should be retried. `None` means any pod that waits for a device.
     pub changes: mpsc::Receiver<Option<Key>>,
     /// The inventory and the cache revisions that it was built from.
     inventory: Option<([u64; 2], Arc<Inventory>)>,
     selector_cache: SelectorCache,
     /// Allocations being written. Each counts while its writer holds the `Arc`.
-    pending: Vec<Weak<Vec<ClaimAllocation>>>,
+    assumed_allocations: Vec<Weak<Vec<ClaimAllocation>>>,
     /// Temporarily excluded devices, held in the same way.
-    excluded: Vec<Weak<Vec<String>>>,
+    excluded_devices: Vec<Weak<Vec<String>>>,
 }
 
 impl DraManager {
@@ -161,12 +161,21 @@ impl DraManager {
         let (changed, changes) = mpsc::channel(CHANGE_BUFFER);
         let selector_cache = SelectorCache::default();
         let (pending, excluded) = (Vec::new(), Vec::new());
-        DraManager { client, caches: None, changed, changes, inventory: None, selector_cache, pending, excluded }
+        DraManager {
+            client,
+            caches: None,
+            change_sender: changed,
+            changes,
+            inventory: None,
+            selector_cache,
+            assumed_allocations: pending,
+            excluded_devices: excluded,
+        }
     }
 
     /// Resolves a pod's claims. The first call starts the caches.
     pub fn resolve(&mut self, pod: Claimant<'_>) -> Result<Arc<ClaimState>, PreFilterError> {
-        let (client, changed) = (&self.client, &self.changed);
+        let (client, changed) = (&self.client, &self.change_sender);
         let Caches { claims, classes, slices, rules, .. } =
             self.caches.get_or_insert_with(|| start_caches(client, changed));
         let (claims, classes, slices, rules) = (claims.read()?, classes.read()?, slices.read()?, rules.read()?);
@@ -177,7 +186,8 @@ impl DraManager {
             self.inventory = Some((revision, Arc::new(Inventory::new(all_slices).with_taint_rules(&rules.list()))));
         }
         let inventory = self.inventory.as_ref().map(|(_, inventory)| Arc::clone(inventory)).unwrap_or_default();
-        let pending: Vec<Arc<Vec<ClaimAllocation>>> = self.pending.iter().filter_map(Weak::upgrade).collect();
+        let pending: Vec<Arc<Vec<ClaimAllocation>>> =
+            self.assumed_allocations.iter().filter_map(Weak::upgrade).collect();
         let assumed =
             || pending.iter().flat_map(|allocations| allocations.iter()).filter(|(_, allocation)| allocation.is_some());
         let (mut allocated, mut unallocated, mut requests) = (Vec::new(), Vec::new(), Vec::new());
@@ -194,7 +204,7 @@ impl DraManager {
                     let indexes = inventory
                         .find(&id(&allocated_device.driver, &allocated_device.pool, &allocated_device.device))
                         .iter();
-                    tainted.extend(indexes.filter(|index| inventory.items[**index].is_tainted(tolerations, now)));
+                    tainted.extend(indexes.filter(|index| inventory.devices[**index].is_tainted(tolerations, now)));
                 }
                 allocated.push(claim);
                 continue;
@@ -220,7 +230,7 @@ impl DraManager {
                     };
                     choices.push(choice);
                 }
-                requests.push(Request { claim: unallocated.len(), choices });
+                requests.push(Request { claim_index: unallocated.len(), choices });
             }
             unallocated.push(claim);
         }
@@ -249,26 +259,37 @@ impl DraManager {
                 }
             }
         }
-        for excluded in self.excluded.iter().filter_map(Weak::upgrade) {
+        for excluded in self.excluded_devices.iter().filter_map(Weak::upgrade) {
             taken.extend(excluded.iter().flat_map(|device| inventory.find(device)));
         }
-        let problem = AllocationProblem { inventory, taken, shared, claims: unallocated, requests };
-        Ok(Arc::new(ClaimState { allocated, tainted, has_failed, problem }))
+        let problem = AllocationProblem {
+            inventory,
+            exclusively_allocated: taken,
+            existing_shares: shared,
+            claims: unallocated,
+            requests,
+        };
+        Ok(Arc::new(ClaimState {
+            allocated_claims: allocated,
+            tainted_devices: tainted,
+            binding_failed: has_failed,
+            problem,
+        }))
     }
 
     /// Excludes these devices from allocation until the returned value is dropped.
     pub fn exclude(&mut self, devices: Vec<String>) -> Arc<Vec<String>> {
         let devices = Arc::new(devices);
-        self.excluded.retain(|other| other.strong_count() > 0);
-        self.excluded.push(Arc::downgrade(&devices));
+        self.excluded_devices.retain(|other| other.strong_count() > 0);
+        self.excluded_devices.push(Arc::downgrade(&devices));
         devices
     }
 
     /// Counts these allocations as taken until the returned value is dropped.
     pub fn assume(&mut self, allocations: Vec<ClaimAllocation>) -> Arc<Vec<ClaimAllocation>> {
         let allocations = Arc::new(allocations);
-        self.pending.retain(|other| other.strong_count() > 0);
-        self.pending.push(Arc::downgrade(&allocations));
+        self.assumed_allocations.retain(|other| other.strong_count() > 0);
+        self.assumed_allocations.push(Arc::downgrade(&allocations));
         allocations
     }
 }
@@ -326,7 +347,7 @@ fn find_claim(
     if object::is_deleting(&*claim) {
         return Err(Unschedulable(format!("resourceclaim \"{name}\" is being deleted")));
     }
-    let is_for_pod = object::annotation(&*claim, POD_CLAIM_NAME).is_some()
+    let is_for_pod = object::annotation(&*claim, POD_CLAIM_NAME_ANNOTATION).is_some()
         && object::controller(&*claim).is_some_and(|owner| owner.uid == pod.uid);
     if pod_claim.is_generated && !is_for_pod {
         let message = "was not created for pod";

@@ -90,7 +90,8 @@ impl Reporter {
     }
 
     async fn drain(&self, client: &Client, recorder: &Recorder) {
-        let record = |pod: &PodInfo, note| recorder.record_or_wait(profile::DEFAULT, pod_reference(pod), note);
+        let record =
+            |pod: &PodInfo, note| recorder.record_or_wait(profile::DEFAULT_SCHEDULER_NAME, pod_reference(pod), note);
         loop {
             match self.next() {
                 Some(Report::Unschedulable(pod, message)) => {
@@ -171,10 +172,10 @@ mod tests {
             reason: "PreemptionByScheduler",
             message: "why",
         };
-        let fields = condition_patch(&pod, &update, Timestamp::UNIX_EPOCH);
+        let patch = condition_patch(&pod, &update, Timestamp::UNIX_EPOCH);
         let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler",
             "message": "why", "observedGeneration": 3, "lastTransitionTime": "1970-01-01T00:00:00Z"});
-        assert_eq!(fields, json!({"metadata": {"uid": "u"}, "status": {"conditions": [condition]}}));
+        assert_eq!(patch, json!({"metadata": {"uid": "u"}, "status": {"conditions": [condition]}}));
     }
 
     #[test]
@@ -184,13 +185,13 @@ mod tests {
         reporter.unschedulable(pod("a"), "no room".into());
         reporter.unschedulable(pod("b"), "no room".into());
         reporter.bound(pod("a"), "n");
-        let fields: Vec<String> = std::iter::from_fn(|| reporter.next())
+        let reports: Vec<String> = std::iter::from_fn(|| reporter.next())
             .map(|report| match report {
                 Report::Unschedulable(pod, message) => format!("{}: {message}", pod.key),
                 Report::Bound(pod, node) => format!("{} on {node}", pod.key),
                 Report::Event(pod, note) => format!("{}: {}", pod.key, note.message),
             })
             .collect();
-        assert_eq!(fields, ["d/b: no room", "d/a on n"]);
+        assert_eq!(reports, ["d/b: no room", "d/a on n"]);
     }
 }

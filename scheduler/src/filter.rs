@@ -20,7 +20,7 @@ pub struct Rejection {
     pub remedy: Remedy,
 }
 
-/// What must change before a retry can succeed.
+/// What kind of cluster change could make a rejected node feasible, and so must happen before a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Remedy {
     /// A node change. Removing pods does not help, so there is no preemption.
@@ -118,7 +118,7 @@ fn volume_restrictions(_: &PodInfo, Candidate { inter_pod, .. }: &Candidate) -> 
 fn volume_limits(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
     pod.volumes
         .as_ref()
-        .map_or(Ok(()), |volumes| volumes.drivers.check(&facts.name))
+        .map_or(Ok(()), |volumes| volumes.csi_constraints.check(&facts.name))
         .map_err(|message| Remedy::Pods.reject(message))
 }
 
@@ -152,7 +152,7 @@ fn insufficient_resources<'a>(
         })
     };
     let basic = [
-        ("Too many pods", [1, node.pods, facts.pods_allowed]),
+        ("Too many pods", [1, node.pod_count, facts.allocatable_pods]),
         ("Insufficient cpu", resources.map(|resources| resources.milli_cpu)),
         ("Insufficient memory", resources.map(|resources| resources.memory)),
         ("Insufficient ephemeral-storage", resources.map(|resources| resources.ephemeral_storage)),

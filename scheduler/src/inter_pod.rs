@@ -16,13 +16,15 @@ use crate::{
 
 /// A node under consideration for one pod.
 pub struct Candidate<'a> {
+    /// The node's index in [`Snapshot::slots`].
     pub slot: usize,
     pub node: &'a NodeInfo,
     pub facts: &'a NodeFacts,
     pub inter_pod: &'a InterPodState<'a>,
 }
 
-/// Per-cycle state about other pods. Empty and free if no pod has inter-pod constraints.
+/// What one scheduling cycle needs to know beyond the candidate node: pod counts for affinity and topology spread,
+/// `ReadWriteOncePod` claims in use, the pod's siblings, and which nodes have its images.
 #[derive(Debug, Default)]
 pub struct InterPodState<'a> {
     /// The counts for the pod's own constraints.
@@ -36,14 +38,14 @@ pub struct InterPodState<'a> {
     /// Whether another pod uses one of its `ReadWriteOncePod` claims.
     pub volume_in_use: bool,
     has_owner: bool,
-    /// Pods of the same owner on each node, by slot.
+    /// The number of pods with the same owner on each node, keyed by the node's slot in the snapshot.
     siblings: Option<&'a HashMap<usize, u32>>,
     /// Pods of the same owner in each zone.
     siblings_by_zone: Option<&'a DomainCounts>,
     /// For each hard spread constraint, the most pods that a domain may already have.
-    max_pods: Vec<i64>,
+    max_pods_per_domain: Vec<i64>,
     soft_spread: &'a [SpreadConstraint],
-    /// For each of the pod's images, the fraction of nodes that have it and its size on each.
+    /// For each of the pod's images: the fraction of nodes that have it, and its size in bytes by node slot.
     pub images: Vec<(f64, &'a HashMap<usize, i64>)>,
 }
 
@@ -61,7 +63,7 @@ impl<'a> InterPodState<'a> {
                 && constraint_counts.affinity.iter().all(DomainCounts::is_empty);
             let self_count = |rule| i64::from(pod.is_counted(rule, &pod.key.namespace));
             let rules = rules.spread.iter().zip(&constraint_counts.spread);
-            inter_pod.max_pods =
+            inter_pod.max_pods_per_domain =
                 rules.map(|(rule, domains)| domains.min_pods(rule) + rule.max_skew - self_count(rule)).collect();
         }
         inter_pod
@@ -115,8 +117,11 @@ impl<'a> InterPodState<'a> {
     /// For each hard spread constraint, returns whether the node's domain is within `maxSkew`, or `None` if the node
     /// lacks the label.
     pub fn spread(&self, facts: &NodeFacts) -> impl Iterator<Item = Option<bool>> {
-        let term_counts =
-            self.constraint_counts.iter().flat_map(|constraint_counts| &constraint_counts.spread).zip(&self.max_pods);
+        let term_counts = self
+            .constraint_counts
+            .iter()
+            .flat_map(|constraint_counts| &constraint_counts.spread)
+            .zip(&self.max_pods_per_domain);
         term_counts.map(move |(domains, max_pods)| Some(domains.pods.count_for(facts)? <= *max_pods))
     }
 
@@ -148,17 +153,17 @@ impl<'a> InterPodState<'a> {
     fn default_spread_scores(&self, candidates: &[Candidate]) -> Vec<Option<i64>> {
         const DEFAULT_NODE_SKEW: i64 = 3;
         const DEFAULT_ZONE_SKEW: i64 = 5;
-        if !self.has_owner || !self.max_pods.is_empty() {
+        if !self.has_owner || !self.max_pods_per_domain.is_empty() {
             return vec![Some(0); candidates.len()];
         }
-        let (node, zone) =
+        let (node_weight, zone_weight) =
             (weight(candidates.len()), weight(count_distinct(candidates.iter().filter_map(|p| p.facts.zone()))));
         let raw_score = |candidate: &Candidate| {
             let on_node =
                 self.siblings.and_then(|slots| slots.get(&candidate.slot)).map_or(0, |count| i64::from(*count));
             let in_zone = candidate.facts.zone().map(|_| sum(self.siblings_by_zone, candidate.facts));
-            let in_zone = in_zone.map_or(0.0, |count| domain_score(count, zone, DEFAULT_ZONE_SKEW));
-            Some(rounded(domain_score(on_node, node, DEFAULT_NODE_SKEW) + in_zone))
+            let in_zone = in_zone.map_or(0.0, |count| domain_score(count, zone_weight, DEFAULT_ZONE_SKEW));
+            Some(rounded(domain_score(on_node, node_weight, DEFAULT_NODE_SKEW) + in_zone))
         };
         candidates.iter().map(raw_score).collect()
     }
@@ -222,7 +227,7 @@ mod tests {
     const HOST: &str = "kubernetes.io/hostname";
     const AFFINITY: &str = "node(s) didn't match pod affinity rules";
     const ANTI_AFFINITY: &str = "node(s) didn't match pod anti-affinity rules";
-    const EXISTING: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
+    const EXISTING_ANTI_AFFINITY: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
     const SELECTOR: &str = "node(s) didn't match Pod's node affinity/selector";
     const SPREAD: &str = "node(s) didn't match pod topology spread constraints";
     const NO_LABEL: &str = "node(s) didn't match pod topology spread constraints (missing required label)";
@@ -242,7 +247,7 @@ mod tests {
         for (name, zone) in [("a1", Some("a")), ("a2", Some("a")), ("b1", Some("b")), ("x", None)] {
             let zone = zone.map(|zone| (ZONE.to_owned(), zone.to_owned()));
             let labels = zone.into_iter().chain([(HOST.to_owned(), name.to_owned())]).collect();
-            snapshot.set_node(NodeFacts { name: name.into(), labels, pods_allowed: 110, ..NodeFacts::default() });
+            snapshot.set_node(NodeFacts { name: name.into(), labels, allocatable_pods: 110, ..NodeFacts::default() });
         }
         snapshot.set_namespace("other", Some([("team".to_owned(), "blue".to_owned())].into()));
         for (name, node, spec) in running {
@@ -339,7 +344,7 @@ mod tests {
                 "anti-affinity of an existing pod",
                 &[("db", "b1", anti_affinity_to("new", ZONE, json!({})))],
                 no_constraints(),
-                ["", "", EXISTING, ""],
+                ["", "", EXISTING_ANTI_AFFINITY, ""],
             ),
             ("affinity by zone", &web, affinity_to("web", ZONE, json!({})), ["", "", AFFINITY, AFFINITY]),
             ("affinity matches no pod", &web, affinity_to("db", ZONE, json!({})), [AFFINITY; 4]),
@@ -434,7 +439,7 @@ mod tests {
         let mut snapshot = Snapshot::default();
         for (name, zone) in [("a1", "a"), ("a2", "a"), ("a3", "a"), ("b1", "b"), ("b2", "b")] {
             let labels = [(names::ZONE.to_owned(), zone.to_owned())].into();
-            snapshot.set_node(NodeFacts { name: name.into(), labels, pods_allowed: 110, ..NodeFacts::default() });
+            snapshot.set_node(NodeFacts { name: name.into(), labels, allocatable_pods: 110, ..NodeFacts::default() });
         }
         let mut zones = String::new();
         for name in ["p1", "p2", "p3", "p4"] {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::{
     scheduling::{host_port::HostPort, node_affinity},
-    validation::names::{NOT_READY, ZONE},
+    validation::names::{NOT_READY_TAINT, ZONE},
 };
 use client::object;
 use k8s_openapi::api::core::v1::{Node, Taint};
@@ -21,7 +21,7 @@ pub struct NodeFacts {
     pub taints: Vec<Taint>,
     pub unschedulable: bool,
     pub allocatable: Resources,
-    pub pods_allowed: i64,
+    pub allocatable_pods: i64,
 }
 
 impl NodeFacts {
@@ -38,7 +38,11 @@ impl NodeFacts {
         let mut facts = NodeFacts::new(node);
         let conditions = node.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();
         if !conditions.iter().any(|c| c.type_ == "Ready") {
-            facts.taints.push(Taint { key: NOT_READY.to_owned(), effect: "NoSchedule".to_owned(), ..Taint::default() });
+            facts.taints.push(Taint {
+                key: NOT_READY_TAINT.to_owned(),
+                effect: "NoSchedule".to_owned(),
+                ..Taint::default()
+            });
         }
         facts
     }
@@ -53,7 +57,7 @@ impl NodeFacts {
             taints: spec.and_then(|s| s.taints.clone()).unwrap_or_default(),
             unschedulable: spec.and_then(|s| s.unschedulable).unwrap_or(false),
             allocatable: Resources::parse(allocatable),
-            pods_allowed: pods.unwrap_or(0),
+            allocatable_pods: pods.unwrap_or(0),
         }
     }
 }
@@ -65,6 +69,6 @@ pub struct NodeInfo {
     pub requested: Resources,
     /// The pods' requests with non-zero defaults, for scoring.
     pub non_zero_requested: Compute,
-    pub pods: i64,
+    pub pod_count: i64,
     pub host_ports: Vec<HostPort>,
 }

@@ -30,7 +30,7 @@ pub struct PodConstraints {
 pub struct AffinityTerm {
     /// The topology key. Nodes with the same value form a domain.
     pub topology_key: String,
-    pods: Selector,
+    pod_selector: Selector,
     namespaces: Vec<String>,
     namespace_selector: Selector,
 }
@@ -39,7 +39,7 @@ pub struct AffinityTerm {
 #[derive(Clone, Debug, PartialEq)]
 pub struct SpreadConstraint {
     pub topology_key: String,
-    pub pods: Selector,
+    pub pod_selector: Selector,
     pub max_skew: i64,
     /// With fewer domains than this, the global minimum is zero.
     pub min_domains: usize,
@@ -92,7 +92,7 @@ impl AffinityTerm {
         let mismatch_keys = label_key_requirements(pod, "NotIn", term.mismatch_label_keys.as_deref());
         AffinityTerm {
             topology_key: term.topology_key.clone(),
-            pods: selector(term.label_selector.as_ref(), match_keys.chain(mismatch_keys)),
+            pod_selector: selector(term.label_selector.as_ref(), match_keys.chain(mismatch_keys)),
             namespaces: if is_unset { vec![pod_namespace] } else { named },
             namespace_selector: selector(term.namespace_selector.as_ref(), []),
         }
@@ -101,7 +101,7 @@ impl AffinityTerm {
     /// Returns whether the term matches a pod with this namespace and labels.
     pub fn selects(&self, namespace: &str, labels: Option<&Labels>, namespaces: &Namespaces) -> bool {
         let named = self.namespaces.iter().any(|name| name == namespace);
-        (named || self.namespace_selector.matches(namespaces.get(namespace))) && self.pods.matches(labels)
+        (named || self.namespace_selector.matches(namespaces.get(namespace))) && self.pod_selector.matches(labels)
     }
 }
 
@@ -110,7 +110,7 @@ impl SpreadConstraint {
         let match_keys = label_key_requirements(pod, "In", constraint.match_label_keys.as_deref());
         SpreadConstraint {
             topology_key: constraint.topology_key.clone(),
-            pods: selector(constraint.label_selector.as_ref(), match_keys),
+            pod_selector: selector(constraint.label_selector.as_ref(), match_keys),
             max_skew: i64::from(constraint.max_skew),
             min_domains: constraint.min_domains.and_then(|n| usize::try_from(n).ok()).unwrap_or(1),
             ignores_node_affinity: constraint.node_affinity_policy.as_deref() == Some("Ignore"),

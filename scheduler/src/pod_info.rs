@@ -41,14 +41,14 @@ pub struct PodInfo {
     /// Their state during a scheduling cycle. `None` if it has none.
     pub devices: Option<Arc<dra::ClaimState>>,
     /// The names of its PersistentVolumeClaims.
-    pub claims: Vec<String>,
+    pub volume_claims: Vec<String>,
     /// Their state during a scheduling cycle. `None` if it has none.
     pub volumes: Option<Arc<PodVolumes>>,
     /// Its inter-pod constraints, if any.
     pub constraints: Option<Arc<PodConstraints>>,
     /// Whether it is terminating. It holds its resources until it is gone.
     pub terminating: bool,
-    /// Pods of one owner are spread over the nodes.
+    /// The UID of its controller. Pods with the same owner are spread over the nodes.
     pub owner: Option<String>,
     /// Its assigned or nominated node.
     pub node: Option<String>,
@@ -97,7 +97,7 @@ impl PodInfo {
             host_ports: spec.map(host_ports).unwrap_or_default(),
             device_claims: dra::pod_claims(pod),
             devices: None,
-            claims: pod.claims().collect(),
+            volume_claims: pod.claims().collect(),
             volumes: None,
             constraints: PodConstraints::of(pod),
             terminating: object::is_deleting(pod),
@@ -132,11 +132,11 @@ impl PodInfo {
 
     /// Returns whether it has volume or resource claims.
     pub fn has_claims(&self) -> bool {
-        !(self.claims.is_empty() && self.device_claims.is_empty())
+        !(self.volume_claims.is_empty() && self.device_claims.is_empty())
     }
 
     pub fn has_claim(&self, namespace: &str, name: &str) -> bool {
-        self.key.namespace == namespace && self.claims.iter().any(|claim| claim == name)
+        self.key.namespace == namespace && self.volume_claims.iter().any(|claim| claim == name)
     }
 
     pub fn has_device_claim(&self, claim: &Key) -> bool {
@@ -156,7 +156,7 @@ impl PodInfo {
 
     /// Returns whether this pod counts for a spread constraint in `namespace`. Terminating pods do not.
     pub fn is_counted(&self, rule: &SpreadConstraint, namespace: &str) -> bool {
-        !self.terminating && self.key.namespace == namespace && rule.pods.matches(self.labels.get())
+        !self.terminating && self.key.namespace == namespace && rule.pod_selector.matches(self.labels.get())
     }
 
     /// Returns whether scheduling `other` may make this pod schedulable.
@@ -176,7 +176,7 @@ pub fn is_finished(pod: &Pod) -> bool {
 
 /// Returns the pod's `schedulerName`.
 pub fn scheduler_name(pod: &Pod) -> &str {
-    pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref()).unwrap_or(profile::DEFAULT)
+    pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref()).unwrap_or(profile::DEFAULT_SCHEDULER_NAME)
 }
 
 /// Returns whether the pod needs scheduling now.

@@ -24,10 +24,10 @@ pub struct PreemptionCandidate {
 }
 
 /// A PodDisruptionBudget's selector and allowed disruptions.
-pub struct Budget {
+pub struct DisruptionBudget {
     pub namespace: String,
-    pub pods: Selector,
-    pub allowed: i32,
+    pub pod_selector: Selector,
+    pub disruptions_allowed: i32,
 }
 
 /// A node's cost, most significant first: budget violations, highest victim priority, sum of priorities, victim count.
@@ -37,7 +37,7 @@ type Cost = (usize, i32, i64, usize);
 pub fn find_candidate(
     snapshot: &mut Snapshot,
     pod: &PodInfo,
-    budgets: &[Budget],
+    budgets: &[DisruptionBudget],
     cursor: &mut Cursor,
 ) -> Option<PreemptionCandidate> {
     let slots = cursor.slots_from_here(snapshot.slots().len());
@@ -51,7 +51,7 @@ pub fn find_candidate(
 fn select_victims(
     snapshot: &mut Snapshot,
     pod: &PodInfo,
-    budgets: &[Budget],
+    budgets: &[DisruptionBudget],
     slot: usize,
 ) -> Option<(Cost, PreemptionCandidate)> {
     let lower = snapshot.pods_on(slot).iter().filter(|other| other.priority < pod.priority);
@@ -91,12 +91,13 @@ fn select_victims(
 }
 
 /// Returns the pods whose eviction, in this order, would violate a budget.
-fn budget_violations(lower_priority_pods: &[Arc<PodInfo>], budgets: &[Budget]) -> HashSet<Key> {
+fn budget_violations(lower_priority_pods: &[Arc<PodInfo>], budgets: &[DisruptionBudget]) -> HashSet<Key> {
     let mut violating = HashSet::new();
     for budget in budgets {
-        let is_selected =
-            |other: &&Arc<PodInfo>| budget.namespace == other.key.namespace && budget.pods.matches(other.labels.get());
-        let allowed = usize::try_from(budget.allowed).unwrap_or(0);
+        let is_selected = |other: &&Arc<PodInfo>| {
+            budget.namespace == other.key.namespace && budget.pod_selector.matches(other.labels.get())
+        };
+        let allowed = usize::try_from(budget.disruptions_allowed).unwrap_or(0);
         violating.extend(lower_priority_pods.iter().filter(is_selected).skip(allowed).map(|other| other.key.clone()));
     }
     violating
@@ -136,7 +137,7 @@ mod tests {
         let node = |name: &str| NodeFacts {
             name: name.into(),
             allocatable: allocatable.clone(),
-            pods_allowed: 10,
+            allocatable_pods: 10,
             ..NodeFacts::default()
         };
         let running = [
@@ -152,7 +153,11 @@ mod tests {
                 snapshot.set_node(node(name));
             }
             running.iter().for_each(|pod| snapshot.set_pod(pod.clone()));
-            let budget = Budget { namespace: "d".into(), pods: Selector::from_pairs([(label, value)]), allowed };
+            let budget = DisruptionBudget {
+                namespace: "d".into(),
+                pod_selector: Selector::from_pairs([(label, value)]),
+                disruptions_allowed: allowed,
+            };
             let candidate = find_candidate(&mut snapshot, preemptor, &[budget], &mut Cursor::default());
             assert_eq!(snapshot.pods().count(), running.len(), "the snapshot is restored");
             let names = |candidate: PreemptionCandidate| {

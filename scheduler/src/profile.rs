@@ -6,7 +6,7 @@ use std::{
 };
 
 /// The default `schedulerName`.
-pub const DEFAULT: &str = "default-scheduler";
+pub const DEFAULT_SCHEDULER_NAME: &str = "default-scheduler";
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Profile {
@@ -17,18 +17,18 @@ pub struct Profile {
     pub weights: BTreeMap<&'static str, i64>,
     pub preempts: bool,
     /// `percentageOfNodesToScore`. 0 uses the default.
-    pub percent_scored: usize,
+    pub percentage_of_nodes_to_score: usize,
     pub fit: Fit,
 }
 
 impl Default for Profile {
     fn default() -> Profile {
         Profile {
-            name: DEFAULT.to_owned(),
+            name: DEFAULT_SCHEDULER_NAME.to_owned(),
             disabled_filters: BTreeSet::new(),
             weights: BTreeMap::new(),
             preempts: true,
-            percent_scored: 0,
+            percentage_of_nodes_to_score: 0,
             fit: Fit { strategy: Strategy::LeastAllocated, resources: vec![(Resource::Cpu, 1), (Resource::Memory, 1)] },
         }
     }
@@ -53,9 +53,10 @@ pub struct Fit {
 pub enum Strategy {
     /// Spreads pods.
     LeastAllocated,
-    /// Packs them.
+    /// Bin-packs pods.
     MostAllocated,
-    /// Scores from 0 to 100 at increasing utilization percentages, interpolated linearly.
+    /// `RequestedToCapacityRatio`: (utilization percentage, score from 0 to 100) points in increasing order,
+    /// interpolated linearly.
     Shape(Vec<(i64, i64)>),
 }
 

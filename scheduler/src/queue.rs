@@ -10,7 +10,7 @@ use client::Key;
 
 use crate::{filter::Remedy, pod_info::PodInfo};
 
-/// The initial backoff after a failed write, and below, the maximum.
+/// The bounds of the backoff after a failed write.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
@@ -148,11 +148,11 @@ impl SchedulingQueue {
     pub fn wake_on_volume_claim(&mut self, claim: Option<&Key>) {
         self.wake_where(|pod, _| match claim {
             Some(claim) => pod.has_claim(&claim.namespace, &claim.name),
-            None => !pod.claims.is_empty(),
+            None => !pod.volume_claims.is_empty(),
         });
     }
 
-    /// The same for ResourceClaims.
+    /// Activates the pods with this ResourceClaim, or with any if `None`.
     pub fn wake_on_resource_claim(&mut self, claim: Option<&Key>) {
         self.wake_where(|pod, _| match claim {
             Some(claim) => pod.has_device_claim(claim),

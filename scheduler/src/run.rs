@@ -42,7 +42,7 @@ use crate::{
 mod nomination;
 
 /// Enough to keep the store's batches full; more would only decide on older snapshots.
-const MAX_BINDINGS: usize = 128;
+const MAX_CONCURRENT_BINDINGS: usize = 128;
 
 /// Scheduling decisions between two polls for changes.
 const DECISION_BATCH: usize = 64;
@@ -55,10 +55,10 @@ const DEVICE_COOLDOWN: Duration = Duration::from_secs(30);
 
 /// Schedules the pods that name one of these profiles, until dropped.
 pub async fn run(client: Client, profiles: Profiles) {
-    if profiles.named(profile::DEFAULT).is_none() {
+    if profiles.named(profile::DEFAULT_SCHEDULER_NAME).is_none() {
         tracing::warn!(
             "no scheduler profile is named {}: pods without another schedulerName stay pending",
-            profile::DEFAULT
+            profile::DEFAULT_SCHEDULER_NAME
         );
     }
     let heartbeat = client.watchdog().register("scheduler", watchdog::CONTROLLER_STALL_TIMEOUT);
@@ -226,6 +226,7 @@ struct Scheduler {
     /// Claim writes. Each returns whether it succeeded; if not, pods that wait for claims or devices are retried.
     claim_writes: JoinSet<bool>,
     nominated: Nominated,
+    /// Evictions of preemption victims. Each returns whether all of its writes succeeded; if not, the state is rebuilt.
     evictions: JoinSet<bool>,
     /// The last message reported for each pending pod, to avoid repeating it.
     last_messages: HashMap<Key, String>,
@@ -265,7 +266,7 @@ impl Scheduler {
 
     fn can_schedule(&self) -> bool {
         let waiting = Arc::strong_count(&self.device_waiters) - 1;
-        self.queue.has_ready() && self.bindings.len().saturating_sub(waiting) < MAX_BINDINGS
+        self.queue.has_ready() && self.bindings.len().saturating_sub(waiting) < MAX_CONCURRENT_BINDINGS
     }
 
     fn schedule_batch(&mut self) {
@@ -311,7 +312,7 @@ impl Scheduler {
 
     /// Looks up the volumes and devices that a pod claims, for the filters.
     fn resolve_claims(&mut self, pod: &mut PodInfo) -> Result<(), PreFilterError> {
-        if !pod.claims.is_empty() {
+        if !pod.volume_claims.is_empty() {
             let is_node = |name: &str| self.caches.nodes.get("", name).is_some();
             let others = self.snapshot.pods().filter(|other| other.key != pod.key);
             pod.volumes = Some(Arc::new(self.caches.volumes.resolve(pod, is_node, others)?));
@@ -385,8 +386,10 @@ impl Scheduler {
         self.clear_nomination(&pod.key, Some(&node));
         self.queue.park(&pod.key, Remedy::Pods);
         let volumes = pod.volumes.iter().flat_map(|volumes| &volumes.claims);
-        let unbound = pod.claims.iter().zip(volumes).filter_map(|(claim, claim_state)| match claim_state {
-            ClaimBinding::Unbound(unbound) => Some((Key::new(&pod.key.namespace, claim), unbound.version.clone())),
+        let unbound = pod.volume_claims.iter().zip(volumes).filter_map(|(claim, claim_state)| match claim_state {
+            ClaimBinding::Unbound(unbound) => {
+                Some((Key::new(&pod.key.namespace, claim), unbound.resource_version.clone()))
+            }
             ClaimBinding::Bound(_) | ClaimBinding::Provisioning(_) => None,
         });
         self.claim_writes.spawn(selected_node::select(self.client.clone(), unbound.collect(), node.clone()));

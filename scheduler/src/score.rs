@@ -12,7 +12,7 @@ use crate::{
     profile::{Fit, Resource, Strategy},
 };
 
-pub struct Score {
+pub struct ScorePlugin {
     pub name: &'static str,
     /// The default, which a profile can override.
     pub weight: i64,
@@ -20,15 +20,15 @@ pub struct Score {
     pub score: fn(&PodInfo, &[Candidate]) -> Vec<i64>,
 }
 
-pub const ALL: &[Score] = &[
-    Score { name: "TaintToleration", weight: 3, score: soft_taints },
-    Score { name: "NodeAffinity", weight: 2, score: preferred },
-    Score { name: "PodTopologySpread", weight: 2, score: spread },
-    Score { name: "InterPodAffinity", weight: 2, score: inter_pod_affinity },
-    Score { name: "NodeResourcesFit", weight: 1, score: fit },
-    Score { name: "NodeResourcesBalancedAllocation", weight: 1, score: balanced },
-    Score { name: "ImageLocality", weight: 1, score: images },
-    Score { name: "VolumeBinding", weight: 1, score: storage },
+pub const ALL: &[ScorePlugin] = &[
+    ScorePlugin { name: "TaintToleration", weight: 3, score: soft_taints },
+    ScorePlugin { name: "NodeAffinity", weight: 2, score: preferred },
+    ScorePlugin { name: "PodTopologySpread", weight: 2, score: spread },
+    ScorePlugin { name: "InterPodAffinity", weight: 2, score: inter_pod_affinity },
+    ScorePlugin { name: "NodeResourcesFit", weight: 1, score: fit },
+    ScorePlugin { name: "NodeResourcesBalancedAllocation", weight: 1, score: balanced },
+    ScorePlugin { name: "ImageLocality", weight: 1, score: images },
+    ScorePlugin { name: "VolumeBinding", weight: 1, score: storage },
 ];
 
 /// Returns the first candidate with the highest total score.
@@ -40,7 +40,7 @@ pub fn best<'a, 'b>(pod: &PodInfo, candidates: &'a [Candidate<'b>]) -> Option<&'
     let weighted = ALL.iter().map(|score| (score, *pod.profile().weights.get(score.name).unwrap_or(&score.weight)));
     for (score, weight) in weighted.filter(|(_, weight)| *weight > 0) {
         let scores = (score.score)(pod, candidates);
-        totals.iter_mut().zip(scores).for_each(|(total, scores)| *total += weight * scores);
+        totals.iter_mut().zip(scores).for_each(|(total, node_score)| *total += weight * node_score);
     }
     let max = totals.iter().max()?;
     candidates.iter().zip(&totals).find_map(|(candidate, total)| (total == max).then_some(candidate))
@@ -58,9 +58,9 @@ fn preferred(pod: &PodInfo, candidates: &[Candidate]) -> Vec<i64> {
     let affinity = pod.node_affinity.as_ref();
     let terms = affinity.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_deref());
     let matched_weight = |candidate: &Candidate| {
-        let matched_weight =
+        let matching_terms =
             terms.unwrap_or_default().iter().filter(|t| candidate.facts.as_affinity_node().matches(&t.preference));
-        matched_weight.map(|term| i64::from(term.weight)).sum()
+        matching_terms.map(|term| i64::from(term.weight)).sum()
     };
     normalize(candidates.iter().map(matched_weight))
 }
@@ -82,12 +82,12 @@ fn spread(_: &PodInfo, candidates: &[Candidate]) -> Vec<i64> {
 }
 
 fn inter_pod_affinity(_: &PodInfo, candidates: &[Candidate]) -> Vec<i64> {
-    let raw_score: Vec<i64> =
+    let raw_scores: Vec<i64> =
         candidates.iter().map(|candidate| candidate.inter_pod.affinity_score(candidate.facts)).collect();
-    let (worst, best) = bounds(raw_score.iter().copied());
+    let (worst, best) = bounds(raw_scores.iter().copied());
     // Matches kube-scheduler's floating-point truncation: 57 of 100 gives 56.
     let share = |raw_score: i64| 100.0 * ((raw_score - worst) as f64 / (best - worst).max(1) as f64);
-    raw_score.into_iter().map(|raw_score| share(raw_score) as i64).collect()
+    raw_scores.into_iter().map(|raw_score| share(raw_score) as i64).collect()
 }
 
 fn bounds(numbers: impl Iterator<Item = i64> + Clone) -> (i64, i64) {

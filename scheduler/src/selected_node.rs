@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use client::{Client, Key, Patch};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::json;
-use shared::storage::SELECTED_NODE;
+use shared::storage::SELECTED_NODE_ANNOTATION;
 
 /// The delay after a failed claim update or eviction.
 pub const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -16,8 +16,9 @@ pub const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// claim. All callers use the same order, so the one that wins the first claim wins all of them.
 pub async fn select(client: Client, claims: BTreeMap<Key, Option<String>>, node: String) -> bool {
     for (key, version) in claims {
-        let patch =
-            Patch::Merge(json!({"metadata": {"resourceVersion": version, "annotations": {SELECTED_NODE: node}}}));
+        let patch = Patch::Merge(
+            json!({"metadata": {"resourceVersion": version, "annotations": {SELECTED_NODE_ANNOTATION: node}}}),
+        );
         match client.patch::<PersistentVolumeClaim>(&key.namespace, &key.name, &patch).await {
             Ok(_) => {}
             Err(error) => {

@@ -22,7 +22,8 @@ use crate::{
 /// a scan of all pods.
 const MAX_CACHED_COUNTS: usize = 32;
 
-/// All nodes. A node keeps its slot while it exists, so that a cycle can resume where the last one ended.
+/// All nodes and their pods. A node's slot is its index in `nodes`. It keeps its slot while it exists, so that a cycle
+/// can resume where the last one ended.
 #[derive(Debug, Default)]
 pub struct Snapshot {
     // Invariant: each slot's sums are exactly those of its `pods`.
@@ -47,7 +48,7 @@ pub struct Snapshot {
     /// Each image's size by node slot.
     images: HashMap<Arc<str>, HashMap<usize, i64>>,
     // Invariant: the inverse of `images`, in the order in which each node reports them.
-    images_of: HashMap<usize, Vec<(Arc<str>, i64)>>,
+    images_by_slot: HashMap<usize, Vec<(Arc<str>, i64)>>,
 }
 
 impl Snapshot {
@@ -149,7 +150,7 @@ impl Snapshot {
 
     /// Updates a node, and returns whether that may change a decision.
     pub fn set_node(&mut self, facts: NodeFacts) -> NodeChange {
-        let slot = self.slot(&facts.name);
+        let slot = self.get_or_create_slot(&facts.name);
         if self.nodes[slot].facts.as_ref() == Some(&facts) {
             return NodeChange::None;
         }
@@ -161,9 +162,9 @@ impl Snapshot {
 
     /// Updates a node's images. Call it before [`Snapshot::set_node`]. Images never affect feasibility.
     pub fn set_images(&mut self, node: &Node) {
-        let slot = self.slot(object::name(node));
+        let slot = self.get_or_create_slot(object::name(node));
         // Most node updates leave the images unchanged.
-        let current = self.images_of.get(&slot).into_iter().flatten();
+        let current = self.images_by_slot.get(&slot).into_iter().flatten();
         if images(node).eq(current.map(|(name, size)| (&**name, *size))) {
             return;
         }
@@ -171,12 +172,12 @@ impl Snapshot {
         for (name, size) in images(node) {
             let name = self.images.get_key_value(name).map_or_else(|| name.into(), |(name, _)| Arc::clone(name));
             self.images.entry(Arc::clone(&name)).or_default().insert(slot, size);
-            self.images_of.entry(slot).or_default().push((name, size));
+            self.images_by_slot.entry(slot).or_default().push((name, size));
         }
     }
 
     fn forget_images(&mut self, slot: usize) {
-        for (name, _) in self.images_of.remove(&slot).into_iter().flatten() {
+        for (name, _) in self.images_by_slot.remove(&slot).into_iter().flatten() {
             if let Some(nodes) = self.images.get_mut(&name) {
                 nodes.remove(&slot);
                 if nodes.is_empty() {
@@ -191,7 +192,7 @@ impl Snapshot {
         self.forget_images(slot);
         self.count_node(slot, Delta::Remove);
         self.node_count -= usize::from(self.nodes[slot].facts.take().is_some());
-        self.release(name);
+        self.release_slot(name);
     }
 
     /// Adds or replaces a pod on its node. A pod without a node is only removed.
@@ -199,17 +200,17 @@ impl Snapshot {
         let pod = pod.into();
         self.remove_pod(&pod.key);
         let Some(node) = &pod.node else { return };
-        let slot = self.slot(node);
+        let slot = self.get_or_create_slot(node);
         let info = &mut self.nodes[slot];
         info.requested.add(&pod.requests);
         combine(&mut info.non_zero_requested, pod.non_zero_requests, i64::saturating_add);
-        info.pods += 1;
+        info.pod_count += 1;
         info.host_ports.extend(pod.host_ports.iter().cloned());
         if let Some(owner) = &pod.owner {
             *self.owners.entry(owner.clone()).or_default().entry(slot).or_default() += 1;
         }
         *self.priorities.entry(pod.priority).or_default() += 1;
-        self.count(slot, &pod, Delta::Add);
+        self.count_pod(slot, &pod, Delta::Add);
         self.pod_slots.insert(pod.key.clone(), slot);
         self.pods[slot].push(pod);
     }
@@ -219,7 +220,7 @@ impl Snapshot {
         let slot = self.pod_slots.remove(key)?;
         let index = self.pods[slot].iter().rposition(|pod| pod.key == *key)?;
         let pod = self.pods[slot].swap_remove(index);
-        self.count(slot, &pod, Delta::Remove);
+        self.count_pod(slot, &pod, Delta::Remove);
         if let Entry::Occupied(mut priority_count) = self.priorities.entry(pod.priority) {
             *priority_count.get_mut() -= 1;
             if *priority_count.get() == 0 {
@@ -237,7 +238,7 @@ impl Snapshot {
             info.requested.subtract(&pod.requests);
             combine(&mut info.non_zero_requested, pod.non_zero_requests, i64::saturating_sub);
         }
-        info.pods -= 1;
+        info.pod_count -= 1;
         for port in &pod.host_ports {
             if let Some(index) = info.host_ports.iter().position(|p| p == port) {
                 info.host_ports.swap_remove(index);
@@ -255,7 +256,7 @@ impl Snapshot {
                 self.owners.remove(owner);
             }
         }
-        pod.node.iter().for_each(|node| self.release(node));
+        pod.node.iter().for_each(|node| self.release_slot(node));
         Some(pod)
     }
 
@@ -263,16 +264,16 @@ impl Snapshot {
     fn count_node(&mut self, slot: usize, delta: Delta) {
         let Some(facts) = &self.nodes[slot].facts else { return };
         self.cached_counts.iter_mut().for_each(|counts| counts.count_node(facts, delta));
-        self.pods[slot].clone().iter().for_each(|pod| self.count(slot, pod, delta));
+        self.pods[slot].clone().iter().for_each(|pod| self.count_pod(slot, pod, delta));
     }
 
-    fn count(&mut self, slot: usize, pod: &PodInfo, delta: Delta) {
+    fn count_pod(&mut self, slot: usize, pod: &PodInfo, delta: Delta) {
         let Some(facts) = &self.nodes[slot].facts else { return };
         self.existing_terms.count(pod, facts, delta);
         self.cached_counts.iter_mut().for_each(|counts| counts.count(pod, facts, &self.namespaces, delta));
     }
 
-    fn slot(&mut self, name: &str) -> usize {
+    fn get_or_create_slot(&mut self, name: &str) -> usize {
         if let Some(slot) = self.slots_by_name.get(name) {
             return *slot;
         }
@@ -286,10 +287,10 @@ impl Snapshot {
     }
 
     /// Frees a slot once neither the node nor any pod on it is known.
-    fn release(&mut self, node: &str) {
+    fn release_slot(&mut self, node: &str) {
         let Some(slot) = self.slots_by_name.get(node).copied() else { return };
         let info = &mut self.nodes[slot];
-        if info.facts.is_none() && info.pods == 0 {
+        if info.facts.is_none() && info.pod_count == 0 {
             *info = NodeInfo::default();
             self.slots_by_name.remove(node);
             self.free_slots.push(slot);
@@ -306,9 +307,9 @@ fn images(node: &Node) -> impl Iterator<Item = (&str, i64)> {
 
 /// Whether a sum has saturated, so that subtracting from it would give too little. A pod with `nodeName` set is counted
 /// whatever it requests.
-fn is_saturated(NodeInfo { requested, non_zero_requested: expected, .. }: &NodeInfo) -> bool {
+fn is_saturated(NodeInfo { requested, non_zero_requested: non_zero, .. }: &NodeInfo) -> bool {
     let basic =
-        [requested.milli_cpu, requested.memory, requested.ephemeral_storage, expected.milli_cpu, expected.memory];
+        [requested.milli_cpu, requested.memory, requested.ephemeral_storage, non_zero.milli_cpu, non_zero.memory];
     basic.iter().chain(requested.extended.values()).any(|sum| *sum == i64::MAX)
 }
 
@@ -355,11 +356,11 @@ mod tests {
         snapshot.set_pod(pod("x", "a", 150));
         snapshot.set_pod(pod("y", "a", 50));
         let (info, siblings) = (&snapshot.slots()[0], snapshot.siblings("o").expect("pods"));
-        assert_eq!((info.requested.milli_cpu, info.pods, siblings[&0], info.host_ports.len()), (200, 2, 2, 2));
+        assert_eq!((info.requested.milli_cpu, info.pod_count, siblings[&0], info.host_ports.len()), (200, 2, 2, 2));
         assert_eq!(snapshot.remove_pod(&Key::new("d", "x")).as_deref(), Some(&pod("x", "a", 150)));
         assert_eq!(snapshot.remove_pod(&Key::new("d", "x")), None);
         snapshot.remove_node("a");
-        assert_eq!(snapshot.slots()[0].pods, 1, "the node is gone, its pod is not");
+        assert_eq!(snapshot.slots()[0].pod_count, 1, "the node is gone, its pod is not");
         snapshot.remove_pod(&Key::new("d", "y"));
         assert_eq!((&snapshot.slots()[0], snapshot.siblings("o")), (&NodeInfo::default(), None));
         snapshot.set_node(NodeFacts { name: "b".into(), ..NodeFacts::default() });
@@ -454,15 +455,15 @@ mod tests {
         snapshot.remove_node("b");
         assert_eq!((nodes(&snapshot), snapshot.node_count()), ([0, 1], 1));
         snapshot.remove_node("a");
-        assert!(!snapshot.has_images() && snapshot.images_of.is_empty());
+        assert!(!snapshot.has_images() && snapshot.images_by_slot.is_empty());
     }
 
     #[test]
     fn sums_saturate() {
         let mut snapshot = Snapshot::default();
         for name in ["x", "y"] {
-            let expected = Compute { milli_cpu: 1, memory: i64::MAX };
-            snapshot.set_pod(PodInfo { non_zero_requests: expected, ..pod(name, "a", 1) });
+            let non_zero = Compute { milli_cpu: 1, memory: i64::MAX };
+            snapshot.set_pod(PodInfo { non_zero_requests: non_zero, ..pod(name, "a", 1) });
         }
         assert_eq!(snapshot.slots()[0].non_zero_requested, Compute { milli_cpu: 2, memory: i64::MAX });
     }
@@ -471,8 +472,8 @@ mod tests {
     fn sums_recover_from_saturation() {
         let mut snapshot = Snapshot::default();
         for (name, cpu) in [("small", 100), ("huge", i64::MAX), ("vast", i64::MAX)] {
-            let expected = Compute { milli_cpu: cpu, memory: 0 };
-            snapshot.set_pod(PodInfo { non_zero_requests: expected, ..pod(name, "a", cpu) });
+            let non_zero = Compute { milli_cpu: cpu, memory: 0 };
+            snapshot.set_pod(PodInfo { non_zero_requests: non_zero, ..pod(name, "a", cpu) });
         }
         for name in ["huge", "vast"] {
             snapshot.remove_pod(&Key::new("d", name));

@@ -203,12 +203,13 @@ impl ConstraintCounts {
         let Some(rules) = &subject.constraints else { return };
         for (rules, domains_by_rule) in [(&rules.spread, spread), (&rules.soft_spread, soft_spread)] {
             // A node that lacks any constraint's label is infeasible, so it counts for none of them.
-            let counts = |rule: &SpreadConstraint| {
+            let is_eligible = |rule: &SpreadConstraint| {
                 rules.iter().all(|rule| node.labels.contains_key(&rule.topology_key))
                     && (rule.ignores_node_affinity || selects(subject, node))
                     && (rule.ignores_taints || untolerated(subject, node).is_none())
             };
-            let applicable = rules.iter().zip(domains_by_rule).filter(|(rule, _)| is_selected(rule) && counts(rule));
+            let applicable =
+                rules.iter().zip(domains_by_rule).filter(|(rule, _)| is_selected(rule) && is_eligible(rule));
             applicable.for_each(|(_, domains)| change(domains));
         }
     }

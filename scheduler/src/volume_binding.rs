@@ -14,8 +14,8 @@ use k8s_openapi::api::{
 use shared::{
     resources,
     storage::{
-        LOCAL_PROVISIONER, SELECTED_NODE, bytes, candidates_for, class, csi_source, fits, is_bound, is_in_zone,
-        local_unsupported_reason, matches_node_affinity, size, volume_name,
+        LOCAL_PROVISIONER, SELECTED_NODE_ANNOTATION, candidates_for, capacity_bytes, class, csi_source, fits, is_bound,
+        is_in_zone, local_unsupported_reason, matches_node_affinity, storage_bytes, volume_name,
     },
 };
 
@@ -33,7 +33,7 @@ pub struct PodVolumes {
     pub claims: Vec<ClaimBinding>,
     /// The `ReadWriteOncePod` claims.
     pub exclusive_claims: Vec<String>,
-    pub drivers: CsiConstraints,
+    pub csi_constraints: CsiConstraints,
 }
 
 /// A claim's binding state.
@@ -49,7 +49,7 @@ pub enum ClaimBinding {
 #[derive(Debug, PartialEq)]
 pub struct UnboundClaim {
     /// The claim's resource version when it was read.
-    pub version: Option<String>,
+    pub resource_version: Option<String>,
     bytes: i64,
     /// The matching volumes, smallest first.
     volumes: Vec<Arc<PersistentVolume>>,
@@ -68,8 +68,8 @@ struct Provisioner {
 /// A CSIStorageCapacity, in bytes.
 #[derive(Debug, PartialEq)]
 struct StorageCapacity {
-    nodes: Selector,
-    total: i64,
+    node_selector: Selector,
+    total_bytes: i64,
     max_volume_size: i64,
 }
 
@@ -120,7 +120,7 @@ impl PodVolumes {
             };
             if let Some(volume) = claim.volumes.iter().find(is_free) {
                 taken.push(object::name(&**volume));
-                found.push((claim.bytes, size(volume)));
+                found.push((claim.bytes, capacity_bytes(volume)));
                 continue;
             }
             let provisioner = claim
@@ -131,7 +131,7 @@ impl PodVolumes {
             if provisioner.capacities.is_some() {
                 let storage =
                     provisioner.find_capacity(claim.bytes, node).ok_or("node(s) did not have enough free storage")?;
-                found.push((claim.bytes, storage.total));
+                found.push((claim.bytes, storage.total_bytes));
             }
         }
         Ok(found)
@@ -155,7 +155,7 @@ impl Provisioner {
         self.capacities
             .iter()
             .flatten()
-            .find(|storage| storage.max_volume_size >= bytes && storage.nodes.matches(Some(&node.labels)))
+            .find(|storage| storage.max_volume_size >= bytes && storage.node_selector.matches(Some(&node.labels)))
     }
 }
 
@@ -165,8 +165,8 @@ impl StorageCapacity {
         let total = bytes(&capacity.capacity);
         let max_volume_size = bytes(&capacity.maximum_volume_size).or(total)?;
         Some(StorageCapacity {
-            nodes: Selector::from_typed(capacity.node_topology.as_ref()?),
-            total: total.unwrap_or(max_volume_size),
+            node_selector: Selector::from_typed(capacity.node_topology.as_ref()?),
+            total_bytes: total.unwrap_or(max_volume_size),
             max_volume_size,
         })
     }
@@ -192,7 +192,7 @@ impl VolumeCaches {
         others: impl Iterator<Item = &'a PodInfo>,
     ) -> Result<PodVolumes, PreFilterError> {
         let (mut claims, mut exclusive_claims) = (Vec::new(), Vec::new());
-        for name in &pod.claims {
+        for name in &pod.volume_claims {
             let claim = self.claims.read()?.by_key(&Key::new(&pod.key.namespace, name));
             let claim = claim.ok_or_else(|| Unschedulable(format!("persistentvolumeclaim \"{name}\" not found")))?;
             if let Some(message) = ownership_error(pod, &claim) {
@@ -207,7 +207,7 @@ impl VolumeCaches {
             }
             claims.push(self.claim_binding(&claim, &is_node)?);
         }
-        Ok(PodVolumes { claims, exclusive_claims, drivers: self.drivers(pod, others)? })
+        Ok(PodVolumes { claims, exclusive_claims, csi_constraints: self.csi_constraints(pod, others)? })
     }
 
     fn claim_binding(
@@ -216,7 +216,7 @@ impl VolumeCaches {
         is_node: impl Fn(&str) -> bool,
     ) -> Result<ClaimBinding, PreFilterError> {
         let unbound = || Err(Unschedulable("pod has unbound immediate PersistentVolumeClaims".to_owned()));
-        let selected = object::annotation(claim, SELECTED_NODE).filter(|node| is_node(node));
+        let selected = object::annotation(claim, SELECTED_NODE_ANNOTATION).filter(|node| is_node(node));
         if let Some(volume) = volume_name(claim) {
             let volume = self.volumes.read()?.get("", volume).filter(|_| is_bound(claim));
             return match (volume, selected) {
@@ -245,7 +245,7 @@ impl VolumeCaches {
     ) -> Result<UnboundClaim, NotSynced> {
         let mut volumes = candidates_for(self.volumes.read()?, claim);
         volumes.retain(|volume| fits(volume, claim));
-        volumes.sort_by_cached_key(|volume| (size(volume), object::name(&**volume).to_owned()));
+        volumes.sort_by_cached_key(|volume| (capacity_bytes(volume), object::name(&**volume).to_owned()));
         let requests = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
         let can_provision = match &*class.provisioner {
             LOCAL_PROVISIONER => local_unsupported_reason(claim).is_none(),
@@ -254,8 +254,8 @@ impl VolumeCaches {
         let provisioner =
             if can_provision { Some(Provisioner { capacities: self.capacities(&class)?, class }) } else { None };
         Ok(UnboundClaim {
-            version: claim.metadata.resource_version.clone(),
-            bytes: bytes(requests),
+            resource_version: claim.metadata.resource_version.clone(),
+            bytes: storage_bytes(requests),
             volumes,
             provisioner,
         })
@@ -273,7 +273,7 @@ impl VolumeCaches {
     }
 
     /// Returns the CSI constraints on this pod.
-    fn drivers<'a>(
+    fn csi_constraints<'a>(
         &self,
         pod: &PodInfo,
         others: impl Iterator<Item = &'a PodInfo>,
@@ -285,8 +285,9 @@ impl VolumeCaches {
         let csi_nodes = self.csi_nodes.read()?.list();
         let mut attached: HashMap<String, BTreeSet<CsiVolume>> = HashMap::new();
         if CsiConstraints::are_limited(&new, &csi_nodes) {
-            for (node, other) in
-                others.filter(|other| !other.claims.is_empty()).filter_map(|other| Some((other.node.as_ref()?, other)))
+            for (node, other) in others
+                .filter(|other| !other.volume_claims.is_empty())
+                .filter_map(|other| Some((other.node.as_ref()?, other)))
             {
                 attached.entry(node.clone()).or_default().extend(self.csi_volumes(other)?);
             }
@@ -307,7 +308,7 @@ impl VolumeCaches {
     /// Returns the CSI volumes that a pod has or will get.
     fn csi_volumes(&self, pod: &PodInfo) -> Result<BTreeSet<CsiVolume>, NotSynced> {
         let mut volumes = BTreeSet::new();
-        for name in &pod.claims {
+        for name in &pod.volume_claims {
             let Some(claim) = self.claims.read()?.get(&pod.key.namespace, name) else { continue };
             if let Some(name) = volume_name(&claim)
                 && let Some(volume) = self.volumes.read()?.get("", name)
@@ -359,7 +360,7 @@ mod tests {
 
     fn unbound_claim(bytes: i64, volumes: &[&Arc<PersistentVolume>], provisioner: Option<Provisioner>) -> ClaimBinding {
         ClaimBinding::Unbound(UnboundClaim {
-            version: None,
+            resource_version: None,
             bytes,
             volumes: volumes.iter().map(|volume| Arc::clone(volume)).collect(),
             provisioner,
@@ -441,7 +442,7 @@ mod tests {
                 NO_VOLUME_MESSAGE,
             ),
             (
-                "room",
+                "storage capacity",
                 vec![unbound_claim(
                     5,
                     &[],
@@ -458,7 +459,8 @@ mod tests {
                 no_storage,
             ),
         ] {
-            let volumes = PodVolumes { claims, exclusive_claims: Vec::new(), drivers: CsiConstraints::default() };
+            let volumes =
+                PodVolumes { claims, exclusive_claims: Vec::new(), csi_constraints: CsiConstraints::default() };
             let error_in = |zone: &str| volumes.check(&node(zone)).err().unwrap_or_default();
             assert_eq!((error_in("a"), error_in("b")), (on_a, on_b), "{case}");
         }
@@ -472,8 +474,11 @@ mod tests {
             (unbound_claim(10, &[&volume("a", "a", json!({}))], provisioner(Value::Null, Some(&storage))), [75, 50, 0]),
             (ClaimBinding::Provisioning("a".into()), [0; 3]),
         ] {
-            let volumes =
-                PodVolumes { claims: vec![claim], exclusive_claims: Vec::new(), drivers: CsiConstraints::default() };
+            let volumes = PodVolumes {
+                claims: vec![claim],
+                exclusive_claims: Vec::new(),
+                csi_constraints: CsiConstraints::default(),
+            };
             assert_eq!(["a", "b", "c"].map(|zone| volumes.score(&node(zone))), expected);
         }
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use store::{Config, Op, Store, Txn};
 
 const VALUE_BYTES: usize = 1024;
-const SEQUENTIAL: usize = 2_000;
+const SEQUENTIAL_PUTS: usize = 2_000;
 const CLIENTS: usize = 64;
 const PUTS_PER_CLIENT: usize = 500;
 
@@ -19,8 +19,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let store = Store::open(Config::new(&dir)).await?;
     println!("open: {:?}, {} keys, revision {}", started.elapsed(), store.status().keys, store.status().revision);
 
-    let mut latencies = Vec::with_capacity(SEQUENTIAL);
-    for n in 0..SEQUENTIAL {
+    let mut latencies = Vec::with_capacity(SEQUENTIAL_PUTS);
+    for n in 0..SEQUENTIAL_PUTS {
         let started = Instant::now();
         store.txn(put(&format!("sequential/{n}"))).await?;
         latencies.push(started.elapsed());

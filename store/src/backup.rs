@@ -18,7 +18,7 @@ use crate::{
     clock::unix_millis,
     command::DecodeError,
     disk::{Disk, RealDisk},
-    log::{Log, LogDir, Origin, SEGMENT_BYTES, Start, disk_error},
+    log::{Log, LogDir, Origin, ReplayStart, SEGMENT_BYTES, disk_error},
     members::{self, GENERATION},
     mvcc::{Members, StateImage},
     raft, snapshot,
@@ -164,13 +164,13 @@ fn write_store_dir(staging_dir: &Path, image: &StateImage) -> Result<(), Error> 
     disk.create_dir_all(staging_dir).map_err(disk_error("create", staging_dir))?;
     // Lease IDs are log indexes. The log continues from the snapshot's position so that IDs are not reused.
     let log_dir = LogDir { disk: disk.clone(), dir: staging_dir.join("log"), segment_bytes: SEGMENT_BYTES };
-    Log::open(log_dir, Start { position: image.base.position, origin: Origin::Bootstrap })?;
+    Log::open(log_dir, ReplayStart { position: image.base.position, origin: Origin::Bootstrap })?;
     snapshot::save(&*disk, &staging_dir.join("snapshot"), image).map(drop)
 }
 
-fn rename_durably(staging_dir: &Path, dir: &Path) -> Result<(), Error> {
-    RealDisk.rename(staging_dir, dir).map_err(disk_error("rename", staging_dir))?;
-    sync_parent(dir)
+fn rename_durably(from: &Path, to: &Path) -> Result<(), Error> {
+    RealDisk.rename(from, to).map_err(disk_error("rename", from))?;
+    sync_parent(to)
 }
 
 fn sync_parent(dir: &Path) -> Result<(), Error> {
@@ -195,7 +195,7 @@ pub struct Recovered {
     pub revision: Revision,
     pub keys: usize,
     /// Log entries that this member did not know to be committed. They are now applied.
-    pub unconfirmed: u64,
+    pub unconfirmed_entries: u64,
     /// The members that were dropped from the cluster.
     pub removed_members: Vec<MemberInfo>,
     /// Where the previous store directory is kept.
@@ -240,5 +240,11 @@ pub fn recover(config: &Config) -> Result<Recovered, Error> {
     let previous_dir = set_aside(&config.dir)?;
     rename_durably(&staging_dir, &config.dir)?;
     let (revision, keys) = (image.base.revision, image.map.len());
-    Ok(Recovered { revision, keys, unconfirmed: offline_state.unconfirmed, removed_members, previous_dir })
+    Ok(Recovered {
+        revision,
+        keys,
+        unconfirmed_entries: offline_state.unconfirmed_entries,
+        removed_members,
+        previous_dir,
+    })
 }

@@ -49,8 +49,8 @@ pub struct Checkpoint {
     db: sled::Db,
     path: PathBuf,
     /// The number of keys in the database, and the sum of their digests.
-    count: u64,
-    sum: u64,
+    key_count: u64,
+    digest_sum: u64,
     /// Whether the database matches the base as of the last update.
     is_valid: bool,
     /// The log time of the last full rewrite, or of the first request for one.
@@ -103,8 +103,8 @@ impl Checkpoint {
             let checkpoint = Checkpoint {
                 db,
                 path: path.to_owned(),
-                count: kvs().count() as u64,
-                sum: kvs().fold(0, |sum, kv| sum.wrapping_add(digest(kv))),
+                key_count: kvs().count() as u64,
+                digest_sum: kvs().fold(0, |sum, kv| sum.wrapping_add(digest(kv))),
                 is_valid: image.is_some(),
                 last_rewrite: None,
             };
@@ -156,12 +156,12 @@ impl Checkpoint {
     /// writes make it rewrite each page many times.
     fn write(&mut self, keys: BTreeMap<Bytes, KeyChange>, base: &Base) -> Result<(), sled::Error> {
         self.db.remove(BASE_KEY)?;
-        for (key, KeyChange { before, current: now }) in keys {
+        for (key, KeyChange { before, current: after }) in keys {
             if let Some(before) = before {
-                self.count -= 1;
-                self.sum = self.sum.wrapping_sub(digest(&before));
+                self.key_count -= 1;
+                self.digest_sum = self.digest_sum.wrapping_sub(digest(&before));
             }
-            match now {
+            match after {
                 Some(kv) => self.add(&kv)?,
                 None => drop(self.db.remove(db_key(&key))?),
             }
@@ -172,7 +172,7 @@ impl Checkpoint {
     /// Replaces the contents with a whole image.
     pub fn replace(&mut self, image: &StateImage) -> Result<(), sled::Error> {
         self.db.clear()?;
-        (self.count, self.sum) = (0, 0);
+        (self.key_count, self.digest_sum) = (0, 0);
         for kv in image.map.values() {
             self.add(kv)?;
         }
@@ -181,8 +181,8 @@ impl Checkpoint {
     }
 
     fn add(&mut self, kv: &KeyValue) -> Result<(), sled::Error> {
-        self.count += 1;
-        self.sum = self.sum.wrapping_add(digest(kv));
+        self.key_count += 1;
+        self.digest_sum = self.digest_sum.wrapping_add(digest(kv));
         self.db.insert(db_key(&kv.key), encode_record(kv)).map(drop)
     }
 
@@ -196,8 +196,8 @@ impl Checkpoint {
     fn base_record(&self, base: &Base) -> Vec<u8> {
         let mut out = Vec::new();
         snapshot::put_base(&mut out, base);
-        put_varint(&mut out, self.count);
-        put_varint(&mut out, self.sum);
+        put_varint(&mut out, self.key_count);
+        put_varint(&mut out, self.digest_sum);
         let crc = crc32fast::hash(&out);
         out.extend_from_slice(&crc.to_le_bytes());
         out

@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use crate::mvcc::Limits;
 
 /// The default quota, the same as etcd's. All data is also held in memory.
-pub const QUOTA_BYTES: usize = 2 << 30;
+pub const DEFAULT_QUOTA_BYTES: usize = 2 << 30;
 /// A hard limit on the values in the history, regardless of the other limits, to bound memory.
 const HISTORY_BYTES: usize = 64 << 20;
 
@@ -34,7 +34,7 @@ impl Config {
             member_id: 1,
             history_revisions: 16 * 1024,
             history_age: HISTORY_AGE,
-            quota_bytes: QUOTA_BYTES,
+            quota_bytes: DEFAULT_QUOTA_BYTES,
         }
     }
 

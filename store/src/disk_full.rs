@@ -13,7 +13,7 @@ pub enum Priority {
 
 /// The fraction (1/n) of a segment that no proposal may use: Raft itself writes at each start and stop, and when leases
 /// expire.
-const RAFT_SHARE: u64 = 16;
+const RAFT_SHARE_DIVISOR: u64 = 16;
 
 /// The state of a log whose disk is full.
 #[derive(Debug, Clone, Copy)]
@@ -28,7 +28,7 @@ pub fn admits(ReserveSpace { remaining, segment_bytes }: ReserveSpace, priority:
     match priority {
         Priority::Normal => false,
         Priority::Status => remaining >= bytes + segment_bytes,
-        Priority::Cleanup => remaining >= bytes + segment_bytes / RAFT_SHARE,
+        Priority::Cleanup => remaining >= bytes + segment_bytes / RAFT_SHARE_DIVISOR,
     }
 }
 

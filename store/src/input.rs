@@ -7,11 +7,11 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use crate::{Error, MemberChange, mvcc::CommandOutput};
 
 /// Receives the result of a shutdown.
-pub type Stopped = oneshot::Sender<Result<(), Error>>;
+pub type StopReply = oneshot::Sender<Result<(), Error>>;
 
 #[derive(Debug)]
 pub enum Input {
-    Propose(Proposed),
+    Propose(ProposalRequest),
     Change {
         change: MemberChange,
         reply_to: oneshot::Sender<Result<CommandOutput, Error>>,
@@ -39,7 +39,7 @@ pub enum Input {
     /// The disk had no space for a snapshot, so the log was not compacted.
     SnapshotPostponed,
     Failed(Error),
-    Stop(Option<Stopped>),
+    Stop(Option<StopReply>),
 }
 
 impl Input {
@@ -63,7 +63,7 @@ impl Input {
 }
 
 #[derive(Debug)]
-pub struct Proposed {
+pub struct ProposalRequest {
     pub data: Bytes,
     pub waiter: Waiter,
 }

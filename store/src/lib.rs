@@ -49,7 +49,7 @@ mod types;
 mod watch;
 
 pub use backup::{Recovered, SnapshotSummary, known_peers, recover, replace, restore, set_aside};
-pub use config::{Config, QUOTA_BYTES};
+pub use config::{Config, DEFAULT_QUOTA_BYTES};
 pub use disk_full::Priority;
 pub use error::{Error, WatchError};
 pub use members::{MEMBERS, MemberInfo, Membership, member_key, prepare_join, store_exists};

@@ -72,7 +72,7 @@ pub struct Log {
 impl Log {
     /// Opens the log and returns the entries after `from`, the state on which they are replayed. A snapshot may be
     /// ahead of the log, but a checkpoint may not. Only a bootstrap state may create a missing log.
-    pub fn open(location: LogDir, from: Start) -> Result<(Log, Recovered), Error> {
+    pub fn open(location: LogDir, from: ReplayStart) -> Result<(Log, Recovered), Error> {
         let scan = segment::read_all(&location, from.position.index)?;
         let Some(mut scan) = scan else {
             if from.origin != Origin::Bootstrap {
@@ -195,10 +195,10 @@ impl Log {
 
     /// Starts a segment that can hold `frame` bytes. Its first frame repeats the hard state, so that earlier segments
     /// can be removed.
-    fn rotate(&mut self, frame: u64) -> Result<(), Error> {
+    fn rotate(&mut self, frame_bytes: u64) -> Result<(), Error> {
         const FIRST_FRAME_BYTES: u64 = 256;
         let number = self.segments.last().expect("there is a segment").number + 1;
-        let length = self.location.segment_bytes.max(frame + FIRST_FRAME_BYTES);
+        let length = self.location.segment_bytes.max(frame_bytes + FIRST_FRAME_BYTES);
         let segment = segment::Segment::new(&self.location.dir, number, self.last_index + 1, length);
         self.file = match segment.create(&self.location) {
             Err(error) if error.is_out_of_space() => self.reserve.take(&self.location, &segment)?.ok_or(error)?,
@@ -233,7 +233,7 @@ impl Log {
 
 /// The state on which the log is replayed.
 #[derive(Debug, Clone, Copy)]
-pub struct Start {
+pub struct ReplayStart {
     pub position: Position,
     pub origin: Origin,
 }
@@ -249,7 +249,7 @@ pub enum Origin {
 }
 
 /// Replays the records in order, and returns the entries that remain valid.
-fn replay(dir: &std::path::Path, scan: &mut segment::SegmentScan, from: Start) -> Result<Recovered, Error> {
+fn replay(dir: &std::path::Path, scan: &mut segment::SegmentScan, from: ReplayStart) -> Result<Recovered, Error> {
     let position = from.position;
     let corrupt = |reason: String| Error::Corrupt { path: dir.to_owned(), offset: 0, reason };
     let mut hard_state = HardState::default();
@@ -300,7 +300,7 @@ fn replay(dir: &std::path::Path, scan: &mut segment::SegmentScan, from: Start) -
     // Everything in the state was committed, even if the commit index was not persisted in time.
     hard_state.commit = hard_state.commit.max(position.index);
     hard_state.term = hard_state.term.max(position.term);
-    let torn_bytes = scan.torn;
+    let torn_bytes = scan.torn_bytes;
     Ok(Recovered { hard_state, entries, torn_bytes })
 }
 

@@ -148,7 +148,7 @@ pub struct State {
     history: VecDeque<Change>,
     history_bytes: usize,
     /// Older revisions cannot be read, even if the history still has them.
-    compacted: Revision,
+    oldest_readable: Revision,
     /// The latest explicitly requested compaction. It cannot be requested again.
     requested_compaction: Option<Revision>,
 }
@@ -172,7 +172,7 @@ impl State {
             position: base.position,
             members: base.members.clone(),
             leases,
-            compacted: base.revision,
+            oldest_readable: base.revision,
             requested_compaction: None,
             base,
             history: VecDeque::new(),
@@ -202,13 +202,13 @@ impl State {
 
     /// The oldest revision that can be read.
     pub fn oldest(&self) -> Revision {
-        self.compacted
+        self.oldest_readable
     }
 
     /// Returns the oldest revision whose events are available. After an explicit compaction this includes the
     /// compaction revision, so that a watch from it sees deletions there.
     pub fn oldest_event(&self) -> Revision {
-        self.compacted.max(self.base.revision + 1)
+        self.oldest_readable.max(self.base.revision + 1)
     }
 
     /// Returns the latest explicitly requested compaction revision.
@@ -246,12 +246,12 @@ impl State {
         })
     }
 
-    /// Whether `revision` can be read.
+    /// Checks that `revision` is neither compacted nor in the future.
     pub fn check_readable(&self, revision: Revision) -> Result<(), ApplyError> {
         if revision > self.revision {
             Err(ApplyError::Future { requested: revision, current: self.revision })
-        } else if revision < self.compacted {
-            Err(ApplyError::Compacted { requested: revision, oldest: self.compacted })
+        } else if revision < self.oldest_readable {
+            Err(ApplyError::Compacted { requested: revision, oldest: self.oldest_readable })
         } else {
             Ok(())
         }
@@ -307,10 +307,10 @@ impl State {
             return Applied::rejected(ApplyError::Future { requested: revision, current: self.revision });
         }
         if self.requested_compaction.is_some_and(|requested_compaction| revision <= requested_compaction) {
-            return Applied::rejected(ApplyError::Compacted { requested: revision, oldest: self.compacted });
+            return Applied::rejected(ApplyError::Compacted { requested: revision, oldest: self.oldest_readable });
         }
         self.requested_compaction = Some(revision);
-        self.compacted = self.compacted.max(revision);
+        self.oldest_readable = self.oldest_readable.max(revision);
         Applied::without_events(CommandOutput::Done)
     }
 
@@ -379,14 +379,14 @@ impl State {
             self.history.front().is_some_and(|front| front.timestamp_ms + limits.age_ms + limits.age_ms / 8 < now);
         self.history.len() > slack(limits.revisions) || self.history_bytes > slack(limits.bytes) || is_too_old
             // Compacted revisions can be dropped too.
-            || self.compacted > self.base.revision + 1
+            || self.oldest_readable > self.base.revision + 1
     }
 
     /// Trims the history to the limits and advances the base. Returns the removed changes, oldest first.
     pub fn trim(&mut self, limits: &Limits, now: u64) -> Vec<Change> {
         let mut trimmed = Vec::new();
         while let Some(front) = self.history.front() {
-            let compacted = front.revision < self.compacted;
+            let compacted = front.revision < self.oldest_readable;
             let exceeds_limit = self.history.len() > limits.revisions
                 || self.history_bytes > limits.bytes
                 || front.timestamp_ms + limits.age_ms < now;
@@ -398,7 +398,7 @@ impl State {
             advance(&mut self.base, &change);
             trimmed.push(change);
         }
-        self.compacted = self.compacted.max(self.base.revision);
+        self.oldest_readable = self.oldest_readable.max(self.base.revision);
         trimmed
     }
 

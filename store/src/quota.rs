@@ -33,12 +33,12 @@ pub enum QuotaDecision {
 #[derive(Debug, Clone, Copy)]
 pub struct QuotaUsage {
     pub bytes: usize,
-    pub quota: usize,
+    pub quota_bytes: usize,
     pub alarmed: bool,
 }
 
 /// Checks a proposal that adds at most `added_bytes`.
-pub fn decide(QuotaUsage { bytes, quota, alarmed }: QuotaUsage, added_bytes: usize) -> QuotaDecision {
+pub fn decide(QuotaUsage { bytes, quota_bytes: quota, alarmed }: QuotaUsage, added_bytes: usize) -> QuotaDecision {
     match (alarmed, added_bytes) {
         (_, 0) => QuotaDecision::Proceed,
         (false, added_bytes) if bytes + added_bytes > quota => QuotaDecision::Raise,
@@ -91,7 +91,7 @@ pub fn alarms(snapshot: &Snapshot) -> Vec<u64> {
     range.filter_map(|kv| member(&kv.key)).collect()
 }
 
-pub fn no_space(QuotaUsage { bytes, quota, .. }: QuotaUsage) -> Error {
+pub fn no_space(QuotaUsage { bytes, quota_bytes: quota, .. }: QuotaUsage) -> Error {
     Error::NoSpace { bytes, quota }
 }
 
@@ -111,7 +111,7 @@ mod tests {
             (700, true, 250, QuotaDecision::Refuse),
         ] {
             assert_eq!(
-                decide(QuotaUsage { bytes, quota: 1000, alarmed }, added_bytes),
+                decide(QuotaUsage { bytes, quota_bytes: 1000, alarmed }, added_bytes),
                 verdict,
                 "{bytes} {alarmed} {added_bytes}"
             );

@@ -20,7 +20,7 @@ use raft::eraftpb::ConfState;
 
 pub use self::{
     runner::Runner,
-    startup::{MemberParts, Started, lock, read_offline, start},
+    startup::{MemberHandles, MemberParts, lock, read_offline, start},
     tuning::{LogSizes, MAX_UNCOMMITTED_BYTES},
 };
 use crate::mvcc::Members;

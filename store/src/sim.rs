@@ -77,7 +77,7 @@ fn seeds_run_clean() {
         }
     });
     println!("{seeds_run} seeds from {first} on, clean: {total:?}");
-    assert!(total.acknowledged > 0, "no write was acknowledged");
+    assert!(total.acknowledged_txns > 0, "no write was acknowledged");
 }
 
 #[test]

@@ -13,14 +13,14 @@ use crate::{
     command::{self, Command, Proposal},
     disk::{Disk, RealDisk, memory::MemoryDisk},
     disk_full::{self, ReserveSpace},
-    input::{Input, Proposed, Waiter},
+    input::{Input, ProposalRequest, Waiter},
     log::disk_error,
     members,
     mvcc::{ApplyError, CommandOutput, StateImage},
     peer_message::{self, EncodingTransport, NoPeers, Transport},
     queue::Queue,
     quota::{self, QuotaDecision, QuotaUsage},
-    raft::{self, LogSizes, MAX_UNCOMMITTED_BYTES, MemberParts, Runner, Started},
+    raft::{self, LogSizes, MAX_UNCOMMITTED_BYTES, MemberHandles, MemberParts, Runner},
     shared::Shared,
     txn_validation::check,
 };
@@ -62,7 +62,7 @@ pub struct Store {
     /// Bounds the proposals in flight, in units of `PERMIT_BYTES`.
     permits: Arc<Semaphore>,
     member_id: u64,
-    quota: usize,
+    quota_bytes: usize,
     segment_bytes: u64,
     /// `None` for an in-memory store.
     dir: Option<Arc<Path>>,
@@ -105,7 +105,7 @@ impl Store {
             lock: Some(config.dir.join("lock")),
             transport,
             sizes: LogSizes::default(),
-            quota: config.quota_bytes,
+            quota_bytes: config.quota_bytes,
         })
         .await?;
         Ok(Store { dir: Some(config.dir.into()), ..store })
@@ -114,21 +114,32 @@ impl Store {
     /// Opens an in-memory store, for tests. Ignores `config.dir`.
     pub async fn in_memory(config: Config) -> Result<Store, Error> {
         let disk = Arc::new(MemoryDisk::default());
-        let parts =
-            MemberParts { quota: config.quota_bytes, ..MemberParts::on_disk(config.member_id, config.limits(), disk) };
+        let parts = MemberParts {
+            quota_bytes: config.quota_bytes,
+            ..MemberParts::on_disk(config.member_id, config.limits(), disk)
+        };
         Store::open_with(parts).await
     }
 
     pub(crate) async fn open_with(parts: MemberParts) -> Result<Store, Error> {
-        let (member_id, quota, segment_bytes) = (parts.member_id, parts.quota, parts.sizes.segment);
+        let (member_id, quota, segment_bytes) = (parts.member_id, parts.quota_bytes, parts.sizes.segment_bytes);
         // Reading the disk blocks.
         let started = tokio::task::spawn_blocking(move || raft::start(parts)).await;
-        let (Started { shared, inbox, ready }, runner) =
+        let (MemberHandles { shared, inbox, ready }, runner) =
             started.map_err(|error| Error::Fatal { reason: error.to_string() })??;
-        let permits = Arc::new(Semaphore::new(PERMITS));
+        let permits = Arc::new(Semaphore::new(TOTAL_PERMITS));
         let inbox = Arc::new(Inbox(inbox));
-        let store =
-            Store { shared, inbox, runner, inline_notify: None, permits, member_id, quota, segment_bytes, dir: None };
+        let store = Store {
+            shared,
+            inbox,
+            runner,
+            inline_notify: None,
+            permits,
+            member_id,
+            quota_bytes: quota,
+            segment_bytes,
+            dir: None,
+        };
         match ready.await {
             Ok(()) => Ok(store),
             Err(_) => Err(store.shared.check_open().err().unwrap_or(Error::Closed)),
@@ -232,14 +243,18 @@ impl Store {
         }
     }
 
-    async fn propose_deferred(&self, decision: QuotaDecision, encoded: Encoded) -> Result<CommandOutput, Error> {
+    async fn propose_deferred(
+        &self,
+        decision: QuotaDecision,
+        encoded: EncodedProposal,
+    ) -> Result<CommandOutput, Error> {
         self.enforce_quota(decision).await?;
         self.propose_encoded(encoded).await
     }
 
     /// Raises or clears the alarm as decided, and rejects the proposal if the store is full.
     async fn enforce_quota(&self, decision: QuotaDecision) -> Result<(), Error> {
-        let current @ QuotaUsage { bytes, quota, .. } = self.usage();
+        let current @ QuotaUsage { bytes, quota_bytes: quota, .. } = self.usage();
         match decision {
             QuotaDecision::Proceed => Ok(()),
             QuotaDecision::Refuse => Err(quota::no_space(current)),
@@ -259,7 +274,7 @@ impl Store {
     /// cluster, rejecting one server's clients would stop controllers and heartbeats for which the others have space.
     fn reserve(&self) -> Option<ReserveSpace> {
         let remaining = self.shared.gauges.reserve_remaining()?;
-        let in_flight = ((PERMITS - self.permits.available_permits()) * PERMIT_BYTES) as u64;
+        let in_flight = ((TOTAL_PERMITS - self.permits.available_permits()) * PERMIT_BYTES) as u64;
         let is_sole_voter = self.shared.membership.borrow().voters[..] == [self.member_id];
         is_sole_voter
             .then(|| ReserveSpace { remaining: remaining.saturating_sub(in_flight), segment_bytes: self.segment_bytes })
@@ -272,14 +287,14 @@ impl Store {
 
     fn usage(&self) -> QuotaUsage {
         let gauges = &self.shared.gauges;
-        QuotaUsage { bytes: gauges.bytes() as usize, quota: self.quota, alarmed: gauges.is_alarmed() }
+        QuotaUsage { bytes: gauges.bytes() as usize, quota_bytes: self.quota_bytes, alarmed: gauges.is_alarmed() }
     }
 
     /// Checks a proposal that adds at most `added_bytes()` against the quota.
     fn check_quota(&self, added_bytes: impl FnOnce() -> usize) -> QuotaDecision {
         let current = self.usage();
         // Far from the quota, there is no need to count the bytes.
-        if !current.alarmed && current.bytes + MAX_TXN_BYTES <= current.quota {
+        if !current.alarmed && current.bytes + MAX_TXN_BYTES <= current.quota_bytes {
             return QuotaDecision::Proceed;
         }
         quota::decide(current, added_bytes())
@@ -292,7 +307,7 @@ impl Store {
 
     /// Watches `start..end` (an empty `end` is no bound) for events with `mod_revision >= from`. `from` may lie in
     /// the future; 0 means from now on.
-    pub fn watch(&self, start: Bytes, stop_reason: Bytes, from: Revision) -> Result<Watcher, Error> {
+    pub fn watch(&self, start: Bytes, end: Bytes, from: Revision) -> Result<Watcher, Error> {
         let (revision, oldest) = {
             let state = self.shared.state();
             (state.revision(), state.oldest_event())
@@ -301,7 +316,7 @@ impl Store {
         if from < oldest {
             return Err(Error::Compacted { requested: from, oldest });
         }
-        Ok(Watcher::new(self.shared.clone(), &start, &stop_reason, from))
+        Ok(Watcher::new(self.shared.clone(), &start, &end, from))
     }
 
     /// Discards the revisions before `revision`.
@@ -419,7 +434,7 @@ impl Store {
             history_bytes: state.history_bytes(),
             keys: state.snapshot().len(),
             bytes: state.bytes() as u64,
-            quota_bytes: self.quota as u64,
+            quota_bytes: self.quota_bytes as u64,
             member_id: self.member_id,
             leader_id: self.shared.gauges.leader(),
             term: self.shared.gauges.term(),
@@ -508,15 +523,19 @@ impl Store {
         self.propose_encoded(encoded).await
     }
 
-    async fn propose_encoded(&self, encoded: Encoded) -> Result<CommandOutput, Error> {
+    async fn propose_encoded(&self, encoded: EncodedProposal) -> Result<CommandOutput, Error> {
         let permit = self.permits.clone().acquire_many_owned(encoded.permits).await.map_err(|_| Error::Closed)?;
         self.await_result(self.send(encoded, permit)).await
     }
 
-    fn send(&self, Encoded { data, operation, .. }: Encoded, permit: OwnedSemaphorePermit) -> ResultReceiver {
+    fn send(
+        &self,
+        EncodedProposal { data, operation, .. }: EncodedProposal,
+        permit: OwnedSemaphorePermit,
+    ) -> ResultReceiver {
         let (reply_to, receiver) = oneshot::channel();
         let waiter = Waiter { operation, reply_to, permit: Some(permit) };
-        self.enqueue(Input::Propose(Proposed { data, waiter }));
+        self.enqueue(Input::Propose(ProposalRequest { data, waiter }));
         receiver
     }
 
@@ -538,7 +557,7 @@ impl Store {
 type ResultReceiver = oneshot::Receiver<Result<CommandOutput, Error>>;
 
 /// An encoded proposal.
-struct Encoded {
+struct EncodedProposal {
     data: Bytes,
     operation: &'static str,
     /// The permits that it holds while in flight.
@@ -548,19 +567,19 @@ struct Encoded {
 enum Submission {
     InFlight(ResultReceiver),
     /// It must first wait for an alarm change or for permits.
-    Deferred(QuotaDecision, Encoded),
+    Deferred(QuotaDecision, EncodedProposal),
 }
 
-fn encode(operation: &'static str, command: Command) -> Result<Encoded, Error> {
+fn encode(operation: &'static str, command: Command) -> Result<EncodedProposal, Error> {
     let bytes = command::size_hint(&command);
     if bytes > MAX_TXN_BYTES {
         return Err(Error::TooLarge { bytes, limit: MAX_TXN_BYTES });
     }
     let data = command::encode(&Proposal { proposed_at: unix_millis(), command });
-    Ok(Encoded { data, operation, permits: 1 + (bytes / PERMIT_BYTES) as u32 })
+    Ok(EncodedProposal { data, operation, permits: 1 + (bytes / PERMIT_BYTES) as u32 })
 }
 
-fn check_reserve(space: ReserveSpace, priority: Priority, encoded: &Encoded) -> Result<(), Error> {
+fn check_reserve(space: ReserveSpace, priority: Priority, encoded: &EncodedProposal) -> Result<(), Error> {
     let bytes = u64::from(encoded.permits) * PERMIT_BYTES as u64;
     if disk_full::admits(space, priority, bytes) { Ok(()) } else { Err(Error::DiskFull) }
 }
@@ -573,7 +592,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The proposal bytes that one permit covers.
 const PERMIT_BYTES: usize = 1 << 10;
 /// Three quarters of Raft's limit on uncommitted bytes, so that Raft does not reject admitted proposals.
-const PERMITS: usize = (MAX_UNCOMMITTED_BYTES as usize / 4 * 3) / PERMIT_BYTES;
+const TOTAL_PERMITS: usize = (MAX_UNCOMMITTED_BYTES as usize / 4 * 3) / PERMIT_BYTES;
 
 impl From<ApplyError> for Error {
     fn from(error: ApplyError) -> Error {

@@ -102,6 +102,7 @@ pub enum Op {
     Txn(Txn),
 }
 
+/// Whether an [`Op::Update`] keeps a field's current value or sets a new one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change<T> {
     Keep,

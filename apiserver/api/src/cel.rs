@@ -151,7 +151,7 @@ impl AdmissionEnv {
             return Type::Any;
         }
         let named = self.names.iter().map(|name| (*name, variable_type(name)));
-        let variables = self.variables.iter().map(|pattern| ("variables", Type::Named(Arc::clone(pattern))));
+        let variables = self.variables.iter().map(|types| ("variables", Type::Named(Arc::clone(types))));
         let scope: Vec<(&str, Type<'static>)> = named.chain(variables).collect();
         compile_typed(text, &scope, expected).map(|(_, found)| found).unwrap_or_else(|reason| {
             errors.invalid_str(path, text, &reason);

@@ -78,7 +78,7 @@ pub struct Kind {
     pub subresources: Vec<Arc<Subresource>>,
     pub columns: Vec<Column>,
     /// Field selector paths such as `spec.nodeName`, besides name and namespace.
-    pub selectable: Vec<CowStr>,
+    pub selectable_fields: Vec<CowStr>,
     pub strategy: &'static dyn Strategy,
     pub verbs: &'static [&'static str],
     /// Set if objects are stored as another kind.
@@ -102,7 +102,7 @@ pub struct Kind {
     /// The cluster-wide unique resource that each object holds.
     pub claim: Option<Claim>,
     /// Names of system objects that cannot be deleted.
-    pub protected: &'static [&'static str],
+    pub protected_names: &'static [&'static str],
     /// An update creates a missing object.
     pub create_on_update: bool,
     pub generate_name_check: GenerateNameCheck,
@@ -113,7 +113,7 @@ pub struct Kind {
     /// [`Strategy::validate`] reads only the spec, so updates that leave it unchanged skip the call.
     pub validates_only_spec: bool,
     /// The deprecation warning, or empty.
-    pub deprecated: CowStr,
+    pub deprecation_warning: CowStr,
     pub garbage_collection: GarbageCollection,
     /// A delete responds with the object instead of a `Status`. Clients depend on which one.
     pub returns_deleted_object: bool,
@@ -156,7 +156,7 @@ pub struct Alias {
     /// The kind under whose key and shape the objects are stored, validated and defaulted.
     pub stored: Arc<Kind>,
     /// Pairs of this kind's field name and the stored kind's.
-    pub names: &'static [(&'static str, &'static str)],
+    pub renamed_fields: &'static [(&'static str, &'static str)],
     /// Further conversions to and from the stored form.
     pub to_stored: fn(&mut Value),
     pub from_stored: fn(&mut Value),
@@ -166,7 +166,7 @@ pub struct Alias {
 #[derive(Debug)]
 pub struct ConversionWebhook {
     /// Its `clientConfig`.
-    pub client: Value,
+    pub client_config: Value,
     /// The ConversionReview version to send.
     pub review_version: &'static str,
 }
@@ -302,7 +302,7 @@ impl Kind {
             schema,
             subresources: Vec::new(),
             columns: vec![Column::name(), Column::age()],
-            selectable: Vec::new(),
+            selectable_fields: Vec::new(),
             strategy: &DefaultStrategy,
             verbs: ALL_VERBS,
             alias: None,
@@ -313,13 +313,13 @@ impl Kind {
             generation_fields: &["spec"],
             requires_resource_version: false,
             claim: None,
-            protected: &[],
+            protected_names: &[],
             create_on_update: false,
             generate_name_check: GenerateNameCheck::Always,
             finalizers: FinalizerNames::Prefixed,
             create_only_fields: &[],
             validates_only_spec: false,
-            deprecated: CowStr::default(),
+            deprecation_warning: CowStr::default(),
             garbage_collection: GarbageCollection::DeleteDependents,
             returns_deleted_object: false,
             unimplemented: false,
@@ -412,7 +412,7 @@ impl Kind {
             fields.insert("apiVersion".to_owned(), version.into());
         }
         let (Some(alias), Some(fields)) = (&self.alias, object.as_object_mut()) else { return };
-        alias.names.iter().for_each(|(alias_name, stored)| rename(fields, alias_name, stored));
+        alias.renamed_fields.iter().for_each(|(alias_name, stored)| rename(fields, alias_name, stored));
         fields.insert("apiVersion".to_owned(), alias.stored.api_version().into());
         (alias.to_stored)(object);
     }
@@ -426,7 +426,7 @@ impl Kind {
             schema::apply_defaults(&self.schema, object);
         }
         let (Some(alias), Some(fields)) = (&self.alias, object.as_object_mut()) else { return };
-        alias.names.iter().for_each(|(alias_name, stored)| rename(fields, stored, alias_name));
+        alias.renamed_fields.iter().for_each(|(alias_name, stored)| rename(fields, stored, alias_name));
         fields.insert("apiVersion".to_owned(), self.api_version().into());
         (alias.from_stored)(object);
     }
@@ -571,8 +571,11 @@ impl Kind {
     pub fn field(&self, object: &Value, path: &str) -> Option<String> {
         if let Some(alias) = &self.alias {
             let (first, rest) = path.split_at(path.find('.').unwrap_or(path.len()));
-            let stored =
-                alias.names.iter().find(|(alias_name, _)| *alias_name == first).map_or(first, |(_, stored)| stored);
+            let stored = alias
+                .renamed_fields
+                .iter()
+                .find(|(alias_name, _)| *alias_name == first)
+                .map_or(first, |(_, stored)| stored);
             return alias.stored.field(object, &format!("{stored}{rest}"));
         }
         match path {
@@ -580,7 +583,7 @@ impl Kind {
             "metadata.namespace" if self.namespaced() => return Some(meta::namespace(object).to_owned()),
             _ => {}
         }
-        if !self.selectable.iter().any(|selectable| selectable == path) {
+        if !self.selectable_fields.iter().any(|selectable| selectable == path) {
             return self.strategy.field(object, path);
         }
         let (mut value, mut message, mut ty) = (object, Some(&*self.schema), None);

@@ -44,8 +44,9 @@ pub struct Manager {
 impl Manager {
     /// Compares identities. An applier is the same manager in every API version.
     fn is_same_manager(&self, rhs: &Manager) -> bool {
-        let version = self.operation == Operation::Apply || self.api_version == rhs.api_version;
-        version && (&self.name, self.operation, &self.subresource) == (&rhs.name, rhs.operation, &rhs.subresource)
+        let is_same_version = self.operation == Operation::Apply || self.api_version == rhs.api_version;
+        is_same_version
+            && (&self.name, self.operation, &self.subresource) == (&rhs.name, rhs.operation, &rhs.subresource)
     }
 }
 
@@ -288,11 +289,11 @@ pub fn is_equal_except(lhs: &Value, rhs: &Value, key: &str) -> bool {
 pub fn without_last_applied(
     message: &Message,
     live: &Value,
-    last: &Value,
+    last_applied: &Value,
     mut conflicts: Vec<Conflict>,
 ) -> Vec<Conflict> {
     let merge_type = MergeType::Struct(message);
-    let (mut unchanged, drift) = (specified_fields(merge_type, last), compare(merge_type, last, live));
+    let (mut unchanged, drift) = (specified_fields(merge_type, last_applied), compare(merge_type, last_applied, live));
     unchanged.remove(&drift.changed);
     unchanged.remove(&drift.removed);
     conflicts.iter_mut().for_each(|conflict| conflict.fields.remove(&unchanged));
@@ -413,11 +414,11 @@ fn read_entry(mut entry: Value) -> Option<Entry> {
 fn write_entries(object: &mut Value, mut entries: Vec<Entry>) {
     entries.retain(|entry| !entry.fields.is_empty());
     entries.sort_by(|lhs, rhs| lhs.order().cmp(&rhs.order()));
-    let first = entries.partition_point(|entry| entry.manager.operation == Operation::Apply);
-    while entries.len() - first > MAX_UPDATERS {
+    let first_updater = entries.partition_point(|entry| entry.manager.operation == Operation::Apply);
+    while entries.len() - first_updater > MAX_UPDATERS {
         // Merge the two oldest.
-        let oldest = entries.remove(first);
-        let next = &mut entries[first];
+        let oldest = entries.remove(first_updater);
+        let next = &mut entries[first_updater];
         next.fields.add(oldest.fields);
         next.manager = Manager { name: ANCIENT_CHANGES.to_owned(), subresource: String::new(), ..oldest.manager };
     }

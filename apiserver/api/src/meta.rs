@@ -15,9 +15,9 @@ use serde_json::{Map, Value};
 use crate::validation::field::{copy_field, get, int, items, member, object_mut, str_field};
 
 /// Random characters that `generateName` adds.
-pub const GENERATED_SUFFIX: usize = 5;
+pub const GENERATED_SUFFIX_LEN: usize = 5;
 /// A generated name is at most a DNS label (63), so its base is cut to leave room for the suffix.
-const GENERATED_BASE: usize = 63 - GENERATED_SUFFIX;
+const MAX_GENERATED_BASE_LEN: usize = 63 - GENERATED_SUFFIX_LEN;
 /// No vowels or look-alikes, so that no words form by accident.
 const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
@@ -202,15 +202,15 @@ pub fn carry_over(new: &mut Value, old: &Value) {
 /// The metadata fields that clients may change.
 pub const MUTABLE_FIELDS: [&str; 4] = ["labels", "annotations", "finalizers", "ownerReferences"];
 
-/// A name from a base and random bytes (only the first [`GENERATED_SUFFIX`] count).
+/// A name from a base and random bytes (only the first [`GENERATED_SUFFIX_LEN`] count).
 pub fn generate_name(base: &str, random: &[u8]) -> String {
-    let mut end = base.len().min(GENERATED_BASE);
+    let mut end = base.len().min(MAX_GENERATED_BASE_LEN);
     while !base.is_char_boundary(end) {
         end -= 1;
     }
-    let suffix = random.iter().take(GENERATED_SUFFIX);
+    let suffix = random.iter().take(GENERATED_SUFFIX_LEN);
     let suffix = suffix.map(|byte| char::from(SUFFIX_ALPHABET[usize::from(*byte) % SUFFIX_ALPHABET.len()]));
-    let mut name = String::with_capacity(end + GENERATED_SUFFIX);
+    let mut name = String::with_capacity(end + GENERATED_SUFFIX_LEN);
     name.push_str(&base[..end]);
     name.extend(suffix);
     name

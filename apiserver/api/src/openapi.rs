@@ -25,7 +25,7 @@ pub mod swagger;
 
 pub mod gnostic;
 
-const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
+const META_PACKAGE: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 
 /// The documents that describe no kinds.
 const KINDLESS_DOCUMENTS: [&str; 5] = [".well-known/openid-configuration", "api", "apis", "openid/v1/jwks", "version"];
@@ -84,10 +84,10 @@ fn info() -> Value {
 
 /// Returns the security schemes.
 fn security_schemes() -> Value {
-    json!({ TOKEN: { "type": "apiKey", "in": "header", "name": "authorization", "description": "A bearer token" } })
+    json!({ BEARER_TOKEN_SCHEME: { "type": "apiKey", "in": "header", "name": "authorization", "description": "A bearer token" } })
 }
 
-const TOKEN: &str = "BearerToken";
+const BEARER_TOKEN_SCHEME: &str = "BearerToken";
 
 /// `api/v1` or `apis/apps/v1`.
 fn group_path(kind: &Kind) -> String {
@@ -95,10 +95,10 @@ fn group_path(kind: &Kind) -> String {
     format!("{root}/{}", kind.api_version())
 }
 
-const SCHEMAS: &str = "#/components/schemas/";
+const SCHEMA_REF_PREFIX: &str = "#/components/schemas/";
 
 fn reference(name: &str) -> String {
-    format!("{SCHEMAS}{name}")
+    format!("{SCHEMA_REF_PREFIX}{name}")
 }
 
 fn group_version_kind(api_version: &str, kind: &str) -> Value {
@@ -327,6 +327,6 @@ mod tests {
             operation["responses"]["200"]["content"]["application/json"]["schema"]["$ref"].clone()
         };
         assert_eq!(deleted("pods"), reference("io.k8s.api.core.v1.Pod"), "clients depend on the response type");
-        assert_eq!(deleted("configmaps"), reference(&format!("{META}.Status")));
+        assert_eq!(deleted("configmaps"), reference(&format!("{META_PACKAGE}.Status")));
     }
 }

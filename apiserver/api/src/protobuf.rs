@@ -121,7 +121,7 @@ impl Decoder {
         }
         let mut reader = Reader::new(bytes);
         // The highest field number so far. Clients write fields in order, so lookups are rare.
-        let mut highest = if object.is_empty() { 0 } else { u32::MAX };
+        let mut highest_number = if object.is_empty() { 0 } else { u32::MAX };
         while let Some((number, wire)) = reader.next().map_err(|e| e.with_location(&*message.short_name))? {
             // Skip fields from newer API versions.
             let Some(field) = message.field_by_number(number) else { continue };
@@ -134,8 +134,8 @@ impl Decoder {
                 )?;
                 continue;
             }
-            let existing = if number > highest { None } else { object.get_mut(&*field.name) };
-            highest = highest.max(number);
+            let existing = if number > highest_number { None } else { object.get_mut(&*field.name) };
+            highest_number = highest_number.max(number);
             match existing {
                 Some(existing) => match self.field(message, field, wire, Some(existing.take()), depth)? {
                     Some(value) => *existing = value,

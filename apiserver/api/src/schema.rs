@@ -20,7 +20,7 @@
 //! - `check-unset`: if absent, its empty value is validated
 //! - `cel`: a required, non-blank CEL expression
 //! - `off`: behind a disabled feature gate, and dropped
-//! - `v:A,B`: the values that its type names
+//! - `v:A,B`: the enum values that OpenAPI lists; only `enum` enforces them
 //! - `enum`, `enum:A,B`: other values are rejected
 //! - `min:1`, `max:9`: numeric bounds
 //! - `bytes:63`: the maximum length in bytes
@@ -329,7 +329,7 @@ impl Field {
 
     /// Returns the declared enum values, if any.
     pub fn values(&self) -> &[&'static str] {
-        self.rules.as_ref().map_or(&[], |rules| &rules.values)
+        self.rules.as_ref().map_or(&[], |rules| &rules.enum_values)
     }
 
     /// Returns the default declared in `fields.txt`.

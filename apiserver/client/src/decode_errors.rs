@@ -24,7 +24,7 @@ const MAX_EVENTS_IN_FLIGHT: u64 = 16;
 static EVENTS_IN_FLIGHT: AtomicU64 = AtomicU64::new(0);
 
 /// Leaves space for the hash suffix within the length limit of an Event's name.
-const MAX_NAME_PREFIX: usize = 200;
+const MAX_NAME_PREFIX_CHARS: usize = 200;
 
 /// Returns how many undecodable objects this process has seen.
 pub fn undecodable_count() -> u64 {
@@ -65,7 +65,7 @@ pub(crate) fn report(client: &Client, kind: &TypeInfo, failure: &Undecodable) {
 fn event(kind: &TypeInfo, failure: &Undecodable, now: &Timestamp) -> Value {
     let mut hasher = DefaultHasher::new();
     (&failure.uid, &failure.reason).hash(&mut hasher);
-    let name: String = failure.key.name.chars().take(MAX_NAME_PREFIX).collect();
+    let name: String = failure.key.name.chars().take(MAX_NAME_PREFIX_CHARS).collect();
     let namespace = if failure.key.namespace.is_empty() { "default" } else { &failure.key.namespace };
     let now = now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     json!({

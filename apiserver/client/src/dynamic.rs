@@ -36,7 +36,7 @@ type EventSender<T> = mpsc::Sender<(Arc<Kind>, MetadataEvent<T>)>;
 
 /// The form in which a dynamic watch decodes objects: metadata only, or the full JSON.
 pub trait DynamicObject: Sized + Send + 'static {
-    const IS_METADATA: bool;
+    const IS_METADATA_ONLY: bool;
 
     fn decode_one(object: &[u8]) -> serde_json::Result<Self>;
 
@@ -46,7 +46,7 @@ pub trait DynamicObject: Sized + Send + 'static {
 }
 
 impl DynamicObject for Metadata {
-    const IS_METADATA: bool = true;
+    const IS_METADATA_ONLY: bool = true;
 
     fn decode_one(object: &[u8]) -> serde_json::Result<Metadata> {
         decode_metadata(object)
@@ -62,7 +62,7 @@ impl DynamicObject for Metadata {
 }
 
 impl DynamicObject for Value {
-    const IS_METADATA: bool = false;
+    const IS_METADATA_ONLY: bool = false;
 
     fn decode_one(object: &[u8]) -> serde_json::Result<Value> {
         serde_json::from_slice(object)
@@ -111,7 +111,7 @@ fn resource_path<'a>(kind: &'a Kind, namespace: &'a str, name: &'a str) -> Resou
 /// Chooses the `Accept` header. Full objects are cheaper for the server, unless they need a conversion webhook, which
 /// may be down.
 fn accept_header<T: DynamicObject>(kind: &Kind, accept_metadata: &'static str) -> &'static str {
-    if T::IS_METADATA && kind.converter.is_some() { accept_metadata } else { ACCEPT_JSON }
+    if T::IS_METADATA_ONLY && kind.converter.is_some() { accept_metadata } else { ACCEPT_JSON }
 }
 
 impl Client {

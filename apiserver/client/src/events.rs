@@ -165,7 +165,7 @@ fn event(queued: &QueuedEvent, host: Option<&str>, entry: &Entry, now: Timestamp
     }
 }
 
-/// Events are duplicates if object, field path, reason and message are equal.
+/// The object's UID, the field path, the reason and the message. Events with the same key are duplicates.
 type EventKey = (String, Option<String>, &'static str, String);
 
 /// Deduplicates and rate-limits Events.

@@ -198,7 +198,7 @@ async fn search(inner: Weak<Inner>, mut suspect: Option<Suspect>) {
         };
         let outcome = probe_all(&client, &known, first_choice).await;
         let Some(inner) = inner.upgrade() else { return };
-        let logged = inner.state.borrow().last_error.clone();
+        let logged_error = inner.state.borrow().last_error.clone();
         match outcome {
             Ok(server) => {
                 let previous = inner.state.borrow().current.clone();
@@ -209,7 +209,7 @@ async fn search(inner: Weak<Inner>, mut suspect: Option<Suspect>) {
                 }
                 match previous {
                     Some(previous) if previous != server => tracing::warn!("failed over to API server {server}"),
-                    _ if !logged.is_empty() => tracing::warn!("connected to API server {server}"),
+                    _ if !logged_error.is_empty() => tracing::warn!("connected to API server {server}"),
                     Some(_) | None => {}
                 }
                 inner.state.send_modify(|state| {
@@ -223,7 +223,7 @@ async fn search(inner: Weak<Inner>, mut suspect: Option<Suspect>) {
                 if let Some(Suspect { server: lost, cause }) = suspect.take() {
                     tracing::warn!("lost connection to API server {lost}: {cause}");
                 }
-                if last_error != logged {
+                if last_error != logged_error {
                     tracing::warn!("failed to reach any API server; retrying: {last_error}");
                     inner.state.send_modify(|state| state.last_error = last_error);
                 }
@@ -287,7 +287,7 @@ async fn probe_all(
 async fn probe(client: &reqwest::Client, server: &str) -> Result<(), String> {
     let response =
         client.get(format!("{server}{PROBE_PATH}")).timeout(PROBE_TIMEOUT).send().await.map_err(|error| {
-            let cause = reason(&error);
+            let cause = failure_reason(&error);
             if is_other_cluster(&error) {
                 return format!("{cause}: to join it, run `minik8s uninstall` and use a new token");
             }
@@ -313,7 +313,7 @@ async fn failure_message(mut response: reqwest::Response, status: StatusCode) ->
 }
 
 /// Describes the root cause of a request error.
-pub fn reason(error: &reqwest::Error) -> String {
+pub fn failure_reason(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "no response".to_owned();
     }

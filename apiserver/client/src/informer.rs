@@ -351,7 +351,7 @@ impl Shared {
     }
 
     fn broadcast(&self, key: Key, old: Option<AnyObject>, new: Option<AnyObject>) {
-        let change = (self.kind.change)(key, old, new);
+        let change = (self.kind.new_change)(key, old, new);
         self.listeners.lock().unwrap_or_else(PoisonError::into_inner).retain(|listener| listener.notify(&change));
     }
 
@@ -449,7 +449,7 @@ async fn list(
         match client.fetch(request::with_query(kind.path.to_string(), &query)).await {
             // The continue token expired under heavy writes. Fall back to an unpaginated list.
             Err(error) if error.is_expired() && limit.is_some() => (pages, limit) = (Pages::new(), None),
-            result => match pages.add(&result?, kind.path.plural, kind.read)? {
+            result => match pages.add(&result?, kind.path.plural, kind.decode)? {
                 None => return Ok(pages),
                 next => token = next,
             },
@@ -581,8 +581,8 @@ mod tests {
         assert_eq!((notified(), notified()), (Some(("new".into(), false, false)), None));
         assert_eq!((names().as_str(), *shared.revision.borrow()), ("a", 12));
         assert_eq!(shared.read().undecodable.len(), 2);
-        let failure = [undecodable("a", "1", 7), undecodable("b", "other", 8), undecodable("c", "4", 13)];
-        shared.replace(Vec::new(), &failure, 13);
+        let more_failures = [undecodable("a", "1", 7), undecodable("b", "other", 8), undecodable("c", "4", 13)];
+        shared.replace(Vec::new(), &more_failures, 13);
         shared.replace(vec![map("c", "4")], &failures, 13);
         assert_eq!((notified(), notified()), (Some(("c".into(), false, true)), None), "the object is decodable again");
         shared.remove(ObjectIdentity { key: Key::new("", "c"), uid: "4".into(), revision: 13, is_deleting: false });

@@ -13,8 +13,8 @@ use serde_json::Value;
 use crate::type_info::{Cached, IdentityRef};
 
 /// A kind that can be read and written through the client.
-// The bounds on associated types stand on the implementation alone: on the trait itself they keep the compiler from
-// seeing that a future over a generic kind is `Send`.
+// The bounds on associated types are only on the blanket implementation. On the trait itself they would prevent the
+// compiler from proving that a future over a generic kind is `Send`.
 pub trait Object: Resource + Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
     const NAMESPACED: bool;
 

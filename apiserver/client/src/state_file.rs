@@ -24,9 +24,9 @@ const MAX_BYTES: usize = 64 << 20;
 /// The average write rate under constant change, low enough for an SD card.
 const BYTES_PER_SECOND: usize = 16 << 10;
 /// The changes of a rollout within this time share one write.
-const MIN_PAUSE: Duration = Duration::from_secs(2);
+const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(2);
 /// How far the file of a very large cluster may lag behind.
-pub const MAX_PAUSE: Duration = Duration::from_secs(300);
+pub const MAX_SAVE_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Clones refer to the same file.
 #[derive(Clone)]
@@ -81,7 +81,7 @@ impl StateFile {
             inner.is_failing = result.is_err();
             Duration::from_secs((json.bytes.len() / BYTES_PER_SECOND) as u64)
         };
-        spawn_blocking(save).await.unwrap_or_default().clamp(MIN_PAUSE, MAX_PAUSE)
+        spawn_blocking(save).await.unwrap_or_default().clamp(MIN_SAVE_INTERVAL, MAX_SAVE_INTERVAL)
     }
 }
 
@@ -94,7 +94,7 @@ impl Inner {
         if first_line != expected.as_bytes() {
             return Err(io::Error::other("the file is damaged: its checksum does not match"));
         }
-        // The decoder's own message may quote a key.
+        // The decoder's own message may quote a TLS key.
         let state = serde_json::from_slice(json).map_err(|_| io::Error::other("the file has an unknown format"))?;
         self.header = Some(expected);
         Ok(state)
@@ -164,7 +164,7 @@ mod tests {
         StateFile::new(path.clone()).save(1).await;
         let (file, first) = (StateFile::new(path.clone()), fs::metadata(&path).unwrap());
         assert_eq!((file.load::<u32>().await, first.mode() & 0o777), (Some(1), 0o600));
-        assert_eq!(file.save(1).await, MIN_PAUSE);
+        assert_eq!(file.save(1).await, MIN_SAVE_INTERVAL);
         assert_eq!(fs::metadata(&path).unwrap().ino(), first.ino());
         assert_eq!(file.save("x".repeat(10 * BYTES_PER_SECOND)).await, Duration::from_secs(10));
         assert_ne!(fs::metadata(&path).unwrap().ino(), first.ino());

@@ -16,7 +16,7 @@ use tower::{Service, ServiceExt};
 
 use crate::{
     error::{Error, Result},
-    failover::{ApiServers, Connections, Pools, reason},
+    failover::{ApiServers, Connections, Pools, failure_reason},
 };
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -218,7 +218,7 @@ async fn attempt(
     let response: Response<reqwest::Body> = match result {
         Ok(response) => response.into(),
         Err(error) => {
-            servers.suspect(server, reason(&error));
+            servers.suspect(server, failure_reason(&error));
             let before = if error.is_connect() { FailedBefore::Connected } else { FailedBefore::Responded };
             return Err(AttemptError { before, error: error.into() });
         }
@@ -250,7 +250,7 @@ impl<L: Future<Output = ()>> http_body::Body for FailoverBody<L> {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
             return Poll::Ready(frame.map(|frame| {
                 frame.map_err(|error| {
-                    self.servers.suspect(&self.server, reason(&error));
+                    self.servers.suspect(&self.server, failure_reason(&error));
                     error.into()
                 })
             }));

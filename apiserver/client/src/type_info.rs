@@ -58,12 +58,13 @@ impl IdentityRef<'_> {
 pub(crate) struct TypeInfo {
     pub id: TypeId,
     pub api_version: &'static str,
+    /// The kind, such as `Pod`.
     pub name: &'static str,
     /// The path that lists all its objects.
     pub path: ResourcePath<'static>,
-    pub read: fn(&[u8]) -> Result<AnyObject, Undecodable>,
+    pub decode: fn(&[u8]) -> Result<AnyObject, Undecodable>,
     /// Builds a typed [`Change`] from a key and the old and new versions.
-    pub change: fn(Key, Option<AnyObject>, Option<AnyObject>) -> Arc<AnyChange>,
+    pub new_change: fn(Key, Option<AnyObject>, Option<AnyObject>) -> Arc<AnyChange>,
 }
 
 impl TypeInfo {
@@ -74,8 +75,8 @@ impl TypeInfo {
             api_version: K::ApiType::API_VERSION,
             name: K::ApiType::KIND,
             path: ResourcePath { group, version, namespace: "", plural, name: "" },
-            read: |object| Ok(Arc::new(K::compact(decode::object(object)?))),
-            change: |key, old, new| Arc::new(Change::<K> { key, old: old.map(typed), new: new.map(typed) }),
+            decode: |object| Ok(Arc::new(K::compact(decode::object(object)?))),
+            new_change: |key, old, new| Arc::new(Change::<K> { key, old: old.map(typed), new: new.map(typed) }),
         }
     }
 }

@@ -197,7 +197,7 @@ pub(crate) fn decode(kind: &TypeInfo, line: &[u8]) -> Result<Event> {
     let decode_error = |source| Error::Decode { operation: format!("watch {}", kind.path.plural), source };
     let Line { kind: event, object } = Line::read(line).map_err(decode_error)?;
     match event {
-        "ADDED" | "MODIFIED" => Ok((kind.read)(object).map_or_else(Event::Undecodable, Event::Put)),
+        "ADDED" | "MODIFIED" => Ok((kind.decode)(object).map_or_else(Event::Undecodable, Event::Put)),
         // A deletion needs only the object's identity.
         "DELETED" => ObjectIdentity::read(object)
             .map(Event::Delete)

@@ -34,8 +34,8 @@ pub struct Heartbeat {
     name: String,
     stall_timeout: Duration,
     /// Milliseconds since [`EPOCH`].
-    last: AtomicU64,
-    /// The value of `last` when a failure was last reported.
+    last_beat_millis: AtomicU64,
+    /// The value of `last_beat_millis` when a failure was last reported.
     last_reported: AtomicU64,
     restarts: AtomicU64,
 }
@@ -43,12 +43,12 @@ pub struct Heartbeat {
 impl Heartbeat {
     /// Records progress.
     pub fn beat(&self) {
-        self.last.store(millis_since_epoch(), Ordering::Relaxed);
+        self.last_beat_millis.store(millis_since_epoch(), Ordering::Relaxed);
     }
 
     /// Whether a failure should be logged. True once per heartbeat, which suppresses repeats.
     pub fn should_report(&self) -> bool {
-        let last = self.last.load(Ordering::Relaxed);
+        let last = self.last_beat_millis.load(Ordering::Relaxed);
         self.last_reported.swap(last, Ordering::Relaxed) != last
     }
 
@@ -64,7 +64,7 @@ impl Heartbeat {
     }
 
     fn age(&self) -> Duration {
-        Duration::from_millis(millis_since_epoch().saturating_sub(self.last.load(Ordering::Relaxed)))
+        Duration::from_millis(millis_since_epoch().saturating_sub(self.last_beat_millis.load(Ordering::Relaxed)))
     }
 
     /// Returns when there has been no heartbeat for the timeout since the last start.
@@ -114,8 +114,13 @@ impl Watchdog {
     /// Registers a component until the returned heartbeat is dropped. Registration counts as a beat.
     pub fn register(&self, name: impl Into<String>, stall_timeout: Duration) -> Arc<Heartbeat> {
         let (last, last_reported) = (AtomicU64::new(millis_since_epoch()), AtomicU64::new(u64::MAX));
-        let heartbeat =
-            Arc::new(Heartbeat { name: name.into(), stall_timeout, last, last_reported, restarts: AtomicU64::new(0) });
+        let heartbeat = Arc::new(Heartbeat {
+            name: name.into(),
+            stall_timeout,
+            last_beat_millis: last,
+            last_reported,
+            restarts: AtomicU64::new(0),
+        });
         let mut components = self.components.lock().unwrap_or_else(PoisonError::into_inner);
         components.retain(|part| part.strong_count() > 0);
         components.push(Arc::downgrade(&heartbeat));
@@ -182,7 +187,7 @@ pub async fn supervise<F: Future<Output = ()>>(heartbeat: &Heartbeat, mut start:
     let mut delay = INITIAL_RESTART_DELAY;
     let mut was_stalled = false;
     loop {
-        let last_beat = heartbeat.last.load(Ordering::Relaxed);
+        let last_beat = heartbeat.last_beat_millis.load(Ordering::Relaxed);
         let is_stalled = tokio::select! {
             outcome = AssertUnwindSafe(start()).catch_unwind() => match outcome {
                 Ok(()) => return,
@@ -191,7 +196,7 @@ pub async fn supervise<F: Future<Output = ()>>(heartbeat: &Heartbeat, mut start:
             () = heartbeat.stalled() => true,
         };
         heartbeat.restarts.fetch_add(1, Ordering::Relaxed);
-        let made_progress = heartbeat.last.load(Ordering::Relaxed) > last_beat;
+        let made_progress = heartbeat.last_beat_millis.load(Ordering::Relaxed) > last_beat;
         let (part, seconds) = (&heartbeat.name, heartbeat.age().as_secs());
         if is_stalled {
             // Log once per stall, not at every restart.
@@ -223,7 +228,7 @@ mod tests {
     fn failure_is_reported_once_per_heartbeat() {
         let heartbeat = Watchdog::default().register("p", Duration::from_secs(1));
         assert!(heartbeat.should_report() && !heartbeat.should_report());
-        heartbeat.last.fetch_add(1, Ordering::Relaxed);
+        heartbeat.last_beat_millis.fetch_add(1, Ordering::Relaxed);
         assert!(heartbeat.should_report() && !heartbeat.should_report());
     }
 

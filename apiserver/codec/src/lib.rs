@@ -17,8 +17,8 @@ pub mod protobuf;
 mod scan;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{expected} is expected at byte {at} of the object's JSON")]
+#[error("{expected} is expected at byte {offset} of the object's JSON")]
 pub struct Error {
-    at: usize,
+    offset: usize,
     expected: &'static str,
 }

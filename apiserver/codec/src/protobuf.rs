@@ -26,7 +26,7 @@ pub fn encode(object: &Value) -> Option<Vec<u8>> {
 }
 
 /// The envelope's field number for the object.
-pub const OBJECT: u32 = 2;
+pub const OBJECT_FIELD_NUMBER: u32 = 2;
 
 /// Returns the magic bytes and the envelope's `TypeMeta`.
 pub fn envelope_header(api_version: &str, kind: &str) -> Vec<u8> {
@@ -42,7 +42,7 @@ pub fn envelope_header(api_version: &str, kind: &str) -> Vec<u8> {
 /// Starts a response. Write the object's fields next, then pass the offset to [`encode::end`].
 pub fn begin(api_version: &str, kind: &str) -> (Vec<u8>, usize) {
     let mut out = envelope_header(api_version, kind);
-    let start = encode::begin(&mut out, OBJECT);
+    let start = encode::begin(&mut out, OBJECT_FIELD_NUMBER);
     (out, start)
 }
 

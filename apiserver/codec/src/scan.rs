@@ -34,7 +34,7 @@ impl<'t> Scanner<'t> {
     }
 
     pub fn expected(&self, expected: &'static str) -> Error {
-        Error { at: self.position, expected }
+        Error { offset: self.position, expected }
     }
 
     /// The first byte of the next token; zero at the end.

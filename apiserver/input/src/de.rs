@@ -1,7 +1,7 @@
 //! Deserializes a [`Node`] into a typed configuration.
 //!
-//! A string field takes any scalar as written, so the password `0123` stays `0123`. A null field counts as absent, as in
-//! Kubernetes.
+//! A string field takes any scalar as written, so the password `0123` stays `0123`. A null field counts as absent, as
+//! in Kubernetes.
 
 use std::{fmt::Display, iter::Enumerate, slice::Iter};
 

@@ -132,8 +132,8 @@ impl Node {
         matches.min_by_key(|(.., rest)| rest.len())
     }
 
-    /// Converts to the JSON that kubectl sends for this YAML, except that keys stay as written. kubectl turns the keys `y`
-    /// and `on` into "true", which would rename them in objects that are already stored.
+    /// Converts to the JSON that kubectl sends for this YAML, except that keys stay as written. kubectl turns the keys
+    /// `y` and `on` into "true", which would rename them in objects that are already stored.
     pub fn to_value(&self) -> Result<Value, Error> {
         self.to_value_with(Numbers::Kubectl)
     }

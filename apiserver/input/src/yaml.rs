@@ -50,6 +50,7 @@ fn single_document(mut documents: Vec<Node>) -> Result<Node, Error> {
     }
 }
 
+/// Returns the documents that are not empty, and the error for the first duplicate key, if any.
 fn parse(text: &str) -> Result<(Vec<Node>, Option<Error>), Error> {
     if let Some(offset) = text.find('\0') {
         return Err(Cause::Encoding.at_line(text::last_line(&text.as_bytes()[..offset])));
@@ -64,17 +65,17 @@ fn parse(text: &str) -> Result<(Vec<Node>, Option<Error>), Error> {
         text: &text,
         parser: Parser::new_from_str_with_options(&text, options),
         anchors: HashMap::new(),
-        aliased: Size::default(),
-        nodes: 0,
-        duplicate: None,
+        alias_expansion: Size::default(),
+        node_count: 0,
+        first_duplicate_key: None,
     };
     let mut documents = Vec::new();
     loop {
         match builder.next()? {
-            (Event::StreamEnd, _) => return Ok((documents, builder.duplicate)),
+            (Event::StreamEnd, _) => return Ok((documents, builder.first_duplicate_key)),
             (Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd, _) => {
                 builder.anchors.clear();
-                builder.nodes = 0;
+                builder.node_count = 0;
             }
             (event, line) => documents.extend(Some(builder.node(event, line, 0)?.0).filter(|node| !node.is_null())),
         }
@@ -104,10 +105,10 @@ struct Builder<'a> {
     parser: Parser<'a, StrInput<'a>>,
     /// Complete nodes only, so an alias inside its own anchor is not found.
     anchors: HashMap<usize, (Node, Size)>,
-    aliased: Size,
-    /// In the current document.
-    nodes: usize,
-    duplicate: Option<Error>,
+    alias_expansion: Size,
+    /// The nodes built so far in the current document.
+    node_count: usize,
+    first_duplicate_key: Option<Error>,
 }
 
 impl<'a> Builder<'a> {
@@ -121,8 +122,8 @@ impl<'a> Builder<'a> {
 
     /// Builds the node that starts with `event`, inside `depth` maps and lists.
     fn node(&mut self, event: Event<'a>, line: usize, depth: usize) -> Result<(Node, Size), Error> {
-        self.nodes += 1;
-        if self.nodes > MAX_NODES {
+        self.node_count += 1;
+        if self.node_count > MAX_NODES {
             return Err(Cause::TooManyNodes(MAX_NODES).at_line(line));
         }
         let (anchor, (content, size)) = match event {
@@ -145,8 +146,8 @@ impl<'a> Builder<'a> {
 
     fn alias(&mut self, anchor: usize, depth: usize) -> Result<(Node, Size), Cause> {
         let (node, size) = self.anchors.get(&anchor).cloned().ok_or(Cause::Invalid("an alias refers to itself"))?;
-        self.aliased.add(size);
-        if self.aliased.nodes > MAX_ALIASED_NODES || self.aliased.bytes > MAX_ALIASED_BYTES {
+        self.alias_expansion.add(size);
+        if self.alias_expansion.nodes > MAX_ALIASED_NODES || self.alias_expansion.bytes > MAX_ALIASED_BYTES {
             return Err(Cause::ExcessiveAliasing);
         }
         if depth + size.depth > MAX_DEPTH { Err(Cause::TooDeep(MAX_DEPTH)) } else { Ok((node, size)) }
@@ -210,7 +211,7 @@ impl<'a> Builder<'a> {
                 continue;
             };
             let first_line = earlier.0.line;
-            self.duplicate
+            self.first_duplicate_key
                 .get_or_insert_with(|| Cause::DuplicateKey { key: key.redacted_key(), first_line }.at_line(key.line));
             *earlier = entry.clone();
         }

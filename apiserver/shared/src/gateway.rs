@@ -26,7 +26,7 @@ use tokio::{
 const EVENT_BUFFER: usize = 256;
 
 /// Returns the plural names of the Gateway API resources that the server serves.
-pub async fn served(client: &Client) -> Result<Vec<&'static str>> {
+pub async fn served_resources(client: &Client) -> Result<Vec<&'static str>> {
     let mut served = Vec::new();
     for version in ["v1", "v1beta1"] {
         let url = format!("/apis/{GROUP}/{version}");
@@ -85,7 +85,7 @@ impl GatewayCache {
 
 async fn publish_snapshots(
     mut receiver: mpsc::Receiver<(Arc<Kind>, MetadataEvent<Value>)>,
-    kinds: usize,
+    kind_count: usize,
     publisher: watch::Sender<Option<Arc<Objects>>>,
 ) {
     let mut objects = Objects::new();
@@ -93,7 +93,7 @@ async fn publish_snapshots(
     // Publish one snapshot per batch of events.
     while receiver.recv_many(&mut batch, EVENT_BUFFER).await > 0 {
         batch.drain(..).for_each(|(kind, event)| apply_event(&mut objects, &kind, event));
-        if objects.len() == kinds {
+        if objects.len() == kind_count {
             publisher.send_replace(Some(Arc::new(objects.clone())));
         }
     }

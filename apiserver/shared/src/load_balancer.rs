@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 
 /// The Service condition whose message lists, comma-separated, the addresses allocated from the pool. Nodes announce
 /// only these; the others belong to nodes or to another load balancer.
-pub const FROM_POOL: &str = "minik8s.io/FromPool";
+pub const FROM_POOL_CONDITION: &str = "minik8s.io/FromPool";
 
 const EXCLUDE_FROM_LOAD_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
@@ -58,6 +58,7 @@ pub fn exceeds_rule_limit(service: &Service, ranges: &SourceRanges<'_>) -> bool 
         || (ingress_ip_count.max(1) * ports).saturating_mul(ranges.valid.len()) > MAX_SOURCE_RANGE_COPIES
 }
 
+/// Whether the built-in load balancer is responsible for a Service.
 pub fn is_managed(service: &Service) -> bool {
     let Some(spec) = &service.spec else { return false };
     // A `loadBalancerClass` selects another implementation.
@@ -85,7 +86,7 @@ pub fn ingress_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
 /// Returns the ingress addresses that were allocated from the pool.
 pub fn pool_ips(service: &Service) -> BTreeSet<IpAddr> {
     let conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let pool_conditions = conditions.filter(|it| it.type_ == FROM_POOL && is_managed(service));
+    let pool_conditions = conditions.filter(|it| it.type_ == FROM_POOL_CONDITION && is_managed(service));
     let listed = pool_conditions.flat_map(|condition| condition.message.split(',')).filter_map(|ip| ip.parse().ok());
     listed.filter(|listed| ingress_ips(service).any(|ip| ip == *listed)).collect()
 }

@@ -154,7 +154,7 @@ impl Rule<'_> {
 /// A peer that selects pods.
 pub struct PeerSelector<'p> {
     /// The value of [`PEER`].
-    pub peer: String,
+    pub peer_id: String,
     /// `None` means the policy's namespace.
     pub namespaces: Option<Selector>,
     pub pods: Selector,
@@ -168,13 +168,13 @@ impl PeerSelector<'_> {
         policy_namespace: &str,
         namespace: &str,
         namespace_labels: Option<&Labels>,
-        pod: Option<&Labels>,
+        pod_labels: Option<&Labels>,
     ) -> bool {
         let namespace_matches = match &self.namespaces {
             None => namespace == policy_namespace,
             Some(selector) => selector.matches(namespace_labels),
         };
-        namespace_matches && self.pods.matches(pod)
+        namespace_matches && self.pods.matches(pod_labels)
     }
 }
 
@@ -182,7 +182,7 @@ pub fn peer_selectors<'p>(policy: &'p NetworkPolicy) -> Vec<PeerSelector<'p>> {
     let everything = Selector::everything;
     let mut selectors = Vec::new();
     let mut add = |peer_selector: PeerSelector<'p>| {
-        if !selectors.iter().any(|candidate: &PeerSelector<'_>| candidate.peer == peer_selector.peer) {
+        if !selectors.iter().any(|candidate: &PeerSelector<'_>| candidate.peer_id == peer_selector.peer_id) {
             selectors.push(peer_selector);
         }
     };
@@ -194,11 +194,11 @@ pub fn peer_selectors<'p>(policy: &'p NetworkPolicy) -> Vec<PeerSelector<'p>> {
         };
         if rule.peers.is_empty() && !ports.is_empty() {
             let (peer, namespaces, pods) = (rule.peer_id(0), Some(everything()), everything());
-            add(PeerSelector { peer, namespaces, pods, ports: ports.clone() });
+            add(PeerSelector { peer_id: peer, namespaces, pods, ports: ports.clone() });
         }
         for (index, peer) in rule.peers.iter().enumerate().filter(|(_, peer)| peer.ip_block.is_none()) {
             add(PeerSelector {
-                peer: rule.peer_id(index),
+                peer_id: rule.peer_id(index),
                 namespaces: peer.namespace_selector.as_ref().map(Selector::from_typed),
                 pods: peer.pod_selector.as_ref().map_or_else(everything, Selector::from_typed),
                 ports: ports.clone(),
@@ -231,7 +231,7 @@ mod tests {
         };
         let selectors: Vec<(String, [bool; 4], Vec<PortName<'_>>)> = peer_selectors(&policy)
             .iter()
-            .map(|peer_selector| (peer_selector.peer.clone(), found(peer_selector), peer_selector.ports.clone()))
+            .map(|peer_selector| (peer_selector.peer_id.clone(), found(peer_selector), peer_selector.ports.clone()))
             .collect();
         let want = [
             // These values must stay stable across versions.

@@ -13,9 +13,9 @@ use k8s_openapi::{
 };
 
 /// The finalizer that keeps a claim while its devices are allocated.
-pub const DELETE_PROTECTION: &str = "resource.kubernetes.io/delete-protection";
+pub const DELETE_PROTECTION_FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 /// The annotation on a generated claim that names its entry in the pod's `resourceClaims`.
-pub const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
+pub const POD_CLAIM_NAME_ANNOTATION: &str = "resource.kubernetes.io/pod-claim-name";
 /// The limit on `status.reservedFor`.
 pub const MAX_CONSUMERS: usize = 256;
 
@@ -73,7 +73,7 @@ pub fn rule_selects(rule: &DeviceTaintRule, device: [&str; 3]) -> bool {
 /// Whether a taint prevents new pods from using a device.
 pub fn blocks_scheduling(taint: &DeviceTaint, tolerations: &[DeviceToleration], now: Timestamp) -> bool {
     matches!(&*taint.effect, "NoSchedule" | NO_EXECUTE)
-        && (!tolerations.iter().any(|toleration_entry| tolerates(toleration_entry, taint))
+        && (!tolerations.iter().any(|toleration| tolerates(toleration, taint))
             // A pod whose toleration has expired would be evicted at once.
             || eviction_time(taint, tolerations, now).is_some_and(|end| end <= now))
 }
@@ -83,8 +83,8 @@ pub fn eviction_time(taint: &DeviceTaint, tolerations: &[DeviceToleration], now:
     let tolerated = || {
         tolerations
             .iter()
-            .filter(|toleration_entry| tolerates(toleration_entry, taint))
-            .map(|toleration_entry| toleration_entry.toleration_seconds)
+            .filter(|toleration| tolerates(toleration, taint))
+            .map(|toleration| toleration.toleration_seconds)
     };
     if taint.effect != NO_EXECUTE || tolerated().any(|seconds| seconds.is_none()) {
         return None;
@@ -126,8 +126,12 @@ mod tests {
         ] {
             let taint = json!({"key": "k", "value": "v", "effect": effect, "timeAdded": "1970-01-01T00:01:40Z"});
             let taint = from_value(taint).expect("a taint");
-            let tolerated: Vec<DeviceToleration> = from_value(tolerations.clone()).expect("tolerations");
-            assert_eq!(blocks_scheduling(&taint, &tolerated, second(110)), is_blocked, "{effect} {tolerations}");
+            let parsed_tolerations: Vec<DeviceToleration> = from_value(tolerations.clone()).expect("tolerations");
+            assert_eq!(
+                blocks_scheduling(&taint, &parsed_tolerations, second(110)),
+                is_blocked,
+                "{effect} {tolerations}"
+            );
         }
     }
 }

@@ -54,21 +54,21 @@ impl Resources {
     /// Returns a pod's requests for scoring, with defaults for containers that set none.
     pub fn non_zero_requests(pod: &Pod) -> Compute {
         let pod_level = pod.spec.as_ref().and_then(|spec| spec.resources.as_deref());
-        let used = Resources::sum_containers(pod, |resources| {
+        let requested = Resources::sum_containers(pod, |resources| {
             let is_set = |name: &str| {
                 let mut lists = [pod_level, resources].into_iter().filter_map(|resources| resources?.requests.as_ref());
                 lists.any(|list| list.contains_key(name))
             };
-            let mut used = requests(resources);
+            let mut requested = requests(resources);
             if !is_set("cpu") {
-                used.milli_cpu = NON_ZERO_DEFAULTS.milli_cpu;
+                requested.milli_cpu = NON_ZERO_DEFAULTS.milli_cpu;
             }
             if !is_set("memory") {
-                used.memory = NON_ZERO_DEFAULTS.memory;
+                requested.memory = NON_ZERO_DEFAULTS.memory;
             }
-            used
+            requested
         });
-        Compute { milli_cpu: used.milli_cpu, memory: used.memory }
+        Compute { milli_cpu: requested.milli_cpu, memory: requested.memory }
     }
 
     /// Sums a pod's resources, with `per_container` giving the amount of each container.

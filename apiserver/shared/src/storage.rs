@@ -25,10 +25,10 @@ use sha2::{Digest, Sha256};
 use crate::resources;
 
 /// The annotation with the node that the scheduler chose for a `WaitForFirstConsumer` claim.
-pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+pub const SELECTED_NODE_ANNOTATION: &str = "volume.kubernetes.io/selected-node";
 
 /// The annotation that names the provisioner of a volume.
-pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+pub const PROVISIONED_BY_ANNOTATION: &str = "pv.kubernetes.io/provisioned-by";
 
 /// Returns the volume that a claim is bound or pre-bound to.
 pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
@@ -88,7 +88,7 @@ pub fn claim_ref(volume: &PersistentVolume) -> Option<Key> {
 }
 
 /// Indexes volumes by `claimRef`, or by storage class if they have none.
-const BY_CLAIM_OR_CLASS: &str = "taker";
+const BY_CLAIM_OR_CLASS: &str = "claim-or-class";
 
 /// Adds the index that [`claimed_by`] and [`candidates_for`] need.
 pub fn add_volume_index(volumes: &CheckedCache<PersistentVolume>) {
@@ -134,8 +134,8 @@ pub fn unique_volume_name(driver: &str, handle: &str) -> String {
     format!("kubernetes.io/csi/{driver}^{handle}")
 }
 
-/// Whether a volume is Released and its data is to be deleted. The phase lags behind an edit of the `claimRef`, so the API
-/// server checks that the claim is gone before a node may delete the volume.
+/// Whether a volume is Released and its data is to be deleted. The phase lags behind an edit of the `claimRef`, so the
+/// API server checks that the claim is gone before a node may delete the volume.
 pub fn is_reclaimable(volume: &PersistentVolume) -> bool {
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
     let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
@@ -159,10 +159,10 @@ const TOPOLOGY_LABELS: [(&str, &str); 4] = [
 
 /// Whether a volume's zone and region labels match a node's (the VolumeZone filter). Multiple zones are separated by
 /// `__`.
-pub fn is_in_zone(volume: &PersistentVolume, node: &Labels) -> bool {
-    TOPOLOGY_LABELS.iter().all(|(label, _)| !node.contains_key(*label))
+pub fn is_in_zone(volume: &PersistentVolume, node_labels: &Labels) -> bool {
+    TOPOLOGY_LABELS.iter().all(|(label, _)| !node_labels.contains_key(*label))
         || TOPOLOGY_LABELS.iter().all(|(label, current)| {
-            let node_value = node.get(*label).or_else(|| node.get(*current));
+            let node_value = node_labels.get(*label).or_else(|| node_labels.get(*current));
             object::label(volume, label).is_none_or(|zones| {
                 node_value.is_some_and(|node_value| zones.split("__").any(|zone_name| zone_name == node_value))
             })
@@ -170,13 +170,13 @@ pub fn is_in_zone(volume: &PersistentVolume, node: &Labels) -> bool {
 }
 
 /// Returns the `storage` quantity of a capacity or request, in bytes.
-pub fn bytes(amounts: Option<&BTreeMap<String, Quantity>>) -> i64 {
+pub fn storage_bytes(amounts: Option<&BTreeMap<String, Quantity>>) -> i64 {
     amounts.and_then(|amounts| amounts.get("storage")).map_or(0, |amount| resources::parse(amount).units())
 }
 
 /// Returns a volume's capacity in bytes.
-pub fn size(volume: &PersistentVolume) -> i64 {
-    bytes(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()))
+pub fn capacity_bytes(volume: &PersistentVolume) -> i64 {
+    storage_bytes(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()))
 }
 
 /// Whether a volume can bind to a claim: it is not reserved for another, and satisfies the request.
@@ -188,7 +188,8 @@ pub fn fits(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
             && reference.uid.as_deref().is_none_or(|uid| uid.is_empty() || uid == object::uid(claim))
     };
     let mode = |mode: &Option<String>| mode.as_deref().unwrap_or("Filesystem").to_owned();
-    let is_large_enough = || size(volume) >= bytes(claim_spec.resources.as_ref().and_then(|r| r.requests.as_ref()));
+    let is_large_enough =
+        || capacity_bytes(volume) >= storage_bytes(claim_spec.resources.as_ref().and_then(|r| r.requests.as_ref()));
     let satisfies_claim = || {
         let modes = |modes: &Option<Vec<String>>| modes.clone().unwrap_or_default();
         let selector = claim_spec.selector.as_ref().map_or(Selector::everything(), Selector::from_typed);

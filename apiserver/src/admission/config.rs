@@ -196,12 +196,12 @@ mod tests {
         Plugins::read(&text)
     }
 
-    fn events(limits: &str) -> String {
+    fn event_rate_limit_plugin(limits: &str) -> String {
         let type_meta = "apiVersion: eventratelimit.admission.k8s.io/v1alpha1, kind: Configuration";
         format!("{{name: EventRateLimit, configuration: {{{type_meta}, limits: [{limits}]}}}}")
     }
 
-    fn pods(fields: &str) -> String {
+    fn pod_security_plugin(fields: &str) -> String {
         let type_meta = "apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration";
         format!("{{name: PodSecurity, configuration: {{{type_meta}, {fields}}}}}")
     }
@@ -209,21 +209,21 @@ mod tests {
     #[test]
     fn errors_name_the_invalid_field() {
         assert!(read("").is_ok() && read("{name: PodSecurity}").is_ok());
-        assert!(read(&events("{type: Server, qps: 1, burst: 2}")).is_ok());
+        assert!(read(&event_rate_limit_plugin("{type: Server, qps: 1, burst: 2}")).is_ok());
         for (plugins, want) in [
             ("{name: ImagePolicyWebhook, path: x}", "plugins[0]: ImagePolicyWebhook: "),
             ("{name: EventRateLimit}", "plugins[0]: EventRateLimit: "),
             ("{name: EventRateLimit, path: /none}", "/none: "),
             ("{name: PodSecurity}, {name: PodSecurity}", "plugins[1].name: "),
-            (&*events(""), "limits: "),
-            (&*events("{type: Pod, qps: 1, burst: 2}"), "limits[0].type: must be one of "),
-            (&*events("{type: User, qps: 0, burst: 2}"), "limits[0].qps: "),
-            (&*events("{type: User, qps: 1, burst: 0}"), "limits[0].burst: "),
-            (&*events("{type: User, qps: 1, burst: 1, cacheSize: -1}"), "limits[0].cacheSize: "),
-            (&*pods("defaults: {enforce: strict}"), "defaults.enforce: "),
-            (&*pods("defaults: {audit-version: '1.30'}"), "defaults.audit-version: "),
-            (&*pods("exemptions: {namespaces: [a, B]}"), "exemptions.namespaces[1]: "),
-            (&*pods("exemption: {}"), "exemption"),
+            (&*event_rate_limit_plugin(""), "limits: "),
+            (&*event_rate_limit_plugin("{type: Pod, qps: 1, burst: 2}"), "limits[0].type: must be one of "),
+            (&*event_rate_limit_plugin("{type: User, qps: 0, burst: 2}"), "limits[0].qps: "),
+            (&*event_rate_limit_plugin("{type: User, qps: 1, burst: 0}"), "limits[0].burst: "),
+            (&*event_rate_limit_plugin("{type: User, qps: 1, burst: 1, cacheSize: -1}"), "limits[0].cacheSize: "),
+            (&*pod_security_plugin("defaults: {enforce: strict}"), "defaults.enforce: "),
+            (&*pod_security_plugin("defaults: {audit-version: '1.30'}"), "defaults.audit-version: "),
+            (&*pod_security_plugin("exemptions: {namespaces: [a, B]}"), "exemptions.namespaces[1]: "),
+            (&*pod_security_plugin("exemption: {}"), "exemption"),
         ] {
             let error = read(plugins).err().unwrap_or_default();
             assert!(error.contains(want), "{plugins}: {error}");
@@ -239,7 +239,7 @@ mod tests {
             "apiVersion: {}/v1\nkind: AdmissionConfiguration\nplugins: [{{name: EventRateLimit, path: events.yaml}}]",
             reloadable_file::GROUP
         );
-        let read = Plugins::read_in(&text, dir.path()).unwrap();
-        assert_eq!(read.files(), [dir.path().join("events.yaml")]);
+        let plugins = Plugins::read_in(&text, dir.path()).unwrap();
+        assert_eq!(plugins.files(), [dir.path().join("events.yaml")]);
     }
 }

@@ -257,9 +257,9 @@ async fn run_mutating(app: &App, change: &mut Change<'_>, matched: MatchedAdmiss
         pod::admit(&mut change.new);
     }
     let mut objects = AdmissionObjects::new(&app.storage, matched.phase, change)?;
-    let (changes, warnings) = matched.run_mutators(app, &request, &mut objects).await?;
+    let (mutation_count, warnings) = matched.run_mutators(app, &request, &mut objects).await?;
     change.warnings.extend(warnings);
-    if changes == 0 {
+    if mutation_count == 0 {
         return Ok(());
     }
     change.new = objects.object;
@@ -405,10 +405,10 @@ impl MatchedAdmission {
         let mutators: Vec<Mutator> = self.policies.into_iter().map(Mutator::Policy).chain(hooks).collect();
         let mut all_warnings = Vec::new();
         // The mutation count at each mutator's last invocation.
-        let (mut changes, mut seen_changes) = (0, vec![0; mutators.len()]);
+        let (mut mutation_count, mut mutations_seen) = (0, vec![0; mutators.len()]);
         for is_reinvocation in [false, true] {
-            for (index, (mutator, seen_changes)) in mutators.iter().zip(&mut seen_changes).enumerate() {
-                if is_reinvocation && (!mutator.reinvokes() || *seen_changes == changes) {
+            for (index, (mutator, mutations_seen)) in mutators.iter().zip(&mut mutations_seen).enumerate() {
+                if is_reinvocation && (!mutator.reinvokes() || *mutations_seen == mutation_count) {
                     continue;
                 }
                 let (patched, warnings) = match mutator {
@@ -436,12 +436,12 @@ impl MatchedAdmission {
                         audit::annotate(|| Some((key(), json!({"webhook": hook.name, "mutated": true}).to_string())));
                     }
                     objects.object = patched;
-                    changes += 1;
+                    mutation_count += 1;
                 }
-                *seen_changes = changes;
+                *mutations_seen = mutation_count;
             }
         }
-        Ok((changes, all_warnings))
+        Ok((mutation_count, all_warnings))
     }
 
     /// Runs the validators. Returns their warnings, or the first denial.
@@ -553,19 +553,19 @@ async fn call(
     uid: &str,
 ) -> Result<WebhookVerdict, String> {
     let started = clock::instant();
-    let response = webhook::call(egress, &hook.client, &hook.review(review_request), hook.timeout).await;
+    let response = webhook::call(egress, &hook.client_config, &hook.review(review_request), hook.timeout).await;
     let outcome = response.map_err(|detail| format!("failed to call webhook: {detail}")).and_then(|response| {
         let body = hook.parse_response(phase, &response, uid);
         let body = body.map_err(|detail| format!("received invalid webhook response: {detail}"))?;
         hook.annotations(&response).for_each(|annotation| audit::annotate(|| Some(annotation)));
         Ok(body)
     });
-    let call = WebhookLabels {
+    let labels = WebhookLabels {
         name: hook.name.clone(),
         phase: if phase == Phase::Mutating { "admit" } else { "validating" },
         operation: request.operation.to_owned(),
         is_rejected: outcome.as_ref().map_or(hook.fail_closed, |body| matches!(body, WebhookVerdict::Denied(_))),
     };
-    metrics.webhooks.count(call, clock::instant() - started);
+    metrics.webhooks.count(labels, clock::instant() - started);
     outcome
 }

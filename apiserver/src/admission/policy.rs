@@ -128,10 +128,10 @@ impl Validation {
 #[derive(Debug)]
 pub struct Binding {
     name: String,
-    policy: String,
+    policy_name: String,
     match_resources: Option<MatchResources>,
     /// `paramRef`.
-    pub params: Value,
+    pub param_ref: Value,
     actions: Vec<String>,
 }
 
@@ -141,9 +141,9 @@ impl Binding {
         let actions = items(spec, "validationActions").iter().filter_map(Value::as_str);
         Binding {
             name: owned_name(binding),
-            policy: str_field(spec, "policyName").to_owned(),
+            policy_name: str_field(spec, "policyName").to_owned(),
             match_resources: spec.get("matchResources").filter(|json| json.is_object()).map(MatchResources::read),
-            params: spec["paramRef"].clone(),
+            param_ref: spec["paramRef"].clone(),
             actions: actions.map(str::to_owned).collect(),
         }
     }
@@ -178,9 +178,9 @@ pub struct BoundPolicy {
 impl BoundPolicy {
     /// Whether the selectors of both policy and binding match.
     pub fn selects(&self, namespace: Option<&Value>, objects: [&Value; 2]) -> bool {
-        let bound = self.binding.match_resources.as_ref();
+        let binding_resources = self.binding.match_resources.as_ref();
         self.policy.match_resources.selects(namespace, objects)
-            && bound.is_none_or(|candidate| candidate.selects(namespace, objects))
+            && binding_resources.is_none_or(|candidate| candidate.selects(namespace, objects))
     }
 
     pub fn reinvokes(&self) -> bool {
@@ -327,7 +327,7 @@ impl Policies {
             return Vec::new();
         }
         let bound = |(_, binding): &(u64, Arc<Binding>)| {
-            let (_, policy) = self.policies.get(&(phase, binding.policy.clone()))?;
+            let (_, policy) = self.policies.get(&(phase, binding.policy_name.clone()))?;
             let kind = policy.match_resources.matching_kind(catalog, request)?;
             // A binding without rules matches whatever the policy matches.
             let narrowed = binding.match_resources.as_ref().filter(|match_resources| !match_resources.rules.is_empty());
@@ -354,7 +354,7 @@ mod tests {
         let policy = |spec: Value| {
             Arc::new(Policy::read(Phase::Validating, &json!({"metadata": {"name": "few"}, "spec": spec})))
         };
-        let bound = |actions: Value| {
+        let binding = |actions: Value| {
             Arc::new(Binding::read(
                 &json!({"metadata": {"name": "here"}, "spec": {"policyName": "few", "validationActions": actions}}),
             ))
@@ -362,7 +362,7 @@ mod tests {
         let (object, request) = (json!({"spec": {"replicas": 7}}), json!({"operation": "CREATE"}));
         let findings_of = |spec: Value, actions: Value| {
             let kind = api::catalog::core("pods").clone();
-            let bound_policy = BoundPolicy { policy: policy(spec), binding: bound(actions), kind };
+            let bound_policy = BoundPolicy { policy: policy(spec), binding: binding(actions), kind };
             bound_policy.findings(Activation::new([("object", &object), ("request", &request)]))
         };
         let replica_limit = |extra_fields: Value| {

@@ -25,7 +25,7 @@ const MAX_ANNOTATIONS: usize = 64;
 pub struct AdmissionWebhook {
     pub name: String,
     /// `clientConfig`.
-    pub client: Value,
+    pub client_config: Value,
     pub timeout: Duration,
     pub match_resources: MatchResources,
     pub conditions: MatchConditions,
@@ -43,7 +43,7 @@ impl AdmissionWebhook {
         let mut supported = items(json, "admissionReviewVersions").iter().filter_map(Value::as_str);
         AdmissionWebhook {
             name: str_field(json, "name").to_owned(),
-            client: json["clientConfig"].clone(),
+            client_config: json["clientConfig"].clone(),
             timeout: Duration::from_secs(json["timeoutSeconds"].as_u64().unwrap_or(10)),
             match_resources: MatchResources::read(json),
             conditions: MatchConditions::read(json),
@@ -114,11 +114,11 @@ impl AdmissionWebhook {
     }
 
     fn denial(&self, json: &Value) -> Status {
-        let outcome = format!("admission webhook {:?} denied the request", self.name);
+        let prefix = format!("admission webhook {:?} denied the request", self.name);
         let reason = str_field(json, "reason");
         let message = match (str_field(json, "message"), reason) {
-            ("", "") => format!("{outcome} without explanation"),
-            ("", detail) | (detail, _) => format!("{outcome}: {detail}"),
+            ("", "") => format!("{prefix} without explanation"),
+            ("", detail) | (detail, _) => format!("{prefix}: {detail}"),
         };
         let code = json["code"].as_u64().and_then(|code| u16::try_from(code).ok()).filter(|code| *code >= 400);
         let reason = serde_json::from_value(json["reason"].clone()).unwrap_or(Reason::Unknown);
@@ -148,6 +148,7 @@ pub enum WebhookVerdict {
 #[derive(Debug, Default)]
 pub struct AdmissionWebhooks(BTreeMap<(Phase, String), Configuration>);
 
+/// The revision of a webhook configuration, and its webhooks.
 type Configuration = (u64, Vec<Arc<AdmissionWebhook>>);
 
 const KINDS: [(Phase, &str); 2] =

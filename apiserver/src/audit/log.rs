@@ -53,7 +53,7 @@ impl Log {
         })?;
         let (sender, mut lines) = mpsc::channel::<Message>(QUEUE_LEN);
         let write = move || {
-            let mut is_broken = false;
+            let mut is_failing = false;
             while let Some(message) = lines.blocking_recv() {
                 let line = match message {
                     Message::Line(line) => line,
@@ -64,13 +64,13 @@ impl Log {
                     }
                 };
                 match writer.write(line.as_bytes()) {
-                    Err(error) if !is_broken => {
+                    Err(error) if !is_failing => {
                         let path = writer.options.log.display();
                         tracing::error!(%path, %error, "failed to write the audit log; requests are served unaudited");
-                        is_broken = true;
+                        is_failing = true;
                     }
                     Err(_) => {}
-                    Ok(()) => is_broken = false,
+                    Ok(()) => is_failing = false,
                 }
             }
         };
@@ -94,7 +94,7 @@ impl Log {
 struct RotatingFile {
     options: AuditOptions,
     file: Box<dyn Write + Send>,
-    size: u64,
+    size_bytes: u64,
     /// The last line was only partly written.
     is_torn: bool,
 }
@@ -102,16 +102,19 @@ struct RotatingFile {
 impl RotatingFile {
     fn open(options: AuditOptions) -> io::Result<RotatingFile> {
         if options.log == Path::new("-") {
-            return Ok(RotatingFile { options, file: Box::new(io::stdout()), size: 0, is_torn: false });
+            return Ok(RotatingFile { options, file: Box::new(io::stdout()), size_bytes: 0, is_torn: false });
         }
         let file = OpenOptions::new().append(true).create(true).mode(0o600).open(&options.log)?;
         let size = file.metadata()?.len();
-        Ok(RotatingFile { options, file: Box::new(file), size, is_torn: false })
+        Ok(RotatingFile { options, file: Box::new(file), size_bytes: size, is_torn: false })
     }
 
     fn write(&mut self, line: &[u8]) -> io::Result<()> {
         let length = line.len() as u64;
-        if self.size > 0 && self.size + length > self.options.max_bytes && self.options.log != Path::new("-") {
+        if self.size_bytes > 0
+            && self.size_bytes + length > self.options.max_bytes
+            && self.options.log != Path::new("-")
+        {
             self.rotate()?;
         }
         if self.is_torn {
@@ -120,7 +123,7 @@ impl RotatingFile {
         self.is_torn = true;
         self.file.write_all(line)?;
         self.is_torn = false;
-        self.size += length;
+        self.size_bytes += length;
         Ok(())
     }
 
@@ -175,7 +178,7 @@ mod tests {
         let (sender, mut written) = mpsc::unbounded_channel();
         let options =
             AuditOptions { policy: PathBuf::new(), log: "-".into(), max_bytes: 8, max_backups: 0, webhook: None };
-        let mut writer = RotatingFile { options, file: Box::new(FlakyDisk(sender, 2)), size: 0, is_torn: false };
+        let mut writer = RotatingFile { options, file: Box::new(FlakyDisk(sender, 2)), size_bytes: 0, is_torn: false };
         assert!(writer.write(b"one\n").is_err());
         writer.write(b"two\n").unwrap();
         writer.write(b"three\n").unwrap();

@@ -115,7 +115,7 @@ impl Policy {
     /// Lists the important requests that are not audited for an ordinary user.
     pub fn unaudited_requests(&self) -> Vec<String> {
         let user = Identity { user: "somebody".into(), groups: vec![AUTHENTICATED.into()], ..Identity::default() };
-        let is_missed = |(verb, group, resource, subresource): &(&str, &str, &str, &str)| {
+        let is_unaudited = |(verb, group, resource, subresource): &(&str, &str, &str, &str)| {
             let (version, namespace, name) = ("v1", "default", "some");
             let attributes = Attributes::Resource { verb, group, version, resource, subresource, namespace, name };
             self.evaluate(&user, &attributes).is_none()
@@ -124,7 +124,7 @@ impl Policy {
             "" => format!("{verb} {resource}"),
             subresource_name => format!("{verb} {resource}/{subresource_name}"),
         };
-        SENSITIVE_REQUESTS.into_iter().filter(is_missed).map(describe).collect()
+        SENSITIVE_REQUESTS.into_iter().filter(is_unaudited).map(describe).collect()
     }
 }
 
@@ -264,8 +264,8 @@ rules:
             assert!(decision.is_none_or(|decision| decision.omitted_stages[0] == Stage::RequestReceived
                 && decision.omits_managed_fields == (decision.level == Level::Metadata)));
         }
-        let missed = ["create pods", "patch deployments", "create services/proxy"];
-        assert_eq!(policy.unaudited_requests(), missed);
+        let unaudited = ["create pods", "patch deployments", "create services/proxy"];
+        assert_eq!(policy.unaudited_requests(), unaudited);
         let broken = "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n- {level: Metadata, namespaces: [a], nonResourceURLs: [/]}";
         assert!(Policy::read(broken).is_err_and(|error| error.starts_with("rules[0].nonResourceURLs")));
         assert!(Policy::read("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n- {level: All}").is_err());

@@ -26,8 +26,9 @@ use crate::util::{
 /// Buffer limits; the event count matches kube-apiserver's.
 const MAX_BUFFERED_EVENTS: usize = 10_000;
 const MAX_BUFFERED_BYTES: usize = 64 << 20;
-/// Batch limits in events and bytes, and how long the first event waits.
+/// A batch's maximum events and bytes.
 const BATCH_LIMITS: (usize, usize) = (400, 8 << 20);
+/// How long the first event of a batch waits for more.
 const BATCH_MAX_WAIT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Retries back off exponentially.
@@ -135,7 +136,7 @@ async fn run(
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Events<'a> {
+struct EventList<'a> {
     kind: &'static str,
     api_version: &'static str,
     metadata: Map<String, Value>,
@@ -144,7 +145,7 @@ struct Events<'a> {
 
 async fn send_batch(config: &Reloadable<AuditWebhookConfig>, batch: &[String]) {
     let items = batch.iter().filter_map(|line| serde_json::from_str(line).ok()).collect();
-    let events = Events { kind: "EventList", api_version: "audit.k8s.io/v1", metadata: Map::new(), items };
+    let events = EventList { kind: "EventList", api_version: "audit.k8s.io/v1", metadata: Map::new(), items };
     let mut backoff = INITIAL_BACKOFF;
     for attempt in 1..=MAX_ATTEMPTS {
         let config = config.current();

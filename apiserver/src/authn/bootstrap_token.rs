@@ -14,7 +14,7 @@ use crate::{
 };
 
 pub const NAMESPACE: &str = "kube-system";
-const TYPE: &str = "bootstrap.kubernetes.io/token";
+const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 /// The group of every bootstrap token, and the required prefix of extra groups.
 const GROUP: &str = "system:bootstrappers";
 
@@ -42,7 +42,7 @@ impl<'a> BootstrapToken<'a> {
         let data = |key: &str| String::from_utf8(BASE64_STANDARD.decode(str_field(&secret["data"], key)).ok()?).ok();
         let matches = data("token-id")? == self.id && same_secret(self.secret, &data("token-secret")?);
         let is_for_authentication =
-            str_field(secret, "type") == TYPE && data("usage-bootstrap-authentication")? == "true";
+            str_field(secret, "type") == SECRET_TYPE && data("usage-bootstrap-authentication")? == "true";
         let expiration = data("expiration")?;
         let is_unexpired = expiration.is_empty() || time::parse(&expiration).is_some_and(|expiration| now < expiration);
         if !(matches && is_for_authentication && is_unexpired) || meta::deletion_timestamp(secret).is_some() {
@@ -83,7 +83,7 @@ mod tests {
                 Some("system:bootstrappers system:bootstrappers:rack system:authenticated"),
             ),
         ] {
-            let mut secret = json!({"type": TYPE, "data": {}});
+            let mut secret = json!({"type": SECRET_TYPE, "data": {}});
             let fields =
                 [("token-id", token.id), ("token-secret", token.secret), ("usage-bootstrap-authentication", "true")];
             for (key, value) in fields.into_iter().chain([(key, value)]) {

@@ -177,12 +177,12 @@ pub fn address(node: &Value) -> Option<IpAddr> {
 }
 
 /// Names that clients use for the API server or localhost.
-const RESERVED: &[&str] = &["kubernetes", "localhost"];
+const RESERVED_NAMES: &[&str] = &["kubernetes", "localhost"];
 const RESERVED_SUFFIXES: &[&str] = &[".localhost", ".svc", ".cluster.local"];
 
 /// Whether a node certificate for this name could impersonate another host.
 pub fn is_reserved(name: &str) -> bool {
-    RESERVED.contains(&name)
+    RESERVED_NAMES.contains(&name)
         || name.starts_with("kubernetes.default")
         || RESERVED_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
 }

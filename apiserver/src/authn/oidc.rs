@@ -131,7 +131,7 @@ impl Issuer {
         let http = http.map_err(|error| format!("issuer.certificateAuthority: {error}"))?;
         let discovery = match discovery_url.as_str() {
             "" => format!("{}/.well-known/openid-configuration", url.trim_end_matches('/')),
-            config => config.to_owned(),
+            configured => configured.to_owned(),
         };
         Ok(Issuer {
             url: url.clone(),
@@ -200,8 +200,9 @@ pub struct TokenWebhook {
     permits: Semaphore,
 }
 
-/// The request timeout, then the cache TTLs for accepted and rejected tokens.
+/// The timeout of a TokenReview request.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
+/// The cache TTLs for accepted and for rejected tokens.
 const CACHE_TTLS: [Duration; 2] = [Duration::from_secs(120), Duration::from_secs(10)];
 const MAX_CONCURRENT_REVIEWS: usize = 32;
 

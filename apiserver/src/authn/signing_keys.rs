@@ -66,7 +66,7 @@ impl KeyRing {
 
     /// Returns the active signing key.
     pub fn signer(&self, now: i64) -> &TokenKey {
-        &self.signing_keys[self.record.signer(now)].1
+        &self.signing_keys[self.record.signer_index(now)].1
     }
 
     fn get(&self, id: &str) -> Option<&Arc<TokenKey>> {
@@ -195,7 +195,7 @@ impl SigningKeys {
                     let message = format!("there is no key {id:?}: `minik8s signing status` lists the keys");
                     return Err(Status::new(Reason::NotFound, message));
                 }
-                Some(index) if index >= ring.record.signer(now) => {
+                Some(index) if index >= ring.record.signer_index(now) => {
                     let message =
                         "this key is the active or next signing key; replace it first with `minik8s signing rotate`";
                     return Err(Status::bad_request(message));
@@ -220,7 +220,7 @@ impl SigningKeys {
         if expired_ids.is_empty() {
             return Ok(());
         }
-        let needed = self.secrets()?;
+        let needed = self.token_secrets_by_key()?;
         expired_ids.retain(|id| !needed.contains_key(id));
         if !expired_ids.is_empty() && self.replace(&ring, &ring.record.without(&expired_ids)).await? {
             tracing::info!(keys = expired_ids.join(","), "removed expired service account signing keys");
@@ -229,14 +229,14 @@ impl SigningKeys {
     }
 
     /// Lists legacy token Secrets by signing key ID.
-    fn secrets(&self) -> Result<BTreeMap<String, Vec<String>>, Status> {
+    fn token_secrets_by_key(&self) -> Result<BTreeMap<String, Vec<String>>, Status> {
         let (secrets, snapshot) = (core("secrets"), self.store.snapshot());
         let (range, mut found) = (keys::collection(secrets, ""), BTreeMap::<String, Vec<String>>::new());
         for kv in snapshot.range(&range.start, &range.end) {
             // Fail on an unreadable Secret: it might need any key.
             let kv = kv?;
             let secret: Value = serde_json::from_slice(&kv.value).map_err(Status::internal)?;
-            if let Some(key) = signer(&secret) {
+            if let Some(key) = signing_key_id(&secret) {
                 let name = format!("{}/{}", meta::namespace(&secret), meta::name(&secret));
                 found.entry(key).or_default().push(name);
             }
@@ -246,8 +246,8 @@ impl SigningKeys {
 
     /// Reports key status, newest first.
     pub fn describe(&self, now: i64) -> Result<Value, Status> {
-        let (ring, secrets) = (self.ring()?, self.secrets()?);
-        let signer = ring.record.signer(now);
+        let (ring, secrets) = (self.ring()?, self.token_secrets_by_key()?);
+        let signer = ring.record.signer_index(now);
         let key = |(index, key): (usize, &Entry)| {
             json!({
                 "id": key.id,
@@ -291,7 +291,7 @@ fn associated_data(id: &str) -> String {
 }
 
 /// Returns the ID of the key that signed a token Secret.
-fn signer(secret: &Value) -> Option<String> {
+fn signing_key_id(secret: &Value) -> Option<String> {
     if str_field(secret, "type") != LEGACY_TOKEN_TYPE {
         return None;
     }

@@ -152,15 +152,16 @@ impl ConfigFile for Authorizers {
 
 impl Webhook {
     fn read(name: &str, config: &WebhookConfig) -> Result<Webhook, String> {
-        let duration = |field: &str, config: &str| {
-            let nanos = time::duration(config).and_then(|nanos| u64::try_from(nanos).ok()).filter(|nanos| *nanos > 0);
+        let duration = |field: &str, duration_text: &str| {
+            let nanos =
+                time::duration(duration_text).and_then(|nanos| u64::try_from(nanos).ok()).filter(|nanos| *nanos > 0);
             nanos
                 .map(Duration::from_nanos)
-                .ok_or_else(|| format!("{field}: {config:?} is not a positive duration such as 3s"))
+                .ok_or_else(|| format!("{field}: {duration_text:?} is not a positive duration such as 3s"))
         };
-        let ttl = |field: &str, config: &Option<String>, is_cached: Option<bool>, fallback: Duration| match config {
+        let ttl = |field: &str, setting: &Option<String>, is_cached: Option<bool>, fallback: Duration| match setting {
             _ if is_cached == Some(false) => Ok(Duration::ZERO),
-            Some(config) => duration(field, config),
+            Some(ttl_text) => duration(field, ttl_text),
             None => Ok(fallback),
         };
         if config.subject_access_review_version != "v1" {

@@ -30,7 +30,7 @@ pub async fn impersonate(
 }
 
 /// Parses a valid service account user name into namespace and name.
-fn account(user: &str) -> Option<(&str, &str)> {
+fn parse_service_account(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user.strip_prefix("system:serviceaccount:")?.split_once(':')?;
     let is_valid = names::dns1123_label(namespace).is_empty() && names::dns1123_subdomain(name).is_empty();
     is_valid.then_some((namespace, name))
@@ -67,7 +67,7 @@ fn parse_headers(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
 
 /// Lists what the caller must be authorized for to impersonate `target`.
 fn required_permissions(target: &Identity) -> Vec<Attributes<'_>> {
-    let user = match account(&target.user) {
+    let user = match parse_service_account(&target.user) {
         Some((namespace, name)) => Impersonated { resource: "serviceaccounts", namespace, name, ..Default::default() },
         None => Impersonated { resource: "users", name: &target.user, ..Default::default() },
     };
@@ -99,7 +99,7 @@ impl<'a> Impersonated<'a> {
 
 /// Adds the groups that such a user always has.
 fn with_implicit_groups(mut target: Identity) -> Identity {
-    if let Some((namespace, _)) = account(&target.user)
+    if let Some((namespace, _)) = parse_service_account(&target.user)
         && target.groups.is_empty()
     {
         target.groups = vec![SERVICE_ACCOUNTS.to_owned(), format!("{SERVICE_ACCOUNTS}:{namespace}")];
@@ -145,7 +145,7 @@ mod tests {
         ];
         assert_eq!(required_permissions(&target), expected);
         assert_eq!(with_implicit_groups(target).groups, ["g", AUTHENTICATED]);
-        assert_eq!(account("system:serviceaccount:A_:b"), None);
+        assert_eq!(parse_service_account("system:serviceaccount:A_:b"), None);
         let service_account = Identity { user: "system:serviceaccount:n:a".into(), ..Identity::default() };
         assert_eq!(required_permissions(&service_account), [permission("", "serviceaccounts", "", "n", "a")]);
         assert_eq!(

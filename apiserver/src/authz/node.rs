@@ -61,7 +61,7 @@ impl Verdict {
 }
 
 /// Resources that every node may read in full, for services, DNS and the pod network.
-const NODE_READS: &[&str] = &[
+const NODE_READABLE_RESOURCES: &[&str] = &[
     "services",
     "endpoints",
     "endpointslices.discovery.k8s.io",
@@ -139,7 +139,7 @@ fn authorize_node(node: &str, target: &RequestInfo, query: &Query) -> Verdict {
     use Verb::{Create, Delete, Get, List, Patch, Update, Watch};
     let resource = target.kind.resource();
     match (resource.as_str(), target.subresource(), target.verb) {
-        (resource, "", Get | List | Watch) if NODE_READS.contains(&resource) => Verdict::Allow,
+        (resource, "", Get | List | Watch) if NODE_READABLE_RESOURCES.contains(&resource) => Verdict::Allow,
         (_, "", Get | List | Watch) if target.kind.group == gateway::GROUP => Verdict::Allow,
         ("nodes", "", Create) => Verdict::Allow,
         ("nodes", "" | "status", Get | Update | Patch) => Verdict::allow_if(may_act_for(node, &target.name)),
@@ -183,10 +183,10 @@ fn own_pods(node: &str, target: &RequestInfo, query: &Query) -> Verdict {
     if !target.name.is_empty() {
         return Verdict::IfPodOnNode(node.to_owned());
     }
-    let fields = fields(query);
+    let fields = field_selector(query);
     let selects_node = fields.exact("spec.nodeName").is_some_and(|name| may_act_for(node, name));
     let selects_hollow_agent =
-        hollow::agent_of_first_node(node).is_some_and(|agent| fields.exact(hollow::HOLLOW) == Some(agent));
+        hollow::agent_of_first_node(node).is_some_and(|agent| fields.exact(hollow::HOLLOW_AGENT_LABEL) == Some(agent));
     match selects_node || selects_hollow_agent {
         true => Verdict::Allow,
         false => Verdict::Deny("can only list/watch pods with spec.nodeName field selector".to_owned()),
@@ -194,7 +194,7 @@ fn own_pods(node: &str, target: &RequestInfo, query: &Query) -> Verdict {
 }
 
 fn own_slices(node: &str, query: &Query) -> Verdict {
-    match fields(query).exact("spec.nodeName") == Some(node) {
+    match field_selector(query).exact("spec.nodeName") == Some(node) {
         true => Verdict::Allow,
         false => Verdict::Deny("can only list/watch resourceslices with spec.nodeName field selector".to_owned()),
     }
@@ -223,14 +223,14 @@ fn referenced(node: &str, kind: ReferenceKind, target: &RequestInfo, query: &Que
 pub fn name_of<'r>(target: &'r RequestInfo, query: &Query) -> Cow<'r, str> {
     match target.verb {
         Verb::List | Verb::Watch if target.name.is_empty() => {
-            Cow::Owned(fields(query).exact("metadata.name").unwrap_or_default().to_owned())
+            Cow::Owned(field_selector(query).exact("metadata.name").unwrap_or_default().to_owned())
         }
         _ => Cow::Borrowed(&target.name),
     }
 }
 
 /// An invalid selector grants nothing here, and is rejected later.
-fn fields(query: &Query) -> FieldSelector {
+fn field_selector(query: &Query) -> FieldSelector {
     FieldSelector::parse(query.get("fieldSelector").unwrap_or_default()).unwrap_or_default()
 }
 

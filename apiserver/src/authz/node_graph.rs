@@ -52,24 +52,24 @@ impl storage::index::Index for NodeGraph {
 
 impl NodeGraph {
     /// Whether a pod bound to the node refers to the object.
-    pub fn has(&self, node: &str, name: &PodReference) -> bool {
-        self.0.get(node).is_some_and(|names| names.contains_key(name))
+    pub fn has(&self, node: &str, reference: &PodReference) -> bool {
+        self.0.get(node).is_some_and(|counts| counts.contains_key(reference))
     }
 
     fn add_pod(&mut self, pod: &[u8]) {
-        let Some((node, names)) = node_and_references(pod) else { return };
+        let Some((node, references)) = node_and_references(pod) else { return };
         let counts = self.0.entry(node).or_default();
-        for name in names {
-            *counts.entry(name).or_default() += 1;
+        for reference in references {
+            *counts.entry(reference).or_default() += 1;
         }
     }
 
     fn remove_pod(&mut self, pod: &[u8]) {
-        let Some((node, names)) = node_and_references(pod) else { return };
+        let Some((node, references)) = node_and_references(pod) else { return };
         let Some(counts) = self.0.get_mut(&node) else { return };
-        for name in names {
-            match counts.get_mut(&name) {
-                Some(1) | None => drop(counts.remove(&name)),
+        for reference in references {
+            match counts.get_mut(&reference) {
+                Some(1) | None => drop(counts.remove(&reference)),
                 Some(count) => *count -= 1,
             }
         }
@@ -117,7 +117,7 @@ fn node_and_references(pod: &[u8]) -> Option<(String, Vec<PodReference>)> {
 /// Lists the objects that the kubelet must read to run a pod.
 pub fn references(pod: &Value) -> Vec<PodReference> {
     let spec = &pod["spec"];
-    let mut collector = Collector { namespace: api::meta::namespace(pod), names: Vec::new() };
+    let mut collector = Collector { namespace: api::meta::namespace(pod), references: Vec::new() };
     collector.add_reference(ReferenceKind::ServiceAccount, spec["serviceAccountName"].as_str());
     for secret in list(&spec["imagePullSecrets"]) {
         collector.add_reference(ReferenceKind::Secret, secret["name"].as_str());
@@ -135,7 +135,7 @@ pub fn references(pod: &Value) -> Vec<PodReference> {
     for claim in list(&spec["resourceClaims"]).chain(list(&pod["status"]["resourceClaimStatuses"])) {
         collector.add_reference(ReferenceKind::DeviceClaim, claim["resourceClaimName"].as_str());
     }
-    collector.names
+    collector.references
 }
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {
@@ -144,15 +144,15 @@ fn list(value: &Value) -> impl Iterator<Item = &Value> {
 
 struct Collector<'a> {
     namespace: &'a str,
-    names: Vec<PodReference>,
+    references: Vec<PodReference>,
 }
 
 impl Collector<'_> {
     fn add_reference(&mut self, kind: ReferenceKind, name: Option<&str>) {
         let Some(name) = name.filter(|name| !name.is_empty()) else { return };
-        let name = PodReference { kind, namespace: self.namespace.to_owned(), name: name.to_owned() };
-        if !self.names.contains(&name) {
-            self.names.push(name);
+        let reference = PodReference { kind, namespace: self.namespace.to_owned(), name: name.to_owned() };
+        if !self.references.contains(&reference) {
+            self.references.push(reference);
         }
     }
 
@@ -191,9 +191,9 @@ mod tests {
 
     use super::*;
 
-    fn describe(names: &[PodReference]) -> String {
+    fn describe(references: &[PodReference]) -> String {
         let name = |name: &PodReference| format!("{:?} {}/{}", name.kind, name.namespace, name.name);
-        names.iter().map(name).collect::<Vec<_>>().join(", ")
+        references.iter().map(name).collect::<Vec<_>>().join(", ")
     }
 
     #[test]
@@ -228,15 +228,15 @@ mod tests {
             let spec = json!({"nodeName": node, "imagePullSecrets": [{"name": "s"}]});
             json!({"metadata": {"namespace": "n"}, "spec": spec}).to_string().into_bytes()
         };
-        let name = PodReference { kind: ReferenceKind::Secret, namespace: "n".into(), name: "s".into() };
+        let reference = PodReference { kind: ReferenceKind::Secret, namespace: "n".into(), name: "s".into() };
         let mut index = NodeGraph::default();
         index.add_pod(&pod(""));
         assert_eq!(index, NodeGraph::default(), "the pod is unbound");
         index.add_pod(&pod("a"));
         index.add_pod(&pod("a"));
-        assert!(index.has("a", &name) && !index.has("b", &name));
+        assert!(index.has("a", &reference) && !index.has("b", &reference));
         index.remove_pod(&pod("a"));
-        assert!(index.has("a", &name));
+        assert!(index.has("a", &reference));
         index.remove_pod(&pod("a"));
         assert_eq!(index, NodeGraph::default());
     }

@@ -178,14 +178,14 @@ impl Rule {
         let covers_all = |granted: &[String], requested_values: &[String]| {
             requested_values.iter().all(|entry| contains_or_wildcard(granted, entry))
         };
-        let urls = permission.urls.iter().all(|url| self.urls.iter().any(|granted| url_matches(granted, url)));
-        let names = permission.resource_names.iter().all(|name| self.matches_name(name));
+        let covers_urls = permission.urls.iter().all(|url| self.urls.iter().any(|granted| url_matches(granted, url)));
+        let covers_names = permission.resource_names.iter().all(|name| self.matches_name(name));
         let is_as_narrow = self.resource_names.is_empty() || !permission.resource_names.is_empty();
         covers_all(&self.verbs, &permission.verbs)
-            && urls
+            && covers_urls
             && covers_all(&self.api_groups, &permission.api_groups)
             && permission.resources.iter().all(|resource| self.matches_resource(resource))
-            && names
+            && covers_names
             && (is_as_narrow || !permission.urls.is_empty())
     }
 

@@ -29,7 +29,7 @@ use store::{MEMBERS, prefix_end};
 use crate::{
     aggregator,
     app::App,
-    cidrs::{Advertised, Network},
+    cidrs::{AdvertisedAddress, Network},
     cluster::{ClusterState, members},
     error::Error,
     flowcontrol,
@@ -48,7 +48,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Bootstraps at startup, waiting for quorum if needed.
-pub async fn initialize(app: &App, advertised: Advertised) -> Result<(), Error> {
+pub async fn initialize(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
     let mut log_throttle = LogThrottle::default();
     loop {
         let bootstrap_error =
@@ -86,7 +86,7 @@ pub async fn initialize(app: &App, advertised: Advertised) -> Result<(), Error> 
     }
 }
 
-async fn try_bootstrap(app: &App, advertised: Advertised) -> Result<(), Error> {
+async fn try_bootstrap(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
     let announced = members::announce(&app.cluster).await;
     announced.map_err(|status| Error::Bootstrap { object: "this server".into(), problem: status.message })?;
     app.storage.store.initialize(&app.cluster.data_dir).await?;
@@ -106,30 +106,30 @@ fn was_contacted(store: &EncryptedStore) -> bool {
     store.raw().membership().borrow().leader_id != 0 || !store.raw().snapshot().members().is_empty()
 }
 
-pub async fn run(app: &App, advertised: Advertised) -> Result<(), Error> {
+pub async fn run(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
     ensure_required(app, advertised).await?;
     ensure_optional(app, advertised).await
 }
 
 /// Creates the objects that the server cannot start without.
-async fn ensure_required(app: &App, advertised: Advertised) -> Result<(), Error> {
+async fn ensure_required(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
     // Concurrently, so that they share one fsync.
-    let namespaces = core("namespaces").protected.iter();
+    let namespaces = core("namespaces").protected_names.iter();
     let namespaces = namespaces.map(|name| ensure(app, "", "namespaces", "", json!({"metadata": {"name": name}})));
     try_join_all(namespaces).await?;
     ensure(app, "", "services", "default", service(&app.cluster.network, advertised)).await
 }
 
-async fn ensure_optional(app: &App, advertised: Advertised) -> Result<(), Error> {
+async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
     // System pods need not wait for the ServiceAccount controller.
-    let accounts = core("namespaces").protected.iter();
+    let accounts = core("namespaces").protected_names.iter();
     let accounts =
         accounts.map(|name| ensure(app, "", "serviceaccounts", name, json!({"metadata": {"name": "default"}})));
     let classes = priority_class::SYSTEM_CLASSES.map(|(name, value, description)| {
         let class = json!({"metadata": {"name": name}, "value": value, "description": description});
         ensure(app, "scheduling.k8s.io", "priorityclasses", "", class)
     });
-    ensure(app, "", "configmaps", "kube-system", aggregator::authentication(&app.pki)).await?;
+    ensure(app, "", "configmaps", "kube-system", aggregator::authentication_config_map(&app.pki)).await?;
     ensure(app, "networking.k8s.io", "ingressclasses", "", ingress_class::built_in_class()).await?;
     ensure(app, "storage.k8s.io", "storageclasses", "", storage_class::local()).await?;
     try_join3(try_join_all(accounts), try_join_all(classes), ensure_service_cidr(app)).await?;
@@ -147,9 +147,9 @@ async fn ensure_optional(app: &App, advertised: Advertised) -> Result<(), Error>
     if !app.storage.store.raw().membership().borrow().is_leader() {
         return Ok(());
     }
-    let addresses = addresses(&app.cluster, advertised);
+    let addresses = active_server_ips(&app.cluster, advertised);
     let mut slice = endpoint_slice(&addresses, advertised.port);
-    api::meta::set_annotation(&mut slice, SERVERS_ANNOTATION, &servers(&app.cluster).join(","));
+    api::meta::set_annotation(&mut slice, SERVERS_ANNOTATION, &server_urls(&app.cluster).join(","));
     replace(app, "", "endpoints", "default", endpoints(&addresses, advertised.port)).await?;
     replace(app, "discovery.k8s.io", "endpointslices", "default", slice).await
 }
@@ -168,7 +168,7 @@ async fn ensure_service_cidr(app: &App) -> Result<(), Error> {
 }
 
 /// Returns the URLs of all members, reachable or not, for agents.
-pub fn servers(cluster: &ClusterState) -> Vec<String> {
+pub fn server_urls(cluster: &ClusterState) -> Vec<String> {
     let membership = cluster.store.raw().membership().borrow().clone();
     let peer_urls = cluster.peers.addresses(&cluster.store.raw().snapshot().members());
     let mut urls: BTreeSet<String> =
@@ -182,7 +182,7 @@ pub fn servers(cluster: &ClusterState) -> Vec<String> {
 
 /// Returns the addresses of active servers. A Service's endpoints share one port, so servers on other ports are left
 /// out.
-fn addresses(cluster: &ClusterState, advertised: Advertised) -> Vec<IpAddr> {
+fn active_server_ips(cluster: &ClusterState, advertised: AdvertisedAddress) -> Vec<IpAddr> {
     let membership = cluster.store.raw().membership().borrow().clone();
     let peer_urls = cluster.peers.addresses(&cluster.store.raw().snapshot().members());
     let active = peer_urls.iter().filter(|(id, _)| membership.active.contains(id));
@@ -211,7 +211,7 @@ fn check_service_cidr(storage: &Storage, network: &Network) -> Result<(), Error>
     let range = find(kind_of(SERVICE_CIDRS.0, SERVICE_CIDRS.1), "")?;
     let networks = range.as_ref().and_then(|range| range["spec"]["cidrs"].as_array()).into_iter().flatten();
     let networks: Vec<Cidr> = networks.filter_map(|network| network.as_str()?.parse().ok()).collect();
-    if address.is_none_or(|address| address == ranges.api_server()) && is_compatible(&networks, ranges.services) {
+    if address.is_none_or(|address| address == ranges.api_server_ip()) && is_compatible(&networks, ranges.services) {
         return Ok(());
     }
     let problem = "differs from the service CIDR stored in this data directory; use the original value. Only a range of a \
@@ -225,7 +225,7 @@ fn is_compatible(stored: &[Cidr], requested: Dual<Cidr>) -> bool {
 }
 
 /// Restores deleted or changed bootstrap objects until shutdown.
-pub async fn reconcile_forever(app: Arc<App>, advertised: Advertised) {
+pub async fn reconcile_forever(app: Arc<App>, advertised: AdvertisedAddress) {
     let (mut membership, mut log_throttle, ranges) =
         (app.storage.store.raw().membership(), LogThrottle::default(), watched_keys());
     loop {
@@ -262,7 +262,7 @@ fn watched_keys() -> Vec<keys::Range> {
     let key = |group: &str, plural: &str, namespace: &str, name: &str| {
         keys::Range::key(keys::object(kind_of(group, plural), namespace, name))
     };
-    let namespaces = core("namespaces").protected.iter().map(|name| key("", "namespaces", "", name));
+    let namespaces = core("namespaces").protected_names.iter().map(|name| key("", "namespaces", "", name));
     let service_objects = [("", "services"), ("", "endpoints"), ("discovery.k8s.io", "endpointslices")];
     let flows = ["flowschemas", "prioritylevelconfigurations"]
         .map(|plural| keys::collection(kind_of(flowcontrol::flow_schema::GROUP, plural), ""));
@@ -272,12 +272,12 @@ fn watched_keys() -> Vec<keys::Range> {
         .collect()
 }
 
-fn service(network: &Network, advertised: Advertised) -> Value {
+fn service(network: &Network, advertised: AdvertisedAddress) -> Value {
     json!({
         "metadata": {"name": "kubernetes", "labels": {"component": "apiserver", "provider": "kubernetes"}},
         "spec": {
             "type": "ClusterIP",
-            "clusterIP": network.ranges.api_server().to_string(),
+            "clusterIP": network.ranges.api_server_ip().to_string(),
             "ports": [{"name": "https", "protocol": "TCP", "port": 443, "targetPort": advertised.port}],
             "sessionAffinity": "None",
         },

@@ -33,8 +33,7 @@ const MAX_TOKENS: usize = 1000;
 const MAX_TTL_SECONDS: i64 = 365 * 24 * 3600;
 const EXPIRED_RETENTION_SECONDS: i64 = 24 * 3600;
 /// Displayed tokens are short-lived, because they end up in shell histories, chats and logs.
-const DAY: i64 = 24 * 3600;
-/// In bytes.
+const DISPLAYED_TOKEN_TTL_SECONDS: i64 = 24 * 3600;
 const MAX_NOTE_BYTES: usize = 256;
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -54,7 +53,7 @@ pub fn permanent_token(store: &EncryptedStore, pki: &Pki) -> Result<JoinToken, S
     if pki.token_from_flag {
         return Ok(pki.join_token.clone());
     }
-    match store.snapshot().get(keys::ROTATION.as_bytes())? {
+    match store.snapshot().get(keys::JOIN_TOKEN_ROTATION.as_bytes())? {
         Some(kv) => Ok(pki.rotated(&String::from_utf8_lossy(&kv.value))),
         None => Ok(pki.join_token.clone()),
     }
@@ -62,7 +61,7 @@ pub fn permanent_token(store: &EncryptedStore, pki: &Pki) -> Result<JoinToken, S
 
 /// Derives a one-day token from the permanent one.
 pub fn derive_for_one_day(permanent: &str) -> String {
-    derive_expiring(permanent, clock::seconds() + DAY)
+    derive_expiring(permanent, clock::seconds() + DISPLAYED_TOKEN_TTL_SECONDS)
 }
 
 /// Derives `m8s1.<sha256 of the CA>.<expiry in Unix seconds>.<secret>`. It is recomputed instead of stored, so rotation
@@ -216,7 +215,7 @@ pub async fn rotate(app: &App) -> Result<Response<Body>, Status> {
         ));
     }
     let rotation = hex::encode(&util::random::bytes::<16>());
-    let then = vec![Op::Put { key: keys::ROTATION.into(), value: rotation.clone().into(), lease: None }];
+    let then = vec![Op::Put { key: keys::JOIN_TOKEN_ROTATION.into(), value: rotation.clone().into(), lease: None }];
     app.storage.store.txn(Txn { then, ..Txn::default() }).await.map_err(|error| app.storage.failure(error))?;
     let token = app.pki.rotated(&rotation);
     // Local clients read the file next. Peers learn of it through the store.
@@ -228,7 +227,7 @@ pub async fn rotate(app: &App) -> Result<Response<Body>, Status> {
 /// Deletes the stored rotation, which would otherwise override `--token` at the next start without the flag. With peers
 /// it stays, because they do not know the flag's token.
 async fn forget_rotation(store: &EncryptedStore) {
-    let delete = Op::Delete { start: keys::ROTATION.into(), end: None };
+    let delete = Op::Delete { start: keys::JOIN_TOKEN_ROTATION.into(), end: None };
     while store.raw().is_sole_leader()
         && let Err(error) = store.txn(Txn { then: vec![delete.clone()], ..Txn::default() }).await
     {
@@ -242,7 +241,7 @@ pub async fn sync_token_file(app: Arc<App>) {
     if app.pki.token_from_flag {
         return forget_rotation(&app.storage.store).await;
     }
-    let range = keys::Range::key(keys::ROTATION.into());
+    let range = keys::Range::key(keys::JOIN_TOKEN_ROTATION.into());
     loop {
         // Watch before reading, so that no change is missed.
         let Ok(mut watcher) = app.storage.store.watch(range.start.clone(), range.end.clone(), 0) else { return };

@@ -31,7 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A hundred times the object size limit.
 const MAX_FILE_BYTES: u64 = 150 << 20;
 /// `<file>.skip` disables `<file>`.
-const SKIP: &str = "skip";
+const SKIP_EXTENSION: &str = "skip";
 /// The field manager.
 const MANAGER: &str = "minik8s-manifests";
 
@@ -64,7 +64,7 @@ pub async fn run(app: Arc<App>) {
                 for (path, stamp) in found {
                     let progress = progress
                         .entry(path.clone())
-                        .or_insert_with(|| Progress { stamp, objects: Some(BTreeSet::new()) });
+                        .or_insert_with(|| Progress { stamp, applied_indexes: Some(BTreeSet::new()) });
                     let failures = apply(&app, &path, progress).await;
                     errors.extend(failures.into_iter().map(|message| format!("{}: {message}", path.display())));
                 }
@@ -103,8 +103,8 @@ fn find(dir: &Path, other_files: &mut BTreeSet<PathBuf>) -> io::Result<BTreeMap<
             continue;
         }
         let mut skip_file = path.clone().into_os_string();
-        skip_file.push(format!(".{SKIP}"));
-        if input::has_extension(&path, &[SKIP]) || Path::new(&skip_file).exists() {
+        skip_file.push(format!(".{SKIP_EXTENSION}"));
+        if input::has_extension(&path, &[SKIP_EXTENSION]) || Path::new(&skip_file).exists() {
             continue;
         }
         if input::has_extension(&path, MANIFEST_EXTENSIONS) {
@@ -120,12 +120,12 @@ fn find(dir: &Path, other_files: &mut BTreeSet<PathBuf>) -> io::Result<BTreeMap<
 struct Progress {
     stamp: FileStamp,
     /// Indexes of the applied objects; `None` once all are.
-    objects: Option<BTreeSet<usize>>,
+    applied_indexes: Option<BTreeSet<usize>>,
 }
 
 /// Applies a file's pending objects one by one. Returns the errors.
 async fn apply(app: &App, path: &Path, progress: &mut Progress) -> Vec<String> {
-    let Some(applied) = &mut progress.objects else { return Vec::new() };
+    let Some(applied) = &mut progress.applied_indexes else { return Vec::new() };
     let objects = match read(path) {
         Ok(objects) => objects,
         Err(message) => return vec![message],
@@ -143,7 +143,7 @@ async fn apply(app: &App, path: &Path, progress: &mut Progress) -> Vec<String> {
     }
     if failures.is_empty() {
         tracing::info!(file = %path.display(), "applied");
-        progress.objects = None;
+        progress.applied_indexes = None;
     }
     failures
 }
@@ -171,14 +171,14 @@ async fn apply_one(app: &App, mut object: Value) -> Result<(), String> {
     if !object["metadata"].is_object() {
         return Err("it has no metadata".to_owned());
     }
-    let (version, name) = (str_field(&object, "apiVersion").to_owned(), str_field(&object, "kind").to_owned());
-    let find = || app.kinds.catalog().by_kind(&version, &name).cloned();
+    let (version, kind_name) = (str_field(&object, "apiVersion").to_owned(), str_field(&object, "kind").to_owned());
+    let find = || app.kinds.catalog().by_kind(&version, &kind_name).cloned();
     let kind = match find() {
         // An earlier file may have just created its CRD.
         None if crd_watch::catch_up(&app.storage.store, &app.kinds).await => find(),
         found => found,
     };
-    let kind = kind.ok_or_else(|| format!("no matches for kind {name:?} in version {version:?}"))?;
+    let kind = kind.ok_or_else(|| format!("no matches for kind {kind_name:?} in version {version:?}"))?;
     let namespace = match non_empty_str(&object["metadata"], "namespace") {
         _ if !kind.namespaced() => String::new(),
         Some(namespace) => namespace.to_owned(),

@@ -33,7 +33,7 @@ use crate::{
     authn::{bearer, node_identity},
     cluster::{
         ClusterState, join_tokens,
-        peers::{REMOVED, is_from_peer},
+        peers::{REMOVED_MESSAGE, is_from_peer},
         raft_transport,
     },
     config::{self, Config},
@@ -184,7 +184,7 @@ pub async fn update_address(
     catch_up(&cluster.store).await?;
     check_peer_url(cluster, &url)?;
     let with_new_address = |mut members: BTreeMap<u64, MemberInfo>| {
-        let info = members.remove(&id).filter(|info| !info.removed).ok_or_else(|| Status::gone(REMOVED))?;
+        let info = members.remove(&id).filter(|info| !info.removed).ok_or_else(|| Status::gone(REMOVED_MESSAGE))?;
         if let Some(other) = members.values().find(|other| has_peer_url(other, &url)) {
             return Err(Status::bad_request(format!("{url} is the address of another server, {:?}", other.name)));
         }
@@ -205,7 +205,7 @@ pub async fn report_address(cluster: &ClusterState) -> Result<Option<String>, Er
     let path = paths::server(&format!("{:016x}", cluster.store.raw().status().member_id));
     let mut last_error = None;
     for server in &cluster.join_urls {
-        match raft_transport::post(cluster, server, Method::PUT, &path, body.clone()).await {
+        match raft_transport::call_peer(cluster, server, Method::PUT, &path, body.clone()).await {
             Ok(_) => return Ok(None),
             Err(status) if matches!(status.reason, Reason::Gone | Reason::BadRequest) => {
                 return Err(Error::AddressRejected { server: server.clone(), problem: status.message });
@@ -216,8 +216,8 @@ pub async fn report_address(cluster: &ClusterState) -> Result<Option<String>, Er
     Ok(last_error)
 }
 
-fn parse_join_request(join_request: &[u8]) -> Result<ServerJoinRequest, Status> {
-    serde_json::from_slice(join_request).map_err(|e| Status::bad_request(format!("invalid server join request: {e}")))
+fn parse_join_request(bytes: &[u8]) -> Result<ServerJoinRequest, Status> {
+    serde_json::from_slice(bytes).map_err(|e| Status::bad_request(format!("invalid server join request: {e}")))
 }
 
 fn parse_member_id(member_ref: &str) -> Result<u64, Status> {
@@ -227,7 +227,7 @@ fn parse_member_id(member_ref: &str) -> Result<u64, Status> {
 
 /// Whether an active member has this URL.
 fn has_peer_url(info: &MemberInfo, url: &str) -> bool {
-    !info.removed && info.peer_urls.iter().any(|members| members == url)
+    !info.removed && info.peer_urls.iter().any(|peer_url| peer_url == url)
 }
 
 /// Rejects a URL that peers evidently cannot reach.
@@ -302,8 +302,8 @@ async fn try_remove(cluster: &ClusterState, member_ref: &str) -> Result<Response
     catch_up(&cluster.store).await?;
     let members = cluster.store.raw().snapshot().members();
     let matches = |id: u64, info: &MemberInfo| {
-        let host = info.peer_urls.iter().any(|url| url == member_ref || host(url) == Some(member_ref));
-        !info.removed && (info.name == member_ref || host || format!("{id:016x}") == member_ref)
+        let matches_url = info.peer_urls.iter().any(|url| url == member_ref || host(url) == Some(member_ref));
+        !info.removed && (info.name == member_ref || matches_url || format!("{id:016x}") == member_ref)
     };
     let matching: Vec<u64> = members.iter().filter(|(id, info)| matches(**id, info)).map(|(id, _)| *id).collect();
     let [id] = matching[..] else {
@@ -439,7 +439,7 @@ pub async fn forward_to_leader(
     }
     let addresses = cluster.peers.addresses(&cluster.store.raw().snapshot().members());
     let leader = addresses.get(&membership.leader_id).ok_or_else(no_leader)?;
-    raft_transport::post(cluster, leader, method, path, body).await.map(Some)
+    raft_transport::call_peer(cluster, leader, method, path, body).await.map(Some)
 }
 
 pub fn no_leader() -> Status {
@@ -493,8 +493,8 @@ async fn add_member(cluster: &ClusterState, join_request: ServerJoinRequest) -> 
 /// Removes a member and leaves a tombstone.
 async fn remove_member(store: &EncryptedStore, id: u64) -> Result<(), Status> {
     change(store, MemberChange::Remove(id), |membership| !membership.contains(id)).await?;
-    let members = store.raw().snapshot().members().remove(&id).unwrap_or_default();
-    write_record(store, id, &MemberInfo { removed: true, ..members }).await?;
+    let info = store.raw().snapshot().members().remove(&id).unwrap_or_default();
+    write_record(store, id, &MemberInfo { removed: true, ..info }).await?;
     tracing::info!(member = format!("{id:016x}"), "a server was removed");
     Ok(())
 }
@@ -524,21 +524,21 @@ async fn change(
     let mut effect = AttemptEffect::Nothing;
     loop {
         let rejection = match store.raw().change_members(change).await {
-            // The change is applied, but the group watch may lag.
+            // The change is applied, but the membership watch may lag.
             Ok(()) => return membership.wait_for(&done).await.map(drop).map_err(|_| no_leader()),
             Err(error) => match classify_failure(error) {
-                Ok(now) => {
-                    effect = effect.max(now);
+                Ok(attempt_effect) => {
+                    effect = effect.max(attempt_effect);
                     None
                 }
                 Err(status) => Some(status),
             },
         };
-        let now = membership.borrow().clone();
+        let current = membership.borrow().clone();
         match rejection {
-            _ if done(&now) => return Ok(()),
+            _ if done(&current) => return Ok(()),
             Some(status) => return Err(status),
-            None if !now.is_leader() || clock::instant() > deadline => {
+            None if !current.is_leader() || clock::instant() > deadline => {
                 return Err(match effect {
                     AttemptEffect::Nothing => no_leader(),
                     AttemptEffect::Proposal => unknown_outcome(),
@@ -549,8 +549,8 @@ async fn change(
     }
 }
 
-/// Updates a member's record with `decide`, unless that fails. Retries if any record changed meanwhile, since the
-/// member may have been removed or its address taken.
+/// Updates a member's record with `decide`. Retries if any record changed meanwhile, since the member may have been
+/// removed or its address taken. The inner error is that of `decide`; the outer one is a store failure.
 pub async fn update_record<E>(
     store: &EncryptedStore,
     id: u64,
@@ -620,7 +620,7 @@ pub async fn announce(cluster: &ClusterState) -> Result<(), Status> {
         client_urls: cluster.etcd_urls.clone(),
         removed: false,
     };
-    let is_current = |result: &MemberInfo| result.removed || *result == info;
+    let is_current = |stored: &MemberInfo| stored.removed || *stored == info;
     let decide = |members: BTreeMap<u64, MemberInfo>| {
         if members.get(&id).is_some_and(is_current) { Err(()) } else { Ok(info.clone()) }
     };
@@ -634,7 +634,7 @@ pub fn save_join_response(data_dir: &Path, joined: &ServerJoinResponse) -> Resul
     let tls = data_dir.join("tls");
     data_dir::create_dir(&tls).map_err(|error| error.to_string())?;
     for (name, content) in &joined.files {
-        if !data_dir::SHARED.contains(&name.as_str()) {
+        if !data_dir::SHARED_FILES.contains(&name.as_str()) {
             return Err(format!("the join response contains an unexpected file {name:?}"));
         }
         let path = data_dir.join(name);

@@ -91,7 +91,7 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
         "clusterCIDR": app.cluster.network.pods.to_string(),
         "serviceCIDR": app.cluster.network.ranges.services.to_string(),
         "clusterDNS": app.cluster.network.ranges.dns.to_string(),
-        "servers": bootstrap::servers(&app.cluster),
+        "servers": bootstrap::server_urls(&app.cluster),
     });
     Ok(response::value(StatusCode::OK, Form::JSON, &body))
 }
@@ -151,8 +151,8 @@ async fn claim_name(app: &App, name: &str, request: &NameRequest<'_>) -> Result<
         }
         let liveness = match request.credentials {
             Credentials::Server => {
-                let renewed = snapshot.get(&lease_key)?.map_or(0, |kv| kv.mod_revision);
-                app.cluster.local_node.observe(name, renewed, clock::instant())
+                let lease_revision = snapshot.get(&lease_key)?.map_or(0, |kv| kv.mod_revision);
+                app.cluster.local_node.observe(name, lease_revision, clock::instant())
             }
             Credentials::Token | Credentials::Certificate | Credentials::Both => Liveness::default(),
         };
@@ -230,9 +230,10 @@ fn rejection_status(cluster: &ClusterState, nodes: &Arc<Kind>, name: &str, rejec
         NameRejection::Reserved { seconds } => Status::service_unavailable(format!(
             "another machine has just joined as {name:?}, and has not created its Node yet: the name is released in {seconds} s unless it does"
         )),
-        NameRejection::Alive { address: at } => {
-            let message =
-                format!("a node of this name is alive at {at}: choose another with --node-name, or stop that one");
+        NameRejection::Alive { address: node_address } => {
+            let message = format!(
+                "a node of this name is alive at {node_address}: choose another with --node-name, or stop that one"
+            );
             Status::conflict_because(nodes, name, &message)
         }
         NameRejection::AddressMismatch => Status::new(

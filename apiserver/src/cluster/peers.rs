@@ -19,35 +19,35 @@ use tokio::{
 };
 
 /// The sender's member ID and URL.
-pub const MEMBER: HeaderName = HeaderName::from_static("minik8s-member");
-pub const URL: HeaderName = HeaderName::from_static("minik8s-url");
+pub const MEMBER_HEADER: HeaderName = HeaderName::from_static("minik8s-member");
+pub const URL_HEADER: HeaderName = HeaderName::from_static("minik8s-url");
 /// The intended recipient, since another member may have taken its address.
-pub const TO: HeaderName = HeaderName::from_static("minik8s-to");
+pub const RECIPIENT_HEADER: HeaderName = HeaderName::from_static("minik8s-to");
 /// The sender's cluster generation, if it has one.
-pub const GENERATION: HeaderName = HeaderName::from_static("minik8s-generation");
+pub const GENERATION_HEADER: HeaderName = HeaderName::from_static("minik8s-generation");
 
 /// The error for a removed server.
-pub const REMOVED: &str =
+pub const REMOVED_MESSAGE: &str =
     "this server has been removed from its cluster: to join again it needs an empty --data-dir, --join and --token";
 
 /// Whether a request comes from a peer.
 pub fn is_from_peer(headers: &HeaderMap) -> bool {
-    headers.contains_key(MEMBER)
+    headers.contains_key(MEMBER_HEADER)
 }
 
 /// Several full appends. Anything beyond would arrive too late.
-const QUEUE_BYTES: usize = 32 << 20;
+const MAX_QUEUED_BYTES: usize = 32 << 20;
 
 /// The store's Raft transport, and the links behind it.
 #[derive(Default)]
 pub struct Peers {
     links: Mutex<HashMap<u64, Link>>,
     /// The addresses that peers reported when connecting.
-    pub(crate) reported: watch::Sender<BTreeMap<u64, String>>,
+    pub(crate) reported_urls: watch::Sender<BTreeMap<u64, String>>,
     /// Removed members, whose messages are rejected.
     pub(crate) removed: watch::Sender<BTreeSet<u64>>,
     /// Only one snapshot is received at a time, because it is held in memory.
-    pub(crate) receiving: tokio::sync::Mutex<()>,
+    pub(crate) snapshot_receive_lock: tokio::sync::Mutex<()>,
 }
 
 /// The sending side of the connection to one peer.
@@ -65,7 +65,7 @@ impl PeerTransport for Peers {
         let links = self.links();
         let Some(link) = links.get(&to) else { return };
         let bytes = message.len();
-        if link.queued_bytes.load(Ordering::Relaxed) + bytes > QUEUE_BYTES {
+        if link.queued_bytes.load(Ordering::Relaxed) + bytes > MAX_QUEUED_BYTES {
             return;
         }
         link.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -92,7 +92,7 @@ impl Peers {
     }
 
     pub(crate) fn record_address(&self, id: u64, url: &str) {
-        self.reported.send_if_modified(|reported| {
+        self.reported_urls.send_if_modified(|reported| {
             let changed = reported.get(&id).is_none_or(|current| current != url);
             if changed {
                 reported.insert(id, url.to_owned());
@@ -106,7 +106,7 @@ impl Peers {
         let current = stored.iter().filter(|(_, info)| !info.removed);
         let mut urls: BTreeMap<u64, String> =
             current.filter_map(|(&id, info)| Some((id, info.peer_urls.first()?.clone()))).collect();
-        let reported = self.reported.borrow().clone();
+        let reported = self.reported_urls.borrow().clone();
         urls.extend(reported.into_iter().filter(|(id, _)| stored.get(id).is_none_or(|info| !info.removed)));
         urls
     }

@@ -23,19 +23,20 @@ use tokio::{
     task::JoinSet,
 };
 
-pub use dial::post;
+pub use dial::call_peer;
 pub use incoming::{receive, receive_snapshot};
 
 use crate::{app::App, cluster::peers::Link};
 
 /// Raft keeps at most a few hundred messages in flight per peer.
-const QUEUE: usize = 1024;
+const MAX_QUEUED_MESSAGES: usize = 1024;
 
 /// Maintains a link to every peer until shutdown.
 pub async fn run(app: Arc<App>) {
-    let (mut group, mut reported) = (app.storage.store.raw().membership(), app.cluster.peers.reported.subscribe());
+    let (mut membership, mut reported) =
+        (app.storage.store.raw().membership(), app.cluster.peers.reported_urls.subscribe());
     loop {
-        group.mark_unchanged();
+        membership.mark_unchanged();
         reported.mark_unchanged();
         // Watch from the next revision, so that no change is missed.
         let snapshot = app.storage.store.raw().snapshot();
@@ -50,7 +51,7 @@ pub async fn run(app: Arc<App>) {
         app.cluster.peers.removed.send_if_modified(|current| std::mem::replace(current, removed.clone()) != removed);
         sync_links(&app, &app.cluster.peers.addresses(&members), &members);
         tokio::select! {
-            _ = group.changed() => {}
+            _ = membership.changed() => {}
             _ = reported.changed() => {}
             event = watcher.next() => if let Err(store::WatchError::Closed) = event { return },
         }
@@ -59,13 +60,13 @@ pub async fn run(app: Arc<App>) {
 
 /// Opens missing links and closes obsolete ones.
 fn sync_links(app: &Arc<App>, addresses: &BTreeMap<u64, String>, members: &BTreeMap<u64, MemberInfo>) {
-    let group = app.storage.store.raw().membership().borrow().clone();
+    let membership = app.storage.store.raw().membership().borrow().clone();
     let local_id = app.storage.store.raw().status().member_id;
     let peer_ids: BTreeSet<u64> = addresses
         .keys()
         .copied()
         // An unknown caller may be the leader that this new server has not heard of yet.
-        .filter(|&id| id != local_id && (group.contains(id) || !members.contains_key(&id)))
+        .filter(|&id| id != local_id && (membership.contains(id) || !members.contains_key(&id)))
         .collect();
     let mut links = app.cluster.peers.links();
     links.retain(|id, _| peer_ids.contains(id));
@@ -81,14 +82,14 @@ fn sync_links(app: &Arc<App>, addresses: &BTreeMap<u64, String>, members: &BTree
 }
 
 fn open_link(app: &Arc<App>, id: u64, url: String) -> Link {
-    let (messages, queue) = mpsc::channel(QUEUE);
+    let (messages, queue) = mpsc::channel(MAX_QUEUED_MESSAGES);
     // Do not queue snapshots: the next one is newer anyway.
     let (snapshots, outgoing) = mpsc::channel(1);
     let (url, urls) = watch::channel(url);
     let queued_bytes = Arc::new(AtomicUsize::new(0));
     let mut tasks = JoinSet::new();
     let outbox = dial::Outbox { queue, bytes: queued_bytes.clone() };
-    tasks.spawn_on(dial::messages(app.clone(), id, urls.clone(), outbox), &app.cluster.raft_thread.runtime);
-    tasks.spawn(dial::snapshots(app.clone(), id, urls, outgoing));
+    tasks.spawn_on(dial::run_message_sender(app.clone(), id, urls.clone(), outbox), &app.cluster.raft_thread.runtime);
+    tasks.spawn(dial::run_snapshot_sender(app.clone(), id, urls, outgoing));
     Link { messages, queued_bytes, snapshots, url, _tasks: tasks }
 }

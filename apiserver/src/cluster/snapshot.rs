@@ -17,17 +17,17 @@ use crate::{
     cluster::ClusterState,
     response,
     storage::Storage,
-    util::data_dir::{ENCRYPTION_KEY, SERVER_TOKEN, SHARED},
+    util::data_dir::{ENCRYPTION_KEY, SERVER_TOKEN, SHARED_FILES},
 };
 
 /// Paths under the data directory, and in the archive.
-const FILES: [&str; 6] = SHARED;
+const FILES: [&str; 6] = SHARED_FILES;
 /// Missing from archives that predate HA or encryption at rest.
 const OPTIONAL_FILES: [&str; 2] = [ENCRYPTION_KEY, SERVER_TOKEN];
 /// Written last, so that a truncated archive lacks it.
-const IMAGE: &str = "store";
+const IMAGE_ENTRY: &str = "store";
 /// Far more than a certificate or key has.
-const MAX_FILE: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The contents of a snapshot archive.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Snapshot {
             let mut entry = entry.map_err(unreadable)?;
             let name = entry.path().map_err(unreadable)?.to_string_lossy().into_owned();
             let known_file = FILES.into_iter().find(|file| *file == name);
-            if name != IMAGE && (known_file.is_none() || entry.size() > MAX_FILE) {
+            if name != IMAGE_ENTRY && (known_file.is_none() || entry.size() > MAX_FILE_BYTES) {
                 return Err(format!("{name:?} does not belong in a snapshot"));
             }
             let mut content = Vec::new();
@@ -60,7 +60,7 @@ impl Snapshot {
         if let Some(file) = FILES.into_iter().find(is_missing) {
             return Err(missing(file));
         }
-        Ok(Snapshot { image: image.ok_or_else(|| missing(IMAGE))?, files })
+        Ok(Snapshot { image: image.ok_or_else(|| missing(IMAGE_ENTRY))?, files })
     }
 }
 
@@ -112,7 +112,7 @@ fn pack_files(data_dir: &Path, files: &[&str], image: &[u8]) -> Result<Vec<u8>, 
         let path = data_dir.join(name);
         add(name, &fs::read(&path).map_err(|error| format!("read {}: {error}", path.display()))?)?;
     }
-    add(IMAGE, image)?;
+    add(IMAGE_ENTRY, image)?;
     archive.into_inner().map_err(|error| format!("pack: {error}"))
 }
 

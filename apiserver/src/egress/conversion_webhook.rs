@@ -40,7 +40,7 @@ pub async fn convert_stored(
         return Ok(entries);
     }
     let api_version = view.kind.api_version();
-    let needs_conversion = |(_, kv): &(usize, &Arc<KeyValue>)| version(&kv.value) != api_version;
+    let needs_conversion = |(_, kv): &(usize, &Arc<KeyValue>)| stored_api_version(&kv.value) != api_version;
     let (indexes, objects): (Vec<usize>, Vec<Result<Value, _>>) = entries
         .iter()
         .enumerate()
@@ -73,7 +73,7 @@ pub async fn convert_batch(egress: &Egress, view: &View, batch: &Batch) -> Resul
 }
 
 /// The `apiVersion` of a stored object.
-fn version(value: &[u8]) -> String {
+fn stored_api_version(value: &[u8]) -> String {
     #[derive(Default, Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Object {
@@ -95,7 +95,7 @@ pub async fn convert_objects(
     let review = json!({
         "apiVersion": format!("apiextensions.k8s.io/{}", converter.review_version), "kind": "ConversionReview",
         "request": {"uid": uid, "desiredAPIVersion": api_version, "objects": objects}});
-    let reply = webhook::call(egress, &converter.client, &review, CONVERSION_TIMEOUT).await;
+    let reply = webhook::call(egress, &converter.client_config, &review, CONVERSION_TIMEOUT).await;
     let converted = reply.and_then(|reply| parse_response(&reply["response"], &uid, api_version, &objects));
     converted.map_err(|error| {
         let gvk = format!("{}, Kind={}", kind.api_version(), kind.kind);
@@ -124,10 +124,10 @@ pub fn parse_response(
         return Err(format!("expected {} converted objects, got {}", originals.len(), converted.len()));
     }
     let check = |(index, (new, old)): (usize, (&Value, &Value))| {
-        for (key, api_version) in [("apiVersion", api_version), ("kind", str_field(old, "kind"))] {
-            if str_field(new, key) != api_version {
+        for (key, expected) in [("apiVersion", api_version), ("kind", str_field(old, "kind"))] {
+            if str_field(new, key) != expected {
                 return Err(format!(
-                    "invalid {key} at index {index}: expected {api_version:?}, got {:?}",
+                    "invalid {key} at index {index}: expected {expected:?}, got {:?}",
                     str_field(new, key)
                 ));
             }

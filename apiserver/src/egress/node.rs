@@ -77,7 +77,7 @@ const EXEC_PARAMETERS: &[&str] = &["command", "stdin", "stdout", "stderr", "tty"
 const UPGRADES: &[&str] = &["websocket", "SPDY/3.1"];
 
 /// Upgrade handshake headers, copied in both directions.
-const HANDSHAKE: &[&str] = &[
+const HANDSHAKE_HEADERS: &[&str] = &[
     "connection",
     "upgrade",
     "sec-websocket-key",
@@ -91,7 +91,7 @@ const HANDSHAKE: &[&str] = &[
 type KubeletStream = TlsStream<Box<dyn Stream>>;
 
 /// A kubelet's address.
-struct Location {
+struct KubeletAddress {
     node: String,
     address: IpAddr,
     port: u16,
@@ -173,7 +173,7 @@ pub async fn get(egress: &Egress, node: &str, path: &str) -> Result<Response<Bod
 }
 
 fn copy_handshake(from: &http::HeaderMap, to: &mut http::HeaderMap) {
-    for name in HANDSHAKE {
+    for name in HANDSHAKE_HEADERS {
         for value in from.get_all(*name) {
             to.append(*name, value.clone());
         }
@@ -190,13 +190,13 @@ fn node_of(pod: &Value) -> Result<&str, Status> {
     name.ok_or_else(|| Status::bad_request(format!("pod {} does not have a host assigned", meta::name(pod))))
 }
 
-fn location(egress: &Egress, name: &str) -> Result<Location, Status> {
+fn location(egress: &Egress, name: &str) -> Result<KubeletAddress, Status> {
     let nodes = core("nodes");
     let node = egress.storage.find(nodes, "", name)?.ok_or_else(|| Status::not_found(nodes, name))?;
     let (address, port) = address(&node)
         .ok_or_else(|| Status::service_unavailable(format!("node {name} has not reported an InternalIP address")))?;
     check_node_address(&egress.storage.store, &egress.network, name, address)?;
-    Ok(Location { node: name.into(), address, port })
+    Ok(KubeletAddress { node: name.into(), address, port })
 }
 
 /// Opens a TCP tunnel through a kubelet to an address on its node or in its pods.
@@ -273,7 +273,7 @@ fn select_container(pod: &Value, requested: Option<&str>) -> Result<String, Stat
 
 fn pod_request(
     context: &RequestContext,
-    location: &Location,
+    location: &KubeletAddress,
     action: &str,
     pod: &Value,
     parameters: &[&str],
@@ -294,7 +294,7 @@ fn pod_request(
     Ok(build_request(location, &path))
 }
 
-fn build_request(location: &Location, path: &str) -> Request<Empty<bytes::Bytes>> {
+fn build_request(location: &KubeletAddress, path: &str) -> Request<Empty<bytes::Bytes>> {
     let mut request = Request::new(Empty::new());
     // Every part of it is percent-encoded, so this is a valid path.
     *request.uri_mut() = path.parse().unwrap_or_default();
@@ -304,7 +304,7 @@ fn build_request(location: &Location, path: &str) -> Request<Empty<bytes::Bytes>
     request
 }
 
-fn authority(location: &Location) -> String {
+fn authority(location: &KubeletAddress) -> String {
     std::net::SocketAddr::new(location.address, location.port).to_string()
 }
 
@@ -321,8 +321,8 @@ pub async fn is_reachable(egress: &Egress, name: &str, node: &Value) -> bool {
 }
 
 /// Races a direct dial against the reverse tunnel. The error describes both failures.
-async fn connect(egress: &Egress, location: &Location) -> Result<KubeletStream, String> {
-    let Location { node, address, port } = location;
+async fn connect(egress: &Egress, location: &KubeletAddress) -> Result<KubeletStream, String> {
+    let KubeletAddress { node, address, port } = location;
     let is_accepted = AtomicBool::new(false);
     let mut direct_dial = pin!(async {
         let stream = dial(*address, *port).await?;
@@ -331,7 +331,7 @@ async fn connect(egress: &Egress, location: &Location) -> Result<KubeletStream, 
     });
     let mut head_start = pin!(async {
         // Always dial too: if that works again, it is faster and is remembered.
-        if egress.tunnels.method(node) == DialMethod::Dialled {
+        if egress.tunnels.method(node) == DialMethod::Direct {
             sleep(HEAD_START).await;
             if is_accepted.load(Ordering::Relaxed) {
                 sleep(HANDSHAKE_HEAD_START).await;
@@ -345,8 +345,8 @@ async fn connect(egress: &Egress, location: &Location) -> Result<KubeletStream, 
     while dial_error.is_none() || callback_error.is_none() && egress.tunnels.has_control_stream(node) {
         let attempt = tokio::select! {
             biased;
-            attempt = &mut direct_dial, if dial_error.is_none() => Some((DialMethod::Dialled, attempt)),
-            attempt = &mut callback, if is_calling && callback_error.is_none() => Some((DialMethod::CalledBack, attempt)),
+            attempt = &mut direct_dial, if dial_error.is_none() => Some((DialMethod::Direct, attempt)),
+            attempt = &mut callback, if is_calling && callback_error.is_none() => Some((DialMethod::ReverseTunnel, attempt)),
             () = &mut head_start, if !is_calling => None,
             () = &mut deadline => break,
         };
@@ -356,8 +356,8 @@ async fn connect(egress: &Egress, location: &Location) -> Result<KubeletStream, 
                 egress.tunnels.remember(node, method);
                 return Ok(stream);
             }
-            Some((DialMethod::Dialled, Err(error))) => dial_error = Some(error),
-            Some((DialMethod::CalledBack, Err(error))) => callback_error = Some(error),
+            Some((DialMethod::Direct, Err(error))) => dial_error = Some(error),
+            Some((DialMethod::ReverseTunnel, Err(error))) => callback_error = Some(error),
             None => {}
         }
     }
@@ -391,7 +391,7 @@ async fn handshake(egress: &Egress, node: &str, address: IpAddr, stream: Box<dyn
 
 async fn send(
     egress: &Egress,
-    location: &Location,
+    location: &KubeletAddress,
     request: Request<Empty<bytes::Bytes>>,
 ) -> Result<Response<Incoming>, Status> {
     let fail = |action: &str, detail: &dyn std::fmt::Display| {
@@ -416,7 +416,7 @@ async fn send(
 }
 
 /// Converts a kubelet's error response to a `Status`.
-async fn error_status(location: &Location, response: Response<Incoming>) -> Status {
+async fn error_status(location: &KubeletAddress, response: Response<Incoming>) -> Status {
     let code = response.status();
     let body = match timeout(RESPONSE_TIMEOUT, Limited::new(response.into_body(), MAX_ERROR_BYTES).collect()).await {
         Ok(Ok(body)) => body.to_bytes(),

@@ -60,33 +60,36 @@ pub fn path(target: &RequestInfo, uri: &Uri) -> String {
     query::decode(&uri.path()[prefix..]).into_owned()
 }
 
-/// The number of path segments up to and including `proxy`.
+/// The number of path segments up to and including `proxy`, counting the empty one before the first slash.
 fn depth(target: &RequestInfo) -> usize {
     if target.kind.namespaced() { 8 } else { 6 }
 }
 
-pub async fn proxy(call: RequestContext) -> Result<Response<Body>, Status> {
-    let (kind, name) = (call.target.kind.clone(), call.target.name.clone());
+pub async fn proxy(context: RequestContext) -> Result<Response<Body>, Status> {
+    let (kind, name) = (context.target.kind.clone(), context.target.name.clone());
     let invalid = || Status::bad_request(format!("invalid {} request {name:?}", kind.singular));
     let proxy_target = ProxyTarget::parse(&name).ok_or_else(invalid)?;
-    let uri = &call.parts.uri;
-    let (prefix, path) = match split_path(uri, depth(&call.target)) {
+    let uri = &context.parts.uri;
+    let (prefix, path) = match split_path(uri, depth(&context.target)) {
         Some(found) => found,
-        None if call.parts.method.is_safe() && call.parts.method != Method::OPTIONS => {
+        None if context.parts.method.is_safe() && context.parts.method != Method::OPTIONS => {
             return Ok(add_trailing_slash(uri));
         }
         None => (uri.path().to_owned(), format!("/{}", query_of(uri))),
     };
     if !kind.namespaced() {
-        return node::get(&call.app.egress, proxy_target.name, &path).await;
+        return node::get(&context.app.egress, proxy_target.name, &path).await;
     }
     let backend = match kind.group_resource() {
-        SERVICES => {
-            dialer::pod_of_service(&call.app.storage, &call.target.namespace, proxy_target.name, proxy_target.port)?
-        }
-        _ => pod_target(&call.app.storage, &call, &proxy_target)?,
+        SERVICES => dialer::pod_of_service(
+            &context.app.storage,
+            &context.target.namespace,
+            proxy_target.name,
+            proxy_target.port,
+        )?,
+        _ => pod_target(&context.app.storage, &context, &proxy_target)?,
     };
-    let stream = dialer::connect(&call.app.egress, &backend).await?;
+    let stream = dialer::connect(&context.app.egress, &backend).await?;
     let stream: Box<dyn Stream> = match proxy_target.is_https {
         false => stream,
         true => {
@@ -97,7 +100,7 @@ pub async fn proxy(call: RequestContext) -> Result<Response<Body>, Status> {
             Box::new(handshake.map_err(|error| unreachable(&authority(&backend), &error))?)
         }
     };
-    let mut outgoing = ProxyRequest::new(http::Request::from_parts(call.parts, call.body));
+    let mut outgoing = ProxyRequest::new(http::Request::from_parts(context.parts, context.body));
     *outgoing.request.uri_mut() = path.parse().map_err(|error| Status::bad_request(format!("{path}: {error}")))?;
     // Links can only be rewritten in an uncompressed body.
     outgoing.request.headers_mut().remove(header::ACCEPT_ENCODING);
@@ -105,9 +108,13 @@ pub async fn proxy(call: RequestContext) -> Result<Response<Body>, Status> {
     Ok(rewrite::rewrite_response(forward(outgoing, stream, &backend).await?, &prefix, &backend).await)
 }
 
-fn pod_target(storage: &Storage, call: &RequestContext, proxy_target: &ProxyTarget<'_>) -> Result<DialTarget, Status> {
-    let found = storage.find(&call.target.kind, &call.target.namespace, proxy_target.name)?;
-    let pod = found.ok_or_else(|| Status::not_found(&call.target.kind, proxy_target.name))?;
+fn pod_target(
+    storage: &Storage,
+    context: &RequestContext,
+    proxy_target: &ProxyTarget<'_>,
+) -> Result<DialTarget, Status> {
+    let found = storage.find(&context.target.kind, &context.target.namespace, proxy_target.name)?;
+    let pod = found.ok_or_else(|| Status::not_found(&context.target.kind, proxy_target.name))?;
     let (spec, address) = (&pod["spec"], str_field(&pod["status"], "podIP").parse());
     let ports = || items(spec, "containers").iter().flat_map(|container| items(container, "ports"));
     let port = match proxy_target.port {

@@ -49,8 +49,8 @@ struct NodeTunnels {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DialMethod {
     #[default]
-    Dialled,
-    CalledBack,
+    Direct,
+    ReverseTunnel,
 }
 
 impl NodeTunnels {

@@ -23,8 +23,8 @@ use crate::{
 };
 
 /// The response limit is this base, enough for a large patch, plus a multiple of the request size, for converted lists.
-const MAX_RESPONSE_BYTES: usize = 8 << 20;
-const MAX_GROWTH: usize = 4;
+const BASE_RESPONSE_LIMIT_BYTES: usize = 8 << 20;
+const RESPONSE_BYTES_PER_REQUEST_BYTE: usize = 4;
 /// How much of an error body is passed on.
 const MAX_ERROR_BYTES: usize = 1 << 10;
 
@@ -37,10 +37,10 @@ struct Target {
 }
 
 impl Target {
-    fn of(client: &Value, time_limit: Duration) -> Result<Target, String> {
-        let service = &client["service"];
+    fn of(client_config: &Value, time_limit: Duration) -> Result<Target, String> {
+        let service = &client_config["service"];
         let (name, namespace) = (str_field(service, "name").to_owned(), str_field(service, "namespace").to_owned());
-        let (url, service) = match client["url"].as_str() {
+        let (url, service) = match client_config["url"].as_str() {
             Some(url) => (url.to_owned(), None),
             None => {
                 let (port, path) = (service["port"].as_u64().unwrap_or(443), str_field(service, "path"));
@@ -72,12 +72,12 @@ impl Target {
         }
     }
 
-    async fn dial(&self, egress: &Egress, client: &Value) -> Result<Sender, String> {
+    async fn dial(&self, egress: &Egress, client_config: &Value) -> Result<Sender, String> {
         fn stringify(cause: impl Display) -> String {
             cause.to_string()
         }
         let name = ServerName::try_from(self.host().to_owned()).map_err(stringify)?;
-        let config = util::tls::config(&util::tls::bundle(client)?, None)?;
+        let config = util::tls::config(&util::tls::bundle(client_config)?, None)?;
         let stream = dialer::connect(egress, &self.resolve(&egress.storage)?).await.map_err(|status| status.message)?;
         let stream = TlsConnector::from(config)
             .connect(name, stream)
@@ -110,18 +110,23 @@ impl Target {
 }
 
 /// Posts a review and returns the response. Errors include the URL.
-pub async fn call(egress: &Egress, client: &Value, review: &Value, time_limit: Duration) -> Result<Value, String> {
-    let target = Target::of(client, time_limit)?;
+pub async fn call(
+    egress: &Egress,
+    client_config: &Value,
+    review: &Value,
+    time_limit: Duration,
+) -> Result<Value, String> {
+    let target = Target::of(client_config, time_limit)?;
     // Boxed, because it would add four kilobytes to every request's future.
-    let result = match timeout(time_limit, Box::pin(post(egress, &target, client, review))).await {
+    let result = match timeout(time_limit, Box::pin(post(egress, &target, client_config, review))).await {
         Ok(result) => result,
         Err(_) => Err("context deadline exceeded".to_owned()),
     };
     result.map_err(|cause| format!("Post \"{}\": {cause}", target.url))
 }
 
-async fn post(egress: &Egress, target: &Target, client: &Value, review: &Value) -> Result<Value, String> {
-    let (pool_key, review) = (client.to_string(), Bytes::from(review.to_string()));
+async fn post(egress: &Egress, target: &Target, client_config: &Value, review: &Value) -> Result<Value, String> {
+    let (pool_key, review) = (client_config.to_string(), Bytes::from(review.to_string()));
     // A pooled connection may have just closed.
     while let Some(mut sender) = egress.webhook_connections.take(&pool_key) {
         if sender.ready().await.is_ok()
@@ -130,7 +135,7 @@ async fn post(egress: &Egress, target: &Target, client: &Value, review: &Value) 
             return read_response(egress, pool_key, sender, response, review.len()).await;
         }
     }
-    let mut sender = target.dial(egress, client).await?;
+    let mut sender = target.dial(egress, client_config).await?;
     let response = sender.send_request(target.request(&review)).await.map_err(|error| error.to_string())?;
     read_response(egress, pool_key, sender, response, review.len()).await
 }
@@ -142,7 +147,7 @@ async fn read_response(
     response: Response<Incoming>,
     request_len: usize,
 ) -> Result<Value, String> {
-    let (code, limit) = (response.status(), MAX_RESPONSE_BYTES + MAX_GROWTH * request_len);
+    let (code, limit) = (response.status(), BASE_RESPONSE_LIMIT_BYTES + RESPONSE_BYTES_PER_REQUEST_BYTE * request_len);
     let body = Limited::new(response.into_body(), limit).collect().await;
     let body = body.map_err(|error| match error.is::<LengthLimitError>() {
         true => format!("the webhook's response exceeds {limit} bytes"),
@@ -167,12 +172,12 @@ mod tests {
     fn builds_url_from_client_config() {
         let service = json!({"service": {"name": "s", "namespace": "n", "path": "/convert", "port": 9443}});
         let default_port = json!({"service": {"name": "s", "namespace": "n"}});
-        for (client, url, is_service) in [
+        for (client_config, url, is_service) in [
             (service, "https://s.n.svc:9443/convert?timeout=10s", true),
             (default_port, "https://s.n.svc:443/?timeout=10s", true),
             (json!({"url": "https://10.0.0.1:8443/a?b=c"}), "https://10.0.0.1:8443/a?b=c&timeout=10s", false),
         ] {
-            let target = Target::of(&client, Duration::from_secs(10)).unwrap();
+            let target = Target::of(&client_config, Duration::from_secs(10)).unwrap();
             assert_eq!((target.url.to_string().as_str(), target.service.is_some()), (url, is_service));
         }
         let target = Target::of(&json!({"url": "https://[fd00::1]:8443/"}), Duration::ZERO).unwrap();

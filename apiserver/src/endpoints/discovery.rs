@@ -148,7 +148,7 @@ fn legacy_resources(kind: &Kind) -> Vec<Value> {
     });
     add_names(kind, &mut main);
     if kind.verbs.contains(&"get") && !kind.is_computed {
-        main["storageVersionHash"] = storage_version(kind).into();
+        main["storageVersionHash"] = storage_version_hash(kind).into();
     }
     let subresource_entry = |subresource: &Arc<Subresource>| {
         let (group, version, kind_name) = subresource.body_gvk(kind);
@@ -166,7 +166,7 @@ fn legacy_resources(kind: &Kind) -> Vec<Value> {
 }
 
 /// Computes `storageVersionHash`. A change tells clients to migrate stored objects.
-fn storage_version(kind: &Kind) -> String {
+fn storage_version_hash(kind: &Kind) -> String {
     let stored = kind.alias.as_ref().map_or(kind, |alias| &*alias.stored);
     let api_version = stored.stored_as.clone().unwrap_or_else(|| format!("{}/{}", stored.group, stored.version).into());
     BASE64_STANDARD.encode(&Sha256::digest(format!("{api_version}/{}", stored.kind))[..8])

@@ -77,13 +77,13 @@ pub async fn handle(
         Route::Settings => Ok(response::value(StatusCode::OK, form, &settings(&app))),
         Route::Status => Ok(members::status(&app, headers).await),
         Route::Servers => members::join(&app, &identity, request).await,
-        Route::Server { member: which } if request.method() == http::Method::POST => {
-            members::promote(&app.cluster, &which).await
+        Route::Server { member: member_ref } if request.method() == http::Method::POST => {
+            members::promote(&app.cluster, &member_ref).await
         }
-        Route::Server { member: which } if request.method() == http::Method::PUT => {
-            members::update_address(&app.cluster, &which, request).await
+        Route::Server { member: member_ref } if request.method() == http::Method::PUT => {
+            members::update_address(&app.cluster, &member_ref, request).await
         }
-        Route::Server { member: which } => members::remove(&app.cluster, &which).await,
+        Route::Server { member: member_ref } => members::remove(&app.cluster, &member_ref).await,
         Route::Tokens if request.method() == http::Method::POST => join_tokens::create(&app, request).await,
         Route::Tokens => join_tokens::list(&app.storage).await,
         Route::RotateToken => join_tokens::rotate(&app).await,
@@ -118,24 +118,24 @@ pub async fn handle(
     }
 }
 
-async fn resource(call: RequestContext) -> Result<Response<Body>, Status> {
-    let kind = call.target.kind.clone();
-    let mut response = dispatch(call).await?;
-    if !kind.deprecated.is_empty() {
-        response::warn(&mut response, &[kind.deprecated.to_string()]);
+async fn resource(context: RequestContext) -> Result<Response<Body>, Status> {
+    let kind = context.target.kind.clone();
+    let mut response = dispatch(context).await?;
+    if !kind.deprecation_warning.is_empty() {
+        response::warn(&mut response, &[kind.deprecation_warning.to_string()]);
     }
     Ok(response)
 }
 
-async fn dispatch(call: RequestContext) -> Result<Response<Body>, Status> {
-    let RequestInfo { kind, verb, subresource_spec: subresource, .. } = &call.target;
+async fn dispatch(context: RequestContext) -> Result<Response<Body>, Status> {
+    let RequestInfo { kind, verb, subresource_spec: subresource, .. } = &context.target;
     let verbs = subresource.as_ref().map_or(kind.verbs, |subresource| subresource.verbs);
     if !verbs.contains(&verb.as_str()) {
         return Err(Status::method_not_allowed(kind, verb.as_str()));
     }
-    match (call.target.action(), verb) {
-        (Some(SubresourceAction::Token), _) => token_request::create(call).await,
-        (Some(SubresourceAction::Log), _) => egress::node::log(call).await,
+    match (context.target.action(), verb) {
+        (Some(SubresourceAction::Token), _) => token_request::create(context).await,
+        (Some(SubresourceAction::Log), _) => egress::node::log(context).await,
         (
             Some(
                 SubresourceAction::Exec
@@ -145,20 +145,20 @@ async fn dispatch(call: RequestContext) -> Result<Response<Body>, Status> {
             ),
             _,
         ) => {
-            let RequestContext { app, identity, target, query, parts, .. } = &call;
-            let is_http = matches!(target.action(), Some(SubresourceAction::Proxy));
-            if !is_http && *verb == Verb::Get {
+            let RequestContext { app, identity, target, query, parts, .. } = &context;
+            let is_proxy = matches!(target.action(), Some(SubresourceAction::Proxy));
+            if !is_proxy && *verb == Verb::Get {
                 authz::require_create(&app.authz, identity, target).await?;
             }
             crate::write::connect(app, identity, target, query, &proxy::path(target, &parts.uri)).await?;
-            if is_http { proxy::proxy(call).await } else { egress::node::tunnel(call).await }
+            if is_proxy { proxy::proxy(context).await } else { egress::node::tunnel(context).await }
         }
-        (_, Verb::Get | Verb::List) if kind.is_computed => component_status::respond(&call),
-        (_, Verb::Get) => get::get(call).await,
-        (_, Verb::List) => get::list(call).await,
-        (_, Verb::Watch) => watch::watch(call).await,
-        (_, Verb::DeleteCollection) => write::delete_collection(call).await,
-        (_, Verb::Create | Verb::Update | Verb::Patch | Verb::Delete) => write::write(call).await,
+        (_, Verb::Get | Verb::List) if kind.is_computed => component_status::respond(&context),
+        (_, Verb::Get) => get::get(context).await,
+        (_, Verb::List) => get::list(context).await,
+        (_, Verb::Watch) => watch::watch(context).await,
+        (_, Verb::DeleteCollection) => write::delete_collection(context).await,
+        (_, Verb::Create | Verb::Update | Verb::Patch | Verb::Delete) => write::write(context).await,
     }
 }
 

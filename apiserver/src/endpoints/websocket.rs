@@ -22,8 +22,8 @@ use crate::request::{
 };
 
 /// The subprotocols for logs.
-const PROTOCOLS: [&str; 2] = ["binary.k8s.io", BASE64];
-const BASE64: &str = "base64.binary.k8s.io";
+const PROTOCOLS: [&str; 2] = ["binary.k8s.io", BASE64_PROTOCOL];
+const BASE64_PROTOCOL: &str = "base64.binary.k8s.io";
 /// The prefix of a bearer token. Browsers can set subprotocols but no other header.
 const TOKEN_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
@@ -82,7 +82,7 @@ impl Socket {
         let upgrade = upgrade.protocols(accepted.map(str::to_owned));
         let framing = match upgrade.selected_protocol() {
             _ if !is_log => Framing::Lines,
-            Some(protocol) if protocol == BASE64 => Framing::Base64,
+            Some(protocol) if protocol == BASE64_PROTOCOL => Framing::Base64,
             _ => Framing::Binary,
         };
         Ok(Some(Socket { upgrade, framing }))

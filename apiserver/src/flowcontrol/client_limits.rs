@@ -42,7 +42,7 @@ pub const DEFAULT_LIMITS: ClientLimits = ClientLimits {
 pub const SMALL_BODY_BYTES: usize = 32 << 10;
 /// The send buffer per stream or HTTP/1.1 connection, sized for a thousand unread streams. Chunks are accepted whole,
 /// so it does not slow large responses.
-pub const SEND_BUFFER: usize = 64 << 10;
+pub const SEND_BUFFER_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {

@@ -35,9 +35,9 @@ pub struct ConnectionLimits {
     pub unauthenticated: usize,
     pub unauthenticated_per_source: usize,
     /// How long a new connection is exempt from the unauthenticated limits.
-    pub grace: Duration,
+    pub grace_period: Duration,
     /// Unauthenticated connections idle for this long are closed.
-    pub idle: Duration,
+    pub idle_timeout: Duration,
 }
 
 pub const DEFAULT_LIMITS: ConnectionLimits = ConnectionLimits {
@@ -49,9 +49,9 @@ pub const DEFAULT_LIMITS: ConnectionLimits = ConnectionLimits {
     unauthenticated: 2_000,
     unauthenticated_per_source: 500,
     // Enough for a thousand handshakes on a slow machine.
-    grace: Duration::from_secs(2),
+    grace_period: Duration::from_secs(2),
     // Longer than health check intervals.
-    idle: Duration::from_secs(15),
+    idle_timeout: Duration::from_secs(15),
 };
 
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -149,8 +149,8 @@ impl ConnectionSlot {
         RequestGuard(self.clone())
     }
 
-    /// Returns the request count if no request is in flight.
-    pub fn idle_request_count(self: &Arc<Self>) -> Option<usize> {
+    /// Returns the number of requests so far, or `None` if one is in flight.
+    pub fn total_requests_if_idle(self: &Arc<Self>) -> Option<usize> {
         // The connection and its service each hold a reference.
         (Arc::strong_count(self) <= 2).then(|| self.requests.load(Ordering::Relaxed))
     }
@@ -187,7 +187,7 @@ impl ConnectionSlot {
                         Some(State::Idle { since }) => since,
                         Some(State::Handshaking | State::Busy(_)) => now,
                     };
-                    (since, table.limits.idle)
+                    (since, table.limits.idle_timeout)
                 };
                 if since + idle <= now {
                     return;
@@ -307,7 +307,7 @@ impl Table {
     fn overdue(&self, evictable: &EvictionQueue, now: Instant) -> Option<u64> {
         [EvictionRank::Idle, EvictionRank::Handshaking].into_iter().find_map(|rank| {
             let &(_, id) = evictable.range((rank, 0)..=(rank, u64::MAX)).next()?;
-            (self.connections.get(&id)?.opened + self.limits.grace <= now).then_some(id)
+            (self.connections.get(&id)?.opened + self.limits.grace_period <= now).then_some(id)
         })
     }
 
@@ -386,8 +386,8 @@ mod tests {
         per_source: 4,
         unauthenticated: 5,
         unauthenticated_per_source: 3,
-        grace: Duration::ZERO,
-        idle: Duration::from_millis(10),
+        grace_period: Duration::ZERO,
+        idle_timeout: Duration::from_millis(10),
     };
 
     fn is_open(limiter: &ConnectionLimiter, slot: &ConnectionSlot) -> bool {
@@ -422,8 +422,11 @@ mod tests {
 
     #[test]
     fn burst_is_admitted_during_grace_period() {
-        let limiter =
-            ConnectionLimiter::new(ConnectionLimits { per_source: 5, grace: Duration::from_secs(3600), ..SMALL });
+        let limiter = ConnectionLimiter::new(ConnectionLimits {
+            per_source: 5,
+            grace_period: Duration::from_secs(3600),
+            ..SMALL
+        });
         let burst: Vec<_> = (0..5).map(|_| limiter.admit(address("10.0.0.1")).unwrap()).collect();
         assert!(burst.iter().all(|slot| is_open(&limiter, slot)), "all are within the grace period");
         let next = limiter.admit(address("10.0.0.1")).unwrap();

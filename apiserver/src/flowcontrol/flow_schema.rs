@@ -17,7 +17,7 @@ use crate::{
 };
 
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
-const ALL: &str = "*";
+const WILDCARD: &str = "*";
 const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 const CATCH_ALL: &str = "catch-all";
 
@@ -112,18 +112,18 @@ pub struct Flow {
     /// The flow distinguisher, for fair queuing. `None` if the schema has none.
     pub key: Option<Arc<str>>,
     /// The schema's UID, for the response header.
-    pub schema: Option<HeaderValue>,
+    pub schema_uid: Option<HeaderValue>,
 }
 
-static SCHEMA: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
-static LEVEL: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
+static FLOW_SCHEMA_UID_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
+static PRIORITY_LEVEL_UID_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 
 impl Flow {
     /// Adds the APF response headers.
     pub fn add_headers<T>(self, mut response: Response<T>) -> Response<T> {
-        if let Some(schema) = self.schema {
-            response.headers_mut().insert(&SCHEMA, schema);
-            response.headers_mut().insert(&LEVEL, self.level.uid.clone());
+        if let Some(schema) = self.schema_uid {
+            response.headers_mut().insert(&FLOW_SCHEMA_UID_HEADER, schema);
+            response.headers_mut().insert(&PRIORITY_LEVEL_UID_HEADER, self.level.uid.clone());
         }
         response
     }
@@ -132,13 +132,13 @@ impl Flow {
 impl Subject {
     fn matches(&self, identity: &Identity) -> bool {
         match self {
-            Subject::User { user } => user.name == ALL || user.name == identity.user,
-            Subject::Group { group } => group.name == ALL || identity.in_group(&group.name),
+            Subject::User { user } => user.name == WILDCARD || user.name == identity.user,
+            Subject::Group { group } => group.name == WILDCARD || identity.in_group(&group.name),
             Subject::ServiceAccount { service_account: Account { namespace, name } } => {
                 let account =
                     identity.user.strip_prefix(SERVICE_ACCOUNT_PREFIX).and_then(|account| account.split_once(':'));
                 account.is_some_and(|(account_namespace, account_name)| {
-                    account_namespace == namespace && (name == ALL || name == account_name)
+                    account_namespace == namespace && (name == WILDCARD || name == account_name)
                 })
             }
         }
@@ -150,7 +150,7 @@ impl ResourceRule {
         let in_scope = match attributes {
             Attributes::Resource { namespace: "", .. } => self.cluster_scope,
             Attributes::Resource { namespace, .. } => {
-                self.namespaces.iter().any(|entry| entry == ALL || entry == namespace)
+                self.namespaces.iter().any(|entry| entry == WILDCARD || entry == namespace)
             }
             Attributes::NonResource { .. } => false,
         };
@@ -185,7 +185,7 @@ impl Index for FlowSchemas {
         let uid = HeaderValue::from_str(meta::uid(&json)).unwrap_or_else(|_| HeaderValue::from_static(""));
         if is_level(&json) {
             self.levels.insert(name.clone(), (revision, Arc::new(Level::read(name, uid, &json["spec"]))));
-            return self.plan();
+            return self.rebuild_plan();
         }
         let Ok(spec) = serde_json::from_value::<Spec>(json["spec"].take()) else { return };
         let schema = Schema {
@@ -205,7 +205,7 @@ impl Index for FlowSchemas {
         if is_level(&json) {
             if self.levels.get(name).is_some_and(|(newest, _)| *newest == revision) {
                 self.levels.remove(name);
-                self.plan();
+                self.rebuild_plan();
             }
             return;
         }
@@ -217,7 +217,7 @@ impl Index for FlowSchemas {
 }
 
 impl FlowSchemas {
-    fn plan(&mut self) {
+    fn rebuild_plan(&mut self) {
         self.plan = Arc::new(Plan::new(self.levels.values().map(|(_, level)| Arc::clone(level)), SEATS));
     }
 
@@ -230,14 +230,14 @@ impl FlowSchemas {
         });
         let plan = Arc::clone(&self.plan);
         let Some((name, schema, level)) = matching else {
-            return Flow { plan, level: level(CATCH_ALL).unwrap_or_default(), key: None, schema: None };
+            return Flow { plan, level: level(CATCH_ALL).unwrap_or_default(), key: None, schema_uid: None };
         };
         let key = schema.distinguisher.map(|distinguisher| match (distinguisher, attributes) {
             (Distinguisher::User, _) => format!("{name}/{}", identity.user).into(),
             (Distinguisher::Namespace, Attributes::Resource { namespace, .. }) => format!("{name}/{namespace}").into(),
             (Distinguisher::Namespace, Attributes::NonResource { .. }) => format!("{name}/").into(),
         });
-        Flow { plan, level, key, schema: Some(schema.uid.clone()) }
+        Flow { plan, level, key, schema_uid: Some(schema.uid.clone()) }
     }
 }
 

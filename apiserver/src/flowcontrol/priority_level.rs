@@ -45,7 +45,7 @@ struct Limits {
 #[derive(Clone, Copy, Debug, Default)]
 struct QueueLimits {
     per_level: usize,
-    /// Per flow.
+    /// `handSize` times `queueLengthLimit`.
     per_flow: usize,
 }
 
@@ -102,9 +102,9 @@ impl Plan {
         let quotas = levels.filter_map(|level| {
             let limits = level.limits.as_ref()?;
             let nominal = (seats * limits.shares).div_ceil(shares.max(1));
-            let lent = (nominal * limits.lendable_percent + 50) / 100;
+            let lendable = (nominal * limits.lendable_percent + 50) / 100;
             let max = limits.borrowing_limit_percent.map_or(seats, |percent| nominal + nominal * percent / 100);
-            let quota = SeatQuota { reserved: nominal - lent.min(nominal), nominal, max: max.min(seats) };
+            let quota = SeatQuota { reserved: nominal - lendable.min(nominal), nominal, max: max.min(seats) };
             Some((level.name.clone(), quota))
         });
         let quotas: BTreeMap<_, _> = quotas.collect();
@@ -341,11 +341,11 @@ impl SeatDispatcher {
             level_state.rejected += 1;
             return Err(rejection);
         }
-        let (caller, dispatched) = oneshot::channel();
+        let (waiter, dispatched) = oneshot::channel();
         if flow_queue_len == 0 {
             level_state.order.push_back(key.clone());
         }
-        level_state.flows.entry(key.clone()).or_default().waiting.push_back(caller);
+        level_state.flows.entry(key.clone()).or_default().waiting.push_back(waiter);
         level_state.waiting += 1;
         *waiting += 1;
         Ok(seat(Some(dispatched)))
@@ -392,12 +392,15 @@ mod tests {
 
     use super::*;
 
-    fn level(name: &str, shares: u32, lent: u32, length: u32) -> Arc<Level> {
-        let response = match length {
+    fn level(name: &str, shares: u32, lendable_percent: u32, queue_length_limit: u32) -> Arc<Level> {
+        let response = match queue_length_limit {
             0 => json!({"type": "Reject"}),
-            _ => json!({"type": "Queue", "queuing": {"queues": 2, "handSize": 1, "queueLengthLimit": length}}),
+            _ => {
+                json!({"type": "Queue", "queuing": {"queues": 2, "handSize": 1, "queueLengthLimit": queue_length_limit}})
+            }
         };
-        let limited = json!({"nominalConcurrencyShares": shares, "lendablePercent": lent, "limitResponse": response});
+        let limited =
+            json!({"nominalConcurrencyShares": shares, "lendablePercent": lendable_percent, "limitResponse": response});
         let spec = json!({"type": "Limited", "limited": limited});
         Arc::new(Level::read(name.to_owned(), HeaderValue::from_static("u"), &spec))
     }
@@ -414,9 +417,9 @@ mod tests {
             Fixture { dispatcher: SeatDispatcher::new(Duration::from_millis(10)), plan, priority_levels }
         }
 
-        async fn take(&self, level: usize, flow: &str) -> Result<SeatPermit, QueueRejection> {
-            let (plan, level) = (self.plan.clone(), self.priority_levels[level].clone());
-            self.dispatcher.acquire(&Flow { plan, level, key: Some(flow.into()), schema: None }).await
+        async fn take(&self, level_index: usize, flow: &str) -> Result<SeatPermit, QueueRejection> {
+            let (plan, level) = (self.plan.clone(), self.priority_levels[level_index].clone());
+            self.dispatcher.acquire(&Flow { plan, level, key: Some(flow.into()), schema_uid: None }).await
         }
 
         fn is_idle(&self) -> bool {

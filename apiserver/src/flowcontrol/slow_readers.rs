@@ -94,7 +94,7 @@ struct Reader {
     /// When the connection took its last chunk, if it has not polled since.
     unread_since: Mutex<Option<Instant>>,
     sender: Option<StreamSender>,
-    /// The position at which the stream sender was first seen blocked, and when.
+    /// The number of bytes that the stream sender had sent when it was first seen blocked, and when that was.
     blocked: Mutex<Option<(usize, Instant)>>,
 }
 

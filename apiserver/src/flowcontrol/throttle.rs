@@ -35,12 +35,12 @@ impl RecentClients {
     }
 
     /// Returns the pause due if the time slice is used up. Starts a slice if there is none.
-    fn pause(&self, client: ThrottleId, slice: &mut Option<Instant>, now: Instant) -> Option<Duration> {
-        let busy = now - *slice.get_or_insert(now);
+    fn pause(&self, client: ThrottleId, slice_start: &mut Option<Instant>, now: Instant) -> Option<Duration> {
+        let busy = now - *slice_start.get_or_insert(now);
         if busy <= TIME_SLICE {
             return None;
         }
-        *slice = None;
+        *slice_start = None;
         let is_active =
             |&(other, last_seen): &(ThrottleId, Instant)| other != client && now - last_seen < ACTIVE_WINDOW;
         lock(&self.0).iter().flatten().any(is_active).then_some(busy.min(MAX_PAUSE))
@@ -103,10 +103,10 @@ mod tests {
             (&[2], 2 * MAX_PAUSE, Some(MAX_PAUSE)),
             (&[2], ACTIVE_WINDOW, None),
         ];
-        for (last, busy, expected) in rows {
+        for (recent_clients, busy, expected) in rows {
             let (recent, mut slice) = (RecentClients::default(), Some(started));
-            last.iter().for_each(|client| recent.record(*client, started));
-            assert_eq!(recent.pause(1, &mut slice, started + busy), expected, "{last:?} {busy:?}");
+            recent_clients.iter().for_each(|client| recent.record(*client, started));
+            assert_eq!(recent.pause(1, &mut slice, started + busy), expected, "{recent_clients:?} {busy:?}");
             assert_eq!(slice.is_some(), busy <= TIME_SLICE, "the slice ends with or without a pause");
         }
     }

@@ -82,7 +82,7 @@ pub fn metrics(app: &App) -> Response<Body> {
         page.family(name, MetricType::Gauge, help);
         page.sample(name, &[], value);
     }
-    process(&mut page);
+    write_process_metrics(&mut page);
     if let Some(components) = app.metrics.components.get() {
         (components.write_metrics)(&mut page);
     }
@@ -90,16 +90,16 @@ pub fn metrics(app: &App) -> Response<Body> {
 }
 
 /// Writes process metrics from proc_pid_stat(5).
-fn process(page: &mut MetricsPage) {
-    const TICK: f64 = 0.01;
-    const PAGE: f64 = 4096.0;
+fn write_process_metrics(page: &mut MetricsPage) {
+    const SECONDS_PER_TICK: f64 = 0.01;
+    const PAGE_BYTES: f64 = 4096.0;
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The second field is the program's name, which may have spaces.
     let field = |nth: usize| stat.rsplit_once(") ")?.1.split(' ').nth(nth - 3)?.parse::<f64>().ok();
     let (Some(user), Some(system), Some(resident)) = (field(14), field(15), field(24)) else { return };
     for (name, metric_type, help, value) in [
-        ("process_cpu_seconds_total", MetricType::Counter, "CPU time used.", (user + system) * TICK),
-        ("process_resident_memory_bytes", MetricType::Gauge, "Resident memory.", resident * PAGE),
+        ("process_cpu_seconds_total", MetricType::Counter, "CPU time used.", (user + system) * SECONDS_PER_TICK),
+        ("process_resident_memory_bytes", MetricType::Gauge, "Resident memory.", resident * PAGE_BYTES),
     ] {
         page.family(name, metric_type, help);
         page.sample(name, &[], value);

@@ -59,7 +59,7 @@ type ResourceMetrics = Arc<[VerbMetrics; Verb::ALL.len()]>;
 #[derive(Clone)]
 pub struct RequestSeries {
     by_verb: ResourceMetrics,
-    verb: usize,
+    verb_index: usize,
 }
 
 impl RequestMetrics {
@@ -74,7 +74,7 @@ impl RequestMetrics {
             let mut by_verb = self.0.write().unwrap_or_else(PoisonError::into_inner);
             by_verb.entry(name).or_default().clone()
         });
-        Some(RequestSeries { by_verb, verb })
+        Some(RequestSeries { by_verb, verb_index: verb })
     }
 
     pub fn write(&self, page: &mut MetricsPage) {
@@ -105,7 +105,7 @@ impl RequestMetrics {
 impl RequestSeries {
     pub fn count(&self, code: u16, latency: Duration) {
         let index = CODES.iter().position(|known| *known == code).unwrap_or(CODES.len());
-        let metrics = &self.by_verb[self.verb];
+        let metrics = &self.by_verb[self.verb_index];
         metrics.counts[index].fetch_add(1, Ordering::Relaxed);
         metrics.latency.get_or_init(|| Histogram::new(LATENCY_BUCKETS)).observe(latency);
     }

@@ -62,7 +62,7 @@ pub fn built_in_api() -> AggregatedApi {
 pub async fn respond(app: &App, info: &RemoteInfo, query: &Query) -> Result<Response<Body>, Status> {
     let api_version = format!("{GROUP}/{VERSION}");
     let ok = |body: &Value| Ok(response::value(StatusCode::OK, Form::JSON, body));
-    let (kind, name) = match &*info.resource {
+    let (kind, metrics_kind) = match &*info.resource {
         "" => {
             return ok(&json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": api_version,
                 "resources": info.remote.resources}));
@@ -88,7 +88,7 @@ pub async fn respond(app: &App, info: &RemoteInfo, query: &Query) -> Result<Resp
     let now = time::rfc3339(clock::seconds());
     let metrics = selected.iter().filter_map(|object| {
         let usage_of_node = usage_by_node.get(&node_of(object))?.as_ref()?;
-        let mut metrics = json!({"kind": name, "apiVersion": api_version, "timestamp": now,
+        let mut metrics = json!({"kind": metrics_kind, "apiVersion": api_version, "timestamp": now,
             "metadata": {"name": meta::name(object), "creationTimestamp": now}});
         let window = |span: Duration| Value::from(format!("{:.3}s", span.as_secs_f64()));
         if let Some(labels) = meta::labels(object) {

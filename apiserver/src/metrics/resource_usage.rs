@@ -84,8 +84,7 @@ impl NodeUsage {
     }
 }
 
-/// Per node.
-const MAX_SAMPLES: usize = 12;
+const MAX_SAMPLES_PER_NODE: usize = 12;
 
 /// The recent samples of each node.
 #[derive(Default)]
@@ -108,7 +107,7 @@ impl UsageSamples {
         let history = by_node.entry(node.to_owned()).or_default();
         history.retain(|old| latest.time - old.time < MAX_AGE);
         let previous = history.clone();
-        if history.len() == MAX_SAMPLES {
+        if history.len() == MAX_SAMPLES_PER_NODE {
             history.remove(0);
         }
         history.push(latest.clone());

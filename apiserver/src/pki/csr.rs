@@ -40,6 +40,7 @@ impl Signer {
         }
     }
 
+    /// Returns the signer's extended key usage: its name in `spec.usages`, and its value in the certificate.
     fn purpose(self) -> (&'static str, ExtendedKeyUsagePurpose) {
         match self {
             Signer::ApiClient | Signer::KubeletClient => ("client auth", ExtendedKeyUsagePurpose::ClientAuth),
@@ -53,8 +54,11 @@ impl Signer {
         if let Some(other) = usages.iter().find(|usage| ![SIGNATURE, ENCIPHERMENT, purpose].contains(usage)) {
             return Some(format!("usage {other:?} is not allowed for this signer"));
         }
-        let needed = if self == Signer::ApiClient { 1 } else { 2 };
-        if let Some(missing) = [purpose, SIGNATURE].into_iter().take(needed).find(|usage| !usages.contains(usage)) {
+        // Only the kubelet signers also require "digital signature".
+        let required_usage_count = if self == Signer::ApiClient { 1 } else { 2 };
+        if let Some(missing) =
+            [purpose, SIGNATURE].into_iter().take(required_usage_count).find(|usage| !usages.contains(usage))
+        {
             return Some(format!("usages must include {missing:?}"));
         }
         if self == Signer::ApiClient {
@@ -63,10 +67,10 @@ impl Signer {
         if csr.organizations != [NODES] {
             return Some(format!("the subject's organization is not {NODES}"));
         }
-        if csr.name.strip_prefix(&node_user("")).is_none_or(str::is_empty) {
+        if csr.common_name.strip_prefix(&node_user("")).is_none_or(str::is_empty) {
             return Some(format!("the subject's common name is not {}NAME", node_user("")));
         }
-        let names = &csr.names;
+        let names = &csr.sans;
         let is_address = |name: &SanType| matches!(name, SanType::DnsName(_) | SanType::IpAddress(_));
         match self {
             Signer::ApiClient | Signer::KubeletClient => {
@@ -88,9 +92,9 @@ pub struct ParsedCsr {
     /// The raw DER.
     subject: Vec<u8>,
     /// The subjectAltNames.
-    names: Vec<SanType>,
+    sans: Vec<SanType>,
     /// The subject's common name.
-    name: String,
+    common_name: String,
     organizations: Vec<String>,
 }
 
@@ -126,7 +130,7 @@ impl ParsedCsr {
         let common_names: Vec<String> = subject.iter_common_name().map(text).collect::<Result<_, _>>()?;
         let name = common_names.into_iter().next().unwrap_or_default();
         let organizations = subject.iter_organization().map(text).collect::<Result<_, _>>()?;
-        Ok(ParsedCsr { key, subject: subject.as_raw().to_vec(), names, name, organizations })
+        Ok(ParsedCsr { key, subject: subject.as_raw().to_vec(), sans: names, common_name: name, organizations })
     }
 
     pub fn in_organization(&self, name: &str) -> bool {
@@ -141,7 +145,7 @@ impl Pki {
             return Err(reason);
         }
         let mut params = CertificateParams::default();
-        params.subject_alt_names = csr.names;
+        params.subject_alt_names = csr.sans;
         let usages = [(SIGNATURE, KeyUsagePurpose::DigitalSignature), (ENCIPHERMENT, KeyUsagePurpose::KeyEncipherment)];
         let requested = usages.into_iter().filter(|(name, _)| options.usages.contains(name));
         params.key_usages = requested.map(|(_, usage)| usage).collect();
@@ -193,8 +197,8 @@ fn with_subject(draft: &[u8], subject: &[u8], key: &KeyPair) -> Option<Vec<u8>> 
 fn der_elements(sequence: &[u8]) -> Option<Vec<&[u8]>> {
     let (mut rest, mut elements) = (Any::from_der(sequence).ok()?.1.data, Vec::new());
     while !rest.is_empty() {
-        let (member, next) = rest.split_at(rest.len() - Any::from_der(rest).ok()?.0.len());
-        elements.push(member);
+        let (element, next) = rest.split_at(rest.len() - Any::from_der(rest).ok()?.0.len());
+        elements.push(element);
         rest = next;
     }
     Some(elements)

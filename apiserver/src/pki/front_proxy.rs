@@ -6,7 +6,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
-use super::{DAY, Pki, Profile, set_validity};
+use super::{DAY_SECONDS, Pki, Profile, set_validity};
 
 pub const FRONT_PROXY_CLIENT: &str = "front-proxy-client";
 
@@ -21,7 +21,7 @@ impl Pki {
         let profile =
             Profile { common_name: FRONT_PROXY_CLIENT.into(), organization: None, sans: BTreeSet::new(), usages };
         let mut params = profile.params(now)?;
-        set_validity(&mut params, now, Duration::from_secs(DAY));
+        set_validity(&mut params, now, Duration::from_secs(DAY_SECONDS));
         let certificate = params.signed_by(&pair, &self.front_proxy_ca.issuer)?.der().clone();
         Ok((certificate, PrivatePkcs8KeyDer::from(pair.serialize_der()).into()))
     }

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     app::App,
     authn::node_identity::{NOT_RESERVED, Record},
-    cidrs::{Network, Ranges},
+    cidrs::{Network, ServiceRanges},
     registry::service_allocator::{Claims, Pool},
     storage::{encryption::PlainSnapshot, keys},
     util,
@@ -30,10 +30,9 @@ use crate::{
 
 /// Returns the service CIDRs: those from the flags, then the ServiceCIDR objects.
 fn pool(network: &Network, change: &Change<'_>) -> Result<Pool, Status> {
-    let Ranges { services, dns } = network.ranges;
+    let ServiceRanges { services, dns } = network.ranges;
     let mut networks: Vec<Cidr> = services.iter().collect();
-    let kind =
-        built_in().by_plural("networking.k8s.io", "v1", "servicecidrs").expect("ranges of services are built in");
+    let kind = built_in().by_plural("networking.k8s.io", "v1", "servicecidrs").expect("ServiceCIDR is a built-in kind");
     for range in change.list_related(kind)?.iter().filter(|range| meta::deletion_timestamp(range).is_none()) {
         let cidrs = items(&range["spec"], "cidrs").iter().filter_map(|network| network.as_str()?.parse().ok());
         networks.extend(cidrs.filter(|network| !services.iter().any(|configured| configured == *network)));

@@ -94,7 +94,7 @@ pub struct Change<'a> {
     /// The namespace of a new object.
     pub namespace_kv: Option<Arc<KeyValue>>,
     /// The namespace's LimitRanges, loaded on first use.
-    pub limits: Option<Vec<Value>>,
+    pub limit_ranges: Option<Vec<Value>>,
     pub claims: Claims,
     pub warnings: Vec<String>,
 }
@@ -182,7 +182,7 @@ impl<'a> Change<'a> {
             outcome,
             has_generated_name,
             namespace_kv,
-            limits,
+            limit_ranges: limits,
             claims,
             warnings,
         })
@@ -191,10 +191,10 @@ impl<'a> Change<'a> {
     /// Loads the `managedFields` that were skipped.
     pub fn load_managed_fields(&mut self) {
         let Some(kv) = self.current.as_ref().filter(|_| mem::take(&mut self.lacks_managed_fields)) else { return };
-        let owners = storage::codec::managed_fields(&kv.value);
-        for object in [&mut self.old, &mut self.new].into_iter().filter(|_| !owners.is_null()) {
+        let managed_fields = storage::codec::managed_fields(&kv.value);
+        for object in [&mut self.old, &mut self.new].into_iter().filter(|_| !managed_fields.is_null()) {
             if object.is_object() {
-                meta::set(object, "managedFields", owners.clone());
+                meta::set(object, "managedFields", managed_fields.clone());
             }
         }
     }

@@ -45,8 +45,8 @@ impl DeleteOptions {
 
     /// The propagation policy, if specified.
     fn policy(&self) -> Option<Propagation> {
-        let old = |orphan| if orphan { Propagation::Orphan } else { Propagation::Background };
-        self.propagation_policy.or(self.orphan_dependents.map(old))
+        let from_orphan_dependents = |orphan| if orphan { Propagation::Orphan } else { Propagation::Background };
+        self.propagation_policy.or(self.orphan_dependents.map(from_orphan_dependents))
     }
 
     /// Warns about dependents that are orphaned by default.
@@ -150,7 +150,7 @@ fn finalizers(kind: &Kind, old: &Value, options: &DeleteOptions) -> Vec<String> 
 
 /// Rejects the deletion of system objects.
 pub fn reject_protected(target: &RequestInfo) -> Result<(), Status> {
-    if target.kind.protected.contains(&target.name.as_str()) {
+    if target.kind.protected_names.contains(&target.name.as_str()) {
         let message = format!("this {} may not be deleted", target.kind.singular);
         return Err(Status::forbidden(&target.kind, &target.name, &message));
     }

@@ -75,11 +75,11 @@ pub fn consume_budget(budget: &Value, pod: &Value, now: i64) -> Result<Option<Va
     {
         return Ok(None);
     }
-    let reject = |detail: String, seconds: u32| {
-        let detail = Cause { reason: CauseReason::DisruptionBudget, message: detail, field: String::new() };
+    let reject = |detail: String, retry_after_seconds: u32| {
+        let cause = Cause { reason: CauseReason::DisruptionBudget, message: detail, field: String::new() };
         let summary = "Cannot evict pod as it would violate the pod's disruption budget.";
-        let mut status = Status::too_many_requests(summary, seconds);
-        status.details.causes.push(detail);
+        let mut status = Status::too_many_requests(summary, retry_after_seconds);
+        status.details.causes.push(cause);
         Err(status)
     };
     if count("observedGeneration") < meta::generation(budget) {

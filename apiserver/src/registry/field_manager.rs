@@ -38,8 +38,8 @@ pub fn on_create(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
 
 /// Assigns changed fields to the manager. A binding's changes have no owner.
 pub fn on_update(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
-    let is_bound = matches!(change.write.target.action(), Some(SubresourceAction::Bind));
-    if matches!(change.write.op, WriteOp::Replace(_) | WriteOp::Patch(..)) && !is_bound && !spans_versions(change) {
+    let is_binding = matches!(change.write.target.action(), Some(SubresourceAction::Bind));
+    if matches!(change.write.op, WriteOp::Replace(_) | WriteOp::Patch(..)) && !is_binding && !spans_versions(change) {
         managed_fields::update(&change.kind.schema, &change.old, &mut change.new, &change.write.manager, &now());
     }
     Ok(())
@@ -76,7 +76,7 @@ pub fn apply(change: &mut Change<'_>, expected: &BodyType<'_>, config: &Value, f
     expected.identify(&mut typed)?;
     let errors: Vec<(String, String)> = match schema::decode(expected.message, &mut typed) {
         Ok(unknown) => unknown.into_iter().map(|path| (path, "field not declared in schema".to_owned())).collect(),
-        Err(errors) => vec![(errors.path, format!("expected {}, got {}", errors.expected, errors.found))],
+        Err(mismatch) => vec![(mismatch.path, format!("expected {}, got {}", mismatch.expected, mismatch.found))],
     };
     if !errors.is_empty() {
         return Err(mistyped(kind, &target.namespace, &config, &errors));
@@ -115,12 +115,12 @@ pub fn apply(change: &mut Change<'_>, expected: &BodyType<'_>, config: &Value, f
 
 /// Reduces an apply configuration to what the status subresource may set.
 fn status_config(kind: &Kind, config: &Value) -> Value {
-    let mut summary = json!({"metadata": {}});
-    copy_field(&mut summary, config, "status");
+    let mut status_only = json!({"metadata": {}});
+    copy_field(&mut status_only, config, "status");
     for key in ["name", "resourceVersion"].iter().chain(kind.status_metadata_fields) {
-        copy_field(&mut summary["metadata"], &config["metadata"], key);
+        copy_field(&mut status_only["metadata"], &config["metadata"], key);
     }
-    summary
+    status_only
 }
 
 /// Stores the result of `apply`, or fails on conflicts.

@@ -54,7 +54,7 @@ pub fn create(
 }
 
 /// Checks a create-on-update body and gives it the URL's name.
-pub fn name(kind: &Kind, object: &mut Value, name: &str) -> Result<(), Status> {
+pub fn check_and_set_name(kind: &Kind, object: &mut Value, name: &str) -> Result<(), Status> {
     // No resourceVersion can match an object that does not exist.
     const NONE: &str = "none";
     meta::set(object, "resourceVersion", NONE);
@@ -134,7 +134,7 @@ pub enum BodyKind {
     Action,
 }
 
-/// Whether the body names the object that the URL does.
+/// Checks that the body names the same object as the URL.
 pub fn check_name(new: &Value, name: &str, body_kind: BodyKind) -> Result<(), Status> {
     let supplied = meta::name(new);
     if supplied == name || body_kind == BodyKind::Action && supplied.is_empty() {

@@ -56,6 +56,7 @@ impl<'a> Attempts<'a> {
         Attempts { storage, namespace, guard: None, freshness, remaining: MAX_ATTEMPTS }
     }
 
+    /// Waits for this writer's turn if the namespace is contended. Returns false once no attempts remain.
     pub async fn next(&mut self) -> bool {
         if self.guard.is_none() && self.storage.conflict_queue.is_contended(self.namespace) {
             self.guard = self.storage.conflict_queue.acquire(self.namespace).await;

@@ -70,10 +70,10 @@ pub fn allocate(
     let Some(new) = new else { return Ok(claims(&previous, &Allocated::default(), "")) };
     // Validation rejects changes to existing addresses.
     let existing_count = old.map_or(0, |old| items(&old["spec"], "clusterIPs").len());
-    let requested = cluster_ips(pool, existing_count, new, taken, random)
+    let allocation = cluster_ips(pool, existing_count, new, taken, random)
         .and_then(|()| node_ports(&previous, new, taken, random))
         .and_then(|()| health_check_port(&previous, new, taken, random));
-    requested.map_err(|cause| Status::invalid(kind, meta::name(new), vec![cause]))?;
+    allocation.map_err(|cause| Status::invalid(kind, meta::name(new), vec![cause]))?;
     let owner = format!("{}/{}", meta::namespace(new), meta::name(new));
     Ok(claims(&previous, &allocated(new), &owner))
 }
@@ -99,7 +99,8 @@ fn allocated(service: &Value) -> Allocated {
     let spec = &service["spec"];
     let ips = items(spec, "clusterIPs").iter().chain([&spec["clusterIP"]]);
     let ips = ips.filter(|_| has_addresses(spec.get("type"))).filter_map(|ip| ip.as_str()?.parse().ok()).collect();
-    let ports = items(spec, "ports").iter().map(|port| int(port, "nodePort")).chain([int(spec, HEALTH_CHECK)]);
+    let ports =
+        items(spec, "ports").iter().map(|port| int(port, "nodePort")).chain([int(spec, HEALTH_CHECK_PORT_FIELD)]);
     let ports = ports.filter_map(|port| u16::try_from(port?).ok()).filter(|port| *port != 0);
     Allocated { ips, ports: ports.filter(|_| may_have_node_ports(service)).collect() }
 }
@@ -109,8 +110,8 @@ fn service_type(service: &Value) -> &str {
 }
 
 /// Validation rejects addresses on ExternalName Services.
-fn has_addresses(kind: Option<&Value>) -> bool {
-    kind.is_none_or(|kind| kind != "ExternalName")
+fn has_addresses(service_type: Option<&Value>) -> bool {
+    service_type.is_none_or(|kind| kind != "ExternalName")
 }
 
 fn may_have_node_ports(service: &Value) -> bool {
@@ -126,7 +127,7 @@ fn gets_node_ports(service: &Value) -> bool {
     }
 }
 
-const HEALTH_CHECK: &str = "healthCheckNodePort";
+const HEALTH_CHECK_PORT_FIELD: &str = "healthCheckNodePort";
 
 fn needs_health_check(service: &Value) -> bool {
     service_type(service) == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local"
@@ -242,11 +243,12 @@ fn health_check_port(
     if !needs_health_check(new) {
         return Ok(());
     }
-    let (requested, own_ports) = (int(&new["spec"], HEALTH_CHECK).unwrap_or_default(), allocated(new).ports);
+    let (requested, own_ports) = (int(&new["spec"], HEALTH_CHECK_PORT_FIELD).unwrap_or_default(), allocated(new).ports);
     // Offset the search past the Service's own node ports.
     let allocated_port = node_port(requested, previous, &own_ports, taken, random.wrapping_add(own_ports.len() as u64));
-    new["spec"][HEALTH_CHECK] =
-        allocated_port.map_err(|reason| invalid_port(requested, reason, format!("spec.{HEALTH_CHECK}")))?.into();
+    new["spec"][HEALTH_CHECK_PORT_FIELD] = allocated_port
+        .map_err(|reason| invalid_port(requested, reason, format!("spec.{HEALTH_CHECK_PORT_FIELD}")))?
+        .into();
     Ok(())
 }
 
@@ -298,9 +300,9 @@ mod tests {
         allocate(kind, &pool(), old, new, &|key| taken.iter().any(|t| t.as_bytes() == key), 5)
     }
 
-    fn service(kind: &str, ip: &str, ports: Value) -> Value {
+    fn service(service_type: &str, ip: &str, ports: Value) -> Value {
         json!({"metadata": {"name": "s", "namespace": "n"},
-            "spec": {"type": kind, "clusterIP": ip, "ipFamilies": ["IPv4"], "ports": ports}})
+            "spec": {"type": service_type, "clusterIP": ip, "ipFamilies": ["IPv4"], "ports": ports}})
     }
 
     fn written(claims: &Claims) -> Vec<String> {
@@ -317,21 +319,21 @@ mod tests {
         let local = |port: Value| {
             let mut s = service("LoadBalancer", "10.96.0.30", json!([{"port": 80, "nodePort": 30080}]));
             s["spec"]["externalTrafficPolicy"] = "Local".into();
-            s["spec"][HEALTH_CHECK] = port;
+            s["spec"][HEALTH_CHECK_PORT_FIELD] = port;
             s
         };
         let mut new = local(json!(0));
         let claims = run(None, Some(&mut new), &["/allocations/nodeport/30006"]).unwrap();
-        assert_eq!(new["spec"][HEALTH_CHECK], 30007);
+        assert_eq!(new["spec"][HEALTH_CHECK_PORT_FIELD], 30007);
         assert!(written(&claims).contains(&"+/allocations/nodeport/30007".to_owned()), "{claims:?}");
         // An update keeps it; changing the policy releases it.
         let mut unchanged = local(json!(0));
         assert_eq!(run(Some(&new), Some(&mut unchanged), &["/allocations/nodeport/30007"]).unwrap(), Claims::default());
-        assert_eq!(unchanged["spec"][HEALTH_CHECK], 30007);
+        assert_eq!(unchanged["spec"][HEALTH_CHECK_PORT_FIELD], 30007);
         let mut cluster = new.clone();
         cluster["spec"]["externalTrafficPolicy"] = "Cluster".into();
         assert_eq!(written(&run(Some(&new), Some(&mut cluster), &[]).unwrap()), ["-/allocations/nodeport/30007"]);
-        assert_eq!(cluster["spec"].get(HEALTH_CHECK), None);
+        assert_eq!(cluster["spec"].get(HEALTH_CHECK_PORT_FIELD), None);
         for (port, taken_key) in [(80, ""), (-1, ""), (30009, "/allocations/nodeport/30009")] {
             let mut invalid = local(json!(port));
             let status = run(None, Some(&mut invalid), &[taken_key]).unwrap_err();

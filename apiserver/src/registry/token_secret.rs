@@ -2,7 +2,7 @@
 
 use api::{
     catalog::core,
-    kinds::core::secret::{ACCOUNT, ACCOUNT_UID, LEGACY_TOKEN_TYPE},
+    kinds::core::secret::{LEGACY_TOKEN_TYPE, SERVICE_ACCOUNT_NAME_ANNOTATION, SERVICE_ACCOUNT_UID_ANNOTATION},
     meta::{self, group_resource::SECRETS, status::Status},
     validation::field::{object_mut, str_field},
 };
@@ -11,7 +11,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use super::change::{Change, WriteOp};
 use crate::{
     app::App,
-    authn::{Bound, Claims, Reference, sign},
+    authn::{BoundObjects, Claims, Reference, sign},
     request::user::ISSUER,
     util::{self, clock},
 };
@@ -27,14 +27,14 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
         return Ok(());
     }
     let (namespace, name) = (meta::namespace(&change.new).to_owned(), meta::name(&change.new).to_owned());
-    let account = meta::annotation(&change.new, ACCOUNT).unwrap_or_default().to_owned();
+    let account = meta::annotation(&change.new, SERVICE_ACCOUNT_NAME_ANNOTATION).unwrap_or_default().to_owned();
     if change.new.pointer("/data/token").is_some() {
         return Ok(());
     }
     // The account may be created later, and the Secret written again.
-    let Some(found) = app.storage.find(core("serviceaccounts"), &namespace, &account)? else { return Ok(()) };
-    let (now, uid) = (clock::seconds(), meta::uid(&found).to_owned());
-    let bound = Bound {
+    let Some(service_account) = app.storage.find(core("serviceaccounts"), &namespace, &account)? else { return Ok(()) };
+    let (now, uid) = (clock::seconds(), meta::uid(&service_account).to_owned());
+    let bound = BoundObjects {
         namespace: namespace.clone(),
         serviceaccount: Reference { name: account.clone(), uid: uid.clone() },
         pod: None,
@@ -59,6 +59,6 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     for (key, value) in [("token", &token), ("ca.crt", &app.pki.ca_pem), ("namespace", &namespace)] {
         data[key] = BASE64_STANDARD.encode(value).into();
     }
-    meta::set_annotation(&mut change.new, ACCOUNT_UID, &uid);
+    meta::set_annotation(&mut change.new, SERVICE_ACCOUNT_UID_ANNOTATION, &uid);
     Ok(())
 }

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use crate::request::{negotiation::BodyFormat, options::FieldValidation};
 
 /// As in kube-apiserver: twice the largest object, for patches.
-pub const MAX_BODY: usize = 3 << 20;
+pub const MAX_BODY_BYTES: usize = 3 << 20;
 
 /// Enough for the largest body on any usable link.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -49,9 +49,9 @@ async fn receive_within(
     let mut body = body;
     let mut buffered: Vec<Bytes> = Vec::new();
     let mut size = 0;
-    let mut allow = |chunk: usize| {
-        size += chunk;
-        if size > MAX_BODY { Err(Status::request_entity_too_large(MAX_BODY)) } else { allow(chunk) }
+    let mut allow = |chunk_bytes: usize| {
+        size += chunk_bytes;
+        if size > MAX_BODY_BYTES { Err(Status::request_entity_too_large(MAX_BODY_BYTES)) } else { allow(chunk_bytes) }
     };
     let chunks = async {
         while let Some(frame) = body.frame().await {
@@ -350,7 +350,7 @@ mod tests {
         let endless = futures_util::StreamExt::chain(stream(vec![b"{"]), futures_util::stream::pending());
         let timed_out = receive_within(Duration::from_millis(10), Body::from_stream(endless), |_| Ok(())).await;
         assert_eq!(timed_out.unwrap_err().code, 504);
-        assert_eq!(read(Body::from(vec![0; MAX_BODY + 1])).await.unwrap_err().code, 413);
+        assert_eq!(read(Body::from(vec![0; MAX_BODY_BYTES + 1])).await.unwrap_err().code, 413);
         let rejected = receive(Body::from("x"), |_| Err(Status::too_many_requests("full", 1))).await;
         assert_eq!(rejected.unwrap_err().code, 429);
         let chunks_read = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));

@@ -296,7 +296,7 @@ fn minik8s_route(path: &str) -> Option<Route> {
         paths::CALLBACKS => Route::ControlStream,
         paths::SNAPSHOT => Route::Snapshot,
         paths::ENCRYPTION => Route::Encryption,
-        paths::ROTATE => Route::RotateEncryption,
+        paths::ROTATE_ENCRYPTION => Route::RotateEncryption,
         paths::SIGNING => Route::Signing,
         paths::ROTATE_SIGNING => Route::RotateSigning,
         paths::SETTINGS => Route::Settings,
@@ -393,9 +393,9 @@ fn name_and_subresource<'a>(segments: &[&'a str]) -> Result<(&'a str, &'a str), 
 }
 
 fn verb(method: &Method, prefix: Prefix, name: &str, subresource: &str, query: &Query) -> Result<Verb, Status> {
-    let watches = prefix == Prefix::Watch || (subresource.is_empty() && query.flag("watch"));
+    let is_watch = prefix == Prefix::Watch || (subresource.is_empty() && query.flag("watch"));
     match *method {
-        Method::GET | Method::HEAD if watches => Ok(Verb::Watch),
+        Method::GET | Method::HEAD if is_watch => Ok(Verb::Watch),
         Method::GET | Method::HEAD if name.is_empty() => Ok(Verb::List),
         Method::GET | Method::HEAD => Ok(Verb::Get),
         Method::POST if name.is_empty() || !subresource.is_empty() => Ok(Verb::Create),

@@ -4,10 +4,10 @@ use api::meta::status::Status;
 use http::{HeaderMap, header};
 
 /// Media types that a response can have.
-pub const RESPONSES: &[&str] = &["application/json", "application/yaml", PROTOBUF];
+pub const RESPONSE_MEDIA_TYPES: &[&str] = &["application/json", "application/yaml", PROTOBUF];
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 /// Media types that a request body can have.
-pub const REQUESTS: &[&str] = &["application/json", "application/yaml", PROTOBUF];
+pub const REQUEST_MEDIA_TYPES: &[&str] = &["application/json", "application/yaml", PROTOBUF];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetaVersion {
@@ -45,6 +45,7 @@ pub enum Format {
     },
 }
 
+/// The negotiated representation and encoding of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Form {
     pub shape: Shape,
@@ -95,7 +96,7 @@ pub fn response(accept: &str, indent: Indent, protobuf: ProtobufSupport) -> Resu
     if let Some(Form { format: Format::Protobuf { or_json }, shape, .. }) = &mut form {
         *or_json = forms().any(|other| is_json(&other) && other.shape == *shape);
     }
-    form.ok_or_else(|| Status::not_acceptable(RESPONSES))
+    form.ok_or_else(|| Status::not_acceptable(RESPONSE_MEDIA_TYPES))
 }
 
 fn parse_clause(clause: &str, indent: Indent) -> Option<Form> {
@@ -148,7 +149,7 @@ pub fn body(content_type: &str) -> Result<BodyFormat, Status> {
         "" | "application/json" | "*/*" => Ok(BodyFormat::Json),
         "application/yaml" | "application/x-yaml" => Ok(BodyFormat::Yaml),
         PROTOBUF => Ok(BodyFormat::Protobuf),
-        _ => Err(Status::unsupported_media_type(REQUESTS)),
+        _ => Err(Status::unsupported_media_type(REQUEST_MEDIA_TYPES)),
     }
 }
 

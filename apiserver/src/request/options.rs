@@ -250,7 +250,7 @@ pub fn invalid_option(field: &str, reason: CauseReason, message: &str) -> Status
 }
 
 /// Returns `fieldManager`, which apply requires, or else the User-Agent's product name.
-pub fn field_manager(query: &Query, agent: &str, operation: Operation) -> Result<String, Status> {
+pub fn field_manager(query: &Query, user_agent: &str, operation: Operation) -> Result<String, Status> {
     if operation == Operation::Update && query.get("force").is_some() {
         let message = "Forbidden: may not be specified for non-apply patch";
         return Err(invalid_option("force", CauseReason::FieldValueForbidden, message));
@@ -264,7 +264,8 @@ pub fn field_manager(query: &Query, agent: &str, operation: Operation) -> Result
         let message = "Required value: is required for apply patch";
         return Err(invalid_option("fieldManager", CauseReason::FieldValueRequired, message));
     }
-    let product = || agent.split('/').next().unwrap_or_default().chars().filter(|c| c.is_ascii_graphic() || *c == ' ');
+    let product =
+        || user_agent.split('/').next().unwrap_or_default().chars().filter(|c| c.is_ascii_graphic() || *c == ' ');
     Ok(match (name, product().next()) {
         ("", None) => "unknown".to_owned(),
         ("", Some(_)) => product().take(MAX_MANAGER_BYTES).collect(),
@@ -272,7 +273,6 @@ pub fn field_manager(query: &Query, agent: &str, operation: Operation) -> Result
     })
 }
 
-/// In bytes.
 const MAX_MANAGER_BYTES: usize = 128;
 
 pub fn field_validation(query: &Query) -> Result<FieldValidation, Status> {

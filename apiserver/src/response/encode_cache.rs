@@ -59,7 +59,7 @@ impl FrameCache {
 pub struct ListCache {
     in_flight: Mutex<Vec<Weak<Items>>>,
     /// Keeps the latest list for [`LINGER`].
-    latest: Mutex<Option<JoinHandle<()>>>,
+    linger_task: Mutex<Option<JoinHandle<()>>>,
 }
 
 const LINGER: Duration = Duration::from_secs(2);
@@ -115,7 +115,7 @@ impl ListCache {
             sleep(LINGER).await;
             drop(list);
         });
-        if let Some(previous) = self.latest.lock().unwrap_or_else(PoisonError::into_inner).replace(linger_task) {
+        if let Some(previous) = self.linger_task.lock().unwrap_or_else(PoisonError::into_inner).replace(linger_task) {
             previous.abort();
         }
     }
@@ -141,7 +141,7 @@ mod tests {
         tokio::task::yield_now().await;
         assert_eq!(get(&[kv("a", 1), kv("b", 2)], "three"), "three", "a sent list is dropped unless it is the latest");
         assert_eq!(get(&[kv("a", 1), kv("b", 2)], "not asked for"), "three", "the latest list lingers");
-        let linger_task = lists.latest.lock().unwrap().take().unwrap();
+        let linger_task = lists.linger_task.lock().unwrap().take().unwrap();
         linger_task.await.unwrap();
         assert_eq!(get(&[kv("a", 1), kv("b", 2)], "four"), "four", "it has expired");
     }

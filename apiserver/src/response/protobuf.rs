@@ -65,28 +65,30 @@ fn advise_huge_pages(out: &mut Vec<u8>) {
 }
 
 /// Encodes what precedes a list's items, given their size in bytes.
-pub fn list_head(kind: &Kind, list_meta: &ListMeta, items: usize) -> Vec<u8> {
+pub fn list_head(kind: &Kind, list_meta: &ListMeta, items_bytes: usize) -> Vec<u8> {
     let mut metadata = Vec::new();
     encode::nested(&mut metadata, METADATA, |out| {
+        // `ListMeta` fields: 2 is `resourceVersion`, 3 `continue`, 4 `remainingItemCount`.
         encode::bytes(out, 2, list_meta.revision.to_string().as_bytes());
-        if let Some(next) = &list_meta.next {
+        if let Some(next) = &list_meta.continue_token {
             encode::bytes(out, 3, next.as_bytes());
         }
-        if let Some(remaining) = list_meta.remaining {
+        if let Some(remaining) = list_meta.remaining_item_count {
             encode::varint(out, 4, remaining as u64);
         }
     });
     let mut out = protobuf::envelope_header(&kind.api_version(), &kind.list_kind());
-    encode::length_prefix(&mut out, protobuf::OBJECT, metadata.len() + items);
+    encode::length_prefix(&mut out, protobuf::OBJECT_FIELD_NUMBER, metadata.len() + items_bytes);
     out.extend_from_slice(&metadata);
     out
 }
 
 /// Appends a length-prefixed watch event around an enveloped object.
-pub fn event(out: &mut Vec<u8>, kind: &str, object: &[u8]) {
+pub fn event(out: &mut Vec<u8>, event_type: &str, object: &[u8]) {
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
-    encode::bytes(out, 1, kind.as_bytes());
+    // `WatchEvent` fields: 1 is `type`, and 2 is `object`, a `RawExtension` whose field 1 is `raw`.
+    encode::bytes(out, 1, event_type.as_bytes());
     encode::nested(out, 2, |out| encode::bytes(out, 1, object));
     let length = (out.len() - start - 4) as u32;
     out[start..start + 4].copy_from_slice(&length.to_be_bytes());

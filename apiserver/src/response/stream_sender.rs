@@ -8,7 +8,7 @@ use std::sync::{
 use bytes::Bytes;
 use h2::SendStream;
 
-use crate::flowcontrol::client_limits::{RequestSlot, SEND_BUFFER, SMALL_BODY_BYTES, lock};
+use crate::flowcontrol::client_limits::{RequestSlot, SEND_BUFFER_BYTES, SMALL_BODY_BYTES, lock};
 
 /// A response extension. HTTP/2 opens it; on other transports it stays closed.
 ///
@@ -18,7 +18,7 @@ pub struct StreamSender(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    /// With its connection's ID.
+    /// The connection's ID and the stream, once it is open.
     stream: OnceLock<(u64, Mutex<SendStream<Bytes>>)>,
     backlog: Arc<Backlog>,
 }
@@ -28,15 +28,15 @@ struct Shared {
 #[derive(Default)]
 struct Backlog {
     /// Bytes queued, and bytes sent, in total.
-    queued: AtomicUsize,
-    sent: AtomicUsize,
+    queued_bytes: AtomicUsize,
+    sent_bytes: AtomicUsize,
     slot: OnceLock<Arc<RequestSlot>>,
 }
 
 impl StreamSender {
     /// Stores the stream and lends it to the body's sender.
-    pub fn open(&self, connection: u64, stream: SendStream<Bytes>) -> &Mutex<SendStream<Bytes>> {
-        &self.0.stream.get_or_init(|| (connection, Mutex::new(stream))).1
+    pub fn open(&self, connection_id: u64, stream: SendStream<Bytes>) -> &Mutex<SendStream<Bytes>> {
+        &self.0.stream.get_or_init(|| (connection_id, Mutex::new(stream))).1
     }
 
     /// Holds the request's slot until the last chunk is sent.
@@ -46,8 +46,8 @@ impl StreamSender {
 
     /// Returns the number of bytes sent, if more are queued.
     pub fn blocked_at(&self) -> Option<usize> {
-        let sent = self.0.backlog.sent.load(Ordering::Relaxed);
-        (sent != self.0.backlog.queued.load(Ordering::Relaxed)).then_some(sent)
+        let sent = self.0.backlog.sent_bytes.load(Ordering::Relaxed);
+        (sent != self.0.backlog.queued_bytes.load(Ordering::Relaxed)).then_some(sent)
     }
 
     /// Returns the connection's ID, or `None` while closed.
@@ -60,12 +60,13 @@ impl StreamSender {
         let Shared { stream, backlog } = &*self.0;
         let Some((_, stream)) = stream.get() else { return false };
         let mut stream = lock(stream);
-        let waiting = backlog.queued.load(Ordering::Relaxed).wrapping_sub(backlog.sent.load(Ordering::Relaxed));
+        let waiting =
+            backlog.queued_bytes.load(Ordering::Relaxed).wrapping_sub(backlog.sent_bytes.load(Ordering::Relaxed));
         // Asking the stream for capacity would wake the body's task.
-        if bytes.len() > SMALL_BODY_BYTES || waiting + bytes.len() > SEND_BUFFER {
+        if bytes.len() > SMALL_BODY_BYTES || waiting + bytes.len() > SEND_BUFFER_BYTES {
             return false;
         }
-        backlog.queued.fetch_add(bytes.len(), Ordering::Relaxed);
+        backlog.queued_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
         stream.send_data(Bytes::from_owner(Chunk { bytes: bytes.clone(), backlog: backlog.clone() }), false).is_ok()
     }
 }
@@ -83,6 +84,6 @@ impl AsRef<[u8]> for Chunk {
 
 impl Drop for Chunk {
     fn drop(&mut self) {
-        self.backlog.sent.fetch_add(self.bytes.len(), Ordering::Relaxed);
+        self.backlog.sent_bytes.fetch_add(self.bytes.len(), Ordering::Relaxed);
     }
 }

@@ -19,11 +19,11 @@ use crate::{
 };
 
 /// In wall-clock seconds. Certificates are renewed months before they expire.
-const RENEWAL_CHECK: i64 = 12 * 3600;
+const RENEWAL_CHECK_SECONDS: i64 = 12 * 3600;
 /// Container networks can add hundreds of irrelevant addresses.
 const MAX_LOCAL_ADDRESSES: usize = 32;
 /// The clock may jump by years, and a VPN may come up after the server.
-const CHANGE_CHECK: Duration = Duration::from_secs(60);
+const CHANGE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// TLS configurations, swapped together on certificate renewal.
 #[derive(Clone)]
@@ -40,7 +40,7 @@ pub fn load(config: &Config, network: &Network) -> Result<(Pki, TlsConfigs), Err
         ["localhost", "kubernetes", "kubernetes.default", "kubernetes.default.svc"].map(str::to_owned).to_vec();
     sans.push("kubernetes.default.svc.cluster.local".into());
     sans.extend(
-        [IpAddr::V4(Ipv4Addr::LOCALHOST), network.ranges.api_server(), network.advertised.address]
+        [IpAddr::V4(Ipv4Addr::LOCALHOST), network.ranges.api_server_ip(), network.advertised.address]
             .map(|ip| ip.to_string()),
     );
     if network.ranges.services.get(Family::V6).is_some() {
@@ -92,7 +92,7 @@ fn local_addresses(network: &Network) -> Vec<String> {
 pub async fn renew(config: Config, network: Network, tls: watch::Sender<TlsConfigs>) {
     let mut last_check = Observation { time: clock::seconds(), addresses: local_addresses(&network) };
     loop {
-        tokio::time::sleep(CHANGE_CHECK).await;
+        tokio::time::sleep(CHANGE_CHECK_INTERVAL).await;
         let now = Observation { time: clock::seconds(), addresses: local_addresses(&network) };
         if !is_due(&last_check, &now) {
             continue;
@@ -117,23 +117,26 @@ struct Observation {
 /// Whether to check the certificates again.
 fn is_due(last_check: &Observation, now: &Observation) -> bool {
     let has_new = now.addresses.iter().any(|address| !last_check.addresses.contains(address));
-    has_new || !(last_check.time..last_check.time + RENEWAL_CHECK).contains(&now.time)
+    has_new || !(last_check.time..last_check.time + RENEWAL_CHECK_SECONDS).contains(&now.time)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{
-        cidrs::{Advertised, Ranges},
+        cidrs::{AdvertisedAddress, ServiceRanges},
         config::outgoing_address,
     };
 
     #[test]
     fn local_addresses_exclude_loopback_and_pods() {
         let network = |pods: &str, advertised: Ipv4Addr| Network {
-            ranges: Ranges { services: "203.0.113.0/24".parse().unwrap(), dns: Ipv4Addr::new(203, 0, 113, 10).into() },
+            ranges: ServiceRanges {
+                services: "203.0.113.0/24".parse().unwrap(),
+                dns: Ipv4Addr::new(203, 0, 113, 10).into(),
+            },
             pods: pods.parse().unwrap(),
-            advertised: Advertised { address: advertised.into(), port: 6443 },
+            advertised: AdvertisedAddress { address: advertised.into(), port: 6443 },
         };
         let addresses = local_addresses(&network("198.51.100.0/24", Ipv4Addr::new(192, 0, 2, 1)));
         assert!(addresses.iter().all(|ip| !ip.starts_with("127.")), "{addresses:?}");
@@ -155,7 +158,7 @@ mod tests {
             (observation(1060, &["10.0.0.1", "10.0.0.2"]), false),
             (observation(1060, &["10.0.0.2"]), false),
             (observation(1060, &["10.0.0.1", "10.0.0.2", "10.0.0.3"]), true),
-            (observation(1000 + RENEWAL_CHECK, &[]), true),
+            (observation(1000 + RENEWAL_CHECK_SECONDS, &[]), true),
             (observation(999, &[]), true),
         ] {
             assert_eq!(is_due(&last_check, &now), due, "{now:?}");

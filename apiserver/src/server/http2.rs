@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use crate::{
-    flowcontrol::client_limits::{SEND_BUFFER, lock},
+    flowcontrol::client_limits::{SEND_BUFFER_BYTES, lock},
     response::stream_sender::StreamSender,
     util::{self, clock},
 };
@@ -33,9 +33,8 @@ use crate::{
 /// Per connection. Client libraries run all their watches over one.
 const MAX_STREAMS: u32 = 1_000;
 /// The flow control window per stream and connection; most objects fit.
-const WINDOW: u32 = 1 << 20;
-/// In bytes.
-const MAX_HEADERS: u32 = 16 << 10;
+const WINDOW_BYTES: u32 = 1 << 20;
+const MAX_HEADER_BYTES: u32 = 16 << 10;
 /// Connection-specific headers, which proxied responses may carry (RFC 9113, 8.2.2).
 const CONNECTION_HEADERS: [&str; 6] =
     ["connection", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade"];
@@ -62,10 +61,10 @@ where
 {
     let mut builder = h2::server::Builder::new();
     builder
-        .initial_window_size(WINDOW)
-        .initial_connection_window_size(WINDOW)
-        .max_header_list_size(MAX_HEADERS)
-        .max_send_buffer_size(SEND_BUFFER)
+        .initial_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .max_header_list_size(MAX_HEADER_BYTES)
+        .max_send_buffer_size(SEND_BUFFER_BYTES)
         .max_concurrent_streams(MAX_STREAMS);
     let Ok(handshake) = timeout(pings.timeout, builder.handshake::<_, Bytes>(io)).await else { return Ok(()) };
     let mut connection = handshake?;

@@ -15,8 +15,8 @@ use crate::{
 impl Config {
     /// Validates the flags, and the files that they name.
     pub fn validate(&self) -> Result<(), Error> {
-        let ranges = config::ranges(self)?;
-        config::pods(self, &ranges)?;
+        let ranges = config::service_ranges(self)?;
+        config::pod_cidrs(self, &ranges)?;
         config::advertised(self, &ranges)?;
         encryption::resources(&self.encrypt)?;
         if let Some(name) = self.tls_sans.iter().find(|name| !name.is_ascii()) {

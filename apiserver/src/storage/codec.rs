@@ -295,13 +295,13 @@ mod tests {
 
     #[test]
     fn managed_fields_decode_separately() {
-        let owners = json!([{"manager": "m", "fieldsV1": {"f:data": {}}}]);
+        let managed_fields_value = json!([{"manager": "m", "fieldsV1": {"f:data": {}}}]);
         let bare = json!({"metadata": {"name": "a", "resourceVersion": "5"}, "managedFields": 1, "spec": {"metadata": {"managedFields": 2}}});
         let mut whole = bare.clone();
-        whole["metadata"]["managedFields"] = owners.clone();
+        whole["metadata"]["managedFields"] = managed_fields_value.clone();
         let bytes = encode(&whole);
         assert_eq!((decode(&bytes, 5).unwrap(), decode_without_managed_fields(&bytes, 5).unwrap()), (whole, bare));
-        assert_eq!(super::managed_fields(&bytes), owners);
+        assert_eq!(super::managed_fields(&bytes), managed_fields_value);
         assert!(decode_without_managed_fields(b"{\"metadata\":{}} ,", 5).is_err());
     }
 

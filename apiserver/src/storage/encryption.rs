@@ -47,7 +47,7 @@ use key_ring::{KeyMaterial, Record};
 
 /// A key is rotated automatically after this many revisions. Random 96-bit nonces are safe for 2^32 encryptions per key
 /// (collision chance 2^-32); half of that leaves room for writes that lost a conflict.
-const MAX_WRITES: u64 = 1 << 31;
+const MAX_WRITES_PER_KEY: u64 = 1 << 31;
 
 /// The store, with transparent encryption of the configured resources.
 pub struct EncryptedStore {
@@ -58,7 +58,7 @@ pub struct EncryptedStore {
     /// The resources to encrypt, such as `secrets` or `widgets.example.com`.
     resources: BTreeSet<String>,
     keyring: RwLock<Arc<Keyring>>,
-    decrypted: DecryptCache,
+    decrypt_cache: DecryptCache,
     /// Wakes the rotation task when the primary key has reached its usage limit.
     rotation_due: Notify,
     /// The last rotation error, for the status.
@@ -94,7 +94,7 @@ impl EncryptedStore {
             kek,
             resources: resources(encrypt)?,
             keyring: RwLock::default(),
-            decrypted: DecryptCache::default(),
+            decrypt_cache: DecryptCache::default(),
             rotation_due: Notify::new(),
             last_error: Mutex::new(None),
         })
@@ -102,9 +102,9 @@ impl EncryptedStore {
 
     /// Creates the keys if there are none. Call once this replica has caught up.
     pub async fn initialize(&self, data_dir: &Path) -> Result<(), Error> {
-        let record = keys::ENCRYPTION.as_bytes();
+        let record_key = keys::ENCRYPTION.as_bytes();
         let snapshot = self.store.snapshot();
-        let has_record = snapshot.get(record).is_some();
+        let has_record = snapshot.get(record_key).is_some();
         let kek = match self.kek.get() {
             Some(kek) => kek,
             None if has_record => {
@@ -120,7 +120,7 @@ impl EncryptedStore {
         }
         let snapshot = self.store.snapshot();
         let kv = snapshot
-            .get(record)
+            .get(record_key)
             .ok_or_else(|| retryable("the record has not been replicated to this server yet".into()))?;
         let record = parse_record(kv).map_err(|detail| Error::Encryption { problem: detail })?;
         if record.unwrap(kek).is_none() {
@@ -185,7 +185,9 @@ impl EncryptedStore {
     pub fn decrypt_cached<'a>(&self, kv: &'a Arc<KeyValue>) -> Result<Cow<'a, Arc<KeyValue>>, Status> {
         match envelope::form(&kv.value) {
             Form::Plain => Ok(Cow::Borrowed(kv)),
-            Form::Sealed { .. } | Form::Unsupported => self.decrypted.get(kv, || Ok(self.decrypt(kv)?.into_owned())),
+            Form::Sealed { .. } | Form::Unsupported => {
+                self.decrypt_cache.get(kv, || Ok(self.decrypt(kv)?.into_owned()))
+            }
         }
     }
 
@@ -255,8 +257,8 @@ impl EncryptedStore {
 
 impl Keyring {
     /// Whether the primary key has reached its usage limit.
-    fn is_exhausted(&self, now: Revision) -> bool {
-        self.record.primary().is_some_and(|key| now.saturating_sub(key.since) > MAX_WRITES)
+    fn is_exhausted(&self, revision: Revision) -> bool {
+        self.record.primary().is_some_and(|key| revision.saturating_sub(key.since) > MAX_WRITES_PER_KEY)
     }
 }
 

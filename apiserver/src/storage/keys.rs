@@ -19,7 +19,7 @@ pub const NODES: &str = "/minik8s/nodes/";
 pub const TOKENS: &str = "/minik8s/tokens/";
 
 /// The permanent join token's latest rotation.
-pub const ROTATION: &str = "/minik8s/join-token";
+pub const JOIN_TOKEN_ROTATION: &str = "/minik8s/join-token";
 
 /// The service account signing key record.
 pub const TOKEN_KEYS: &str = "/minik8s/token-keys";

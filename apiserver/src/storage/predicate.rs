@@ -36,16 +36,16 @@ impl Filter {
         let reject = |error: api::meta::selector::Error| Status::bad_request(error.to_string());
         let kind = &target.kind;
         let labels = Selector::parse(query.get("labelSelector").unwrap_or_default()).map_err(reject)?;
-        let text = query.get("fieldSelector").unwrap_or_default();
-        let fields = FieldSelector::parse(text).map_err(reject)?;
+        let field_text = query.get("fieldSelector").unwrap_or_default();
+        let fields = FieldSelector::parse(field_text).map_err(reject)?;
         fields.check(kind).map_err(reject)?;
 
         let namespace = match target.namespace.as_str() {
             "" if kind.namespaced() => fields.exact("metadata.namespace").unwrap_or_default(),
             namespace => namespace,
         };
-        let selected = fields.exact("metadata.name");
-        let name = if target.name.is_empty() { selected.unwrap_or_default() } else { &target.name };
+        let selected_name = fields.exact("metadata.name");
+        let name = if target.name.is_empty() { selected_name.unwrap_or_default() } else { &target.name };
         // One name is one key, the common case for clients that wait for an object.
         let one_key = !name.is_empty() && !name.contains('/') && (!namespace.is_empty() || !kind.namespaced());
         let range = if one_key {
@@ -53,9 +53,9 @@ impl Filter {
         } else {
             keys::collection(kind, namespace)
         };
-        let is_implied = fields.is_everything() || one_key && selected == Some(name) && !text.contains(',');
+        let is_implied = fields.is_everything() || one_key && selected_name == Some(name) && !field_text.contains(',');
         let label_text = query.get("labelSelector").unwrap_or_default();
-        let key = selector_key(label_text, if is_implied { "" } else { text });
+        let key = selector_key(label_text, if is_implied { "" } else { field_text });
         Ok(Self { kind: kind.clone(), labels, fields: (!is_implied).then_some(fields), range, text: key })
     }
 
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn built_in_selectable_fields_fit_outline_depth() {
         for kind in built_in().iter() {
-            let deepest = kind.selectable.iter().map(|path| path.split('.').count()).max();
+            let deepest = kind.selectable_fields.iter().map(|path| path.split('.').count()).max();
             assert!(deepest.is_none_or(|levels| levels <= codec::OUTLINE_DEPTH), "{}", kind.resource());
         }
     }

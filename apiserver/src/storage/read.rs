@@ -21,7 +21,7 @@ use crate::{
 /// How long a read waits for a future revision.
 const REVISION_WAIT: Duration = Duration::from_secs(3);
 /// Expiring objects share a lease for this long, instead of one lease each.
-const LEASE_SHARE: Duration = Duration::from_secs(60);
+const LEASE_REUSE_PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Leader {
@@ -31,10 +31,10 @@ enum Leader {
 
 /// Converts a store error. After a full timeout without a leader it omits `Retry-After`, or clients would keep retrying
 /// for a minute.
-fn failure(error: store::Error, leader: Leader, servers: usize) -> Status {
+fn failure(error: store::Error, leader: Leader, server_count: usize) -> Status {
     let no_leader = || {
         Status::service_unavailable(format!(
-            "the cluster has no leader: more than half of its {servers} servers have to run and reach each other; start those \
+            "the cluster has no leader: more than half of its {server_count} servers have to run and reach each other; start those \
              that are down, or see `minik8s status` on a server"
         ))
     };
@@ -128,11 +128,11 @@ impl Storage {
         let Some(ttl) = ttl else { return Ok(None) };
         let mut current = self.leases.lock().await;
         if let Some((granted, id)) = current.get(&ttl)
-            && granted.elapsed() < LEASE_SHARE
+            && granted.elapsed() < LEASE_REUSE_PERIOD
         {
             return Ok(Some(*id));
         }
-        let id = self.store.lease_grant(ttl + LEASE_SHARE).await.map_err(|error| self.failure(error))?;
+        let id = self.store.lease_grant(ttl + LEASE_REUSE_PERIOD).await.map_err(|error| self.failure(error))?;
         current.insert(ttl, (clock::instant(), id));
         Ok(Some(id))
     }

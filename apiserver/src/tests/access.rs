@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-const ADMISSION: &str = "admissionregistration.k8s.io";
+const ADMISSION_GROUP: &str = "admissionregistration.k8s.io";
 const SELF_REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 
 fn user(name: &str, groups: &[&str]) -> Identity {
@@ -56,7 +56,7 @@ pub async fn bind_policy(cluster: &Cluster, resource: &str, expression: &str) {
     let binding = json!({"policyName": name, "validationActions": ["Deny", "Audit"]});
     for (plural, spec) in [("validatingadmissionpolicies", policy), ("validatingadmissionpolicybindings", binding)] {
         let object = json!({"metadata": {"name": name}, "spec": spec});
-        let created = cluster.call("POST", &format!("/apis/{ADMISSION}/v1/{plural}"), object).await;
+        let created = cluster.call("POST", &format!("/apis/{ADMISSION_GROUP}/v1/{plural}"), object).await;
         assert_eq!(created.code, 201, "{}", created.body);
     }
 }
@@ -138,9 +138,9 @@ async fn no_user_name_skips_admission() {
     let cluster = Cluster::start().await;
     bind_policy(&cluster, "configmaps", "false").await;
     bind_policy(&cluster, "serviceaccounts/token", "false").await;
-    let token = ("/api/v1/namespaces/default/serviceaccounts/default/token", json!({"spec": {}}));
+    let token_request = ("/api/v1/namespaces/default/serviceaccounts/default/token", json!({"spec": {}}));
     let mut codes = Vec::new();
-    for (uri, body) in [(CONFIG_MAPS, config_map("a", "1")), token] {
+    for (uri, body) in [(CONFIG_MAPS, config_map("a", "1")), token_request] {
         let identity = Identity::master(request::user::LOOPBACK_USER);
         codes.push(cluster.call_as(identity, "POST", uri, "application/json", body.to_string()).await.code);
     }
@@ -182,13 +182,13 @@ async fn cluster_routes_reject_impersonation() {
 
 /// Starts a cluster whose token webhook accepts any token, and reads it as the JSON of the user's attributes.
 async fn with_token_webhook(tasks: &mut JoinSet<()>, files: &TempDir) -> Cluster {
-    let (client, _) = serve(tasks, |_, review| {
+    let (client_config, _) = serve(tasks, |_, review| {
         let user: Value = serde_json::from_str(review["spec"]["token"].as_str().unwrap()).unwrap();
         json!({"status": {"authenticated": true, "user": user}})
     })
     .await;
     let path = files.path().join("webhook.yaml");
-    kubeconfig(&path, &client);
+    kubeconfig(&path, &client_config);
     Cluster::start_with(|config| config.access.token_webhook = Some(path)).await
 }
 
@@ -224,13 +224,13 @@ async fn malformed_token_reviews_authenticate_no_user() {
 #[tokio::test]
 async fn access_reviews_pass_extra_attributes_to_the_authorizer() {
     let (mut tasks, files) = (JoinSet::new(), tempfile::tempdir().unwrap());
-    let (client, _) = serve(&mut tasks, |_, review| {
+    let (client_config, _) = serve(&mut tasks, |_, review| {
         let is_scoped = review["spec"]["extra"]["scopes"] == json!(["read"]);
         json!({"status": {"allowed": !is_scoped, "denied": is_scoped}})
     })
     .await;
     let (webhook, path) = (files.path().join("webhook.yaml"), files.path().join("authorization.yaml"));
-    kubeconfig(&webhook, &client);
+    kubeconfig(&webhook, &client_config);
     let webhook = json!({"timeout": "30s", "subjectAccessReviewVersion": "v1", "failurePolicy": "Deny",
         "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": webhook}});
     let authorizers = json!([{"type": "Webhook", "name": "scopes", "webhook": webhook},
@@ -284,7 +284,7 @@ async fn custom_kind_named_namespace_is_selected_by_its_real_namespace() {
 #[tokio::test]
 async fn custom_resource_in_the_admission_group_passes_admission() {
     let cluster = Cluster::start().await;
-    let uri = custom_resource(&cluster, ADMISSION, "widgets", "Widget").await;
+    let uri = custom_resource(&cluster, ADMISSION_GROUP, "widgets", "Widget").await;
     bind_policy(&cluster, "widgets", "false").await;
     assert_eq!(cluster.call("POST", &uri, json!({"metadata": {"name": "a"}})).await.code, 422);
 }

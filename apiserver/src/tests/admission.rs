@@ -5,7 +5,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use super::{webhooks::webhook, *};
 use crate::request;
 
-const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
+const ADMISSION_API: &str = "/apis/admissionregistration.k8s.io/v1";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -29,12 +29,12 @@ fn validate_names(review: &Value) -> Value {
     json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": {"uid": request["uid"], "allowed": allowed, "status": {"message": "not that one", "code": 403}}})
 }
 
-fn configuration(kind: &str, client: &Value, overrides: Value) -> Value {
+fn configuration(name: &str, client_config: &Value, overrides: Value) -> Value {
     let rules = json!([{"operations": ["CREATE", "DELETE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods", "configmaps"]}]);
-    let mut hook = json!({"name": "a.example.org", "clientConfig": client, "rules": rules, "sideEffects": "None",
+    let mut hook = json!({"name": "a.example.org", "clientConfig": client_config, "rules": rules, "sideEffects": "None",
         "admissionReviewVersions": ["v1"], "timeoutSeconds": 5});
     hook.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
-    json!({"metadata": {"name": kind}, "webhooks": [hook]})
+    json!({"metadata": {"name": name}, "webhooks": [hook]})
 }
 
 fn named_config_map(name: &str) -> Value {
@@ -52,7 +52,7 @@ async fn webhooks_mutate_and_deny() {
         ("mutatingwebhookconfigurations", configuration("adder", &injector, pods_only)),
         ("validatingwebhookconfigurations", configuration("looker", &validator, json!({}))),
     ] {
-        let created = cluster.call("POST", &format!("{GROUP}/{plural}"), object).await;
+        let created = cluster.call("POST", &format!("{ADMISSION_API}/{plural}"), object).await;
         assert_eq!(created.code, 201, "{}", created.body);
     }
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
@@ -79,7 +79,7 @@ async fn webhooks_mutate_and_deny() {
     let dead = json!({"url": "https://127.0.0.1:1/"});
     for (policy, code) in [("Fail", 500), ("Ignore", 201)] {
         let overrides = json!({"failurePolicy": policy});
-        let uri = format!("{GROUP}/validatingwebhookconfigurations/looker");
+        let uri = format!("{ADMISSION_API}/validatingwebhookconfigurations/looker");
         let mut changed = configuration("looker", &dead, overrides);
         changed["metadata"]["resourceVersion"] =
             cluster.get(&uri, "").await.body["metadata"]["resourceVersion"].clone();
@@ -117,7 +117,7 @@ async fn webhooks_deny_evictions_and_token_requests() {
     let subresources = json!({"rules": [{"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"],
         "resources": ["pods/eviction", "serviceaccounts/token"]}]});
     let object = configuration("looker", &validator, subresources);
-    let created = cluster.call("POST", &format!("{GROUP}/validatingwebhookconfigurations"), object).await;
+    let created = cluster.call("POST", &format!("{ADMISSION_API}/validatingwebhookconfigurations"), object).await;
     assert_eq!(created.code, 201, "{}", created.body);
 
     let token = "/api/v1/namespaces/default/serviceaccounts/default/token";
@@ -164,7 +164,7 @@ async fn webhooks_see_defaults_and_mutate_subresource_bodies() {
     let rules = json!({"rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"],
         "resources": ["pods", "pods/eviction", "serviceaccounts/token", "events"]}]});
     let hook = configuration("changer", &mutator, rules);
-    assert_eq!(cluster.call("POST", &format!("{GROUP}/mutatingwebhookconfigurations"), hook).await.code, 201);
+    assert_eq!(cluster.call("POST", &format!("{ADMISSION_API}/mutatingwebhookconfigurations"), hook).await.code, 201);
     let event = json!({"metadata": {"name": "e"}, "eventTime": "2020-01-01T00:00:00.000000Z", "note": "new", "type": "Normal",
         "reason": "R", "action": "A", "reportingController": "a.org/c", "reportingInstance": "i", "regarding": {"namespace": "default"}});
     for (uri, object, pointer, expected) in [
@@ -192,8 +192,9 @@ async fn alternative_paths_do_not_bypass_policies() {
         "validations": [{"expression": "request.operation == 'CONNECT' && object.path == '/metrics'"}]});
     let binding = json!({"policyName": "x", "validationActions": ["Deny"]});
     for (plural, spec) in [("validatingadmissionpolicies", policy), ("validatingadmissionpolicybindings", binding)] {
-        let created =
-            cluster.call("POST", &format!("{GROUP}/{plural}"), json!({"metadata": {"name": "x"}, "spec": spec})).await;
+        let created = cluster
+            .call("POST", &format!("{ADMISSION_API}/{plural}"), json!({"metadata": {"name": "x"}, "spec": spec}))
+            .await;
         assert_eq!(created.code, 201, "{}", created.body);
     }
     for (path, code) in [("metrics", 404), ("%6detrics", 404), ("admin?path=/metrics", 422)] {
@@ -220,7 +221,7 @@ async fn validating_policy_denies_where_bound() {
         "paramRef": {"name": "limit", "namespace": "default", "parameterNotFoundAction": "Deny"},
         "matchResources": {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "default"}}}}});
     for (plural, object) in [("validatingadmissionpolicies", policy), ("validatingadmissionpolicybindings", binding)] {
-        let created = cluster.call("POST", &format!("{GROUP}/{plural}"), object).await;
+        let created = cluster.call("POST", &format!("{ADMISSION_API}/{plural}"), object).await;
         assert_eq!(created.code, 201, "{}", created.body);
     }
     let config_map = |name: &str, data: Value| json!({"metadata": {"name": name}, "data": data});
@@ -231,7 +232,7 @@ async fn validating_policy_denies_where_bound() {
     let exempt = cluster.call("POST", other_namespace, config_map("limit", json!({}))).await;
     assert_eq!(exempt.code, 201);
     // Let the params object itself be created.
-    let binding_uri = format!("{GROUP}/validatingadmissionpolicybindings/here");
+    let binding_uri = format!("{ADMISSION_API}/validatingadmissionpolicybindings/here");
     let allow = json!({"spec": {"paramRef": {"parameterNotFoundAction": "Allow"}}});
     assert_eq!(cluster.patch(&binding_uri, "merge-patch", allow).await.code, 200);
     assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("limit", json!({"most": "1"}))).await.code, 201);
@@ -264,7 +265,7 @@ async fn errors_name_runaway_or_identity_changing_policy() {
         ("mutatingadmissionpolicybindings", json!({"policyName": "bad"})),
     ] {
         let created = cluster
-            .call("POST", &format!("{GROUP}/{plural}"), json!({"metadata": {"name": "bad"}, "spec": spec}))
+            .call("POST", &format!("{ADMISSION_API}/{plural}"), json!({"metadata": {"name": "bad"}, "spec": spec}))
             .await;
         assert_eq!(created.code, 201, "{}", created.body);
     }
@@ -306,7 +307,7 @@ async fn mutating_policy_changes_objects() {
             {"patchType": "JSONPatch", "jsonPatch": {"expression": annotate}}]}});
     let binding = json!({"metadata": {"name": "here"}, "spec": {"policyName": "more"}});
     for (plural, object) in [("mutatingadmissionpolicies", policy), ("mutatingadmissionpolicybindings", binding)] {
-        let created = cluster.call("POST", &format!("{GROUP}/{plural}"), object).await;
+        let created = cluster.call("POST", &format!("{ADMISSION_API}/{plural}"), object).await;
         assert_eq!(created.code, 201, "{}", created.body);
     }
     let deployments = "/apis/apps/v1/namespaces/default/deployments";

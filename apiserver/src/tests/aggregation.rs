@@ -37,9 +37,9 @@ async fn proxies_to_extension_api_server() {
     let api_service = json!({"metadata": {"name": "v1.things.example.org"}, "spec": {"group": "things.example.org", "version": "v1",
         "groupPriorityMinimum": 100, "versionPriority": 100, "insecureSkipTLSVerify": true,
         "service": {"name": "s", "namespace": "default", "port": port}}});
-    let services = "/apis/apiregistration.k8s.io/v1/apiservices";
-    assert_eq!(cluster.call("POST", services, api_service).await.code, 201);
-    cluster.wait_for_field(services, "v1.things.example.org", "/status/conditions/0/reason", json!("Passed")).await;
+    let api_services = "/apis/apiregistration.k8s.io/v1/apiservices";
+    assert_eq!(cluster.call("POST", api_services, api_service).await.code, 201);
+    cluster.wait_for_field(api_services, "v1.things.example.org", "/status/conditions/0/reason", json!("Passed")).await;
     let mut catalog = cluster.server.app.kinds.catalog.subscribe();
     let is_available = |catalog: &Arc<Catalog>| {
         catalog.aggregated_api("things.example.org", "v1").is_some_and(|value| value.available)
@@ -105,7 +105,7 @@ async fn proxies_to_extension_api_server() {
     assert_eq!((garbage.code, &garbage.bytes[..], maps.code), (500, &b"<html>"[..], 200));
 
     tasks.shutdown().await;
-    let deleted = cluster.call("DELETE", &format!("{services}/v1.things.example.org"), json!({})).await;
+    let deleted = cluster.call("DELETE", &format!("{api_services}/v1.things.example.org"), json!({})).await;
     assert_eq!(deleted.code, 200);
     tokio::time::timeout(
         TIMEOUT,

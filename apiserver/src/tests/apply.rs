@@ -167,7 +167,7 @@ async fn contended_applies_lose_no_update() {
     const CLIENTS: usize = 16;
     let cluster = Cluster::start().await;
     let map = |data: Value| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "data": data});
-    let client = async |client: usize| {
+    let run_client = async |client: usize| {
         let uri = format!("/api/v1/namespaces/default/configmaps/c?fieldManager=m{client}");
         let (mut last, mut rejected) = (0, 0);
         for round in 1..=200 {
@@ -187,7 +187,7 @@ async fn contended_applies_lose_no_update() {
         }
         (last, rejected)
     };
-    let results = join_all((0..CLIENTS).map(client)).await;
+    let results = join_all((0..CLIENTS).map(run_client)).await;
     let object = cluster.get("/api/v1/namespaces/default/configmaps/c", "").await.body;
     for (client, (last, _)) in results.iter().enumerate() {
         assert_eq!(object["data"][format!("own-{client}")], last.to_string(), "{object}");
@@ -200,12 +200,12 @@ async fn contended_applies_lose_no_update() {
 #[tokio::test]
 async fn no_op_apply_writes_nothing() {
     let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
-    let (client, _) = webhook(&mut tasks, |review| {
+    let (client_config, _) = webhook(&mut tasks, |review| {
         patched(review, json!([{"op": "add", "path": "/spec/holderIdentity", "value": "hook"}]))
     })
     .await;
     let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["leases"]});
-    let hook = json!({"metadata": {"name": "h"}, "webhooks": [{"name": "h.example.org", "clientConfig": client,
+    let hook = json!({"metadata": {"name": "h"}, "webhooks": [{"name": "h.example.org", "clientConfig": client_config,
         "rules": [rule], "sideEffects": "None", "admissionReviewVersions": ["v1"]}]});
     let created =
         cluster.call("POST", "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations", hook).await;

@@ -6,7 +6,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 
 use super::{webhooks::serve, *};
 
-const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
+const ADMISSION_API: &str = "/apis/admissionregistration.k8s.io/v1";
 
 #[tokio::test]
 async fn admission_annotates_audit_events() {
@@ -19,7 +19,7 @@ async fn admission_annotates_audit_events() {
     let options = audit::AuditOptions { policy, log: log.clone(), max_bytes: 1 << 20, max_backups: 1, webhook: None };
     let cluster = Cluster::start_with(|config| config.access.audit = Some(options)).await;
 
-    let (client, _) = serve(&mut tasks, |_, review| {
+    let (client_config, _) = serve(&mut tasks, |_, review| {
         let patch = json!([{"op": "add", "path": "/spec/hostPID", "value": true}]).to_string();
         json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": {"uid": review["request"]["uid"],
             "allowed": true, "patchType": "JSONPatch", "patch": BASE64_STANDARD.encode(patch),
@@ -27,7 +27,7 @@ async fn admission_annotates_audit_events() {
     })
     .await;
     let rules = json!([{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}]);
-    let hook = json!({"name": "authorization.k8s.io", "clientConfig": client, "rules": rules, "sideEffects": "None",
+    let hook = json!({"name": "authorization.k8s.io", "clientConfig": client_config, "rules": rules, "sideEffects": "None",
         "admissionReviewVersions": ["v1"]});
     let policy = json!({"matchConstraints": {"resourceRules": rules},
         "validations": [{"expression": "true"}, {"expression": "false", "message": "no"}],
@@ -37,8 +37,9 @@ async fn admission_annotates_audit_events() {
         ("validatingadmissionpolicies", "spec", policy),
         ("validatingadmissionpolicybindings", "spec", json!({"policyName": "x", "validationActions": ["Audit"]})),
     ] {
-        let created =
-            cluster.call("POST", &format!("{GROUP}/{plural}"), json!({"metadata": {"name": "x"}, field: value})).await;
+        let created = cluster
+            .call("POST", &format!("{ADMISSION_API}/{plural}"), json!({"metadata": {"name": "x"}, field: value}))
+            .await;
         assert_eq!(created.code, 201, "{}", created.body);
     }
     let label = json!({"metadata": {"labels": {"pod-security.kubernetes.io/audit": "baseline"}}});

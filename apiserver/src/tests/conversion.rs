@@ -31,7 +31,7 @@ fn conversion_response(review: &Value, convert: fn(&Value, &Value) -> Value) -> 
     json!({"response": {"uid": request["uid"], "result": {"status": "Success"}, "convertedObjects": converted}})
 }
 
-pub fn definition(client: &Value) -> Value {
+pub fn definition(client_config: &Value) -> Value {
     let version = |name: &str, storage: bool, fields: &[&str]| {
         let fields: serde_json::Map<_, _> =
             fields.iter().map(|name| ((*name).to_owned(), json!({"type": "string"}))).collect();
@@ -41,7 +41,7 @@ pub fn definition(client: &Value) -> Value {
     json!({"metadata": {"name": "places.example.org"}, "spec": {
         "group": "example.org", "scope": "Namespaced", "names": {"plural": "places", "kind": "Place"},
         "versions": [version("v1", true, &["host", "port"]), version("v2", false, &["address"])],
-        "conversion": {"strategy": "Webhook", "webhook": {"clientConfig": client, "conversionReviewVersions": ["v1"]}}}})
+        "conversion": {"strategy": "Webhook", "webhook": {"clientConfig": client_config, "conversionReviewVersions": ["v1"]}}}})
 }
 
 fn specs<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
@@ -66,8 +66,8 @@ async fn establish(cluster: &Cluster, definition: Value) -> String {
 #[tokio::test]
 async fn clients_see_their_own_version() {
     let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
-    let (client, connections) = webhook(&mut tasks, |review| conversion_response(review, convert)).await;
-    let crd_uri = establish(&cluster, definition(&client)).await;
+    let (client_config, connections) = webhook(&mut tasks, |review| conversion_response(review, convert)).await;
+    let crd_uri = establish(&cluster, definition(&client_config)).await;
 
     let object = json!({"metadata": {"name": "a"}, "spec": {"host": "h", "port": "1"}});
     assert_eq!(cluster.call("POST", &places("v1"), object).await.code, 201);
@@ -83,9 +83,9 @@ async fn clients_see_their_own_version() {
     }
     assert_eq!(cluster.get(&format!("{}/b", places("v1")), "").await.body["spec"], json!({"host": "i", "port": "2"}));
 
-    let second = cluster.get(&places("v2"), "").await.body;
+    let v2_list = cluster.get(&places("v2"), "").await.body;
     let addresses: Vec<&Value> =
-        second["items"].as_array().unwrap().iter().map(|item| &item["spec"]["address"]).collect();
+        v2_list["items"].as_array().unwrap().iter().map(|item| &item["spec"]["address"]).collect();
     assert_eq!(addresses, ["h:1", "i:2"]);
     let mut watch =
         cluster.watch(&format!("{}?watch=1&resourceVersion=0&labelSelector=version%3Dv2", places("v2"))).await;
@@ -109,8 +109,8 @@ async fn clients_see_their_own_version() {
         cluster.call("POST", &places("v2"), json!({"metadata": {"name": "c"}, "spec": {"address": "k:4"}})).await.code,
         201
     );
-    let first = cluster.get(&places("v1"), "").await.body;
-    assert_eq!(specs(&first, "host"), ["j", "i", "k"]);
+    let v1_list = cluster.get(&places("v1"), "").await.body;
+    assert_eq!(specs(&v1_list, "host"), ["j", "i", "k"]);
 
     // An unreachable webhook does not block deletes.
     tasks.shutdown().await;
@@ -120,7 +120,7 @@ async fn clients_see_their_own_version() {
     let mut catalog = cluster.server.app.kinds.catalog.subscribe();
     let has_moved = |catalog: &Arc<Catalog>| {
         let converter = catalog.by_kind("example.org/v2", "Place").and_then(|kind| kind.converter.clone());
-        converter.is_some_and(|converter| converter.client["url"] == "https://127.0.0.1:1/")
+        converter.is_some_and(|converter| converter.client_config["url"] == "https://127.0.0.1:1/")
     };
     tokio::time::timeout(TIMEOUT, catalog.wait_for(has_moved)).await.unwrap().unwrap();
     let failed = cluster.get(&places("v2"), "").await;
@@ -151,8 +151,8 @@ fn rename(object: &Value, api_version: &Value) -> Value {
 #[tokio::test]
 async fn managers_own_fields_in_their_own_version() {
     let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
-    let (client, _) = webhook(&mut tasks, |review| conversion_response(review, rename)).await;
-    let mut definition = definition(&client);
+    let (client_config, _) = webhook(&mut tasks, |review| conversion_response(review, rename)).await;
+    let mut definition = definition(&client_config);
     for version in definition["spec"]["versions"].as_array_mut().unwrap() {
         let spec = &mut version["schema"]["openAPIV3Schema"]["properties"]["spec"];
         spec["properties"]["port"] = json!({"type": "string", "default": "80"});

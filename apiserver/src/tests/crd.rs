@@ -143,12 +143,12 @@ async fn custom_resources_are_served_like_built_in_kinds() {
     let cluster = cluster.restart(|_, _| {}).await;
     assert_eq!(cluster.get(&object_uri, "").await.body["spec"]["size"], 4, "the CRD is served right after a restart");
     assert_eq!(cluster.call("DELETE", &object_uri, json!({})).await.code, 200);
-    let definition = format!("{CRDS}/widgets.example.org");
-    assert_eq!(cluster.call("DELETE", &definition, json!({})).await.code, 200);
+    let crd_uri = format!("{CRDS}/widgets.example.org");
+    assert_eq!(cluster.call("DELETE", &crd_uri, json!({})).await.code, 200);
     assert_eq!(cluster.get(WIDGETS, "").await.code, 200, "a terminating CRD is still served");
     // Through the status subresource, like the controller, so that no policy on CRDs can block it.
     let no_finalizers = json!({"metadata": {"finalizers": null}});
-    let released = cluster.patch(&format!("{definition}/status"), "merge-patch", no_finalizers).await;
+    let released = cluster.patch(&format!("{crd_uri}/status"), "merge-patch", no_finalizers).await;
     assert_eq!(released.code, 200, "{}", released.body);
     let mut catalog = cluster.server.app.kinds.catalog.subscribe();
     let is_gone = |catalog: &Arc<Catalog>| catalog.by_kind("example.org/v1", "Widget").is_none();

@@ -83,7 +83,7 @@ fn invalid_cidrs_name_their_flag() {
     ] {
         let dns = dns.parse().unwrap();
         let config = Config { cluster_cidr: pods, service_cidr: services, cluster_dns: dns, ..config(&dir) };
-        let result = config::ranges(&config).and_then(|ranges| config::pods(&config, &ranges));
+        let result = config::service_ranges(&config).and_then(|ranges| config::pod_cidrs(&config, &ranges));
         let invalid_flag = result.err().map(|error| match error {
             Error::Flag { flag, .. } => flag,
             other => panic!("{other}"),
@@ -96,7 +96,7 @@ fn invalid_cidrs_name_their_flag() {
 fn advertised_address_must_be_in_primary_family() {
     let dir = tempfile::tempdir().unwrap();
     let (v4, v6) = ("10.96.0.0/16", "fd00:2::/112");
-    for (services, dns, advertised, bound, flag) in [
+    for (services, dns, advertised, bind_ip, flag) in [
         (v4.to_owned(), "10.96.0.10", Some("10.0.0.1"), "0.0.0.0", None),
         (format!("{v6},{v4}"), "fd00:2::a", Some("fd00::1"), "0.0.0.0", None),
         (format!("{v6},{v4}"), "fd00:2::a", Some("10.0.0.1"), "0.0.0.0", Some("advertise-address")),
@@ -109,14 +109,14 @@ fn advertised_address_must_be_in_primary_family() {
             service_cidr: services,
             cluster_dns: dns.parse().unwrap(),
             advertise_address: advertised.map(|address| address.parse().unwrap()),
-            bind: (bound.parse::<std::net::IpAddr>().unwrap(), 0).into(),
+            bind: (bind_ip.parse::<std::net::IpAddr>().unwrap(), 0).into(),
             ..config(&dir)
         };
-        let result = config::ranges(&config).and_then(|ranges| config::advertised(&config, &ranges));
+        let result = config::service_ranges(&config).and_then(|ranges| config::advertised(&config, &ranges));
         let invalid_flag = result.err().map(|error| match error {
             Error::Flag { flag, .. } => flag,
             other => panic!("{other}"),
         });
-        assert_eq!(invalid_flag, flag, "{} {advertised:?} {bound}", config.service_cidr);
+        assert_eq!(invalid_flag, flag, "{} {advertised:?} {bind_ip}", config.service_cidr);
     }
 }

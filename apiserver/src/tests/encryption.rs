@@ -1,4 +1,4 @@
-//! Encryption at rest.
+//! Encryption at rest. In its status, `left` and `trouble` are the deprecated names of `remaining` and `lastError`.
 
 use std::{
     net::Ipv4Addr,
@@ -151,14 +151,14 @@ async fn secrets_are_encrypted_transparently() {
     assert_secret(&cluster.get(&exact_uri, "").await.body["items"][0], "one");
     assert_eq!(cluster.call("DELETE", &uri, json!({})).await.code, 200);
 
-    for (kind, text) in [("ADDED", "one"), ("MODIFIED", "two"), ("MODIFIED", "three"), ("DELETED", "three")] {
+    for (event_type, text) in [("ADDED", "one"), ("MODIFIED", "two"), ("MODIFIED", "three"), ("DELETED", "three")] {
         let event = watch.next().await.unwrap();
-        assert_eq!(event["type"], kind);
+        assert_eq!(event["type"], event_type);
         assert_secret(&event["object"], text);
     }
-    for (kind, text) in [("ADDED", "one"), ("DELETED", "one")] {
+    for (event_type, text) in [("ADDED", "one"), ("DELETED", "one")] {
         let event = filtered_watch.next().await.unwrap();
-        assert_eq!(event["type"], kind);
+        assert_eq!(event["type"], event_type);
         assert_secret(&event["object"], text);
     }
     cluster.call("POST", CONFIG_MAPS, config_map("plain", "1")).await;
@@ -168,7 +168,7 @@ async fn secrets_are_encrypted_transparently() {
 /// Internal reads by authentication and admission decrypt too.
 #[tokio::test]
 async fn anything_can_be_encrypted() {
-    let resources: Vec<String> = api::catalog::built_in().iter().map(|kind| kind.resource()).collect();
+    let resources: Vec<String> = api::catalog::built_in().iter().map(|event_type| event_type.resource()).collect();
     let resources: Vec<&str> = resources.iter().map(String::as_str).collect();
     let cluster = start(tempfile::tempdir().unwrap(), store().await, &resources).await;
     let registry = keys::Range::prefix(keys::REGISTRY.into());
@@ -254,10 +254,10 @@ async fn rotation_during_writes_loses_nothing() {
         }
     };
     let rotate = async {
-        for want in [2, 3] {
-            [&cluster, &other][want % 2].rotate().await;
+        for primary_key_id in [2, 3] {
+            [&cluster, &other][primary_key_id % 2].rotate().await;
             let status = cluster.wait_until_settled().await;
-            assert_eq!((ids(&status), &status["left"]), (vec![want as u64], &json!(0)), "{status}");
+            assert_eq!((ids(&status), &status["left"]), (vec![primary_key_id as u64], &json!(0)), "{status}");
         }
         let rounds_before = rounds.load(Ordering::Acquire);
         while rounds.load(Ordering::Acquire) < rounds_before + 4 {
@@ -432,7 +432,7 @@ async fn unencrypted_cluster_is_read_and_migrated() {
     assert!(["a", "b", "c"].iter().all(|name| cluster.is_encrypted("secrets", name)));
     assert!(cluster.is_encrypted("configmaps", "m"));
 
-    // Once off the list they stay readable, and the next rotation decrypts them.
+    // Once removed from `--encrypt`, ConfigMaps stay readable, and the next rotation decrypts them.
     let (store, dir) = (cluster.raw().clone(), peer_data_dir(&cluster));
     drop(cluster);
     let cluster = start(dir, store, &["secrets"]).await;

@@ -44,17 +44,17 @@ impl Signer {
 }
 
 /// Returns a test server's base URL and PEM certificate.
-fn url_and_ca(client: &Value) -> (String, String) {
-    let pem = BASE64_STANDARD.decode(client["caBundle"].as_str().unwrap()).unwrap();
-    let url = client["url"].as_str().unwrap().trim_end_matches("/review").to_owned();
+fn url_and_ca(client_config: &Value) -> (String, String) {
+    let pem = BASE64_STANDARD.decode(client_config["caBundle"].as_str().unwrap()).unwrap();
+    let url = client_config["url"].as_str().unwrap().trim_end_matches("/review").to_owned();
     (url, String::from_utf8(pem).unwrap())
 }
 
-pub fn kubeconfig(path: &Path, client: &Value) {
+pub fn kubeconfig(path: &Path, client_config: &Value) {
     let config = json!({
         "current-context": "c",
         "contexts": [{"name": "c", "context": {"cluster": "w", "user": "u"}}],
-        "clusters": [{"name": "w", "cluster": {"server": client["url"], "certificate-authority-data": client["caBundle"]}}],
+        "clusters": [{"name": "w", "cluster": {"server": client_config["url"], "certificate-authority-data": client_config["caBundle"]}}],
         "users": [{"name": "u", "user": {"token": "s3cret"}}],
     });
     fs::write(path, config.to_string()).unwrap();
@@ -74,13 +74,13 @@ pub async fn get_with_token(cluster: &Cluster, token: &str, uri: &str) -> TestRe
 async fn authenticates_oidc_tokens() {
     let (mut tasks, signer, issuer_url) =
         (JoinSet::new(), Arc::new(Signer::new()), Arc::new(OnceLock::<String>::new()));
-    let (keys, served_url) = (signer.clone(), issuer_url.clone());
-    let (client, connections) = serve(&mut tasks, move |parts, _| match parts.uri.path() {
-        "/keys" => keys.keys(),
+    let (served_signer, served_url) = (signer.clone(), issuer_url.clone());
+    let (client_config, connections) = serve(&mut tasks, move |parts, _| match parts.uri.path() {
+        "/keys" => served_signer.keys(),
         _ => json!({"issuer": served_url.get(), "jwks_uri": format!("{}/keys", served_url.get().unwrap())}),
     })
     .await;
-    let (issuer, ca_pem) = url_and_ca(&client);
+    let (issuer, ca_pem) = url_and_ca(&client_config);
     issuer_url.set(issuer.clone()).unwrap();
     let files = tempfile::tempdir().unwrap();
     let file = files.path().join("authentication.yaml");
@@ -149,7 +149,7 @@ async fn authenticates_oidc_tokens() {
 #[tokio::test]
 async fn webhooks_authenticate_and_authorize() {
     let mut tasks = JoinSet::new();
-    let (client, _) = serve(&mut tasks, |parts, review| {
+    let (client_config, _) = serve(&mut tasks, |parts, review| {
         let spec = &review["spec"];
         let status = match review["kind"].as_str() {
             _ if parts.headers.get("authorization").is_none_or(|value| value != "Bearer s3cret") => json!({}),
@@ -167,7 +167,7 @@ async fn webhooks_authenticate_and_authorize() {
     .await;
     let files = tempfile::tempdir().unwrap();
     let (webhook, authz_config) = (files.path().join("webhook.yaml"), files.path().join("authorization.yaml"));
-    kubeconfig(&webhook, &client);
+    kubeconfig(&webhook, &client_config);
     let config = json!({
         "apiVersion": "apiserver.config.k8s.io/v1",
         "kind": "AuthorizationConfiguration",
@@ -233,13 +233,13 @@ async fn requests_are_audited() {
     fs::write(&policy, audit_policy.to_string()).unwrap();
     let (mut tasks, received) = (JoinSet::new(), Arc::new(Mutex::new(Vec::new())));
     let sink = received.clone();
-    let (client, _) = serve(&mut tasks, move |_, list| {
+    let (client_config, _) = serve(&mut tasks, move |_, list| {
         sink.lock().unwrap().extend(list["items"].as_array().unwrap().iter().cloned());
         Value::Null
     })
     .await;
     let webhook = files.path().join("webhook.yaml");
-    kubeconfig(&webhook, &client);
+    kubeconfig(&webhook, &client_config);
     let audit_options =
         audit::AuditOptions { policy, log: log.clone(), max_bytes: 1 << 20, max_backups: 1, webhook: Some(webhook) };
     let cluster = Cluster::start_with(|config| config.access.audit = Some(audit_options)).await;

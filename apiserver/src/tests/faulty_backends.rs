@@ -52,28 +52,28 @@ async fn misbehave(parts: http::request::Parts, incoming_review: Value) -> Respo
 }
 
 /// Returns the same client config with another path.
-fn with_path(client: &Value, path: &str) -> Value {
-    let mut client = client.clone();
-    client["url"] = client["url"].as_str().unwrap().replace("/review", path).into();
-    client
+fn with_path(client_config: &Value, path: &str) -> Value {
+    let mut client_config = client_config.clone();
+    client_config["url"] = client_config["url"].as_str().unwrap().replace("/review", path).into();
+    client_config
 }
 
 /// Starts a server with an untrusted certificate.
-async fn untrusted_server(tasks: &mut JoinSet<()>, client: &Value) -> Value {
+async fn untrusted_server(tasks: &mut JoinSet<()>, client_config: &Value) -> Value {
     let (mut untrusted, _) = respond(tasks, misbehave).await;
-    untrusted["caBundle"] = client["caBundle"].clone();
+    untrusted["caBundle"] = client_config["caBundle"].clone();
     untrusted
 }
 
 impl Cluster {
     /// Replaces the test webhook with one for ConfigMaps.
-    async fn install_webhook(&self, phase: &str, client: &Value, policy: &str) {
+    async fn install_webhook(&self, phase: &str, client_config: &Value, policy: &str) {
         for old in ["mutating", "validating"] {
             self.call("DELETE", &format!("{ADMISSION_API}/{old}webhookconfigurations/bad"), json!({})).await;
         }
         let rules =
             json!([{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}]);
-        let hook = json!({"name": "bad.example.org", "clientConfig": client, "rules": rules, "sideEffects": "None",
+        let hook = json!({"name": "bad.example.org", "clientConfig": client_config, "rules": rules, "sideEffects": "None",
             "admissionReviewVersions": ["v1"], "timeoutSeconds": 1, "failurePolicy": policy});
         let configuration = json!({"metadata": {"name": "bad"}, "webhooks": [hook]});
         let created = self.call("POST", &format!("{ADMISSION_API}/{phase}webhookconfigurations"), configuration).await;
@@ -85,21 +85,22 @@ impl Cluster {
 async fn admission_errors_name_webhook_and_cause() {
     let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
     assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("there", "1")).await.code, 201);
-    let (client, _) = respond(&mut tasks, misbehave).await;
+    let (client_config, _) = respond(&mut tasks, misbehave).await;
     let failed = "Internal error occurred: failed calling webhook \"bad.example.org\": ";
     let (call_failed, invalid_response) =
         (format!("{failed}failed to call webhook: "), format!("{failed}received invalid webhook response: "));
     let invalid_mutation =
         "Internal error occurred: admission webhook \"bad.example.org\" made an invalid mutation: ".to_owned();
-    let missing_service = json!({"service": {"name": "gone", "namespace": "default"}, "caBundle": client["caBundle"]});
-    let dead = json!({"url": "https://127.0.0.1:1/", "caBundle": client["caBundle"]});
-    let untrusted = untrusted_server(&mut tasks, &client).await;
+    let missing_service =
+        json!({"service": {"name": "gone", "namespace": "default"}, "caBundle": client_config["caBundle"]});
+    let dead = json!({"url": "https://127.0.0.1:1/", "caBundle": client_config["caBundle"]});
+    let untrusted = untrusted_server(&mut tasks, &client_config).await;
     let both_phases = ["mutating", "validating"];
     let (both_phases, mutating, validating) = (&both_phases[..], &both_phases[..1], &both_phases[1..]);
     let existing_uri = format!("{CONFIG_MAPS}/there");
     let service = json!({"metadata": {"generateName": "s"}, "spec": {"ports": [{"port": 80}]}});
-    for (phases, client, prefix, expected) in [
-        (mutating, with_path(&client, "/slow"), &call_failed, "context deadline exceeded"),
+    for (phases, client_config, prefix, expected) in [
+        (mutating, with_path(&client_config, "/slow"), &call_failed, "context deadline exceeded"),
         (both_phases, dead, &call_failed, "dial tcp 127.0.0.1:1: connect: connection refused"),
         (
             both_phases,
@@ -108,36 +109,41 @@ async fn admission_errors_name_webhook_and_cause() {
             "Post \"https://gone.default.svc:443/?timeout=1s\": service \"gone\" not found",
         ),
         (both_phases, untrusted, &call_failed, UNTRUSTED),
-        (both_phases, with_path(&client, "/garbage"), &call_failed, "the webhook's response is not valid JSON"),
-        (both_phases, with_path(&client, "/broken"), &call_failed, "out of order"),
-        (both_phases, with_path(&client, "/elsewhere"), &call_failed, "302 Found"),
-        (mutating, with_path(&client, "/endless"), &call_failed, "bytes"),
-        (both_phases, with_path(&client, "/silent"), &invalid_response, "webhook response was absent"),
-        (both_phases, with_path(&client, "/another"), &invalid_response, "expected response.uid="),
-        (validating, with_path(&client, "/type"), &invalid_response, "a validating webhook must not return a patch"),
+        (both_phases, with_path(&client_config, "/garbage"), &call_failed, "the webhook's response is not valid JSON"),
+        (both_phases, with_path(&client_config, "/broken"), &call_failed, "out of order"),
+        (both_phases, with_path(&client_config, "/elsewhere"), &call_failed, "302 Found"),
+        (mutating, with_path(&client_config, "/endless"), &call_failed, "bytes"),
+        (both_phases, with_path(&client_config, "/silent"), &invalid_response, "webhook response was absent"),
+        (both_phases, with_path(&client_config, "/another"), &invalid_response, "expected response.uid="),
+        (
+            validating,
+            with_path(&client_config, "/type"),
+            &invalid_response,
+            "a validating webhook must not return a patch",
+        ),
         (
             mutating,
-            with_path(&client, "/kind"),
+            with_path(&client_config, "/kind"),
             &invalid_mutation,
             "kind cannot change from \"ConfigMap\" to \"Secret\"",
         ),
         (
             mutating,
-            with_path(&client, "/namespace"),
+            with_path(&client_config, "/namespace"),
             &invalid_mutation,
             "metadata.namespace cannot change from \"default\" to \"kube-system\"",
         ),
         (
             mutating,
-            with_path(&client, "/name"),
+            with_path(&client_config, "/name"),
             &invalid_mutation,
             "metadata.name cannot change from \"there\" to \"other\"",
         ),
-        (mutating, with_path(&client, "/type"), &invalid_mutation, "data: expected map, got number 5"),
-        (mutating, with_path(&client, "/list"), &invalid_mutation, "the result is not an object"),
+        (mutating, with_path(&client_config, "/type"), &invalid_mutation, "data: expected map, got number 5"),
+        (mutating, with_path(&client_config, "/list"), &invalid_mutation, "the result is not an object"),
     ] {
         for phase in phases {
-            cluster.install_webhook(phase, &client, "Fail").await;
+            cluster.install_webhook(phase, &client_config, "Fail").await;
             let label = json!({"metadata": {"labels": {"new": "1"}}});
             let changed = cluster.patch(&existing_uri, "merge-patch", label);
             let (rejected, other) = tokio::join!(changed, cluster.call("POST", SERVICES, service.clone()));
@@ -149,7 +155,7 @@ async fn admission_errors_name_webhook_and_cause() {
     }
     // `Ignore` covers a failed call, but not an invalid patch.
     for (path, code) in [("/garbage", 200), ("/another", 200), ("/kind", 500), ("/nowhere", 500)] {
-        cluster.install_webhook("mutating", &with_path(&client, path), "Ignore").await;
+        cluster.install_webhook("mutating", &with_path(&client_config, path), "Ignore").await;
         let changed = cluster.patch(&existing_uri, "merge-patch", json!({"data": {"x": path}})).await;
         assert_eq!((changed.code, changed.body["kind"] == "ConfigMap"), (code, code == 200), "{}", changed.body);
     }
@@ -160,18 +166,18 @@ async fn admission_errors_name_webhook_and_cause() {
 async fn recursive_webhook_times_out() {
     let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
     let service = cluster.server.service(Identity::master("webhook"));
-    let (client, connections) = respond(&mut tasks, move |_, connections: Value| {
+    let (client_config, connections) = respond(&mut tasks, move |_, incoming: Value| {
         let map = json!({"metadata": {"generateName": "again-"}}).to_string();
         let request =
             Request::post(CONFIG_MAPS).header("content-type", "application/json").body(Body::from(map)).unwrap();
         let nested_write = service.clone().oneshot(request);
         async move {
             let _ = nested_write.await;
-            review(json!({"uid": connections["request"]["uid"], "allowed": true}))
+            review(json!({"uid": incoming["request"]["uid"], "allowed": true}))
         }
     })
     .await;
-    cluster.install_webhook("validating", &client, "Fail").await;
+    cluster.install_webhook("validating", &client_config, "Fail").await;
     let rejected = cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await;
     assert_eq!(rejected.code, 500);
     assert!(rejected.body["message"].as_str().unwrap().ends_with("context deadline exceeded"), "{}", rejected.body);
@@ -187,7 +193,7 @@ async fn conversion_errors_name_webhook_and_cause() {
     let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
     let behavior = Arc::new(std::sync::Mutex::new(""));
     let current_behavior = behavior.clone();
-    let (client, _) = respond(&mut tasks, move |_, incoming_review: Value| {
+    let (client_config, _) = respond(&mut tasks, move |_, incoming_review: Value| {
         let (behavior, uid) = (*current_behavior.lock().unwrap(), &incoming_review["request"]["uid"]);
         let success = |objects: Value| json!({"response": {"uid": uid, "result": {"status": "Success"}, "convertedObjects": objects}});
         let body = match behavior {
@@ -199,7 +205,7 @@ async fn conversion_errors_name_webhook_and_cause() {
         async { Response::new(Body::from(body)) }
     })
     .await;
-    assert_eq!(cluster.call("POST", CRDS, definition(&client)).await.code, 201);
+    assert_eq!(cluster.call("POST", CRDS, definition(&client_config)).await.code, 201);
     let status = json!({"status": {"acceptedNames": {"plural": "places", "kind": "Place"},
         "conditions": [{"type": "Established", "status": "True"}]}});
     let status_uri = format!("{CRDS}/places.example.org/status");
@@ -223,19 +229,19 @@ async fn conversion_errors_name_webhook_and_cause() {
             "the storage version is still served"
         );
     }
-    let dead = json!({"url": "https://127.0.0.1:1/", "caBundle": client["caBundle"]});
+    let dead = json!({"url": "https://127.0.0.1:1/", "caBundle": client_config["caBundle"]});
     let slow = with_path(&respond(&mut tasks, misbehave).await.0, "/slow");
-    for (client, expected) in [
-        (untrusted_server(&mut tasks, &client).await, UNTRUSTED),
+    for (client_config, expected) in [
+        (untrusted_server(&mut tasks, &client_config).await, UNTRUSTED),
         (dead, "connection refused"),
         (slow, "context deadline exceeded"),
     ] {
-        let conversion = json!({"spec": {"conversion": {"webhook": {"clientConfig": client}}}});
+        let conversion = json!({"spec": {"conversion": {"webhook": {"clientConfig": client_config}}}});
         let changed = cluster.patch(&format!("{CRDS}/places.example.org"), "merge-patch", conversion).await;
         assert_eq!(changed.code, 200, "{}", changed.body);
         crate::crd_watch::catch_up(&cluster.server.app.storage.store, &cluster.server.app.kinds).await;
-        let (other, stored) = (format!("{}/a", places("v2")), format!("{}/a", places("v1")));
-        let (rejected, stored) = tokio::join!(cluster.get(&other, ""), cluster.get(&stored, ""));
+        let (v2_uri, stored) = (format!("{}/a", places("v2")), format!("{}/a", places("v1")));
+        let (rejected, stored) = tokio::join!(cluster.get(&v2_uri, ""), cluster.get(&stored, ""));
         let message = rejected.body["message"].as_str().unwrap();
         assert!(
             message.starts_with("conversion webhook for example.org/v2") && message.contains(expected),
@@ -249,11 +255,12 @@ async fn conversion_errors_name_webhook_and_cause() {
 async fn unavailable_api_service_reports_cause() {
     let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
     let list = json!({"kind": "APIResourceList", "resources": [{"name": "things", "kind": "Thing", "verbs": ["get"]}]});
-    let (client, _) = serve(&mut tasks, move |_, _| list.clone()).await;
+    let (client_config, _) = serve(&mut tasks, move |_, _| list.clone()).await;
     let (malformed, _) = serve(&mut tasks, |_, _| json!([])).await;
     let (silent, _) = respond(&mut tasks, |_, _| pending()).await;
-    let port =
-        |client: &Value| -> u16 { client["url"].as_str().unwrap().split([':', '/']).nth(4).unwrap().parse().unwrap() };
+    let port = |client_config: &Value| -> u16 {
+        client_config["url"].as_str().unwrap().split([':', '/']).nth(4).unwrap().parse().unwrap()
+    };
     let service = json!({"metadata": {"name": "s"}, "spec": {"type": "ExternalName", "externalName": "localhost"}});
     assert_eq!(cluster.call("POST", SERVICES, service).await.code, 201);
     let spec = |port: u16, overrides: Value| {
@@ -265,13 +272,13 @@ async fn unavailable_api_service_reports_cause() {
     let verify_tls = json!({"insecureSkipTLSVerify": false, "caBundle": malformed["caBundle"]});
     let things = "/apis/things.example.org/v1/namespaces/default/things";
     let api_service = "v1.things.example.org";
-    let created = json!({"metadata": {"name": api_service}, "spec": spec(port(&client), json!({}))});
+    let created = json!({"metadata": {"name": api_service}, "spec": spec(port(&client_config), json!({}))});
     assert_eq!(cluster.call("POST", API_SERVICES, created).await.code, 201);
     cluster.wait_for_field(API_SERVICES, api_service, "/status/conditions/0/status", json!("True")).await;
     let mut catalog = cluster.server.app.kinds.catalog.subscribe();
     for (port, overrides, expected) in [
         (1, json!({}), "dial tcp localhost:1: connect: connection refused".to_owned()),
-        (port(&client), verify_tls, format!("s.default.svc:{}: {UNTRUSTED}", port(&client))),
+        (port(&client_config), verify_tls, format!("s.default.svc:{}: {UNTRUSTED}", port(&client_config))),
         (port(&malformed), json!({}), "discovery document has no resources".to_owned()),
         (port(&silent), json!({}), "request timed out".to_owned()),
     ] {
@@ -306,10 +313,10 @@ async fn pending_api_service_returns_503() {
     let port: u16 = silent["url"].as_str().unwrap().split([':', '/']).nth(4).unwrap().parse().unwrap();
     let service = json!({"metadata": {"name": "s"}, "spec": {"type": "ExternalName", "externalName": "localhost"}});
     assert_eq!(cluster.call("POST", SERVICES, service).await.code, 201);
-    let version = json!({"metadata": {"name": "v1.things.example.org"}, "spec": {"group": "things.example.org", "version": "v1",
+    let api_service = json!({"metadata": {"name": "v1.things.example.org"}, "spec": {"group": "things.example.org", "version": "v1",
         "groupPriorityMinimum": 100, "versionPriority": 100, "insecureSkipTLSVerify": true,
         "service": {"name": "s", "namespace": "default", "port": port}}});
-    assert_eq!(cluster.call("POST", API_SERVICES, version).await.code, 201);
+    assert_eq!(cluster.call("POST", API_SERVICES, api_service).await.code, 201);
     let mut catalog = cluster.server.app.kinds.catalog.subscribe();
     let is_known = |catalog: &Arc<Catalog>| catalog.aggregated_api("things.example.org", "v1").is_some();
     tokio::time::timeout(TIMEOUT, catalog.wait_for(is_known)).await.unwrap().unwrap();
@@ -322,20 +329,20 @@ async fn pending_api_service_returns_503() {
 #[tokio::test]
 async fn failing_webhooks_do_not_lock_out_administrators() {
     let mut tasks = JoinSet::new();
-    let (client, _) = respond(&mut tasks, misbehave).await;
-    let untrusted = untrusted_server(&mut tasks, &client).await;
-    let dead = json!({"url": "https://127.0.0.1:1/", "caBundle": client["caBundle"]});
-    let slow = with_path(&client, "/slow");
-    for (client, policy) in [
-        (with_path(&client, "/garbage"), "Deny"),
-        (with_path(&client, "/broken"), "NoOpinion"),
+    let (client_config, _) = respond(&mut tasks, misbehave).await;
+    let untrusted = untrusted_server(&mut tasks, &client_config).await;
+    let dead = json!({"url": "https://127.0.0.1:1/", "caBundle": client_config["caBundle"]});
+    let slow = with_path(&client_config, "/slow");
+    for (client_config, policy) in [
+        (with_path(&client_config, "/garbage"), "Deny"),
+        (with_path(&client_config, "/broken"), "NoOpinion"),
         (untrusted, "Deny"),
         (dead, "NoOpinion"),
         (slow, "Deny"),
     ] {
         let files = tempfile::tempdir().unwrap();
         let file = |name: &str| files.path().join(name);
-        kubeconfig(&file("webhook"), &client);
+        kubeconfig(&file("webhook"), &client_config);
         write(
             &file("policy"),
             &json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "Metadata"}]}),

@@ -205,8 +205,10 @@ async fn slow_unauthenticated_connections_are_evicted() {
     assert_eq!(new_client.send_request(get(PODS)).await.unwrap().status(), 200, "and a new one is admitted");
 }
 
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+/// Encodes an HTTP/2 frame. Types: 1 is HEADERS, 3 RST_STREAM, 4 SETTINGS, 9 CONTINUATION. Flags: 1 is END_STREAM, 4
+/// END_HEADERS.
+fn frame(frame_type: u8, flags: u8, stream_id: u32, payload: &[u8]) -> Vec<u8> {
+    [&(payload.len() as u32).to_be_bytes()[1..], &[frame_type, flags], &stream_id.to_be_bytes(), payload].concat()
 }
 
 /// `GET https://h/api/v1/pods` in HPACK.

@@ -33,7 +33,7 @@ use crate::{
 };
 
 #[global_allocator]
-static BOUNDED: BoundedAllocator = BoundedAllocator;
+static ALLOCATOR: BoundedAllocator = BoundedAllocator;
 
 const TARGETS: &[Target] = &[
     Target { name: "objects", corpus: objects, read: |input| drop(create("application/json", &value(input), input)) },
@@ -43,12 +43,12 @@ const TARGETS: &[Target] = &[
     Target { name: "applies", corpus: applies, read: read_apply },
     Target { name: "label selectors", corpus: labels, read: |input| list_with("labelSelector", input) },
     Target { name: "field selectors", corpus: fields, read: |input| list_with("fieldSelector", input) },
-    Target { name: "continue tokens", corpus: pages, read: read_page },
+    Target { name: "continue tokens", corpus: continue_tokens, read: read_continue_token },
     Target { name: "expressions", corpus: expressions, read: read_expression },
     Target { name: "definitions", corpus: definitions, read: read_definition },
     Target { name: "tokens", corpus: tokens, read: read_token },
     Target { name: "certificates", corpus: certificates, read: read_certificate },
-    Target { name: "requests for certificates", corpus: requests, read: read_request },
+    Target { name: "requests for certificates", corpus: csrs, read: read_csr },
     Target { name: "admission reviews", corpus: reviews, read: read_review },
     Target { name: "conversion reviews", corpus: conversions, read: read_conversion },
 ];
@@ -253,11 +253,11 @@ fn fields() -> Vec<Vec<u8>> {
     text_seeds(&["metadata.name=default", "status.phase!=Active,metadata.name==a", r"metadata.name=a\,b\=c\\"])
 }
 
-fn pages() -> Vec<Vec<u8>> {
+fn continue_tokens() -> Vec<Vec<u8>> {
     json_seeds([-1, 1, 9].map(|revision| json!({"v": "meta.k8s.io/v1", "rv": revision, "start": "default\0"})))
 }
 
-fn read_page(input: &[u8]) {
+fn read_continue_token(input: &[u8]) {
     list_with("continue", input);
     list_with("continue", BASE64_URL_SAFE_NO_PAD.encode(input).as_bytes());
 }
@@ -388,13 +388,13 @@ fn pem(label: &str, der: &[u8]) -> String {
     format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
 }
 
-fn requests() -> Vec<Vec<u8>> {
+fn csrs() -> Vec<Vec<u8>> {
     let cases = golden::load("created.json").into_iter().map(|mut case| case["given"].take());
     let pems = cases.filter_map(|input| BASE64_STANDARD.decode(input["spec"]["request"].as_str()?).ok());
     pems.map(|pem| x509_parser::pem::parse_x509_pem(&pem).unwrap().1.contents).collect()
 }
 
-fn read_request(input: &[u8]) {
+fn read_csr(input: &[u8]) {
     let pem = pem("CERTIFICATE REQUEST", input);
     if let Ok(csr) = pki::ParsedCsr::read(&pem) {
         let options =

@@ -322,15 +322,15 @@ async fn logs_and_exec_are_proxied_to_kubelet() {
     let log = cluster.get(&format!("{PODS}/p/log?container=c&tailLines=3&pretty=true"), "").await;
     assert_eq!(log.bytes, "/containerLogs/default/p/c?tailLines=3\n");
     let log = Request::get(format!("{PODS}/p/log?container=c")).body(Body::empty()).unwrap();
-    let mut page = cluster.send_remote(&Identity::master("reader"), log).await.into_body();
-    page.frame().await.unwrap().unwrap();
+    let mut log_body = cluster.send_remote(&Identity::master("reader"), log).await.into_body();
+    log_body.frame().await.unwrap().unwrap();
     let (app, later) = (&cluster.server.app, clock::instant() + Duration::from_secs(3600));
     assert_eq!(
         (app.flow_control.slow_readers().disconnect_stalled(later), app.flow_control.clients().long_running("reader")),
         (0, 1),
         "a slow log reader is not disconnected"
     );
-    drop(page);
+    drop(log_body);
     assert_eq!(app.flow_control.clients().long_running("reader"), 0);
     assert_eq!(cluster.get(&format!("{PODS}/p/log"), "").await.code, 400, "several containers, none named");
     let escaped = cluster.get(&format!("{PODS}/p/log?container=rude"), "").await;

@@ -284,7 +284,7 @@ async fn a_node_gets_tokens_for_its_pods_only() {
     }
 }
 
-const SECRETS: [&str; 2] = ["0123456789abcdef0123456789abcdef", "f123456789abcdef0123456789abcdef"];
+const NODE_SECRETS: [&str; 2] = ["0123456789abcdef0123456789abcdef", "f123456789abcdef0123456789abcdef"];
 
 impl Cluster {
     /// Joins with a token and a node secret.
@@ -296,7 +296,7 @@ impl Cluster {
 
     /// Renews with a node's certificate, from a source address.
     async fn renew(&self, requester: &str, name: &str, ip: &str, from: &str) -> TestResponse {
-        let body = json!({"nodeName": name, "nodeIP": ip, "csr": csr(), "secret": SECRETS[1]}).to_string();
+        let body = json!({"nodeName": name, "nodeIP": ip, "csr": csr(), "secret": NODE_SECRETS[1]}).to_string();
         let mut request = Request::post(paths::JOIN).body(Body::from(body)).unwrap();
         request.extensions_mut().insert(connection_limits::ClientAddress(from.parse().unwrap()));
         read(self.send(node(requester), request).await).await
@@ -312,16 +312,20 @@ fn csr() -> String {
 async fn join_token_cannot_take_live_node_name() {
     let cluster = Cluster::start().await;
     let token = cluster.server.join_token();
-    let [own_secret, other] = SECRETS;
+    let [own_secret, other_secret] = NODE_SECRETS;
     let (victim, ip) = ("victim", "10.0.0.2");
     assert_eq!(cluster.join(&token, victim, ip, own_secret).await.code, 200);
-    assert_eq!(cluster.join(&token, victim, ip, other).await.code, 503, "the name is reserved until its Node exists");
+    assert_eq!(
+        cluster.join(&token, victim, ip, other_secret).await.code,
+        503,
+        "the name is reserved until its Node exists"
+    );
     assert_eq!(
         cluster.as_node("victim", "POST", "/api/v1/nodes", json!({"metadata": {"name": "victim"}})).await.code,
         201
     );
     for address in ["10.0.0.2", "10.0.0.9"] {
-        let rejected = cluster.join(&token, "victim", address, other).await;
+        let rejected = cluster.join(&token, "victim", address, other_secret).await;
         let message = rejected.body["message"].as_str().unwrap_or_default();
         assert_eq!(rejected.code, 403, "{message}");
         assert!(message.contains("`kubectl delete node victim`"), "{message}");
@@ -337,11 +341,11 @@ async fn join_token_cannot_take_live_node_name() {
     let node = json!({"metadata": {"name": "victim"}});
     assert_eq!(cluster.call("DELETE", "/api/v1/nodes/victim", json!({})).await.code, 200);
     assert_eq!(cluster.as_node("victim", "POST", "/api/v1/nodes", node).await.code, 201);
-    assert_eq!(cluster.join(&token, victim, ip, other).await.code, 403);
+    assert_eq!(cluster.join(&token, victim, ip, other_secret).await.code, 403);
     assert_eq!(cluster.join(&token, victim, ip, own_secret).await.code, 200);
 
     assert_eq!(cluster.call("DELETE", "/api/v1/nodes/victim", json!({})).await.code, 200);
-    assert_eq!(cluster.join(&token, victim, ip, other).await.code, 200, "deleting the Node frees the name");
+    assert_eq!(cluster.join(&token, victim, ip, other_secret).await.code, 200, "deleting the Node frees the name");
     assert_eq!(cluster.join(&token, victim, ip, own_secret).await.code, 503);
 
     // A node from before node secrets is identified by its certificate.
@@ -349,7 +353,7 @@ async fn join_token_cannot_take_live_node_name() {
     assert_eq!(cluster.join(&token, "old", "10.0.0.4", own_secret).await.code, 403);
     assert_eq!(cluster.renew("old", "old", "10.0.0.4", "10.0.0.4").await.code, 200);
     assert_eq!(
-        cluster.join(&token, "old", "10.0.0.4", SECRETS[1]).await.code,
+        cluster.join(&token, "old", "10.0.0.4", NODE_SECRETS[1]).await.code,
         200,
         "the node secret identifies it afterwards"
     );
@@ -357,7 +361,7 @@ async fn join_token_cannot_take_live_node_name() {
 
 #[tokio::test]
 async fn embedded_node_takes_over_dead_node_name() {
-    let [old_secret, own_secret] = SECRETS;
+    let [old_secret, own_secret] = NODE_SECRETS;
     for (grace, is_expired) in [(controllers::NODE_MONITOR_GRACE, false), (Duration::ZERO, true)] {
         let cluster = Cluster::start_with(|config| config.node_monitor_grace = grace).await;
         let (token, local_token) = (cluster.server.join_token(), cluster.server.local_node_token());
@@ -434,11 +438,11 @@ async fn join_rejects_invalid_names_and_addresses() {
         ("zz", "169.254.169.254"),
         ("zz", "10.244.1.2"),
     ] {
-        let response = cluster.join(&token, name, ip, SECRETS[0]).await;
+        let response = cluster.join(&token, name, ip, NODE_SECRETS[0]).await;
         assert_eq!(response.code, 400, "{name} {ip}: {}", response.body);
     }
     for token in ["", "wrong", &cluster.server.server_token(), &format!("{token}0")] {
-        assert_eq!(cluster.join(token, "zz", "10.0.0.2", SECRETS[0]).await.code, 401, "{token}");
+        assert_eq!(cluster.join(token, "zz", "10.0.0.2", NODE_SECRETS[0]).await.code, 401, "{token}");
     }
     // Join at an address that another node has left but where it is still Ready.
     let alive = json!({"status": {"addresses": [{"type": "InternalIP", "address": "10.0.0.2"}],
@@ -446,13 +450,13 @@ async fn join_rejects_invalid_names_and_addresses() {
     cluster.call("POST", "/api/v1/nodes", json!({"metadata": {"name": "a"}})).await;
     assert_eq!(cluster.patch("/api/v1/nodes/a/status", "merge-patch", alive).await.code, 200);
     assert_eq!(
-        cluster.join(&token, "zz", "10.0.0.2", SECRETS[0]).await.code,
+        cluster.join(&token, "zz", "10.0.0.2", NODE_SECRETS[0]).await.code,
         200,
         "the old node no longer responds at that address"
     );
 
     // A certificate renews only for the joined or the source address.
-    assert_eq!(cluster.join(&token, "n", "10.0.0.3", SECRETS[0]).await.code, 200);
+    assert_eq!(cluster.join(&token, "n", "10.0.0.3", NODE_SECRETS[0]).await.code, 200);
     for (requester, name, ip, from, code) in [
         ("n", "n", "10.0.0.3", "10.0.0.3", 200),
         ("n", "n", "10.1.2.3", "10.0.0.3", 403),
@@ -503,7 +507,7 @@ async fn kubelet_certificate_must_match_node() {
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     let sign = |name: &str| pki.sign_node(&csr, name, "127.0.0.1".parse().unwrap(), clock::seconds()).unwrap();
     let leaf = |certificate: String| pki::Leaf { certificate, key: key.serialize_pem() };
-    let rejoin = async || cluster.join(&token, "n", "127.0.0.1", SECRETS[0]).await.code;
+    let rejoin = async || cluster.join(&token, "n", "127.0.0.1", NODE_SECRETS[0]).await.code;
     assert_eq!(rejoin().await, 200);
     cluster.as_node("n", "POST", "/api/v1/nodes", json!({"metadata": {"name": "n"}})).await;
     let mut bound_pod = pod("p");
@@ -522,8 +526,8 @@ async fn kubelet_certificate_must_match_node() {
         let log = cluster.get(&format!("{PODS}/p/log"), "").await;
         assert_eq!(log.code, code, "{case}: {}", log.body);
         // While the node responds, its address and name are taken; otherwise both are free at once.
-        let other = cluster.join(&token, "zz", "127.0.0.1", SECRETS[0]).await.code;
-        let moved = cluster.join(&token, "n", "127.0.0.2", SECRETS[0]).await.code;
+        let other = cluster.join(&token, "zz", "127.0.0.1", NODE_SECRETS[0]).await.code;
+        let moved = cluster.join(&token, "n", "127.0.0.2", NODE_SECRETS[0]).await.code;
         assert_eq!((other, moved), if code == 200 { (503, 409) } else { (200, 200) }, "{case}");
         assert_eq!(rejoin().await, 200);
         // Likewise, a joining server's embedded node cannot take its name.
@@ -541,18 +545,18 @@ async fn only_the_running_agent_gets_the_settings_of_its_deleted_node_back() {
     for (name, has_previous_uid, rejoins, is_kept) in
         [("running", true, false, true), ("restarted", false, false, false), ("reinstalled", true, true, false)]
     {
-        assert_eq!(cluster.join(&token, name, "10.0.0.2", SECRETS[0]).await.code, 200);
-        let taints = [taint("dedicated"), taint(api::validation::names::UNREACHABLE)];
+        assert_eq!(cluster.join(&token, name, "10.0.0.2", NODE_SECRETS[0]).await.code, 200);
+        let taints = [taint("dedicated"), taint(api::validation::names::UNREACHABLE_TAINT)];
         let first = json!({"metadata": {"name": name, "labels": {ROLE: ""}, "annotations": {"a": "b"}},
             "spec": {"unschedulable": true, "taints": taints}});
         let first = cluster.call("POST", NODES, first).await.body;
         assert_eq!(cluster.call("DELETE", &format!("{NODES}/{name}"), json!({})).await.code, 200);
         if rejoins {
-            assert_eq!(cluster.join(&token, name, "10.0.0.2", SECRETS[1]).await.code, 200);
+            assert_eq!(cluster.join(&token, name, "10.0.0.2", NODE_SECRETS[1]).await.code, 200);
         }
         let mut next = json!({"metadata": {"name": name}, "spec": {"taints": [taint("flag")]}});
         if has_previous_uid {
-            meta::set_annotation(&mut next, api::validation::names::PREVIOUS_UID, meta::uid(&first));
+            meta::set_annotation(&mut next, api::validation::names::PREVIOUS_UID_ANNOTATION, meta::uid(&first));
         }
         let mut restricted = next.clone();
         meta::set_label(&mut restricted, ROLE, "");
@@ -570,6 +574,6 @@ async fn only_the_running_agent_gets_the_settings_of_its_deleted_node_back() {
             !has_taint("flag"),
         ];
         assert_eq!(kept, [is_kept; 5], "{node}");
-        assert!(!has_taint(api::validation::names::UNREACHABLE), "{node}");
+        assert!(!has_taint(api::validation::names::UNREACHABLE_TAINT), "{node}");
     }
 }

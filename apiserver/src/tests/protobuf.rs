@@ -58,7 +58,7 @@ async fn protobuf_watch_events_are_length_prefixed() {
     let response = cluster.send(Identity::master("tester"), request).await;
     assert_eq!(response.headers()["content-type"], "application/vnd.kubernetes.protobuf;stream=watch");
     let (mut stream, mut buffer) = (response.into_body().into_data_stream(), Vec::new());
-    for (kind, name) in [("ADDED", "a"), ("BOOKMARK", "")] {
+    for (event_type, name) in [("ADDED", "a"), ("BOOKMARK", "")] {
         let event = loop {
             if let Some((length, rest)) = buffer.split_at_checked(4) {
                 let length = u32::from_be_bytes(length.try_into().unwrap()) as usize;
@@ -70,7 +70,7 @@ async fn protobuf_watch_events_are_length_prefixed() {
             }
             buffer.extend(tokio::time::timeout(TIMEOUT, stream.next()).await.unwrap().unwrap().unwrap());
         };
-        assert_eq!(&event[2..2 + kind.len()], kind.as_bytes());
+        assert_eq!(&event[2..2 + event_type.len()], event_type.as_bytes());
         let offset = event.windows(4).position(|window| window == api::protobuf::MAGIC).unwrap();
         let object = api::protobuf::decode(&event[offset..]).unwrap();
         assert_eq!(

@@ -58,7 +58,7 @@ async fn role_applies_while_bound() {
 const CSRS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
 /// Builds a CertificateSigningRequest.
-fn request(signer: &str, name: &str, organization: &str, sans: &[&str], usages: &[&str]) -> Value {
+fn csr_object(signer: &str, name: &str, organization: &str, sans: &[&str], usages: &[&str]) -> Value {
     let key = rcgen::KeyPair::generate().unwrap();
     let (emails, hosts): (Vec<&str>, Vec<&str>) = sans.iter().copied().partition(|san| san.contains('@'));
     let hosts: Vec<String> = hosts.into_iter().map(str::to_owned).collect();
@@ -85,7 +85,7 @@ fn certificate(response: &TestResponse) -> Option<Vec<u8>> {
 #[tokio::test]
 async fn approved_csr_authenticates_user() {
     let cluster = Cluster::start().await;
-    let request = |name, organization| request("kube-apiserver-client", name, organization, &[], &["client auth"]);
+    let request = |name, organization| csr_object("kube-apiserver-client", name, organization, &[], &["client auth"]);
     let denied = cluster.call("POST", CSRS, request("root", "system:masters")).await;
     assert_eq!(denied.code, 403, "{}", denied.body);
     let csr = cluster.call("POST", CSRS, request("eve", "dev")).await.body;
@@ -100,7 +100,7 @@ async fn approved_csr_authenticates_user() {
 async fn csr_keeps_multiple_groups_and_p384_key() {
     let cluster = Cluster::start().await;
     // By openssl: `/O=g1+O=g2/O=g3/CN=bob`, P-384 with SHA-256.
-    let mut csr = request("kube-apiserver-client", "", "", &[], &["client auth"]);
+    let mut csr = csr_object("kube-apiserver-client", "", "", &[], &["client auth"]);
     csr["spec"]["request"] = BASE64_STANDARD.encode(include_str!("../../testdata/groups.csr")).into();
     let (approval, csr) = approved(cluster.call("POST", CSRS, csr).await.body);
     let der = certificate(&cluster.call("PUT", &approval, csr).await).expect("a certificate");
@@ -115,25 +115,26 @@ async fn csr_keeps_multiple_groups_and_p384_key() {
 #[tokio::test]
 async fn signers_enforce_their_rules() {
     let cluster = Cluster::start().await;
-    let (users, nodes, servers) = ("kube-apiserver-client", "kube-apiserver-client-kubelet", "kubelet-serving");
-    let (node, client) = (("system:node:a", "system:nodes"), &["digital signature", "client auth"][..]);
-    let server = &["digital signature", "key encipherment", "server auth"][..];
+    let (client_signer, kubelet_client_signer, kubelet_serving_signer) =
+        ("kube-apiserver-client", "kube-apiserver-client-kubelet", "kubelet-serving");
+    let (node, client_usages) = (("system:node:a", "system:nodes"), &["digital signature", "client auth"][..]);
+    let server_usages = &["digital signature", "key encipherment", "server auth"][..];
     for (signer, (name, organization), sans, usages, issuer) in [
-        (users, ("eve", "dev"), &["a@b.c"][..], client, Some("CN=minik8s-ca")),
-        (users, ("eve", "dev"), &[], server, None),
-        (users, ("eve", "dev"), &[], &["digital signature"], None),
-        (nodes, node, &[], client, Some("CN=minik8s-ca")),
-        (nodes, node, &[], &["client auth"], None),
-        (nodes, node, &["a"], client, None),
-        (nodes, ("a", "system:nodes"), &[], client, None),
-        (nodes, ("system:node:", "system:nodes"), &[], client, None),
-        (nodes, ("system:node:a", "dev"), &[], client, None),
-        (servers, node, &["a", "10.0.0.7"], server, Some("CN=minik8s-nodes-ca")),
-        (servers, node, &["a", "10.0.0.7"], client, None),
-        (servers, node, &["a", "a@b.c"], server, None),
-        (servers, node, &[], server, None),
+        (client_signer, ("eve", "dev"), &["a@b.c"][..], client_usages, Some("CN=minik8s-ca")),
+        (client_signer, ("eve", "dev"), &[], server_usages, None),
+        (client_signer, ("eve", "dev"), &[], &["digital signature"], None),
+        (kubelet_client_signer, node, &[], client_usages, Some("CN=minik8s-ca")),
+        (kubelet_client_signer, node, &[], &["client auth"], None),
+        (kubelet_client_signer, node, &["a"], client_usages, None),
+        (kubelet_client_signer, ("a", "system:nodes"), &[], client_usages, None),
+        (kubelet_client_signer, ("system:node:", "system:nodes"), &[], client_usages, None),
+        (kubelet_client_signer, ("system:node:a", "dev"), &[], client_usages, None),
+        (kubelet_serving_signer, node, &["a", "10.0.0.7"], server_usages, Some("CN=minik8s-nodes-ca")),
+        (kubelet_serving_signer, node, &["a", "10.0.0.7"], client_usages, None),
+        (kubelet_serving_signer, node, &["a", "a@b.c"], server_usages, None),
+        (kubelet_serving_signer, node, &[], server_usages, None),
     ] {
-        let csr = cluster.call("POST", CSRS, request(signer, name, organization, sans, usages)).await.body;
+        let csr = cluster.call("POST", CSRS, csr_object(signer, name, organization, sans, usages)).await.body;
         let (approval, csr) = approved(csr);
         let response = cluster.call("PUT", &approval, csr).await;
         let der = certificate(&response);

@@ -120,10 +120,10 @@ async fn apparmor_annotation_is_copied_to_the_field_and_immutable() {
     }
 }
 
-fn service(kind: &str, annotation: Option<&str>, ranges: &[&str]) -> Value {
+fn service(service_type: &str, annotation: Option<&str>, ranges: &[&str]) -> Value {
     let annotations = annotation.map(|value| json!({SOURCE_RANGES: value}));
     json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s", "annotations": annotations},
-        "spec": {"type": kind, "ports": [{"port": 80}], "loadBalancerSourceRanges": ranges}})
+        "spec": {"type": service_type, "ports": [{"port": 80}], "loadBalancerSourceRanges": ranges}})
 }
 
 #[tokio::test]

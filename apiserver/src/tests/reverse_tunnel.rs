@@ -91,7 +91,7 @@ async fn unreachable_node_uses_tunnel_until_dial_works() {
         let (log, ()) = tokio::join!(cluster.get(LOG_URI, ""), agent.serve_next_callback(&cluster, &mut stream));
         assert_eq!(
             (&*log.bytes, tunnels.method("n")),
-            (EXPECTED_LOG.as_bytes(), DialMethod::CalledBack),
+            (EXPECTED_LOG.as_bytes(), DialMethod::ReverseTunnel),
             "{}",
             log.body
         );
@@ -99,7 +99,7 @@ async fn unreachable_node_uses_tunnel_until_dial_works() {
     cluster.move_node_to(serve_with(&agent.serving).await).await;
     assert_eq!(
         (&*cluster.get(LOG_URI, "").await.bytes, tunnels.method("n")),
-        (EXPECTED_LOG.as_bytes(), DialMethod::Dialled)
+        (EXPECTED_LOG.as_bytes(), DialMethod::Direct)
     );
 }
 

@@ -33,7 +33,7 @@ async fn removed_server_is_disconnected() {
     app.storage.store.raw().txn(Txn { then: vec![put], ..Txn::default() }).await.unwrap();
     let response = tokio::time::timeout(TIMEOUT, response).await.expect("a response in time").unwrap().unwrap();
     let response = read(response).await;
-    assert_eq!((response.code, response.body["message"].as_str()), (410, Some(peers::REMOVED)));
+    assert_eq!((response.code, response.body["message"].as_str()), (410, Some(peers::REMOVED_MESSAGE)));
 }
 
 /// A peer learns that it is superseded or removed even if it addresses another member.

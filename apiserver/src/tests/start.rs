@@ -74,7 +74,7 @@ async fn concurrent_bootstraps_do_not_conflict() {
 #[tokio::test]
 async fn system_namespaces_cannot_be_deleted() {
     let cluster = Cluster::start().await;
-    for name in core("namespaces").protected {
+    for name in core("namespaces").protected_names {
         assert_eq!(cluster.call("DELETE", &format!("/api/v1/namespaces/{name}"), json!({})).await.code, 403, "{name}");
     }
 }
@@ -86,7 +86,7 @@ async fn token_flag_discards_previous_rotation() {
     let cluster = cluster.restart(|config, _| config.token = Some("open-sesame".into())).await;
     let from_flag = cluster.server.join_token();
     let discarded = async {
-        while cluster.server.app.storage.store.snapshot().contains(keys::ROTATION.as_bytes()) {
+        while cluster.server.app.storage.store.snapshot().contains(keys::JOIN_TOKEN_ROTATION.as_bytes()) {
             tokio::task::yield_now().await;
         }
     };

@@ -190,7 +190,7 @@ async fn token_is_limited_by_audience_and_expiry() {
     let mut claims: authn::Claims = serde_json::from_value(jwt::Jwt::read(&for_api).unwrap().claims).unwrap();
     for (expires, code) in [(claims.exp, 200), (clock::seconds() - 1, 401)] {
         claims.exp = expires;
-        let token = authn::sign(&cluster.server.app.pki.service_accounts, &claims);
+        let token = authn::sign(&cluster.server.app.pki.service_account_key, &claims);
         assert_eq!(get_with_token(&cluster, &token, "/api").await.code, code);
     }
 }
@@ -279,9 +279,9 @@ async fn rotation_keeps_old_keys_for_their_tokens() {
 
     let cluster = start(peer_data_dir(&cluster), cluster.server.app.storage.store.raw().clone(), &["secrets"]).await;
     assert!(cluster.accepts(&old).await && cluster.accepts(&new).await, "both keys survive a restart");
-    let (ids, now) = (cluster.signing("GET", paths::SIGNING).await, clock::seconds());
-    let id = |nth: usize| paths::signing_key(ids[nth]["id"].as_str().unwrap());
-    assert_eq!(cluster.call("DELETE", &id(0), Value::Null).await.code, 400, "the active key cannot be removed");
+    let (keys_before, now) = (cluster.signing("GET", paths::SIGNING).await, clock::seconds());
+    let key_path = |nth: usize| paths::signing_key(keys_before[nth]["id"].as_str().unwrap());
+    assert_eq!(cluster.call("DELETE", &key_path(0), Value::Null).await.code, 400, "the active key cannot be removed");
     assert_eq!(cluster.call("DELETE", &paths::signing_key("none"), Value::Null).await.code, 404);
     cluster.server.app.authn.signing_keys.reconcile(now + DAY).await.unwrap();
     assert!(cluster.accepts(&old).await);
@@ -290,11 +290,11 @@ async fn rotation_keeps_old_keys_for_their_tokens() {
     assert!(cluster.accepts(&new).await);
     cluster.server.app.authn.signing_keys.reconcile(now + 366 * DAY).await.unwrap();
     let keys = cluster.signing("GET", paths::SIGNING).await;
-    assert_eq!((keys.len(), &keys[1]["id"]), (2, &ids[0]["id"]), "the key is rotated automatically");
+    assert_eq!((keys.len(), &keys[1]["id"]), (2, &keys_before[0]["id"]), "the key is rotated automatically");
     assert_eq!([&keys[0]["signs"], &keys[1]["signs"]], [false, true], "the next key is published before it signs");
     assert_eq!(new.split('.').next(), cluster.token(3600).await.split('.').next());
     assert_eq!(cluster.signing("POST", paths::ROTATE_SIGNING).await.len(), 3);
-    assert_eq!(cluster.signing("DELETE", &id(0)).await.len(), 2);
+    assert_eq!(cluster.signing("DELETE", &key_path(0)).await.len(), 2);
     assert!(!cluster.accepts(&new).await, "removing a key invalidates its tokens");
 
     let anonymous = cluster.call_as(Identity::anonymous(), "GET", paths::SIGNING, "", "").await;

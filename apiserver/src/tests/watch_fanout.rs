@@ -97,8 +97,8 @@ async fn crafted_selector_cannot_join_another_group() {
     let cluster = Cluster::start().await;
     let (groups, mut client) = (&cluster.server.app.caches.watch_groups, connect(&cluster, 1 << 20).await);
     let mut hostile = Vec::new();
-    for added in ["%0Aprotobuf", "%20protobuf", "%22%20protobuf"] {
-        hostile.push(watch(&mut client, &format!("labelSelector=app&fieldSelector=metadata.name!%3Db{added}")).await);
+    for suffix in ["%0Aprotobuf", "%20protobuf", "%22%20protobuf"] {
+        hostile.push(watch(&mut client, &format!("labelSelector=app&fieldSelector=metadata.name!%3Db{suffix}")).await);
     }
     wait_until("each watch is parked in its own group", || groups.parked_count() == hostile.len()).await;
     let protobuf_watch =

@@ -15,11 +15,11 @@ async fn a_watch_shows_every_change_once() {
     cluster.call("POST", CONFIG_MAPS, config_map("b", "1")).await;
     cluster.call("PUT", &format!("{CONFIG_MAPS}/b"), config_map("b", "2")).await;
     cluster.call("DELETE", &format!("{CONFIG_MAPS}/b"), json!({})).await;
-    let event = |kind: &str, name: &str| (kind.to_owned(), name.to_owned());
+    let event = |event_type: &str, name: &str| (event_type.to_owned(), name.to_owned());
     assert_eq!(from_start.event().await, event("ADDED", "a"));
     for watch in [&mut unfiltered, &mut from_start] {
-        for kind in ["ADDED", "MODIFIED", "DELETED"] {
-            assert_eq!(watch.event().await, event(kind, "b"));
+        for event_type in ["ADDED", "MODIFIED", "DELETED"] {
+            assert_eq!(watch.event().await, event(event_type, "b"));
         }
     }
     assert_eq!(filtered.event().await, event("ADDED", "b"));

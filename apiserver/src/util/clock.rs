@@ -12,7 +12,7 @@ pub fn seconds() -> i64 {
 }
 
 /// Microseconds since the epoch.
-#[expect(clippy::disallowed_methods, reason = "as above")]
+#[expect(clippy::disallowed_methods, reason = "this is where the wall clock comes in")]
 pub fn micros() -> i64 {
     Timestamp::now().as_microsecond()
 }

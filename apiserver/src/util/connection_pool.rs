@@ -13,7 +13,6 @@ use tokio::time::Instant;
 
 use crate::util::clock;
 
-/// The limit per backend, and the idle timeout.
 const MAX_IDLE_PER_BACKEND: usize = 16;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 

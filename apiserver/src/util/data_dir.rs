@@ -13,7 +13,7 @@ use std::{
 use crate::error::Error;
 
 /// The files that all servers of a cluster share, and that only servers receive.
-pub const SHARED: [&str; 6] =
+pub const SHARED_FILES: [&str; 6] =
     ["tls/ca.crt", "tls/ca.key", "tls/service-account.key", ENCRYPTION_KEY, JOIN_TOKEN, SERVER_TOKEN];
 /// The agent token. It may have been rotated while a server was down.
 pub const JOIN_TOKEN: &str = "token";
@@ -21,14 +21,14 @@ pub const SERVER_TOKEN: &str = "server-token";
 /// The key encryption key.
 pub const ENCRYPTION_KEY: &str = "tls/encryption.key";
 
-/// Reads the [`SHARED`] files.
+/// Reads the [`SHARED_FILES`].
 pub fn shared_files(data_dir: &Path) -> Result<BTreeMap<String, String>, Error> {
     let read_entry = |name: &str| {
         let path = data_dir.join(name);
         let missing = || Error::Damaged { path: path.clone(), problem: "it is missing".into() };
         Ok((name.to_owned(), read(&path)?.ok_or_else(missing)?))
     };
-    SHARED.into_iter().map(read_entry).collect()
+    SHARED_FILES.into_iter().map(read_entry).collect()
 }
 
 /// Creates a directory and its parents with mode 0700.

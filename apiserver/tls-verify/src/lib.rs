@@ -151,8 +151,8 @@ impl ServerCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         // ring cannot verify P-521, so it is offered only when nothing is verified.
-        let unverified = self.bundle.is_none().then_some(SignatureScheme::ECDSA_NISTP521_SHA512);
-        self.algorithms.supported_schemes().into_iter().chain(unverified).collect()
+        let unverified_scheme = self.bundle.is_none().then_some(SignatureScheme::ECDSA_NISTP521_SHA512);
+        self.algorithms.supported_schemes().into_iter().chain(unverified_scheme).collect()
     }
 }
 

@@ -130,6 +130,7 @@ impl LocalCluster {
             .map_or_else(|| self.data.data_dir.clone(), |name| named_cluster_dir(&self.data.data_dir, name))
     }
 
+    /// Whether the user selected a cluster other than the default one, with `--name` or `--data-dir`.
     pub fn is_named(&self) -> bool {
         self.name.is_some() || self.data.data_dir != Path::new(DATA_DIR)
     }
@@ -148,11 +149,12 @@ pub struct Kubeconfig {
     /// Merge into the file named by KUBECONFIG, or ~/.kube/config. Other entries are kept.
     #[arg(long)]
     pub merge: bool,
-    /// With --merge, switch the current context to this cluster. By default this happens only if no context is set.
+    /// With --merge, switch the current context to this cluster. By default this happens only if no context is set, or
+    /// if the current one is for an earlier cluster at the same URL.
     #[arg(long = "use", requires = "merge")]
     pub select: bool,
-    /// API server URL for clients on other machines, such as https://10.0.0.1:6443. By default the kubeconfig works
-    /// only on this machine.
+    /// API server URL for clients on other machines, such as https://10.0.0.1:6443. Defaults to the server's
+    /// --advertise-address or --bind address if one is set, and otherwise to 127.0.0.1.
     #[arg(long, value_name = "URL")]
     pub server: Option<String>,
 }
@@ -172,7 +174,7 @@ pub enum TokenAction {
     Create {
         #[command(flatten)]
         server: RunningServer,
-        /// How long the token is valid, such as 30m, 24h or 7d.
+        /// How long the token is valid, such as 30m, 24h or 7d. At most 365d.
         #[arg(long, default_value = "24h", value_name = "TIME", value_parser = duration)]
         ttl: Duration,
         /// Description of the token, shown by `token ls`.
@@ -190,7 +192,9 @@ pub enum TokenAction {
         server: RunningServer,
         id: String,
     },
-    /// Replace the non-expiring join token and print the new one. Nodes that have already joined are not affected.
+    /// Replace the permanent agent token in <data-dir>/token and print the new one. This also revokes the 24-hour
+    /// tokens that the server and `minik8s token` print. Tokens from `token create` and nodes that have already joined
+    /// are not affected.
     Rotate(RunningServer),
 }
 
@@ -228,7 +232,8 @@ pub struct Server {
     /// Address and port for the API server to listen on.
     #[arg(long, env = "MINIK8S_BIND", default_value = "0.0.0.0:6443", value_name = "ADDRESS:PORT")]
     pub bind: SocketAddr,
-    /// IP address that nodes and clients use to reach this server. Detected automatically by default.
+    /// IP address that nodes and clients use to reach this server. Defaults to the --bind address if that is a specific
+    /// one, and is otherwise detected automatically.
     #[arg(long, env = "MINIK8S_ADVERTISE_ADDRESS", value_name = "IP", value_parser = unicast_ip)]
     pub advertise_address: Option<IpAddr>,
     /// Join an existing cluster as an additional server, through these comma-separated server URLs
@@ -236,7 +241,8 @@ pub struct Server {
     #[arg(long, env = "MINIK8S_JOIN", value_name = "URL", value_delimiter = ',', requires = "some_token")]
     pub join: Vec<String>,
     /// With --join: the server token, from the file server-token in an existing server's data directory. Without
-    /// --join: sets the agent join token (its secret part or the full token), replacing the generated or current one.
+    /// --join: sets the permanent agent token in <data-dir>/token (its secret part or the full token), from which the
+    /// 24-hour tokens are derived, and disables `token rotate`.
     #[arg(long, env = "MINIK8S_TOKEN", value_name = "TOKEN", group = "some_token", hide_env_values = true)]
     pub token: Option<String>,
     #[command(flatten)]
@@ -244,8 +250,9 @@ pub struct Server {
     /// Additional host name or IP address (subject alternative name) for the API server's certificate.
     #[arg(long, env = "MINIK8S_TLS_SAN", value_name = "NAME", value_delimiter = ',', value_parser = tls_san_value)]
     pub tls_san: Vec<String>,
-    /// URL to serve the etcd API on, or "none". https:// requires an admin client certificate, such as
-    /// <data-dir>/tls/etcd-client.crt. http:// is unauthenticated and allowed only on a loopback address.
+    /// URL to serve the etcd API on, or "none". Defaults to https://127.0.0.1:2379 if that port is free. https://
+    /// requires an admin client certificate, such as <data-dir>/tls/etcd-client.crt. http:// is unauthenticated and
+    /// allowed only on a loopback address.
     #[arg(long, env = "MINIK8S_ETCD_LISTEN", value_name = "URL", value_parser = etcd_listen)]
     pub etcd_listen: Option<EtcdListen>,
     /// Maximum size of the store, such as 2Gi or 512Mi (at least 16MiB). A full store accepts no writes except deletes.
@@ -358,7 +365,7 @@ pub struct Access {
 }
 
 impl Access {
-    pub fn resolve(self, data_dir: &Path) -> Result<apiserver::Access, String> {
+    pub fn resolve(self, data_dir: &Path) -> Result<apiserver::AccessControlFiles, String> {
         let audit_flags =
             [("log-path", &self.audit_log_path), ("webhook-config-file", &self.audit_webhook_config_file)];
         if let Some((flag, _)) = audit_flags.iter().find(|(_, path)| self.audit_policy_file.is_none() && path.is_some())
@@ -372,7 +379,7 @@ impl Access {
             max_backups: self.audit_log_maxbackup,
             webhook: self.audit_webhook_config_file,
         });
-        Ok(apiserver::Access {
+        Ok(apiserver::AccessControlFiles {
             authentication: self.authentication_config,
             token_webhook: self.authentication_token_webhook_config_file,
             authorization: self.authorization_config,
@@ -607,7 +614,7 @@ pub enum ImageAction {
     },
     /// List the node's images with name, digest and size.
     Ls,
-    /// Remove images by name or ID. If a container uses the image, the command fails and lists the pods.
+    /// Remove images by name or digest. If a container uses the image, the command fails and lists the pods.
     Rm {
         /// Image names or digests, as shown by `image ls`.
         #[arg(required = true, value_name = "IMAGE")]

@@ -13,8 +13,8 @@ pub fn one_line(error: &anyhow::Error) -> String {
     join_unique(texts.iter().map(String::as_str))
 }
 
-/// Text that stays on its line and cannot control a terminal: line breaks, other control characters and overrides of the
-/// writing direction become escapes such as `\n` and `\u{1b}`.
+/// Text that stays on its line and cannot control a terminal: line breaks, other control characters and overrides of
+/// the writing direction become escapes such as `\n` and `\u{1b}`.
 pub fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {

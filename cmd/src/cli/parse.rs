@@ -123,8 +123,8 @@ fn arguments(subcommand: &str, path: &Path, sub_matches: &ArgMatches) -> Result<
     Ok(out)
 }
 
-/// A scalar as the value of a flag: as written, except that integers such as `10_250` and `0x10` become decimal. A token
-/// is never a number, and a leading zero does not mean octal, as on the command line.
+/// A scalar as the value of a flag: as written, except that integers such as `10_250` and `0x10` become decimal. A
+/// token is never a number, and a leading zero does not mean octal, as on the command line.
 fn flag_value(flag: &str, value: &Node) -> Option<String> {
     let text = value.as_text()?;
     let has_leading_zero = matches!(text.trim_start_matches(['+', '-']).as_bytes(), [b'0', b'0'..=b'9' | b'_', ..]);
@@ -241,11 +241,11 @@ mod tests {
     #[test]
     fn name_selects_the_data_directory() {
         let dir = |args: &[&str]| match parsed(args).expect("parsed") {
-            Command::Kubeconfig(Kubeconfig { cluster: installed, .. })
-            | Command::Token(Token { cluster: installed, .. })
-            | Command::Uninstall(Uninstall { cluster: installed, .. })
-            | Command::Snapshot { action: SnapshotAction::Ls { cluster: installed, .. } }
-            | Command::Status { server: RunningServer { cluster: installed, .. }, .. } => installed.data_dir(),
+            Command::Kubeconfig(Kubeconfig { cluster: cluster, .. })
+            | Command::Token(Token { cluster: cluster, .. })
+            | Command::Uninstall(Uninstall { cluster: cluster, .. })
+            | Command::Snapshot { action: SnapshotAction::Ls { cluster: cluster, .. } }
+            | Command::Status { server: RunningServer { cluster: cluster, .. }, .. } => cluster.data_dir(),
             Command::Image(image) => image.data_dir(),
             other => panic!("{other:?}"),
         };

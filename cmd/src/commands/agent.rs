@@ -30,7 +30,7 @@ pub async fn run(flags: flags::Agent) -> Result<()> {
     join::validate_urls(&flags.join)?;
     let token = flags.token_file.read_or(flags.token)?;
     let config = config(flags.data.data_dir, flags.node)?;
-    let config = node::Config { join: flags.join, token, ..config };
+    let config = node::Config { server_urls: flags.join, token, ..config };
     config.validate()?;
     if let Some(token) = &config.token {
         node::registration::bootstrap::Token::parse(token).context("--token")?;
@@ -50,11 +50,11 @@ pub async fn run(flags: flags::Agent) -> Result<()> {
 }
 
 /// Runs a node, or `hollow` simulated ones, until a signal stops it.
-async fn run_node(config: &node::Config, hollow: Option<usize>, rollback: &mut Rollback) -> Result<()> {
+async fn run_node(config: &node::Config, hollow_count: Option<usize>, rollback: &mut Rollback) -> Result<()> {
     let name = config.node_name.clone();
     // Keep one signal listener across restarts, so that no signal is lost.
     let mut shutdown = pin!(signals::shutdown_requested());
-    if let Some(count) = hollow {
+    if let Some(count) = hollow_count {
         let _nodes = tokio::select! {
             nodes = node::hollow::Hollow::start(config.clone(), count) => nodes.context("start the hollow nodes")?,
             shutdown = &mut shutdown => return shutdown,
@@ -62,7 +62,7 @@ async fn run_node(config: &node::Config, hollow: Option<usize>, rollback: &mut R
         rollback.commit();
         println!(
             "{count} hollow nodes are joining the cluster: kubectl get nodes -l {}={name}",
-            api::util::hollow::HOLLOW
+            api::util::hollow::HOLLOW_AGENT_LABEL
         );
         sd_notify::ready();
         return shutdown.await;
@@ -206,7 +206,7 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
     // `uninstall` runs the plugins too, from another directory.
     let bin = flags.cni.cni_bin.iter().map(std::path::absolute).collect::<Result<_, _>>().context("--cni-bin")?;
     Ok(node::Config {
-        join: Vec::new(),
+        server_urls: Vec::new(),
         local_server: None,
         token: None,
         data_dir,
@@ -220,9 +220,9 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         unsafe_sysctls: flags.allowed_unsafe_sysctls,
         pod_manifests: flags.pod_manifest_path,
         trusted_proxies: flags.ingress.ingress_trusted_proxies,
-        has_access_log: flags.ingress.ingress_access_log,
+        access_log_enabled: flags.ingress.ingress_access_log,
         cni: flags.cni.cni_conf.map(|conf| netdata::podnet::cni::Dirs { conf, bin }),
-        wireguard: flags.encryption.wireguard.then_some(flags.encryption.wireguard_port),
+        wireguard_port: flags.encryption.wireguard.then_some(flags.encryption.wireguard_port),
     })
 }
 

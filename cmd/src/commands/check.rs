@@ -24,41 +24,41 @@ const BENCHMARK: &str = "CIS Kubernetes Benchmark v1.12";
 pub async fn run(flags: flags::Check) -> Result<()> {
     let preflight = tokio::task::spawn_blocking(node::preflight::run_checks);
     let is_remote = flags.server.kubeconfig.is_some();
-    let cluster_facts = collect::collect_facts(flags.server).await;
+    let all_facts = collect::collect_facts(flags.server).await;
     let requirements = preflight.await.context("run the preflight checks")?;
-    let results = evaluate(&cluster_facts);
+    let results = evaluate(&all_facts);
     match flags.output {
         Output::Text => print!("{}", format_text(&requirements, &results)),
         Output::Json => println!("{:#}", as_json(&requirements, &results)),
     }
     // A machine that runs only a server need not meet the node requirements.
-    let requires_node = cluster_facts.node.is_some() || cluster_facts.server.is_none() && !is_remote;
-    let missing = requirements
+    let requires_node = all_facts.node.is_some() || all_facts.server.is_none() && !is_remote;
+    let missing_count = requirements
         .iter()
         .filter(|requirement| requirement.state.is_err() && requirement.necessity == Necessity::Required)
         .count();
-    ensure!(missing == 0 || !requires_node, "this machine cannot run a node: see the missing requirements above");
+    ensure!(missing_count == 0 || !requires_node, "this machine cannot run a node: see the missing requirements above");
     let has_failures = results.iter().any(|(_, verdict)| matches!(verdict, Verdict::Fail { .. }));
     ensure!(!has_failures, "some checks failed: see the remediation under each FAIL");
     Ok(())
 }
 
 /// Evaluates the checks that apply to this machine, in benchmark order.
-fn evaluate(cluster_facts: &Facts) -> Vec<(&'static Check, Verdict)> {
-    let sections_checks = [control_plane::ALL, nodes::ALL, policies::ALL];
-    sections_checks.into_iter().flatten().filter_map(|check| Some((check, verdict(check, cluster_facts)?))).collect()
+fn evaluate(all_facts: &Facts) -> Vec<(&'static Check, Verdict)> {
+    let all_checks = [control_plane::ALL, nodes::ALL, policies::ALL];
+    all_checks.into_iter().flatten().filter_map(|check| Some((check, verdict(check, all_facts)?))).collect()
 }
 
 /// Evaluates one check. Returns `None` if its component is not present.
-fn verdict(check: &Check, cluster_facts: &Facts) -> Option<Verdict> {
+fn verdict(check: &Check, all_facts: &Facts) -> Option<Verdict> {
     let is_node_check = check.ids[0].starts_with("4.");
-    let is_present = if is_node_check { cluster_facts.node.is_some() } else { cluster_facts.cluster.is_some() };
+    let is_present = if is_node_check { all_facts.node.is_some() } else { all_facts.cluster.is_some() };
     match check.evaluator {
         Evaluator::ByDesign(reason) => is_present.then(|| facts::pass(reason)),
         Evaluator::NotApplicable(reason) => is_present.then(|| facts::skip(reason)),
-        Evaluator::Server(evaluator) => cluster_facts.server.as_ref().map(evaluator),
-        Evaluator::Node(evaluator) => cluster_facts.node.as_ref().map(evaluator),
-        Evaluator::Cluster(evaluator) => Some(match cluster_facts.cluster.as_ref()? {
+        Evaluator::Server(evaluator) => all_facts.server.as_ref().map(evaluator),
+        Evaluator::Node(evaluator) => all_facts.node.as_ref().map(evaluator),
+        Evaluator::Cluster(evaluator) => Some(match all_facts.cluster.as_ref()? {
             Ok(cluster) => evaluator(cluster),
             Err(reason) => warn(reason, "start the server and run the check again"),
         }),
@@ -78,11 +78,11 @@ fn verdict_parts(verdict: &Verdict) -> (&'static str, &str, &str) {
 /// Formats the text report: one line per node requirement and per check, plus one per remediation.
 fn format_text(requirements: &[Requirement], results: &[(&Check, Verdict)]) -> String {
     let mut out = String::new();
-    for Requirement { name: what, necessity: need, state } in requirements {
-        out += &match (state, need) {
-            (Ok(()), _) => format!("ok        {what}\n"),
-            (Err(reason), Necessity::Required) => format!("missing   {what}: {reason}\n"),
-            (Err(reason), Necessity::Optional) => format!("optional  {what}: {reason}\n"),
+    for Requirement { name: title, necessity: necessity, state } in requirements {
+        out += &match (state, necessity) {
+            (Ok(()), _) => format!("ok        {title}\n"),
+            (Err(reason), Necessity::Required) => format!("missing   {title}: {reason}\n"),
+            (Err(reason), Necessity::Optional) => format!("optional  {title}: {reason}\n"),
         };
     }
     if results.is_empty() {
@@ -108,12 +108,12 @@ fn totals(results: &[(&Check, Verdict)]) -> [(&'static str, usize); 4] {
 }
 
 fn as_json(requirements: &[Requirement], results: &[(&Check, Verdict)]) -> Value {
-    let requirements = requirements.iter().map(|Requirement { name: what, necessity: need, state }| {
-        let (required, met, reason) = (*need == Necessity::Required, state.is_ok(), state.as_ref().err());
+    let requirements = requirements.iter().map(|Requirement { name: title, necessity: necessity, state }| {
+        let (required, met, reason) = (*necessity == Necessity::Required, state.is_ok(), state.as_ref().err());
         json!({
-            "title": what, "required": required, "met": met, "reason": reason,
+            "title": title, "required": required, "met": met, "reason": reason,
             // The same values under their deprecated names.
-            "what": what, "isNeeded": required, "isThere": met, "why": reason,
+            "what": title, "isNeeded": required, "isThere": met, "why": reason,
         })
     });
     let checks = results.iter().flat_map(|(check, verdict)| {
@@ -144,8 +144,8 @@ mod tests {
 
     #[test]
     fn every_benchmark_item_has_exactly_one_check() {
-        let sections_checks = [control_plane::ALL, nodes::ALL, policies::ALL].into_iter().flatten();
-        let ids: Vec<&str> = sections_checks.flat_map(|check| check.ids).copied().collect();
+        let all_checks = [control_plane::ALL, nodes::ALL, policies::ALL].into_iter().flatten();
+        let ids: Vec<&str> = all_checks.flat_map(|check| check.ids).copied().collect();
         let unique_ids: BTreeSet<&str> = ids.iter().copied().collect();
         assert_eq!(unique_ids.len(), ids.len());
         let sections =
@@ -164,8 +164,8 @@ mod tests {
 
     #[test]
     fn only_present_components_are_checked() {
-        let sections = |cluster_facts: Facts| {
-            let results = evaluate(&cluster_facts);
+        let sections = |all_facts: Facts| {
+            let results = evaluate(&all_facts);
             results.iter().map(|(check, _)| &check.ids[0][..1]).collect::<BTreeSet<_>>().into_iter().collect::<String>()
         };
         let server = || Some(Server::default());

@@ -37,7 +37,7 @@ pub async fn run(mut flags: flags::Dev) -> Result<()> {
         join: Vec::new(),
         token: None,
         etcd: Some(EtcdListen::Disabled),
-        quota_bytes: store::QUOTA_BYTES,
+        quota_bytes: store::DEFAULT_QUOTA_BYTES,
         tls_sans: Vec::new(),
         networks: flags.networks,
         encrypt: flags.encrypt.encrypt,

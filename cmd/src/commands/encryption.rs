@@ -10,7 +10,9 @@ use crate::{cli::flags::EncryptionAction, util::admin_client::AdminClient};
 pub async fn run(action: EncryptionAction) -> Result<()> {
     let (server, method, path, action_text) = match action {
         EncryptionAction::Status(server) => (server, Method::GET, paths::ENCRYPTION, "get the encryption status"),
-        EncryptionAction::Rotate(server) => (server, Method::POST, paths::ROTATE, "rotate the encryption key"),
+        EncryptionAction::Rotate(server) => {
+            (server, Method::POST, paths::ROTATE_ENCRYPTION, "rotate the encryption key")
+        }
     };
     print!("{}", describe(&AdminClient::find(server)?.request_json(method, path, action_text).await?));
     Ok(())
@@ -27,6 +29,7 @@ fn describe(status: &Value) -> String {
         let created = key["created"].as_str().unwrap_or_default();
         out += &format!("key {}: {state}, created {created}, {} values\n", key["id"], key["values"]);
     }
+    // Older servers send `remaining` only under this name.
     let remaining = &status["left"];
     out += &match status["phase"].as_str() {
         Some("Rewriting") => format!("rotation: {remaining} values remain to be re-encrypted\n"),

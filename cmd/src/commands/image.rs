@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use node::image::{Collect, ImageStore, Registries};
+use node::image::{GcScope, ImageStore, Registries};
 
 use crate::cli::{
     flags::{Image, ImageAction},
@@ -54,12 +54,12 @@ pub async fn run(flags: Image) -> Result<()> {
         ImageAction::Gc => {
             let needed_images =
                 node::image_gc::required_image_ids(&images, &data_dir).context("read the node's pods")?;
-            let collected = images.gc(&needed_images, Collect::Unused)?;
+            let collected = images.gc(&needed_images, GcScope::Unused)?;
             collected.images.iter().for_each(|name| println!("{name}"));
             println!("{} bytes freed", collected.bytes);
             let remaining = images.list()?.into_iter().map(|image| (image.id, image.reference)).collect::<Vec<_>>();
-            let archives = node::paths::Paths::new(&data_dir).archives();
-            explain_kept(&remaining, &images.preloaded_ids(), &archives).iter().for_each(|line| println!("{line}"));
+            let archive_dir = node::paths::Paths::new(&data_dir).archives();
+            explain_kept(&remaining, &images.preloaded_ids(), &archive_dir).iter().for_each(|line| println!("{line}"));
         }
     }
     Ok(())
@@ -67,7 +67,7 @@ pub async fn run(flags: Image) -> Result<()> {
 
 /// Explains why images were kept. `images` are (ID, name) pairs, and `archived` has the IDs of those loaded from
 /// archives.
-fn explain_kept(images: &[(String, String)], archived: &BTreeSet<String>, archives: &Path) -> Vec<String> {
+fn explain_kept(images: &[(String, String)], archived: &BTreeSet<String>, archive_dir: &Path) -> Vec<String> {
     let names = |from_archives: bool| {
         let matching = images.iter().filter(|(id, _)| archived.contains(id) == from_archives);
         let names: BTreeSet<&str> = matching.map(|(_, name)| name.as_str()).collect();
@@ -75,7 +75,7 @@ fn explain_kept(images: &[(String, String)], archived: &BTreeSet<String>, archiv
     };
     let reasons = [
         (names(false), "in use or recently used by pods on this node".to_owned()),
-        (names(true), format!("as long as their archives are in {}", archives.display())),
+        (names(true), format!("as long as their archives are in {}", archive_dir.display())),
     ];
     reasons
         .iter()

@@ -46,7 +46,7 @@ pub fn read_admin(data_dir: &Path) -> Result<ClusterAccess> {
 }
 
 /// The kubeconfig field that identifies a cluster.
-const CA: &str = "certificate-authority-data";
+const CA_FIELD: &str = "certificate-authority-data";
 
 /// What was uninstalled.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -86,8 +86,8 @@ fn without_cluster(mut config: Value, access: &ClusterAccess, uninstalled: Unins
     };
     let name = |entry: &Value| entry["name"].clone();
     let is_uninstalled = |entry: &Value| {
-        access.cluster[CA].is_string()
-            && entry["cluster"][CA] == access.cluster[CA]
+        access.cluster[CA_FIELD].is_string()
+            && entry["cluster"][CA_FIELD] == access.cluster[CA_FIELD]
             && (uninstalled == Uninstalled::Cluster || entry["cluster"]["server"] == access.cluster["server"])
     };
     let clusters = names(&config["clusters"], &is_uninstalled, &name);
@@ -196,7 +196,8 @@ fn is_stale_context(config: &Map<String, Value>, context: &str, access: &Cluster
     let cluster = entry(config, "contexts", context).and_then(|context| context["context"]["cluster"].as_str());
     let cluster = cluster.and_then(|cluster| entry(config, "clusters", cluster));
     cluster.is_some_and(|cluster| {
-        cluster["cluster"]["server"] == access.cluster["server"] && cluster["cluster"][CA] != access.cluster[CA]
+        cluster["cluster"]["server"] == access.cluster["server"]
+            && cluster["cluster"][CA_FIELD] != access.cluster[CA_FIELD]
     })
 }
 
@@ -232,6 +233,7 @@ fn destination(kubeconfig_paths: Option<std::ffi::OsString>, home: Option<std::f
     Ok(PathBuf::from(home).join(".kube/config"))
 }
 
+/// Merges `access` into a kubeconfig file. Returns the context's name, and whether that context is current.
 fn merge_into(file: &Path, access: &ClusterAccess, select: Select) -> Result<(String, bool)> {
     // Replace the target of a symbolic link, not the link.
     let file = file.canonicalize().unwrap_or_else(|_| file.to_owned());
@@ -329,7 +331,7 @@ mod tests {
         let mut c = access("minik8s-c", "https://b:6443");
         let (_, _, selected) = merged(config.clone(), &c, Select::IfNone).expect("merged");
         assert!(!selected, "the current context already points to this cluster under another name");
-        c.cluster[CA] = "b3RoZXI=".into();
+        c.cluster[CA_FIELD] = "b3RoZXI=".into();
         let (_, _, selected) = merged(config, &c, Select::IfNone).expect("merged");
         assert!(selected, "the cluster of the current context was replaced");
     }

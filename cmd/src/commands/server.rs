@@ -111,7 +111,7 @@ async fn run_server(
     mut shutdown: Pin<&mut impl Future<Output = Result<()>>>,
     rollback: &mut Rollback,
 ) -> Result<StopReason> {
-    let (data_dir, networks) = (config.data_dir.clone(), config.networks.non_default_flags());
+    let (data_dir, network_flags) = (config.data_dir.clone(), config.networks.non_default_flags());
     let is_new = !data_dir.join("token").exists();
     // Startup can block for a long time while the other servers are down.
     let started = tokio::select! {
@@ -132,10 +132,11 @@ async fn run_server(
     rollback.commit();
     println!("kubeconfig: {}", control_plane.server.kubeconfig_path().display());
     // Output that is not a terminal often goes to a log that others can read, so print the token there only once.
-    let token = if is_new || std::io::stdout().is_terminal() { TokenDisplay::Inline } else { TokenDisplay::ByCommand };
-    println!("{}", control_plane.join_instructions(token, &data_dir));
+    let token_display =
+        if is_new || std::io::stdout().is_terminal() { TokenDisplay::Inline } else { TokenDisplay::ByCommand };
+    println!("{}", control_plane.join_instructions(token_display, &data_dir));
     let server = if node.is_some() { SERVER_WITH_NODE } else { "minik8s server" };
-    let server = format!("{server}{networks}");
+    let server = format!("{server}{network_flags}");
     println!("add a server:  {}", join::command(&server, &control_plane.url(), &join::token_file(&data_dir)));
     sd_notify::ready();
     let result = match node {
@@ -233,7 +234,7 @@ pub struct Config {
     pub networks: flags::Networks,
     /// Resources to encrypt at rest.
     pub encrypt: Vec<String>,
-    pub access: apiserver::Access,
+    pub access: apiserver::AccessControlFiles,
     pub profiles: Profiles,
     /// `None` disables scheduled snapshots.
     pub snapshots: Option<Schedule>,
@@ -243,7 +244,7 @@ impl Config {
     /// Validates the flags and the files that they name, and at a first start the port. Writes nothing.
     pub async fn validate(&self) -> Result<()> {
         let mut settings = self.api_server()?;
-        self.take_join_token(&mut settings)?;
+        self.take_server_token(&mut settings)?;
         settings.validate()?;
         // With a store, the better error is that another server has it open.
         if self.is_first_start() {
@@ -278,7 +279,7 @@ impl Config {
     }
 
     /// With `--join` the token is the server token, and must not become the agents' join token.
-    fn take_join_token(
+    fn take_server_token(
         &self,
         settings: &mut apiserver::Config,
     ) -> Result<Option<node::registration::bootstrap::Token>> {
@@ -338,14 +339,14 @@ impl ControlPlane {
     /// Commits `rollback` once another server has admitted this one: the cluster counts on its store from then on.
     pub async fn start(config: Config, rollback: &mut Rollback) -> Result<ControlPlane> {
         let mut settings = config.api_server()?;
-        let join_token = config.take_join_token(&mut settings)?;
+        let server_token = config.take_server_token(&mut settings)?;
         let networks = config.networks;
         let load_balancer_pool = networks.pool().map_err(anyhow::Error::msg)?;
         let is_detected = config.advertise_address.is_none() && config.bind.ip().is_unspecified();
         let etcd = listen_for_etcd(config.etcd, &mut settings).await?;
         let store_dir = store_dir(&config.data_dir);
         // A server that has a store is already a member.
-        if let Some(token) = join_token.filter(|_| !store::store_exists(&store_dir)) {
+        if let Some(token) = server_token.filter(|_| !store::store_exists(&store_dir)) {
             let join_request =
                 apiserver::ServerJoinRequest { node: config.node, ..apiserver::ServerJoinRequest::of(&settings) };
             join::join(&config.join, &token, &config.data_dir, &store_dir, join_request).await?;
@@ -433,8 +434,8 @@ impl ControlPlane {
     }
 
     /// Formats the instructions for joining an agent.
-    fn join_instructions(&self, token: TokenDisplay, data_dir: &Path) -> String {
-        match token {
+    fn join_instructions(&self, token_display: TokenDisplay, data_dir: &Path) -> String {
+        match token_display {
             TokenDisplay::Inline => {
                 let token = apiserver::derive_one_day_token(&self.server.join_token());
                 format!("join with:  minik8s agent --join {} --token {token}", self.url())
@@ -508,7 +509,7 @@ async fn run_as_leader(
         }
         let mut term = tokio::select! {
             term = controllers.begin_term() => term,
-            leadership_lost = membership.wait_for(|membership| !membership.is_leader()) => if leadership_lost.is_err() { return "the store" } else { continue },
+            wait_result = membership.wait_for(|membership| !membership.is_leader()) => if wait_result.is_err() { return "the store" } else { continue },
         };
         // The informer caches sync after this point, so they include all writes of the previous leader.
         let (controllers, scheduler) = (controllers.fenced_to(&term), scheduler.fenced_to(&term));
@@ -527,7 +528,7 @@ async fn run_as_leader(
             "the controllers"
         });
         tokio::select! {
-            leadership_lost = membership.wait_for(|membership| !membership.is_leader()) => if leadership_lost.is_err() { return "the store" },
+            wait_result = membership.wait_for(|membership| !membership.is_leader()) => if wait_result.is_err() { return "the store" },
             () = term.ended() => {}
             Some(result) = components.join_next() => match result {
                 Ok(component) => return component,
@@ -580,7 +581,7 @@ mod tests {
             join: Vec::new(),
             token: None,
             etcd: Some(etcd),
-            quota_bytes: store::QUOTA_BYTES,
+            quota_bytes: store::DEFAULT_QUOTA_BYTES,
             tls_sans: Vec::new(),
             networks: flags::Networks {
                 cluster_cidr: "10.244.0.0/16".to_owned(),
@@ -589,7 +590,7 @@ mod tests {
                 load_balancer_pool: Vec::new(),
             },
             encrypt: Vec::new(),
-            access: apiserver::Access::default(),
+            access: apiserver::AccessControlFiles::default(),
             profiles: Profiles::default(),
             snapshots: None,
         }
@@ -608,8 +609,8 @@ mod tests {
         assert_eq!(frame(&mut client).await, Some(SETTINGS));
         let stopping = tokio::spawn(control_plane.stop());
         let mut seen = Vec::new();
-        while let Some(kind) = frame(&mut client).await {
-            seen.push(kind);
+        while let Some(frame_type) = frame(&mut client).await {
+            seen.push(frame_type);
         }
         assert!(seen.contains(&GOAWAY), "{seen:?}");
         stopping.await.expect("no panic").expect("stopped");

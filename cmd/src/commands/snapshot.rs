@@ -59,8 +59,8 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
             let (contents, bytes) = save(&file, &archive, passphrase.as_ref())?;
             println!("{}: {}", file.display(), describe(contents, bytes));
         }
-        SnapshotAction::Ls { cluster: installed, secret } => {
-            let (passphrase, dir) = (passphrase_to_decrypt(&secret)?, dir(&installed.data_dir()));
+        SnapshotAction::Ls { cluster: cluster, secret } => {
+            let (passphrase, dir) = (passphrase_to_decrypt(&secret)?, dir(&cluster.data_dir()));
             let found = list_dir(&dir, EXTENSION)?;
             if found.is_empty() {
                 println!("there are no snapshots in {}", dir.display());
@@ -75,8 +75,8 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
                 }
             }
         }
-        SnapshotAction::Restore { in_place, cluster: installed, secret, file } => {
-            let data_dir = installed.data_dir();
+        SnapshotAction::Restore { in_place, cluster: cluster, secret, file } => {
+            let data_dir = cluster.data_dir();
             let (snapshot, _) = read(&file, passphrase_to_decrypt(&secret)?.as_ref())?;
             let verified = SnapshotSummary::of(snapshot.image.clone()).map_err(anyhow::Error::msg);
             verified.with_context(|| format!("the store in {}", file.display()))?;
@@ -97,8 +97,8 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
     Ok(())
 }
 
-fn passphrase_to_decrypt(secret: &PassphraseFile) -> Result<Option<Passphrase>> {
-    secret.passphrase_file.as_deref().map(Passphrase::read_to_decrypt).transpose()
+fn passphrase_to_decrypt(passphrase_flag: &PassphraseFile) -> Result<Option<Passphrase>> {
+    passphrase_flag.passphrase_file.as_deref().map(Passphrase::read_to_decrypt).transpose()
 }
 
 /// The snapshot is encrypted and no passphrase was given.

@@ -19,7 +19,7 @@ use crate::{
     util::admin_client::AdminClient,
 };
 
-/// Tests whether the cluster has any node.
+/// A list request that shows whether the cluster has any node.
 const ONE_NODE: &str = "/api/v1/nodes?limit=1";
 const NODES: &str = "/api/v1/nodes";
 
@@ -232,13 +232,13 @@ mod tests {
         let first = member(1, true, true.into());
         assert_eq!(warnings_for("1", json!([first])), join_line);
         let two_members = warnings_for("1", json!([first, member(2, true, false.into())]));
-        for component in [
+        for expected in [
             "s2 is unreachable",
             "https://h2:1",
             "with 2 voting servers none can fail, the same as with 1; with 3, any 1 can fail\n",
             join_line,
         ] {
-            assert!(two_members.contains(component), "{component}: {two_members}");
+            assert!(two_members.contains(expected), "{expected}: {two_members}");
         }
         let stalled = json!({"leader": "1", "members": [first], "alarms": [],
             "standingStill": [{"part": "cache/pods", "seconds": 300, "restarts": 1}]});

@@ -85,8 +85,8 @@ impl Cluster {
         self.server.request_json(Method::GET, &path, &format!("query node {node}")).await
     }
 
-    async fn get(&self, kind: &str, key: &Key) -> Result<Option<Value>> {
-        let path = format!("/api/v1/namespaces/{}/{kind}?fieldSelector=metadata.name%3D{}", key.namespace, key.name);
+    async fn get(&self, plural: &str, key: &Key) -> Result<Option<Value>> {
+        let path = format!("/api/v1/namespaces/{}/{plural}?fieldSelector=metadata.name%3D{}", key.namespace, key.name);
         Ok(list(&self.server, &path).await?.pop())
     }
 
@@ -217,8 +217,8 @@ mod tests {
 
     #[test]
     fn pod_traffic_starts_on_its_node() {
-        let pod = |phase: &str, host: bool| {
-            json!({"metadata": {"name": "p"}, "spec": {"nodeName": "a", "hostNetwork": host},
+        let pod = |phase: &str, host_network: bool| {
+            json!({"metadata": {"name": "p"}, "spec": {"nodeName": "a", "hostNetwork": host_network},
                 "status": {"phase": phase, "podIPs": [{"ip": "10.244.1.2"}, {"ip": "fd00::2"}]}})
         };
         let ips = "10.244.1.2,fd00::2".parse().ok();

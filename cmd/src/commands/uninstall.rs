@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use node::uninstall::Installed;
+use node::uninstall::InstalledNode;
 
 use crate::{
     cli::flags::{self, Uninstall},
@@ -47,14 +47,14 @@ pub async fn run(options: Uninstall) -> Result<()> {
     };
     // Holds the node's lock from before the prompt until the end, so that no agent starts in between.
     let node =
-        run_dir.as_deref().map(|run_dir| Installed::find(&data_dir, run_dir)).transpose().map_err(
-            |error| match error {
+        run_dir.as_deref().map(|run_dir| InstalledNode::find(&data_dir, run_dir)).transpose().map_err(|error| {
+            match error {
                 node::Error::InUse(_) => {
                     anyhow::anyhow!("the agent in {display_path} is running: stop it first, then uninstall it")
                 }
                 error => error.into(),
-            },
-        )?;
+            }
+        })?;
     let volumes = volume::list(&data_dir)?;
     if !volumes.is_empty() {
         println!("Uninstalling deletes these volumes and their data:\n{}", volume::table(&volumes));
@@ -66,7 +66,7 @@ pub async fn run(options: Uninstall) -> Result<()> {
     ];
     let parts: Vec<&str> = parts.into_iter().flatten().chain(["all other files"]).collect();
     confirm(&format!("This permanently deletes {} in {display_path}.", parts.join(", ")), options.yes)?;
-    let name = match node {
+    let node_name = match node {
         Some(node) => node.remove().await?,
         None => None,
     };
@@ -86,7 +86,7 @@ pub async fn run(options: Uninstall) -> Result<()> {
         Some(Err(error)) => println!("failed to remove the cluster's context from your kubeconfig: {error:#}"),
         Some(Ok(None)) | None => {}
     }
-    if let (Some(name), false) = (name, matches!(server, Some(Membership::Alone))) {
+    if let (Some(name), false) = (node_name, matches!(server, Some(Membership::Alone))) {
         println!("if the node is still registered in its cluster, run:  kubectl delete node {name}");
     }
     Ok(())

@@ -26,8 +26,8 @@ pub struct AdminClient {
 
 impl AdminClient {
     /// Creates a client from `--kubeconfig`, the data directory or KUBECONFIG.
-    pub fn find(RunningServer { cluster: installed, kubeconfig }: RunningServer) -> Result<AdminClient> {
-        open(&find_kubeconfig(&installed, kubeconfig)?)
+    pub fn find(RunningServer { cluster: local_cluster, kubeconfig }: RunningServer) -> Result<AdminClient> {
+        open(&find_kubeconfig(&local_cluster, kubeconfig)?)
     }
 
     /// Returns a client for another server of the same cluster.
@@ -64,7 +64,7 @@ impl AdminClient {
         let context = || format!("cannot {action}");
         let response = match request.send().await {
             Err(error) if error.is_connect() || error.is_timeout() => {
-                let reason = client::failover::reason(&error).to_lowercase();
+                let reason = client::failover::failure_reason(&error).to_lowercase();
                 bail!(
                     "cannot {action}: the server at {server} is not responding ({reason}). Check that it is running and reachable"
                 )
@@ -87,8 +87,8 @@ fn decode<T: DeserializeOwned>(response: &[u8], action: &str) -> Result<T> {
 }
 
 /// Picks the kubeconfig: `--kubeconfig`, then the one in the data directory, then KUBECONFIG.
-fn find_kubeconfig(installed: &LocalCluster, explicit_path: Option<PathBuf>) -> Result<PathBuf> {
-    let data_dir = installed.data_dir();
+fn find_kubeconfig(local_cluster: &LocalCluster, explicit_path: Option<PathBuf>) -> Result<PathBuf> {
+    let data_dir = local_cluster.data_dir();
     let data_dir_kubeconfig = data_dir.join("kubeconfig.yaml");
     match explicit_path {
         Some(path) => Ok(path),
@@ -96,7 +96,7 @@ fn find_kubeconfig(installed: &LocalCluster, explicit_path: Option<PathBuf>) -> 
         // KUBECONFIG is a list. Like kubectl, skip files that do not exist.
         None => std::env::var_os("KUBECONFIG")
             // Never fall back to another cluster if the user selected one.
-            .filter(|_| !installed.is_named())
+            .filter(|_| !local_cluster.is_named())
             .and_then(|paths| std::env::split_paths(&paths).find(|path| path.is_file()))
             .with_context(|| {
                 let display_path = data_dir.display();
@@ -172,8 +172,8 @@ mod tests {
         {
             let command = LocalCluster::augment_args(Command::new("minik8s"));
             let matches = command.try_get_matches_from(flags.split(' ')).expect("flags");
-            let installed = LocalCluster::from_arg_matches(&matches).expect("flags");
-            assert_eq!(installed.is_named(), is_named, "{flags}");
+            let local_cluster = LocalCluster::from_arg_matches(&matches).expect("flags");
+            assert_eq!(local_cluster.is_named(), is_named, "{flags}");
         }
     }
 

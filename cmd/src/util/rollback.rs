@@ -60,11 +60,11 @@ impl Rollback {
 
     /// Tracks a node's files, unless it has already joined a cluster.
     pub fn track_node(&mut self, config: &node::Config) -> Result<()> {
-        let (data_dir, agent) = (&config.data_dir, node::paths::Paths::new(&config.data_dir).identity());
-        if !self.lock_if(&agent, || !has_joined(data_dir))? {
+        let (data_dir, agent_dir) = (&config.data_dir, node::paths::Paths::new(&config.data_dir).identity());
+        if !self.lock_if(&agent_dir, || !has_joined(data_dir))? {
             return Ok(());
         }
-        self.track_entries(&agent, false)?;
+        self.track_entries(&agent_dir, false)?;
         self.track_entries(&node::paths::Paths::hollow(data_dir), false)?;
         for name in NODE_DIRS {
             self.track_tree(&data_dir.join(name));
@@ -92,12 +92,12 @@ impl Rollback {
         if !is_first() {
             return Ok(false);
         }
-        let tracked = self.tracked.len();
+        let tracked_count = self.tracked.len();
         self.track_parents(dir);
         apiserver::create_private_dir(dir)?;
         let lock = File::open(dir).with_context(|| format!("open {}", dir.display()))?;
         if let Err(TryLockError::WouldBlock) = lock.try_lock() {
-            self.tracked.truncate(tracked);
+            self.tracked.truncate(tracked_count);
             bail!("{} is in use by another process: stop it, or choose another --data-dir", dir.display());
         }
         self.locks.push(lock);

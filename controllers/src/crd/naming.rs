@@ -52,7 +52,7 @@ impl NameField {
         }
     }
 
-    fn conflict(self) -> &'static str {
+    fn conflict_reason(self) -> &'static str {
         match self {
             NameField::Plural => "PluralConflict",
             NameField::Singular => "SingularConflict",
@@ -115,7 +115,7 @@ fn accept_names<'a>(crd: &'a Crd, owners: &mut NameOwners<'a>, now: Timestamp) -
     for (field, requested) in name_fields(desired) {
         let conflict_messages = owners.claim(crd, field, requested);
         if !conflict_messages.is_empty() {
-            reason = field.conflict();
+            reason = field.conflict_reason();
             conflicts.extend(conflict_messages);
             continue;
         }

@@ -37,6 +37,7 @@ struct CronJobController {
     schedules: Mutex<HashMap<Key, (ScheduleSpec, Option<Timestamp>)>>,
 }
 
+/// A CronJob's `schedule` and `timeZone`.
 type ScheduleSpec = (String, Option<String>);
 
 impl CronJobController {

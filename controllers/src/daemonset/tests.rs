@@ -53,9 +53,9 @@ fn pods(cluster: &TestCluster) -> String {
     entries.join(" ")
 }
 
-fn all_ready(cluster: &mut TestCluster) {
+fn make_all_ready(cluster: &mut TestCluster) {
     for pod in cluster.all::<Pod>() {
-        cluster.pod(object::name(&*pod), "Running", true);
+        cluster.set_pod_status(object::name(&*pod), "Running", true);
     }
     cluster.settle(reconcile);
 }
@@ -71,7 +71,7 @@ fn runs_one_pod_per_eligible_node() {
     let mut cluster = new_cluster(json!({}));
     cluster.settle(reconcile);
     assert_eq!(pods(&cluster), "a:a b:a");
-    all_ready(&mut cluster);
+    make_all_ready(&mut cluster);
     let status = cluster.one::<DaemonSet>().status.clone().expect("a status");
     assert_eq!((status.desired_number_scheduled, status.number_ready, status.number_available), (2, 2, Some(2)));
     cluster.change::<DaemonSet>("d", &json!({"spec": {"template": {"spec": {"nodeSelector": {"on": "a"}}}}}));
@@ -96,10 +96,10 @@ fn counts_pod_on_noschedule_node_as_misscheduled() {
 fn rolls_out_node_by_node() {
     let mut cluster = new_cluster(json!({}));
     cluster.settle(reconcile);
-    all_ready(&mut cluster);
+    make_all_ready(&mut cluster);
     set_image(&mut cluster, "b");
     assert_eq!(pods(&cluster), "a:b b:a");
-    all_ready(&mut cluster);
+    make_all_ready(&mut cluster);
     assert_eq!(pods(&cluster), "a:b b:b");
 }
 
@@ -108,12 +108,12 @@ fn surge_creates_new_pod_before_deleting_old() {
     let rolling = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}});
     let mut cluster = new_cluster(json!({"updateStrategy": rolling}));
     cluster.settle(reconcile);
-    all_ready(&mut cluster);
+    make_all_ready(&mut cluster);
     set_image(&mut cluster, "b");
     assert_eq!(pods(&cluster), "a:a a:b b:a");
-    all_ready(&mut cluster);
+    make_all_ready(&mut cluster);
     assert_eq!(pods(&cluster), "a:b b:a b:b");
-    all_ready(&mut cluster);
+    make_all_ready(&mut cluster);
     assert_eq!(pods(&cluster), "a:b b:b");
 }
 
@@ -122,12 +122,12 @@ fn replaces_failed_pod_after_min_age() {
     let mut cluster = new_cluster(json!({"updateStrategy": {"type": "OnDelete"}}));
     cluster.settle(reconcile);
     let first = object::name(&*cluster.all::<Pod>()[0]).to_owned();
-    cluster.pod(&first, "Failed", false);
+    cluster.set_pod_status(&first, "Failed", false);
     cluster.settle(reconcile);
     assert_eq!(reconcile(&cluster).after, Some(FAILED_POD_MIN_AGE));
     cluster.now = 10;
     let reasons: Vec<&str> =
-        reconcile(&cluster).events.iter().filter_map(|reasons| Some(reasons.on_success.as_ref()?.reason)).collect();
+        reconcile(&cluster).events.iter().filter_map(|event| Some(event.on_success.as_ref()?.reason)).collect();
     assert_eq!(reasons, ["FailedDaemonPod"]);
     assert_eq!(cluster.settle(reconcile), ["SuccessfulDelete", "SuccessfulCreate"]);
     assert_eq!(pods(&cluster), "a:a b:a");

@@ -17,10 +17,10 @@ pub const REVISION: &str = "deployment.kubernetes.io/revision";
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
-const HASH: &str = "pod-template-hash";
+const POD_TEMPLATE_HASH_LABEL: &str = "pod-template-hash";
 
 /// Deployment annotations that are not copied to ReplicaSets.
-const NOT_COPIED: &[&str] = &[
+const ANNOTATIONS_TO_SKIP: &[&str] = &[
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     REVISION_HISTORY,
@@ -30,7 +30,7 @@ const NOT_COPIED: &[&str] = &[
 ];
 
 /// Size limit of the revision history annotation. The oldest revisions are dropped first.
-const HISTORY_BYTES: usize = 2000;
+const MAX_HISTORY_BYTES: usize = 2000;
 
 fn template_hash(deployment: &Deployment) -> String {
     let collisions = deployment.status.as_ref().and_then(|s| s.collision_count).unwrap_or(0);
@@ -46,14 +46,14 @@ pub fn new_name(deployment: &Deployment) -> String {
 pub fn has_template(set: &ReplicaSet, deployment: &Deployment) -> bool {
     let Some(template) = &set.spec.template else { return false };
     let desired = &deployment.spec.template;
-    template.spec == desired.spec && plain_meta(template) == plain_meta(desired)
+    template.spec == desired.spec && meta_without_hash(template) == meta_without_hash(desired)
 }
 
 /// Returns the template's metadata without `pod-template-hash`.
-fn plain_meta(template: &PodTemplateSpec) -> ObjectMeta {
+fn meta_without_hash(template: &PodTemplateSpec) -> ObjectMeta {
     let mut meta = template.metadata.clone().unwrap_or_default();
     if let Some(labels) = &mut meta.labels {
-        labels.remove(HASH);
+        labels.remove(POD_TEMPLATE_HASH_LABEL);
     }
     meta.labels = meta.labels.filter(|l| !l.is_empty());
     meta.annotations = meta.annotations.filter(|a| !a.is_empty());
@@ -86,10 +86,10 @@ pub fn new_set(deployment: &Deployment, size: i32, revision: i64) -> ReplicaSet 
     let mut template = spec.template;
     let template_meta = template.metadata.get_or_insert_default();
     let labels = template_meta.labels.get_or_insert_default();
-    labels.insert(HASH.to_owned(), hash.clone());
+    labels.insert(POD_TEMPLATE_HASH_LABEL.to_owned(), hash.clone());
     let mut selector = spec.selector;
-    selector.match_labels.get_or_insert_default().insert(HASH.to_owned(), hash);
-    let mut annotations = copied(deployment);
+    selector.match_labels.get_or_insert_default().insert(POD_TEMPLATE_HASH_LABEL.to_owned(), hash);
+    let mut annotations = annotations_to_copy(deployment);
     annotations.insert(REVISION.to_owned(), revision.to_string());
     let metadata = ObjectMeta {
         name: Some(new_name(deployment)),
@@ -109,9 +109,12 @@ pub fn new_set(deployment: &Deployment, size: i32, revision: i64) -> ReplicaSet 
 }
 
 /// Returns the annotations to copy to the new ReplicaSet, notably the change cause.
-fn copied(deployment: &Deployment) -> Labels {
+fn annotations_to_copy(deployment: &Deployment) -> Labels {
     let annotations = deployment.metadata.annotations.iter().flatten();
-    annotations.filter(|(k, _)| !NOT_COPIED.contains(&k.as_str())).map(|(k, v)| (k.clone(), v.clone())).collect()
+    annotations
+        .filter(|(k, _)| !ANNOTATIONS_TO_SKIP.contains(&k.as_str()))
+        .map(|(k, v)| (k.clone(), v.clone()))
+        .collect()
 }
 
 impl Rollout<'_> {
@@ -124,7 +127,7 @@ impl Rollout<'_> {
     /// former ones.
     pub(super) fn update_new_revision(&mut self) {
         let next = self.next_revision();
-        let copied = copied(self.deployment);
+        let copied = annotations_to_copy(self.deployment);
         let min_ready = self.deployment.spec.min_ready_seconds.filter(|s| *s != 0);
         let Some(index) = self.new else { return };
         let PlannedSet { set, .. } = &mut self.sets[index];
@@ -150,7 +153,7 @@ fn append_history(history: &mut String, number: i64) {
         history.push(',');
     }
     history.push_str(&number.to_string());
-    while history.len() > HISTORY_BYTES {
+    while history.len() > MAX_HISTORY_BYTES {
         let cut = history.find(',').map_or(history.len(), |index| index + 1);
         history.drain(..cut);
     }
@@ -166,6 +169,6 @@ mod tests {
         for number in 1..2000 {
             append_history(&mut history, number);
         }
-        assert!(history.len() <= HISTORY_BYTES && history.ends_with(",1999"), "{history}");
+        assert!(history.len() <= MAX_HISTORY_BYTES && history.ends_with(",1999"), "{history}");
     }
 }

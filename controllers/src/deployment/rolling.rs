@@ -195,6 +195,7 @@ impl Rollout<'_> {
         }
     }
 
+    /// Returns how many replicas a ReplicaSet gains (or loses, if negative) of a total `change`, at most `remaining`.
     fn share(&self, set: &ReplicaSet, change: i32, remaining: i32) -> i32 {
         let current = replicas(set);
         if change == 0 || remaining == 0 || current == 0 {
@@ -203,8 +204,8 @@ impl Rollout<'_> {
         let share = if self.desired() == 0 {
             -current
         } else {
-            let status = self.deployment.status.as_ref().and_then(|s| s.replicas).unwrap_or(0);
-            let previous_max = revision::annotated_max(set).filter(|n| *n > 0).unwrap_or(status);
+            let status_replicas = self.deployment.status.as_ref().and_then(|s| s.replicas).unwrap_or(0);
+            let previous_max = revision::annotated_max(set).filter(|n| *n > 0).unwrap_or(status_replicas);
             if previous_max == 0 {
                 return 0;
             }

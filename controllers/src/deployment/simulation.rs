@@ -414,8 +414,8 @@ fn percentages_saturate() {
 fn replica_sums_and_revisions_saturate() {
     for scaled_to in [i32::MAX, 3] {
         let mut cluster = Cluster::new(deployment(i32::MAX, IntOrString::Int(i32::MAX), IntOrString::Int(0)));
-        for final_template in ["v1", "v2", "v3"] {
-            cluster.deployment.spec.template = template("web", final_template);
+        for image in ["v1", "v2", "v3"] {
+            cluster.deployment.spec.template = template("web", image);
             cluster.apply(&cluster.reconcile(&[]));
             for SimulatedSet { set, .. } in &mut cluster.sets {
                 set.spec.replicas = Some(i32::MAX);

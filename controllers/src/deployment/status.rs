@@ -45,9 +45,9 @@ pub fn status(input: &Input<'_>, rollout: &Rollout<'_>) -> (DeploymentStatus, Op
     }
     let mut next = None;
     if !deleting {
-        progress(input, rollout, &old, &status, &mut conditions);
-        replica_failure(rollout, &mut conditions, input.now);
-        next = deadline(input, rollout, &status, &conditions);
+        update_progressing_condition(input, rollout, &old, &status, &mut conditions);
+        update_replica_failure_condition(rollout, &mut conditions, input.now);
+        next = time_until_deadline(input, rollout, &status, &conditions);
     }
     status.conditions = (!conditions.is_empty()).then_some(conditions);
     (status, next)
@@ -79,18 +79,18 @@ fn counts(rollout: &Rollout<'_>, old: &DeploymentStatus) -> DeploymentStatus {
 }
 
 /// Zero counts are omitted from the status.
-fn non_zero(or_zero: i32) -> Option<i32> {
-    (or_zero != 0).then_some(or_zero)
+fn non_zero(count: i32) -> Option<i32> {
+    (count != 0).then_some(count)
 }
 
 /// Returns whether all desired replicas are updated and available.
 pub fn is_complete(rollout: &Rollout<'_>) -> bool {
     let counts = counts(rollout, &DeploymentStatus::default());
     let unchanged = rollout.created.is_none() && rollout.sets.iter().all(|entry| *entry.observed == entry.set);
-    unchanged && complete(rollout, &counts)
+    unchanged && counts_are_complete(rollout, &counts)
 }
 
-fn complete(rollout: &Rollout<'_>, status: &DeploymentStatus) -> bool {
+fn counts_are_complete(rollout: &Rollout<'_>, status: &DeploymentStatus) -> bool {
     let equals_desired = |count: Option<i32>| count.unwrap_or(0) == rollout.desired();
     equals_desired(status.updated_replicas)
         && equals_desired(status.replicas)
@@ -103,7 +103,7 @@ fn deadline_of(rollout: &Rollout<'_>) -> Option<Duration> {
     (seconds != i32::MAX).then(|| Duration::from_secs(seconds.unsigned_abs().into()))
 }
 
-fn progress(
+fn update_progressing_condition(
     input: &Input<'_>,
     rollout: &Rollout<'_>,
     old: &DeploymentStatus,
@@ -116,7 +116,7 @@ fn progress(
     }
     let now = input.now;
     let reason = conditions.iter().find(|c| c.type_.as_deref() == Some(PROGRESSING)).and_then(|c| c.reason.clone());
-    if paused(input) {
+    if is_paused(input) {
         // Pausing does not clear a timeout.
         if reason.as_deref() != Some(TIMED_OUT) {
             set_condition(conditions, condition(PROGRESSING, "Unknown", PAUSED, "Deployment is paused", now));
@@ -146,7 +146,7 @@ fn progress(
     if settled {
         return;
     }
-    if complete(rollout, status) {
+    if counts_are_complete(rollout, status) {
         let message = format!("ReplicaSet \"{name}\" has successfully progressed.");
         set_condition(conditions, condition(PROGRESSING, "True", NEW_SET_AVAILABLE, &message, now));
     } else if has_progressed(old, status) {
@@ -158,7 +158,7 @@ fn progress(
     }
 }
 
-fn paused(input: &Input<'_>) -> bool {
+fn is_paused(input: &Input<'_>) -> bool {
     input.deployment.spec.paused.unwrap_or(false)
 }
 
@@ -172,18 +172,18 @@ fn has_progressed(old: &DeploymentStatus, new: &DeploymentStatus) -> bool {
         || or_zero(new.available_replicas) > or_zero(old.available_replicas)
 }
 
-fn progressing(conditions: &[DeploymentCondition]) -> Option<&DeploymentCondition> {
+fn progressing_condition(conditions: &[DeploymentCondition]) -> Option<&DeploymentCondition> {
     conditions.iter().find(|c| c.type_.as_deref() == Some(PROGRESSING))
 }
 
 /// Returns the time until the deadline, or `None` if it has passed or does not apply.
 fn time_left(rollout: &Rollout<'_>, conditions: &[DeploymentCondition], now: Timestamp) -> Option<Duration> {
-    let since = progressing(conditions)?.last_update_time.as_ref()?.0;
+    let since = progressing_condition(conditions)?.last_update_time.as_ref()?.0;
     remaining(since, deadline_of(rollout)?, now)
 }
 
 fn is_deadline_running(conditions: &[DeploymentCondition]) -> bool {
-    progressing(conditions)
+    progressing_condition(conditions)
         .is_some_and(|c| !matches!(c.reason.as_deref(), Some(NEW_SET_AVAILABLE | TIMED_OUT | PAUSED)))
 }
 
@@ -191,20 +191,20 @@ fn timed_out(rollout: &Rollout<'_>, conditions: &[DeploymentCondition], now: Tim
     is_deadline_running(conditions) && time_left(rollout, conditions, now).is_none()
 }
 
-fn deadline(
+fn time_until_deadline(
     input: &Input<'_>,
     rollout: &Rollout<'_>,
     status: &DeploymentStatus,
     conditions: &[DeploymentCondition],
 ) -> Option<Duration> {
-    if complete(rollout, status) || !is_deadline_running(conditions) {
+    if counts_are_complete(rollout, status) || !is_deadline_running(conditions) {
         return None;
     }
     time_left(rollout, conditions, input.now)
 }
 
 /// Propagates a ReplicaSet's `ReplicaFailure` condition, preferring the new set's.
-fn replica_failure(rollout: &Rollout<'_>, conditions: &mut Vec<DeploymentCondition>, now: Timestamp) {
+fn update_replica_failure_condition(rollout: &Rollout<'_>, conditions: &mut Vec<DeploymentCondition>, now: Timestamp) {
     let failure = |set: &ReplicaSet| {
         let conditions = set.status.as_ref()?.conditions.as_ref()?;
         conditions

@@ -89,11 +89,11 @@ impl Controller for DeviceTaintEvictionController {
     const WORKERS: usize = 4;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
-        let entries = self.caches.resource_claims.read()?.list();
+        let resource_claims = self.caches.resource_claims.read()?.list();
         let keys = |claim: &Arc<ResourceClaim>| -> Vec<Key> {
             consumers(claim).iter().map(|consumer| Key::new(object::namespace(&**claim), &consumer.name)).collect()
         };
-        Ok(entries.iter().filter(|claim| is_allocated(claim)).flat_map(keys).collect())
+        Ok(resource_claims.iter().filter(|claim| is_allocated(claim)).flat_map(keys).collect())
     }
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
@@ -103,7 +103,7 @@ impl Controller for DeviceTaintEvictionController {
         for name in claims(&pod) {
             let Some(claim) = self.caches.resource_claims.read()?.get(&item.key.namespace, name) else { continue };
             for device in allocated_devices(&claim) {
-                let slices = self.caches.pool(&device.driver, &device.pool)?;
+                let slices = self.caches.pool_slices(&device.driver, &device.pool)?;
                 let selects_device =
                     |rule: &&Arc<DeviceTaintRule>| rule_selects(rule, [&device.driver, &device.pool, &device.device]);
                 let rule_taints = rules.iter().filter(selects_device).map(|rule| rule.spec.taint.clone());

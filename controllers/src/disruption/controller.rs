@@ -28,15 +28,15 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let [pod_caches, deployment_caches, replica_set_caches, stateful_set_caches] = [(); 4].map(|()| caches.clone());
     let triggers = Triggers::new()
         .on(&caches.budgets, "the budget changed", |change| vec![change.key.clone()])
-        .try_on(&caches.pods, "a pod changed", move |change| affected(&pod_caches, change))
+        .try_on(&caches.pods, "a pod changed", move |change| budgets_selecting_pod(&pod_caches, change))
         .try_on(&caches.deployments, "a workload was scaled", move |change| {
-            rescaled(&deployment_caches, change, |deployment| deployment.spec.replicas)
+            budgets_if_rescaled(&deployment_caches, change, |deployment| deployment.spec.replicas)
         })
         .try_on(&caches.replica_sets, "a workload was scaled", move |change| {
-            rescaled(&replica_set_caches, change, |set| set.spec.replicas)
+            budgets_if_rescaled(&replica_set_caches, change, |set| set.spec.replicas)
         })
         .try_on(&caches.stateful_sets, "a workload was scaled", move |change| {
-            rescaled(&stateful_set_caches, change, |set| set.spec.replicas)
+            budgets_if_rescaled(&stateful_set_caches, change, |set| set.spec.replicas)
         });
     builder.run(Arc::new(DisruptionController { client: builder.executor.client.clone(), caches }), triggers);
 }
@@ -46,7 +46,7 @@ fn selector(budget: &PodDisruptionBudget) -> Selector {
     selector.map_or(Selector::nothing(), Selector::from_typed)
 }
 
-fn affected(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
+fn budgets_selecting_pod(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
     let labels: Vec<_> = change.old.iter().chain(&change.new).map(|pod| pod.metadata.labels.as_ref()).collect();
     let budgets = caches.budgets.read()?.list_in(&change.key.namespace);
     let affected = budgets.iter().filter(|budget| {
@@ -56,7 +56,7 @@ fn affected(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced
     Ok(affected.map(|budget| Key::of(&**budget)).collect())
 }
 
-fn rescaled<K: Object>(
+fn budgets_if_rescaled<K: Object>(
     caches: &Caches,
     change: &Change<K>,
     replicas: impl Fn(&K) -> Option<i32>,
@@ -109,7 +109,8 @@ impl DisruptionController {
         Ok(())
     }
 
-    /// Returns the total scale of the pods' controllers. Unmanaged pods are not counted.
+    /// Returns the total scale of the pods' controllers. Unmanaged pods are not counted. The outer error is a failed
+    /// read, which is retried; the inner one says why the scale is unknown, and goes into the budget's status.
     async fn expected_scale(&self, namespace: &str, pods: &[Arc<Pod>]) -> Result<Result<i32, String>, ReconcileError> {
         let mut controllers: BTreeMap<String, OwnerReference> = BTreeMap::new();
         for pod in pods {

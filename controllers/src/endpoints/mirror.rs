@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::validation::names::LAST_CHANGE;
+use api::validation::names::LAST_CHANGE_ANNOTATION;
 use client::{DeleteOptions, object};
 use k8s_openapi::{
     api::{
@@ -14,18 +14,18 @@ use k8s_openapi::{
 
 use super::{
     family_of,
-    slices::{MANAGED_BY, SERVICE_NAME, deletes_last},
+    slices::{MANAGED_BY, SERVICE_NAME_LABEL, deletes_last},
 };
 use crate::framework::plan::{ObjectRef, Plan, Write};
 
 pub const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 
 /// The label that opts out of mirroring.
-const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
+const SKIP_MIRROR_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Marks Endpoints that are a leader election lock.
-const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
+const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that apply only to the Endpoints object.
-const NOT_COPIED: [&str; 2] = ["kubectl.kubernetes.io/last-applied-configuration", LAST_CHANGE];
+const ANNOTATIONS_TO_SKIP: [&str; 2] = ["kubectl.kubernetes.io/last-applied-configuration", LAST_CHANGE_ANNOTATION];
 
 /// As in Kubernetes, addresses beyond this many per subset are dropped.
 const MAX_ENDPOINTS: usize = 1000;
@@ -75,8 +75,9 @@ pub fn is_selectorless(service: &Service) -> bool {
 }
 
 fn should_mirror(endpoints: &Endpoints) -> bool {
-    let leader = endpoints.metadata.annotations.as_ref().is_some_and(|entries| entries.contains_key(LEADER));
-    object::label(endpoints, SKIP) != Some("true") && !leader && !object::is_deleting(endpoints)
+    let is_leader_lock =
+        endpoints.metadata.annotations.as_ref().is_some_and(|entries| entries.contains_key(LEADER_ANNOTATION));
+    object::label(endpoints, SKIP_MIRROR_LABEL) != Some("true") && !is_leader_lock && !object::is_deleting(endpoints)
 }
 
 /// The contents of one slice: addresses with the same family and ports.
@@ -132,10 +133,10 @@ fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
 impl Group {
     fn slice(self, source: &Endpoints) -> EndpointSlice {
         let mut labels = source.metadata.labels.clone().unwrap_or_default();
-        labels.insert(SERVICE_NAME.to_owned(), object::name(source).to_owned());
+        labels.insert(SERVICE_NAME_LABEL.to_owned(), object::name(source).to_owned());
         labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
         let mut annotations = source.metadata.annotations.clone().unwrap_or_default();
-        annotations.retain(|name, _| !NOT_COPIED.contains(&name.as_str()));
+        annotations.retain(|name, _| !ANNOTATIONS_TO_SKIP.contains(&name.as_str()));
         EndpointSlice {
             address_type: self.family,
             endpoints: Some(self.endpoints),
@@ -214,7 +215,7 @@ mod tests {
         assert_eq!(meta.annotations, Some(BTreeMap::from([("note".to_owned(), "kept".to_owned())])));
         let labels = meta.labels.as_ref().expect("labels");
         assert_eq!(
-            (labels["x"].as_str(), labels[SERVICE_NAME].as_str(), labels[MANAGED_BY].as_str()),
+            (labels["x"].as_str(), labels[SERVICE_NAME_LABEL].as_str(), labels[MANAGED_BY].as_str()),
             ("y", "web", MANAGER)
         );
         assert_eq!(meta.owner_references.as_ref().map(|owners| owners[0].kind.as_str()), Some("Endpoints"));
@@ -233,8 +234,8 @@ mod tests {
         let plain = service(json!({"clusterIP": "10.96.0.7"}));
         let selecting = service(json!({"selector": {"app": "web"}}));
         let manual = endpoints(json!({}));
-        let skipped = endpoints(json!({"labels": {SKIP: "true"}}));
-        let lock = endpoints(json!({"annotations": {LEADER: "{}"}}));
+        let skipped = endpoints(json!({"labels": {SKIP_MIRROR_LABEL: "true"}}));
+        let lock = endpoints(json!({"annotations": {LEADER_ANNOTATION: "{}"}}));
         let before = written_slices(&plan(&Input { service: Some(&plain), endpoints: Some(&manual), slices: &[] }));
         for (service, endpoints) in
             [(None, &manual), (Some(&selecting), &manual), (Some(&plain), &skipped), (Some(&plain), &lock)]

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::{meta::selector::Labels, net::ip_family::Family, validation::names::LAST_CHANGE};
+use api::{meta::selector::Labels, net::ip_family::Family, validation::names::LAST_CHANGE_ANNOTATION};
 use client::{DeleteOptions, Key, object};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -15,13 +15,13 @@ use k8s_openapi::{
 };
 use shared::views::pod::Pod;
 
-use super::{address, families, hostname, labels, publishes_unready, selector, service_ports, target, target_port};
+use super::{address, families, hostname, labels, publishes_unready, selector, service_ports, target_port, target_ref};
 use crate::framework::{
     plan::{Action, EventNote, ObjectRef, Plan, Step, Write, reference},
     pod_util,
 };
 
-pub use shared::{network_policy::MANAGED_BY, views::endpoint_slice::SERVICE_NAME};
+pub use shared::{network_policy::MANAGED_BY, views::endpoint_slice::SERVICE_NAME_LABEL};
 pub const MANAGER: &str = "endpointslice-controller.k8s.io";
 
 const MAX_ENDPOINTS: usize = 100;
@@ -46,7 +46,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let Some((service, selector)) = selected else {
         return Plan::nothing().then(Step::parallel(input.slices.iter().map(|s| delete(s)).collect()));
     };
-    let labels = labels(service, &[(SERVICE_NAME, object::name(service)), (MANAGED_BY, MANAGER)]);
+    let labels = labels(service, &[(SERVICE_NAME_LABEL, object::name(service)), (MANAGED_BY, MANAGER)]);
     let mut writes = Vec::new();
     let (families, owner) = (families(service), object::controller_reference(service));
     for family in &families {
@@ -62,7 +62,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     for write in &mut writes {
         if let Action::Create { object, .. } | Action::Replace { object, .. } = &mut write.action {
             // Nodes measure network programming latency from this.
-            object["metadata"]["annotations"][LAST_CHANGE] = input.now.to_string().into();
+            object["metadata"]["annotations"][LAST_CHANGE_ANNOTATION] = input.now.to_string().into();
         }
     }
     let failure_event = || {
@@ -108,7 +108,7 @@ fn desired_endpoints<'a>(
             }),
             hostname: hostname(pod, service),
             node_name: Some(node.to_owned()).filter(|n| !n.is_empty()),
-            target_ref: Some(target(pod)),
+            target_ref: Some(target_ref(pod)),
             zone: zones.get(node).cloned(),
             ..Endpoint::default()
         };

@@ -10,12 +10,13 @@ use k8s_openapi::{
 };
 use shared::views::pod::Pod;
 
-use super::{address, families, hostname, labels, publishes_unready, selector, service_ports, target, target_port};
+use super::{address, families, hostname, labels, publishes_unready, selector, service_ports, target_port, target_ref};
 use crate::framework::{
     plan::{ObjectRef, Plan, Step, Write},
     pod_util,
 };
 
+/// The key and value of the label on Endpoints that this controller manages.
 const MANAGED_BY: (&str, &str) = ("endpoints.kubernetes.io/managed-by", "endpoint-controller");
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
@@ -78,6 +79,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     Plan::nothing().then(Step::parallel(write.into_iter().collect()))
 }
 
+/// Ports as a key: name, number, protocol, application protocol.
 type Ports = Vec<(Option<String>, i32, String, Option<String>)>;
 
 struct Subsets {
@@ -102,7 +104,7 @@ fn subsets<'a>(service: &Service, pods: impl Iterator<Item = &'a Pod>) -> Subset
             ip: ip.to_owned(),
             node_name: Some(pod_util::node(pod).to_owned()).filter(|n| !n.is_empty()),
             hostname: hostname(pod, service),
-            target_ref: Some(target(pod)),
+            target_ref: Some(target_ref(pod)),
         };
         let (ready, unready) = groups.entry(ports).or_default();
         if pod_util::is_ready(pod) || publishes_unready(service) { ready.push(entry) } else { unready.push(entry) }
@@ -180,7 +182,7 @@ mod tests {
         }
     }
 
-    fn web(name: &str, ip: &str, ready: bool) -> Arc<Pod> {
+    fn web_pod(name: &str, ip: &str, ready: bool) -> Arc<Pod> {
         let mut pod = running(name, "n", ready.then_some(1));
         pod.metadata.labels = Some(pairs(&[("app", "web")]));
         pod.status.as_mut().expect("a status").pod_ip = Some(ip.into());
@@ -197,12 +199,12 @@ mod tests {
 
     #[test]
     fn separates_ready_and_not_ready_addresses() {
-        let mut terminating = (*web("d", "10.0.0.4", true)).clone();
+        let mut terminating = (*web_pod("d", "10.0.0.4", true)).clone();
         terminating.metadata.deletion_timestamp = Some(time(1));
         let pods = [
-            web("b", "10.0.0.2", true),
-            web("a", "10.0.0.1", true),
-            web("c", "10.0.0.3", false),
+            web_pod("b", "10.0.0.2", true),
+            web_pod("a", "10.0.0.1", true),
+            web_pod("c", "10.0.0.3", false),
             Arc::new(terminating),
         ];
         let service = service();
@@ -235,7 +237,7 @@ mod tests {
     #[test]
     fn truncates_and_annotates_over_capacity() {
         let pods: Vec<Arc<Pod>> =
-            (0..1200).map(|i| web(&format!("p{i}"), &format!("10.1.{}.{}", i / 250, i % 250), true)).collect();
+            (0..1200).map(|i| web_pod(&format!("p{i}"), &format!("10.1.{}.{}", i / 250, i % 250), true)).collect();
         let service = service();
         let written = written(&plan(&Input { service: Some(&service), pods: &pods, current: None }));
         let subsets = written.subsets.expect("subsets");

@@ -29,7 +29,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
             let schemas = for_levels.flow_schemas.read()?.list();
             Ok(schemas
                 .iter()
-                .filter(|schema| flowschema::level(schema) == change.key.name)
+                .filter(|schema| flowschema::priority_level_name(schema) == change.key.name)
                 .map(|schema| Key::of(&**schema))
                 .collect())
         });
@@ -50,7 +50,7 @@ impl Controller for FlowSchemaController {
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let Some(schema) = self.caches.flow_schemas.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        let has_level = self.caches.priority_levels.read()?.get("", flowschema::level(&schema)).is_some();
+        let has_level = self.caches.priority_levels.read()?.get("", flowschema::priority_level_name(&schema)).is_some();
         Ok(flowschema::plan(&schema, has_level, now))
     }
 }

@@ -161,8 +161,8 @@ impl Caches {
             nodes: factory.all(),
             leases: factory.all(),
             namespaces: factory.all(),
-            accounts: factory.named(serviceaccount::ACCOUNT),
-            root_cas: factory.named(serviceaccount::ROOT_CA),
+            accounts: factory.named(serviceaccount::DEFAULT_ACCOUNT_NAME),
+            root_cas: factory.named(serviceaccount::ROOT_CA_CONFIG_MAP),
             crds: factory.all(),
             migrations: factory.all(),
             quotas: factory.all(),
@@ -203,7 +203,7 @@ impl Caches {
         Ok(self.crds.read()?.by_index(BY_GROUP, group))
     }
 
-    /// The service that has a cluster IP.
+    /// Returns the Service with this cluster IP.
     pub fn service_at(&self, address: &str) -> Result<Option<Arc<Service>>, NotSynced> {
         Ok(self.services.read()?.by_index(BY_ADDRESS, address).pop())
     }
@@ -217,17 +217,17 @@ impl Caches {
     }
 
     /// Returns the pods that reference a PersistentVolumeClaim.
-    pub fn pods_with(&self, claim: &Key) -> Result<Vec<Arc<Pod>>, NotSynced> {
+    pub fn pods_using_claim(&self, claim: &Key) -> Result<Vec<Arc<Pod>>, NotSynced> {
         Ok(self.pods.read()?.by_index(BY_CLAIM, &claim.to_string()))
     }
 
     /// Returns the claims that name a volume; for an empty name, those that name none.
-    pub fn claims_with(&self, volume: &str) -> Result<Vec<Arc<PersistentVolumeClaim>>, NotSynced> {
+    pub fn claims_for_volume(&self, volume: &str) -> Result<Vec<Arc<PersistentVolumeClaim>>, NotSynced> {
         Ok(self.claims.read()?.by_index(BY_VOLUME, volume))
     }
 
     /// Returns the ResourceSlices of a pool.
-    pub fn pool(&self, driver: &str, pool: &str) -> Result<Vec<Arc<ResourceSlice>>, NotSynced> {
+    pub fn pool_slices(&self, driver: &str, pool: &str) -> Result<Vec<Arc<ResourceSlice>>, NotSynced> {
         Ok(self.resource_slices.read()?.by_index(BY_POOL, &pool_term(driver, pool)))
     }
 
@@ -236,12 +236,12 @@ impl Caches {
         Ok(self.slices.read()?.by_index(BY_SERVICE, &service.to_string()))
     }
 
-    /// The slices of a service that are copies of its `Endpoints`.
+    /// Returns the Service's slices that are mirrored from its `Endpoints`.
     pub fn mirrored_slices_of(&self, service: &Key) -> Result<Vec<Arc<EndpointSlice>>, NotSynced> {
         Ok(self.slices.read()?.by_index(BY_MIRRORED, &service.to_string()))
     }
 
-    /// Services whose selector may match these labels.
+    /// Returns the Services that select the pod.
     pub fn services_selecting(&self, pod: &Pod) -> Result<Vec<Arc<Service>>, NotSynced> {
         let cache = self.services.read()?;
         let mut services: Vec<_> = label_terms(pod).iter().flat_map(|term| cache.by_index(BY_SELECTOR, term)).collect();
@@ -308,14 +308,14 @@ pub fn slice_service(slice: &EndpointSlice) -> Option<Key> {
     service_if_managed_by(slice, endpoints::slices::MANAGER)
 }
 
-/// The service whose `Endpoints` a slice is a copy of.
+/// Returns the Service of a slice that the mirroring controller manages.
 pub fn mirrored_service(slice: &EndpointSlice) -> Option<Key> {
     service_if_managed_by(slice, endpoints::mirror::MANAGER)
 }
 
 fn service_if_managed_by(slice: &EndpointSlice, manager: &str) -> Option<Key> {
     let is_managed = object::label(slice, endpoints::slices::MANAGED_BY) == Some(manager);
-    let name = object::label(slice, endpoints::slices::SERVICE_NAME).filter(|_| is_managed)?;
+    let name = object::label(slice, endpoints::slices::SERVICE_NAME_LABEL).filter(|_| is_managed)?;
     Some(Key::new(object::namespace(slice), name))
 }
 

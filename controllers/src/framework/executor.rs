@@ -16,7 +16,7 @@ use crate::framework::{
 };
 
 /// Concurrent writes per plan: enough for the store to batch many into one fsync.
-const MAX_PARALLEL: usize = 64;
+const MAX_PARALLEL_WRITES: usize = 64;
 
 #[derive(Clone)]
 pub struct Executor {
@@ -63,18 +63,18 @@ impl Executor {
 
     async fn step(&self, controller: &'static str, step: &Step, written: &mut Vec<Written>) -> Result<(), WriteError> {
         let mut writes = step.writes.as_slice();
-        let mut batch = match step.batching {
+        let mut batch_size = match step.batching {
             Batching::Parallel => writes.len(),
             Batching::SlowStart => 1,
         };
         while !writes.is_empty() {
-            let (current, rest) = writes.split_at(batch.min(writes.len()));
+            let (current, rest) = writes.split_at(batch_size.min(writes.len()));
             // Boxed one by one: the compiler cannot see that a stream of borrowing futures may move between threads.
             let mut pending: Vec<BoxFuture<'_, _>> = Vec::with_capacity(current.len());
             for write in current {
                 pending.push(Box::pin(self.write(controller, write)));
             }
-            let mut results = stream::iter(pending).buffer_unordered(MAX_PARALLEL);
+            let mut results = stream::iter(pending).buffer_unordered(MAX_PARALLEL_WRITES);
             let mut result = Ok(());
             while let Some(response) = results.next().await {
                 match response {
@@ -83,7 +83,7 @@ impl Executor {
                 }
             }
             result?;
-            (writes, batch) = (rest, batch.saturating_mul(2));
+            (writes, batch_size) = (rest, batch_size.saturating_mul(2));
         }
         Ok(())
     }
@@ -192,6 +192,7 @@ fn write_error(error: &client::Error) -> WriteError {
     WriteError::Failed(error.to_string())
 }
 
+/// Returns how to recognize a completed write in the cache, or `None` if it cannot be recognized.
 pub fn written(action: &Action, response: &Value) -> Option<Written> {
     let text = |pointer: &str| response.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
     let at_response_revision = || Expectation::At(text("/metadata/resourceVersion").parse().unwrap_or(0));

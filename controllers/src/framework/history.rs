@@ -20,7 +20,7 @@ use crate::framework::{
 };
 
 /// The pod label that identifies its template revision.
-pub const HASH: &str = "controller-revision-hash";
+pub const REVISION_HASH_LABEL: &str = "controller-revision-hash";
 
 /// Letters and digits that form no words and are hard to mistake for one another.
 const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
@@ -44,8 +44,8 @@ pub trait Revisioned: Object {
     const LABEL: &'static str;
     fn template(&self) -> &PodTemplateSpec;
     fn selector(&self) -> &LabelSelector;
-    fn limit(&self) -> Option<i32>;
-    fn collisions(&self) -> i32;
+    fn revision_history_limit(&self) -> Option<i32>;
+    fn collision_count(&self) -> i32;
 }
 
 /// The revisions of one set.
@@ -93,7 +93,8 @@ impl History {
 
     /// Deletes the oldest unused revisions beyond the limit.
     pub fn prune<S: Revisioned>(&self, set: &S, is_used: impl Fn(&ControllerRevision) -> bool) -> Step {
-        let limit = set.limit().and_then(|limit| usize::try_from(limit).ok()).unwrap_or(DEFAULT_HISTORY_LIMIT);
+        let limit =
+            set.revision_history_limit().and_then(|limit| usize::try_from(limit).ok()).unwrap_or(DEFAULT_HISTORY_LIMIT);
         let is_unused =
             |revision: &&Arc<ControllerRevision>| object::name(&***revision) != self.name() && !is_used(revision);
         let mut old: Vec<&Arc<ControllerRevision>> = self.revisions.iter().filter(is_unused).collect();
@@ -114,7 +115,7 @@ fn data(template: &PodTemplateSpec) -> Value {
 }
 
 fn new_revision<S: Revisioned>(set: &S, data: Value, number: i64) -> ControllerRevision {
-    let hash = hash(set.template(), set.collisions());
+    let hash = hash(set.template(), set.collision_count());
     let mut labels = set.template().metadata.as_ref().and_then(|meta| meta.labels.clone()).unwrap_or_default();
     labels.insert(S::LABEL.to_owned(), hash.clone());
     let metadata = ObjectMeta {

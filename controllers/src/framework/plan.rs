@@ -56,7 +56,7 @@ pub fn earliest(a: Option<Duration>, b: Option<Duration>) -> Option<Duration> {
     }
 }
 
-/// The JSON of the pods that one plan creates. A plan holds all of them in memory, even if the first is refused.
+/// Limits the JSON of the pods that one plan creates. A plan holds all of them in memory, even if the first is refused.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
 /// How many pods one plan may create from a template: `limit`, or fewer if the template is large.

@@ -95,14 +95,14 @@ pub fn with_disruption_target(pod: &Pod, reason: &str, message: &str, now: Times
 }
 
 /// Returns the statuses of the pod's containers and init containers.
-pub fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     let lists = pod.status.iter().flat_map(|status| [&status.container_statuses, &status.init_container_statuses]);
     lists.flatten().flatten()
 }
 
 /// The highest count of restarts among the pod's containers.
-pub fn restarts(pod: &Pod) -> i32 {
-    containers(pod).map(|c| c.restart_count).max().unwrap_or(0)
+pub fn max_restart_count(pod: &Pod) -> i32 {
+    container_statuses(pod).map(|c| c.restart_count).max().unwrap_or(0)
 }
 
 #[cfg(test)]

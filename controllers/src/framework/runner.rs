@@ -214,7 +214,7 @@ async fn process_queue(
     let mut tick = tokio::time::interval(watchdog::HEARTBEAT_INTERVAL);
     loop {
         heartbeat.beat();
-        while reconciles.busy(controller.workers()) < controller.workers()
+        while reconciles.busy_workers(controller.workers()) < controller.workers()
             && let Some(item) = queue.take()
         {
             reconciles.spawn(controller, executor, item);
@@ -277,7 +277,7 @@ struct InFlight {
 }
 
 impl Reconciles {
-    fn busy(&self, workers: usize) -> usize {
+    fn busy_workers(&self, workers: usize) -> usize {
         self.running.len() + if workers == 1 { self.settling.len() } else { 0 }
     }
 

@@ -42,6 +42,7 @@ pub struct WorkItem {
 
 #[derive(Default)]
 struct Entry {
+    /// Why the key was enqueued. `Some` while it waits for a reconcile.
     reason: Option<&'static str>,
     running: bool,
     failures: u32,
@@ -99,12 +100,12 @@ impl WorkQueue {
                         "repeated conflicts: the name is taken, or another client keeps updating the object".to_owned()
                     });
                 }
-                Some(back_off(entry.failures))
+                Some(backoff_delay(entry.failures))
             }
             Outcome::Failed(text) => {
                 entry.failures += 1;
                 entry.failure = Some(text);
-                Some(back_off(entry.failures))
+                Some(backoff_delay(entry.failures))
             }
         };
         if entry.reason.is_some() {
@@ -150,7 +151,7 @@ impl WorkQueue {
     }
 }
 
-fn back_off(failures: u32) -> Duration {
+fn backoff_delay(failures: u32) -> Duration {
     INITIAL_BACKOFF.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(MAX_BACKOFF)
 }
 

@@ -24,7 +24,7 @@ use crate::{
         workqueue::WorkItem,
     },
     garbagecollector::{
-        self, Dependent, Owner, WaitGraph,
+        self, Dependent, OwnerState, WaitGraph,
         event_limit::Events,
         graph::{DeletionState, Graph, OwnerLookup, kind_of},
     },
@@ -301,17 +301,17 @@ impl Controller for GarbageCollector {
         let Some(Dependent { target, metadata }) = self.fetch(target, uid).await? else { return Ok(Plan::nothing()) };
         let mut owners = Vec::with_capacity(metadata.owner_references.len());
         for owner in &metadata.owner_references {
-            owners.push(self.owner(owner, &metadata.namespace).await?);
+            owners.push(self.owner_state_of(owner, &metadata.namespace).await?);
         }
         let deletion_state = DeletionState::of(&metadata);
         if deletion_state == DeletionState::Alive
-            && owners == [Owner::Gone]
+            && owners == [OwnerState::Gone]
             && self.is_mirror_pod(&target, &metadata).await?
         {
             return Ok(Plan::nothing());
         }
         let needs_dependents = matches!(deletion_state, DeletionState::Foreground | DeletionState::Orphaning)
-            || owners.contains(&Owner::Waiting);
+            || owners.contains(&OwnerState::Waiting);
         let dependents = if needs_dependents { self.dependents(uid, &target.namespace).await? } else { Vec::new() };
         let wait_graph = if lock(&self.graph).waits_for_itself(uid) { WaitGraph::Cyclic } else { WaitGraph::Acyclic };
         Ok(garbagecollector::plan(&garbagecollector::Input {
@@ -358,20 +358,21 @@ impl GarbageCollector {
 
     /// Resolves an owner. Only the API server can confirm that it is gone. The graph suffices to show that it is alive:
     /// if the graph is stale, the pending deletion requeues this object.
-    async fn owner(&self, reference: &OwnerReference, namespace: &str) -> client::Result<Owner> {
+    async fn owner_state_of(&self, reference: &OwnerReference, namespace: &str) -> client::Result<OwnerState> {
         let owner_state = |deletion_state: DeletionState| {
-            if deletion_state == DeletionState::Foreground { Owner::Waiting } else { Owner::Alive }
+            if deletion_state == DeletionState::Foreground { OwnerState::Waiting } else { OwnerState::Alive }
         };
         let catalog = self.client.catalog().borrow().clone();
-        let unserved = || if lock(&self.graph).is_deleted(&reference.uid) { Owner::Gone } else { Owner::Unknown };
+        let unserved =
+            || if lock(&self.graph).is_deleted(&reference.uid) { OwnerState::Gone } else { OwnerState::Unknown };
         let Some(kind) = kind_of(&catalog, &reference.api_version, &reference.kind) else { return Ok(unserved()) };
         if kind.namespaced() && namespace.is_empty() {
-            return Ok(Owner::Unresolvable);
+            return Ok(OwnerState::Unresolvable);
         }
         let in_other_namespace = {
             let graph = lock(&self.graph);
             if graph.lookup_owner(reference, namespace) == OwnerLookup::Matches {
-                return Ok(graph.node(&reference.uid).map_or(Owner::Alive, |n| owner_state(n.state)));
+                return Ok(graph.node(&reference.uid).map_or(OwnerState::Alive, |n| owner_state(n.state)));
             }
             graph.is_in_other_namespace(&reference.uid, namespace)
         };
@@ -382,8 +383,8 @@ impl GarbageCollector {
             None if kind_of(&self.client.catalog().borrow(), &reference.api_version, &reference.kind).is_none() => {
                 unserved()
             }
-            None if in_other_namespace => Owner::OtherNamespace,
-            None => Owner::Gone,
+            None if in_other_namespace => OwnerState::OtherNamespace,
+            None => OwnerState::Gone,
         })
     }
 

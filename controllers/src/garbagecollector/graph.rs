@@ -99,10 +99,10 @@ pub struct Graph {
 }
 
 /// Resolves a reference's kind. For a custom resource, falls back to any served version.
-pub fn kind_of<'c>(catalog: &'c Catalog, api_version: &str, name: &str) -> Option<&'c Arc<Kind>> {
-    catalog.by_kind(api_version, name).or_else(|| {
+pub fn kind_of<'c>(catalog: &'c Catalog, api_version: &str, kind_name: &str) -> Option<&'c Arc<Kind>> {
+    catalog.by_kind(api_version, kind_name).or_else(|| {
         let (group, _) = api_version.split_once('/')?;
-        catalog.iter().find(|kind| kind.schema.crd_schema.is_some() && kind.group == group && kind.kind == name)
+        catalog.iter().find(|kind| kind.schema.crd_schema.is_some() && kind.group == group && kind.kind == kind_name)
     })
 }
 

@@ -25,12 +25,12 @@ fn metadata(owners: &[&str], finalizer: Option<&str>, deleting: bool) -> Metadat
     }
 }
 
-fn plan_for(metadata: &Metadata, owners: &[Owner], dependents: &[Dependent], wait_graph: WaitGraph) -> Plan {
+fn plan_for(metadata: &Metadata, owners: &[OwnerState], dependents: &[Dependent], wait_graph: WaitGraph) -> Plan {
     let target = ObjectRef::named(Resource::of::<Pod>(), "x", "me");
     plan(&Input { target, metadata, owners, dependents, wait_graph })
 }
 
-fn run(metadata: &Metadata, owners: &[Owner], dependents: &[Dependent]) -> Vec<Action> {
+fn run(metadata: &Metadata, owners: &[OwnerState], dependents: &[Dependent]) -> Vec<Action> {
     plan_for(metadata, owners, dependents, WaitGraph::Acyclic).writes().map(|w| w.action.clone()).collect()
 }
 
@@ -56,16 +56,19 @@ fn patched<'a>(action: &'a Action, field: &str) -> &'a Value {
 #[test]
 fn deletes_objects_without_live_owner() {
     let single_owner = metadata(&["o"], None, false);
-    assert!(run(&single_owner, &[Owner::Alive], &[]).is_empty());
-    assert_eq!(policy(&run(&single_owner, &[Owner::Gone], &[])), Some(Propagation::Background));
-    assert_eq!(policy(&run(&single_owner, &[Owner::Waiting], &[])), Some(Propagation::Background));
-    assert_eq!(policy(&run(&single_owner, &[Owner::Waiting], &[dependent("me")])), Some(Propagation::Foreground));
-    assert_eq!(policy(&run(&metadata(&["o"], Some(ORPHAN), false), &[Owner::Gone], &[])), Some(Propagation::Orphan));
-    let shared = run(&metadata(&["gone", "lives"], None, false), &[Owner::Gone, Owner::Alive], &[]);
+    assert!(run(&single_owner, &[OwnerState::Alive], &[]).is_empty());
+    assert_eq!(policy(&run(&single_owner, &[OwnerState::Gone], &[])), Some(Propagation::Background));
+    assert_eq!(policy(&run(&single_owner, &[OwnerState::Waiting], &[])), Some(Propagation::Background));
+    assert_eq!(policy(&run(&single_owner, &[OwnerState::Waiting], &[dependent("me")])), Some(Propagation::Foreground));
+    assert_eq!(
+        policy(&run(&metadata(&["o"], Some(ORPHAN), false), &[OwnerState::Gone], &[])),
+        Some(Propagation::Orphan)
+    );
+    let shared = run(&metadata(&["gone", "lives"], None, false), &[OwnerState::Gone, OwnerState::Alive], &[]);
     assert_eq!(patched(&shared[0], "ownerReferences")[0]["uid"], "lives");
     assert_eq!(patched(&shared[0], "resourceVersion"), "5");
     assert!(
-        run(&metadata(&["o"], None, true), &[Owner::Gone], &[]).is_empty(),
+        run(&metadata(&["o"], None, true), &[OwnerState::Gone], &[]).is_empty(),
         "a terminating object is not deleted again"
     );
 }
@@ -73,8 +76,8 @@ fn deletes_objects_without_live_owner() {
 /// The outcome in Kubernetes for each combination of owner states.
 #[test]
 fn mixed_owner_states() {
-    use Owner::{Alive, Gone, OtherNamespace, Unknown, Unresolvable, Waiting};
-    let outcome = |owners: &[Owner], dependents: &[Dependent]| {
+    use OwnerState::{Alive, Gone, OtherNamespace, Unknown, Unresolvable, Waiting};
+    let outcome = |owners: &[OwnerState], dependents: &[Dependent]| {
         let names: Vec<String> = (0..owners.len()).map(|i| format!("o{i}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         match run(&metadata(&names, None, false), owners, dependents).as_slice() {
@@ -111,16 +114,16 @@ fn mixed_owner_states() {
 
 #[test]
 fn warns_about_cross_namespace_owner() {
-    let events = |owner: Owner| {
+    let events = |owner: OwnerState| {
         let mut object = metadata(&["o"], None, false);
         let reference = &mut object.owner_references[0];
         (reference.api_version, reference.kind, reference.name) = ("v1".into(), "ConfigMap".into(), "c".into());
         plan_for(&object, &[owner], &[], WaitGraph::Acyclic).events
     };
-    for owner in [Owner::Alive, Owner::Waiting, Owner::Gone, Owner::Unknown] {
+    for owner in [OwnerState::Alive, OwnerState::Waiting, OwnerState::Gone, OwnerState::Unknown] {
         assert_eq!(events(owner), [], "{owner:?}");
     }
-    for owner in [Owner::OtherNamespace, Owner::Unresolvable] {
+    for owner in [OwnerState::OtherNamespace, OwnerState::Unresolvable] {
         let [events] = events(owner).try_into().expect("one event");
         let note = events.on_success.expect("a note");
         assert_eq!((events.regarding.name.as_deref(), note.reason), (Some("me"), "OwnerRefInvalidNamespace"));
@@ -133,7 +136,7 @@ fn warns_about_cross_namespace_owner() {
 fn breaks_foreground_deletion_cycle() {
     let waiting = metadata(&["o"], Some(FOREGROUND), true);
     let actions = |metadata: &Metadata| -> Vec<Action> {
-        let plan = plan_for(metadata, &[Owner::Waiting], &[dependent("me")], WaitGraph::Cyclic);
+        let plan = plan_for(metadata, &[OwnerState::Waiting], &[dependent("me")], WaitGraph::Cyclic);
         plan.writes().map(|w| w.action.clone()).collect()
     };
     let unblock_writes = actions(&waiting);

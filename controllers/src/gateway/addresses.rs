@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use crate::{
     endpoints::{
         self,
-        slices::{DesiredEndpoints, MANAGED_BY, SERVICE_NAME, SliceReconciler},
+        slices::{DesiredEndpoints, MANAGED_BY, SERVICE_NAME_LABEL, SliceReconciler},
     },
     framework::plan::{ObjectRef, Subresource, Write},
     loadbalancer,
@@ -40,7 +40,7 @@ const MAX_LABEL_LEN: usize = 63;
 /// The cluster state that affects Gateway addresses.
 pub struct AddressInput<'a> {
     pub nodes: &'a [Arc<Node>],
-    /// Node ports in use by something other than a Gateway or Ingress.
+    /// Ports on the node addresses that are in use by something other than a Gateway or Ingress.
     pub reserved_ports: &'a BTreeSet<i32>,
     /// Each Gateway's Service and its slices, by Gateway UID.
     pub services: &'a BTreeMap<String, (Arc<Service>, Vec<Arc<EndpointSlice>>)>,
@@ -83,11 +83,12 @@ fn claims(gateway: &Value) -> Vec<PortClaim<'_>> {
 /// precedence, then older ones.
 pub fn plan(gateways: &[&Value], cluster: &AddressInput<'_>) -> (BTreeMap<String, Vec<String>>, Vec<Write>) {
     let (mut shared, mut addresses, mut writes) = (Vec::new(), BTreeMap::new(), Vec::new());
-    let kind = |gateway: &Value| {
+    let service_type_of = |gateway: &Value| {
         cluster.services.get(meta::uid(gateway)).and_then(|(service, _)| service.spec.as_ref()?.type_.clone())
     };
-    let (already_shared, others): (Vec<&Value>, Vec<&Value>) =
-        gateways.iter().partition(|gateway| kind(gateway).as_deref() == Some(Exposure::Shared.service_type()));
+    let (already_shared, others): (Vec<&Value>, Vec<&Value>) = gateways
+        .iter()
+        .partition(|gateway| service_type_of(gateway).as_deref() == Some(Exposure::Shared.service_type()));
     for gateway in already_shared.into_iter().chain(others) {
         let claims = claims(gateway);
         let is_taken = |claim: &PortClaim<'_>| {
@@ -174,7 +175,7 @@ fn new_service(gateway: &Value, ports: &BTreeSet<u16>, exposure: Exposure) -> Va
 fn update_service(service: &Service, gateway: &Value, ports: &BTreeSet<u16>, exposure: Exposure) -> Option<Write> {
     let existing = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
     let mut desired = desired_service(gateway, ports, exposure, existing);
-    let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
+    let service_type = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
     let has_ports = existing.iter().map(|port| port.port).eq(ports.iter().map(|port| i32::from(*port)));
     let contains_all = |metadata: &Value, field: &str, existing: Option<&BTreeMap<String, String>>| {
         entries(metadata, field).all(|(key, value)| {
@@ -184,7 +185,7 @@ fn update_service(service: &Service, gateway: &Value, ports: &BTreeSet<u16>, exp
     let (metadata, current_meta) = (&desired["metadata"], &service.metadata);
     let has_metadata = contains_all(metadata, "labels", current_meta.labels.as_ref())
         && contains_all(metadata, "annotations", current_meta.annotations.as_ref());
-    if kind == Some(exposure.service_type()) && has_ports && has_metadata {
+    if service_type == Some(exposure.service_type()) && has_ports && has_metadata {
         return None;
     }
     meta::set(&mut desired, "resourceVersion", current_meta.resource_version.clone());
@@ -199,7 +200,7 @@ fn sync_node_slices(service: &Service, slices: &[Arc<EndpointSlice>], nodes: &[A
     };
     let mut ports: Vec<_> = ports.map(port).collect();
     ports.sort();
-    let labels = [(SERVICE_NAME, object::name(service)), (MANAGED_BY, MANAGER)];
+    let labels = [(SERVICE_NAME_LABEL, object::name(service)), (MANAGED_BY, MANAGER)];
     let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     let owner = object::controller_reference(service);
     let mut writes = Vec::new();

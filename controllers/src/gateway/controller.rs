@@ -38,9 +38,9 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
     builder.tasks.spawn(async move {
         let mut catalog = executor.client.catalog();
         loop {
-            let served_kinds = served(&catalog.borrow_and_update());
+            let served_kinds = served_plurals(&catalog.borrow_and_update());
             let kinds_changed = async {
-                if catalog.wait_for(|catalog| served(catalog) != served_kinds).await.is_err() {
+                if catalog.wait_for(|catalog| served_plurals(catalog) != served_kinds).await.is_err() {
                     // The catalog no longer changes.
                     std::future::pending::<()>().await;
                 }
@@ -58,7 +58,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
 }
 
 /// Returns the plurals of the served Gateway API kinds.
-fn served(catalog: &Catalog) -> Vec<&'static str> {
+fn served_plurals(catalog: &Catalog) -> Vec<&'static str> {
     let is_served = |kind: &&Arc<Kind>| catalog.by_plural(&kind.group, &kind.version, &kind.plural).is_some();
     kinds().iter().filter(is_served).map(|kind| &*kind.plural).collect()
 }

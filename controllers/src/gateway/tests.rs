@@ -55,11 +55,11 @@ fn reconcile_with_ips(
         "status": {"conditions": [{"type": "Ready", "status": "True"}], "addresses": ips}});
     let nodes: [Arc<Node>; 1] = [Arc::new(from_value(node).expect("a node"))];
     let namespaces: [Arc<Namespace>; 0] = [];
-    let (taken, services) = (BTreeSet::from([6443]), services.iter().cloned().collect());
+    let (reserved_ports, services) = (BTreeSet::from([6443]), services.iter().cloned().collect());
     let web = Arc::new(from_value(json!({"metadata": {}, "spec": {"ports": [{"port": 80}]}})).expect("a service"));
     let input = Input {
         graph: GatewayGraph { objects: &objects, namespaces: &namespaces },
-        cluster: AddressInput { nodes: &nodes, reserved_ports: &taken, services: &services },
+        cluster: AddressInput { nodes: &nodes, reserved_ports: &reserved_ports, services: &services },
         valid_certificates: &valid_refs,
         service: &|_, name| Some(Arc::clone(&web)).filter(|_| name == "web"),
         now: at(0),

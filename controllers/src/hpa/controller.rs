@@ -102,7 +102,8 @@ impl Controller for HpaController {
 }
 
 impl HpaController {
-    /// Returns the scale target and its pod selector, or why it cannot be scaled.
+    /// Returns the scale target and its pod selector. The outer error is a failed request, which is retried; the inner
+    /// one says why the target cannot be scaled, and goes into the HPA's status.
     async fn target(
         &self,
         autoscaler: &HorizontalPodAutoscaler,
@@ -126,7 +127,7 @@ impl HpaController {
         let replicas = response["spec"]["replicas"].as_i64().and_then(|count| i32::try_from(count).ok()).unwrap_or(0);
         let selector = Selector::parse(response["status"]["selector"].as_str().unwrap_or_default());
         let version = response["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_owned();
-        let target = Target { resource, version, replicas };
+        let target = Target { resource, resource_version: version, replicas };
         Ok(Ok((target, selector.ok().filter(|selector| !selector.is_everything()))))
     }
 
@@ -142,8 +143,13 @@ impl HpaController {
     }
 
     /// Returns the API group of a custom or external metric, and its path after the version.
-    fn metric_path(&self, namespace: &str, metric: &MetricSpec, pods: &Selector) -> Option<(&'static str, String)> {
-        const CUSTOM: &str = "custom.metrics.k8s.io";
+    fn metric_path(
+        &self,
+        namespace: &str,
+        metric: &MetricSpec,
+        pod_selector: &Selector,
+    ) -> Option<(&'static str, String)> {
+        const CUSTOM_METRICS_GROUP: &str = "custom.metrics.k8s.io";
         let metric_selector = |metric: &MetricIdentifier| {
             metric.selector.as_ref().map(|selector| Selector::from_typed(selector).to_string()).unwrap_or_default()
         };
@@ -156,8 +162,9 @@ impl HpaController {
         }
         if let Some(source) = &metric.pods {
             let path = format!("namespaces/{namespace}/pods/*/{}", source.metric.name);
-            let query = [("labelSelector", pods.to_string()), ("metricLabelSelector", metric_selector(&source.metric))];
-            return Some((CUSTOM, with_query(path, &query)));
+            let query =
+                [("labelSelector", pod_selector.to_string()), ("metricLabelSelector", metric_selector(&source.metric))];
+            return Some((CUSTOM_METRICS_GROUP, with_query(path, &query)));
         }
         let source = metric.object.as_ref()?;
         let (described, name) = (&source.described_object, &source.metric.name);
@@ -165,7 +172,7 @@ impl HpaController {
         let kind = catalog.by_kind(described.api_version.as_deref().unwrap_or("v1"), &described.kind);
         let resource = kind.map_or_else(|| format!("{}s", described.kind.to_lowercase()), |kind| kind.resource());
         let path = format!("namespaces/{namespace}/{resource}/{}/{name}", described.name);
-        Some((CUSTOM, with_query(path, &[("metricLabelSelector", metric_selector(&source.metric))])))
+        Some((CUSTOM_METRICS_GROUP, with_query(path, &[("metricLabelSelector", metric_selector(&source.metric))])))
     }
 
     /// Fetches metric values in thousandths, each with the name of the described object.

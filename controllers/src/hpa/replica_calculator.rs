@@ -22,7 +22,7 @@ use super::{Input, PodUsage, Target};
 use crate::framework::pod_util;
 
 /// The default tolerance around the target.
-const TOLERANCE: f64 = 0.1;
+const DEFAULT_TOLERANCE: f64 = 0.1;
 
 /// How long after its start a pod may still be initializing.
 const CPU_INITIALIZATION_PERIOD: SignedDuration = SignedDuration::from_mins(5);
@@ -37,10 +37,10 @@ struct Tolerance {
 }
 
 impl Tolerance {
-    fn suffix(hpa: &HorizontalPodAutoscaler) -> Tolerance {
+    fn of(hpa: &HorizontalPodAutoscaler) -> Tolerance {
         let configured = |rules: Option<&HPAScalingRules>| {
             let tolerance = rules.and_then(|rules| rules.tolerance.as_ref());
-            tolerance.map_or(TOLERANCE, |tolerance| resources::parse(tolerance).milli() as f64 / 1000.0)
+            tolerance.map_or(DEFAULT_TOLERANCE, |tolerance| resources::parse(tolerance).milli() as f64 / 1000.0)
         };
         let behavior = hpa.spec.behavior.as_ref();
         Tolerance {
@@ -87,10 +87,11 @@ struct PodMetric<'a> {
     now: Timestamp,
 }
 
+/// A condition reason and its message.
 type Failure = (&'static str, String);
 
 pub fn propose(input: &Input<'_>, target: &Target, index: usize, metric: &MetricSpec) -> Result<Proposal, Failure> {
-    let (tolerance, now) = (Tolerance::suffix(input.hpa), input.now);
+    let (tolerance, now) = (Tolerance::of(input.hpa), input.now);
     let resource = |name: &str, container: Option<&str>, metric_target: &MetricTarget| {
         let reason = if container.is_some() { "FailedGetContainerResourceMetric" } else { "FailedGetResourceMetric" };
         let failed = |cause: String| (reason, format!("failed to get {name} utilization: {cause}"));

@@ -66,7 +66,7 @@ fn reconcile_with_metrics(
     let (pods, used) = pods(used);
     let replicas = i32::try_from(pods.len()).expect("a small pod count");
     let resource = ObjectRef::named(Resource::of::<Deployment>(), "default", "web");
-    let target = Ok(Target { resource, version: "7".into(), replicas });
+    let target = Ok(Target { resource, resource_version: "7".into(), replicas });
     let input = Input {
         hpa: autoscaler,
         target,
@@ -244,13 +244,13 @@ fn records_events_for_failures() {
         now: at(0),
     };
     let reasons = |input: &Input<'_>| {
-        let reasons = plan(input, &mut History::default()).events;
-        reasons.iter().filter_map(|reasons| Some(reasons.on_success.as_ref()?.reason)).collect::<Vec<_>>()
+        let events = plan(input, &mut History::default()).events;
+        events.iter().filter_map(|event| Some(event.on_success.as_ref()?.reason)).collect::<Vec<_>>()
     };
     assert_eq!(reasons(&input), ["FailedGetScale"]);
     let resource = ObjectRef::named(Resource::of::<Deployment>(), "default", "web");
-    let target = |replicas| Ok(Target { resource: resource.clone(), version: "7".into(), replicas });
-    let ambiguous = Some(("AmbiguousSelector", "two count them".to_owned()));
+    let target = |replicas| Ok(Target { resource: resource.clone(), resource_version: "7".into(), replicas });
+    let ambiguous = Some(("AmbiguousSelector", "two HPAs select these pods".to_owned()));
     let mut ambiguous = Input { target: target(2), selector_error: ambiguous, ..input };
     assert_eq!(reasons(&ambiguous), ["AmbiguousSelector"]);
     // The replica bounds apply regardless of metrics.

@@ -55,7 +55,7 @@ impl Controller for IngressController {
     async fn plan(&self, item: &WorkItem, _: Timestamp) -> Result<Plan, ReconcileError> {
         let Some(ingress) = self.caches.ingresses.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let classes = self.caches.ingress_classes.read()?.list();
-        let port_owner = loadbalancer::port_owner(&self.caches.services.read()?.list(), &ingress::PORTS);
+        let port_owner = loadbalancer::port_owner(&self.caches.services.read()?.list(), &ingress::INGRESS_PORTS);
         let (ingresses, addresses) =
             (&self.caches.ingresses.read()?.list(), &loadbalancer::node_addresses(&self.caches.nodes.read()?.list()));
         let services = &self.caches.services.read()?.list_in(&item.key.namespace);

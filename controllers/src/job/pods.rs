@@ -18,31 +18,32 @@ use k8s_openapi::{
 };
 use shared::views::pod::Pod;
 
-use super::{FINALIZER, policy};
+use super::{TRACKING_FINALIZER, policy};
 use crate::{
     framework::pod_util,
     replicaset::deletion_order::{self, PodsPerNode},
 };
 
-const INDEX: &str = "batch.kubernetes.io/job-completion-index";
+/// The annotation and label that hold a pod's completion index.
+const COMPLETION_INDEX_KEY: &str = "batch.kubernetes.io/job-completion-index";
 const INDEX_ENV: &str = "JOB_COMPLETION_INDEX";
 /// How often pods of the same index have failed before this one.
-const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
+const FAILURE_COUNT_ANNOTATION: &str = "batch.kubernetes.io/job-index-failure-count";
 
 /// The API server truncates `generateName` to this length.
-const NAME_BASE: usize = 58;
+const MAX_GENERATE_NAME_LEN: usize = 58;
 
 /// The delay after a pod failure. It doubles with each consecutive failure.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 
-pub fn index(pod: &Pod) -> Option<i64> {
-    object::annotation(pod, INDEX)?.parse::<u32>().ok().map(i64::from)
+pub fn completion_index(pod: &Pod) -> Option<i64> {
+    object::annotation(pod, COMPLETION_INDEX_KEY)?.parse::<u32>().ok().map(i64::from)
 }
 
 /// How often pods of the same index have failed before this one.
-pub fn failures(pod: &Pod) -> i32 {
-    object::annotation(pod, FAILURES).and_then(|text| text.parse().ok()).unwrap_or(0)
+pub fn index_failure_count(pod: &Pod) -> i32 {
+    object::annotation(pod, FAILURE_COUNT_ANNOTATION).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 /// Returns whether a pod counts as terminated. A terminating pod does, since its final phase may never be seen, unless
@@ -55,8 +56,8 @@ pub fn has_ended(spec: &JobSpec, pod: &Pod) -> bool {
 
 /// Returns when a pod terminated.
 fn ended_at(pod: &Pod) -> Option<Timestamp> {
-    let finish_times =
-        pod_util::containers(pod).filter_map(|status| status.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
+    let finish_times = pod_util::container_statuses(pod)
+        .filter_map(|status| status.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
     let condition = || pod_util::ready_condition(pod)?.last_transition_time.as_ref().map(|time| time.0);
     finish_times
         .map(|time| time.0)
@@ -68,7 +69,7 @@ fn ended_at(pod: &Pod) -> Option<Timestamp> {
 /// A Job's recent pod results. Includes deleted pods, so that deleting one does not reset the backoff.
 #[derive(Clone, Debug, Default)]
 pub struct PodBackoff {
-    success: Option<Timestamp>,
+    last_success: Option<Timestamp>,
     /// By pod UID, at most the last [`MAX_FAILURES`].
     failures: BTreeMap<String, Timestamp>,
 }
@@ -80,7 +81,7 @@ impl PodBackoff {
     pub fn observe(&mut self, pod: &Pod) {
         let Some(ended) = ended_at(pod) else { return };
         match pod_util::phase(pod) {
-            "Succeeded" => self.success = self.success.max(Some(ended)),
+            "Succeeded" => self.last_success = self.last_success.max(Some(ended)),
             "Failed" => {
                 self.failures.insert(object::uid(pod).to_owned(), ended);
             }
@@ -98,8 +99,8 @@ impl PodBackoff {
     }
 
     /// Returns the remaining backoff.
-    pub fn wait(&self, now: Timestamp) -> Option<Duration> {
-        let recent = self.failures.values().filter(|ended| self.success.is_none_or(|success| **ended > success));
+    pub fn remaining_delay(&self, now: Timestamp) -> Option<Duration> {
+        let recent = self.failures.values().filter(|ended| self.last_success.is_none_or(|success| **ended > success));
         let doublings = u32::try_from(recent.clone().count()).ok()?.checked_sub(1)?;
         pod_util::remaining(*recent.max()?, (INITIAL_BACKOFF * 2_u32.pow(doublings)).min(MAX_BACKOFF), now)
     }
@@ -119,7 +120,7 @@ pub fn surplus(
     let mut is_needed = |pod: &Arc<Pod>| {
         let is_pending_index =
             |index: &i64| *index < completions && !completed.contains(*index) && !failed.contains(*index);
-        !is_indexed || index(pod).filter(is_pending_index).is_some_and(|index| seen.insert(index))
+        !is_indexed || completion_index(pod).filter(is_pending_index).is_some_and(|index| seen.insert(index))
     };
     let (needed, mut surplus): (Vec<Arc<Pod>>, Vec<Arc<Pod>>) = active.iter().cloned().partition(|pod| is_needed(pod));
     surplus.extend(deletion_order::to_delete(&needed, needed.len().saturating_sub(desired), &PodsPerNode::new(), now));
@@ -136,7 +137,9 @@ pub fn new(job: &Job, job_spec: &JobSpec, index: Option<i64>, previous_pods: &[A
         namespace: job.metadata.namespace.clone(),
         labels: template_meta.labels,
         annotations: template_meta.annotations,
-        finalizers: Some(template_meta.finalizers.into_iter().flatten().chain([FINALIZER.to_owned()]).collect()),
+        finalizers: Some(
+            template_meta.finalizers.into_iter().flatten().chain([TRACKING_FINALIZER.to_owned()]).collect(),
+        ),
         owner_references: Some(vec![object::controller_reference(job)]),
         ..ObjectMeta::default()
     };
@@ -144,17 +147,19 @@ pub fn new(job: &Job, job_spec: &JobSpec, index: Option<i64>, previous_pods: &[A
     if let Some(index) = index {
         let number = index.to_string();
         let suffix = format!("-{number}-");
-        let prefix: String = name.chars().take(NAME_BASE - suffix.len()).collect();
+        let prefix: String = name.chars().take(MAX_GENERATE_NAME_LEN - suffix.len()).collect();
         metadata.generate_name = Some(prefix + &suffix);
-        metadata.labels.get_or_insert_default().insert(INDEX.to_owned(), number.clone());
+        metadata.labels.get_or_insert_default().insert(COMPLETION_INDEX_KEY.to_owned(), number.clone());
         let annotations = metadata.annotations.get_or_insert_default();
-        annotations.insert(INDEX.to_owned(), number);
+        annotations.insert(COMPLETION_INDEX_KEY.to_owned(), number);
         if job_spec.backoff_limit_per_index.is_some() {
-            let failed_with_index =
-                previous_pods.iter().filter(|pod| self::index(pod) == Some(index) && pod_util::phase(pod) == "Failed");
-            let failure_counts = failed_with_index
-                .map(|pod| failures(pod).saturating_add(i32::from(policy::failure_action(job_spec, pod).counts())));
-            annotations.insert(FAILURES.to_owned(), failure_counts.max().unwrap_or(0).to_string());
+            let failed_with_index = previous_pods
+                .iter()
+                .filter(|pod| self::completion_index(pod) == Some(index) && pod_util::phase(pod) == "Failed");
+            let failure_counts = failed_with_index.map(|pod| {
+                index_failure_count(pod).saturating_add(i32::from(policy::failure_action(job_spec, pod).counts()))
+            });
+            annotations.insert(FAILURE_COUNT_ANNOTATION.to_owned(), failure_counts.max().unwrap_or(0).to_string());
         }
         spec.hostname = Some(format!("{name}-{index}"));
         spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()).for_each(add_index_env);
@@ -168,7 +173,8 @@ fn add_index_env(container: &mut Container) {
     if environment.iter().any(|variable| variable.name == INDEX_ENV) {
         return;
     }
-    let field = ObjectFieldSelector { api_version: None, field_path: format!("metadata.labels['{INDEX}']") };
+    let field =
+        ObjectFieldSelector { api_version: None, field_path: format!("metadata.labels['{COMPLETION_INDEX_KEY}']") };
     let source = EnvVarSource { field_ref: Some(field), ..EnvVarSource::default() };
     environment.push(EnvVar { name: INDEX_ENV.to_owned(), value: None, value_from: Some(source) });
 }

@@ -52,10 +52,11 @@ pub fn failure_action(spec: &JobSpec, pod: &Pod) -> FailureAction {
 /// Returns the first container whose exit code matches.
 fn matching_exit_code<'p>(codes: &Codes, pod: &'p Pod) -> Option<(&'p str, i32)> {
     let is_selected = |name: &str| codes.container_name.as_ref().is_none_or(|required| required == name);
-    let exit_codes = pod_util::containers(pod).filter(|status| is_selected(&status.name)).filter_map(|status| {
-        let code = status.state.as_ref()?.terminated.as_ref()?.exit_code;
-        Some((status.name.as_str(), code))
-    });
+    let exit_codes =
+        pod_util::container_statuses(pod).filter(|status| is_selected(&status.name)).filter_map(|status| {
+            let code = status.state.as_ref()?.terminated.as_ref()?.exit_code;
+            Some((status.name.as_str(), code))
+        });
     // Exit code 0 never matches.
     let mut failed = exit_codes.filter(|(_, code)| *code != 0);
     failed.find(|(_, code)| codes.values.contains(code) == (codes.operator == "In"))
@@ -68,7 +69,7 @@ fn has_condition(pattern: &Pattern, pod: &Pod) -> bool {
 }
 
 /// Returns the first success policy rule that these indexes satisfy.
-pub fn success(spec: &JobSpec, completed: &Indexes) -> Option<usize> {
+pub fn matching_success_rule(spec: &JobSpec, completed: &Indexes) -> Option<usize> {
     let rules = spec.success_policy.as_ref()?.rules.iter();
     rules.enumerate().find_map(|(rule_index, rule)| {
         let rule_indexes = rule.succeeded_indexes.as_deref().and_then(|text| Indexes::parse(text, i64::MAX));

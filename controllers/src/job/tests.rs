@@ -33,7 +33,7 @@ fn running(cluster: &TestCluster) -> Vec<String> {
     pods.iter().filter(|pod| pod_util::is_active(pod)).map(|pod| object::name(&**pod).to_owned()).collect()
 }
 
-/// Returns the status counts and true conditions.
+/// Returns the active, succeeded and failed counts, and the types of the true conditions.
 fn status(cluster: &TestCluster) -> (i32, i32, i32, Vec<String>) {
     let status = cluster.one::<Job>().status.clone().expect("a status");
     let conditions =
@@ -135,7 +135,7 @@ fn each_index_succeeds_once() {
     cluster.settle(reconcile);
     let index_of = |cluster: &TestCluster| -> Vec<i64> {
         let pods = cluster.all::<Pod>();
-        pods.iter().filter(|pod| pod_util::is_active(pod)).filter_map(|pod| index(pod)).collect()
+        pods.iter().filter(|pod| pod_util::is_active(pod)).filter_map(|pod| completion_index(pod)).collect()
     };
     assert_eq!(index_of(&cluster), [0, 1]);
     exit_pod(&mut cluster, 1, 0);
@@ -264,7 +264,7 @@ fn adopted_surplus_pod_is_not_a_failure() {
 #[test]
 fn finds_job_name_of_pod() {
     let owner = json!([{"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "u", "controller": true}]);
-    let (finalizers, job_labels) = (json!([FINALIZER]), json!({JOB_NAME_LABEL: "n"}));
+    let (finalizers, job_labels) = (json!([TRACKING_FINALIZER]), json!({JOB_NAME_LABEL: "n"}));
     for (metadata, expected) in [
         (json!({"ownerReferences": owner}), Some("j")),
         (json!({"labels": job_labels, "finalizers": finalizers}), Some("n")),

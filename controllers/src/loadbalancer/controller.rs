@@ -89,7 +89,8 @@ impl Controller for LoadBalancerController {
         }
         if is_local(&service) {
             let slices = self.caches.slices_of(&item.key)?;
-            let hosts: BTreeSet<&str> = slices.iter().flat_map(|slice| loadbalancer::hosts(slice)).collect();
+            let hosts: BTreeSet<&str> =
+                slices.iter().flat_map(|slice| loadbalancer::ready_endpoint_nodes(slice)).collect();
             nodes.retain(|node| hosts.contains(object::name(&**node)));
         }
         Ok(loadbalancer::plan(&Input { addresses: &loadbalancer::node_addresses(&nodes), ..input }))

@@ -18,14 +18,14 @@ use client::{Key, object};
 use k8s_openapi::api::core::v1::Service;
 use shared::load_balancer::{ingress_ips, is_managed, pool_ips};
 
-use super::age;
+use super::creation_order;
 use crate::endpoints;
 
 /// The MetalLB annotations with which a Service requests an address per family.
 const REQUEST_ANNOTATIONS: [&str; 2] = ["metallb.io/loadBalancerIPs", "metallb.universe.tf/loadBalancerIPs"];
 
 /// Ranges that cannot hold host addresses: unspecified, loopback, multicast, IPv4-mapped, link-local.
-const UNUSABLE: [&str; 7] =
+const UNUSABLE_RANGES: [&str; 7] =
     ["0.0.0.0/8", "127.0.0.0/8", "224.0.0.0/3", "::/127", "ff00::/8", "::ffff:0:0/96", "fe80::/10"];
 
 /// An inclusive address range. Invariant: both ends have the same family, and `first <= last`.
@@ -55,7 +55,7 @@ pub struct PoolState<'a> {
 /// its request is invalid, or if this server has no pool: the next leader could not restore it.
 pub fn allocate(service: &Service, state: &PoolState<'_>) -> Allocations {
     let allocation = |family: Family| {
-        if !state.pool.ingress_addresses(family) {
+        if !state.pool.has_family(family) {
             return pool_ips(service).into_iter().find(|ip| ip.family() == family).map(Ok);
         }
         let current = || {
@@ -104,7 +104,11 @@ impl PoolState<'_> {
             return Err(format!("{ip} is the address of a node or server"));
         }
         let holds_ip = |service: &Service| ingress_ips(service).any(|assigned| assigned == ip);
-        match self.services.iter().find(|other| holds_ip(other) && (!holds_ip(service) || age(other) < age(service))) {
+        match self
+            .services
+            .iter()
+            .find(|other| holds_ip(other) && (!holds_ip(service) || creation_order(other) < creation_order(service)))
+        {
             Some(other) => Err(format!("{ip} is in use by Service {}", Key::of(&**other))),
             None => Ok(ip),
         }
@@ -126,7 +130,7 @@ impl PoolState<'_> {
 }
 
 impl Pool {
-    pub fn ingress_addresses(&self, family: Family) -> bool {
+    pub fn has_family(&self, family: Family) -> bool {
         self.ranges.iter().any(|range| range.first.family() == family)
     }
 
@@ -185,7 +189,7 @@ impl FromStr for Range {
                 return Err("must be such as 192.168.1.240-192.168.1.250, 192.168.1.240/29 or 192.168.1.240".to_owned());
             }
         };
-        match UNUSABLE.into_iter().find(|network| network.parse().is_ok_and(|network| range.overlaps(network))) {
+        match UNUSABLE_RANGES.into_iter().find(|network| network.parse().is_ok_and(|network| range.overlaps(network))) {
             Some(network) => Err(format!("no service can be reached at an address of {network}")),
             None => Ok(range),
         }
@@ -267,7 +271,7 @@ mod tests {
             service("asking", 9, &[], requests("10.0.0.4")),
             service("foreign", 9, &["10.0.0.5"], json!({"spec": {"loadBalancerClass": "other"}})),
         ];
-        let from_pool = json!({"type": shared::load_balancer::FROM_POOL, "status": "True", "reason": "Allocated",
+        let from_pool = json!({"type": shared::load_balancer::FROM_POOL_CONDITION, "status": "True", "reason": "Allocated",
             "message": "10.0.0.8", "lastTransitionTime": time(1)});
         let (wide, narrow) = ("10.0.0.1-10.0.0.9,fd77::/64", "10.0.0.1-10.0.0.5");
         for (pool, ingress_addresses, patch, expected) in [

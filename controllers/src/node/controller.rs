@@ -8,7 +8,7 @@ use std::{
 
 use api::{
     net::{cidr::Cidr, ip_family::Dual},
-    util::hollow::HOLLOW,
+    util::hollow::HOLLOW_AGENT_LABEL,
 };
 use client::{Change, Client, Key, NotSynced, lock, object};
 use jiff::Timestamp;
@@ -31,7 +31,7 @@ use crate::{
     },
     node::{
         self, ipam, lifecycle, mirror_pods, pod_gc, taint_eviction,
-        zones::{self, Drain, Peer},
+        zones::{self, EvictionDecision, Peer},
     },
 };
 
@@ -45,15 +45,15 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
         "a node lease was created",
         lease_created,
     );
-    builder.run(Arc::new(NodeIpamController { caches: caches.clone(), cluster: config.cluster_cidr }), triggers);
-    let health = NodeLifecycleController {
+    builder.run(Arc::new(NodeIpamController { caches: caches.clone(), cluster_cidr: config.cluster_cidr }), triggers);
+    let lifecycle_controller = NodeLifecycleController {
         caches: caches.clone(),
         grace: config.node_monitor_grace,
         started,
         last_heartbeats: Mutex::default(),
     };
-    let health = Arc::new(health);
-    builder.run(Arc::clone(&health), lifecycle_triggers(&health));
+    let lifecycle_controller = Arc::new(lifecycle_controller);
+    builder.run(Arc::clone(&lifecycle_controller), lifecycle_triggers(&lifecycle_controller));
     let evictions = Arc::new(TaintEvictionController {
         caches: caches.clone(),
         taint_times: Mutex::new(taint_eviction::TaintTimes::new(started)),
@@ -82,7 +82,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
         let is_terminated = |pod: &Option<Arc<Pod>>| pod.as_ref().is_some_and(|pod| pod_util::is_finished(pod));
         let just_finished = is_terminated(&change.new) && !is_terminated(&change.old);
         Ok(if just_finished && pod_cache.read()?.len() > pod_gc::TERMINATED_POD_THRESHOLD {
-            vec![all_pods()]
+            vec![terminated_pods_key()]
         } else {
             Vec::new()
         })
@@ -99,7 +99,7 @@ fn lease_created(change: &Change<Lease>) -> Vec<Key> {
 /// Uses one worker, so that two nodes cannot get the same CIDR.
 struct NodeIpamController {
     caches: Caches,
-    cluster: Dual<Cidr>,
+    cluster_cidr: Dual<Cidr>,
 }
 
 impl Controller for NodeIpamController {
@@ -117,7 +117,7 @@ impl Controller for NodeIpamController {
             return Ok(Plan::nothing());
         }
         // A hollow node's pods have no network, and a few hundred such nodes would exhaust the CIDRs.
-        if object::label(&*node, HOLLOW).is_some() {
+        if object::label(&*node, HOLLOW_AGENT_LABEL).is_some() {
             return Ok(Plan::nothing());
         }
         // Allocate only for nodes with a Lease, to avoid conflicting with clients that create Node objects manually.
@@ -127,7 +127,7 @@ impl Controller for NodeIpamController {
         let nodes = self.caches.nodes.read()?.list();
         let pods = self.caches.pods.read()?.list();
         let (nodes, pods) = (nodes.iter().map(|n| &**n), pods.iter().map(|p| &**p));
-        Ok(ipam::plan(&node, &ipam::CidrUsage::of(&node, nodes, pods, self.cluster)))
+        Ok(ipam::plan(&node, &ipam::CidrUsage::of(&node, nodes, pods, self.cluster_cidr)))
     }
 }
 
@@ -154,8 +154,8 @@ impl Controller for NodeLifecycleController {
         let pods = if is_unresponsive { self.caches.pods_on(&item.key.name)? } else { Vec::new() };
         // The zone check scans all nodes, and matters only for unhealthy ones.
         let is_healthy = !is_unresponsive && node::readiness(&node) == "True";
-        let drain = if is_healthy { Drain::Now } else { self.drain(&node, now)? };
-        Ok(lifecycle::plan(&lifecycle::Input { node: &node, last_heartbeat, grace, drain, pods: &pods, now }))
+        let drain = if is_healthy { EvictionDecision::Now } else { self.eviction_decision(&node, now)? };
+        Ok(lifecycle::plan(&lifecycle::Input { node: &node, last_heartbeat, grace, eviction: drain, pods: &pods, now }))
     }
 }
 
@@ -168,7 +168,7 @@ impl NodeLifecycleController {
         Ok(lifecycle::grace(self.grace, self.caches.leases.read()?.get(LEASE_NAMESPACE, node).as_deref()))
     }
 
-    fn drain(&self, node: &Node, now: Timestamp) -> Result<Drain, NotSynced> {
+    fn eviction_decision(&self, node: &Node, now: Timestamp) -> Result<EvictionDecision, NotSynced> {
         let nodes = self.caches.nodes.read()?.list();
         let mut peers = Vec::with_capacity(nodes.len());
         for node in &nodes {
@@ -177,7 +177,7 @@ impl NodeLifecycleController {
                 && pod_util::remaining(self.last_heartbeat(name), self.grace(name)?, now).is_some();
             peers.push(Peer { node, is_healthy });
         }
-        Ok(zones::drain(node, &peers, now))
+        Ok(zones::decide_eviction(node, &peers, now))
     }
 
     fn unhealthy_keys(&self) -> Result<Vec<Key>, NotSynced> {
@@ -186,7 +186,7 @@ impl NodeLifecycleController {
     }
 
     /// Records a Lease renewal. Enqueues the node only if it was marked `Unknown`.
-    fn renewed(&self, change: &Change<Lease>) -> Result<Vec<Key>, NotSynced> {
+    fn lease_renewed(&self, change: &Change<Lease>) -> Result<Vec<Key>, NotSynced> {
         if change.key.namespace != LEASE_NAMESPACE || change.new.is_none() {
             return Ok(Vec::new());
         }
@@ -200,14 +200,14 @@ impl NodeLifecycleController {
         Ok(if is_unknown { vec![key] } else { Vec::new() })
     }
 
-    fn changed(&self, change: &Change<Node>) -> Result<Vec<Key>, NotSynced> {
+    fn node_changed(&self, change: &Change<Node>) -> Result<Vec<Key>, NotSynced> {
         let Some(new) = &change.new else {
             lock(&self.last_heartbeats).remove(&change.key.name);
             return self.unhealthy_keys();
         };
         let heartbeat_time = |n: &Node| node::condition(n, "Ready").and_then(|c| c.last_heartbeat_time.clone());
-        let readiness = change.old.as_ref().map(|n| node::readiness(n).to_owned());
-        let readiness_changed = readiness.as_deref() != Some(node::readiness(new));
+        let old_readiness = change.old.as_ref().map(|n| node::readiness(n).to_owned());
+        let readiness_changed = old_readiness.as_deref() != Some(node::readiness(new));
         let reported =
             change.old.as_ref().is_none_or(|old| heartbeat_time(old) != heartbeat_time(new)) || readiness_changed;
         // This controller's own write is not a heartbeat.
@@ -217,10 +217,10 @@ impl NodeLifecycleController {
             // A new node gets a full grace period.
             lock(&self.last_heartbeats).entry(change.key.name.clone()).or_insert_with(runner::now);
         }
-        let tainted = change.old.as_ref().is_none_or(|old| {
+        let taints_differ = change.old.as_ref().is_none_or(|old| {
             node::taints(old) != node::taints(new) || node::condition_taints(old) != node::condition_taints(new)
         });
-        Ok(match (readiness_changed, tainted) {
+        Ok(match (readiness_changed, taints_differ) {
             // Cluster health affects the eviction of every unhealthy node.
             (true, _) => self.unhealthy_keys()?.into_iter().chain([change.key.clone()]).collect(),
             (false, true) => vec![change.key.clone()],
@@ -239,12 +239,13 @@ impl NodeLifecycleController {
     }
 }
 
-fn lifecycle_triggers(health: &Arc<NodeLifecycleController>) -> Triggers {
-    let caches = &health.caches;
-    let (for_leases, for_nodes, for_pods) = (Arc::clone(health), Arc::clone(health), Arc::clone(health));
+fn lifecycle_triggers(lifecycle_controller: &Arc<NodeLifecycleController>) -> Triggers {
+    let caches = &lifecycle_controller.caches;
+    let (for_leases, for_nodes, for_pods) =
+        (Arc::clone(lifecycle_controller), Arc::clone(lifecycle_controller), Arc::clone(lifecycle_controller));
     Triggers::new()
-        .try_on(&caches.leases, "the lease was renewed", move |change| for_leases.renewed(change))
-        .try_on(&caches.nodes, "a node changed", move |change| for_nodes.changed(change))
+        .try_on(&caches.leases, "the lease was renewed", move |change| for_leases.lease_renewed(change))
+        .try_on(&caches.nodes, "a node changed", move |change| for_nodes.node_changed(change))
         .try_on(&caches.pods, "a pod is ready", move |change| for_pods.pod_changed(change))
 }
 
@@ -332,7 +333,7 @@ impl Controller for PodGcController {
         let is_out_of_service = cached.is_some_and(|node| node::is_out_of_service(&node));
         let node_exists = node.is_empty() || self.caches.nodes.read()?.exists(&Key::new("", node));
         let node_gone = (!node_exists).then(|| *lock(&self.missing_since).entry(node.to_owned()).or_insert(now));
-        Ok(pod_gc::plan(&pod_gc::Input { pod: &pod, node_gone, is_out_of_service, now }))
+        Ok(pod_gc::plan(&pod_gc::Input { pod: &pod, node_missing_since: node_gone, is_out_of_service, now }))
     }
 }
 
@@ -354,7 +355,7 @@ impl PodGcController {
 }
 
 /// The single key for all terminated pods.
-fn all_pods() -> Key {
+fn terminated_pods_key() -> Key {
     Key::new("", "pods")
 }
 
@@ -363,11 +364,12 @@ struct TerminatedPodGcController {
 }
 
 impl Controller for TerminatedPodGcController {
+    /// A metric label, so it cannot change. This is the part of Kubernetes' PodGC that deletes excess terminated pods.
     const NAME: &'static str = "ended-pods-controller";
     const WORKERS: usize = 1;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
-        Ok(vec![all_pods()])
+        Ok(vec![terminated_pods_key()])
     }
 
     async fn plan(&self, _: &WorkItem, _: Timestamp) -> Result<Plan, ReconcileError> {

@@ -26,7 +26,7 @@ fn node_prefix(cluster: Cidr) -> u8 {
 }
 
 /// Returns the CIDRs allocated to these nodes.
-pub fn taken<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> BTreeSet<Cidr> {
+pub fn allocated_cidrs<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> BTreeSet<Cidr> {
     let spec = nodes.into_iter().filter_map(|n| n.spec.as_ref());
     let allocated = spec.flat_map(|s| s.pod_cidr.iter().chain(s.pod_cidrs.iter().flatten()));
     allocated.filter_map(|allocated| allocated.parse().ok()).collect()
@@ -71,9 +71,9 @@ impl CidrUsage {
         pods: impl IntoIterator<Item = &'a Pod>,
         cluster: Dual<Cidr>,
     ) -> CidrUsage {
-        let mut taken = taken(nodes.clone());
-        let allocated_nodes = |n: &&Node| n.spec.as_ref().is_some_and(|s| s.pod_cidr.is_some());
-        let allocated_nodes: BTreeSet<&str> = nodes.into_iter().filter(allocated_nodes).map(object::name).collect();
+        let mut taken = allocated_cidrs(nodes.clone());
+        let has_cidr = |n: &&Node| n.spec.as_ref().is_some_and(|s| s.pod_cidr.is_some());
+        let allocated_nodes: BTreeSet<&str> = nodes.into_iter().filter(has_cidr).map(object::name).collect();
         let mut cidrs_in_use = cidrs_in_use(pods, cluster);
         let previous = cidrs_in_use.remove(object::name(node)).unwrap_or_default();
         let orphaned = cidrs_in_use.into_iter().filter(|(name, _)| !allocated_nodes.contains(&name[..]));
@@ -106,11 +106,11 @@ pub fn plan(node: &Node, usage: &CidrUsage) -> Plan {
 
 fn report_exhausted(node: &Node, full: Cidr) -> Plan {
     let message = format!("Node {} has no pod CIDR: {full} is exhausted", object::name(node));
-    let full = EventNote::warning("CIDRNotAvailable", message);
+    let event = EventNote::warning("CIDRNotAvailable", message);
 
     // A no-op patch carries the event and checks that the node still exists.
     let write =
-        Write::merge(ObjectRef::of(node), Subresource::Main, json!({})).with_events(reference(node), Some(full), None);
+        Write::merge(ObjectRef::of(node), Subresource::Main, json!({})).with_events(reference(node), Some(event), None);
     Plan::nothing().then(Step::parallel(vec![write]))
 }
 
@@ -217,7 +217,7 @@ mod tests {
             let Action::Merge { patch, .. } = &plan.steps[0].writes[0].action else { panic!("a patch: {plan:?}") };
             nodes.push(node(&format!("n{i}"), patch["spec"]["podCIDR"].as_str()));
         }
-        assert_eq!(taken(&nodes).len(), 256);
+        assert_eq!(allocated_cidrs(&nodes).len(), 256);
         let extra_node = node("late", None);
         let full = plan(&extra_node, &usage(&extra_node, &nodes));
         assert!(full.steps[0].writes[0].events.is_some());

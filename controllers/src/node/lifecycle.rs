@@ -16,8 +16,8 @@ use serde_json::json;
 use shared::views::pod::Pod;
 
 use super::{
-    CONDITION_TAINTS, CORDONED, NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE, condition, condition_taints,
-    readiness, taints, zones::Drain,
+    CONDITION_TAINTS, NO_EXECUTE, NO_SCHEDULE, NOT_READY_TAINT, UNREACHABLE_TAINT, UNSCHEDULABLE_TAINT, condition,
+    condition_taints, readiness, taints, zones::EvictionDecision,
 };
 use crate::{
     NODE_MONITOR_GRACE,
@@ -50,7 +50,7 @@ pub struct Input<'a> {
     pub last_heartbeat: Timestamp,
     pub grace: Duration,
     /// The zone's eviction decision if the node is down.
-    pub drain: Drain,
+    pub eviction: EvictionDecision,
     /// The node's pods. Only needed once it is unresponsive.
     pub pods: &'a [Arc<Pod>],
     pub now: Timestamp,
@@ -71,10 +71,10 @@ pub fn plan(input: &Input<'_>) -> Plan {
     if condition(node, "Ready").is_some() {
         writes.extend(sync_taints(input, readiness(node)));
     }
-    let delay = match input.drain {
-        Drain::Now => None,
-        Drain::In(delay) => Some(delay),
-        Drain::ZoneUnhealthy | Drain::ClusterDown => Some(RECHECK_INTERVAL),
+    let delay = match input.eviction {
+        EvictionDecision::Now => None,
+        EvictionDecision::In(delay) => Some(delay),
+        EvictionDecision::ZoneUnhealthy | EvictionDecision::ClusterDown => Some(RECHECK_INTERVAL),
     };
     Plan::nothing().then(Step::parallel(writes)).requeue_after(grace_left).requeue_after(delay)
 }
@@ -128,15 +128,17 @@ fn mark_pod_not_ready(pod: &Pod, now: Timestamp) -> Write {
 /// Syncs the taints derived from the node's conditions, and leaves all others alone.
 fn sync_taints(input: &Input<'_>, ready: &str) -> Option<Write> {
     let node = input.node;
-    let cause = match ready {
+    let taint_key = match ready {
         "True" => None,
-        "False" => Some(NOT_READY),
-        _ => Some(UNREACHABLE),
+        "False" => Some(NOT_READY_TAINT),
+        _ => Some(UNREACHABLE_TAINT),
     };
     let existing = taints(node);
-    let is_condition_taint = |key: &str| key == CORDONED || CONDITION_TAINTS.iter().any(|(_, taint)| *taint == key);
-    let is_managed =
-        |t: &Taint| t.key == NOT_READY || t.key == UNREACHABLE || t.effect == NO_SCHEDULE && is_condition_taint(&t.key);
+    let is_condition_taint =
+        |key: &str| key == UNSCHEDULABLE_TAINT || CONDITION_TAINTS.iter().any(|(_, taint)| *taint == key);
+    let is_managed = |t: &Taint| {
+        t.key == NOT_READY_TAINT || t.key == UNREACHABLE_TAINT || t.effect == NO_SCHEDULE && is_condition_taint(&t.key)
+    };
     // Keep an existing taint's `timeAdded`, from which tolerations count.
     let existing_or_new = |key: &str, effect: &str| {
         let new =
@@ -145,8 +147,8 @@ fn sync_taints(input: &Input<'_>, ready: &str) -> Option<Write> {
     };
     let mut desired: Vec<Taint> = existing.iter().filter(|t| !is_managed(t)).cloned().collect();
     for effect in [NO_SCHEDULE, NO_EXECUTE] {
-        let Some(key) = cause else { continue };
-        if effect == NO_SCHEDULE || input.drain == Drain::Now {
+        let Some(key) = taint_key else { continue };
+        if effect == NO_SCHEDULE || input.eviction == EvictionDecision::Now {
             desired.push(existing_or_new(key, effect));
         }
     }
@@ -202,8 +204,8 @@ mod tests {
         assert_eq!(super::grace(GRACE, None), GRACE);
     }
 
-    fn run(node: &Node, last_heartbeat: i64, drain: Drain, pods: &[Arc<Pod>]) -> Plan {
-        plan(&Input { node, last_heartbeat: at(last_heartbeat), grace: GRACE, drain, pods, now: at(1000) })
+    fn run(node: &Node, last_heartbeat: i64, drain: EvictionDecision, pods: &[Arc<Pod>]) -> Plan {
+        plan(&Input { node, last_heartbeat: at(last_heartbeat), grace: GRACE, eviction: drain, pods, now: at(1000) })
     }
 
     fn patches(plan: &Plan) -> Vec<(Subresource, String, Value)> {
@@ -224,7 +226,7 @@ mod tests {
 
     #[test]
     fn requeues_healthy_node_at_end_of_grace() {
-        let plan = run(&node("True", &[]), 990, Drain::Now, &[]);
+        let plan = run(&node("True", &[]), 990, EvictionDecision::Now, &[]);
         assert_eq!(plan, Plan::nothing().requeue_after(Some(Duration::from_secs(30))));
     }
 
@@ -233,28 +235,28 @@ mod tests {
     fn ignores_node_without_status() {
         let mut new = node("True", &[]);
         new.status = None;
-        let plan = run(&new, 990, Drain::Now, &[]);
+        let plan = run(&new, 990, EvictionDecision::Now, &[]);
         assert_eq!(plan, Plan::nothing().requeue_after(Some(Duration::from_secs(30))));
-        let plan = run(&node("True", &[]), 990, Drain::Now, &[]);
+        let plan = run(&node("True", &[]), 990, EvictionDecision::Now, &[]);
         assert_eq!(plan.steps, vec![], "nothing to undo once it reports");
-        let status_patches = patches(&run(&new, 900, Drain::Now, &[]));
+        let status_patches = patches(&run(&new, 900, EvictionDecision::Now, &[]));
         assert_eq!(status_patches[0].2["status"]["conditions"][0]["reason"], "NodeStatusNeverUpdated");
     }
 
     #[test]
     fn marks_unresponsive_node_and_its_pods() {
         let pods = [Arc::new(running("a", "n", Some(1))), Arc::new(running("b", "n", None))];
-        let status_patches = patches(&run(&node("True", &[]), 960, Drain::Now, &pods));
+        let status_patches = patches(&run(&node("True", &[]), 960, EvictionDecision::Now, &pods));
         assert_eq!(status_patches.len(), 1, "{status_patches:?}");
         assert_eq!(status_patches[0].2["status"]["conditions"][0]["reason"], "NodeStatusUnknown");
         assert_eq!(status_patches[0].2["status"]["conditions"][1]["reason"], "NodeStatusNeverUpdated");
-        let plan = run(&node("Unknown", &[]), 960, Drain::Now, &pods);
+        let plan = run(&node("Unknown", &[]), 960, EvictionDecision::Now, &pods);
         let patches = patches(&plan);
         assert_eq!(patches.len(), 2, "{patches:?}");
         assert_eq!((patches[0].1.as_str(), &patches[0].2["status"]["conditions"][0]["status"]), ("a", &json!("False")));
         assert_eq!(
             taint_keys(&patches[1].2),
-            [format!("{UNREACHABLE}:NoSchedule"), format!("{UNREACHABLE}:NoExecute")]
+            [format!("{UNREACHABLE_TAINT}:NoSchedule"), format!("{UNREACHABLE_TAINT}:NoExecute")]
         );
         assert_eq!(plan.after, None);
     }
@@ -263,15 +265,19 @@ mod tests {
     fn taints_follow_readiness() {
         let both = |key| [(key, "NoSchedule"), (key, "NoExecute")];
         let foreign = ("gpu", "NoSchedule");
-        let cases: [(Node, Drain, Option<Vec<&str>>); 8] = [
-            (node("False", &[]), Drain::Now, Some(vec!["not-ready:NoSchedule", "not-ready:NoExecute"])),
-            (node("True", &both(NOT_READY)), Drain::Now, Some(vec![])),
-            (node("True", &[foreign]), Drain::Now, None),
-            (node("True", &[foreign, both(UNREACHABLE)[0]]), Drain::Now, Some(vec!["gpu:NoSchedule"])),
-            (node("False", &both(UNREACHABLE)), Drain::Now, Some(vec!["not-ready:NoSchedule", "not-ready:NoExecute"])),
-            (node("False", &[]), Drain::ClusterDown, Some(vec!["not-ready:NoSchedule"])),
-            (node("False", &both(NOT_READY)), Drain::ClusterDown, Some(vec!["not-ready:NoSchedule"])),
-            (node("False", &[]), Drain::ZoneUnhealthy, Some(vec!["not-ready:NoSchedule"])),
+        let cases: [(Node, EvictionDecision, Option<Vec<&str>>); 8] = [
+            (node("False", &[]), EvictionDecision::Now, Some(vec!["not-ready:NoSchedule", "not-ready:NoExecute"])),
+            (node("True", &both(NOT_READY_TAINT)), EvictionDecision::Now, Some(vec![])),
+            (node("True", &[foreign]), EvictionDecision::Now, None),
+            (node("True", &[foreign, both(UNREACHABLE_TAINT)[0]]), EvictionDecision::Now, Some(vec!["gpu:NoSchedule"])),
+            (
+                node("False", &both(UNREACHABLE_TAINT)),
+                EvictionDecision::Now,
+                Some(vec!["not-ready:NoSchedule", "not-ready:NoExecute"]),
+            ),
+            (node("False", &[]), EvictionDecision::ClusterDown, Some(vec!["not-ready:NoSchedule"])),
+            (node("False", &both(NOT_READY_TAINT)), EvictionDecision::ClusterDown, Some(vec!["not-ready:NoSchedule"])),
+            (node("False", &[]), EvictionDecision::ZoneUnhealthy, Some(vec!["not-ready:NoSchedule"])),
         ];
         for (i, (node, drain, desired)) in cases.into_iter().enumerate() {
             let patches = patches(&run(&node, 990, drain, &[]));
@@ -292,25 +298,25 @@ mod tests {
             });
             node.status.get_or_insert_default().conditions.get_or_insert_default().extend(list);
             node.spec.get_or_insert_default().unschedulable = Some(unschedulable);
-            patches(&run(&node, 990, Drain::Now, &[])).first().map(|patch| taint_keys(&patch.2).join(" "))
+            patches(&run(&node, 990, EvictionDecision::Now, &[])).first().map(|patch| taint_keys(&patch.2).join(" "))
         };
         let (disk, other) = (CONDITION_TAINTS[1].1, ("gpu", "NoSchedule"));
         let taint = |key: &str| format!("{key}:NoSchedule");
         assert_eq!(reconcile(&[("DiskPressure", "True"), ("PIDPressure", "False")], false, &[]), Some(taint(disk)));
         assert_eq!(reconcile(&[("DiskPressure", "True")], false, &[(disk, "NoSchedule")]), None);
         assert_eq!(reconcile(&[], false, &[(disk, "NoSchedule"), other]), Some(taint("gpu")));
-        assert_eq!(reconcile(&[], true, &[]), Some(taint(CORDONED)));
-        assert_eq!(reconcile(&[], false, &[(CORDONED, "NoSchedule")]), Some(String::new()));
+        assert_eq!(reconcile(&[], true, &[]), Some(taint(UNSCHEDULABLE_TAINT)));
+        assert_eq!(reconcile(&[], false, &[(UNSCHEDULABLE_TAINT, "NoSchedule")]), Some(String::new()));
     }
 
     #[test]
     fn requeues_rate_limited_node() {
-        assert_eq!(run(&node("Unknown", &[]), 900, Drain::ZoneUnhealthy, &[]).after, Some(RECHECK_INTERVAL));
+        assert_eq!(run(&node("Unknown", &[]), 900, EvictionDecision::ZoneUnhealthy, &[]).after, Some(RECHECK_INTERVAL));
         let delay = Duration::from_secs(7);
-        let plan = run(&node("Unknown", &[]), 900, Drain::In(delay), &[]);
+        let plan = run(&node("Unknown", &[]), 900, EvictionDecision::In(delay), &[]);
         assert_eq!(
             (taint_keys(&patches(&plan)[0].2), plan.after),
-            (vec![format!("{UNREACHABLE}:NoSchedule")], Some(delay))
+            (vec![format!("{UNREACHABLE_TAINT}:NoSchedule")], Some(delay))
         );
     }
 }

@@ -14,7 +14,7 @@ use crate::framework::{
 };
 
 /// Long enough for a node that is only re-registering to return.
-const QUARANTINE: Duration = Duration::from_secs(40);
+const QUARANTINE_TIME: Duration = Duration::from_secs(40);
 
 /// The maximum number of terminated pods that are kept.
 pub const TERMINATED_POD_THRESHOLD: usize = 12_500;
@@ -22,7 +22,7 @@ pub const TERMINATED_POD_THRESHOLD: usize = 12_500;
 pub struct Input<'a> {
     pub pod: &'a Pod,
     /// Since when the pod's node has been missing.
-    pub node_gone: Option<Timestamp>,
+    pub node_missing_since: Option<Timestamp>,
     /// Whether the node is marked out of service.
     pub is_out_of_service: bool,
     pub now: Timestamp,
@@ -35,11 +35,11 @@ pub fn plan(input: &Input<'_>) -> Plan {
         let deletion = object::is_deleting(pod).then(|| delete(pod));
         return Plan::nothing().then(Step::parallel(deletion.into_iter().collect()));
     }
-    let message = match input.node_gone {
+    let message = match input.node_missing_since {
         None if input.is_out_of_service && object::is_deleting(pod) => "PodGC: node is out of service",
         None => return Plan::nothing(),
         Some(missing_since) => {
-            if let Some(delay) = remaining(missing_since, QUARANTINE, input.now) {
+            if let Some(delay) = remaining(missing_since, QUARANTINE_TIME, input.now) {
                 return Plan::nothing().requeue_after(Some(delay));
             }
             "PodGC: node no longer exists"
@@ -57,8 +57,8 @@ pub fn delete_excess_terminated(pods: &[Arc<Pod>], max: usize) -> Plan {
     if surplus == 0 {
         return Plan::nothing();
     }
-    let age = |pod: &Pod| pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
-    terminated.sort_by(|a, b| (age(a), object::name(*a)).cmp(&(age(b), object::name(*b))));
+    let created_at = |pod: &Pod| pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    terminated.sort_by(|a, b| (created_at(a), object::name(*a)).cmp(&(created_at(b), object::name(*b))));
     Plan::nothing().then(Step::parallel(terminated.into_iter().take(surplus).map(delete).collect()))
 }
 
@@ -99,13 +99,17 @@ mod tests {
             ("finished, node long gone", finished, Some(900), (1, None)),
         ];
         for (case, pod, missing_since, expected) in cases {
-            let plan =
-                plan(&Input { pod: &pod, node_gone: missing_since.map(at), is_out_of_service: false, now: at(1000) });
+            let plan = plan(&Input {
+                pod: &pod,
+                node_missing_since: missing_since.map(at),
+                is_out_of_service: false,
+                now: at(1000),
+            });
             assert_eq!((plan.steps.len(), plan.after), expected, "{case}");
         }
         let mut pod = running("a", "n", None);
         for steps in [0, 2] {
-            let plan = plan(&Input { pod: &pod, node_gone: None, is_out_of_service: true, now: at(1000) });
+            let plan = plan(&Input { pod: &pod, node_missing_since: None, is_out_of_service: true, now: at(1000) });
             assert_eq!(plan.steps.len(), steps, "only a terminating pod is deleted");
             pod.metadata.deletion_timestamp = Some(time(1));
         }

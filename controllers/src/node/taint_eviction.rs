@@ -20,20 +20,20 @@ pub struct Evictor {
     /// The `DisruptionTarget` condition's reason.
     reason: &'static str,
     message: &'static str,
-    event: &'static str,
+    event_reason: &'static str,
 }
 
 /// For node taints.
 const NODE_EVICTOR: Evictor = Evictor {
     reason: "DeletionByTaintManager",
     message: "Taint manager: deleting due to NoExecute taint",
-    event: "TaintManagerEviction",
+    event_reason: "TaintManagerEviction",
 };
 /// For device taints.
 pub const DEVICE_EVICTOR: Evictor = Evictor {
     reason: "DeletionByDeviceTaintManager",
     message: "Device Taint manager: deleting due to NoExecute taint",
-    event: "DeviceTaintManagerEviction",
+    event_reason: "DeviceTaintManagerEviction",
 };
 
 pub struct Input<'a> {
@@ -97,14 +97,14 @@ pub fn plan(input: &Input<'_>) -> Plan {
     match tolerated_until(input.taints, tolerations, scheduled_at) {
         Tolerated::Forever => Plan::nothing(),
         Tolerated::Never => evict(pod, &NODE_EVICTOR, input.now),
-        Tolerated::Until(end) => match remaining(input.now, duration(end, input.now), input.now) {
+        Tolerated::Until(end) => match remaining(input.now, time_until(end, input.now), input.now) {
             Some(delay) => Plan::nothing().requeue_after(Some(delay)),
             None => evict(pod, &NODE_EVICTOR, input.now),
         },
     }
 }
 
-fn duration(end: Timestamp, now: Timestamp) -> Duration {
+fn time_until(end: Timestamp, now: Timestamp) -> Duration {
     Duration::try_from(end.duration_since(now)).unwrap_or(Duration::ZERO)
 }
 
@@ -139,7 +139,7 @@ pub fn evict(pod: &Pod, evictor: &Evictor, now: Timestamp) -> Plan {
         "status": { "conditions": conditions },
     });
     let name = format!("{}/{}", object::namespace(pod), object::name(pod));
-    let event = EventNote::normal(evictor.event, format!("Marking for deletion Pod {name}"));
+    let event = EventNote::normal(evictor.event_reason, format!("Marking for deletion Pod {name}"));
     let delete = Write::delete(ObjectRef::of(pod), DeleteOptions::uid(object::uid(pod))).with_events(
         reference(pod),
         Some(event),
@@ -156,7 +156,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        node::{NOT_READY, UNREACHABLE},
+        node::{NOT_READY_TAINT, UNREACHABLE_TAINT},
         testing::{at, running, time},
     };
 
@@ -176,22 +176,22 @@ mod tests {
 
     #[test]
     fn evicts_when_toleration_expires() {
-        let default_tolerations = [exists(NOT_READY, Some(300)), exists(UNREACHABLE, Some(300))];
-        let unreachable = (UNREACHABLE, 900);
+        let default_tolerations = [exists(NOT_READY_TAINT, Some(300)), exists(UNREACHABLE_TAINT, Some(300))];
+        let unreachable = (UNREACHABLE_TAINT, 900);
         let wait = |s| (0, Some(Duration::from_secs(s)));
         let cases = [
             ("not tolerated", &[unreachable][..], vec![], (2, None)),
             ("no taint", &[], vec![], (0, None)),
             ("tolerated for a while", &[unreachable], default_tolerations.to_vec(), wait(200)),
-            ("tolerated long enough", &[(UNREACHABLE, 700)], default_tolerations.to_vec(), (2, None)),
-            ("tolerated for ever", &[unreachable], vec![exists(UNREACHABLE, None)], (0, None)),
-            ("another is tolerated", &[unreachable], vec![exists(NOT_READY, None)], (2, None)),
-            ("the shortest counts", &[unreachable, (NOT_READY, 800)], default_tolerations.to_vec(), wait(100)),
-            ("negative tolerationSeconds", &[unreachable], vec![exists(UNREACHABLE, Some(-1))], (2, None)),
+            ("tolerated long enough", &[(UNREACHABLE_TAINT, 700)], default_tolerations.to_vec(), (2, None)),
+            ("tolerated for ever", &[unreachable], vec![exists(UNREACHABLE_TAINT, None)], (0, None)),
+            ("another is tolerated", &[unreachable], vec![exists(NOT_READY_TAINT, None)], (2, None)),
+            ("the shortest counts", &[unreachable, (NOT_READY_TAINT, 800)], default_tolerations.to_vec(), wait(100)),
+            ("negative tolerationSeconds", &[unreachable], vec![exists(UNREACHABLE_TAINT, Some(-1))], (2, None)),
             (
                 "the first matching toleration wins",
                 &[unreachable],
-                vec![exists(UNREACHABLE, None), exists(UNREACHABLE, Some(5))],
+                vec![exists(UNREACHABLE_TAINT, None), exists(UNREACHABLE_TAINT, Some(5))],
                 (0, None),
             ),
         ];
@@ -209,7 +209,11 @@ mod tests {
         let mut late_pod = running("a", "n", Some(1));
         late_pod.spec.as_mut().expect("a spec").tolerations = Some(default_tolerations.to_vec().into());
         late_pod.metadata.creation_timestamp = Some(time(950));
-        assert_eq!(reconcile(&late_pod, &[(UNREACHABLE, 1)]), wait(250), "tolerations count from the pod's creation");
+        assert_eq!(
+            reconcile(&late_pod, &[(UNREACHABLE_TAINT, 1)]),
+            wait(250),
+            "tolerations count from the pod's creation"
+        );
         late_pod.status.get_or_insert_default().conditions = Some(
             [PodCondition {
                 type_: "PodScheduled".to_owned(),
@@ -220,7 +224,7 @@ mod tests {
             .into(),
         );
         assert_eq!(
-            reconcile(&late_pod, &[(UNREACHABLE, 1)]),
+            reconcile(&late_pod, &[(UNREACHABLE_TAINT, 1)]),
             wait(290),
             "the scheduling time overrides the creation time"
         );
@@ -244,7 +248,7 @@ mod tests {
 
     #[test]
     fn ignores_terminating_and_finished_pods() {
-        let taint = taint(UNREACHABLE);
+        let taint = taint(UNREACHABLE_TAINT);
         let mut terminating = running("a", "n", Some(1));
         terminating.metadata.deletion_timestamp = Some(time(1));
         let mut done = running("a", "n", None);

@@ -9,7 +9,7 @@ use client::object::{label, name};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 
-use super::{condition, drain_taint};
+use super::{condition, eviction_taint};
 use crate::framework::pod_util::remaining;
 
 /// The interval between evicting two nodes of a zone.
@@ -22,11 +22,11 @@ const MAX_SMALL_ZONE_NODES: usize = 50;
 const UNHEALTHY_ZONE_PERCENT: usize = 55;
 const MAX_DOWN_IN_HEALTHY_ZONE: usize = 2;
 /// Excludes a node from its zone's health.
-const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
+const EXCLUDE_DISRUPTION_LABEL: &str = "node.kubernetes.io/exclude-disruption";
 
 /// The eviction decision for a node that is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Drain {
+pub enum EvictionDecision {
     /// Evict its pods according to their tolerations.
     Now,
     /// Rate-limited for at least this long.
@@ -44,29 +44,29 @@ pub struct Peer<'a> {
 }
 
 /// Decides whether to evict the pods of `node`. `peers` includes `node`.
-pub fn drain(node: &Node, peers: &[Peer<'_>], now: Timestamp) -> Drain {
-    let is_counted = |peer: &&Peer<'_>| label(peer.node, EXCLUDED).is_none();
+pub fn decide_eviction(node: &Node, peers: &[Peer<'_>], now: Timestamp) -> EvictionDecision {
+    let is_counted = |peer: &&Peer<'_>| label(peer.node, EXCLUDE_DISRUPTION_LABEL).is_none();
     if peers.iter().any(|peer| is_counted(&peer)) && !peers.iter().filter(is_counted).any(|peer| peer.is_healthy) {
-        return Drain::ClusterDown;
+        return EvictionDecision::ClusterDown;
     }
-    if drain_taint(node).is_some() {
-        return Drain::Now;
+    if eviction_taint(node).is_some() {
+        return EvictionDecision::Now;
     }
     let node_zone = zone(node);
     let in_zone: Vec<&Peer<'_>> = peers.iter().filter(|peer| zone(peer.node) == node_zone).collect();
     let counted = || in_zone.iter().copied().filter(is_counted);
     let Some(interval) = eviction_interval(counted().count(), counted().filter(|peer| !peer.is_healthy).count()) else {
-        return Drain::ZoneUnhealthy;
+        return EvictionDecision::ZoneUnhealthy;
     };
-    let latest = in_zone.iter().filter_map(|peer| Some(drain_taint(peer.node)?.time_added.as_ref()?.0)).max();
+    let latest = in_zone.iter().filter_map(|peer| Some(eviction_taint(peer.node)?.time_added.as_ref()?.0)).max();
     let first_delay = latest.and_then(|latest| remaining(latest, interval, now)).unwrap_or_default().min(interval);
     // Order by name, so that concurrent reconciles agree on the next node.
     let is_waiting = |peer: &Peer<'_>| {
-        !peer.is_healthy && condition(peer.node, "Ready").is_some() && drain_taint(peer.node).is_none()
+        !peer.is_healthy && condition(peer.node, "Ready").is_some() && eviction_taint(peer.node).is_none()
     };
     let ahead = in_zone.iter().filter(|peer| is_waiting(peer) && name(peer.node) < name(node)).count();
     let wait = first_delay + interval * ahead as u32;
-    if wait.is_zero() { Drain::Now } else { Drain::In(wait) }
+    if wait.is_zero() { EvictionDecision::Now } else { EvictionDecision::In(wait) }
 }
 
 /// Returns the eviction interval. A zone that is entirely down while others work has really failed.
@@ -88,13 +88,13 @@ mod tests {
 
     use super::*;
     use crate::{
-        node::UNREACHABLE,
+        node::UNREACHABLE_TAINT,
         testing::{at, time},
     };
 
     /// Spaces separate zones, and each character is a node: `u` up, `d` down, `x` down and excluded, a digit tainted
     /// that many seconds ago. `D` is the node under test, or `T` if it is already tainted.
-    fn decide(cluster: &str) -> Drain {
+    fn decide(cluster: &str) -> EvictionDecision {
         let letters = cluster
             .split(' ')
             .enumerate()
@@ -102,10 +102,11 @@ mod tests {
         let node = |(index, (zone, letter)): (usize, (usize, char))| {
             let mut labels = json!({"topology.kubernetes.io/zone": zone.to_string()});
             if letter == 'x' {
-                labels[EXCLUDED] = "".into();
+                labels[EXCLUDE_DISRUPTION_LABEL] = "".into();
             }
             let since = letter.to_digit(10).or((letter == 'T').then_some(0));
-            let taint = |since| json!({"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": time(100 - since)});
+            let taint =
+                |since| json!({"key": UNREACHABLE_TAINT, "effect": "NoExecute", "timeAdded": time(100 - since)});
             let node = json!({
                 "metadata": {"name": format!("n{index:03}"), "labels": labels},
                 "spec": {"taints": Vec::from_iter(since.map(i64::from).map(taint))},
@@ -115,29 +116,33 @@ mod tests {
         };
         let nodes: Vec<_> = letters.enumerate().map(node).collect();
         let peers: Vec<_> = nodes.iter().map(|(letter, node)| Peer { node, is_healthy: *letter == 'u' }).collect();
-        drain(&nodes.iter().find(|(letter, _)| letter.is_uppercase()).expect("a node under test").1, &peers, at(100))
+        decide_eviction(
+            &nodes.iter().find(|(letter, _)| letter.is_uppercase()).expect("a node under test").1,
+            &peers,
+            at(100),
+        )
     }
 
     #[test]
-    fn nodes_are_drained_one_by_one_unless_too_many_are_down() {
-        let seconds = |seconds| Drain::In(Duration::from_secs(seconds));
+    fn nodes_are_evicted_one_by_one_unless_too_many_are_down() {
+        let seconds = |seconds| EvictionDecision::In(Duration::from_secs(seconds));
         let large = format!("{}3D{}", "u".repeat(20), "d".repeat(29));
         for (cluster, expected) in [
-            ("uD", Drain::Now),
-            ("uDd", Drain::Now),
+            ("uD", EvictionDecision::Now),
+            ("uDd", EvictionDecision::Now),
             ("udD", seconds(10)),
             ("u3D", seconds(7)),
             ("uuuu3dD", seconds(17)),
-            ("u3 uD", Drain::Now),
-            ("u3T", Drain::Now),
-            ("uuDdd", Drain::ZoneUnhealthy),
-            ("uuTdd", Drain::Now),
-            ("uuDdd uuuuuuuu", Drain::ZoneUnhealthy),
-            ("uuDxx", Drain::Now),
-            ("Dddd u", Drain::Now),
+            ("u3 uD", EvictionDecision::Now),
+            ("u3T", EvictionDecision::Now),
+            ("uuDdd", EvictionDecision::ZoneUnhealthy),
+            ("uuTdd", EvictionDecision::Now),
+            ("uuDdd uuuuuuuu", EvictionDecision::ZoneUnhealthy),
+            ("uuDxx", EvictionDecision::Now),
+            ("Dddd u", EvictionDecision::Now),
             (&large, seconds(97)),
-            ("D", Drain::ClusterDown),
-            ("Td dd", Drain::ClusterDown),
+            ("D", EvictionDecision::ClusterDown),
+            ("Td dd", EvictionDecision::ClusterDown),
         ] {
             assert_eq!(decide(cluster), expected, "{cluster}");
         }

@@ -58,7 +58,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
 
 /// Claims that have no volume yet.
 fn pending_claims(caches: &Caches, predicate: impl Fn(&PersistentVolumeClaim) -> bool) -> Result<Vec<Key>, NotSynced> {
-    Ok(caches.claims_with("")?.iter().filter(|claim| predicate(claim)).map(|claim| Key::of(&**claim)).collect())
+    Ok(caches.claims_for_volume("")?.iter().filter(|claim| predicate(claim)).map(|claim| Key::of(&**claim)).collect())
 }
 
 fn keys_for_claim(caches: &Caches, change: &Change<PersistentVolumeClaim>) -> Result<Vec<Key>, NotSynced> {
@@ -75,8 +75,8 @@ fn keys_for_claim(caches: &Caches, change: &Change<PersistentVolumeClaim>) -> Re
 fn keys_for_volume(caches: &Caches, change: &Change<PersistentVolume>) -> Result<Vec<Key>, NotSynced> {
     let claim_key = change.new.iter().chain(&change.old).find_map(|volume| claim_ref(volume));
     // A claim may name a volume before it exists, and any pending claim may bind a free one.
-    let waiting = if claim_key.is_none() { caches.claims_with("")? } else { Vec::new() };
-    let others = caches.claims_with(&change.key.name)?.into_iter().chain(waiting).map(|claim| Key::of(&*claim));
+    let waiting = if claim_key.is_none() { caches.claims_for_volume("")? } else { Vec::new() };
+    let others = caches.claims_for_volume(&change.key.name)?.into_iter().chain(waiting).map(|claim| Key::of(&*claim));
     Ok([change.key.clone()].into_iter().chain(claim_key).chain(others).collect())
 }
 
@@ -177,7 +177,7 @@ impl Controller for PersistentVolumeController {
         if item.key.namespace.is_empty() {
             let Some(volume) = caches.volumes.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
             let claim = match claim_ref(&volume) {
-                Some(key) => self.claim(&volume, &key).await?,
+                Some(key) => self.fetch_claim(&volume, &key).await?,
                 None => None,
             };
             return Ok(plan_volume(&VolumeInput { volume: &volume, claim: claim.as_deref(), nodes: &nodes, now }));
@@ -194,7 +194,7 @@ impl Controller for PersistentVolumeController {
             class: caches.storage_classes.read()?.get("", class(&claim)).as_deref(),
             default_class: default_class_name(&classes),
             nodes: &nodes,
-            pods: &caches.pods_with(&item.key)?,
+            pods: &caches.pods_using_claim(&item.key)?,
             now,
         }))
     }
@@ -203,7 +203,7 @@ impl Controller for PersistentVolumeController {
 impl PersistentVolumeController {
     /// Returns a volume's claim. Only the API server can confirm that it is gone, which may delete the volume's data.
     /// The cache may still hold an earlier claim with the same name.
-    async fn claim(
+    async fn fetch_claim(
         &self,
         volume: &PersistentVolume,
         key: &Key,

@@ -39,14 +39,14 @@ struct ReplicaSetController<S> {
 
 /// Cache access that differs between the two kinds.
 trait CachedSet: ReplicatedSet {
-    const CONTROLLER: &'static str;
+    const CONTROLLER_NAME: &'static str;
     fn cache(caches: &Caches) -> &CheckedCache<Self>;
     /// Returns the pods of all sets that share this set's owner.
     fn related_pods(caches: &Caches, set: &Self) -> Result<Vec<Arc<Pod>>, NotSynced>;
 }
 
 impl CachedSet for ReplicaSet {
-    const CONTROLLER: &'static str = "replicaset-controller";
+    const CONTROLLER_NAME: &'static str = "replicaset-controller";
 
     fn cache(caches: &Caches) -> &CheckedCache<Self> {
         &caches.replica_sets
@@ -63,7 +63,7 @@ impl CachedSet for ReplicaSet {
 }
 
 impl CachedSet for ReplicationController {
-    const CONTROLLER: &'static str = "replication-controller";
+    const CONTROLLER_NAME: &'static str = "replication-controller";
 
     fn cache(caches: &Caches) -> &CheckedCache<Self> {
         &caches.replication_controllers
@@ -75,7 +75,7 @@ impl CachedSet for ReplicationController {
 }
 
 impl<S: CachedSet> Controller for ReplicaSetController<S> {
-    const NAME: &'static str = S::CONTROLLER;
+    const NAME: &'static str = S::CONTROLLER_NAME;
     const WORKERS: usize = 8;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
@@ -86,8 +86,8 @@ impl<S: CachedSet> Controller for ReplicaSetController<S> {
         let Some(set) = S::cache(&self.caches).read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let selector = set.selector();
         let pods = owned_or_matching(self.caches.pods.read()?, &item.key.namespace, object::uid(&*set), &selector);
-        let surplus = pods.len() > usize::try_from(set.replicas()).unwrap_or(0);
-        let pods_per_node = if surplus {
+        let has_surplus = pods.len() > usize::try_from(set.replicas()).unwrap_or(0);
+        let pods_per_node = if has_surplus {
             deletion_order::count_per_node(&S::related_pods(&self.caches, &set)?)
         } else {
             PodsPerNode::new()

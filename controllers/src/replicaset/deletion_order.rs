@@ -37,9 +37,9 @@ pub fn to_delete(pods: &[Arc<Pod>], count: usize, pods_per_node: &PodsPerNode, n
     // Each deletion lowers its node's count. Otherwise all survivors might be on one node.
     let mut deleted_per_node: BTreeMap<String, usize> = BTreeMap::new();
     for (rank, pod) in &mut ranked {
-        let deleted_per_node = deleted_per_node.entry(pod_util::node(pod).to_owned()).or_default();
-        rank.colocated.0 = rank.colocated.0.saturating_sub(*deleted_per_node);
-        *deleted_per_node += 1;
+        let deleted_on_node = deleted_per_node.entry(pod_util::node(pod).to_owned()).or_default();
+        rank.colocated.0 = rank.colocated.0.saturating_sub(*deleted_on_node);
+        *deleted_on_node += 1;
     }
     ranked.sort_by(compare);
     ranked.into_iter().take(count).map(|(_, p)| Arc::clone(p)).collect()
@@ -74,7 +74,7 @@ fn rank(pod: &Pod, pods_per_node: &PodsPerNode, now: Timestamp) -> Rank {
         cost,
         colocated: Reverse(pods_per_node.get(node).copied().unwrap_or(0)),
         ready_age: pod_util::ready_since(pod).map_or(0, |t| log2_age(t, now)),
-        restarts: Reverse(pod_util::restarts(pod)),
+        restarts: Reverse(pod_util::max_restart_count(pod)),
         age: pod.metadata.creation_timestamp.as_ref().map_or(0, |t| log2_age(t.0, now)),
     }
 }

@@ -204,7 +204,7 @@ fn replication_controllers_share_the_plan() {
 
 #[test]
 fn one_plan_is_bounded() {
-    assert_eq!(run(&set(2000), &[], None).steps[0].writes.len(), BURST);
+    assert_eq!(run(&set(2000), &[], None).steps[0].writes.len(), BURST_REPLICAS);
 }
 
 #[test]

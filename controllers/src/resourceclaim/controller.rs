@@ -54,6 +54,7 @@ fn uses_templates(pod: &Pod) -> bool {
 struct ClaimTemplateController(Caches);
 
 impl Controller for ClaimTemplateController {
+    /// A metric label, so it cannot change. This controller creates claims from templates, keyed by pod.
     const NAME: &'static str = "resource_claim";
     const WORKERS: usize = 4;
 
@@ -75,6 +76,8 @@ struct ResourceClaimController {
 }
 
 impl Controller for ResourceClaimController {
+    /// A metric label, so it cannot change. "Users" are the pods in a claim's `reservedFor`: this controller reserves
+    /// and deallocates claims, keyed by claim.
     const NAME: &'static str = "resource_claim_users";
     const WORKERS: usize = 4;
 

@@ -42,8 +42,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>) -> mpsc::Sender<Enqueue> {
         .try_on(&caches.pods, "a pod was resized", move |change| {
             let resources_of = |pod: &Option<Arc<Pod>>| {
                 let status = pod.as_ref()?.status.as_ref()?;
-                Some((status.allocated_resources, status.resources))
-                    .filter(|resources_of| *resources_of != (None, None))
+                Some((status.allocated_resources, status.resources)).filter(|resources| *resources != (None, None))
             };
             let is_resized =
                 resources_of(&change.old).is_some_and(|old| resources_of(&change.new).is_some_and(|new| new != old));
@@ -71,7 +70,7 @@ impl Controller for ResourceQuotaController {
         let Some(quota) = self.caches.quotas.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let catalog = self.client.catalog().borrow().clone();
         let mut objects = Vec::new();
-        for (group, plural) in resourcequota::kinds(&quota) {
+        for (group, plural) in resourcequota::counted_resources(&quota) {
             // A resource that is not served has no objects.
             let Some(kind) = served(&catalog, group, plural) else { continue };
             objects.push((kind.clone(), self.list(kind, &item.key.namespace).await?));

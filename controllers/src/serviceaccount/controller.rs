@@ -43,8 +43,8 @@ impl Controller for ServiceAccountController {
 
     async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
         let Some(namespace) = self.caches.namespaces.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        let account = self.caches.accounts.read()?.get(&item.key.name, serviceaccount::ACCOUNT);
-        let root_ca = self.caches.root_cas.read()?.get(&item.key.name, serviceaccount::ROOT_CA);
+        let account = self.caches.accounts.read()?.get(&item.key.name, serviceaccount::DEFAULT_ACCOUNT_NAME);
+        let root_ca = self.caches.root_cas.read()?.get(&item.key.name, serviceaccount::ROOT_CA_CONFIG_MAP);
         Ok(serviceaccount::plan(&serviceaccount::Input {
             namespace: &namespace,
             account: account.as_deref(),

@@ -45,7 +45,7 @@ impl Controller for TokenController {
         let token_secrets = ListParams::fields(format!("type={LEGACY_TOKEN_TYPE}"));
         let mut secrets: BTreeMap<Key, Vec<Secret>> = BTreeMap::new();
         for secret in self.client.list::<Secret>(namespace, &token_secrets).await?.items {
-            let account = token_secret::account(&secret);
+            let account = token_secret::account_name(&secret);
             if name.is_empty() || name == account {
                 secrets.entry(Key::new(object::namespace(&secret), account)).or_default().push(secret);
             }

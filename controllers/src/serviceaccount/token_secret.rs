@@ -1,21 +1,21 @@
 //! Long-lived ServiceAccount token Secrets: populated once their account exists, and deleted with it. Pure.
 
-use api::kinds::core::secret::{ACCOUNT, ACCOUNT_UID};
+use api::kinds::core::secret::{SERVICE_ACCOUNT_NAME_ANNOTATION, SERVICE_ACCOUNT_UID_ANNOTATION};
 use client::{DeleteOptions, object};
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use serde_json::json;
 
 use crate::framework::plan::{ObjectRef, Step, Subresource, Write};
 
-/// The account whose token a secret is for.
-pub fn account(secret: &Secret) -> &str {
-    object::annotation(secret, ACCOUNT).unwrap_or_default()
+/// Returns the name of the ServiceAccount whose token the Secret holds.
+pub fn account_name(secret: &Secret) -> &str {
+    object::annotation(secret, SERVICE_ACCOUNT_NAME_ANNOTATION).unwrap_or_default()
 }
 
 /// Reconciles the Secrets of one account, which may not exist.
 pub fn step(account: Option<&ServiceAccount>, secrets: &[Secret]) -> Step {
     let writes = secrets.iter().filter_map(|secret| {
-        match (object::annotation(secret, ACCOUNT_UID), account.map(object::uid)) {
+        match (object::annotation(secret, SERVICE_ACCOUNT_UID_ANNOTATION), account.map(object::uid)) {
             // The token's account was deleted. A new account with the same name does not inherit it.
             (Some(annotated_uid), uid) if uid != Some(annotated_uid) => {
                 Some(Write::delete(ObjectRef::of(secret), DeleteOptions::uid(object::uid(secret))))
@@ -23,7 +23,7 @@ pub fn step(account: Option<&ServiceAccount>, secrets: &[Secret]) -> Step {
             // The API server adds the token on write.
             (None, Some(uid)) => {
                 let version = &secret.metadata.resource_version;
-                let patch = json!({"metadata": {"resourceVersion": version, "annotations": {ACCOUNT_UID: uid}}});
+                let patch = json!({"metadata": {"resourceVersion": version, "annotations": {SERVICE_ACCOUNT_UID_ANNOTATION: uid}}});
                 Some(Write::merge(ObjectRef::of(secret), Subresource::Main, patch))
             }
             _ => None,
@@ -52,7 +52,7 @@ mod tests {
             (None, Some("1"), "write"),
         ] {
             let mut metadata = testing::meta("s");
-            let uids = annotated_uid.map(|uid: &str| (ACCOUNT_UID.to_owned(), uid.to_owned()));
+            let uids = annotated_uid.map(|uid: &str| (SERVICE_ACCOUNT_UID_ANNOTATION.to_owned(), uid.to_owned()));
             metadata.annotations = Some(uids.into_iter().collect());
             let secret = Secret { metadata, ..Secret::default() };
             let step = step(uid.map(account).as_ref(), &[secret]);

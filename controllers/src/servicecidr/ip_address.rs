@@ -15,7 +15,7 @@ use k8s_openapi::{
 use crate::framework::plan::{ObjectRef, Plan, Step, Write};
 
 const MANAGED_BY: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
-const FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
+const IP_FAMILY_LABEL: &str = "ipaddress.kubernetes.io/ip-family";
 
 /// The names of a service's IPAddresses.
 pub fn names(service: &Service) -> Vec<String> {
@@ -39,7 +39,7 @@ pub fn plan(name: &str, holder: Option<&Service>, existing: Option<&IPAddress>) 
 
 fn address(name: &str, service: &Service) -> IPAddress {
     let family = if name.contains(':') { "IPv6" } else { "IPv4" };
-    let labels = [MANAGED_BY, (FAMILY, family)].map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let labels = [MANAGED_BY, (IP_FAMILY_LABEL, family)].map(|(key, value)| (key.to_owned(), value.to_owned()));
     let parent_ref = ParentReference {
         group: None,
         resource: "services".to_owned(),

@@ -110,14 +110,15 @@ impl SimApiServer {
 
     pub fn create(&mut self, plural: &str, mut object: Value) -> Result<Value, SimError> {
         self.name_counter += 1;
-        let (meta, new) = (&object["metadata"], format!("u{}", self.name_counter));
+        let (meta, new_uid) = (&object["metadata"], format!("u{}", self.name_counter));
         let generated = || format!("{}{}", meta["generateName"].as_str().unwrap_or_default(), self.name_counter);
         let name = meta["name"].as_str().map_or_else(generated, str::to_owned);
         let id = (plural.to_owned(), Key::new(meta["namespace"].as_str().unwrap_or_default(), name.as_str()));
         if self.objects.contains_key(&id) {
             return Err(SimError::Conflict);
         }
-        let generated_fields = json!({"name": name, "uid": new, "generation": 1, "creationTimestamp": time(self.now)});
+        let generated_fields =
+            json!({"name": name, "uid": new_uid, "generation": 1, "creationTimestamp": time(self.now)});
         merge(&mut object["metadata"], &generated_fields);
         match plural {
             "pods" => {
@@ -125,12 +126,12 @@ impl SimApiServer {
                 self.charge_quota(&object)?;
             }
             "jobs" => {
-                let generated_fields = json!({"batch.kubernetes.io/controller-uid": new});
-                object["spec"]["selector"] = json!({"matchLabels": generated_fields});
-                let name_counter = json!({"batch.kubernetes.io/job-name": name});
+                let uid_label = json!({"batch.kubernetes.io/controller-uid": new_uid});
+                object["spec"]["selector"] = json!({"matchLabels": uid_label});
+                let name_label = json!({"batch.kubernetes.io/job-name": name});
                 let labels = &mut object["spec"]["template"]["metadata"]["labels"];
-                merge(labels, &generated_fields);
-                merge(labels, &name_counter);
+                merge(labels, &uid_label);
+                merge(labels, &name_label);
             }
             "persistentvolumeclaims" => object["metadata"]["finalizers"] = json!(["kubernetes.io/pvc-protection"]),
             "persistentvolumes" => object["metadata"]["finalizers"] = json!([PROTECTION_FINALIZER]),

@@ -33,7 +33,7 @@ pub const NODE_CAPACITY: usize = 8;
 
 #[derive(Default)]
 pub struct Checker {
-    seen: usize,
+    events_seen: usize,
     /// The highest pod count allowed since the last quiescent state, by owner UID.
     max_pods: BTreeMap<String, i64>,
     /// The total replicas of each Deployment's ReplicaSets.
@@ -43,8 +43,9 @@ pub struct Checker {
     /// How many of these must exist, absent failures and scaling.
     min_ready: i64,
     replicas: Option<i64>,
-    /// Ready pods lost since the last quiescent state other than by scale-down, and below, other than by eviction.
+    /// Ready pods lost since the last quiescent state, other than by scale-down.
     lost_outside_scale_down: i64,
+    /// Ready pods lost since the last quiescent state, other than by eviction.
     lost_outside_eviction: i64,
     /// Pods that succeeded before being deleted, by Job UID.
     succeeded: BTreeMap<String, BTreeSet<String>>,
@@ -74,7 +75,7 @@ fn ensure(is_met: bool, message: impl FnOnce() -> String) -> CheckResult {
 impl Checker {
     /// Checks the events since the last call.
     pub fn observe(&mut self, server: &SimApiServer, origin: Origin) -> CheckResult {
-        let from = std::mem::replace(&mut self.seen, server.log.len());
+        let from = std::mem::replace(&mut self.events_seen, server.log.len());
         for event in &server.log[from..] {
             match event.id.0.as_str() {
                 "deployments" => self.check_deployment(event),

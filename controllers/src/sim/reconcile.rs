@@ -28,7 +28,7 @@ use super::{
 use crate::{
     cronjob, daemonset, deployment, disruption,
     framework::{plan::Plan, pod_util},
-    garbagecollector::{self, Dependent, Owner, WaitGraph, graph::DeletionState},
+    garbagecollector::{self, Dependent, OwnerState, WaitGraph, graph::DeletionState},
     job,
     node::pod_gc,
     persistentvolume,
@@ -43,9 +43,9 @@ pub enum ControllerKind {
     CronJobs,
     DaemonSets,
     Deployments,
-    Garbage,
+    GarbageCollector,
     Jobs,
-    Orphans,
+    PodGc,
     Quotas,
     ReplicaSets,
     StatefulSets,
@@ -65,19 +65,19 @@ pub fn tasks(server: &SimApiServer) -> Vec<Task> {
             "daemonsets" => ControllerKind::DaemonSets,
             "deployments" => ControllerKind::Deployments,
             "jobs" => ControllerKind::Jobs,
-            "pods" => ControllerKind::Orphans,
+            "pods" => ControllerKind::PodGc,
             "resourcequotas" => ControllerKind::Quotas,
             "replicasets" => ControllerKind::ReplicaSets,
             "statefulsets" => ControllerKind::StatefulSets,
             "persistentvolumeclaims" | "persistentvolumes" => ControllerKind::Volumes,
-            _ => ControllerKind::Garbage,
+            _ => ControllerKind::GarbageCollector,
         };
         tasks.push((controller, id.clone()));
         let metadata = &object["metadata"];
-        if controller != ControllerKind::Garbage
+        if controller != ControllerKind::GarbageCollector
             && !(metadata["ownerReferences"].is_null() && metadata["finalizers"].is_null())
         {
-            tasks.push((ControllerKind::Garbage, id.clone()));
+            tasks.push((ControllerKind::GarbageCollector, id.clone()));
         }
         // The pods of a deleted Job are released under its key.
         let owners = metadata["ownerReferences"].as_array().into_iter().flatten();
@@ -109,13 +109,13 @@ pub fn reconcile(server: &SimApiServer, caches: &SimCaches, (controller, id): &T
         ControllerKind::Deployments => {
             caches.get::<Deployment>(key).map(|it| reconcile_deployment(caches, &it, failure, now))
         }
-        ControllerKind::Garbage => Some(collect_garbage(server, id)),
+        ControllerKind::GarbageCollector => Some(collect_garbage(server, id)),
         ControllerKind::Jobs => Some(reconcile_job(caches, key, failure, now)),
-        ControllerKind::Orphans => caches.get::<Pod>(key).map(|pod| {
+        ControllerKind::PodGc => caches.get::<Pod>(key).map(|pod| {
             let node = pod_util::node(&pod);
             let exists = node.is_empty() || server.objects.contains_key(&self::id("nodes", node));
             let node_gone = (!exists).then(|| at(0));
-            pod_gc::plan(&pod_gc::Input { pod: &pod, node_gone, is_out_of_service: false, now })
+            pod_gc::plan(&pod_gc::Input { pod: &pod, node_missing_since: node_gone, is_out_of_service: false, now })
         }),
         ControllerKind::Quotas => caches.get::<ResourceQuota>(key).map(|quota| {
             let pods = server.all("pods").map(|(_, pod)| Value::clone(pod)).collect();
@@ -224,9 +224,9 @@ fn collect_garbage(server: &SimApiServer, id: &Id) -> Plan {
     let metadata = metadata_of(object);
     let state = |owner: &str| server.by_uid(owner).map(|owner| DeletionState::of(&metadata_of(owner)));
     let owners = metadata.owner_references.iter().map(|owner| match state(&owner.uid) {
-        None => Owner::Gone,
-        Some(DeletionState::Foreground) => Owner::Waiting,
-        Some(_) => Owner::Alive,
+        None => OwnerState::Gone,
+        Some(DeletionState::Foreground) => OwnerState::Waiting,
+        Some(_) => OwnerState::Alive,
     });
     let is_owned = |(_, object): &(&Id, &Arc<Value>)| {
         let owners = object["metadata"]["ownerReferences"].as_array();

@@ -20,7 +20,7 @@ use scheduler::{
 };
 use serde_json::{Value, json};
 use shared::{
-    storage::{SELECTED_NODE, VOLUME_NODE_LABEL, is_bound, volume_name},
+    storage::{SELECTED_NODE_ANNOTATION, VOLUME_NODE_LABEL, is_bound, volume_name},
     views::pod::Pod,
 };
 
@@ -49,7 +49,7 @@ const MAX_WAITS: usize = 20;
 /// Trace lines shown for a failure.
 const TRACE_LINES: usize = 40;
 /// One in this many writes is lost.
-const LOSS_RATE: usize = 25;
+const WRITES_PER_LOST_WRITE: usize = 25;
 
 /// A plan being executed.
 struct Execution {
@@ -75,8 +75,8 @@ pub struct Simulation {
     running: BTreeMap<String, (String, String)>,
     /// The names of this run's manifests.
     manifests: Vec<&'static str>,
-    nodes: usize,
-    versions: usize,
+    nodes_created: usize,
+    edit_count: usize,
     is_converging: bool,
     /// The earliest requeue delay.
     next_requeue: Option<Duration>,
@@ -130,8 +130,8 @@ impl Simulation {
             cursor: Cursor::default(),
             running: BTreeMap::new(),
             manifests,
-            nodes: 0,
-            versions: 0,
+            nodes_created: 0,
+            edit_count: 0,
             is_converging: false,
             next_requeue: None,
             trace: Vec::new(),
@@ -168,8 +168,8 @@ impl Simulation {
     }
 
     fn add_node(&mut self) {
-        self.nodes += 1;
-        let (plural, object) = manifests::node(&format!("n{}", self.nodes));
+        self.nodes_created += 1;
+        let (plural, object) = manifests::node(&format!("n{}", self.nodes_created));
         self.server.create(plural, object).expect("a new name");
     }
 
@@ -254,20 +254,20 @@ impl Simulation {
             }
             return origin;
         };
-        let is_slow = step.batching == Batching::SlowStart;
-        let write = step.writes.remove(if is_slow { 0 } else { self.rng.usize(..step.writes.len()) });
+        let is_slow_start = step.batching == Batching::SlowStart;
+        let write = step.writes.remove(if is_slow_start { 0 } else { self.rng.usize(..step.writes.len()) });
         let is_last = step.writes.is_empty();
         if is_last {
             executing.steps.pop_front();
         }
-        let is_lost = !self.is_converging && self.rng.usize(..LOSS_RATE) == 0;
+        let is_lost = !self.is_converging && self.rng.usize(..WRITES_PER_LOST_WRITE) == 0;
         let result = if is_lost { Err(SimError::Failed("write lost".to_owned())) } else { self.server.write(&write) };
         let line = format!("{:?} for {}: {}, {:?}", task.0, task.1.1, describe(&write.action), result.as_ref().err());
         match result {
             Ok(written) => executing.written.extend(written),
             Err(error) => {
                 // The other writes of this step are already in flight.
-                executing.steps.truncate(usize::from(!is_last && !is_slow));
+                executing.steps.truncate(usize::from(!is_last && !is_slow_start));
                 executing.has_failed = true;
                 if let SimError::Failed(message) = error {
                     self.failures.insert(task.clone(), message);
@@ -286,7 +286,7 @@ impl Simulation {
             self.bind(&binding)?;
             return Ok(Origin::Scheduler);
         }
-        let waiting = self.waiting();
+        let waiting = self.unscheduled_pods();
         if let Some(pod) = self.rng.choice(waiting) {
             self.decide(PodInfo::new(&pod));
         }
@@ -294,7 +294,7 @@ impl Simulation {
     }
 
     /// Returns the unscheduled pods in the caches that are not assumed.
-    fn waiting(&mut self) -> Vec<Arc<Pod>> {
+    fn unscheduled_pods(&mut self) -> Vec<Arc<Pod>> {
         let caches = &self.caches;
         self.assumed.retain(|key, assumed| {
             let pod = caches.get::<Pod>(key);
@@ -309,22 +309,25 @@ impl Simulation {
 
     fn decide(&mut self, mut pod: PodInfo) {
         let (mut claims, mut unbound_claims) = (Vec::new(), Vec::new());
-        for name in &pod.claims {
+        for name in &pod.volume_claims {
             let Some(claim) = self.caches.get::<PersistentVolumeClaim>(&Key::new(NAMESPACE, name)) else { return };
             let volume = volume_name(&claim).filter(|_| is_bound(&claim));
             if let Some(volume) = volume.and_then(|name| self.caches.get::<PersistentVolume>(&Key::new("", name))) {
                 claims.push(ClaimBinding::Bound(volume));
                 continue;
             }
-            let selected = object::annotation(&*claim, SELECTED_NODE);
+            let selected = object::annotation(&*claim, SELECTED_NODE_ANNOTATION);
             if selected.is_some_and(|node| self.caches.get::<Node>(&Key::new("", node)).is_some()) {
                 return;
             }
             unbound_claims.push(id("persistentvolumeclaims", name));
         }
-        if !pod.claims.is_empty() {
-            pod.volumes =
-                Some(Arc::new(PodVolumes { claims, exclusive_claims: Vec::new(), drivers: CsiConstraints::default() }));
+        if !pod.volume_claims.is_empty() {
+            pod.volumes = Some(Arc::new(PodVolumes {
+                claims,
+                exclusive_claims: Vec::new(),
+                csi_constraints: CsiConstraints::default(),
+            }));
         }
         let mut snapshot = Snapshot::default();
         for node in self.caches.all::<Node>() {
@@ -336,7 +339,7 @@ impl Simulation {
         self.assumed.values().for_each(|assumed| snapshot.set_pod(assumed.clone()));
         let Decision::Node(node) = decide(&snapshot, &pod, &mut self.cursor) else { return };
         for claim in &unbound_claims {
-            let patch = json!({"metadata": {"annotations": {SELECTED_NODE: node}}});
+            let patch = json!({"metadata": {"annotations": {SELECTED_NODE_ANNOTATION: node}}});
             // It may be gone.
             let _ = self.server.update(claim, Subresource::Main, |claim| merge(claim, &patch));
         }
@@ -473,8 +476,8 @@ impl Simulation {
             }
             _ => {
                 self.create_manifest(name);
-                self.versions += 1;
-                let Some(patch) = manifests::edit(name, self.versions, &mut self.rng) else { return Ok(()) };
+                self.edit_count += 1;
+                let Some(patch) = manifests::edit(name, self.edit_count, &mut self.rng) else { return Ok(()) };
                 self.log(format!("{name} is changed: {patch}"));
                 let _ =
                     self.server.update(&id(manifest(name).0, name), Subresource::Main, |object| merge(object, &patch));
@@ -502,7 +505,7 @@ impl Simulation {
                 self.checker.observe(&self.server, Origin::Scheduler)?;
             }
             self.caches.catch_up(&self.server.log);
-            for pod in self.waiting() {
+            for pod in self.unscheduled_pods() {
                 self.decide(PodInfo::new(&pod));
             }
             for pod in self.server.all("pods").map(|(id, _)| id.clone()).collect::<Vec<Id>>() {

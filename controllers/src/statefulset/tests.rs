@@ -37,7 +37,7 @@ fn pods(cluster: &TestCluster) -> String {
 
 fn make_ready(cluster: &mut TestCluster, names: &[&str]) {
     for name in names {
-        cluster.pod(name, "Running", true);
+        cluster.set_pod_status(name, "Running", true);
         cluster.settle(reconcile);
     }
 }
@@ -57,11 +57,11 @@ fn creates_and_deletes_in_order() {
     assert_eq!(pods(&cluster), "0a 1a");
     assert!(cluster.all::<WholePod>().iter().all(|pod| pod.metadata.generate_name.as_deref() == Some("w-")));
     // Predecessors must be available before a pod is deleted.
-    cluster.pod("w-0", "Running", false);
+    cluster.set_pod_status("w-0", "Running", false);
     cluster.change::<StatefulSet>("w", &json!({"spec": {"replicas": 0}}));
     cluster.settle(reconcile);
     assert_eq!(pods(&cluster), "0a 1a");
-    cluster.pod("w-0", "Running", true);
+    cluster.set_pod_status("w-0", "Running", true);
     cluster.settle(reconcile);
     assert_eq!(pods(&cluster), "");
     let status = cluster.one::<StatefulSet>().status.clone().expect("a status");
@@ -113,14 +113,14 @@ fn partition_and_on_delete_keep_old_revision() {
     make_ready(&mut cluster, &["w-1"]);
     assert_eq!(pods(&cluster), "0a 1b");
     // Also when it is re-created.
-    cluster.pod("w-0", "Failed", false);
+    cluster.set_pod_status("w-0", "Failed", false);
     cluster.settle(reconcile);
     assert_eq!(pods(&cluster), "0a 1b");
     cluster
         .change::<StatefulSet>("w", &json!({"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": null}}}));
     make_ready(&mut cluster, &["w-0"]);
     assert_eq!(pods(&cluster), "0a 1b");
-    cluster.pod("w-0", "Failed", false);
+    cluster.set_pod_status("w-0", "Failed", false);
     cluster.settle(reconcile);
     make_ready(&mut cluster, &["w-0"]);
     let status = cluster.one::<StatefulSet>().status.clone().expect("a status");
@@ -133,7 +133,7 @@ fn replaces_unavailable_pods_first() {
     let mut cluster = cluster_with_set(3, json!({"podManagementPolicy": "Parallel", "updateStrategy": rolling}));
     cluster.settle(reconcile);
     make_ready(&mut cluster, &["w-0", "w-1", "w-2"]);
-    cluster.pod("w-0", "Running", false);
+    cluster.set_pod_status("w-0", "Running", false);
     set_image(&mut cluster, "b");
     assert_eq!(pods(&cluster), "0b 1a 2a");
     make_ready(&mut cluster, &["w-0"]);

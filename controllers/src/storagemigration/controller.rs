@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Concurrent rewrites: enough for the store to batch some into one fsync, few enough not to delay other clients.
-const MAX_PARALLEL: usize = 16;
+const MAX_PARALLEL_REWRITES: usize = 16;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
@@ -97,7 +97,7 @@ impl StorageMigrationController {
         let mut old = objects.items.into_iter().filter(is_old).collect::<Vec<_>>().into_iter();
         let mut writes = JoinSet::new();
         loop {
-            while writes.len() < MAX_PARALLEL
+            while writes.len() < MAX_PARALLEL_REWRITES
                 && let Some(Metadata { namespace, name, resource_version, .. }) = old.next()
             {
                 let path = ObjectRef::named(Resource::of_kind(kind), &namespace, &name).path();

@@ -22,8 +22,10 @@ use crate::testing::merge;
 /// The timeout for test conditions.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-const DELETED_AT: &str = "2026-01-01T00:00:00Z";
+/// Every creation and deletion timestamp.
+const FIXED_TIMESTAMP: &str = "2026-01-01T00:00:00Z";
 
+/// An object's resource plural, namespace and name.
 type Id = (String, String, String);
 
 #[derive(Clone, Default)]
@@ -36,6 +38,7 @@ pub struct FakeServer {
 pub struct State {
     revision: u64,
     objects: BTreeMap<Id, Value>,
+    /// Every write: its revision, resource plural, watch event type and object.
     pub log: Vec<(u64, String, &'static str, Value)>,
     /// How many more writes fail with a conflict.
     pub conflicts: u32,
@@ -178,8 +181,8 @@ impl RequestPath {
     }
 }
 
-const MISSING: Reply = Err((StatusCode::NOT_FOUND, "NotFound"));
-const CONFLICT: Reply = Err((StatusCode::CONFLICT, "Conflict"));
+const NOT_FOUND_REPLY: Reply = Err((StatusCode::NOT_FOUND, "NotFound"));
+const CONFLICT_REPLY: Reply = Err((StatusCode::CONFLICT, "Conflict"));
 
 impl State {
     pub fn all(&self, plural: &str) -> Vec<&Value> {
@@ -190,7 +193,7 @@ impl State {
         match (method.as_str(), target.name.is_empty()) {
             ("GET", true) if target.kind.plural == self.undecodable_resource => Ok(json!("?")),
             ("GET", true) => Ok(self.list(target, name_filter)),
-            ("GET", false) => self.objects.get(&target.id()).cloned().map_or(MISSING, Ok),
+            ("GET", false) => self.objects.get(&target.id()).cloned().map_or(NOT_FOUND_REPLY, Ok),
             ("POST", true) => self.create(target, body),
             ("POST", false) => self.update(target, json!({ "spec": { "nodeName": body["target"]["name"] } })),
             ("PUT", _) | ("PATCH", _) => self.update(target, body),
@@ -228,7 +231,7 @@ impl State {
             return Err((StatusCode::CONFLICT, "AlreadyExists"));
         }
         let generated_fields = json!({
-            "name": name, "uid": format!("uid-{}", self.name_counter), "generation": 1, "creationTimestamp": DELETED_AT
+            "name": name, "uid": format!("uid-{}", self.name_counter), "generation": 1, "creationTimestamp": FIXED_TIMESTAMP
         });
         merge(&mut object["metadata"], &generated_fields);
         if target.kind.plural == "namespaces" {
@@ -238,14 +241,14 @@ impl State {
     }
 
     fn update(&mut self, target: &RequestPath, mut body: Value) -> Reply {
-        let Some(old) = self.objects.get(&target.id()).cloned() else { return MISSING };
+        let Some(old) = self.objects.get(&target.id()).cloned() else { return NOT_FOUND_REPLY };
         let differs = |field: &str| {
             let sent = &body["metadata"][field];
             !sent.is_null() && *sent != old["metadata"][field]
         };
         if self.conflicts > 0 || differs("resourceVersion") || differs("uid") {
             self.conflicts = self.conflicts.saturating_sub(1);
-            return CONFLICT;
+            return CONFLICT_REPLY;
         }
         let mut new = old.clone();
         // A status write keeps the spec, and vice versa.
@@ -267,13 +270,13 @@ impl State {
     }
 
     pub fn delete(&mut self, id: &Id, options: &Value) -> Reply {
-        let Some(mut object) = self.objects.get(id).cloned() else { return MISSING };
+        let Some(mut object) = self.objects.get(id).cloned() else { return NOT_FOUND_REPLY };
         let differs = |field: &str, metadata_field: &str| {
             let sent = &options["preconditions"][field];
             !sent.is_null() && *sent != object["metadata"][metadata_field]
         };
         if differs("uid", "uid") || differs("resourceVersion", "resourceVersion") {
-            return CONFLICT;
+            return CONFLICT_REPLY;
         }
         let finalizer = match options["propagationPolicy"].as_str() {
             Some("Foreground") => Some("foregroundDeletion"),
@@ -289,7 +292,7 @@ impl State {
         if object["metadata"]["deletionTimestamp"].is_string() {
             return Ok(object);
         }
-        object["metadata"]["deletionTimestamp"] = json!(DELETED_AT);
+        object["metadata"]["deletionTimestamp"] = json!(FIXED_TIMESTAMP);
         self.store(id.clone(), object, "MODIFIED")
     }
 

@@ -11,7 +11,7 @@ use fastrand::Rng;
 use serde_json::{Map, Value, json};
 
 /// How deep generated values nest below the field they are for.
-const DEPTH: u32 = 4;
+const MAX_DEPTH: u32 = 4;
 
 pub struct Generator(Rng);
 
@@ -57,7 +57,7 @@ impl Generator {
     pub fn status(&mut self, kind: &Kind) -> Value {
         let message = &*kind.schema;
         let field = message.field("status").expect("a status");
-        self.value(&field.ty, DEPTH)
+        self.value(&field.ty, MAX_DEPTH)
     }
 
     /// Descends to a random field and sets it.
@@ -75,9 +75,9 @@ impl Generator {
                     let index = self.below(items.len());
                     self.mutate(inner, &mut items[index]);
                 }
-                _ => *slot = self.value(&field.ty, DEPTH),
+                _ => *slot = self.value(&field.ty, MAX_DEPTH),
             },
-            ty => *slot = self.value(ty, DEPTH),
+            ty => *slot = self.value(ty, MAX_DEPTH),
         }
     }
 
@@ -178,7 +178,7 @@ fn nested(levels: usize) -> Value {
 }
 
 /// A certificate signing request for the name `eve`.
-const REQUEST: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlHTk1FRUNBUUF3RGpFTU1Bb0dBMVVFQXd3RFpYWmxNQ293QlFZREsyVndBeUVBdHJITEtHaWdyR2ZmZk4vYQpwL2lwNFNoZHFBYUpoNTZPd0JRcXhZbUM3U1NnQURBRkJnTXJaWEFEUVFDUGNvbEU0b1ZyUVFQMWlndDl3dmJsCm1Dd1J2QURZT051TDEwTUQyQkJDQmgzT0o3Y05VdzdLYW0xbDFvTy9WQXlOcGpLdnQvdGtOOHNNcDZtbWtQNE0KLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVTVC0tLS0tCg==";
+const CSR_BASE64: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlHTk1FRUNBUUF3RGpFTU1Bb0dBMVVFQXd3RFpYWmxNQ293QlFZREsyVndBeUVBdHJITEtHaWdyR2ZmZk4vYQpwL2lwNFNoZHFBYUpoNTZPd0JRcXhZbUM3U1NnQURBRkJnTXJaWEFEUVFDUGNvbEU0b1ZyUVFQMWlndDl3dmJsCm1Dd1J2QURZT051TDEwTUQyQkJDQmgzT0o3Y05VdzdLYW0xbDFvTy9WQXlOcGpLdnQvdGtOOHNNcDZtbWtQNE0KLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVTVC0tLS0tCg==";
 
 /// Returns a valid name for the kind.
 pub fn name(kind: &Kind, number: u32) -> String {
@@ -227,7 +227,7 @@ pub fn valid_object(kind: &Kind, name: &str) -> Value {
         "Deployment" | "ReplicaSet" => json!({"spec": set}),
         "PodTemplate" => json!({"template": template}),
         "CertificateSigningRequest" => {
-            json!({"spec": {"request": REQUEST, "signerName": "example.com/people", "usages": ["client auth"]}})
+            json!({"spec": {"request": CSR_BASE64, "signerName": "example.com/people", "usages": ["client auth"]}})
         }
         "Lease" => json!({"spec": {"holderIdentity": "h", "leaseDurationSeconds": 40}}),
         "EndpointSlice" => {

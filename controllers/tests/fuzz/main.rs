@@ -74,7 +74,7 @@ async fn harness_with(stored: &[(&'static str, String)]) -> Harness {
         service_cidr: "10.96.0.0/16".into(),
         cluster_dns: "10.96.0.10".parse().expect("an address"),
         encrypt: vec!["secrets".into()],
-        access: apiserver::Access::default(),
+        access: apiserver::AccessControlFiles::default(),
         node_monitor_grace: controllers::NODE_MONITOR_GRACE,
         cluster_name: "minik8s".to_owned(),
     };
@@ -103,8 +103,8 @@ async fn put(store: &Store, key: &str, value: &str) -> u64 {
 
 impl Harness {
     async fn send(&self, method: Method, uri: &str, body: &Value) -> (StatusCode, Value) {
-        let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
-        let request = Request::builder().method(method).uri(uri).header("content-type", kind);
+        let content_type = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        let request = Request::builder().method(method).uri(uri).header("content-type", content_type);
         let request = request.body(Full::new(Bytes::from(body.to_string()))).expect("a request");
         let service = self.server.service(apiserver::Identity::master("fuzz"));
         let (parts, body) = service.oneshot(request).await.expect("a response").into_parts();
@@ -324,6 +324,7 @@ async fn concurrent_nodes_get_distinct_cidrs() {
 /// Secret wait until Secrets can be listed.
 #[tokio::test(flavor = "multi_thread")]
 async fn unlistable_kind_blocks_only_related_deletions() {
+    // A stored value with the prefix of an encrypted one, which no key decrypts.
     let harness = harness_with(&[("/registry/secrets/default/odd", "m8s:aesgcm:2:x".to_owned())]).await;
     let (maps, secrets) = ("/api/v1/namespaces/default/configmaps", "/api/v1/namespaces/default/secrets");
     let owned = |name: &str, owner: &str, uid: &Value| {

@@ -171,9 +171,9 @@ const FAMILIES: [(Family, &str); 2] = [(Family::V4, "10.244.0.0/16"), (Family::V
 /// Returns a node's local configuration for each IP family.
 fn proxy_configs(node: &str) -> [compile::ProxyConfig; 2] {
     FAMILIES.map(|(_, pods)| compile::ProxyConfig {
-        services: pods.parse().expect("a range"),
+        service_cidr: pods.parse().expect("a range"),
         node_name: node.into(),
-        pods: pods.parse().expect("a range"),
+        cluster_cidr: pods.parse().expect("a range"),
         cluster_dns: [10, 96, 0, 10].into(),
     })
 }
@@ -200,7 +200,7 @@ fn run_node_planning(pod: &Pod) {
             mounts: Vec::new(),
             devices: Default::default(),
             log_path,
-            node_memory: 1 << 30,
+            node_memory_bytes: 1 << 30,
             paths: node::paths::Paths::new(Path::new("/data")),
         };
         let _ = (spec::container(pod, container, inputs), spec::stop_signal(container, None));

@@ -18,9 +18,9 @@ pub const PODS: [(&str, &str, Option<u16>, Option<u16>); 6] = [
 ];
 pub const PORTS: [u16; 2] = [80, 81];
 const NAMESPACES: [&str; 3] = ["x", "y", "z"];
-const KEYS: [&str; 2] = ["app", "tier"];
-const VALUES: [&str; 2] = ["one", "two"];
-const TYPES: [&[&str]; 3] = [&["Ingress"], &["Egress"], &["Ingress", "Egress"]];
+const LABEL_KEYS: [&str; 2] = ["app", "tier"];
+const LABEL_VALUES: [&str; 2] = ["one", "two"];
+const POLICY_TYPES: [&[&str]; 3] = [&["Ingress"], &["Egress"], &["Ingress", "Egress"]];
 /// The maximum number of policies per scenario.
 const MAX_POLICIES: u64 = 5;
 /// Rules per direction in the large policy that every second scenario has.
@@ -64,22 +64,22 @@ impl PolicyScenario {
     /// `ips` has the addresses of the peers, in order.
     pub fn new(seed: u64, ips: &[[IpAddr; 2]]) -> PolicyScenario {
         let mut generator = Generator(Rng::with_seed(seed));
-        let mut endpoints = Vec::new();
+        let mut all_peers = Vec::new();
         for ((namespace, name, web, names), ips) in PODS.into_iter().zip(ips) {
             let (web, names) = (web.map(|port| ("web", "TCP", port)), names.map(|port| ("names", "UDP", port)));
             let (labels, ports) = (generator.labels(), web.into_iter().chain(names).collect());
-            endpoints.push(PolicyPeer { namespace: Some(namespace), name, labels, ports, ips: *ips });
+            all_peers.push(PolicyPeer { namespace: Some(namespace), name, labels, ports, ips: *ips });
         }
         let (labels, ports) = (Labels::new(), Vec::new());
-        endpoints.push(PolicyPeer { namespace: None, name: "outside", labels, ports, ips: ips[PODS.len()] });
+        all_peers.push(PolicyPeer { namespace: None, name: "outside", labels, ports, ips: ips[PODS.len()] });
         let namespaces = NAMESPACES.map(|namespace| (namespace, generator.labels())).into();
         let policies =
-            (0..=generator.0.u64(..MAX_POLICIES)).map(|number| generator.policy(&format!("p{number}"), &endpoints));
+            (0..=generator.0.u64(..MAX_POLICIES)).map(|number| generator.policy(&format!("p{number}"), &all_peers));
         let mut policies: Vec<Value> = policies.collect();
         if seed.is_multiple_of(2) {
-            policies.push(generator.large_policy(&endpoints));
+            policies.push(generator.large_policy(&all_peers));
         }
-        PolicyScenario { seed, peers: endpoints, namespaces, policies }
+        PolicyScenario { seed, peers: all_peers, namespaces, policies }
     }
 
     /// Returns the connections between all pairs of peers, for each family, protocol and port.
@@ -112,9 +112,9 @@ impl PolicyScenario {
     /// Formats the instructions to reproduce this scenario.
     pub fn reproduction(&self) -> String {
         let policies: Vec<String> = self.policies.iter().map(Value::to_string).collect();
-        let endpoints: Vec<String> = self.peers.iter().map(|peer| format!("{peer:?}")).collect();
-        let (seed, policies, endpoints) = (self.seed, policies.join("\n"), endpoints.join("\n"));
-        format!("POLICY_SEED={seed} POLICY_ROUNDS=1 reproduces this\n{policies}\n{endpoints}\n{:?}\n", self.namespaces)
+        let all_peers: Vec<String> = self.peers.iter().map(|peer| format!("{peer:?}")).collect();
+        let (seed, policies, all_peers) = (self.seed, policies.join("\n"), all_peers.join("\n"));
+        format!("POLICY_SEED={seed} POLICY_ROUNDS=1 reproduces this\n{policies}\n{all_peers}\n{:?}\n", self.namespaces)
     }
 }
 
@@ -130,25 +130,25 @@ impl Generator {
     }
 
     fn labels(&mut self) -> Labels {
-        self.up_to_two(|generator| (generator.pick(&KEYS).to_owned(), generator.pick(&VALUES).to_owned()))
+        self.up_to_two(|generator| (generator.pick(&LABEL_KEYS).to_owned(), generator.pick(&LABEL_VALUES).to_owned()))
             .into_iter()
             .collect()
     }
 
-    fn policy(&mut self, name: &str, endpoints: &[PolicyPeer]) -> Value {
+    fn policy(&mut self, name: &str, all_peers: &[PolicyPeer]) -> Value {
         json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
             "metadata": {"name": name, "namespace": self.pick(&NAMESPACES), "uid": name}, "spec": {
-            "podSelector": self.selector(), "policyTypes": self.pick(&TYPES),
-            "ingress": self.up_to_two(|generator| generator.rule("from", endpoints)),
-            "egress": self.up_to_two(|generator| generator.rule("to", endpoints))}})
+            "podSelector": self.selector(), "policyTypes": self.pick(&POLICY_TYPES),
+            "ingress": self.up_to_two(|generator| generator.rule("from", all_peers)),
+            "egress": self.up_to_two(|generator| generator.rule("to", all_peers))}})
     }
 
     /// Generates a policy with many narrow rules, to model a pod that many policies select.
-    fn large_policy(&mut self, endpoints: &[PolicyPeer]) -> Value {
-        let mut policy = self.policy("crowd", endpoints);
+    fn large_policy(&mut self, all_peers: &[PolicyPeer]) -> Value {
+        let mut policy = self.policy("crowd", all_peers);
         for (rules, key) in [("ingress", "from"), ("egress", "to")] {
             let rule = |_| {
-                let peer = self.peer(endpoints);
+                let peer = self.peer(all_peers);
                 json!({key: [peer], "ports": [self.port(peer["ipBlock"].is_null())]})
             };
             policy["spec"][rules] = (0..LARGE_POLICY_RULES).map(rule).collect();
@@ -158,7 +158,7 @@ impl Generator {
     }
 
     fn selector(&mut self) -> Value {
-        let (key, value) = (self.pick(&KEYS), self.pick(&VALUES));
+        let (key, value) = (self.pick(&LABEL_KEYS), self.pick(&LABEL_VALUES));
         let expression = |operator: &str, values: &[&str]| {
             let requirement = json!({"key": key, "operator": operator, "values": values});
             json!({"matchExpressions": [requirement]})
@@ -173,28 +173,28 @@ impl Generator {
         }
     }
 
-    fn rule(&mut self, key: &str, endpoints: &[PolicyPeer]) -> Value {
-        let peers = self.up_to_two(|generator| generator.peer(endpoints));
+    fn rule(&mut self, key: &str, all_peers: &[PolicyPeer]) -> Value {
+        let peers = self.up_to_two(|generator| generator.peer(all_peers));
         // Only pods have named ports, so an egress rule with an ipBlock cannot use one.
         let allows_named_ports = key == "from" || peers.iter().all(|peer| peer["ipBlock"].is_null());
         let ports = self.up_to_two(|generator| generator.port(allows_named_ports));
         json!({key: peers, "ports": ports})
     }
 
-    fn peer(&mut self, endpoints: &[PolicyPeer]) -> Value {
+    fn peer(&mut self, all_peers: &[PolicyPeer]) -> Value {
         match self.0.usize(..5) {
             0 => json!({"podSelector": self.selector()}),
             1 => json!({"namespaceSelector": self.selector()}),
             2 => json!({"podSelector": self.selector(), "namespaceSelector": self.selector()}),
-            _ => self.block(endpoints),
+            _ => self.ip_block(all_peers),
         }
     }
 
     /// Generates an ipBlock around one of the peers, possibly with exceptions.
-    fn block(&mut self, endpoints: &[PolicyPeer]) -> Value {
+    fn ip_block(&mut self, all_peers: &[PolicyPeer]) -> Value {
         let (family, lengths) = self.pick(&[(0, [0, 16, 24, 31, 32]), (1, [0, 56, 64, 127, 128])]);
         let range = |generator: &mut Generator| {
-            (endpoints[generator.0.usize(..endpoints.len())].ips[family], generator.pick(&lengths))
+            (all_peers[generator.0.usize(..all_peers.len())].ips[family], generator.pick(&lengths))
         };
         let (ip, length) = range(self);
         let cidr = enclosing_cidr(ip, length);

@@ -37,7 +37,7 @@ fn is_empty_or_any(list: &Value, predicate: impl FnMut(&Value) -> bool) -> bool 
 
 fn applies_to(policy: &Value, kind: &str, endpoint: &PolicyPeer) -> bool {
     policy["metadata"]["namespace"].as_str() == endpoint.namespace
-        && items(&policy["spec"]["policyTypes"]).any(|spec| spec == kind)
+        && items(&policy["spec"]["policyTypes"]).any(|policy_type| policy_type == kind)
         && selects(&policy["spec"]["podSelector"], &endpoint.labels)
 }
 

@@ -16,8 +16,8 @@ use std::{
 };
 
 use super::history::{
-    Change, History, Item, Items, Kind, Micros, Name, Operation, Outcome, Request, Revision, Uid, Value, WatchEvent,
-    WatchLog,
+    Change, ChangeKind, History, Item, Items, Micros, Name, Operation, Outcome, Request, Revision, Uid, Value,
+    WatchEvent, WatchLog,
 };
 
 /// One violation can cause many more, and the first few are enough.
@@ -47,11 +47,11 @@ impl Violations {
     }
 }
 
-type Order = BTreeMap<Revision, Change>;
+type ChangesByRevision = BTreeMap<Revision, Change>;
 
 /// Merges the events of all watchers, which must be ordered and must agree.
-fn order(logs: &[WatchLog], violations: &mut Violations) -> Order {
-    let mut order = Order::new();
+fn order(logs: &[WatchLog], violations: &mut Violations) -> ChangesByRevision {
+    let mut order = ChangesByRevision::new();
     for log in logs {
         let mut last = log.from;
         for (time, event) in &log.events {
@@ -59,7 +59,7 @@ fn order(logs: &[WatchLog], violations: &mut Violations) -> Order {
             if event.revision() < last || is_duplicate {
                 violations.add(format!(
                     "watcher {} received {event:?} at {time}, but was already at revision {last}",
-                    log.server
+                    log.watcher
                 ));
             }
             last = last.max(event.revision());
@@ -68,7 +68,7 @@ fn order(logs: &[WatchLog], violations: &mut Violations) -> Order {
             if recorded != change {
                 violations.add(format!(
                     "watcher {} received {change:?} at {time}, but another watcher received {recorded:?}",
-                    log.server
+                    log.watcher
                 ));
             }
         }
@@ -77,7 +77,7 @@ fn order(logs: &[WatchLog], violations: &mut Violations) -> Order {
 }
 
 /// Checks that no watcher missed an event that another one received.
-fn check_complete(order: &Order, logs: &[WatchLog], violations: &mut Violations) {
+fn check_complete(order: &ChangesByRevision, logs: &[WatchLog], violations: &mut Violations) {
     for log in logs {
         let mut expected = order.range(log.from + 1..).map(|(revision, _)| *revision).peekable();
         for (time, event) in &log.events {
@@ -87,7 +87,7 @@ fn check_complete(order: &Order, logs: &[WatchLog], violations: &mut Violations)
             };
             while let Some(missed) = expected.next_if(missed) {
                 let missed_change = &order[&missed];
-                violations.add(format!("watcher {} missed {missed_change:?} before {event:?} at {time}", log.server));
+                violations.add(format!("watcher {} missed {missed_change:?} before {event:?} at {time}", log.watcher));
             }
             expected.next_if_eq(&event_revision);
         }
@@ -98,22 +98,24 @@ fn check_complete(order: &Order, logs: &[WatchLog], violations: &mut Violations)
 struct Versions(BTreeMap<Name, Vec<(Revision, Option<Item>)>>);
 
 impl Versions {
-    fn of(order: &Order, violations: &mut Violations) -> Versions {
+    fn of(order: &ChangesByRevision, violations: &mut Violations) -> Versions {
         let mut versions: BTreeMap<Name, Vec<(Revision, Option<Item>)>> = BTreeMap::new();
         let mut created_uids = BTreeSet::new();
         for (&revision, change) in order {
             let object_versions = versions.entry(change.name).or_insert_with(|| vec![(0, None)]);
             let before = object_versions.last().and_then(|(_, item)| *item);
             let is_valid = match (change.kind, before) {
-                (Kind::Added, None) => created_uids.insert(change.item.uid),
-                (Kind::Modified, Some(before)) => before.uid == change.item.uid,
-                (Kind::Deleted, Some(before)) => (before.uid, before.value) == (change.item.uid, change.item.value),
-                (Kind::Added, Some(_)) | (Kind::Modified | Kind::Deleted, None) => false,
+                (ChangeKind::Added, None) => created_uids.insert(change.item.uid),
+                (ChangeKind::Modified, Some(before)) => before.uid == change.item.uid,
+                (ChangeKind::Deleted, Some(before)) => {
+                    (before.uid, before.value) == (change.item.uid, change.item.value)
+                }
+                (ChangeKind::Added, Some(_)) | (ChangeKind::Modified | ChangeKind::Deleted, None) => false,
             };
             if !is_valid {
                 violations.add(format!("{change:?} is invalid for previous state {before:?}"));
             }
-            object_versions.push((revision, (change.kind != Kind::Deleted).then_some(change.item)));
+            object_versions.push((revision, (change.kind != ChangeKind::Deleted).then_some(change.item)));
         }
         Versions(versions)
     }
@@ -144,14 +146,14 @@ struct Writes {
 
 impl Writes {
     fn match_operations(
-        order: &Order,
+        order: &ChangesByRevision,
         versions: &Versions,
         operations: &[Operation],
         violations: &mut Violations,
     ) -> Writes {
         let (mut by_value, mut deleted_at): (HashMap<Value, _>, HashMap<Uid, Revision>) = <_>::default();
         for (&revision, change) in order {
-            if change.kind == Kind::Deleted {
+            if change.kind == ChangeKind::Deleted {
                 deleted_at.insert(change.item.uid, revision);
             } else if let Some(before) = by_value.insert(change.item.value, revision) {
                 violations.add(format!("{change:?} has the value that was written at revision {before} already"));
@@ -201,7 +203,7 @@ impl Writes {
     /// Checks that each remaining change is a deletion by a distinct request that began before the change was observed.
     fn explain_remaining(
         &self,
-        order: &Order,
+        order: &ChangesByRevision,
         versions: &Versions,
         observed: &BTreeMap<Revision, Micros>,
         operations: &[Operation],
@@ -232,16 +234,18 @@ fn could_have_caused(operation: &Operation, change: &Change, versions: &Versions
     let precondition_holds =
         |precondition: Option<Revision>| precondition.is_none() || precondition == before.map(|item| item.revision);
     match operation.request {
-        Request::Create { name, value } => (Kind::Added, name, value) == (change.kind, change.name, change.item.value),
+        Request::Create { name, value } => {
+            (ChangeKind::Added, name, value) == (change.kind, change.name, change.item.value)
+        }
         Request::Update { name, value, precondition } => {
-            (Kind::Modified, name, value) == (change.kind, change.name, change.item.value)
+            (ChangeKind::Modified, name, value) == (change.kind, change.name, change.item.value)
                 && precondition_holds(precondition)
         }
         Request::Patch { name, value } => {
-            (Kind::Modified, name, value) == (change.kind, change.name, change.item.value)
+            (ChangeKind::Modified, name, value) == (change.kind, change.name, change.item.value)
         }
         Request::Delete { name, precondition } => {
-            (Kind::Deleted, name) == (change.kind, change.name) && precondition_holds(precondition)
+            (ChangeKind::Deleted, name) == (change.kind, change.name) && precondition_holds(precondition)
         }
         Request::Get { .. } | Request::List | Request::PagedList => false,
     }
@@ -400,7 +404,7 @@ fn read_point(
 }
 
 /// Checks that each list equals the state at its revision.
-fn check_lists(order: &Order, operations: &[Operation], violations: &mut Violations) {
+fn check_lists(order: &ChangesByRevision, operations: &[Operation], violations: &mut Violations) {
     let mut lists: Vec<(Revision, &Items, &Operation)> = Vec::new();
     for operation in operations {
         if let Outcome::Listed(revision, items) = &operation.outcome {
@@ -412,8 +416,8 @@ fn check_lists(order: &Order, operations: &[Operation], violations: &mut Violati
     for (revision, items, operation) in lists {
         while let Some((_, change)) = order.next_if(|(change_revision, _)| **change_revision <= revision) {
             match change.kind {
-                Kind::Added | Kind::Modified => drop(state.insert(change.name, change.item)),
-                Kind::Deleted => drop(state.remove(&change.name)),
+                ChangeKind::Added | ChangeKind::Modified => drop(state.insert(change.name, change.item)),
+                ChangeKind::Deleted => drop(state.remove(&change.name)),
             }
         }
         if *items != state {
@@ -438,7 +442,7 @@ mod tests {
         Item { revision, uid: 7, value }
     }
 
-    fn event_at(kind: Kind, name: Name, item: Item) -> (Micros, WatchEvent) {
+    fn event_at(kind: ChangeKind, name: Name, item: Item) -> (Micros, WatchEvent) {
         // Received long after all operations, so these events add no real-time constraints.
         (1_000 + item.revision, WatchEvent::Change(Change { kind, name, item }))
     }
@@ -451,7 +455,13 @@ mod tests {
         operation(started, ended, Request::Create { name: 1, value }, Outcome::Wrote(item(revision, value)))
     }
 
-    fn swap(started: Micros, ended: Micros, value: Value, precondition: Revision, outcome: Outcome) -> Operation {
+    fn compare_and_swap(
+        started: Micros,
+        ended: Micros,
+        value: Value,
+        precondition: Revision,
+        outcome: Outcome,
+    ) -> Operation {
         operation(started, ended, Request::Update { name: 1, value, precondition: Some(precondition) }, outcome)
     }
 
@@ -472,23 +482,23 @@ mod tests {
         operation(started, ended, Request::List, Outcome::Listed(revision, items))
     }
 
-    fn log(event: Vec<(Micros, WatchEvent)>) -> WatchLog {
-        WatchLog { server: "s".to_owned(), from: 1, events: event }
+    fn log(events: Vec<(Micros, WatchEvent)>) -> WatchLog {
+        WatchLog { watcher: "s".to_owned(), from: 1, events: events }
     }
 
     /// Created at 10 as value 1, swapped at 20 to value 2, deleted at 30.
     fn lifecycle() -> Vec<(Micros, WatchEvent)> {
         vec![
-            event_at(Kind::Added, 1, item(10, 1)),
-            event_at(Kind::Modified, 1, item(20, 2)),
-            event_at(Kind::Deleted, 1, item(30, 2)),
+            event_at(ChangeKind::Added, 1, item(10, 1)),
+            event_at(ChangeKind::Modified, 1, item(20, 2)),
+            event_at(ChangeKind::Deleted, 1, item(30, 2)),
         ]
     }
 
     fn lifecycle_operations() -> Vec<Operation> {
         vec![
             create(10, 20, 1, 10),
-            swap(30, 40, 2, 10, Outcome::Wrote(item(20, 2))),
+            compare_and_swap(30, 40, 2, 10, Outcome::Wrote(item(20, 2))),
             delete(50, 60, Outcome::Deleted(7)),
         ]
     }
@@ -516,7 +526,7 @@ mod tests {
             ),
             ("lists", with_operations([list(0, 10, 5, &[]), list(40, 50, 20, &[item(20, 2)]), list(60, 70, 40, &[])])),
             ("a list concurrent with writes", with_operations([list(10, 90, 15, &[item(10, 1)])])),
-            ("an unknown write that took effect", replacing(1, swap(30, 40, 2, 10, Outcome::Unknown))),
+            ("an unknown write that took effect", replacing(1, compare_and_swap(30, 40, 2, 10, Outcome::Unknown))),
             ("an unknown delete that took effect", replacing(2, delete(50, 60, Outcome::Unknown))),
             ("an unacknowledged delete that took effect much later", replacing(2, delete(30, 30, Outcome::Unknown))),
             ("an unknown write that had no effect", with_operations([put(30, 40, 9, Outcome::Unknown)])),
@@ -528,8 +538,8 @@ mod tests {
                 "NotFound after the deletion",
                 with_operations([put(60, 80, 9, Outcome::NotFound), delete(70, 80, Outcome::NotFound)]),
             ),
-            ("a swap with a stale precondition", with_operations([swap(40, 50, 9, 10, Outcome::Conflict)])),
-            ("a swap that loses a race", with_operations([swap(30, 40, 9, 10, Outcome::Conflict)])),
+            ("a swap with a stale precondition", with_operations([compare_and_swap(40, 50, 9, 10, Outcome::Conflict)])),
+            ("a swap that loses a race", with_operations([compare_and_swap(30, 40, 9, 10, Outcome::Conflict)])),
             ("a conflict without a precondition", with_operations([put(20, 30, 9, Outcome::Conflict)])),
         ];
         for (description, operations) in valid {
@@ -568,7 +578,7 @@ mod tests {
                 "the later of two reads during one write sees older state",
                 [
                     create(10, 20, 1, 10),
-                    swap(30, 90, 2, 10, Outcome::Wrote(item(20, 2))),
+                    compare_and_swap(30, 90, 2, 10, Outcome::Wrote(item(20, 2))),
                     delete(90, 90, Outcome::Unknown),
                 ]
                 .into_iter()
@@ -599,7 +609,7 @@ mod tests {
                 vec![
                     create(10, 20, 1, 10),
                     delete(30, 40, Outcome::Deleted(7)),
-                    swap(50, 60, 2, 10, Outcome::Wrote(item(20, 2))),
+                    compare_and_swap(50, 60, 2, 10, Outcome::Wrote(item(20, 2))),
                 ],
                 "took effect at 20, when 30 had been answered",
             ),
@@ -607,7 +617,7 @@ mod tests {
                 "a successful swap with a wrong precondition",
                 vec![
                     create(10, 20, 1, 10),
-                    swap(30, 40, 2, 9, Outcome::Wrote(item(20, 2))),
+                    compare_and_swap(30, 40, 2, 9, Outcome::Wrote(item(20, 2))),
                     delete(50, 60, Outcome::Deleted(7)),
                 ],
                 "cannot have made",
@@ -624,7 +634,7 @@ mod tests {
             ),
             (
                 "a conflict despite a matching precondition",
-                with_operations([swap(22, 24, 9, 10, Outcome::Conflict)]),
+                with_operations([compare_and_swap(22, 24, 9, 10, Outcome::Conflict)]),
                 "no matching state from revision 10",
             ),
         ];
@@ -649,16 +659,17 @@ mod tests {
             deleted.clone(),
             progress(40),
         ];
-        let check_events =
-            |event| check(&History { operations: lifecycle_operations(), watches: vec![log(lifecycle()), log(event)] });
+        let check_events = |events| {
+            check(&History { operations: lifecycle_operations(), watches: vec![log(lifecycle()), log(events)] })
+        };
         assert_eq!(check_events(valid), Vec::<String>::new());
         let late_watcher = WatchLog { from: 20, ..log(vec![deleted.clone()]) };
         assert_eq!(
             check(&History { operations: lifecycle_operations(), watches: vec![log(lifecycle()), late_watcher] }),
             Vec::<String>::new()
         );
-        let other = event_at(Kind::Modified, 1, item(20, 3));
-        for (description, event, expected) in [
+        let other = event_at(ChangeKind::Modified, 1, item(20, 3));
+        for (description, events, expected) in [
             ("a gap", vec![added.clone(), deleted.clone()], "missed"),
             (
                 "a duplicate",
@@ -670,16 +681,16 @@ mod tests {
             ("progress that hides the last one", vec![added.clone(), modified.clone(), progress(40)], "missed"),
             ("a different event", vec![added.clone(), other, deleted.clone()], "another watcher"),
         ] {
-            let violations = check_events(event);
+            let violations = check_events(events);
             assert!(violations.iter().any(|violation| violation.contains(expected)), "{description}: {violations:?}");
         }
         // A read that begins after a watch event must reflect that event.
-        let event = lifecycle().into_iter().map(|(time, event)| ((time - 1_000) * 2, event)).collect();
+        let events = lifecycle().into_iter().map(|(time, events)| ((time - 1_000) * 2, events)).collect();
         let operations: Vec<Operation> =
             lifecycle_operations().into_iter().map(|done| Operation { ended: 900, ..done }).collect();
         let history = |extra| History {
             operations: operations.iter().cloned().chain(extra).collect(),
-            watches: vec![log(event)],
+            watches: vec![log(events)],
         };
         let violations = check(&history([get(45, 46, Some(item(10, 1)))]));
         assert!(
@@ -690,24 +701,27 @@ mod tests {
 
     #[test]
     fn rejects_impossible_changes() {
-        for (description, event) in [
-            ("created twice", vec![event_at(Kind::Added, 1, item(10, 1)), event_at(Kind::Added, 1, item(20, 2))]),
-            ("modified before its creation", vec![event_at(Kind::Modified, 1, item(10, 1))]),
+        for (description, events) in [
+            (
+                "created twice",
+                vec![event_at(ChangeKind::Added, 1, item(10, 1)), event_at(ChangeKind::Added, 1, item(20, 2))],
+            ),
+            ("modified before its creation", vec![event_at(ChangeKind::Modified, 1, item(10, 1))]),
             (
                 "deleted with a value that it never had",
-                vec![event_at(Kind::Added, 1, item(10, 1)), event_at(Kind::Deleted, 1, item(20, 2))],
+                vec![event_at(ChangeKind::Added, 1, item(10, 1)), event_at(ChangeKind::Deleted, 1, item(20, 2))],
             ),
         ] {
-            let violations = check(&History { operations: Vec::new(), watches: vec![log(event)] });
+            let violations = check(&History { operations: Vec::new(), watches: vec![log(events)] });
             assert!(
                 violations.iter().any(|violation| violation.contains("is invalid for previous state")),
                 "{description}: {violations:?}"
             );
         }
         let twice = vec![
-            event_at(Kind::Added, 1, item(10, 1)),
-            event_at(Kind::Modified, 1, item(20, 2)),
-            event_at(Kind::Modified, 1, item(30, 1)),
+            event_at(ChangeKind::Added, 1, item(10, 1)),
+            event_at(ChangeKind::Modified, 1, item(20, 2)),
+            event_at(ChangeKind::Modified, 1, item(30, 1)),
         ];
         let operations = vec![create(10, 90, 1, 10), put(10, 90, 2, Outcome::Unknown)];
         let violations = check(&History { operations, watches: vec![log(twice)] });
@@ -722,10 +736,10 @@ mod tests {
     fn matches_unknown_deletes_to_distinct_deletions() {
         let recreated = Item { revision: 20, uid: 8, value: 2 };
         let log = log(vec![
-            event_at(Kind::Added, 1, item(10, 1)),
-            event_at(Kind::Deleted, 1, item(11, 1)),
-            event_at(Kind::Added, 1, recreated),
-            event_at(Kind::Deleted, 1, Item { revision: 21, ..recreated }),
+            event_at(ChangeKind::Added, 1, item(10, 1)),
+            event_at(ChangeKind::Deleted, 1, item(11, 1)),
+            event_at(ChangeKind::Added, 1, recreated),
+            event_at(ChangeKind::Deleted, 1, Item { revision: 21, ..recreated }),
         ]);
         let mut operations = vec![
             create(10, 20, 1, 10),

@@ -19,7 +19,7 @@ use super::{
 };
 
 /// Few enough objects that clients contend for them.
-const NAMES: u64 = 24;
+const OBJECT_COUNT: u64 = 24;
 /// Names from this one on belong to one prober each.
 pub const FIRST_PROBE_NAME: Name = 1_000;
 /// The interval between a client's requests. Two CPUs can sustain this together with the probes and other load.
@@ -41,15 +41,15 @@ pub struct Shared {
     started: Instant,
     next_value: AtomicU64,
     /// The number of initial lists that watchers have completed.
-    pub watching: AtomicU64,
+    pub initial_lists: AtomicU64,
     pub stop: AtomicBool,
 }
 
 impl Shared {
     pub fn new(servers: Vec<String>, seed: u64) -> Arc<Shared> {
         let (started, next_value) = (Instant::now(), AtomicU64::new(1));
-        let (watching, stop) = (AtomicU64::new(0), AtomicBool::new(false));
-        Arc::new(Shared { servers, seed, started, next_value, watching, stop })
+        let (initial_lists, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+        Arc::new(Shared { servers, seed, started, next_value, initial_lists, stop })
     }
 
     pub fn now(&self) -> Micros {
@@ -57,7 +57,7 @@ impl Shared {
     }
 
     /// Returns a value that is unique within the run.
-    pub fn value(&self) -> Value {
+    pub fn unique_value(&self) -> Value {
         self.next_value.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -93,13 +93,13 @@ pub async fn work(shared: Arc<Shared>, client: Client, number: usize) -> Vec<Ope
 }
 
 fn choose(rng: &mut Rng, known_revisions: &BTreeMap<Name, Revision>, shared: &Shared) -> Request {
-    let name = rng.u64(..NAMES) as Name;
+    let name = rng.u64(..OBJECT_COUNT) as Name;
     let precondition = known_revisions.get(&name).copied();
     match rng.u64(..100) {
-        0..20 => Request::Create { name, value: shared.value() },
-        20..40 => Request::Update { name, value: shared.value(), precondition },
-        40..50 => Request::Update { name, value: shared.value(), precondition: None },
-        50..60 => Request::Patch { name, value: shared.value() },
+        0..20 => Request::Create { name, value: shared.unique_value() },
+        20..40 => Request::Update { name, value: shared.unique_value(), precondition },
+        40..50 => Request::Update { name, value: shared.unique_value(), precondition: None },
+        50..60 => Request::Patch { name, value: shared.unique_value() },
         60..68 => Request::Delete { name, precondition: None },
         68..75 => Request::Delete { name, precondition },
         75..93 => Request::Get { name },
@@ -137,7 +137,7 @@ pub async fn probe(shared: Arc<Shared>, client: Client, preferred: usize) -> Vec
         if failed_over_at.is_some_and(|failed_over_at: Instant| failed_over_at.elapsed() > FAILBACK_DELAY) {
             (server, failed_over_at) = (preferred, None);
         }
-        let value = shared.value();
+        let value = shared.unique_value();
         let request = match exists {
             true => Request::Update { name, value, precondition: None },
             false => Request::Create { name, value },

@@ -17,7 +17,7 @@ use e2e::{
 };
 
 /// More than a server writes in the longest run. Only written blocks use memory.
-const SIZE: &str = "512m";
+const DISK_SIZE: &str = "512m";
 
 /// How a disk fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl Disk {
     fn mount_new(&self) -> Result<()> {
         let (backing, mount) = (self.backing.display(), self.mount.display());
         sh(&format!(
-            "set -e; mount -t tmpfs -o size=600m,mode=700 none {backing}; truncate -s {SIZE} {backing}/disk
+            "set -e; mount -t tmpfs -o size=600m,mode=700 none {backing}; truncate -s {DISK_SIZE} {backing}/disk
              mkfs.ext4 -q -m 0 -F {backing}/disk; mount -o loop {backing}/disk {mount}"
         ))
         .with_context(|| format!("make a file system on {mount}"))
@@ -102,7 +102,7 @@ impl Disk {
         // A tmpfs has at least one page, so fill that too. A concurrent write by the server can make this fail, hence
         // the retry.
         let script = format!(
-            "fallocate -p -o 0 -l {SIZE} {backing}/disk && mount -o remount,size=4k {backing} &&
+            "fallocate -p -o 0 -l {DISK_SIZE} {backing}/disk && mount -o remount,size=4k {backing} &&
              head -c 4096 /dev/zero >{backing}/page"
         );
         wait("failing disk", seconds(5), || sh(&script).map(Some))

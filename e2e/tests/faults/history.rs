@@ -103,7 +103,7 @@ pub struct Operation {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ChangeKind {
     Added,
     Modified,
     Deleted,
@@ -112,7 +112,7 @@ pub enum Kind {
 /// One watch event. A deletion carries the object's last state, with the deletion's revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
-    pub kind: Kind,
+    pub kind: ChangeKind,
     pub name: Name,
     pub item: Item,
 }
@@ -136,7 +136,7 @@ impl WatchEvent {
 /// The events that a watcher received since it listed at `from`, across all resumed watches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchLog {
-    pub server: String,
+    pub watcher: String,
     pub from: Revision,
     pub events: Vec<(Micros, WatchEvent)>,
 }

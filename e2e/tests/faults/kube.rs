@@ -7,7 +7,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use reqwest::{Client, Method, RequestBuilder, Response, header};
 use serde_json::{Value as Json, json};
 
-use super::history::{Change, Item, Kind, Name, Outcome, Request, Revision, Value, WatchEvent};
+use super::history::{Change, ChangeKind, Item, Name, Outcome, Request, Revision, Value, WatchEvent};
 
 /// The namespace of all ConfigMaps of a run.
 pub const NAMESPACE: &str = "faults";
@@ -235,9 +235,9 @@ pub fn parse_watch_line(bytes: &[u8]) -> Result<WatchLine> {
     let event: Json = serde_json::from_slice(bytes)?;
     let object = &event["object"];
     let kind = match event["type"].as_str().unwrap_or_default() {
-        "ADDED" => Kind::Added,
-        "MODIFIED" => Kind::Modified,
-        "DELETED" => Kind::Deleted,
+        "ADDED" => ChangeKind::Added,
+        "MODIFIED" => ChangeKind::Modified,
+        "DELETED" => ChangeKind::Deleted,
         "BOOKMARK" => {
             let revision = revision(&object["metadata"])
                 .with_context(|| format!("a bookmark without a resourceVersion: {event}"))?;
@@ -264,17 +264,18 @@ fn host(member: &Json) -> String {
     url.trim_start_matches("https://").split(':').next().unwrap_or_default().to_owned()
 }
 
-const STATUS: &str = "/minik8s/v1/status";
+const STATUS_PATH: &str = "/minik8s/v1/status";
 
 /// Returns the addresses of the members that a server reports as reachable.
 pub async fn reachable_members(client: &Client, server: &str) -> Result<Vec<String>> {
-    let response: Json = get(client, server, STATUS).await?.json().await?;
+    let response: Json = get(client, server, STATUS_PATH).await?.json().await?;
     let members = response["members"].as_array().with_context(|| format!("no members in {response}"))?;
+    // `heard` in the status response means that the leader can reach the member.
     Ok(members.iter().filter(|member| member["heard"] == true).map(host).collect())
 }
 
 pub async fn status(client: &Client, server: &str) -> Result<Status> {
-    let response: Json = get(client, server, STATUS).await?.json().await?;
+    let response: Json = get(client, server, STATUS_PATH).await?.json().await?;
     let members = response["members"].as_array().with_context(|| format!("no members in {response}"))?;
     let leader = members.iter().find(|member| member["id"] == response["leader"]).map(host);
     let voter_entry = |member: &Json| (host(member), member["voter"] == true);
@@ -361,7 +362,7 @@ mod tests {
         let parse = |kind: &str, object: Json| {
             parse_watch_line(json!({ "type": kind, "object": object }).to_string().as_bytes())
         };
-        let change = Change { kind: Kind::Deleted, name: 3, item };
+        let change = Change { kind: ChangeKind::Deleted, name: 3, item };
         assert_eq!(parse("DELETED", object("9")).unwrap(), WatchLine::Event(WatchEvent::Change(change)));
         let bookmark = json!({ "metadata": { "resourceVersion": "10" } });
         assert_eq!(parse("BOOKMARK", bookmark).unwrap(), WatchLine::Event(WatchEvent::Progress(10)));

@@ -129,7 +129,7 @@ fn followers_never_reject_on_stale_state() -> Result<()> {
                 Err(anyhow::anyhow!("s{index} responded to {request:?} with {unexpected:?}; s{leader} is the leader"))
             }
         };
-        for value in (0..ITERATIONS).map(|time| time * 4) {
+        for value in (0..ITERATIONS).map(|iteration| iteration * 4) {
             assert_writes(leader, Request::Create { name: 0, value })?;
             assert_writes(other, Request::Update { name: 0, value: value + 1, precondition: None })?;
             assert_writes(leader, Request::Delete { name: 0, precondition: None })?;
@@ -205,10 +205,10 @@ fn removed_server_and_wrong_token_are_rejected() -> Result<()> {
         ensure!(output.status.success(), "remove: {}", String::from_utf8_lossy(&output.stderr));
         let description = "exit of the removed server";
         let status = wait(description, seconds(20), || servers.all[1].exit_status())?;
-        let error_lines = servers.all[1].last_log_line();
+        let last_line = servers.all[1].last_log_line();
         ensure!(
-            status.code() == Some(1) && error_lines.contains("removed") && error_lines.contains("--data-dir"),
-            "{status}: {error_lines}"
+            status.code() == Some(1) && last_line.contains("removed") && last_line.contains("--data-dir"),
+            "{status}: {last_line}"
         );
         servers.wait_members(1)?;
         // A restart does not readmit it. With an empty disk it joins as a new member.

@@ -18,6 +18,7 @@ pub enum NetworkFault {
 }
 
 impl NetworkFault {
+    /// Returns the inbound and the outbound rule.
     fn rules(&self) -> (String, String) {
         let drop_rule =
             |direction: &str, addresses: &[String]| format!("ip {direction} {{ {} }} drop", addresses.join(", "));

@@ -9,13 +9,13 @@ use std::{
 use super::{
     clients::FIRST_PROBE_NAME,
     history::{Micros, Operation, Outcome, Request},
-    schedule::{Kind, Role},
+    schedule::{FaultKind, Role},
 };
 
 /// A server that the test stopped while no other fault was active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Death {
-    pub kind: Kind,
+    pub kind: FaultKind,
     pub role: Role,
     pub server: usize,
     pub at: Micros,
@@ -45,7 +45,7 @@ pub fn acks(operations: &[Operation]) -> Vec<Ack> {
 }
 
 /// Returns the time from a server's death to the first acknowledged write that began after it, through another server.
-pub fn unavailable(acks: &[Ack], death: &Death) -> Option<Micros> {
+pub fn write_outage(acks: &[Ack], death: &Death) -> Option<Micros> {
     let from = acks.partition_point(|ack| ack.ended <= death.at);
     let first = acks[from..].iter().find(|ack| ack.started >= death.at && ack.server != death.server)?;
     Some(first.ended - death.at)
@@ -82,7 +82,7 @@ const MIN_LEADER_DEATHS: usize = 20;
 #[derive(Default)]
 pub struct Report {
     pub seed: u64,
-    pub faults: BTreeMap<(Kind, Role), usize>,
+    pub faults: BTreeMap<(FaultKind, Role), usize>,
     pub deaths: Vec<Death>,
     /// The periods without faults.
     pub fault_free_periods: Vec<(Micros, Micros)>,
@@ -94,11 +94,11 @@ pub struct Report {
 }
 
 impl Report {
-    fn leader_outages(&self, kind: Kind) -> Vec<Micros> {
+    fn leader_outages(&self, kind: FaultKind) -> Vec<Micros> {
         let deaths = self.deaths.iter().filter(|death| (death.role, death.kind) == (Role::Leader, kind));
         // If no write succeeded afterwards, count the time until the restart.
         let mut outages: Vec<Micros> = deaths
-            .map(|death| unavailable(&self.acks, death).unwrap_or(death.restarted_at.saturating_sub(death.at)))
+            .map(|death| write_outage(&self.acks, death).unwrap_or(death.restarted_at.saturating_sub(death.at)))
             .collect();
         outages.sort_unstable();
         outages
@@ -124,7 +124,7 @@ impl Report {
     /// Returns the availability targets that were missed. Short runs have too few samples to miss any.
     pub fn missed_targets(&self) -> Vec<String> {
         let mut missed = Vec::new();
-        let mut outages = [self.leader_outages(Kind::Kill), self.leader_outages(Kind::Stop)].concat();
+        let mut outages = [self.leader_outages(FaultKind::Kill), self.leader_outages(FaultKind::Stop)].concat();
         outages.sort_unstable();
         if outages.len() < MIN_LEADER_DEATHS {
             return missed;
@@ -163,7 +163,7 @@ impl Display for Report {
             writeln!(f, "    {count:7} {verb} {outcome}")?;
         }
         writeln!(f, "events to watchers: {}", self.watch_events)?;
-        for (kind, signal) in [(Kind::Kill, "kill -9"), (Kind::Stop, "SIGTERM")] {
+        for (kind, signal) in [(FaultKind::Kill, "kill -9"), (FaultKind::Stop, "SIGTERM")] {
             let outages = self.leader_outages(kind);
             write!(f, "leader deaths by {signal}: {}", outages.len())?;
             if let (Some(p50), Some(p99), Some(max)) =
@@ -198,10 +198,10 @@ mod tests {
     #[test]
     fn measures_gaps_between_writes() {
         let acks = acks_at(&[(100, 0), (120, 1), (140, 2), (150, 0), (400, 0), (420, 1), (500, 2)]);
-        let death = Death { kind: Kind::Kill, role: Role::Leader, server: 0, at: 136, restarted_at: 900 };
+        let death = Death { kind: FaultKind::Kill, role: Role::Leader, server: 0, at: 136, restarted_at: 900 };
         // The write at 140 began before the death, and the one at 400 went through the dead server.
-        assert_eq!(unavailable(&acks, &death), Some(284));
-        assert_eq!(unavailable(&acks, &Death { at: 498, ..death }), None);
+        assert_eq!(write_outage(&acks, &death), Some(284));
+        assert_eq!(write_outage(&acks, &Death { at: 498, ..death }), None);
         assert_eq!(longest_gap(&acks, None, 100, 500), 250);
         assert_eq!(longest_gap(&acks, Some(0), 100, 500), 280);
         assert_eq!(longest_gap(&acks, None, 100, 900), 400);
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn targets_apply_only_to_long_runs() {
         let death = |n: u64| Death {
-            kind: Kind::Kill,
+            kind: FaultKind::Kill,
             role: Role::Leader,
             server: 0,
             at: n * 9_000_000,

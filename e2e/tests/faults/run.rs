@@ -22,7 +22,7 @@ use super::{
     kube::{self, Protocol},
     partition::{self, NetworkFault},
     report::{Death, Report, acks},
-    schedule::{Fault, Kind, Role, Schedule, SecondFault},
+    schedule::{Fault, FaultKind, Role, Schedule, SecondFault},
     servers::Servers,
     watchers::{self, Affinity, Goal, last_revision},
 };
@@ -39,8 +39,8 @@ const DISK_FULL_EXIT_WINDOW: Duration = Duration::from_secs(2);
 /// How long writes and watchers may take to recover after a fault is healed.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The objects that this thread writes, one per server.
-const MARKERS: Name = FIRST_PROBE_NAME - 100;
+/// The first of the objects that this thread writes, one per server.
+const FIRST_MARKER_NAME: Name = FIRST_PROBE_NAME - 100;
 
 pub struct Config {
     pub seed: u64,
@@ -108,7 +108,7 @@ impl Run {
             run.watchers.push(run.servers.runtime.spawn(work));
         }
         wait("initial list by all watchers", RECOVERY_TIMEOUT, || {
-            Ok((run.shared.watching.load(Ordering::Relaxed) >= run.watchers.len() as u64).then_some(()))
+            Ok((run.shared.initial_lists.load(Ordering::Relaxed) >= run.watchers.len() as u64).then_some(()))
         })?;
         for number in 0..WORKERS {
             let client = run.servers.credentials.client([Protocol::Http1, Protocol::Http2][number % 2])?;
@@ -191,44 +191,44 @@ impl Run {
         let addresses = self.addresses(&others);
         let injected_at = self.shared.now();
         match fault.kind {
-            Kind::Kill => {
+            FaultKind::Kill => {
                 self.servers.all[victim].kill()?;
                 self.hold(fault.duration)?;
                 self.restart(fault, victim, injected_at)
             }
-            Kind::Stop => {
+            FaultKind::Stop => {
                 let terminated_at = Instant::now();
                 self.servers.all[victim].terminate()?;
                 self.servers.all[victim].wait_stopped()?;
                 self.hold(fault.duration.saturating_sub(terminated_at.elapsed()))?;
                 self.restart(fault, victim, injected_at)
             }
-            Kind::KillAll => {
+            FaultKind::KillAll => {
                 self.servers.all.iter_mut().try_for_each(|server| server.kill())?;
                 self.hold(fault.duration)?;
                 (0..self.servers.all.len()).try_for_each(|index| self.servers.spawn(index))
             }
-            Kind::Pause => {
+            FaultKind::Pause => {
                 self.servers.all[victim].pause()?;
                 let result = self.hold(fault.duration);
                 self.servers.all[victim].resume()?;
                 result
             }
-            Kind::Unplug => self.apply_network_fault(fault, victim, &NetworkFault::Unplugged),
-            Kind::PartitionFromPeers => {
+            FaultKind::Unplug => self.apply_network_fault(fault, victim, &NetworkFault::Unplugged),
+            FaultKind::PartitionFromPeers => {
                 self.apply_network_fault(fault, victim, &NetworkFault::PartitionFrom(addresses))
             }
-            Kind::PartitionFromOnePeer => {
+            FaultKind::PartitionFromOnePeer => {
                 let other = *self.schedule.pick(&others);
                 let address = self.addresses(&[other]);
                 self.apply_network_fault(fault, victim, &NetworkFault::PartitionFrom(address))
             }
-            Kind::DropOutbound => self.apply_network_fault(fault, victim, &NetworkFault::DropOutbound(addresses)),
-            Kind::DropInbound => self.apply_network_fault(fault, victim, &NetworkFault::DropInbound(addresses)),
-            Kind::Loss => self.apply_network_fault(fault, victim, &NetworkFault::Loss(fault.percent)),
-            Kind::DiskFull => self.fill_disk(fault, victim),
-            Kind::DiskFails => self.break_disk(victim),
-            Kind::Replace => {
+            FaultKind::DropOutbound => self.apply_network_fault(fault, victim, &NetworkFault::DropOutbound(addresses)),
+            FaultKind::DropInbound => self.apply_network_fault(fault, victim, &NetworkFault::DropInbound(addresses)),
+            FaultKind::Loss => self.apply_network_fault(fault, victim, &NetworkFault::Loss(fault.loss_percent)),
+            FaultKind::DiskFull => self.fill_disk(fault, victim),
+            FaultKind::DiskFails => self.break_disk(victim),
+            FaultKind::Replace => {
                 self.servers.all[victim].kill()?;
                 self.servers.all[victim].disk.replace()?;
                 self.hold(fault.duration)?;
@@ -261,7 +261,7 @@ impl Run {
         while exit_status.is_none() && filled_at.elapsed() < fault.duration {
             // The preallocated space would absorb the clients' writes, so write bulk data.
             let (client, address) = (self.servers.client.clone(), self.shared.servers[victim].clone());
-            let value = self.shared.value();
+            let value = self.shared.unique_value();
             let _ = self.servers.runtime.run(async move { kube::write_bulk(&client, &address, value).await })?;
             exit_status = self.servers.all[victim].exit_status()?;
         }
@@ -331,12 +331,12 @@ impl Run {
 
     /// Writes through a server, retrying until the write is acknowledged.
     fn write_marker(&mut self, server: usize) -> Result<Revision> {
-        let name = MARKERS + server as Name;
+        let name = FIRST_MARKER_NAME + server as Name;
         wait(&format!("write through s{server}"), RECOVERY_TIMEOUT, || {
-            let value = self.shared.value();
+            let value = self.shared.unique_value();
             let mut outcome = self.perform(server, Request::Update { name, value, precondition: None })?;
             if outcome == Outcome::NotFound {
-                let value = self.shared.value();
+                let value = self.shared.unique_value();
                 outcome = self.perform(server, Request::Create { name, value })?;
             }
             match outcome {
@@ -380,14 +380,14 @@ impl Run {
         }
         report.acks = acks(&self.history.operations);
         let events = self.history.watches.iter().flat_map(|log| &log.events);
-        report.watch_events = events.filter(|(_, events)| matches!(events, WatchEvent::Change(_))).count();
+        report.watch_events = events.filter(|(_, event)| matches!(event, WatchEvent::Change(_))).count();
     }
 
     /// Each watcher's last log must reach the goal. Logs from before a relist need not.
     fn late_watchers(&self) -> Vec<String> {
         let goal = self.goal.revision.load(Ordering::Relaxed);
         let last: BTreeMap<&str, Revision> =
-            self.history.watches.iter().map(|log| (log.server.as_str(), last_revision(log))).collect();
+            self.history.watches.iter().map(|log| (log.watcher.as_str(), last_revision(log))).collect();
         let lagging = last.into_iter().filter(|(_, reached)| *reached < goal);
         lagging.map(|(name, reached)| format!("watcher {name} reached revision {reached}, expected {goal}")).collect()
     }
@@ -426,9 +426,9 @@ impl Run {
             writeln!(text, "{operation:?}")?;
         }
         for log in &self.history.watches {
-            writeln!(text, "watcher {} from {}", log.server, log.from)?;
-            for events in &log.events {
-                writeln!(text, "    {events:?}")?;
+            writeln!(text, "watcher {} from {}", log.watcher, log.from)?;
+            for event in &log.events {
+                writeln!(text, "    {event:?}")?;
             }
         }
         fs::write(artifacts_dir.join("history.txt"), text)?;

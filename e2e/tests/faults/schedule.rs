@@ -11,7 +11,7 @@ pub enum Role {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum FaultKind {
     /// SIGKILL, then a restart.
     Kill,
     /// SIGTERM, then a restart.
@@ -47,47 +47,48 @@ pub enum SecondFault {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
-    pub kind: Kind,
+    pub kind: FaultKind,
     pub role: Role,
     /// The time until the fault is healed.
     pub duration: Duration,
     /// The packet loss rate, for `Kind::Loss`.
-    pub percent: u64,
+    pub loss_percent: u64,
     pub second: Option<SecondFault>,
 }
 
 /// How often each fault occurs per deck. Deaths are more frequent, because their recovery times are reported as
 /// percentiles.
-const DECK: &[(Kind, Role, usize)] = &[
-    (Kind::Kill, Role::Leader, 3),
-    (Kind::Kill, Role::Follower, 2),
-    (Kind::Stop, Role::Leader, 2),
-    (Kind::Stop, Role::Follower, 1),
-    (Kind::KillAll, Role::Leader, 1),
-    (Kind::Pause, Role::Leader, 1),
-    (Kind::Pause, Role::Follower, 1),
-    (Kind::Unplug, Role::Leader, 1),
-    (Kind::Unplug, Role::Follower, 1),
-    (Kind::PartitionFromPeers, Role::Leader, 1),
-    (Kind::PartitionFromPeers, Role::Follower, 1),
-    (Kind::PartitionFromOnePeer, Role::Leader, 1),
-    (Kind::PartitionFromOnePeer, Role::Follower, 1),
-    (Kind::DropOutbound, Role::Leader, 1),
-    (Kind::DropOutbound, Role::Follower, 1),
-    (Kind::DropInbound, Role::Leader, 1),
-    (Kind::DropInbound, Role::Follower, 1),
-    (Kind::Loss, Role::Leader, 1),
-    (Kind::Loss, Role::Follower, 1),
-    (Kind::DiskFull, Role::Leader, 1),
-    (Kind::DiskFull, Role::Follower, 1),
-    (Kind::DiskFails, Role::Leader, 1),
-    (Kind::DiskFails, Role::Follower, 1),
-    (Kind::Replace, Role::Leader, 1),
-    (Kind::Replace, Role::Follower, 1),
+const DECK: &[(FaultKind, Role, usize)] = &[
+    (FaultKind::Kill, Role::Leader, 3),
+    (FaultKind::Kill, Role::Follower, 2),
+    (FaultKind::Stop, Role::Leader, 2),
+    (FaultKind::Stop, Role::Follower, 1),
+    (FaultKind::KillAll, Role::Leader, 1),
+    (FaultKind::Pause, Role::Leader, 1),
+    (FaultKind::Pause, Role::Follower, 1),
+    (FaultKind::Unplug, Role::Leader, 1),
+    (FaultKind::Unplug, Role::Follower, 1),
+    (FaultKind::PartitionFromPeers, Role::Leader, 1),
+    (FaultKind::PartitionFromPeers, Role::Follower, 1),
+    (FaultKind::PartitionFromOnePeer, Role::Leader, 1),
+    (FaultKind::PartitionFromOnePeer, Role::Follower, 1),
+    (FaultKind::DropOutbound, Role::Leader, 1),
+    (FaultKind::DropOutbound, Role::Follower, 1),
+    (FaultKind::DropInbound, Role::Leader, 1),
+    (FaultKind::DropInbound, Role::Follower, 1),
+    (FaultKind::Loss, Role::Leader, 1),
+    (FaultKind::Loss, Role::Follower, 1),
+    (FaultKind::DiskFull, Role::Leader, 1),
+    (FaultKind::DiskFull, Role::Follower, 1),
+    (FaultKind::DiskFails, Role::Leader, 1),
+    (FaultKind::DiskFails, Role::Follower, 1),
+    (FaultKind::Replace, Role::Leader, 1),
+    (FaultKind::Replace, Role::Follower, 1),
 ];
 
 /// The faults that a single server survives without losing acknowledged writes.
-const SINGLE_SERVER_FAULTS: &[Kind] = &[Kind::Kill, Kind::Stop, Kind::Pause, Kind::Unplug, Kind::Loss, Kind::DiskFull];
+const SINGLE_SERVER_FAULTS: &[FaultKind] =
+    &[FaultKind::Kill, FaultKind::Stop, FaultKind::Pause, FaultKind::Unplug, FaultKind::Loss, FaultKind::DiskFull];
 
 /// One in this many faults has a concurrent one.
 const SECOND_FAULT_ODDS: u64 = 4;
@@ -95,7 +96,7 @@ const SECOND_FAULT_ODDS: u64 = 4;
 pub struct Schedule {
     rng: Rng,
     servers: usize,
-    deck: Vec<(Kind, Role)>,
+    deck: Vec<(FaultKind, Role)>,
 }
 
 impl Schedule {
@@ -105,7 +106,7 @@ impl Schedule {
 
     pub fn next(&mut self) -> Fault {
         if self.deck.is_empty() {
-            let is_applicable = |kind: &Kind, role: &Role| {
+            let is_applicable = |kind: &FaultKind, role: &Role| {
                 self.servers > 1 || SINGLE_SERVER_FAULTS.contains(kind) && *role == Role::Leader
             };
             for (kind, role, count) in DECK.iter().filter(|(kind, role, _)| is_applicable(kind, role)) {
@@ -115,17 +116,17 @@ impl Schedule {
         }
         let (kind, role) = self.deck.pop().expect("the deck is not empty");
         let (min_ms, max_ms) = match kind {
-            Kind::Kill | Kind::Stop => (2_000, 4_000),
-            Kind::KillAll => (0, 500),
-            Kind::Pause => (1_000, 8_000),
-            Kind::Replace => (500, 2_000),
-            Kind::Unplug
-            | Kind::PartitionFromPeers
-            | Kind::PartitionFromOnePeer
-            | Kind::DropOutbound
-            | Kind::DropInbound
-            | Kind::Loss => (2_000, 6_000),
-            Kind::DiskFull | Kind::DiskFails => (4_000, 5_000),
+            FaultKind::Kill | FaultKind::Stop => (2_000, 4_000),
+            FaultKind::KillAll => (0, 500),
+            FaultKind::Pause => (1_000, 8_000),
+            FaultKind::Replace => (500, 2_000),
+            FaultKind::Unplug
+            | FaultKind::PartitionFromPeers
+            | FaultKind::PartitionFromOnePeer
+            | FaultKind::DropOutbound
+            | FaultKind::DropInbound
+            | FaultKind::Loss => (2_000, 6_000),
+            FaultKind::DiskFull | FaultKind::DiskFails => (4_000, 5_000),
         };
         let duration = Duration::from_millis(self.rng.u64(min_ms..max_ms));
         let percent = self.rng.u64(5..50);
@@ -134,9 +135,9 @@ impl Schedule {
             1 => SecondFault::DropOutbound,
             _ => SecondFault::DropInbound,
         };
-        let second =
-            (self.rng.u64(..SECOND_FAULT_ODDS) == 0 && self.servers > 2 && kind != Kind::KillAll).then_some(second);
-        Fault { kind, role, duration, percent, second }
+        let second = (self.rng.u64(..SECOND_FAULT_ODDS) == 0 && self.servers > 2 && kind != FaultKind::KillAll)
+            .then_some(second);
+        Fault { kind, role, duration, loss_percent: percent, second }
     }
 
     /// Picks a random element.

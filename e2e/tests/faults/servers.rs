@@ -260,6 +260,7 @@ impl Servers {
         }
         all[0].start(&[])?;
         let kubeconfig = all[0].data_dir().join("kubeconfig.yaml");
+        // An inner error (the server has exited) ends the wait at once; an outer one is retried.
         let credentials = wait("kubeconfig", READY_TIMEOUT, || {
             if let Err(error) = all[0].ensure_running() {
                 return Ok(Some(Err(error)));
@@ -334,6 +335,7 @@ impl Servers {
 
     /// Waits until the first `count` servers are ready and agree on the leader, with all of them as voting members.
     pub fn wait_members(&mut self, count: usize) -> Result<()> {
+        // An inner error (a server has exited) ends the wait at once; an outer one is retried.
         wait(&format!("{count} servers in one cluster"), READY_TIMEOUT, || {
             let mut leaders = Vec::new();
             for index in 0..count {

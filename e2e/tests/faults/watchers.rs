@@ -103,13 +103,13 @@ impl Watcher {
                 let operation = self.shared.perform(&self.client, server, Request::List, REQUEST_TIMEOUT).await;
                 let Outcome::Listed(from, _) = operation.outcome else { return WatchEnd::Failed };
                 self.history.operations.push(operation);
-                self.shared.watching.fetch_add(1, Ordering::Relaxed);
+                self.shared.initial_lists.fetch_add(1, Ordering::Relaxed);
                 from
             }
         };
         let name = &self.name;
         let log =
-            self.current.get_or_insert_with(|| WatchLog { server: name.clone(), from: after, events: Vec::new() });
+            self.current.get_or_insert_with(|| WatchLog { watcher: name.clone(), from: after, events: Vec::new() });
         let request = watch(&self.client, &self.shared.servers[server], after, WATCH_SECONDS);
         let mut response = match timeout(REQUEST_TIMEOUT, request).await {
             Ok(Ok(response)) => response,

@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use e2e::{Cluster, cluster::Families, wait::seconds};
+use e2e::{Cluster, cluster::IpFamilies, wait::seconds};
 
-const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// One pod per node. Without a server, a dead node's endpoints are never removed, so each node uses only its own.
 const WEB: &str = "
@@ -45,7 +45,7 @@ fn wait_for_response(cluster: &Cluster, host: &str) -> Result<String> {
 
 #[test]
 fn pool_address_fails_over_without_a_server() -> Result<()> {
-    let mut cluster = Cluster::start_with("pool", &["a", &format!("b {EXCLUDED}=true")], Families::Both)?;
+    let mut cluster = Cluster::start_with("pool", &["a", &format!("b {EXCLUDE_LABEL}=true")], IpFamilies::Both)?;
     cluster.apply(WEB)?;
     cluster.pods_ready("app=web", 2, seconds(60))?;
     wait_for_ips(&cluster, "web", "10.77.0.11 fd77::11")?;
@@ -70,7 +70,7 @@ fn pool_address_fails_over_without_a_server() -> Result<()> {
         killed.elapsed().as_millis()
     );
     wait_for_response(&cluster, hosts[1])?;
-    cluster.kubectl(&["label", "node", "b", &format!("{EXCLUDED}-")])?;
+    cluster.kubectl(&["label", "node", "b", &format!("{EXCLUDE_LABEL}-")])?;
 
     // Other Services can use the same port until the pool is exhausted.
     let expose = |name| cluster.kubectl(&["create", "service", "loadbalancer", name, "--tcp=80"]);
@@ -88,7 +88,7 @@ fn pool_address_fails_over_without_a_server() -> Result<()> {
     cluster.kill_server()?;
     let killed_at = Instant::now();
     cluster.kill_agent(0)?;
-    cluster.network.link("a", "down")?;
+    cluster.network.set_link("a", "down")?;
     for (host, before) in hosts.into_iter().zip(before) {
         let after = wait_for_response(&cluster, host)?;
         println!("{host} answers again {} ms after its node died", killed_at.elapsed().as_millis());

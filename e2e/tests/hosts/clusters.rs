@@ -163,9 +163,9 @@ fn dev_clusters_share_one_host() -> Result<()> {
     second.run_web_app(&cluster)?;
     let context = second.kubectl(&["config", "current-context"])?;
     ensure!(context.starts_with("minik8s-b-"), "{context}");
-    let node =
+    let kubelet_port =
         second.kubectl(&["get", "node", "one", "-o", "jsonpath={.status.daemonEndpoints.kubeletEndpoint.Port}"])?;
-    ensure!(node == "10251", "{node}");
+    ensure!(kubelet_port == "10251", "{kubelet_port}");
     let logs = second.kubectl(&["logs", "deployment/web-app", "--tail=1"]);
     ensure!(logs.is_ok(), "the server cannot reach its node: {logs:?}");
 

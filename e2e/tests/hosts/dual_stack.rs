@@ -1,7 +1,7 @@
 //! Dual-stack and IPv6-only clusters.
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Cluster, cluster::Families, wait::seconds};
+use e2e::{Cluster, cluster::IpFamilies, wait::seconds};
 use serde_json::Value;
 
 /// One pod per node, and a Service for both.
@@ -65,7 +65,7 @@ fn wait_curl(cluster: &Cluster, pod: &str, curl_args: &str, should_succeed: bool
 
 #[test]
 fn dual_stack_cluster_serves_both_families() -> Result<()> {
-    let cluster = Cluster::start_with("dual", &["a", "b"], Families::Both)?;
+    let cluster = Cluster::start_with("dual", &["a", "b"], IpFamilies::Both)?;
     for (node, worker) in cluster.get("nodes")?.iter().zip(&cluster.workers) {
         let addresses = strings(&node["status"]["addresses"], "address");
         ensure!(addresses == [worker.host.address.clone(), worker.host.address_v6(), worker.name.clone()], "{node}");
@@ -141,7 +141,7 @@ fn dual_stack_cluster_serves_both_families() -> Result<()> {
 
 #[test]
 fn ipv6_only_cluster_works() -> Result<()> {
-    let cluster = Cluster::start_with("six", &["a", "b"], Families::V6)?;
+    let cluster = Cluster::start_with("six", &["a", "b"], IpFamilies::V6)?;
     cluster.apply(WEB)?;
     let pods = cluster.pods_ready("app=web", 2, seconds(60))?;
     let caller = pods[0]["metadata"]["name"].as_str().context("a name")?;

@@ -11,8 +11,9 @@ use e2e::{
 
 const SECRET: &str = "the-hidden--marker";
 /// `SECRET` in base64, as it appears in JSON.
-const ENCODED: &str = "dGhlLWhpZGRlbi0tbWFya2Vy";
-const CONTROL: &str = "the-visible-marker";
+const SECRET_BASE64: &str = "dGhlLWhpZGRlbi0tbWFya2Vy";
+/// Stored in a ConfigMap, to show that the search finds unencrypted data.
+const UNENCRYPTED_MARKER: &str = "the-visible-marker";
 
 fn encryption(cluster: &Cluster, action: &str) -> Result<String> {
     let data = cluster.path("m").display().to_string();
@@ -28,7 +29,7 @@ fn files_with(cluster: &Cluster, texts: &[&str]) -> Result<String> {
 
 /// Checks that no file in the data directory contains the Secret.
 fn ensure_not_on_disk(cluster: &Cluster) -> Result<()> {
-    let found = files_with(cluster, &[SECRET, ENCODED])?;
+    let found = files_with(cluster, &[SECRET, SECRET_BASE64])?;
     ensure!(found.is_empty(), "the secret is in {found}");
     Ok(())
 }
@@ -39,11 +40,14 @@ fn secrets_are_encrypted_on_disk() -> Result<()> {
     let value = |cluster: &Cluster| cluster.kubectl(&["get", "secret", "s", "-o", "jsonpath={.data.k}"]);
     let literal = format!("--from-literal=k={SECRET}");
     cluster.kubectl(&["create", "secret", "generic", "s", &literal])?;
-    cluster.kubectl(&["create", "configmap", "m", &format!("--from-literal=k={CONTROL}")])?;
+    cluster.kubectl(&["create", "configmap", "m", &format!("--from-literal=k={UNENCRYPTED_MARKER}")])?;
     for i in 0..50 {
         cluster.kubectl(&["create", "secret", "generic", &format!("s{i}"), &literal])?;
     }
-    ensure!(!files_with(&cluster, &[CONTROL])?.is_empty(), "the search did not find the unencrypted ConfigMap");
+    ensure!(
+        !files_with(&cluster, &[UNENCRYPTED_MARKER])?.is_empty(),
+        "the search did not find the unencrypted ConfigMap"
+    );
     ensure_not_on_disk(&cluster)?;
 
     // Kill the server during re-encryption.
@@ -55,7 +59,7 @@ fn secrets_are_encrypted_on_disk() -> Result<()> {
         let status = encryption(&cluster, "status")?;
         Ok((status.contains("key 2: in use") && status.contains("all values are re-encrypted")).then_some(()))
     })?;
-    ensure!(value(&cluster)? == ENCODED);
+    ensure!(value(&cluster)? == SECRET_BASE64);
     ensure_not_on_disk(&cluster)?;
 
     // Without its key file the server fails, and does not generate a new key.
@@ -70,6 +74,6 @@ fn secrets_are_encrypted_on_disk() -> Result<()> {
     ensure!(!file.exists());
     fs::rename(&backup, &file)?;
     cluster.start_server()?;
-    ensure!(value(&cluster)? == ENCODED);
+    ensure!(value(&cluster)? == SECRET_BASE64);
     Ok(())
 }

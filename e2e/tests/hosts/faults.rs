@@ -50,6 +50,7 @@ impl Traffic {
         Traffic { stop, failed, thread }
     }
 
+    /// Stops the traffic. Returns how many requests were sent, and how many of them failed.
     pub fn finish(self) -> Result<(usize, usize)> {
         self.stop.store(true, Ordering::Relaxed);
         let sent = self.thread.join().map_err(|_| anyhow::anyhow!("the traffic thread panicked"))?;
@@ -164,7 +165,7 @@ fn containers_survive_agent_and_restart_with_backoff() -> Result<()> {
     ensure!(ids(&before) == ids(&after) && container_pids(&cluster, 0)? == pids, "the containers were replaced");
 
     let name = string_at(&after[0], "/metadata/name").to_owned();
-    let restarts = |n: i64| {
+    let wait_for_restarts = |n: i64| {
         cluster.wait(&format!("restart {n}"), seconds(40), || {
             let pod = cluster.get(&format!("pod {name}"))?;
             let count = pod[0]["status"]["containerStatuses"][0]["restartCount"].as_i64();
@@ -180,14 +181,14 @@ fn containers_survive_agent_and_restart_with_backoff() -> Result<()> {
         ))
     };
     kill()?;
-    restarts(1)?;
+    wait_for_restarts(1)?;
     let killed = Instant::now();
     kill()?;
     cluster.wait("back-off", seconds(20), || {
         let listed = cluster.kubectl(&["get", "pod", &name])?;
         Ok(listed.contains("CrashLoopBackOff").then_some(()))
     })?;
-    restarts(2)?;
+    wait_for_restarts(2)?;
     ensure!(killed.elapsed() >= seconds(5), "the second restart came after {:?}", killed.elapsed());
     Ok(())
 }
@@ -210,7 +211,7 @@ fn partitioned_node_is_evicted_and_recovers() -> Result<()> {
     let on_b = pods.iter().find(|p| string_at(p, "/spec/nodeName") == "b").context("a pod on b")?;
     let (name, ip) = (string_at(on_b, "/metadata/name").to_owned(), string_at(on_b, "/status/podIP").to_owned());
 
-    cluster.network.link("b", "down")?;
+    cluster.network.set_link("b", "down")?;
     let partitioned_at = Instant::now();
     cluster.wait("NotReady", seconds(60), || {
         let nodes = cluster.get("node b")?;
@@ -233,7 +234,7 @@ fn partitioned_node_is_evicted_and_recovers() -> Result<()> {
         Ok((on_a == 2).then_some(()))
     })?;
 
-    cluster.network.link("b", "up")?;
+    cluster.network.set_link("b", "up")?;
     cluster.wait_nodes_ready()?;
     cluster.wait("deletion of the old pod", seconds(60), || {
         let pods = cluster.get("pods -l app=web-app")?;

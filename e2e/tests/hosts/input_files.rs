@@ -120,7 +120,7 @@ fn objects_appear(cluster: &Cluster, expected: &[(&str, &str, Value)]) -> Result
     wait("objects", seconds(60), || report_failures(expected.iter().map(|it| (it.0, check(it)))).map(Some))
 }
 
-const MODE: &str = "/spec/volumes/0/downwardAPI/defaultMode";
+const DEFAULT_MODE_POINTER: &str = "/spec/volumes/0/downwardAPI/defaultMode";
 
 fn manifests(cluster: &Cluster) -> Result<()> {
     let text = json!("caf\u{e9}");
@@ -130,7 +130,7 @@ fn manifests(cluster: &Cluster) -> Result<()> {
             ("configmap upper", "/data/a", text.clone()),
             ("configmap utf16", "/data/a", text.clone()),
             ("configmap aliases", "/data/k149", text),
-            ("pod octal", MODE, json!(420)),
+            ("pod octal", DEFAULT_MODE_POINTER, json!(420)),
         ],
     )
 }
@@ -139,9 +139,9 @@ fn static_pods(cluster: &Cluster) -> Result<()> {
     objects_appear(
         cluster,
         &[
-            ("pod upper-a", MODE, json!(420)),
-            ("pod utf16-a", MODE, json!(420)),
-            ("pod octal-a", MODE, json!(420)),
+            ("pod upper-a", DEFAULT_MODE_POINTER, json!(420)),
+            ("pod utf16-a", DEFAULT_MODE_POINTER, json!(420)),
+            ("pod octal-a", DEFAULT_MODE_POINTER, json!(420)),
             ("pod empty-a", "/metadata/annotations/description", json!("")),
         ],
     )

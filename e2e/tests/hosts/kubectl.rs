@@ -83,10 +83,10 @@ struct Lines {
 
 impl Lines {
     fn start(cluster: &Cluster, args: &[&str]) -> Result<Lines> {
-        Lines::target(cluster.kubectl_command().args(args))
+        Lines::spawn(cluster.kubectl_command().args(args))
     }
 
-    fn target(command: &mut Command) -> Result<Lines> {
+    fn spawn(command: &mut Command) -> Result<Lines> {
         let mut child = command.stdout(Stdio::piped()).spawn()?;
         let out = BufReader::new(child.stdout.take().context("kubectl's output")?);
         let (sender, lines) = mpsc::channel();
@@ -220,7 +220,7 @@ fn port_forward_and_proxy(cluster: &Cluster) -> Result<()> {
     for websockets in ["true", "false"] {
         let mut command = cluster.kubectl_command();
         command.env("KUBECTL_PORT_FORWARD_WEBSOCKETS", websockets).args(["port-forward", pod, ":80"]);
-        let mut forward = Lines::target(&mut command)?;
+        let mut forward = Lines::spawn(&mut command)?;
         forward.until("a port", |lines| lines.iter().any(|line| line.starts_with("Forwarding from 127.0.0.1")))?;
         let port = forward.seen[0].split([':', ' ']).nth(3).context("a port")?;
         // The port-forward must survive its first connection.
@@ -304,9 +304,8 @@ fn in_cluster_access(cluster: &Cluster) -> Result<()> {
     ensure!(refused.contains("system:serviceaccount:default:default\\\" cannot list resource"), "{refused}");
     cluster.kubectl(&["create", "rolebinding", "readers", "--clusterrole=view", "--serviceaccount=default:default"])?;
     cluster.wait("a list", seconds(20), || Ok(list_pods()?.contains("\"PodList\"").then_some(())))?;
-    let can_i = |description: &str| {
-        cluster.kubectl(&["auth", "can-i", description, "pods", "--as=system:serviceaccount:default:default"])
-    };
+    let can_i =
+        |verb: &str| cluster.kubectl(&["auth", "can-i", verb, "pods", "--as=system:serviceaccount:default:default"]);
     ensure!(can_i("list")?.trim() == "yes" && can_i("delete").is_err());
     cluster.kubectl(&["delete", "rolebinding", "readers"]).map(drop)
 }

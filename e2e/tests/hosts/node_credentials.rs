@@ -26,11 +26,11 @@ fn kubectl_as(cluster: &Cluster, worker: &str) -> Result<Command> {
     let mut command = cluster.client_host.command("kubectl");
     command.env("HOME", cluster.dir.path()).args(["--kubeconfig", "/dev/null"]);
     command.arg("--server").arg(format!("https://{}:6443", cluster.server_host.address));
-    for (flag, fragment) in
+    for (flag, field) in
         [("--certificate-authority", "ca"), ("--client-certificate", "certificate"), ("--client-key", "key")]
     {
-        let file = cluster.path(&format!("{worker}.{fragment}"));
-        fs::write(&file, identity[fragment].as_str().context("a text")?)?;
+        let file = cluster.path(&format!("{worker}.{field}"));
+        fs::write(&file, identity[field].as_str().context("a text")?)?;
         command.arg(flag).arg(file);
     }
     Ok(command)

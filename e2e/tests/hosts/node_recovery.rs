@@ -185,7 +185,7 @@ fn deleted_live_node_keeps_its_settings_and_pods() -> Result<()> {
             node["metadata"]["annotations"]["rack"] == "7",
             node["spec"]["taints"]
                 .as_array()
-                .is_some_and(|logged_starts| logged_starts.iter().any(|taint| taint["key"] == "dedicated")),
+                .is_some_and(|taints| taints.iter().any(|taint| taint["key"] == "dedicated")),
             node["spec"]["unschedulable"] == true,
         ]
     };

@@ -38,10 +38,10 @@ fn agent_serves_last_known_state_until_the_server_returns() -> Result<()> {
     cluster.wait("DNS and the ingress after a reboot", seconds(30), || is_served(&cluster))?;
 
     // The objects change while the node cannot see it.
-    cluster.network.link("a", "down")?;
+    cluster.network.set_link("a", "down")?;
     cluster.start_server()?;
     cluster.kubectl(&["delete", "service/web", "ingress/web"])?;
-    cluster.network.link("a", "up")?;
+    cluster.network.set_link("a", "up")?;
     cluster.wait("the server's state", seconds(60), || {
         let has_key = fs::read_to_string(cluster.path(INGRESS_STATE))?.contains("web-tls");
         Ok((resolve(&cluster)?.is_empty() && fetch(&cluster).is_err() && !has_key).then_some(()))

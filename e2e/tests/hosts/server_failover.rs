@@ -63,7 +63,7 @@ impl ServerGroup {
         self.cluster.path(name)
     }
 
-    fn live(&self) -> Vec<String> {
+    fn live_servers(&self) -> Vec<String> {
         self.live_addresses.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -86,7 +86,7 @@ impl ServerGroup {
     }
 
     fn start_server(&mut self, index: usize) -> Result<()> {
-        let join: Vec<String> = self.live().iter().map(|address| format!("https://{address}:6443")).collect();
+        let join: Vec<String> = self.live_servers().iter().map(|address| format!("https://{address}:6443")).collect();
         let server = &self.servers[index];
         if server.name == "m" {
             self.cluster.start_server()?;
@@ -133,8 +133,8 @@ impl ServerGroup {
     fn wait_voters(&self) -> Result<()> {
         let mut expected: Vec<String> = self.servers.iter().map(|s| s.host.address.clone()).collect();
         expected.sort();
-        self.cluster.wait("servers that vote", seconds(40), || {
-            let server = self.live().pop().context("no live server")?;
+        self.cluster.wait("all servers to be voters", seconds(40), || {
+            let server = self.live_servers().pop().context("no live server")?;
             let status: Value = serde_json::from_str(&self.kubectl(&server, &["get", "--raw", "/minik8s/v1/status"])?)?;
             let members = status["members"].as_array().cloned().unwrap_or_default();
             ensure!(members.iter().all(|member| member["voter"] == true), "{members:?}");
@@ -174,7 +174,7 @@ impl ServerGroup {
         let before = self.count_in_log(&node, &ready)?;
         self.cluster.kill_agent(index)?;
         self.cluster.start_agent(index)?;
-        self.cluster.wait(&format!("{node} that joins again"), seconds(15), || {
+        self.cluster.wait(&format!("{node} to rejoin"), seconds(15), || {
             Ok((self.count_in_log(&node, &ready)? > before).then_some(()))
         })
     }
@@ -252,7 +252,7 @@ impl Monitor {
                     let response = output.map_err(Into::into).and_then(|output| stdout_of(output, query[0]));
                     let succeeded: Vec<String> = match (&response, query[0]) {
                         (Err(_), _) => Vec::new(),
-                        (Ok(nodes), "get") => ready(nodes),
+                        (Ok(nodes), "get") => ready_nodes(nodes),
                         (Ok(_), check) => vec![check.to_owned()],
                     };
                     let error = response.err().map(|e| format!("{server}: {e:#}")).unwrap_or_default();
@@ -280,7 +280,7 @@ impl Monitor {
 }
 
 /// Returns the Ready nodes of a NodeList.
-fn ready(nodes: &str) -> Vec<String> {
+fn ready_nodes(nodes: &str) -> Vec<String> {
     let nodes: Value = serde_json::from_str(nodes).unwrap_or_default();
     let nodes = nodes["items"].as_array().cloned().unwrap_or_default();
     let ready = nodes.iter().filter(|node| condition(node, "Ready") == "True");
@@ -288,7 +288,7 @@ fn ready(nodes: &str) -> Vec<String> {
 }
 
 fn ready_since(group: &ServerGroup, node: &str) -> Result<String> {
-    let server = group.live().pop().context("no live server")?;
+    let server = group.live_servers().pop().context("no live server")?;
     let node: Value = serde_json::from_str(&group.kubectl(&server, &["get", "node", node, "-o", "json"])?)?;
     let conditions = node["status"]["conditions"].as_array().cloned().unwrap_or_default();
     let ready = conditions.iter().find(|condition| condition["type"] == "Ready").context("a condition")?;
@@ -312,7 +312,7 @@ fn replace_all_servers(group: &mut ServerGroup) -> Result<()> {
     group.cluster.workers[1].host.block_kubelet_port()?;
     let before = ready_since(group, "b")?;
     let monitor = Monitor::start(group, &pods);
-    let first: Vec<String> = group.live();
+    let first: Vec<String> = group.live_servers();
 
     for round in 0..3 {
         // Index 0 is always the oldest remaining server.
@@ -327,7 +327,11 @@ fn replace_all_servers(group: &mut ServerGroup) -> Result<()> {
         group.wait_agents_know_servers()?;
         group.restart_agent(0)?;
     }
-    ensure!(group.live().iter().all(|address| !first.contains(address)), "{first:?} {:?}", group.live());
+    ensure!(
+        group.live_servers().iter().all(|address| !first.contains(address)),
+        "{first:?} {:?}",
+        group.live_servers()
+    );
 
     // A paused server accepts connections but never responds.
     let paused = group.servers.remove(2);
@@ -335,10 +339,10 @@ fn replace_all_servers(group: &mut ServerGroup) -> Result<()> {
     group.set_live(&paused.host.address, false);
     sh(&format!("kill -STOP {pid}"))?;
     group.servers.push(paused);
-    let server = group.live().pop().context("no live server")?;
+    let server = group.live_servers().pop().context("no live server")?;
     group.kubectl(&server, &["scale", "deployment/web-app", "--replicas=4"])?;
     group.cluster.wait("pods on both nodes without the paused server", seconds(40), || {
-        let server = group.live().pop().context("no live server")?;
+        let server = group.live_servers().pop().context("no live server")?;
         let ready =
             group.kubectl(&server, &["get", "deployment", "web-app", "-o", "jsonpath={.status.readyReplicas}"])?;
         Ok((ready == "4").then_some(()))
@@ -360,7 +364,7 @@ fn replace_all_servers(group: &mut ServerGroup) -> Result<()> {
         ensure!(group.count_in_log(node, "failed over to API server https://")? > 0, "{node} did not log the failover");
     }
 
-    for server in group.live() {
+    for server in group.live_servers() {
         let listed = group.kubectl(&server, &["get", "--raw", "/api/v1/nodes/b/proxy/pods"])?;
         ensure!(listed.contains("PodList"), "{server}: {listed}");
     }
@@ -404,7 +408,7 @@ fn deleted_node_keeps_its_pod_cidr() -> Result<()> {
 
     let uid = string_at(&cluster.get(&format!("node {upper}"))?[0], "/metadata/uid").to_owned();
     cluster.kubectl(&["delete", "node", upper])?;
-    cluster.wait("node that comes back", seconds(20), || {
+    cluster.wait("re-registered node", seconds(20), || {
         let node = cluster.get(&format!("node {upper}"))?;
         let is_recreated = string_at(&node[0], "/metadata/uid") != uid && condition(&node[0], "Ready") == "True";
         Ok(is_recreated.then_some(()))

@@ -59,7 +59,7 @@ impl<'a> SingleNode<'a> {
     }
 
     pub fn stop_server(&mut self) -> Result<()> {
-        let mut server = self.server.take().context("the server is running")?;
+        let mut server = self.server.take().context("the server is not running")?;
         sh(&format!("kill -TERM {}", server.0.id()))?;
         let status = wait("exit after SIGTERM", seconds(60), || Ok(server.0.try_wait()?))?;
         ensure!(status.success(), "{status} after SIGTERM");

@@ -33,7 +33,7 @@ fn local_volumes_keep_their_data() -> Result<()> {
 }
 
 fn rebound_volume_is_not_deleted(cluster: &mut Cluster) -> Result<()> {
-    let volume = write(cluster, "old")?;
+    let volume = write_to_new_claim(cluster, "old")?;
     let mut holder = "old";
     for (name, names_the_claim) in [("cleared", false), ("named", true)] {
         release_retained(cluster, holder, &volume)?;
@@ -42,25 +42,26 @@ fn rebound_volume_is_not_deleted(cluster: &mut Cluster) -> Result<()> {
         let claim_ref = names_the_claim.then(|| json!({"name": name, "uid": uid}));
         let patch = json!({"spec": {"claimRef": claim_ref, "persistentVolumeReclaimPolicy": "Delete"}});
         cluster.kubectl(&["patch", "pv", &volume, "-p", &patch.to_string()])?;
-        ensure!(read(cluster, name)? == DATA, "the data is gone after rebinding to {name}");
+        ensure!(read_from_claim(cluster, name)? == DATA, "the data is gone after rebinding to {name}");
         holder = name;
     }
     cluster.kubectl(&["delete", "pod,pvc", holder, TIMEOUT])?;
     cluster.wait("deletion of the volume and its files", seconds(60), || {
-        Ok((cluster.get("pv")?.is_empty() && fs::read_dir(storage(cluster))?.count() == 0).then_some(()))
+        Ok((cluster.get("pv")?.is_empty() && fs::read_dir(storage_dir(cluster))?.count() == 0).then_some(()))
     })
 }
 
 fn finished_pod_protects_its_claim(cluster: &mut Cluster) -> Result<()> {
-    let volume = write(cluster, "done")?;
+    let volume = write_to_new_claim(cluster, "done")?;
     cluster.create(&[claim("unused", None)])?;
     // The controller takes claims in order: it has seen the first deletion when the second is complete.
     cluster.kubectl(&["delete", "pvc", "done", "--wait=false"])?;
     cluster.kubectl(&["delete", "pvc", "unused", TIMEOUT])?;
     cluster.get("pvc done").context("the claim of a finished pod")?;
     cluster.kubectl(&["delete", "pod", "done", TIMEOUT])?;
-    cluster
-        .wait("deletion of the directory", seconds(60), || Ok((!storage(cluster).join(&volume).exists()).then_some(())))
+    cluster.wait("deletion of the directory", seconds(60), || {
+        Ok((!storage_dir(cluster).join(&volume).exists()).then_some(()))
+    })
 }
 
 fn ephemeral_claim_does_not_block_foreground_deletion(cluster: &mut Cluster) -> Result<()> {
@@ -75,9 +76,9 @@ fn ephemeral_claim_does_not_block_foreground_deletion(cluster: &mut Cluster) -> 
     Ok(())
 }
 
-/// Follows the manual.
+/// Lists the directory of a deleted PersistentVolume, and binds it again with the manifest that the manual gives.
 fn orphaned_directory_is_listed_and_can_be_bound(cluster: &mut Cluster) -> Result<()> {
-    let volume = write(cluster, "orphan")?;
+    let volume = write_to_new_claim(cluster, "orphan")?;
     release_retained(cluster, "orphan", &volume)?;
     cluster.kubectl(&["delete", "pv", &volume, TIMEOUT])?;
     let listed: Value =
@@ -88,7 +89,7 @@ fn orphaned_directory_is_listed_and_can_be_bound(cluster: &mut Cluster) -> Resul
         found["namespace"] == "default" && found["volume"] == *volume && found["bytes"].as_u64() > Some(0),
         "{found}"
     );
-    ensure!(found["path"] == json!(storage(cluster).join(&volume)), "{found}");
+    ensure!(found["path"] == json!(storage_dir(cluster).join(&volume)), "{found}");
     cluster.apply(&format!(
         "
 apiVersion: v1
@@ -109,17 +110,17 @@ spec:
 "
     ))?;
     cluster.create(&[claim("adopter", None)])?;
-    ensure!(read(cluster, "adopter")? == DATA);
+    ensure!(read_from_claim(cluster, "adopter")? == DATA);
     Ok(())
 }
 
 /// The node loses its records with the directories, as when a data directory is replaced.
 fn missing_directory_fails_the_mount(cluster: &mut Cluster) -> Result<()> {
-    let volume = write(cluster, "lost")?;
+    let volume = write_to_new_claim(cluster, "lost")?;
     cluster.kubectl(&["delete", "pod", "lost", TIMEOUT])?;
     cluster.stop_agent(0)?;
-    let (moved, directory) = (cluster.path("moved"), storage(cluster).join(&volume));
-    fs::rename(storage(cluster), &moved)?;
+    let (moved, directory) = (cluster.path("moved"), storage_dir(cluster).join(&volume));
+    fs::rename(storage_dir(cluster), &moved)?;
     cluster.start_agent(0)?;
     cluster.create(&[pod("lost", "lost", "cat /d/file")])?;
     cluster.wait("FailedMount", seconds(60), || {
@@ -134,7 +135,7 @@ fn missing_directory_fails_the_mount(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn uninstall_lists_volumes(cluster: &mut Cluster) -> Result<()> {
-    let directory = storage(cluster).join(write(cluster, "last")?);
+    let directory = storage_dir(cluster).join(write_to_new_claim(cluster, "last")?);
     cluster.stop_agent(0)?;
     cluster.stop_server()?;
     for (args, is_kept) in [(&["uninstall"][..], true), (&["volume", "ls"], true), (&["uninstall", "--yes"], false)] {
@@ -146,7 +147,7 @@ fn uninstall_lists_volumes(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-fn storage(cluster: &Cluster) -> PathBuf {
+fn storage_dir(cluster: &Cluster) -> PathBuf {
     cluster.path("a/agent/storage")
 }
 
@@ -175,14 +176,14 @@ fn await_phase(cluster: &Cluster, object: &str, phase: &str) -> Result<()> {
 }
 
 /// Creates a claim and a pod of this name that writes [`DATA`] to it. Returns the name of the volume.
-fn write(cluster: &Cluster, name: &str) -> Result<String> {
+fn write_to_new_claim(cluster: &Cluster, name: &str) -> Result<String> {
     cluster.create(&[claim(name, None), pod(name, name, &format!("printf '{DATA}' >/d/file"))])?;
     await_phase(cluster, &format!("pod/{name}"), "Succeeded")?;
     cluster.kubectl(&["get", "pvc", name, "-o", "jsonpath={.spec.volumeName}"])
 }
 
 /// Reads the file in a claim through a pod of the same name.
-fn read(cluster: &Cluster, name: &str) -> Result<String> {
+fn read_from_claim(cluster: &Cluster, name: &str) -> Result<String> {
     cluster.create(&[pod(name, name, "cat /d/file; true")])?;
     await_phase(cluster, &format!("pod/{name}"), "Succeeded")?;
     cluster.kubectl(&["logs", name])

@@ -84,7 +84,7 @@ fn replication_controller(cluster: &Cluster) -> Result<()> {
         let waiting = pods.iter().all(|p| string_at(p, "/spec/nodeName").is_empty());
         Ok((pods.len() == 3 && waiting).then_some(()))
     })?;
-    cluster.wait("the reason", seconds(20), || {
+    cluster.wait("scheduling failure message", seconds(20), || {
         let described = cluster.kubectl(&["describe", "pods", "-l", "app=shop"])?;
         Ok(described.contains("didn't match Pod's node affinity/selector").then_some(()))
     })?;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use e2e::{Cluster, cluster::condition, host::binary, wait::seconds};
 
-const INDEXED: &str = "
+const INDEXED_JOB: &str = "
 apiVersion: batch/v1
 kind: Job
 metadata: {name: parts}
@@ -20,7 +20,7 @@ spec:
       containers: [{name: c, image: 'busybox:latest', command: [sh, -c, 'echo part $JOB_COMPLETION_INDEX of $HOSTNAME']}]
 ";
 
-const DAEMON: &str = "
+const DAEMON_SET: &str = "
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {name: watch}
@@ -32,7 +32,7 @@ spec:
       containers: [{name: web, image: 'nginx:latest'}]
 ";
 
-const STATEFUL: &str = "
+const STATEFUL_SET: &str = "
 apiVersion: v1
 kind: Service
 metadata: {name: db}
@@ -76,7 +76,7 @@ fn jobs(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["create", "job", "once", "--image=busybox:latest", "--", "echo", "done"])?;
     cluster.kubectl(&["wait", "--for=condition=complete", "job/once", "--timeout=60s"])?;
     ensure!(cluster.kubectl(&["logs", "job/once"])? == "done\n");
-    cluster.apply(INDEXED)?;
+    cluster.apply(INDEXED_JOB)?;
     cluster.kubectl(&["wait", "--for=condition=complete", "job/parts", "--timeout=60s"])?;
     let logs = cluster.kubectl(&["logs", "-l", "job-name=parts"])?;
     ensure!((0..3).all(|part| logs.contains(&format!("part {part} of parts-{part}"))), "{logs}");
@@ -125,7 +125,7 @@ fn cron_jobs(cluster: &Cluster) -> Result<()> {
 }
 
 fn daemon_sets(cluster: &Cluster) -> Result<()> {
-    cluster.apply(DAEMON)?;
+    cluster.apply(DAEMON_SET)?;
     let pods = cluster.pods_ready("app=watch", 2, seconds(60))?;
     ensure!(pods[0]["spec"]["nodeName"] != pods[1]["spec"]["nodeName"]);
     cluster.kubectl(&["set", "image", "daemonset/watch", "web=nginx:2"])?;
@@ -142,7 +142,7 @@ fn daemon_sets(cluster: &Cluster) -> Result<()> {
 }
 
 fn stateful_sets(cluster: &Cluster) -> Result<()> {
-    cluster.apply(STATEFUL)?;
+    cluster.apply(STATEFUL_SET)?;
     cluster.kubectl(&["rollout", "status", "statefulset/db", "--timeout=90s"])?;
     let reach = |from: &str, to: &str| {
         let url = format!("http://{to}.db/");
@@ -198,7 +198,7 @@ fn volume_expansion(cluster: &Cluster, node: &str) -> Result<()> {
     Ok(())
 }
 
-const SCRATCH: &str = "
+const SCRATCH_POD: &str = "
 apiVersion: v1
 kind: Pod
 metadata: {name: scratch}
@@ -213,7 +213,7 @@ spec:
 
 /// Checks a generic ephemeral volume and an image volume.
 fn ephemeral_and_image_volumes(cluster: &Cluster) -> Result<()> {
-    cluster.apply(SCRATCH)?;
+    cluster.apply(SCRATCH_POD)?;
     let ready = cluster.kubectl(&["wait", "pod/scratch", "--for=condition=Ready", "--timeout=60s"]);
     ready.with_context(|| cluster.kubectl(&["describe", "pod", "scratch"]).unwrap_or_default())?;
     ensure!(cluster.kubectl(&["get", "pvc", "scratch-x"])?.contains("Bound"));
@@ -322,7 +322,7 @@ fn check_trace(cluster: &Cluster, app: &str, denial: Option<&str>) -> Result<()>
     Ok(())
 }
 
-const BUSY: &str = "
+const BUSY_DEPLOYMENT: &str = "
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: busy}
@@ -341,10 +341,11 @@ spec:
 
 /// Checks `kubectl top`, and that the HPA scales up a busy Deployment.
 fn autoscaling(cluster: &Cluster) -> Result<()> {
-    cluster.apply(BUSY)?;
+    cluster.apply(BUSY_DEPLOYMENT)?;
     cluster.pods_ready("app=busy", 1, seconds(60))?;
     cluster.kubectl(&["autoscale", "deployment", "busy", "--min=1", "--max=2", "--cpu-percent=50"])?;
-    let top = cluster.wait("numbers", seconds(30), || Ok(cluster.kubectl(&["top", "pods", "-l", "app=busy"]).ok()))?;
+    let top =
+        cluster.wait("pod metrics", seconds(30), || Ok(cluster.kubectl(&["top", "pods", "-l", "app=busy"]).ok()))?;
     ensure!(top.lines().count() == 2 && top.contains("busy-"), "{top}");
     ensure!(cluster.kubectl(&["top", "nodes"])?.lines().count() == 3);
     cluster.pods_ready("app=busy", 2, seconds(90))?;

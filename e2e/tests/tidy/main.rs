@@ -7,8 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The workspace crates that each crate may depend on. There are no cycles.
-const EDGES: &[(&str, &str, &[&str])] = &[
+/// Each crate's directory, its name, and the workspace crates that it may depend on. There are no cycles.
+const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     (
         "cmd",
         "minik8s",
@@ -51,8 +51,8 @@ fn files(path: &Path, extension: &str) -> Vec<PathBuf> {
 
 #[test]
 fn crates_have_only_allowed_dependencies() {
-    let workspace_crates: Vec<&str> = EDGES.iter().map(|(_, name, _)| *name).collect();
-    for (folder, name, allowed) in EDGES {
+    let workspace_crates: Vec<&str> = ALLOWED_DEPENDENCIES.iter().map(|(_, name, _)| *name).collect();
+    for (folder, name, allowed) in ALLOWED_DEPENDENCIES {
         let manifest = fs::read_to_string(root().join(folder).join("Cargo.toml")).expect("a manifest");
         // Dev-dependencies are unrestricted.
         let dependencies =

@@ -96,23 +96,26 @@ fn symbol(image: &[u8], name: &[u8]) -> Option<u64> {
         let bytes = image.get(offset..offset + length)?;
         usize::try_from(bytes.iter().rev().fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte))).ok()
     };
-    // PT_DYNAMIC, DT_STRTAB and DT_SYMTAB of the kernel's linux/elf.h.
-    const DYNAMIC: usize = 2;
-    const STRINGS: usize = 5;
-    const SYMBOLS: usize = 6;
+    // Constants from the kernel's linux/elf.h. The numbers below are field offsets and sizes of `Elf64_Ehdr`,
+    // `Elf64_Phdr`, `Elf64_Dyn` and `Elf64_Sym`.
+    const PT_DYNAMIC: usize = 2;
+    const DT_STRTAB: usize = 5;
+    const DT_SYMTAB: usize = 6;
     let headers = read_uint(0x20, 8)?;
     let dynamic =
-        (0..read_uint(0x38, 2)?).map(|i| headers + i * 56).find(|offset| read_uint(*offset, 4) == Some(DYNAMIC))?;
+        (0..read_uint(0x38, 2)?).map(|i| headers + i * 56).find(|offset| read_uint(*offset, 4) == Some(PT_DYNAMIC))?;
     let dynamic = read_uint(dynamic + 8, 8)?;
     let table = |tag: usize| {
         let mut entries =
             (0..).map(|i| dynamic + i * 16).take_while(|offset| read_uint(*offset, 8).is_some_and(|tag| tag != 0));
         read_uint(entries.find(|offset| read_uint(*offset, 8) == Some(tag))? + 8, 8)
     };
-    let (strings, symbols) = (table(STRINGS)?, table(SYMBOLS)?);
+    let (strings, symbols) = (table(DT_STRTAB)?, table(DT_SYMTAB)?);
     let mut entries = (1..).map(|i| symbols + i * 24).take_while(|offset| offset + 24 <= image.len());
     let found = entries.find(|offset| {
-        read_uint(*offset, 4).and_then(|text| image.get(strings + text..)).is_some_and(|text| text.starts_with(name))
+        read_uint(*offset, 4)
+            .and_then(|name_offset| image.get(strings + name_offset..))
+            .is_some_and(|name_offset| name_offset.starts_with(name))
     })?;
     read_uint(found + 8, 8)?.try_into().ok()
 }

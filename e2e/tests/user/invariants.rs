@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Default)]
-pub struct Observed {
+pub struct ObservedState {
     pub deployments: Vec<Deployment>,
     pub pods: Vec<Pod>,
     pub nodes: Vec<Node>,
@@ -43,7 +43,7 @@ pub struct Node {
 }
 
 /// Returns all violated invariants.
-pub fn violations(observed: &Observed) -> Vec<String> {
+pub fn violations(observed: &ObservedState) -> Vec<String> {
     let mut found = Vec::new();
     for check in &observed.failing_checks {
         found.push(format!("readyz check failed: {check}"));
@@ -91,19 +91,24 @@ pub fn is_acceptable(code: u16) -> bool {
 mod tests {
     use super::*;
 
-    fn healthy() -> Observed {
+    fn healthy() -> ObservedState {
         let pod = Pod { name: "p".into(), uid: "u".into(), node: "a".into(), is_active: true };
         let finished = Pod { name: "f".into(), uid: "f".into(), node: "a".into(), is_active: false };
         let pod_resources = [("mount", "u".to_owned()), ("cgroup", "f".to_owned())].into();
         let node = Node { name: "a".into(), ready: true, links: 1, pod_resources, pods_with_empty_root: Vec::new() };
         let deployment = Deployment { name: "d".into(), desired: 1, available: 1 };
-        Observed { deployments: vec![deployment], pods: vec![pod, finished], nodes: vec![node], ..Observed::default() }
+        ObservedState {
+            deployments: vec![deployment],
+            pods: vec![pod, finished],
+            nodes: vec![node],
+            ..ObservedState::default()
+        }
     }
 
     #[test]
     fn reports_each_violation() {
         assert_eq!(violations(&healthy()), Vec::<String>::new());
-        type Change = fn(&mut Observed);
+        type Change = fn(&mut ObservedState);
         let changes: [(Change, &str); 7] = [
             (|s| s.nodes[0].ready = false, "a is not Ready"),
             (|s| s.nodes[0].links = 2, "a has 2 links for 1 pods: p"),

@@ -24,8 +24,8 @@ impl Body {
     }
 }
 
-const MERGE: &str = "application/merge-patch+json";
-const STRATEGIC: &str = "application/strategic-merge-patch+json";
+const MERGE_PATCH: &str = "application/merge-patch+json";
+const STRATEGIC_MERGE_PATCH: &str = "application/strategic-merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
 const JSON: &str = "application/json";
 
@@ -35,7 +35,7 @@ const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/default/deployments/{app}";
 const DEPLOYMENT_STATUS: &str = "/apis/apps/v1/namespaces/default/deployments/{app}/status";
 const NODE_STATUS: &str = "/api/v1/nodes/{node}/status";
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{node}";
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 const fn patch(path: &'static str, content_type: &'static str, body: &'static str) -> MalformedRequest {
     MalformedRequest { method: "PATCH", path, content_type, body: Body::Text(body) }
@@ -49,52 +49,52 @@ pub const BODIES: &[MalformedRequest] = &[
     // Statuses that lack fields which typed clients expect.
     patch(
         SERVICE_STATUS,
-        MERGE,
+        MERGE_PATCH,
         r#"{"status":{"conditions":[{"type":"A","status":"True","reason":"R","message":"m"}]}}"#,
     ),
-    patch(SERVICE_STATUS, MERGE, r#"{"status":{"loadBalancer":{"ingress":[{}]}}}"#),
-    patch(SERVICE_STATUS, MERGE, r#"{"status":null}"#),
-    patch(DEPLOYMENT_STATUS, MERGE, r#"{"status":{"conditions":[{"type":"Available","status":"Maybe"}]}}"#),
-    patch(DEPLOYMENT_STATUS, MERGE, r#"{"status":{"replicas":-5,"observedGeneration":99999999}}"#),
-    patch(NODE_STATUS, MERGE, r#"{"status":{"conditions":[{"type":"Odd","status":"True"}]}}"#),
-    patch(NODE_STATUS, MERGE, r#"{"status":{"images":null,"capacity":null,"addresses":null}}"#),
-    patch(NODE_STATUS, MERGE, r#"{"status":{"nodeInfo":{"kubeletVersion":""}}}"#),
-    patch(LEASE, MERGE, r#"{"spec":{"renewTime":null}}"#),
-    patch(LEASE, MERGE, r#"{"spec":null}"#),
+    patch(SERVICE_STATUS, MERGE_PATCH, r#"{"status":{"loadBalancer":{"ingress":[{}]}}}"#),
+    patch(SERVICE_STATUS, MERGE_PATCH, r#"{"status":null}"#),
+    patch(DEPLOYMENT_STATUS, MERGE_PATCH, r#"{"status":{"conditions":[{"type":"Available","status":"Maybe"}]}}"#),
+    patch(DEPLOYMENT_STATUS, MERGE_PATCH, r#"{"status":{"replicas":-5,"observedGeneration":99999999}}"#),
+    patch(NODE_STATUS, MERGE_PATCH, r#"{"status":{"conditions":[{"type":"Odd","status":"True"}]}}"#),
+    patch(NODE_STATUS, MERGE_PATCH, r#"{"status":{"images":null,"capacity":null,"addresses":null}}"#),
+    patch(NODE_STATUS, MERGE_PATCH, r#"{"status":{"nodeInfo":{"kubeletVersion":""}}}"#),
+    patch(LEASE, MERGE_PATCH, r#"{"spec":{"renewTime":null}}"#),
+    patch(LEASE, MERGE_PATCH, r#"{"spec":null}"#),
     // Nulls and wrong types.
-    patch(DEPLOYMENT, MERGE, r#"{"spec":null}"#),
-    patch(DEPLOYMENT, MERGE, r#"{"spec":{"replicas":null}}"#),
-    patch(DEPLOYMENT, MERGE, r#"{"spec":{"replicas":"two"}}"#),
-    patch(DEPLOYMENT, MERGE, r#"{"spec":{"replicas":-1}}"#),
-    patch(DEPLOYMENT, MERGE, r#"{"spec":{"replicas":1e400}}"#),
-    patch(DEPLOYMENT, MERGE, r#"{"spec":{"template":{"spec":{"containers":[]}}}}"#),
-    patch(DEPLOYMENT, MERGE, r#"{"metadata":null}"#),
-    patch(DEPLOYMENT, MERGE, r#"{"metadata":{"uid":"other","resourceVersion":"1"}}"#),
-    patch(DEPLOYMENT, MERGE, r#"{"metadata":{"creationTimestamp":"yesterday"}}"#),
-    patch(SERVICE, MERGE, r#"{"spec":{"ports":null}}"#),
-    patch(SERVICE, MERGE, r#"{"spec":{"ports":[{"port":99999999999}]}}"#),
-    patch(SERVICE, MERGE, r#"{"spec":{"clusterIP":"not an address"}}"#),
-    patch(SERVICE, MERGE, r#"{"metadata":{"annotations":{"a":null,"":"x"}}}"#),
-    patch(SERVICE, STRATEGIC, r#"{"$patch":"nonsense"}"#),
-    patch(SERVICE, STRATEGIC, r#"{"spec":{"ports":[{"$patch":"delete"}]}}"#),
+    patch(DEPLOYMENT, MERGE_PATCH, r#"{"spec":null}"#),
+    patch(DEPLOYMENT, MERGE_PATCH, r#"{"spec":{"replicas":null}}"#),
+    patch(DEPLOYMENT, MERGE_PATCH, r#"{"spec":{"replicas":"two"}}"#),
+    patch(DEPLOYMENT, MERGE_PATCH, r#"{"spec":{"replicas":-1}}"#),
+    patch(DEPLOYMENT, MERGE_PATCH, r#"{"spec":{"replicas":1e400}}"#),
+    patch(DEPLOYMENT, MERGE_PATCH, r#"{"spec":{"template":{"spec":{"containers":[]}}}}"#),
+    patch(DEPLOYMENT, MERGE_PATCH, r#"{"metadata":null}"#),
+    patch(DEPLOYMENT, MERGE_PATCH, r#"{"metadata":{"uid":"other","resourceVersion":"1"}}"#),
+    patch(DEPLOYMENT, MERGE_PATCH, r#"{"metadata":{"creationTimestamp":"yesterday"}}"#),
+    patch(SERVICE, MERGE_PATCH, r#"{"spec":{"ports":null}}"#),
+    patch(SERVICE, MERGE_PATCH, r#"{"spec":{"ports":[{"port":99999999999}]}}"#),
+    patch(SERVICE, MERGE_PATCH, r#"{"spec":{"clusterIP":"not an address"}}"#),
+    patch(SERVICE, MERGE_PATCH, r#"{"metadata":{"annotations":{"a":null,"":"x"}}}"#),
+    patch(SERVICE, STRATEGIC_MERGE_PATCH, r#"{"$patch":"nonsense"}"#),
+    patch(SERVICE, STRATEGIC_MERGE_PATCH, r#"{"spec":{"ports":[{"$patch":"delete"}]}}"#),
     patch(SERVICE, JSON_PATCH, r#"[{"op":"remove","path":"/metadata"}]"#),
     patch(SERVICE, JSON_PATCH, r#"[{"op":"add","path":"/spec/ports/99","value":{}}]"#),
     patch(SERVICE, JSON_PATCH, r#"[{"op":"copy","from":"","path":"/metadata/annotations"}]"#),
     patch(SERVICE, JSON_PATCH, r#"{"op":"replace"}"#),
     // Invalid JSON, or JSON of the wrong shape.
-    patch(SERVICE, MERGE, ""),
-    patch(SERVICE, MERGE, "{"),
-    patch(SERVICE, MERGE, "[]"),
-    patch(SERVICE, MERGE, "\u{0}\u{1}"),
+    patch(SERVICE, MERGE_PATCH, ""),
+    patch(SERVICE, MERGE_PATCH, "{"),
+    patch(SERVICE, MERGE_PATCH, "[]"),
+    patch(SERVICE, MERGE_PATCH, "\u{0}\u{1}"),
     patch(SERVICE, "text/plain", "{}"),
-    post(MAPS, r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"x"}}"#),
-    post(MAPS, r#"{"metadata":{"name":"../../x"}}"#),
+    post(CONFIG_MAPS, r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"x"}}"#),
+    post(CONFIG_MAPS, r#"{"metadata":{"name":"../../x"}}"#),
     post(
-        MAPS,
+        CONFIG_MAPS,
         r#"{"metadata":{"name":"owned-","generateName":"o-","ownerReferences":[{"apiVersion":"v1","kind":"Odd","name":"n","uid":"u"}]}}"#,
     ),
     post(
-        MAPS,
+        CONFIG_MAPS,
         r#"{"metadata":{"generateName":"o-","ownerReferences":[{"apiVersion":"v1","kind":"Node","name":"n","uid":"u"}]}}"#,
     ),
     post(
@@ -114,24 +114,24 @@ pub const BODIES: &[MalformedRequest] = &[
     MalformedRequest {
         method: "PATCH",
         path: SERVICE,
-        content_type: MERGE,
+        content_type: MERGE_PATCH,
         body: Body::Long(r#"{"metadata":{"annotations":{"a":""#, "x", 300_000, r#""}}}"#),
     },
     MalformedRequest {
         method: "PATCH",
         path: SERVICE,
-        content_type: MERGE,
+        content_type: MERGE_PATCH,
         body: Body::Long(r#"{"spec":"#, "[", 100_000, ""),
     },
     MalformedRequest {
         method: "PATCH",
         path: SERVICE,
-        content_type: MERGE,
+        content_type: MERGE_PATCH,
         body: Body::Long("", r#"{"a":"#, 20_000, ""),
     },
     MalformedRequest {
         method: "POST",
-        path: MAPS,
+        path: CONFIG_MAPS,
         content_type: JSON,
         body: Body::Long(r#"{"metadata":{"generateName":"big-"},"data":{"a":""#, "x", 4_000_000, r#""}}"#),
     },

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use e2e::{Cluster, cluster::condition};
 use serde_json::Value;
 
-use super::invariants::{Deployment, Node, Observed, Pod};
+use super::invariants::{Deployment, Node, ObservedState, Pod};
 
 fn string_at<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
@@ -16,10 +16,10 @@ fn u64_at(object: &Value, pointer: &str) -> u64 {
     object.pointer(pointer).and_then(Value::as_u64).unwrap_or_default()
 }
 
-pub fn observe_cluster(cluster: &Cluster) -> Result<Observed> {
+pub fn observe_cluster(cluster: &Cluster) -> Result<ObservedState> {
     let objects = cluster.get("deployments,pods,services,nodes -A")?;
     let of_kind = |kind: &str| objects.iter().filter(|o| string_at(o, "/kind") == kind).collect::<Vec<_>>();
-    let mut observed = Observed { failing_checks: failing_checks(cluster)?, ..Observed::default() };
+    let mut observed = ObservedState { failing_checks: failing_checks(cluster)?, ..ObservedState::default() };
     for deployment in of_kind("Deployment") {
         observed.deployments.push(Deployment {
             name: string_at(deployment, "/metadata/name").to_owned(),
@@ -106,11 +106,12 @@ fn pods_with_empty_root(cluster: &Cluster, node: &str, pods: &[&Value]) -> Resul
 
 /// Extracts all UIDs from a text.
 fn uids(text: &str) -> BTreeSet<String> {
-    const GROUPS: [usize; 5] = [8, 4, 4, 4, 12];
+    const UID_GROUP_LENGTHS: [usize; 5] = [8, 4, 4, 4, 12];
     let words = text.split(|c: char| !c.is_ascii_hexdigit() && c != '-');
     let is_uid = |word: &str| {
         let mut parts = word.split('-');
-        GROUPS.iter().all(|length| parts.next().is_some_and(|part| part.len() == *length)) && parts.next().is_none()
+        UID_GROUP_LENGTHS.iter().all(|length| parts.next().is_some_and(|part| part.len() == *length))
+            && parts.next().is_none()
     };
     words
         .filter_map(|word| word.get(word.len().saturating_sub(36)..))

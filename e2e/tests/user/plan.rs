@@ -3,7 +3,7 @@
 use fastrand::Rng;
 
 /// The maximum number of applications.
-pub const APPS: usize = 3;
+pub const MAX_APPS: usize = 3;
 /// Enough to keep a round busy, and few enough to tell which action caused a failure.
 const ACTIONS_PER_ROUND: usize = 6;
 const MAX_REPLICAS: u64 = 4;
@@ -107,7 +107,7 @@ pub struct Size {
 }
 
 fn app(rng: &mut Rng) -> App {
-    rng.usize(..APPS)
+    rng.usize(..MAX_APPS)
 }
 
 fn node(rng: &mut Rng, size: &Size) -> usize {

@@ -22,7 +22,7 @@ use crate::malformed;
 /// The first node has its own disk, like the server.
 pub const NODES: [&str; 3] = ["a", "b", "c"];
 /// A Deployment that the user never touches. Each round creates a new Service for it, to show that caches are current.
-const STEADY: &str = "steady";
+const STEADY_DEPLOYMENT: &str = "steady";
 const IMAGE: &str = "nginx:latest";
 /// In seconds. A lost node is noticed after 40 s, and its pods must then start elsewhere.
 const CONVERGE_SECONDS: u64 = 120;
@@ -32,11 +32,11 @@ pub struct User {
     disks: [ManuallyDrop<Disk>; 2],
     cluster: Cluster,
     apps: BTreeSet<App>,
-    namespaces: usize,
+    namespaces_created: usize,
     certificate: String,
 }
 
-fn web(namespace: &str, name: &str, replicas: u64) -> String {
+fn deployment(namespace: &str, name: &str, replicas: u64) -> String {
     format!(
         "apiVersion: apps/v1
 kind: Deployment
@@ -89,8 +89,8 @@ impl User {
         cluster.start_agent(0)?;
         cluster.wait_nodes_ready()?;
         let certificate = cluster.client_certificate()?.display().to_string();
-        cluster.apply(&web("default", STEADY, 3))?;
-        Ok(User { disks, cluster, apps: BTreeSet::new(), namespaces: 0, certificate })
+        cluster.apply(&deployment("default", STEADY_DEPLOYMENT, 3))?;
+        Ok(User { disks, cluster, apps: BTreeSet::new(), namespaces_created: 0, certificate })
     }
 
     pub fn round(&mut self, number: usize, actions: &[Action]) -> Result<()> {
@@ -108,7 +108,7 @@ impl User {
         }
         let started = Instant::now();
         let marker = format!("marker-{number}");
-        self.cluster.apply(&service(&marker, STEADY))?;
+        self.cluster.apply(&service(&marker, STEADY_DEPLOYMENT))?;
         self.cluster.wait("converged cluster", seconds(CONVERGE_SECONDS), || {
             let found = violations(&observe_cluster(&self.cluster)?);
             if found.is_empty() { Ok(Some(())) } else { Err(anyhow!("{}", found.join("\n"))) }
@@ -135,9 +135,9 @@ impl User {
                 let name = name(app);
                 self.cluster.kubectl(&["delete", "deployment,service", &name, "--ignore-not-found"]).map(drop)
             }
-            Action::Namespace => self.namespace(),
-            Action::Malformed { body } => self.bad_request(&malformed::BODIES[body]),
-            Action::Images { node } => self.images(node),
+            Action::Namespace => self.create_and_delete_namespace(),
+            Action::Malformed { body } => self.send_malformed_request(&malformed::BODIES[body]),
+            Action::Images { node } => self.remove_images(node),
             Action::DeleteNode { node } => self.cluster.kubectl(&["delete", "node", NODES[node]]).map(drop),
             Action::RestartAgent { node, mode: stop_mode } => {
                 match stop_mode {
@@ -166,14 +166,16 @@ impl User {
     fn apply(&mut self, app: App, replicas: u64) -> Result<()> {
         self.apps.insert(app);
         let name = name(app);
-        self.cluster.apply(&format!("{}---\n{}", web("default", &name, replicas), service(&name, &name))).map(drop)
+        self.cluster
+            .apply(&format!("{}---\n{}", deployment("default", &name, replicas), service(&name, &name)))
+            .map(drop)
     }
 
-    fn namespace(&mut self) -> Result<()> {
-        self.namespaces += 1;
-        let namespace = format!("space-{}", self.namespaces);
+    fn create_and_delete_namespace(&mut self) -> Result<()> {
+        self.namespaces_created += 1;
+        let namespace = format!("space-{}", self.namespaces_created);
         self.cluster.kubectl(&["create", "namespace", &namespace])?;
-        self.cluster.apply(&web(&namespace, "web", 2))?;
+        self.cluster.apply(&deployment(&namespace, "web", 2))?;
         let pods = format!("pods -n {namespace}");
         self.cluster
             .wait("pods in the namespace", seconds(30), || Ok((self.cluster.get(&pods)?.len() == 2).then_some(())))?;
@@ -181,8 +183,8 @@ impl User {
     }
 
     /// Sends the body with curl, because kubectl would reject most of these on the client.
-    fn bad_request(&self, malformed: &MalformedRequest) -> Result<()> {
-        let app = self.apps.first().map_or_else(|| STEADY.to_owned(), |app| name(*app));
+    fn send_malformed_request(&self, malformed: &MalformedRequest) -> Result<()> {
+        let app = self.apps.first().map_or_else(|| STEADY_DEPLOYMENT.to_owned(), |app| name(*app));
         let path = malformed.path.replace("{app}", &app).replace("{node}", NODES[1]);
         let file = self.cluster.path("odd-body");
         fs::write(&file, malformed.body.text())?;
@@ -203,7 +205,7 @@ impl User {
     }
 
     /// Whatever the commands report, images in use must be kept.
-    fn images(&self, node: usize) -> Result<()> {
+    fn remove_images(&self, node: usize) -> Result<()> {
         let (data, run) = (self.cluster.path(NODES[node]), self.cluster.path(&format!("{}-run", NODES[node])));
         for verb in [&["rm", IMAGE][..], &["gc"]] {
             let mut command = self.cluster.workers[node].host.command(binary()?.to_str().context("a path in UTF-8")?);
@@ -221,7 +223,7 @@ impl User {
         let _ = self.cluster.kubectl(&[
             "annotate",
             "deployment",
-            STEADY,
+            STEADY_DEPLOYMENT,
             "full=yes",
             "--overwrite",
             "--request-timeout=5s",

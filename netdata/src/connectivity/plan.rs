@@ -11,7 +11,7 @@ use api::{
         cidr::Cidr,
         ip_family::{Family, HasIpFamily},
     },
-    util::hollow::HOLLOW,
+    util::hollow::HOLLOW_AGENT_LABEL,
 };
 use client::{events::EventNote, object};
 use k8s_openapi::api::core::v1::Node;
@@ -58,11 +58,11 @@ pub enum ProbeResult {
 /// Returns whether the node is Ready and not hollow. Other nodes may have no routes.
 pub fn is_eligible(node: &Node) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    object::label(node, HOLLOW).is_none() && conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+    object::label(node, HOLLOW_AGENT_LABEL).is_none() && conditions.any(|it| it.type_ == "Ready" && it.status == "True")
 }
 
-/// Selects the peers to probe. `links` are this node's directly connected networks.
-pub fn targets<'a>(local_node: &Node, nodes: impl Iterator<Item = &'a Node>, links: &[Cidr]) -> Vec<Target> {
+/// Selects the peers to probe. `local_networks` are this node's directly connected networks.
+pub fn targets<'a>(local_node: &Node, nodes: impl Iterator<Item = &'a Node>, local_networks: &[Cidr]) -> Vec<Target> {
     let name = object::name(local_node);
     let mut peers: Vec<&Node> = nodes.filter(|node| is_eligible(local_node) && is_eligible(node)).collect();
     peers.retain(|node| object::name(*node) != name);
@@ -75,7 +75,7 @@ pub fn targets<'a>(local_node: &Node, nodes: impl Iterator<Item = &'a Node>, lin
             return None;
         }
         let (local, peer) = (routes::peer(local_node, family)?, routes::peer(node, family)?);
-        let (_, route) = *routes::plan(std::slice::from_ref(&peer), local.ip, links).to.get(&peer.pods)?;
+        let (_, route) = *routes::plan(std::slice::from_ref(&peer), local.ip, local_networks).to.get(&peer.pods)?;
         Some(Target { node: object::name(node).to_owned(), peer, route: encrypted.unwrap_or(route), local })
     };
     let candidates =
@@ -90,9 +90,9 @@ pub fn backoff(failures: u32) -> Duration {
 
 impl Target {
     /// Returns the largest packet size on this route for a link with the given MTU.
-    pub fn full_size(&self, mtu: u32) -> u32 {
+    pub fn max_packet_bytes(&self, mtu: u32) -> u32 {
         match self.route {
-            RouteKind::Direct | RouteKind::Closed => mtu,
+            RouteKind::Direct | RouteKind::Unreachable => mtu,
             RouteKind::WireGuard { .. } => mtu.saturating_sub(wireguard::plan::overhead(Family::of(self.peer.ip))),
             RouteKind::Vxlan => mtu.saturating_sub(route_sync::overhead(Family::of(self.peer.ip))),
         }
@@ -100,13 +100,13 @@ impl Target {
 
     /// Returns the event to record, if the result differs from `reported` and has persisted for long enough.
     pub fn event(&self, result: ProbeResult, failures: u32, reported: ProbeResult) -> Option<EventNote> {
-        let (Target { node, peer, route, local }, port) = (self, route_sync::PORT);
+        let (Target { node, peer, route, local }, port) = (self, route_sync::VXLAN_PORT);
         let (pods, between) =
             (format!("pods on node {node} ({})", peer.ip), format!("between {} and {}", local.ip, peer.ip));
         let blocked = match route {
             RouteKind::Vxlan => format!("UDP port {port} {between} is blocked"),
             RouteKind::WireGuard { port } => format!("UDP port {port} {between} is blocked"),
-            RouteKind::Closed => "only one of the two nodes has --wireguard".to_owned(),
+            RouteKind::Unreachable => "only one of the two nodes has --wireguard".to_owned(),
             RouteKind::Direct => format!(
                 "packets from {} to {} or back are dropped {between}, by a firewall or a source/destination check",
                 local.pods, peer.pods
@@ -154,7 +154,7 @@ mod tests {
 
     fn targets_of_a() -> Vec<Target> {
         let mut hollow = node("hollow-0.h", "10.0.0.9", "True");
-        hollow.metadata.labels = Some([(HOLLOW.to_owned(), "h".to_owned())].into());
+        hollow.metadata.labels = Some([(HOLLOW_AGENT_LABEL.to_owned(), "h".to_owned())].into());
         let real = [
             ("a", "10.0.0.2", "True"),
             ("b", "10.0.0.3", "True"),
@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn probes_only_ready_real_nodes() {
-        let describe = |it: &Target| format!("{} {} {:?} {}", it.node, it.gateway(), it.route, it.full_size(1500));
+        let describe =
+            |it: &Target| format!("{} {} {:?} {}", it.node, it.gateway(), it.route, it.max_packet_bytes(1500));
         assert_eq!(
             targets_of_a().iter().map(describe).collect::<Vec<_>>(),
             ["b 10.244.3.1 Direct 1500", "c 10.244.4.1 Vxlan 1450"]
@@ -194,7 +195,7 @@ mod tests {
             "pods on node c (10.0.0.4) are unreachable: only one of the two nodes has --wireguard",
         ];
         assert_eq!(all_targets.iter().map(message).collect::<Vec<_>>(), expected);
-        assert_eq!(all_targets[0].full_size(1500), 1440);
+        assert_eq!(all_targets[0].max_packet_bytes(1500), 1440);
     }
 
     #[test]

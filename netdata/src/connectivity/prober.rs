@@ -98,7 +98,7 @@ impl Prober<'_> {
 
     async fn targets(&self) -> Vec<Target> {
         let (Some(local_node), Ok(links)) =
-            (self.nodes.get("", self.node_name), RouteSyncer::local_links(self.links).await)
+            (self.nodes.get("", self.node_name), RouteSyncer::local_networks(self.links).await)
         else {
             return Vec::new();
         };
@@ -114,7 +114,8 @@ impl Prober<'_> {
                 return result;
             }
         }
-        let size = target.full_size(self.links.mtu_of(target.local.ip).await.ok().flatten().unwrap_or(DEFAULT_MTU));
+        let size =
+            target.max_packet_bytes(self.links.mtu_of(target.local.ip).await.ok().flatten().unwrap_or(DEFAULT_MTU));
         if ping_succeeds(gateway, size).await { ProbeResult::Reached } else { ProbeResult::TooLarge(size) }
     }
 

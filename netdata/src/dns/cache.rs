@@ -21,7 +21,7 @@ const MAX_TTL: Duration = Duration::from_secs(300);
 const MAX_STALE: Duration = Duration::from_secs(180);
 
 /// TTL of stale records, in seconds.
-const STALE_TTL: u32 = 5;
+const STALE_TTL_SECONDS: u32 = 5;
 
 /// Limits for both generations together; far above what one node's pods need.
 const MAX_ENTRIES: usize = 4096;
@@ -106,7 +106,7 @@ impl CacheEntry {
         let mut response = Message::from_vec(&self.response).ok()?;
         let is_fresh = age < self.ttl;
         let seconds = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
-        let remaining_ttl = |ttl: u32| if is_fresh { ttl.saturating_sub(seconds) } else { ttl.min(STALE_TTL) };
+        let remaining_ttl = |ttl: u32| if is_fresh { ttl.saturating_sub(seconds) } else { ttl.min(STALE_TTL_SECONDS) };
         let Message { answers, authorities, additionals, .. } = &mut response;
         for record in answers.iter_mut().chain(authorities).chain(additionals) {
             record.ttl = remaining_ttl(record.ttl);
@@ -199,8 +199,8 @@ mod tests {
         for (seconds, expected) in [
             (0, Some((true, 60))),
             (59, Some((true, 1))),
-            (60, Some((false, STALE_TTL))),
-            (239, Some((false, STALE_TTL))),
+            (60, Some((false, STALE_TTL_SECONDS))),
+            (239, Some((false, STALE_TTL_SECONDS))),
             (240, None),
         ] {
             assert_eq!(lookup_after(seconds), expected, "{seconds}");

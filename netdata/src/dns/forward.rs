@@ -104,7 +104,7 @@ impl Drop for InFlightGuard {
 }
 
 impl Forwarder {
-    pub fn pending(own_ip: IpAddr) -> Forwarder {
+    pub fn new(own_ip: IpAddr) -> Forwarder {
         Forwarder {
             own_ip,
             permits: Semaphore::new(MAX_IN_FLIGHT),
@@ -303,7 +303,8 @@ fn with_random_id(question: &[u8]) -> Option<(Vec<u8>, u16)> {
     Some((bytes, id))
 }
 
-fn accept(bytes: &[u8], id: u16) -> Option<Message> {
+/// Parses a response, unless its ID differs from the query's.
+fn parse_response(bytes: &[u8], id: u16) -> Option<Message> {
     Message::from_vec(bytes).ok().filter(|response| response.metadata.id == id)
 }
 
@@ -316,7 +317,7 @@ async fn query_udp(server: SocketAddr, question: &[u8]) -> Option<Message> {
     let mut buffer = vec![0; UDP_BUFFER_BYTES];
     loop {
         let length = socket.recv(&mut buffer).await.ok()?;
-        if let Some(response) = accept(&buffer[..length], id) {
+        if let Some(response) = parse_response(&buffer[..length], id) {
             return Some(response);
         }
     }
@@ -331,7 +332,7 @@ async fn query_tcp(server: SocketAddr, question: &[u8]) -> Option<Message> {
     let length = stream.read_u16().await.ok()?;
     let mut response = vec![0; usize::from(length)];
     stream.read_exact(&mut response).await.ok()?;
-    accept(&response, id)
+    parse_response(&response, id)
 }
 
 #[cfg(test)]
@@ -388,7 +389,7 @@ mod tests {
                 socket.send_to(&response.to_vec().unwrap(), from).await.unwrap();
             }
         });
-        let forwarder = Arc::new(Forwarder::pending([10, 96, 0, 10].into()));
+        let forwarder = Arc::new(Forwarder::new([10, 96, 0, 10].into()));
         *lock(&forwarder.stubs) = StubConfig::parse([("a.server", &*format!("example {{\nforward . {upstream}\n}}"))]);
         let lookup = async |kind| {
             let mut question = Message::query();
@@ -413,7 +414,7 @@ mod tests {
 
     #[tokio::test]
     async fn serves_stale_when_waiters_are_at_limit() {
-        let forwarder = Arc::new(Forwarder::pending([10, 96, 0, 10].into()));
+        let forwarder = Arc::new(Forwarder::new([10, 96, 0, 10].into()));
         let (question, mut response) = (Message::query().to_vec().unwrap(), Message::query());
         response.add_answer(Record::from_rdata(Name::root(), 60, RData::A(A::new(192, 0, 2, 1))));
         let cached_at = now() - Duration::from_secs(61);
@@ -428,6 +429,6 @@ mod tests {
         let (bytes, id) = with_random_id(&[1, 2, 3, 4]).unwrap();
         assert_eq!((&bytes[..2], &bytes[2..]), (&id.to_be_bytes()[..], &[3, 4][..]));
         assert_eq!(with_random_id(&[1]), None);
-        assert_eq!(accept(&[0, 1], 1), None);
+        assert_eq!(parse_response(&[0, 1], 1), None);
     }
 }

@@ -94,11 +94,12 @@ impl Zone {
             return if is_out_of_zone { Resolution::OutOfZone } else { Resolution::NotSynced };
         };
         if lower.ends_with(".arpa") {
-            return parse_reverse_name(lower).map_or(Resolution::OutOfZone, |ip| self.reverse(index, name, ip, kind));
+            return parse_reverse_name(lower)
+                .map_or(Resolution::OutOfZone, |ip| self.resolve_reverse(index, name, ip, kind));
         }
         let Some(relative_name) = lower.strip_suffix(&self.domain) else { return Resolution::OutOfZone };
         if relative_name.is_empty() {
-            return self.apex(name, kind);
+            return self.resolve_apex(name, kind);
         }
         let Some(relative_name) = relative_name.strip_suffix('.') else { return Resolution::OutOfZone };
         let labels: Vec<&str> = relative_name.split('.').rev().collect();
@@ -114,7 +115,9 @@ impl Zone {
             ["svc", namespace, ref rest @ ..] if !rest.is_empty() => {
                 let key = Key::new(namespace, rest[0]);
                 match index.service(&key) {
-                    Some(service) => self.service(index, name, kind, &ServiceQuery { key, service, rest: &rest[1..] }),
+                    Some(service) => {
+                        self.resolve_service(index, name, kind, &ServiceQuery { key, service, rest: &rest[1..] })
+                    }
                     // There is no kube-dns Service, but many charts configure nginx with this resolver name, and nginx
                     // does not start without it.
                     None if namespace == "kube-system" && *rest == ["kube-dns"] => {
@@ -137,7 +140,7 @@ impl Zone {
         Some(record(&apex, RData::SOA(soa)))
     }
 
-    fn apex(&self, name: &Name, kind: RecordType) -> Resolution {
+    fn resolve_apex(&self, name: &Name, kind: RecordType) -> Resolution {
         match kind {
             RecordType::SOA => Resolution::records(self.authority().into_iter().collect()),
             RecordType::NS => {
@@ -148,7 +151,7 @@ impl Zone {
         }
     }
 
-    fn service(&self, index: &Index, name: &Name, kind: RecordType, query: &ServiceQuery<'_>) -> Resolution {
+    fn resolve_service(&self, index: &Index, name: &Name, kind: RecordType, query: &ServiceQuery<'_>) -> Resolution {
         if let ServiceKind::ExternalName(target) = &query.service.kind {
             // An IP address is not a valid ExternalName target.
             let target = Some(&**target).filter(|name| !name.is_empty() && name.parse::<IpAddr>().is_err());
@@ -162,10 +165,10 @@ impl Zone {
         match *query.rest {
             [] if headless => match &*hosts(&slices, |_| true) {
                 [] => Resolution::NxDomain,
-                _ if kind == RecordType::SRV => self.host_ports(name, query, &slices, |_, _| true),
+                _ if kind == RecordType::SRV => self.endpoint_srv_records(name, query, &slices, |_, _| true),
                 found => Resolution::addresses(name, found.iter().map(|host| host.ip), kind),
             },
-            [] if kind == RecordType::SRV => self.service_ports(name, query, |_, _| true),
+            [] if kind == RecordType::SRV => self.service_srv_records(name, query, |_, _| true),
             [] => Resolution::addresses(name, query.service.cluster_ips.iter().copied(), kind),
             // The specification names endpoints only under headless Services. CoreDNS does so under all Services, and
             // some StatefulSets rely on it.
@@ -185,9 +188,9 @@ impl Zone {
                 } else if kind != RecordType::SRV {
                     Resolution::no_data()
                 } else if headless {
-                    self.host_ports(name, query, &slices, filter)
+                    self.endpoint_srv_records(name, query, &slices, filter)
                 } else {
-                    self.service_ports(name, query, filter)
+                    self.service_srv_records(name, query, filter)
                 }
             }
             _ => Resolution::NxDomain,
@@ -204,15 +207,20 @@ impl Zone {
         let service_ports = query.service.ports.iter().map(|port| (&port.name, port.protocol));
         let slice_ports = slices.iter().flat_map(|slice| &slice.ports).map(|port| (&port.name, port.protocol));
         service_ports.chain(slice_ports).any(|(name, protocol)| {
-            let (name, protocol) = underscored(name, protocol);
+            let (name, protocol) = srv_labels(name, protocol);
             name.len() > 1 && filter(&name, &protocol)
         })
     }
 
-    fn service_ports(&self, name: &Name, query: &ServiceQuery<'_>, filter: impl Fn(&str, &str) -> bool) -> Resolution {
+    fn service_srv_records(
+        &self,
+        name: &Name,
+        query: &ServiceQuery<'_>,
+        filter: impl Fn(&str, &str) -> bool,
+    ) -> Resolution {
         let Ok(target) = self.service_name(&query.key, "") else { return Resolution::NxDomain };
         let ports = query.service.ports.iter().filter(|port| {
-            let (name, protocol) = underscored(&port.name, port.protocol);
+            let (name, protocol) = srv_labels(&port.name, port.protocol);
             filter(&name, &protocol)
         });
         let answers: Vec<Record> = ports.map(|port| srv(name, port.number, &target)).collect();
@@ -223,7 +231,7 @@ impl Zone {
 
     /// Builds per-endpoint SRV records. Ports come from each slice, since a named port can have different numbers on
     /// different pods.
-    fn host_ports(
+    fn endpoint_srv_records(
         &self,
         name: &Name,
         query: &ServiceQuery<'_>,
@@ -233,7 +241,7 @@ impl Zone {
         let mut found: BTreeSet<(Host, u16)> = BTreeSet::new();
         for slice in slices {
             let ports = slice.ports.iter().filter(|port| {
-                let (name, protocol) = underscored(&port.name, port.protocol);
+                let (name, protocol) = srv_labels(&port.name, port.protocol);
                 filter(&name, &protocol)
             });
             let ports: Vec<u16> = ports.filter_map(|port| port.number).collect();
@@ -254,7 +262,7 @@ impl Zone {
     }
 
     /// Resolves PTR records for ClusterIPs and for endpoints of headless Services.
-    fn reverse(&self, index: &Index, name: &Name, ip: IpAddr, kind: RecordType) -> Resolution {
+    fn resolve_reverse(&self, index: &Index, name: &Name, ip: IpAddr, kind: RecordType) -> Resolution {
         let names: Vec<Name> = match index.by_cluster_ip(ip) {
             Some(key) => self.service_name(key, "").into_iter().collect(),
             None => self.endpoint_names(index, ip),
@@ -349,7 +357,8 @@ fn srv(name: &Name, port: u16, target: &Name) -> Record {
     record(name, RData::SRV(SRV::new(0, 100, port, target.clone())))
 }
 
-fn underscored(name: &str, protocol: Protocol) -> (String, String) {
+/// Returns the labels `_<name>` and `_<protocol>` of a port's SRV name.
+fn srv_labels(name: &str, protocol: Protocol) -> (String, String) {
     (format!("_{name}"), format!("_{protocol}"))
 }
 

@@ -44,7 +44,7 @@ const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const TCP_RESPONSE_QUEUE: usize = 32;
 
 /// Caps UDP responses whatever the client advertises, because fragments are often dropped.
-const MAX_UDP_RESPONSE: u16 = 1232;
+const MAX_UDP_RESPONSE_BYTES: u16 = 1232;
 
 /// Bounds CNAME chains, which may loop.
 const MAX_CNAME_CHAIN: usize = 8;
@@ -73,7 +73,7 @@ impl Server {
         let udp = bind_with_retry(|| UdpSocket::bind(bind_address)).await.map_err(listen_error("UDP"))?;
         drop_responses(&udp).map_err(listen_error("UDP"))?;
         let tcp = bind_with_retry(|| TcpListener::bind(bind_address)).await.map_err(listen_error("TCP"))?;
-        let forwarder = Arc::new(Forwarder::pending(address));
+        let forwarder = Arc::new(Forwarder::new(address));
         let mut server = Hickory::new(Handler { zone, index, forwarder: Arc::clone(&forwarder) });
         let worker = RuntimeThread::start("dns").map_err(listen_error("UDP"))?;
         let runtime = worker.handle.enter();
@@ -120,10 +120,10 @@ where
 /// to loop forever.
 fn drop_responses(socket: &UdpSocket) -> std::io::Result<()> {
     /// Offset of the first flags byte, after the UDP header and the ID.
-    const FLAGS: u32 = 8 + 2;
+    const FLAGS_OFFSET: u32 = 8 + 2;
     const QR_BIT: u32 = 0x80;
     SockRef::from(socket).attach_filter(&[
-        SockFilter::new((BPF_LD | BPF_B | BPF_ABS) as u16, 0, 0, FLAGS),
+        SockFilter::new((BPF_LD | BPF_B | BPF_ABS) as u16, 0, 0, FLAGS_OFFSET),
         SockFilter::new((BPF_JMP | BPF_JSET) as u16, 0, 1, QR_BIT),
         // How many bytes to keep.
         SockFilter::new(BPF_RET as u16, 0, 0, 0),
@@ -167,11 +167,11 @@ impl Reply {
         /// An AAAA record without its name.
         const AAAA_RECORD_BYTES: u16 = 26;
         // Record names are not compressed against the question section.
-        let name = query.name().iter().map(|label| label.len() as u16 + 1).sum::<u16>() + 1;
-        let max_size = max_size.saturating_sub(FIXED_BYTES + name);
+        let name_bytes = query.name().iter().map(|label| label.len() as u16 + 1).sum::<u16>() + 1;
+        let max_size = max_size.saturating_sub(FIXED_BYTES + name_bytes);
         let is_single_record = self.answers.len() + self.authorities.len() + self.additionals.len() <= 1;
         if is_single_record
-            && name + AAAA_RECORD_BYTES <= max_size
+            && name_bytes + AAAA_RECORD_BYTES <= max_size
             && matches!(query.query_type(), RecordType::A | RecordType::AAAA)
         {
             return;
@@ -212,7 +212,8 @@ impl RequestHandler for Handler {
         let started = now();
         let is_uncompressed = request.queries.len() <= 1 && is_uncompressed(request.queries.as_bytes());
         let mut reply = if is_uncompressed { self.reply(request).await } else { Reply::failure(ResponseCode::FormErr) };
-        let max_size = request.edns.as_ref().map_or(512, |client| client.max_payload().clamp(512, MAX_UDP_RESPONSE));
+        let max_size =
+            request.edns.as_ref().map_or(512, |client| client.max_payload().clamp(512, MAX_UDP_RESPONSE_BYTES));
         if let (Protocol::Udp, Ok(info)) = (request.protocol(), request.request_info()) {
             reply.truncate(info.query.original(), max_size);
         }

@@ -16,7 +16,7 @@ const ROUTE_LOCALNET: &str = "net/ipv4/conf/all/route_localnet";
 /// Enabling IPv6 forwarding makes the host ignore router advertisements and drop default routes learned from them,
 /// except on links with `accept_ra=2`.
 const FORWARDING_V6: &str = "net/ipv6/conf/all/forwarding";
-const LINKS_V6: &str = "net/ipv6/conf";
+const IPV6_CONF_DIR: &str = "net/ipv6/conf";
 
 /// Saved settings, in restore order: disabling forwarding re-enables `accept_redirects`, which the host may have had
 /// off.
@@ -42,14 +42,14 @@ pub fn prepare_host(saved_path: &Path, mut families: impl Iterator<Item = Family
 
 /// Returns the IPv6 settings. Per-link settings must be applied before forwarding.
 fn settings_v6() -> Vec<(String, &'static str)> {
-    let links = fs::read_dir(Path::new("/proc/sys").join(LINKS_V6)).into_iter().flatten().flatten();
+    let links = fs::read_dir(Path::new("/proc/sys").join(IPV6_CONF_DIR)).into_iter().flatten().flatten();
     let links = links.map(|link| link.file_name().to_string_lossy().into_owned());
     let links = links.filter(|link| link != "all" && link != "default");
-    let setting = |link: &str, name: &str| read(&format!("{LINKS_V6}/{link}/{name}"));
+    let setting = |link: &str, name: &str| read(&format!("{IPV6_CONF_DIR}/{link}/{name}"));
     let accepting = links.filter(|link| {
         accepts_router_adverts(setting(link, "accept_ra").as_deref(), setting(link, "forwarding").as_deref())
     });
-    let accepting = accepting.map(|link| (format!("{LINKS_V6}/{link}/accept_ra"), "2"));
+    let accepting = accepting.map(|link| (format!("{IPV6_CONF_DIR}/{link}/accept_ra"), "2"));
     accepting.chain([(FORWARDING_V6.to_owned(), "1")]).collect()
 }
 
@@ -92,7 +92,7 @@ pub fn restore_host(saved_path: &Path) -> Result<()> {
         }
     }
     // Links may no longer exist.
-    for (name, value) in originals.iter().filter(|(name, _)| name.starts_with(LINKS_V6)) {
+    for (name, value) in originals.iter().filter(|(name, _)| name.starts_with(IPV6_CONF_DIR)) {
         try_set(name, value);
     }
     fs::remove_file(saved_path).map_err(Error::file("remove", saved_path))

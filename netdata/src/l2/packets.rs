@@ -20,9 +20,9 @@ const MAGIC: [u8; 4] = *b"mk8\x01";
 const MAX_ADDRESSES_PER_PACKET: usize = 75;
 
 /// Ethernet and IPv4, and the lengths of their addresses.
-const ARP_HEAD: [u8; 6] = [0, 1, 8, 0, 6, 4];
-const REQUEST: [u8; 2] = [0, 1];
-const REPLY: [u8; 2] = [0, 2];
+const ARP_HEADER_PREFIX: [u8; 6] = [0, 1, 8, 0, 6, 4];
+const ARP_REQUEST: [u8; 2] = [0, 1];
+const ARP_REPLY: [u8; 2] = [0, 2];
 
 /// Offsets in an IPv6 packet.
 pub const NEXT_HEADER_OFFSET: usize = 6;
@@ -30,10 +30,10 @@ pub const PAYLOAD_OFFSET: usize = 40;
 pub const ICMPV6: u8 = 58;
 pub const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
-const SOLICITED: u8 = 0x40;
-const OVERRIDE: u8 = 0x20;
+const SOLICITED_FLAG: u8 = 0x40;
+const OVERRIDE_FLAG: u8 = 0x20;
 /// A packet with this hop limit has passed no router.
-const ON_LINK: u8 = 255;
+const ON_LINK_HOP_LIMIT: u8 = 255;
 
 /// A payload and its destination. The kernel adds the Ethernet header.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,13 +66,13 @@ pub fn solicited_node(ip: Ipv6Addr) -> Ipv6Addr {
 pub fn parse_query(family: Family, bytes: &[u8]) -> Option<NeighborQuery> {
     match family {
         Family::V4 => {
-            let rest = bytes.strip_prefix(&ARP_HEAD)?.strip_prefix(&REQUEST)?;
+            let rest = bytes.strip_prefix(&ARP_HEADER_PREFIX)?.strip_prefix(&ARP_REQUEST)?;
             let (from, target) = (Ipv4Addr::from(bytes_at::<4>(rest, 6)?), Ipv4Addr::from(bytes_at::<4>(rest, 16)?));
             // A request for the sender's own address is a gratuitous ARP.
             (from != target).then_some(NeighborQuery { target: target.into(), from: from.into() })
         }
         Family::V6 => {
-            let is_solicitation = bytes_at(bytes, NEXT_HEADER_OFFSET)? == [ICMPV6, ON_LINK]
+            let is_solicitation = bytes_at(bytes, NEXT_HEADER_OFFSET)? == [ICMPV6, ON_LINK_HOP_LIMIT]
                 && bytes_at(bytes, PAYLOAD_OFFSET)? == [SOLICITATION, 0];
             is_solicitation.then_some(NeighborQuery {
                 target: bytes_at::<16>(bytes, PAYLOAD_OFFSET + 8)?.into(),
@@ -86,11 +86,12 @@ pub fn parse_query(family: Family, bytes: &[u8]) -> Option<NeighborQuery> {
 pub fn reply(query: NeighborQuery, requester: Mac, own_mac: Mac) -> Packet {
     match (query.target, query.from) {
         (IpAddr::V4(target), IpAddr::V4(from)) => {
-            Packet { to: requester, bytes: arp(REPLY, (own_mac, target), (requester, from)) }
+            Packet { to: requester, bytes: arp(ARP_REPLY, (own_mac, target), (requester, from)) }
         }
-        (IpAddr::V6(target), IpAddr::V6(from)) if !from.is_unspecified() => {
-            Packet { to: requester, bytes: neighbour_advertisement(SOLICITED | OVERRIDE, own_mac, target, from) }
-        }
+        (IpAddr::V6(target), IpAddr::V6(from)) if !from.is_unspecified() => Packet {
+            to: requester,
+            bytes: neighbor_advertisement(SOLICITED_FLAG | OVERRIDE_FLAG, own_mac, target, from),
+        },
         (target, _) => announcement(target, own_mac),
     }
 }
@@ -98,9 +99,9 @@ pub fn reply(query: NeighborQuery, requester: Mac, own_mac: Mac) -> Packet {
 /// Builds a gratuitous ARP or an unsolicited neighbor advertisement.
 pub fn announcement(ip: IpAddr, own_mac: Mac) -> Packet {
     match ip {
-        IpAddr::V4(ip) => Packet { to: BROADCAST, bytes: arp(REQUEST, (own_mac, ip), ([0; 6], ip)) },
+        IpAddr::V4(ip) => Packet { to: BROADCAST, bytes: arp(ARP_REQUEST, (own_mac, ip), ([0; 6], ip)) },
         IpAddr::V6(ip) => {
-            Packet { to: ALL_NODES_MAC, bytes: neighbour_advertisement(OVERRIDE, own_mac, ip, ALL_NODES) }
+            Packet { to: ALL_NODES_MAC, bytes: neighbor_advertisement(OVERRIDE_FLAG, own_mac, ip, ALL_NODES) }
         }
     }
 }
@@ -135,10 +136,10 @@ fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
 }
 
 fn arp(operation: [u8; 2], sender: (Mac, Ipv4Addr), target: (Mac, Ipv4Addr)) -> Vec<u8> {
-    [&ARP_HEAD[..], &operation, &sender.0, &sender.1.octets(), &target.0, &target.1.octets()].concat()
+    [&ARP_HEADER_PREFIX[..], &operation, &sender.0, &sender.1.octets(), &target.0, &target.1.octets()].concat()
 }
 
-fn neighbour_advertisement(flags: u8, mac: Mac, ip: Ipv6Addr, to: Ipv6Addr) -> Vec<u8> {
+fn neighbor_advertisement(flags: u8, mac: Mac, ip: Ipv6Addr, to: Ipv6Addr) -> Vec<u8> {
     // The target is followed by the link-layer address option.
     let mut body = [&[ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0][..], &ip.octets(), &[2, 1], &mac].concat();
     let (addresses, length) = ([ip.octets(), to.octets()].concat(), body.len() as u8);
@@ -147,7 +148,8 @@ fn neighbour_advertisement(flags: u8, mac: Mac, ip: Ipv6Addr, to: Ipv6Addr) -> V
     // The sum in ones' complement (RFC 1071) is the remainder by 0xffff, and never zero.
     let checksum = !(((sum - 1) % 0xffff + 1) as u16);
     body[2..4].copy_from_slice(&checksum.to_be_bytes());
-    [&[0x60, 0, 0, 0, 0, length, ICMPV6, ON_LINK][..], &addresses, &body].concat()
+    // The IPv6 header: version 6, payload length, next header, hop limit and addresses.
+    [&[0x60, 0, 0, 0, 0, length, ICMPV6, ON_LINK_HOP_LIMIT][..], &addresses, &body].concat()
 }
 
 #[cfg(test)]
@@ -177,7 +179,7 @@ mod tests {
     #[test]
     fn replies_only_to_neighbor_queries() {
         let (v4, v6) = (Ipv4Addr::new(10, 0, 0, 5), Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0x12, 0x3456));
-        let arp_request = |from: [u8; 4]| arp(REQUEST, (REQUESTER, from.into()), ([0; 6], v4));
+        let arp_request = |from: [u8; 4]| arp(ARP_REQUEST, (REQUESTER, from.into()), ([0; 6], v4));
         let solicitation = |from: &str, hops: u8| {
             let addresses = [from.parse::<Ipv6Addr>().unwrap().octets(), solicited_node(v6).octets()].concat();
             [&[0x60, 0, 0, 0, 0, 24, ICMPV6, hops][..], &addresses, &[SOLICITATION, 0, 0, 0, 0, 0, 0, 0], &v6.octets()]
@@ -187,9 +189,9 @@ mod tests {
             (Family::V4, arp_request([10, 0, 0, 9]), Some(REQUESTER)),
             (Family::V4, arp_request([0; 4]), Some(REQUESTER)),
             (Family::V4, announcement(v4.into(), REQUESTER).bytes, None),
-            (Family::V4, arp(REPLY, (REQUESTER, [10, 0, 0, 9].into()), (OWN_MAC, v4)), None),
-            (Family::V6, solicitation("fe80::9", ON_LINK), Some(REQUESTER)),
-            (Family::V6, solicitation("::", ON_LINK), Some(ALL_NODES_MAC)),
+            (Family::V4, arp(ARP_REPLY, (REQUESTER, [10, 0, 0, 9].into()), (OWN_MAC, v4)), None),
+            (Family::V6, solicitation("fe80::9", ON_LINK_HOP_LIMIT), Some(REQUESTER)),
+            (Family::V6, solicitation("::", ON_LINK_HOP_LIMIT), Some(ALL_NODES_MAC)),
             (Family::V6, solicitation("fe80::9", 64), None),
             (Family::V6, announcement(v6.into(), REQUESTER).bytes, None),
         ] {

@@ -96,7 +96,7 @@ impl Host {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, from_value, json};
-    use shared::{load_balancer::FROM_POOL, views::endpoint_slice::SERVICE_NAME};
+    use shared::{load_balancer::FROM_POOL_CONDITION, views::endpoint_slice::SERVICE_NAME_LABEL};
 
     use super::*;
 
@@ -105,11 +105,11 @@ mod tests {
         let addresses = [(2, "10.0.0.1", 16), (2, "fd77::1", 64), (3, "10.0.3.1", 24), (4, "10.4.0.1", 24)];
         let addresses = addresses.map(|(index, ip, prefix)| Address { index, ip: ip.parse().unwrap(), prefix });
         let host = Host { addresses: addresses.into(), macs: [(2, [2; 6]), (3, [4; 6])].into() };
-        let condition = json!({"type": FROM_POOL, "status": "True", "reason": "Allocated", "message": allocated_ip,
+        let condition = json!({"type": FROM_POOL_CONDITION, "status": "True", "reason": "Allocated", "message": allocated_ip,
             "lastTransitionTime": "2026-01-01T00:00:00Z"});
         let service = json!({"metadata": {"name": "web", "namespace": "n"}, "spec": spec,
             "status": {"loadBalancer": {"ingress": [{"ip": ip}]}, "conditions": [condition]}});
-        let slice = json!({"metadata": {"namespace": "n", "labels": {SERVICE_NAME: "web"}}, "addressType": "IPv4",
+        let slice = json!({"metadata": {"namespace": "n", "labels": {SERVICE_NAME_LABEL: "web"}}, "addressType": "IPv4",
             "endpoints": [{"addresses": ["10.244.0.2"], "nodeName": "a"}]});
         let node: Option<Node> = from_value(node.clone()).unwrap();
         let (services, slices) = ([Arc::new(from_value(service).unwrap())], [Arc::new(from_value(slice).unwrap())]);

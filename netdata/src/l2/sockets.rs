@@ -37,7 +37,7 @@ pub struct LinkSockets {
     pub neighbours: Socket,
     groups: BTreeSet<Ipv6Addr>,
     /// Hold the multicast memberships, so that the interface and snooping switches deliver `groups`.
-    members: Vec<UdpSocket>,
+    membership_sockets: Vec<UdpSocket>,
 }
 
 pub enum Received {
@@ -49,7 +49,7 @@ pub enum Received {
 /// Bound to one EtherType and one interface, so it receives nothing from pods.
 pub struct Socket {
     fd: AsyncFd<OwnedFd>,
-    index: u32,
+    link_index: u32,
     ether_type: u16,
 }
 
@@ -57,7 +57,7 @@ impl LinkSockets {
     pub fn open(link: Link) -> io::Result<LinkSockets> {
         let election = Socket::open(link.index, ELECTION_ETHER_TYPE)?;
         let neighbours = Socket::open(link.index, packets::neighbor_ether_type(link.family))?;
-        Ok(LinkSockets { link, election, neighbours, groups: BTreeSet::new(), members: Vec::new() })
+        Ok(LinkSockets { link, election, neighbours, groups: BTreeSet::new(), membership_sockets: Vec::new() })
     }
 
     /// Joins the solicited-node multicast groups of `addresses`.
@@ -73,7 +73,8 @@ impl LinkSockets {
             groups.iter().try_for_each(|group| member.join_multicast_v6(group, self.link.index)).map(|()| member)
         };
         // Join before closing the old sockets, so that no retained group is briefly left.
-        self.members = Vec::from_iter(&groups).chunks(GROUPS_PER_SOCKET).map(join).collect::<io::Result<_>>()?;
+        self.membership_sockets =
+            Vec::from_iter(&groups).chunks(GROUPS_PER_SOCKET).map(join).collect::<io::Result<_>>()?;
         self.groups = groups;
         Ok(())
     }
@@ -91,7 +92,7 @@ impl LinkSockets {
 }
 
 impl Socket {
-    fn open(index: u32, ether_type: u16) -> io::Result<Socket> {
+    fn open(link_index: u32, ether_type: u16) -> io::Result<Socket> {
         // Without a protocol it gets nothing until it is bound.
         let fd =
             socket(AddressFamily::Packet, SockType::Datagram, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
@@ -99,7 +100,7 @@ impl Socket {
             attach_solicitation_filter(&fd)?;
         }
         // SAFETY: the descriptor is open, and stays so for as long as the `AsyncFd` owns it.
-        let socket = Socket { fd: unsafe { AsyncFd::register(fd) }?, index, ether_type };
+        let socket = Socket { fd: unsafe { AsyncFd::register(fd) }?, link_index, ether_type };
         bind(socket.fd.as_raw_fd(), &socket.address([0; 6])?)?;
         Ok(socket)
     }
@@ -108,7 +109,7 @@ impl Socket {
     pub async fn send(&self, Packet { to, bytes }: &Packet) {
         let send = |fd: &OwnedFd| Ok(sendto(fd.as_raw_fd(), bytes, &self.address(*to)?, MsgFlags::empty())?);
         if let Err(error) = self.fd.async_io(Interest::WRITABLE, send).await {
-            tracing::debug!(%error, interface = self.index, "failed to send frame");
+            tracing::debug!(%error, interface = self.link_index, "failed to send frame");
         }
     }
 
@@ -122,8 +123,9 @@ impl Socket {
             };
             // An error reports, once, that the link went down. Frames from the link's VLANs also arrive here and are
             // ignored.
-            let is_for_this_link =
-                |from: &LinkAddr| from.ifindex() == self.index as usize && from.pkttype() != libc::PACKET_OTHERHOST;
+            let is_for_this_link = |from: &LinkAddr| {
+                from.ifindex() == self.link_index as usize && from.pkttype() != libc::PACKET_OTHERHOST
+            };
             let packet = received
                 .ok()
                 .and_then(|(length, from)| read(&buffer[..length], from.filter(is_for_this_link)?.addr()?));
@@ -135,7 +137,7 @@ impl Socket {
         let address = libc::sockaddr_ll {
             sll_family: libc::AF_PACKET as u16,
             sll_protocol: self.ether_type.to_be(),
-            sll_ifindex: self.index.cast_signed(),
+            sll_ifindex: self.link_index.cast_signed(),
             sll_hatype: 0,
             sll_pkttype: 0,
             sll_halen: 6,

@@ -12,9 +12,9 @@ use k8s_openapi::api::{
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 use shared::{
-    load_balancer::FROM_POOL,
+    load_balancer::FROM_POOL_CONDITION,
     views::{
-        endpoint_slice::{Endpoint, EndpointSlice, EndpointState, HEADLESS, SERVICE_NAME},
+        endpoint_slice::{Endpoint, EndpointSlice, EndpointState, HEADLESS, SERVICE_NAME_LABEL},
         service::{OTHER_PROXY_LABEL, Protocol, Service, ServiceKind, TrafficPolicy},
     },
 };
@@ -75,15 +75,16 @@ impl Encode for Service {
             .gateway
             .as_ref()
             .map(|uid| json!([{"apiVersion": GROUP, "kind": "Gateway", "name": "", "uid": uid, "controller": true}]));
-        let pooled: Vec<String> = self.pool_ips.iter().map(ToString::to_string).collect();
-        let conditions = (!pooled.is_empty()).then(|| {
-            json!([{"type": FROM_POOL, "status": "True", "reason": "Allocated", "message": pooled.join(","),
+        let pool_ips: Vec<String> = self.pool_ips.iter().map(ToString::to_string).collect();
+        let conditions = (!pool_ips.is_empty()).then(|| {
+            json!([{"type": FROM_POOL_CONDITION, "status": "True", "reason": "Allocated", "message": pool_ips.join(","),
                 "lastTransitionTime": "1970-01-01T00:00:00Z"}])
         });
-        // An address from the pool to which no rule leads must stay out of `balancer_ips`.
-        let closed = self.pool_ips.iter().filter(|ip| !self.load_balancer_ips.contains(ip));
-        let closed = closed.map(|ip| json!({"ip": ip, "ipMode": "Proxy"}));
-        let ingress: Vec<Value> = self.load_balancer_ips.iter().map(|ip| json!({"ip": ip})).chain(closed).collect();
+        // A pool IP that has no forwarding rule must stay out of `load_balancer_ips`, which `ipMode: Proxy` ensures.
+        let unforwarded_ips = self.pool_ips.iter().filter(|ip| !self.load_balancer_ips.contains(ip));
+        let unforwarded_ips = unforwarded_ips.map(|ip| json!({"ip": ip, "ipMode": "Proxy"}));
+        let ingress: Vec<Value> =
+            self.load_balancer_ips.iter().map(|ip| json!({"ip": ip})).chain(unforwarded_ips).collect();
         let policy = |traffic: TrafficPolicy| (traffic == TrafficPolicy::Local).then_some("Local");
         let affinity = self.affinity_seconds.map(|seconds| json!({"clientIP": {"timeoutSeconds": seconds}}));
         let metadata = json!({"namespace": self.identity.key.namespace, "name": self.identity.key.name, "ownerReferences": owner,
@@ -111,7 +112,7 @@ impl Encode for Service {
 impl Encode for EndpointSlice {
     fn encode(&self) -> Value {
         let labels =
-            json!({SERVICE_NAME: self.service().map(|key| key.name), HEADLESS: self.is_headless.then_some("")});
+            json!({SERVICE_NAME_LABEL: self.service().map(|key| key.name), HEADLESS: self.is_headless.then_some("")});
         let ports = self
             .ports
             .iter()
@@ -188,7 +189,7 @@ mod tests {
         let owner = json!({"apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "name": "g", "uid": "u", "controller": true});
         let metadata = json!({"namespace": "n", "name": "web", "labels": {OTHER_PROXY_LABEL: "x"}, "ownerReferences": [owner],
             "annotations": {"konghq.com/plugins": "key-auth"}});
-        let condition = json!({"type": FROM_POOL, "status": "True", "reason": "A", "message": "192.0.2.7",
+        let condition = json!({"type": FROM_POOL_CONDITION, "status": "True", "reason": "A", "message": "192.0.2.7",
             "lastTransitionTime": "2020-01-01T00:00:00Z"});
         let status =
             json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}, {"ip": "192.0.2.8"}]}, "conditions": [condition]});
@@ -215,7 +216,7 @@ mod tests {
             {"addresses": ["fd00::3"], "conditions": {"ready": false}},
             {"addresses": ["fd00::4"], "conditions": {"ready": false, "serving": true, "terminating": true}},
         ]);
-        let metadata = json!({"namespace": "n", "name": "web-1", "labels": {SERVICE_NAME: "web", HEADLESS: ""}});
+        let metadata = json!({"namespace": "n", "name": "web-1", "labels": {SERVICE_NAME_LABEL: "web", HEADLESS: ""}});
         assert_round_trip::<EndpointSlice>(json!({"metadata": metadata, "addressType": "IPv6", "endpoints": endpoints,
             "ports": [{"name": "a", "port": 80, "protocol": "SCTP"}, {}]}));
     }

@@ -11,13 +11,13 @@ use api::net::{cidr::Cidr, ip_family::Family};
 use crate::nft::frontend::{Frontend, FrontendKind, Protocol};
 
 /// The set of addresses that are masqueraded when they connect to themselves.
-pub const HAIRPIN: &str = "hairpin";
+pub const HAIRPIN_SET: &str = "hairpin";
 
 /// The set of endpoint addresses outside the pod network.
-pub const EXTERNAL_ENDPOINTS: &str = "beyond";
+pub const EXTERNAL_ENDPOINTS_SET: &str = "beyond";
 
 /// The set of Service addresses outside the service CIDR whose other ports are closed.
-pub const CLOSED_IPS: &str = "closed";
+pub const CLOSED_IPS_SET: &str = "closed";
 
 /// The chain that counts connections sent to an endpoint. This chain and the next three count by destination, in a set
 /// with the chain's name.
@@ -200,7 +200,7 @@ impl Batch {
 
     /// Groups consecutive element additions or deletions on the same map; other commands stand alone. nft parses one
     /// statement per group several times faster than one per element.
-    pub fn runs(&self) -> impl Iterator<Item = &[Command]> {
+    pub fn statement_groups(&self) -> impl Iterator<Item = &[Command]> {
         self.commands.chunk_by(|a, b| match (a, b) {
             (Command::AddElement { set_name: a, .. }, Command::AddElement { set_name: b, .. })
             | (Command::DeleteElement { set_name: a, .. }, Command::DeleteElement { set_name: b, .. }) => a == b,

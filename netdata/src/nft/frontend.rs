@@ -28,17 +28,19 @@ impl FrontendKind {
         }
     }
 
+    /// Returns the chain that DNATs to a frontend's endpoint number `index`.
     pub fn pick_chain(self, index: usize) -> String {
         format!("{}-pick-{index}", self.name())
     }
 
+    /// Returns the map from each frontend to its endpoint number `index`.
     pub fn index_map(self, index: usize) -> String {
         format!("{}-{index}", self.name())
     }
 
-    /// Returns the chain that balances over `width` endpoints.
-    pub fn spread_chain(self, width: usize) -> String {
-        if width == 1 { self.pick_chain(0) } else { format!("{}-of-{width}", self.name()) }
+    /// Returns the chain that balances over `endpoint_count` endpoints.
+    pub fn spread_chain(self, endpoint_count: usize) -> String {
+        if endpoint_count == 1 { self.pick_chain(0) } else { format!("{}-of-{endpoint_count}", self.name()) }
     }
 }
 

@@ -28,7 +28,7 @@ use crate::nft::{
 pub fn encode<'a>(changes: &'a [(Table<'a>, Batch)]) -> Option<Nftables<'a>> {
     let mut transaction = Transaction::new();
     for (table, batch) in changes {
-        for run in batch.runs() {
+        for run in batch.statement_groups() {
             transaction.add_cmd(command(*table, run)?);
         }
     }

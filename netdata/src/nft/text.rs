@@ -15,7 +15,7 @@ use crate::nft::{
 pub fn encode(table: Table<'_>, batch: &Batch) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
-    let _ = batch.runs().try_for_each(|run| write_command(&mut text, table, run));
+    let _ = batch.statement_groups().try_for_each(|run| write_command(&mut text, table, run));
     text
 }
 
@@ -47,9 +47,11 @@ pub fn lookup(family: Family, kind: FrontendKind) -> &'static str {
 fn write_command(out: &mut String, table: Table<'_>, run: &[Command]) -> fmt::Result {
     let address = address_type(table.family);
     match &run[0] {
-        Command::AddElement { set_name: of, .. } => write_elements(out, &format!("add element {table} {of}"), run),
-        Command::DeleteElement { set_name: of, .. } => {
-            write_elements(out, &format!("delete element {table} {of}"), run)
+        Command::AddElement { set_name: set_name, .. } => {
+            write_elements(out, &format!("add element {table} {set_name}"), run)
+        }
+        Command::DeleteElement { set_name: set_name, .. } => {
+            write_elements(out, &format!("delete element {table} {set_name}"), run)
         }
         Command::AddSet { name, seconds } => {
             writeln!(out, "add set {table} {name} {{ type {address}; flags dynamic,timeout; timeout {seconds}s; }}")
@@ -64,7 +66,7 @@ fn write_command(out: &mut String, table: Table<'_>, run: &[Command]) -> fmt::Re
         Command::AddChain { name } => writeln!(out, "add chain {table} {name}"),
         Command::AddRule { chain, rule: it } => {
             write!(out, "add rule {table} {chain} ")?;
-            rule(out, table.family, it)?;
+            write_rule(out, table.family, it)?;
             out.write_char('\n')
         }
         Command::FlushChain { name } => writeln!(out, "flush chain {table} {name}"),
@@ -103,8 +105,8 @@ fn write_element_key(out: &mut String, key: &ElementKey) -> fmt::Result {
     }
 }
 
-fn rule(out: &mut String, family: Family, rule: &Rule) -> fmt::Result {
-    let ip = keyword(family);
+fn write_rule(out: &mut String, family: Family, rule: &Rule) -> fmt::Result {
+    let family_keyword = keyword(family);
     match rule {
         Rule::Count => write!(out, "jump {COUNT_CHAIN}"),
         Rule::DnatByMap { kind, map } => write!(out, "dnat to {} map @{map}", lookup(family, *kind)),
@@ -119,10 +121,12 @@ fn rule(out: &mut String, family: Family, rule: &Rule) -> fmt::Result {
         Rule::Dnat { protocol, endpoint } => write!(out, "meta l4proto {protocol} dnat to {endpoint}"),
         Rule::RestrictSources { sources } => {
             let sources: Vec<String> = sources.iter().map(ToString::to_string).collect();
-            write!(out, "{ip} saddr != {{ {} }} goto {SOURCE_DENIED_CHAIN}", sources.join(", "))
+            write!(out, "{family_keyword} saddr != {{ {} }} goto {SOURCE_DENIED_CHAIN}", sources.join(", "))
         }
-        Rule::GotoIfAffine { set, chain } => write!(out, "{ip} saddr @{set} goto {chain}"),
-        Rule::RecordAffinity { set, seconds } => write!(out, "update @{set} {{ {ip} saddr timeout {seconds}s }}"),
+        Rule::GotoIfAffine { set, chain } => write!(out, "{family_keyword} saddr @{set} goto {chain}"),
+        Rule::RecordAffinity { set, seconds } => {
+            write!(out, "update @{set} {{ {family_keyword} saddr timeout {seconds}s }}")
+        }
     }
 }
 

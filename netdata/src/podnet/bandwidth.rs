@@ -6,18 +6,18 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::error::{Error, Result};
 
-const INGRESS: &str = "kubernetes.io/ingress-bandwidth";
-const EGRESS: &str = "kubernetes.io/egress-bandwidth";
+const INGRESS_ANNOTATION: &str = "kubernetes.io/ingress-bandwidth";
+const EGRESS_ANNOTATION: &str = "kubernetes.io/egress-bandwidth";
 
 /// In bits per second, from 1k to 1P, as in Kubernetes.
-const RATES: std::ops::RangeInclusive<u64> = 1_000..=1_000_000_000_000_000;
+const VALID_RATES: std::ops::RangeInclusive<u64> = 1_000..=1_000_000_000_000_000;
 
 /// A burst is 50 ms of traffic at the rate: enough for TCP to reach the rate, while queueing delay stays low.
 const BURSTS_PER_SECOND: u64 = 20;
-/// In bytes. Must exceed the largest packet (64 KiB plus headers), which would otherwise never pass.
-const MIN_BURST: u32 = 66_000;
+/// Must exceed the largest packet (64 KiB plus headers), which would otherwise never pass.
+const MIN_BURST_BYTES: u32 = 66_000;
 /// Bounds the memory of one queue.
-const MAX_BURST: u32 = 16 << 20;
+const MAX_BURST_BYTES: u32 = 16 << 20;
 
 /// A pod's bandwidth limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,14 +39,14 @@ impl Bandwidth {
             };
             object::annotation(pod, annotation).map(parse).transpose()
         };
-        Ok(Bandwidth { ingress: rate(INGRESS)?, egress: rate(EGRESS)? })
+        Ok(Bandwidth { ingress: rate(INGRESS_ANNOTATION)?, egress: rate(EGRESS_ANNOTATION)? })
     }
 }
 
 impl Rate {
     fn parse(text: &str) -> Option<Rate> {
         let bits_per_second = u64::try_from(text.parse::<Quantity>().ok()?.units()).ok()?;
-        RATES.contains(&bits_per_second).then_some(Rate { bits_per_second })
+        VALID_RATES.contains(&bits_per_second).then_some(Rate { bits_per_second })
     }
 
     pub fn bytes_per_second(self) -> u64 {
@@ -54,9 +54,9 @@ impl Rate {
     }
 
     /// Returns the token bucket size in bytes.
-    pub fn burst(self) -> u32 {
+    pub fn burst_bytes(self) -> u32 {
         let bytes = u32::try_from(self.bytes_per_second() / BURSTS_PER_SECOND).unwrap_or(u32::MAX);
-        bytes.clamp(MIN_BURST, MAX_BURST)
+        bytes.clamp(MIN_BURST_BYTES, MAX_BURST_BYTES)
     }
 }
 
@@ -73,15 +73,21 @@ mod tests {
     #[test]
     fn annotations_are_rates_in_bits() {
         for (value, bits_per_second, burst) in [
-            ("1k", 1_000, MIN_BURST),
-            ("1.5Mi", 1_572_864, MIN_BURST),
+            ("1k", 1_000, MIN_BURST_BYTES),
+            ("1.5Mi", 1_572_864, MIN_BURST_BYTES),
             ("1G", 1_000_000_000, 6_250_000),
-            ("1P", 1_000_000_000_000_000, MAX_BURST),
+            ("1P", 1_000_000_000_000_000, MAX_BURST_BYTES),
         ] {
             let rate = Rate { bits_per_second };
-            assert_eq!(parse_annotation(INGRESS, value).unwrap(), Bandwidth { ingress: Some(rate), egress: None });
-            assert_eq!(parse_annotation(EGRESS, value).unwrap(), Bandwidth { ingress: None, egress: Some(rate) });
-            assert_eq!(rate.burst(), burst, "{value}");
+            assert_eq!(
+                parse_annotation(INGRESS_ANNOTATION, value).unwrap(),
+                Bandwidth { ingress: Some(rate), egress: None }
+            );
+            assert_eq!(
+                parse_annotation(EGRESS_ANNOTATION, value).unwrap(),
+                Bandwidth { ingress: None, egress: Some(rate) }
+            );
+            assert_eq!(rate.burst_bytes(), burst, "{value}");
         }
         assert_eq!(parse_annotation("other", "fast").unwrap(), Bandwidth::default());
     }
@@ -90,9 +96,9 @@ mod tests {
     fn invalid_rate_error_names_annotation() {
         for value in ["999", "10m", "0", "-1M", "1001T", "100E", "10Mbit", ""] {
             let expected = format!(
-                "invalid annotation {EGRESS} value {value:?}: must be bits per second from 1k to 1P, such as 10M"
+                "invalid annotation {EGRESS_ANNOTATION} value {value:?}: must be bits per second from 1k to 1P, such as 10M"
             );
-            assert_eq!(parse_annotation(EGRESS, value).unwrap_err().to_string(), expected);
+            assert_eq!(parse_annotation(EGRESS_ANNOTATION, value).unwrap_err().to_string(), expected);
         }
     }
 }

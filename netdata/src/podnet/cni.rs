@@ -90,14 +90,13 @@ pub struct Cni {
 impl Cni {
     pub fn open(dirs: Dirs, families: Vec<Family>, attachments: Attachments) -> Result<Cni> {
         attachments.create()?;
-        let (network, pod_locks, collecting) = (watch::Sender::new(None), Default::default(), RwLock::default());
-        Ok(Cni { dirs, families, attachments, network, pod_locks, gc_lock: collecting })
+        let (network, pod_locks, gc_lock) = (watch::Sender::new(None), Default::default(), RwLock::default());
+        Ok(Cni { dirs, families, attachments, network, pod_locks, gc_lock: gc_lock })
     }
 
-    /// Runs ADD with the current configuration and returns the pod IPs. Rolls back on failure. `ranges` are the node's
-    /// podCIDRs.
-    pub async fn add(&self, pod: &Pod, netns: &Path, ranges: Option<Dual<Cidr>>) -> Result<Dual<IpAddr>> {
-        let attachment = Attachment::new(self.read_config()?, &self.dirs.bin, pod, netns, ranges)?;
+    /// Runs ADD with the current configuration and returns the pod IPs. Rolls back on failure.
+    pub async fn add(&self, pod: &Pod, netns: &Path, pod_cidrs: Option<Dual<Cidr>>) -> Result<Dual<IpAddr>> {
+        let attachment = Attachment::new(self.read_config()?, &self.dirs.bin, pod, netns, pod_cidrs)?;
         let _guard = self.lock_pod(&attachment.uid).await;
         if let Some(previous) = self.attachments.get(&attachment.uid) {
             self.attachments.del(&previous).await?;

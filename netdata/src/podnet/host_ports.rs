@@ -28,14 +28,18 @@ pub fn pod_rules(local: &ProxyConfig, pod: &Pod) -> Option<Rules> {
     if spec.host_network == Some(true) || is_terminal || spec.node_name.as_deref() != Some(&*local.node_name) {
         return None;
     }
-    let family = local.pods.family();
+    let family = local.cluster_cidr.family();
     let ips = status.pod_ips.iter().flatten().map(|ip| &*ip.ip).chain(status.pod_ip.as_deref());
     let ip = ips.filter_map(|ip| ip.parse().ok()).find(|ip| Family::of(*ip) == family)?;
     let frontends: Vec<(Frontend, FrontendAction)> = ports(spec).filter_map(|port| frontend(port, ip)).collect();
     if frontends.is_empty() {
         return None;
     }
-    Some(Rules { frontends: frontends.into_iter().collect(), local: BTreeSet::from([ip]), ..Rules::default() })
+    Some(Rules {
+        frontends: frontends.into_iter().collect(),
+        local_endpoint_ips: BTreeSet::from([ip]),
+        ..Rules::default()
+    })
 }
 
 /// Returns the ports of regular and sidecar containers.
@@ -44,18 +48,18 @@ pub fn ports(spec: &PodSpec) -> impl Iterator<Item = &ContainerPort> {
     spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten())
 }
 
-fn frontend(port: &ContainerPort, pod: IpAddr) -> Option<(Frontend, FrontendAction)> {
+fn frontend(port: &ContainerPort, pod_ip: IpAddr) -> Option<(Frontend, FrontendAction)> {
     let number = |port: i32| u16::try_from(port).ok().filter(|port| *port > 0);
-    let (host, container_port) = (number(port.host_port?)?, number(port.container_port)?);
+    let (host_port, container_port) = (number(port.host_port?)?, number(port.container_port)?);
     let protocol = Protocol::parse(port.protocol.as_deref())?;
     let ip = match port.host_ip.as_deref() {
-        None | Some("") => Family::of(pod).unspecified(),
-        Some(ip) => ip.parse().ok().filter(|ip| Family::of(*ip) == Family::of(pod))?,
+        None | Some("") => Family::of(pod_ip).unspecified(),
+        Some(ip) => ip.parse().ok().filter(|ip| Family::of(*ip) == Family::of(pod_ip))?,
     };
     let kind = if ip.is_unspecified() { FrontendKind::Node } else { FrontendKind::Vip };
     Some((
-        Frontend { kind, ip, protocol, port: host },
-        FrontendAction::Balance(vec![SocketAddr::new(pod, container_port)]),
+        Frontend { kind, ip, protocol, port: host_port },
+        FrontendAction::Balance(vec![SocketAddr::new(pod_ip, container_port)]),
     ))
 }
 
@@ -69,8 +73,11 @@ mod tests {
         let object: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": status})).unwrap();
         let rendered = |pods: &str| {
             let (pods, cluster_dns) = (pods.parse().unwrap(), "10.96.0.10".parse().unwrap());
-            pod_rules(&ProxyConfig { node_name: "a".to_owned(), pods, services: pods, cluster_dns }, &object)
-                .unwrap_or_default()
+            pod_rules(
+                &ProxyConfig { node_name: "a".to_owned(), cluster_cidr: pods, service_cidr: pods, cluster_dns },
+                &object,
+            )
+            .unwrap_or_default()
         };
         let rules = [rendered("10.244.0.0/16"), rendered("fd00::/56")];
         let show = |(frontend, action): (&Frontend, &FrontendAction)| {

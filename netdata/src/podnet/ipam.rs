@@ -32,8 +32,8 @@ pub fn ips_at_offset(pods: Dual<Cidr>, offset: u32) -> Dual<IpAddr> {
 }
 
 /// Returns all IPs of the pod with this primary IP.
-pub fn pod_ips(pods: Dual<Cidr>, first: IpAddr) -> Dual<IpAddr> {
-    ips_at_offset(pods, pods.first().index_of(first).unwrap_or_default())
+pub fn pod_ips(pods: Dual<Cidr>, primary_ip: IpAddr) -> Dual<IpAddr> {
+    ips_at_offset(pods, pods.first().index_of(primary_ip).unwrap_or_default())
 }
 
 /// Returns the bridge's addresses, which are the pods' gateways.
@@ -49,7 +49,7 @@ pub struct Allocator {
     // Invariant: exactly the pods that hold an address in `used`.
     holders: HashMap<String, IpAddr>,
     /// Round-robin cursor. Freed IPs are reused as late as possible, since peers may still send to the old pod.
-    next: u32,
+    next_offset: u32,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ enum Holder {
 
 impl Allocator {
     pub fn new(pods: Dual<Cidr>) -> Allocator {
-        Allocator { pods, used: BTreeMap::new(), holders: HashMap::new(), next: 2 }
+        Allocator { pods, used: BTreeMap::new(), holders: HashMap::new(), next_offset: 2 }
     }
 
     pub fn pods(&self) -> Dual<Cidr> {
@@ -78,12 +78,12 @@ impl Allocator {
             return Ok(ip);
         }
         let (cidr, Range { start, end }) = (self.pods.first(), offsets(self.pods));
-        let ip = (self.next..end).chain(start..self.next.min(end)).find_map(|offset| {
+        let ip = (self.next_offset..end).chain(start..self.next_offset.min(end)).find_map(|offset| {
             let ip = cidr.nth(offset)?;
             (!self.used.contains_key(&ip)).then_some((offset, ip))
         });
         let Some((offset, ip)) = ip else { return Err(Error::NoAddress { cidr, used: self.used.len() }) };
-        self.next = offset + 1;
+        self.next_offset = offset + 1;
         self.assign(ip, pod_uid);
         Ok(ip)
     }
@@ -94,7 +94,7 @@ impl Allocator {
         let offset = offset.filter(|_| !self.used.contains_key(&ip) && !self.holders.contains_key(pod_uid));
         if let Some(offset) = offset {
             self.assign(ip, pod_uid);
-            self.next = self.next.max(offset + 1);
+            self.next_offset = self.next_offset.max(offset + 1);
         }
         offset.is_some()
     }

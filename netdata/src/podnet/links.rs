@@ -48,9 +48,9 @@ pub const DEFAULT_MTU: u32 = 1500;
 pub(crate) const POD_LINK: &str = "eth0";
 
 /// The loopback interface is the first in every namespace.
-const LOOPBACK: u32 = 1;
+const LOOPBACK_INDEX: u32 = 1;
 
-/// A netlink socket in the network namespace of the thread that opened it.
+/// A route netlink client for interfaces, addresses and routes, in the network namespace of the thread that opened it.
 #[derive(Debug)]
 pub struct Links {
     pub(crate) handle: Handle,
@@ -93,7 +93,7 @@ pub struct PodLink<'a> {
     pub ips: Dual<IpAddr>,
     pub gateways: Dual<IpAddr>,
     pub mtu: u32,
-    pub bridge: u32,
+    pub bridge_index: u32,
 }
 
 impl Links {
@@ -189,7 +189,8 @@ impl Links {
     /// Returns the MTU of the link that has `ip`.
     pub async fn mtu_of(&self, ip: IpAddr) -> Result<Option<u32>> {
         // Loopback's 64 KiB MTU does not apply to real links.
-        let mtu = |link: LinkMessage| mtu_in(&link).filter(|_| link.header.index != LOOPBACK).unwrap_or(DEFAULT_MTU);
+        let mtu =
+            |link: LinkMessage| mtu_in(&link).filter(|_| link.header.index != LOOPBACK_INDEX).unwrap_or(DEFAULT_MTU);
         Ok(self.link_with_address(ip).await?.map(mtu))
     }
 
@@ -305,13 +306,13 @@ impl Links {
 
     /// Adds a host-scoped address to the loopback interface.
     pub async fn ensure_host_address(&self, ip: IpAddr) -> Result<()> {
-        let lo = LinkMessageBuilder::<LinkUnspec>::new().index(LOOPBACK).up().build();
+        let lo = LinkMessageBuilder::<LinkUnspec>::new().index(LOOPBACK_INDEX).up().build();
         self.handle.link().change(lo).execute().await.map_err(Error::netlink("set up", "lo"))?;
-        self.ensure_address(LOOPBACK, ip, ip.family().bits(), AddressScope::Host).await
+        self.ensure_address(LOOPBACK_INDEX, ip, ip.family().bits(), AddressScope::Host).await
     }
 
     pub async fn remove_host_address(&self, ip: IpAddr) -> Result<()> {
-        self.delete_address(&Address { index: LOOPBACK, ip, prefix: ip.family().bits() }).await
+        self.delete_address(&Address { index: LOOPBACK_INDEX, ip, prefix: ip.family().bits() }).await
     }
 
     pub(crate) async fn ensure_address(&self, index: u32, ip: IpAddr, prefix: u8, scope: AddressScope) -> Result<()> {
@@ -352,7 +353,7 @@ impl Links {
                 .name(pod.name.clone())
                 .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
                 .mtu(pod.mtu)
-                .controller(pod.bridge)
+                .controller(pod.bridge_index)
                 .up()
                 .build()
         };
@@ -370,7 +371,7 @@ impl Links {
         created.map_err(Error::netlink("create the link of", pod.netns.display().to_string()))?;
         tokio::try_join!(
             self.allow_hairpin(&pod.name),
-            self.add_static_neighbor(pod.bridge, pod.ips),
+            self.add_static_neighbor(pod.bridge_index, pod.ips),
             pod_links.configure_pod_netns(pod)
         )?;
         Ok(())
@@ -386,10 +387,10 @@ impl Links {
     /// Removes a deleted pod's neighbor entry.
     pub async fn remove_static_neighbor(&self, bridge: u32, ips: Dual<IpAddr>) -> Result<()> {
         let Some(IpAddr::V6(ip)) = ips.get(Family::V6) else { return Ok(()) };
-        self.delete_neighbour(bridge, ip.into()).await
+        self.delete_neighbor(bridge, ip.into()).await
     }
 
-    pub(crate) async fn delete_neighbour(&self, interface: u32, ip: IpAddr) -> Result<()> {
+    pub(crate) async fn delete_neighbor(&self, interface: u32, ip: IpAddr) -> Result<()> {
         let mut neighbour = NeighbourMessage::default();
         neighbour.header.family = address_family(ip.family());
         neighbour.header.ifindex = interface;
@@ -429,7 +430,7 @@ impl Links {
 
     async fn configure_pod_netns(&self, pod: &PodLink<'_>) -> Result<()> {
         let subject = || pod.netns.display().to_string();
-        let lo = LinkMessageBuilder::<LinkUnspec>::new().index(LOOPBACK).up().build();
+        let lo = LinkMessageBuilder::<LinkUnspec>::new().index(LOOPBACK_INDEX).up().build();
         self.handle.link().change(lo).execute().await.map_err(Error::netlink("set up lo in", subject()))?;
         let missing = || Error::NoInterface { name: format!("{POD_LINK} in {}", subject()) };
         let index = self.index(POD_LINK).await?.ok_or_else(missing)?;

@@ -39,8 +39,8 @@ use crate::{
 pub const DIR: &str = "/run/minik8s-claims";
 
 /// The directory-wide lock file.
-const LOCK: &str = "lock";
-/// Another node that starts holds it for a few milliseconds.
+const LOCK_FILE: &str = "lock";
+/// Another starting node holds the lock for only a few milliseconds.
 const LOCK_ATTEMPTS: usize = 500;
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -108,13 +108,13 @@ struct ClaimFile {
 
 /// Whether the agent of a claim's node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Agent {
+enum AgentState {
     Running,
     Stopped,
 }
 
 /// The other nodes in a network namespace.
-struct Neighbours {
+struct OtherNodes {
     /// Nodes with a running agent or running pods.
     live: Vec<Claim>,
     dead: Vec<Claim>,
@@ -136,7 +136,7 @@ pub struct HeldClaim {
     dir: PathBuf,
     netns: u64,
     names: Names,
-    extent: ClaimScope,
+    scope: ClaimScope,
     _file: Flock<fs::File>,
 }
 
@@ -146,7 +146,7 @@ impl HeldClaim {
     pub async fn acquire(dir: &Path, claim: &Claim, prior: PriorState) -> Result<HeldClaim> {
         let (dir_lock, links) = (DirLock::acquire(dir).await?, Links::open()?);
         let claim_path = claim_file(dir, &claim.id);
-        let file = lock(&claim_path)?.ok_or_else(|| {
+        let file = try_lock_path(&claim_path)?.ok_or_else(|| {
             let data_dir = claim.data_dir.display();
             Error::Conflict(format!(
                 "another agent runs as this node, {}, with the data directory {data_dir}",
@@ -157,9 +157,9 @@ impl HeldClaim {
         let previous = read(&claim_path);
         let is_restart = previous.as_ref().is_some_and(|written| written.netns == dir_lock.netns);
         let prior = if is_restart && prior == PriorState::New { PriorState::Known } else { prior };
-        let Neighbours { live, dead, kernel } =
-            dir_lock.neighbours(&links, &claim.id, claim.cluster_cidr.families()).await?;
-        let extent = match conflict(claim, &live, &kernel, prior) {
+        let OtherNodes { live, dead, kernel } =
+            dir_lock.other_nodes(&links, &claim.id, claim.cluster_cidr.families()).await?;
+        let scope = match conflict(claim, &live, &kernel, prior) {
             None => ClaimScope::Everything,
             Some(_) if prior == PriorState::Removing => ClaimScope::Names,
             Some(message) => {
@@ -174,19 +174,19 @@ impl HeldClaim {
         }
         dir_lock.sweep()?;
         let held =
-            HeldClaim { dir: dir.to_owned(), netns: dir_lock.netns, names: Names::new(&claim.id), extent, _file: file };
+            HeldClaim { dir: dir.to_owned(), netns: dir_lock.netns, names: Names::new(&claim.id), scope, _file: file };
         if live.is_empty() && !is_restart {
             // Any saved sysctls belong to an earlier namespace with the same inode.
             let _ = fs::remove_file(held.sysctl_file());
         }
-        if extent == ClaimScope::Everything {
+        if scope == ClaimScope::Everything {
             held.write(&claim_path, claim)?;
         }
         Ok(held)
     }
 
-    pub fn extent(&self) -> ClaimScope {
-        self.extent
+    pub fn scope(&self) -> ClaimScope {
+        self.scope
     }
 
     /// Applies the namespace-wide sysctls, adopting the legacy per-node file of saved values.
@@ -222,8 +222,8 @@ impl HeldClaim {
             _ => {}
         }
         // Routes are irrelevant here.
-        let neighbours = dir_lock.neighbours(&Links::open()?, &self.names.id, std::iter::empty()).await?;
-        if neighbours.live.is_empty() { sysctl::restore_host(&self.sysctl_file()) } else { Ok(()) }
+        let other_nodes = dir_lock.other_nodes(&Links::open()?, &self.names.id, std::iter::empty()).await?;
+        if other_nodes.live.is_empty() { sysctl::restore_host(&self.sysctl_file()) } else { Ok(()) }
     }
 
     fn sysctl_file(&self) -> PathBuf {
@@ -231,8 +231,8 @@ impl HeldClaim {
     }
 
     fn write(&self, path: &Path, claim: &Claim) -> Result<()> {
-        let written = ClaimFile { netns: self.netns, claim: claim.clone() };
-        let bytes = serde_json::to_vec(&written).unwrap_or_default();
+        let contents = ClaimFile { netns: self.netns, claim: claim.clone() };
+        let bytes = serde_json::to_vec(&contents).unwrap_or_default();
         let mut file: &fs::File = &self._file;
         let written = file.set_len(0).and_then(|()| file.rewind()).and_then(|()| file.write_all(&bytes));
         written.map_err(Error::file("write", path))
@@ -242,8 +242,8 @@ impl HeldClaim {
 /// Checks a claim for conflicts without acquiring it.
 pub async fn check(dir: &Path, claim: &Claim, prior: PriorState) -> Result<()> {
     let dir_lock = DirLock::acquire(dir).await?;
-    let Neighbours { live, kernel, .. } =
-        dir_lock.neighbours(&Links::open()?, &claim.id, claim.cluster_cidr.families()).await?;
+    let OtherNodes { live, kernel, .. } =
+        dir_lock.other_nodes(&Links::open()?, &claim.id, claim.cluster_cidr.families()).await?;
     let is_known = read(&claim_file(dir, &claim.id)).is_some_and(|written| written.netns == dir_lock.netns);
     let prior_state = if is_known { PriorState::Known } else { prior };
     conflict(claim, &live, &kernel, prior_state).map_or(Ok(()), |message| Err(Error::Conflict(message)))
@@ -252,8 +252,8 @@ pub async fn check(dir: &Path, claim: &Claim, prior: PriorState) -> Result<()> {
 /// Picks IPv4 ranges for a new cluster that overlap neither other nodes nor `taken`.
 pub async fn free_ranges(dir: &Path, taken: &[Cidr]) -> Result<Ranges> {
     let dir_lock = DirLock::acquire(dir).await?;
-    let Neighbours { live, mut kernel, .. } =
-        dir_lock.neighbours(&Links::open()?, "", [Family::V4].into_iter()).await?;
+    let OtherNodes { live, mut kernel, .. } =
+        dir_lock.other_nodes(&Links::open()?, "", [Family::V4].into_iter()).await?;
     kernel.routes.extend(taken);
     choose_free_ranges(&live, &kernel).ok_or_else(|| {
         Error::Conflict(
@@ -297,11 +297,11 @@ fn claim_conflict(ours: &Claim, other: &Claim) -> Option<String> {
         return Some(format!("the addresses of pods and services, {pods} and {services}, are those {}", owner()));
     }
     for (range_kind, range) in [("pods", ours.cluster_cidr), ("services", ours.service_cidr)] {
-        for (others, theirs) in [("pods", other.cluster_cidr), ("services", other.service_cidr)] {
+        for (other_kind, theirs) in [("pods", other.cluster_cidr), ("services", other.service_cidr)] {
             let pairs = range.iter().flat_map(|range| theirs.iter().map(move |theirs| (range, theirs)));
             if let Some((range, theirs)) = pairs.into_iter().find(|(range, theirs)| range.overlaps(*theirs)) {
                 return Some(format!(
-                    "the addresses of {range_kind}, {range}, overlap with those of {others}, {theirs}, {}",
+                    "the addresses of {range_kind}, {range}, overlap with those of {other_kind}, {theirs}, {}",
                     owner()
                 ));
             }
@@ -390,10 +390,10 @@ impl KernelState {
 impl DirLock {
     async fn acquire(dir: &Path) -> Result<DirLock> {
         fs::create_dir_all(dir).map_err(Error::file("create", dir))?;
-        let path = dir.join(LOCK);
+        let path = dir.join(LOCK_FILE);
         for _ in 0..LOCK_ATTEMPTS {
-            if let Some(locked) = lock(&path)? {
-                return Ok(DirLock { dir: dir.to_owned(), netns: netns()?, _lock: locked });
+            if let Some(locked) = try_lock_path(&path)? {
+                return Ok(DirLock { dir: dir.to_owned(), netns: netns_inode()?, _lock: locked });
             }
             sleep(LOCK_RETRY_INTERVAL).await;
         }
@@ -401,12 +401,12 @@ impl DirLock {
     }
 
     /// Returns the other nodes in this network namespace.
-    async fn neighbours(
+    async fn other_nodes(
         &self,
         links: &Links,
         own_id: &str,
         families: impl Iterator<Item = Family>,
-    ) -> Result<Neighbours> {
+    ) -> Result<OtherNodes> {
         let kernel = KernelState::read(links, families).await?;
         let has_pods = |claim: &Claim| {
             let bridge = Names::new(&claim.id).bridge;
@@ -417,22 +417,22 @@ impl DirLock {
             if netns != self.netns || claim.id == own_id {
                 continue;
             }
-            let is_live = agent == Agent::Running || has_pods(&claim);
+            let is_live = agent == AgentState::Running || has_pods(&claim);
             if is_live { &mut live } else { &mut dead }.push(claim);
         }
         let kernel = kernel.without(&dead);
-        Ok(Neighbours { live, dead, kernel })
+        Ok(OtherNodes { live, dead, kernel })
     }
 
     /// Reads the claims of all network namespaces.
-    fn claims(&self) -> Result<Vec<(ClaimFile, Agent)>> {
+    fn claims(&self) -> Result<Vec<(ClaimFile, AgentState)>> {
         let mut found = Vec::new();
         for path in self.files("json")? {
             // A partial file is from a node that died before claiming anything.
             let Some(written) = read(&path) else { continue };
             // Do not create the file: the claim may have just been released.
             let Ok(file) = fs::File::open(&path) else { continue };
-            let agent = if try_lock(file, &path)?.is_some() { Agent::Stopped } else { Agent::Running };
+            let agent = if try_lock(file, &path)?.is_some() { AgentState::Stopped } else { AgentState::Running };
             found.push((written, agent));
         }
         Ok(found)
@@ -449,7 +449,7 @@ impl DirLock {
     fn sweep(&self) -> Result<()> {
         let mut in_use = Vec::new();
         for (ClaimFile { netns, claim }, agent) in self.claims()? {
-            if netns != self.netns && agent == Agent::Stopped && !claim.data_dir.exists() {
+            if netns != self.netns && agent == AgentState::Stopped && !claim.data_dir.exists() {
                 let _ = fs::remove_file(claim_file(&self.dir, &claim.id));
             } else {
                 in_use.push(netns.to_string());
@@ -481,7 +481,7 @@ fn read(path: &Path) -> Option<ClaimFile> {
 }
 
 /// Returns `None` if another process holds the lock.
-fn lock(path: &Path) -> Result<Option<Flock<fs::File>>> {
+fn try_lock_path(path: &Path) -> Result<Option<Flock<fs::File>>> {
     let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
     try_lock(file.map_err(Error::file("open", path))?, path)
 }
@@ -495,7 +495,7 @@ fn try_lock(file: fs::File, path: &Path) -> Result<Option<Flock<fs::File>>> {
 }
 
 /// Returns the inode of this thread's network namespace.
-fn netns() -> Result<u64> {
+fn netns_inode() -> Result<u64> {
     let path = Path::new("/proc/thread-self/ns/net");
     Ok(fs::metadata(path).map_err(Error::file("stat", path))?.ino())
 }
@@ -637,7 +637,7 @@ mod tests {
         drop(dir_lock);
         check(&claims_dir, &ours, PriorState::Known).await.unwrap();
         let files: Vec<_> = fs::read_dir(&claims_dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        assert_eq!(files, [LOCK], "a check leaves no claim");
+        assert_eq!(files, [LOCK_FILE], "a check leaves no claim");
         fs::remove_dir_all(claims_dir).unwrap();
     }
 

@@ -33,10 +33,10 @@ use crate::{
 
 /// The route protocol that identifies our routes across restarts. Values below 4 are reserved, and routing daemons use
 /// others (/etc/iproute2/rt_protos).
-const PROTOCOL: RouteProtocol = RouteProtocol::Other(109);
+const ROUTE_PROTOCOL: RouteProtocol = RouteProtocol::Other(109);
 
 /// The Linux default VXLAN port, as in flannel.
-pub const PORT: u16 = 8472;
+pub const VXLAN_PORT: u16 = 8472;
 
 /// Returns the VXLAN overhead: outer Ethernet, IP, UDP and VXLAN headers.
 pub fn overhead(family: Family) -> u32 {
@@ -93,7 +93,7 @@ pub struct RouteSyncer {
     network: FamilyNetwork,
     /// The routes currently installed.
     routes: Routes,
-    vxlan: Option<u32>,
+    vxlan_index: Option<u32>,
     /// The largest packet that fits into a tunnel.
     mtu: u32,
     /// The pod gateway address that the routes and device were created with.
@@ -102,7 +102,7 @@ pub struct RouteSyncer {
 
 impl RouteSyncer {
     pub fn new(network: FamilyNetwork) -> RouteSyncer {
-        RouteSyncer { network, routes: Routes::default(), vxlan: None, mtu: 0, gateway: None }
+        RouteSyncer { network, routes: Routes::default(), vxlan_index: None, mtu: 0, gateway: None }
     }
 
     pub fn network(&self) -> &FamilyNetwork {
@@ -110,7 +110,7 @@ impl RouteSyncer {
     }
 
     /// Returns the host's directly connected networks, except pod networks and loopback.
-    pub async fn local_links(links: &Links) -> Result<Vec<Cidr>> {
+    pub async fn local_networks(links: &Links) -> Result<Vec<Cidr>> {
         let is_excluded = |name: &str| name == "lo" || name.starts_with(names::LINK_PREFIX);
         let excluded_links: Vec<u32> =
             links.list().await?.into_iter().filter(|link| is_excluded(&link.name)).map(|link| link.index).collect();
@@ -122,11 +122,11 @@ impl RouteSyncer {
     pub async fn sync(&mut self, links: &Links, desired: &Routes, gateway: IpAddr) -> Result<()> {
         // After a podCIDR change, reapply everything: the kernel dropped the routes with the old source address.
         if self.gateway != Some(gateway) {
-            (self.routes, self.vxlan, self.gateway) = (Routes::default(), None, Some(gateway));
+            (self.routes, self.vxlan_index, self.gateway) = (Routes::default(), None, Some(gateway));
         }
-        if !desired.tunnels().is_empty() && self.vxlan.is_none() {
+        if !desired.tunnels().is_empty() && self.vxlan_index.is_none() {
             self.mtu = self.tunnel_mtu(links).await?.unwrap_or(DEFAULT_MTU - overhead(self.network.family()));
-            self.vxlan = Some(ensure_vxlan(links, &self.network, gateway, self.mtu).await?);
+            self.vxlan_index = Some(ensure_vxlan(links, &self.network, gateway, self.mtu).await?);
         }
         for step in Routes::diff(&self.routes, desired) {
             self.apply_step(links, &step, gateway).await?;
@@ -145,7 +145,7 @@ impl RouteSyncer {
     pub async fn adopt(&mut self, links: &Links, desired: &Routes) -> Result<()> {
         self.routes = Routes::default();
         if self.tunnel_mtu(links).await?.is_some_and(|mtu| mtu != self.mtu) {
-            self.vxlan = None;
+            self.vxlan_index = None;
         }
         for (route, to) in our_routes(links, &self.network).await? {
             if !desired.to.contains_key(&to) && to != self.network.service_cidr {
@@ -165,7 +165,7 @@ impl RouteSyncer {
 
     async fn apply_step(&self, links: &Links, step: &Step, gateway: IpAddr) -> Result<()> {
         match step {
-            Step::AddTunnel(node) => add_tunnel(links, self.vxlan, *node).await,
+            Step::AddTunnel(node) => add_tunnel(links, self.vxlan_index, *node).await,
             Step::AddRoute { pods, node, kind } => {
                 let mut route = self.route(*pods, *node, *kind);
                 // A fixed source lets NetworkPolicies identify the host on any route.
@@ -178,15 +178,15 @@ impl RouteSyncer {
                 added.map_err(Error::netlink("add the route to", pods.to_string()))
             }
             Step::RemoveRoute { pods, node, kind } => delete_route(links, self.route(*pods, *node, *kind), *pods).await,
-            Step::RemoveTunnel(node) => remove_tunnel(links, self.vxlan, *node).await,
+            Step::RemoveTunnel(node) => remove_tunnel(links, self.vxlan_index, *node).await,
         }
     }
 
     fn route(&self, pods: Cidr, node: IpAddr, kind: RouteKind) -> RouteMessage {
-        let mut route = route_to(pods).protocol(PROTOCOL);
+        let mut route = route_to(pods).protocol(ROUTE_PROTOCOL);
         let next = if kind == RouteKind::Vxlan { next_hop(node) } else { node };
         route.get_mut().attributes.push(RouteAttribute::Gateway(next.into()));
-        match (kind, self.vxlan) {
+        match (kind, self.vxlan_index) {
             // The node IP is not in the VXLAN device's subnet, but has a static neighbor entry.
             (RouteKind::Vxlan, Some(index)) => route.output_interface(index).onlink().build(),
             _ => route.build(),
@@ -209,7 +209,7 @@ fn next_hop(node: IpAddr) -> IpAddr {
 /// Routes the service CIDR for host processes. Packets are DNATed before they leave; the route only admits them on
 /// hosts without a default route, and selects a source that every node can route back to.
 pub async fn ensure_service_route(links: &Links, services: Cidr, bridge: u32, gateway: IpAddr) -> Result<()> {
-    let route = route_to(services).output_interface(bridge).scope(RouteScope::Link).protocol(PROTOCOL);
+    let route = route_to(services).output_interface(bridge).scope(RouteScope::Link).protocol(ROUTE_PROTOCOL);
     let mut route = route.build();
     route.attributes.push(RouteAttribute::PrefSource(gateway.into()));
     let added = links.handle.route().add(route).replace().execute().await;
@@ -226,7 +226,7 @@ pub async fn remove_all_routes(links: &Links, network: &FamilyNetwork) -> Result
 
 /// Whether a route carries our mark.
 pub fn is_ours(route: &RouteMessage) -> bool {
-    route.header.protocol == PROTOCOL
+    route.header.protocol == ROUTE_PROTOCOL
 }
 
 async fn our_routes(links: &Links, network: &FamilyNetwork) -> Result<Vec<(RouteMessage, Cidr)>> {
@@ -277,7 +277,7 @@ async fn ensure_vxlan(links: &Links, network: &FamilyNetwork, gateway: IpAddr, p
         IpAddr::V4(ip) => device.local(ip),
         IpAddr::V6(ip) => device.local6(ip),
     };
-    let device = device.port(PORT).learning(false).address(mac.to_vec()).mtu(mtu).up().build();
+    let device = device.port(VXLAN_PORT).learning(false).address(mac.to_vec()).mtu(mtu).up().build();
     let existing = links.find(vxlan).await?;
     // An existing device carries traffic. Replace it only if its MAC shows that it was created for a different node IP.
     if existing.as_ref().is_some_and(|link| !link.attributes.contains(&LinkAttribute::Address(mac.to_vec()))) {
@@ -343,7 +343,7 @@ async fn tunnel_peers(links: &Links, vxlan: u32, family: Family) -> Result<Vec<I
 async fn remove_tunnel(links: &Links, vxlan: Option<u32>, node: IpAddr) -> Result<()> {
     let Some(index) = vxlan else { return Ok(()) };
     for ip in neighbours(node) {
-        links.delete_neighbour(index, ip).await?;
+        links.delete_neighbor(index, ip).await?;
     }
     let mut fdb_entry = NeighbourMessage::default();
     fdb_entry.header.family = AddressFamily::Bridge;
@@ -360,19 +360,19 @@ async fn remove_tunnel(links: &Links, vxlan: Option<u32>, node: IpAddr) -> Resul
 /// Disables TX checksum offload. Some NICs corrupt the inner checksum of tunneled packets, which breaks everything but
 /// ping. Software checksums are cheap at these sizes.
 fn disable_tx_checksum_offload(interface: &str) -> Result<()> {
-    /// ETHTOOL_STXCSUM and SIOCETHTOOL of linux/ethtool.h and linux/sockios.h.
-    const SET_TX_CHECKSUM: u32 = 0x17;
-    const ETHTOOL: libc::Ioctl = 0x8946;
+    /// From linux/ethtool.h and linux/sockios.h.
+    const ETHTOOL_STXCSUM: u32 = 0x17;
+    const SIOCETHTOOL: libc::Ioctl = 0x8946;
 
     #[repr(C)]
-    struct Value {
+    struct EthtoolValue {
         command: u32,
         data: u32,
     }
 
     let failed = || Error::system("disable checksum offload on", interface)(std::io::Error::last_os_error());
     let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).map_err(Error::system("open", "a socket"))?;
-    let mut value = Value { command: SET_TX_CHECKSUM, data: 0 };
+    let mut value = EthtoolValue { command: ETHTOOL_STXCSUM, data: 0 };
     // SAFETY: an all-zero ifreq is a valid value of that plain C struct.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
     for (to, from) in request.ifr_name.iter_mut().zip(interface.bytes()) {
@@ -381,6 +381,6 @@ fn disable_tx_checksum_offload(interface: &str) -> Result<()> {
     request.ifr_ifru.ifru_data = (&raw mut value).cast();
     // SAFETY: the request names the interface, ends its name by a zero (names are shorter than the field), and points
     // to an ethtool_value that outlives the call.
-    let result = unsafe { libc::ioctl(socket.as_raw_fd(), ETHTOOL, &raw mut request) };
+    let result = unsafe { libc::ioctl(socket.as_raw_fd(), SIOCETHTOOL, &raw mut request) };
     if result == 0 { Ok(()) } else { Err(failed()) }
 }

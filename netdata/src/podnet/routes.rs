@@ -23,12 +23,12 @@ pub struct Peer {
 pub enum RouteKind {
     Direct,
     Vxlan,
-    /// Encrypted, to the node's port. `plan` never returns this or `Closed`, as they need no per-node route.
+    /// Encrypted, to the node's port. `plan` never returns this or `Unreachable`, as they need no per-node route.
     WireGuard {
         port: u16,
     },
-    /// Unreachable: only one of the two nodes uses WireGuard.
-    Closed,
+    /// Only one of the two nodes uses WireGuard.
+    Unreachable,
 }
 
 /// The route to each other node's pods.
@@ -67,12 +67,12 @@ impl Routes {
     }
 }
 
-/// Plans this node's routes. `links` are its directly connected networks.
-pub fn plan(peers: &[Peer], node_ip: IpAddr, links: &[Cidr]) -> Routes {
+/// Plans this node's routes. `local_networks` are its directly connected networks.
+pub fn plan(peers: &[Peer], node_ip: IpAddr, local_networks: &[Cidr]) -> Routes {
     let mut routes = Routes::default();
     // A peer with this node's IP is this node, possibly under an old name.
     for peer in peers.iter().filter(|peer| peer.ip != node_ip) {
-        let on_link = links.iter().any(|link| link.contains(peer.ip));
+        let on_link = local_networks.iter().any(|link| link.contains(peer.ip));
         routes.to.insert(peer.pods, (peer.ip, if on_link { RouteKind::Direct } else { RouteKind::Vxlan }));
     }
     routes

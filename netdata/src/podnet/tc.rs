@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// The handle of the ingress qdisc.
-const INGRESS: TcHandle = TcHandle { major: 0xffff, minor: 0 };
+const INGRESS_HANDLE: TcHandle = TcHandle { major: 0xffff, minor: 0 };
 
 /// Applies the limits to a pod's veth. The `ifb` device is created only for an egress limit.
 pub async fn limit(links: &Links, link: &str, ifb: &str, bandwidth: Bandwidth) -> Result<()> {
@@ -47,7 +47,7 @@ pub async fn limit(links: &Links, link: &str, ifb: &str, bandwidth: Bandwidth) -
     }
     let (link, ifb) = (links.require_index(link).await?, links.require_index(ifb).await?);
     let mut ingress = message(link, TcHandle::INGRESS, "ingress", Vec::new());
-    ingress.header.handle = INGRESS;
+    ingress.header.handle = INGRESS_HANDLE;
     // Remove a qdisc, and its filter, left by an earlier attempt.
     let _ = request(links, DelQueueDiscipline(ingress.clone())).await;
     for step in [tbf_qdisc(ifb, rate), NewQueueDiscipline(ingress), redirect_filter(link, ifb)] {
@@ -88,7 +88,7 @@ fn tbf_qdisc(interface: u32, rate: Rate) -> RouteNetlinkMessage {
     const TCA_TBF_BURST: u16 = 6;
     /// Naming the link layer spares the kernel a rate table.
     const TC_LINKLAYER_ETHERNET: u8 = 1;
-    let (bytes, burst) = (rate.bytes_per_second(), rate.burst().to_ne_bytes());
+    let (bytes, burst) = (rate.bytes_per_second(), rate.burst_bytes().to_ne_bytes());
     let rate32 = u32::try_from(bytes).unwrap_or(u32::MAX).to_ne_bytes();
     // `tc_tbf_qopt`: the rate, no peak rate, the queue's length, and two times that follow from the burst.
     let parms = [&[0, TC_LINKLAYER_ETHERNET, 0, 0, 0, 0, 0, 0][..], &rate32, &[0; 12], &burst, &[0; 8]].concat();
@@ -117,7 +117,7 @@ fn redirect_filter(from: u32, to: u32) -> RouteNetlinkMessage {
         TcActionAttribute::Options(vec![TcActionOption::Mirror(TcActionMirrorOption::Parms(mirred))]),
     ];
     let options = [TcFilterU32Option::Selector(selector), TcFilterU32Option::Action(vec![action])].map(TcOption::U32);
-    let mut filter = message(from, INGRESS, TcFilterU32::KIND, options.into());
+    let mut filter = message(from, INGRESS_HANDLE, TcFilterU32::KIND, options.into());
     filter.header.info = ETH_P_ALL.to_be().into();
     NewTrafficFilter(filter)
 }

@@ -74,7 +74,7 @@ pub async fn check(names: &Names, port: u16) -> Result<()> {
 /// Blocks unencrypted pod traffic if WireGuard is enabled, and otherwise removes its leftovers.
 pub async fn apply_mode(config: &Config, links: &Links) -> Result<()> {
     let path = key_file(config);
-    if config.wireguard.is_some() {
+    if config.wireguard_port.is_some() {
         private_key(&path).map_err(Error::file("read or create the WireGuard key", &path))?;
         install_rules(config).await?;
         return cleanup::remove_tunnels(links, &config.names).await;
@@ -112,7 +112,12 @@ pub struct Interface {
 
 impl Interface {
     pub fn of(config: &Arc<Config>) -> Option<Interface> {
-        Some(Interface { config: Arc::clone(config), port: config.wireguard?, applied: None, keyless: BTreeSet::new() })
+        Some(Interface {
+            config: Arc::clone(config),
+            port: config.wireguard_port?,
+            applied: None,
+            keyless: BTreeSet::new(),
+        })
     }
 
     /// Makes the next `sync` reconfigure the interface, in case it was modified. Sessions are not interrupted.
@@ -187,7 +192,7 @@ fn set_peers(config: &Config, other_nodes: &[Arc<Node>]) -> Result<(Identity, BT
     if endpoints != configured {
         fs::write(&path, serde_json::to_vec(&endpoints).unwrap_or_default()).map_err(Error::file("write", &path))?;
     }
-    Ok((Identity { key, port: device.port }, plan.keyless))
+    Ok((Identity { key, port: device.port }, plan.keyless_nodes))
 }
 
 /// Reads or generates the private key. Any 32 bytes are valid, since the kernel clamps them.

@@ -110,8 +110,9 @@ impl<'p> Chain<'p> {
             let peer = match peer {
                 Peer::Any => String::new(),
                 Peer::IpBlock(range, except) if except.len() > MAX_INLINE_EXCEPTS => {
-                    let holes =
-                        merged(except.iter().map(cidr_span).collect()).into_iter().map(|hole| addresses(hole, family));
+                    let holes = merged(except.iter().map(cidr_span).collect())
+                        .into_iter()
+                        .map(|hole| format_span(hole, family));
                     format!("{ip} {peer_field} {range} {ip} {peer_field} != {{ {} }} ", join(holes))
                 }
                 Peer::IpBlock(range, except) => {
@@ -127,14 +128,15 @@ impl<'p> Chain<'p> {
         let mut sets = String::new();
         for protocol in [None].into_iter().chain(PROTOCOLS.map(Some)) {
             let elements = self.spans.iter().flat_map(|(span, ports)| {
-                let span = addresses(*span, family);
+                let span = format_span(*span, family);
                 ranges(ports, protocol).into_iter().map(move |range| format!("{span} . {range}"))
             });
-            let (elements, head) = (join(elements), protocol.map_or("th".to_owned(), |protocol| protocol.to_string()));
+            let (elements, header) =
+                (join(elements), protocol.map_or("th".to_owned(), |protocol| protocol.to_string()));
             if !elements.is_empty() {
                 let kind = format!("type {} . inet_service; flags interval", address_type(family));
-                out += &format!("    {ip} {peer_field} . {head} dport @{name}-{head} return\n");
-                sets += &format!("  set {name}-{head} {{ {kind}; elements = {{ {elements} }} }}\n");
+                out += &format!("    {ip} {peer_field} . {header} dport @{name}-{header} return\n");
+                sets += &format!("  set {name}-{header} {{ {kind}; elements = {{ {elements} }} }}\n");
             }
         }
         out + &end + &sets
@@ -221,17 +223,17 @@ fn ranges(ports: &Ports, protocol: Option<Protocol>) -> Vec<String> {
         Port::Protocol(port_protocol) => (Some(port_protocol) == protocol).then_some((0, u16::MAX.into())),
         Port::Any => protocol.is_none().then_some((0, u16::MAX.into())),
     });
-    merged(ranges.collect()).into_iter().map(|(first, last)| span(first, last)).collect()
+    merged(ranges.collect()).into_iter().map(|(first, last)| format_range(first, last)).collect()
 }
 
-/// Some nft versions reject a single-value range.
-fn span<T: Display + PartialEq>(first: T, last: T) -> String {
+/// Formats an inclusive range, or a single value if it has only one: some nft versions reject a single-value range.
+fn format_range<T: Display + PartialEq>(first: T, last: T) -> String {
     if first == last { first.to_string() } else { format!("{first}-{last}") }
 }
 
-fn addresses((first, last): Span, family: Family) -> String {
+fn format_span((first, last): Span, family: Family) -> String {
     let [first, last] = [first, last].map(|number| address(family, number).unwrap_or(family.unspecified()));
-    span(first, last)
+    format_range(first, last)
 }
 
 pub fn join<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
@@ -268,7 +270,7 @@ mod tests {
                 peers.iter().enumerate().map(|(index, peer)| (peer, [port(index)].into())).collect();
             let actual = split_spans(&peers, &[(7, &pods)].into()).unwrap().into_iter().map(|(span, ports)| {
                 let indexes = (0..peers.len()).filter(|index| ports.contains(&port(*index)));
-                format!("{} {}", addresses(span, family), join(indexes).replace(", ", "+"))
+                format!("{} {}", format_span(span, family), join(indexes).replace(", ", "+"))
             });
             assert_eq!(join(actual), expected);
         }

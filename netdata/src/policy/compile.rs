@@ -67,7 +67,7 @@ pub fn compile(
     policies: &[Arc<NetworkPolicy>],
     slices: &[Arc<EndpointSlice>],
 ) -> CompiledPolicies {
-    let name = names.policies();
+    let name = names.policy_table();
     let table = Table { family, name: &name };
     let delete_table = format!("add table {table}\ndelete table {table}\n");
     let mut rules = Rules::new(family, slices);
@@ -79,7 +79,7 @@ pub fn compile(
     let counters = rules
         .chains
         .iter()
-        .map(|((direction, selecting, _), number)| (counter(*direction, *number), (*direction, selecting.clone())));
+        .map(|((direction, selecting, _), number)| (chain_name(*direction, *number), (*direction, selecting.clone())));
     let counters = counters.collect();
     // CNI interface names are unknown, so pods are then matched by IP alone.
     let bridge = (network_mode == NetworkMode::Bridge).then_some(&*names.bridge);
@@ -169,7 +169,7 @@ fn direction_names(direction: Direction) -> (&'static str, &'static str) {
 }
 
 /// Returns the name of a chain and its counter.
-fn counter(direction: Direction, number: usize) -> String {
+fn chain_name(direction: Direction, number: usize) -> String {
     format!("{}-{number}", direction_names(direction).0)
 }
 
@@ -184,7 +184,7 @@ struct Rules<'s> {
     peer_slices: PeerSlices<'s>,
     /// Deduplicated peer sets and their indexes.
     sets: BTreeMap<BTreeSet<IpAddr>, usize>,
-    /// Memoizes `set`.
+    /// Memoizes `peer_set_index`.
     set_cache: HashMap<String, Option<usize>>,
     /// Chain indexes by direction, policies and allowed traffic.
     chains: BTreeMap<(Direction, BTreeSet<Key>, BTreeSet<Allowance>), usize>,
@@ -196,7 +196,10 @@ impl<'s> Rules<'s> {
         let mut peer_slices = PeerSlices::new();
         for slice in slices.iter().filter(|slice| slice.family == Some(family)) {
             if let Some(peer) = &slice.peer {
-                peer_slices.entry(((&slice.identity.key.namespace, &peer.policy), &peer.name)).or_default().push(slice);
+                peer_slices
+                    .entry(((&slice.identity.key.namespace, &peer.policy_uid), &peer.peer_id))
+                    .or_default()
+                    .push(slice);
             }
         }
         Rules {
@@ -255,7 +258,7 @@ impl<'s> Rules<'s> {
         for (index, peer) in rule.peers.iter().enumerate() {
             peers.extend(match &peer.ip_block {
                 Some(block) => ip_block(block, self.family),
-                None => self.set(policy, &rule.peer_id(index), None).map(Peer::Set),
+                None => self.peer_set_index(policy, &rule.peer_id(index), None).map(Peer::Set),
             });
         }
         for (peer, port) in peers.iter().flat_map(|peer| ports.iter().map(move |port| (peer, port))) {
@@ -267,7 +270,7 @@ impl<'s> Rules<'s> {
             let peers: Vec<String> = (0..count).map(|index| rule.peer_id(index)).collect();
             for (peer, name) in peers.iter().flat_map(|peer| named.iter().map(move |name| (peer, name))) {
                 for number in self.named_port_numbers(policy, peer, *name) {
-                    let set = self.set(policy, peer, Some((*name, number)));
+                    let set = self.peer_set_index(policy, peer, Some((*name, number)));
                     let allowance = set.zip(Port::single(name.1, number));
                     allowed.extend(allowance.map(|(set, port)| Allowance { peer: Peer::Set(set), port }));
                 }
@@ -282,16 +285,16 @@ impl<'s> Rules<'s> {
 
     /// Returns the index of a peer's address set, optionally only where a named port has the given number. Returns
     /// `None` if it is empty.
-    fn set(&mut self, policy: Owner<'_>, peer: &str, port: Option<(PortName<'_>, i32)>) -> Option<usize> {
+    fn peer_set_index(&mut self, policy: Owner<'_>, peer: &str, port: Option<(PortName<'_>, i32)>) -> Option<usize> {
         let cache_key = format!("{policy:?} {peer} {port:?}");
         if let Some(found) = self.set_cache.get(&cache_key) {
             return *found;
         }
         let slices = self.peer_slices.get(&(policy, peer)).into_iter().flatten();
         let slices = slices.filter(|slice| port.is_none_or(|(name, number)| slice_port(slice, name) == Some(number)));
-        let items: BTreeSet<IpAddr> = slices.flat_map(|slice| &slice.endpoints).map(|it| it.ip).collect();
+        let ips: BTreeSet<IpAddr> = slices.flat_map(|slice| &slice.endpoints).map(|it| it.ip).collect();
         let next = self.sets.len();
-        let found = (!items.is_empty()).then(|| *self.sets.entry(items).or_insert(next));
+        let found = (!ips.is_empty()).then(|| *self.sets.entry(ips).or_insert(next));
         self.set_cache.insert(cache_key, found);
         found
     }
@@ -308,14 +311,14 @@ impl<'s> Rules<'s> {
         let (ip, address) = (keyword(table.family), address_type(table.family));
         let mut out = format!("table {table} {{\n");
         let pod_ips: BTreeSet<IpAddr> = self.verdicts.keys().map(|(_, ip)| *ip).collect();
-        let pod_ips = pod_ips.iter().map(|pod_ips| format!("{pod_ips} . {pod_ips}"));
+        let pod_ip = pod_ips.iter().map(|pod_ip| format!("{pod_ip} . {pod_ip}"));
         // Writing to a string cannot fail.
-        let _ = writeln!(out, "  set itself {{ type {address} . {address}; elements = {{ {} }} }}", join(pod_ips));
+        let _ = writeln!(out, "  set itself {{ type {address} . {address}; elements = {{ {} }} }}", join(pod_ip));
         let sets: BTreeMap<usize, &BTreeSet<IpAddr>> =
             self.sets.iter().map(|(items, number)| (*number, items)).collect();
         let (mut used, mut chains) = (BTreeSet::new(), String::new());
         for ((direction, _, allowed), number) in &self.chains {
-            let (name, (_, side)) = (counter(*direction, *number), direction_names(*direction));
+            let (name, (_, side)) = (chain_name(*direction, *number), direction_names(*direction));
             let chain = Chain::of(allowed, &sets);
             used.extend(chain.sets());
             chains += &chain.render(&name, table.family, side);
@@ -335,8 +338,8 @@ impl<'s> Rules<'s> {
             }
             let key = if direction == Direction::Ingress { "daddr" } else { "saddr" };
             let _ = writeln!(out, "  map {map} {{ type {address} : verdict; elements = {{ {verdicts} }} }}");
-            let allowed_by = bridge.map_or_else(String::new, |bridge| format!("{link} \"{bridge}\" "));
-            let _ = writeln!(lookups, "    {allowed_by}{ip} {key} vmap @{map}");
+            let link_match = bridge.map_or_else(String::new, |bridge| format!("{link} \"{bridge}\" "));
+            let _ = writeln!(lookups, "    {link_match}{ip} {key} vmap @{map}");
         }
         let _ = write!(
             out,
@@ -443,9 +446,9 @@ mod tests {
         let policy: NetworkPolicy = serde_json::from_value(json!({"spec": spec})).unwrap();
         let named = network_policy::peer_selectors(&policy);
         let slices = [
-            slice(&named[0].peer, &["10.244.1.2", "10.244.2.2"], None),
-            slice(&named[2].peer, &["10.244.1.9"], Some(53)),
-            slice(&named[2].peer, &["10.244.1.8"], Some(5353)),
+            slice(&named[0].peer_id, &["10.244.1.2", "10.244.2.2"], None),
+            slice(&named[2].peer_id, &["10.244.1.9"], Some(53)),
+            slice(&named[2].peer_id, &["10.244.1.8"], Some(5353)),
         ];
         let expected = "add table ip minik8s-0000000a-policies
 delete table ip minik8s-0000000a-policies
@@ -488,7 +491,7 @@ table ip minik8s-0000000a-policies {
             {"ipBlock": {"cidr": "fd00::/8", "except": ["fd00:1::/32"]}}]);
         let policy = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": {"policyTypes": ["Ingress"], "ingress": [{"from": from}]}});
         let policy: Arc<NetworkPolicy> = Arc::new(serde_json::from_value(policy).unwrap());
-        let peer = shared::network_policy::peer_selectors(&policy)[0].peer.clone();
+        let peer = shared::network_policy::peer_selectors(&policy)[0].peer_id.clone();
         let slices = [slice(&peer, &["10.244.1.9"], None), slice(&peer, &["fd00:2::9"], None)];
         let local_pod = LocalPod { ip: "fd00:2::2".parse().unwrap(), ..local_pod(2, json!({})) };
         let expected = "\
@@ -543,17 +546,17 @@ table ip6 minik8s-0000000a-policies {
             policy("friends", json!({"matchLabels": {"a": "b"}}), friends),
             policy("office", json!({"matchLabels": {"a": "b"}}), office),
         ];
-        let slices = [slice(&network_policy::peer_selectors(&policies[1])[0].peer, &["10.244.2.2"], None)];
+        let slices = [slice(&network_policy::peer_selectors(&policies[1])[0].peer_id, &["10.244.2.2"], None)];
         let (selected, other) = (local_pod(2, json!({"a": "b"})), local_pod(3, json!({})));
-        let items = ["deny", "friends", "office"];
+        let all_policies = ["deny", "friends", "office"];
         for (local_pod, direction, from, port, selecting, allowed_by) in [
-            (&selected, Direction::Ingress, [10, 244, 2, 2], 8080, &items[..], Some("friends")),
-            (&selected, Direction::Ingress, [10, 244, 2, 2], 80, &items, None),
-            (&selected, Direction::Ingress, [10, 244, 2, 3], 8080, &items, None),
-            (&selected, Direction::Ingress, [192, 0, 2, 1], 85, &items, Some("office")),
-            (&selected, Direction::Ingress, [192, 0, 2, 9], 85, &items, None),
+            (&selected, Direction::Ingress, [10, 244, 2, 2], 8080, &all_policies[..], Some("friends")),
+            (&selected, Direction::Ingress, [10, 244, 2, 2], 80, &all_policies, None),
+            (&selected, Direction::Ingress, [10, 244, 2, 3], 8080, &all_policies, None),
+            (&selected, Direction::Ingress, [192, 0, 2, 1], 85, &all_policies, Some("office")),
+            (&selected, Direction::Ingress, [192, 0, 2, 9], 85, &all_policies, None),
             (&selected, Direction::Egress, [192, 0, 2, 9], 85, &[], None),
-            (&other, Direction::Ingress, [10, 244, 2, 2], 8080, &items[..1], None),
+            (&other, Direction::Ingress, [10, 244, 2, 2], 8080, &all_policies[..1], None),
         ] {
             let connection = Connection { direction, peer: from.into(), protocol: Protocol::Tcp, port };
             let verdict = evaluate(local_pod, connection, &policies, &slices);

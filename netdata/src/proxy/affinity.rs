@@ -21,7 +21,7 @@ pub fn carry_over(table: Table<'_>, script: &str, previous: &str) -> String {
 }
 
 /// Returns the script lines that declare affinity sets.
-pub fn declared(script: &str) -> impl Iterator<Item = &str> {
+pub fn set_declarations(script: &str) -> impl Iterator<Item = &str> {
     script.split_inclusive('\n').filter(|line| line.starts_with("add set "))
 }
 
@@ -60,6 +60,6 @@ table ip t {
         let carried_over =
             "add element ip t seen-60-a { 10.0.0.1 expires 59s996ms,\n\t\t\t     10.0.0.2 expires 19s996ms }\n";
         assert_eq!(carry_over(Table { family: Family::V4, name: "t" }, script, previous), carried_over);
-        assert_eq!(declared(script).collect::<String>(), script.replace("add table ip t\n", ""));
+        assert_eq!(set_declarations(script).collect::<String>(), script.replace("add table ip t\n", ""));
     }
 }

@@ -14,8 +14,8 @@ use crate::{
     names::{LEGACY_NAMES, Names},
     nft::{
         batch::{
-            CLOSED_IPS, COUNT_CHAIN, DROP_CHAIN, EXTERNAL_ENDPOINTS, HAIRPIN, REJECT_CHAIN, SOURCE_DENIED_CHAIN, Table,
-            keyword,
+            CLOSED_IPS_SET, COUNT_CHAIN, DROP_CHAIN, EXTERNAL_ENDPOINTS_SET, HAIRPIN_SET, REJECT_CHAIN,
+            SOURCE_DENIED_CHAIN, Table, keyword,
         },
         frontend::FrontendKind,
         text::{self, address_type, key_type, lookup},
@@ -68,6 +68,10 @@ fn delete(table: Table<'_>) -> String {
     format!("add table {table}\ndelete table {table}\n")
 }
 
+/// Declares the table with its base chains.
+///
+/// Kernel-side names: the chain `unanswered` rejects a connection, and `nobody` counts and rejects one to an address
+/// and port that no Service has. The counter `not_led` counts packets to a Service address that were not DNATed.
 fn declare(base: &BaseChains) -> String {
     let BaseChains { names, cluster_cidr, service_cidr, cluster_dns, network_mode } = base;
     let (table, bridge) = (base.table(), &names.bridge);
@@ -93,7 +97,7 @@ fn declare(base: &BaseChains) -> String {
     let dns = Some(cluster_dns.to_string()).filter(|_| Family::of(*cluster_dns) == table.family);
     let loopback_match = (table.family == Family::V6).then(|| format!("saddr {loopback}"));
     let exemptions = loopback_match.into_iter().chain(dns.as_ref().map(|dns| format!("daddr {dns}")));
-    let exemptions: String = exemptions.map(|exemptions| format!("    {ip} {exemptions} return\n")).collect();
+    let exemption: String = exemptions.map(|exemption| format!("    {ip} {exemption} return\n")).collect();
     let except_dns = dns.as_ref().map_or_else(String::new, |dns| format!("{ip} daddr != {dns} "));
     let pod_egress_rules = match network_mode {
         NetworkMode::Bridge => format!(
@@ -101,7 +105,7 @@ fn declare(base: &BaseChains) -> String {
     {ip} saddr {cluster_cidr} {ip} daddr != {cluster_cidr} {ip} daddr != {multicast} masquerade fully-random"
         ),
         // CNI interface names are unknown, so local endpoints are matched by IP. The plugins masquerade pod egress.
-        NetworkMode::Plugins => format!("{ip} daddr . {ip} daddr @{HAIRPIN} return"),
+        NetworkMode::Plugins => format!("{ip} daddr . {ip} daddr @{HAIRPIN_SET} return"),
     };
     // `services` runs in both prerouting and output. Clients inside the cluster (pods and this host) are never subject
     // to `externalTrafficPolicy`.
@@ -132,9 +136,9 @@ fn declare(base: &BaseChains) -> String {
     // The TCP MSS is clamped on the VXLAN device, whose MTU is below the pods'.
     format!(
         "table {table} {{
-{maps}  set {HAIRPIN} {{ type {address} . {address}; }}
-  set {EXTERNAL_ENDPOINTS} {{ type {address}; }}
-  set {CLOSED_IPS} {{ type {address}; }}
+{maps}  set {HAIRPIN_SET} {{ type {address} . {address}; }}
+  set {EXTERNAL_ENDPOINTS_SET} {{ type {address}; }}
+  set {CLOSED_IPS_SET} {{ type {address}; }}
   counter no_such_service {{ }}
   counter not_led {{ }}
   counter invalid {{ }}
@@ -166,10 +170,10 @@ fn declare(base: &BaseChains) -> String {
     fib daddr type local {node} vmap @{node_outside}
   }}
   chain services {{
-{exemptions}    {ip} saddr != {cluster_cidr} fib saddr type != local jump outside
+{exemption}    {ip} saddr != {cluster_cidr} fib saddr type != local jump outside
     {vip} vmap @{vip_map}
     {ip} daddr {service_cidr} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
-    {ip} daddr @{CLOSED_IPS} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
+    {ip} daddr @{CLOSED_IPS_SET} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
     fib daddr type local {node} vmap @{node_map}
   }}
   chain raw {{
@@ -188,15 +192,15 @@ fn declare(base: &BaseChains) -> String {
     type nat hook postrouting priority srcnat; policy accept;
     oifname \"lo\" return
     {ip} saddr {loopback} masquerade fully-random
-    ct status dnat {ip} saddr . {ip} daddr @{HAIRPIN} masquerade
+    ct status dnat {ip} saddr . {ip} daddr @{HAIRPIN_SET} masquerade
     {pod_egress_rules}
     ct status dnat {ip} saddr != {cluster_cidr} {ip} daddr {cluster_cidr} masquerade fully-random
-    ct status dnat {ip} saddr != {cluster_cidr} {ip} daddr @{EXTERNAL_ENDPOINTS} masquerade fully-random
+    ct status dnat {ip} saddr != {cluster_cidr} {ip} daddr @{EXTERNAL_ENDPOINTS_SET} masquerade fully-random
   }}
   chain filter-output {{
     type filter hook output priority filter; policy accept;
     {except_dns}{ip} daddr {service_cidr} counter name not_led drop
-    {ip} daddr @{CLOSED_IPS} meta l4proto {{ tcp, udp, sctp }} counter name not_led drop
+    {ip} daddr @{CLOSED_IPS_SET} meta l4proto {{ tcp, udp, sctp }} counter name not_led drop
   }}
   chain filter-input {{
     type filter hook input priority filter; policy accept;
@@ -205,7 +209,7 @@ fn declare(base: &BaseChains) -> String {
   chain forward {{
     type filter hook forward priority filter; policy accept;
     {ip} daddr {service_cidr} counter name not_led drop
-    {ip} daddr @{CLOSED_IPS} counter name not_led drop
+    {ip} daddr @{CLOSED_IPS_SET} counter name not_led drop
     {ip} saddr {cluster_cidr} ct state invalid counter name invalid drop
     oifname \"{vxlan}\" tcp flags syn / syn,rst tcp option maxseg size set rt mtu
     iifname \"{vxlan}\" tcp flags syn / syn,rst tcp option maxseg size set rt mtu

@@ -36,10 +36,10 @@ const MAX_ENDPOINT_COPIES: usize = 1_000_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProxyConfig {
     pub node_name: String,
-    /// The cluster CIDR.
-    pub pods: Cidr,
+    /// The range of all pod IPs in the cluster.
+    pub cluster_cidr: Cidr,
     /// The cluster's initial service CIDR.
-    pub services: Cidr,
+    pub service_cidr: Cidr,
     /// Served by this node itself, so never DNATed. May belong to either family.
     pub cluster_dns: IpAddr,
 }
@@ -58,7 +58,7 @@ struct SelectedEndpoints {
 /// Compiles a Service's rules for this node.
 pub fn service(config: &ProxyConfig, zone: Option<&str>, service: &Service, slices: &[&EndpointSlice]) -> Rules {
     let mut rules = Rules::default();
-    let family = config.pods.family();
+    let family = config.cluster_cidr.family();
     let is_external_name = matches!(service.kind, ServiceKind::ExternalName(_));
     if is_external_name || service.has_other_proxy || in_family(family, &service.cluster_ips).next().is_none() {
         return rules;
@@ -74,19 +74,19 @@ pub fn service(config: &ProxyConfig, zone: Option<&str>, service: &Service, slic
         if port.protocol == Protocol::Udp {
             rules.serving_udp.extend(selected.serving.iter().take(max_endpoints));
         }
-        rules.local.extend(selected.local.iter().map(SocketAddr::ip));
+        rules.local_endpoint_ips.extend(selected.local.iter().map(SocketAddr::ip));
         ready_local.extend(selected.ready_local.iter().copied());
         let endpoints = selected.cluster.iter().map(SocketAddr::ip);
-        rules.external.extend(endpoints.filter(|ip| !config.pods.contains(*ip)));
+        rules.external_endpoint_ips.extend(endpoints.filter(|ip| !config.cluster_cidr.contains(*ip)));
         for (frontend, action) in frontends(service, port, family, &selected) {
             if frontend.ip != config.cluster_dns {
                 rules.frontends.insert(frontend, action);
             }
         }
     }
-    rules.allocated = in_family(family, &service.cluster_ips).chain(in_family(family, &service.pool_ips)).collect();
-    rules.closed = rules.allocated.iter().copied().filter(|ip| !config.services.contains(*ip)).collect();
-    let check = |port| HealthCheck { service: service.identity.key.clone(), port, endpoints: ready_local.len() };
+    rules.allocated_ips = in_family(family, &service.cluster_ips).chain(in_family(family, &service.pool_ips)).collect();
+    rules.closed_ips = rules.allocated_ips.iter().copied().filter(|ip| !config.service_cidr.contains(*ip)).collect();
+    let check = |port| HealthCheck { service: service.identity.key.clone(), port, local_endpoints: ready_local.len() };
     rules.health = service.health_check_node_port.map(check);
     rules
 }
@@ -201,7 +201,7 @@ fn select_endpoints(
 ) -> SelectedEndpoints {
     let mut ready = BTreeSet::new();
     let mut terminating = BTreeSet::new();
-    for (address, endpoint) in port_endpoints(config.pods.family(), port, slices) {
+    for (address, endpoint) in port_endpoints(config.cluster_cidr.family(), port, slices) {
         let candidates = match endpoint.state {
             EndpointState::Ready => &mut ready,
             EndpointState::Terminating => &mut terminating,
@@ -256,11 +256,12 @@ fn port_endpoints<'s>(
 
 /// Returns the topology filter for the ready endpoints.
 fn topology_filter(ready: &BTreeSet<Candidate>) -> impl Fn(&Candidate) -> bool {
-    let is_followed = |kind: &usize| {
+    let is_usable_hint = |kind: &usize| {
         let mut items = ready.iter().map(|candidate| candidate.hints[*kind]);
-        items.clone().all(|hints| hints != HintMatch::NoHint) && items.any(|hints| hints == HintMatch::Matching)
+        items.clone().all(|hint| hint != HintMatch::NoHint) && items.any(|hint| hint == HintMatch::Matching)
     };
-    let followed = [0, 1].into_iter().find(is_followed);
+    // Indexes into `Candidate::hints`: node hints take precedence over zone hints.
+    let followed = [0, 1].into_iter().find(is_usable_hint);
     move |candidate| followed.is_none_or(|kind| candidate.hints[kind] == HintMatch::Matching)
 }
 

@@ -30,7 +30,7 @@ pub struct HealthCheck {
     pub service: Key,
     pub port: u16,
     /// How many endpoints of the service are ready on this node.
-    pub endpoints: usize,
+    pub local_endpoints: usize,
 }
 
 /// The health check listeners. They close on drop.
@@ -64,8 +64,8 @@ impl HealthCheckServer {
         self.listeners.retain(|port, _| desired.contains_key(port));
         for (port, check) in desired {
             match self.listeners.get(&port) {
-                Some(listeners) => {
-                    listeners.check.send_if_modified(|current| {
+                Some(listener) => {
+                    listener.check.send_if_modified(|current| {
                         let changed = current != check;
                         *current = check.clone();
                         changed
@@ -86,7 +86,7 @@ fn by_port<'a>(checks: impl Iterator<Item = &'a HealthCheck>) -> BTreeMap<u16, &
     let mut checks_by_port = BTreeMap::new();
     for check in checks {
         let best = checks_by_port.entry(check.port).or_insert(check);
-        if check.endpoints > best.endpoints {
+        if check.local_endpoints > best.local_endpoints {
             *best = check;
         }
     }
@@ -140,7 +140,7 @@ async fn respond(mut stream: TcpStream, response: &str) -> std::io::Result<()> {
 }
 
 /// Builds the response, which does not depend on the request.
-fn build_response(HealthCheck { service, endpoints, .. }: &HealthCheck) -> String {
+fn build_response(HealthCheck { service, local_endpoints: endpoints, .. }: &HealthCheck) -> String {
     let status = if *endpoints > 0 { "200 OK" } else { "503 Service Unavailable" };
     let body = serde_json::json!({
         "service": {"namespace": service.namespace, "name": service.name},
@@ -161,20 +161,22 @@ mod tests {
 
     #[test]
     fn port_reports_family_with_more_endpoints() {
-        let check = |port, endpoints| HealthCheck { service: Key::new("shop", "web"), port, endpoints };
+        let check =
+            |port, endpoints| HealthCheck { service: Key::new("shop", "web"), port, local_endpoints: endpoints };
         for (checks, expected) in [
             (vec![check(1, 2), check(1, 0)], vec![2]),
             (vec![check(1, 0), check(1, 2)], vec![2]),
             (vec![check(1, 0), check(2, 1), check(1, 0)], vec![0, 1]),
         ] {
-            let found: Vec<usize> = by_port(checks.iter()).values().map(|check| check.endpoints).collect();
+            let found: Vec<usize> = by_port(checks.iter()).values().map(|check| check.local_endpoints).collect();
             assert_eq!(found, expected, "{checks:?}");
         }
     }
 
     #[test]
     fn response_matches_kube_proxy() {
-        let check = |endpoints| HealthCheck { service: Key::new("shop", "web"), port: 30001, endpoints };
+        let check =
+            |endpoints| HealthCheck { service: Key::new("shop", "web"), port: 30001, local_endpoints: endpoints };
         let response = build_response(&check(2));
         assert!(
             response.starts_with("HTTP/1.1 200 OK\r\n") && response.contains("endpoint-weight: 2\r\n"),

@@ -168,7 +168,7 @@ fn plan_jump(base: &BaseChain<'_>, configs: &[&BaseChains], pass: SyncPass, list
     }
     let (base_chain, accept_chain) = (base.qualified_name(), format!("{} {} {name}", base.family, base.table));
     let rules: String =
-        accepted.iter().map(|accepted| format!("add rule {accept_chain} {accepted} accept\n")).collect();
+        accepted.iter().map(|rule_match| format!("add rule {accept_chain} {rule_match} accept\n")).collect();
     format!(
         "add chain {accept_chain}\nflush chain {accept_chain}\n{rules}{}add rule {base_chain} jump {name}\n",
         jump_deletions.concat()

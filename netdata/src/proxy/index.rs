@@ -35,7 +35,7 @@ impl ServiceEntry {
         self.service.iter().flat_map(|service| service.cluster_ips.iter().copied()).collect()
     }
 
-    fn named_endpoints(&self) -> BTreeSet<IpAddr> {
+    fn headless_endpoint_ips(&self) -> BTreeSet<IpAddr> {
         let is_headless = self.service.as_ref().is_some_and(|service| service.kind == ServiceKind::Headless);
         let slices = self.slices.iter().filter(|_| is_headless);
         slices.flat_map(|slice| &slice.endpoints).flat_map(Endpoint::ips).collect()
@@ -101,10 +101,10 @@ impl Index {
 
     fn change(&mut self, key: &Key, change: impl FnOnce(&mut ServiceEntry)) {
         let entry = self.entries.entry(key.clone()).or_default();
-        let (cluster_ips, endpoints) = (entry.cluster_ips(), entry.named_endpoints());
+        let (cluster_ips, endpoints) = (entry.cluster_ips(), entry.headless_endpoint_ips());
         change(entry);
         self.by_cluster_ip.update(key, &cluster_ips, &entry.cluster_ips());
-        self.by_endpoint_ip.update(key, &endpoints, &entry.named_endpoints());
+        self.by_endpoint_ip.update(key, &endpoints, &entry.headless_endpoint_ips());
         if entry.service.is_none() && entry.slices.is_empty() {
             self.entries.remove(key);
         }

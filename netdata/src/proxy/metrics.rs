@@ -37,7 +37,7 @@ const REJECTION_REASONS: [(&str, &str); 3] =
 /// Rule sync metrics.
 pub struct SyncMetrics {
     duration: Histogram,
-    programmed: Histogram,
+    programming_latency: Histogram,
     failures: AtomicU64,
 }
 
@@ -45,7 +45,7 @@ impl Default for SyncMetrics {
     fn default() -> SyncMetrics {
         SyncMetrics {
             duration: Histogram::new(SYNC_BUCKETS),
-            programmed: Histogram::new(PROGRAMMING_BUCKETS),
+            programming_latency: Histogram::new(PROGRAMMING_BUCKETS),
             failures: AtomicU64::new(0),
         }
     }
@@ -55,7 +55,7 @@ impl SyncMetrics {
     /// Records a successful sync's duration and the age of each change in it.
     pub fn record_success(&self, duration: Duration, ages: impl Iterator<Item = Duration>) {
         self.duration.observe(duration);
-        ages.for_each(|age| self.programmed.observe(age));
+        ages.for_each(|age| self.programming_latency.observe(age));
     }
 
     pub fn record_failure(&self) {
@@ -67,7 +67,7 @@ impl SyncMetrics {
         self.duration.write(page, name, "Duration of proxy rule syncs in seconds.", &[]);
         let name = "kubeproxy_network_programming_duration_seconds";
         let help = "Time in seconds from an endpoint change until its rules are applied.";
-        self.programmed.write(page, name, help, &[]);
+        self.programming_latency.write(page, name, help, &[]);
         let name = "kubeproxy_sync_proxy_rules_nftables_sync_failures_total";
         page.family(name, MetricType::Counter, "Number of failed nftables syncs.");
         page.sample(name, &[], self.failures.load(Ordering::Relaxed) as f64);

@@ -17,7 +17,8 @@ use client::Key;
 use crate::{
     nft::{
         batch::{
-            Batch, CLOSED_IPS, DROP_CHAIN, EXTERNAL_ENDPOINTS, ElementKey, HAIRPIN, Items, MapValue, REJECT_CHAIN, Rule,
+            Batch, CLOSED_IPS_SET, DROP_CHAIN, EXTERNAL_ENDPOINTS_SET, ElementKey, HAIRPIN_SET, Items, MapValue,
+            REJECT_CHAIN, Rule,
         },
         frontend::{Frontend, FrontendKind, Protocol, ip_label},
     },
@@ -72,25 +73,27 @@ pub enum Owner {
 pub struct Rules {
     pub frontends: BTreeMap<Frontend, FrontendAction>,
     /// Local endpoint IPs, which need hairpin masquerading.
-    pub local: BTreeSet<IpAddr>,
+    pub local_endpoint_ips: BTreeSet<IpAddr>,
     /// Endpoint IPs outside the cluster CIDR. Traffic to them is masqueraded so that replies return through this node.
-    pub external: BTreeSet<IpAddr>,
+    pub external_endpoint_ips: BTreeSet<IpAddr>,
     /// UDP endpoints that still serve. Existing flows to them are kept even if they get no new ones.
     pub serving_udp: BTreeSet<SocketAddr>,
     /// IPs allocated to the owner. On these it takes precedence over `externalIPs` claims.
-    pub allocated: BTreeSet<IpAddr>,
+    pub allocated_ips: BTreeSet<IpAddr>,
     /// Allocated IPs from the pool or an additional ServiceCIDR. Their other ports reach neither the host nor the
     /// network.
-    pub closed: BTreeSet<IpAddr>,
+    pub closed_ips: BTreeSet<IpAddr>,
     pub health: Option<HealthCheck>,
 }
 
 impl Rules {
     /// Returns the owner's elements in the shared sets.
     fn members(&self) -> impl Iterator<Item = Member> {
-        let local = self.local.iter().map(|ip| (HAIRPIN, ElementKey::Hairpin(*ip)));
-        let closed = self.closed.iter().map(|ip| (CLOSED_IPS, ElementKey::Address(*ip)));
-        local.chain(self.external.iter().map(|ip| (EXTERNAL_ENDPOINTS, ElementKey::Address(*ip)))).chain(closed)
+        let local = self.local_endpoint_ips.iter().map(|ip| (HAIRPIN_SET, ElementKey::Hairpin(*ip)));
+        let closed = self.closed_ips.iter().map(|ip| (CLOSED_IPS_SET, ElementKey::Address(*ip)));
+        local
+            .chain(self.external_endpoint_ips.iter().map(|ip| (EXTERNAL_ENDPOINTS_SET, ElementKey::Address(*ip))))
+            .chain(closed)
     }
 }
 
@@ -115,7 +118,7 @@ pub struct Change {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Precedence {
     Allocated,
-    Claimed,
+    Unallocated,
 }
 
 /// What is retained of an owner's rules besides its claims. Uses slices, as there is one per Service.
@@ -168,7 +171,7 @@ impl Ruleset {
 
     /// Returns whether `ip` is allocated from the pool or an additional ServiceCIDR.
     pub fn is_closed(&self, ip: IpAddr) -> bool {
-        self.members.contains_key(&(CLOSED_IPS, ElementKey::Address(ip)))
+        self.members.contains_key(&(CLOSED_IPS_SET, ElementKey::Address(ip)))
     }
 
     pub fn health(&self) -> impl Iterator<Item = &HealthCheck> {
@@ -179,28 +182,28 @@ impl Ruleset {
     pub fn apply(&mut self, changes: impl IntoIterator<Item = (Owner, Option<Rules>)>) -> Change {
         let shape = self.shape();
         let mut previous = PreviousState::default();
-        for (key, rules) in changes {
-            self.replace(key, rules, &mut previous);
+        for (owner, rules) in changes {
+            self.replace(owner, rules, &mut previous);
         }
 
         let (mut old, mut new) = (Items::default(), Items::default());
         let mut flows = Flows::new();
-        for (frontend, old_value) in &previous.actions {
-            self.keep_endpoint_order(frontend, old_value.as_ref());
+        for (frontend, old_action) in &previous.actions {
+            self.keep_endpoint_order(frontend, old_action.as_ref());
             if frontend.protocol == Protocol::Udp {
                 let destination = SocketAddr::new(frontend.ip, frontend.port);
                 flows.insert((frontend.protocol, destination), self.serving_udp(frontend));
             }
             let new_action = self.action(frontend).cloned();
-            if *old_value == new_action {
+            if *old_action == new_action {
                 continue;
             }
-            self.update_endpoint_counts(frontend.kind, old_value.as_ref(), new_action.as_ref());
-            old_value.iter().for_each(|action| expand(frontend, action, &mut old));
+            self.update_endpoint_counts(frontend.kind, old_action.as_ref(), new_action.as_ref());
+            old_action.iter().for_each(|action| expand(frontend, action, &mut old));
             new_action.iter().for_each(|action| expand(frontend, action, &mut new));
         }
         expand_members(
-            previous.members.iter().filter(|(_, old_value)| **old_value).map(|(member, _)| *member),
+            previous.members.iter().filter(|(_, was_member)| **was_member).map(|(member, _)| *member),
             &mut old,
         );
         expand_members(previous.members.keys().copied().filter(|member| self.members.contains_key(member)), &mut new);
@@ -230,9 +233,11 @@ impl Ruleset {
 
     /// Returns the TCP destinations where connections may have started while there were no rules.
     pub fn tcp_destinations(&self) -> Flows {
-        let destination = self.claims.keys().filter(|frontend| frontend.protocol == Protocol::Tcp);
-        destination
-            .map(|address| ((address.protocol, SocketAddr::new(address.ip, address.port)), BTreeSet::new()))
+        let frontends = self.claims.keys().filter(|frontend| frontend.protocol == Protocol::Tcp);
+        frontends
+            .map(|tcp_frontend| {
+                ((tcp_frontend.protocol, SocketAddr::new(tcp_frontend.ip, tcp_frontend.port)), BTreeSet::new())
+            })
             .collect()
     }
 
@@ -260,26 +265,27 @@ impl Ruleset {
         serving_udp
     }
 
+    /// Returns the combinations of frontend kind and endpoint count in use, which determine the shared chains and maps.
     fn shape(&self) -> BTreeSet<(FrontendKind, usize)> {
         self.endpoint_counts.keys().copied().collect()
     }
 
     /// Replaces one owner's claims, recording the old state in `previous`.
-    fn replace(&mut self, key: Owner, rules: Option<Rules>, previous: &mut PreviousState) {
+    fn replace(&mut self, owner: Owner, rules: Option<Rules>, previous: &mut PreviousState) {
         let state = |rules: &Rules| OwnerState {
             frontends: rules.frontends.keys().copied().collect(),
             members: rules.members().collect(),
             serving_udp: rules.serving_udp.iter().copied().collect(),
         };
         let old = match &rules {
-            Some(rules) => self.owners.insert(key.clone(), state(rules)),
-            None => self.owners.remove(&key),
+            Some(rules) => self.owners.insert(owner.clone(), state(rules)),
+            None => self.owners.remove(&owner),
         }
         .unwrap_or_default();
         let new = rules.unwrap_or_default();
         match &new.health {
-            Some(check) => self.health.insert(key.clone(), check.clone()),
-            None => self.health.remove(&key),
+            Some(check) => self.health.insert(owner.clone(), check.clone()),
+            None => self.health.remove(&owner),
         };
         for frontend in old.frontends.iter().chain(new.frontends.keys()) {
             previous.actions.entry(*frontend).or_insert_with(|| self.action(frontend).cloned());
@@ -289,7 +295,7 @@ impl Ruleset {
         }
         for frontend in &old.frontends {
             if let Some(claims) = self.claims.get_mut(frontend) {
-                claims.retain(|claim| claim.owner != key);
+                claims.retain(|claim| claim.owner != owner);
                 if claims.is_empty() {
                     self.claims.remove(frontend);
                 }
@@ -303,20 +309,20 @@ impl Ruleset {
         }
         for (frontend, action) in new.frontends {
             let precedence =
-                if new.allocated.contains(&frontend.ip) { Precedence::Allocated } else { Precedence::Claimed };
+                if new.allocated_ips.contains(&frontend.ip) { Precedence::Allocated } else { Precedence::Unallocated };
             // Conflicts are rare.
             let claims = self.claims.entry(frontend).or_insert_with(|| Vec::with_capacity(1));
-            let position = claims.partition_point(|other| (other.precedence, &other.owner) < (precedence, &key));
-            claims.insert(position, Claim { precedence, owner: key.clone(), action });
+            let position = claims.partition_point(|other| (other.precedence, &other.owner) < (precedence, &owner));
+            claims.insert(position, Claim { precedence, owner: owner.clone(), action });
         }
     }
 
     /// Keeps remaining endpoints at their indexes, so that one endpoint change updates one element.
-    fn keep_endpoint_order(&mut self, frontend: &Frontend, old_value: Option<&FrontendAction>) {
+    fn keep_endpoint_order(&mut self, frontend: &Frontend, old_action: Option<&FrontendAction>) {
         let Some(Claim { action, .. }) = self.claims.get_mut(frontend).and_then(|claims| claims.first_mut()) else {
             return;
         };
-        if let (Some(FrontendAction::Balance(old)), FrontendAction::Balance(new)) = (old_value, action) {
+        if let (Some(FrontendAction::Balance(old)), FrontendAction::Balance(new)) = (old_action, action) {
             *new = stable_order(old, std::mem::take(new));
         }
     }
@@ -324,13 +330,13 @@ impl Ruleset {
     fn update_endpoint_counts(
         &mut self,
         kind: FrontendKind,
-        old_value: Option<&FrontendAction>,
+        old_action: Option<&FrontendAction>,
         new_action: Option<&FrontendAction>,
     ) {
         if let Some(FrontendAction::Balance(endpoints)) = new_action {
             *self.endpoint_counts.entry((kind, endpoints.len())).or_default() += 1;
         }
-        if let Some(FrontendAction::Balance(endpoints)) = old_value {
+        if let Some(FrontendAction::Balance(endpoints)) = old_action {
             decrement(&mut self.endpoint_counts, (kind, endpoints.len()));
         }
     }

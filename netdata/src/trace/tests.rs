@@ -66,8 +66,12 @@ impl Fixture {
         self.index.set_service(&key, Some(Arc::new(serde_json::from_value(service).unwrap())));
         self.index.set_slice(None, Some(&Arc::new(serde_json::from_value(slice).unwrap())));
         let BaseChains { cluster_cidr, cluster_dns, .. } = self.base;
-        let local =
-            ProxyConfig { node_name: "a".to_owned(), pods: cluster_cidr, services: cidr("10.96.0.0/16"), cluster_dns };
+        let local = ProxyConfig {
+            node_name: "a".to_owned(),
+            cluster_cidr: cluster_cidr,
+            service_cidr: cidr("10.96.0.0/16"),
+            cluster_dns,
+        };
         let rules = compile::service(&local, None, self.index.service(&key).unwrap(), &self.index.slices(&key));
         self.ruleset.apply([(Owner::Service(key), Some(rules))]);
     }
@@ -119,15 +123,15 @@ fn service_matching_mirrors_the_table() {
     for (from, to, expected) in [
         (pod, "10.96.1.1:80", both),
         (external, "10.96.1.1:80", both),
-        (pod, "10.96.1.1:81", "nobody"),
-        (pod, "10.96.9.9:80", "nobody"),
-        (pod, "10.96.0.10:53", "past"),
-        (pod, "10.244.2.2:80", "past"),
+        (pod, "10.96.1.1:81", "no service"),
+        (pod, "10.96.9.9:80", "no service"),
+        (pod, "10.96.0.10:53", "unmatched"),
+        (pod, "10.244.2.2:80", "unmatched"),
         (pod, "192.168.1.1:30080", both),
         (host, "127.0.0.1:30080", both),
         // Another node's NodePort is handled by that node.
-        (pod, "192.168.1.2:30080", "past"),
-        (external, "192.168.1.1:22", "past"),
+        (pod, "192.168.1.2:30080", "unmatched"),
+        (external, "192.168.1.1:22", "unmatched"),
         (pod, "10.96.1.2:80", "n/none refused"),
         (pod, "192.168.1.1:30082", "n/local 10.244.2.2:8080"),
         (host, "192.168.1.1:30082", "n/local 10.244.2.2:8080"),
@@ -137,8 +141,8 @@ fn service_matching_mirrors_the_table() {
     ] {
         let packet = Packet { from: ip(from), to: to.parse().unwrap(), protocol: Protocol::Tcp };
         let outcome = match fixture.network().match_service(&fixture.ruleset, &packet) {
-            ServiceMatch::Unmatched => "past".to_owned(),
-            ServiceMatch::NoService => "nobody".to_owned(),
+            ServiceMatch::Unmatched => "unmatched".to_owned(),
+            ServiceMatch::NoService => "no service".to_owned(),
             ServiceMatch::Matched(_, Owner::Service(key), FrontendAction::Reject) => format!("{key} refused"),
             ServiceMatch::Matched(_, Owner::Service(key), FrontendAction::Drop) => format!("{key} dropped"),
             ServiceMatch::Matched(_, Owner::Service(key), action) => {
@@ -161,17 +165,17 @@ fn source_is_masqueraded_where_replies_need_it() {
         (pod, "10.244.2.2", true, RouteTarget::Node(b, direct), pod),
         (pod, "10.244.3.2", false, RouteTarget::Node(c, tunnel), pod),
         (pod, "10.244.4.2", false, RouteTarget::NoRoute, pod),
-        (pod, "192.0.2.1", false, RouteTarget::Out, "192.168.1.1"),
+        (pod, "192.0.2.1", false, RouteTarget::HostRoutes, "192.168.1.1"),
         (pod, "192.168.1.1", false, RouteTarget::Host, pod),
         (external, "10.244.1.2", true, RouteTarget::Pod, external),
         (external, "10.244.2.2", true, RouteTarget::Node(b, direct), "192.168.1.1"),
         (external, "10.244.3.2", true, RouteTarget::Node(c, tunnel), "10.244.1.1"),
-        (host, "192.168.9.3", true, RouteTarget::Out, "192.168.1.1"),
+        (host, "192.168.9.3", true, RouteTarget::HostRoutes, "192.168.1.1"),
     ] {
         let node_network = fixture.network();
         let packet = Packet { from: ip(from), to: SocketAddr::new(ip(to), 80), protocol: Protocol::Tcp };
         assert_eq!(
-            (node_network.exit(ip(to)), node_network.source(&packet, is_dnat)),
+            (node_network.route_target(ip(to)), node_network.source(&packet, is_dnat)),
             (exit, ip(source)),
             "{from} to {to}"
         );
@@ -204,7 +208,7 @@ fn trace_lists_each_step() {
     let to = "10.244.2.2:8080".parse().unwrap();
     assert_eq!(
         (result.failure, result.next_nodes),
-        (None, vec![Onward { node: "b".to_owned(), from: ip("10.244.1.9"), to }])
+        (None, vec![NextHop { node: "b".to_owned(), from: ip("10.244.1.9"), to }])
     );
     let external = Fixture::new().trace(Some("192.0.2.99"), "192.168.1.1", 30083);
     let last = "192.0.2.99 to 10.244.3.2:8080/tcp: goes through the VXLAN tunnel to node c at 192.168.9.3; is masqueraded as \

@@ -5,19 +5,19 @@ use std::{io::Write, net::TcpListener, time::Duration};
 use super::*;
 
 /// A second's worth at 4M.
-const BYTES: usize = 500_000;
+const TRANSFER_BYTES: usize = 500_000;
 
-/// Times the transfer of `BYTES` between two namespaces.
+/// Times the transfer of `TRANSFER_BYTES` between two namespaces.
 #[expect(clippy::disallowed_methods, reason = "the test measures real time")]
 fn time_transfer(from: &Netns, to: &Netns, ip: IpAddr) -> Duration {
     let listener = to.spawn_inside(move || TcpListener::bind((ip, 0)).unwrap()).join().unwrap();
     let (address, started) = (listener.local_addr().unwrap(), std::time::Instant::now());
     let mut sending =
         from.spawn_inside(move || TcpStream::connect_timeout(&address, TEST_TIMEOUT).unwrap()).join().unwrap();
-    let sender = std::thread::spawn(move || sending.write_all(&vec![7; BYTES]).unwrap());
+    let sender = std::thread::spawn(move || sending.write_all(&vec![7; TRANSFER_BYTES]).unwrap());
     let (mut stream, _) = listener.accept().unwrap();
     stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
-    assert_eq!(stream.read_to_end(&mut Vec::new()).unwrap(), BYTES);
+    assert_eq!(stream.read_to_end(&mut Vec::new()).unwrap(), TRANSFER_BYTES);
     sender.join().unwrap();
     started.elapsed()
 }

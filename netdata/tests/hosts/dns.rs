@@ -11,8 +11,10 @@ fn name_server(netns: &Netns, ip: Ipv4Addr) {
         let mut buffer = [0; 512];
         while let Ok((length, from)) = socket.recv_from(&mut buffer) {
             // The question: labels up to an empty one, then type and class.
-            let name = buffer[12..length].iter().position(|b| *b == 0).unwrap();
-            let mut response = buffer[..12 + name + 5].to_vec();
+            let name_len = buffer[12..length].iter().position(|b| *b == 0).unwrap();
+            let mut response = buffer[..12 + name_len + 5].to_vec();
+            // The header: a response without error, with one question and one answer. Then an A record for the
+            // question's name.
             response[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0]);
             response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 192, 0, 2, 33]);
             socket.send_to(&response, from).unwrap();

@@ -54,7 +54,11 @@ fn dual_stack_cluster_serves_both_families() {
     for (caller, to) in callers.into_iter().zip(["10.96.1.1:80", "10.96.1.1:80", "192.168.77.1:30090"]) {
         assert_eq!(caller.call(socket_addr(to)), Err(ErrorKind::ConnectionRefused), "the Service has no IPv4 endpoint");
     }
-    assert_eq!(neighbour.call(socket_addr("[fd00:10:96::909]:80")), Err(ErrorKind::ConnectionRefused), "nobody's");
+    assert_eq!(
+        neighbour.call(socket_addr("[fd00:10:96::909]:80")),
+        Err(ErrorKind::ConnectionRefused),
+        "no Service has this IP"
+    );
 
     // A UDP client that keeps its socket moves off a removed endpoint.
     let (expect_server, replied) = udp_client(&neighbour, vip);
@@ -105,9 +109,9 @@ fn pod_cannot_spoof_ipv6_neighbor() {
     assert!(before.0.contains("PERMANENT") && before.1.contains("PERMANENT"), "{before:?}");
     let all_nodes = ("ff02::1".parse().unwrap(), [0x33, 0x33, 0, 0, 0, 1]);
     let frames = vec![
-        frames::neighbour_advertisement(to, from, attacker_ip, gateway, victim_ip, from),
-        frames::neighbour_advertisement(to, from, victim_ip, gateway, victim_ip, from),
-        frames::neighbour_advertisement(all_nodes.1, from, attacker_ip, all_nodes.0, gateway, from),
+        frames::neighbor_advertisement(to, from, attacker_ip, gateway, victim_ip, from),
+        frames::neighbor_advertisement(to, from, victim_ip, gateway, victim_ip, from),
+        frames::neighbor_advertisement(all_nodes.1, from, attacker_ip, all_nodes.0, gateway, from),
         frames::router_advertisement(from, "2001:db8:66::".parse().unwrap()),
     ];
     attacker.spawn_inside(move || frames::send(&frames)).join().unwrap();
@@ -124,7 +128,7 @@ fn pod_cannot_spoof_ipv6_neighbor() {
 #[test]
 fn nodes_behind_a_router_are_reached_by_vxlan_over_ipv6() {
     let lan = Lan::of(&[Family::V6]);
-    let router = &lan._switch;
+    let router = &lan.switch;
     router.exec("sysctl", "-qw net.ipv6.conf.all.forwarding=1");
     let mut remote_node = Node::new("node-c", "fd78::3");
     remote_node.ranges = RANGES_V6.into_owned();

@@ -5,7 +5,7 @@ use crate::antispoof;
 
 /// Starts a dual-stack node on another subnet, with the switch's namespace as router.
 pub fn behind_router(lan: &Lan, mtu: u32) -> Node {
-    let router = &lan._switch;
+    let router = &lan.switch;
     for setting in ["ipv4.ip_forward", "ipv6.conf.all.forwarding"] {
         router.exec("sysctl", &format!("-qw net.{setting}=1"));
     }
@@ -58,7 +58,7 @@ fn pod_mtu_follows_uplink_mtu() {
     let ((local_pod, _), (remote_pod, ips)) = (pod(&lan.a, "near"), pod(&remote_node, "far"));
     let (host, names) = (&remote_node.host.netns, &remote_node.names);
     for mtu in [1400, 1500] {
-        lan._switch.ip(&format!("link set far mtu {mtu}"));
+        lan.switch.ip(&format!("link set far mtu {mtu}"));
         host.ip(&format!("link set uplink mtu {mtu}"));
         for (netns, link, mtu) in [
             (&remote_pod, "eth0", mtu),
@@ -87,7 +87,7 @@ fn pod_ips_are_preserved_through_nat_router() {
         "add rule inet nat out ip saddr 192.168.78.0/24 masquerade",
         "add rule inet nat out ip6 saddr fd78::/64 masquerade",
     ] {
-        let Output { success, text } = lan._switch.exec("nft", args);
+        let Output { success, text } = lan.switch.exec("nft", args);
         assert!(success, "{text}");
     }
     let remote_node = behind_router(&lan, 1500);
@@ -115,7 +115,7 @@ fn pods_stay_reachable_after_node_ip_change() {
     lan.api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
     lan.api.put(SLICES, slice("web", &[(&ip_b, "node-b")]));
     assert_eq!(pod_a.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-b"]), [&*ip_a]);
-    let router = &lan._switch;
+    let router = &lan.switch;
     router.exec("sysctl", "-qw net.ipv4.ip_forward=1");
     lan.a.host.netns.ip("route add default via 192.168.77.254");
     for (address, network) in [("192.168.77.12", 77), ("192.168.78.2", 78)] {
@@ -151,7 +151,7 @@ fn pod_traffic_recovers_from_arp_spoofing_on_lan() {
     let external_mac = antispoof::mac(&lan.external, "uplink");
     let claim = |ip: Ipv4Addr| {
         let arp_frames = [frames::arp_reply(frames::BROADCAST, external_mac, ip, external_mac)];
-        lan.external.spawn_inside(move || frames::send_by("uplink", &arp_frames)).join().unwrap();
+        lan.external.spawn_inside(move || frames::send_from("uplink", &arp_frames)).join().unwrap();
     };
     // Pod IPs are routed through their node, never resolved on the link.
     lan.external.ip(&format!("addr add {}/32 dev uplink", pod_b.ip));

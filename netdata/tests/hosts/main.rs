@@ -115,7 +115,7 @@ impl Node {
             data_dir: self.dir.join("data"),
             run_dir: self.dir.join("run"),
             cni: None,
-            wireguard: None,
+            wireguard_port: None,
         }
     }
 
@@ -198,7 +198,7 @@ struct Lan {
     a: Node,
     b: Node,
     external: Netns,
-    _switch: Netns,
+    switch: Netns,
 }
 
 impl Lan {
@@ -256,7 +256,7 @@ impl Lan {
             node.host.netns.exec("sysctl", &format!("-qw net.bridge.bridge-nf-call-iptables={bridge_nf}"));
             node.host.netns.exec("sysctl", "-qw net.ipv4.conf.all.accept_redirects=0");
         }
-        let mut lan = Lan { api, a, b, external, _switch: switch };
+        let mut lan = Lan { api, a, b, external, switch: switch };
         lan.a.start(&lan.api);
         lan.b.start(&lan.api);
         lan
@@ -534,7 +534,7 @@ fn restart_keeps_traffic_and_removal_cleans_up() {
 #[test]
 fn nodes_behind_a_router_are_reached_by_vxlan() {
     let mut lan = Lan::new();
-    let router = &lan._switch;
+    let router = &lan.switch;
     router.exec("sysctl", "-qw net.ipv4.ip_forward=1");
     let mut remote_node = Node::new("node-c", "192.168.78.3");
     add_veth(router, "far", &remote_node.host.netns, "uplink");

@@ -49,10 +49,10 @@ fn slices(scenario: &PolicyScenario) -> Vec<Value> {
             for (number, ((family, ports), endpoints)) in endpoint_groups.into_iter().enumerate() {
                 let port = |port: &(&str, &str, u16)| json!({"name": port.0, "protocol": port.1, "port": port.2});
                 let ports: Vec<Value> = ports.iter().map(port).collect();
-                let name = format!("{}-{}-{number}", meta["uid"].as_str().unwrap(), peer.peer);
+                let name = format!("{}-{}-{number}", meta["uid"].as_str().unwrap(), peer.peer_id);
                 slices.push(
                     json!({"metadata": {"name": name, "namespace": policy_namespace, "ownerReferences": [owner],
-                        "labels": {PEER: peer.peer, MANAGED_BY: MANAGER}},
+                        "labels": {PEER: peer.peer_id, MANAGED_BY: MANAGER}},
                     "addressType": family.name(), "endpoints": endpoints, "ports": ports}),
                 );
             }
@@ -102,12 +102,14 @@ fn rules_match_network_policy_model() {
                 .script
         });
         let rules = scripts.each_ref().map(|script| Rules::read(script));
-        for call in scenario.connections() {
-            let (from, to) = (scenario.ip(call.from, call.family), scenario.ip(call.to, call.family));
-            let protocol = if call.protocol == "TCP" { "tcp" } else { "udp" };
-            let is_allowed = rules[call.family].allows_packet(&Packet { from, to, protocol, port: call.port });
-            let expected = allows(&scenario, &call);
-            let details = || [scenario.describe(&call), scenario.reproduction(), scripts.concat()].join("\n");
+        for connection in scenario.connections() {
+            let (from, to) =
+                (scenario.ip(connection.from, connection.family), scenario.ip(connection.to, connection.family));
+            let protocol = if connection.protocol == "TCP" { "tcp" } else { "udp" };
+            let is_allowed =
+                rules[connection.family].allows_packet(&Packet { from, to, protocol, port: connection.port });
+            let expected = allows(&scenario, &connection);
+            let details = || [scenario.describe(&connection), scenario.reproduction(), scripts.concat()].join("\n");
             assert!(is_allowed == expected, "allowed is {is_allowed}, expected {expected}: {}", details());
         }
     }

@@ -5,7 +5,7 @@ use netdata::{
     trace::{Target, TraceRequest},
 };
 use serde_json::Value;
-use shared::load_balancer::FROM_POOL;
+use shared::load_balancer::FROM_POOL_CONDITION;
 
 use super::*;
 
@@ -16,7 +16,7 @@ fn load_balancer(name: &str, number: u16, ips: &[&str]) -> Value {
     let cluster_ips = [format!("10.96.{}.{}", 1 + number / 200, number % 200), format!("fd00:10:96::1{number:03}")];
     let mut load_balancer =
         service(name, json!({"type": "LoadBalancer", "clusterIP": cluster_ips[0], "clusterIPs": cluster_ips}));
-    let condition = json!({"type": FROM_POOL, "status": "True", "reason": "Allocated", "message": ips.join(","),
+    let condition = json!({"type": FROM_POOL_CONDITION, "status": "True", "reason": "Allocated", "message": ips.join(","),
         "lastTransitionTime": "2026-01-01T00:00:00Z"});
     let ingress: Vec<Value> = ips.iter().map(|ip| json!({"ip": ip})).collect();
     load_balancer["status"] = json!({"loadBalancer": {"ingress": ingress}, "conditions": [condition]});
@@ -77,7 +77,7 @@ fn one_node_announces_each_pool_ip() {
 
     // The holder's link goes down. The client has cached its MAC and needs a gratuitous ARP.
     make_ready(&lan, &lan.b, 2);
-    lan._switch.ip("link set p1 down");
+    lan.switch.ip("link set p1 down");
     wait_for_holders(&lan, |a, b| (a, b) == (0, 2));
     let mac = lan.b.host.netns.ip("-br link show uplink").split_whitespace().nth(2).unwrap().to_owned();
     for (ip, caller) in pool_ips.into_iter().zip(["192.168.77.9", "fd77::9"]) {
@@ -89,11 +89,11 @@ fn one_node_announces_each_pool_ip() {
     }
 
     // During a partition each node holds all IPs; afterwards they share them.
-    lan._switch.ip("link set p1 nomaster up");
+    lan.switch.ip("link set p1 nomaster up");
     let many: Vec<Value> = (3..303).map(|n| load_balancer(&format!("s{n}"), n, &[&format!("fd77::1:{n}")])).collect();
     many.iter().for_each(|service| lan.api.put(SERVICES, service.clone()));
     wait_for_holders(&lan, |a, b| (a, b) == (302, 302));
-    lan._switch.ip("link set p1 master br0");
+    lan.switch.ip("link set p1 master br0");
     wait_for_holders(&lan, |a, b| a + b == 302 && a.min(b) > 100);
     assert_eq!(
         lan.external.call(socket_addr("[fd77::1:302]:80")),
@@ -102,7 +102,7 @@ fn one_node_announces_each_pool_ip() {
     );
 
     many.into_iter().chain([load_balancer("web", 1, &POOL_IPS)]).for_each(|service| lan.api.delete(SERVICES, service));
-    eventually("nothing is left", || {
+    eventually("the sockets and multicast groups are released", || {
         let groups = lan.a.host.netns.ip("-6 maddr show dev uplink");
         match packet_sockets(&lan.a) + packet_sockets(&lan.b) {
             0 if !groups.contains("ff02::1:ff00:240") => Ok(()),

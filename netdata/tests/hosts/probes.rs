@@ -25,11 +25,11 @@ fn self_test_reports_blocked_paths_and_recovery() {
     // IPv4: the tunnel to c is blocked and b ignores pings. IPv6: the tunnel is open, but large packets to b are
     // dropped.
     nft(
-        &lan._switch,
+        &lan.switch,
         "add table ip wall ; add chain ip wall on { type filter hook forward priority 0 ; udp dport 8472 drop ; }",
     );
     lan.b.host.netns.exec("sysctl", "-qw net.ipv4.icmp_echo_ignore_all=1");
-    lan._switch.ip("link set p2 mtu 1400");
+    lan.switch.ip("link set p2 mtu 1400");
     let (event_tx, event_rx) = mpsc::channel();
     let client = lan.api.client();
     lan.a.with_netdata(|netdata| async move {
@@ -52,8 +52,8 @@ fn self_test_reports_blocked_paths_and_recovery() {
     ];
     assert_eq!(next_two_events(), expected);
 
-    nft(&lan._switch, "delete table ip wall");
-    lan._switch.ip("link set p2 mtu 1500");
+    nft(&lan.switch, "delete table ip wall");
+    lan.switch.ip("link set p2 mtu 1500");
     let recovered =
         ["pods on node node-b (fd77::2) are reachable again", "pods on node node-c (192.168.78.3) are reachable again"];
     assert_eq!(next_two_events(), recovered);

@@ -71,8 +71,8 @@ fn steps(family: Family) -> Vec<(&'static str, Rules)> {
         ];
         Rules {
             frontends: frontends.into(),
-            local: local.iter().map(|n| to(*n).ip()).collect(),
-            external: local.iter().map(|n| to(*n + 50).ip()).collect(),
+            local_endpoint_ips: local.iter().map(|n| to(*n).ip()).collect(),
+            external_endpoint_ips: local.iter().map(|n| to(*n + 50).ip()).collect(),
             ..Rules::default()
         }
     };
@@ -149,7 +149,7 @@ fn assert_matches_full_table(family: Family, base: &BaseChains) {
     let error = incremental.block_on(async move { nft::apply(&change).await }).unwrap_err().to_string();
     assert!(error.contains("No such file or directory"), "{error}");
 
-    let delete_table = async move { nft::apply_typed(&json::delete_table(json::nf_family(family), table.name)).await };
+    let delete_table = async move { nft::apply_json(&json::delete_table(json::nf_family(family), table.name)).await };
     incremental.block_on(delete_table).unwrap();
     assert_eq!(incremental.netns.exec("nft", "list ruleset"), Output { success: true, text: String::new() });
 }

@@ -27,7 +27,7 @@ pub const TEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for connections that are expected to be dropped.
 pub const DROP_TIMEOUT: Duration = Duration::from_millis(800);
 
-static COUNT: AtomicUsize = AtomicUsize::new(0);
+static NEXT_NETNS_NUMBER: AtomicUsize = AtomicUsize::new(0);
 
 /// The result of running a program.
 #[derive(Debug, PartialEq, Eq)]
@@ -45,7 +45,8 @@ pub struct Netns {
 impl Netns {
     pub fn new(label: &str) -> Netns {
         assert!(nix::unistd::geteuid().is_root(), "these tests make network namespaces, for which they must be root");
-        let name = format!("mk8st-{}-{}-{label}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        let name =
+            format!("mk8st-{}-{}-{label}", std::process::id(), NEXT_NETNS_NUMBER.fetch_add(1, Ordering::Relaxed));
         run("ip", &["netns", "add", &name]);
         let netns = Netns { name };
         netns.ip("link set lo up");

@@ -3,7 +3,7 @@
 use client::Key;
 use netdata::{
     nft::frontend::Protocol,
-    trace::{Onward, Target, TraceRequest, TraceResult},
+    trace::{NextHop, Target, TraceRequest, TraceResult},
 };
 
 use super::*;
@@ -45,7 +45,7 @@ fn trace_and_metrics_match_real_traffic() {
     }
 
     let result = trace(&lan.a, client.ip, Target::Service(Key::new("default", "web")), 80);
-    let onward = Onward { node: "node-b".to_owned(), from: client.ip.into(), to: web.addr(8080) };
+    let onward = NextHop { node: "node-b".to_owned(), from: client.ip.into(), to: web.addr(8080) };
     assert_eq!((result.failure, result.next_nodes), (None, vec![onward]), "{:?}", result.lines);
     let failure_on_port =
         |port| trace(&lan.b, client.ip, Target::Address(web.ip.into()), port).failure.unwrap_or_default();

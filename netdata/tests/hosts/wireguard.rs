@@ -17,7 +17,7 @@ fn wireguard_blocks_plaintext_until_disabled() {
     wait_for_route(&lan.a, "10.244.2.0/24");
     wait_for_route(&lan.b, "10.244.1.0/24");
     let set_wireguard_port = |port| {
-        let config = Config { wireguard: port, ..lan.a.config() };
+        let config = Config { wireguard_port: port, ..lan.a.config() };
         lan.a.host.block_on(async move {
             wireguard::apply_mode(&config, &netdata::podnet::links::Links::open().unwrap()).await.unwrap()
         });
@@ -33,7 +33,7 @@ fn wireguard_blocks_plaintext_until_disabled() {
             .unwrap();
     }
     eventually("both are dropped", || {
-        let rules = lan.a.host.netns.exec("nft", &format!("list table ip {}", lan.a.names.encryption())).text;
+        let rules = lan.a.host.netns.exec("nft", &format!("list table ip {}", lan.a.names.wireguard_table())).text;
         if rules.contains("saddr 10.244.0.0/16 counter packets 2 ") { Ok(()) } else { Err(rules) }
     });
     local_pod.netns.connect_until_all_reply(neighbour.addr(8080), &["pod-n"]);

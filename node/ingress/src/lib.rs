@@ -49,7 +49,7 @@ use listener::{PortListeners, closed, sni::Certificates};
 use proxy::{ProxyState, client_address::TrustedProxies};
 use routing::{last_known::LastKnown, table::RouteTable};
 use shared::{
-    gateway::{GatewayCache, served},
+    gateway::{GatewayCache, served_resources},
     ingress::is_served,
     views::service::Service,
 };
@@ -93,7 +93,7 @@ async fn serve_and_close(settings: Arc<Settings>, heartbeat: Arc<Heartbeat>) {
     let log = settings.has_access_log.then(|| AccessLog::new(io::stdout(), &metrics));
     let log =
         log.and_then(|log| log.inspect_err(|error| tracing::error!(%error, "failed to start the access log")).ok());
-    let proxy = Arc::new(ProxyState { proxies, metrics, log, ..ProxyState::new(&settings.client) });
+    let proxy = Arc::new(ProxyState { trusted_proxies: proxies, metrics, log, ..ProxyState::new(&settings.client) });
     let certificates = Arc::new(Certificates::new());
     let mut listeners = PortListeners::new(Arc::clone(&proxy), Arc::clone(&certificates), settings.dir.clone());
     let mut closing = settings.closing.clone();
@@ -126,7 +126,7 @@ async fn serve(
     };
     listeners.rebind().await;
     let mut gateway_watch = GatewayWatch::default();
-    let synced = async { tokio::join!(ingresses.synced(), proxy.services.synced(), namespaces.synced()) };
+    let synced = async { tokio::join!(ingresses.synced(), proxy.backends.synced(), namespaces.synced()) };
     let until_synced = async {
         tokio::select! {
             biased;
@@ -149,22 +149,22 @@ async fn serve(
         let table =
             build_table(&ingresses, &classes, gateway_watch.objects.as_deref(), &namespaces, &services_by_gateway);
         // Also reload periodically, to pick up renewed certificates. An unreachable API server is not fatal here.
-        let mut errors = heartbeat.while_waiting(certificates.load(client, &table, is_periodic)).await;
-        errors.extend(heartbeat.while_waiting(proxy.services.prepare(client, &table, is_periodic)).await);
-        for (what, error) in errors.iter().filter(|(what, error)| reported.get(*what) != Some(*error)) {
+        let mut tls_errors = heartbeat.while_waiting(certificates.load(client, &table, is_periodic)).await;
+        tls_errors.extend(heartbeat.while_waiting(proxy.backends.prepare(client, &table, is_periodic)).await);
+        for (what, error) in tls_errors.iter().filter(|(what, error)| reported.get(*what) != Some(*error)) {
             tracing::warn!(what, error, "failed to load certificate; TLS that needs it will fail");
             (settings.record_event)(EventNote::warning(
                 "InvalidCertificate",
                 format!("TLS that needs {what} does not work: {error}"),
             ));
         }
-        reported = errors;
+        reported = tls_errors;
         last_known.update(last_known::State {
             ingresses,
             classes,
             gateway_objects: gateway_watch.objects.as_deref().map(last_known::to_lists),
             key_pairs: certificates.key_pairs(),
-            ca_bundles: proxy.services.ca_bundles(),
+            ca_bundles: proxy.backends.ca_bundles(),
         });
         publish(settings, proxy, listeners, &table).await;
         if is_periodic {
@@ -211,7 +211,7 @@ async fn serve_last_known(
         &services_by_gateway,
     );
     certificates.restore(&table, state.key_pairs);
-    proxy.services.restore(&table, state.ca_bundles);
+    proxy.backends.restore(&table, state.ca_bundles);
     if !table.ports.is_empty() {
         tracing::warn!("no server has answered yet; serving the last known Ingresses and Gateways");
     }
@@ -303,7 +303,7 @@ impl GatewayWatch {
             return;
         }
         if is_periodic || self.watched.is_none() {
-            match served(client).await {
+            match served_resources(client).await {
                 Ok(kinds) if self.watched.as_ref().is_none_or(|(watched, _)| *watched != kinds) => {
                     let mut gateways = GatewayCache::start(client, &kinds);
                     // Wait for the first sync, so that Gateway clients do not get a 404.

@@ -55,7 +55,7 @@ const HELLO_BUFFER_BYTES: usize = 4096;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Per HTTP/2 connection. Each stream may buffer a limited amount of unread response.
 const MAX_H2_STREAMS: u32 = 100;
-/// The file that lists the last listening addresses.
+/// The file that lists the last listening addresses. Its name is kept for existing data directories.
 const ADDRESSES_FILE: &str = "doors";
 
 pub struct PortListeners {
@@ -63,7 +63,7 @@ pub struct PortListeners {
     certificates: Arc<Certificates>,
     workers: Arc<WorkerPool>,
     /// The accept loop of each address, which owns its connections.
-    open: BTreeMap<SocketAddr, JoinSet<()>>,
+    accept_loops: BTreeMap<SocketAddr, JoinSet<()>>,
     /// Addresses in use by another process.
     in_use: BTreeSet<SocketAddr>,
     /// Sockets rebound at startup that do not accept yet.
@@ -71,7 +71,7 @@ pub struct PortListeners {
     /// The directory of the address file.
     dir: PathBuf,
     /// The file's current content.
-    saved: String,
+    saved_addresses_text: String,
     /// True during shutdown. Every listener and connection holds a receiver.
     closing: watch::Sender<bool>,
 }
@@ -80,14 +80,25 @@ impl PortListeners {
     pub fn new(proxy: Arc<ProxyState>, certificates: Arc<Certificates>, dir: PathBuf) -> PortListeners {
         let (open, in_use, rebound) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         let (workers, closing) = (Arc::new(WorkerPool::new()), watch::Sender::new(false));
-        PortListeners { proxy, certificates, workers, open, in_use, rebound, dir, saved: String::new(), closing }
+        PortListeners {
+            proxy,
+            certificates,
+            workers,
+            accept_loops: open,
+            in_use,
+            rebound,
+            dir,
+            saved_addresses_text: String::new(),
+            closing,
+        }
     }
 
     /// Rebinds the ports from before a restart, so that clients wait in the backlog, instead of being refused, until
     /// the routes are known.
     pub async fn rebind(&mut self) {
-        self.saved = fs::read_to_string(self.dir.join(ADDRESSES_FILE)).unwrap_or_default();
-        let saved_addresses: Vec<SocketAddr> = self.saved.lines().filter_map(|line| line.parse().ok()).collect();
+        self.saved_addresses_text = fs::read_to_string(self.dir.join(ADDRESSES_FILE)).unwrap_or_default();
+        let saved_addresses: Vec<SocketAddr> =
+            self.saved_addresses_text.lines().filter_map(|line| line.parse().ok()).collect();
         for address in saved_addresses {
             // A conflict is reported later, if the port is still needed.
             if let Ok(listener) = TcpListener::bind(address).await {
@@ -104,10 +115,10 @@ impl PortListeners {
     /// Listens on exactly these addresses. Returns those newly found to be in use.
     pub async fn open(&mut self, addresses: &BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
         let mut newly_in_use = Vec::new();
-        self.open.retain(|address, _| addresses.contains(address));
+        self.accept_loops.retain(|address, _| addresses.contains(address));
         self.in_use.retain(|address| addresses.contains(address));
         for address in addresses {
-            if self.open.contains_key(address) {
+            if self.accept_loops.contains_key(address) {
                 continue;
             }
             let listener = match self.rebound.remove(address) {
@@ -122,7 +133,7 @@ impl PortListeners {
                     tracing::info!(%address, "serving Ingresses and Gateways");
                     let mut tasks = JoinSet::new();
                     tasks.spawn(serve(listener, Arc::new(self.port_state(address.port()))).boxed());
-                    self.open.insert(*address, tasks);
+                    self.accept_loops.insert(*address, tasks);
                     self.in_use.remove(address);
                 }
                 // Log once: the other process may be the intended ingress controller.
@@ -134,14 +145,14 @@ impl PortListeners {
             }
         }
         self.rebound.clear();
-        let open: String = self.open.keys().map(|address| format!("{address}\n")).collect();
-        if open != self.saved {
+        let open: String = self.accept_loops.keys().map(|address| format!("{address}\n")).collect();
+        if open != self.saved_addresses_text {
             // Write atomically. No fsync is needed, since no client waits through a power loss.
             let (file, next) = (self.dir.join(ADDRESSES_FILE), self.dir.join(format!("{ADDRESSES_FILE}.next")));
             if let Err(error) = fs::write(&next, &open).and_then(|()| fs::rename(&next, file)) {
                 tracing::warn!(%error, "failed to save the listening addresses; clients will be refused during an agent restart");
             }
-            self.saved = open;
+            self.saved_addresses_text = open;
         }
         newly_in_use
     }
@@ -163,7 +174,15 @@ impl PortListeners {
         http.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let (stream, http) = (TlsAcceptor::from(Arc::new(stream_config)), TlsAcceptor::from(Arc::new(http)));
         let (proxy, workers) = (Arc::clone(&self.proxy), Arc::clone(&self.workers));
-        PortState { port, header_timeout: HEADER_TIMEOUT, proxy, workers, stream, http, closing: self.closing.clone() }
+        PortState {
+            port,
+            header_timeout: HEADER_TIMEOUT,
+            proxy,
+            workers,
+            stream_acceptor: stream,
+            http_acceptor: http,
+            closing: self.closing.clone(),
+        }
     }
 }
 
@@ -174,8 +193,8 @@ struct PortState {
     proxy: Arc<ProxyState>,
     workers: Arc<WorkerPool>,
     /// TLS acceptors for opaque streams and for HTTP.
-    stream: TlsAcceptor,
-    http: TlsAcceptor,
+    stream_acceptor: TlsAcceptor,
+    http_acceptor: TlsAcceptor,
     /// The shutdown signal.
     closing: watch::Sender<bool>,
 }
@@ -226,7 +245,7 @@ impl PortState {
         from: IpAddr,
         permit: Option<OwnedSemaphorePermit>,
     ) -> io::Result<()> {
-        let (proxies, mut prefix) = (&self.proxy.proxies, Vec::new());
+        let (proxies, mut prefix) = (&self.proxy.trusted_proxies, Vec::new());
         let client = match proxies.contains(from) {
             true => timeout(self.header_timeout, read_proxy_header(&mut stream, from, &mut prefix)).await??,
             false => None,
@@ -254,19 +273,19 @@ impl PortState {
         let listener = table.ports.get(&self.port).and_then(|routes| routes.listener(&name));
         let listener =
             listener.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("no listener matches {name:?}")))?;
-        let (protocol, rule) = listener.stream(&name);
+        let (protocol, rule) = listener.stream_route(&name);
         let rule = rule.filter(|rule| rule.sources.admits(downstream.from)).cloned();
         // Do not pin the table for the lifetime of the connection.
         drop(table);
         match protocol {
             Protocol::Http | Protocol::Https => {
                 downstream.sni = Some(name);
-                let stream = timeout(HANDSHAKE_TIMEOUT, self.http.accept(stream)).await??;
+                let stream = timeout(HANDSHAKE_TIMEOUT, self.http_acceptor.accept(stream)).await??;
                 self.serve_http(stream, downstream).await;
                 Ok(())
             }
             Protocol::TlsTerminate => {
-                let mut stream = timeout(HANDSHAKE_TIMEOUT, self.stream.accept(stream)).await??;
+                let mut stream = timeout(HANDSHAKE_TIMEOUT, self.stream_acceptor.accept(stream)).await??;
                 let mut backend = self.connect_backend(rule, protocol).await?;
                 copy_bidirectional(&mut stream, &mut backend).await.map(drop)
             }
@@ -279,7 +298,7 @@ impl PortState {
 
     /// Connects to a backend for an opaque stream.
     async fn connect_backend(&self, rule: Option<Arc<Rule>>, protocol: Protocol) -> io::Result<Box<dyn Stream>> {
-        let (services, mut last_error) = (&self.proxy.services, io::Error::from(ErrorKind::ConnectionRefused));
+        let (services, mut last_error) = (&self.proxy.backends, io::Error::from(ErrorKind::ConnectionRefused));
         for _ in 0..CONNECT_ATTEMPTS {
             let backend = rule.as_ref().and_then(|rule| pick_backend(&rule.backends, services.next_counter()));
             let table = self.proxy.table();

@@ -55,7 +55,7 @@ use crate::{
 };
 
 /// Larger bodies are streamed, so they are neither retried nor mirrored.
-const MAX_BUFFERED_BODY: u64 = 64 << 10;
+const MAX_BUFFERED_BODY_BYTES: u64 = 64 << 10;
 /// Endpoints tried per request, since one may be gone before its EndpointSlice is updated.
 pub const CONNECT_ATTEMPTS: usize = 3;
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
@@ -71,12 +71,12 @@ const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 /// The state shared by all connections.
 pub struct ProxyState {
     pub table: RwLock<Arc<RouteTable>>,
-    pub services: BackendResolver,
+    pub backends: BackendResolver,
     /// Limits concurrent requests.
     pub request_permits: Arc<Semaphore>,
     /// Limits concurrent mirror requests.
     pub mirror_permits: Arc<Semaphore>,
-    pub proxies: TrustedProxies,
+    pub trusted_proxies: TrustedProxies,
     pub metrics: Arc<IngressMetrics>,
     /// For requests that match no route.
     pub unrouted: Meter,
@@ -125,8 +125,8 @@ impl Downstream {
     }
 
     /// Returns the port as the client sees it, which differs if a proxy in front changed the scheme.
-    fn external_port(&self, origin_client: &OriginalClient, listener: &Listener) -> u16 {
-        match (origin_client.is_secure, self.sni.is_some()) {
+    fn external_port(&self, original_client: &OriginalClient, listener: &Listener) -> u16 {
+        match (original_client.is_secure, self.sni.is_some()) {
             (true, false) => 443,
             (false, true) => 80,
             _ => listener.port,
@@ -145,10 +145,10 @@ impl ProxyState {
         let (table, proxies, metrics, unrouted) = Default::default();
         ProxyState {
             table,
-            services: BackendResolver::new(client),
+            backends: BackendResolver::new(client),
             request_permits,
             mirror_permits,
-            proxies,
+            trusted_proxies: proxies,
             metrics,
             unrouted,
             log: None,
@@ -165,13 +165,13 @@ pub async fn handle_request(
     downstream: &Arc<Downstream>,
     request: Request<Incoming>,
 ) -> Response<ResponseBody> {
-    let origin_client = downstream.original_client(&state.proxies, request.headers());
-    let mut record = RequestRecord::begin(state.log.as_ref(), origin_client.ip, &request);
+    let original_client = downstream.original_client(&state.trusted_proxies, request.headers());
+    let mut record = RequestRecord::begin(state.log.as_ref(), original_client.ip, &request);
     let permit = Arc::clone(&state.request_permits).try_acquire_owned().ok();
     let mut response = match permit {
-        Some(_) => {
-            route_request(state, downstream, &origin_client, request, &mut record).await.unwrap_or_else(error_response)
-        }
+        Some(_) => route_request(state, downstream, &original_client, request, &mut record)
+            .await
+            .unwrap_or_else(error_response),
         None => error_response(ProxyError::TooManyRequests),
     };
     record.counts.get_or_insert_with(|| Arc::clone(state.metrics.counts_for(&state.unrouted)));
@@ -183,7 +183,7 @@ pub async fn handle_request(
 async fn route_request(
     state: &ProxyState,
     downstream: &Arc<Downstream>,
-    origin_client: &OriginalClient,
+    original_client: &OriginalClient,
     request: Request<Incoming>,
     record: &mut RequestRecord,
 ) -> Result<Response<ResponseBody>, ProxyError> {
@@ -196,14 +196,14 @@ async fn route_request(
     let host = host_header.to_str().unwrap_or_default();
     let routes = table.ports.get(&downstream.port).ok_or(ProxyError::NoRoute)?;
     let (listener, Route { matcher, rule }) = routes.find(downstream.sni.as_deref(), host, &parts)?;
-    let backend = pick_backend(&rule.backends, state.services.next_counter());
+    let backend = pick_backend(&rule.backends, state.backends.next_counter());
     let counts = state.metrics.counts_for(backend.map_or(&rule.meter, |backend| &backend.meter));
     record.counts = Some(Arc::clone(counts));
-    let port = downstream.external_port(origin_client, listener);
-    set_forwarding_headers(&mut parts.headers, host_header.clone(), origin_client);
+    let port = downstream.external_port(original_client, listener);
+    set_forwarding_headers(&mut parts.headers, host_header.clone(), original_client);
     let context =
-        RequestContext { parts: &parts, host, port, is_secure: origin_client.is_secure, matched: &matcher.path };
-    if let Some(response) = local_response(rule, origin_client.ip, &context)? {
+        RequestContext { parts: &parts, host, port, is_secure: original_client.is_secure, matched: &matcher.path };
+    if let Some(response) = local_response(rule, original_client.ip, &context)? {
         return Ok(response.map(|()| ResponseBody::buffered(Bytes::new())));
     }
     if rule.filters.is_unsupported || backend.is_some_and(|backend| backend.filters.is_unsupported) {
@@ -220,7 +220,7 @@ async fn route_request(
     let mut cookies = Vec::new();
     let forwarding = Forwarding { state, table: &table, rule };
     if let Some(auth_config) = &rule.external_auth {
-        let auth_response = Box::pin(forwarding.check_auth(auth_config, &context, origin_client.ip)).await?;
+        let auth_response = Box::pin(forwarding.check_auth(auth_config, &context, original_client.ip)).await?;
         match external_auth::verdict(&auth_config.auth, &context, auth_response.status, &auth_response.headers) {
             Verdict::Allowed(set_cookies) => cookies = set_cookies,
             Verdict::Denied(mut response) => {
@@ -316,7 +316,7 @@ impl Forwarding<'_> {
                 if !rule.filters.apply_to_request(&mut upstream_request, &matcher.path) {
                     return Err(ProxyError::InvalidRewrite);
                 }
-                let backend = pick_backend(&rule.backends, self.state.services.next_counter());
+                let backend = pick_backend(&rule.backends, self.state.backends.next_counter());
                 backend.and_then(|backend| backend.to.as_ref()).ok_or(ProxyError::NoAuthRoute)?
             }
         };
@@ -333,9 +333,11 @@ impl Forwarding<'_> {
     async fn buffer_body(&self, backend: &Backend, body: RequestBody) -> Result<RequestBody, ProxyError> {
         let has_mirrors = !(self.rule.filters.mirrors.is_empty() && backend.filters.mirrors.is_empty());
         match body.size_hint().upper() {
-            Some(..=MAX_BUFFERED_BODY) if self.rule.retry.attempts > 0 || has_mirrors => Ok(RequestBody::buffered(
-                Box::pin(body.collect()).await.map_err(|_| ProxyError::IncompleteRequest)?.to_bytes(),
-            )),
+            Some(..=MAX_BUFFERED_BODY_BYTES) if self.rule.retry.attempts > 0 || has_mirrors => {
+                Ok(RequestBody::buffered(
+                    Box::pin(body.collect()).await.map_err(|_| ProxyError::IncompleteRequest)?.to_bytes(),
+                ))
+            }
             _ => Ok(body),
         }
     }
@@ -349,7 +351,7 @@ impl Forwarding<'_> {
         let (rule, to) = (self.rule, backend.to.as_ref().ok_or(ProxyError::BackendNotFound)?);
         let mirrors = rule.filters.mirrors.iter().chain(&backend.filters.mirrors);
         let is_sampled =
-            |mirror: &&Mirror| spread(self.state.services.next_counter(), mirror.denominator) < mirror.numerator;
+            |mirror: &&Mirror| spread(self.state.backends.next_counter(), mirror.denominator) < mirror.numerator;
         for mirror in mirrors.filter(is_sampled) {
             if let (Some(to), Some(upstream_request)) = (&mirror.to, upstream_request.try_clone()) {
                 self.mirror(to, upstream_request);
@@ -407,7 +409,7 @@ impl Forwarding<'_> {
         to: &Target,
         upstream_request: &mut UpstreamRequest,
     ) -> Result<Response<ResponseBody>, ProxyError> {
-        let services = &self.state.services;
+        let services = &self.state.backends;
         let sticky_hash =
             to.cookie.as_ref().and_then(|cookie| sticky_cookie::parse_cookie(cookie, &upstream_request.parts.headers));
         for _ in 0..CONNECT_ATTEMPTS {
@@ -431,7 +433,7 @@ impl Forwarding<'_> {
     /// Sends a mirror request and discards the response. Skipped if too many are pending.
     fn mirror(&self, to: &Target, mut upstream_request: UpstreamRequest) {
         let Ok(permit) = Arc::clone(&self.state.mirror_permits).try_acquire_owned() else { return };
-        if let Ok(endpoint) = self.state.services.find(self.table, to, None) {
+        if let Ok(endpoint) = self.state.backends.find(self.table, to, None) {
             tokio::spawn(async move {
                 let _permit = permit;
                 let _ = timeout(MIRROR_TIMEOUT, endpoint.pool.send(endpoint.peer, &mut upstream_request)).await;
@@ -510,7 +512,7 @@ fn is_upgrade(headers: &HeaderMap) -> bool {
 }
 
 /// Removes hop-by-hop headers and sets the forwarding headers.
-fn set_forwarding_headers(headers: &mut HeaderMap, host: HeaderValue, origin_client: &OriginalClient) {
+fn set_forwarding_headers(headers: &mut HeaderMap, host: HeaderValue, original_client: &OriginalClient) {
     if headers.keys().any(is_hop_by_hop) && !is_upgrade(headers) {
         // `TE: trailers` is passed on end to end.
         let wants_trailers = headers.get(header::TE).is_some_and(|value| value == "trailers");
@@ -528,14 +530,14 @@ fn set_forwarding_headers(headers: &mut HeaderMap, host: HeaderValue, origin_cli
     }
     // Backends trust these headers, so discard incoming ones.
     remove(headers, is_forwarding_header);
-    let (scheme, port) = if origin_client.is_secure { ("https", "443") } else { ("http", "80") };
+    let (scheme, port) = if original_client.is_secure { ("https", "443") } else { ("http", "80") };
     let host_port = host.to_str().ok().and_then(|host| split_port(host).1);
     headers.insert(FORWARDED_PORT, host_port.map_or(HeaderValue::from_static(port), HeaderValue::from));
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
     headers.insert(header::HOST, host.clone());
     headers.insert(FORWARDED_HOST, host);
-    headers.insert(FORWARDED_FOR, origin_client.address.clone());
-    headers.insert(REAL_IP, origin_client.address.clone());
+    headers.insert(FORWARDED_FOR, original_client.address.clone());
+    headers.insert(REAL_IP, original_client.address.clone());
 }
 
 /// Returns the host from the URI or the `Host` header.
@@ -571,8 +573,8 @@ mod tests {
             for (name, value) in sent.split(", ").filter_map(|header| header.split_once(": ")) {
                 headers.append(HeaderName::from_static(name), HeaderValue::from_static(value));
             }
-            let origin_client = downstream.original_client(&TrustedProxies::default(), &headers);
-            set_forwarding_headers(&mut headers, HeaderValue::from_static("a.org:443"), &origin_client);
+            let original_client = downstream.original_client(&TrustedProxies::default(), &headers);
+            set_forwarding_headers(&mut headers, HeaderValue::from_static("a.org:443"), &original_client);
             let forwarding = [
                 "host: a.org:443",
                 "x-forwarded-for: 192.0.2.7",

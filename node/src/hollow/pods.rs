@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use api::util::hollow::EXIT_CODE;
+use api::util::hollow::EXIT_CODE_ANNOTATION;
 use client::object;
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::util::pod_object::{is_ready, is_terminal};
 
 /// The exit code after SIGTERM.
-const TERMINATED: i32 = 143;
+const SIGTERM_EXIT_CODE: i32 = 143;
 
 #[derive(Debug, PartialEq)]
 pub enum Action {
@@ -32,7 +32,7 @@ pub fn plan(pod: &Pod, families: &[Family], now: Timestamp) -> Option<Action> {
         return match pod.metadata.deletion_grace_period_seconds {
             // The finalizer's owner needs a terminal status.
             _ if has_finalizers && !has_terminated => {
-                Some(Action::UpdateStatus(status(pod, families, Some(TERMINATED), now)))
+                Some(Action::UpdateStatus(status(pod, families, Some(SIGTERM_EXIT_CODE), now)))
             }
             // Already deleted; only finalizers remain.
             Some(0) => None,
@@ -50,7 +50,7 @@ pub fn plan(pod: &Pod, families: &[Family], now: Timestamp) -> Option<Action> {
 fn exit_code(pod: &Pod) -> Option<i32> {
     let policy = pod.spec.as_ref()?.restart_policy.as_deref();
     let restarts_always = policy.is_none_or(|policy| policy == "Always");
-    object::annotation(pod, EXIT_CODE).filter(|_| !restarts_always)?.parse().ok()
+    object::annotation(pod, EXIT_CODE_ANNOTATION).filter(|_| !restarts_always)?.parse().ok()
 }
 
 /// Builds the status of a running pod, or of one that exited with `exit_status`.
@@ -79,7 +79,7 @@ fn status(pod: &Pod, families: &[Family], exit_status: Option<i32>, now: Timesta
         json!({"type": kind, "status": status, "reason": reason, "message": null, "lastTransitionTime": now})
     };
     let start_time = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-    let ips: Vec<String> = families.iter().map(|family| address(object::uid(pod), *family).to_string()).collect();
+    let ips: Vec<String> = families.iter().map(|family| pod_ip(object::uid(pod), *family).to_string()).collect();
     json!({
         "phase": match exit_status {
             None => "Running",
@@ -98,7 +98,7 @@ fn status(pod: &Pod, families: &[Family], exit_status: Option<i32>, now: Timesta
 
 /// Derives an unroutable, nearly unique pod IP from the UID: reserved IPv4 space (RFC 1112) or the IPv6 discard prefix
 /// (RFC 6666).
-fn address(uid: &str, family: Family) -> IpAddr {
+fn pod_ip(uid: &str, family: Family) -> IpAddr {
     let digits = uid.bytes().filter_map(|byte| char::from(byte).to_digit(16));
     match family {
         Family::V4 => {
@@ -151,7 +151,7 @@ mod tests {
             json!({"deletionTimestamp": "2030-01-01T00:00:00Z", "deletionGracePeriodSeconds": grace,
                 "finalizers": finalizers})
         };
-        let exits = |code: &str| json!({"annotations": {EXIT_CODE: code}});
+        let exits = |code: &str| json!({"annotations": {EXIT_CODE_ANNOTATION: code}});
         let (new, plain) = (json!({"phase": "Pending"}), json!({}));
         for (metadata, policy, status, expected) in [
             (&plain, "Always", &new, "Running, ready"),

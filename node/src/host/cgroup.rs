@@ -14,10 +14,10 @@ use nix::unistd::Pid;
 use crate::protocol::Resources;
 
 /// Killed processes leave their group within this, or are stuck in the kernel.
-const KILL_DEADLINE: Duration = Duration::from_secs(10);
-const KILL_PAUSE: Duration = Duration::from_millis(2);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Processes stop within this, or are stuck in the kernel.
-const FREEZE_DEADLINE: Duration = Duration::from_secs(5);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The resource usage of a cgroup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,16 +25,16 @@ pub struct Usage {
     /// Cumulative, across all CPUs.
     pub cpu: Duration,
     /// The working set in bytes, excluding inactive file pages.
-    pub memory: u64,
+    pub working_set_bytes: u64,
     /// Including inactive file pages.
-    pub charged: u64,
-    /// The anonymous and file-backed parts of `charged`.
-    pub rss: u64,
-    pub cache: u64,
+    pub usage_bytes: u64,
+    /// The anonymous and file-backed parts of `usage_bytes`.
+    pub rss_bytes: u64,
+    pub cache_bytes: u64,
     /// CFS periods elapsed, periods throttled, and total time throttled.
     pub periods: u64,
     pub throttled_periods: u64,
-    pub throttled: Duration,
+    pub throttled_time: Duration,
 }
 
 /// One mounted hierarchy.
@@ -105,7 +105,7 @@ impl Cgroups {
     }
 
     /// Whether version 2 alone is in use, and containers get a cgroup namespace.
-    pub fn unified(&self) -> bool {
+    pub fn is_unified(&self) -> bool {
         self.hierarchies.iter().all(Hierarchy::is_v2)
     }
 
@@ -121,14 +121,14 @@ impl Cgroups {
             let text = root.and_then(|f| fs::read_to_string(f).ok()).unwrap_or_default();
             text.split_whitespace().any(|c| c == controller)
         };
-        if self.unified() { v2() } else { self.hierarchies.iter().any(|h| h.has(controller)) }
+        if self.is_unified() { v2() } else { self.hierarchies.iter().any(|h| h.has(controller)) }
     }
 
     /// Applies limits, creating the cgroup where needed. Returns failures as warnings: an unsupported limit must not
     /// keep a pod from running.
-    pub fn limit(&self, path: &str, resources: &Resources) -> Vec<String> {
+    pub fn apply_limits(&self, path: &str, resources: &Resources) -> Vec<String> {
         let mut warnings = Vec::new();
-        let unified = self.unified();
+        let unified = self.is_unified();
         for hierarchy in &self.hierarchies {
             let settings: Vec<(&str, String)> = if hierarchy.is_v2() {
                 if unified { v2_settings(resources) } else { Vec::new() }
@@ -166,7 +166,7 @@ impl Cgroups {
     /// Makes an OOM kill take the whole v2 cgroup, and disables swap if it has a memory limit. Best effort on older
     /// kernels.
     pub fn configure_oom(&self, path: &str, resources: &Resources) {
-        let Some(dir) = self.unified().then(|| self.unified_dir(path).ok()).flatten() else { return };
+        let Some(dir) = self.is_unified().then(|| self.unified_dir(path).ok()).flatten() else { return };
         let swap = resources.memory_limit.map(|_| ("memory.swap.max", "0"));
         for (file, value) in [("memory.oom.group", "1")].into_iter().chain(swap) {
             let _ = fs::write(dir.join(file), value);
@@ -199,14 +199,14 @@ impl Cgroups {
 
     /// Freezes the cgroup and waits until it is frozen.
     pub fn freeze(&self, path: &str) -> io::Result<()> {
-        let deadline = Instant::now() + FREEZE_DEADLINE;
+        let deadline = Instant::now() + FREEZE_TIMEOUT;
         let freezer = self.freezer(path)?;
         fs::write(&freezer.control, freezer.freeze)?;
         while !fs::read_to_string(&freezer.state)?.lines().any(|line| line == freezer.frozen) {
             if Instant::now() > deadline {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            std::thread::sleep(KILL_PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -237,7 +237,7 @@ impl Cgroups {
         pids
     }
 
-    /// Sends SIGKILL to everything in the group, once.
+    /// Sends SIGKILL to everything in the group, once. Returns whether it had any processes.
     pub fn kill_once(&self, path: &str) -> bool {
         let pids = self.processes(path);
         for pid in &pids {
@@ -248,19 +248,19 @@ impl Cgroups {
 
     /// Kills until the cgroup is empty. Blocks; returns `false` on timeout.
     pub fn kill(&self, path: &str) -> bool {
-        let deadline = Instant::now() + KILL_DEADLINE;
+        let deadline = Instant::now() + KILL_TIMEOUT;
         while self.kill_once(path) {
             if Instant::now() > deadline {
                 return false;
             }
-            std::thread::sleep(KILL_PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
         true
     }
 
     /// Removes the group and those below it. A group whose last process is still leaving is busy for a moment.
     pub fn remove(&self, path: &str) -> io::Result<()> {
-        let deadline = Instant::now() + KILL_DEADLINE;
+        let deadline = Instant::now() + KILL_TIMEOUT;
         for hierarchy in &self.hierarchies {
             let dir = hierarchy.dir(path);
             while let Err(e) = remove_tree(&dir) {
@@ -268,7 +268,7 @@ impl Cgroups {
                     return Err(io::Error::new(e.kind(), format!("remove {}: {e}", dir.display())));
                 }
                 self.kill_once(path);
-                std::thread::sleep(KILL_PAUSE);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
         Ok(())
@@ -284,7 +284,7 @@ impl Cgroups {
     /// Returns the cgroup's usage, or `None` if it is not accounted.
     pub fn usage(&self, path: &str) -> Option<Usage> {
         let read = |controller: &str, file: &str| {
-            let has_controller = |h: &&Hierarchy| if self.unified() { h.is_v2() } else { h.has(controller) };
+            let has_controller = |h: &&Hierarchy| if self.is_unified() { h.is_v2() } else { h.has(controller) };
             fs::read_to_string(self.hierarchies.iter().find(has_controller)?.dir(path).join(file)).ok()
         };
         let number = |text: Option<String>| text?.trim().parse::<u64>().ok();
@@ -292,7 +292,7 @@ impl Cgroups {
             text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse::<u64>().ok())
         };
         let (cpu_stat, memory_stat) = (read("cpu", "cpu.stat").unwrap_or_default(), read("memory", "memory.stat")?);
-        let (cpu, throttled, charged, names) = match self.unified() {
+        let (cpu, throttled_time, usage_bytes, names) = match self.is_unified() {
             true => (
                 Duration::from_micros(field(&cpu_stat, "usage_usec")?),
                 field(&cpu_stat, "throttled_usec").map(Duration::from_micros),
@@ -306,11 +306,21 @@ impl Cgroups {
                 ["total_inactive_file", "total_rss", "total_cache"],
             ),
         };
-        let [inactive_file, rss, cache] = names.map(|name| field(&memory_stat, name).unwrap_or(0));
+        let [inactive_file, rss_bytes, cache_bytes] = names.map(|name| field(&memory_stat, name).unwrap_or(0));
         let [periods, throttled_periods] =
             ["nr_periods", "nr_throttled"].map(|name| field(&cpu_stat, name).unwrap_or(0));
-        let (memory, throttled) = (charged.saturating_sub(inactive_file), throttled.unwrap_or_default());
-        Some(Usage { cpu, memory, charged, rss, cache, periods, throttled_periods, throttled })
+        let (working_set_bytes, throttled_time) =
+            (usage_bytes.saturating_sub(inactive_file), throttled_time.unwrap_or_default());
+        Some(Usage {
+            cpu,
+            working_set_bytes,
+            usage_bytes,
+            rss_bytes,
+            cache_bytes,
+            periods,
+            throttled_periods,
+            throttled_time,
+        })
     }
 
     /// Returns the cgroup's OOM kill count.
@@ -446,8 +456,8 @@ mod tests {
                 (want_mount, want_controllers)
             );
         }
-        assert!(!actual.unified());
-        assert!(Cgroups::parse("41 31 0:38 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate").unified());
+        assert!(!actual.is_unified());
+        assert!(Cgroups::parse("41 31 0:38 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate").is_unified());
     }
 
     #[test]
@@ -464,8 +474,8 @@ mod tests {
         let read = |file: &str| fs::read_to_string(tmp.path().join(file)).ok();
         let found = ["old", "free", "limited"]
             .map(|group| [read(&format!("{group}/memory.oom.group")), read(&format!("{group}/memory.swap.max"))]);
-        let [one, none] = ["1", "0"].map(|value| Some(value.to_owned()));
-        assert_eq!(found, [[None, None], [one.clone(), None], [one, none]]);
+        let [one, zero] = ["1", "0"].map(|value| Some(value.to_owned()));
+        assert_eq!(found, [[None, None], [one.clone(), None], [one, zero]]);
     }
 
     #[test]

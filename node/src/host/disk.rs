@@ -9,7 +9,7 @@ const MIN_FREE_PERCENT: u64 = 5;
 /// Caps the threshold on large disks.
 const MAX_THRESHOLD_BYTES: u64 = 4 << 30;
 
-/// In bytes.
+/// The usage of a filesystem, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Disk {
     pub used: u64,
@@ -29,7 +29,7 @@ impl Disk {
         Ok(statvfs(dir)?.into())
     }
 
-    pub fn above(self, percent: u64) -> bool {
+    pub fn is_above_percent(self, percent: u64) -> bool {
         u128::from(self.used) * 100 > u128::from(self.total) * u128::from(percent)
     }
 
@@ -58,7 +58,7 @@ mod tests {
     fn compares_usage_with_percentage() {
         let table = [(85, 100, 85, false), (86, 100, 85, true), (0, 0, 85, false), (u64::MAX, u64::MAX, 80, true)];
         for (used, total, percent, above) in table {
-            assert_eq!(Disk { used, total }.above(percent), above, "{used} of {total}");
+            assert_eq!(Disk { used, total }.is_above_percent(percent), above, "{used} of {total}");
         }
         let real = Disk::of(Path::new("/")).expect("a file system");
         assert!(real.total > 0 && real.used <= real.total);

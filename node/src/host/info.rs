@@ -42,7 +42,7 @@ pub fn usage() -> Usage {
     // In 10 ms ticks: user, nice, system, irq, softirq and steal; idle and iowait are skipped.
     let busy: u64 =
         times.iter().enumerate().filter(|(index, _)| ![3, 4].contains(index) && *index < 8).map(|(_, time)| time).sum();
-    let [total, available, free, rss] = ["MemTotal", "MemAvailable", "MemFree", "AnonPages"].map(meminfo);
-    let (memory, charged) = (total.saturating_sub(available), total.saturating_sub(free));
-    Usage { cpu: Duration::from_millis(busy * 10), memory, charged, rss, ..Usage::default() }
+    let [total, available, free, rss_bytes] = ["MemTotal", "MemAvailable", "MemFree", "AnonPages"].map(meminfo);
+    let (working_set_bytes, usage_bytes) = (total.saturating_sub(available), total.saturating_sub(free));
+    Usage { cpu: Duration::from_millis(busy * 10), working_set_bytes, usage_bytes, rss_bytes, ..Usage::default() }
 }

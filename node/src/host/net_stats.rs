@@ -28,8 +28,8 @@ fn parse(list: &str) -> Vec<Interface> {
     let interface = |line: &str| {
         let (name, numbers) = line.rsplit_once(':')?;
         let numbers: Vec<u64> = numbers.split_whitespace().map_while(|number| number.parse().ok()).collect();
-        let counters = |from: usize| {
-            let &[bytes, packets, errors, dropped] = numbers.get(from..)?.first_chunk()?;
+        let counters = |first_column: usize| {
+            let &[bytes, packets, errors, dropped] = numbers.get(first_column..)?.first_chunk()?;
             Some(Counters { bytes, packets, errors, dropped })
         };
         Some(Interface { name: name.trim().to_owned(), received: counters(0)?, sent: counters(8)? })

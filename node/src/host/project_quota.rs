@@ -17,7 +17,7 @@ use nix::{
 use sha2::{Digest, Sha256};
 
 /// The quota block size in bytes.
-const BLOCK: u64 = 1024;
+const QUOTA_BLOCK_BYTES: u64 = 1024;
 const PRJQUOTA: libc::c_int = 2;
 /// Files created in a directory with this flag inherit its project.
 const PROJINHERIT: u32 = 0x200;
@@ -42,18 +42,19 @@ nix::ioctl_write_ptr!(set_attributes, b'X', 32, Attributes);
 
 /// Sets or raises a directory's quota; never lowers it. Does nothing if the filesystem has no project quotas, or the
 /// directory is already populated or in another project.
-pub fn limit(path: &Path, bytes: u64) -> io::Result<()> {
-    let (dir, blocks) = (File::open(path)?, bytes.div_ceil(BLOCK));
+pub fn set_limit(path: &Path, bytes: u64) -> io::Result<()> {
+    let (dir, blocks) = (File::open(path)?, bytes.div_ceil(QUOTA_BLOCK_BYTES));
     if let Some((project, quota)) = owned_project(path, &dir) {
-        return if quota.dqb_bhardlimit < blocks { set(&dir, project, blocks) } else { Ok(()) };
+        return if quota.dqb_bhardlimit < blocks { set_quota(&dir, project, blocks) } else { Ok(()) };
     }
     let Ok(mut attributes) = attributes(&dir) else { return Ok(()) };
     if attributes.project != 0 || fs::read_dir(path)?.next().is_some() {
         return Ok(());
     }
-    let is_free = |project: &u32| get(&dir, *project).is_ok_and(|it| it.dqb_curinodes == 0 && it.dqb_bhardlimit == 0);
+    let is_free =
+        |project: &u32| get_quota(&dir, *project).is_ok_and(|it| it.dqb_curinodes == 0 && it.dqb_bhardlimit == 0);
     let Some(project) = candidates(path).find(is_free) else { return Ok(()) };
-    set(&dir, project, blocks)?;
+    set_quota(&dir, project, blocks)?;
     (attributes.project, attributes.flags) = (project, attributes.flags | PROJINHERIT);
     // SAFETY: the descriptor is open, and the kernel reads a value of this layout.
     unsafe { set_attributes(dir.as_raw_fd(), &attributes) }?;
@@ -61,14 +62,14 @@ pub fn limit(path: &Path, bytes: u64) -> io::Result<()> {
 }
 
 /// The bytes that a directory holds, if the file system counts them.
-pub fn used(path: &Path) -> Option<u64> {
+pub fn used_bytes(path: &Path) -> Option<u64> {
     owned_project(path, &File::open(path).ok()?).map(|(_, quota)| quota.dqb_curspace)
 }
 
 /// Clears the quota of a directory that is about to be removed.
 pub fn release(path: &Path) -> io::Result<()> {
     let Ok(dir) = File::open(path) else { return Ok(()) };
-    owned_project(path, &dir).map_or(Ok(()), |(project, _)| set(&dir, project, 0))
+    owned_project(path, &dir).map_or(Ok(()), |(project, _)| set_quota(&dir, project, 0))
 }
 
 /// Derives candidate project IDs from the directory's name, so no allocator is needed.
@@ -78,11 +79,11 @@ fn candidates(path: &Path) -> impl Iterator<Item = u32> {
     first..first + MAX_CANDIDATES
 }
 
-/// Returns the project that [`limit`] assigned to a directory, and its quota.
+/// Returns the project that [`set_limit`] assigned to a directory, and its quota.
 fn owned_project(path: &Path, dir: &File) -> Option<(u32, dqblk)> {
     let project = attributes(dir).ok()?.project;
     candidates(path).find(|candidate| *candidate == project)?;
-    Some((project, get(dir, project).ok()?))
+    Some((project, get_quota(dir, project).ok()?))
 }
 
 fn attributes(dir: &File) -> nix::Result<Attributes> {
@@ -92,7 +93,7 @@ fn attributes(dir: &File) -> nix::Result<Attributes> {
     Ok(attributes)
 }
 
-fn get(dir: &File, project: u32) -> nix::Result<dqblk> {
+fn get_quota(dir: &File, project: u32) -> nix::Result<dqblk> {
     let mut quota = empty_quota();
     match quotactl(dir, libc::Q_GETQUOTA, project, &mut quota) {
         // XFS returns ENOENT for a project without files or limits.
@@ -102,7 +103,7 @@ fn get(dir: &File, project: u32) -> nix::Result<dqblk> {
 }
 
 /// Zero blocks means unlimited.
-fn set(dir: &File, project: u32, blocks: u64) -> io::Result<()> {
+fn set_quota(dir: &File, project: u32, blocks: u64) -> io::Result<()> {
     let mut quota = dqblk { dqb_bhardlimit: blocks, dqb_valid: libc::QIF_BLIMITS, ..empty_quota() };
     Ok(quotactl(dir, libc::Q_SETQUOTA, project, &mut quota)?)
 }
@@ -126,9 +127,9 @@ mod tests {
     #[test]
     fn a_file_system_without_quotas_is_no_error() {
         let dir = tempfile::tempdir_in("/dev/shm").expect("a directory");
-        limit(dir.path(), 1).expect("no limit");
+        set_limit(dir.path(), 1).expect("no limit");
         fs::write(dir.path().join("file"), [0; 8192]).expect("room");
-        assert_eq!(used(dir.path()), None);
+        assert_eq!(used_bytes(dir.path()), None);
         release(dir.path()).expect("nothing to release");
         release(&dir.path().join("gone")).expect("nothing to release");
     }

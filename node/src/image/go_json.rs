@@ -1,7 +1,7 @@
 //! Decodes JSON into structs by the rules of Go's `encoding/json`, which the tools that write images rely on. Pure.
 //!
-//! A key matches a field in any case. Of repeated keys the last value counts, and repeated objects are merged. `null` leaves
-//! a field at its default. Keys of maps are kept as written.
+//! A key matches a field in any case. Of repeated keys the last value counts, and repeated objects are merged. `null`
+//! leaves a field at its default. Keys of maps are kept as written.
 
 use std::fmt;
 

@@ -20,12 +20,12 @@ use super::{ImageError, hex};
 /// An unpacked layer and its implicit directories.
 struct StackedLayer {
     dir: PathBuf,
-    implied: BTreeSet<PathBuf>,
+    implicit_dirs: BTreeSet<PathBuf>,
 }
 
 impl ImageStore {
     /// Returns the layer digests plus that of the potential fix-up layer.
-    pub(super) fn with_implied(&self, layers: &[Layer]) -> Vec<String> {
+    pub(super) fn digests_with_fixup(&self, layers: &[Layer]) -> Vec<String> {
         layers.iter().map(|l| l.digest.clone()).chain([fixup_digest(layers)]).collect()
     }
 
@@ -36,10 +36,10 @@ impl ImageStore {
         for digest in &digests {
             stack.push(StackedLayer {
                 dir: self.layer_dir(digest),
-                implied: self.read_implied(digest)?.unwrap_or_default(),
+                implicit_dirs: self.read_implicit_dirs(digest)?.unwrap_or_default(),
             });
         }
-        let implied_dirs: BTreeSet<&PathBuf> = stack.iter().flat_map(|layer| &layer.implied).collect();
+        let implied_dirs: BTreeSet<&PathBuf> = stack.iter().flat_map(|layer| &layer.implicit_dirs).collect();
         let hidden: Vec<&PathBuf> = implied_dirs.into_iter().filter(|path| shadows(&stack, path)).collect();
         if hidden.is_empty() {
             return Ok(digests);
@@ -67,18 +67,18 @@ impl ImageStore {
     pub(super) fn ambiguous_layers(&self, layers: &[Layer]) -> Result<Vec<Layer>, ImageError> {
         let (mut stack, mut unknown) = (Vec::new(), Vec::new());
         for layer in layers {
-            let (dir, implied) = (self.layer_dir(&layer.digest), self.read_implied(&layer.digest)?);
-            unknown.push(implied.is_none());
-            stack.push(StackedLayer { implied: implied.unwrap_or_else(|| plain_directories(&dir)), dir });
+            let (dir, implicit_dirs) = (self.layer_dir(&layer.digest), self.read_implicit_dirs(&layer.digest)?);
+            unknown.push(implicit_dirs.is_none());
+            stack.push(StackedLayer { implicit_dirs: implicit_dirs.unwrap_or_else(|| plain_directories(&dir)), dir });
         }
-        let ambiguous_layers =
-            |index: &usize| unknown[*index] && stack[*index].implied.iter().any(|path| shadows(&stack, path));
-        Ok((0..layers.len()).filter(ambiguous_layers).map(|index| layers[index].clone()).collect())
+        let is_ambiguous =
+            |index: &usize| unknown[*index] && stack[*index].implicit_dirs.iter().any(|path| shadows(&stack, path));
+        Ok((0..layers.len()).filter(is_ambiguous).map(|index| layers[index].clone()).collect())
     }
 
     /// Records a layer's implicit directories. Call before the layer is renamed into place.
-    pub(super) fn record_implied(&self, digest: &str, paths: &BTreeSet<PathBuf>) -> Result<(), ImageError> {
-        let file = self.implied_file(digest);
+    pub(super) fn record_implicit_dirs(&self, digest: &str, paths: &BTreeSet<PathBuf>) -> Result<(), ImageError> {
+        let file = self.implicit_dirs_file(digest);
         let dir = file.parent().unwrap_or(&file);
         fs::create_dir_all(dir).map_err(ImageError::io("create directory", dir))?;
         // With non-UTF-8 names, no directory is corrected.
@@ -86,8 +86,8 @@ impl ImageStore {
     }
 
     /// Returns `None` if there is no record.
-    fn read_implied(&self, digest: &str) -> Result<Option<BTreeSet<PathBuf>>, ImageError> {
-        let file = self.implied_file(digest);
+    fn read_implicit_dirs(&self, digest: &str) -> Result<Option<BTreeSet<PathBuf>>, ImageError> {
+        let file = self.implicit_dirs_file(digest);
         match fs::read(&file) {
             Ok(text) => serde_json::from_slice(&text).map(Some).map_err(|e| ImageError::io("parse", &file)(e.into())),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -123,7 +123,7 @@ fn fixup_digest(layers: &[Layer]) -> String {
 /// How a layer's entry at a path affects lower layers.
 enum OverlayEntry {
     /// The lower layers show through.
-    Nothing,
+    Absent,
     /// A directory, which merges with those below.
     Directory,
     /// An opaque directory, which hides those below.
@@ -137,7 +137,7 @@ fn entry_at(layer: &Path, path: &Path) -> OverlayEntry {
     for part in path.components() {
         current.push(part);
         let Ok(meta) = fs::symlink_metadata(&current) else {
-            return if is_opaque { OverlayEntry::Masked } else { OverlayEntry::Nothing };
+            return if is_opaque { OverlayEntry::Masked } else { OverlayEntry::Absent };
         };
         if !meta.is_dir() || meta.file_type().is_char_device() {
             return OverlayEntry::Masked;
@@ -160,8 +160,8 @@ fn merged_layers<'a>(stack: &'a [StackedLayer], path: &'a Path) -> impl Iterator
 /// Whether the visible directory is implicit and shadows an explicit one with different metadata.
 fn shadows(stack: &[StackedLayer], path: &Path) -> bool {
     let mut merged = merged_layers(stack, path);
-    let Some(first) = merged.next().filter(|layer| layer.implied.contains(path)) else { return false };
-    let Some(explicit) = merged.find(|layer| !layer.implied.contains(path)) else { return false };
+    let Some(first) = merged.next().filter(|layer| layer.implicit_dirs.contains(path)) else { return false };
+    let Some(explicit) = merged.find(|layer| !layer.implicit_dirs.contains(path)) else { return false };
     let metadata = |layer: &StackedLayer| fs::metadata(layer.dir.join(path)).map(|m| (m.mode(), m.uid(), m.gid())).ok();
     metadata(first) != metadata(explicit)
 }
@@ -171,7 +171,8 @@ fn restore(stack: &[StackedLayer], path: &Path, into: &Path) -> io::Result<()> {
     for path in path.ancestors().collect::<Vec<_>>().into_iter().rev().filter(|p| !p.as_os_str().is_empty()) {
         let mut merged = merged_layers(stack, path).peekable();
         let first = merged.peek().map(|layer| layer.dir.clone());
-        let Some(from) = merged.find(|layer| !layer.implied.contains(path)).map(|l| l.dir.clone()).or(first) else {
+        let Some(from) = merged.find(|layer| !layer.implicit_dirs.contains(path)).map(|l| l.dir.clone()).or(first)
+        else {
             return Ok(());
         };
         let (from, to) = (fs::metadata(from.join(path))?, into.join(path));
@@ -243,7 +244,7 @@ mod tests {
         );
         let layers = [base, middle, top];
         let mounted = store.layers_to_mount("x", &layers).unwrap();
-        assert_eq!(mounted, store.with_implied(&layers));
+        assert_eq!(mounted, store.digests_with_fixup(&layers));
         assert_eq!(store.layers_to_mount("x", &layers).unwrap(), mounted, "the fix-up layer is reused");
         let fixup_dir = store.layer_dir(&mounted[3]);
         let metadata =

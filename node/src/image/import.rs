@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use super::{
     Image, ImageError, ImageStore, Reference, go_json, hex,
     leases::LayerPin,
-    manifest::{ConfigFile, Descriptor, Layer, MAX_DEPTH, Manifest},
+    manifest::{ConfigFile, Descriptor, Layer, MAX_INDEX_DEPTH, Manifest},
     pull_authorization::Access,
     rooted_fs::Root,
     size_limits::{Budget, DiskGuard},
@@ -113,7 +113,7 @@ impl Import<'_> {
         };
         for staged in &staged {
             for image in &staged.images {
-                self.store.record_with(&staged.documents, image.clone())?;
+                self.store.record_with_documents(&staged.documents, image.clone())?;
             }
         }
         Ok(staged.into_iter().flat_map(|r| r.images).collect())
@@ -122,39 +122,39 @@ impl Import<'_> {
     /// Unpacks an image in `docker save` format.
     fn stage_docker_image(&self, entry: &DockerSaveEntry) -> Result<StagedImage, ImageError> {
         let config_bytes = self.document(&entry.config)?;
-        let file = ConfigFile::parse(&config_bytes).map_err(|m| import_error(self.name, m))?;
+        let config_file = ConfigFile::parse(&config_bytes).map_err(|m| import_error(self.name, m))?;
         let mut descriptors = Vec::new();
         for layer in &entry.layers {
             let (digest, size) = self.digest_and_size(layer)?;
             descriptors.push(Descriptor { digest, size, ..Default::default() });
         }
-        let layers = file.layers(&descriptors).map_err(|m| import_error(self.name, m))?;
+        let layers = config_file.layers(&descriptors).map_err(|m| import_error(self.name, m))?;
         let pin = self.pin(&layers)?;
         for (layer, path) in layers.iter().zip(&entry.layers) {
             self.install(layer, path)?;
         }
         let id = bytes_digest(&config_bytes);
         let names = entry.repo_tags.clone().unwrap_or_default();
-        let images = self.images_with_names(names, [id.clone(), id.clone()], file, &layers)?;
+        let images = self.images_with_names(names, [id.clone(), id.clone()], config_file, &layers)?;
         Ok(StagedImage { images, documents: vec![(id, config_bytes)], _pin: pin })
     }
 
     /// Unpacks the image of an OCI descriptor, following nested indexes.
     fn stage_oci_image(&self, descriptor: &Descriptor, depth: usize) -> Result<StagedImage, ImageError> {
-        if depth > MAX_DEPTH {
+        if depth > MAX_INDEX_DEPTH {
             return Err(import_error(self.name, "its indexes are nested too deeply".to_owned()));
         }
         let bytes = self.blob(descriptor)?;
         let manifest = Manifest::parse(&bytes).map_err(|m| import_error(self.name, m))?;
         if manifest.config.is_none() {
-            let mut chosen = manifest.platform().map_err(|m| import_error(self.name, m))?.clone();
+            let mut chosen = manifest.select_for_host().map_err(|m| import_error(self.name, m))?.clone();
             chosen.annotations.extend(descriptor.annotations.clone());
             return self.stage_oci_image(&chosen, depth + 1);
         }
-        let (config, descriptors) = manifest.parts().map_err(|m| import_error(self.name, m))?;
+        let (config, descriptors) = manifest.config_and_layers().map_err(|m| import_error(self.name, m))?;
         let config_bytes = self.blob(config)?;
-        let file = ConfigFile::parse(&config_bytes).map_err(|m| import_error(self.name, m))?;
-        let layers = file.layers(descriptors).map_err(|m| import_error(self.name, m))?;
+        let config_file = ConfigFile::parse(&config_bytes).map_err(|m| import_error(self.name, m))?;
+        let layers = config_file.layers(descriptors).map_err(|m| import_error(self.name, m))?;
         let pin = self.pin(&layers)?;
         for layer in &layers {
             let path = blob_path(&layer.digest);
@@ -166,13 +166,14 @@ impl Import<'_> {
         }
         let name = NAME_ANNOTATIONS.iter().find_map(|a| descriptor.annotations.get(*a)).cloned();
         let (id, digest) = (config.digest.clone(), descriptor.digest.clone());
-        let images = self.images_with_names(name.into_iter().collect(), [id.clone(), digest.clone()], file, &layers)?;
+        let images =
+            self.images_with_names(name.into_iter().collect(), [id.clone(), digest.clone()], config_file, &layers)?;
         Ok(StagedImage { images, documents: vec![(id, config_bytes), (digest, bytes)], _pin: pin })
     }
 
     fn pin(&self, layers: &[Layer]) -> Result<LayerPin, ImageError> {
         let mut pin = self.store.pin()?;
-        pin.layers(self.store, self.store.with_implied(layers))?;
+        pin.add_layers(self.store, self.store.digests_with_fixup(layers))?;
         Ok(pin)
     }
 
@@ -180,14 +181,14 @@ impl Import<'_> {
         &self,
         names: Vec<String>,
         [id, digest]: [String; 2],
-        file: ConfigFile,
+        config_file: ConfigFile,
         layers: &[Layer],
     ) -> Result<Vec<Image>, ImageError> {
         let image = Image {
             id,
             digest,
             reference: String::new(),
-            config: file.config(),
+            config: config_file.config(),
             size: layers.iter().map(|l| l.size).sum(),
             layers: self.store.layers_to_mount(self.name, layers)?,
             access: Access::Public,

@@ -17,7 +17,7 @@ pub struct Progress {
 }
 
 #[derive(Default)]
-pub(super) struct Counter {
+pub(super) struct ProgressCounter {
     pub done: AtomicU64,
     pub total: AtomicU64,
 }
@@ -28,23 +28,23 @@ type Pull = BoxFuture<'static, Result<Image, ImageError>>;
 type Key = (String, Option<PullSecret>);
 
 /// An in-flight pull and its progress.
-type Running = (WeakShared<Pull>, Arc<Counter>);
+type InflightPull = (WeakShared<Pull>, Arc<ProgressCounter>);
 
 /// In-flight pulls. Their waiters own them: a pull without waiters is cancelled.
 #[derive(Default)]
 pub(super) struct Pulls {
-    running: Mutex<HashMap<Key, Running>>,
+    running: Mutex<HashMap<Key, InflightPull>>,
 }
 
 impl Pulls {
     /// Joins the matching in-flight pull, or starts one with `begin`.
-    pub fn join(&self, key: Key, begin: impl FnOnce(Arc<Counter>) -> Pull) -> Shared<Pull> {
+    pub fn join(&self, key: Key, begin: impl FnOnce(Arc<ProgressCounter>) -> Pull) -> Shared<Pull> {
         let mut running = lock(&self.running);
         running.retain(|_, (pull, _)| pull.upgrade().is_some());
         if let Some(shared) = running.get(&key).and_then(|(pull, _)| pull.upgrade()) {
             return shared;
         }
-        let counter = Arc::<Counter>::default();
+        let counter = Arc::<ProgressCounter>::default();
         let shared = begin(Arc::clone(&counter)).shared();
         if let Some(weak) = shared.downgrade() {
             running.insert(key, (weak, counter));
@@ -56,7 +56,7 @@ impl Pulls {
     pub fn progress(&self, image: &str) -> Option<Progress> {
         let running = lock(&self.running);
         let matching = running.iter().filter(|((name, _), (pull, _))| name == image && pull.upgrade().is_some());
-        let read = |counter: &Counter| Progress {
+        let read = |counter: &ProgressCounter| Progress {
             done: counter.done.load(Ordering::Relaxed),
             total: counter.total.load(Ordering::Relaxed),
         };

@@ -19,7 +19,7 @@ impl ImageStore {
     /// missing.
     pub(super) fn install(&self, image: &str, layer: &Layer, file: &Path, budget: &Budget) -> Result<(), ImageError> {
         let target = self.layer_dir(&layer.digest);
-        if target.exists() && self.implied_file(&layer.digest).exists() {
+        if target.exists() && self.implicit_dirs_file(&layer.digest).exists() {
             return Ok(());
         }
         let tmp = TempEntry(self.tmp_path("layer"));
@@ -40,7 +40,7 @@ impl ImageStore {
         if let Some(expected) = layer.diff_id.as_ref().filter(|d| **d != unpacked.digest) {
             return Err(ImageError::corrupt(image, &layer.digest, expected, &unpacked.digest));
         }
-        self.record_implied(&layer.digest, &unpacked.implied)?;
+        self.record_implicit_dirs(&layer.digest, &unpacked.implicit_dirs)?;
         self.commit_layer(tmp, &layer.digest)
     }
 
@@ -61,7 +61,7 @@ impl ImageStore {
 fn install_file(mut source: fs::File, name: &Path, budget: &Budget, dest: &Path) -> Result<Unpacked, String> {
     let (dir, file) = split(name)?.ok_or("a file has no name")?;
     let length = source.metadata().map_err(|e| e.to_string())?.len();
-    budget.entry()?;
+    budget.charge_entry()?;
     budget.charge(length)?;
     budget.disk_guard().check(length)?;
     let mut copy = || -> io::Result<()> {
@@ -71,7 +71,7 @@ fn install_file(mut source: fs::File, name: &Path, budget: &Budget, dest: &Path)
         io::copy(&mut source, &mut to).map(drop)
     };
     copy().map_err(|e| format!("{}: {e}", name.display()))?;
-    Ok(Unpacked { digest: String::new(), implied: BTreeSet::new() })
+    Ok(Unpacked { digest: String::new(), implicit_dirs: BTreeSet::new() })
 }
 
 fn sync_file_system(path: &Path) -> io::Result<()> {

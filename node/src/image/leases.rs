@@ -15,12 +15,12 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
-use super::store::{list, name, remove_tree};
+use super::store::{file_name_of, list_dir, remove_tree};
 use super::{Image, ImageError, ImageStore};
 use crate::host::mounts::is_mounted;
 
-const PULLS: &str = "pulls";
-const VOLUMES: &str = "volumes";
+const PULLS_DIR: &str = "pulls";
+const VOLUMES_DIR: &str = "volumes";
 
 /// The layers that one container, pull or import depends on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,10 +63,12 @@ impl Drop for LayerPin {
 
 impl LayerPin {
     /// Pins layers. Call before checking whether they exist.
-    pub(super) fn layers(&mut self, store: &ImageStore, layers: Vec<String>) -> Result<(), ImageError> {
+    pub(super) fn add_layers(&mut self, store: &ImageStore, layers: Vec<String>) -> Result<(), ImageError> {
         let _gc_guard = store.block_gc()?;
-        let text =
-            encode(&ImageLease { holder: String::new(), image: String::new(), layers, mount_point: None }, &self.path)?;
+        let text = encode(
+            &ImageLease { holder: String::new(), image: String::new(), layers: layers, mount_point: None },
+            &self.path,
+        )?;
         self.file.write_all(&text).map_err(ImageError::io("write", &self.path))
     }
 }
@@ -97,7 +99,7 @@ impl ImageStore {
         mount: impl FnOnce(&[PathBuf]) -> io::Result<()>,
     ) -> Result<(), ImageError> {
         let _gc_guard = self.block_gc()?;
-        let path = self.leases_dir().join(VOLUMES).join(format!("{pod_uid}.{volume}"));
+        let path = self.leases_dir().join(VOLUMES_DIR).join(format!("{pod_uid}.{volume}"));
         let layers = image.layers.clone();
         self.write_lease(
             &path,
@@ -138,10 +140,10 @@ impl ImageStore {
     /// owns the store may call this.
     pub(crate) fn retain_leases(&self, exists: impl Fn(LeaseHolder<'_>) -> bool) -> Result<(), ImageError> {
         let root = self.boot_leases_dir()?;
-        for pod in list(&root)? {
-            let uid = name(&pod);
-            for path in list(&pod)? {
-                let holder = LeaseHolder { pod_uid: &uid, container: &name(&path) };
+        for pod in list_dir(&root)? {
+            let uid = file_name_of(&pod);
+            for path in list_dir(&pod)? {
+                let holder = LeaseHolder { pod_uid: &uid, container: &file_name_of(&path) };
                 if !exists(holder) {
                     self.release_lease(holder)?;
                 }
@@ -169,7 +171,7 @@ impl ImageStore {
                 false => remove_if_exists(&path, |path| fs::remove_file(path))?,
             }
         }
-        for path in list(&self.leases_dir().join(PULLS))? {
+        for path in list_dir(&self.leases_dir().join(PULLS_DIR))? {
             let Ok(file) = fs::File::open(&path) else { continue };
             match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
                 // Its holder died.
@@ -188,8 +190,8 @@ impl ImageStore {
     /// Fails on an unreadable lease, because it could cover any layer.
     fn container_leases(&self) -> Result<Vec<ImageLease>, ImageError> {
         let mut out = Vec::new();
-        for pod in list(&self.boot_leases_dir()?)? {
-            for path in list(&pod)? {
+        for pod in list_dir(&self.boot_leases_dir()?)? {
+            for path in list_dir(&pod)? {
                 match fs::read(&path) {
                     Ok(text) => out.push(decode(&text, &path)?),
                     Err(e) if e.kind() == io::ErrorKind::NotFound => {}
@@ -205,7 +207,7 @@ impl ImageStore {
     }
 
     fn volume_records(&self) -> Result<Vec<(PathBuf, ImageLease)>, ImageError> {
-        let paths = list(&self.leases_dir().join(VOLUMES))?.into_iter();
+        let paths = list_dir(&self.leases_dir().join(VOLUMES_DIR))?.into_iter();
         let read = paths.filter_map(|path| fs::read(&path).ok().map(|text| (path, text)));
         // Leases are written atomically, so an unreadable one is from a crashed earlier boot.
         let valid = read.filter_map(|(path, text)| match decode(&text, &path) {
@@ -217,9 +219,9 @@ impl ImageStore {
 
     pub(super) fn pin(&self) -> Result<LayerPin, ImageError> {
         let _gc_guard = self.block_gc()?;
-        let dir = self.leases_dir().join(PULLS);
+        let dir = self.leases_dir().join(PULLS_DIR);
         fs::create_dir_all(&dir).map_err(ImageError::io("create directory", &dir))?;
-        let path = dir.join(name(&self.tmp_path("pull")));
+        let path = dir.join(file_name_of(&self.tmp_path("pull")));
         let file = fs::File::create(&path).map_err(ImageError::io("create", &path))?;
         let file =
             Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, e)| ImageError::io("lock", &path)(e.into()))?;
@@ -229,9 +231,9 @@ impl ImageStore {
     /// Removes leases from earlier boots, whose mounts are gone.
     pub(super) fn clear_stale_boots(&self) -> Result<(), ImageError> {
         let current_boot = self.boot_leases_dir()?;
-        let stale = list(&self.leases_dir())?
+        let stale = list_dir(&self.leases_dir())?
             .into_iter()
-            .filter(|dir| *dir != current_boot && !dir.ends_with(PULLS) && !dir.ends_with(VOLUMES));
+            .filter(|dir| *dir != current_boot && !dir.ends_with(PULLS_DIR) && !dir.ends_with(VOLUMES_DIR));
         stale.for_each(|dir| remove_tree(&dir));
         Ok(())
     }
@@ -241,8 +243,8 @@ impl ImageStore {
     }
 
     fn boot_leases_dir(&self) -> Result<PathBuf, ImageError> {
-        const BOOT: &str = "/proc/sys/kernel/random/boot_id";
-        let boot = fs::read_to_string(BOOT).map_err(ImageError::io("read", BOOT))?;
+        const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
+        let boot = fs::read_to_string(BOOT_ID_FILE).map_err(ImageError::io("read", BOOT_ID_FILE))?;
         Ok(self.leases_dir().join(boot.trim()))
     }
 }

@@ -6,7 +6,7 @@ use sha2::{Digest, Sha256};
 use super::{ImageConfig, go_json, hex, is_digest};
 
 /// The maximum nesting of indexes.
-pub(super) const MAX_DEPTH: usize = 3;
+pub(super) const MAX_INDEX_DEPTH: usize = 3;
 
 /// A manifest or an index of manifests.
 #[derive(Debug, Default, Deserialize)]
@@ -97,7 +97,8 @@ struct Config {
     volumes: Option<std::collections::BTreeMap<String, serde::de::IgnoredAny>>,
 }
 
-/// overlayfs stacks 500 directories. One may be needed for implied directories, and one for an image volume.
+/// overlayfs stacks 500 directories. One may be needed for the fix-up layer of implicit directories, and one for an
+/// image volume.
 const MAX_LAYERS: usize = 498;
 
 fn check_layer_count(layers: &[Descriptor]) -> Result<(), String> {
@@ -140,8 +141,8 @@ fn rank(platform: &Platform, architectures: &[&str]) -> Option<(usize, i32)> {
 const CONFIG_MEDIA_TYPES: [&str; 2] =
     ["application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json"];
 /// Annotations for an artifact file's name, and for whether it is a packed directory.
-const TITLE: &str = "org.opencontainers.image.title";
-const UNPACK: &str = "io.deis.oras.content.unpack";
+const TITLE_ANNOTATION: &str = "org.opencontainers.image.title";
+const UNPACK_ANNOTATION: &str = "io.deis.oras.content.unpack";
 
 impl Descriptor {
     /// Whether this may be an image config.
@@ -152,9 +153,9 @@ impl Descriptor {
     /// Converts an artifact layer to a named file, or to an archive to unpack.
     fn artifact_layer(&self) -> Option<Layer> {
         let is_archive = ["tar", "tar+gzip", "tar+zstd"].iter().any(|suffix| self.media_type.ends_with(suffix));
-        let is_packed = self.annotations.get(UNPACK).is_some_and(|unpack| unpack == "true");
+        let is_packed = self.annotations.get(UNPACK_ANNOTATION).is_some_and(|unpack| unpack == "true");
         let layer = Layer { digest: self.digest.clone(), size: self.size, diff_id: None, content: Content::Archive };
-        match self.annotations.get(TITLE) {
+        match self.annotations.get(TITLE_ANNOTATION) {
             Some(name) if !is_packed => {
                 let digest = format!("sha256:{}", hex(&Sha256::digest(format!("{} called {name}", self.digest))));
                 let content = Content::File { blob: self.digest.clone(), name: name.clone() };
@@ -184,7 +185,7 @@ impl Manifest {
     }
 
     /// Selects the manifest for this host from an index.
-    pub fn platform(&self) -> Result<&Descriptor, String> {
+    pub fn select_for_host(&self) -> Result<&Descriptor, String> {
         let ranked = |d: &Descriptor| match &d.platform {
             Some(platform) => rank(platform, architectures()),
             None => Some((0, 0)),
@@ -195,7 +196,7 @@ impl Manifest {
     }
 
     /// Returns the validated config and layer descriptors.
-    pub fn parts(&self) -> Result<(&Descriptor, &[Descriptor]), String> {
+    pub fn config_and_layers(&self) -> Result<(&Descriptor, &[Descriptor]), String> {
         let config = self.config.as_ref().ok_or("the manifest has no config")?;
         check_layer_count(&self.layers)?;
         match self.layers.iter().chain([config]).find(|d| !is_digest(&d.digest)) {
@@ -289,10 +290,10 @@ mod tests {
         let layers = |text: serde_json::Value| -> Vec<Descriptor> { serde_json::from_value(text).expect("layers") };
         let [a, b] = ["a", "b"].map(|digit| format!("sha256:{}", digit.repeat(64)));
         let descriptors = serde_json::json!([
-            {"digest": a, "size": 3, "mediaType": "text/plain", "annotations": {TITLE: "notes/a.txt"}},
-            {"digest": a, "size": 3, "mediaType": "text/plain", "annotations": {TITLE: "b.txt"}},
+            {"digest": a, "size": 3, "mediaType": "text/plain", "annotations": {TITLE_ANNOTATION: "notes/a.txt"}},
+            {"digest": a, "size": 3, "mediaType": "text/plain", "annotations": {TITLE_ANNOTATION: "b.txt"}},
             {"digest": b, "size": 9, "mediaType": "application/vnd.oci.image.layer.v1.tar+gzip",
-                "annotations": {TITLE: "dir", UNPACK: "true"}},
+                "annotations": {TITLE_ANNOTATION: "dir", UNPACK_ANNOTATION: "true"}},
             {"digest": b, "size": 9, "mediaType": "application/vnd.cncf.helm.chart.content.v1.tar+gzip"},
             {"digest": a, "size": 2, "mediaType": "application/vnd.oci.empty.v1+json"},
         ]);
@@ -343,11 +344,11 @@ mod tests {
         let descriptor = serde_json::json!({"Digest": digest, "SIZE": 3, "annotations": null, "mediatype": null});
         let image = serde_json::json!({"Config": descriptor, "Layers": [descriptor], "manifests": null});
         let image = Manifest::parse(image.to_string().as_bytes()).expect("a manifest");
-        assert_eq!(image.parts().map(|(config, layers)| (config.size, layers.len())), Ok((3, 1)));
+        assert_eq!(image.config_and_layers().map(|(config, layers)| (config.size, layers.len())), Ok((3, 1)));
         let other = serde_json::json!({"digest": "other", "Platform": {"OS": "windows", "Architecture": "amd64"}});
         let index = serde_json::json!({"Manifests": [other, descriptor], "layers": null});
         let index = Manifest::parse(index.to_string().as_bytes()).expect("an index");
-        assert_eq!(index.platform().map(|chosen| chosen.size), Ok(3));
+        assert_eq!(index.select_for_host().map(|chosen| chosen.size), Ok(3));
     }
 
     #[test]

@@ -39,9 +39,9 @@ impl ImageStore {
                 return tracing::error!(%error, dir = %dir.display(), "failed to list image archives");
             }
         };
-        for (path, mark) in found {
+        for (path, stamp) in found {
             let is_imported = |recorded: &&Archive| {
-                recorded.stamp == mark && recorded.images.iter().all(|id| self.is_image_complete(id))
+                recorded.stamp == stamp && recorded.images.iter().all(|id| self.is_image_complete(id))
             };
             let archive = match previous.get(&path).filter(is_imported) {
                 Some(recorded) => recorded.clone(),
@@ -49,7 +49,7 @@ impl ImageStore {
                     Ok(images) => {
                         let names: Vec<&str> = images.iter().map(|image| image.reference.as_str()).collect();
                         tracing::info!(archive = %path.display(), images = names.join(" "), "imported image archive");
-                        Archive { stamp: mark, images: images.into_iter().map(|image| image.id).collect() }
+                        Archive { stamp: stamp, images: images.into_iter().map(|image| image.id).collect() }
                     }
                     Err(error) => {
                         tracing::error!(%error, archive = %path.display(), "failed to import image archive");

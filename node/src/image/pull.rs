@@ -11,8 +11,8 @@ use tokio::io::AsyncWriteExt;
 
 use super::{
     Access, Auth, Endpoint, Image, ImageConfig, ImageError, ImageStore, PullPolicy, PullSecret, Reference, hex,
-    inflight::{Counter, Progress},
-    manifest::{self, ConfigFile, Descriptor, Layer, MAX_DEPTH, Manifest},
+    inflight::{Progress, ProgressCounter},
+    manifest::{self, ConfigFile, Descriptor, Layer, MAX_INDEX_DEPTH, Manifest},
     registry::{MAX_DOCUMENT_BYTES, Registry, RegistryError},
     size_limits::Budget,
     store::{TempEntry, run_blocking},
@@ -36,8 +36,9 @@ impl ImageStore {
             }
         }
         let (key, store) = ((reference.to_string(), secret.clone()), self.clone());
-        let begin =
-            |counter: Arc<Counter>| async move { pull(&store, &reference, secret.as_ref(), &counter).await }.boxed();
+        let begin = |counter: Arc<ProgressCounter>| {
+            async move { pull(&store, &reference, secret.as_ref(), &counter).await }.boxed()
+        };
         self.inner.pulls.join(key, begin).await
     }
 
@@ -51,7 +52,7 @@ async fn pull(
     store: &ImageStore,
     reference: &Reference,
     secret: Option<&PullSecret>,
-    counter: &Counter,
+    counter: &ProgressCounter,
 ) -> Result<Image, ImageError> {
     let endpoints = store.inner.registries.endpoints(reference);
     let registry_host = reference.registry_host();
@@ -89,7 +90,7 @@ struct EndpointPull<'a> {
     registry: Registry,
     name: String,
     reference: &'a Reference,
-    counter: &'a Counter,
+    counter: &'a ProgressCounter,
 }
 
 impl<'a> EndpointPull<'a> {
@@ -98,7 +99,7 @@ impl<'a> EndpointPull<'a> {
         reference: &'a Reference,
         endpoint: &Endpoint,
         auth: Option<&Auth>,
-        counter: &'a Counter,
+        counter: &'a ProgressCounter,
     ) -> Result<EndpointPull<'a>, ImageError> {
         let registry = Registry::new(endpoint, auth)?;
         Ok(EndpointPull { store, registry, name: reference.to_string(), reference, counter })
@@ -109,7 +110,7 @@ impl<'a> EndpointPull<'a> {
         let (manifest, mut documents) = self.resolve_manifest().await?;
         // The image's digest is the top-level one: the index's, for a multi-platform image.
         let digest = documents[0].0.clone();
-        let (config, descriptors) = manifest.parts().map_err(|m| self.pull_error(m))?;
+        let (config, descriptors) = manifest.config_and_layers().map_err(|m| self.pull_error(m))?;
         // Artifacts share an empty config, so their manifest digest is their ID.
         let (mut id, mut file) = (documents[documents.len() - 1].0.clone(), ConfigFile::default());
         if config.is_config() {
@@ -126,7 +127,7 @@ impl<'a> EndpointPull<'a> {
         };
         let layers = layers.map_err(|m| self.pull_error(m))?;
         let mut pin = store.pin()?;
-        pin.layers(store, store.with_implied(&layers))?;
+        pin.add_layers(store, store.digests_with_fixup(&layers))?;
         let size = total_size(layers.iter());
         self.counter.total.store(size, Ordering::Relaxed);
         let budget = Arc::new(Budget::of_image(size, store.root()));
@@ -162,21 +163,22 @@ impl<'a> EndpointPull<'a> {
             layers: digests,
             access,
         };
-        store.record_with(&documents, image.clone())?;
+        store.record_with_documents(&documents, image.clone())?;
         drop(pin);
         Ok(image)
     }
 
     /// Resolves the manifest for this host. Also returns every index and manifest on the way, with digests.
     async fn resolve_manifest(&self) -> Result<(Manifest, Vec<(String, Vec<u8>)>), ImageError> {
-        let (bytes, digest) = self.fetch_manifest(self.reference.selector(), self.reference.digest.as_deref()).await?;
+        let (bytes, digest) =
+            self.fetch_manifest(self.reference.tag_or_digest(), self.reference.digest.as_deref()).await?;
         let mut manifest = Manifest::parse(&bytes).map_err(|m| self.pull_error(m))?;
         let mut documents = vec![(digest, bytes)];
         while manifest.config.is_none() {
-            if documents.len() > MAX_DEPTH {
+            if documents.len() > MAX_INDEX_DEPTH {
                 return Err(self.pull_error("its indexes are nested too deeply".to_owned()));
             }
-            let chosen = manifest.platform().map_err(|m| self.pull_error(m))?.digest.clone();
+            let chosen = manifest.select_for_host().map_err(|m| self.pull_error(m))?.digest.clone();
             let (bytes, _) = self.fetch_manifest(&chosen, Some(&chosen)).await?;
             manifest = Manifest::parse(&bytes).map_err(|m| self.pull_error(m))?;
             documents.push((chosen, bytes));
@@ -208,7 +210,7 @@ impl<'a> EndpointPull<'a> {
 
     /// Fetches, verifies and unpacks a layer unless it exists.
     async fn ensure_layer(&self, layer: &Layer, budget: &Arc<Budget>) -> Result<(), ImageError> {
-        let _guard = self.store.inner.fetching.acquire(&layer.digest).await;
+        let _guard = self.store.inner.layer_locks.acquire(&layer.digest).await;
         if self.store.layer_dir(&layer.digest).exists() {
             self.counter.done.fetch_add(layer.size, Ordering::Relaxed);
             return Ok(());

@@ -7,8 +7,8 @@ use super::ImageError;
 /// The registry of unqualified names.
 const DEFAULT_REGISTRY: &str = "docker.io";
 /// The distribution specification's bound on a repository's name.
-const MAX_REPOSITORY: usize = 255;
-const MAX_TAG: usize = 128;
+const MAX_REPOSITORY_LEN: usize = 255;
+const MAX_TAG_LEN: usize = 128;
 
 /// A normalized image name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -65,7 +65,7 @@ impl Reference {
     }
 
     /// Returns the tag or digest to request.
-    pub fn selector(&self) -> &str {
+    pub fn tag_or_digest(&self) -> &str {
         self.digest.as_deref().or(self.tag.as_deref()).unwrap_or("latest")
     }
 }
@@ -93,7 +93,7 @@ pub fn is_digest(digest: &str) -> bool {
 fn is_tag(tag: &str) -> bool {
     let is_word_char = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
     !tag.is_empty()
-        && tag.len() <= MAX_TAG
+        && tag.len() <= MAX_TAG_LEN
         && is_word_char(tag.as_bytes()[0])
         && tag.bytes().all(|b| is_word_char(b) || b == b'.' || b == b'-')
 }
@@ -128,7 +128,7 @@ fn is_repository(repository: &str) -> bool {
             && b.iter().all(|&x| alnum(x) || matches!(x, b'.' | b'_' | b'-'))
             && !c.contains("..")
     };
-    repository.len() <= MAX_REPOSITORY && repository.split('/').all(component)
+    repository.len() <= MAX_REPOSITORY_LEN && repository.split('/').all(component)
 }
 
 #[cfg(test)]

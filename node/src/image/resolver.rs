@@ -33,19 +33,19 @@ impl Resolve for RegistryResolver {
     }
 }
 
-fn resolver_builder(servers: ResolverConfig) -> ResolverBuilder<TokioRuntimeProvider> {
-    TokioResolver::builder_with_config(servers, TokioRuntimeProvider::default())
+fn resolver_builder(config: ResolverConfig) -> ResolverBuilder<TokioRuntimeProvider> {
+    TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
 }
 
-async fn lookup(mut servers: ResolverBuilder<TokioRuntimeProvider>, name: &str) -> Result<Vec<SocketAddr>, String> {
+async fn lookup(mut builder: ResolverBuilder<TokioRuntimeProvider>, name: &str) -> Result<Vec<SocketAddr>, String> {
     // Keep results cached for the whole lookup, whatever their TTL.
-    servers.options_mut().positive_min_ttl = Some(LOOKUP_TIMEOUT);
-    let servers = servers.build().map_err(|error| error.to_string())?;
-    let mut dual_stack_lookup = pin!(servers.lookup_ip(name));
+    builder.options_mut().positive_min_ttl = Some(LOOKUP_TIMEOUT);
+    let resolver = builder.build().map_err(|error| error.to_string())?;
+    let mut dual_stack_lookup = pin!(resolver.lookup_ip(name));
     for wait in [DUAL_STACK_TIMEOUT, LOOKUP_TIMEOUT - DUAL_STACK_TIMEOUT] {
         let found = match timeout(wait, dual_stack_lookup.as_mut()).await {
             Ok(found) => found,
-            Err(_) => match cached(&servers, name) {
+            Err(_) => match cached(&resolver, name) {
                 Some(found) => Ok(found),
                 None => continue,
             },
@@ -60,9 +60,9 @@ async fn lookup(mut servers: ResolverBuilder<TokioRuntimeProvider>, name: &str) 
 }
 
 /// Returns one family's addresses if they are already cached.
-fn cached(servers: &TokioResolver, name: &str) -> Option<LookupIp> {
-    let found = servers.ipv4_lookup(name).now_or_never().and_then(Result::ok);
-    found.or_else(|| servers.ipv6_lookup(name).now_or_never()?.ok()).map(LookupIp::from)
+fn cached(resolver: &TokioResolver, name: &str) -> Option<LookupIp> {
+    let found = resolver.ipv4_lookup(name).now_or_never().and_then(Result::ok);
+    found.or_else(|| resolver.ipv6_lookup(name).now_or_never()?.ok()).map(LookupIp::from)
 }
 
 #[cfg(test)]
@@ -84,15 +84,17 @@ mod tests {
     }
 
     /// Responds to queries of one record type and ignores the rest.
-    async fn serve(socket: &UdpSocket, kind: u8, address: &[u8]) {
+    async fn serve(socket: &UdpSocket, record_type: u8, address: &[u8]) {
         let mut query = [0; 512];
         loop {
             let (_, from) = socket.recv_from(&mut query).await.unwrap();
             // The header is followed by the zero-terminated name, the type and the class.
             let end = 12 + query[12..].iter().position(|byte| *byte == 0).unwrap() + 5;
-            if query[end - 3] == kind {
+            if query[end - 3] == record_type {
+                // The query's ID, the flags of a successful response, one question and one answer.
                 let head = [&query[..2], &[0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0]].concat();
-                let record = [0xc0, 12, 0, kind, 0, 1, 0, 0, 0, 0, 0, address.len() as u8];
+                // A pointer to the question's name, the type, class IN, a TTL of zero and the data length.
+                let record = [0xc0, 12, 0, record_type, 0, 1, 0, 0, 0, 0, 0, address.len() as u8];
                 let response = [&head[..], &query[12..end], &record, address].concat();
                 socket.send_to(&response, from).await.unwrap();
             }
@@ -101,7 +103,8 @@ mod tests {
 
     #[tokio::test]
     async fn uses_one_family_when_other_times_out() {
-        for (kind, address) in
+        // 1 is the record type A, and 28 is AAAA.
+        for (record_type, address) in
             [(1, IpAddr::from([192, 0, 2, 1])), (28, IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1]))]
         {
             let (socket, config) = name_server().await;
@@ -111,7 +114,7 @@ mod tests {
             };
             let found = tokio::select! {
                 found = lookup(resolver_builder(config), "registry.example.com") => found,
-                () = serve(&socket, kind, &octets) => unreachable!("the fake DNS server never returns"),
+                () = serve(&socket, record_type, &octets) => unreachable!("the fake DNS server never returns"),
             };
             assert_eq!(found, Ok(vec![SocketAddr::new(address, 0)]));
         }

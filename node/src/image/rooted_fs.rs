@@ -35,8 +35,8 @@ impl Root {
 
     /// Opens a directory, creating missing components (0755, owned by root).
     pub fn make_dirs(&self, path: &Path) -> nix::Result<OwnedFd> {
-        let dir = OFlag::O_PATH | OFlag::O_DIRECTORY;
-        match self.open_at(path, dir) {
+        let dir_flags = OFlag::O_PATH | OFlag::O_DIRECTORY;
+        match self.open_at(path, dir_flags) {
             Err(Errno::ENOENT) => {}
             result => return result,
         }
@@ -45,9 +45,9 @@ impl Root {
         let parent = self.make_dirs(parent)?;
         match mkdirat(&parent, name, Mode::from_bits_truncate(0o755)) {
             // A dangling symlink is in the way; nothing can be created behind it.
-            Err(Errno::EEXIST) => self.open_at(path, dir),
+            Err(Errno::EEXIST) => self.open_at(path, dir_flags),
             Err(e) => Err(e),
-            Ok(()) => self.open_at(path, dir),
+            Ok(()) => self.open_at(path, dir_flags),
         }
     }
 

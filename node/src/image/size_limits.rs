@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The maximum expansion ratio above the floor. Real images reach 3 or 4, plain text 10.
+/// The maximum expansion ratio above [`MIN_BUDGET_BYTES`]. Real images reach 3 or 4, plain text 10.
 const MAX_RATIO: u64 = 100;
-const RATIO_FLOOR: u64 = 2 << 30;
+const MIN_BUDGET_BYTES: u64 = 2 << 30;
 /// Files per image; the largest real images have a quarter of this.
 const MAX_ENTRIES: u64 = 1_000_000;
 /// Space that images never fill, so the node can still persist its state. Small disks reserve a fraction instead.
-const RESERVE: u64 = 1 << 30;
+const RESERVED_BYTES: u64 = 1 << 30;
 const RESERVE_DIVISOR: u64 = 20;
 /// Inodes reserved likewise.
-const RESERVED_FILES: u64 = 10_000;
+const RESERVED_INODES: u64 = 10_000;
 /// Free space is rechecked after this many bytes or files.
 const CHECK_INTERVAL_BYTES: u64 = 16 << 20;
 const CHECK_INTERVAL_ENTRIES: u64 = 4096;
@@ -28,17 +28,21 @@ pub(super) struct Budget {
 impl Budget {
     /// Creates the budget for an image of `compressed` bytes unpacked on `disk`.
     pub fn of_image(compressed: u64, disk: &Path) -> Budget {
-        let bytes = RATIO_FLOOR.max(compressed.saturating_mul(MAX_RATIO));
+        let bytes = MIN_BUDGET_BYTES.max(compressed.saturating_mul(MAX_RATIO));
         let total = nix::sys::statvfs::statvfs(disk).map_or(0, |fs| fs.blocks() * fs.fragment_size());
-        let disk_guard =
-            DiskGuard { disk: disk.to_owned(), reserve: RESERVE.min(total / RESERVE_DIVISOR), bytes: 0, entries: 0 };
+        let disk_guard = DiskGuard {
+            disk: disk.to_owned(),
+            reserved_bytes: RESERVED_BYTES.min(total / RESERVE_DIVISOR),
+            bytes: 0,
+            entries: 0,
+        };
         Budget { bytes: AtomicU64::new(bytes), entries: AtomicU64::new(MAX_ENTRIES), disk_guard }
     }
 
     /// Creates a budget with an explicit size and disk reserve.
     #[cfg(test)]
-    pub fn of(bytes: u64, reserve: u64, disk: &Path) -> Budget {
-        let disk_guard = DiskGuard { disk: disk.to_owned(), reserve, bytes: 0, entries: 0 };
+    pub fn of(bytes: u64, reserved_bytes: u64, disk: &Path) -> Budget {
+        let disk_guard = DiskGuard { disk: disk.to_owned(), reserved_bytes, bytes: 0, entries: 0 };
         Budget { bytes: AtomicU64::new(bytes), entries: AtomicU64::new(MAX_ENTRIES), disk_guard }
     }
 
@@ -54,7 +58,7 @@ impl Budget {
     }
 
     /// Charges one file, directory or link.
-    pub fn entry(&self) -> Result<(), String> {
+    pub fn charge_entry(&self) -> Result<(), String> {
         let remaining =
             self.entries.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1));
         remaining.map(drop).map_err(|_| format!("the image has more than {MAX_ENTRIES} files"))
@@ -65,8 +69,9 @@ impl Budget {
 #[derive(Clone, Debug)]
 pub(super) struct DiskGuard {
     disk: PathBuf,
-    /// In bytes.
-    reserve: u64,
+    /// Free space that must remain.
+    reserved_bytes: u64,
+    /// Bytes and entries written since the last check.
     bytes: u64,
     entries: u64,
 }
@@ -82,7 +87,7 @@ impl DiskGuard {
         self.check(0)
     }
 
-    pub fn entry(&mut self) -> Result<(), String> {
+    pub fn charge_entry(&mut self) -> Result<(), String> {
         self.entries += 1;
         if self.entries < CHECK_INTERVAL_ENTRIES {
             return Ok(());
@@ -97,9 +102,9 @@ impl DiskGuard {
         let Ok(fs) = nix::sys::statvfs::statvfs(&self.disk) else { return Ok(()) };
         let disk = FreeSpace {
             bytes: fs.blocks_available() * fs.fragment_size(),
-            files: Some(fs.files_available()).filter(|_| fs.files() > 0),
+            inodes: Some(fs.files_available()).filter(|_| fs.files() > 0),
         };
-        disk.fits(self.reserve, extra_bytes)
+        disk.fits(self.reserved_bytes, extra_bytes)
             .map_err(|reason| format!("stopped before the disk of {} is full: {reason}", self.disk.display()))
     }
 }
@@ -108,21 +113,21 @@ impl DiskGuard {
 struct FreeSpace {
     bytes: u64,
     /// Free inodes, if the filesystem counts them.
-    files: Option<u64>,
+    inodes: Option<u64>,
 }
 
 impl FreeSpace {
-    fn fits(self, reserve: u64, extra_bytes: u64) -> Result<(), String> {
+    fn fits(self, reserved_bytes: u64, extra_bytes: u64) -> Result<(), String> {
         const MIB: u64 = 1 << 20;
-        let needed = reserve.saturating_add(extra_bytes);
+        let needed = reserved_bytes.saturating_add(extra_bytes);
         if self.bytes < needed {
             let (free, needed) = (self.bytes / MIB, needed / MIB);
             return Err(format!(
                 "{free} MiB are free, and {needed} MiB are needed. `minik8s image gc` may free some space"
             ));
         }
-        match self.files {
-            Some(files) if files < RESERVED_FILES => Err(format!("only {files} inodes are free")),
+        match self.inodes {
+            Some(inodes) if inodes < RESERVED_INODES => Err(format!("only {inodes} inodes are free")),
             _ => Ok(()),
         }
     }
@@ -135,19 +140,19 @@ mod tests {
     #[test]
     fn keeps_disk_reserve_free() {
         const GIB: u64 = 1 << 30;
-        let big = FreeSpace { bytes: 2 * GIB, files: None };
-        let counted = FreeSpace { files: Some(RESERVED_FILES), ..big };
+        let big = FreeSpace { bytes: 2 * GIB, inodes: None };
+        let counted = FreeSpace { inodes: Some(RESERVED_INODES), ..big };
         let table = [
             (big, 0, true),
             (big, GIB, true),
             (big, GIB + 1, false),
             (FreeSpace { bytes: GIB - 1, ..big }, 0, false),
             (counted, 0, true),
-            (FreeSpace { files: Some(RESERVED_FILES - 1), ..big }, 0, false),
+            (FreeSpace { inodes: Some(RESERVED_INODES - 1), ..big }, 0, false),
             (big, u64::MAX, false),
         ];
         for (disk, extra_bytes, fits) in table {
-            assert_eq!(disk.fits(RESERVE, extra_bytes).is_ok(), fits, "{disk:?} and {extra_bytes} more");
+            assert_eq!(disk.fits(RESERVED_BYTES, extra_bytes).is_ok(), fits, "{disk:?} and {extra_bytes} more");
         }
     }
 
@@ -155,12 +160,12 @@ mod tests {
     fn layers_share_one_budget() {
         let budget = Budget::of_image(1 << 20, Path::new("/"));
         // Each of these layers would be within bounds alone.
-        assert_eq!(budget.charge(RATIO_FLOOR - 1), Ok(()));
-        assert!(budget.charge(RATIO_FLOOR - 1).is_err());
-        assert_eq!(Budget::of_image(RATIO_FLOOR, Path::new("/")).charge(RATIO_FLOOR * MAX_RATIO), Ok(()));
+        assert_eq!(budget.charge(MIN_BUDGET_BYTES - 1), Ok(()));
+        assert!(budget.charge(MIN_BUDGET_BYTES - 1).is_err());
+        assert_eq!(Budget::of_image(MIN_BUDGET_BYTES, Path::new("/")).charge(MIN_BUDGET_BYTES * MAX_RATIO), Ok(()));
         for _ in 0..MAX_ENTRIES {
-            budget.entry().expect("room");
+            budget.charge_entry().expect("room");
         }
-        assert!(budget.entry().is_err());
+        assert!(budget.charge_entry().is_err());
     }
 }

@@ -12,9 +12,9 @@ use super::tar_entries::TarEntries;
 const MAX_FRAGMENTS: usize = 1 << 18;
 /// The digits of the largest `u64`.
 const MAX_DIGITS: usize = 20;
-const TAR_BLOCK: u64 = 512;
+const TAR_BLOCK_BYTES: u64 = 512;
 /// The least that a fragment takes on disk.
-const DISK_BLOCK: u64 = 4096;
+const DISK_BLOCK_BYTES: u64 = 4096;
 
 fn malformed() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the map of a sparse file is malformed")
@@ -34,7 +34,7 @@ pub(super) struct SparseMap {
     /// Offset and length of each fragment, alternating.
     numbers: Vec<u64>,
     /// Format 1.0 has the numbers in front of the data.
-    is_in_data: bool,
+    is_map_in_data: bool,
 }
 
 impl SparseMap {
@@ -43,7 +43,7 @@ impl SparseMap {
         match (key, value) {
             (b"name", _) => self.name = Some(value.to_vec()),
             (b"size" | b"realsize", _) => self.size = Some(number(value)?),
-            (b"major", b"0" | b"1") => self.is_in_data = value == b"1",
+            (b"major", b"0" | b"1") => self.is_map_in_data = value == b"1",
             (b"major", _) => return Err(io::Error::other("the format of a sparse file is not supported")),
             (b"offset" | b"numbytes" | b"map", [_, ..]) => {
                 value.split(|byte| *byte == b',').try_for_each(|digits| self.push(number(digits)?))?;
@@ -55,12 +55,12 @@ impl SparseMap {
 
     /// Completes a map from PAX records. Afterwards the member has only the file's data left.
     pub fn read_pax(mut self, archive: &mut TarEntries<impl Read>) -> io::Result<SparseMap> {
-        if self.is_in_data {
+        if self.is_map_in_data {
             let start = archive.remaining();
             for _ in 0..read_line(archive)?.saturating_mul(2) {
                 self.push(read_line(archive)?)?;
             }
-            let padding = (start - archive.remaining()).wrapping_neg() % TAR_BLOCK;
+            let padding = (start - archive.remaining()).wrapping_neg() % TAR_BLOCK_BYTES;
             io::copy(&mut archive.by_ref().take(padding), &mut io::sink())?;
         }
         self.checked(archive.remaining())
@@ -74,7 +74,7 @@ impl SparseMap {
         let mut is_extended = header.is_extended();
         while is_extended {
             // These blocks do not count towards the member's length.
-            archive.set_size(archive.remaining().saturating_add(TAR_BLOCK));
+            archive.set_size(archive.remaining().saturating_add(TAR_BLOCK_BYTES));
             let mut block = GnuExtSparseHeader::new();
             archive.read_exact(block.as_mut_bytes())?;
             map.push_entries(block.sparse())?;
@@ -85,7 +85,7 @@ impl SparseMap {
 
     /// An upper bound on what the file takes on disk beyond its data.
     pub fn disk_overhead(&self) -> u64 {
-        self.numbers.len() as u64 * DISK_BLOCK
+        self.numbers.len() as u64 * DISK_BLOCK_BYTES
     }
 
     /// Writes the fragments to an empty file. Holes stay holes.

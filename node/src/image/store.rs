@@ -19,13 +19,13 @@ use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Collect, Collected, Image, ImageConfig, ImageError, Reference, Registries, inflight::Pulls, manifest::ConfigFile,
+    GcOutcome, GcScope, Image, ImageConfig, ImageError, Reference, Registries, inflight::Pulls, manifest::ConfigFile,
 };
 use crate::util::{fs_tree, keyed_mutex::KeyedMutex};
 
 /// Digest digits in a layer directory's name. An overlay mount must list all layers in one page, and 112 bits rule out
 /// collisions.
-const SHORT_DIGEST: usize = 28;
+const SHORT_DIGEST_LEN: usize = 28;
 
 /// Every image of this node. Cheap to clone.
 #[derive(Clone)]
@@ -38,7 +38,7 @@ pub(super) struct Inner {
     pub(super) registries: Registries,
     pub(super) pulls: Pulls,
     /// Per-layer locks, so that images with a common base fetch it once.
-    pub(super) fetching: KeyedMutex,
+    pub(super) layer_locks: KeyedMutex,
     tmp_serial: AtomicU64,
 }
 
@@ -70,7 +70,7 @@ impl ImageStore {
                 root,
                 registries,
                 pulls: Pulls::default(),
-                fetching: KeyedMutex::default(),
+                layer_locks: KeyedMutex::default(),
                 tmp_serial: AtomicU64::new(0),
             }),
         };
@@ -133,17 +133,17 @@ impl ImageStore {
     }
 
     /// Collects garbage, except leased content and the image IDs in `spared`.
-    pub fn gc(&self, spared: &BTreeSet<String>, collect: Collect) -> Result<Collected, ImageError> {
+    pub fn gc(&self, spared: &BTreeSet<String>, collect: GcScope) -> Result<GcOutcome, ImageError> {
         let gc_lock = self.lock_for_gc()?;
         let leases = self.leases()?;
         let lock = self.lock(FlockArg::LockExclusive)?;
         let mut index = self.read_index()?;
-        let mut out = Collected::default();
+        let mut out = GcOutcome::default();
         let needed = |i: &Image| spared.contains(&i.id) || leases.iter().any(|u| u.image == i.id);
         let (keep, removed): (Vec<Image>, Vec<Image>) = index
             .images
             .drain(..)
-            .partition(|i| needed(i) || (collect == Collect::Unreferenced && !i.reference.is_empty()));
+            .partition(|i| needed(i) || (collect == GcScope::Unreferenced && !i.reference.is_empty()));
         out.images = removed.into_iter().map(|i| if i.reference.is_empty() { i.id } else { i.reference }).collect();
         index.images = keep;
         self.write_index(&index)?;
@@ -166,8 +166,8 @@ impl ImageStore {
     /// Moves unwanted entries to `tmp/` for deletion.
     fn move_to_trash(&self, dir: &Path, keep: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>, ImageError> {
         let mut out = Vec::new();
-        for path in list(dir)? {
-            if !keep(&name(&path)) {
+        for path in list_dir(dir)? {
+            if !keep(&file_name_of(&path)) {
                 let trash_path = self.tmp_path("gone");
                 fs::rename(&path, &trash_path).map_err(ImageError::io("set aside", &path))?;
                 out.push(trash_path);
@@ -185,7 +185,7 @@ impl ImageStore {
     }
 
     /// Returns the path of a layer's list of implicit directories.
-    pub(super) fn implied_file(&self, digest: &str) -> PathBuf {
+    pub(super) fn implicit_dirs_file(&self, digest: &str) -> PathBuf {
         self.inner.root.join("implied").join(short_digest(digest))
     }
 
@@ -240,7 +240,11 @@ impl ImageStore {
     }
 
     /// Records an image and its documents, blocking garbage collection in between.
-    pub(super) fn record_with(&self, documents: &[(String, Vec<u8>)], image: Image) -> Result<(), ImageError> {
+    pub(super) fn record_with_documents(
+        &self,
+        documents: &[(String, Vec<u8>)],
+        image: Image,
+    ) -> Result<(), ImageError> {
         let _gc_guard = self.block_gc()?;
         documents.iter().try_for_each(|(digest, bytes)| self.write_blob(digest, bytes))?;
         self.record(image)
@@ -378,11 +382,11 @@ pub(super) async fn run_blocking<T: Send + 'static>(
     }
 }
 
-pub(super) fn name(path: &Path) -> String {
+pub(super) fn file_name_of(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-pub(super) fn list(dir: &Path) -> Result<Vec<PathBuf>, ImageError> {
+pub(super) fn list_dir(dir: &Path) -> Result<Vec<PathBuf>, ImageError> {
     match fs::read_dir(dir) {
         Ok(entries) => Ok(entries.flatten().map(|e| e.path()).collect()),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -392,7 +396,7 @@ pub(super) fn list(dir: &Path) -> Result<Vec<PathBuf>, ImageError> {
 
 fn short_digest(digest: &str) -> &str {
     let hex = digest.strip_prefix("sha256:").unwrap_or(digest);
-    &hex[..hex.len().min(SHORT_DIGEST)]
+    &hex[..hex.len().min(SHORT_DIGEST_LEN)]
 }
 
 /// A temporary path that is removed on drop.

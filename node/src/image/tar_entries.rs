@@ -7,7 +7,7 @@ use std::io::{self, Read};
 
 use tar::{EntryType, Header};
 
-const BLOCK: usize = 512;
+const BLOCK_BYTES: usize = 512;
 
 pub(super) struct TarEntries<R> {
     source: R,
@@ -32,7 +32,7 @@ impl<R: Read> TarEntries<R> {
         let mut header = Header::new_old();
         let block = header.as_mut_bytes();
         let mut filled = 0;
-        while filled < BLOCK {
+        while filled < BLOCK_BYTES {
             match self.source.read(&mut block[filled..])? {
                 0 if filled == 0 => return Ok(None),
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -63,7 +63,7 @@ impl<R: Read> TarEntries<R> {
 
     /// Sets the size of the current entry.
     pub fn set_size(&mut self, length: u64) {
-        (self.remaining, self.padding) = (length, length.wrapping_neg() % BLOCK as u64);
+        (self.remaining, self.padding) = (length, length.wrapping_neg() % BLOCK_BYTES as u64);
     }
 
     /// Returns the unread bytes of the current entry.

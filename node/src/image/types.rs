@@ -108,7 +108,7 @@ pub enum ImageError {
     #[error("image \"{image}\": unpack layer {layer}: {message}")]
     Unpack { image: String, layer: String, message: String },
     /// Containers still use the image to be removed.
-    #[error("image \"{image}\" is in use by {}: delete these pods first", some(.pods))]
+    #[error("image \"{image}\" is in use by {}: delete these pods first", format_pod_list(.pods))]
     InUse { image: String, pods: Vec<String> },
     #[error("{operation} {path}: {message}")]
     Store { operation: &'static str, path: String, message: String },
@@ -117,7 +117,7 @@ pub enum ImageError {
 /// Pod names listed in an in-use error.
 const MAX_LISTED_PODS: usize = 5;
 
-fn some(names: &[String]) -> String {
+fn format_pod_list(names: &[String]) -> String {
     let shown = names.iter().take(MAX_LISTED_PODS).map(String::as_str).collect::<Vec<_>>().join(", ");
     match names.len().saturating_sub(MAX_LISTED_PODS) {
         0 => shown,
@@ -143,7 +143,7 @@ impl ImageError {
 
 /// What `gc` may remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Collect {
+pub enum GcScope {
     /// Blobs and layers no image names, and images whose tag has moved on.
     Unreferenced,
     /// Also every image no container uses.
@@ -151,7 +151,7 @@ pub enum Collect {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Collected {
+pub struct GcOutcome {
     pub images: Vec<String>,
     /// Bytes freed.
     pub bytes: u64,

@@ -32,8 +32,8 @@ use super::{
 /// A long name, a link target or a set of extended attributes.
 const MAX_HEADER_BYTES: u64 = 1 << 20;
 
-const WHITEOUT: &str = ".wh.";
-const OPAQUE: &str = ".wh..wh..opq";
+const WHITEOUT_PREFIX: &str = ".wh.";
+const OPAQUE_MARKER: &str = ".wh..wh..opq";
 /// overlayfs' marker for an opaque directory.
 const OPAQUE_ATTRIBUTE: &CStr = c"trusted.overlay.opaque";
 
@@ -43,7 +43,7 @@ pub(super) struct Unpacked {
     /// The digest of the uncompressed archive.
     pub digest: String,
     /// Parent directories that the archive does not list.
-    pub implied: BTreeSet<PathBuf>,
+    pub implicit_dirs: BTreeSet<PathBuf>,
 }
 
 /// Unpacks a layer into the empty directory `dest`, as far as the image's budget allows it.
@@ -52,12 +52,12 @@ pub(super) fn unpack(layer: impl Read, budget: &Budget, dest: &Path) -> Result<U
     let mut source = HashingReader { inner: plain, hash: Sha256::new(), budget, disk_guard: budget.disk_guard() };
     let dest = fs::canonicalize(dest).map_err(|e| e.to_string())?;
     let root = Root::open(&dest).map_err(|e| e.to_string())?;
-    let mut unpacker = Unpacker { root, dest, dirs: Vec::new(), parent: None, implied: BTreeSet::new() };
+    let mut unpacker = Unpacker { root, dest, dirs: Vec::new(), parent: None, implicit_dirs: BTreeSet::new() };
     unpacker.unpack_all(TarEntries::new(&mut source), budget)?;
     unpacker.finish()?;
     // Padding behind the archive's end is part of what the digest covers.
     io::copy(&mut source, &mut io::sink()).map_err(|e| format!("read: {e}"))?;
-    Ok(Unpacked { digest: format!("sha256:{}", hex(&source.hash.finalize())), implied: unpacker.implied })
+    Ok(Unpacked { digest: format!("sha256:{}", hex(&source.hash.finalize())), implicit_dirs: unpacker.implicit_dirs })
 }
 
 /// Detects gzip, zstd or no compression by magic bytes, and rejects other known formats by name.
@@ -171,7 +171,7 @@ struct Unpacker {
     /// Caches the last entry's directory, since archives list trees in order. Cleared whenever a component of it may
     /// change.
     parent: Option<(PathBuf, OwnedFd)>,
-    implied: BTreeSet<PathBuf>,
+    implicit_dirs: BTreeSet<PathBuf>,
 }
 
 impl Unpacker {
@@ -179,7 +179,7 @@ impl Unpacker {
         let mut extensions = Extensions::default();
         let mut disk_guard = budget.disk_guard();
         while let Some(header) = archive.next().map_err(|e| format!("read: {e}"))? {
-            budget.entry().and_then(|()| disk_guard.entry())?;
+            budget.charge_entry().and_then(|()| disk_guard.charge_entry())?;
             match header.entry_type() {
                 EntryType::GNULongName => extensions.path = Some(header_text(&mut archive)?),
                 EntryType::GNULongLink => extensions.link = Some(header_text(&mut archive)?),
@@ -214,18 +214,18 @@ impl Unpacker {
             };
         };
         let text = name.to_string_lossy();
-        if text == OPAQUE {
-            return self.opaque(&dir).map_err(|e| e.to_string());
+        if text == OPAQUE_MARKER {
+            return self.make_opaque(&dir).map_err(|e| e.to_string());
         }
         if text.starts_with(".wh..wh.") {
             // Another union file system's bookkeeping.
             return Ok(());
         }
-        if let Some(hidden) = text.strip_prefix(WHITEOUT) {
+        if let Some(hidden) = text.strip_prefix(WHITEOUT_PREFIX) {
             if matches!(hidden, "" | "." | "..") {
                 return Err("invalid whiteout name".to_owned());
             }
-            return self.whiteout(&dir, OsStr::new(hidden)).map_err(|e| e.to_string());
+            return self.make_whiteout(&dir, OsStr::new(hidden)).map_err(|e| e.to_string());
         }
         self.create(&dir, &name, tar_entry, data)
     }
@@ -239,10 +239,10 @@ impl Unpacker {
             let fd = openat(parent, name, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())
                 .map_err(describe)?;
             apply_metadata(&fd, &tar_entry)?;
-            if !self.implied.is_empty()
+            if !self.implicit_dirs.is_empty()
                 && let Some(explicit_path) = self.real_path(&fd)
             {
-                self.implied.remove(&explicit_path);
+                self.implicit_dirs.remove(&explicit_path);
             }
             self.dirs.push((path, tar_entry.mtime));
             return Ok(());
@@ -305,7 +305,7 @@ impl Unpacker {
         Ok(&self.parent.insert((dir.to_owned(), fd)).1)
     }
 
-    fn whiteout(&mut self, dir: &Path, hidden: &OsStr) -> nix::Result<()> {
+    fn make_whiteout(&mut self, dir: &Path, hidden: &OsStr) -> nix::Result<()> {
         self.parent = None;
         let parent = self.parent(dir)?;
         remove_existing(parent, hidden)?;
@@ -324,7 +324,7 @@ impl Unpacker {
         for part in ancestors {
             if let Err(Errno::ENOENT) = self.root.open_at(part, flags) {
                 let created = self.root.make_dirs(part)?;
-                self.implied.extend(self.real_path(&created));
+                self.implicit_dirs.extend(self.real_path(&created));
             }
         }
         self.root.open_at(dir, flags)
@@ -336,7 +336,7 @@ impl Unpacker {
         path.strip_prefix(&self.dest).ok().map(Path::to_owned)
     }
 
-    fn opaque(&mut self, dir: &Path) -> io::Result<()> {
+    fn make_opaque(&mut self, dir: &Path) -> io::Result<()> {
         self.make_dirs(dir)?;
         let fd = self.root.open_at(dir, OFlag::O_DIRECTORY)?;
         set_xattr(&fd, OPAQUE_ATTRIBUTE, b"y")

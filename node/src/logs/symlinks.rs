@@ -25,8 +25,8 @@ const SUFFIX: &str = ".log";
 
 /// Returns the symlink name, which collectors parse.
 fn link_name(pod: &Pod, id: &ContainerId) -> String {
-    let (namespace, pod) = (pod.metadata.namespace.as_deref().unwrap_or_default(), object::name(pod));
-    let mut name = format!("{pod}_{namespace}_{}-{}", id.name, id.hex());
+    let (namespace, pod_name) = (pod.metadata.namespace.as_deref().unwrap_or_default(), object::name(pod));
+    let mut name = format!("{pod_name}_{namespace}_{}-{}", id.name, id.hex());
     name.truncate(NAME_MAX - SUFFIX.len());
     name + SUFFIX
 }

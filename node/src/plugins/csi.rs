@@ -71,7 +71,7 @@ struct CsiVolume {
     publish_secret: Option<SecretReference>,
     expand_secret: Option<SecretReference>,
     /// `None` for an inline ephemeral volume.
-    claimed: Option<BoundClaim>,
+    bound_claim: Option<BoundClaim>,
 }
 
 /// The on-disk record of a mounted or mounting volume.
@@ -88,12 +88,12 @@ struct VolumeRecord {
     fs_group_pending: bool,
 }
 
-const RECORD: &str = "vol_data.json";
-const PODS: &str = "/var/lib/kubelet/pods";
+const RECORD_FILE: &str = "vol_data.json";
+const PODS_DIR: &str = "/var/lib/kubelet/pods";
 
 /// Returns a pod's CSI volume directory, as drivers see it.
 fn volumes_dir(pod_uid: &str) -> String {
-    format!("{PODS}/{pod_uid}/volumes/kubernetes.io~csi")
+    format!("{PODS_DIR}/{pod_uid}/volumes/kubernetes.io~csi")
 }
 
 /// Returns the mount point of a pod's volume.
@@ -121,12 +121,12 @@ impl CsiVolume {
                 stage_secret: None,
                 publish_secret: secret,
                 expand_secret: None,
-                claimed: None,
+                bound_claim: None,
             });
         }
         let claim = shared::storage::claim_of(pod, volume)?;
-        let claimed = sources.claimed.get(&claim)?.as_ref().ok()?.clone();
-        let (found, source) = (claimed.volume.clone(), csi_source(&claimed.volume)?.clone());
+        let bound_claim = sources.bound_claims.get(&claim)?.as_ref().ok()?.clone();
+        let (found, source) = (bound_claim.volume.clone(), csi_source(&bound_claim.volume)?.clone());
         let spec = found.spec.clone().unwrap_or_default();
         let claim_read_only = volume.persistent_volume_claim.as_ref().and_then(|claim| claim.read_only) == Some(true);
         Some(CsiVolume {
@@ -144,7 +144,7 @@ impl CsiVolume {
             stage_secret: source.node_stage_secret_ref,
             publish_secret: source.node_publish_secret_ref,
             expand_secret: source.node_expand_secret_ref,
-            claimed: Some(claimed),
+            bound_claim: Some(bound_claim),
         })
     }
 
@@ -206,12 +206,12 @@ async fn mount_volume(client: &Client, drivers: &Drivers, pod: &Pod, volume: &Cs
     if supports(NodeCapability::VolumeMountGroup) {
         mount.volume_mount_group = group.map(|group| group.to_string()).unwrap_or_default();
     }
-    let is_block = volume.claimed.as_ref().is_some_and(|claimed| is_block(&claimed.volume));
+    let is_block = volume.bound_claim.as_ref().is_some_and(|bound_claim| is_block(&bound_claim.volume));
     let access_type = Some(if is_block { AccessType::Block(BlockVolume {}) } else { AccessType::Mount(mount) });
     let access_mode = Some(volume.access_mode(supports(NodeCapability::SingleNodeMultiWriter)));
     let capability = Some(VolumeCapability { access_type, access_mode });
     let staging_path =
-        (volume.claimed.is_some() && supports(NodeCapability::StageUnstageVolume)).then(|| staging_path(volume));
+        (volume.bound_claim.is_some() && supports(NodeCapability::StageUnstageVolume)).then(|| staging_path(volume));
     let mut record = VolumeRecord {
         driver_name: volume.driver.clone(),
         volume_handle: volume.handle.clone(),
@@ -224,7 +224,7 @@ async fn mount_volume(client: &Client, drivers: &Drivers, pod: &Pod, volume: &Cs
     };
     save(&record)?;
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
-    let publish_context = match volume.claimed {
+    let publish_context = match volume.bound_claim {
         Some(_) if driver_spec.attach_required != Some(false) => {
             // From here on, the attach/detach controller will not detach it.
             wait_reported_in_use(client, drivers, volume, node).await?;
@@ -280,7 +280,7 @@ async fn mount_volume(client: &Client, drivers: &Drivers, pod: &Pod, volume: &Cs
         save(&record)?;
     }
     if needs_expansion(volume) && supports(NodeCapability::ExpandVolume) {
-        let required_bytes = capacities(volume).map_or(0, |capacities| capacities.volume);
+        let required_bytes = capacities(volume).map_or(0, |capacities| capacities.volume_bytes);
         let secrets = secrets(client, volume.expand_secret.as_ref()).await?;
         let expand = NodeExpandVolumeRequest {
             volume_id,
@@ -321,12 +321,12 @@ async fn wait_reported_in_use(
 ) -> Result<(), String> {
     let (name, mut backoff) = (unique_volume_name(&volume.driver, &volume.handle), POLL_MIN);
     loop {
-        let volumes_in_use: Node = client.get("", node).await.map_err(|error| with_causes(&error))?;
-        let volumes_in_use = volumes_in_use.status.and_then(|status| status.volumes_in_use).unwrap_or_default();
+        let node_object: Node = client.get("", node).await.map_err(|error| with_causes(&error))?;
+        let volumes_in_use = node_object.status.and_then(|status| status.volumes_in_use).unwrap_or_default();
         if volumes_in_use.contains(&name) {
             return Ok(());
         }
-        drivers.in_use.send_replace(());
+        drivers.in_use_changed.send_replace(());
         back_off(&mut backoff).await;
     }
 }
@@ -340,7 +340,7 @@ async fn back_off(backoff: &mut Duration) {
 /// Waits for the VolumeAttachment and returns its publish context.
 async fn wait_attached(client: &Client, volume: &CsiVolume, node: &str) -> Result<BTreeMap<String, String>, String> {
     let mut backoff = POLL_MIN;
-    let source = volume.claimed.as_ref().and_then(|claimed| csi_source(&claimed.volume));
+    let source = volume.bound_claim.as_ref().and_then(|bound_claim| csi_source(&bound_claim.volume));
     let name = source.map(|source| attachment_name(source, node)).unwrap_or_default();
     loop {
         let status = match client.get::<VolumeAttachment>("", &name).await {
@@ -369,7 +369,7 @@ fn staging_path(volume: &CsiVolume) -> String {
 fn write_record(target: &Path, record: &VolumeRecord) -> io::Result<()> {
     let dir = target.parent().unwrap_or(target);
     fs::create_dir_all(dir)?;
-    let (temp_path, path) = (dir.join(".new"), dir.join(RECORD));
+    let (temp_path, path) = (dir.join(".new"), dir.join(RECORD_FILE));
     fs::write(&temp_path, serde_json::to_vec(record)?)?;
     fs::rename(temp_path, path)
 }
@@ -389,7 +389,7 @@ fn pod_info(pod: &Pod, volume: &CsiVolume) -> BTreeMap<String, String> {
         ("pod.namespace", object::namespace(pod).to_owned()),
         ("pod.uid", object::uid(pod).to_owned()),
         ("serviceAccount.name", account),
-        ("ephemeral", volume.claimed.is_none().to_string()),
+        ("ephemeral", volume.bound_claim.is_none().to_string()),
     ];
     entries.into_iter().map(|(key, value)| (format!("csi.storage.k8s.io/{key}"), value)).collect()
 }
@@ -412,7 +412,11 @@ async fn tokens(client: &Client, pod: &Pod, driver_spec: &CSIDriverSpec) -> Resu
 /// Whether `fsGroup` applies to the volume.
 fn applies_fs_group(volume: &CsiVolume, driver_spec: &CSIDriverSpec) -> bool {
     match driver_spec.fs_group_policy.as_deref() {
-        _ if volume.read_only || volume.claimed.as_ref().is_some_and(|claimed| is_block(&claimed.volume)) => false,
+        _ if volume.read_only
+            || volume.bound_claim.as_ref().is_some_and(|bound_claim| is_block(&bound_claim.volume)) =>
+        {
+            false
+        }
         Some("File") => true,
         Some("None") => false,
         _ => !volume.mount.fs_type.is_empty() && volume.access_modes == ["ReadWriteOnce"],
@@ -435,28 +439,29 @@ async fn apply_fs_group(pod: &Pod, target: &Path, group: u32) -> Result<(), Stri
 /// A claimed volume's size in bytes.
 struct Capacities {
     /// In the PV's spec.
-    volume: i64,
+    volume_bytes: i64,
     /// In the PVC's status.
-    claim: i64,
+    claim_bytes: i64,
 }
 
 fn capacities(volume: &CsiVolume) -> Option<Capacities> {
-    let claimed = volume.claimed.as_ref()?;
+    let bound_claim = volume.bound_claim.as_ref()?;
     Some(Capacities {
-        volume: quantity::units(claimed.volume.spec.as_ref()?.capacity.as_ref()?.get("storage")?),
-        claim: quantity::units(claimed.claim.status.as_ref()?.capacity.as_ref()?.get("storage")?),
+        volume_bytes: quantity::units(bound_claim.volume.spec.as_ref()?.capacity.as_ref()?.get("storage")?),
+        claim_bytes: quantity::units(bound_claim.claim.status.as_ref()?.capacity.as_ref()?.get("storage")?),
     })
 }
 
 /// Whether the filesystem needs expansion.
 fn needs_expansion(volume: &CsiVolume) -> bool {
-    capacities(volume).is_some_and(|capacities| capacities.volume > capacities.claim)
+    capacities(volume).is_some_and(|capacities| capacities.volume_bytes > capacities.claim_bytes)
 }
 
 async fn update_claim_capacity(client: &Client, volume: &CsiVolume) -> Result<(), String> {
-    let Some(BoundClaim { claim, volume }) = &volume.claimed else { return Ok(()) };
+    let Some(BoundClaim { claim, volume }) = &volume.bound_claim else { return Ok(()) };
     let capacity = volume.spec.as_ref().and_then(|spec| spec.capacity.clone());
     let conditions = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    // Drops `Resizing`, `FileSystemResizePending` and the resize errors.
     let remaining_conditions: Vec<_> = conditions.filter(|it| !it.type_.contains("Resiz")).collect();
     let status = json!({"capacity": capacity, "conditions": remaining_conditions, "allocatedResourceStatuses": null});
     let patch = Patch::Merge(json!({ "status": status }));
@@ -503,11 +508,11 @@ async fn release_one(drivers: &Drivers, driver_dir: &str, dir: &Path, record: &V
     // A raw block volume's target is a file.
     let _ = fs::remove_dir(&target).or_else(|_| fs::remove_file(&target));
     let others = records(&drivers.kubelet).into_iter().filter(|(other, _)| other != dir);
-    let is_staged = |other: &VolumeRecord| {
+    let is_same_volume = |other: &VolumeRecord| {
         (&other.volume_handle, &other.driver_name) == (&record.volume_handle, &record.driver_name)
     };
     if let Some(path) = &record.staging_path
-        && !others.map(|(_, other)| other).any(|other| is_staged(&other))
+        && !others.map(|(_, other)| other).any(|other| is_same_volume(&other))
     {
         let unstage =
             NodeUnstageVolumeRequest { volume_id: record.volume_handle.clone(), staging_target_path: path.clone() };
@@ -515,7 +520,7 @@ async fn release_one(drivers: &Drivers, driver_dir: &str, dir: &Path, record: &V
         let staging = drivers.kubelet.resolve(Path::new(path));
         let _ = fs::remove_dir(&staging).and_then(|()| fs::remove_dir(staging.parent().unwrap_or(&staging)));
     }
-    let removed = fs::remove_file(dir.join(RECORD)).and_then(|()| fs::remove_dir(dir));
+    let removed = fs::remove_file(dir.join(RECORD_FILE)).and_then(|()| fs::remove_dir(dir));
     removed.map_err(|error| format!("remove {}: {error}", dir.display()))
 }
 
@@ -524,18 +529,18 @@ fn children(dir: &Path) -> Vec<PathBuf> {
 }
 
 fn read_record(dir: &Path) -> Option<VolumeRecord> {
-    serde_json::from_slice(&fs::read(dir.join(RECORD)).ok()?).ok()
+    serde_json::from_slice(&fs::read(dir.join(RECORD_FILE)).ok()?).ok()
 }
 
 /// Returns all volume records on this node with their directories.
 fn records(kubelet: &KubeletDirs) -> Vec<(PathBuf, VolumeRecord)> {
-    let pods = children(&kubelet.resolve(Path::new(PODS)));
+    let pods = children(&kubelet.resolve(Path::new(PODS_DIR)));
     let dirs = pods.iter().flat_map(|pod| children(&pod.join("volumes/kubernetes.io~csi")));
     dirs.filter_map(|dir| read_record(&dir).map(|record| (dir, record))).collect()
 }
 
 /// Returns the Node's `volumesInUse`, which blocks detaching.
-pub fn in_use(kubelet: &KubeletDirs) -> Vec<String> {
+pub fn volumes_in_use(kubelet: &KubeletDirs) -> Vec<String> {
     let entries = records(kubelet).into_iter();
     let mut names: Vec<String> =
         entries.map(|(_, record)| unique_volume_name(&record.driver_name, &record.volume_handle)).collect();

@@ -59,14 +59,14 @@ const PLUGIN_DIR: &str = "/var/lib/kubelet/device-plugins";
 const SOCKET: &str = "kubelet.sock";
 /// The device plugin API version.
 const VERSION: &str = "v1beta1";
-const REGISTER: &str = "/v1beta1.Registration/Register";
+const REGISTER_METHOD: &str = "/v1beta1.Registration/Register";
 /// How long a registered plugin may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The capacity of the registration queue.
 const REGISTRATION_QUEUE_SIZE: usize = 16;
 /// How long a container waits for a plugin to return or another pod to release a device.
-const ALLOCATE_WAIT: Duration = Duration::from_secs(5);
+const ALLOCATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Allows for resetting a device.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The allocation checkpoint in a pod's directory.
@@ -126,7 +126,7 @@ impl From<String> for AllocateError {
 }
 
 pub struct Devices {
-    pub claims: Arc<dra::Drivers>,
+    pub dra_drivers: Arc<dra::Drivers>,
     kubelet: KubeletDirs,
     paths: Paths,
     /// By resource.
@@ -143,7 +143,7 @@ impl Devices {
         let resources: Vec<String> = resources.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
         let plugins = resources.into_iter().map(|resource| (resource, Plugin::default())).collect();
         Devices {
-            claims: Arc::new(dra::Drivers::new(paths.clone())),
+            dra_drivers: Arc::new(dra::Drivers::new(paths.clone())),
             kubelet: paths.kubelet(),
             paths,
             plugins: watch::Sender::new(plugins),
@@ -169,7 +169,10 @@ impl Devices {
         let serve = async {
             match self.listen() {
                 Ok(listener) => {
-                    server::serve(listener, &[REGISTER], move |_, message| register(registered.clone(), message)).await;
+                    server::serve(listener, &[REGISTER_METHOD], move |_, message| {
+                        register(registered.clone(), message)
+                    })
+                    .await;
                 }
                 Err(error) => {
                     tracing::warn!(%error, "failed to listen for device plugin registrations");
@@ -268,7 +271,7 @@ impl Devices {
     pub async fn allocate_for_container(&self, pod: &Pod, container: &Container) -> Result<DeviceEdits, String> {
         let mut device_edits = DeviceEdits::default();
         let limits = container.resources.iter().flat_map(|resources| resources.limits.iter().flatten());
-        let mut cdi_names = self.claims.cdi_names(pod, container)?;
+        let mut cdi_names = self.dra_drivers.cdi_names(pod, container)?;
         for (resource, amount) in limits {
             let count = usize::try_from(quantity::units(amount)).unwrap_or(0);
             if count == 0 || !self.plugins.borrow().contains_key(resource) {
@@ -321,7 +324,7 @@ impl Devices {
             Err(error) => return Err(format!("remove {CHECKPOINT_FILE} of a pod: {error}")),
         }
         // Last, so that an unavailable DRA driver does not block the release above.
-        self.claims.release(pod_uid).await
+        self.dra_drivers.release(pod_uid).await
     }
 
     async fn allocate_or_wait(
@@ -332,7 +335,7 @@ impl Devices {
         count: usize,
     ) -> Result<DeviceAllocation, String> {
         let mut changes = self.plugins.subscribe();
-        let deadline = tokio::time::Instant::now() + ALLOCATE_WAIT;
+        let deadline = tokio::time::Instant::now() + ALLOCATE_TIMEOUT;
         loop {
             changes.mark_unchanged();
             match self.try_allocate(pod, container, resource, count).await {
@@ -361,20 +364,20 @@ impl Devices {
         let plugin = self.plugins.borrow().get(resource).cloned().unwrap_or_default();
         let spec = pod.spec.clone().unwrap_or_default();
         let healthy = plugin.devices.iter().filter(|(_, is_healthy)| **is_healthy).map(|(id, _)| id);
-        let offer = find_candidates(&spec, container, resource, healthy, &allocations, &others);
+        let candidates = find_candidates(&spec, container, resource, healthy, &allocations, &others);
         let mut preferred = Vec::new();
-        let available_count = offer.reusable.len() + offer.free.len();
+        let available_count = candidates.reusable.len() + candidates.free.len();
         if plugin.options.get_preferred_allocation_available && available_count > count {
             let container_request = ContainerPreferredAllocationRequest {
-                available_device_ids: offer.reusable.iter().chain(&offer.free).cloned().collect(),
-                must_include_device_ids: offer.reusable.iter().take(count).cloned().collect(),
+                available_device_ids: candidates.reusable.iter().chain(&candidates.free).cloned().collect(),
+                must_include_device_ids: candidates.reusable.iter().take(count).cloned().collect(),
                 allocation_size: i32::try_from(count).unwrap_or(i32::MAX),
             };
             let request = PreferredAllocationRequest { container_requests: vec![container_request] };
             let response: PreferredAllocationResponse = self.call(resource, "GetPreferredAllocation", &request).await?;
             preferred = response.container_responses.into_iter().flat_map(|container| container.device_ids).collect();
         }
-        let Some(ids) = choose(&offer, count, &preferred) else {
+        let Some(ids) = choose(&candidates, count, &preferred) else {
             return Err(AllocateError::Unavailable {
                 resource: resource.to_owned(),
                 requested: count,

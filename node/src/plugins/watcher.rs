@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a pass waits for registrations before it makes the finished ones available.
 const PASS_WAIT: Duration = Duration::from_secs(1);
-const REGISTRY: &str = "/var/lib/kubelet/plugins_registry";
+const REGISTRY_DIR: &str = "/var/lib/kubelet/plugins_registry";
 
 /// A registered plugin.
 enum RegisteredPlugin {
@@ -52,8 +52,8 @@ pub struct PluginWatcher {
     pub client: Client,
     pub node: String,
     pub kubelet: KubeletDirs,
-    pub storage: Arc<csi::Drivers>,
-    pub devices: Arc<dra::Drivers>,
+    pub csi_drivers: Arc<csi::Drivers>,
+    pub dra_drivers: Arc<dra::Drivers>,
 }
 
 impl PluginWatcher {
@@ -65,7 +65,7 @@ impl PluginWatcher {
         let started = Instant::now();
         loop {
             heartbeat.beat();
-            let present = sockets(&self.kubelet.resolve(Path::new(REGISTRY))).unwrap_or_default();
+            let present = sockets(&self.kubelet.resolve(Path::new(REGISTRY_DIR))).unwrap_or_default();
             for socket in &present {
                 if !registered.contains_key(socket) && pending.insert(socket.clone()) {
                     let (plugins, socket) = (Arc::clone(&self), socket.clone());
@@ -87,23 +87,23 @@ impl PluginWatcher {
             self.set_drivers(&registered).await;
             // After a restart, the CSINode must not lose a driver that is still registering.
             if pending.is_empty() || started.elapsed() >= REGISTER_TIMEOUT {
-                self.storage.publish(&self.client, &self.node).await;
+                self.csi_drivers.publish(&self.client, &self.node).await;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn set_drivers(&self, registered: &HashMap<Socket, RegisteredPlugin>) {
-        let (mut storage, mut devices) = (Vec::new(), Vec::new());
+        let (mut csi_drivers, mut dra_drivers) = (Vec::new(), Vec::new());
         for plugin in registered.values() {
             match plugin {
-                RegisteredPlugin::Csi(driver) => storage.push(driver.clone()),
-                RegisteredPlugin::Dra(driver) => devices.push(driver.clone()),
+                RegisteredPlugin::Csi(driver) => csi_drivers.push(driver.clone()),
+                RegisteredPlugin::Dra(driver) => dra_drivers.push(driver.clone()),
                 RegisteredPlugin::Unsupported => {}
             }
         }
-        self.storage.set_drivers(storage);
-        self.devices.set_drivers(devices, &self.client, &self.node).await;
+        self.csi_drivers.set_drivers(csi_drivers);
+        self.dra_drivers.set_drivers(dra_drivers, &self.client, &self.node).await;
     }
 
     /// Registers the plugin at a socket. Returns `None` to retry later.
@@ -170,7 +170,7 @@ mod tests {
     async fn hanging_plugin_does_not_delay_others() {
         let tmp = tempfile::tempdir().expect("a directory");
         let paths = Paths::new(tmp.path());
-        let registry = paths.kubelet().resolve(Path::new(REGISTRY));
+        let registry = paths.kubelet().resolve(Path::new(REGISTRY_DIR));
         fs::create_dir_all(&registry).expect("a directory");
         let _hanging = UnixListener::bind(registry.join("hanging.sock")).expect("a socket");
         let info = PluginInfo { r#type: "CSIPlugin".to_owned(), name: "ready".to_owned(), ..PluginInfo::default() };
@@ -180,13 +180,18 @@ mod tests {
         }));
         let client = Client::in_process(axum::Router::new());
         let heartbeat = client.watchdog().register("loop/plugins", WATCHDOG_TIMEOUT);
-        let (kubelet, storage) = (paths.kubelet(), Arc::new(csi::Drivers::new(paths.kubelet())));
-        let devices = Arc::new(dra::Drivers::new(paths));
-        let plugins =
-            PluginWatcher { client, node: "node".to_owned(), kubelet, storage: Arc::clone(&storage), devices };
+        let (kubelet, csi_drivers) = (paths.kubelet(), Arc::new(csi::Drivers::new(paths.kubelet())));
+        let dra_drivers = Arc::new(dra::Drivers::new(paths));
+        let plugins = PluginWatcher {
+            client,
+            node: "node".to_owned(),
+            kubelet,
+            csi_drivers: Arc::clone(&csi_drivers),
+            dra_drivers,
+        };
         tokio::spawn(Arc::new(plugins).run(heartbeat));
         let registered = async {
-            while storage.find("ready").is_err() {
+            while csi_drivers.find("ready").is_err() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };

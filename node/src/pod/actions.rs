@@ -81,7 +81,7 @@ pub enum Outcome {
         result: Result<(), String>,
     },
     /// Whether the sandbox is alive.
-    Checked {
+    SandboxChecked {
         alive: bool,
     },
     TornDown(Result<(), String>),
@@ -91,7 +91,7 @@ pub enum Outcome {
         usage: Usage,
         elapsed: Duration,
     },
-    Written(WriteResult),
+    StatusWritten(WriteResult),
 }
 
 /// Prepared volumes, and the API objects behind them and the environments.
@@ -157,7 +157,7 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
             remove_sandbox_and_network(&context, uid).await?;
         }
         references::check_runtime(&context.client, &pod).await?;
-        context.devices.claims.prepare(&context.client, &pod).await?;
+        context.devices.dra_drivers.prepare(&context.client, &pod).await?;
         let log_dir = context.paths.pod_logs(&pod).map_err(|error| error.to_string())?;
         let spec = spec::sandbox(&pod, log_dir, &context.dns.domain)?;
         for field in etc_files::invalid_dns_fields(&pod) {
@@ -165,9 +165,12 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
             context.events.pod(&pod, None, EventNote::warning("DNSConfigForming", message));
         }
         // The permit excludes network setup, which may itself wait for a CNI pod.
-        let sandbox =
-            with_permit(&context.permits.sandboxes, SANDBOX_PERMIT_TIMEOUT, context.runtime.create_sandbox(&spec))
-                .await;
+        let sandbox = with_permit(
+            &context.permits.sandbox_creations,
+            SANDBOX_PERMIT_TIMEOUT,
+            context.runtime.create_sandbox(&spec),
+        )
+        .await;
         match sandbox.map_err(|error| with_causes(&error))?.netns {
             Some(netns) => {
                 let ips = context.network.attach(netns, &pod).await?;
@@ -243,7 +246,7 @@ pub async fn pull(context: Arc<Context>, pod: Arc<Pod>, container: Container) ->
 }
 
 /// The inputs for starting a container.
-pub struct Start {
+pub struct StartParams {
     pub pod: Arc<Pod>,
     pub container: Container,
     pub attempt: u32,
@@ -256,9 +259,9 @@ pub struct Start {
     pub previous: Option<u32>,
 }
 
-pub async fn start(context: Arc<Context>, start: Start, started: impl FnOnce() + Send) -> Outcome {
+pub async fn start(context: Arc<Context>, start: StartParams, on_started: impl FnOnce() + Send) -> Outcome {
     let (container, attempt) = (start.container.name.clone(), start.attempt);
-    let result = launch(&context, &start, started).await;
+    let result = launch(&context, &start, on_started).await;
     start_outcome(&context, &start.pod, container, attempt, result)
 }
 
@@ -308,7 +311,7 @@ fn start_outcome(
     Outcome::Started { container, attempt, result }
 }
 
-async fn launch(context: &Context, start: &Start, started: impl FnOnce() + Send) -> Result<(), StartFailure> {
+async fn launch(context: &Context, start: &StartParams, on_started: impl FnOnce() + Send) -> Result<(), StartFailure> {
     let config_error = |message: String| StartFailure::Retry { reason: "CreateContainerConfigError", message };
     let name = &start.container.name;
     let id = |attempt| ContainerId { pod_uid: uid(&start.pod).to_owned(), name: name.clone(), attempt };
@@ -319,19 +322,20 @@ async fn launch(context: &Context, start: &Start, started: impl FnOnce() + Send)
         }
     }
     let position = start.pod.spec.iter().flat_map(containers).position(|container| container.name == *name);
-    let slot_key = format!("{}/{}", uid(&start.pod), position.unwrap_or(0) % MAX_PARALLEL_LAUNCHES);
-    let slot = context.permits.launches.acquire(&slot_key).await;
+    // Containers share `MAX_PARALLEL_LAUNCHES` locks, assigned by their position in the spec.
+    let launch_key = format!("{}/{}", uid(&start.pod), position.unwrap_or(0) % MAX_PARALLEL_LAUNCHES);
+    let launch_guard = context.permits.launches.acquire(&launch_key).await;
     let inputs = container_inputs(context, start).await.map_err(config_error)?;
     let spec =
         spec::container(&start.pod, &start.container, inputs).map_err(|error| config_error(error.to_string()))?;
-    let permit = context.permits.starts.acquire().await;
+    let permit = context.permits.container_starts.acquire().await;
     let created = context.runtime.create_container(&spec).await;
-    drop((spec, slot));
+    drop((spec, launch_guard));
     let id = created.map_err(classify_create_error)?;
     let event = |reason, message| context.events.pod(&start.pod, Some(name), EventNote::normal(reason, message));
     event("Created", format!("Container created: {name}"));
-    let (paths, pod, linked) = (context.paths.clone(), Arc::clone(&start.pod), id.clone());
-    let linked = blocking(move || symlinks::link(&paths, &pod, &linked).map_err(|error| error.to_string())).await;
+    let (paths, pod, task_id) = (context.paths.clone(), Arc::clone(&start.pod), id.clone());
+    let linked = blocking(move || symlinks::link(&paths, &pod, &task_id).map_err(|error| error.to_string())).await;
     if let Err(error) = linked {
         tracing::warn!(container = %id, %error, "failed to create the container log symlink");
     }
@@ -342,7 +346,7 @@ async fn launch(context: &Context, start: &Start, started: impl FnOnce() + Send)
     })?;
     drop(permit);
     event("Started", format!("Container started: {name}"));
-    started();
+    on_started();
     after_start(context, &start.container, &id, start.ips.first().copied()).await
 }
 
@@ -366,7 +370,7 @@ fn classify_create_error(error: runtime::Error) -> StartFailure {
 }
 
 /// Environment, mounts and files of a container.
-async fn container_inputs(context: &Context, start: &Start) -> Result<ContainerInputs, String> {
+async fn container_inputs(context: &Context, start: &StartParams) -> Result<ContainerInputs, String> {
     let mut credentials = references::CachedCredentials::default();
     let (maps, secrets) = env::references(&start.container);
     // A static pod may be what makes the API server reachable, so it starts without Services if it has to.
@@ -399,9 +403,9 @@ async fn container_inputs(context: &Context, start: &Start) -> Result<ContainerI
             }
         }
     };
-    if env::files(&start.container).next().is_some() {
+    if env::file_key_refs(&start.container).next().is_some() {
         let (prepared, container) = (start.prepared.clone(), start.container.clone());
-        sources.files = blocking(move || Ok(volumes::files(&prepared, &container))).await?;
+        sources.env_files = blocking(move || Ok(volumes::read_env_files(&prepared, &container))).await?;
     }
     let mut devices = context.devices.allocate_for_container(&start.pod, &start.container).await?;
     let block_devices = volumes::devices(&start.prepared, &start.container).map_err(|error| error.to_string())?;
@@ -411,8 +415,10 @@ async fn container_inputs(context: &Context, start: &Start) -> Result<ContainerI
     let paths = context.paths.clone();
     let name = &start.container.name;
     let log_path = paths.container_log(&start.pod, name, start.attempt).map_err(|error| error.to_string())?;
-    let message = paths.termination_log(uid(&start.pod), name, start.attempt).map_err(|error| error.to_string())?;
-    let outdated = start.attempt.checked_sub(2).and_then(|n| paths.termination_log(uid(&start.pod), name, n).ok());
+    let message_path =
+        paths.termination_log(uid(&start.pod), name, start.attempt).map_err(|error| error.to_string())?;
+    let outdated_message_path =
+        start.attempt.checked_sub(2).and_then(|n| paths.termination_log(uid(&start.pod), name, n).ok());
     let dir = paths.pod(uid(&start.pod)).map_err(|error| error.to_string())?;
     let (pod, container, prepared) = (Arc::clone(&start.pod), start.container.clone(), start.prepared.clone());
     let (dns, log, environment) = (context.dns.clone(), log_path.clone(), env.clone());
@@ -422,7 +428,7 @@ async fn container_inputs(context: &Context, start: &Start) -> Result<ContainerI
         if let Err(error) = logs::prune_attempts(&log) {
             tracing::debug!(log = %log.display(), %error, "failed to remove old container logs");
         }
-        if outdated.is_some() {
+        if outdated_message_path.is_some() {
             symlinks::remove_dangling(&paths);
         }
         let mut mounts = volumes::mounts(&dir, &prepared, &container, &environment).map_err(|e| e.to_string())?;
@@ -431,18 +437,27 @@ async fn container_inputs(context: &Context, start: &Start) -> Result<ContainerI
         for (host_path, container_path) in managed {
             mounts.extend(spec::managed_file(&container, host_path, container_path));
         }
-        message.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(io_error)?;
-        write_if_changed(&message, "", 0o666).map_err(io_error)?;
+        message_path.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(io_error)?;
+        write_if_changed(&message_path, "", 0o666).map_err(io_error)?;
         // That termination message is already in the status or obsolete.
-        let _ = outdated.map(std::fs::remove_file);
+        let _ = outdated_message_path.map(std::fs::remove_file);
         let container_path =
             container.termination_message_path.as_deref().filter(|p| p.starts_with('/')).unwrap_or(TERMINATION_LOG);
-        mounts.extend(spec::managed_file(&container, message, container_path));
+        mounts.extend(spec::managed_file(&container, message_path, container_path));
         Ok(mounts)
     })
     .await?;
-    let (image, node_memory, paths) = (start.image.clone(), context.node_memory, context.paths.clone());
-    Ok(ContainerInputs { attempt: start.attempt, image, env, mounts, devices, log_path, node_memory, paths })
+    let (image, node_memory, paths) = (start.image.clone(), context.node_memory_bytes, context.paths.clone());
+    Ok(ContainerInputs {
+        attempt: start.attempt,
+        image,
+        env,
+        mounts,
+        devices,
+        log_path,
+        node_memory_bytes: node_memory,
+        paths,
+    })
 }
 
 /// Kubelet-managed files that containers may write to: name in the pod directory, and mount path.
@@ -519,7 +534,7 @@ pub async fn run_hook(
     tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| Err(format!("timed out after {timeout:?}")))
 }
 
-pub struct Stop {
+pub struct StopParams {
     pub pod: Arc<Pod>,
     pub container: Container,
     pub id: ContainerId,
@@ -527,7 +542,7 @@ pub struct Stop {
     pub timeout: Duration,
 }
 
-pub async fn pre_stop(context: Arc<Context>, stop: Stop) -> Outcome {
+pub async fn pre_stop(context: Arc<Context>, stop: StopParams) -> Outcome {
     let name = stop.container.name.clone();
     if let Some(hook) = stop.container.lifecycle.as_ref().and_then(|l| l.pre_stop.as_ref())
         && let Err(message) = run_hook(&context, hook, &stop.container, &stop.id, stop.ip, stop.timeout).await
@@ -622,7 +637,7 @@ async fn termination_message(context: &Context, pod: &Pod, state: &ContainerStat
 
 /// Returns the tail of a log as a termination message.
 async fn last_lines(log: &Path) -> io::Result<String> {
-    let options = logs::Options { tail: Some(MAX_LOG_FALLBACK_LINES), ..logs::Options::default() };
+    let options = logs::Options { tail_lines: Some(MAX_LOG_FALLBACK_LINES), ..logs::Options::default() };
     let mut reader = logs::Reader::open(log, &options).await?;
     let mut tail = Vec::new();
     loop {

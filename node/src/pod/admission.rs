@@ -25,10 +25,11 @@ pub fn rejection(pod: &Pod, allowed: &AllowedSysctls) -> Option<PodRejection> {
 }
 
 /// Rejects a pod whose node selector or affinity does not match. Started pods are not rechecked.
-pub fn affinity(pod: &Pod, node: &Node) -> Option<PodRejection> {
+pub fn affinity_rejection(pod: &Pod, node: &Node) -> Option<PodRejection> {
     let spec = active_spec(pod).filter(|_| pod.status.as_ref().is_none_or(|status| status.start_time.is_none()))?;
-    let none = BTreeMap::new();
-    let node = node_affinity::Node { name: object::name(node), labels: node.metadata.labels.as_ref().unwrap_or(&none) };
+    let no_labels = BTreeMap::new();
+    let node =
+        node_affinity::Node { name: object::name(node), labels: node.metadata.labels.as_ref().unwrap_or(&no_labels) };
     let required = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
     let message = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
     (!node.satisfies(spec.node_selector.iter().flatten(), required))
@@ -46,7 +47,7 @@ pub struct NodeCapacity {
     allocatable: Resources,
     max_pods: i64,
     used: Resources,
-    pods: i64,
+    pod_count: i64,
     ports: Vec<HostPort>,
 }
 
@@ -57,7 +58,7 @@ impl NodeCapacity {
             allocatable: Resources::parse(Some(allocatable)),
             max_pods,
             used: Resources::default(),
-            pods: 0,
+            pod_count: 0,
             ports: Vec::new(),
         }
     }
@@ -66,7 +67,7 @@ impl NodeCapacity {
     pub fn add_pod(&mut self, pod: &Pod) {
         if let Some(spec) = active_spec(pod) {
             self.used.add(&Resources::of_full_pod(pod));
-            self.pods += 1;
+            self.pod_count += 1;
             self.ports.extend(ports(spec));
         }
     }
@@ -85,7 +86,7 @@ impl NodeCapacity {
         }
         let requests = Resources::of_full_pod(pod);
         let rows = [
-            ("OutOfpods", "pods", 1, self.pods, self.max_pods),
+            ("OutOfpods", "pods", 1, self.pod_count, self.max_pods),
             ("OutOfcpu", "cpu", requests.milli_cpu, self.used.milli_cpu, self.allocatable.milli_cpu),
             ("OutOfmemory", "memory", requests.memory, self.used.memory, self.allocatable.memory),
             (
@@ -199,7 +200,7 @@ mod tests {
             (node_name_affinity("n2"), json!({}), Some("NodeAffinity")),
         ] {
             let pod = serde_json::from_value(json!({"spec": spec, "status": status})).unwrap();
-            assert_eq!(affinity(&pod, &node).map(|(reason, _)| reason), expected, "{spec} {status}");
+            assert_eq!(affinity_rejection(&pod, &node).map(|(reason, _)| reason), expected, "{spec} {status}");
         }
     }
 }

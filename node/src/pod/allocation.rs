@@ -15,7 +15,7 @@ use super::{admission::NodeCapacity, spec::same_resources};
 use crate::util::pod_object::containers;
 
 /// The condition of a pod with a deferred resize.
-pub const PENDING: &str = "PodResizePending";
+pub const RESIZE_PENDING: &str = "PodResizePending";
 /// Its reason. The API server rejects infeasible resizes.
 pub const DEFERRED: &str = "Deferred";
 
@@ -36,7 +36,9 @@ pub fn refresh(allocations: &mut [PodAllocation]) -> Vec<usize> {
         if !is_allocated {
             resizing.push(index);
             *allocated = Arc::new(with_resources(desired, allocated));
-        } else if object::revision(&**desired) != object::revision(&**allocated) || pending(allocated).is_some() {
+        } else if object::revision(&**desired) != object::revision(&**allocated)
+            || resize_pending_condition(allocated).is_some()
+        {
             *allocated = with_pending(desired, None);
         }
     }
@@ -72,7 +74,9 @@ fn rank(allocation: &PodAllocation) -> impl Ord + use<> {
     let pod = &allocation.desired;
     let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
     let class = pod.status.as_ref().and_then(|status| status.qos_class.as_deref());
-    let since = pending(pod).and_then(|condition| condition.last_transition_time.as_ref()).map(|since| since.0);
+    let since = resize_pending_condition(pod)
+        .and_then(|condition| condition.last_transition_time.as_ref())
+        .map(|since| since.0);
     let wait_order = (since.is_none(), since, pod.metadata.uid.clone());
     (grows(allocation), Reverse(priority), class != Some("Guaranteed"), wait_order)
 }
@@ -86,7 +90,7 @@ fn grows(allocation: &PodAllocation) -> bool {
 
 fn deferred_condition(message: String) -> PodCondition {
     PodCondition {
-        type_: PENDING.to_owned(),
+        type_: RESIZE_PENDING.to_owned(),
         status: "True".to_owned(),
         reason: Some(DEFERRED.to_owned()),
         message: Some(message),
@@ -95,18 +99,18 @@ fn deferred_condition(message: String) -> PodCondition {
 }
 
 /// Returns the pod's `PodResizePending` condition.
-pub fn pending(pod: &Pod) -> Option<&PodCondition> {
-    pod.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == PENDING)
+pub fn resize_pending_condition(pod: &Pod) -> Option<&PodCondition> {
+    pod.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == RESIZE_PENDING)
 }
 
 /// Returns the pod with its pending condition set or cleared.
 fn with_pending(pod: &Arc<Pod>, pending_condition: Option<PodCondition>) -> Arc<Pod> {
-    if pending(pod) == pending_condition.as_ref() {
+    if resize_pending_condition(pod) == pending_condition.as_ref() {
         return Arc::clone(pod);
     }
     let mut pod = Pod::clone(pod);
     let conditions = pod.status.get_or_insert_default().conditions.get_or_insert_default();
-    conditions.retain(|condition| condition.type_ != PENDING);
+    conditions.retain(|condition| condition.type_ != RESIZE_PENDING);
     conditions.extend(pending_condition);
     Arc::new(pod)
 }
@@ -155,7 +159,8 @@ mod tests {
         ResizeCase { name: "", allocated: 1, desired: 1, priority: 0, class: "Burstable", since: None };
 
     fn pod_allocation(case: &ResizeCase) -> PodAllocation {
-        let conditions = case.since.map(|at| json!([{"type": PENDING, "status": "True", "lastTransitionTime": at}]));
+        let conditions =
+            case.since.map(|at| json!([{"type": RESIZE_PENDING, "status": "True", "lastTransitionTime": at}]));
         let pod = |cpus: i64, version: &str, conditions: &Option<Value>| -> Arc<Pod> {
             let container = json!({"name": "c", "resources": {"requests": {"cpu": cpus.to_string()}}});
             let pod = json!({"metadata": {"name": case.name, "uid": case.name, "resourceVersion": version},
@@ -175,7 +180,7 @@ mod tests {
         let show = |PodAllocation { allocated, .. }: &PodAllocation| {
             let cpu =
                 &allocated.spec.as_ref().expect("a spec").containers[0].resources.as_ref().expect("resources").requests;
-            let marker = if pending(allocated).is_some() { "?" } else { "" };
+            let marker = if resize_pending_condition(allocated).is_some() { "?" } else { "" };
             format!("{}{}{marker}", object::name(&**allocated), cpu.as_ref().expect("requests")["cpu"].0)
         };
         allocations.iter().map(show).collect::<Vec<_>>().join(" ")
@@ -189,7 +194,8 @@ mod tests {
         ]
         .map(|case| pod_allocation(&case));
         assert_eq!(admit_and_summarize(4, &mut allocations), "a1? b2");
-        let message = pending(&allocations[0].allocated).and_then(|condition| condition.message.as_deref());
+        let message =
+            resize_pending_condition(&allocations[0].allocated).and_then(|condition| condition.message.as_deref());
         assert_eq!(message, Some("Node didn't have enough resource: cpu, requested: 3000, used: 2000, capacity: 4000"));
         let before = Arc::clone(&allocations[0].allocated);
         assert_eq!(

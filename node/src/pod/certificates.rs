@@ -86,7 +86,7 @@ fn merge_bundles(bundles: &[&str]) -> String {
 pub async fn certificates(client: &Client, pod: &Pod, node: &str, cached: &Certificates) -> Certificates {
     let mut by_key = Certificates::new();
     for projection in projections(pod).filter_map(|source| source.pod_certificate.as_ref()) {
-        let key = payload::key(projection);
+        let key = payload::projection_key(projection);
         let fresh =
             cached.get(&key).filter(|cached| cached.as_ref().is_ok_and(|cached| Timestamp::now() < cached.refresh_at));
         let issued = match fresh {

@@ -58,7 +58,7 @@ pub struct Manager {
     node: OwnNode,
     workers: HashMap<String, Handle>,
     tasks: JoinSet<()>,
-    uids: HashMap<Id, String>,
+    uid_by_task: HashMap<Id, String>,
     /// Whether an API server has listed this node's pods.
     synced: bool,
 }
@@ -71,7 +71,7 @@ impl Manager {
             node,
             workers: HashMap::new(),
             tasks: JoinSet::new(),
-            uids: HashMap::new(),
+            uid_by_task: HashMap::new(),
             synced: false,
         }
     }
@@ -144,9 +144,9 @@ impl Manager {
                     tracing::warn!(container = %container.id, %error, "failed to create the container log symlink");
                 }
             }
-            let found = Some(RuntimePod { sandbox: alive.get(&uid) == Some(&true), containers });
+            let found = Some(RuntimePod { is_sandbox_alive: alive.get(&uid) == Some(&true), containers });
             orphans.remove(&uid);
-            let seed = WorkerSeed { pod: Arc::new(pod.clone()), started_from: Some(pod), found };
+            let seed = WorkerSeed { pod: Arc::new(pod.clone()), started_from: Some(pod), runtime_pod: found };
             self.start(uid, seed, None);
         }
         orphans
@@ -167,7 +167,11 @@ impl Manager {
                 capacity.add_pod(&pod);
                 allocations.push(PodAllocation { desired: Arc::clone(&pod), allocated: Arc::clone(&pod) });
             }
-            self.start(uid, WorkerSeed { pod, started_from: None, found: Some(RuntimePod::default()) }, rejection);
+            self.start(
+                uid,
+                WorkerSeed { pod, started_from: None, runtime_pod: Some(RuntimePod::default()) },
+                rejection,
+            );
         }
     }
 
@@ -192,7 +196,7 @@ impl Manager {
             worker::run(context, seed, receiver, worker_signals).boxed().await;
         };
         let task = self.tasks.spawn(work);
-        self.uids.insert(task.id(), uid.clone());
+        self.uid_by_task.insert(task.id(), uid.clone());
         self.workers.insert(uid, Handle { desired, signals });
     }
 
@@ -293,8 +297,8 @@ impl Manager {
             if signals.disk_pressure.swap(shortfall.is_some(), Ordering::AcqRel) != shortfall.is_some() {
                 signals.wake.notify_one();
             }
-            let used_bytes = signals.disk_usage.load(Ordering::Acquire);
-            if signals.evicted.get().is_some() {
+            let used_bytes = signals.disk_usage_bytes.load(Ordering::Acquire);
+            if signals.eviction_message.get().is_some() {
                 bytes_being_freed = bytes_being_freed.saturating_add(used_bytes);
                 continue;
             }
@@ -308,7 +312,7 @@ impl Manager {
         let message =
             format!("The node was low on resource: ephemeral-storage. The pod was using {}Ki. ", used_bytes / 1024);
         if let Some(handle) = pod.metadata.uid.as_ref().and_then(|uid| self.workers.get(uid)) {
-            let _ = handle.signals.evicted.set(message);
+            let _ = handle.signals.eviction_message.set(message);
             handle.signals.wake.notify_one();
         }
     }
@@ -326,14 +330,14 @@ impl Manager {
             Ok((id, ())) => *id,
             Err(error) => error.id(),
         };
-        let Some(uid) = self.uids.remove(&id) else { return };
+        let Some(uid) = self.uid_by_task.remove(&id) else { return };
         let handle = self.workers.remove(&uid);
         if let (Err(error), Some(handle)) = (joined, handle) {
             tracing::error!(uid, %error, "pod worker crashed; restarting it");
             // Restart even if the object is gone, or nothing would stop its containers.
             let pod = Arc::clone(&handle.desired.borrow().pod);
             let rejection = handle.signals.rejection.get().cloned();
-            self.start(uid, WorkerSeed { started_from: Some((*pod).clone()), pod, found: None }, rejection);
+            self.start(uid, WorkerSeed { started_from: Some((*pod).clone()), pod, runtime_pod: None }, rejection);
         }
         if self.synced {
             self.reconcile();

@@ -26,11 +26,11 @@ impl OwnNode {
     /// Returns the rejection, if any. Only a cached mismatch costs a request.
     pub async fn rejection(mut self, client: &Client, pod: &Pod) -> Option<PodRejection> {
         let name = pod.spec.as_ref()?.node_name.as_deref()?;
-        admission::affinity(pod, &self.nodes.get("", name).unwrap_or_default())?;
+        admission::affinity_rejection(pod, &self.nodes.get("", name).unwrap_or_default())?;
         let fetch = async {
             self.registration.wait_for(|state| *state != RegistrationState::Unregistered).await.map(drop).ok()?;
             client.get::<Node>("", name).await.ok()
         };
-        admission::affinity(pod, &timeout(LOOKUP_TIMEOUT, fetch).await.ok()??)
+        admission::affinity_rejection(pod, &timeout(LOOKUP_TIMEOUT, fetch).await.ok()??)
     }
 }

@@ -19,8 +19,8 @@ use super::{
     containers::{PodContainer, Role, pod_containers},
     resize::{self, PodResize},
     state::{
-        ContainerRunState, ContainerView, Desired, ImageStep, Phase, PodState, Step, StopStage, Terminal, init_done,
-        restarts_all, started,
+        ContainerRunState, ContainerView, DesiredState, ImageStep, Phase, PodState, Step, StopStage, TerminalStatus,
+        init_done, restarts_all, started,
     },
 };
 use crate::probe::ProbeKind;
@@ -28,7 +28,7 @@ use crate::probe::ProbeKind;
 /// SIGKILL is sent again when the process is still seen after this time; a signal can be lost with a dying shim.
 pub const KILL_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(5);
 /// The minimum time after SIGTERM when the preStop hook or earlier containers used up the grace period.
-const MIN_GRACE: SignedDuration = SignedDuration::from_secs(2);
+const MIN_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(2);
 /// How long `ErrImagePull` is shown before it turns into `ImagePullBackOff`.
 pub const PULL_ERROR_DISPLAY_TIME: SignedDuration = SignedDuration::from_secs(3);
 /// The status reason of an evicted pod.
@@ -70,7 +70,7 @@ pub enum Action {
     /// Restart all containers from the first init container, in the same sandbox (`RestartAllContainers`).
     RestartAll,
     /// The pod is terminal; nothing restarts.
-    Finish(Terminal),
+    Finish(TerminalStatus),
     /// Remove sandbox, mounts and network.
     Teardown,
     /// Like `Teardown`, but keep the pod's files, because it starts again after the node's shutdown.
@@ -82,7 +82,7 @@ pub enum Action {
         container: String,
     },
     /// An event about the pod, or about one of its containers.
-    Record {
+    RecordEvent {
         container: Option<String>,
         note: EventNote,
     },
@@ -92,7 +92,7 @@ pub enum Action {
 pub struct Plan {
     pub actions: Vec<Action>,
     /// When to plan again even if nothing happens.
-    pub wake: Option<Timestamp>,
+    pub wake_time: Option<Timestamp>,
     /// No process of the pod is left and none will start.
     pub stopped: bool,
     /// `stopped`, and sandbox, mounts and network are gone too.
@@ -101,7 +101,7 @@ pub struct Plan {
 
 impl Plan {
     fn wake_at(&mut self, at: Timestamp) {
-        self.wake = Some(self.wake.map_or(at, |other| other.min(at)));
+        self.wake_time = Some(self.wake_time.map_or(at, |other| other.min(at)));
     }
 
     /// Plans at most one refresh.
@@ -124,12 +124,15 @@ impl Plan {
 pub fn plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     match (&state.desired, &state.terminal) {
-        (Desired::Stop { since, grace_seconds }, _) => {
-            let grace = if state.eviction.is_some() { SignedDuration::ZERO } else { grace_duration(*grace_seconds) };
+        (DesiredState::Stop { since, grace_seconds }, _) => {
+            let grace =
+                if state.eviction_message.is_some() { SignedDuration::ZERO } else { grace_duration(*grace_seconds) };
             stop_all(pod, state, now, *since + grace, &mut plan);
         }
-        (Desired::Run, Some(terminal)) => stop_all(pod, state, now, now + terminal_grace(pod, terminal), &mut plan),
-        (Desired::Run, None) => match terminal_state(pod, state, now, &mut plan) {
+        (DesiredState::Run, Some(terminal)) => {
+            stop_all(pod, state, now, now + terminal_grace(pod, terminal), &mut plan)
+        }
+        (DesiredState::Run, None) => match terminal_state(pod, state, now, &mut plan) {
             Some(terminal) => {
                 let deadline = now + terminal_grace(pod, &terminal);
                 plan.actions.push(Action::Finish(terminal));
@@ -193,27 +196,28 @@ pub fn probes<'a>(pod: &'a Pod, state: &PodState) -> Vec<ActiveProbe<'a>> {
 }
 
 /// Returns the grace period of a terminal pod. Evicted pods get none, since they keep filling the disk.
-fn terminal_grace(pod: &Pod, terminal: &Terminal) -> SignedDuration {
+fn terminal_grace(pod: &Pod, terminal: &TerminalStatus) -> SignedDuration {
     if terminal.reason.as_deref() == Some(EVICTED) { SignedDuration::ZERO } else { grace_period(pod) }
 }
 
 /// Fails a rejected or evicted pod, with an event.
-fn reject_or_evict(pod: &Pod, state: &PodState, plan: &mut Plan) -> Option<Terminal> {
+fn reject_or_evict(pod: &Pod, state: &PodState, plan: &mut Plan) -> Option<TerminalStatus> {
     // A pod that is already running is not re-admitted.
     let find_rejection = || admission::rejection(pod, &state.sysctls).or_else(|| state.rejection.clone());
     let rejection = if state.sandbox == Step::Done { None } else { find_rejection() };
-    let (reason, message) = match (rejection, &state.eviction) {
+    let (reason, message) = match (rejection, &state.eviction_message) {
         (Some(rejection), _) => rejection,
         (None, Some(message)) => (EVICTED, message.clone()),
         (None, None) => return None,
     };
-    let terminal = Terminal { phase: Phase::Failed, reason: Some(reason.to_owned()), message: Some(message.clone()) };
-    plan.actions.push(Action::Record { container: None, note: EventNote::warning(reason, message) });
+    let terminal =
+        TerminalStatus { phase: Phase::Failed, reason: Some(reason.to_owned()), message: Some(message.clone()) };
+    plan.actions.push(Action::RecordEvent { container: None, note: EventNote::warning(reason, message) });
     Some(terminal)
 }
 
 /// Returns the terminal state if the pod has reached one.
-fn terminal_state(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) -> Option<Terminal> {
+fn terminal_state(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) -> Option<TerminalStatus> {
     let spec = pod.spec.as_ref()?;
     if let Some(terminal) = reject_or_evict(pod, state, plan) {
         return Some(terminal);
@@ -221,7 +225,7 @@ fn terminal_state(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) 
     if let (Some(seconds), Some(start)) = (spec.active_deadline_seconds, state.started_at) {
         let deadline = start + SignedDuration::from_secs(seconds);
         if now >= deadline {
-            return Some(Terminal {
+            return Some(TerminalStatus {
                 phase: Phase::Failed,
                 reason: Some("DeadlineExceeded".to_owned()),
                 message: Some("Pod was active on the node longer than the specified deadline".to_owned()),
@@ -232,30 +236,30 @@ fn terminal_state(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) 
     if state.restarting_all(pod) {
         return None;
     }
-    let members = pod_containers(pod);
-    let final_exit = |member: &&PodContainer<'_>| {
-        let view = state.view(member.name());
-        view.exit().filter(|exit| !view.replacing && !view.restarts(pod, **member, exit)).cloned()
+    let all_containers = pod_containers(pod);
+    let final_exit = |pod_container: &&PodContainer<'_>| {
+        let view = state.view(pod_container.name());
+        view.exit().filter(|exit| !view.replacing && !view.restarts(pod, **pod_container, exit)).cloned()
     };
-    let failed = Terminal { phase: Phase::Failed, reason: None, message: None };
+    let failed = TerminalStatus { phase: Phase::Failed, reason: None, message: None };
     let init_failed =
-        members.iter().filter(|m| m.role == Role::Init).filter_map(|m| final_exit(&m)).any(|e| e.code != 0);
+        all_containers.iter().filter(|m| m.role == Role::Init).filter_map(|m| final_exit(&m)).any(|e| e.code != 0);
     if init_failed {
         return Some(failed);
     }
-    let mains: Vec<_> = members.iter().filter(|m| m.role == Role::Main).collect();
+    let mains: Vec<_> = all_containers.iter().filter(|m| m.role == Role::Main).collect();
     let exits: Vec<_> = mains.iter().filter_map(final_exit).collect();
     if mains.is_empty() || exits.len() < mains.len() {
         return None;
     }
     let succeeded = exits.iter().all(|exit| exit.code == 0);
-    Some(if succeeded { Terminal { phase: Phase::Succeeded, ..failed } } else { failed })
+    Some(if succeeded { TerminalStatus { phase: Phase::Succeeded, ..failed } } else { failed })
 }
 
 fn run(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
     plan.step(&state.volumes, now, Action::PrepareVolumes);
     plan.step(&state.sandbox, now, Action::CreateSandbox);
-    let change = if state.sandbox == Step::Done { resize::change(pod, state) } else { None };
+    let change = if state.sandbox == Step::Done { resize::next_change(pod, state) } else { None };
     if let Some(change) = change {
         plan.step(&state.resize, now, Action::Resize(change));
     }
@@ -264,13 +268,18 @@ fn run(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
     if is_restarting_all {
         restart_all(pod, state, now, plan);
     }
-    for member in pod_containers(pod).into_iter().filter(|member| !is_restarting_all || member.role == Role::Ephemeral)
+    for pod_container in pod_containers(pod)
+        .into_iter()
+        .filter(|pod_container| !is_restarting_all || pod_container.role == Role::Ephemeral)
     {
         // Init containers run in order, but a crashed sidecar restarts even while later ones wait.
-        let view = state.view(member.name());
-        let done = init_done(member, &view) && !blocks_later_containers(member, &view);
-        if predecessors_done || member.role == Role::Ephemeral || !matches!(view.run_state, ContainerRunState::Absent) {
-            advance(pod, state, member, &view, now, plan);
+        let view = state.view(pod_container.name());
+        let done = init_done(pod_container, &view) && !blocks_later_containers(pod_container, &view);
+        if predecessors_done
+            || pod_container.role == Role::Ephemeral
+            || !matches!(view.run_state, ContainerRunState::Absent)
+        {
+            advance(pod, state, pod_container, &view, now, plan);
         }
         predecessors_done &= done;
     }
@@ -278,32 +287,32 @@ fn run(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
 
 /// Whether later containers wait for this one's postStart hook, which service mesh proxies use to hold back the
 /// application. A container that cannot start blocks nothing.
-fn blocks_later_containers(member: PodContainer<'_>, view: &ContainerView) -> bool {
-    let has_hook = member.spec.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
+fn blocks_later_containers(pod_container: PodContainer<'_>, view: &ContainerView) -> bool {
+    let has_hook = pod_container.spec.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
     let is_starting = match view.start {
         Step::Idle => view.image.failure().is_none() && view.exit().is_none(),
         Step::InProgress { .. } => true,
         Step::Done | Step::Failed(_) => false,
     };
-    member.role == Role::Main && has_hook && is_starting
+    pod_container.role == Role::Main && has_hook && is_starting
 }
 
 /// Kills running containers without hooks for `RestartAllContainers`. Ephemeral containers keep running.
 fn restart_all(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
-    let members = pod_containers(pod).into_iter().filter(|member| member.role != Role::Ephemeral);
-    let views: Vec<_> = members.map(|member| (member, state.view(member.name()))).collect();
-    let causes = || views.iter().filter(|(member, view)| restarts_all(*member, view));
+    let all_containers = pod_containers(pod).into_iter().filter(|pod_container| pod_container.role != Role::Ephemeral);
+    let views: Vec<_> = all_containers.map(|pod_container| (pod_container, state.view(pod_container.name()))).collect();
+    let causes = || views.iter().filter(|(pod_container, view)| restarts_all(*pod_container, view));
     let first_exit_at = causes().filter_map(|(_, view)| Some(view.exit()?.finished_at)).min().unwrap_or(now).min(now);
-    for (member, view) in views.iter().filter(|(_, view)| view.running()) {
-        let message = format!("Container {} is restarted with all containers of its pod", member.name());
-        stop_container(*member, view, now, first_exit_at, &message, plan);
+    for (pod_container, view) in views.iter().filter(|(_, view)| view.running()) {
+        let message = format!("Container {} is restarted with all containers of its pod", pod_container.name());
+        stop_container(*pod_container, view, now, first_exit_at, &message, plan);
     }
     if views.iter().any(|(_, view)| view.alive()) {
         return;
     }
     let mut is_backing_off = false;
-    for (member, view) in causes() {
-        is_backing_off |= backs_off(pod, *member, view, now, plan);
+    for (pod_container, view) in causes() {
+        is_backing_off |= backs_off(pod, *pod_container, view, now, plan);
     }
     if !is_backing_off {
         plan.actions.push(Action::RestartAll);
@@ -311,15 +320,22 @@ fn restart_all(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
 }
 
 /// Whether an exited container is in back-off. Records one event per back-off.
-fn backs_off(pod: &Pod, member: PodContainer<'_>, view: &ContainerView, now: Timestamp, plan: &mut Plan) -> bool {
+fn backs_off(
+    pod: &Pod,
+    pod_container: PodContainer<'_>,
+    view: &ContainerView,
+    now: Timestamp,
+    plan: &mut Plan,
+) -> bool {
     let until = view.exit().and_then(|exit| view.backoff.until(exit.finished_at));
     let Some(until) = until.filter(|until| *until > now) else { return false };
     plan.wake_at(until);
     if !view.backoff.announced {
-        let container = member.name().to_owned();
+        let container = pod_container.name().to_owned();
         plan.actions.push(Action::AnnounceBackoff { container: container.clone() });
         let message = format!("Back-off restarting failed container {container} in pod {}", format_pod(pod));
-        plan.actions.push(Action::Record { container: Some(container), note: EventNote::warning("BackOff", message) });
+        plan.actions
+            .push(Action::RecordEvent { container: Some(container), note: EventNote::warning("BackOff", message) });
     }
     true
 }
@@ -328,39 +344,42 @@ fn backs_off(pod: &Pod, member: PodContainer<'_>, view: &ContainerView, now: Tim
 fn advance(
     pod: &Pod,
     state: &PodState,
-    member: PodContainer<'_>,
+    pod_container: PodContainer<'_>,
     view: &ContainerView,
     now: Timestamp,
     plan: &mut Plan,
 ) {
     match &view.run_state {
         ContainerRunState::Running { .. } => {
-            let changed =
-                view.image_name.is_some() && view.image_name != member.spec.image && member.role != Role::Init;
+            let changed = view.image_name.is_some()
+                && view.image_name != pod_container.spec.image
+                && pod_container.role != Role::Init;
             if let Some(request) = &view.kill {
                 let grace = request.grace_seconds.map_or_else(|| grace_period(pod), grace_duration);
-                stop_container(member, view, now, now + grace, &request.message, plan);
-            } else if changed || view.replacing || resize::requires_restart(pod, member, view) {
+                stop_container(pod_container, view, now, now + grace, &request.message, plan);
+            } else if changed || view.replacing || resize::requires_restart(pod, pod_container, view) {
                 let message = if changed { "definition changed, will be restarted" } else { "resize requires restart" };
                 stop_container(
-                    member,
+                    pod_container,
                     view,
                     now,
                     now + grace_period(pod),
-                    &format!("Container {} {message}", member.name()),
+                    &format!("Container {} {message}", pod_container.name()),
                     plan,
                 );
             } else if view.start == Step::Idle {
-                plan.actions.push(Action::PostStart { container: member.name().to_owned() });
+                plan.actions.push(Action::PostStart { container: pod_container.name().to_owned() });
             }
         }
         // An ephemeral container that already ran in a lost sandbox.
-        ContainerRunState::Absent if member.role == Role::Ephemeral && view.last.is_some() => {}
-        ContainerRunState::Absent => launch(state, member, view, view.attempt, now, plan),
-        ContainerRunState::Exited(exit) if view.replacing => launch(state, member, view, exit.attempt + 1, now, plan),
+        ContainerRunState::Absent if pod_container.role == Role::Ephemeral && view.previous_exit.is_some() => {}
+        ContainerRunState::Absent => launch(state, pod_container, view, view.attempt, now, plan),
+        ContainerRunState::Exited(exit) if view.replacing => {
+            launch(state, pod_container, view, exit.attempt + 1, now, plan)
+        }
         ContainerRunState::Exited(exit) => {
-            if view.restarts(pod, member, exit) && !backs_off(pod, member, view, now, plan) {
-                launch(state, member, view, exit.attempt + 1, now, plan);
+            if view.restarts(pod, pod_container, exit) && !backs_off(pod, pod_container, view, now, plan) {
+                launch(state, pod_container, view, exit.attempt + 1, now, plan);
             }
         }
     }
@@ -376,16 +395,16 @@ pub fn format_pod(pod: &Pod) -> String {
 /// Starts a container once its image, the sandbox and the volumes are ready, pulling the image meanwhile.
 fn launch(
     state: &PodState,
-    member: PodContainer<'_>,
+    pod_container: PodContainer<'_>,
     view: &ContainerView,
     attempt: u32,
     now: Timestamp,
     plan: &mut Plan,
 ) {
-    let container = member.name().to_owned();
-    let stale = view.image_name.is_some() && view.image_name != member.spec.image;
+    let container = pod_container.name().to_owned();
+    let stale = view.image_name.is_some() && view.image_name != pod_container.spec.image;
     // The tag may have moved since the last attempt. If the registry is unreachable, the previous image is used.
-    let may_have_moved = member.spec.image_pull_policy.as_deref() == Some("Always") && view.exit().is_some();
+    let may_have_moved = pod_container.spec.image_pull_policy.as_deref() == Some("Always") && view.exit().is_some();
     match &view.image {
         ImageStep::Present { .. } if matches!(view.recheck, Step::InProgress { .. }) => return,
         ImageStep::Present { .. } if may_have_moved && view.recheck == Step::Idle => {
@@ -428,18 +447,20 @@ fn launch(
 
 /// Plans the next step in stopping a running container.
 fn stop_container(
-    member: PodContainer<'_>,
+    pod_container: PodContainer<'_>,
     view: &ContainerView,
     now: Timestamp,
     deadline: Timestamp,
     message: &str,
     plan: &mut Plan,
 ) {
-    let container = member.name().to_owned();
-    let hook = has_pre_stop(member);
+    let container = pod_container.name().to_owned();
+    let hook = has_pre_stop(pod_container);
     let Some(stopping) = &view.stopping else {
-        plan.actions
-            .push(Action::Record { container: Some(container.clone()), note: EventNote::normal("Killing", message) });
+        plan.actions.push(Action::RecordEvent {
+            container: Some(container.clone()),
+            note: EventNote::normal("Killing", message),
+        });
         plan.actions.push(if deadline <= now {
             Action::Kill { container }
         } else if hook {
@@ -450,12 +471,12 @@ fn stop_container(
         return;
     };
     // A second delete may shorten the grace period but never extend it. The minimum after a hook still applies.
-    let extra = if hook { MIN_GRACE } else { SignedDuration::ZERO };
+    let extra = if hook { MIN_GRACE_PERIOD } else { SignedDuration::ZERO };
     let deadline = stopping.deadline.min(deadline + extra);
     match stopping.stage {
         StopStage::PreStop if now < deadline => plan.wake_at(deadline),
         StopStage::PreStop | StopStage::PreStopDone => {
-            plan.actions.push(Action::Terminate { container, deadline: deadline.max(now + MIN_GRACE) });
+            plan.actions.push(Action::Terminate { container, deadline: deadline.max(now + MIN_GRACE_PERIOD) });
         }
         StopStage::Terminating if now < deadline => plan.wake_at(deadline),
         StopStage::Terminating => plan.actions.push(Action::Kill { container }),
@@ -464,31 +485,32 @@ fn stop_container(
     }
 }
 
-fn has_pre_stop(member: PodContainer<'_>) -> bool {
-    member.spec.lifecycle.as_ref().is_some_and(|hooks| hooks.pre_stop.is_some())
+fn has_pre_stop(pod_container: PodContainer<'_>) -> bool {
+    pod_container.spec.lifecycle.as_ref().is_some_and(|hooks| hooks.pre_stop.is_some())
 }
 
 /// Stops all containers, main ones first and then sidecars in reverse, and tears down the sandbox. Only signals are
 /// ordered: preStop hooks start together, as a sidecar's may be what stops the others.
 fn stop_all(pod: &Pod, state: &PodState, now: Timestamp, deadline: Timestamp, plan: &mut Plan) {
-    let members = pod_containers(pod);
-    let running = |member: &&PodContainer<'_>| state.view(member.name()).running();
-    let mut stop = |member: &PodContainer<'_>, deadline: Timestamp| {
-        let message = format!("Stopping container {}", member.name());
-        stop_container(*member, &state.view(member.name()), now, deadline, &message, plan);
+    let all_containers = pod_containers(pod);
+    let running = |pod_container: &&PodContainer<'_>| state.view(pod_container.name()).running();
+    let mut stop = |pod_container: &PodContainer<'_>, deadline: Timestamp| {
+        let message = format!("Stopping container {}", pod_container.name());
+        stop_container(*pod_container, &state.view(pod_container.name()), now, deadline, &message, plan);
     };
-    let others: Vec<_> = members.iter().filter(|m| m.role != Role::Sidecar).filter(running).collect();
-    let mut sidecars = members.iter().rev().filter(|m| m.role == Role::Sidecar).filter(running);
+    let others: Vec<_> = all_containers.iter().filter(|m| m.role != Role::Sidecar).filter(running).collect();
+    let mut sidecars = all_containers.iter().rev().filter(|m| m.role == Role::Sidecar).filter(running);
     if others.is_empty() {
-        let exits = members.iter().filter_map(|m| Some(state.view(m.name()).exit()?.finished_at));
-        let earliest = exits.max().map_or(deadline, |last| last.min(now) + MIN_GRACE);
-        sidecars.next().into_iter().for_each(|member| stop(member, deadline.max(earliest)));
+        let exits = all_containers.iter().filter_map(|m| Some(state.view(m.name()).exit()?.finished_at));
+        let earliest = exits.max().map_or(deadline, |last| last.min(now) + MIN_GRACE_PERIOD);
+        sidecars.next().into_iter().for_each(|pod_container| stop(pod_container, deadline.max(earliest)));
     } else {
-        others.into_iter().for_each(|member| stop(member, deadline));
+        others.into_iter().for_each(|pod_container| stop(pod_container, deadline));
     }
-    let needs_pre_stop =
-        |member: &&PodContainer<'_>| has_pre_stop(**member) && state.view(member.name()).stopping.is_none();
-    sidecars.filter(needs_pre_stop).filter(|_| now < deadline).for_each(|member| stop(member, deadline));
+    let needs_pre_stop = |pod_container: &&PodContainer<'_>| {
+        has_pre_stop(**pod_container) && state.view(pod_container.name()).stopping.is_none()
+    };
+    sidecars.filter(needs_pre_stop).filter(|_| now < deadline).for_each(|pod_container| stop(pod_container, deadline));
     // Wait for in-progress creation so that it can be removed completely; its outcome wakes the worker.
     let busy = |step: &Step| matches!(step, Step::InProgress { .. });
     if state.any_container_alive() || busy(&state.sandbox) || busy(&state.volumes) {

@@ -71,15 +71,26 @@ pub async fn sources(
         }
     }
     let tokens = credentials.tokens.iter().map(|(key, (token, _))| (key.clone(), token.clone())).collect();
-    let claimed = resolve_claims(client, pod, namespace).await?;
+    let bound_claims = resolve_claims(client, pod, namespace).await?;
     let bundles = certificates::bundles(client, pod).await?;
-    let name = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
-    credentials.certificates = certificates::certificates(client, pod, name, &credentials.certificates).await;
+    let node_name = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
+    credentials.certificates = certificates::certificates(client, pod, node_name, &credentials.certificates).await;
     let certificates = credentials.certificates.clone();
-    // Each container reads its own when it starts.
+    // Each container reads its own env files when it starts.
     let files = HashMap::new();
-    let memory = pod.spec.as_ref().map(spec::pod_cgroup).and_then(|cgroup| cgroup.memory_limit);
-    Ok(Sources { config_maps, secrets, services, tokens, bundles, certificates, files, claimed, memory, node })
+    let memory_limit_bytes = pod.spec.as_ref().map(spec::pod_cgroup).and_then(|cgroup| cgroup.memory_limit);
+    Ok(Sources {
+        config_maps,
+        secrets,
+        services,
+        tokens,
+        bundles,
+        certificates,
+        env_files: files,
+        bound_claims,
+        memory_limit_bytes,
+        node,
+    })
 }
 
 /// The Services for a pod's service variables: the cluster's or, until those are listed, the ones in `cached`. None if
@@ -139,7 +150,7 @@ async fn get_all<K: Object>(
 }
 
 /// RuntimeClass handlers that map to the built-in runtime.
-const RUNTIMES: &[&str] = &["runc", "youki"];
+const SUPPORTED_HANDLERS: &[&str] = &["runc", "youki"];
 
 /// Fails if the pod's RuntimeClass needs another handler, whose isolation it may rely on.
 pub async fn check_runtime(client: &Client, pod: &Pod) -> Result<(), String> {
@@ -152,7 +163,7 @@ pub async fn check_runtime(client: &Client, pod: &Pod) -> Result<(), String> {
         }
         Err(error) => return Err(with_causes(&error)),
     };
-    match RUNTIMES.contains(&&*handler) {
+    match SUPPORTED_HANDLERS.contains(&&*handler) {
         true => Ok(()),
         false => Err(format!("no runtime for {handler:?} is configured")),
     }

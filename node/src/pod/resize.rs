@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use shared::resources;
 
 use super::{
-    allocation::{DEFERRED, PENDING},
+    allocation::{DEFERRED, RESIZE_PENDING},
     containers::{PodContainer, Role, pod_containers},
     spec::{self, effective_resources, same_resources},
     state::{ContainerView, PodState},
@@ -24,9 +24,9 @@ use super::{
 use crate::{host::cgroup::Usage, runtime::Resources, util::pod_object::is_terminal};
 
 /// The condition of a pod whose allocated resources are not applied yet.
-pub const RESIZING: &str = "PodResizeInProgress";
+pub const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
 /// Its reason when applying them fails.
-pub const FAILED: &str = "Error";
+pub const RESIZE_ERROR_REASON: &str = "Error";
 
 /// New limits for a pod and for those containers that need no restart.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -47,20 +47,25 @@ pub struct ContainerResize {
 }
 
 /// Returns the change to apply now, if any.
-pub fn change(pod: &Pod, state: &PodState) -> Option<PodResize> {
+pub fn next_change(pod: &Pod, state: &PodState) -> Option<PodResize> {
     let (pod_spec, current_cgroup) = (pod.spec.as_ref()?, state.cgroup.as_ref()?);
     let mut change = PodResize { pod: spec::pod_cgroup(pod_spec), ..PodResize::default() };
-    for member in pod_containers(pod) {
-        let view = state.view(member.name());
-        if requires_restart(pod, member, &view) {
+    for pod_container in pod_containers(pod) {
+        let view = state.view(pod_container.name());
+        if requires_restart(pod, pod_container, &view) {
             // Keep the old limits until it has restarted.
             change.pod = larger(current_cgroup, &change.pod);
-        } else if is_resized(pod, member, &view) {
-            let container = member.name().to_owned();
-            let (limits, resources) =
-                (spec::container_cgroup(pod_spec, member.spec), effective_resources(pod_spec, member.spec));
-            let before =
-                view.applied.as_ref().and_then(|current| current.limits.as_ref()?.get("memory")).map(quantity::units);
+        } else if is_resized(pod, pod_container, &view) {
+            let container = pod_container.name().to_owned();
+            let (limits, resources) = (
+                spec::container_cgroup(pod_spec, pod_container.spec),
+                effective_resources(pod_spec, pod_container.spec),
+            );
+            let before = view
+                .applied_resources
+                .as_ref()
+                .and_then(|current| current.limits.as_ref()?.get("memory"))
+                .map(quantity::units);
             let limit = lowered(before, limits.memory_limit);
             change.lowered_memory.extend(limit.map(|limit| (Some(container.clone()), limit)));
             change.containers.push(ContainerResize { container, attempt: view.attempt, limits, resources });
@@ -74,25 +79,29 @@ pub fn change(pod: &Pod, state: &PodState) -> Option<PodResize> {
 
 /// Whether a resize is in progress.
 pub fn is_in_progress(pod: &Pod, state: &PodState) -> bool {
-    pod_containers(pod).into_iter().any(|member| is_resized(pod, member, &state.view(member.name())))
-        || change(pod, state).is_some()
+    pod_containers(pod)
+        .into_iter()
+        .any(|pod_container| is_resized(pod, pod_container, &state.view(pod_container.name())))
+        || next_change(pod, state).is_some()
 }
 
 /// Whether a running container's resources differ from its allocation.
-fn is_resized(pod: &Pod, member: PodContainer<'_>, view: &ContainerView) -> bool {
-    let differs =
-        |spec: &PodSpec| !same_resources(view.applied.as_ref(), Some(&effective_resources(spec, member.spec)));
-    member.role != Role::Ephemeral && view.running() && pod.spec.as_ref().is_some_and(differs)
+fn is_resized(pod: &Pod, pod_container: PodContainer<'_>, view: &ContainerView) -> bool {
+    let differs = |spec: &PodSpec| {
+        !same_resources(view.applied_resources.as_ref(), Some(&effective_resources(spec, pod_container.spec)))
+    };
+    pod_container.role != Role::Ephemeral && view.running() && pod.spec.as_ref().is_some_and(differs)
 }
 
 /// Whether the resize policy of a changed resource requires a restart.
-pub fn requires_restart(pod: &Pod, member: PodContainer<'_>, view: &ContainerView) -> bool {
-    let Some(spec) = pod.spec.as_ref().filter(|_| is_resized(pod, member, view)) else { return false };
-    let (applied, desired) = (view.applied.clone().unwrap_or_default(), effective_resources(spec, member.spec));
+pub fn requires_restart(pod: &Pod, pod_container: PodContainer<'_>, view: &ContainerView) -> bool {
+    let Some(spec) = pod.spec.as_ref().filter(|_| is_resized(pod, pod_container, view)) else { return false };
+    let (applied, desired) =
+        (view.applied_resources.clone().unwrap_or_default(), effective_resources(spec, pod_container.spec));
     let request_and_limit = |current: &ResourceRequirements, name: &str| {
         [&current.requests, &current.limits].map(|list| list.as_ref()?.get(name).map(resources::parse))
     };
-    let mut policies = member.spec.resize_policy.iter().flatten();
+    let mut policies = pod_container.spec.resize_policy.iter().flatten();
     policies.any(|policy| {
         let name = &policy.resource_name;
         policy.restart_policy == "RestartContainer"
@@ -123,7 +132,7 @@ fn larger(left: &Resources, right: &Resources) -> Resources {
 pub fn memory_conflict(change: &PodResize, used: &[(String, Usage)]) -> Option<String> {
     let memory_conflict = |(container, limit): &(Option<String>, i64)| {
         let relevant = used.iter().filter(|(name, _)| container.as_ref().is_none_or(|container| container == name));
-        let used: u64 = relevant.map(|(_, usage)| usage.memory).sum();
+        let used: u64 = relevant.map(|(_, usage)| usage.working_set_bytes).sum();
         let container = container.as_ref().map_or("pod".to_owned(), |name| format!("container {name:?}"));
         let fits = i64::try_from(used).is_ok_and(|used| used < *limit);
         (!fits).then(|| format!("attempting to set {container} memory limit ({limit}) below current usage ({used})"))
@@ -176,15 +185,15 @@ pub fn resize_events(pod: &Pod, before: &PodStatus, after: &PodStatus) -> Vec<Ev
     };
     let detail = |condition: &PodCondition| condition.message.clone().unwrap_or_default();
     let mut notes = Vec::new();
-    let deferred_generation = find(before, PENDING).map(|condition| condition.observed_generation);
+    let deferred_generation = find(before, RESIZE_PENDING).map(|condition| condition.observed_generation);
     if let Some(pending) =
-        find(after, PENDING).filter(|condition| deferred_generation != Some(condition.observed_generation))
+        find(after, RESIZE_PENDING).filter(|condition| deferred_generation != Some(condition.observed_generation))
     {
         let message = summary(pod, &format!("Pod resize {DEFERRED}"), &detail(&pending));
         notes.push(EventNote::warning("ResizeDeferred", message));
     }
-    let has_failed = |condition: &PodCondition| condition.reason.as_deref() == Some(FAILED);
-    match (find(before, RESIZING), find(after, RESIZING)) {
+    let has_failed = |condition: &PodCondition| condition.reason.as_deref() == Some(RESIZE_ERROR_REASON);
+    match (find(before, RESIZE_IN_PROGRESS), find(after, RESIZE_IN_PROGRESS)) {
         (None, Some(_)) => notes.push(EventNote::normal("ResizeStarted", summary(pod, "Pod resize started", ""))),
         (Some(before), Some(after)) if has_failed(&after) && !has_failed(&before) => {
             notes.push(EventNote::warning("ResizeError", summary(pod, "Pod resize error", &detail(&after))));
@@ -238,7 +247,7 @@ mod tests {
         for container in &spec.containers {
             let view = pod_state.view_mut(&container.name);
             view.run_state = ContainerRunState::Running { id: "i".to_owned(), started_at: jiff::Timestamp::UNIX_EPOCH };
-            view.applied = Some(effective_resources(spec, container));
+            view.applied_resources = Some(effective_resources(spec, container));
         }
         pod_state
     }
@@ -251,9 +260,9 @@ mod tests {
     fn computes_changed_limits() {
         let before = pod(Value::Null, &[("a", limits("1", "1Gi")), ("b", limits("1", "1Gi"))]);
         let pod_state = pod_state(&before);
-        assert_eq!(change(&before, &pod_state), None);
+        assert_eq!(next_change(&before, &pod_state), None);
         let summarize = |after: &Pod| {
-            let change = change(after, &pod_state).expect("a change");
+            let change = next_change(after, &pod_state).expect("a change");
             let names: Vec<String> = change.containers.into_iter().map(|container| container.container).collect();
             (
                 names.join(" "),
@@ -278,7 +287,7 @@ mod tests {
             assert_eq!(summarize(&after), (names.to_owned(), Some(quota), Some(memory), lowered_memory));
         }
         let lower_cpu = pod(Value::Null, &[("a", limits("500m", "1Gi")), ("b", limits("1", "1Gi"))]);
-        assert_eq!(change(&lower_cpu, &pod_state), None, "nothing to apply before the container has restarted");
+        assert_eq!(next_change(&lower_cpu, &pod_state), None, "nothing to apply before the container has restarted");
         assert!(
             is_in_progress(&lower_cpu, &pod_state)
                 && requires_restart(&lower_cpu, pod_containers(&lower_cpu)[0], &pod_state.view("a"))
@@ -289,7 +298,7 @@ mod tests {
     fn containers_inherit_pod_limit() {
         let before = pod(limits("2", "1Gi"), &[("a", json!({})), ("b", limits("1", "512Mi"))]);
         let after = pod(limits("2", "2Gi"), &[("a", json!({})), ("b", limits("1", "512Mi"))]);
-        let change = change(&after, &pod_state(&before)).expect("a change");
+        let change = next_change(&after, &pod_state(&before)).expect("a change");
         let names: Vec<&str> = change.containers.iter().map(|container| container.container.as_str()).collect();
         assert_eq!((names, change.pod.memory_limit), (vec!["a"], Some(2 << 30)));
         let spec = after.spec.as_ref().expect("a spec");
@@ -300,7 +309,7 @@ mod tests {
 
     #[test]
     fn rejects_memory_limit_below_usage() {
-        let usage = |memory| Usage { memory, ..Usage::default() };
+        let usage = |memory| Usage { working_set_bytes: memory, ..Usage::default() };
         let used = [("a".to_owned(), usage(100)), ("b".to_owned(), usage(50))];
         let lowered_memory = vec![(Some("a".to_owned()), 100), (Some("b".to_owned()), 100), (None, 151)];
         let detail = "cannot decrease memory limits: attempting to set container \"a\" memory limit (100) below current usage (100)";
@@ -319,11 +328,14 @@ mod tests {
         };
         let condition = |kind: &str, reason: &str, generation: i64| json!({"type": kind, "status": "True", "reason": reason, "message": "why", "observedGeneration": generation});
         let steps = [
-            (json!([condition(PENDING, DEFERRED, 2)]), vec!["ResizeDeferred"]),
-            (json!([condition(PENDING, DEFERRED, 2)]), vec![]),
-            (json!([condition(RESIZING, "", 2)]), vec!["ResizeStarted"]),
-            (json!([condition(RESIZING, FAILED, 2)]), vec!["ResizeError"]),
-            (json!([condition(RESIZING, FAILED, 2), condition(PENDING, DEFERRED, 3)]), vec!["ResizeDeferred"]),
+            (json!([condition(RESIZE_PENDING, DEFERRED, 2)]), vec!["ResizeDeferred"]),
+            (json!([condition(RESIZE_PENDING, DEFERRED, 2)]), vec![]),
+            (json!([condition(RESIZE_IN_PROGRESS, "", 2)]), vec!["ResizeStarted"]),
+            (json!([condition(RESIZE_IN_PROGRESS, RESIZE_ERROR_REASON, 2)]), vec!["ResizeError"]),
+            (
+                json!([condition(RESIZE_IN_PROGRESS, RESIZE_ERROR_REASON, 2), condition(RESIZE_PENDING, DEFERRED, 3)]),
+                vec!["ResizeDeferred"],
+            ),
             (json!([]), vec!["ResizeCompleted"]),
         ];
         let mut before = PodStatus::default();

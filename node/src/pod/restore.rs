@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod}
 use super::{
     containers::{PodContainer, pod_containers},
     spec::{effective_resources, pod_cgroup},
-    state::{ContainerRunState, ContainerView, Exit, ImageStep, Phase, PodState, ProbeView, Step, Terminal},
+    state::{ContainerRunState, ContainerView, Exit, ImageStep, Phase, PodState, ProbeView, Step, TerminalStatus},
     status::{CRASH_LOOP_BACK_OFF, ID_SCHEME},
 };
 use crate::runtime::{self, ContainerState, RunState};
@@ -16,12 +16,12 @@ use crate::runtime::{self, ContainerState, RunState};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RuntimePod {
     /// The sandbox is alive.
-    pub sandbox: bool,
+    pub is_sandbox_alive: bool,
     pub containers: Vec<ContainerState>,
 }
 
 /// Builds a worker's initial state. `started_from` is the spec that the containers were started from, if known.
-pub fn restore_state(pod: &Pod, started_from: Option<&Pod>, found: &RuntimePod, now: Timestamp) -> PodState {
+pub fn restore_state(pod: &Pod, started_from: Option<&Pod>, runtime_pod: &RuntimePod, now: Timestamp) -> PodState {
     let status = pod.status.clone().unwrap_or_default();
     let mut pod_state = PodState {
         started_at: status.start_time.as_ref().map(|t| t.0),
@@ -34,10 +34,10 @@ pub fn restore_state(pod: &Pod, started_from: Option<&Pod>, found: &RuntimePod, 
         _ => None,
     };
     pod_state.terminal =
-        phase.map(|phase| Terminal { phase, reason: status.reason.clone(), message: status.message.clone() });
+        phase.map(|phase| TerminalStatus { phase, reason: status.reason.clone(), message: status.message.clone() });
     let host_network = pod.spec.as_ref().and_then(|s| s.host_network).unwrap_or(false);
     // A sandbox without an IP was never attached to the network, and is re-created.
-    let has_usable_sandbox = found.sandbox && (host_network || !pod_state.ips.is_empty());
+    let has_usable_sandbox = runtime_pod.is_sandbox_alive && (host_network || !pod_state.ips.is_empty());
     if has_usable_sandbox {
         pod_state.sandbox = Step::Done;
     } else if pod_state.terminal.is_none() {
@@ -45,32 +45,34 @@ pub fn restore_state(pod: &Pod, started_from: Option<&Pod>, found: &RuntimePod, 
     }
     let statuses = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
     let statuses: Vec<&ContainerStatus> = statuses.into_iter().flatten().flatten().collect();
-    let applied_pod = with_reported_resources(pod, &statuses, found);
+    let applied_pod = with_reported_resources(pod, &statuses, runtime_pod);
     pod_state.cgroup = applied_pod.spec.as_ref().filter(|_| has_usable_sandbox).map(pod_cgroup);
-    for (member, applied_member) in pod_containers(pod).into_iter().zip(pod_containers(&applied_pod)) {
-        let reported = statuses.iter().find(|s| s.name == member.name()).copied();
-        let mut view = view(member, reported, found, now);
+    for (pod_container, applied_container) in pod_containers(pod).into_iter().zip(pod_containers(&applied_pod)) {
+        let reported = statuses.iter().find(|s| s.name == pod_container.name()).copied();
+        let mut view = view(pod_container, reported, runtime_pod, now);
         // It was in back-off, so this attempt counted as failed whatever its exit code.
         let same_attempt = reported.filter(|reported| u32::try_from(reported.restart_count) == Ok(view.attempt));
         view.probe_failed = same_attempt
             .and_then(|reported| reported.state.as_ref()?.waiting.as_ref()?.reason.as_deref())
             == Some(CRASH_LOOP_BACK_OFF);
         if !has_usable_sandbox && pod_state.terminal.is_none() {
-            view.apply_sandbox_loss(pod, member, now);
+            view.apply_sandbox_loss(pod, pod_container, now);
         }
-        let before = started_from.map_or_else(Vec::new, pod_containers).into_iter().find(|m| m.name() == member.name());
+        let before =
+            started_from.map_or_else(Vec::new, pod_containers).into_iter().find(|m| m.name() == pod_container.name());
         view.image_name = match view.run_state {
             ContainerRunState::Absent => None,
-            _ => before.unwrap_or(member).spec.image.clone(),
+            _ => before.unwrap_or(pod_container).spec.image.clone(),
         };
-        view.applied = applied_pod.spec.as_ref().map(|spec| effective_resources(spec, applied_member.spec));
-        pod_state.containers.insert(member.name().to_owned(), view);
+        view.applied_resources =
+            applied_pod.spec.as_ref().map(|spec| effective_resources(spec, applied_container.spec));
+        pod_state.containers.insert(pod_container.name().to_owned(), view);
     }
     pod_state
 }
 
 /// Returns the pod with the resources reported in its status.
-fn with_reported_resources(pod: &Pod, statuses: &[&ContainerStatus], found: &RuntimePod) -> Pod {
+fn with_reported_resources(pod: &Pod, statuses: &[&ContainerStatus], runtime_pod: &RuntimePod) -> Pod {
     let mut spec = pod.spec.clone().unwrap_or_default();
     let reported = pod.status.as_ref().and_then(|status| status.resources.as_ref());
     if let (Some(spec_resources), Some(reported)) = (&mut spec.resources, reported) {
@@ -84,7 +86,7 @@ fn with_reported_resources(pod: &Pod, statuses: &[&ContainerStatus], found: &Run
     }
     for container in spec.init_containers.iter_mut().flatten().chain(&mut spec.containers) {
         let attempts =
-            found.containers.iter().filter(|state| state.id.name == container.name).map(|state| state.id.attempt);
+            runtime_pod.containers.iter().filter(|state| state.id.name == container.name).map(|state| state.id.attempt);
         let current = attempts.max().and_then(|attempt| i32::try_from(attempt).ok());
         // A later attempt has the spec's resources.
         let reported =
@@ -97,24 +99,25 @@ fn with_reported_resources(pod: &Pod, statuses: &[&ContainerStatus], found: &Run
 }
 
 fn view(
-    member: PodContainer<'_>,
+    pod_container: PodContainer<'_>,
     reported: Option<&ContainerStatus>,
-    found: &RuntimePod,
+    runtime_pod: &RuntimePod,
     now: Timestamp,
 ) -> ContainerView {
-    let mut states: Vec<&ContainerState> = found.containers.iter().filter(|c| c.id.name == member.name()).collect();
+    let mut states: Vec<&ContainerState> =
+        runtime_pod.containers.iter().filter(|c| c.id.name == pod_container.name()).collect();
     states.sort_by_key(|state| std::cmp::Reverse(state.id.attempt));
     let attempt = reported.and_then(|s| u32::try_from(s.restart_count).ok()).unwrap_or(0);
     let last = reported.and_then(|s| s.last_state.as_ref()?.terminated.as_ref());
     let last = last.map(|terminated| exit_from_status(terminated, attempt.saturating_sub(1), now));
-    let mut view = ContainerView { attempt, last, ..ContainerView::default() };
+    let mut view = ContainerView { attempt, previous_exit: last, ..ContainerView::default() };
     let mut states = states.into_iter();
     let Some(current) = states.next() else {
         view.run_state = reported.map(|s| state_from_status(s, attempt, now)).unwrap_or_default();
         return view;
     };
     if let Some((RunState::Exited(exit), state)) = states.next().map(|s| (&s.state, s)) {
-        view.last = Some(exit_from_runtime(state, exit, None));
+        view.previous_exit = Some(exit_from_runtime(state, exit, None));
     }
     view.attempt = current.id.attempt;
     // The checkpoint may be older than the container.
@@ -130,7 +133,7 @@ fn view(
             // A container is reported running only after its postStart hook, so rerun a hook that the previous agent
             // did not finish.
             let reported_running = same_attempt.and_then(|s| s.state.as_ref()?.running.as_ref()).is_some();
-            let hook = member.spec.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
+            let hook = pod_container.spec.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
             view.start = if hook.is_some() && !reported_running { Step::Idle } else { Step::Done };
             // Keep the last probe results until new ones arrive, so an agent restart removes no endpoints.
             view.probes = ProbeView {
@@ -143,7 +146,7 @@ fn view(
             let exit = exit_from_runtime(current, exit, message);
             match reported.and_then(|s| u32::try_from(s.restart_count).ok()).filter(|next| *next > current.id.attempt) {
                 // A restart was already decided, regardless of policy, but had not happened.
-                Some(next) => (view.attempt, view.last) = (next, Some(exit)),
+                Some(next) => (view.attempt, view.previous_exit) = (next, Some(exit)),
                 None => (view.run_state, view.start) = (ContainerRunState::Exited(exit), Step::Done),
             }
         }
@@ -241,19 +244,19 @@ mod tests {
 
     #[test]
     fn adopts_running_containers() {
-        let found = RuntimePod {
-            sandbox: true,
+        let runtime_pod = RuntimePod {
+            is_sandbox_alive: true,
             containers: vec![
                 state(1, RunState::Exited(exit(137))),
                 state(2, RunState::Running { started_at: second(5) }),
             ],
         };
         let pod = pod(running_status(2), "Running");
-        let pod_state = restore_state(&pod, Some(&pod), &found, second(10));
+        let pod_state = restore_state(&pod, Some(&pod), &runtime_pod, second(10));
         let view = pod_state.view("c");
         assert_eq!((&pod_state.sandbox, pod_state.ips.len(), pod_state.started_at), (&Step::Done, 1, Some(second(1))));
         assert!(view.running() && view.start == Step::Done && view.attempt == 2);
-        assert_eq!(view.last.as_ref().map(|e| (e.code, e.reason.as_str())), Some((137, "OOMKilled")));
+        assert_eq!(view.previous_exit.as_ref().map(|e| (e.code, e.reason.as_str())), Some((137, "OOMKilled")));
         assert_eq!((view.probes.readiness, view.image_name.as_deref()), (Some(true), Some("x")));
         let plan = crate::pod::plan::plan(&pod, &pod_state, second(10));
         let actions = plan.actions;
@@ -267,9 +270,11 @@ mod tests {
         let mut pod = pod(status, "Running");
         pod.spec.as_mut().expect("a spec").restart_policy = Some("OnFailure".to_owned());
         for (attempt, is_done) in [(2, false), (3, true)] {
-            let found = RuntimePod { sandbox: true, containers: vec![state(attempt, RunState::Exited(exit(0)))] };
+            let runtime_pod =
+                RuntimePod { is_sandbox_alive: true, containers: vec![state(attempt, RunState::Exited(exit(0)))] };
             let actions =
-                crate::pod::plan::plan(&pod, &restore_state(&pod, Some(&pod), &found, second(10)), second(10)).actions;
+                crate::pod::plan::plan(&pod, &restore_state(&pod, Some(&pod), &runtime_pod, second(10)), second(10))
+                    .actions;
             assert_eq!(matches!(actions[0], crate::pod::plan::Action::Finish(_)), is_done, "{actions:?}");
         }
     }
@@ -277,23 +282,27 @@ mod tests {
     #[test]
     fn reruns_interrupted_post_start_hook() {
         use crate::pod::plan::{Action, plan};
-        let found =
-            RuntimePod { sandbox: true, containers: vec![state(0, RunState::Running { started_at: second(5) })] };
+        let runtime_pod = RuntimePod {
+            is_sandbox_alive: true,
+            containers: vec![state(0, RunState::Running { started_at: second(5) })],
+        };
         let waiting = json!({"ready": false, "restartCount": 0, "state": {"waiting": {"reason": "ContainerCreating"}}});
         for (status, reruns_hook) in [(waiting, true), (running_status(0), false)] {
             let mut pod = pod(status, "Pending");
             let hook = json!({"postStart": {"exec": {"command": ["x"]}}});
             let spec = pod.spec.as_mut().expect("a spec");
             spec.containers[0].lifecycle = serde_json::from_value(hook).expect("a hook");
-            let actions = plan(&pod, &restore_state(&pod, None, &found, second(10)), second(10)).actions;
+            let actions = plan(&pod, &restore_state(&pod, None, &runtime_pod, second(10)), second(10)).actions;
             assert_eq!(actions.contains(&Action::PostStart { container: "c".to_owned() }), reruns_hook, "{actions:?}");
         }
     }
 
     #[test]
     fn resumes_resize_in_progress() {
-        let found =
-            RuntimePod { sandbox: true, containers: vec![state(1, RunState::Running { started_at: second(5) })] };
+        let runtime_pod = RuntimePod {
+            is_sandbox_alive: true,
+            containers: vec![state(1, RunState::Running { started_at: second(5) })],
+        };
         let limits = |cpu: &str| json!({"limits": {"cpu": cpu}});
         // (the reported attempt, whether a resize is needed)
         for (reported, is_changed) in [(1, true), (0, false)] {
@@ -302,25 +311,25 @@ mod tests {
             let mut pod = pod(status, "Running");
             let spec = pod.spec.as_mut().expect("a spec");
             spec.containers[0].resources = serde_json::from_value(limits("2")).expect("resources");
-            let pod_state = restore_state(&pod, Some(&pod), &found, second(10));
-            assert_eq!(crate::pod::resize::change(&pod, &pod_state).is_some(), is_changed, "{reported}");
+            let pod_state = restore_state(&pod, Some(&pod), &runtime_pod, second(10));
+            assert_eq!(crate::pod::resize::next_change(&pod, &pod_state).is_some(), is_changed, "{reported}");
         }
     }
 
     #[test]
     fn observes_exit_during_downtime() {
-        let found = RuntimePod { sandbox: true, containers: vec![state(0, RunState::Exited(exit(3)))] };
-        let pod_state = restore_state(&pod(running_status(0), "Running"), None, &found, second(10));
+        let runtime_pod = RuntimePod { is_sandbox_alive: true, containers: vec![state(0, RunState::Exited(exit(3)))] };
+        let pod_state = restore_state(&pod(running_status(0), "Running"), None, &runtime_pod, second(10));
         assert_eq!(pod_state.view("c").exit().map(|e| e.code), Some(3));
     }
 
     #[test]
     fn keeps_reported_next_attempt() {
-        let found = RuntimePod { sandbox: true, containers: vec![state(0, RunState::Exited(exit(0)))] };
+        let runtime_pod = RuntimePod { is_sandbox_alive: true, containers: vec![state(0, RunState::Exited(exit(0)))] };
         let waiting = json!({"ready": false, "restartCount": 1, "state": {"waiting": {"reason": "PodInitializing"}}});
-        let view = restore_state(&pod(waiting, "Running"), None, &found, second(10)).view("c");
+        let view = restore_state(&pod(waiting, "Running"), None, &runtime_pod, second(10)).view("c");
         assert_eq!(
-            (view.attempt, view.run_state, view.last.map(|exit| exit.code)),
+            (view.attempt, view.run_state, view.previous_exit.map(|exit| exit.code)),
             (1, ContainerRunState::Absent, Some(0))
         );
     }
@@ -338,8 +347,8 @@ mod tests {
                 let status = json!({"ready": false, "restartCount": 7, "state": state, "lastState": terminated});
                 let pod = pod(status, "Running");
                 // A failed create leaves nothing in the runtime.
-                let found = RuntimePod { sandbox, containers: Vec::new() };
-                let mut pod_state = restore_state(&pod, Some(&pod), &found, second(10));
+                let runtime_pod = RuntimePod { is_sandbox_alive: sandbox, containers: Vec::new() };
+                let mut pod_state = restore_state(&pod, Some(&pod), &runtime_pod, second(10));
                 (pod_state.volumes, pod_state.sandbox) = (Step::Done, Step::Done);
                 pod_state.view_mut("c").image = ImageStep::Present { id: "sha256:1".into(), reference: "x@1".into() };
                 let start = Action::StartContainer { container: "c".to_owned(), attempt: next };
@@ -354,7 +363,7 @@ mod tests {
         let view = pod_state.view("c");
         assert_eq!((&pod_state.sandbox, pod_state.ips.is_empty(), view.attempt), (&Step::Idle, true, 5));
         assert_eq!(view.run_state, ContainerRunState::Absent);
-        assert_eq!(view.last.as_ref().map(|e| e.reason.clone()), Some("ContainerStatusUnknown".to_owned()));
+        assert_eq!(view.previous_exit.as_ref().map(|e| e.reason.clone()), Some("ContainerStatusUnknown".to_owned()));
     }
 
     #[test]
@@ -362,7 +371,10 @@ mod tests {
         let status = json!({"ready": false, "restartCount": 0, "state": {"waiting": {"reason": "ContainerCreating"}}});
         let pod_state = restore_state(&pod(status, "Pending"), None, &RuntimePod::default(), second(10));
         let view = pod_state.view("c");
-        assert_eq!((view.attempt, view.last.clone(), view.run_state.clone()), (0, None, ContainerRunState::Absent));
+        assert_eq!(
+            (view.attempt, view.previous_exit.clone(), view.run_state.clone()),
+            (0, None, ContainerRunState::Absent)
+        );
     }
 
     #[test]
@@ -382,7 +394,7 @@ mod tests {
     fn recreates_sandbox_without_ip() {
         let mut without_ip = pod(running_status(0), "Running");
         without_ip.status.as_mut().expect("a status").pod_ips = None;
-        let found = RuntimePod { sandbox: true, containers: Vec::new() };
-        assert_eq!(restore_state(&without_ip, None, &found, second(10)).sandbox, Step::Idle);
+        let runtime_pod = RuntimePod { is_sandbox_alive: true, containers: Vec::new() };
+        assert_eq!(restore_state(&without_ip, None, &runtime_pod, second(10)).sandbox, Step::Idle);
     }
 }

@@ -21,7 +21,7 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, ips: Vec<IpAddr>) -> 
             true
         }
     };
-    Outcome::Checked { alive }
+    Outcome::SandboxChecked { alive }
 }
 
 /// Checks that an adopted pod is on the node's current network. A failed CNI CHECK only warns: some plugins fail it for
@@ -38,7 +38,7 @@ pub async fn network(context: Arc<Context>, pod: Arc<Pod>) -> Outcome {
         ),
         PodNetworkStatus::Unknown => return recreate(&context, &pod, "The node's pod network changed"),
     }
-    Outcome::Checked { alive: true }
+    Outcome::SandboxChecked { alive: true }
 }
 
 fn has_own_network(pod: &Pod) -> bool {
@@ -51,5 +51,5 @@ fn recreate(context: &Context, pod: &Pod, reason: &str) -> Outcome {
         None,
         EventNote::normal("SandboxChanged", format!("{reason}: the pod's sandbox will be re-created")),
     );
-    Outcome::Checked { alive: false }
+    Outcome::SandboxChecked { alive: false }
 }

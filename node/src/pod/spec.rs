@@ -28,14 +28,14 @@ use crate::{
 };
 
 /// Microseconds of one CPU accounting period.
-const CPU_PERIOD: u64 = 100_000;
+const CPU_PERIOD_MICROS: u64 = 100_000;
 /// The kernel refuses smaller quotas.
-const CPU_QUOTA_MIN: i64 = 1_000;
+const MIN_CPU_QUOTA_MICROS: i64 = 1_000;
 /// The default `terminationMessagePath`.
 pub const TERMINATION_LOG: &str = "/dev/termination-log";
 
 /// The PID limit per pod. A node may have as few as 32,000 PIDs, and a fork bomb must leave enough for the others.
-const POD_PIDS: i64 = 4_096;
+const POD_PIDS_LIMIT: i64 = 4_096;
 
 /// The priority class of pods that a node cannot work without.
 const NODE_CRITICAL: &str = "system-node-critical";
@@ -90,12 +90,12 @@ fn qos_of(pod: &Pod) -> Qos {
     }
 }
 
-fn shares(millis: i64) -> u64 {
+fn cpu_shares_for(millis: i64) -> u64 {
     u64::try_from(millis.saturating_mul(1024) / 1000).unwrap_or(0).clamp(2, 262_144)
 }
 
-fn quota(millis: i64) -> i64 {
-    millis.saturating_mul(100).max(CPU_QUOTA_MIN)
+fn cpu_quota_for(millis: i64) -> i64 {
+    millis.saturating_mul(100).max(MIN_CPU_QUOTA_MICROS)
 }
 
 /// A missing request defaults to the limit.
@@ -114,9 +114,9 @@ pub fn container_cgroup(spec: &PodSpec, container: &Container) -> Resources {
     let resources = container.resources.as_ref();
     let limit = |name: &str| limit(resources, name).or_else(|| limit(spec.resources.as_ref(), name));
     Resources {
-        cpu_shares: Some(shares(request(resources, "cpu").as_ref().map(quantity::milli).unwrap_or(0))),
-        cpu_quota: limit("cpu").as_ref().map(quantity::milli).filter(|n| *n > 0).map(quota),
-        cpu_period: Some(CPU_PERIOD),
+        cpu_shares: Some(cpu_shares_for(request(resources, "cpu").as_ref().map(quantity::milli).unwrap_or(0))),
+        cpu_quota: limit("cpu").as_ref().map(quantity::milli).filter(|n| *n > 0).map(cpu_quota_for),
+        cpu_period: Some(CPU_PERIOD_MICROS),
         memory_limit: limit("memory").as_ref().map(quantity::units).filter(|n| *n > 0),
         pids_limit: None,
     }
@@ -157,11 +157,11 @@ pub fn pod_cgroup(spec: &PodSpec) -> Resources {
         limit.into_iter().flatten().find(|limit| *limit > 0).map(|limit| limit.saturating_add(amount(&overhead)))
     };
     Resources {
-        cpu_shares: Some(shares(Amounts::of_spec(spec, Amounts::default()).milli_cpu)),
-        cpu_quota: pod_limit(|amounts: &Amounts| amounts.milli_cpu).map(quota),
-        cpu_period: Some(CPU_PERIOD),
+        cpu_shares: Some(cpu_shares_for(Amounts::of_spec(spec, Amounts::default()).milli_cpu)),
+        cpu_quota: pod_limit(|amounts: &Amounts| amounts.milli_cpu).map(cpu_quota_for),
+        cpu_period: Some(CPU_PERIOD_MICROS),
         memory_limit: pod_limit(|amounts: &Amounts| amounts.memory),
-        pids_limit: Some(POD_PIDS),
+        pids_limit: Some(POD_PIDS_LIMIT),
     }
 }
 
@@ -205,7 +205,7 @@ pub struct ContainerInputs {
     pub devices: DeviceEdits,
     pub log_path: PathBuf,
     /// Bytes of memory that the node has; the out-of-memory score is relative to it.
-    pub node_memory: i64,
+    pub node_memory_bytes: i64,
     pub paths: Paths,
 }
 
@@ -228,7 +228,7 @@ pub fn container(pod: &Pod, container: &Container, inputs: ContainerInputs) -> R
         user: user(spec, container),
         security: security(spec, container, &inputs.paths)?,
         resources: container_cgroup(spec, container),
-        oom_score_adj: Some(oom_score(pod, container, inputs.node_memory)),
+        oom_score_adj: Some(oom_score(pod, container, inputs.node_memory_bytes)),
         tty: container.tty.unwrap_or(false),
         stdin: container.stdin.unwrap_or(false),
         stdin_once: container.stdin_once.unwrap_or(false),
@@ -240,7 +240,7 @@ pub fn container(pod: &Pod, container: &Container, inputs: ContainerInputs) -> R
 }
 
 /// Returns `oom_score_adj`: the larger the share of node memory requested, the lower.
-fn oom_score(pod: &Pod, container: &Container, node_memory: i64) -> i32 {
+fn oom_score(pod: &Pod, container: &Container, node_memory_bytes: i64) -> i32 {
     let Some(spec) = &pod.spec else { return BEST_EFFORT_OOM_SCORE };
     match qos_of(pod) {
         _ if spec.priority_class_name.as_deref() == Some(NODE_CRITICAL) => GUARANTEED_OOM_SCORE,
@@ -251,15 +251,16 @@ fn oom_score(pod: &Pod, container: &Container, node_memory: i64) -> i32 {
             let is_init = spec.init_containers.iter().flatten().any(|init| init.name == container.name);
             // A sidecar is not killed before the containers that it serves.
             let floor = regular_containers(spec).map(memory).min().filter(|_| is_init && restarts_always(container));
-            let requested = memory(container).max(floor.unwrap_or(0)).saturating_add(shared_memory(spec));
-            let score = 1000 - i128::from(requested) * 1000 / i128::from(node_memory.max(1));
+            let requested = memory(container).max(floor.unwrap_or(0)).saturating_add(pod_memory_share(spec));
+            let score = 1000 - i128::from(requested) * 1000 / i128::from(node_memory_bytes.max(1));
+            // Stay above a Guaranteed pod that uses all memory, and below BestEffort.
             i32::try_from(score.clamp(3, 999)).unwrap_or(999)
         }
     }
 }
 
 /// Returns each container's share of the memory requested only at pod level.
-fn shared_memory(spec: &PodSpec) -> i64 {
+fn pod_memory_share(spec: &PodSpec) -> i64 {
     let pod_only_memory =
         requests(spec.resources.as_ref()).memory.saturating_sub(aggregate(spec, requests).memory).max(0);
     let count = regular_containers(spec).count() + spec.init_containers.as_ref().map_or(0, Vec::len);
@@ -366,7 +367,7 @@ mod tests {
             mounts: Vec::new(),
             devices: DeviceEdits::default(),
             log_path: "/logs/c/2.log".into(),
-            node_memory: 1 << 30,
+            node_memory_bytes: 1 << 30,
             paths: Paths::new(std::path::Path::new("/data")),
         }
     }
@@ -397,7 +398,10 @@ mod tests {
             pids_limit: None,
         };
         assert_eq!(container.resources, expected);
-        assert_eq!(sandbox.resources, Resources { cpu_quota: Some(100_000), pids_limit: Some(POD_PIDS), ..expected });
+        assert_eq!(
+            sandbox.resources,
+            Resources { cpu_quota: Some(100_000), pids_limit: Some(POD_PIDS_LIMIT), ..expected }
+        );
         assert_eq!((sandbox.qos, container.oom_score_adj), (Qos::Burstable, Some(875)));
     }
 
@@ -412,7 +416,7 @@ mod tests {
             cpu_quota: Some(100_000),
             cpu_period: Some(100_000),
             memory_limit: Some(512 << 20),
-            pids_limit: Some(POD_PIDS),
+            pids_limit: Some(POD_PIDS_LIMIT),
         };
         assert_eq!(sandbox.resources, expected);
         let expected_container =
@@ -514,7 +518,7 @@ mod tests {
         ] {
             spec["containers"] = json!([{"name": "c", "resources": resources("100m")}]);
             let cgroup = pod_cgroup(&serde_json::from_value(spec.clone()).expect("a spec"));
-            let expected = (Some(shares(millis)), Some(millis * 100), Some(memory));
+            let expected = (Some(cpu_shares_for(millis)), Some(millis * 100), Some(memory));
             assert_eq!((cgroup.cpu_shares, cgroup.cpu_quota, cgroup.memory_limit), expected, "{spec}");
         }
         let unlimited = json!({"containers": [{"name": "c"}], "overhead": {"cpu": "1", "memory": "20"}});

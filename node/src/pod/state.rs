@@ -38,7 +38,7 @@ const REFRESH_MAX_AGE: SignedDuration = SignedDuration::from_secs(1);
 /// The exit code of a process that was killed by SIGKILL.
 const KILLED_EXIT_CODE: i32 = 128 + Signal::SIGKILL as i32;
 
-/// One thing that has to be done before containers can start.
+/// The progress of one operation on a pod, such as preparing volumes, starting a container, resizing or teardown.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Step {
     #[default]
@@ -242,7 +242,7 @@ pub struct ContainerView {
     pub attempt: u32,
     pub run_state: ContainerRunState,
     /// How the attempt before the current one ended.
-    pub last: Option<Exit>,
+    pub previous_exit: Option<Exit>,
     pub image: ImageStep,
     /// The spec's image name that `image` was resolved from, and that the current attempt was started from.
     pub image_name: Option<String>,
@@ -259,7 +259,7 @@ pub struct ContainerView {
     /// It is being stopped to apply a spec change, and restarts at once regardless of exit code.
     pub replacing: bool,
     /// The resources applied to the current attempt.
-    pub applied: Option<ResourceRequirements>,
+    pub applied_resources: Option<ResourceRequirements>,
 }
 
 impl ContainerView {
@@ -275,9 +275,11 @@ impl ContainerView {
     }
 
     /// Whether it restarts after this exit. A container killed by a probe has failed even if it exits with 0.
-    pub fn restarts(&self, pod: &Pod, member: PodContainer<'_>, exit: &Exit) -> bool {
-        should_restart(pod, member, exit.code)
-            || self.probe_failed && member.role == Role::Main && restart_policy(pod, member) == "OnFailure"
+    pub fn restarts(&self, pod: &Pod, pod_container: PodContainer<'_>, exit: &Exit) -> bool {
+        should_restart(pod, pod_container, exit.code)
+            || self.probe_failed
+                && pod_container.role == Role::Main
+                && restart_policy(pod, pod_container) == "OnFailure"
     }
 
     /// Whether it is running or being created.
@@ -287,7 +289,7 @@ impl ContainerView {
 
     /// Handles the loss of the sandbox. The next attempt counts as a restart if this one ran; a run-once container
     /// stays exited.
-    pub fn apply_sandbox_loss(&mut self, pod: &Pod, member: PodContainer<'_>, now: Timestamp) {
+    pub fn apply_sandbox_loss(&mut self, pod: &Pod, pod_container: PodContainer<'_>, now: Timestamp) {
         let exit = match std::mem::take(&mut self.run_state) {
             ContainerRunState::Absent => None,
             ContainerRunState::Running { id, started_at } => Some(Exit {
@@ -302,10 +304,10 @@ impl ContainerView {
             }),
             ContainerRunState::Exited(exit) => Some(exit),
         };
-        let is_final = |exit: &Exit| match member.role {
-            Role::Main => !self.restarts(pod, member, exit),
+        let is_final = |exit: &Exit| match pod_container.role {
+            Role::Main => !self.restarts(pod, pod_container, exit),
             // Successful init containers run again in the new sandbox.
-            Role::Init => exit.code != 0 && !should_restart(pod, member, exit.code),
+            Role::Init => exit.code != 0 && !should_restart(pod, pod_container, exit.code),
             Role::Sidecar | Role::Ephemeral => false,
         };
         match exit {
@@ -334,7 +336,7 @@ impl ContainerView {
     /// Advances to the next attempt after an exit.
     fn next_attempt(&mut self, exit: Exit) {
         self.attempt += 1;
-        self.last = Some(exit);
+        self.previous_exit = Some(exit);
     }
 
     /// Resets the per-attempt state.
@@ -348,7 +350,7 @@ impl ContainerView {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub enum Desired {
+pub enum DesiredState {
     #[default]
     Run,
     /// The object is being deleted, or is gone.
@@ -357,7 +359,7 @@ pub enum Desired {
 
 /// Why a pod will never run again.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Terminal {
+pub struct TerminalStatus {
     pub phase: Phase,
     pub reason: Option<String>,
     pub message: Option<String>,
@@ -384,7 +386,7 @@ impl Phase {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PodState {
-    pub desired: Desired,
+    pub desired: DesiredState,
     /// The object no longer exists.
     pub is_gone: bool,
     /// `status.startTime`
@@ -414,9 +416,9 @@ pub struct PodState {
     pub measure_at: Option<Timestamp>,
     pub measuring: bool,
     /// The eviction message, if a storage limit was exceeded.
-    pub eviction: Option<String>,
+    pub eviction_message: Option<String>,
     /// Invariant: once set it stays, and nothing is started any more.
-    pub terminal: Option<Terminal>,
+    pub terminal: Option<TerminalStatus>,
     /// The node is shutting down; the pod restarts with it.
     pub node_shutdown: bool,
     /// The pod is known only from its checkpoint, and may have been deleted while the node was off, so nothing starts.
@@ -438,7 +440,7 @@ impl PodState {
 
     /// Whether the pod is terminating or terminal, so that no container starts any more.
     pub fn is_stopping(&self) -> bool {
-        self.desired != Desired::Run || self.terminal.is_some()
+        self.desired != DesiredState::Run || self.terminal.is_some()
     }
 
     /// Whether the sandbox exists and is not being removed.
@@ -461,7 +463,7 @@ impl PodState {
 
     /// Shifts all deadlines after a wall clock step.
     pub fn shift(&mut self, offset: SignedDuration) {
-        if let Desired::Stop { since, .. } = &mut self.desired {
+        if let DesiredState::Stop { since, .. } = &mut self.desired {
             *since += offset;
         }
         for step in [&mut self.volumes, &mut self.sandbox, &mut self.teardown, &mut self.resize] {
@@ -498,9 +500,9 @@ impl PodState {
         }
         self.sandbox = Step::Idle;
         self.ips.clear();
-        for member in pod_containers(pod).into_iter().filter(|_| self.terminal.is_none()) {
-            if let Some(view) = self.containers.get_mut(member.name()) {
-                view.apply_sandbox_loss(pod, member, now);
+        for pod_container in pod_containers(pod).into_iter().filter(|_| self.terminal.is_none()) {
+            if let Some(view) = self.containers.get_mut(pod_container.name()) {
+                view.apply_sandbox_loss(pod, pod_container, now);
             }
         }
     }
@@ -508,15 +510,18 @@ impl PodState {
     /// Whether a container's exit triggers `RestartAllContainers`.
     pub fn restarting_all(&self, pod: &Pod) -> bool {
         let mut with_rules =
-            pod_containers(pod).into_iter().filter(|member| member.spec.restart_policy_rules.is_some());
-        !self.is_stopping() && with_rules.any(|member| restarts_all(member, &self.view(member.name())))
+            pod_containers(pod).into_iter().filter(|pod_container| pod_container.spec.restart_policy_rules.is_some());
+        !self.is_stopping()
+            && with_rules.any(|pod_container| restarts_all(pod_container, &self.view(pod_container.name())))
     }
 
     /// Resets all containers, keeping the sandbox and volumes.
     fn restart_all(&mut self, pod: &Pod, now: Timestamp) {
-        for member in pod_containers(pod).into_iter().filter(|member| member.role != Role::Ephemeral) {
-            let view = self.view_mut(member.name());
-            let is_cause = restarts_all(member, view);
+        for pod_container in
+            pod_containers(pod).into_iter().filter(|pod_container| pod_container.role != Role::Ephemeral)
+        {
+            let view = self.view_mut(pod_container.name());
+            let is_cause = restarts_all(pod_container, view);
             if let ContainerRunState::Exited(exit) = std::mem::take(&mut view.run_state) {
                 // Only the container that caused the restart backs off.
                 if is_cause {
@@ -542,7 +547,7 @@ impl PodState {
             Action::ScheduleMeasurement(at) => self.measure_at = *at,
             Action::MeasureDiskUsage => self.measuring = true,
             Action::Finish(terminal) => self.terminal = Some(terminal.clone()),
-            Action::Record { .. } => {}
+            Action::RecordEvent { .. } => {}
             Action::RestartAll => self.restart_all(pod, now),
             Action::AnnounceBackoff { container } => self.view_mut(container).backoff.announced = true,
             Action::PullImage { container } => {
@@ -558,17 +563,21 @@ impl PodState {
             }
             Action::StartContainer { container, attempt } => {
                 let name = image_of(pod, container);
-                let member = pod_containers(pod).into_iter().find(|member| member.name() == container);
-                let applied =
-                    pod.spec.as_ref().zip(member).map(|(spec, member)| spec::effective_resources(spec, member.spec));
+                let pod_container =
+                    pod_containers(pod).into_iter().find(|pod_container| pod_container.name() == container);
+                let applied = pod
+                    .spec
+                    .as_ref()
+                    .zip(pod_container)
+                    .map(|(spec, pod_container)| spec::effective_resources(spec, pod_container.spec));
                 let view = self.view_mut(container);
-                view.applied = applied;
+                view.applied_resources = applied;
                 let was_replaced = std::mem::take(&mut view.replacing);
                 if let ContainerRunState::Exited(exit) = std::mem::take(&mut view.run_state) {
                     if !was_replaced {
                         view.backoff.record_restart(exit.finished_at, now);
                     }
-                    view.last = Some(exit);
+                    view.previous_exit = Some(exit);
                     view.start = Step::Idle;
                 }
                 (view.attempt, view.recheck) = (*attempt, Step::Idle);
@@ -594,35 +603,35 @@ impl PodState {
 }
 
 /// Whether a container exited on its own with a `RestartAllContainers` rule matching.
-pub fn restarts_all(member: PodContainer<'_>, view: &ContainerView) -> bool {
-    let rule = view.exit().filter(|_| !view.replacing).and_then(|exit| matching_restart_rule(member, exit.code));
+pub fn restarts_all(pod_container: PodContainer<'_>, view: &ContainerView) -> bool {
+    let rule = view.exit().filter(|_| !view.replacing).and_then(|exit| matching_restart_rule(pod_container, exit.code));
     rule.is_some_and(|rule| rule.action == RESTART_ALL)
 }
 
 /// Whether an init container no longer blocks later ones.
-pub fn init_done(member: PodContainer<'_>, view: &ContainerView) -> bool {
-    match member.role {
+pub fn init_done(pod_container: PodContainer<'_>, view: &ContainerView) -> bool {
+    match pod_container.role {
         Role::Init => view.exit().is_some_and(|exit| exit.code == 0),
-        Role::Sidecar => started(member, view),
+        Role::Sidecar => started(pod_container, view),
         Role::Main | Role::Ephemeral => true,
     }
 }
 
 /// Running, its post-start hook done, its startup probe passed.
-pub fn started(member: PodContainer<'_>, view: &ContainerView) -> bool {
+pub fn started(pod_container: PodContainer<'_>, view: &ContainerView) -> bool {
     view.running()
         && matches!(view.start, Step::Done)
-        && (member.spec.startup_probe.is_none() || view.probes.startup == Some(true))
+        && (pod_container.spec.startup_probe.is_none() || view.probes.startup == Some(true))
 }
 
 /// As `containerStatuses[].ready`.
-pub fn ready(member: PodContainer<'_>, view: &ContainerView) -> bool {
-    match member.role {
-        Role::Init => init_done(member, view),
+pub fn ready(pod_container: PodContainer<'_>, view: &ContainerView) -> bool {
+    match pod_container.role {
+        Role::Init => init_done(pod_container, view),
         Role::Ephemeral => false,
         Role::Sidecar | Role::Main => {
-            started(member, view)
-                && (member.spec.readiness_probe.is_none() || view.probes.readiness == Some(true))
+            started(pod_container, view)
+                && (pod_container.spec.readiness_probe.is_none() || view.probes.readiness == Some(true))
                 && view.kill.is_none()
         }
     }
@@ -646,8 +655,9 @@ mod tests {
     #[test]
     fn containers_of_a_lost_sandbox_exit_with_137() {
         let now = Timestamp::UNIX_EPOCH;
-        let terminating = PodState { desired: Desired::Stop { since: now, grace_seconds: 5 }, ..PodState::default() };
-        let failed = Terminal { phase: Phase::Failed, reason: None, message: None };
+        let terminating =
+            PodState { desired: DesiredState::Stop { since: now, grace_seconds: 5 }, ..PodState::default() };
+        let failed = TerminalStatus { phase: Phase::Failed, reason: None, message: None };
         let terminal = PodState { terminal: Some(failed), ..PodState::default() };
         for (policy, mut state, reason, signal, attempt) in [
             ("Always", PodState::default(), "ContainerStatusUnknown", None, 1),
@@ -659,7 +669,7 @@ mod tests {
             state.view_mut("c").run_state = ContainerRunState::Running { id: "id".to_owned(), started_at: now };
             state.lose_sandbox(&serde_json::from_value(spec).expect("a pod"), now);
             let view = state.view("c");
-            let exit = view.exit().or(view.last.as_ref()).expect("an exit");
+            let exit = view.exit().or(view.previous_exit.as_ref()).expect("an exit");
             assert_eq!((exit.code, exit.reason.as_str(), exit.signal, view.attempt), (137, reason, signal, attempt));
         }
     }
@@ -668,7 +678,7 @@ mod tests {
     fn clock_step_shifts_deadlines() {
         let at = |second| Timestamp::from_second(second).expect("a time");
         let mut state = PodState {
-            desired: Desired::Stop { since: at(90_000), grace_seconds: 5 },
+            desired: DesiredState::Stop { since: at(90_000), grace_seconds: 5 },
             volumes: Step::Failed(Failure::new("x", String::new(), 0, at(90_000))),
             ..PodState::default()
         };
@@ -676,7 +686,7 @@ mod tests {
         view.image = ImageStep::Failed(Failure::pull("x", String::new(), 0, at(90_000)));
         view.stopping = Some(Stopping { stage: StopStage::Terminating, deadline: at(90_005) });
         state.shift(SignedDuration::from_secs(-86_400));
-        assert_eq!(state.desired, Desired::Stop { since: at(3600), grace_seconds: 5 });
+        assert_eq!(state.desired, DesiredState::Stop { since: at(3600), grace_seconds: 5 });
         assert!(!state.volumes.due(at(3600)) && state.volumes.due(at(3601)));
         let view = state.view("c");
         assert!(matches!(view.image, ImageStep::Failed(failure) if failure.retry_at == at(3610)));

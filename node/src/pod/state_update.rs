@@ -86,8 +86,8 @@ impl PodState {
         } else {
             self.volumes.fail("FailedMount", error.to_string(), now);
         }
-        let is_set_up = matches!(error, VolumeError::SetUp { .. } | VolumeError::Csi(_));
-        (is_set_up || !is_refresh).then(|| EventNote::warning("FailedMount", error.to_string()))
+        let is_set_up_error = matches!(error, VolumeError::SetUp { .. } | VolumeError::Csi(_));
+        (is_set_up_error || !is_refresh).then(|| EventNote::warning("FailedMount", error.to_string()))
     }
 
     pub(super) fn apply_image(&mut self, container: &str, result: Result<Image, ImageError>, now: Timestamp) {
@@ -155,12 +155,12 @@ impl PodState {
 
     pub(super) fn apply_resize(&mut self, change: PodResize, result: Result<(), String>, now: Timestamp) {
         if let Err(message) = result {
-            return self.resize.fail(resize::FAILED, message, now);
+            return self.resize.fail(resize::RESIZE_ERROR_REASON, message, now);
         }
         for resized in change.containers {
             let view = self.view_mut(&resized.container);
             if view.attempt == resized.attempt {
-                view.applied = Some(resized.resources);
+                view.applied_resources = Some(resized.resources);
             }
         }
         (self.cgroup, self.resize) = (Some(change.pod), Step::Idle);
@@ -169,7 +169,7 @@ impl PodState {
     /// Applies a measurement that took `elapsed`.
     pub(super) fn apply_disk_usage(&mut self, pod: &Pod, usage: &Usage, elapsed: Duration, now: Timestamp) {
         (self.measuring, self.measure_at) = (false, Some(now + disk_usage::pause_after(elapsed)));
-        self.eviction = eviction_message(pod, usage);
+        self.eviction_message = eviction_message(pod, usage);
     }
 
     pub(super) fn apply_observed(&mut self, observed: Vec<ObservedContainer>) {
@@ -252,7 +252,7 @@ fn needs_refresh(pod: &Pod, sources: &Sources) -> bool {
             || volume.csi.is_some()
     };
     pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(can_change)
-        || sources.claimed.values().flatten().any(|claim| shared::storage::csi_source(&claim.volume).is_some())
+        || sources.bound_claims.values().flatten().any(|claim| shared::storage::csi_source(&claim.volume).is_some())
 }
 
 fn waiting_reason(error: &ImageError) -> &'static str {

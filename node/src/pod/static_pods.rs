@@ -14,7 +14,7 @@ use std::{
 use api::{
     catalog::core,
     meta,
-    validation::{field, names::MIRROR},
+    validation::{field, names::MIRROR_POD_ANNOTATION},
 };
 use client::{Cache, Client, DeleteOptions, Heartbeat, Key, object, watchdog::CONTROLLER_STALL_TIMEOUT, with_causes};
 use input::{MANIFEST_EXTENSIONS, Numbers, SkippedFiles};
@@ -38,7 +38,7 @@ pub struct StaticPods {
     pub dir: PathBuf,
     pub node: String,
     pub nodes: Arc<Cache<Node>>,
-    /// This node's.
+    /// This node's pods.
     pub pods: Arc<Cache<Pod>>,
 }
 
@@ -210,26 +210,28 @@ fn parse(text: &str, node: &Node) -> Result<Manifest, String> {
     if !manifest["spec"].is_object() {
         return Err(document.locate("spec: expected a pod spec"));
     }
-    let host = object::name(node);
+    let node_name = object::name(node);
     // A pod restarts when its hash changes, and earlier releases hashed `cpu: 1.0` as a float.
     let hashed = document.to_value_with(Numbers::KeepFloats).map_err(|error| error.to_string())?;
-    let hash = hex(&Sha256::digest(format!("{host}\n{hashed}")));
+    let hash = hex(&Sha256::digest(format!("{node_name}\n{hashed}")));
     let hash = &hash[..HASH_DIGITS];
     let mut annotations = meta::annotations(&manifest).cloned().unwrap_or_default();
-    for (key, value) in [("kubernetes.io/config.source", "file"), ("kubernetes.io/config.hash", hash), (MIRROR, hash)] {
+    for (key, value) in
+        [("kubernetes.io/config.source", "file"), ("kubernetes.io/config.hash", hash), (MIRROR_POD_ANNOTATION, hash)]
+    {
         annotations.insert(key.to_owned(), value.into());
     }
     let mut spec = manifest["spec"].clone();
-    spec["nodeName"] = host.into();
+    spec["nodeName"] = node_name.into();
     // A static pod tolerates every NoExecute taint.
     field::push(&mut spec, "tolerations", json!({"operator": "Exists", "effect": "NoExecute"}));
     let mut pod = json!({"metadata": {
-        "name": format!("{}-{host}", meta::name(&manifest)),
+        "name": format!("{}-{node_name}", meta::name(&manifest)),
         "namespace": Some(meta::namespace(&manifest)).filter(|it| !it.is_empty()).unwrap_or("default"),
         "labels": manifest["metadata"]["labels"],
         "annotations": annotations,
         "ownerReferences": [
-            {"apiVersion": "v1", "kind": "Node", "name": host, "uid": object::uid(node), "controller": true}],
+            {"apiVersion": "v1", "kind": "Node", "name": node_name, "uid": object::uid(node), "controller": true}],
     }, "spec": spec});
     let pods = core("pods");
     let unknown = pods.decode(&mut pod).map_err(|error| document.locate(&error.to_string()))?;
@@ -250,7 +252,7 @@ fn document(text: &str) -> Result<input::Node, String> {
 
 /// Plans the creates and deletes that make the pods match the files. Pure.
 fn plan(files: &ManifestSet, existing: &[Arc<Pod>]) -> Vec<Action> {
-    let hash = |pod: &Pod| object::annotation(pod, MIRROR).map(str::to_owned);
+    let hash = |pod: &Pod| object::annotation(pod, MIRROR_POD_ANNOTATION).map(str::to_owned);
     let mut actions = Vec::new();
     for pod in existing.iter().filter(|pod| hash(pod).is_some() && !object::is_deleting(&***pod)) {
         let key = Key::of(&**pod);
@@ -270,8 +272,9 @@ fn plan(files: &ManifestSet, existing: &[Arc<Pod>]) -> Vec<Action> {
 
 /// Names the pods that `plan` keeps although no file describes them: they may belong to an unreadable file.
 fn kept_without_file(files: &ManifestSet, existing: &[Arc<Pod>]) -> Vec<String> {
-    let mirrors =
-        existing.iter().filter(|pod| object::annotation(&***pod, MIRROR).is_some() && !files.errors.is_empty());
+    let mirrors = existing
+        .iter()
+        .filter(|pod| object::annotation(&***pod, MIRROR_POD_ANNOTATION).is_some() && !files.errors.is_empty());
     let orphans = mirrors.map(|pod| Key::of(&**pod)).filter(|key| !files.pods.contains_key(key));
     orphans
         .map(|key| format!("{key} has no valid file, and runs until all invalid files are fixed or removed"))
@@ -319,7 +322,10 @@ mod tests {
         let owner = &created.metadata.owner_references.clone().expect("an owner")[0];
         assert_eq!((&*owner.kind, &*owner.uid, owner.block_owner_deletion), ("Node", "n", None));
         let other = pod(&text.replace("image: i", "image: j"), &node()).expect("a pod");
-        assert_ne!(object::annotation(&created, MIRROR), object::annotation(&other, MIRROR));
+        assert_ne!(
+            object::annotation(&created, MIRROR_POD_ANNOTATION),
+            object::annotation(&other, MIRROR_POD_ANNOTATION)
+        );
         let with_separators = format!("---\n{text}\n---\n");
         assert_eq!(pod(&with_separators, &node()), Ok(created));
         let invalid_spec = "{apiVersion: v1, kind: Pod, metadata: {name: x}, spec: y}";

@@ -10,12 +10,12 @@ use k8s_openapi::{
 };
 
 use super::{
-    allocation::{DEFERRED, PENDING, pending},
+    allocation::{DEFERRED, RESIZE_PENDING, resize_pending_condition},
     containers::{PodContainer, Role, pod_containers},
     plan::{PULL_ERROR_DISPLAY_TIME, format_pod},
-    resize::{FAILED, RESIZING, allocated, is_in_progress, reported_resources},
+    resize::{RESIZE_ERROR_REASON, RESIZE_IN_PROGRESS, allocated, is_in_progress, reported_resources},
     state::{
-        ContainerRunState, ContainerView, Desired, Exit, ImageStep, Phase, PodState, RESTART_ALL, Step, init_done,
+        ContainerRunState, ContainerView, DesiredState, Exit, ImageStep, Phase, PodState, RESTART_ALL, Step, init_done,
         ready, started,
     },
 };
@@ -37,11 +37,11 @@ pub fn status(pod: &Pod, pod_state: &PodState, host_ips: &[String], previous: &P
     if pod_state.node_shutdown && pod_state.terminal.is_none() {
         return shutdown_status(previous, now);
     }
-    let members = pod_containers(pod);
-    let phase = phase(pod, pod_state, &members, previous);
+    let all_containers = pod_containers(pod);
+    let phase = phase(pod, pod_state, &all_containers, previous);
     let of_role = |chosen: fn(Role) -> bool| -> Vec<ContainerStatus> {
-        let chosen = members.iter().filter(|m| chosen(m.role));
-        chosen.map(|member| container(pod, pod_state, &members, *member, now)).collect()
+        let chosen = all_containers.iter().filter(|m| chosen(m.role));
+        chosen.map(|pod_container| container(pod, pod_state, &all_containers, *pod_container, now)).collect()
     };
     let (inits, ephemeral) = (of_role(Role::is_init), of_role(|role| role == Role::Ephemeral));
     let host_network = pod.spec.as_ref().and_then(|s| s.host_network).unwrap_or(false);
@@ -52,13 +52,14 @@ pub fn status(pod: &Pod, pod_state: &PodState, host_ips: &[String], previous: &P
     };
     let ips = if ips.is_empty() && !host_network { kept_ips(pod_state, previous) } else { ips };
     // A rejected pod has no container statuses.
-    let is_rejected = pod_state.terminal.is_some() && members.iter().all(|m| never_started(&pod_state.view(m.name())));
+    let is_rejected =
+        pod_state.terminal.is_some() && all_containers.iter().all(|m| never_started(&pod_state.view(m.name())));
     let terminal = pod_state.terminal.as_ref().filter(|_| matches!(phase, Phase::Failed | Phase::Succeeded));
     let allocated = pod.spec.as_ref().map(allocated).unwrap_or_default();
     let resources = if is_in_progress(pod, pod_state) { previous.resources.clone() } else { Some(allocated.clone()) };
     PodStatus {
         phase: Some(phase.name().to_owned()),
-        conditions: Some(conditions(pod, pod_state, &members, phase, previous, now)),
+        conditions: Some(conditions(pod, pod_state, &all_containers, phase, previous, now)),
         container_statuses: (!is_rejected).then(|| of_role(|role| role == Role::Main)),
         init_container_statuses: (!is_rejected && !inits.is_empty()).then_some(inits),
         ephemeral_container_statuses: (!is_rejected && !ephemeral.is_empty()).then_some(ephemeral),
@@ -93,33 +94,34 @@ fn shutdown_status(previous: &PodStatus, now: Timestamp) -> PodStatus {
 }
 
 fn never_started(view: &ContainerView) -> bool {
-    matches!(view.run_state, ContainerRunState::Absent) && view.last.is_none()
+    matches!(view.run_state, ContainerRunState::Absent) && view.previous_exit.is_none()
 }
 
 /// A pod that has ended keeps showing the address it had.
 fn kept_ips(pod_state: &PodState, previous: &PodStatus) -> Vec<String> {
-    if pod_state.terminal.is_none() && pod_state.desired == Desired::Run {
+    if pod_state.terminal.is_none() && pod_state.desired == DesiredState::Run {
         return Vec::new();
     }
     previous.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect()
 }
 
-fn phase(pod: &Pod, pod_state: &PodState, members: &[PodContainer<'_>], previous: &PodStatus) -> Phase {
+fn phase(pod: &Pod, pod_state: &PodState, all_containers: &[PodContainer<'_>], previous: &PodStatus) -> Phase {
     // A terminal phase stays terminal while a restarted agent cleans up.
     let was_terminal = is_terminal(previous);
-    let main_views = || members.iter().filter(|m| m.role == Role::Main).map(|m| pod_state.view(m.name()));
+    let main_views = || all_containers.iter().filter(|m| m.role == Role::Main).map(|m| pod_state.view(m.name()));
     if !pod_state.any_container_alive() && (was_terminal || pod_state.is_released(pod)) {
         if let Some(terminal) = &pod_state.terminal {
             return terminal.phase;
         }
-        if pod_state.desired != Desired::Run {
+        if pod_state.desired != DesiredState::Run {
             let all_succeeded = main_views().all(|view| view.exit().is_some_and(|exit| exit.code == 0));
             return if all_succeeded { Phase::Succeeded } else { Phase::Failed };
         }
     }
     let never_ran = |view: &ContainerView| never_started(view) || starting(view);
-    let init_pending = members.iter().filter(|m| m.role.is_init()).any(|m| {
-        !init_done(*m, &pod_state.view(m.name())) && (m.role == Role::Init || pod_state.view(m.name()).last.is_none())
+    let init_pending = all_containers.iter().filter(|m| m.role.is_init()).any(|m| {
+        !init_done(*m, &pod_state.view(m.name()))
+            && (m.role == Role::Init || pod_state.view(m.name()).previous_exit.is_none())
     });
     let mains_ran = main_views().any(|view| !never_ran(&view));
     if (init_pending && !mains_ran) || main_views().any(|view| never_ran(&view)) {
@@ -130,24 +132,24 @@ fn phase(pod: &Pod, pod_state: &PodState, members: &[PodContainer<'_>], previous
 
 /// The first attempt runs, but its post-start hook has not ended.
 fn starting(view: &ContainerView) -> bool {
-    view.running() && view.last.is_none() && matches!(view.start, Step::InProgress { .. })
+    view.running() && view.previous_exit.is_none() && matches!(view.start, Step::InProgress { .. })
 }
 
 fn container(
     pod: &Pod,
     pod_state: &PodState,
-    members: &[PodContainer<'_>],
-    member: PodContainer<'_>,
+    all_containers: &[PodContainer<'_>],
+    pod_container: PodContainer<'_>,
     now: Timestamp,
 ) -> ContainerStatus {
-    let mut view = pod_state.view(member.name());
-    if member.role == Role::Ephemeral
-        && let Some(exit) = view.last.take()
+    let mut view = pod_state.view(pod_container.name());
+    if pod_container.role == Role::Ephemeral
+        && let Some(exit) = view.previous_exit.take()
     {
         // Ephemeral containers never restart, even in a new sandbox.
         (view.run_state, view.attempt) = (ContainerRunState::Exited(exit), 0);
     }
-    let name = member.spec.image.clone().unwrap_or_default();
+    let name = pod_container.spec.image.clone().unwrap_or_default();
     let (image, image_id) = match &view.image {
         // Report the fully qualified name.
         ImageStep::Present { reference, .. } => {
@@ -155,21 +157,22 @@ fn container(
         }
         ImageStep::Unknown | ImageStep::Pulling { .. } | ImageStep::Failed(_) => (name, String::new()),
     };
-    let terminated = |exit: &Exit| terminated(exit, MAX_POD_MESSAGE_BYTES / members.len().max(1));
-    let mut last = view.last.clone();
+    let terminated = |exit: &Exit| terminated(exit, MAX_POD_MESSAGE_BYTES / all_containers.len().max(1));
+    let mut last = view.previous_exit.clone();
     let state = match &view.run_state {
-        ContainerRunState::Running { .. } if starting(&view) => waiting(pod_state, members, &view),
+        ContainerRunState::Running { .. } if starting(&view) => waiting(pod_state, all_containers, &view),
         ContainerRunState::Running { started_at, .. } => ContainerState {
             running: Some(ContainerStateRunning { started_at: Some(Time(*started_at)) }),
             ..ContainerState::default()
         },
         ContainerRunState::Absent => match view.image.failure() {
-            Some(failure) => pull_failure(member, failure, now),
-            None => waiting(pod_state, members, &view),
+            Some(failure) => pull_failure(pod_container, failure, now),
+            None => waiting(pod_state, all_containers, &view),
         },
         ContainerRunState::Exited(exit) => {
-            let will_restart =
-                view.restarts(pod, member, exit) && pod_state.desired == Desired::Run && pod_state.terminal.is_none();
+            let will_restart = view.restarts(pod, pod_container, exit)
+                && pod_state.desired == DesiredState::Run
+                && pod_state.terminal.is_none();
             match view.backoff.until(exit.finished_at).filter(|until| will_restart && *until > now) {
                 Some(_) => {
                     last = Some(exit.clone());
@@ -177,7 +180,7 @@ fn container(
                     let text = if delay < 60 { format!("{delay}s") } else { format!("{}m{}s", delay / 60, delay % 60) };
                     let message = format!(
                         "back-off {text} restarting failed container={} pod={}",
-                        member.name(),
+                        pod_container.name(),
                         format_pod(pod)
                     );
                     waiting_state(CRASH_LOOP_BACK_OFF, Some(message))
@@ -189,19 +192,19 @@ fn container(
     let id = match &view.run_state {
         ContainerRunState::Running { id, .. } => Some(id),
         ContainerRunState::Exited(exit) => Some(&exit.id),
-        ContainerRunState::Absent => view.last.as_ref().map(|exit| &exit.id),
+        ContainerRunState::Absent => view.previous_exit.as_ref().map(|exit| &exit.id),
     };
-    let (allocated, has_started) = (member.spec.resources.clone().unwrap_or_default(), !never_started(&view));
-    let applied = match &view.applied {
+    let (allocated, has_started) = (pod_container.spec.resources.clone().unwrap_or_default(), !never_started(&view));
+    let applied = match &view.applied_resources {
         Some(applied) if view.running() => reported_resources(applied, &allocated),
         _ => allocated.clone(),
     };
     ContainerStatus {
-        name: member.name().to_owned(),
+        name: pod_container.name().to_owned(),
         state: Some(state),
         last_state: Some(last.as_ref().map(terminated).unwrap_or_default()),
-        ready: ready(member, &view) && !starting(&view),
-        started: Some(started(member, &view)),
+        ready: ready(pod_container, &view) && !starting(&view),
+        started: Some(started(pod_container, &view)),
         restart_count: i32::try_from(view.attempt).unwrap_or(i32::MAX),
         image,
         image_id,
@@ -217,16 +220,16 @@ fn waiting_state(reason: &str, message: Option<String>) -> ContainerState {
     ContainerState { waiting: Some(waiting), ..ContainerState::default() }
 }
 
-fn waiting(pod_state: &PodState, members: &[PodContainer<'_>], view: &ContainerView) -> ContainerState {
+fn waiting(pod_state: &PodState, all_containers: &[PodContainer<'_>], view: &ContainerView) -> ContainerState {
     if let Step::Failed(failure) = &view.start {
         return waiting_state(&failure.reason, Some(failure.message.clone()));
     }
-    let initializing = members.iter().any(|m| m.role.is_init() && !init_done(*m, &pod_state.view(m.name())));
+    let initializing = all_containers.iter().any(|m| m.role.is_init() && !init_done(*m, &pod_state.view(m.name())));
     waiting_state(if initializing { "PodInitializing" } else { "ContainerCreating" }, None)
 }
 
-fn pull_failure(member: PodContainer<'_>, failure: &super::state::Failure, now: Timestamp) -> ContainerState {
-    let image = member.spec.image.as_deref().unwrap_or_default();
+fn pull_failure(pod_container: PodContainer<'_>, failure: &super::state::Failure, now: Timestamp) -> ContainerState {
+    let image = pod_container.spec.image.as_deref().unwrap_or_default();
     if failure.reason == ERR_IMAGE_PULL && now >= failure.at + PULL_ERROR_DISPLAY_TIME {
         let message = format!("Back-off pulling image {image:?}: ErrImagePull: {}", failure.message);
         return waiting_state("ImagePullBackOff", Some(message));
@@ -260,25 +263,26 @@ struct DraftCondition {
 fn conditions(
     pod: &Pod,
     pod_state: &PodState,
-    members: &[PodContainer<'_>],
+    all_containers: &[PodContainer<'_>],
     phase: Phase,
     previous: &PodStatus,
     now: Timestamp,
 ) -> Vec<PodCondition> {
-    let drafts = drafts(pod, pod_state, members, phase);
+    let drafts = drafts(pod, pod_state, all_containers, phase);
     let before = previous.conditions.as_deref().unwrap_or_default();
     drafts
         .into_iter()
         .map(|draft| {
             let status = if draft.is_true { "True" } else { "False" };
             let old = before.iter().find(|c| c.type_ == draft.kind && c.status == status);
-            let is_retry = draft.kind == RESIZING && matches!(pod_state.resize, Step::InProgress { tries: 1.. });
+            let is_retry =
+                draft.kind == RESIZE_IN_PROGRESS && matches!(pod_state.resize, Step::InProgress { tries: 1.. });
             if let Some(old) = old.filter(|_| is_retry) {
                 // Keep the last error during a retry.
                 return old.clone();
             }
             // The resize in progress belongs to an older generation than the pending one.
-            let is_older = draft.kind == RESIZING && pending(pod).is_some();
+            let is_older = draft.kind == RESIZE_IN_PROGRESS && resize_pending_condition(pod).is_some();
             PodCondition {
                 type_: draft.kind.to_owned(),
                 status: status.to_owned(),
@@ -294,9 +298,9 @@ fn conditions(
         .collect()
 }
 
-fn drafts(pod: &Pod, pod_state: &PodState, members: &[PodContainer<'_>], phase: Phase) -> Vec<DraftCondition> {
+fn drafts(pod: &Pod, pod_state: &PodState, all_containers: &[PodContainer<'_>], phase: Phase) -> Vec<DraftCondition> {
     let names = |predicate: &dyn Fn(&PodContainer<'_>) -> bool| -> Vec<&str> {
-        members.iter().filter(|m| predicate(m)).map(PodContainer::name).collect()
+        all_containers.iter().filter(|m| predicate(m)).map(PodContainer::name).collect()
     };
     let terminal_reason = match phase {
         Phase::Succeeded => Some("PodCompleted"),
@@ -307,9 +311,9 @@ fn drafts(pod: &Pod, pod_state: &PodState, members: &[PodContainer<'_>], phase: 
         m.role.is_init() && !init_done(*m, &pod_state.view(m.name())) && terminal_reason != Some("PodCompleted")
     });
     // Once main containers run, a sidecar that restarts does not undo the pod's initialization.
-    let mains_ran = members.iter().filter(|m| m.role == Role::Main).any(|m| {
+    let mains_ran = all_containers.iter().filter(|m| m.role == Role::Main).any(|m| {
         !matches!(pod_state.view(m.name()).run_state, ContainerRunState::Absent)
-            || pod_state.view(m.name()).last.is_some()
+            || pod_state.view(m.name()).previous_exit.is_some()
     });
     let initialized = uninitialized.is_empty() || mains_ran;
     let unready = names(&|m| matches!(m.role, Role::Main | Role::Sidecar) && !ready(*m, &pod_state.view(m.name())));
@@ -338,8 +342,8 @@ fn drafts(pod: &Pod, pod_state: &PodState, members: &[PodContainer<'_>], phase: 
             DraftCondition { kind: "Ready", is_true: false, reason: unready_reason, message: unready_message.clone() }
         }
     };
-    let resize_pending = pending(pod).map(|resize_pending| DraftCondition {
-        kind: PENDING,
+    let resize_pending = resize_pending_condition(pod).map(|resize_pending| DraftCondition {
+        kind: RESIZE_PENDING,
         is_true: true,
         reason: Some(DEFERRED),
         message: resize_pending.message.clone(),
@@ -349,9 +353,15 @@ fn drafts(pod: &Pod, pod_state: &PodState, members: &[PodContainer<'_>], phase: 
             Step::Failed(failure) => Some(failure.message.clone()),
             Step::Idle | Step::InProgress { .. } | Step::Done => None,
         };
-        DraftCondition { kind: RESIZING, is_true: true, reason: message.as_ref().map(|_| FAILED), message }
+        DraftCondition {
+            kind: RESIZE_IN_PROGRESS,
+            is_true: true,
+            reason: message.as_ref().map(|_| RESIZE_ERROR_REASON),
+            message,
+        }
     });
-    let mut rules = members.iter().flat_map(|member| member.spec.restart_policy_rules.iter().flatten());
+    let mut rules =
+        all_containers.iter().flat_map(|pod_container| pod_container.spec.restart_policy_rules.iter().flatten());
     let restarting_all = rules.any(|rule| rule.action == RESTART_ALL).then(|| {
         let is_true = pod_state.restarting_all(pod);
         let reason = if is_true { Some("RestartAllContainersStarted") } else { terminal_reason };

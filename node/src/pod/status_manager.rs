@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::{
     actions::{Outcome, uid},
-    allocation::PENDING,
-    resize::RESIZING,
+    allocation::RESIZE_PENDING,
+    resize::RESIZE_IN_PROGRESS,
     status_sync::{Write, WriteResult},
 };
 use crate::context::Context;
@@ -38,7 +38,7 @@ pub async fn send(context: Arc<Context>, pod: Arc<Pod>, write: Write) -> Outcome
             }
         }
     };
-    Outcome::Written(match result {
+    Outcome::StatusWritten(match result {
         Ok(stored) => WriteResult::Accepted(stored),
         Err(error) if error.is_not_found() => WriteResult::NotFound,
         Err(error) => {
@@ -69,7 +69,7 @@ fn status_patch(pod: &Pod, status: &PodStatus) -> Result<Patch, serde_json::Erro
                 }
             }
             let is_missing = |kind: &&str| conditions.iter().all(|condition| condition["type"] != *kind);
-            let missing: Vec<&str> = [PENDING, RESIZING].into_iter().filter(is_missing).collect();
+            let missing: Vec<&str> = [RESIZE_PENDING, RESIZE_IN_PROGRESS].into_iter().filter(is_missing).collect();
             conditions.extend(missing.into_iter().map(|kind| json!({"type": kind, "$patch": "delete"})));
         }
     }
@@ -93,7 +93,7 @@ mod tests {
         let ready = PodCondition { type_: "Ready".to_owned(), status: "True".to_owned(), ..PodCondition::default() };
         let status = PodStatus { conditions: Some(vec![ready]), ..PodStatus::default() };
         let Ok(Patch::Strategic(patch)) = status_patch(&Pod::default(), &status) else { panic!("a strategic patch") };
-        for before in [&["a.example.org/b", RESIZING, PENDING][..], &["a.example.org/b"]] {
+        for before in [&["a.example.org/b", RESIZE_IN_PROGRESS, RESIZE_PENDING][..], &["a.example.org/b"]] {
             let after =
                 patch::apply(PatchKind::Strategic, &core("pods").schema, pod_with_conditions(before), &patch).unwrap();
             let conditions = after["status"]["conditions"].as_array().unwrap();

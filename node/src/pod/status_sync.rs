@@ -7,11 +7,11 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 
 use super::{
-    allocation::PENDING,
+    allocation::RESIZE_PENDING,
     containers::{PodContainer, Role, pod_containers},
     plan::Plan,
-    resize::{self, RESIZING},
-    state::{Desired, Phase, PodState},
+    resize::{self, RESIZE_IN_PROGRESS},
+    state::{DesiredState, Phase, PodState},
     status::status,
 };
 use crate::util::pod_object::{is_ready, is_terminal};
@@ -20,11 +20,11 @@ use crate::util::pod_object::{is_ready, is_terminal};
 /// immediate restart does not remove the pod's endpoints.
 const STATUS_DEBOUNCE: SignedDuration = SignedDuration::from_millis(250);
 /// The initial delay after a failed write; it doubles.
-const WRITE_RETRY: SignedDuration = SignedDuration::from_millis(200);
+const WRITE_RETRY_MIN: SignedDuration = SignedDuration::from_millis(200);
 const WRITE_RETRY_MAX: SignedDuration = SignedDuration::from_secs(10);
 /// How long the cache may lag behind a status update. If it still shows an older status then, the store has lost the
 /// update, as after a restore. This is the period at which the kubelet compares its statuses with the server's.
-const CACHE_LAG: SignedDuration = SignedDuration::from_secs(10);
+const MAX_CACHE_LAG: SignedDuration = SignedDuration::from_secs(10);
 
 /// The sent and pending status of a pod.
 #[derive(Default)]
@@ -32,12 +32,12 @@ pub struct StatusSync {
     current: PodStatus,
     sent: PodStatus,
     /// The server's version of `sent`.
-    stored: Option<Stored>,
+    stored: Option<StoredStatus>,
     /// The resource version of the cached pod when the last write began.
-    based_on: u64,
+    base_revision: u64,
     /// When `current` began to differ from `sent`.
     changed_at: Option<Timestamp>,
-    checkpoint: Checkpoint,
+    checkpoint: CheckpointState,
     writing: Option<Write>,
     failures: u32,
     retry_at: Option<Timestamp>,
@@ -47,7 +47,7 @@ pub struct StatusSync {
 
 /// A status as the server returned it. The cached pod is compared with this and not with what was sent, as the server
 /// rounds times, normalizes quantities and runs webhooks.
-struct Stored {
+struct StoredStatus {
     status: PodStatus,
     revision: u64,
     at: Timestamp,
@@ -55,7 +55,7 @@ struct Stored {
 
 /// What the pod's checkpoint lacks.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Checkpoint {
+enum CheckpointState {
     /// It is missing or has an old spec, and is written at once.
     #[default]
     Invalid,
@@ -90,7 +90,7 @@ pub struct StatusPlan {
 impl StatusSync {
     /// Starts from the status that the API server returned.
     pub fn from_api(status: PodStatus, now: Timestamp) -> StatusSync {
-        let stored = Some(Stored { status: status.clone(), revision: 0, at: now });
+        let stored = Some(StoredStatus { status: status.clone(), revision: 0, at: now });
         StatusSync { sent: status.clone(), current: status, stored, ..StatusSync::default() }
     }
 
@@ -115,8 +115,8 @@ impl StatusSync {
         }
         let events = resize::resize_events(pod, &self.current, &current);
         self.current = current;
-        if self.checkpoint == Checkpoint::Current {
-            self.checkpoint = Checkpoint::Stale;
+        if self.checkpoint == CheckpointState::Current {
+            self.checkpoint = CheckpointState::Stale;
         }
         events
     }
@@ -125,9 +125,9 @@ impl StatusSync {
     pub fn next(&mut self, pod: &Pod, state: &PodState, plan: &Plan, now: Timestamp) -> StatusPlan {
         let debounce_until = self.debounce_until(pod, state, now);
         let save_checkpoint = match self.checkpoint {
-            Checkpoint::Invalid => true,
-            Checkpoint::Stale => debounce_until.is_none(),
-            Checkpoint::Current => false,
+            CheckpointState::Invalid => true,
+            CheckpointState::Stale => debounce_until.is_none(),
+            CheckpointState::Current => false,
         };
         let wait = |wake| StatusPlan { save_checkpoint, write: None, wake };
         if self.is_writing() || state.is_gone {
@@ -151,7 +151,7 @@ impl StatusSync {
         } else {
             return wait(resend_at);
         };
-        self.based_on = object::revision(pod);
+        self.base_revision = object::revision(pod);
         self.writing = Some(write.clone());
         self.changed_at = None;
         StatusPlan { save_checkpoint, write: Some(write), wake: None }
@@ -167,7 +167,7 @@ impl StatusSync {
             }
             WriteResult::NotFound => None,
             WriteResult::Failed => {
-                let delay = WRITE_RETRY.saturating_mul(1 << self.failures.min(16)).min(WRITE_RETRY_MAX);
+                let delay = WRITE_RETRY_MIN.saturating_mul(1 << self.failures.min(16)).min(WRITE_RETRY_MAX);
                 self.failures += 1;
                 self.retry_at = Some(now + delay);
                 return;
@@ -178,7 +178,7 @@ impl StatusSync {
                 self.sent = *status;
                 self.stored = pod.map(|pod| {
                     let revision = object::revision(&*pod);
-                    Stored { status: pod.status.unwrap_or_default(), revision, at: now }
+                    StoredStatus { status: pod.status.unwrap_or_default(), revision, at: now }
                 });
             }
             Write::Delete => self.deleted = true,
@@ -191,11 +191,11 @@ impl StatusSync {
     }
 
     pub fn mark_checkpoint_saved(&mut self) {
-        self.checkpoint = Checkpoint::Current;
+        self.checkpoint = CheckpointState::Current;
     }
 
     pub fn invalidate_checkpoint(&mut self) {
-        self.checkpoint = Checkpoint::Invalid;
+        self.checkpoint = CheckpointState::Invalid;
     }
 
     /// Shifts deadlines after a wall clock step.
@@ -214,8 +214,8 @@ impl StatusSync {
         }
         // Resource versions can go back, so each cached version causes one immediate write at most.
         let revision = object::revision(pod);
-        let is_overwritten = revision > stored.revision && revision != self.based_on;
-        Some(if is_overwritten { now } else { stored.at + CACHE_LAG })
+        let is_overwritten = revision > stored.revision && revision != self.base_revision;
+        Some(if is_overwritten { now } else { stored.at + MAX_CACHE_LAG })
     }
 
     /// Returns how long to hold back an intermediate status.
@@ -247,7 +247,7 @@ fn is_startup_progress(current: &PodStatus, sent: &PodStatus) -> bool {
 fn is_starting(state: &PodState, current: &PodStatus, sent: &PodStatus) -> bool {
     let is_first_attempt = state.containers.values().all(|view| view.attempt == 0 && view.exit().is_none());
     is_first_attempt
-        && state.desired == Desired::Run
+        && state.desired == DesiredState::Run
         && current.phase.as_deref() == Some(Phase::Running.name())
         && !is_ready(current)
         && !is_ready(sent)
@@ -255,19 +255,23 @@ fn is_starting(state: &PodState, current: &PodStatus, sent: &PodStatus) -> bool 
 
 /// Whether every stopped container is about to restart without back-off.
 fn is_restarting(pod: &Pod, state: &PodState, now: Timestamp) -> bool {
-    let long_running =
-        || pod_containers(pod).into_iter().filter(|member| matches!(member.role, Role::Main | Role::Sidecar));
-    let restarts_now = |member: PodContainer<'_>| {
-        let view = state.view(member.name());
+    let long_running = || {
+        pod_containers(pod).into_iter().filter(|pod_container| matches!(pod_container.role, Role::Main | Role::Sidecar))
+    };
+    let restarts_now = |pod_container: PodContainer<'_>| {
+        let view = state.view(pod_container.name());
         // A container with only a previous exit is being re-created.
-        view.exit().map_or(view.last.is_some(), |exit| {
+        view.exit().map_or(view.previous_exit.is_some(), |exit| {
             let until = view.backoff.until(exit.finished_at);
-            view.replacing || view.restarts(pod, member, exit) && until.is_none_or(|until| until <= now)
+            view.replacing || view.restarts(pod, pod_container, exit) && until.is_none_or(|until| until <= now)
         })
     };
-    let mut stopped = long_running().filter(|member| !state.view(member.name()).running()).peekable();
+    let mut stopped = long_running().filter(|pod_container| !state.view(pod_container.name()).running()).peekable();
     // `RestartAllContainers` is reported without delay.
-    state.desired == Desired::Run && !state.restarting_all(pod) && stopped.peek().is_some() && stopped.all(restarts_now)
+    state.desired == DesiredState::Run
+        && !state.restarting_all(pod)
+        && stopped.peek().is_some()
+        && stopped.all(restarts_now)
 }
 
 /// Whether `cached` differs from `stored` in a field that this node owns. The node's conditions are those in `sent`.
@@ -284,9 +288,9 @@ fn differs(cached: &PodStatus, stored: &PodStatus, sent: &PodStatus) -> bool {
             (&status.allocated_resources, &status.resources),
         )
     }
-    // A worker's pod has the manager's version of the condition PENDING, not the server's.
+    // A worker's pod has the manager's version of the `PodResizePending` condition, not the server's.
     let kinds = sent.conditions.iter().flatten().map(|condition| condition.type_.as_str());
-    let kinds = kinds.filter(|kind| *kind != PENDING).chain([RESIZING]);
+    let kinds = kinds.filter(|kind| *kind != RESIZE_PENDING).chain([RESIZE_IN_PROGRESS]);
     let mut conditions = kinds.map(|kind| (condition(cached, kind), condition(stored, kind)));
     if is_terminal(cached) && !is_terminal(stored) {
         // A client has marked the pod as ended, and its controller is about to replace it: the phase alone is not
@@ -369,7 +373,7 @@ mod tests {
                 finished_at: now,
             };
             let backoff = Backoff { delay: SignedDuration::from_secs(delay), updated: Some(now), ..Backoff::default() };
-            let next = ContainerView { last: Some(exit.clone()), ..ContainerView::default() };
+            let next = ContainerView { previous_exit: Some(exit.clone()), ..ContainerView::default() };
             let exited =
                 ContainerView { run_state: ContainerRunState::Exited(exit), backoff, ..ContainerView::default() };
             let running = ContainerRunState::Running { id: "j".to_owned(), started_at: now };
@@ -396,7 +400,7 @@ mod tests {
             ("observedGeneration", json!(1), true),
             ("containerStatuses", json!([{"name": "c", "restartCount": 1}]), true),
             ("conditions", json!([{"type": "Ready", "status": "False"}]), true),
-            ("conditions", json!([ready, {"type": RESIZING, "status": "True"}]), true),
+            ("conditions", json!([ready, {"type": RESIZE_IN_PROGRESS, "status": "True"}]), true),
             ("conditions", json!([{"type": "DisruptionTarget", "status": "True"}, ready]), false),
             ("resourceClaimStatuses", json!([{"name": "c"}]), false),
             ("phase", json!("Failed"), false),

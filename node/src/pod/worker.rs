@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use super::{
-    actions::{self, Leftovers, Outcome, ReadyVolumes, Start, Stop, uid, until},
+    actions::{self, Leftovers, Outcome, ReadyVolumes, StartParams, StopParams, uid, until},
     admission::PodRejection,
     allocation::has_same_resources,
     checkpoint,
@@ -35,7 +35,7 @@ use super::{
     restore::{RuntimePod, restore_state},
     sandbox_check,
     spec::stop_signal,
-    state::{ContainerRunState, Desired, ImageStep, PodState, Step},
+    state::{ContainerRunState, DesiredState, ImageStep, PodState, Step},
     state_update::StartFailure,
     status_manager,
     status_sync::StatusSync,
@@ -94,9 +94,9 @@ pub struct Signals {
     /// The node has disk pressure, so the pod is measured even without limits.
     pub disk_pressure: AtomicBool,
     /// The last measured disk usage in bytes; zero after teardown.
-    pub disk_usage: AtomicU64,
+    pub disk_usage_bytes: AtomicU64,
     /// The eviction message.
-    pub evicted: OnceLock<String>,
+    pub eviction_message: OnceLock<String>,
     /// The admission rejection, set before the worker starts.
     pub rejection: OnceLock<PodRejection>,
 }
@@ -107,7 +107,7 @@ pub struct WorkerSeed {
     /// The spec that was last acted upon.
     pub started_from: Option<Pod>,
     /// The runtime's state. `None` after a worker crash: the new worker waits and queries it.
-    pub found: Option<RuntimePod>,
+    pub runtime_pod: Option<RuntimePod>,
 }
 
 struct Worker {
@@ -141,14 +141,14 @@ pub async fn run(
     signals: Arc<Signals>,
 ) {
     let (probers, mut reports) = Probers::new();
-    let found = match seed.found.clone() {
-        Some(found) => found,
+    let runtime_pod = match seed.runtime_pod.clone() {
+        Some(runtime_pod) => runtime_pod,
         None => {
             tokio::time::sleep(CRASH_RESTART_DELAY).await;
             query_runtime(&context, &seed.pod).await
         }
     };
-    let mut worker = Worker::new(Arc::clone(&context), seed, &found, signals, probers);
+    let mut worker = Worker::new(Arc::clone(&context), seed, &runtime_pod, signals, probers);
     worker.load_inputs();
     // A pod whose sandbox is alive has been running all along, and the node itself is the source of a static pod.
     worker.state.unconfirmed = worker.state.sandbox != Step::Done && !is_static(&worker.pod);
@@ -186,7 +186,7 @@ pub async fn run(
             drop(shutdown);
             return std::future::pending().await;
         }
-        let wake = [plan.wake, wake].into_iter().flatten().min();
+        let wake = [plan.wake_time, wake].into_iter().flatten().min();
         let signals = Arc::clone(&worker.signals);
         tokio::select! {
             changed = desired.changed() => if changed.is_err() { return },
@@ -208,7 +208,7 @@ pub async fn run(
 async fn query_runtime(context: &Context, pod: &Pod) -> RuntimePod {
     let sandboxes = context.runtime.sandboxes().await.unwrap_or_default();
     let sandbox = sandboxes.iter().any(|s| s.uid == uid(pod) && s.state == SandboxState::Ready);
-    RuntimePod { sandbox, containers: context.runtime.status(uid(pod)).await.unwrap_or_default() }
+    RuntimePod { is_sandbox_alive: sandbox, containers: context.runtime.status(uid(pod)).await.unwrap_or_default() }
 }
 
 /// Sleeps until a wall clock time, or forever for `None`.
@@ -223,17 +223,19 @@ impl Worker {
     fn new(
         context: Arc<Context>,
         seed: WorkerSeed,
-        found: &RuntimePod,
+        runtime_pod: &RuntimePod,
         signals: Arc<Signals>,
         probers: Probers,
     ) -> Worker {
         let now = Timestamp::now();
-        let mut state = restore_state(&seed.pod, seed.started_from.as_ref(), found, now);
+        let mut state = restore_state(&seed.pod, seed.started_from.as_ref(), runtime_pod, now);
         state.started_at.get_or_insert(now);
         state.rejection = signals.rejection.get().cloned();
         state.sysctls.clone_from(&context.sysctls);
-        let has_leftovers =
-            seed.found.is_none() || found.sandbox || !found.containers.is_empty() || seed.started_from.is_some();
+        let has_leftovers = seed.runtime_pod.is_none()
+            || runtime_pod.is_sandbox_alive
+            || !runtime_pod.containers.is_empty()
+            || seed.started_from.is_some();
         let status = seed.pod.status.clone().unwrap_or_default();
         let status_sync = match seed.started_from {
             Some(_) => StatusSync::from_checkpoint(status),
@@ -285,7 +287,7 @@ impl Worker {
         }
         (self.pod, self.state.is_gone) = (pod, is_gone);
         self.state.desired = termination::desired(&self.pod, &self.state, now);
-        if self.state.desired != Desired::Run {
+        if self.state.desired != DesiredState::Run {
             self.signals.terminating.send_replace(true);
         }
     }
@@ -300,8 +302,8 @@ impl Worker {
                 self.state.ips.clone(),
             ));
         }
-        if let Some(message) = self.signals.evicted.get() {
-            self.state.eviction = Some(message.clone());
+        if let Some(message) = self.signals.eviction_message.get() {
+            self.state.eviction_message = Some(message.clone());
         }
         self.state.disk_pressure = self.signals.disk_pressure.load(Ordering::Acquire);
     }
@@ -335,12 +337,12 @@ impl Worker {
             }
             Outcome::PreStopDone { container, attempt } => self.state.apply_pre_stop_done(&container, attempt),
             Outcome::Resized { change, result } => self.state.apply_resize(change, result, now),
-            Outcome::Checked { alive: false } if self.state.has_sandbox() => {
+            Outcome::SandboxChecked { alive: false } if self.state.has_sandbox() => {
                 tracing::warn!(pod = uid(&self.pod), "the pod's sandbox is lost");
                 self.leftovers = Leftovers::Possible;
                 self.state.lose_sandbox(&self.pod, now);
             }
-            Outcome::Checked { .. } | Outcome::Signalled => {}
+            Outcome::SandboxChecked { .. } | Outcome::Signalled => {}
             Outcome::TornDown(Ok(())) => self.state.teardown = Step::Done,
             Outcome::TornDown(Err(message)) => {
                 tracing::warn!(pod = uid(&self.pod), message, "failed to tear down pod; retrying");
@@ -357,9 +359,9 @@ impl Worker {
             }
             Outcome::Measured { usage, elapsed } => {
                 self.state.apply_disk_usage(&self.pod, &usage, elapsed, now);
-                self.signals.disk_usage.store(usage.total(), Ordering::Release);
+                self.signals.disk_usage_bytes.store(usage.total(), Ordering::Release);
             }
-            Outcome::Written(result) => self.status_sync.apply_result(result, now),
+            Outcome::StatusWritten(result) => self.status_sync.apply_result(result, now),
         }
     }
 
@@ -387,7 +389,7 @@ impl Worker {
             self.apply_signals();
             let plan = plan(&self.pod, &self.state, now);
             if plan.clean {
-                self.signals.disk_usage.store(0, Ordering::Release);
+                self.signals.disk_usage_bytes.store(0, Ordering::Release);
             }
             if plan.actions.is_empty() {
                 return plan;
@@ -398,7 +400,7 @@ impl Worker {
             }
         }
         tracing::error!(pod = uid(&self.pod), "the pod's plan does not converge");
-        Plan { wake: Some(Timestamp::now() + SignedDuration::from_secs(1)), ..Plan::default() }
+        Plan { wake_time: Some(Timestamp::now() + SignedDuration::from_secs(1)), ..Plan::default() }
     }
 
     /// Updates the status and starts the next write, if any. Returns when to call it again.
@@ -452,22 +454,22 @@ impl Worker {
             Action::Suspend => self.spawn(actions::suspend(context, pod)),
             Action::Teardown => self.spawn(actions::teardown(context, pod)),
             Action::PullImage { container } => {
-                if let Some(member) = self.container(&container) {
-                    let spec = member.spec.clone();
+                if let Some(pod_container) = self.container(&container) {
+                    let spec = pod_container.spec.clone();
                     self.spawn(actions::pull(context, pod, spec));
                 }
             }
             Action::StartContainer { container, attempt } => self.start_container(&container, attempt),
             Action::PostStart { container } => {
-                if let Some(member) = self.container(&container) {
-                    let (spec, ip) = (member.spec.clone(), self.state.ips.first().copied());
+                if let Some(pod_container) = self.container(&container) {
+                    let (spec, ip) = (pod_container.spec.clone(), self.state.ips.first().copied());
                     self.spawn(actions::post_start(context, pod, spec, self.id(&container), ip));
                 }
             }
             Action::PreStop { container, deadline } => {
-                if let Some(member) = self.container(&container) {
-                    let stop = Stop {
-                        container: member.spec.clone(),
+                if let Some(pod_container) = self.container(&container) {
+                    let stop = StopParams {
+                        container: pod_container.spec.clone(),
                         id: self.id(&container),
                         ip: self.state.ips.first().copied(),
                         timeout: until(deadline, now),
@@ -493,7 +495,7 @@ impl Worker {
             Action::MeasureDiskUsage => {
                 self.spawn(actions::measure(Arc::clone(&context.permits.disk_scans), self.storage_paths()));
             }
-            Action::Record { container, note } => context.events.pod(&pod, container.as_deref(), note),
+            Action::RecordEvent { container, note } => context.events.pod(&pod, container.as_deref(), note),
             // Cancel pending volume mounts.
             Action::Finish(_) => drop(self.signals.terminating.send_replace(true)),
             // These only change the state. Exited containers are removed when their next attempts start.
@@ -502,18 +504,18 @@ impl Worker {
     }
 
     fn start_container(&mut self, container: &str, attempt: u32) {
-        let Some(member) = self.container(container) else { return };
+        let Some(pod_container) = self.container(container) else { return };
         let view = self.state.view(container);
         let ImageStep::Present { id, .. } = view.image else { return };
-        let start = Start {
-            container: member.spec.clone(),
+        let start = StartParams {
+            container: pod_container.spec.clone(),
             pod: Arc::clone(&self.pod),
             attempt,
             image: id,
             prepared: self.volumes.prepared.clone(),
             cached_sources: Arc::clone(&self.volumes.sources),
             ips: self.state.ips.clone(),
-            previous: view.last.map(|exit| exit.attempt),
+            previous: view.previous_exit.map(|exit| exit.attempt),
         };
         let signals = Arc::clone(&self.signals);
         self.spawn(actions::start(Arc::clone(&self.context), start, move || signals.wake.notify_one()));
@@ -525,13 +527,13 @@ impl Worker {
             let prepared = self.volumes.prepared.get(name)?;
             Some((name.to_owned(), prepared.path.clone()))
         });
-        let container_paths = |member: &PodContainer<'_>| {
-            let log = self.context.paths.container_log(&self.pod, member.name(), 0).ok();
+        let container_paths = |pod_container: &PodContainer<'_>| {
+            let log = self.context.paths.container_log(&self.pod, pod_container.name(), 0).ok();
             let log = log.and_then(|file| Some(file.parent()?.to_owned()));
-            let termination_dir = self.context.paths.termination_log(uid(&self.pod), member.name(), 0).ok();
+            let termination_dir = self.context.paths.termination_log(uid(&self.pod), pod_container.name(), 0).ok();
             let termination_dir = termination_dir.and_then(|file| Some(file.parent()?.to_owned()));
-            let root = self.context.runtime.writable_layer(&self.id(member.name()));
-            (member.name().to_owned(), log.into_iter().chain(termination_dir).chain(root).collect())
+            let root = self.context.runtime.writable_layer(&self.id(pod_container.name()));
+            (pod_container.name().to_owned(), log.into_iter().chain(termination_dir).chain(root).collect())
         };
         let containers = pod_containers(&self.pod).iter().map(container_paths).collect();
         let dir = self.context.paths.pod(uid(&self.pod));
@@ -550,12 +552,12 @@ impl Worker {
     }
 
     fn reconcile_probers(&mut self) {
-        let spec = |ActiveProbe { container: of, kind, probe, attempt, started_at }| ProbeSpec {
+        let spec = |ActiveProbe { container: pod_container, kind, probe, attempt, started_at }| ProbeSpec {
             kind,
             probe: probe.clone(),
-            container: of.spec.clone(),
+            container: pod_container.spec.clone(),
             attempt,
-            id: self.id(of.name()),
+            id: self.id(pod_container.name()),
             ip: self.state.ips.first().copied(),
             age: until(Timestamp::now(), started_at),
         };

@@ -42,11 +42,11 @@ pub struct Sources {
     /// Pod certificates, or their errors, by projection.
     pub certificates: HashMap<String, Result<Arc<IssuedCertificate>, String>>,
     /// Env file contents, or read errors, by volume and path; `None` for a missing file.
-    pub files: HashMap<(String, String), Result<Option<String>, String>>,
+    pub env_files: HashMap<(String, String), Result<Option<String>, String>>,
     /// Bound volumes, or errors, by PVC name.
-    pub claimed: HashMap<String, Result<BoundClaim, String>>,
+    pub bound_claims: HashMap<String, Result<BoundClaim, String>>,
     /// The pod's memory limit, if any.
-    pub memory: Option<i64>,
+    pub memory_limit_bytes: Option<i64>,
     pub node: NodeView,
 }
 
@@ -95,7 +95,7 @@ pub struct Environment {
     variables: Vec<(String, String)>,
     /// Each name's position in `variables`.
     positions: HashMap<String, usize>,
-    /// The size of the variables, counted towards `limits.total`.
+    /// The size of the variables, counted towards `limits.max_total_bytes`.
     size: usize,
     limits: ExecLimits,
 }
@@ -135,14 +135,14 @@ impl Environment {
 /// Builds an environment, and stops as soon as it exceeds a limit. Errors never show a value.
 struct Builder {
     env: Environment,
-    copied: usize,
+    copied_bytes: usize,
 }
 
 impl Builder {
     fn set(&mut self, name: String, value: String) -> Result<(), ConfigError> {
         self.count(exec_size(name.len() + value.len()))?;
         self.env.set(name, value);
-        match self.env.limits.total {
+        match self.env.limits.max_total_bytes {
             total if self.env.size > total => {
                 Err(ConfigError(format!("the environment is larger than {total} bytes, the limit of exec")))
             }
@@ -151,8 +151,8 @@ impl Builder {
     }
 
     fn count(&mut self, bytes: usize) -> Result<(), ConfigError> {
-        self.copied += bytes;
-        if self.copied > MAX_COPIED_BYTES {
+        self.copied_bytes += bytes;
+        if self.copied_bytes > MAX_COPIED_BYTES {
             let limit = MAX_COPIED_BYTES >> 20;
             return Err(ConfigError(format!("env and envFrom copy more than {limit} MiB; remove repeated entries")));
         }
@@ -160,14 +160,14 @@ impl Builder {
     }
 
     fn too_long(&self, name: &str) -> ConfigError {
-        let limit = self.env.limits.string;
+        let limit = self.env.limits.max_string_bytes;
         ConfigError(format!("environment variable {name:?} is longer than {limit} bytes, the limit of exec"))
     }
 
     fn finish(self) -> Result<Environment, ConfigError> {
         // A value with a NUL, such as a binary key of a Secret, is never passed to exec.
         let mut passed = self.env.variables.iter().filter(|(_, value)| !value.contains('\0'));
-        match passed.find(|(name, value)| name.len() + "=".len() + value.len() >= self.env.limits.string) {
+        match passed.find(|(name, value)| name.len() + "=".len() + value.len() >= self.env.limits.max_string_bytes) {
             Some((name, _)) => Err(self.too_long(name)),
             None => Ok(self.env),
         }
@@ -182,7 +182,7 @@ pub fn environment(
     pod_ips: &[String],
 ) -> Result<Environment, ConfigError> {
     let limits = sources.node.exec_limits;
-    let mut builder = Builder { env: Environment { limits, ..Environment::default() }, copied: 0 };
+    let mut builder = Builder { env: Environment { limits, ..Environment::default() }, copied_bytes: 0 };
     for (name, value) in sources.services.iter().flat_map(|service| service_variables(pod, service)) {
         let with_hint = |error| ConfigError(format!("too many service links: {error}; set enableServiceLinks: false"));
         builder.set(name, value).map_err(with_hint)?;
@@ -206,7 +206,7 @@ pub fn environment(
         let value = match &variable.value_from {
             None => {
                 let text = variable.value.as_deref().unwrap_or_default();
-                let max = limits.string.saturating_sub(variable.name.len() + "=\0".len());
+                let max = limits.max_string_bytes.saturating_sub(variable.name.len() + "=\0".len());
                 let expanded = expand(text, max, |name| builder.env.get(name));
                 Some(expanded.map_err(|TooLong| builder.too_long(&variable.name))?)
             }
@@ -240,7 +240,7 @@ fn dedup_env_from(sources: &[EnvFromSource]) -> Vec<&EnvFromSource> {
 
 /// The content of an env file if it exists, or why it cannot be read.
 fn file_text<'a>(sources: &'a Sources, selector: &FileKeySelector) -> Result<Option<&'a str>, &'a str> {
-    match sources.files.get(&(selector.volume_name.clone(), selector.path.clone())) {
+    match sources.env_files.get(&(selector.volume_name.clone(), selector.path.clone())) {
         Some(Ok(text)) => Ok(text.as_deref()),
         Some(Err(reason)) => Err(reason),
         None => Ok(None),
@@ -248,7 +248,7 @@ fn file_text<'a>(sources: &'a Sources, selector: &FileKeySelector) -> Result<Opt
 }
 
 /// Returns a container's `fileKeyRef` selectors.
-pub fn files(container: &Container) -> impl Iterator<Item = &FileKeySelector> {
+pub fn file_key_refs(container: &Container) -> impl Iterator<Item = &FileKeySelector> {
     container.env.iter().flatten().filter_map(|variable| variable.value_from.as_ref()?.file_key_ref.as_ref())
 }
 
@@ -446,7 +446,7 @@ fn service_variables(pod: &Pod, service: &Service) -> Vec<(String, String)> {
     out
 }
 
-/// Names of the config maps and secrets that containers' environments refer to.
+/// Returns the names of the ConfigMaps, and of the Secrets, that a container's environment refers to.
 pub fn references(container: &Container) -> (Vec<String>, Vec<String>) {
     let (mut maps, mut secrets) = (Vec::new(), Vec::new());
     for source in container.env_from.iter().flatten() {
@@ -487,7 +487,7 @@ mod tests {
         Sources {
             config_maps: [("cm".to_owned(), Some(Arc::new(map))), ("gone".to_owned(), None)].into(),
             secrets: [("sec".to_owned(), Some(Arc::new(secret)))].into(),
-            files: [(("v".to_owned(), "f".to_owned()), Ok(Some("A='one'".to_owned())))].into(),
+            env_files: [(("v".to_owned(), "f".to_owned()), Ok(Some("A='one'".to_owned())))].into(),
             services: vec![
                 service("web-app", "ns", "10.96.0.7"),
                 service("other", "elsewhere", "10.96.0.8"),

@@ -234,7 +234,7 @@ mod tests {
 
     use super::*;
 
-    const NODE: &str = "domain example.org\nsearch lan.example.org\nnameserver 192.0.2.53\noptions edns0\n";
+    const NODE_RESOLV_CONF: &str = "domain example.org\nsearch lan.example.org\nnameserver 192.0.2.53\noptions edns0\n";
 
     fn pod(spec: serde_json::Value) -> Pod {
         let value = json!({"metadata": {"name": "web-0", "namespace": "shop"}, "spec": spec});
@@ -263,7 +263,7 @@ mod tests {
             ),
         ];
         for (spec, expected) in table {
-            assert_eq!(resolv_conf(&pod(spec.clone()), &dns(), NODE), expected, "{spec}");
+            assert_eq!(resolv_conf(&pod(spec.clone()), &dns(), NODE_RESOLV_CONF), expected, "{spec}");
         }
         let with_cluster_domains = "search svc.cluster.local lan.example.org\nnameserver 10.96.0.10\n";
         assert_eq!(
@@ -343,7 +343,7 @@ mod tests {
             ],
         });
         let pod = pod(json!({"containers": [], "dnsPolicy": "None", "dnsConfig": config}));
-        assert_eq!(resolv_conf(&pod, &dns(), NODE), "search good\nnameserver 192.0.2.7\noptions ndots:2\n");
+        assert_eq!(resolv_conf(&pod, &dns(), NODE_RESOLV_CONF), "search good\nnameserver 192.0.2.7\noptions ndots:2\n");
         assert_eq!(invalid_dns_fields(&pod), ["dnsConfig.nameservers", "dnsConfig.searches", "dnsConfig.options"]);
     }
 
@@ -352,7 +352,7 @@ mod tests {
         for (length, count) in [(3, 32), (200, 10), (254, 0)] {
             let searches: Vec<String> = (0..40).map(|n| format!("{n:0length$}")).collect();
             let pod = pod(json!({"containers": [], "dnsPolicy": "None", "dnsConfig": {"searches": searches}}));
-            assert_eq!(Resolv::parse(&resolv_conf(&pod, &dns(), NODE)).searches.len(), count, "{length}");
+            assert_eq!(Resolv::parse(&resolv_conf(&pod, &dns(), NODE_RESOLV_CONF)).searches.len(), count, "{length}");
         }
     }
 

@@ -35,7 +35,7 @@ const MAX_REDIRECTS: usize = 10;
 
 /// Follows same-host redirects; a redirect to another host counts as success. Certificates are not verified, since the
 /// node cannot know a pod's. HTTP/1 only, because HTTP/2 ignores a `Host` header.
-static HTTP: LazyLock<Option<reqwest::Client>> = LazyLock::new(|| {
+static HTTP_CLIENT: LazyLock<Option<reqwest::Client>> = LazyLock::new(|| {
     let (major, minor) = api::release();
     reqwest::Client::builder()
         .no_proxy()
@@ -201,7 +201,7 @@ async fn http_check(
     timeout: Duration,
 ) -> Result<(), ProbeError> {
     let client =
-        HTTP.as_ref().ok_or_else(|| ProbeError::Errored("HTTP probes are not possible on this node".into()))?;
+        HTTP_CLIENT.as_ref().ok_or_else(|| ProbeError::Errored("HTTP probes are not possible on this node".into()))?;
     let scheme = get.scheme.as_deref().unwrap_or("HTTP").to_lowercase();
     let address = Address::new(get.host.as_deref(), ip, port(&get.port, container)?)?;
     // The URL parser would drop these characters instead of escaping them.

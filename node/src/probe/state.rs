@@ -70,10 +70,10 @@ mod tests {
         for (kind, success, failure, results, expected) in table {
             let probe =
                 Probe { success_threshold: Some(success), failure_threshold: Some(failure), ..Probe::default() };
-            let mut tally = ThresholdCounter::new(kind, &probe);
+            let mut counter = ThresholdCounter::new(kind, &probe);
             let transitions: String = results
                 .chars()
-                .map(|c| match tally.record(c == '+') {
+                .map(|c| match counter.record(c == '+') {
                     None => '.',
                     Some(Verdict::Passing) => 'P',
                     Some(Verdict::Failing) => 'F',

@@ -9,10 +9,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// Messages are small, since specs are passed as files. A longer frame means a broken peer.
-const MAX_FRAME: usize = 1 << 20;
+const MAX_FRAME_BYTES: usize = 1 << 20;
 /// Three streams at most accompany a message.
 const MAX_FDS: usize = 3;
-const CHUNK: usize = 4096;
+const READ_CHUNK_BYTES: usize = 4096;
 
 /// Sends one frame, with the descriptors on its first byte. Never blocks: a full buffer means that the peer has stopped
 /// reading.
@@ -46,7 +46,7 @@ pub struct FrameReader {
 impl FrameReader {
     /// Reads available data. Returns `Ok(false)` at EOF, and `WouldBlock` if there is none.
     pub fn fill(&mut self, socket: BorrowedFd) -> io::Result<bool> {
-        let mut chunk = [0u8; CHUNK];
+        let mut chunk = [0u8; READ_CHUNK_BYTES];
         let mut control_buffer = nix::cmsg_space!([RawFd; MAX_FDS]);
         let mut iov = [IoSliceMut::new(&mut chunk)];
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_CMSG_CLOEXEC;
@@ -69,7 +69,7 @@ impl FrameReader {
     pub fn next<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
         let Some(head) = self.bytes.first_chunk::<4>() else { return Ok(None) };
         let length = u32::from_be_bytes(*head) as usize;
-        if length > MAX_FRAME {
+        if length > MAX_FRAME_BYTES {
             return Err(io::Error::other("a frame is too long"));
         }
         if self.bytes.len() < 4 + length {

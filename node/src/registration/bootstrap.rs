@@ -172,11 +172,11 @@ pub fn stored_node_name(data_dir: &Path) -> Result<Option<String>, Error> {
         None => stored_identity(&Paths::hollow(data_dir))?,
         real => real,
     };
-    Ok(joined.map(|(_, node)| agent_of(&node).to_owned()))
+    Ok(joined.map(|(_, node)| agent_name_of(&node).to_owned()))
 }
 
 /// Maps a certificate's node name to `--node-name`; they differ for hollow nodes.
-fn agent_of(node: &str) -> &str {
+fn agent_name_of(node: &str) -> &str {
     hollow::agent_of_first_node(node).unwrap_or(node)
 }
 
@@ -198,7 +198,7 @@ pub fn servers(config: &Config, dir: &Path) -> Result<Vec<String>, Error> {
 }
 
 /// Returns the stored identity if it is usable, or else joins for a new one.
-pub async fn identity(join_params: &JoinParams<'_>) -> Result<Identity, Error> {
+pub async fn load_or_join(join_params: &JoinParams<'_>) -> Result<Identity, Error> {
     let token = join_params.token.map(Token::parse).transpose()?;
     let current_identity = load(&join_params.dir)?.filter(|stored| is_for_node(stored, join_params.node_name));
     if let Some(stored) = &current_identity
@@ -210,7 +210,7 @@ pub async fn identity(join_params: &JoinParams<'_>) -> Result<Identity, Error> {
     let Some(token) = token.or_else(|| Token::for_identity(current_identity.as_ref()?, Timestamp::now())) else {
         return Err(Error::Refused(match stored_identity(&join_params.dir)? {
             Some((_, before)) if before != join_params.node_name => {
-                let (before, name) = (agent_of(&before), agent_of(join_params.node_name));
+                let (before, name) = (agent_name_of(&before), agent_name_of(join_params.node_name));
                 format!(
                     "this machine has joined as node {before:?}, and would be {name:?} now: start it with --node-name \
                      {before}, or give --token to join as a new node"
@@ -267,7 +267,7 @@ fn is_usable(stored: &Identity, join_params: &JoinParams<'_>, token: Option<&Tok
     has_node_ip && fresh
 }
 
-/// Seconds since the epoch.
+/// A certificate's validity period, in seconds since the epoch.
 struct Lifetime {
     from: i64,
     /// The start of the last third, when the certificate is renewed.
@@ -412,7 +412,11 @@ async fn post_verified(
     request: &serde_json::Value,
 ) -> Result<String, JoinFailure> {
     let retryable = |error: reqwest::Error| {
-        JoinFailure::Retryable(format!("{server} ({}{})", default_port_hint(server), client::failover::reason(&error)))
+        JoinFailure::Retryable(format!(
+            "{server} ({}{})",
+            default_port_hint(server),
+            client::failover::failure_reason(&error)
+        ))
     };
     // Nothing secret is sent and nothing is trusted before the CA hash is verified.
     let insecure = builder().tls_danger_accept_invalid_certs(true).build().map_err(retryable)?;
@@ -485,16 +489,16 @@ fn first_der(pem: &str) -> Option<Vec<u8>> {
 }
 
 /// One file, so that certificates and key are replaced atomically.
-const IDENTITY: &str = "identity.json";
+const IDENTITY_FILE: &str = "identity.json";
 /// The files of older versions.
 const LEGACY_FILES: [&str; 4] = ["node.crt", "node.key", "ca.crt", "cluster.json"];
-const LEGACY_SERVING: &str = "serving.crt";
+const LEGACY_SERVING_FILE: &str = "serving.crt";
 /// Generated once per machine; servers use it to recognize the node.
-const SECRET: &str = "secret";
+const SECRET_FILE: &str = "secret";
 
 /// Returns this machine's secret, generating it if needed.
 fn secret(dir: &Path) -> Result<String, Error> {
-    let stored = state_files::read(dir, SECRET)?.map(|text| text.trim().to_owned());
+    let stored = state_files::read(dir, SECRET_FILE)?.map(|text| text.trim().to_owned());
     if let Some(stored) = stored.filter(|text| !text.is_empty()) {
         return Ok(stored);
     }
@@ -502,29 +506,29 @@ fn secret(dir: &Path) -> Result<String, Error> {
     let key = KeyPair::generate().map_err(|error| Error::Internal(format!("make a secret: {error}")))?;
     let secret = hex(&Sha256::digest(key.serialize_der()));
     // Persist it before any server sees it.
-    state_files::write(dir, SECRET, &secret)?;
+    state_files::write(dir, SECRET_FILE, &secret)?;
     Ok(secret)
 }
 
 /// Loads the stored identity; `None` if it is missing or incomplete.
 fn load(dir: &Path) -> Result<Option<Identity>, Error> {
     let read = |name: &str| state_files::read(dir, name);
-    if let Some(text) = read(IDENTITY)? {
+    if let Some(text) = read(IDENTITY_FILE)? {
         return Ok(serde_json::from_str(&text).ok());
     }
     let [certificate, key, ca, cluster] = LEGACY_FILES.map(read);
     let (Some(certificate), Some(key), Some(ca), Some(cluster)) = (certificate?, key?, ca?, cluster?) else {
         return Ok(None);
     };
-    let serving = read(LEGACY_SERVING)?;
+    let serving = read(LEGACY_SERVING_FILE)?;
     Ok(serde_json::from_str(&cluster).ok().map(|cluster| Identity { certificate, serving, key, ca, cluster }))
 }
 
 pub fn save(dir: &Path, identity: &Identity) -> Result<(), Error> {
     let text = serde_json::to_string_pretty(identity)
         .map_err(|error| Error::Internal(format!("encode the node's identity: {error}")))?;
-    state_files::write(dir, IDENTITY, &text)?;
-    for name in LEGACY_FILES.iter().chain([&LEGACY_SERVING]) {
+    state_files::write(dir, IDENTITY_FILE, &text)?;
+    for name in LEGACY_FILES.iter().chain([&LEGACY_SERVING_FILE]) {
         // Remove the files of older versions.
         let _ = fs::remove_file(dir.join(name));
     }
@@ -565,6 +569,7 @@ pub async fn source_address(servers: &[String]) -> Result<IpAddr, Error> {
 
 /// Returns the source address of a family's default route.
 fn default_route_source(family: Family) -> io::Result<IpAddr> {
+    // Any port works, since nothing is sent; 9 is the discard port.
     source_for((family.documentation_address(), 9).into())
 }
 

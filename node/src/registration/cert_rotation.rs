@@ -22,7 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 pub struct Renewal {
     pub client: Client,
     pub credentials: Credentials,
-    pub server: watch::Sender<Arc<ServerConfig>>,
+    pub serving_config: watch::Sender<Arc<ServerConfig>>,
     pub identity: Identity,
     pub node_name: String,
     pub node_ip: IpAddr,
@@ -55,7 +55,8 @@ impl Renewal {
         }
     }
 
-    /// Retries until a renewal succeeds. An older server still issues no serving certificate.
+    /// Retries until a renewal succeeds, and returns the delay before the next check. An older server still issues no
+    /// serving certificate.
     async fn obtain_serving_certificate(&mut self) -> Duration {
         while let Err(error) = self.renew().await {
             tracing::debug!(error = with_causes(&error), "failed to get a serving certificate; retrying");
@@ -71,7 +72,7 @@ impl Renewal {
         let next = Identity { ca, cluster, ..response };
         let config = next.tls()?;
         self.credentials.replace(&next.pem()).map_err(Error::Client)?;
-        self.server.send_replace(Arc::new(config));
+        self.serving_config.send_replace(Arc::new(config));
         self.identity = next;
         bootstrap::save(&self.dir, &self.identity)
     }
@@ -201,7 +202,8 @@ pub(crate) mod tests {
         let dir = tmp.path().to_owned();
         let node_ip = IpAddr::from([127, 0, 0, 1]);
         let (node_name, identity) = ("n1".to_owned(), old.clone());
-        let mut renewal = Renewal { client: client.clone(), credentials, server, identity, node_name, node_ip, dir };
+        let mut renewal =
+            Renewal { client: client.clone(), credentials, serving_config: server, identity, node_name, node_ip, dir };
         assert!(renewal.credentials.replace(b"nonsense").is_err(), "an invalid PEM is rejected");
         renewal.renew().await.expect("a renewal");
         let new = renewal.identity.clone();

@@ -39,7 +39,7 @@ impl JoinedNode {
             node_ip,
             dir: dir.clone(),
         };
-        let identity = bootstrap::identity(&join_params).await?;
+        let identity = bootstrap::load_or_join(&join_params).await?;
         // Includes the servers learned while joining.
         let (stored, configured) = (server_list::load(&dir)?, config.servers());
         let servers = server_list::merged(&stored, &configured);
@@ -48,7 +48,7 @@ impl JoinedNode {
         let HttpsClient { client, credentials, servers } = Client::https(&https).map_err(Error::Client)?;
         let server = watch::Sender::new(Arc::new(identity.tls()?));
         let node_name = node_name.to_owned();
-        let renewal = Renewal { client, credentials, server, identity, node_name, node_ip, dir };
+        let renewal = Renewal { client, credentials, serving_config: server, identity, node_name, node_ip, dir };
         Ok(JoinedNode { renewal, servers, configured, stored })
     }
 

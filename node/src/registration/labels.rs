@@ -60,14 +60,14 @@ fn without_value(taint: &str) -> String {
 }
 
 /// Parses `key=value` label flags.
-pub fn labels(flags: &[String]) -> Result<BTreeMap<String, String>, Error> {
+pub fn parse_labels(flags: &[String]) -> Result<BTreeMap<String, String>, Error> {
     let parse =
-        |text: &String| label(text).map_err(|reason| Error::Refused(format!("--node-label {text:?}: {reason}")));
+        |text: &String| parse_label(text).map_err(|reason| Error::Refused(format!("--node-label {text:?}: {reason}")));
     flags.iter().map(parse).collect()
 }
 
 /// Parses a label flag, rejecting labels that a node may not set.
-pub fn label(text: &str) -> Result<(String, String), String> {
+pub fn parse_label(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("a label has the form key=value")?;
     let mut errors = api::validation::names::qualified_name(key);
     errors.extend(api::validation::names::label_value(value));
@@ -81,7 +81,7 @@ pub fn label(text: &str) -> Result<(String, String), String> {
 }
 
 /// Parses a `key=value:Effect` taint flag.
-pub fn taint(text: &str) -> Result<Taint, Error> {
+pub fn parse_taint(text: &str) -> Result<Taint, Error> {
     let invalid = || {
         Error::Refused(format!(
             "a node taint has the form key=value:Effect with NoSchedule, PreferNoSchedule or NoExecute, not {text:?}"
@@ -118,20 +118,20 @@ mod tests {
 
     #[test]
     fn labels_and_taints_are_parsed() {
-        let found = labels(&["disk=ssd".to_owned(), "empty=".to_owned()]).expect("labels");
+        let found = parse_labels(&["disk=ssd".to_owned(), "empty=".to_owned()]).expect("labels");
         assert_eq!(found, [("disk".to_owned(), "ssd".to_owned()), ("empty".to_owned(), String::new())].into());
         for invalid in ["disk", "=x", "a/b/c=d", "a=b c", "node-role.kubernetes.io/worker="] {
-            let result = labels(&[invalid.to_owned()]);
+            let result = parse_labels(&[invalid.to_owned()]);
             assert!(result.is_err_and(|e| e.to_string().starts_with("--node-label")), "{invalid}");
         }
-        let found = taint("dedicated=gpu:NoSchedule").expect("a taint");
+        let found = parse_taint("dedicated=gpu:NoSchedule").expect("a taint");
         assert_eq!(
             (found.key.as_str(), found.value.as_deref(), found.effect.as_str()),
             ("dedicated", Some("gpu"), "NoSchedule")
         );
-        assert_eq!(taint("dedicated:NoExecute").expect("a taint").value, None);
+        assert_eq!(parse_taint("dedicated:NoExecute").expect("a taint").value, None);
         for bad in ["dedicated", "x=y:Never", ":NoSchedule", "a b=c:NoSchedule", "a=b c:NoSchedule", ""] {
-            assert!(taint(bad).is_err(), "{bad}");
+            assert!(parse_taint(bad).is_err(), "{bad}");
         }
     }
 

@@ -17,7 +17,7 @@ use crate::{Error, image::hex, paths, util::state_files};
 /// The ID file in the identity directory.
 pub(crate) const FILE: &str = "id";
 /// The file that records the agent's listen address.
-const ADDRESS: &str = "address";
+const ADDRESS_FILE: &str = "address";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeId {
@@ -53,12 +53,12 @@ pub fn load(dir: &Path) -> Option<NodeId> {
 
 /// Records the agent's listen address for `minik8s check`.
 pub fn record_address(dir: &Path, address: SocketAddr) -> Result<(), Error> {
-    state_files::write(dir, ADDRESS, &address.to_string())
+    state_files::write(dir, ADDRESS_FILE, &address.to_string())
 }
 
 /// Returns the last recorded listen address.
 pub fn address(data_dir: &Path) -> Option<SocketAddr> {
-    state_files::read(&paths::Paths::new(data_dir).identity(), ADDRESS).ok()??.parse().ok()
+    state_files::read(&paths::Paths::new(data_dir).identity(), ADDRESS_FILE).ok()??.parse().ok()
 }
 
 fn derive(IdInputs { ca, node_name, data_dir }: &IdInputs<'_>) -> NodeId {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use api::{meta::quantity, validation::names::PREVIOUS_UID};
+use api::{meta::quantity, validation::names::PREVIOUS_UID_ANNOTATION};
 use client::{Cache, Client, Heartbeat, Patch};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -50,7 +50,7 @@ const MAX_PODS: &str = "110";
 /// Images reported in the status, for image locality scoring.
 const MAX_IMAGES: usize = 50;
 /// Less available memory than this is pressure.
-const MEMORY_LOW: u64 = 100 << 20;
+const MEMORY_PRESSURE_THRESHOLD_BYTES: u64 = 100 << 20;
 
 /// Node properties that are fixed while the agent runs.
 #[derive(Clone, Debug)]
@@ -63,7 +63,7 @@ pub struct NodeProperties {
     pub data_dir: PathBuf,
     pub capacity: BTreeMap<String, Quantity>,
     pub allocatable: BTreeMap<String, Quantity>,
-    pub memory: i64,
+    pub memory_bytes: i64,
     pub info: NodeSystemInfo,
     /// The label and taint flags.
     pub flags: labels::FlagChange,
@@ -169,8 +169,8 @@ impl NodeProperties {
             taints,
             data_dir,
             capacity: quantities(memory, disk.total),
-            allocatable: quantities(memory.saturating_sub(MEMORY_LOW), disk.allocatable()),
-            memory: i64::try_from(memory).unwrap_or(i64::MAX),
+            allocatable: quantities(memory.saturating_sub(MEMORY_PRESSURE_THRESHOLD_BYTES), disk.allocatable()),
+            memory_bytes: i64::try_from(memory).unwrap_or(i64::MAX),
             flags: labels::FlagChange::default(),
             previous_uid: None,
             info: NodeSystemInfo {
@@ -192,7 +192,7 @@ impl NodeProperties {
     fn pressure(&self) -> Pressure {
         let available = meminfo("MemAvailable");
         Pressure {
-            memory: available > 0 && available < MEMORY_LOW,
+            memory: available > 0 && available < MEMORY_PRESSURE_THRESHOLD_BYTES,
             disk: Disk::of(&self.data_dir).is_ok_and(|disk| disk.shortfall().is_some()),
         }
     }
@@ -280,7 +280,7 @@ fn is_equivalent(a: &NodeStatus, b: &NodeStatus) -> bool {
 }
 
 /// Whether the server's conditions differ from ours, as when the node lifecycle controller set them to Unknown.
-fn contradicted(observed: &NodeStatus, desired: &NodeStatus) -> bool {
+fn conditions_differ(observed: &NodeStatus, desired: &NodeStatus) -> bool {
     desired.conditions.iter().flatten().any(|condition| {
         let other = observed.conditions.iter().flatten().find(|c| c.type_ == condition.type_);
         other.is_none_or(|c| c.status != condition.status)
@@ -288,7 +288,7 @@ fn contradicted(observed: &NodeStatus, desired: &NodeStatus) -> bool {
 }
 
 /// Whether another client or a restore has changed a field that this node owns.
-fn overwritten(observed: &NodeStatus, desired: &NodeStatus) -> bool {
+fn is_overwritten(observed: &NodeStatus, desired: &NodeStatus) -> bool {
     let differs = |observed: &Option<BTreeMap<String, Quantity>>, desired: &Option<BTreeMap<String, Quantity>>| {
         // The server normalizes quantities, so they are compared by value.
         let observed = |name: &String| observed.as_ref()?.get(name).map(quantity::milli);
@@ -314,7 +314,7 @@ pub async fn register(client: &Client, properties: &NodeProperties, status: &Nod
         metadata: ObjectMeta {
             name: Some(properties.name.clone()),
             labels: Some(properties.labels.clone()),
-            annotations: properties.previous_uid.clone().map(|uid| [(PREVIOUS_UID.to_owned(), uid)].into()),
+            annotations: properties.previous_uid.clone().map(|uid| [(PREVIOUS_UID_ANNOTATION.to_owned(), uid)].into()),
             ..ObjectMeta::default()
         },
         spec: Some(NodeSpec {
@@ -364,7 +364,7 @@ pub struct StatusLoop {
     pub devices: Arc<Devices>,
     pub runtime: Runtime,
     /// Signals a change in `volumesInUse`.
-    pub in_use: watch::Receiver<()>,
+    pub in_use_changed: watch::Receiver<()>,
     /// Publishes what was last reported.
     pub registration: watch::Sender<RegistrationState>,
 }
@@ -391,14 +391,14 @@ fn images(mut node_images: Vec<Image>) -> Vec<ContainerImage> {
 
 /// Syncs the Node until dropped.
 pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
-    let StatusLoop { client, mut properties, nodes, mut network, devices, runtime, mut in_use, registration } =
+    let StatusLoop { client, mut properties, nodes, mut network, devices, runtime, mut in_use_changed, registration } =
         status_loop;
     let mut device_changes = devices.changes();
     let mut changes = nodes.subscribe();
     let mut backoff = BACKOFF_MIN;
     let mut sent: Option<(NodeStatus, Instant)> = None;
     let (mut registered, mut history) = (false, PressureHistory::default());
-    let mut pressure = tokio::time::interval(PRESSURE_INTERVAL);
+    let mut pressure_ticks = tokio::time::interval(PRESSURE_INTERVAL);
     loop {
         heartbeat.beat();
         let observed = nodes.get("", &properties.name);
@@ -414,7 +414,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
         let observed_status = observed.as_ref().and_then(|n| n.status.clone()).unwrap_or_default();
         // Compute transitions from the server's conditions if another writer changed them.
         let before = match &sent {
-            Some((status, _)) if observed.is_none() || !contradicted(&observed_status, status) => status,
+            Some((status, _)) if observed.is_none() || !conditions_differ(&observed_status, status) => status,
             Some(_) | None => &observed_status,
         };
         let reported = history.reported(properties.pressure(), Instant::now());
@@ -423,7 +423,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
         let task_runtime = runtime.clone();
         let listed = tokio::task::spawn_blocking(move || task_runtime.images().list().map(images).ok()).await;
         current.images = listed.ok().flatten();
-        current.volumes_in_use = Some(csi::in_use(&Paths::new(&properties.data_dir).kubelet()));
+        current.volumes_in_use = Some(csi::volumes_in_use(&Paths::new(&properties.data_dir).kubelet()));
         // Deleted under a running agent: the node is created again.
         registered &= sent.is_none() || observed.is_some();
         let stale = match &sent {
@@ -432,8 +432,8 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
                 let elapsed = at.elapsed();
                 !is_equivalent(status, &current)
                     || elapsed >= STATUS_REPORT_INTERVAL
-                    || contradicted(&observed_status, &current)
-                    || elapsed >= REPAIR_DELAY && overwritten(&observed_status, &current)
+                    || conditions_differ(&observed_status, &current)
+                    || elapsed >= REPAIR_DELAY && is_overwritten(&observed_status, &current)
             }
         };
         if stale || !registered {
@@ -475,8 +475,8 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
             update = changes.next() => if update.is_none() { return },
             changed = network.changed() => if changed.is_err() { return },
             Ok(()) = device_changes.changed() => {}
-            Ok(()) = in_use.changed() => {}
-            _ = pressure.tick() => {}
+            Ok(()) = in_use_changed.changed() => {}
+            _ = pressure_ticks.tick() => {}
         }
     }
 }
@@ -551,7 +551,7 @@ mod tests {
         ];
         assert_eq!(show(&second), expected);
         assert!(is_equivalent(&second, &third) && !is_equivalent(&first, &second));
-        assert!(contradicted(&first, &second) && !contradicted(&second, &third));
+        assert!(conditions_differ(&first, &second) && !conditions_differ(&second, &third));
     }
 
     #[test]
@@ -575,7 +575,7 @@ mod tests {
     #[test]
     fn detects_overwritten_fields() {
         let desired = status(&properties(), &Ok(()), Pressure::default(), &NodeStatus::default(), at(1));
-        assert!(!overwritten(&desired, &desired));
+        assert!(!is_overwritten(&desired, &desired));
         let other = NodeAddress { type_: "ExternalIP".into(), address: "198.51.100.1".into() };
         type Change<'a> = &'a dyn Fn(&mut NodeStatus);
         let changes: [(bool, Change<'_>); 9] = [
@@ -592,7 +592,7 @@ mod tests {
         for (at, (expected, change)) in changes.iter().enumerate() {
             let mut observed = desired.clone();
             change(&mut observed);
-            assert_eq!(overwritten(&observed, &desired), *expected, "change {at}");
+            assert_eq!(is_overwritten(&observed, &desired), *expected, "change {at}");
         }
     }
 
@@ -640,7 +640,7 @@ mod tests {
         let properties = properties();
         assert_eq!(properties.labels["disk"], "ssd");
         assert_eq!(properties.labels["kubernetes.io/hostname"], "n1");
-        assert!(properties.memory > 0);
+        assert!(properties.memory_bytes > 0);
         assert!(api::meta::quantity::milli(&properties.allocatable["cpu"]) >= 1000);
     }
 }

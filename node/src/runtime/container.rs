@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Error, Runtime,
-    device_filter::{DeviceGuard, filter},
+    device_filter::{DeviceGuard, attach_filter},
     features::host_devices,
     mount_points, oci, rootfs,
     sandbox::remove_dir,
@@ -34,7 +34,7 @@ const MAX_VOLUMES: usize = 64;
 const UNKNOWN_EXIT_CODE: i32 = 255;
 
 /// The agent's record in a container's bundle.
-const RECORD: &str = "container.json";
+const RECORD_FILE: &str = "container.json";
 
 #[derive(Serialize, Deserialize)]
 struct ContainerRecord {
@@ -111,7 +111,7 @@ impl Runtime {
         let (runtime, pod_name, image) = (self.clone(), mount.pod_name.to_owned(), mount.image.clone());
         let (uid, volume, target) = (pod_uid.to_owned(), volume.to_owned(), target.to_owned());
         let work = move || {
-            let mount = |layers: &[PathBuf]| rootfs::mount_files(layers, &target);
+            let mount = |layers: &[PathBuf]| rootfs::mount_read_only(layers, &target);
             Ok(runtime.inner.images.mount_as_volume(&uid, &volume, pod_name, &image, &target, mount)?)
         };
         tokio::task::spawn_blocking(work).await.map_err(|e| Error::io("mount", "image")(io::Error::other(e)))?
@@ -128,14 +128,14 @@ impl Runtime {
         let (group, cgroups) = (self.pod_cgroup(&sandbox), &self.inner.host_features.cgroups);
         // A child cgroup cannot exceed its parent, so set the pod's limits both before (for growth) and after (for
         // shrinking).
-        let _ = cgroups.limit(&group, pod);
+        let _ = cgroups.apply_limits(&group, pod);
         let mut errors = Vec::new();
         for (id, limits) in containers {
             let container = format!("{group}/{}", id.local_name());
-            errors.extend(cgroups.limit(&container, limits));
+            errors.extend(cgroups.apply_limits(&container, limits));
             cgroups.configure_oom(&container, limits);
         }
-        errors.extend(cgroups.limit(&group, pod));
+        errors.extend(cgroups.apply_limits(&group, pod));
         match errors.is_empty() {
             true => Ok(()),
             false => Err(Error::Invalid { subject: pod_uid.to_owned(), message: errors.join("; ") }),
@@ -148,13 +148,13 @@ impl Runtime {
             return PodUsage::default();
         };
         let (group, cgroups) = (self.pod_cgroup(&sandbox), &self.inner.host_features.cgroups);
-        let process = containers.iter().find_map(|container| container.pid).filter(|_| !sandbox.host_network);
+        let netns_pid = containers.iter().find_map(|container| container.pid).filter(|_| !sandbox.host_network);
         let running = containers.into_iter().filter(|container| container.pid.is_some());
         let usages = running.filter_map(|container| {
             let usage = cgroups.usage(&format!("{group}/{}", container.id.local_name()))?;
             Some((container.id.name, usage))
         });
-        PodUsage { containers: usages.collect(), interfaces: process.map(net_stats::of_process).unwrap_or_default() }
+        PodUsage { containers: usages.collect(), interfaces: netns_pid.map(net_stats::of_process).unwrap_or_default() }
     }
 
     /// Returns the init PID of another container in the pod.
@@ -199,7 +199,7 @@ impl Runtime {
             image: image.id.clone(),
             cgroup: cgroup.to_owned(),
         };
-        write_json(&bundle.join(RECORD), &record)?;
+        write_json(&bundle.join(RECORD_FILE), &record)?;
         let scratch_dir = self.upper_dir(&id.pod_uid).join(id.local_name());
         let layers = images.layer_dirs(image);
         let privileged = spec.security.privileged;
@@ -217,10 +217,10 @@ impl Runtime {
         let _ = root.make_dirs(cwd.strip_prefix("/").unwrap_or(&cwd));
         let devices = if privileged { host_devices() } else { Vec::new() };
         let nodes = spec.edits.nodes().map_err(invalid)?;
-        if self.inner.host_features.devices == DeviceGuard::Filter && !privileged {
+        if self.inner.host_features.device_guard == DeviceGuard::Filter && !privileged {
             let group = self.inner.host_features.cgroups.unified_dir(cgroup);
             group
-                .and_then(|dir| filter(&dir, &nodes))
+                .and_then(|dir| attach_filter(&dir, &nodes))
                 .map_err(Error::io("attach the device filter for", id.to_string()))?;
         }
         self.inner.host_features.cgroups.configure_oom(cgroup, &spec.resources);
@@ -328,8 +328,8 @@ impl Runtime {
 
     /// Returns images in use that have no lease, which garbage collection must spare. That happens when an agent adopts
     /// an older version's containers on a full disk.
-    pub fn unrecorded_images(&self) -> BTreeSet<String> {
-        lock(&self.inner.unrecorded).clone()
+    pub fn unleased_images(&self) -> BTreeSet<String> {
+        lock(&self.inner.unleased_images).clone()
     }
 
     /// Reconciles image leases with existing containers: older versions wrote none, and a killed agent may have left
@@ -350,7 +350,7 @@ impl Runtime {
                     images.acquire_lease(holder, format!("{}/{}", sandbox.namespace, sandbox.name), &image)
                 {
                     tracing::warn!(container = %id, %error, "failed to record the container's image lease");
-                    lock(&self.inner.unrecorded).insert(image.id);
+                    lock(&self.inner.unleased_images).insert(image.id);
                 }
             }
         }
@@ -358,7 +358,7 @@ impl Runtime {
     }
 
     /// Returns the container's writable layer.
-    pub fn writable(&self, id: &ContainerId) -> PathBuf {
+    pub fn writable_layer_dir(&self, id: &ContainerId) -> PathBuf {
         self.upper_dir(&id.pod_uid).join(id.local_name()).join("upper")
     }
 
@@ -401,7 +401,7 @@ fn records(pod_dir: &Path) -> Vec<ContainerRecord> {
 }
 
 fn read_record(bundle: &Path) -> Option<ContainerRecord> {
-    serde_json::from_slice(&fs::read(bundle.join(RECORD)).ok()?).ok()
+    serde_json::from_slice(&fs::read(bundle.join(RECORD_FILE)).ok()?).ok()
 }
 
 fn write_json(path: &Path, value: &impl Serialize) -> Result<(), Error> {
@@ -435,12 +435,12 @@ mod tests {
         let bundle = run_dir.join("pods/u/containers/main_0");
         fs::create_dir_all(&bundle).unwrap();
         let record = ContainerRecord { name: "main".into(), attempt: 0, image: id.clone(), cgroup: "/x".into() };
-        write_json(&bundle.join(RECORD), &record).unwrap();
+        write_json(&bundle.join(RECORD_FILE), &record).unwrap();
         // Make the pod's lease directory unwritable.
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
         let uses = data_dir.join("images/uses").join(boot.trim());
         fs::create_dir_all(&uses).unwrap();
         std::os::unix::fs::symlink("nowhere", uses.join("u")).unwrap();
-        assert_eq!(Runtime::open(config).unwrap().unrecorded_images(), BTreeSet::from([id]));
+        assert_eq!(Runtime::open(config).unwrap().unleased_images(), BTreeSet::from([id]));
     }
 }

@@ -14,7 +14,7 @@ use super::cdi_edits::ResolvedDevice;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeviceGuard {
     /// The cgroup v1 allowlist.
-    List,
+    Allowlist,
     /// An eBPF program on the container's cgroup.
     Filter,
     /// Unavailable: containers lose `CAP_MKNOD`, and images and volumes are mounted `nodev`.
@@ -22,7 +22,7 @@ pub enum DeviceGuard {
 }
 
 /// Character devices that every container has, by major and minor number; without a minor, all of them.
-const ALLOWED: [(u32, Option<u32>); 8] = [
+const DEFAULT_DEVICES: [(u32, Option<u32>); 8] = [
     (1, Some(3)), // null
     (1, Some(5)), // zero
     (1, Some(7)), // full
@@ -91,7 +91,7 @@ fn program(assigned: &[ResolvedDevice]) -> Vec<u64> {
     // Deny anything but character devices; the jump skips the deny.
     out.push(instruction(JUMP_IF, 2, 2, CHARACTER));
     out.extend([instruction(SET, 0, 0, 0), instruction(EXIT, 0, 0, 0)]);
-    for (major, minor) in ALLOWED {
+    for (major, minor) in DEFAULT_DEVICES {
         out.push(instruction(JUMP_IF_NOT, 4, if minor.is_some() { 3 } else { 2 }, major));
         out.extend(minor.map(|minor| instruction(JUMP_IF_NOT, 5, 2, minor)));
         out.extend(allow);
@@ -103,7 +103,7 @@ fn program(assigned: &[ResolvedDevice]) -> Vec<u64> {
 /// `union bpf_attr` as BPF_PROG_LOAD reads it; omitted fields are zero.
 #[repr(C)]
 #[derive(Default)]
-struct Load {
+struct ProgLoadAttr {
     kind: u32,
     count: u32,
     instructions: u64,
@@ -117,7 +117,7 @@ struct Load {
 
 #[repr(C)]
 #[derive(Default)]
-struct Attach {
+struct ProgAttachAttr {
     cgroup: u32,
     program: u32,
     kind: u32,
@@ -132,12 +132,12 @@ fn bpf<T>(command: libc::c_int, attributes: &T) -> io::Result<i32> {
 
 fn load(assigned: &[ResolvedDevice]) -> io::Result<OwnedFd> {
     let program = program(assigned);
-    let load = Load {
+    let load = ProgLoadAttr {
         kind: BPF_PROG_TYPE_CGROUP_DEVICE,
         count: program.len() as u32,
         instructions: program.as_ptr() as u64,
         license: c"Apache-2.0".as_ptr() as u64,
-        ..Load::default()
+        ..ProgLoadAttr::default()
     };
     let fd = bpf(BPF_PROG_LOAD, &load)?;
     // SAFETY: the kernel has just returned this descriptor, so it has no other owner.
@@ -150,9 +150,9 @@ pub fn can_filter() -> io::Result<()> {
 }
 
 /// Attaches the program to a v2 cgroup, for the cgroup's lifetime.
-pub fn filter(cgroup: &Path, assigned: &[ResolvedDevice]) -> io::Result<()> {
+pub fn attach_filter(cgroup: &Path, assigned: &[ResolvedDevice]) -> io::Result<()> {
     let (program, cgroup) = (load(assigned)?, fs::File::open(cgroup)?);
-    let attach = Attach {
+    let attach = ProgAttachAttr {
         cgroup: cgroup.as_raw_fd() as u32,
         program: program.as_raw_fd() as u32,
         kind: BPF_CGROUP_DEVICE,
@@ -197,6 +197,7 @@ mod tests {
             let (to, from) = ((registers & 15) as usize, (registers >> 4) as usize);
             let (jump, constant) = ((word >> 16) as u16 as i16, (word >> 32) as u32);
             pc += 1;
+            // The opcodes are the constants in `program`.
             let skip = match code {
                 0x61 => {
                     regs[to] = [access << 16 | kind, major, minor][jump as usize / 4];

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The bytes that `exec_sync` keeps per stream. The rest is read and dropped; a probe's message is far shorter.
-pub const EXEC_SYNC_OUTPUT: usize = 64 * 1024;
+pub const MAX_EXEC_SYNC_OUTPUT_BYTES: usize = 64 * 1024;
 
 /// The minimum time that `exec_sync` gives the shim to start a command. It takes milliseconds unless the node is
 /// overloaded.
@@ -159,10 +159,10 @@ impl Runtime {
                 streams.stdin = Some(Box::new(pipe::Sender::from_owned_fd(nonblocking(write)?)?));
                 process_fds.push(read);
             }
-            for (is_requested, slot) in [(spec.stdout, &mut streams.stdout), (spec.stderr, &mut streams.stderr)] {
+            for (is_requested, reader) in [(spec.stdout, &mut streams.stdout), (spec.stderr, &mut streams.stderr)] {
                 if is_requested {
                     let (read, write) = pipe_pair()?;
-                    *slot = Some(Box::new(pipe::Receiver::from_owned_fd(nonblocking(read)?)?));
+                    *reader = Some(Box::new(pipe::Receiver::from_owned_fd(nonblocking(read)?)?));
                     process_fds.push(write);
                 }
             }
@@ -258,7 +258,7 @@ async fn capture(stream: Option<Reader>, captured: &mut Vec<u8>) {
         if n == 0 {
             return;
         }
-        let unfilled = EXEC_SYNC_OUTPUT.saturating_sub(captured.len());
+        let unfilled = MAX_EXEC_SYNC_OUTPUT_BYTES.saturating_sub(captured.len());
         captured.extend_from_slice(&chunk[..n.min(unfilled)]);
     }
 }
@@ -283,12 +283,12 @@ impl Streams {
         } else {
             null()?
         };
-        let output = |is_requested: bool, slot: &mut Option<Reader>| -> io::Result<OwnedFd> {
+        let output = |is_requested: bool, reader: &mut Option<Reader>| -> io::Result<OwnedFd> {
             if !is_requested {
                 return null();
             }
             let (read, write) = pipe_pair()?;
-            *slot = Some(Box::new(pipe::Receiver::from_owned_fd(nonblocking(read)?)?));
+            *reader = Some(Box::new(pipe::Receiver::from_owned_fd(nonblocking(read)?)?));
             Ok(write)
         };
         let stdout = output(spec.stdout, &mut streams.stdout)?;
@@ -330,7 +330,8 @@ struct Terminal {
 impl Terminal {
     fn new(fd: OwnedFd) -> io::Result<Terminal> {
         let fd = Arc::new(nonblocking(fd)?);
-        // SAFETY: the descriptor is open, and the `AsyncFd` owns a share of it, so it stays so until it is deregistered.
+        // SAFETY: the descriptor is open, and the `AsyncFd` owns a share of it, so it stays so until it is
+        // deregistered.
         let registered = unsafe { AsyncFd::register(fd) }?;
         Ok(Terminal { fd: Arc::new(registered) })
     }

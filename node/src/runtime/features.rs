@@ -30,10 +30,10 @@ pub struct HostDevice {
 pub struct HostFeatures {
     pub cgroups: Cgroups,
     /// Whether the kernel supports seccomp.
-    pub seccomp: bool,
-    pub devices: DeviceGuard,
+    pub has_seccomp: bool,
+    pub device_guard: DeviceGuard,
     /// The capability bounding set, which no container can exceed.
-    pub bounding: BTreeSet<String>,
+    pub bounding_set: BTreeSet<String>,
     /// The PID limit for all pods together, if the kernel's is known.
     pub max_pids: Option<i64>,
 }
@@ -49,13 +49,13 @@ impl HostFeatures {
     /// Detects the features and warns about missing ones.
     pub fn detect() -> io::Result<HostFeatures> {
         let status = fs::read_to_string("/proc/self/status")?;
-        let bounding = capability_set(&status, "CapBnd:");
+        let bounding_set = capability_set(&status, "CapBnd:");
         let cgroups = Cgroups::detect()?;
         let features = HostFeatures {
-            devices: detect_device_guard(&cgroups),
+            device_guard: detect_device_guard(&cgroups),
             cgroups,
-            seccomp: Path::new("/proc/sys/kernel/seccomp/actions_avail").exists(),
-            bounding,
+            has_seccomp: Path::new("/proc/sys/kernel/seccomp/actions_avail").exists(),
+            bounding_set,
             max_pids: max_pids(),
         };
         let missing: Vec<&str> =
@@ -66,7 +66,7 @@ impl HostFeatures {
                 "cgroup controllers are missing: such limits are not enforced"
             );
         }
-        if !features.seccomp {
+        if !features.has_seccomp {
             tracing::warn!("the kernel has no seccomp: containers run without a system-call filter");
         }
         if !capability_set(&status, "CapEff:").contains("CAP_SYS_RESOURCE") {
@@ -78,9 +78,9 @@ impl HostFeatures {
 
 fn detect_device_guard(cgroups: &Cgroups) -> DeviceGuard {
     if cgroups.v1().any(|h| h.controllers.iter().any(|c| c == "devices")) {
-        return DeviceGuard::List;
+        return DeviceGuard::Allowlist;
     }
-    let supported = match cgroups.unified() {
+    let supported = match cgroups.is_unified() {
         true => device_filter::can_filter(),
         false => Err(io::Error::other("neither the v1 devices controller nor unified cgroup v2 is available")),
     };

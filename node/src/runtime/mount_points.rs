@@ -35,7 +35,8 @@ pub fn resolve_mounts(root: &Root, mounts: &[Mount]) -> Result<Vec<Mount>, Strin
         resolved_mounts.push(Mount { container_path: resolved.unwrap_or(path), ..mount.clone() });
     }
     resolved_mounts.sort_by_key(depth);
-    // Before the root is changed, libcontainer and the shim's hook make and remove files in `dev` by its path on the node.
+    // Before the root is changed, libcontainer and the shim's hook create and remove files in `dev` by its path on the
+    // node.
     if readlinkat(root.open_at(Path::new(""), OFlag::O_PATH).map_err(|error| error.to_string())?, "dev").is_ok() {
         return Err("the image's /dev is a symbolic link".to_owned());
     }

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     host::capabilities,
     image::ImageConfig,
-    protocol::{DEV_MOUNTS_FLAG, NAMESPACES, PROGRAM_NAME, SHM, SandboxSpec, private_namespaces},
+    protocol::{DEV_MOUNTS_FLAG, NAMESPACES_DIR, PROGRAM_NAME_ANNOTATION, SHM_DIR, SandboxSpec, private_namespaces},
 };
 
 /// The default capabilities of common container runtimes.
@@ -53,7 +53,7 @@ const MASKED_PATHS: [&str; 11] = [
 const READ_ONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 /// The files in /proc that runc lets be replaced.
-const REPLACEABLE: [&str; 11] = [
+const REPLACEABLE_PROC_FILES: [&str; 11] = [
     "/proc/cpuinfo",
     "/proc/diskstats",
     "/proc/loadavg",
@@ -102,7 +102,7 @@ pub struct OciInput<'a> {
 pub fn config(input: &OciInput) -> Result<Value, String> {
     let spec = input.spec;
     let security = &spec.security;
-    let capabilities = capabilities(security, input.host_features.devices, &input.host_features.bounding);
+    let capabilities = capabilities(security, input.host_features.device_guard, &input.host_features.bounding_set);
     let args = arguments(spec, input.image);
     if args.is_empty() {
         return Err("no command specified".to_owned());
@@ -113,7 +113,7 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
     }
     let mut process = json!({
         "terminal": spec.tty,
-        "user": {"uid": input.user.uid, "gid": input.user.gid, "additionalGids": input.user.additional},
+        "user": {"uid": input.user.uid, "gid": input.user.gid, "additionalGids": input.user.additional_gids},
         "args": args,
         "env": environment(spec, input.image, input.hostname, &input.user.home),
         "cwd": cwd,
@@ -135,8 +135,8 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
         linux["readonlyPaths"] = json!(READ_ONLY_PATHS);
     }
     let filter = match &security.seccomp {
-        Seccomp::RuntimeDefault if input.host_features.seccomp => Some(seccomp::default_profile(&capabilities)),
-        Seccomp::Profile(_) if input.host_features.seccomp => Some(json!(input.profile)),
+        Seccomp::RuntimeDefault if input.host_features.has_seccomp => Some(seccomp::default_profile(&capabilities)),
+        Seccomp::Profile(_) if input.host_features.has_seccomp => Some(json!(input.profile)),
         Seccomp::Profile(_) => return Err("the node's kernel has no seccomp".to_owned()),
         Seccomp::RuntimeDefault | Seccomp::Unconfined => None,
     };
@@ -155,7 +155,7 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
     });
     // With more arguments than the pod's own, the program is the image's entrypoint.
     if let Some(name) = spec.program_name.as_ref().filter(|_| args.len() == spec.command.len() + spec.args.len()) {
-        config["annotations"][PROGRAM_NAME] = json!(name);
+        config["annotations"][PROGRAM_NAME_ANNOTATION] = json!(name);
     }
     let staged_mounts = staged_mounts(spec, input.devices);
     if !staged_mounts.is_empty() {
@@ -270,7 +270,7 @@ fn set_env(env: &mut Vec<String>, name: &str, value: &str) {
 }
 
 /// Unknown capability names are ignored, as by runc.
-fn capabilities(security: &Security, devices: DeviceGuard, bounding: &BTreeSet<String>) -> BTreeSet<String> {
+fn capabilities(security: &Security, device_guard: DeviceGuard, bounding: &BTreeSet<String>) -> BTreeSet<String> {
     let canonical_name = |name: &String| {
         let upper = name.to_ascii_uppercase();
         if upper.starts_with("CAP_") || upper == "ALL" { upper } else { format!("CAP_{upper}") }
@@ -288,7 +288,7 @@ fn capabilities(security: &Security, devices: DeviceGuard, bounding: &BTreeSet<S
         set.retain(|c| !drop.contains(c));
     }
     // Without device filtering, a device node would expose the host's disks.
-    if devices == DeviceGuard::None && !security.privileged {
+    if device_guard == DeviceGuard::None && !security.privileged {
         set.remove("CAP_MKNOD");
     }
     set.retain(|c| bounding.contains(c));
@@ -299,18 +299,18 @@ fn namespaces(input: &OciInput) -> Value {
     let mut out = vec![json!({"type": "mount"})];
     for (file, _) in private_namespaces(input.sandbox) {
         let kind = if file == "net" { "network" } else { file };
-        out.push(json!({"type": kind, "path": input.pod_dir.join(NAMESPACES).join(file)}));
+        out.push(json!({"type": kind, "path": input.pod_dir.join(NAMESPACES_DIR).join(file)}));
     }
     if !input.sandbox.host_pid {
         out.push(if input.sandbox.share_process_namespace {
-            json!({"type": "pid", "path": input.pod_dir.join(NAMESPACES).join("pid")})
+            json!({"type": "pid", "path": input.pod_dir.join(NAMESPACES_DIR).join("pid")})
         } else if let Some(process) = input.target_pid {
             json!({"type": "pid", "path": format!("/proc/{process}/ns/pid")})
         } else {
             json!({"type": "pid"})
         });
     }
-    if input.host_features.cgroups.unified() && !input.spec.security.privileged {
+    if input.host_features.cgroups.is_unified() && !input.spec.security.privileged {
         out.push(json!({"type": "cgroup"}));
     }
     Value::Array(out)
@@ -346,7 +346,7 @@ fn mounts(input: &OciInput) -> Result<Value, String> {
     let privileged = input.spec.security.privileged;
     let sys =
         if privileged { json!(["nosuid", "noexec", "nodev"]) } else { json!(["nosuid", "noexec", "nodev", "ro"]) };
-    let shm = if input.sandbox.host_ipc { PathBuf::from("/dev/shm") } else { input.pod_dir.join(SHM) };
+    let shm = if input.sandbox.host_ipc { PathBuf::from("/dev/shm") } else { input.pod_dir.join(SHM_DIR) };
     let mut out = vec![
         json!({"destination": "/proc", "type": "proc", "source": "proc", "options": ["nosuid", "noexec", "nodev"]}),
         json!({"destination": "/dev", "type": "tmpfs", "source": "tmpfs", "options": ["nosuid", "strictatime", "mode=755", "size=65536k"]}),
@@ -379,9 +379,9 @@ fn mounts(input: &OciInput) -> Result<Value, String> {
             Access::ReadAll | Access::Projected => &["ro", "rro"],
         });
         // The device filter applies, and the container needs nodes such as /dev/null.
-        let guarded =
-            covers_devices(&mount_path, input.spec, input.devices) && input.host_features.devices != DeviceGuard::None;
-        if !privileged && !guarded {
+        let needs_device_nodes = covers_devices(&mount_path, input.spec, input.devices)
+            && input.host_features.device_guard != DeviceGuard::None;
+        if !privileged && !needs_device_nodes {
             // Device nodes in volumes must not be usable.
             options.push("rnodev");
         }
@@ -407,14 +407,14 @@ pub fn normalize_path(path: &Path) -> PathBuf {
 
 /// Whether a mount would cover /proc or its masks. A few files may be replaced, as by lxcfs.
 fn hides_proc(path: &Path) -> bool {
-    path.starts_with("/proc") && !REPLACEABLE.iter().any(|file| path == Path::new(file))
+    path.starts_with("/proc") && !REPLACEABLE_PROC_FILES.iter().any(|file| path == Path::new(file))
 }
 
 /// Version 1's hierarchies are bound one by one: libcontainer's own mount of them ignores `ro`, and a container that
 /// may write there raises its own limits.
 fn cgroup_mounts(input: &OciInput, out: &mut Vec<Value>) {
     let access = if input.spec.security.privileged { "rw" } else { "ro" };
-    if input.host_features.cgroups.unified() {
+    if input.host_features.cgroups.is_unified() {
         out.push(json!({"destination": "/sys/fs/cgroup", "type": "cgroup", "source": "cgroup",
             "options": ["nosuid", "noexec", "nodev", access]}));
         return;
@@ -520,7 +520,7 @@ mod tests {
                     capabilities_drop: to_strings(drop),
                     ..Default::default()
                 },
-                DeviceGuard::List,
+                DeviceGuard::Allowlist,
                 &all_capabilities(),
             )
         };
@@ -533,7 +533,9 @@ mod tests {
         let privileged = Security { privileged: true, ..Default::default() };
         assert_eq!(capabilities(&privileged, DeviceGuard::None, &all_capabilities()).len(), capabilities::ALL.len());
         let with_mknod = Security { capabilities_add: vec!["MKNOD".into(), "ALL".into()], ..Default::default() };
-        for (guard, expected) in [(DeviceGuard::List, true), (DeviceGuard::Filter, true), (DeviceGuard::None, false)] {
+        for (guard, expected) in
+            [(DeviceGuard::Allowlist, true), (DeviceGuard::Filter, true), (DeviceGuard::None, false)]
+        {
             assert_eq!(
                 capabilities(&with_mknod, guard, &all_capabilities()).contains("CAP_MKNOD"),
                 expected,
@@ -541,7 +543,7 @@ mod tests {
             );
         }
         let limited = BTreeSet::from(["CAP_CHOWN".to_owned()]);
-        assert_eq!(capabilities(&privileged, DeviceGuard::List, &limited), limited);
+        assert_eq!(capabilities(&privileged, DeviceGuard::Allowlist, &limited), limited);
     }
 
     #[test]

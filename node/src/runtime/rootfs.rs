@@ -56,7 +56,7 @@ pub fn mount_overlay(layers: &[PathBuf], scratch_dir: &Path, target: &Path, flag
 }
 
 /// Mounts `layers` (lowest first) read-only at `target`.
-pub fn mount_files(layers: &[PathBuf], target: &Path) -> io::Result<()> {
+pub fn mount_read_only(layers: &[PathBuf], target: &Path) -> io::Result<()> {
     fs::create_dir_all(target)?;
     // An overlay without an upper directory needs two lower ones, so add the empty mount point.
     let lower_dirs: Vec<PathBuf> = std::iter::once(target.to_owned()).chain(layers.iter().cloned()).collect();
@@ -134,7 +134,7 @@ mod tests {
         }
         let (root, volume, cwd) = (tmp.join("root"), tmp.join("volume"), std::env::current_dir().ok());
         let mounted =
-            mount_overlay(&layers, &tmp, &root, MsFlags::empty()).and_then(|()| mount_files(&layers, &volume));
+            mount_overlay(&layers, &tmp, &root, MsFlags::empty()).and_then(|()| mount_read_only(&layers, &volume));
         let tops = [&root, &volume].map(|dir| fs::read_to_string(dir.join("top")).unwrap_or_default());
         mounts::unmount_below(&tmp).expect("unmounted");
         mounted.expect("mounted");

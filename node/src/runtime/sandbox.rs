@@ -16,7 +16,7 @@ use super::{
 use crate::{
     host::mounts,
     paths::component,
-    protocol::{LOG_FILE, NAMESPACES, PID_FILE, Request, Resources, SANDBOX_FILE, SandboxSpec, ShimResponse},
+    protocol::{LOG_FILE, NAMESPACES_DIR, PID_FILE, Request, Resources, SANDBOX_FILE, SandboxSpec, ShimResponse},
     util::fs_tree,
 };
 
@@ -66,7 +66,7 @@ impl Runtime {
         let host_features = &self.inner.host_features;
         let all_pods = Resources { pids_limit: host_features.max_pids, ..Resources::default() };
         for (group, limits) in [(&self.inner.cgroup, &all_pods), (&self.pod_cgroup(spec), &spec.resources)] {
-            for warning in host_features.cgroups.limit(group, limits) {
+            for warning in host_features.cgroups.apply_limits(group, limits) {
                 self.warn_once("pod limits", &warning);
             }
         }
@@ -111,12 +111,12 @@ impl Runtime {
 
     /// Converts the shim's notifications into events until the shim exits.
     async fn watch(&self, uid: &str, mut connection: ShimConnection) -> Result<(), Error> {
-        if !self.watched().insert(uid.to_owned()) {
+        if !self.watched_pods().insert(uid.to_owned()) {
             return Ok(());
         }
         let subscribed = connection.call(&Request::Subscribe, &[]).await;
         if let Err(e) = subscribed {
-            self.watched().remove(uid);
+            self.watched_pods().remove(uid);
             return Err(connection_error(e, uid, "watch", uid));
         }
         let (runtime, uid) = (self.clone(), uid.to_owned());
@@ -126,7 +126,7 @@ impl Runtime {
                     runtime.publish(&uid, RuntimeChange::Exited { name, attempt });
                 }
             }
-            runtime.watched().remove(&uid);
+            runtime.watched_pods().remove(&uid);
             // A sandbox that was removed on purpose is not reported as lost.
             if runtime.pod_dir(&uid).exists() {
                 runtime.publish(&uid, RuntimeChange::ShimLost);
@@ -225,6 +225,7 @@ impl Runtime {
         Ok(self.inner.images.release_pod_leases(uid)?)
     }
 
+    /// Returns the directory of the writable layers of a pod's containers.
     pub(super) fn upper_dir(&self, uid: &str) -> PathBuf {
         self.inner.config.data_dir.join("containers").join(uid)
     }
@@ -241,7 +242,7 @@ impl Runtime {
 
     /// The pinned network namespace of a pod, wherever it is or would be.
     pub fn netns_path(&self, pod_uid: &str) -> PathBuf {
-        self.pod_dir(pod_uid).join(NAMESPACES).join("net")
+        self.pod_dir(pod_uid).join(NAMESPACES_DIR).join("net")
     }
 }
 

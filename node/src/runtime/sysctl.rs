@@ -4,7 +4,7 @@ use crate::protocol::SandboxSpec;
 use api::validation::names::dotted_sysctl;
 
 /// Upstream's list of those that harm neither another pod nor the node.
-const SAFE: [&str; 12] = [
+const SAFE_SYSCTLS: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
     "net.ipv4.ip_local_reserved_ports",
@@ -75,7 +75,7 @@ fn namespace_of(dotted: &str) -> Option<SysctlNamespace> {
 pub fn rejection(name: &str, shared: HostNamespaces, allowed: &AllowedSysctls) -> Option<String> {
     let dotted = dotted_sysctl(name);
     let forbid = |reason: &str| Some(format!("forbidden sysctl: {name:?} {reason}"));
-    if !SAFE.contains(&dotted.as_str()) && !allowed.allows(&dotted) {
+    if !SAFE_SYSCTLS.contains(&dotted.as_str()) && !allowed.allows(&dotted) {
         return forbid("not allowlisted");
     }
     match namespace_of(&dotted) {

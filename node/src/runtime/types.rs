@@ -153,8 +153,8 @@ pub struct ContainerSpec {
     pub command: Vec<String>,
     /// The pod's `args`, expanded; empty takes the image's arguments unless `command` is given.
     pub args: Vec<String>,
-    /// The first word of `command`, or else of `args`, as the pod spells it, if expansion has changed it. Errors show it
-    /// in place of the expanded word, which may hold a Secret's value.
+    /// The first word of `command`, or else of `args`, as the pod spells it, if expansion has changed it. Errors show
+    /// it in place of the expanded word, which may hold a Secret's value.
     pub program_name: Option<String>,
     /// Set over the image's own environment, in order.
     pub env: Vec<(String, String)>,
@@ -188,7 +188,8 @@ pub struct ContainerId {
 }
 
 impl ContainerId {
-    /// The part of a status's `containerID` behind `minik8s://`: 64 hexadecimal digits, the same for the same container.
+    /// The part of a status's `containerID` behind `minik8s://`: 64 hexadecimal digits, the same for the same
+    /// container.
     pub fn hex(&self) -> String {
         use sha2::{Digest, Sha256};
         crate::image::hex(&Sha256::digest(self.to_string().as_bytes()))
@@ -252,7 +253,7 @@ pub struct ExitStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExecOutput {
     pub status: ExitStatus,
-    /// At most `EXEC_SYNC_OUTPUT` bytes of standard output, then of standard error.
+    /// Each stream holds at most `MAX_EXEC_SYNC_OUTPUT_BYTES` bytes.
     pub stdout: Vec<u8>,
     pub stderr: Vec<u8>,
 }

@@ -15,7 +15,7 @@ const MAX_ID: i64 = i32::MAX as i64;
 pub struct User {
     pub uid: u32,
     pub gid: u32,
-    pub additional: Vec<u32>,
+    pub additional_gids: Vec<u32>,
     pub home: String,
 }
 
@@ -88,20 +88,20 @@ fn resolve_in(passwd: &str, group: &str, image_user: &str, spec: &UserSpec) -> R
             None => 0,
         },
     };
-    let mut additional = spec.supplemental_groups.clone();
+    let mut additional_gids = spec.supplemental_groups.clone();
     if let Some(entry) = entry.as_ref().filter(|_| spec.groups == GroupsPolicy::Merge) {
         let member = |line: &&str| line.rsplit(':').next().is_some_and(|m| m.split(',').any(|name| name == entry.name));
         // Skip groups with invalid IDs.
         let ids =
             group.lines().filter(member).filter_map(Entry::parse).filter_map(|e| checked_id("a group", e.id).ok());
-        additional.extend(ids);
+        additional_gids.extend(ids);
     }
-    additional.push(gid);
-    additional.sort_unstable();
-    additional.dedup();
-    additional.truncate(MAX_GROUPS);
+    additional_gids.push(gid);
+    additional_gids.sort_unstable();
+    additional_gids.dedup();
+    additional_gids.truncate(MAX_GROUPS);
     let home = entry.map(|e| e.home).filter(|home| home.starts_with('/')).unwrap_or_else(|| "/".to_owned());
-    Ok(User { uid, gid, additional, home })
+    Ok(User { uid, gid, additional_gids, home })
 }
 
 /// Checks `runAsNonRoot` by numeric ID only, as the kubelet does, since the image controls what a name maps to.
@@ -180,7 +180,7 @@ mod tests {
             ("nobody-there", spec(Some(101), Some(7)), (101, 7, vec![7, 200])),
         ] {
             let resolved = resolve_in(PASSWD, GROUP, image, &spec).unwrap();
-            assert_eq!((resolved.uid, resolved.gid, resolved.additional), expected, "{image}");
+            assert_eq!((resolved.uid, resolved.gid, resolved.additional_gids), expected, "{image}");
         }
     }
 
@@ -233,7 +233,7 @@ mod tests {
         let spec = |groups| UserSpec { gid: Some(777), supplemental_groups: vec![999], groups, ..Default::default() };
         for (groups, expected) in [(GroupsPolicy::Merge, vec![200, 777, 999]), (GroupsPolicy::Strict, vec![777, 999])] {
             let resolved = resolve_in(PASSWD, GROUP, "web", &spec(groups)).unwrap();
-            assert_eq!((resolved.additional, resolved.home.as_str()), (expected, "/srv"), "{groups:?}");
+            assert_eq!((resolved.additional_gids, resolved.home.as_str()), (expected, "/srv"), "{groups:?}");
         }
         assert_eq!(resolve_in(PASSWD, GROUP, "5555", &UserSpec::default()).unwrap().home, "/");
     }

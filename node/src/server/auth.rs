@@ -85,6 +85,7 @@ impl TokenAuth {
             return Err(StatusCode::UNAUTHORIZED);
         }
         let user = &review_status["user"];
+        // As in the kubelet, access to `nodes/proxy` includes every other subresource.
         for subresource in [subresource, "proxy"] {
             let attributes = json!({"verb": "get", "resource": "nodes", "subresource": subresource, "name": self.node});
             let mut spec =

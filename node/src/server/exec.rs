@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::{
-    KubeletState, NamedPath, TargetContainer, flag, query,
+    KubeletState, NamedPath, TargetContainer, query, query_flag,
     remote_command::{Channel, ClientInput, Disconnected, Remote, Upgrade},
     resolve_target,
 };
@@ -37,10 +37,10 @@ pub(super) async fn exec(state: State<KubeletState>, path: NamedPath, uri: Uri, 
     };
     let spec = ExecSpec {
         command: query.iter().filter(|(key, _)| key == "command").map(|(_, value)| value.clone()).collect(),
-        tty: flag(&query, "tty"),
-        stdin: flag(&query, "stdin"),
-        stdout: flag(&query, "stdout"),
-        stderr: flag(&query, "stderr") && !flag(&query, "tty"),
+        tty: query_flag(&query, "tty"),
+        stdin: query_flag(&query, "stdin"),
+        stdout: query_flag(&query, "stdout"),
+        stderr: query_flag(&query, "stderr") && !query_flag(&query, "tty"),
         env: Vec::new(),
     };
     if let Err(text) = validate_command(&spec.command) {
@@ -48,7 +48,7 @@ pub(super) async fn exec(state: State<KubeletState>, path: NamedPath, uri: Uri, 
     }
     drop(target);
     let command = spec.command.clone();
-    // With a terminal there is one stream for everything.
+    // With a TTY, stderr is merged into stdout.
     let error_channel = if spec.tty { Channel::Stdout } else { Channel::Stderr };
     upgrade.accept(move |mut remote| async move {
         let session = match state.runtime.exec(&id, spec).await {
@@ -75,9 +75,9 @@ pub(super) async fn attach(state: State<KubeletState>, path: NamedPath, uri: Uri
     let containers = target.pod.spec.iter().flat_map(|s| &s.containers);
     let tty = containers.filter(|c| c.name == target.container).any(|c| c.tty == Some(true));
     let spec = AttachSpec {
-        stdin: flag(&query, "stdin"),
-        stdout: flag(&query, "stdout"),
-        stderr: flag(&query, "stderr") && !tty,
+        stdin: query_flag(&query, "stdin"),
+        stdout: query_flag(&query, "stdout"),
+        stderr: query_flag(&query, "stderr") && !tty,
     };
     upgrade.accept(move |remote| async move {
         let session = state.runtime.attach(&id, spec).await;
@@ -163,17 +163,18 @@ async fn read(stream: &mut Option<Reader>, buffer: &mut [u8]) -> std::io::Result
     }
 }
 
+/// Relays the streams until the process exits. The inner result is its exit status, or the error from waiting for it.
 async fn relay(remote: &mut Remote, mut session: ExecSession) -> Result<Result<ExitStatus, String>, Disconnected> {
     let mut stdin = session.stdin.take();
     let (mut stdout, mut stderr) = (session.stdout.take(), session.stderr.take());
     let resizer = session.resizer.take();
     let (mut out, mut err) = (vec![0u8; BLOCK_SIZE], vec![0u8; BLOCK_SIZE]);
-    let mut pending = Bytes::new();
+    let mut pending_stdin = Bytes::new();
     loop {
         tokio::select! {
             // While stdin is full nothing further is read: the client is slowed down, nothing is buffered.
-            input = remote.receive(), if pending.is_empty() => match input? {
-                ClientInput::Stdin(data) => pending = data,
+            input = remote.receive(), if pending_stdin.is_empty() => match input? {
+                ClientInput::Stdin(data) => pending_stdin = data,
                 ClientInput::StdinEnd => stdin = None,
                 ClientInput::Resize(size) => if let Some(resizer) = &resizer
                     && let Err(error) = resizer.resize(size.width, size.height).await
@@ -181,12 +182,12 @@ async fn relay(remote: &mut Remote, mut session: ExecSession) -> Result<Result<E
                     tracing::debug!(%error, "failed to resize terminal");
                 },
             },
-            written = write(&mut stdin, &pending), if !pending.is_empty() => match written {
-                Ok(count) => drop(pending.split_to(count)),
+            written = write(&mut stdin, &pending_stdin), if !pending_stdin.is_empty() => match written {
+                Ok(count) => drop(pending_stdin.split_to(count)),
                 // The process closed stdin; `wait` will report its exit.
                 Err(_) => {
                     stdin = None;
-                    pending.clear();
+                    pending_stdin.clear();
                 }
             },
             count = read(&mut stdout, &mut out) => match count {

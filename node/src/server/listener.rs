@@ -24,9 +24,9 @@ use crate::util::tls::{self, Caller};
 #[derive(Clone, Copy)]
 pub struct ConnectionLimits {
     /// A pending handshake is dropped once this many newer connections have arrived.
-    handshakes: usize,
-    masters: usize,
-    others: usize,
+    max_pending_handshakes: usize,
+    max_master_connections: usize,
+    max_other_connections: usize,
     handshake_timeout: Duration,
     /// The header read timeout, which also closes idle connections.
     header_timeout: Duration,
@@ -34,16 +34,16 @@ pub struct ConnectionLimits {
 
 pub const LIMITS: ConnectionLimits = ConnectionLimits {
     // A handshake takes some milliseconds.
-    handshakes: 256,
-    // One API server holds a connection per log, exec or attach.
-    masters: 1024,
+    max_pending_handshakes: 256,
+    // For `system:masters` clients. An API server holds one connection per log, exec or attach.
+    max_master_connections: 1024,
     // Other nodes and metrics scrapers.
-    others: 64,
+    max_other_connections: 64,
     handshake_timeout: Duration::from_secs(10),
     header_timeout: Duration::from_secs(30),
 };
 
-/// A connection of whatever kind.
+/// A client connection, accepted over TCP or opened through the reverse tunnel.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
@@ -70,7 +70,7 @@ pub async fn serve(
     router: Router,
     limits: ConnectionLimits,
 ) {
-    let slots = Arc::new([Semaphore::new(limits.masters), Semaphore::new(limits.others)]);
+    let slots = Arc::new([Semaphore::new(limits.max_master_connections), Semaphore::new(limits.max_other_connections)]);
     let mut connections = JoinSet::new();
     let mut pending_handshakes = VecDeque::new();
     loop {
@@ -86,7 +86,7 @@ pub async fn serve(
         };
         let (eviction_guard, evicted) = oneshot::channel::<()>();
         pending_handshakes.push_back(eviction_guard);
-        if pending_handshakes.len() > limits.handshakes {
+        if pending_handshakes.len() > limits.max_pending_handshakes {
             pending_handshakes.pop_front();
         }
         let acceptor = TlsAcceptor::from(Arc::clone(&config.borrow()));
@@ -146,7 +146,7 @@ mod tests {
 
     type Issuer = CertifiedIssuer<'static, KeyPair>;
 
-    fn leaf(ca: &Issuer, organization: &str) -> (String, String) {
+    fn issue_leaf_certificate(ca: &Issuer, organization: &str) -> (String, String) {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).expect("parameters");
         params.distinguished_name.push(DnType::OrganizationName, organization);
@@ -165,7 +165,7 @@ mod tests {
             let mut params = CertificateParams::new(vec!["ca".to_owned()]).expect("parameters");
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a CA");
-            let (certificate, key) = leaf(&ca, "system:nodes");
+            let (certificate, key) = issue_leaf_certificate(&ca, "system:nodes");
             let config = tls::config(&certificate, &key, &ca.pem()).expect("a configuration");
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
             let address = listener.local_addr().expect("an address");
@@ -179,7 +179,7 @@ mod tests {
         }
 
         async fn connect(&self, organization: &str) -> TlsStream<TcpStream> {
-            let (certificate, key) = leaf(&self.ca, organization);
+            let (certificate, key) = issue_leaf_certificate(&self.ca, organization);
             let pem = |text: &str| rustls::pki_types::CertificateDer::from_pem_slice(text.as_bytes()).expect("PEM");
             let mut roots = RootCertStore::empty();
             roots.add(pem(&self.ca.pem())).expect("a CA");
@@ -207,8 +207,12 @@ mod tests {
 
     #[tokio::test]
     async fn evicts_oldest_pending_handshake() {
-        let node =
-            TestServer::start(ConnectionLimits { handshakes: 3, handshake_timeout: DEADLINE * 9, ..LIMITS }).await;
+        let node = TestServer::start(ConnectionLimits {
+            max_pending_handshakes: 3,
+            handshake_timeout: DEADLINE * 9,
+            ..LIMITS
+        })
+        .await;
         let mut idle = Vec::new();
         for _ in 0..5 {
             idle.push(TcpStream::connect(node.address).await.expect("a connection"));
@@ -223,8 +227,8 @@ mod tests {
     #[tokio::test]
     async fn slow_client_times_out_without_blocking_api_server() {
         let node = TestServer::start(ConnectionLimits {
-            others: 1,
-            masters: 1,
+            max_other_connections: 1,
+            max_master_connections: 1,
             header_timeout: Duration::from_millis(300),
             ..LIMITS
         })

@@ -14,7 +14,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use tokio::sync::{broadcast, mpsc};
 
-use super::{KubeletState, NamedPath, TargetContainer, flag, query, resolve_target, value};
+use super::{KubeletState, NamedPath, TargetContainer, query, query_flag, query_value, resolve_target};
 use crate::{
     backend::ContainerRuntime,
     logs::{NextFile, Options, Reader, Watcher, attempts},
@@ -33,11 +33,11 @@ pub(super) async fn handle(state: State<KubeletState>, path: NamedPath, uri: Uri
         Err(response) => return *response,
     };
     let query = query(&uri);
-    let options = match options(&query, Timestamp::now()) {
+    let options = match parse_options(&query, Timestamp::now()) {
         Ok(options) => options,
         Err(text) => return (StatusCode::BAD_REQUEST, text).into_response(),
     };
-    let previous = flag(&query, "previous");
+    let previous = query_flag(&query, "previous");
     let (attempt, file) = match select_log_file(&state.paths, &target, previous) {
         Ok(chosen) => chosen,
         Err(missing) => return missing.into_response(),
@@ -47,7 +47,7 @@ pub(super) async fn handle(state: State<KubeletState>, path: NamedPath, uri: Uri
         Err(error) => return (StatusCode::INTERNAL_SERVER_ERROR, format!("read the log: {error}")).into_response(),
     };
     let (chunks, receiver) = mpsc::channel::<Bytes>(CHUNK_CAPACITY);
-    let follow = (flag(&query, "follow") && !previous).then(|| Follow {
+    let follow = (query_flag(&query, "follow") && !previous).then(|| FollowState {
         file,
         events: state.runtime.events(),
         runtime: Arc::clone(&state.runtime),
@@ -56,7 +56,7 @@ pub(super) async fn handle(state: State<KubeletState>, path: NamedPath, uri: Uri
         attempt,
     });
     tokio::spawn(async move {
-        if let Err(error) = pump(reader, follow, chunks).await {
+        if let Err(error) = stream_log(reader, follow, chunks).await {
             tracing::debug!(%error, "failed to stream container log");
         }
     });
@@ -67,13 +67,13 @@ pub(super) async fn handle(state: State<KubeletState>, path: NamedPath, uri: Uri
 }
 
 /// Parses the log options, with the API's validation bounds.
-fn options(query: &[(String, String)], now: Timestamp) -> Result<Options, String> {
+fn parse_options(query: &[(String, String)], now: Timestamp) -> Result<Options, String> {
     let number = |name: &str, min: u64| -> Result<Option<u64>, String> {
-        let Some(text) = value(query, name) else { return Ok(None) };
+        let Some(text) = query_value(query, name) else { return Ok(None) };
         let number = text.parse::<i64>().ok().and_then(|n| u64::try_from(n).ok()).filter(|n| *n >= min);
         number.map(Some).ok_or_else(|| format!("{name} must be a number and at least {min}: {text:?}"))
     };
-    let since_time = match value(query, "sinceTime") {
+    let since_time = match query_value(query, "sinceTime") {
         Some(text) => Some(text.parse::<Timestamp>().map_err(|_| format!("sinceTime must be a time: {text:?}"))?),
         None => None,
     };
@@ -85,10 +85,10 @@ fn options(query: &[(String, String)], now: Timestamp) -> Result<Options, String
     let ago = |seconds: u64| now.checked_sub(SignedDuration::try_from(Duration::from_secs(seconds)).ok()?).ok();
     Ok(Options {
         // kubectl writes -1 for "all".
-        tail: if value(query, "tailLines") == Some("-1") { None } else { number("tailLines", 0)? },
+        tail_lines: if query_value(query, "tailLines") == Some("-1") { None } else { number("tailLines", 0)? },
         since: since_time.or(since_seconds.and_then(ago)),
-        timestamps: flag(query, "timestamps"),
-        limit: number("limitBytes", 1)?,
+        timestamps: query_flag(query, "timestamps"),
+        limit_bytes: number("limitBytes", 1)?,
     })
 }
 
@@ -96,13 +96,13 @@ fn options(query: &[(String, String)], now: Timestamp) -> Result<Options, String
 /// come.
 type MissingLog = (StatusCode, String);
 
-/// The file of the wanted attempt.
+/// Returns the number and log file of the current container attempt, or of the previous one.
 fn select_log_file(paths: &Paths, target: &TargetContainer, previous: bool) -> Result<(u32, PathBuf), MissingLog> {
     let (pod, container) = (&target.pod, &target.container);
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let bad_request = |reason: String| (StatusCode::BAD_REQUEST, reason);
-    let dir = paths.container_log(pod, container, 0).map_err(|error| bad_request(error.to_string()))?;
-    let mut log_files = dir.parent().map(attempts).unwrap_or_default();
+    let first_log_file = paths.container_log(pod, container, 0).map_err(|error| bad_request(error.to_string()))?;
+    let mut log_files = first_log_file.parent().map(attempts).unwrap_or_default();
     if let Some(last_attempt) = last_exited_attempt(pod, container).filter(|_| previous) {
         // Nothing is running, so the last exited attempt is the previous one.
         log_files.retain(|(attempt, _)| *attempt <= last_attempt);
@@ -116,10 +116,10 @@ fn select_log_file(paths: &Paths, target: &TargetContainer, previous: bool) -> R
             bad_request(format!("previous terminated container {container:?} in pod {name:?} not found"))
         });
     }
-    // An attempt that could not be started has a file too, but never anything in it.
-    let written = newest.as_ref().is_some_and(|(_, file)| std::fs::metadata(file).is_ok_and(|meta| meta.len() > 0));
+    // An attempt that failed to start has a log file too, but it is empty.
+    let has_output = newest.as_ref().is_some_and(|(_, file)| std::fs::metadata(file).is_ok_and(|meta| meta.len() > 0));
     match never_started(pod, container) {
-        Some((status, reason)) if !written => {
+        Some((status, reason)) if !has_output => {
             Err((status, format!("container {container:?} in pod {name:?} {reason}")))
         }
         _ => newest.ok_or_else(|| {
@@ -166,7 +166,7 @@ fn never_started(pod: &Pod, container: &str) -> Option<MissingLog> {
 }
 
 /// Detects the end of a followed log.
-struct Follow {
+struct FollowState {
     file: PathBuf,
     events: broadcast::Receiver<RuntimeEvent>,
     runtime: Arc<dyn ContainerRuntime>,
@@ -175,7 +175,7 @@ struct Follow {
     attempt: u32,
 }
 
-impl Follow {
+impl FollowState {
     async fn has_exited(&self) -> bool {
         let states = self.runtime.status(&self.uid).await.unwrap_or_default();
         let container_state = states.iter().find(|s| s.id.name == self.container && s.id.attempt == self.attempt);
@@ -183,7 +183,11 @@ impl Follow {
     }
 }
 
-async fn pump(mut reader: Reader, mut follow: Option<Follow>, chunks: mpsc::Sender<Bytes>) -> io::Result<()> {
+async fn stream_log(
+    mut reader: Reader,
+    mut follow: Option<FollowState>,
+    chunks: mpsc::Sender<Bytes>,
+) -> io::Result<()> {
     let mut has_exited = follow.is_none();
     if let Some(follow) = &follow {
         has_exited = follow.has_exited().await;
@@ -255,9 +259,9 @@ mod tests {
             let reader = Reader::open(&file, &Options::default()).await.expect("opened");
             let (uid, container) = ("u".to_owned(), "c".to_owned());
             let events = runtime.events();
-            let follow = Follow { file, events, runtime: Arc::clone(&runtime) as _, uid, container, attempt: 0 };
+            let follow = FollowState { file, events, runtime: Arc::clone(&runtime) as _, uid, container, attempt: 0 };
             let (chunks, mut receiver) = mpsc::channel(CHUNK_CAPACITY);
-            let pumping = tokio::spawn(pump(reader, Some(follow), chunks));
+            let pumping = tokio::spawn(stream_log(reader, Some(follow), chunks));
             assert_eq!(receiver.recv().await.as_deref(), Some(&b"one\n"[..]));
             std::fs::remove_dir_all(tmp.path().join("pod")).expect("removed");
             if client_leaves {
@@ -293,17 +297,17 @@ mod tests {
             list.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
         };
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
-        let parsed =
-            options(&pairs(&[("tailLines", "3"), ("timestamps", "true"), ("limitBytes", "10")]), now).expect("options");
-        assert_eq!(parsed, Options { tail: Some(3), timestamps: true, limit: Some(10), since: None });
-        assert_eq!(options(&pairs(&[("tailLines", "-1")]), now).expect("options").tail, None);
+        let parsed = parse_options(&pairs(&[("tailLines", "3"), ("timestamps", "true"), ("limitBytes", "10")]), now)
+            .expect("options");
+        assert_eq!(parsed, Options { tail_lines: Some(3), timestamps: true, limit_bytes: Some(10), since: None });
+        assert_eq!(parse_options(&pairs(&[("tailLines", "-1")]), now).expect("options").tail_lines, None);
         let a_minute = Some("2025-12-31T23:59:00Z".parse().expect("a time"));
         for (since, expected) in [("60", a_minute), ("9223372036854775807", None), ("1000000000000", None)] {
-            assert_eq!(options(&pairs(&[("sinceSeconds", since)]), now).expect(since).since, expected, "{since}");
+            assert_eq!(parse_options(&pairs(&[("sinceSeconds", since)]), now).expect(since).since, expected, "{since}");
         }
         let max = "9223372036854775807";
-        let maximal = options(&pairs(&[("tailLines", max), ("limitBytes", max)]), now).expect("options");
-        assert_eq!((maximal.tail, maximal.limit), (Some(i64::MAX as u64), Some(i64::MAX as u64)));
+        let maximal = parse_options(&pairs(&[("tailLines", max), ("limitBytes", max)]), now).expect("options");
+        assert_eq!((maximal.tail_lines, maximal.limit_bytes), (Some(i64::MAX as u64), Some(i64::MAX as u64)));
         for bad in [
             ("tailLines", "x"),
             ("tailLines", "-2"),
@@ -316,9 +320,9 @@ mod tests {
             ("limitBytes", "-4"),
             ("limitBytes", "0"),
         ] {
-            assert!(options(&pairs(&[bad]), now).is_err(), "{bad:?}");
+            assert!(parse_options(&pairs(&[bad]), now).is_err(), "{bad:?}");
         }
-        assert!(options(&pairs(&[("sinceSeconds", "1"), ("sinceTime", "2026-01-01T00:00:00Z")]), now).is_err());
+        assert!(parse_options(&pairs(&[("sinceSeconds", "1"), ("sinceTime", "2026-01-01T00:00:00Z")]), now).is_err());
     }
 
     #[test]

@@ -36,11 +36,11 @@ use super::{KubeletState, query, spdy::Fin};
 
 const SPDY: &str = "SPDY/3.1";
 const PROTOCOL: &str = "portforward.k8s.io";
-const STREAM_PROTOCOL: &str = "x-stream-protocol-version";
+const STREAM_PROTOCOL_HEADER: &str = "x-stream-protocol-version";
 /// SPDY inside of a WebSocket.
-const TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
-/// Messages whose first byte names a channel.
-const CHANNELS: [&str; 2] = ["v4.channel.k8s.io", "channel.k8s.io"];
+const TUNNEL_PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
+/// WebSocket subprotocols in which the first byte of each message is the channel.
+const CHANNEL_PROTOCOLS: [&str; 2] = ["v4.channel.k8s.io", "channel.k8s.io"];
 
 /// Chunks buffered for a slow reader before backpressure applies.
 const CHUNK_CAPACITY: usize = 32;
@@ -68,7 +68,7 @@ async fn accept(request: Request, target: ForwardTarget) -> Response {
     let refuse = |reason: &str| (StatusCode::BAD_REQUEST, reason.to_owned()).into_response();
     let (mut parts, _) = request.into_parts();
     if parts.headers.get(header::UPGRADE).is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(SPDY.as_bytes())) {
-        if !offers(&parts.headers) {
+        if !offers_port_forward_protocol(&parts.headers) {
             return refuse("x-stream-protocol-version must name portforward.k8s.io");
         }
         let Some(upgrade) = parts.extensions.remove::<OnUpgrade>() else {
@@ -81,7 +81,7 @@ async fn accept(request: Request, target: ForwardTarget) -> Response {
             }
         });
         let headers = [(header::CONNECTION, "Upgrade"), (header::UPGRADE, SPDY)];
-        return (StatusCode::SWITCHING_PROTOCOLS, headers, [(STREAM_PROTOCOL, PROTOCOL)]).into_response();
+        return (StatusCode::SWITCHING_PROTOCOLS, headers, [(STREAM_PROTOCOL_HEADER, PROTOCOL)]).into_response();
     }
     let query = query(&parts.uri);
     let ports = query.iter().filter(|(key, _)| key == "ports").flat_map(|(_, ports)| ports.split(','));
@@ -89,10 +89,10 @@ async fn accept(request: Request, target: ForwardTarget) -> Response {
         return refuse("ports must be numbers");
     };
     let upgrade = match WebSocketUpgrade::from_request_parts(&mut parts, &()).await {
-        Ok(upgrade) => upgrade.protocols([TUNNEL, CHANNELS[0], CHANNELS[1]]),
+        Ok(upgrade) => upgrade.protocols([TUNNEL_PROTOCOL, CHANNEL_PROTOCOLS[0], CHANNEL_PROTOCOLS[1]]),
         Err(rejection) => return rejection.into_response(),
     };
-    match upgrade.selected_protocol().map(|protocol| protocol == TUNNEL) {
+    match upgrade.selected_protocol().map(|protocol| protocol == TUNNEL_PROTOCOL) {
         None => refuse("the WebSocket subprotocol is not a port-forward protocol"),
         Some(true) => upgrade
             .on_upgrade(|socket: WebSocket| protocol::tunnel(socket, |io| serve(ForwardTransport::spdy(io), target))),
@@ -103,8 +103,8 @@ async fn accept(request: Request, target: ForwardTarget) -> Response {
     }
 }
 
-fn offers(headers: &HeaderMap) -> bool {
-    let values = headers.get_all(STREAM_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
+fn offers_port_forward_protocol(headers: &HeaderMap) -> bool {
+    let values = headers.get_all(STREAM_PROTOCOL_HEADER).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|offered| offered.trim() == PROTOCOL)
 }
 
@@ -140,7 +140,7 @@ impl ForwardTarget {
 struct OpenConnection {
     /// `None` once the client has half-closed.
     input: Option<mpsc::Sender<Bytes>>,
-    error: u32,
+    error_stream: u32,
     task: AbortHandle,
 }
 
@@ -157,7 +157,10 @@ async fn serve(ForwardTransport { mut reader, writer }: ForwardTransport, target
                 let (input, input_receiver) = mpsc::channel(CHUNK_CAPACITY);
                 let input = (connections.len() < MAX_CONNECTIONS).then_some(input);
                 let task = connections.spawn(connect(target.clone(), connection, input_receiver, sender.clone()));
-                open.insert(connection.data, OpenConnection { input, error: connection.error, task });
+                open.insert(
+                    connection.data_stream,
+                    OpenConnection { input, error_stream: connection.error_stream, task },
+                );
             }
             ClientEvent::Data(stream, data, fin) => {
                 let Some(forwarded) = open.get_mut(&stream) else { continue };
@@ -174,7 +177,7 @@ async fn serve(ForwardTransport { mut reader, writer }: ForwardTransport, target
                     continue;
                 };
                 forwarded.task.abort();
-                let _ = sender.send(Outgoing::Data(forwarded.error, Bytes::new(), Fin::Last)).await;
+                let _ = sender.send(Outgoing::Data(forwarded.error_stream, Bytes::new(), Fin::Last)).await;
             }
         }
     }
@@ -191,7 +194,7 @@ async fn connect(
     mut input: mpsc::Receiver<Bytes>,
     sender: mpsc::Sender<Outgoing>,
 ) {
-    let Connection { port, data, error } = connection;
+    let Connection { port, data_stream: data, error_stream: error } = connection;
     let finish = async |message: String| {
         let _ = sender.send(Outgoing::Data(error, message.into(), Fin::Last)).await;
         let _ = sender.send(Outgoing::Data(data, Bytes::new(), Fin::Last)).await;
@@ -237,7 +240,7 @@ mod tests {
     /// Builds the SPDY frames that open a connection: stream 1 for errors, 3 for data, with uncompressed headers.
     fn open_frames(port: u16) -> Vec<u8> {
         let (mut sent, port) = (Vec::new(), port.to_string());
-        for (stream, kind, start) in [(1_u32, "error", &b"\x78\xbb\xe3\xc6\xa7\xc2"[..]), (3, "data", &b""[..])] {
+        for (stream, kind, zlib_header) in [(1_u32, "error", &b"\x78\xbb\xe3\xc6\xa7\xc2"[..]), (3, "data", &b""[..])] {
             let mut plain = 3_u32.to_be_bytes().to_vec();
             for text in ["streamtype", kind, "port", &port, "requestid", "0"] {
                 plain.extend((text.len() as u32).to_be_bytes());
@@ -245,7 +248,7 @@ mod tests {
             }
             let length = plain.len() as u16;
             let length = [length.to_le_bytes(), (!length).to_le_bytes()].concat();
-            let head = [&stream.to_be_bytes()[..], &[0; 6], start, &[0], &length].concat();
+            let head = [&stream.to_be_bytes()[..], &[0; 6], zlib_header, &[0], &length].concat();
             let body = [head, plain, vec![0, 0, 0, 0xff, 0xff]].concat();
             sent.extend([0x80, 3, 0, 1]);
             sent.extend((body.len() as u32).to_be_bytes());
@@ -270,12 +273,13 @@ mod tests {
                 match decoder.next().expect("SPDY") {
                     Some(Frame::Data { stream: 1, fin: Fin::Last, .. }) => return,
                     Some(Frame::Data { stream: 3, .. }) if !was_reset => {
+                        // RST_STREAM for stream 3, with status CANCEL.
                         writer.write_all(&[0x80, 3, 0, 3, 0, 0, 0, 8, 0, 0, 0, 3, 0, 0, 0, 5]).await.expect("sent");
                         was_reset = true;
                     }
                     Some(_) => {}
                     None => assert_ne!(
-                        reader.read_buf(decoder.received()).await.expect("more"),
+                        reader.read_buf(decoder.input_buffer()).await.expect("more"),
                         0,
                         "the server closes the error stream"
                     ),
@@ -299,10 +303,10 @@ mod tests {
             (mpsc::channel(CHUNK_CAPACITY), mpsc::channel(CHUNK_CAPACITY));
         input.send(Bytes::from_static(b"hello")).await.expect("capacity");
         drop(input);
-        tokio::spawn(connect(target(), Connection { port, data: 3, error: 1 }, input_receiver, sender));
+        tokio::spawn(connect(target(), Connection { port, data_stream: 3, error_stream: 1 }, input_receiver, sender));
         let mut received = Vec::new();
-        while let Some(sender) = receiver.recv().await {
-            if let Outgoing::Data(3, data, _) = sender {
+        while let Some(outgoing) = receiver.recv().await {
+            if let Outgoing::Data(3, data, _) = outgoing {
                 received.extend_from_slice(&data);
             }
         }

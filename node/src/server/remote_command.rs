@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use super::{
-    flag, query,
+    query, query_flag,
     spdy::{Decoder, Encoder, Fin, Frame, Malformed, ResetCode},
 };
 
@@ -31,10 +31,10 @@ use super::{
 /// reported.
 const PROTOCOLS: [&str; 5] =
     ["v5.channel.k8s.io", "v4.channel.k8s.io", "v4.base64.channel.k8s.io", "channel.k8s.io", "base64.channel.k8s.io"];
-/// SPDY closes each stream for itself, so v5 has nothing to add to it.
+/// SPDY can half-close each stream by itself, so it does not need v5.
 const SPDY_PROTOCOL: &str = "v4.channel.k8s.io";
 const SPDY: &str = "SPDY/3.1";
-const STREAM_PROTOCOL: &str = "x-stream-protocol-version";
+const STREAM_PROTOCOL_HEADER: &str = "x-stream-protocol-version";
 
 /// The client message limit. Scripts that copy a file into a pod often send it as one message.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
@@ -126,19 +126,19 @@ impl<S: Send + Sync> FromRequestParts<S> for Upgrade {
             return Ok(Self::WebSocket(upgrade));
         }
         if !offers(&parts.headers, SPDY_PROTOCOL) {
-            return Err(refuse(format!("{STREAM_PROTOCOL} must name {SPDY_PROTOCOL}")));
+            return Err(refuse(format!("{STREAM_PROTOCOL_HEADER} must name {SPDY_PROTOCOL}")));
         }
         let Some(upgrade) = parts.extensions.remove::<OnUpgrade>() else {
             return Err(refuse("this connection cannot be upgraded".to_owned()));
         };
         let query = query(&parts.uri);
-        Ok(Self::Spdy(upgrade, expected_channels(|name| flag(&query, name))))
+        Ok(Self::Spdy(upgrade, expected_channels(|name| query_flag(&query, name))))
     }
 }
 
 /// Whether the client offers a protocol, in one header or several.
 fn offers(headers: &HeaderMap, protocol: &str) -> bool {
-    let values = headers.get_all(STREAM_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
+    let values = headers.get_all(STREAM_PROTOCOL_HEADER).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|offered| offered.trim() == protocol)
 }
 
@@ -186,10 +186,11 @@ impl Upgrade {
             }
         });
         let headers = [(header::CONNECTION, "Upgrade"), (header::UPGRADE, SPDY)];
-        (StatusCode::SWITCHING_PROTOCOLS, headers, [(STREAM_PROTOCOL, SPDY_PROTOCOL)]).into_response()
+        (StatusCode::SWITCHING_PROTOCOLS, headers, [(STREAM_PROTOCOL_HEADER, SPDY_PROTOCOL)]).into_response()
     }
 }
 
+/// The client's end of an exec or attach session.
 pub(super) enum Remote {
     WebSocket(Socket),
     Spdy(Streams),
@@ -200,7 +201,7 @@ pub(super) enum Remote {
 enum MessageEncoding {
     /// Binary, after the channel byte.
     Plain,
-    /// In base64 behind a digit, for clients that can only send text.
+    /// Base64 after the channel's ASCII digit, for clients that can only send text.
     Base64,
 }
 
@@ -282,7 +283,7 @@ impl Socket {
 
     async fn send(&mut self, channel: Channel, data: &[u8]) -> Result<(), Disconnected> {
         self.wait_until_ready().await?;
-        self.inner.send(message(self.encoding, channel, data)).await.map_err(|_| Disconnected)
+        self.inner.send(encode_message(self.encoding, channel, data)).await.map_err(|_| Disconnected)
     }
 
     async fn end(&mut self, status: &str) -> Result<(), Disconnected> {
@@ -356,7 +357,7 @@ fn decode_message(encoding: MessageEncoding, message: &Bytes) -> Option<ClientIn
     }
 }
 
-fn message(encoding: MessageEncoding, channel: Channel, data: &[u8]) -> Message {
+fn encode_message(encoding: MessageEncoding, channel: Channel, data: &[u8]) -> Message {
     match encoding {
         MessageEncoding::Plain => {
             let mut message = Vec::with_capacity(data.len() + 1);
@@ -378,7 +379,7 @@ pub(super) struct Streams {
     io: Box<dyn UpgradedIo>,
     decoder: Decoder,
     encoder: Encoder,
-    /// By channel.
+    /// The SPDY stream ID of each open channel, indexed by [`Channel`].
     stream_ids: [Option<u32>; CHANNELS.len()],
     last_stream_id: u32,
     /// The last stdin frame carried FIN.
@@ -401,10 +402,10 @@ impl Streams {
         }
     }
 
-    /// Accepts streams until all of these are there.
+    /// Accepts streams until each of `channels` has one.
     async fn accept_streams(&mut self, channels: &[Channel]) -> Result<(), Disconnected> {
         while channels.iter().any(|channel| self.stream_ids[*channel as usize].is_none()) {
-            match self.frame().await? {
+            match self.read_frame().await? {
                 Frame::Open { stream, headers } => {
                     self.last_stream_id = self.last_stream_id.max(stream);
                     let kind = headers.iter().find(|(name, _)| name == "streamtype").map(|(_, value)| value.as_str());
@@ -430,7 +431,7 @@ impl Streams {
             if std::mem::take(&mut self.stdin_ended) {
                 return Ok(ClientInput::StdinEnd);
             }
-            match self.frame().await? {
+            match self.read_frame().await? {
                 Frame::Open { stream, .. } => self.encoder.reset(&mut self.out, stream, ResetCode::RefusedStream),
                 Frame::Ping { id } => self.encoder.ping(&mut self.out, id),
                 Frame::GoAway => return Err(Disconnected),
@@ -464,7 +465,7 @@ impl Streams {
         self.stream_ids[channel as usize] == Some(stream)
     }
 
-    async fn frame(&mut self) -> Result<Frame, Disconnected> {
+    async fn read_frame(&mut self) -> Result<Frame, Disconnected> {
         loop {
             match self.decoder.next() {
                 Ok(Some(frame)) => return Ok(frame),
@@ -475,7 +476,7 @@ impl Streams {
                 }
             }
             self.flush().await?;
-            let received = self.decoder.received();
+            let received = self.decoder.input_buffer();
             received.reserve(BLOCK_SIZE);
             if or_disconnected(self.io.read_buf(received).await)? == 0 {
                 return Err(Disconnected);

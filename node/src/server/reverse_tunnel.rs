@@ -5,7 +5,7 @@
 
 use std::{mem, time::Duration};
 
-use client::{ApiServers, failover::reason};
+use client::{ApiServers, failover::failure_reason};
 use futures_util::FutureExt;
 use http::{StatusCode, header};
 use tokio::{
@@ -16,7 +16,7 @@ use tokio::{
 
 use super::listener::Io;
 
-const CALLBACKS: &str = "/minik8s/v1/callbacks";
+const CALLBACKS_PATH: &str = "/minik8s/v1/callbacks";
 /// The response header timeout; a server abandons a callback after as long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Backoff bounds for reopening the control stream. Servers wait longer than the maximum.
@@ -25,7 +25,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(4);
 /// The retry delay for a server too old to support callbacks.
 const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Concurrent callbacks per server, each a TLS handshake.
-const MAX_OPENING: usize = 64;
+const MAX_CONCURRENT_CALLBACKS: usize = 64;
 
 /// Hands connections to the listener.
 type ConnectionSender = mpsc::Sender<Box<dyn Io>>;
@@ -43,7 +43,7 @@ pub async fn run(servers: ApiServers, listener: ConnectionSender) {
         for server in &known {
             if !control_streams.iter().any(|(other, _)| other == server) {
                 let control_stream = ControlStream {
-                    url: format!("{server}{CALLBACKS}"),
+                    url: format!("{server}{CALLBACKS_PATH}"),
                     servers: servers.clone(),
                     listener: listener.clone(),
                 };
@@ -89,9 +89,9 @@ impl ControlStream {
             return Ok(response.status());
         }
         let (mut partial, mut opening) = (0, JoinSet::new());
-        while let Some(chunk) = response.chunk().await.map_err(|error| reason(&error))? {
-            for callback_id in numbers(&mut partial, &chunk) {
-                if opening.len() == MAX_OPENING {
+        while let Some(chunk) = response.chunk().await.map_err(|error| failure_reason(&error))? {
+            for callback_id in parse_callback_ids(&mut partial, &chunk) {
+                if opening.len() == MAX_CONCURRENT_CALLBACKS {
                     opening.join_next().await;
                 }
                 let control_stream = self.clone();
@@ -117,18 +117,18 @@ impl ControlStream {
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Err(format!("the server returned {}", response.status()));
         }
-        let stream = response.upgrade().await.map_err(|error| reason(&error))?;
+        let stream = response.upgrade().await.map_err(|error| failure_reason(&error))?;
         self.listener.send(Box::new(stream)).await.map_err(|_| "the node is stopping".to_owned())
     }
 }
 
 async fn send(request: reqwest::RequestBuilder) -> Result<reqwest::Response, String> {
     let response = timeout(RESPONSE_TIMEOUT, request.send()).await.map_err(|_| "request timed out")?;
-    response.map_err(|error| reason(&error))
+    response.map_err(|error| failure_reason(&error))
 }
 
 /// Parses the newline-terminated numbers in a chunk. `partial` carries an unfinished one. Pure.
-fn numbers(partial: &mut u64, chunk: &[u8]) -> Vec<u64> {
+fn parse_callback_ids(partial: &mut u64, chunk: &[u8]) -> Vec<u64> {
     let mut complete = Vec::new();
     for byte in chunk {
         match byte {
@@ -153,7 +153,8 @@ mod tests {
             (&["99999999999999999999999\n7\n"], &[u64::MAX, 7]),
         ] {
             let mut partial = 0;
-            let found: Vec<u64> = chunks.iter().flat_map(|chunk| numbers(&mut partial, chunk.as_bytes())).collect();
+            let found: Vec<u64> =
+                chunks.iter().flat_map(|chunk| parse_callback_ids(&mut partial, chunk.as_bytes())).collect();
             assert_eq!(found, expected, "{chunks:?}");
         }
     }

@@ -14,11 +14,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use self::headers::Inflater;
 
-/// The largest frame taken. Clients send blocks of some 32 KiB; the format would allow 16 MiB.
+/// The frame size limit. Clients send about 32 KiB per frame; the format allows 16 MiB.
 const MAX_FRAME_BYTES: usize = 1 << 20;
 const HEADER_BYTES: usize = 8;
 
-const CONTROL: u8 = 0x80;
+const CONTROL_BIT: u8 = 0x80;
 const VERSION: u8 = 3;
 const FLAG_FIN: u8 = 1;
 
@@ -66,7 +66,7 @@ pub(super) struct Decoder {
 
 impl Decoder {
     /// Returns the buffer to read client bytes into.
-    pub fn received(&mut self) -> &mut BytesMut {
+    pub fn input_buffer(&mut self) -> &mut BytesMut {
         &mut self.received
     }
 
@@ -85,19 +85,19 @@ impl Decoder {
             self.received.advance(HEADER_BYTES);
             let body = self.received.split_to(length).freeze();
             let fin = if flags & FLAG_FIN == 0 { Fin::More } else { Fin::Last };
-            if a & CONTROL == 0 {
+            if a & CONTROL_BIT == 0 {
                 return Ok(Some(Frame::Data { stream: u32::from_be_bytes([a, b, c, kind]), data: body, fin }));
             }
-            if (a, b, c) != (CONTROL, VERSION, 0) {
+            if (a, b, c) != (CONTROL_BIT, VERSION, 0) {
                 return Err(Malformed("a frame is not of SPDY/3"));
             }
-            if let Some(frame) = self.control(kind, body)? {
+            if let Some(frame) = self.decode_control(kind, body)? {
                 return Ok(Some(frame));
             }
         }
     }
 
-    fn control(&mut self, kind: u8, mut body: Bytes) -> Result<Option<Frame>, Malformed> {
+    fn decode_control(&mut self, kind: u8, mut body: Bytes) -> Result<Option<Frame>, Malformed> {
         let mut read_u32 = || body.try_get_u32().map_err(|_| Malformed("a frame is too short"));
         Ok(match kind {
             SYN_STREAM => {
@@ -132,7 +132,7 @@ impl Encoder {
     pub fn reply(&mut self, out: &mut BytesMut, stream: u32) {
         let block = if self.replied { headers::NEXT_EMPTY_BLOCK } else { headers::FIRST_EMPTY_BLOCK };
         self.replied = true;
-        control(out, SYN_REPLY, 4 + block.len());
+        put_control_header(out, SYN_REPLY, 4 + block.len());
         out.put_u32(stream);
         out.put_slice(block);
     }
@@ -146,32 +146,34 @@ impl Encoder {
     }
 
     pub fn reset(&self, out: &mut BytesMut, stream: u32, code: ResetCode) {
-        control(out, RST_STREAM, 8);
+        put_control_header(out, RST_STREAM, 8);
         out.put_u32(stream);
         out.put_u32(code as u32);
     }
 
     pub fn ping(&self, out: &mut BytesMut, id: u32) {
-        control(out, PING, 4);
+        put_control_header(out, PING, 4);
         out.put_u32(id);
     }
 
     /// Nothing new is accepted after `last`.
     pub fn go_away(&self, out: &mut BytesMut, last: u32) {
-        control(out, GOAWAY, 8);
+        put_control_header(out, GOAWAY, 8);
         out.put_u32(last);
         out.put_u32(0);
     }
 }
 
-fn control(out: &mut BytesMut, kind: u8, length: usize) {
-    out.put_slice(&[CONTROL, VERSION, 0, kind, 0]);
+fn put_control_header(out: &mut BytesMut, kind: u8, length: usize) {
+    out.put_slice(&[CONTROL_BIT, VERSION, 0, kind, 0]);
     out.put_uint(length as u64, 3);
 }
 
-/// What kubectl 1.20 and 1.29 send for `exec -i p -- cat` with "hello\n" as input, frame by frame.
+/// The frames, in hex, that kubectl 1.20 and 1.29 send for `exec -i p -- cat` with the line "hello" as input:
+/// SYN_STREAM for error (1), stdin (3), stdout (5) and stderr (7); DATA on stdin; FIN on stdin; RST_STREAM for the
+/// error stream; GOAWAY.
 #[cfg(test)]
-pub(super) const KUBECTL: &[&str] = &[
+pub(super) const KUBECTL_FRAMES: &[&str] = &[
     "80030001000000290000000100000000000078f9e3c6a7c26260606004a7b392a2d4c45c6851c29a0a0a6800000000ffff",
     "800300010000001700000003000000000000c22e555c92929907000000ffff",
     "800300010000001900000005000000000000c22ac5565c92925f5a02000000ffff",
@@ -183,7 +185,7 @@ pub(super) const KUBECTL: &[&str] = &[
 ];
 
 #[cfg(test)]
-pub(super) fn bytes(hex: &str) -> Vec<u8> {
+pub(super) fn decode_hex(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(|index| u8::from_str_radix(&hex[index..index + 2], 16).expect("hex")).collect()
 }
 
@@ -215,12 +217,12 @@ mod tests {
             Frame::Reset { stream: 1 },
             Frame::GoAway,
         ];
-        let sent = bytes(&KUBECTL.concat());
+        let sent = decode_hex(&KUBECTL_FRAMES.concat());
         for size in [1, 7, 100, sent.len()] {
             let mut decoder = Decoder::default();
             let mut frames = Vec::new();
             for chunk in sent.chunks(size) {
-                decoder.received().extend_from_slice(chunk);
+                decoder.input_buffer().extend_from_slice(chunk);
                 frames.extend(decode_all(&mut decoder).expect("frames"));
             }
             assert_eq!(frames, expected, "in chunks of {size}");
@@ -230,19 +232,20 @@ mod tests {
     #[test]
     fn ignored_headers_update_compression_state() {
         let mut decoder = Decoder::default();
-        decoder.received().extend(bytes(KUBECTL[0]));
+        decoder.input_buffer().extend(decode_hex(KUBECTL_FRAMES[0]));
         // The block that opens stdin, in a HEADERS frame: what follows refers to it.
-        decoder.received().extend(bytes("800300080000001100000001c22e555c92929907000000ffff"));
-        decoder.received().extend(bytes(KUBECTL[2]));
+        decoder.input_buffer().extend(decode_hex("800300080000001100000001c22e555c92929907000000ffff"));
+        decoder.input_buffer().extend(decode_hex(KUBECTL_FRAMES[2]));
         assert_eq!(decode_all(&mut decoder), Ok(vec![opened(1, "error"), opened(5, "stdout")]));
     }
 
     #[test]
     fn skips_irrelevant_frames() {
         let mut decoder = Decoder::default();
-        decoder.received().extend(bytes("800300040000000400000000"));
-        decoder.received().extend(bytes("80030009000000080000000100010000"));
-        decoder.received().extend(bytes("800300060000000400000005"));
+        // SETTINGS, WINDOW_UPDATE, then PING 5.
+        decoder.input_buffer().extend(decode_hex("800300040000000400000000"));
+        decoder.input_buffer().extend(decode_hex("80030009000000080000000100010000"));
+        decoder.input_buffer().extend(decode_hex("800300060000000400000005"));
         assert_eq!(decode_all(&mut decoder), Ok(vec![Frame::Ping { id: 5 }]));
     }
 
@@ -257,9 +260,9 @@ mod tests {
             ("8003000600000000", "a frame is too short"),
         ] {
             let mut decoder = Decoder::default();
-            decoder.received().extend(bytes(sent));
+            decoder.input_buffer().extend(decode_hex(sent));
             // Complete the frame, or the decoder would wait for more.
-            decoder.received().extend(vec![0; 1]);
+            decoder.input_buffer().extend(vec![0; 1]);
             assert_eq!(decoder.next(), Err(Malformed(expected)), "{sent}");
         }
     }
@@ -274,6 +277,7 @@ mod tests {
         encoder.reset(&mut out, 9, ResetCode::RefusedStream);
         encoder.ping(&mut out, 7);
         encoder.go_away(&mut out, 5);
+        // One frame for each call above, in order.
         let expected = [
             "80030002000000180000000178bbe3c6a7c2000400fbff00000000000000ffff",
             "800300020000001200000003000400fbff00000000000000ffff",
@@ -283,6 +287,6 @@ mod tests {
             "800300060000000400000007",
             "80030007000000080000000500000000",
         ];
-        assert_eq!(out, bytes(&expected.concat()));
+        assert_eq!(out, decode_hex(&expected.concat()));
     }
 }

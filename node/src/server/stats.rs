@@ -19,7 +19,7 @@ use crate::{
         net_stats::{Counters, Interface},
     },
     util::pod_object::containers,
-    volumes::stats::{MountedClaim, Stats, VolumeStats},
+    volumes::stats::{FsStats, MountedClaim, VolumeStats},
 };
 
 /// Pods queried concurrently.
@@ -33,17 +33,17 @@ pub struct PodStats {
     pod: Arc<Pod>,
     containers: Vec<(String, Usage)>,
     interfaces: Vec<Interface>,
-    volumes: Vec<(MountedClaim, Stats)>,
+    volumes: Vec<(MountedClaim, FsStats)>,
 }
 
 /// The host's capacity and usage.
 pub struct HostStats {
     pub cores: usize,
-    /// In bytes.
-    pub memory: u64,
+    /// Installed memory.
+    pub memory_bytes: u64,
     pub usage: Usage,
     /// The data directory's filesystem.
-    pub disk: Option<Stats>,
+    pub disk: Option<FsStats>,
 }
 
 pub async fn collect_pod_stats(
@@ -77,9 +77,9 @@ impl PodStats {
     fn sum(&self) -> Usage {
         self.containers.iter().fold(Usage::default(), |sum, (_, usage)| Usage {
             cpu: sum.cpu + usage.cpu,
-            memory: sum.memory + usage.memory,
-            charged: sum.charged + usage.charged,
-            rss: sum.rss + usage.rss,
+            working_set_bytes: sum.working_set_bytes + usage.working_set_bytes,
+            usage_bytes: sum.usage_bytes + usage.usage_bytes,
+            rss_bytes: sum.rss_bytes + usage.rss_bytes,
             ..sum
         })
     }
@@ -91,42 +91,42 @@ type Labels<'a> = Vec<(&'static str, &'a str)>;
 type Family<T> = (&'static str, MetricType, &'static str, fn(&T) -> f64);
 
 /// The metrics that autoscalers use.
-const RESOURCES: &[Family<Usage>] = &[
+const RESOURCE_METRICS: &[Family<Usage>] = &[
     ("cpu_usage_seconds_total", Counter, "CPU time used, in seconds.", |it| it.cpu.as_secs_f64()),
-    ("memory_working_set_bytes", Gauge, "Memory working set, in bytes.", |it| it.memory as f64),
+    ("memory_working_set_bytes", Gauge, "Memory working set, in bytes.", |it| it.working_set_bytes as f64),
 ];
 
-const DETAILS: &[Family<Usage>] = &[
-    ("memory_usage_bytes", Gauge, "Memory usage including all page cache, in bytes.", |it| it.charged as f64),
-    ("memory_rss", Gauge, "Anonymous memory, in bytes.", |it| it.rss as f64),
-    ("memory_cache", Gauge, "Page cache, in bytes.", |it| it.cache as f64),
+const CADVISOR_METRICS: &[Family<Usage>] = &[
+    ("memory_usage_bytes", Gauge, "Memory usage including all page cache, in bytes.", |it| it.usage_bytes as f64),
+    ("memory_rss", Gauge, "Anonymous memory, in bytes.", |it| it.rss_bytes as f64),
+    ("memory_cache", Gauge, "Page cache, in bytes.", |it| it.cache_bytes as f64),
     ("cpu_cfs_periods_total", Counter, "Elapsed CFS enforcement periods.", |it| it.periods as f64),
     ("cpu_cfs_throttled_periods_total", Counter, "Throttled CFS periods.", |it| it.throttled_periods as f64),
-    ("cpu_cfs_throttled_seconds_total", Counter, "Time throttled, in seconds.", |it| it.throttled.as_secs_f64()),
+    ("cpu_cfs_throttled_seconds_total", Counter, "Time throttled, in seconds.", |it| it.throttled_time.as_secs_f64()),
 ];
 
-const TRAFFIC: &[Family<Counters>] = &[
+const NETWORK_METRICS: &[Family<Counters>] = &[
     ("bytes_total", Counter, "Bytes through a pod's interface.", |it| it.bytes as f64),
     ("packets_total", Counter, "Packets through a pod's interface.", |it| it.packets as f64),
     ("errors_total", Counter, "Errors at a pod's interface.", |it| it.errors as f64),
     ("packets_dropped_total", Counter, "Packets dropped at a pod's interface.", |it| it.dropped as f64),
 ];
 
-const MACHINE: &[Family<HostStats>] = &[
+const MACHINE_METRICS: &[Family<HostStats>] = &[
     ("cpu_cores", Gauge, "Number of logical CPU cores.", |it| it.cores as f64),
-    ("memory_bytes", Gauge, "Installed memory, in bytes.", |it| it.memory as f64),
+    ("memory_bytes", Gauge, "Installed memory, in bytes.", |it| it.memory_bytes as f64),
 ];
 
-const VOLUMES: &[Family<Stats>] = &[
-    ("capacity_bytes", Gauge, "Capacity of the volume, in bytes.", |it| it.capacity as f64),
-    ("used_bytes", Gauge, "Used bytes in the volume.", |it| it.used as f64),
-    ("available_bytes", Gauge, "Available bytes in the volume.", |it| it.available as f64),
+const VOLUME_METRICS: &[Family<FsStats>] = &[
+    ("capacity_bytes", Gauge, "Capacity of the volume, in bytes.", |it| it.capacity_bytes as f64),
+    ("used_bytes", Gauge, "Used bytes in the volume.", |it| it.used_bytes as f64),
+    ("available_bytes", Gauge, "Available bytes in the volume.", |it| it.available_bytes as f64),
     ("inodes", Gauge, "Total inodes in the volume.", |it| it.inodes as f64),
     ("inodes_used", Gauge, "Used inodes in the volume.", |it| it.inodes.saturating_sub(it.inodes_free) as f64),
     ("inodes_free", Gauge, "Free inodes in the volume.", |it| it.inodes_free as f64),
 ];
 
-fn write<T>(page: &mut MetricsPage, prefix: &str, families: &[Family<T>], subjects: &[(Labels<'_>, &T)]) {
+fn write_families<T>(page: &mut MetricsPage, prefix: &str, families: &[Family<T>], subjects: &[(Labels<'_>, &T)]) {
     for (name, metric_type, help, value) in families {
         let name = format!("{prefix}_{name}");
         page.family(&name, *metric_type, help);
@@ -148,29 +148,39 @@ fn container_samples<'a>(
 /// Renders `/metrics/resource`.
 pub fn resource(host: &HostStats, pod_stats: &[PodStats]) -> MetricsPage {
     let mut page = MetricsPage::default();
-    write(&mut page, "node", RESOURCES, &[(Vec::new(), &host.usage)]);
+    write_families(&mut page, "node", RESOURCE_METRICS, &[(Vec::new(), &host.usage)]);
     let running = pod_stats.iter().filter(|pod| !pod.containers.is_empty());
     let sums: Vec<(&PodStats, Usage)> = running.map(|pod| (pod, pod.sum())).collect();
-    write(&mut page, "pod", RESOURCES, &sums.iter().map(|(pod, sum)| (pod.labels(), sum)).collect::<Vec<_>>());
-    write(&mut page, "container", RESOURCES, &container_samples(pod_stats, |_, name| vec![("container", name)]));
+    write_families(
+        &mut page,
+        "pod",
+        RESOURCE_METRICS,
+        &sums.iter().map(|(pod, sum)| (pod.labels(), sum)).collect::<Vec<_>>(),
+    );
+    write_families(
+        &mut page,
+        "container",
+        RESOURCE_METRICS,
+        &container_samples(pod_stats, |_, name| vec![("container", name)]),
+    );
     page
 }
 
 /// Renders `/metrics/cadvisor`.
 pub fn cadvisor(host: &HostStats, pod_stats: &[PodStats]) -> MetricsPage {
     let mut page = MetricsPage::default();
-    write(&mut page, "machine", MACHINE, &[(Vec::new(), host)]);
+    write_families(&mut page, "machine", MACHINE_METRICS, &[(Vec::new(), host)]);
     let containers = container_samples(pod_stats, |pod, name| vec![("container", name), ("image", pod.image(name))]);
-    write(&mut page, "container", RESOURCES, &containers);
-    write(&mut page, "container", DETAILS, &containers);
+    write_families(&mut page, "container", RESOURCE_METRICS, &containers);
+    write_families(&mut page, "container", CADVISOR_METRICS, &containers);
     let (mut received, mut sent) = (Vec::new(), Vec::new());
     for (pod, interface) in pod_stats.iter().flat_map(|pod| pod.interfaces.iter().map(move |it| (pod, it))) {
         let labels = [vec![("interface", &*interface.name)], pod.labels()].concat();
         received.push((labels.clone(), &interface.received));
         sent.push((labels, &interface.sent));
     }
-    write(&mut page, "container_network_receive", TRAFFIC, &received);
-    write(&mut page, "container_network_transmit", TRAFFIC, &sent);
+    write_families(&mut page, "container_network_receive", NETWORK_METRICS, &received);
+    write_families(&mut page, "container_network_transmit", NETWORK_METRICS, &sent);
     page
 }
 
@@ -185,11 +195,11 @@ pub fn node(page: &mut MetricsPage, name: &str, pods: &[Arc<Pod>]) {
 }
 
 /// Writes the PVC usage metrics.
-pub fn volumes(page: &mut MetricsPage, claims: &BTreeMap<Key, Stats>) {
+pub fn volumes(page: &mut MetricsPage, claims: &BTreeMap<Key, FsStats>) {
     let claims = claims
         .iter()
         .map(|(claim, stats)| (vec![("namespace", &*claim.namespace), ("persistentvolumeclaim", &*claim.name)], stats));
-    write(page, "kubelet_volume_stats", VOLUMES, &claims.collect::<Vec<_>>());
+    write_families(page, "kubelet_volume_stats", VOLUME_METRICS, &claims.collect::<Vec<_>>());
 }
 
 /// CPU time by (pod UID, container name). The name is empty for a pod, and both for the host.
@@ -233,14 +243,14 @@ pub fn summary(node: &str, host: &HostStats, pod_stats: &[PodStats], readings: &
     let (before, now) = (readings.add(at, host, pod_stats), &*at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
     let stats = |uid: &str, container: &str, usage: &Usage| {
         let mut stats = json!({"cpu": {"time": now, "usageCoreNanoSeconds": usage.cpu.as_nanos() as u64},
-            "memory": {"time": now, "workingSetBytes": usage.memory, "usageBytes": usage.charged, "rssBytes": usage.rss}});
+            "memory": {"time": now, "workingSetBytes": usage.working_set_bytes, "usageBytes": usage.usage_bytes, "rssBytes": usage.rss_bytes}});
         if let Some(nanocores) = before.nanocores(uid, container, usage.cpu, at) {
             stats["cpu"]["usageNanoCores"] = nanocores.into();
         }
         stats
     };
-    let file_system = |stats: &Stats| {
-        json!({"time": now, "capacityBytes": stats.capacity, "usedBytes": stats.used, "availableBytes": stats.available,
+    let file_system = |stats: &FsStats| {
+        json!({"time": now, "capacityBytes": stats.capacity_bytes, "usedBytes": stats.used_bytes, "availableBytes": stats.available_bytes,
             "inodes": stats.inodes, "inodesFree": stats.inodes_free,
             "inodesUsed": stats.inodes.saturating_sub(stats.inodes_free)})
     };
@@ -248,7 +258,7 @@ pub fn summary(node: &str, host: &HostStats, pod_stats: &[PodStats], readings: &
         json!({"name": name, "rxBytes": received.bytes, "rxErrors": received.errors,
             "txBytes": sent.bytes, "txErrors": sent.errors})
     };
-    let volume = |(mounted, stats): &(MountedClaim, Stats)| {
+    let volume = |(mounted, stats): &(MountedClaim, FsStats)| {
         let claim = json!({"name": mounted.claim.name, "namespace": mounted.claim.namespace});
         with_field(with_field(file_system(stats), "name", &*mounted.name), "pvcRef", claim)
     };
@@ -269,7 +279,7 @@ pub fn summary(node: &str, host: &HostStats, pod_stats: &[PodStats], readings: &
         entry
     };
     let mut node_entry = with_field(stats("", "", &host.usage), "nodeName", node);
-    node_entry["memory"]["availableBytes"] = host.memory.saturating_sub(host.usage.memory).into();
+    node_entry["memory"]["availableBytes"] = host.memory_bytes.saturating_sub(host.usage.working_set_bytes).into();
     if let Some(disk) = &host.disk {
         node_entry["fs"] = file_system(disk);
     }
@@ -288,7 +298,12 @@ mod tests {
     fn example() -> (HostStats, [PodStats; 1]) {
         let pod = json!({"metadata": {"namespace": "n", "name": "p", "uid": "u"},
             "spec": {"containers": [{"name": "a", "image": "i"}, {"name": "b", "image": "j"}]}});
-        let usage = |n| Usage { cpu: Duration::from_secs(n), memory: n * 10, throttled_periods: n, ..Usage::default() };
+        let usage = |n| Usage {
+            cpu: Duration::from_secs(n),
+            working_set_bytes: n * 10,
+            throttled_periods: n,
+            ..Usage::default()
+        };
         let counters = |bytes| Counters { bytes, packets: 1, errors: 0, dropped: 0 };
         let pod_stats = PodStats {
             pod: Arc::new(serde_json::from_value(pod).expect("a pod")),
@@ -296,14 +311,14 @@ mod tests {
             interfaces: vec![Interface { name: "eth0".to_owned(), received: counters(7), sent: counters(8) }],
             volumes: Vec::new(),
         };
-        (HostStats { cores: 2, memory: 100, usage: usage(9), disk: None }, [pod_stats])
+        (HostStats { cores: 2, memory_bytes: 100, usage: usage(9), disk: None }, [pod_stats])
     }
 
     #[test]
     fn metrics_match_kubelet_names_and_labels() {
         let (host, pod_stats) = example();
         let mut page = MetricsPage::default();
-        let stats = Stats { capacity: 5, used: 3, available: 2, inodes: 9, inodes_free: 5 };
+        let stats = FsStats { capacity_bytes: 5, used_bytes: 3, available_bytes: 2, inodes: 9, inodes_free: 5 };
         volumes(&mut page, &[(Key::new("n", "c"), stats)].into());
         node(&mut page, "x", &[Arc::clone(&pod_stats[0].pod)]);
         let text =
@@ -336,7 +351,7 @@ mod tests {
     #[test]
     fn a_summary_has_the_mean_cpu_usage_since_an_earlier_one() {
         let (mut readings, (host, mut pod_stats)) = (Readings::default(), example());
-        // (the time, the container's CPU time, both in seconds; thousandths of a core)
+        // (time in seconds, the container's CPU time in seconds, expected millicores)
         for (at, cpu, expected) in
             [(0, 1, None), (2, 2, Some(500)), (10, 3, Some(200)), (16, 5, Some(250)), (20, 7, Some(400)), (21, 0, None)]
         {

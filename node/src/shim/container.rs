@@ -27,12 +27,12 @@ use crate::{
     protocol::{Create, Exit, FrameReader, RunState, write_exit},
 };
 
-/// One read of a container's output.
+/// The buffer size for one read of a container's output.
 const READ_BYTES: usize = 16 * 1024;
 /// Bounds the drain after exit, in case an outside process still writes to a pipe.
-const MAX_DRAIN: usize = 1 << 20;
+const MAX_DRAIN_BYTES: usize = 1 << 20;
 /// With more than this unread by an attached client, the container waits for it, as a program waits for its terminal.
-const MAX_BACKLOG: usize = 64 * 1024;
+const MAX_BACKLOG_BYTES: usize = 64 * 1024;
 /// Output buffered for the first attach to a container with stdin.
 const MAX_EARLY_OUTPUT_BYTES: usize = 1 << 20;
 /// Clients such as `kubectl debug` attach within this after the start. Once a container prints later than that, its
@@ -43,9 +43,9 @@ const STUCK_CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A command that has not started within this time is blocked in a file system, and counts as started.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The exit code after SIGTERM.
-const TERMINATED: i32 = 128 + 15;
+const SIGTERM_EXIT_CODE: i32 = 128 + 15;
 /// The exit code after SIGKILL.
-const KILLED: i32 = 128 + 9;
+const SIGKILL_EXIT_CODE: i32 = 128 + 9;
 /// How long attached clients get to receive the remaining output.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -57,10 +57,11 @@ pub struct Output {
 }
 
 /// A client's view of the streams.
-pub struct Attached {
+pub struct AttachedClient {
     /// The connection that is notified of the exit.
     pub connection: u64,
     pub stdin: Option<OwnedFd>,
+    /// For each stream: the client's pipe, and the backlog not yet written to it.
     outputs: Vec<(Stream, OwnedFd, Vec<u8>)>,
     /// Since when its backlog has been over the limit.
     stuck_since: Option<Instant>,
@@ -71,7 +72,7 @@ pub struct Container {
     pub pid: Option<Pid>,
     pub state: RunState,
     pub outputs: Vec<Output>,
-    pub attached: Vec<Attached>,
+    pub attached: Vec<AttachedClient>,
     /// Output buffered for the first client, by stream.
     early_output: Option<[Vec<u8>; 2]>,
     /// The container's standard input, or its terminal.
@@ -80,7 +81,7 @@ pub struct Container {
     pending_input: Vec<u8>,
     log: Option<LogFile>,
     /// The pipe on which the init process reports a start failure.
-    report: Option<OwnedFd>,
+    report_pipe: Option<OwnedFd>,
 }
 
 /// Where a pod's containers live.
@@ -111,7 +112,7 @@ impl Container {
         let (report, writer) = pipe().map_err(|e| SpawnError::new("make a pipe", e))?;
         set_nonblocking(&report).map_err(|e| SpawnError::new("make a pipe", e))?;
         let builder = ContainerBuilder::new(spec.container.clone(), SyscallType::default())
-            .with_executor(InitExecutor { close, report: writer.as_raw_fd() })
+            .with_executor(InitExecutor { fds_to_close: close, report_fd: writer.as_raw_fd() })
             .with_root_path(paths.oci())
             .map_err(|e| SpawnError::other(describe(&e)))?;
         let mut container = Container {
@@ -123,7 +124,7 @@ impl Container {
             input: None,
             pending_input: Vec::new(),
             log: Some(log),
-            report: Some(report),
+            report_pipe: Some(report),
             spec,
         };
         match container.build(builder, &bundle) {
@@ -169,7 +170,7 @@ impl Container {
     /// Reads a start failure reported by the init process.
     fn read_start_failure(&self) -> Option<SpawnError> {
         let mut buffer = [0u8; READ_BYTES];
-        let length = nix::unistd::read(self.report.as_ref()?, &mut buffer).ok()?;
+        let length = nix::unistd::read(self.report_pipe.as_ref()?, &mut buffer).ok()?;
         SpawnError::parse(&String::from_utf8_lossy(&buffer[..length]))
     }
 
@@ -222,10 +223,10 @@ impl Container {
     /// Waits until the command runs, or returns why it did not.
     fn await_start(&mut self) -> Option<SpawnError> {
         let timeout = PollTimeout::try_from(START_TIMEOUT).unwrap_or(PollTimeout::ZERO);
-        let fd = self.report.as_ref()?.as_fd();
+        let fd = self.report_pipe.as_ref()?.as_fd();
         while poll(&mut [PollFd::new(fd, PollFlags::POLLIN)], timeout) == Err(Errno::EINTR) {}
         let error = self.read_start_failure();
-        self.report = None;
+        self.report_pipe = None;
         error
     }
 
@@ -291,7 +292,7 @@ impl Container {
         let with_backlog =
             |(stream, fd): (Stream, OwnedFd)| (stream, fd, std::mem::take(&mut early_output[stream as usize]));
         let outputs = outputs.into_iter().map(with_backlog).collect();
-        self.attached.push(Attached { connection, stdin, outputs, stuck_since: None });
+        self.attached.push(AttachedClient { connection, stdin, outputs, stuck_since: None });
         Ok(())
     }
 
@@ -339,12 +340,12 @@ impl Container {
 
     /// Flushes output to attached clients, dropping those that are stuck or gone.
     pub fn flush_attached(&mut self) {
-        self.attached.retain_mut(Attached::flush);
+        self.attached.retain_mut(AttachedClient::flush);
     }
 
     /// Whether an attached client's backlog requires backpressure.
     pub fn is_backpressured(&self) -> bool {
-        self.attached.iter().any(Attached::is_behind)
+        self.attached.iter().any(AttachedClient::is_behind)
     }
 
     /// Handles the init process's exit: kills the rest, drains output and records the exit.
@@ -353,7 +354,7 @@ impl Container {
         cgroups.kill_once(&self.spec.cgroup);
         let oom_killed = cgroups.oom_kills(&self.spec.cgroup) > 0;
         let mut drained = 0;
-        while !self.outputs.is_empty() && drained < MAX_DRAIN {
+        while !self.outputs.is_empty() && drained < MAX_DRAIN_BYTES {
             let before = self.outputs.len();
             for index in (0..before).rev() {
                 if readable(self.outputs[index].fd.as_fd()) {
@@ -377,7 +378,7 @@ impl Container {
         };
         let (code, signal) = (exit_code(status), status.signal());
         // Often a child is OOM-killed and init fails as a result. A clean or SIGTERM exit is not OOMKilled.
-        let oom_killed = oom_killed && !matches!(code, 0 | TERMINATED);
+        let oom_killed = oom_killed && !matches!(code, 0 | SIGTERM_EXIT_CODE);
         let exit = Exit { code, signal, oom_killed, started_at, finished_at: now };
         if let Err(e) = write_exit(&paths.bundle(&self.spec.container), &exit) {
             tracing::error!(container = %self.spec.container, error = %e, "failed to record container exit");
@@ -399,7 +400,8 @@ impl Container {
         let deadline = Instant::now() + FLUSH_TIMEOUT;
         loop {
             self.flush_attached();
-            let mut blocked: Vec<PollFd> = self.attached.iter().flat_map(Attached::blocked).map(writable).collect();
+            let mut blocked: Vec<PollFd> =
+                self.attached.iter().flat_map(AttachedClient::blocked_outputs).map(writable).collect();
             let remaining = deadline.saturating_duration_since(Instant::now());
             if blocked.is_empty() || remaining.is_zero() {
                 return;
@@ -421,7 +423,7 @@ fn writable(fd: BorrowedFd<'_>) -> PollFd<'_> {
     PollFd::new(fd, PollFlags::POLLOUT)
 }
 
-impl Attached {
+impl AttachedClient {
     fn push(&mut self, stream: Stream, data: &[u8]) {
         for (_, _, backlog) in self.outputs.iter_mut().filter(|(s, _, _)| *s == stream) {
             backlog.extend_from_slice(data);
@@ -429,7 +431,7 @@ impl Attached {
     }
 
     fn is_behind(&self) -> bool {
-        self.outputs.iter().any(|(_, _, backlog)| backlog.len() > MAX_BACKLOG)
+        self.outputs.iter().any(|(_, _, backlog)| backlog.len() > MAX_BACKLOG_BYTES)
     }
 
     /// Returns `false` when the client should be dropped.
@@ -457,7 +459,7 @@ impl Attached {
     }
 
     /// Returns the descriptors with pending output.
-    pub fn blocked(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+    pub fn blocked_outputs(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.outputs.iter().filter(|(_, _, backlog)| !backlog.is_empty()).map(|(_, fd, _)| fd.as_fd())
     }
 }
@@ -533,7 +535,7 @@ pub fn oom_error(bundle: &Path) -> SpawnError {
         Some(bytes) => format!("its memory limit of {bytes} bytes is too small for the container to start"),
         None => "there is too little memory for the container to start".to_owned(),
     };
-    SpawnError { code: Some(KILLED), message }
+    SpawnError { code: Some(SIGKILL_EXIT_CODE), message }
 }
 
 /// The whole chain of an error's causes on one line.

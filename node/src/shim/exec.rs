@@ -34,10 +34,10 @@ use crate::host::{capabilities, cgroup::Cgroups, pty};
 /// A slower start means that the container's rootfs hangs.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size limit of a child's error report.
-const MAX_REPORT: usize = 16 * 1024;
+const MAX_REPORT_BYTES: usize = 16 * 1024;
 /// Where the children keep their end of the report once everything else is closed.
 const REPORT_FD: RawFd = 3;
-/// The mount namespace comes last: the others' files are the node's.
+/// The namespaces to enter, in order. The mount namespace comes last, since the others are files on the host.
 const NAMESPACES: [(&str, CloneFlags); 6] = [
     ("pid", CloneFlags::CLONE_NEWPID),
     ("ipc", CloneFlags::CLONE_NEWIPC),
@@ -57,7 +57,7 @@ pub struct RunningContainer<'a> {
 }
 
 /// A process that was started in a container.
-pub struct Started {
+pub struct StartedProcess {
     pub pid: Pid,
     pub terminal: Option<OwnedFd>,
 }
@@ -98,7 +98,11 @@ struct Plan<'a> {
 }
 
 /// Starts `process` (a file in the bundle, which is removed) with stdin, stdout and stderr, or a terminal of its own.
-pub fn exec(container: &RunningContainer, process: &str, streams: Option<[OwnedFd; 3]>) -> Result<Started, SpawnError> {
+pub fn exec(
+    container: &RunningContainer,
+    process: &str,
+    streams: Option<[OwnedFd; 3]>,
+) -> Result<StartedProcess, SpawnError> {
     let file = container.bundle.join(process);
     let request = read_json::<ProcessFile>(&file);
     let _ = fs::remove_file(&file);
@@ -134,7 +138,7 @@ pub fn exec(container: &RunningContainer, process: &str, streams: Option<[OwnedF
         container,
     };
     let pid = start(&plan)?;
-    Ok(Started { pid, terminal })
+    Ok(StartedProcess { pid, terminal })
 }
 
 fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T, SpawnError> {
@@ -201,20 +205,20 @@ fn open_terminal(init: Pid, uid: u32, gid: u32) -> io::Result<(OwnedFd, OwnedFd)
 /// cannot make the shim track another process.
 struct SharedPid(*mut libc::pid_t);
 
-const PAGE: usize = 4096;
+const PAGE_BYTES: usize = 4096;
 
 impl SharedPid {
     fn new() -> nix::Result<SharedPid> {
         let (protection, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED | libc::MAP_ANONYMOUS);
         // SAFETY: a new mapping anywhere; nothing else is touched.
-        let page = unsafe { libc::mmap(std::ptr::null_mut(), PAGE, protection, flags, -1, 0) };
+        let page = unsafe { libc::mmap(std::ptr::null_mut(), PAGE_BYTES, protection, flags, -1, 0) };
         if page == libc::MAP_FAILED { Err(Errno::last()) } else { Ok(SharedPid(page.cast())) }
     }
 
     /// From here on, children of this process do not have the page.
     fn exclude_from_children(&self) -> nix::Result<()> {
         // SAFETY: the page is this value's own.
-        Errno::result(unsafe { libc::madvise(self.0.cast(), PAGE, libc::MADV_DONTFORK) }).map(drop)
+        Errno::result(unsafe { libc::madvise(self.0.cast(), PAGE_BYTES, libc::MADV_DONTFORK) }).map(drop)
     }
 
     fn set(&self, pid: libc::pid_t) {
@@ -232,7 +236,7 @@ impl SharedPid {
 impl Drop for SharedPid {
     fn drop(&mut self) {
         // SAFETY: mapped by `new` and not used elsewhere.
-        unsafe { libc::munmap(self.0.cast(), PAGE) };
+        unsafe { libc::munmap(self.0.cast(), PAGE_BYTES) };
     }
 }
 
@@ -272,9 +276,9 @@ fn start(plan: &Plan) -> Result<Pid, SpawnError> {
 /// Reads the report until both children close the pipe; `None` on timeout.
 fn read_report(reader: BorrowedFd) -> Option<String> {
     let deadline = Instant::now() + START_TIMEOUT;
-    let mut output = Vec::new();
+    let mut report = Vec::new();
     let mut chunk = [0u8; 1024];
-    while output.len() < MAX_REPORT {
+    while report.len() < MAX_REPORT_BYTES {
         let remaining =
             PollTimeout::try_from(deadline.saturating_duration_since(Instant::now())).unwrap_or(PollTimeout::ZERO);
         match poll(&mut [PollFd::new(reader, PollFlags::POLLIN)], remaining) {
@@ -285,18 +289,18 @@ fn read_report(reader: BorrowedFd) -> Option<String> {
         }
         match nix::unistd::read(reader, &mut chunk) {
             Ok(0) => break,
-            Ok(n) => output.extend_from_slice(&chunk[..n]),
+            Ok(n) => report.extend_from_slice(&chunk[..n]),
             Err(Errno::EINTR) => {}
             Err(_) => break,
         }
     }
-    Some(String::from_utf8_lossy(&output).into_owned())
+    Some(String::from_utf8_lossy(&report).into_owned())
 }
 
-fn report_and_exit(report: RawFd, output: &str) -> ! {
+fn report_and_exit(report: RawFd, report_line: &str) -> ! {
     // SAFETY: the pipe's end stays open for as long as this process lives; it ends here, and nothing is flushed twice.
     unsafe {
-        libc::write(report, output.as_ptr().cast(), output.len());
+        libc::write(report, report_line.as_ptr().cast(), report_line.len());
         libc::_exit(0)
     }
 }
@@ -364,7 +368,7 @@ fn enter_and_spawn(plan: &Plan, shared_pid: &SharedPid, report: &mut RawFd) -> R
     }
 }
 
-/// Working directory, ids, filter and capabilities, in the order in which each still allows the next.
+/// Sets the working directory, IDs, seccomp filter and capabilities, in an order in which no step forbids the next.
 fn become_user(plan: &Plan) -> Result<(), SpawnError> {
     let failed = SpawnError::from_errno;
     let (process, user) = (&plan.process, plan.process.user());
@@ -387,7 +391,7 @@ fn become_user(plan: &Plan) -> Result<(), SpawnError> {
         .and_then(|()| nix::unistd::setresgid(gid, gid, gid))
         .and_then(|()| nix::unistd::setresuid(uid, uid, uid))
         .map_err(failed("become the container's user"))?;
-    // A change of user makes a process dumpable as the machine's setting has it.
+    // Changing the user resets the dumpable flag to `fs.suid_dumpable`, so clear it again.
     // SAFETY: takes numbers only.
     unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) };
     if denied {

@@ -16,12 +16,12 @@ use nix::libc;
 use nix::sys::signal::{SigSet, SigmaskHow, sigprocmask};
 use nix::sys::statfs::{PROC_SUPER_MAGIC, statfs};
 
-use crate::protocol::PROGRAM_NAME;
+use crate::protocol::PROGRAM_NAME_ANNOTATION;
 
 const LAST_SIGNAL: i32 = 64;
 /// A shell's exit codes for a command that is not executable, and one that is not found.
-const CANNOT_RUN: i32 = 126;
-const NOT_FOUND: i32 = 127;
+const EXIT_NOT_EXECUTABLE: i32 = 126;
+const EXIT_NOT_FOUND: i32 = 127;
 
 /// Why a process could not be started.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl SpawnError {
 
     pub fn parse(text: &str) -> Option<SpawnError> {
         let (code, message) = text.lines().next()?.split_once(' ')?;
-        let code = code.parse().ok().filter(|code| matches!(*code, CANNOT_RUN | NOT_FOUND));
+        let code = code.parse().ok().filter(|code| matches!(*code, EXIT_NOT_EXECUTABLE | EXIT_NOT_FOUND));
         Some(SpawnError { code, message: message.to_owned() })
     }
 }
@@ -80,16 +80,16 @@ pub fn errno_text(error: Errno) -> String {
 #[derive(Clone, Default)]
 pub struct InitExecutor {
     /// The shim's own descriptors, including sockets, which must not leak into the container's init process.
-    pub close: Vec<RawFd>,
+    pub fds_to_close: Vec<RawFd>,
     /// The pipe for reporting a start failure; closed on exec.
-    pub report: RawFd,
+    pub report_fd: RawFd,
 }
 
 impl InitExecutor {
     fn send_report(&self, failure: &SpawnError) {
         let line = failure.to_line();
         // SAFETY: writes from a buffer that outlives the call; a descriptor that is closed is answered with EBADF.
-        unsafe { libc::write(self.report, line.as_ptr().cast(), line.len()) };
+        unsafe { libc::write(self.report_fd, line.as_ptr().cast(), line.len()) };
     }
 
     /// Closes what libcontainer leaves open until the command starts, including the log and an unmasked /proc. Its
@@ -97,8 +97,8 @@ impl InitExecutor {
     fn close_all(&self) {
         let open = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
         let open: Vec<RawFd> = open.filter_map(|e| e.file_name().to_str()?.parse().ok()).collect();
-        let keep_open = |fd: RawFd| fd <= libc::STDERR_FILENO || fd == self.report || is_socket(fd);
-        for fd in open.into_iter().filter(|fd| !keep_open(*fd)).chain(self.close.iter().copied()) {
+        let keep_open = |fd: RawFd| fd <= libc::STDERR_FILENO || fd == self.report_fd || is_socket(fd);
+        for fd in open.into_iter().filter(|fd| !keep_open(*fd)).chain(self.fds_to_close.iter().copied()) {
             // SAFETY: nothing uses these descriptors in this process, whose end is `execve` or `_exit`.
             unsafe { libc::close(fd) };
         }
@@ -194,7 +194,8 @@ fn arguments(spec: &Spec) -> Result<&Vec<String>, SpawnError> {
 /// Returns the program of a container's first process, and its name for error messages.
 fn init_program(spec: &Spec) -> Result<(PathBuf, &str), SpawnError> {
     let program = &arguments(spec)?[0];
-    let name = spec.annotations().as_ref().and_then(|annotations| annotations.get(PROGRAM_NAME)).unwrap_or(program);
+    let name =
+        spec.annotations().as_ref().and_then(|annotations| annotations.get(PROGRAM_NAME_ANNOTATION)).unwrap_or(program);
     Ok((find_as(program, name, spec.process().as_ref().map_or("", path_variable))?, name.as_str()))
 }
 
@@ -204,7 +205,7 @@ pub fn path_variable(process: &Process) -> &str {
 
 /// Builds the error for a failed `execve`.
 pub fn exec_error(program: &str, error: Errno) -> SpawnError {
-    SpawnError { code: Some(CANNOT_RUN), message: format!("exec {program}: {}", errno_text(error)) }
+    SpawnError { code: Some(EXIT_NOT_EXECUTABLE), message: format!("exec {program}: {}", errno_text(error)) }
 }
 
 /// Looks up a program as a shell would, with runc's error messages.
@@ -219,9 +220,9 @@ fn find_as(program: &str, name: &str, path: &str) -> Result<PathBuf, SpawnError>
     if program.contains('/') {
         return match check_executable(Path::new(program)) {
             Ok(()) => Ok(PathBuf::from(program)),
-            Err(Errno::ENOENT) => Err(lookup_error(NOT_FOUND, &format!("stat {name}: no such file or directory"))),
-            Err(Errno::EISDIR) => Err(lookup_error(CANNOT_RUN, "is a directory")),
-            Err(_) => Err(lookup_error(CANNOT_RUN, "permission denied")),
+            Err(Errno::ENOENT) => Err(lookup_error(EXIT_NOT_FOUND, &format!("stat {name}: no such file or directory"))),
+            Err(Errno::EISDIR) => Err(lookup_error(EXIT_NOT_EXECUTABLE, "is a directory")),
+            Err(_) => Err(lookup_error(EXIT_NOT_EXECUTABLE, "permission denied")),
         };
     }
     let mut denied = false;
@@ -234,8 +235,8 @@ fn find_as(program: &str, name: &str, path: &str) -> Result<PathBuf, SpawnError>
         }
     }
     Err(match denied {
-        true => lookup_error(CANNOT_RUN, "permission denied"),
-        false => lookup_error(NOT_FOUND, "executable file not found in $PATH"),
+        true => lookup_error(EXIT_NOT_EXECUTABLE, "permission denied"),
+        false => lookup_error(EXIT_NOT_FOUND, "executable file not found in $PATH"),
     })
 }
 

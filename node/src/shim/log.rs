@@ -14,9 +14,9 @@ use nix::sys::stat::{Mode, mkdirat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
 /// Longer lines are cut into parts, as the kubelet's readers expect.
-const MAX_LINE: usize = 16 * 1024;
+const MAX_LINE_BYTES: usize = 16 * 1024;
 /// The size limit of one log file, and the number of files, including the current one.
-const MAX_SIZE: u64 = 10 << 20;
+const MAX_FILE_BYTES: u64 = 10 << 20;
 pub(crate) const MAX_FILES: u32 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,8 +60,8 @@ impl LineBuffer {
     }
 
     fn buffer(&mut self, stream: Stream, mut text: &[u8], now: Timestamp, out: &mut Vec<u8>) {
-        while self.partial.len() + text.len() > MAX_LINE {
-            let (head, tail) = text.split_at(MAX_LINE - self.partial.len());
+        while self.partial.len() + text.len() > MAX_LINE_BYTES {
+            let (head, tail) = text.split_at(MAX_LINE_BYTES - self.partial.len());
             self.partial.extend_from_slice(head);
             self.write_entry(stream, 'P', now, out);
             text = tail;
@@ -94,7 +94,7 @@ impl LogFile {
 
     /// Appends whole lines. A full disk loses them: the container must not stop for its log.
     pub fn write(&mut self, lines: &[u8]) -> io::Result<()> {
-        if self.size > 0 && self.size + lines.len() as u64 > MAX_SIZE {
+        if self.size > 0 && self.size + lines.len() as u64 > MAX_FILE_BYTES {
             self.rotate()?;
         }
         self.file.write_all(lines)?;
@@ -219,13 +219,13 @@ mod tests {
     #[test]
     fn a_long_line_is_cut_into_parts() {
         let (mut lines, mut out) = (LineBuffer::default(), Vec::new());
-        let mut text = vec![b'x'; 2 * MAX_LINE + 5];
+        let mut text = vec![b'x'; 2 * MAX_LINE_BYTES + 5];
         text.push(b'\n');
         lines.push(Stream::Stderr, &text, now(), &mut out);
         let text = String::from_utf8(out).unwrap();
         let tags: Vec<(&str, usize)> =
             text.lines().map(|l| l.splitn(4, ' ').collect::<Vec<_>>()).map(|f| (f[2], f[3].len())).collect();
-        assert_eq!(tags, [("P", MAX_LINE), ("P", MAX_LINE), ("F", 5)]);
+        assert_eq!(tags, [("P", MAX_LINE_BYTES), ("P", MAX_LINE_BYTES), ("F", 5)]);
     }
 
     #[test]
@@ -251,7 +251,7 @@ mod tests {
         fs::rename(pod.join("c"), pod.join("d")).unwrap();
         std::os::unix::fs::symlink(&outside, pod.join("c")).unwrap();
         fs::write(outside.join("0.log"), "another's").unwrap();
-        log.size = MAX_SIZE;
+        log.size = MAX_FILE_BYTES;
         assert!(log.write(b"x").is_err());
         assert_eq!(fs::read_to_string(outside.join("0.log")).unwrap(), "another's");
     }
@@ -262,7 +262,7 @@ mod tests {
         fs::create_dir_all(&dir).unwrap();
         let path = dir.join("0.log");
         let mut log = LogFile::open(&path).unwrap();
-        let block = vec![b'a'; (MAX_SIZE / 2 + 1) as usize];
+        let block = vec![b'a'; (MAX_FILE_BYTES / 2 + 1) as usize];
         for _ in 0..MAX_FILES + 2 {
             log.write(&block).unwrap();
         }

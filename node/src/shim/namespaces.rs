@@ -11,7 +11,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
 use nix::unistd::{ForkResult, Pid, fork, pivot_root};
 
-use crate::protocol::{NAMESPACES, SHM, SandboxSpec, private_namespaces};
+use crate::protocol::{NAMESPACES_DIR, SHM_DIR, SandboxSpec, private_namespaces};
 
 /// Default sysctls for a pod network namespace, as in other runtimes: any user may bind low ports and ping.
 const DEFAULT_SYSCTLS: [(&str, &str); 2] =
@@ -19,7 +19,7 @@ const DEFAULT_SYSCTLS: [(&str, &str); 2] =
 
 /// Makes and pins everything the pod's containers share. `Some` is the process that holds a shared pid namespace.
 pub fn set_up(dir: &Path, spec: &SandboxSpec) -> io::Result<Option<Pid>> {
-    fs::create_dir_all(dir.join(NAMESPACES))?;
+    fs::create_dir_all(dir.join(NAMESPACES_DIR))?;
     let namespaces = private_namespaces(spec);
     let host_namespaces: Vec<fs::File> =
         namespaces.iter().map(|(name, _)| fs::File::open(proc_ns(name))).collect::<io::Result<_>>()?;
@@ -31,7 +31,7 @@ pub fn set_up(dir: &Path, spec: &SandboxSpec) -> io::Result<Option<Pid>> {
     }
     result?;
     if !spec.host_ipc {
-        make_shm(&dir.join(SHM))?;
+        make_shm(&dir.join(SHM_DIR))?;
     }
     if spec.share_process_namespace && !spec.host_pid { spawn_pid_holder(dir).map(Some) } else { Ok(None) }
 }
@@ -48,7 +48,7 @@ fn configure_and_pin(dir: &Path, spec: &SandboxSpec, namespaces: &[(&'static str
         fs::write(&path, value).map_err(|e| io::Error::new(e.kind(), format!("sysctl {name}={value}: {e}")))?;
     }
     for (name, _) in namespaces {
-        let pin = dir.join(NAMESPACES).join(name);
+        let pin = dir.join(NAMESPACES_DIR).join(name);
         fs::File::create(&pin)?;
         mount(Some(proc_ns(name).as_str()), &pin, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
     }
@@ -110,7 +110,7 @@ fn spawn_pid_holder(dir: &Path) -> io::Result<Pid> {
     if nix::unistd::read(&reader, &mut ready_byte)? == 0 {
         return Err(io::Error::other("the holder of the shared pid namespace failed to confine itself"));
     }
-    let pin = dir.join(NAMESPACES).join("pid");
+    let pin = dir.join(NAMESPACES_DIR).join("pid");
     fs::File::create(&pin)?;
     mount(Some(format!("/proc/{child}/ns/pid").as_str()), &pin, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
     Ok(child)
@@ -149,7 +149,7 @@ fn drop_capabilities() -> nix::Result<()> {
         // SAFETY: PR_CAPBSET_DROP takes a number; one the kernel does not know is answered with EINVAL.
         unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0) };
     }
-    // Version 3 of the header, this process, and two empty sets of 32 bits each.
+    // The version 3 capability header for this process, followed by all-empty capability sets.
     let header: [u32; 2] = [0x2008_0522, 0];
     let data = [0u32; 6];
     // SAFETY: both pointers are to arrays of the layout capset(2) reads.

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     host::{cgroup::Cgroups, malloc_trim, pty},
-    protocol::{Create, FrameReader, NAMESPACES, OnHangup, Request, RunState, ShimContainer, ShimResponse, send},
+    protocol::{Create, FrameReader, NAMESPACES_DIR, OnHangup, Request, RunState, ShimContainer, ShimResponse, send},
 };
 
 /// The agent keeps one connection, and one for each running exec and attach.
@@ -72,6 +72,7 @@ pub struct Server {
     dir: PathBuf,
     cgroups: Cgroups,
     errors: Tail,
+    /// The outcome of the namespace setup: the holder of a shared PID namespace, if any, or the error.
     ready: Result<Option<Pid>, String>,
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
@@ -148,7 +149,7 @@ impl Server {
                     sources.push(PollSource::Input(name.clone(), index));
                     poll_fds.push(poll_readable(stdin.as_fd()));
                 }
-                for fd in client.blocked() {
+                for fd in client.blocked_outputs() {
                     sources.push(PollSource::ClientWritable);
                     poll_fds.push(PollFd::new(fd, PollFlags::POLLOUT));
                 }
@@ -334,19 +335,19 @@ impl Server {
     /// host's files through the new process's `/proc/<pid>/root`.
     fn freeze_tracers(&self) -> Result<Vec<String>, String> {
         let mut frozen = Vec::new();
-        if !self.dir.join(NAMESPACES).join("pid").exists() {
+        if !self.dir.join(NAMESPACES_DIR).join("pid").exists() {
             return Ok(frozen);
         }
         let paths = Paths { pod: &self.dir };
         let can_trace = |name: &String| container::may_trace(&paths.bundle(name));
         for (_, container) in self.containers.iter().filter(|(name, c)| c.pid.is_some() && can_trace(name)) {
-            let group = container.spec.cgroup.clone();
-            if let Err(e) = self.cgroups.freeze(&group) {
-                self.cgroups.thaw(&group);
-                frozen.iter().for_each(|group: &String| self.cgroups.thaw(group));
+            let cgroup_path = container.spec.cgroup.clone();
+            if let Err(e) = self.cgroups.freeze(&cgroup_path) {
+                self.cgroups.thaw(&cgroup_path);
+                frozen.iter().for_each(|cgroup_path: &String| self.cgroups.thaw(cgroup_path));
                 return Err(format!("failed to freeze a container of this pod that has CAP_SYS_PTRACE: {e}"));
             }
-            frozen.push(group);
+            frozen.push(cgroup_path);
         }
         Ok(frozen)
     }
@@ -427,6 +428,8 @@ impl Server {
         Ok(started.terminal)
     }
 
+    /// Attaches a client. `requested` says which of stdin, stdout and stderr it wants; `fds` holds one descriptor for
+    /// each of those.
     fn attach(&mut self, connection: u64, name: &str, requested: [bool; 3], fds: Vec<OwnedFd>) -> Result<(), String> {
         let container = self.find(name)?;
         if matches!(container.state, RunState::Exited(_)) {

@@ -139,18 +139,19 @@ fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
 /// Returns a tree's disk usage in bytes, on one filesystem and counting hard links once; `None` if it exceeds the
 /// limits. Concurrent moves may cause undercounting.
 pub fn usage(path: &Path) -> io::Result<Option<u64>> {
-    count(path, LIMITS)
+    usage_within_limits(path, LIMITS)
 }
 
-fn count(path: &Path, remaining: WalkLimits) -> io::Result<Option<u64>> {
+fn usage_within_limits(path: &Path, remaining: WalkLimits) -> io::Result<Option<u64>> {
     let meta = fs::symlink_metadata(path)?;
-    let mut count = UsageCounter { device: meta.dev(), bytes: meta.blocks() * 512, remaining, linked: HashSet::new() };
-    let is_complete = !meta.is_dir() || walk(path, &mut count)?;
-    Ok(is_complete.then_some(count.bytes))
+    let mut counter =
+        UsageCounter { device: meta.dev(), bytes: meta.blocks() * 512, remaining, linked: HashSet::new() };
+    let is_complete = !meta.is_dir() || walk(path, &mut counter)?;
+    Ok(is_complete.then_some(counter.bytes))
 }
 
 /// A directory visitor.
-trait Visit {
+trait DirVisitor {
     /// Returns the subdirectories to visit, or `None` to abort.
     fn visit(&mut self, dir: &OwnedFd) -> io::Result<Option<Vec<OsString>>>;
 
@@ -159,7 +160,7 @@ trait Visit {
 }
 
 /// Walks a tree. Returns `false` if the visitor aborted.
-fn walk(path: &Path, visitor: &mut impl Visit) -> io::Result<bool> {
+fn walk(path: &Path, visitor: &mut impl DirVisitor) -> io::Result<bool> {
     // The identity and unvisited children of each ancestor.
     let mut ancestors: Vec<((dev_t, u64), Vec<OsString>)> = Vec::new();
     let mut current = open_dir(nix::fcntl::AT_FDCWD, path.as_os_str())?;
@@ -221,7 +222,7 @@ impl GroupOwnership {
     }
 }
 
-impl Visit for GroupOwnership {
+impl DirVisitor for GroupOwnership {
     fn visit(&mut self, dir: &OwnedFd) -> io::Result<Option<Vec<OsString>>> {
         match self.root {
             None => self.root = Some(dir.try_clone()?),
@@ -257,7 +258,7 @@ struct UsageCounter {
     linked: HashSet<u64>,
 }
 
-impl Visit for UsageCounter {
+impl DirVisitor for UsageCounter {
     fn on_dequeue(&mut self) {
         self.remaining.queued += 1;
     }
@@ -302,7 +303,7 @@ mod tests {
     /// Deep enough to overflow the stack if traversed recursively, and to exceed the open file limit.
     const DEPTH: usize = 30_000;
 
-    const SIZE: usize = 64 << 10;
+    const FILE_BYTES: usize = 64 << 10;
 
     fn create_deep_tree(dir: &Path) {
         let mut parent = open_dir(nix::fcntl::AT_FDCWD, dir.as_os_str()).expect("opened");
@@ -312,7 +313,7 @@ mod tests {
         }
         let file =
             openat(&parent, "file", OFlag::O_CREAT | OFlag::O_WRONLY, Mode::from_bits_truncate(0o600)).expect("made");
-        nix::unistd::write(file, &[1u8; SIZE]).expect("written");
+        nix::unistd::write(file, &[1u8; FILE_BYTES]).expect("written");
     }
 
     #[test]
@@ -332,7 +333,7 @@ mod tests {
         };
         let thread = std::thread::Builder::new().stack_size(256 << 10).spawn(work).expect("a thread");
         let (bytes, exists) = thread.join().expect("no overflow");
-        assert!(bytes >= flat + SIZE as u64 && !exists, "{bytes}");
+        assert!(bytes >= flat + FILE_BYTES as u64 && !exists, "{bytes}");
     }
 
     #[test]
@@ -392,9 +393,9 @@ mod tests {
             fs::create_dir_all(tmp.path().join(dir)).expect("made");
         }
         fs::write(tmp.path().join("a/file"), "").expect("written");
-        // (entry limit, queue limit, whether they suffice for six and three)
+        // (entry limit, queue limit, whether they suffice for six entries and up to three queued directories)
         for (entries, queued, enough) in [(6, 3, true), (5, 3, false), (6, 1, false)] {
-            let bytes = count(tmp.path(), WalkLimits { entries, queued }).expect("measured");
+            let bytes = usage_within_limits(tmp.path(), WalkLimits { entries, queued }).expect("measured");
             assert_eq!(bytes.is_some(), enough, "{entries} {queued}");
         }
     }

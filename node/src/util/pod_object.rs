@@ -1,6 +1,6 @@
 //! Shared accessors for Pod objects.
 
-use api::validation::names::MIRROR;
+use api::validation::names::MIRROR_POD_ANNOTATION;
 use client::object;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus};
 
@@ -20,5 +20,5 @@ pub fn is_ready(status: &PodStatus) -> bool {
 
 /// Whether the pod comes from a manifest file of this node.
 pub fn is_static(pod: &Pod) -> bool {
-    object::annotation(pod, MIRROR).is_some()
+    object::annotation(pod, MIRROR_POD_ANNOTATION).is_some()
 }

@@ -16,8 +16,9 @@ const MASTERS: &str = "system:masters";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caller {
+    /// A member of `system:masters`, such as the API server.
     Master,
-    /// Another node.
+    /// Any other client with a valid certificate, such as another node.
     Other,
     /// A client without a certificate.
     Anonymous,

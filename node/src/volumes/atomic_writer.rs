@@ -14,8 +14,8 @@ use std::{
 use crate::host::mounts::MOUNT_POINT_MARK;
 
 /// The link that is swapped.
-const DATA: &str = "..data";
-const DATA_NEXT: &str = "..data_next";
+const DATA_LINK: &str = "..data";
+const NEXT_DATA_LINK: &str = "..data_next";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct File {
@@ -45,7 +45,7 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>) -> io::Result<bo
     let cleaned = payload.iter().map(|(path, file)| Ok((normalize_path(path)?, file)));
     let payload = &cleaned.collect::<io::Result<BTreeMap<String, &File>>>()?;
     fs::create_dir_all(dir)?;
-    let current = fs::read_link(dir.join(DATA)).ok();
+    let current = fs::read_link(dir.join(DATA_LINK)).ok();
     if let Some(current) = &current
         && is_up_to_date(&dir.join(current), payload, group)
     {
@@ -72,12 +72,12 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>) -> io::Result<bo
     for name in &links {
         let link = dir.join(name);
         if fs::symlink_metadata(&link).is_err() {
-            symlink(Path::new(DATA).join(name), &link)?;
+            symlink(Path::new(DATA_LINK).join(name), &link)?;
         }
     }
-    let _ = fs::remove_file(dir.join(DATA_NEXT));
-    symlink(&next, dir.join(DATA_NEXT))?;
-    fs::rename(dir.join(DATA_NEXT), dir.join(DATA))?;
+    let _ = fs::remove_file(dir.join(NEXT_DATA_LINK));
+    symlink(&next, dir.join(NEXT_DATA_LINK))?;
+    fs::rename(dir.join(NEXT_DATA_LINK), dir.join(DATA_LINK))?;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -173,9 +173,9 @@ mod tests {
         assert_eq!(mode & 0o777, 0o640);
 
         assert!(!write(&dir, &payload(&[("a", "1"), ("sub/b", "2")]), None).expect("unchanged"));
-        let before = fs::read_link(dir.join(DATA)).expect("a link");
+        let before = fs::read_link(dir.join(DATA_LINK)).expect("a link");
         assert!(write(&dir, &payload(&[("a", "3"), ("c", "4")]), None).expect("written"));
-        assert_ne!(fs::read_link(dir.join(DATA)).expect("a link"), before);
+        assert_ne!(fs::read_link(dir.join(DATA_LINK)).expect("a link"), before);
         assert_eq!(visible_files(&dir), [("a".to_owned(), "3".to_owned()), ("c".to_owned(), "4".to_owned())]);
         assert!(!dir.join("sub").exists() && !dir.join(before).exists());
     }

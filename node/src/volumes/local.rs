@@ -15,7 +15,9 @@ use std::{
 use client::{lock, object};
 use k8s_openapi::api::core::v1::{ContainerStatus, PersistentVolume, Pod};
 use serde::{Deserialize, Serialize};
-use shared::storage::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER, PROVISIONED_BY, claim_ref};
+use shared::storage::{
+    DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER, PROVISIONED_BY_ANNOTATION, claim_ref,
+};
 
 use crate::{
     host::project_quota,
@@ -25,7 +27,7 @@ use crate::{
 };
 
 /// Pod workers and the storage loop both create directories and write records.
-static WRITER: Mutex<()> = Mutex::new(());
+static WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -112,7 +114,7 @@ pub fn list(storage: &Path) -> Result<Vec<VolumeDirectory>, Error> {
         let entry = entry.map_err(io_error("list", storage))?;
         let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
         if component(&name).is_ok() && path.is_dir() {
-            let bytes = project_quota::used(&path).or_else(|| fs_tree::usage(&path.canonicalize().ok()?).ok()?);
+            let bytes = project_quota::used_bytes(&path).or_else(|| fs_tree::usage(&path.canonicalize().ok()?).ok()?);
             volumes.push(VolumeDirectory { record: read_record(storage, &name).unwrap_or_default(), bytes, path });
         }
     }
@@ -143,7 +145,7 @@ struct Evidence {
 fn has_existed(volume: &PersistentVolume, evidence: Evidence) -> bool {
     let provisioned_at = volume.metadata.creation_timestamp.as_ref().map(|time| time.0.as_second());
     let provisioned_at =
-        provisioned_at.filter(|_| object::annotation(volume, PROVISIONED_BY) == Some(LOCAL_PROVISIONER));
+        provisioned_at.filter(|_| object::annotation(volume, PROVISIONED_BY_ANNOTATION) == Some(LOCAL_PROVISIONER));
     // A volume is provisioned for a registered node, so this node's data directory has been replaced since.
     let predates_node = provisioned_at.zip(evidence.installed_at).is_some_and(|(volume, node)| volume < node);
     match object::annotation(volume, DIRECTORY_ANNOTATION) {
@@ -166,7 +168,7 @@ fn has_run(pod: &Pod) -> bool {
 fn ensure(storage: &Path, volume: &PersistentVolume, pod: Option<&Pod>) -> Result<State, Error> {
     let handle = component(handle(volume).unwrap_or_default())?;
     let dir = storage.join(handle);
-    let _writer = lock(&WRITER);
+    let _writer = lock(&WRITE_LOCK);
     let old = read_record(storage, handle);
     let mut state = State::Present;
     if !dir.try_exists().map_err(io_error("read", &dir))? {
@@ -221,7 +223,7 @@ mod tests {
 
     /// Provisioned in the year 2000.
     fn volume(state: Option<&str>, claim: Value) -> PersistentVolume {
-        let mut annotations = json!({PROVISIONED_BY: LOCAL_PROVISIONER});
+        let mut annotations = json!({PROVISIONED_BY_ANNOTATION: LOCAL_PROVISIONER});
         if let Some(state) = state {
             annotations[DIRECTORY_ANNOTATION] = state.into();
         }

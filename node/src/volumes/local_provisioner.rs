@@ -31,13 +31,13 @@ enum Error {
 }
 
 /// Returns a cache of this node's local PersistentVolumes.
-pub fn directories(client: &Client, node: &str) -> Arc<Cache<PersistentVolume>> {
+pub fn local_volumes_cache(client: &Client, node: &str) -> Arc<Cache<PersistentVolume>> {
     client.cache_with_selectors(ListParams::labels(format!("{VOLUME_NODE_LABEL}={node}")))
 }
 
 /// Runs until dropped.
 pub async fn run(client: Client, node: String, paths: Paths, heartbeat: Arc<Heartbeat>) {
-    let volumes = directories(&client, &node);
+    let volumes = local_volumes_cache(&client, &node);
     let mut changes = volumes.subscribe();
     heartbeat.while_waiting(volumes.synced()).await;
     loop {

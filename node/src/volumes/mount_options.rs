@@ -21,10 +21,10 @@ const FLAGS: [(&str, MsFlags); 9] = [
     ("dirsync", MsFlags::MS_DIRSYNC),
 ];
 /// Options that are defaults or have no effect.
-const IGNORED: [&str; 10] =
+const IGNORED_OPTIONS: [&str; 10] =
     ["rw", "defaults", "atime", "diratime", "dev", "suid", "exec", "async", "_netdev", "nofail"];
 /// Flags of the underlying mount that a remount must preserve.
-const INHERITED: [(FsFlags, MsFlags); 4] = [
+const INHERITED_FLAGS: [(FsFlags, MsFlags); 4] = [
     (FsFlags::ST_RDONLY, MsFlags::MS_RDONLY),
     (FsFlags::ST_NODEV, MsFlags::MS_NODEV),
     (FsFlags::ST_NOSUID, MsFlags::MS_NOSUID),
@@ -37,7 +37,7 @@ pub fn split(mount_options: &[String]) -> (MsFlags, Vec<&str>) {
     for option in mount_options.iter().flat_map(|options| options.split(',')).map(str::trim) {
         if let Some((_, flag)) = FLAGS.iter().find(|(name, _)| *name == option) {
             flags |= *flag;
-        } else if !option.is_empty() && !IGNORED.contains(&option) {
+        } else if !option.is_empty() && !IGNORED_OPTIONS.contains(&option) {
             fs_options.push(option);
         }
     }
@@ -55,7 +55,7 @@ pub fn bind(dir: &Path, target: &Path, mut flags: MsFlags) -> io::Result<()> {
     mount(none, target, none, MsFlags::MS_SLAVE, none)?;
     let current_flags = statvfs(target)?.flags();
     flags.extend(
-        INHERITED.iter().filter(|(statvfs_flag, _)| current_flags.contains(*statvfs_flag)).map(|(_, flag)| *flag),
+        INHERITED_FLAGS.iter().filter(|(statvfs_flag, _)| current_flags.contains(*statvfs_flag)).map(|(_, flag)| *flag),
     );
     Ok(mount(none, target, none, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | flags, none)?)
 }

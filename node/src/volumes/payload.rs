@@ -14,7 +14,7 @@ use crate::{
 /// The default file mode.
 const DEFAULT_MODE: u32 = 0o644;
 /// The default service account token expiration.
-pub const TOKEN_SECONDS: i64 = 3600;
+pub const DEFAULT_TOKEN_EXPIRATION_SECONDS: i64 = 3600;
 
 /// How much a pod's volumes may hold beyond two copies of its ConfigMaps and Secrets. The agent builds the files in
 /// memory, and a small spec can reference a large source thousands of times.
@@ -75,18 +75,18 @@ pub fn build(
     sources: &Sources,
     budget: &mut Budget,
 ) -> Option<Result<(Payload, Secrecy), ConfigError>> {
-    let mut build = PayloadBuilder { pod, sources, budget, out: Payload::new() };
+    let mut builder = PayloadBuilder { pod, sources, budget, out: Payload::new() };
     let secrecy;
     let result = if let Some(source) = &volume.config_map {
         secrecy = Secrecy::Plain;
-        build.config_map(&source.name, source.optional, source.items.as_deref(), source.default_mode)
+        builder.config_map(&source.name, source.optional, source.items.as_deref(), source.default_mode)
     } else if let Some(source) = &volume.secret {
         secrecy = Secrecy::Secret;
         let name = source.secret_name.as_deref().unwrap_or_default();
-        build.secret(name, source.optional, source.items.as_deref(), source.default_mode)
+        builder.secret(name, source.optional, source.items.as_deref(), source.default_mode)
     } else if let Some(source) = &volume.downward_api {
         secrecy = Secrecy::Plain;
-        build.downward(source.items.as_deref().unwrap_or_default(), source.default_mode)
+        builder.downward(source.items.as_deref().unwrap_or_default(), source.default_mode)
     } else if let Some(source) = &volume.projected {
         let parts = source.sources.as_deref().unwrap_or_default();
         let is_secret = |part: &VolumeProjection| {
@@ -94,11 +94,11 @@ pub fn build(
         };
         let secret = parts.iter().any(is_secret);
         secrecy = if secret { Secrecy::Secret } else { Secrecy::Plain };
-        parts.iter().try_for_each(|part| build.projection(part, source.default_mode))
+        parts.iter().try_for_each(|part| builder.projection(part, source.default_mode))
     } else {
         return None;
     };
-    Some(result.map(|()| (build.out, secrecy)))
+    Some(result.map(|()| (builder.out, secrecy)))
 }
 
 struct PayloadBuilder<'a> {
@@ -133,7 +133,7 @@ impl PayloadBuilder<'_> {
             self.credential(&source.path, found.ok_or_else(missing)?, mode)?;
         }
         if let Some(source) = &part.pod_certificate {
-            let issued = self.sources.certificates.get(&key(source)).cloned();
+            let issued = self.sources.certificates.get(&projection_key(source)).cloned();
             let issued = issued.unwrap_or_else(|| Err("it has not been requested".to_owned()));
             let issued = issued
                 .map_err(|reason| ConfigError(format!("no certificate from {}: {reason}", source.signer_name)))?;
@@ -247,13 +247,13 @@ impl PayloadBuilder<'_> {
 }
 
 /// Returns a projection's key in the sources.
-pub fn key<T: serde::Serialize>(source: &T) -> String {
+pub fn projection_key<T: serde::Serialize>(source: &T) -> String {
     serde_json::to_string(source).unwrap_or_default()
 }
 
 /// Returns a trust bundle's key in the sources. Projections that differ only in their path share a key.
 pub fn bundle_key(source: &ClusterTrustBundleProjection) -> String {
-    key(&(&source.name, &source.signer_name, &source.label_selector))
+    projection_key(&(&source.name, &source.signer_name, &source.label_selector))
 }
 
 /// Returns the UID of the pod's containers, if they all run as the same user.
@@ -269,7 +269,7 @@ fn run_as_user(pod: &Pod) -> Option<u32> {
 fn token_key(source: &k8s_openapi::api::core::v1::ServiceAccountTokenProjection) -> TokenKey {
     TokenKey {
         audience: source.audience.clone().filter(|a| !a.is_empty()),
-        expiration_seconds: source.expiration_seconds.unwrap_or(TOKEN_SECONDS),
+        expiration_seconds: source.expiration_seconds.unwrap_or(DEFAULT_TOKEN_EXPIRATION_SECONDS),
     }
 }
 
@@ -436,10 +436,14 @@ mod tests {
             refresh_at: jiff::Timestamp::UNIX_EPOCH,
         };
         let sources = Sources {
-            tokens: [(TokenKey { audience: None, expiration_seconds: TOKEN_SECONDS }, "t".to_owned())].into(),
+            tokens: [(
+                TokenKey { audience: None, expiration_seconds: DEFAULT_TOKEN_EXPIRATION_SECONDS },
+                "t".to_owned(),
+            )]
+            .into(),
             bundles: [(bundle_key(parts[1].cluster_trust_bundle.as_ref().expect("a bundle")), Some("b".to_owned()))]
                 .into(),
-            certificates: [(key(&parts[2].pod_certificate), Ok(Arc::new(issued)))].into(),
+            certificates: [(projection_key(&parts[2].pod_certificate), Ok(Arc::new(issued)))].into(),
             ..Sources::default()
         };
         for (pod_context, init_context, expected) in [
@@ -470,7 +474,7 @@ mod tests {
             json!({"name": "V", "valueFrom": {"fileKeyRef": file}})
         };
         let container = json!({"name": "c", "env": (0..200).map(variable).collect::<Vec<_>>()});
-        let files = crate::volumes::files(&prepared, &serde_json::from_value(container).expect("a container"));
+        let files = crate::volumes::read_env_files(&prepared, &serde_json::from_value(container).expect("a container"));
         assert_eq!(files.values().filter(|file| file.is_ok()).count(), 64);
     }
 }

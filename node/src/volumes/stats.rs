@@ -18,7 +18,7 @@ use client::{
     watchdog::{CONTROLLER_STALL_TIMEOUT, HEARTBEAT_INTERVAL},
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
-use shared::storage::{claim_of, is_block, size};
+use shared::storage::{capacity_bytes, claim_of, is_block};
 use tokio::{
     sync::{Notify, Semaphore},
     task::{AbortHandle, JoinSet, spawn_blocking},
@@ -54,10 +54,10 @@ pub struct MountedClaim {
 
 /// Volume usage in bytes. Used and available space need not add up to the capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stats {
-    pub capacity: u64,
-    pub used: u64,
-    pub available: u64,
+pub struct FsStats {
+    pub capacity_bytes: u64,
+    pub used_bytes: u64,
+    pub available_bytes: u64,
     /// The inodes of the whole file system.
     pub inodes: u64,
     pub inodes_free: u64,
@@ -68,7 +68,7 @@ pub struct VolumeStats {
     /// By pod UID.
     mounted: Mutex<HashMap<String, Vec<MountedClaim>>>,
     /// By PVC UID. Invariant: holds only claims that are being measured.
-    stats: Mutex<HashMap<String, Stats>>,
+    stats: Mutex<HashMap<String, FsStats>>,
     changed: Notify,
 }
 
@@ -77,7 +77,7 @@ impl VolumeStats {
     pub fn register(&self, pod: &Pod, sources: &Sources, prepared: &PreparedVolumes) {
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         let mounted = volumes.filter_map(|volume| {
-            let claimed = sources.claimed.get(&claim_of(pod, volume)?)?.as_ref().ok();
+            let claimed = sources.bound_claims.get(&claim_of(pod, volume)?)?.as_ref().ok();
             let claimed = claimed.filter(|claimed| !is_block(&claimed.volume))?;
             Some(MountedClaim {
                 name: volume.name.clone(),
@@ -95,14 +95,14 @@ impl VolumeStats {
     }
 
     /// Returns a pod's measured volumes.
-    pub fn for_pod(&self, pod: &Pod) -> Vec<(MountedClaim, Stats)> {
+    pub fn for_pod(&self, pod: &Pod) -> Vec<(MountedClaim, FsStats)> {
         let (mounted, stats) = (lock(&self.mounted).get(object::uid(pod)).cloned(), lock(&self.stats));
         let measured = |mounted: MountedClaim| stats.get(&mounted.claim_uid).copied().map(|stats| (mounted, stats));
         mounted.into_iter().flatten().filter_map(measured).collect()
     }
 
     /// Returns the stats of each PVC, once however many pods mount it.
-    pub fn claims(&self, pods: &[Arc<Pod>]) -> BTreeMap<Key, Stats> {
+    pub fn claims(&self, pods: &[Arc<Pod>]) -> BTreeMap<Key, FsStats> {
         let mut claims = BTreeMap::new();
         claims.extend(pods.iter().flat_map(|pod| self.for_pod(pod)).map(|(mounted, stats)| (mounted.claim, stats)));
         claims
@@ -127,10 +127,10 @@ pub struct VolumeStatsLoop {
     pub stats: Arc<VolumeStats>,
     pub pods: Arc<Cache<Pod>>,
     /// This node's local PersistentVolumes.
-    pub directories: Arc<Cache<PersistentVolume>>,
+    pub local_volumes: Arc<Cache<PersistentVolume>>,
     pub events: Events,
     /// Limits concurrent disk scans.
-    pub permit: Arc<Semaphore>,
+    pub scan_permits: Arc<Semaphore>,
 }
 
 /// A volume, with its size if it is local.
@@ -139,14 +139,15 @@ type MeasureTarget = (MountedClaim, Option<u64>);
 impl VolumeStatsLoop {
     /// Runs until dropped. Each volume has its own task, so a hung file server does not block the others.
     pub async fn run(self: Arc<Self>, heartbeat: Arc<Heartbeat>) {
-        let mut changes = self.directories.subscribe();
-        heartbeat.while_waiting(async { tokio::join!(self.directories.synced(), self.pods.synced()) }).await;
+        let mut changes = self.local_volumes.subscribe();
+        heartbeat.while_waiting(async { tokio::join!(self.local_volumes.synced(), self.pods.synced()) }).await;
         let mut tasks = JoinSet::new();
         let mut running: Vec<(MeasureTarget, AbortHandle)> = Vec::new();
         loop {
             heartbeat.beat();
             let target = |mounted: MountedClaim| {
-                let size = self.directories.get("", &mounted.volume).map(|volume| size(&volume).unsigned_abs());
+                let size =
+                    self.local_volumes.get("", &mounted.volume).map(|volume| capacity_bytes(&volume).unsigned_abs());
                 (mounted, size)
             };
             let mut desired: Vec<MeasureTarget> =
@@ -167,7 +168,7 @@ impl VolumeStatsLoop {
 
     async fn measure_periodically(self: Arc<Self>, (mounted, size): MeasureTarget) {
         loop {
-            let permit = if size.is_some() { Arc::clone(&self.permit).acquire_owned().await.ok() } else { None };
+            let permit = if size.is_some() { Arc::clone(&self.scan_permits).acquire_owned().await.ok() } else { None };
             let (path, started) = (mounted.path.clone(), Instant::now());
             let measured = spawn_blocking(move || {
                 let _permit = permit;
@@ -189,11 +190,11 @@ impl VolumeStatsLoop {
 }
 
 /// Measures a volume. Blocks.
-fn measure(path: &Path, size: Option<u64>) -> io::Result<Stats> {
+fn measure(path: &Path, size: Option<u64>) -> io::Result<FsStats> {
     let Some(size) = size else { return file_system_stats(path) };
     // The volume may have been expanded while in use.
-    project_quota::limit(path, size)?;
-    let used = match project_quota::used(path) {
+    project_quota::set_limit(path, size)?;
+    let used = match project_quota::used_bytes(path) {
         Some(used) => used,
         None => fs_tree::usage(path)?.ok_or_else(|| io::Error::other("too many files to count"))?,
     };
@@ -201,20 +202,31 @@ fn measure(path: &Path, size: Option<u64>) -> io::Result<Stats> {
 }
 
 /// Returns the stats of the filesystem that contains `path`. Blocks.
-pub fn file_system_stats(path: &Path) -> io::Result<Stats> {
+pub fn file_system_stats(path: &Path) -> io::Result<FsStats> {
     let fs = nix::sys::statvfs::statvfs(path)?;
     let Disk { used, total } = Disk::from(fs);
-    Ok(Stats { capacity: total, used, available: total - used, inodes: fs.files(), inodes_free: fs.files_free() })
+    Ok(FsStats {
+        capacity_bytes: total,
+        used_bytes: used,
+        available_bytes: total - used,
+        inodes: fs.files(),
+        inodes_free: fs.files_free(),
+    })
 }
 
-fn directory_stats(size: u64, used: u64, disk: Stats) -> Stats {
-    Stats { capacity: size, used, available: size.saturating_sub(used).min(disk.available), ..disk }
+fn directory_stats(size: u64, used: u64, disk: FsStats) -> FsStats {
+    FsStats {
+        capacity_bytes: size,
+        used_bytes: used,
+        available_bytes: size.saturating_sub(used).min(disk.available_bytes),
+        ..disk
+    }
 }
 
 /// Returns the warning event for a volume that exceeds its capacity.
-fn over_capacity_event(stats: &Stats) -> Option<EventNote> {
+fn over_capacity_event(stats: &FsStats) -> Option<EventNote> {
     let mebibytes = |bytes: u64| bytes.div_ceil(1 << 20);
-    let (used, capacity) = (mebibytes(stats.used), mebibytes(stats.capacity));
+    let (used, capacity) = (mebibytes(stats.used_bytes), mebibytes(stats.capacity_bytes));
     (used > capacity).then(|| {
         let message = format!(
             "The volume holds {used}Mi, and its capacity is {capacity}Mi. Nothing stops it before the node's disk is full: \
@@ -230,14 +242,28 @@ mod tests {
 
     use super::*;
 
-    const DISK: Stats = Stats { capacity: 100 << 20, used: 90 << 20, available: 10 << 20, inodes: 9, inodes_free: 5 };
+    const DISK: FsStats = FsStats {
+        capacity_bytes: 100 << 20,
+        used_bytes: 90 << 20,
+        available_bytes: 10 << 20,
+        inodes: 9,
+        inodes_free: 5,
+    };
 
     #[test]
     fn available_is_bounded_by_size_and_disk() {
         for (size, used, available, warns) in [(5, 1, 4, false), (50, 1, 10, false), (5, 5, 0, false), (5, 7, 0, true)]
         {
             let stats = directory_stats(size << 20, used << 20, DISK);
-            assert_eq!(stats, Stats { capacity: size << 20, used: used << 20, available: available << 20, ..DISK });
+            assert_eq!(
+                stats,
+                FsStats {
+                    capacity_bytes: size << 20,
+                    used_bytes: used << 20,
+                    available_bytes: available << 20,
+                    ..DISK
+                }
+            );
             assert_eq!(over_capacity_event(&stats).is_some(), warns, "{used} of {size}");
         }
     }

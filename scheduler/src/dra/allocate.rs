@@ -57,7 +57,7 @@ pub struct Choice {
 /// One request of a claim, with its alternatives in order of preference.
 #[derive(Debug)]
 pub struct Request {
-    pub claim: usize,
+    pub claim_index: usize,
     pub choices: Vec<Choice>,
 }
 
@@ -65,10 +65,10 @@ pub struct Request {
 #[derive(Debug)]
 pub struct AllocationProblem {
     pub inventory: Arc<Inventory>,
-    /// Exclusively allocated devices.
-    pub taken: HashSet<usize>,
+    /// The inventory indexes of exclusively allocated devices.
+    pub exclusively_allocated: HashSet<usize>,
     /// The allocated shares of each shareable device.
-    pub shared: HashMap<usize, Vec<Share>>,
+    pub existing_shares: HashMap<usize, Vec<Share>>,
     pub claims: Vec<Arc<ResourceClaim>>,
     pub requests: Vec<Request>,
 }
@@ -77,8 +77,17 @@ pub struct AllocationProblem {
 pub fn allocate(problem: &AllocationProblem, node: Node<'_>) -> Result<Vec<AllocationResult>, String> {
     let accessible = problem.inventory.accessible_from(node);
     let (used, shares) = (HashSet::new(), HashMap::new());
-    let is_shared = accessible.iter().any(|item| problem.inventory.items[*item].is_shared());
-    let mut search = Search { problem, accessible, is_shared, used, shares, picked: Vec::new(), tries: 0, error: None };
+    let is_shared = accessible.iter().any(|item| problem.inventory.devices[*item].is_shared());
+    let mut search = Search {
+        problem,
+        accessible,
+        has_shareable_device: is_shared,
+        used,
+        shares,
+        picked: Vec::new(),
+        tries: 0,
+        error: None,
+    };
     if search.allocate_request(0) {
         let claims = problem.claims.iter().enumerate();
         return Ok(claims.map(|(index, claim)| search.result(index, claim, node.name)).collect());
@@ -100,23 +109,23 @@ struct ChoiceId {
     choice: usize,
 }
 
-struct Picked {
+struct PickedDevice {
     id: ChoiceId,
-    item: usize,
+    device_index: usize,
     /// The consumed capacity, if the device is shareable.
     share: Option<Share>,
 }
 
 struct Search<'a> {
     problem: &'a AllocationProblem,
-    /// The devices accessible from the node.
+    /// The inventory indexes of the devices accessible from the node.
     accessible: Vec<usize>,
     /// Whether any of them is shareable.
-    is_shared: bool,
+    has_shareable_device: bool,
     // Invariant: `used` and `shares` hold all of `picked` except admin access.
     used: HashSet<usize>,
     shares: HashMap<usize, Vec<Share>>,
-    picked: Vec<Picked>,
+    picked: Vec<PickedDevice>,
     tries: usize,
     error: Option<String>,
 }
@@ -140,14 +149,18 @@ impl Search<'_> {
             return false;
         }
         let problem = self.problem;
-        let min_devices = if self.is_shared { 1 } else { count };
+        let min_devices = if self.has_shareable_device { 1 } else { count };
         for index in from..(self.accessible.len() + 1).saturating_sub(min_devices) {
             if self.tries > MAX_TRIES {
                 return false;
             }
-            let item = self.accessible[index];
-            if problem.inventory.items[item].is_pool_complete && self.try_pick(id, item) {
-                if self.pick(id, count - 1, if problem.inventory.items[item].is_shared() { index } else { index + 1 }) {
+            let device_index = self.accessible[index];
+            if problem.inventory.devices[device_index].is_pool_complete && self.try_pick(id, device_index) {
+                if self.pick(
+                    id,
+                    count - 1,
+                    if problem.inventory.devices[device_index].is_shared() { index } else { index + 1 },
+                ) {
                     return true;
                 }
                 self.undo_pick();
@@ -162,9 +175,9 @@ impl Search<'_> {
         let choice = self.choice(id);
         let matching: Vec<usize> = self.accessible.iter().copied().filter(|item| choice.matches[*item]).collect();
         if let Some(item) =
-            matching.iter().map(|item| &problem.inventory.items[*item]).find(|item| !item.is_pool_complete)
+            matching.iter().map(|item| &problem.inventory.devices[*item]).find(|item| !item.is_pool_complete)
         {
-            let claim = &problem.claims[problem.requests[id.request].claim];
+            let claim = &problem.claims[problem.requests[id.request].claim_index];
             self.error = Some(format!(
                 "claim {}, request {}: asks for all devices, but resource pool {}/{} is currently being updated",
                 client::Key::of(&**claim),
@@ -187,9 +200,9 @@ impl Search<'_> {
 
     /// Whether a request may get `count` more devices. Records the reason if not.
     fn within_device_limits(&mut self, request: usize, count: usize) -> bool {
-        let (problem, claim) = (self.problem, self.problem.requests[request].claim);
+        let (problem, claim) = (self.problem, self.problem.requests[request].claim_index);
         let picked_for_claim =
-            self.picked.iter().filter(|picked| problem.requests[picked.id.request].claim == claim).count();
+            self.picked.iter().filter(|picked| problem.requests[picked.id.request].claim_index == claim).count();
         let message = if count > MAX_DEVICES_PER_CLAIM - picked_for_claim {
             format!("exceeds the claim limit of {MAX_DEVICES_PER_CLAIM} devices")
         } else if count > MAX_DEVICES_PER_POD - self.picked.len() {
@@ -206,41 +219,47 @@ impl Search<'_> {
     }
 
     /// Picks a device if it is available.
-    fn try_pick(&mut self, id: ChoiceId, item: usize) -> bool {
+    fn try_pick(&mut self, id: ChoiceId, device_index: usize) -> bool {
         // Every search path passes here, so the limit is enforced here.
         self.tries += 1;
         if self.tries > MAX_TRIES {
             return false;
         }
-        let (problem, choice, claim) = (self.problem, self.choice(id), self.problem.requests[id.request].claim);
-        let is_same_claim_and_device =
-            |other: &Picked| other.item == item && problem.requests[other.id.request].claim == claim;
-        let (device, is_admin) = (&problem.inventory.items[item], choice.is_admin);
-        let is_unavailable =
-            |item: usize| if device.is_shared() { self.is_exclusively_allocated(item) } else { self.is_in_use(item) };
+        let (problem, choice, claim) = (self.problem, self.choice(id), self.problem.requests[id.request].claim_index);
+        let is_same_claim_and_device = |other: &PickedDevice| {
+            other.device_index == device_index && problem.requests[other.id.request].claim_index == claim
+        };
+        let (device, is_admin) = (&problem.inventory.devices[device_index], choice.is_admin);
+        let is_unavailable = |device_index: usize| {
+            if device.is_shared() { self.is_exclusively_allocated(device_index) } else { self.is_in_use(device_index) }
+        };
         let already_picked = !device.is_shared() && self.picked.iter().any(is_same_claim_and_device);
-        if !choice.matches[item] || choice.unusable[item] || !is_admin && is_unavailable(item) || already_picked {
+        if !choice.matches[device_index]
+            || choice.unusable[device_index]
+            || !is_admin && is_unavailable(device_index)
+            || already_picked
+        {
             return false;
         }
         let share = if device.is_shared() { device.share(&choice.capacity) } else { None };
-        if !is_admin && share.is_some() && !device.covers_shares(self.allocated_shares(item).chain(&share)) {
+        if !is_admin && share.is_some() && !device.covers_shares(self.allocated_shares(device_index).chain(&share)) {
             return false;
         }
         let constraints =
             requested_devices(&problem.claims[claim]).into_iter().flat_map(|entry| entry.constraints.iter().flatten());
-        if !constraints.into_iter().all(|constraint| self.satisfies(constraint, claim, &choice.name, item)) {
+        if !constraints.into_iter().all(|constraint| self.satisfies(constraint, claim, &choice.name, device_index)) {
             return false;
         }
-        self.picked.push(Picked { id, item, share: share.clone() });
+        self.picked.push(PickedDevice { id, device_index, share: share.clone() });
         if is_admin {
             return true;
         }
         match share {
-            Some(share) => self.shares.entry(item).or_default().push(share),
-            None => drop(self.used.insert(item)),
+            Some(share) => self.shares.entry(device_index).or_default().push(share),
+            None => drop(self.used.insert(device_index)),
         }
         if device.consumed_counters().next().is_some()
-            && problem.inventory.exceeds_shared_counters(item, |index| self.is_in_use(*index))
+            && problem.inventory.exceeds_shared_counters(device_index, |index| self.is_in_use(*index))
         {
             self.undo_pick();
             return false;
@@ -249,17 +268,20 @@ impl Search<'_> {
     }
 
     /// Returns whether the device is allocated, wholly or in part.
-    fn is_in_use(&self, item: usize) -> bool {
-        self.is_exclusively_allocated(item) || self.allocated_shares(item).next().is_some()
+    fn is_in_use(&self, device_index: usize) -> bool {
+        self.is_exclusively_allocated(device_index) || self.allocated_shares(device_index).next().is_some()
     }
 
-    fn is_exclusively_allocated(&self, item: usize) -> bool {
-        self.problem.taken.contains(&item) || self.used.contains(&item)
+    fn is_exclusively_allocated(&self, device_index: usize) -> bool {
+        self.problem.exclusively_allocated.contains(&device_index) || self.used.contains(&device_index)
     }
 
     /// Returns the allocated shares of a device.
-    fn allocated_shares(&self, item: usize) -> impl Iterator<Item = &Share> + Clone {
-        [&self.problem.shared, &self.shares].into_iter().flat_map(move |shares| shares.get(&item)).flatten()
+    fn allocated_shares(&self, device_index: usize) -> impl Iterator<Item = &Share> + Clone {
+        [&self.problem.existing_shares, &self.shares]
+            .into_iter()
+            .flat_map(move |shares| shares.get(&device_index))
+            .flatten()
     }
 
     fn undo_pick(&mut self) {
@@ -269,13 +291,13 @@ impl Search<'_> {
         }
         match last.share {
             // Shares are released in reverse order.
-            Some(_) => drop(self.shares.get_mut(&last.item).and_then(Vec::pop)),
-            None => drop(self.used.remove(&last.item)),
+            Some(_) => drop(self.shares.get_mut(&last.device_index).and_then(Vec::pop)),
+            None => drop(self.used.remove(&last.device_index)),
         }
     }
 
     /// Returns whether a device satisfies a constraint together with the claim's earlier picks.
-    fn satisfies(&self, constraint: &DeviceConstraint, claim: usize, name: &str, item: usize) -> bool {
+    fn satisfies(&self, constraint: &DeviceConstraint, claim: usize, name: &str, device_index: usize) -> bool {
         let applies_to = |name: &str| {
             let request_names = constraint.requests.as_deref().unwrap_or_default();
             request_names.is_empty() || request_names.iter().any(|entry| refers_to_request(entry, name))
@@ -283,19 +305,21 @@ impl Search<'_> {
         if !applies_to(name) {
             return true;
         }
-        let items = &self.problem.inventory.items;
+        let items = &self.problem.inventory.devices;
         let others = self.picked.iter().filter(|other| {
-            self.problem.requests[other.id.request].claim == claim && applies_to(&self.choice(other.id).name)
+            self.problem.requests[other.id.request].claim_index == claim && applies_to(&self.choice(other.id).name)
         });
-        let mut others = others.map(|other| &items[other.item]);
+        let mut others = others.map(|other| &items[other.device_index]);
         let differ =
             |left: &DeviceEntry, other: &DeviceEntry, name: &str| left.attribute(name) != other.attribute(name);
         match (&constraint.match_attribute, &constraint.distinct_attribute) {
             (Some(name), _) => {
-                items[item].attribute(name).is_some() && others.all(|entry| !differ(entry, &items[item], name))
+                items[device_index].attribute(name).is_some()
+                    && others.all(|entry| !differ(entry, &items[device_index], name))
             }
             (_, Some(name)) => {
-                items[item].attribute(name).is_some() && others.all(|entry| differ(entry, &items[item], name))
+                items[device_index].attribute(name).is_some()
+                    && others.all(|entry| differ(entry, &items[device_index], name))
             }
             // A constraint type from a newer API version.
             (None, None) => false,
@@ -304,13 +328,16 @@ impl Search<'_> {
 
     /// Builds a claim's allocation result.
     fn result(&self, claim_index: usize, claim: &ResourceClaim, node: &str) -> AllocationResult {
-        let picks: Vec<&Picked> =
-            self.picked.iter().filter(|entry| self.problem.requests[entry.id.request].claim == claim_index).collect();
+        let picks: Vec<&PickedDevice> = self
+            .picked
+            .iter()
+            .filter(|entry| self.problem.requests[entry.id.request].claim_index == claim_index)
+            .collect();
         let mut results = Vec::with_capacity(picks.len());
         let mut config: Vec<DeviceAllocationConfiguration> = Vec::new();
         let mut names: Vec<&str> = Vec::new();
         for (index, picked) in picks.iter().enumerate() {
-            let (item, choice) = (&self.problem.inventory.items[picked.item], self.choice(picked.id));
+            let (item, choice) = (&self.problem.inventory.devices[picked.device_index], self.choice(picked.id));
             let device = item.device().cloned().unwrap_or_default();
             let amounts =
                 |share: &Share| share.iter().map(|(name, entry)| (name.clone(), Quantity(entry.to_string()))).collect();
@@ -350,7 +377,7 @@ impl Search<'_> {
                 });
             }
         }
-        let used: Vec<usize> = picks.iter().map(|picked| picked.item).collect();
+        let used: Vec<usize> = picks.iter().map(|picked| picked.device_index).collect();
         AllocationResult {
             allocation_timestamp: None,
             devices: Some(DeviceAllocationResult {

@@ -8,7 +8,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use serde_json::{Value, json};
-use shared::resource_claim::{DELETE_PROTECTION, consumers, is_allocated, is_reserved_for, pod_consumer};
+use shared::resource_claim::{DELETE_PROTECTION_FINALIZER, consumers, is_allocated, is_reserved_for, pod_consumer};
 
 use super::{ClaimAllocation, Claimant, binding_conditions::now};
 
@@ -39,6 +39,7 @@ async fn reserve_claim(
     let mut claim = ResourceClaim::clone(claim);
     let mut tries = 0;
     loop {
+        // `Ok(Ok(_))` is the written claim. `Ok(Err(_))` is a conflict, with the latest version of the claim.
         let result = match write_reservation(client, pod, &claim, allocation.as_ref()).await {
             Err(error) if error.is_conflict() => {
                 client.get::<ResourceClaim>(namespace, name).await.map(|latest| Err((error, Box::new(latest))))
@@ -89,8 +90,8 @@ async fn write_reservation(
     let (namespace, name) = (object::namespace(claim), object::name(claim));
     let mut version = claim.metadata.resource_version.clone();
     let mut finalizers = claim.metadata.finalizers.clone().unwrap_or_default();
-    if allocation.is_some() && !finalizers.iter().any(|finalizer| finalizer == DELETE_PROTECTION) {
-        finalizers.push(DELETE_PROTECTION.to_owned());
+    if allocation.is_some() && !finalizers.iter().any(|finalizer| finalizer == DELETE_PROTECTION_FINALIZER) {
+        finalizers.push(DELETE_PROTECTION_FINALIZER.to_owned());
         let patch = json!({"metadata": {"resourceVersion": version, "finalizers": finalizers}});
         let patched: ResourceClaim = client.patch(namespace, name, &Patch::Merge(patch)).await?;
         version = patched.metadata.resource_version;

@@ -71,8 +71,9 @@ impl DeviceEntry {
     /// Returns whether its total capacity covers the request, regardless of allocations.
     pub fn has_capacity(&self, requested: &Share) -> bool {
         requested.iter().all(|(name, amount)| {
-            let mut capacities =
-                self.capacity().filter(|(capacities, _)| self.strip_domain(capacities) == self.strip_domain(name));
+            let mut capacities = self
+                .capacity()
+                .filter(|(capacity_name, _)| self.strip_domain(capacity_name) == self.strip_domain(name));
             capacities.any(|(_, capacity)| *amount <= resources::parse(&capacity.value))
         })
     }
@@ -152,7 +153,7 @@ type Counters = HashMap<(String, String, String), Quantity>;
 
 #[derive(Debug, Default)]
 pub struct Inventory {
-    pub items: Vec<DeviceEntry>,
+    pub devices: Vec<DeviceEntry>,
     /// An ID can map to several devices, because nothing keeps names unique across nodes.
     ids: HashMap<String, Vec<usize>>,
     by_node: HashMap<String, Vec<usize>>,
@@ -202,7 +203,7 @@ impl Inventory {
 
     /// Adds the taints of DeviceTaintRules.
     pub fn with_taint_rules(mut self, rules: &[Arc<DeviceTaintRule>]) -> Inventory {
-        for item in &mut self.items {
+        for item in &mut self.devices {
             let name = item.device().map_or("", |device| &device.name);
             let matching_rules = rules.iter().filter(|rule| rule_selects(rule, [item.driver(), item.pool(), name]));
             item.rule_taints = matching_rules.map(|rule| rule.spec.taint.clone()).collect();
@@ -212,13 +213,13 @@ impl Inventory {
 
     fn add(&mut self, item: DeviceEntry) {
         let Some(device) = item.device() else { return };
-        let (index, id) = (self.items.len(), id(item.driver(), item.pool(), &device.name));
+        let (index, id) = (self.devices.len(), id(item.driver(), item.pool(), &device.name));
         match item.local_node() {
             Some(node) => self.by_node.entry(node.to_owned()).or_default().push(index),
             None => self.non_local.push(index),
         }
         self.ids.entry(id).or_default().push(index);
-        self.items.push(item);
+        self.devices.push(item);
     }
 
     pub fn find(&self, id: &str) -> &[usize] {
@@ -228,24 +229,24 @@ impl Inventory {
     /// Returns the devices accessible from a node, those without binding conditions first.
     pub fn accessible_from(&self, node: Node<'_>) -> Vec<usize> {
         let is_accessible = |index: &usize| {
-            let terms = self.items[*index].nodes().map(|nodes| &nodes.node_selector_terms);
+            let terms = self.devices[*index].nodes().map(|nodes| &nodes.node_selector_terms);
             terms.is_none_or(|terms| terms.iter().any(|term| node.matches(term)))
         };
         let local = self.by_node.get(node.name).into_iter().flatten().copied();
         let mut accessible: Vec<usize> = local.chain(self.non_local.iter().copied().filter(is_accessible)).collect();
-        accessible.sort_by_key(|index| self.items[*index].has_binding_conditions());
+        accessible.sort_by_key(|index| self.devices[*index].has_binding_conditions());
         accessible
     }
 
-    /// Returns whether using these devices would exceed a shared counter of the pool.
-    pub fn exceeds_shared_counters(&self, item: usize, is_used: impl Fn(&usize) -> bool) -> bool {
+    /// Returns whether the devices in use exceed a shared counter of the given device's pool.
+    pub fn exceeds_shared_counters(&self, device_index: usize, is_used: impl Fn(&usize) -> bool) -> bool {
         let mut remaining: HashMap<(&str, &str), Quantity> = HashMap::new();
-        let device = &self.items[item];
+        let device = &self.devices[device_index];
         // A pool's devices are contiguous.
-        let is_in_pool = |index: &usize| self.items[*index].is_same_pool(device);
-        let before = (0..item).rev().take_while(is_in_pool);
-        let used_in_pool = before.chain((item..self.items.len()).take_while(is_in_pool)).filter(is_used);
-        for ((set, name), amount) in used_in_pool.flat_map(|index| self.items[index].consumed_counters()) {
+        let is_in_pool = |index: &usize| self.devices[*index].is_same_pool(device);
+        let before = (0..device_index).rev().take_while(is_in_pool);
+        let used_in_pool = before.chain((device_index..self.devices.len()).take_while(is_in_pool)).filter(is_used);
+        for ((set, name), amount) in used_in_pool.flat_map(|index| self.devices[index].consumed_counters()) {
             let total = || {
                 let counter_key = (pool_id(&device.slice.spec), set.to_owned(), name.to_owned());
                 self.counters.get(&counter_key).copied().unwrap_or_default()
@@ -259,7 +260,7 @@ impl Inventory {
     /// Returns the node selector for an allocation of these devices, or `None` for all nodes.
     pub fn node_selector_for(&self, used: &[usize], node: &str) -> Option<NodeSelector> {
         let binds = |item: &DeviceEntry| item.device().is_some_and(|device| device.binds_to_node == Some(true));
-        if used.iter().map(|index| &self.items[*index]).any(|item| item.local_node().is_some() || binds(item)) {
+        if used.iter().map(|index| &self.devices[*index]).any(|item| item.local_node().is_some() || binds(item)) {
             let by_name = NodeSelectorRequirement {
                 key: "metadata.name".to_owned(),
                 operator: "In".to_owned(),
@@ -270,7 +271,7 @@ impl Inventory {
         }
         let mut merged = NodeSelectorTerm::default();
         for term in
-            used.iter().filter_map(|index| self.items[*index].nodes()).flat_map(|nodes| &nodes.node_selector_terms)
+            used.iter().filter_map(|index| self.devices[*index].nodes()).flat_map(|nodes| &nodes.node_selector_terms)
         {
             for (to, from) in [
                 (&mut merged.match_expressions, &term.match_expressions),

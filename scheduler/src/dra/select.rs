@@ -69,11 +69,12 @@ impl SelectorCache {
         alternative: DeviceAlternative<'_>,
         class: Arc<DeviceClass>,
     ) -> Option<Choice> {
-        let mut fits: Vec<bool> = inventory.items.iter().map(|item| item.has_capacity(&alternative.capacity)).collect();
+        let mut fits: Vec<bool> =
+            inventory.devices.iter().map(|item| item.has_capacity(&alternative.capacity)).collect();
         let mut first_error = None;
         for expression in selectors(&class, &alternative) {
             let (mut slice, mut results, mut index): (_, Matches, usize) = (None, Arc::default(), 0);
-            for (item, fits) in inventory.items.iter().zip(&mut fits) {
+            for (item, fits) in inventory.devices.iter().zip(&mut fits) {
                 if slice.is_none_or(|slice| !Arc::ptr_eq(slice, &item.slice)) {
                     (slice, results, index) = (Some(&item.slice), self.evaluate(expression, &item.slice), 0);
                 }
@@ -95,7 +96,7 @@ impl SelectorCache {
             let has_share = alternative.capacity.is_empty() || item.share(&alternative.capacity).is_some();
             !has_share || item.is_tainted(alternative.tolerations, self.now)
         };
-        let barred = inventory.items.iter().zip(&fits).map(|(item, fits)| *fits && is_unusable(item)).collect();
+        let unusable = inventory.devices.iter().zip(&fits).map(|(item, fits)| *fits && is_unusable(item)).collect();
         let tolerations = Some(alternative.tolerations.to_vec()).filter(|all| !all.is_empty());
         let DeviceAlternative { name, count, is_admin, capacity, .. } = alternative;
         Some(Choice {
@@ -106,7 +107,7 @@ impl SelectorCache {
             tolerations,
             class,
             matches: fits,
-            unusable: barred,
+            unusable: unusable,
             error: first_error,
         })
     }

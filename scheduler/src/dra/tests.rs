@@ -36,8 +36,8 @@ fn inventory() -> Inventory {
 
 /// Returns a claim's allocation on node `a`, or the error.
 fn allocate_on_node(inventory: Inventory, taken: &[&str], devices: Value) -> String {
-    let (inventory, claim, mut selection) = (Arc::new(inventory), claim(devices), SelectorCache::default());
-    selection.start_claim(&claim, Timestamp::UNIX_EPOCH);
+    let (inventory, claim, mut selector_cache) = (Arc::new(inventory), claim(devices), SelectorCache::default());
+    selector_cache.start_claim(&claim, Timestamp::UNIX_EPOCH);
     let mut requests = Vec::new();
     for request in requested_devices(&claim).into_iter().flat_map(|devices| devices.requests.iter().flatten()) {
         let class: DeviceClass = from_value(json!({"metadata": {"name": "gpu"}, "spec": {"selectors": [
@@ -46,14 +46,23 @@ fn allocate_on_node(inventory: Inventory, taken: &[&str], devices: Value) -> Str
         let class = Arc::new(class);
         let choices = DeviceAlternative::all(request)
             .into_iter()
-            .map(|item| selection.choice(&inventory, &claim, item, Arc::clone(&class)).expect("a choice"));
-        requests.push(Request { claim: 0, choices: choices.collect() });
+            .map(|item| selector_cache.choice(&inventory, &claim, item, Arc::clone(&class)).expect("a choice"));
+        requests.push(Request { claim_index: 0, choices: choices.collect() });
     }
     let taken = taken.iter().flat_map(|device| inventory.find(&id("v.com", "a", device)).to_vec()).collect();
     let shared = HashMap::new();
     let labels = BTreeMap::new();
     let node = api::scheduling::node_affinity::Node { name: "a", labels: &labels };
-    let got = allocate(&AllocationProblem { inventory, taken, shared, claims: vec![claim], requests }, node);
+    let got = allocate(
+        &AllocationProblem {
+            inventory,
+            exclusively_allocated: taken,
+            existing_shares: shared,
+            claims: vec![claim],
+            requests,
+        },
+        node,
+    );
     let describe = |allocation: &AllocationResult| {
         let results = allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
         results.map(|item| format!("{}:{}", item.request, item.device)).collect::<Vec<_>>().join(" ")
@@ -116,19 +125,19 @@ fn allocates_matching_devices() {
 fn selector_cost_is_limited_per_claim() {
     let devices = (0..12).map(|index| gpu(&index.to_string(), "small", 0)).collect::<Vec<_>>();
     let inventory = Inventory::new(vec![slice("a", "a", json!({}), json!(devices))]);
-    let mut selection = SelectorCache::default();
+    let mut selector_cache = SelectorCache::default();
     let mut has_choice = |name: &str, text: &str| {
         let selectors = json!([{"cel": {"expression": text}}]);
         let exactly = json!({"deviceClassName": "gpu", "count": 1, "selectors": selectors});
         let mut claim = claim(json!({"requests": [{"name": "r", "exactly": exactly}]}));
         Arc::make_mut(&mut claim).metadata.uid = Some(name.to_owned());
-        selection.start_claim(&claim, Timestamp::UNIX_EPOCH);
+        selector_cache.start_claim(&claim, Timestamp::UNIX_EPOCH);
         let alternatives = requested_devices(&claim)
             .into_iter()
             .flat_map(|devices| devices.requests.iter().flatten())
             .flat_map(DeviceAlternative::all);
         alternatives
-            .map(|alternative| selection.choice(&inventory, &claim, alternative, Arc::default()).is_some())
+            .map(|alternative| selector_cache.choice(&inventory, &claim, alternative, Arc::default()).is_some())
             .collect::<Vec<_>>()
     };
     let costly = "lists.range(100000000).size() > 0";
@@ -214,21 +223,23 @@ fn claims_share_device_capacity() {
         (vec!["2", "2"], ["3.5", "3"], None),
     ] {
         let claim = claim(json!({"requests": [request("x", requested[0]), request("y", requested[1])]}));
-        let (mut selection, mut requests) = (SelectorCache::default(), Vec::new());
+        let (mut selector_cache, mut requests) = (SelectorCache::default(), Vec::new());
         for request in requested_devices(&claim).into_iter().flat_map(|devices| devices.requests.iter().flatten()) {
             let alternatives = DeviceAlternative::all(request).into_iter();
-            selection.start_claim(&claim, Timestamp::UNIX_EPOCH);
+            selector_cache.start_claim(&claim, Timestamp::UNIX_EPOCH);
             let choices = alternatives
-                .map(|alternative| selection.choice(&inventory, &claim, alternative, Arc::default()).expect("a choice"))
+                .map(|alternative| {
+                    selector_cache.choice(&inventory, &claim, alternative, Arc::default()).expect("a choice")
+                })
                 .collect();
-            requests.push(Request { claim: 0, choices });
+            requests.push(Request { claim_index: 0, choices });
         }
         let share = |amount: &&str| Share::from([("bandwidth".to_owned(), amount.parse().expect("a quantity"))]);
         let shared = HashMap::from([(0, existing_shares.iter().map(share).collect())]);
         let problem = AllocationProblem {
             inventory: Arc::clone(&inventory),
-            taken: HashSet::new(),
-            shared,
+            exclusively_allocated: HashSet::new(),
+            existing_shares: shared,
             claims: vec![claim],
             requests,
         };
@@ -277,8 +288,15 @@ fn rejects_nodes_with_tainted_or_failed_devices() {
         (vec![], true, failed, failed),
     ] {
         let (taken, shared, claims, requests) = (HashSet::new(), HashMap::new(), Vec::new(), Vec::new());
-        let problem = AllocationProblem { inventory: Arc::new(inventory()), taken, shared, claims, requests };
-        let claim_state = ClaimState { allocated: Vec::new(), tainted, has_failed, problem };
+        let problem = AllocationProblem {
+            inventory: Arc::new(inventory()),
+            exclusively_allocated: taken,
+            existing_shares: shared,
+            claims,
+            requests,
+        };
+        let claim_state =
+            ClaimState { allocated_claims: Vec::new(), tainted_devices: tainted, binding_failed: has_failed, problem };
         let error_on = |name| {
             claim_state.check(api::scheduling::node_affinity::Node { name, labels: &labels }).err().unwrap_or_default()
         };

@@ -13,7 +13,7 @@ use crate::{
     events::{self, ConditionUpdate, Reporter},
     filter::{self, Remedy},
     pod_info::PodInfo,
-    preemption::{Budget, PreemptionCandidate, find_candidate},
+    preemption::{DisruptionBudget, PreemptionCandidate, find_candidate},
     selected_node::RETRY_DELAY,
 };
 
@@ -35,10 +35,12 @@ impl Scheduler {
         }
         // The pod is retried when the cache has synced.
         let Ok(budgets) = self.caches.budgets.read() else { return false };
-        let budgets: Vec<Budget> = budgets.list().iter().filter_map(|object| budget(object)).collect();
+        let budgets: Vec<DisruptionBudget> =
+            budgets.list().iter().filter_map(|object| to_disruption_budget(object)).collect();
         let cursor = &mut self.cursor;
-        let candidate =
-            self.nominated.with_view_for(&mut self.snapshot, pod, |nodes| find_candidate(nodes, pod, &budgets, cursor));
+        let candidate = self
+            .nominated
+            .with_view_for(&mut self.snapshot, pod, |snapshot| find_candidate(snapshot, pod, &budgets, cursor));
         let Some(PreemptionCandidate { node, victims }) = candidate else { return true };
         tracing::info!(pod = %pod.key, %node, victims = victims.len(), "preempting lower-priority pods");
         self.nominated.nominate(&mut self.snapshot, PodInfo { node: Some(node.clone()), ..pod.clone() });
@@ -79,11 +81,11 @@ impl Scheduler {
     }
 }
 
-fn budget(budget: &PodDisruptionBudget) -> Option<Budget> {
-    Some(Budget {
+fn to_disruption_budget(budget: &PodDisruptionBudget) -> Option<DisruptionBudget> {
+    Some(DisruptionBudget {
         namespace: object::namespace(budget).to_owned(),
-        pods: Selector::from_typed(budget.spec.as_ref()?.selector.as_ref()?),
-        allowed: budget.status.as_ref().and_then(|status| status.disruptions_allowed).unwrap_or(0),
+        pod_selector: Selector::from_typed(budget.spec.as_ref()?.selector.as_ref()?),
+        disruptions_allowed: budget.status.as_ref().and_then(|status| status.disruptions_allowed).unwrap_or(0),
     })
 }
 

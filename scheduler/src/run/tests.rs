@@ -36,13 +36,13 @@ fn pod(name: &str) -> PodInfo {
 #[tokio::test]
 async fn concurrent_bindings_are_bounded() {
     let mut scheduler = scheduler();
-    scheduler.snapshot.set_node(NodeFacts { name: "n".to_owned(), pods_allowed: 1000, ..NodeFacts::default() });
-    (0..3 * MAX_BINDINGS).for_each(|index| scheduler.queue.upsert(pod(&index.to_string())));
+    scheduler.snapshot.set_node(NodeFacts { name: "n".to_owned(), allocatable_pods: 1000, ..NodeFacts::default() });
+    (0..3 * MAX_CONCURRENT_BINDINGS).for_each(|index| scheduler.queue.upsert(pod(&index.to_string())));
     for _ in 0..10 {
         scheduler.schedule_batch();
         tokio::task::yield_now().await;
     }
-    assert_eq!(scheduler.bindings.len(), MAX_BINDINGS);
+    assert_eq!(scheduler.bindings.len(), MAX_CONCURRENT_BINDINGS);
 }
 
 #[tokio::test]
@@ -90,7 +90,7 @@ fn scheduler_with_full_nodes(nodes: &[&str]) -> Scheduler {
     let mut scheduler = scheduler();
     for name in nodes {
         let allocatable = Resources { milli_cpu: 1000, ..Resources::default() };
-        let node = NodeFacts { name: (*name).to_owned(), allocatable, pods_allowed: 9, ..NodeFacts::default() };
+        let node = NodeFacts { name: (*name).to_owned(), allocatable, allocatable_pods: 9, ..NodeFacts::default() };
         scheduler.snapshot.set_node(node);
         (0..2).for_each(|index| scheduler.place(pod_with_cpu(&format!("{name}{index}"), 500, Some(name))));
     }
@@ -201,7 +201,7 @@ async fn selected_node_is_written_in_order_with_precondition() {
     let read = |request: http::Request<bytes::Bytes>| {
         (request.uri().path().to_owned(), serde_json::from_slice(request.body()).expect("a patch"))
     };
-    let patch = json!({"metadata": {"resourceVersion": "7", "annotations": {storage::SELECTED_NODE: "n"}}});
+    let patch = json!({"metadata": {"resourceVersion": "7", "annotations": {storage::SELECTED_NODE_ANNOTATION: "n"}}});
     let expected = ("/api/v1/namespaces/d/persistentvolumeclaims/a".to_owned(), patch);
     assert_eq!(sent.try_iter().map(read).collect::<Vec<(String, serde_json::Value)>>(), [expected]);
 }

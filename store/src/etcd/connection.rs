@@ -33,10 +33,10 @@ pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 /// How long an idle client has to close the connection after GOAWAY.
 const IDLE_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// HTTP/2 flow control windows, per stream and per connection.
-const STREAM_WINDOW: u32 = 1 << 20;
-const CONNECTION_WINDOW: u32 = 4 << 20;
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// The response bytes buffered per call before it waits for the client.
-const SEND_BUFFER: usize = 1 << 20;
+const SEND_BUFFER_BYTES: usize = 1 << 20;
 /// Concurrent calls per connection. Further calls wait on the client.
 const MAX_STREAMS: u32 = 10_000;
 /// A client that has not acknowledged a ping by the next one is disconnected.
@@ -93,9 +93,9 @@ where
 {
     let mut builder = h2::server::Builder::new();
     builder
-        .initial_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_send_buffer_size(SEND_BUFFER)
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_send_buffer_size(SEND_BUFFER_BYTES)
         .max_concurrent_streams(MAX_STREAMS);
     let stream = Stream::new(stream);
     let handshake = builder.handshake::<_, Bytes>(stream.clone());
@@ -168,15 +168,15 @@ enum CloseReason {
 
 /// Sends keepalive pings and waits for shutdown.
 async fn keepalive(mut ping: Option<h2::PingPong>, stopped: &mut signal::Receiver<bool>) -> CloseReason {
-    let mut ping_time = interval(PING_INTERVAL);
-    ping_time.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ping_ticker = interval(PING_INTERVAL);
+    ping_ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The first tick completes immediately.
-    ping_time.tick().await;
+    ping_ticker.tick().await;
     let mut awaiting_pong = false;
     loop {
         tokio::select! {
             _ = stopped.wait_for(|stopped| *stopped) => return CloseReason::Stopped,
-            _ = ping_time.tick() => {
+            _ = ping_ticker.tick() => {
                 let Some(ping) = &mut ping else { continue };
                 if awaiting_pong {
                     return CloseReason::PingTimeout;

@@ -12,13 +12,13 @@ use super::status::{Code, Status};
 /// etcd's default request size limit.
 pub const MAX_REQUEST_BYTES: usize = 3 << 19;
 /// etcd's allowance for gRPC overhead. A message above the sum is not read at all.
-const OVERHEAD: usize = 512 << 10;
-const PREFIX: usize = 5;
+const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
+const PREFIX_BYTES: usize = 5;
 
-const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
-const STATUS: HeaderName = HeaderName::from_static("grpc-status");
-const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
-const OK: HeaderValue = HeaderValue::from_static("0");
+const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
+const STATUS_HEADER: HeaderName = HeaderName::from_static("grpc-status");
+const MESSAGE_HEADER: HeaderName = HeaderName::from_static("grpc-message");
+const STATUS_OK: HeaderValue = HeaderValue::from_static("0");
 
 /// The request stream and the response handle of one call.
 pub struct Call {
@@ -40,7 +40,7 @@ impl Call {
 
 fn response_head() -> Response<()> {
     let mut head = Response::new(());
-    head.headers_mut().insert(CONTENT_TYPE, GRPC);
+    head.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     head
 }
 
@@ -52,9 +52,9 @@ fn reject(respond: &mut SendResponse<Bytes>, status: &Status) {
 }
 
 fn put_status(headers: &mut HeaderMap, status: &Status) {
-    headers.insert(STATUS, HeaderValue::from(status.code as u16));
+    headers.insert(STATUS_HEADER, HeaderValue::from(status.code as u16));
     if let Ok(text) = HeaderValue::from_bytes(&percent_encoded(&status.message)) {
-        headers.insert(MESSAGE, text);
+        headers.insert(MESSAGE_HEADER, text);
     }
 }
 
@@ -93,14 +93,14 @@ fn send(respond: &mut SendResponse<Bytes>, message: Bytes) -> Result<(), h2::Err
     let mut stream = respond.send_response(response_head(), false)?;
     stream.send_data(message, false)?;
     let mut trailers = HeaderMap::with_capacity(1);
-    trailers.insert(STATUS, OK);
+    trailers.insert(STATUS_HEADER, STATUS_OK);
     stream.send_trailers(trailers)
 }
 
 /// Encodes a message with its gRPC prefix.
 pub fn frame(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
-    let mut out = BytesMut::with_capacity(PREFIX + length);
+    let mut out = BytesMut::with_capacity(PREFIX_BYTES + length);
     out.put_u8(0);
     out.put_u32(length as u32);
     message.encode_raw(&mut out);
@@ -157,21 +157,21 @@ impl Incoming {
     }
 
     fn split_message(&mut self) -> Result<Option<Bytes>, Status> {
-        let Some((&prefix, _)) = self.buffer.split_first_chunk::<PREFIX>() else { return Ok(None) };
+        let Some((&prefix, _)) = self.buffer.split_first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
         let [compressed, length @ ..] = prefix;
         let length = u32::from_be_bytes(length) as usize;
         if compressed != 0 {
             return Err(Status::COMPRESSED);
         }
-        const LIMIT: usize = MAX_REQUEST_BYTES + OVERHEAD;
-        if length > LIMIT {
-            let message = format!("grpc: received message larger than max ({length} vs. {LIMIT})");
+        const MAX_MESSAGE_BYTES: usize = MAX_REQUEST_BYTES + GRPC_OVERHEAD_BYTES;
+        if length > MAX_MESSAGE_BYTES {
+            let message = format!("grpc: received message larger than max ({length} vs. {MAX_MESSAGE_BYTES})");
             return Err(Status { code: Code::ResourceExhausted, message: message.into() });
         }
-        if self.buffer.len() < PREFIX + length {
+        if self.buffer.len() < PREFIX_BYTES + length {
             return Ok(None);
         }
-        let message = self.buffer.split_to(PREFIX + length).slice(PREFIX..);
+        let message = self.buffer.split_to(PREFIX_BYTES + length).slice(PREFIX_BYTES..);
         Ok(Some(message))
     }
 }
@@ -210,7 +210,7 @@ impl Outgoing {
     pub fn end(mut self, result: Result<(), Status>) {
         let mut trailers = HeaderMap::with_capacity(2);
         match result {
-            Ok(()) => drop(trailers.insert(STATUS, OK)),
+            Ok(()) => drop(trailers.insert(STATUS_HEADER, STATUS_OK)),
             Err(status) => put_status(&mut trailers, &status),
         }
         let _ = self.stream.send_trailers(trailers);

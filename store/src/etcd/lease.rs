@@ -15,14 +15,14 @@ use super::{
 use crate::{Error, LeaseId};
 
 /// etcd's TTL bounds, in seconds. Shorter TTLs are raised, longer ones rejected.
-const MIN_TTL: i64 = 2;
-const MAX_TTL: i64 = 9_000_000_000;
+const MIN_TTL_SECONDS: i64 = 2;
+const MAX_TTL_SECONDS: i64 = 9_000_000_000;
 
 pub async fn grant(api: &Api, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
-    if request.ttl > MAX_TTL {
+    if request.ttl > MAX_TTL_SECONDS {
         return Err(Status::LEASE_TTL_TOO_LARGE);
     }
-    let seconds = request.ttl.max(MIN_TTL);
+    let seconds = request.ttl.max(MIN_TTL_SECONDS);
     let ttl = Duration::from_secs(seconds as u64);
     let LeaseId(id) = match lease_id(request.id) {
         None => api.store.lease_grant(ttl).await?,

@@ -51,9 +51,9 @@ pub enum Method {
 
 // Users and roles are not supported: access is controlled by client certificates.
 const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
-const NO_ROOT: &str = "etcdserver: root user does not exist";
-const NO_USER: &str = "etcdserver: user name not found";
-const NO_ROLE: &str = "etcdserver: role name not found";
+const ROOT_USER_NOT_FOUND: &str = "etcdserver: root user does not exist";
+const USER_NOT_FOUND: &str = "etcdserver: user name not found";
+const ROLE_NOT_FOUND: &str = "etcdserver: role name not found";
 
 const METHODS: &[(&str, Method)] = &[
     ("/etcdserverpb.KV/Put", Method::Put),
@@ -84,19 +84,19 @@ const METHODS: &[(&str, Method)] = &[
     ("/etcdserverpb.Auth/AuthDisable", Method::AuthNoop),
     ("/etcdserverpb.Auth/UserList", Method::AuthNoop),
     ("/etcdserverpb.Auth/RoleList", Method::AuthNoop),
-    ("/etcdserverpb.Auth/AuthEnable", Method::Precondition(NO_ROOT)),
+    ("/etcdserverpb.Auth/AuthEnable", Method::Precondition(ROOT_USER_NOT_FOUND)),
     ("/etcdserverpb.Auth/Authenticate", Method::Precondition(AUTH_NOT_ENABLED)),
     ("/etcdserverpb.Auth/UserAdd", Method::Precondition(AUTH_NOT_ENABLED)),
-    ("/etcdserverpb.Auth/UserGet", Method::Precondition(NO_USER)),
-    ("/etcdserverpb.Auth/UserDelete", Method::Precondition(NO_USER)),
-    ("/etcdserverpb.Auth/UserChangePassword", Method::Precondition(NO_USER)),
-    ("/etcdserverpb.Auth/UserGrantRole", Method::Precondition(NO_USER)),
-    ("/etcdserverpb.Auth/UserRevokeRole", Method::Precondition(NO_USER)),
+    ("/etcdserverpb.Auth/UserGet", Method::Precondition(USER_NOT_FOUND)),
+    ("/etcdserverpb.Auth/UserDelete", Method::Precondition(USER_NOT_FOUND)),
+    ("/etcdserverpb.Auth/UserChangePassword", Method::Precondition(USER_NOT_FOUND)),
+    ("/etcdserverpb.Auth/UserGrantRole", Method::Precondition(USER_NOT_FOUND)),
+    ("/etcdserverpb.Auth/UserRevokeRole", Method::Precondition(USER_NOT_FOUND)),
     ("/etcdserverpb.Auth/RoleAdd", Method::Precondition(AUTH_NOT_ENABLED)),
-    ("/etcdserverpb.Auth/RoleGet", Method::Precondition(NO_ROLE)),
-    ("/etcdserverpb.Auth/RoleDelete", Method::Precondition(NO_ROLE)),
-    ("/etcdserverpb.Auth/RoleGrantPermission", Method::Precondition(NO_ROLE)),
-    ("/etcdserverpb.Auth/RoleRevokePermission", Method::Precondition(NO_ROLE)),
+    ("/etcdserverpb.Auth/RoleGet", Method::Precondition(ROLE_NOT_FOUND)),
+    ("/etcdserverpb.Auth/RoleDelete", Method::Precondition(ROLE_NOT_FOUND)),
+    ("/etcdserverpb.Auth/RoleGrantPermission", Method::Precondition(ROLE_NOT_FOUND)),
+    ("/etcdserverpb.Auth/RoleRevokePermission", Method::Precondition(ROLE_NOT_FOUND)),
     ("/grpc.health.v1.Health/Check", Method::Health),
 ];
 
@@ -106,8 +106,8 @@ impl Method {
             return Ok(*method);
         }
         let (service, method) = path.trim_start_matches('/').rsplit_once('/').unwrap_or_default();
-        let is_same_service = |(is_same_service, _): &(&str, Method)| {
-            is_same_service[1..].rsplit_once('/').is_some_and(|(method_service, _)| method_service == service)
+        let is_same_service = |(method_path, _): &(&str, Method)| {
+            method_path[1..].rsplit_once('/').is_some_and(|(method_service, _)| method_service == service)
         };
         if METHODS.iter().any(is_same_service) {
             return Err(Status::unimplemented(format!("unknown method {method} for service {service}")));

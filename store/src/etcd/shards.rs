@@ -79,8 +79,8 @@ impl Shards {
     }
 }
 
-async fn closed(mut sender: signal::Receiver<()>) {
-    while sender.changed().await.is_ok() {}
+async fn closed(mut receiver: signal::Receiver<()>) {
+    while receiver.changed().await.is_ok() {}
 }
 
 async fn serve(

@@ -17,9 +17,9 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// HTTP/2 framing: the header length, the offsets of type and flags, and their values for a ping ACK.
-const HEADER: usize = 9;
-const TYPE: usize = 3;
-const FLAGS: usize = 4;
+const FRAME_HEADER_BYTES: usize = 9;
+const TYPE_OFFSET: usize = 3;
+const FLAGS_OFFSET: usize = 4;
 const PING: u8 = 6;
 const ACK: u8 = 1;
 const MAX_HELD_BYTES: usize = 1 << 10;
@@ -132,9 +132,9 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Stream<T> {
 
 /// Whether the bytes consist only of complete ping ACK frames.
 fn are_pongs(mut bytes: &[u8]) -> bool {
-    while let Some(header) = bytes.first_chunk::<HEADER>() {
-        let length = HEADER + u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
-        if header[TYPE] != PING || header[FLAGS] & ACK == 0 || bytes.len() < length {
+    while let Some(header) = bytes.first_chunk::<FRAME_HEADER_BYTES>() {
+        let length = FRAME_HEADER_BYTES + u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
+        if header[TYPE_OFFSET] != PING || header[FLAGS_OFFSET] & ACK == 0 || bytes.len() < length {
             return false;
         }
         bytes = &bytes[length..];

@@ -182,10 +182,10 @@ impl Stream {
             id,
             start,
             end,
-            puts: !filters(FilterType::Noput),
-            deletes: !filters(FilterType::Nodelete),
-            previous: request.prev_kv,
-            progress: request.progress_notify,
+            includes_puts: !filters(FilterType::Noput),
+            includes_deletes: !filters(FilterType::Nodelete),
+            wants_prev_kv: request.prev_kv,
+            progress_notify: request.progress_notify,
             fragment: request.fragment,
         })
     }
@@ -286,7 +286,7 @@ impl Watch {
 
     /// Sends events until the client cancels the watch.
     async fn deliver(&mut self, requests: &mut mpsc::Receiver<Control>) -> Result<(), StopReason> {
-        let mut ticks = self.options.progress.then(|| {
+        let mut ticks = self.options.progress_notify.then(|| {
             let mut ticks = interval(PROGRESS_INTERVAL);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             ticks.reset();

@@ -10,7 +10,7 @@ use crate::{
 };
 
 const MAGIC: u32 = u32::from_le_bytes(*b"m8sL");
-pub const HEADER: usize = 24;
+pub const HEADER_BYTES: usize = 24;
 /// Frames start at multiples of this.
 pub const ALIGN: usize = 8;
 
@@ -33,11 +33,11 @@ pub enum OwnedRecord {
 pub fn encode(number: u64, records: &[Record<'_>], out: &mut Vec<u8>) {
     out.clear();
     out.extend_from_slice(&MAGIC.to_le_bytes());
-    out.resize(HEADER, 0);
+    out.resize(HEADER_BYTES, 0);
     for record in records {
         put_record(out, record);
     }
-    let length = (out.len() - HEADER) as u32;
+    let length = (out.len() - HEADER_BYTES) as u32;
     out[8..12].copy_from_slice(&length.to_le_bytes());
     out[16..24].copy_from_slice(&number.to_le_bytes());
     out.resize(out.len().next_multiple_of(ALIGN), 0);
@@ -87,13 +87,13 @@ pub fn find(data: &[u8]) -> Option<Frame<'_>> {
         return None;
     }
     let length = read_u32(8)? as usize;
-    let size = HEADER.checked_add(length)?.checked_next_multiple_of(ALIGN)?;
+    let size = HEADER_BYTES.checked_add(length)?.checked_next_multiple_of(ALIGN)?;
     let frame_bytes = data.get(..size)?;
     if crc32fast::hash(&frame_bytes[8..]) != read_u32(4)? {
         return None;
     }
     let number = u64::from_le_bytes(frame_bytes[16..24].try_into().ok()?);
-    Some(Frame { number, size, payload: &frame_bytes[HEADER..HEADER + length] })
+    Some(Frame { number, size, payload: &frame_bytes[HEADER_BYTES..HEADER_BYTES + length] })
 }
 
 impl Frame<'_> {

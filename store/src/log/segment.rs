@@ -51,7 +51,7 @@ pub struct SegmentScan {
     /// The offset of the next frame in the last segment.
     pub end: u64,
     /// The number of torn bytes after `end`.
-    pub torn: u64,
+    pub torn_bytes: u64,
     /// Whether a snapshot is ahead of the whole log.
     pub superseded: bool,
 }
@@ -72,8 +72,14 @@ pub fn read_all(location: &LogDir, index: u64) -> Result<Option<SegmentScan>, Er
         let reason = format!("segment {} is missing", gap[0].number + 1);
         return Err(Error::Corrupt { path: dir.clone(), offset: 0, reason });
     }
-    let mut scan =
-        SegmentScan { segments: Vec::new(), records: Vec::new(), next_frame: 0, end: 0, torn: 0, superseded: false };
+    let mut scan = SegmentScan {
+        segments: Vec::new(),
+        records: Vec::new(),
+        next_frame: 0,
+        end: 0,
+        torn_bytes: 0,
+        superseded: false,
+    };
     let count = segments.len();
     for (position, mut segment) in segments.into_iter().enumerate() {
         if position < skipped {
@@ -83,14 +89,14 @@ pub fn read_all(location: &LogDir, index: u64) -> Result<Option<SegmentScan>, Er
         }
         let data = disk.read(&segment.path).map_err(disk_error("read", &segment.path))?;
         segment.length = data.len() as u64;
-        let before = (scan.end, scan.torn, scan.next_frame);
+        let before = (scan.end, scan.torn_bytes, scan.next_frame);
         let frames = read_segment(&mut scan, &segment, &data)?;
         let is_last = position + 1 == count;
         if frames == 0 && is_last {
             // A crash interrupted the creation of this segment. Remove it and continue in the previous one.
             disk.remove(&segment.path).map_err(disk_error("remove", &segment.path))?;
             disk.sync_dir(dir).map_err(disk_error("sync", dir))?;
-            (scan.end, scan.torn, scan.next_frame) = before;
+            (scan.end, scan.torn_bytes, scan.next_frame) = before;
             if let Some(previous) = scan.segments.pop_if(|_| position == skipped) {
                 let data = disk.read(&previous.path).map_err(disk_error("read", &previous.path))?;
                 read_segment(&mut scan, &previous, &data)?;
@@ -98,7 +104,7 @@ pub fn read_all(location: &LogDir, index: u64) -> Result<Option<SegmentScan>, Er
             }
             break;
         }
-        if !is_last && scan.torn > 0 {
+        if !is_last && scan.torn_bytes > 0 {
             let reason = "a batch in the middle of the log is damaged".to_owned();
             return Err(Error::Corrupt { path: segment.path, offset: scan.end, reason });
         }
@@ -136,15 +142,15 @@ fn read_segment(scan: &mut SegmentScan, segment: &Segment, data: &[u8]) -> Resul
         return Err(corrupt(offset, reason));
     }
     scan.end = offset as u64;
-    scan.torn = used as u64;
+    scan.torn_bytes = used as u64;
     Ok(frames)
 }
 
 /// Returns the length of `data` without trailing zeros. Compares by block, because most of a segment is zeros.
 fn used_len(data: &[u8]) -> usize {
-    const BLOCK: usize = 4096;
-    let zeros = [0; BLOCK];
-    let Some(last) = data.chunks(BLOCK).rposition(|block| *block != zeros[..block.len()]) else { return 0 };
-    let block = &data[last * BLOCK..data.len().min((last + 1) * BLOCK)];
-    last * BLOCK + block.iter().rposition(|&byte| byte != 0).map_or(0, |position| position + 1)
+    const BLOCK_BYTES: usize = 4096;
+    let zeros = [0; BLOCK_BYTES];
+    let Some(last) = data.chunks(BLOCK_BYTES).rposition(|block| *block != zeros[..block.len()]) else { return 0 };
+    let block = &data[last * BLOCK_BYTES..data.len().min((last + 1) * BLOCK_BYTES)];
+    last * BLOCK_BYTES + block.iter().rposition(|&byte| byte != 0).map_or(0, |position| position + 1)
 }

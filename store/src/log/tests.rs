@@ -8,8 +8,8 @@ use super::*;
 use crate::disk::memory::MemoryDisk;
 
 const DIR: &str = "/log";
-const SEGMENT: u64 = 16 << 10;
-const BOOTSTRAP: Start = Start { position: Position { index: 1, term: 1 }, origin: Origin::Bootstrap };
+const TEST_SEGMENT_BYTES: u64 = 16 << 10;
+const BOOTSTRAP: ReplayStart = ReplayStart { position: Position { index: 1, term: 1 }, origin: Origin::Bootstrap };
 
 fn entry(index: u64, term: u64, size: usize) -> Entry {
     Entry { index, term, data: vec![index as u8; size].into(), context: vec![1, 2].into(), ..Entry::default() }
@@ -20,8 +20,8 @@ fn batch_of(entries: Vec<Entry>, commit: u64) -> LogBatch {
     LogBatch { reset: None, entries, hard_state }
 }
 
-fn open(disk: &MemoryDisk, start: Start) -> Result<(Log, Recovered), Error> {
-    Log::open(LogDir { disk: Arc::new(disk.clone()), dir: DIR.into(), segment_bytes: SEGMENT }, start)
+fn open(disk: &MemoryDisk, start: ReplayStart) -> Result<(Log, Recovered), Error> {
+    Log::open(LogDir { disk: Arc::new(disk.clone()), dir: DIR.into(), segment_bytes: TEST_SEGMENT_BYTES }, start)
 }
 
 fn indexes(recovered: &Recovered) -> Vec<u64> {
@@ -68,15 +68,15 @@ fn recovers_from_torn_tail_at_every_byte() {
     log.append(&batch_of(vec![entry(2, 1, 40)], 1)).unwrap();
     let batch_start = log.offset as usize;
     log.append(&batch_of(vec![entry(3, 1, 100), entry(4, 1, 3)], 2)).unwrap();
-    let ends = log.offset as usize;
+    let batch_end = log.offset as usize;
     drop(log);
     let path = only_file(&intact_disk);
     let bytes = intact_disk.read(&path).unwrap();
     // The trailing padding is zeros, so tearing it changes nothing.
-    let last = (batch_start..ends).rev().find(|&offset| bytes[offset] != 0).unwrap();
+    let last = (batch_start..batch_end).rev().find(|&offset| bytes[offset] != 0).unwrap();
     for cut in batch_start..=last {
         let disk = intact_disk.after_power_cut(0);
-        disk.damage(&path, |bytes| bytes[cut..ends].fill(0));
+        disk.damage(&path, |bytes| bytes[cut..batch_end].fill(0));
         let (mut log, recovered) = open(&disk, BOOTSTRAP).unwrap();
         assert_eq!(indexes(&recovered), [2], "cut at {cut}");
         assert_eq!(recovered.torn_bytes > 0, cut > batch_start, "cut at {cut}");
@@ -110,18 +110,18 @@ fn rejects_corruption_before_last_batch() {
 fn rotates_and_purges_segments() {
     let disk = MemoryDisk::default();
     let (mut log, _) = open(&disk, BOOTSTRAP).unwrap();
-    let size = SEGMENT as usize / 3;
+    let size = TEST_SEGMENT_BYTES as usize / 3;
     for index in 2..12 {
         log.append(&batch_of(vec![entry(index, 1, size)], index - 1)).unwrap();
     }
     // One batch larger than a segment.
-    log.append(&batch_of(vec![entry(12, 1, SEGMENT as usize + 5)], 11)).unwrap();
+    log.append(&batch_of(vec![entry(12, 1, TEST_SEGMENT_BYTES as usize + 5)], 11)).unwrap();
     let before = disk.list(Path::new(DIR)).unwrap().len();
     assert!(before > 4);
     let (_, recovered) = open(&disk, BOOTSTRAP).unwrap();
     assert_eq!(indexes(&recovered), (2..13).collect::<Vec<_>>());
     // Opening at a later state returns only the entries after it.
-    let later = Start { position: Position { index: 7, term: 1 }, origin: Origin::Checkpoint };
+    let later = ReplayStart { position: Position { index: 7, term: 1 }, origin: Origin::Checkpoint };
     let (mut log, recovered) = open(&disk, later).unwrap();
     assert_eq!(indexes(&recovered), (8..13).collect::<Vec<_>>());
     let bytes = log.bytes();
@@ -141,7 +141,7 @@ fn rejects_missing_segment() {
     let disk = MemoryDisk::default();
     let (mut log, _) = open(&disk, BOOTSTRAP).unwrap();
     for index in 2..12 {
-        log.append(&batch_of(vec![entry(index, 1, SEGMENT as usize / 3)], 1)).unwrap();
+        log.append(&batch_of(vec![entry(index, 1, TEST_SEGMENT_BYTES as usize / 3)], 1)).unwrap();
     }
     let middle = log.segments[1].path.clone();
     disk.remove(&middle).unwrap();
@@ -156,10 +156,10 @@ fn only_snapshot_may_be_ahead_of_log() {
     drop(log);
     let position = Position { index: 9, term: 4 };
     // A checkpoint cannot be ahead of its own log.
-    let opened = open(&disk, Start { position, origin: Origin::Checkpoint });
+    let opened = open(&disk, ReplayStart { position, origin: Origin::Checkpoint });
     assert!(matches!(opened, Err(Error::Corrupt { .. })), "{opened:?}");
     // A received snapshot can. The log then continues from it, also after another restart.
-    let received = Start { position, origin: Origin::Snapshot };
+    let received = ReplayStart { position, origin: Origin::Snapshot };
     let (mut log, recovered) = open(&disk, received).unwrap();
     assert_eq!((indexes(&recovered), recovered.hard_state.commit, recovered.hard_state.term), (vec![], 9, 4));
     log.append(&batch_of(vec![entry(10, 4, 1)], 9)).unwrap();
@@ -171,7 +171,7 @@ fn only_snapshot_may_be_ahead_of_log() {
 #[test]
 fn rejects_missing_log_except_at_bootstrap() {
     for origin in [Origin::Checkpoint, Origin::Snapshot] {
-        let opened = open(&MemoryDisk::default(), Start { origin, ..BOOTSTRAP });
+        let opened = open(&MemoryDisk::default(), ReplayStart { origin, ..BOOTSTRAP });
         assert!(matches!(opened, Err(Error::Corrupt { .. })), "{opened:?}");
     }
     assert!(open(&MemoryDisk::default(), BOOTSTRAP).is_ok());
@@ -186,7 +186,7 @@ fn power_cuts_at_every_operation() {
         let Ok((mut log, recovered)) = open(disk, BOOTSTRAP) else { return acknowledged };
         acknowledged += recovered.entries.len() as u64;
         for batch in 0..12u64 {
-            let sizes = [10, 600, 3000, SEGMENT as usize / 4];
+            let sizes = [10, 600, 3000, TEST_SEGMENT_BYTES as usize / 4];
             let entries: Vec<Entry> = (1..=batch % 3 + 1)
                 .map(|offset| entry(acknowledged + offset, 1, sizes[(batch % 4) as usize]))
                 .collect();
@@ -212,14 +212,18 @@ fn power_cuts_at_every_operation() {
             disk.fail_after(fastrand::Rng::with_seed(seed + fail_after).u64(..4));
             let _ = open(&disk, BOOTSTRAP);
             let disk = disk.after_power_cut(seed);
-            let (_, recovered) =
-                open(&disk, BOOTSTRAP).unwrap_or_else(|error| panic!("fuse {fail_after}, seed {seed}: {error}"));
+            let (_, recovered) = open(&disk, BOOTSTRAP)
+                .unwrap_or_else(|error| panic!("failed at op {fail_after}, seed {seed}: {error}"));
             let found = indexes(&recovered);
-            assert_eq!(found, (2..2 + found.len() as u64).collect::<Vec<_>>(), "fuse {fail_after}, seed {seed}");
+            assert_eq!(
+                found,
+                (2..2 + found.len() as u64).collect::<Vec<_>>(),
+                "failed at op {fail_after}, seed {seed}"
+            );
             let last = found.last().copied().unwrap_or(1);
             assert!(
                 (acknowledged..=acknowledged + 3).contains(&last),
-                "fuse {fail_after}, seed {seed}: {last} of {acknowledged}"
+                "failed at op {fail_after}, seed {seed}: {last} of {acknowledged}"
             );
             assert!(recovered.entries.iter().all(|entry| entry.data.iter().all(|&byte| byte == entry.index as u8)));
         }
@@ -234,7 +238,7 @@ fn new_segment_repeats_durable_hard_state() {
     let (mut log, _) = open(&disk, BOOTSTRAP).unwrap();
     log.append(&batch_of(vec![entry(2, 1, 10)], 1)).unwrap();
     let before = disk.list(Path::new(DIR)).unwrap();
-    log.append(&batch_of(vec![entry(3, 1, SEGMENT as usize)], 3)).unwrap();
+    log.append(&batch_of(vec![entry(3, 1, TEST_SEGMENT_BYTES as usize)], 3)).unwrap();
     let names = disk.list(Path::new(DIR)).unwrap();
     let new = names.iter().find(|name| !before.contains(name)).unwrap();
     disk.damage(&Path::new(DIR).join(new), |bytes| {

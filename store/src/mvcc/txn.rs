@@ -43,9 +43,9 @@ impl State {
                 }
                 Op::Delete { .. } | Op::Range { .. } => {}
                 Op::Txn(txn) => {
-                    let slot = nested_outcomes.len();
+                    let outcome_index = nested_outcomes.len();
                     nested_outcomes.push(false);
-                    nested_outcomes[slot] = self.evaluate(txn, nested_outcomes)?;
+                    nested_outcomes[outcome_index] = self.evaluate(txn, nested_outcomes)?;
                 }
             }
         }

@@ -73,7 +73,7 @@ pub struct Checkpointer {
     /// `None` until there is an image to fill it with.
     checkpoint: Option<Checkpoint>,
     disk: Arc<dyn Disk>,
-    snapshots: PathBuf,
+    snapshot_dir: PathBuf,
     pub jobs: Arc<Queue<Job>>,
     log: Arc<Queue<writer::Job>>,
     inbox: Arc<Queue<Input>>,
@@ -84,13 +84,13 @@ impl Checkpointer {
         path: Option<PathBuf>,
         checkpoint: Option<Checkpoint>,
         disk: Arc<dyn Disk>,
-        snapshots: PathBuf,
+        snapshot_dir: PathBuf,
         log: Arc<Queue<writer::Job>>,
         inbox: Arc<Queue<Input>>,
     ) -> (Checkpointer, Handle) {
         let jobs: Arc<Queue<Job>> = Arc::default();
         let handle = Handle { jobs: jobs.clone(), dirty: DirtyKeys::default() };
-        (Checkpointer { path, checkpoint, disk, snapshots, jobs, log, inbox }, handle)
+        (Checkpointer { path, checkpoint, disk, snapshot_dir, jobs, log, inbox }, handle)
     }
 
     pub fn run(mut self) {
@@ -133,7 +133,7 @@ impl Checkpointer {
                 // Flush before compacting, so that the checkpoint is not left behind the start of the log.
                 self.with_checkpoint(|checkpoint| checkpoint.flush());
                 let index = image.base.position.index;
-                match snapshot::save(&*self.disk, &self.snapshots, &image) {
+                match snapshot::save(&*self.disk, &self.snapshot_dir, &image) {
                     Ok(snapshot_bytes) => self.log.push(writer::Job::Purge { index, snapshot_bytes }),
                     Err(error) if error.is_out_of_space() => {
                         tracing::warn!(%error, "cannot compact the store's log; retrying later");

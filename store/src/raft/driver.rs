@@ -27,7 +27,7 @@ use super::{
 use crate::{
     Error, LeaseId,
     command::{self, Command, Proposal},
-    input::{Input, Proposed, Stopped, Waiter},
+    input::{Input, ProposalRequest, StopReply, Waiter},
     lease::LeaseClock,
     log::LogBatch,
     mvcc::{Limits, State},
@@ -40,13 +40,13 @@ use crate::{
 /// The most leases revoked per tick.
 const MAX_REVOCATIONS_PER_TICK: usize = 64;
 /// The delay before retrying a lease revocation that was not applied.
-const LEASE_RETRY: Duration = Duration::from_secs(5);
+const LEASE_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// A single member has no elections, and ticks only for leases and timeouts.
 const SINGLE_MEMBER_TICK: Duration = Duration::from_millis(500);
 /// A learner that lags by at most this many entries may be promoted.
 const MAX_PROMOTION_LAG: u64 = 1000;
 /// A leader whose log write takes longer than this transfers leadership.
-const SLOW_DISK: Duration = Duration::from_secs(1);
+const SLOW_DISK_THRESHOLD: Duration = Duration::from_secs(1);
 /// The minimum time between such transfers. If all disks are slow, leadership would otherwise rotate to no benefit.
 const SLOW_DISK_COOLDOWN: Duration = Duration::from_secs(10);
 /// A member that is silent for this long counts as inactive.
@@ -56,7 +56,7 @@ const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(1);
 /// How often a full disk is checked for free space: each check tries to allocate a segment.
 const REFILL_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay after a snapshot found no space: each attempt encodes the whole state.
-const SNAPSHOT_RETRY: Duration = Duration::from_secs(30);
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// How long shutdown waits for proposals in flight.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -115,9 +115,9 @@ pub struct Driver {
     elections: u64,
     leader: u64,
     role: StateRole,
-    applied: u64,
+    applied_index: u64,
     /// Committed and not yet applied, in order.
-    committed: VecDeque<Entry>,
+    committed_entries: VecDeque<Entry>,
     /// On the leader: the commit index last sent to followers.
     notified_commit: u64,
     /// When to broadcast a newer commit index, and whether a follower is waiting for it.
@@ -131,7 +131,7 @@ pub struct Driver {
     writes_in_flight: VecDeque<(u64, Duration)>,
     /// Hard states being persisted, by Ready number, and the durable one.
     pending_hard_states: VecDeque<(u64, HardState)>,
-    durable: HardState,
+    durable_hard_state: HardState,
     /// When the newest applied entry was proposed.
     log_time: u64,
     /// The log's size after the last compaction, and the size of that snapshot.
@@ -141,7 +141,8 @@ pub struct Driver {
     /// The earliest times for the next snapshot, and for the next attempt to refill the log's reserve.
     next_snapshot: Duration,
     next_refill: Duration,
-    stop: Option<(Duration, Option<Stopped>)>,
+    /// Once a shutdown is requested: when that was, and where to report its completion.
+    stop: Option<(Duration, Option<StopReply>)>,
 }
 
 impl Driver {
@@ -168,8 +169,8 @@ impl Driver {
             elections: 0,
             leader: 0,
             role: StateRole::Follower,
-            applied,
-            committed: VecDeque::new(),
+            applied_index: applied,
+            committed_entries: VecDeque::new(),
             notified_commit: 0,
             notify_at: None,
             commit_is_awaited: false,
@@ -177,7 +178,7 @@ impl Driver {
             last_slow_transfer: None,
             writes_in_flight: VecDeque::new(),
             pending_hard_states: VecDeque::new(),
-            durable,
+            durable_hard_state: durable,
             log_time: 0,
             log_bytes_compacted: 0,
             snapshot_bytes: 0,
@@ -235,7 +236,7 @@ impl Driver {
     }
 
     /// Takes the channel on which to report that shutdown is complete.
-    pub fn take_stop_reply(&mut self) -> Option<Stopped> {
+    pub fn take_stop_reply(&mut self) -> Option<StopReply> {
         self.stop.take().and_then(|(_, done)| done)
     }
 
@@ -291,7 +292,7 @@ impl Driver {
                         self.writes_in_flight.pop_front();
                     }
                     while self.pending_hard_states.front().is_some_and(|(written, _)| *written <= number) {
-                        self.durable =
+                        self.durable_hard_state =
                             self.pending_hard_states.pop_front().map_or_else(HardState::default, |(_, state)| state);
                     }
                     self.node.on_persist_ready(number);
@@ -305,7 +306,7 @@ impl Driver {
                 }
                 Input::SnapshotPostponed => {
                     self.snapshot_in_progress = false;
-                    self.next_snapshot = self.now() + SNAPSHOT_RETRY;
+                    self.next_snapshot = self.now() + SNAPSHOT_RETRY_DELAY;
                 }
                 // Fail after the loop, so that the other inputs in this batch also get a response.
                 Input::Failed(error) => failed = Err(error),
@@ -331,7 +332,7 @@ impl Driver {
     }
 
     /// Proposes all queued proposals as one message, so that they share an append and a sync.
-    fn propose(&mut self, proposed: Vec<Proposed>) {
+    fn propose(&mut self, proposed: Vec<ProposalRequest>) {
         if proposed.is_empty() {
             return;
         }
@@ -339,7 +340,7 @@ impl Driver {
         let first = self.proposals.next_number();
         let mut entries = Vec::with_capacity(proposed.len());
         let mut contexts = BytesMut::with_capacity(proposed.len() * CONTEXT_BYTES);
-        for Proposed { data, waiter } in proposed {
+        for ProposalRequest { data, waiter } in proposed {
             put_context(&mut contexts, self.node.raft.id, self.proposals.add(now, waiter));
             entries.push(Entry { data, ..Entry::default() });
         }
@@ -389,8 +390,8 @@ impl Driver {
             // so that a tie between two members does not persist.
             let random = mix(self.seed ^ self.node.raft.term.rotate_left(32) ^ self.elections);
             self.node.raft.set_randomized_election_timeout(ELECTION_TICKS + (random % ELECTION_TICKS as u64) as usize);
-            let campaigned = self.node.raft.promotable() && self.node.raft.state != StateRole::Leader;
-            if self.node.tick() && campaigned {
+            let may_campaign = self.node.raft.promotable() && self.node.raft.state != StateRole::Leader;
+            if self.node.tick() && may_campaign {
                 self.elections += 1;
             }
         }
@@ -403,7 +404,7 @@ impl Driver {
             self.log.push_without_wake(writer::Job::RefillReserve);
         }
         if self.role == StateRole::Leader && self.stop.is_none() {
-            let (now, retry_after) = (now.as_millis() as u64, LEASE_RETRY.as_millis() as u64);
+            let (now, retry_after) = (now.as_millis() as u64, LEASE_RETRY_DELAY.as_millis() as u64);
             let expired = self.leases.expired(now, MAX_REVOCATIONS_PER_TICK, retry_after);
             let timestamp_ms = self.now.unix_ms;
             let revocations = expired.into_iter().map(|id| revocation(id, timestamp_ms)).collect();
@@ -454,7 +455,7 @@ impl Driver {
                     self.readers.confirm(u64::from_le_bytes(context), state.index);
                 }
             }
-            self.committed.extend(ready.take_committed_entries());
+            self.committed_entries.extend(ready.take_committed_entries());
             self.apply_committed()?;
             if became_leader {
                 self.start_leases();
@@ -465,14 +466,14 @@ impl Driver {
                 self.node.mut_store().hard_state = hard_state.clone();
             }
             let number = ready.number();
-            if ready.must_sync() || !self.committed.is_empty() {
+            if ready.must_sync() || !self.committed_entries.is_empty() {
                 batch.hard_state = Some(self.node.store().hard_state.clone());
                 self.pending_hard_states.push_back((number, self.node.store().hard_state.clone()));
             }
             let mut persisted_messages = ready.take_persisted_messages();
             // A leader need not wait for its disk, except to persist its term. Otherwise a sole voter could restart,
             // lead the same term again, and send different entries at the same indexes.
-            let messages = if self.durable.term < self.node.raft.term {
+            let messages = if self.durable_hard_state.term < self.node.raft.term {
                 persisted_messages.extend(messages);
                 Vec::new()
             } else {
@@ -498,17 +499,17 @@ impl Driver {
 
     fn after_readies(&mut self) {
         let log = &self.node.raft.raft_log;
-        let applied = self.applied.min(log.persisted).min(log.committed);
+        let applied = self.applied_index.min(log.persisted).min(log.committed);
         if applied > log.applied {
             self.node.advance_apply_to(applied);
-            let keep = if self.node.raft.prs().iter().count() == 1 { 0 } else { self.sizes.tail };
+            let keep = if self.node.raft.prs().iter().count() == 1 { 0 } else { self.sizes.tail_bytes };
             self.node.mut_store().compact(applied, keep);
         }
         let raft = &self.node.raft;
         let is_leader = raft.state == StateRole::Leader && raft.apply_to_current_term();
         // Learners count too: they do not vote, but need retransmissions.
         let single = self.is_single();
-        let is_sole_leader = is_leader && single && self.applied >= raft.raft_log.committed;
+        let is_sole_leader = is_leader && single && self.applied_index >= raft.raft_log.committed;
         self.shared.gauges.set_role(Role { leader: self.leader, term: raft.term, is_sole_leader });
         self.publish_membership();
         // A member that discovers peers while replaying its log cannot wait to be elected before it opens.
@@ -517,7 +518,7 @@ impl Driver {
         {
             let _ = opened.send(());
         }
-        self.readers.applied(self.applied);
+        self.readers.applied(self.applied_index);
     }
 
     /// Records a role change. Returns whether this member just became the leader.
@@ -555,17 +556,17 @@ impl Driver {
         self.shared.hub.reset(revision);
         // Invalidate instead of replacing: the image is not durable yet, and a checkpoint must not be ahead of the log.
         self.checkpointer.invalidate();
-        self.applied = position.index;
+        self.applied_index = position.index;
         // The snapshot covers these entries.
-        self.committed.clear();
+        self.committed_entries.clear();
         Ok(image)
     }
 }
 
-fn revocation(id: LeaseId, timestamp_ms: u64) -> Proposed {
+fn revocation(id: LeaseId, timestamp_ms: u64) -> ProposalRequest {
     let data = command::encode(&Proposal { proposed_at: timestamp_ms, command: Command::LeaseRevoke { id } });
     let (reply_to, _) = oneshot::channel();
-    Proposed { data, waiter: Waiter { operation: "lease revoke", reply_to, permit: None } }
+    ProposalRequest { data, waiter: Waiter { operation: "lease revoke", reply_to, permit: None } }
 }
 
 /// An entry's context is the proposer's member ID and proposal number, which identify the waiting caller.

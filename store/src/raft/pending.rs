@@ -9,7 +9,7 @@ use crate::{Error, input::Waiter, mvcc::CommandOutput};
 /// After this, a proposal fails with an unknown outcome.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// An unconfirmed ReadIndex request is retried after this, until `READ_TIMEOUT`.
-const READ_RETRY: Duration = Duration::from_millis(300);
+const READ_RETRY_DELAY: Duration = Duration::from_millis(300);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// A round with this many readers indicates load, so the next is delayed to batch more. One round costs the cluster as
 /// much as dozens of reads.
@@ -116,7 +116,7 @@ impl Readers {
 
     /// Starts a round if one is due, and returns its unique ReadIndex context.
     pub fn start_round(&mut self, now: Duration) -> Option<u64> {
-        if self.round.as_ref().is_some_and(|round| now < round.started + READ_RETRY) {
+        if self.round.as_ref().is_some_and(|round| now < round.started + READ_RETRY_DELAY) {
             return None;
         }
         if self.round.is_none() && now < self.next_round {
@@ -220,11 +220,11 @@ mod tests {
         };
         let (stale_context, _) = start_read(&mut Readers::new(7));
         let mut readers = Readers::new(7_000_000);
-        let (now, mut receiver) = start_read(&mut readers);
+        let (context, mut receiver) = start_read(&mut readers);
         readers.confirm(stale_context, 5);
         readers.applied(5);
         assert!(receiver.try_recv().is_err(), "completed by a stale confirmation");
-        readers.confirm(now, 9);
+        readers.confirm(context, 9);
         readers.applied(8);
         assert!(receiver.try_recv().is_err(), "answered before the index was applied");
         readers.applied(9);

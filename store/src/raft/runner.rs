@@ -47,7 +47,7 @@ pub struct RunnerState {
     pub lock: Option<fs::File>,
     pub started: Instant,
     /// How long the last batch took to reach the disk.
-    pub last_write: Duration,
+    pub last_write_duration: Duration,
     /// When the runner's thread next wakes.
     pub wakes_at: Duration,
     /// Why the driver stopped.
@@ -138,7 +138,7 @@ impl Runner {
 
 impl RunnerState {
     fn may_run_inline(&self) -> bool {
-        self.stop_reason.is_none() && (self.writer.is_none() || self.last_write < MAX_INLINE_WRITE)
+        self.stop_reason.is_none() && (self.writer.is_none() || self.last_write_duration < MAX_INLINE_WRITE)
     }
 
     fn inline_rounds(&mut self) -> Option<Duration> {
@@ -189,7 +189,7 @@ impl RunnerState {
         }
         let write_start = self.started.elapsed();
         let done = writer.process(jobs);
-        self.last_write = self.started.elapsed() - write_start;
+        self.last_write_duration = self.started.elapsed() - write_start;
         if done.is_break() {
             self.writer = None;
         }
@@ -228,11 +228,11 @@ impl RunnerState {
 fn gather(waiting: impl Fn() -> usize, step: impl Fn()) {
     let mut before = 0;
     for _ in 0..GATHER_STEPS {
-        let now = waiting();
-        if now <= before {
+        let current = waiting();
+        if current <= before {
             return;
         }
-        before = now;
+        before = current;
         step();
     }
 }

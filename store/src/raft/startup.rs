@@ -21,12 +21,12 @@ use super::{
     writer::Writer,
 };
 use crate::{
-    Config, Error, QUOTA_BYTES,
+    Config, DEFAULT_QUOTA_BYTES, Error,
     checkpoint::{self, Checkpoint},
     command::{self, Proposal},
     disk::{Disk, RealDisk},
     input::Input,
-    log::{Log, LogDir, Origin, Recovered, Start, disk_error},
+    log::{Log, LogDir, Origin, Recovered, ReplayStart, disk_error},
     mvcc::{Base, FIRST_REVISION, Limits, Members, Position, State, StateImage},
     peer_message::{NoPeers, Transport},
     queue::Queue,
@@ -52,7 +52,7 @@ pub struct MemberParts {
     pub transport: Box<dyn Transport>,
     pub sizes: LogSizes,
     /// The storage quota in bytes.
-    pub quota: usize,
+    pub quota_bytes: usize,
 }
 
 impl MemberParts {
@@ -68,18 +68,18 @@ impl MemberParts {
             checkpoint: None,
             lock: None,
             transport: Box::new(NoPeers),
-            sizes: LogSizes { spares: 0, ..LogSizes::default() },
-            quota: QUOTA_BYTES,
+            sizes: LogSizes { spare_segments: 0, ..LogSizes::default() },
+            quota_bytes: DEFAULT_QUOTA_BYTES,
         }
     }
 
     fn log(&self) -> LogDir {
-        LogDir { disk: self.disk.clone(), dir: self.log_dir.clone(), segment_bytes: self.sizes.segment }
+        LogDir { disk: self.disk.clone(), dir: self.log_dir.clone(), segment_bytes: self.sizes.segment_bytes }
     }
 }
 
 /// The handles to a started member.
-pub struct Started {
+pub struct MemberHandles {
     pub shared: Arc<Shared>,
     pub inbox: Arc<Queue<Input>>,
     /// Resolves when the member can serve.
@@ -91,11 +91,11 @@ pub struct Member {
     pub driver: Driver,
     pub writer: Writer,
     pub checkpointer: Checkpointer,
-    pub started: Started,
+    pub started: MemberHandles,
 }
 
 /// Starts a member on its own threads.
-pub fn start(parts: MemberParts) -> Result<(Started, Arc<Runner>), Error> {
+pub fn start(parts: MemberParts) -> Result<(MemberHandles, Arc<Runner>), Error> {
     let lock = parts.lock.as_deref().map(lock).transpose()?;
     // A member makes far fewer than one proposal per nanosecond, so the start time is a seed that no earlier run has
     // reached.
@@ -117,7 +117,7 @@ pub fn start(parts: MemberParts) -> Result<(Started, Arc<Runner>), Error> {
             threads,
             lock,
             started: start_time,
-            last_write: Duration::ZERO,
+            last_write_duration: Duration::ZERO,
             wakes_at: Duration::ZERO,
             stop_reason: None,
         };
@@ -132,9 +132,9 @@ pub fn start(parts: MemberParts) -> Result<(Started, Arc<Runner>), Error> {
 pub fn assemble(parts: MemberParts, seed: u64) -> Result<Member, Error> {
     let Loaded { image, origin, checkpoint } = load(&parts)?;
     let position = image.base.position;
-    let log_start = Start { position, origin };
+    let log_start = ReplayStart { position, origin };
     let (mut log, Recovered { hard_state, entries, torn_bytes: torn }) = Log::open(parts.log(), log_start)?;
-    log.open_reserve(parts.sizes.spares)?;
+    log.open_reserve(parts.sizes.spare_segments)?;
     if torn > 0 {
         tracing::info!(bytes = torn, "discarded an incomplete batch at the end of the log");
     }
@@ -148,7 +148,7 @@ pub fn assemble(parts: MemberParts, seed: u64) -> Result<Member, Error> {
     let writer = Writer {
         log,
         disk: parts.disk.clone(),
-        snapshots: parts.snapshot_dir.clone(),
+        snapshot_dir: parts.snapshot_dir.clone(),
         jobs: jobs.clone(),
         inbox: inbox.clone(),
         shared: shared.clone(),
@@ -172,7 +172,7 @@ pub fn assemble(parts: MemberParts, seed: u64) -> Result<Member, Error> {
         opened,
         seed,
     });
-    Ok(Member { driver, writer, checkpointer, started: Started { shared, inbox, ready } })
+    Ok(Member { driver, writer, checkpointer, started: MemberHandles { shared, inbox, ready } })
 }
 
 /// The newest state that can be rebuilt.
@@ -222,7 +222,7 @@ fn load(parts: &MemberParts) -> Result<Loaded, Error> {
 pub struct OfflineState {
     pub image: StateImage,
     /// The number of entries beyond the known commit index.
-    pub unconfirmed: u64,
+    pub unconfirmed_entries: u64,
 }
 
 /// Reads a stopped member's store and applies its whole log.
@@ -238,7 +238,7 @@ pub fn read_offline(config: &Config, member_id: u64) -> Result<OfflineState, Err
         ..MemberParts::on_disk(member_id, Limits::NONE, Arc::new(RealDisk))
     };
     let Loaded { image, origin, checkpoint: _checkpoint } = load(&parts)?;
-    let log_start = Start { position: image.base.position, origin };
+    let log_start = ReplayStart { position: image.base.position, origin };
     let (_, Recovered { hard_state, entries, .. }) = Log::open(parts.log(), log_start)?;
     let unconfirmed = entries.iter().filter(|entry| entry.index > hard_state.commit && !entry.data.is_empty()).count();
     let mut state = State::new(image);
@@ -249,13 +249,13 @@ pub fn read_offline(config: &Config, member_id: u64) -> Result<OfflineState, Err
             state.skip(position);
             continue;
         }
-        let Proposal { proposed_at: at, command } = command::decode(entry.data)
+        let Proposal { proposed_at: proposed_at, command } = command::decode(entry.data)
             .map_err(|error| Error::Fatal { reason: format!("cannot decode log entry {}: {error}", entry.index) })?;
         // A command that fails here also failed originally.
-        let _ = state.apply(position, at, &command);
-        state.trim(&Limits::NONE, at);
+        let _ = state.apply(position, proposed_at, &command);
+        state.trim(&Limits::NONE, proposed_at);
     }
-    Ok(OfflineState { image: state.image(), unconfirmed: unconfirmed as u64 })
+    Ok(OfflineState { image: state.image(), unconfirmed_entries: unconfirmed as u64 })
 }
 
 /// Writes the initial snapshot: the voters of a new cluster, or an empty state for a joining member. It is durable

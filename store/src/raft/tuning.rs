@@ -24,18 +24,23 @@ const SPARE_SEGMENTS: usize = 3;
 /// Log segment and retention sizes.
 #[derive(Debug, Clone, Copy)]
 pub struct LogSizes {
-    pub segment: u64,
+    pub segment_bytes: u64,
     /// The log is compacted once it has grown by this much, and by a multiple of the snapshot's size.
-    pub compact_after: u64,
+    pub compact_after_bytes: u64,
     /// Bytes of applied entries kept in memory for followers that are a little behind.
-    pub tail: usize,
+    pub tail_bytes: usize,
     /// Segments that are preallocated for when the disk is full.
-    pub spares: usize,
+    pub spare_segments: usize,
 }
 
 impl Default for LogSizes {
     fn default() -> LogSizes {
-        LogSizes { segment: SEGMENT_BYTES, compact_after: 32 << 20, tail: TAIL_BYTES, spares: SPARE_SEGMENTS }
+        LogSizes {
+            segment_bytes: SEGMENT_BYTES,
+            compact_after_bytes: 32 << 20,
+            tail_bytes: TAIL_BYTES,
+            spare_segments: SPARE_SEGMENTS,
+        }
     }
 }
 

@@ -22,6 +22,7 @@ const MAX_BATCH_BYTES: usize = 4 << 20;
 #[derive(Debug)]
 pub enum Job {
     Write {
+        /// The number of the Raft Ready that this write persists.
         number: u64,
         write: LogBatch,
         /// Sent once this write is durable.
@@ -43,7 +44,7 @@ pub struct Writer {
     pub log: Log,
     pub disk: Arc<dyn Disk>,
     /// The snapshot directory.
-    pub snapshots: PathBuf,
+    pub snapshot_dir: PathBuf,
     pub jobs: Arc<Queue<Job>>,
     pub inbox: Arc<Queue<Input>>,
     pub shared: Arc<Shared>,
@@ -79,7 +80,7 @@ impl Writer {
                 Job::Write { number, write, messages, image } => {
                     if let Some(image) = image {
                         self.flush(&mut batch)?;
-                        snapshot::save(&*self.disk, &self.snapshots, &image)?;
+                        snapshot::save(&*self.disk, &self.snapshot_dir, &image)?;
                     }
                     batch.add(number, write, messages);
                     if batch.bytes >= MAX_BATCH_BYTES {

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     Batch, Compare, Error, KeyValue, LeaseId, Op, Revision, Txn, TxnResult, WatchError, Watcher,
     command::{self, Command, Proposal},
-    input::{Input, Proposed, Waiter},
+    input::{Input, ProposalRequest, Waiter},
     mvcc::CommandOutput,
     shared::Shared,
 };
@@ -101,6 +101,7 @@ enum Pending {
 
 #[derive(Default)]
 struct WatcherState {
+    /// The member's ID and incarnation, and the watcher on it.
     watcher: Option<(u64, u64, Watcher)>,
     log: Option<usize>,
     next: Revision,
@@ -147,14 +148,14 @@ impl Clients {
     pub fn count_into(&self, summary: &mut Summary) {
         for record in &self.history {
             match &record.outcome {
-                Some((_, Outcome::Txn(_))) => summary.acknowledged += 1,
+                Some((_, Outcome::Txn(_))) => summary.acknowledged_txns += 1,
                 Some((_, Outcome::Seen { .. })) => summary.reads += 1,
                 Some((_, Outcome::Refused | Outcome::Done)) => {}
-                None => summary.unknown += 1,
+                None => summary.unknown_outcomes += 1,
             }
         }
         let batches = self.logs.iter().flat_map(|log| &log.received).filter(|item| matches!(item, WatchItem::Batch(_)));
-        summary.watched += batches.count() as u64;
+        summary.watched_batches += batches.count() as u64;
     }
 
     fn begin(&mut self, operation: Operation) -> usize {
@@ -220,14 +221,15 @@ impl Simulation {
             return;
         }
         self.clients.clients[index].running = None;
-        let alive: Vec<u64> = self.slots.iter().filter(|(_, slot)| slot.live.is_some()).map(|(&id, _)| id).collect();
+        let alive: Vec<u64> =
+            self.sim_members.iter().filter(|(_, slot)| slot.process.is_some()).map(|(&id, _)| id).collect();
         let timeout = 200 * MS + self.rng.u64(..4 * SECOND);
         self.schedule_client(index, timeout);
         if alive.is_empty() {
             return;
         }
         let id = alive[self.rng.usize(..alive.len())];
-        let Some(live) = self.slots[&id].live.as_ref() else { return };
+        let Some(live) = self.sim_members[&id].process.as_ref() else { return };
         let (shared, inbox) = (live.shared.clone(), live.inbox.clone());
         match self.rng.u64(..20) {
             0..=3 => {
@@ -250,7 +252,7 @@ impl Simulation {
                 let record = self.clients.begin(operation);
                 let data = command::encode(&Proposal { proposed_at: self.now / 1000, command });
                 let (reply, receiver) = oneshot::channel();
-                inbox.push(Input::Propose(Proposed {
+                inbox.push(Input::Propose(ProposalRequest {
                     data,
                     waiter: Waiter { operation: "simulated", reply_to: reply, permit: None },
                 }));
@@ -302,6 +304,7 @@ impl Simulation {
             else {
                 continue;
             };
+            // `None`: still pending. `Some(None)`: finished with an unknown outcome.
             let outcome = match &mut pending {
                 Pending::Proposal(reply) => match reply.try_recv() {
                     Err(TryRecvError::Empty) => None,
@@ -351,9 +354,9 @@ impl Simulation {
 
     fn poll_watcher(&mut self, index: usize) -> Result<(), String> {
         let alive: Vec<(u64, u64)> = self
-            .slots
+            .sim_members
             .iter()
-            .filter(|(_, slot)| slot.live.is_some())
+            .filter(|(_, slot)| slot.process.is_some())
             .map(|(&id, slot)| (id, slot.incarnation))
             .collect();
         let watcher_state = &mut self.clients.watchers[index];
@@ -362,7 +365,7 @@ impl Simulation {
             let Some(&(id, incarnation)) = self.rng.choice(&alive) else {
                 return Ok(());
             };
-            let Some(live) = self.slots[&id].live.as_ref() else { return Ok(()) };
+            let Some(live) = self.sim_members[&id].process.as_ref() else { return Ok(()) };
             let oldest = live.shared.state().oldest_event();
             if watcher_state.next < oldest {
                 (watcher_state.next, watcher_state.log) = (oldest, None);

@@ -4,7 +4,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use tokio::sync::oneshot;
 
-use super::simulation::{MS, SECOND, SimEvent, Simulation, Slot, Time};
+use super::simulation::{MS, SECOND, SimEvent, SimMember, Simulation, Time};
 use crate::{MemberChange, disk::memory::MemoryDisk, input::Input, queue::Queue, raft::writer, snapshot};
 
 /// Member IDs are below this.
@@ -64,7 +64,7 @@ pub enum Heal {
 impl Simulation {
     /// Injects a fault and schedules the next.
     pub fn fault(&mut self) {
-        let ids: Vec<u64> = self.slots.keys().copied().collect();
+        let ids: Vec<u64> = self.sim_members.keys().copied().collect();
         let id = ids[self.rng.usize(..ids.len())];
         let duration = 50 * MS + self.rng.u64(..4 * SECOND);
         match self.rng.u64(..14) {
@@ -97,27 +97,27 @@ impl Simulation {
             }
             8 => {
                 let until = self.now + duration;
-                if let Some(slot) = self.slots.get_mut(&id) {
+                if let Some(slot) = self.sim_members.get_mut(&id) {
                     slot.paused_until = until;
                 }
             }
             9 => {
                 let delay = 10 * MS + self.rng.u64(..600 * MS);
-                if let Some(slot) = self.slots.get_mut(&id) {
+                if let Some(slot) = self.sim_members.get_mut(&id) {
                     slot.disk_delay = delay;
                 }
                 self.schedule(duration, SimEvent::Heal(Heal::Disk(id)));
             }
             10 => {
                 let operations = self.rng.u64(..30);
-                if self.slots[&id].live.is_some() {
-                    self.slots[&id].disk.fail_after(operations);
+                if self.sim_members[&id].process.is_some() {
+                    self.sim_members[&id].disk.fail_after(operations);
                 }
             }
             11 | 12 => self.change_members(),
             _ => {
                 let hours = self.rng.i64(-2..=2);
-                if let Some(slot) = self.slots.get_mut(&id) {
+                if let Some(slot) = self.sim_members.get_mut(&id) {
                     slot.clock_skew_ms = hours * 3_600_000 + hours;
                 }
             }
@@ -132,11 +132,11 @@ impl Simulation {
         // until then an election may need them.
         if self.quorum_knows_membership() {
             for id in self.removed() {
-                self.slots.remove(&id);
+                self.sim_members.remove(&id);
             }
         }
-        let leader = self.slots.iter().find_map(|(&id, slot)| {
-            let live = slot.live.as_ref().filter(|live| live.shared.gauges.leader() == id)?;
+        let leader = self.sim_members.iter().find_map(|(&id, slot)| {
+            let live = slot.process.as_ref().filter(|live| live.shared.gauges.leader() == id)?;
             let members = live.shared.state().members().clone();
             Some((id, live.inbox.clone(), members))
         });
@@ -146,7 +146,7 @@ impl Simulation {
             (Some(&learner), _) => MemberChange::Promote(learner),
             (None, 0 | 1) if members.voters.len() < 5 && self.newest_id + 1 < MAX_MEMBERS => {
                 self.newest_id += 1;
-                self.slots.insert(self.newest_id, Slot::new(false));
+                self.sim_members.insert(self.newest_id, SimMember::new(false));
                 self.schedule(0, SimEvent::Start(self.newest_id));
                 MemberChange::AddLearner(self.newest_id)
             }
@@ -155,7 +155,7 @@ impl Simulation {
             }
             (None, _) => return,
         };
-        self.summary.changes += 1;
+        self.summary.membership_changes += 1;
         // The outcome is observed in the state.
         let (reply, _) = oneshot::channel();
         inbox.push(Input::Change { change, reply_to: reply });
@@ -171,7 +171,7 @@ impl Simulation {
         match heal {
             Heal::Links(links) => self.broken_links.retain(|link| !links.contains(link)),
             Heal::Network => (self.loss_percent, self.duplicate_percent, self.max_delay) = (0, 0, 5 * MS),
-            Heal::Disk(id) => self.slots.get_mut(&id).into_iter().for_each(|slot| slot.disk_delay = MS),
+            Heal::Disk(id) => self.sim_members.get_mut(&id).into_iter().for_each(|slot| slot.disk_delay = MS),
         }
     }
 
@@ -179,11 +179,11 @@ impl Simulation {
     pub fn heal_all(&mut self) {
         self.broken_links.clear();
         self.heal(Heal::Network);
-        let ids: Vec<u64> = self.slots.keys().copied().collect();
+        let ids: Vec<u64> = self.sim_members.keys().copied().collect();
         for id in ids {
             self.heal(Heal::Disk(id));
-            self.slots.get_mut(&id).into_iter().for_each(|slot| slot.paused_until = 0);
-            if self.slots[&id].disk.is_failing() {
+            self.sim_members.get_mut(&id).into_iter().for_each(|slot| slot.paused_until = 0);
+            if self.sim_members[&id].disk.is_failing() {
                 self.power_cut(id);
             }
             self.schedule(0, SimEvent::Start(id));
@@ -194,8 +194,8 @@ impl Simulation {
     /// Cuts the power, possibly during a write, and schedules a restart.
     pub fn power_cut(&mut self, id: u64) {
         let (seed, operations_until_failure) = (self.rng.u64(..1 << 48), self.rng.u64(..8));
-        let Some(slot) = self.slots.get_mut(&id) else { return };
-        if let Some(mut live) = slot.live.take() {
+        let Some(slot) = self.sim_members.get_mut(&id) else { return };
+        if let Some(mut live) = slot.process.take() {
             slot.disk.fail_after(operations_until_failure);
             if let Some(jobs) = live.writing.take() {
                 let _ = live.writer.process(jobs);
@@ -215,8 +215,8 @@ impl Simulation {
 
     /// Kills the process. Its writes survive, synced or not.
     fn kill(&mut self, id: u64) {
-        if let Some(slot) = self.slots.get_mut(&id) {
-            slot.live = None;
+        if let Some(slot) = self.sim_members.get_mut(&id) {
+            slot.process = None;
         }
         self.restart(id);
     }

@@ -58,28 +58,28 @@ impl Plan {
 /// Statistics of a run, to show that it exercised the store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Summary {
-    pub acknowledged: u64,
-    pub unknown: u64,
+    pub acknowledged_txns: u64,
+    pub unknown_outcomes: u64,
     pub reads: u64,
     pub revisions: u64,
-    pub watched: u64,
+    pub watched_batches: u64,
     pub crashes: u64,
     pub leaders: u64,
     pub snapshots: u64,
-    pub changes: u64,
+    pub membership_changes: u64,
 }
 
 impl Summary {
     pub fn add(&mut self, other: &Summary) {
-        self.acknowledged += other.acknowledged;
-        self.unknown += other.unknown;
+        self.acknowledged_txns += other.acknowledged_txns;
+        self.unknown_outcomes += other.unknown_outcomes;
         self.reads += other.reads;
         self.revisions += other.revisions;
-        self.watched += other.watched;
+        self.watched_batches += other.watched_batches;
         self.crashes += other.crashes;
         self.leaders += other.leaders;
         self.snapshots += other.snapshots;
-        self.changes += other.changes;
+        self.membership_changes += other.membership_changes;
     }
 }
 
@@ -107,11 +107,11 @@ pub enum SimEvent {
 }
 
 /// One member: its disk, and its process if it is running.
-pub struct Slot {
+pub struct SimMember {
     /// Whether it is an initial member. Others are added later.
     founder: bool,
     pub disk: MemoryDisk,
-    pub live: Option<Process>,
+    pub process: Option<Process>,
     pub incarnation: u64,
     /// The process is suspended until this time, as by a signal or a hypervisor.
     pub paused_until: Time,
@@ -119,12 +119,12 @@ pub struct Slot {
     pub clock_skew_ms: i64,
 }
 
-impl Slot {
-    pub fn new(founder: bool) -> Slot {
-        Slot {
+impl SimMember {
+    pub fn new(founder: bool) -> SimMember {
+        SimMember {
             founder,
             disk: MemoryDisk::default(),
-            live: None,
+            process: None,
             incarnation: 0,
             paused_until: 0,
             disk_delay: MS,
@@ -154,7 +154,7 @@ pub struct Simulation {
     pub now: Time,
     event_queue: BTreeMap<(Time, u64), SimEvent>,
     scheduled: u64,
-    pub slots: BTreeMap<u64, Slot>,
+    pub sim_members: BTreeMap<u64, SimMember>,
     outbox: Arc<Mutex<Vec<Message>>>,
     /// Links (from, to) that drop all messages.
     pub broken_links: BTreeSet<(u64, u64)>,
@@ -192,7 +192,7 @@ impl Transport for SimTransport {
 impl Simulation {
     pub fn new(plan: Plan) -> Simulation {
         let mut rng = Rng::with_seed(plan.seed);
-        let slots = (1..=plan.members).map(|id| (id, Slot::new(true))).collect();
+        let slots = (1..=plan.members).map(|id| (id, SimMember::new(true))).collect();
         let (loss_percent, duplicate_percent) = (rng.u64(..3) * rng.u64(..10), rng.u64(..2) * rng.u64(..10));
         Simulation {
             clients: Clients::new(&mut rng),
@@ -200,7 +200,7 @@ impl Simulation {
             now: 0,
             event_queue: BTreeMap::new(),
             scheduled: 0,
-            slots,
+            sim_members: slots,
             outbox: Arc::default(),
             broken_links: BTreeSet::new(),
             loss_percent,
@@ -241,7 +241,7 @@ impl Simulation {
         }
         // Members that were removed or never added may wait forever.
         let members = &self.members.1;
-        self.slots.retain(|id, _| members.voters.contains(id) || members.learners.contains(id));
+        self.sim_members.retain(|id, _| members.voters.contains(id) || members.learners.contains(id));
         self.finish_watchers()?;
         self.summary.revisions = self.archive.newest();
         self.summary.leaders = self.leaders.len() as u64;
@@ -287,7 +287,7 @@ impl Simulation {
             SimEvent::Deliver(message) => {
                 let to = message.to;
                 if !self.broken_links.contains(&(message.from, to))
-                    && let Some(live) = self.slots.get_mut(&to).and_then(|slot| slot.live.as_mut())
+                    && let Some(live) = self.sim_members.get_mut(&to).and_then(|slot| slot.process.as_mut())
                 {
                     live.inbox.push(Input::Message(message));
                     self.wake(to);
@@ -315,18 +315,23 @@ impl Simulation {
     }
 
     fn live(&mut self, id: u64, incarnation: u64) -> Option<&mut Process> {
-        self.slots.get_mut(&id).filter(|slot| slot.incarnation == incarnation)?.live.as_mut()
+        self.sim_members.get_mut(&id).filter(|slot| slot.incarnation == incarnation)?.process.as_mut()
     }
 
     fn start(&mut self, id: u64) -> Result<(), String> {
         let seed = self.rng.u64(..u64::MAX >> 16) << 8 | id;
         let (members, now, outbox) = (self.plan.members, self.now, self.outbox.clone());
-        let Some(slot) = self.slots.get_mut(&id).filter(|slot| slot.live.is_none()) else { return Ok(()) };
+        let Some(slot) = self.sim_members.get_mut(&id).filter(|slot| slot.process.is_none()) else { return Ok(()) };
         let limits = Limits { revisions: 40, age_ms: u64::MAX / 8, bytes: 1 << 20 };
         let parts = MemberParts {
             voters: if slot.founder { (1..=members).collect() } else { Vec::new() },
             transport: Box::new(SimTransport(outbox)),
-            sizes: LogSizes { segment: 16 << 10, compact_after: 16 << 10, tail: 6 << 10, spares: 1 },
+            sizes: LogSizes {
+                segment_bytes: 16 << 10,
+                compact_after_bytes: 16 << 10,
+                tail_bytes: 6 << 10,
+                spare_segments: 1,
+            },
             ..MemberParts::on_disk(id, limits, Arc::new(slot.disk.clone()))
         };
         let Member { mut driver, writer, checkpointer, started } = match assemble(parts, seed) {
@@ -340,7 +345,7 @@ impl Simulation {
         driver.start().map_err(|error| format!("member {id} cannot start its driver: {error}"))?;
         let archived = started.shared.state().oldest();
         slot.incarnation += 1;
-        slot.live = Some(Process {
+        slot.process = Some(Process {
             driver,
             writer,
             checkpointer,
@@ -361,17 +366,19 @@ impl Simulation {
     /// Schedules a step because the member has new input.
     pub fn wake(&mut self, id: u64) {
         let now = self.now;
-        let Some(slot) = self.slots.get_mut(&id) else { return };
+        let Some(slot) = self.sim_members.get_mut(&id) else { return };
         let incarnation = slot.incarnation;
-        let Some(live) = slot.live.as_mut().filter(|live| live.next_step > now) else { return };
+        let Some(live) = slot.process.as_mut().filter(|live| live.next_step > now) else { return };
         live.next_step = now;
         self.schedule(0, SimEvent::Step { id, incarnation });
     }
 
     fn step_member(&mut self, id: u64, incarnation: u64) -> Result<(), String> {
         let now = self.now;
-        let Some(slot) = self.slots.get_mut(&id).filter(|slot| slot.incarnation == incarnation) else { return Ok(()) };
-        let Some(live) = slot.live.as_mut().filter(|live| live.next_step == now) else { return Ok(()) };
+        let Some(slot) = self.sim_members.get_mut(&id).filter(|slot| slot.incarnation == incarnation) else {
+            return Ok(());
+        };
+        let Some(live) = slot.process.as_mut().filter(|live| live.next_step == now) else { return Ok(()) };
         if slot.paused_until > now {
             live.next_step = slot.paused_until;
             let pause = slot.paused_until - now;
@@ -412,9 +419,9 @@ impl Simulation {
     /// Starts the disk jobs that the driver has queued.
     fn start_disk_jobs(&mut self, id: u64, incarnation: u64) {
         let acknowledges_early = self.plan.injected_bug == Some(InjectedBug::AcknowledgeBeforeSync);
-        let Some(slot) = self.slots.get_mut(&id) else { return };
+        let Some(slot) = self.sim_members.get_mut(&id) else { return };
         let delay = slot.disk_delay / 2 + self.rng.u64(..slot.disk_delay + 1);
-        let Some(live) = slot.live.as_mut() else { return };
+        let Some(live) = slot.process.as_mut() else { return };
         let (mut has_log_jobs, mut has_checkpoint_jobs) = (false, false);
         if live.writing.is_none() {
             let mut jobs = live.writer.jobs.take(Duration::ZERO);
@@ -470,7 +477,7 @@ impl Simulation {
 
     /// Archives what a member has applied, and compares it with other members at the same index.
     fn archive(&mut self, id: u64) -> Result<(), String> {
-        let Some(live) = self.slots.get_mut(&id).and_then(|slot| slot.live.as_mut()) else { return Ok(()) };
+        let Some(live) = self.sim_members.get_mut(&id).and_then(|slot| slot.process.as_mut()) else { return Ok(()) };
         let state = live.shared.state();
         live.archived = live.archived.max(state.oldest());
         for batch in state.batches_after(live.archived) {
@@ -513,7 +520,7 @@ impl Simulation {
     pub fn quorum_knows_membership(&self) -> bool {
         let (index, members) = &self.members;
         let has_applied = |id: &&u64| {
-            let live = self.slots.get(id).and_then(|slot| slot.live.as_ref());
+            let live = self.sim_members.get(id).and_then(|slot| slot.process.as_ref());
             live.is_some_and(|live| live.shared.state().position().index >= *index)
         };
         members.voters.iter().filter(has_applied).count() * 2 > members.voters.len()
@@ -523,7 +530,7 @@ impl Simulation {
         self.collect_responses();
         let members = &self.members.1;
         let mut positions = members.voters.iter().chain(&members.learners).map(|id| {
-            let live = self.slots.get(id)?.live.as_ref()?;
+            let live = self.sim_members.get(id)?.process.as_ref()?;
             let idle = live.writing.is_none() && live.checkpointing.is_none();
             let (position, revision) = (live.shared.state().position(), live.shared.state().revision());
             idle.then(|| (position, revision, live.shared.gauges.leader()))
@@ -537,7 +544,7 @@ impl Simulation {
     }
 
     fn describe(&self) -> String {
-        let slots = self.slots.iter().map(|(id, slot)| match &slot.live {
+        let slots = self.sim_members.iter().map(|(id, slot)| match &slot.process {
             Some(live) => format!(
                 "{id}: {:?}, revision {}, leader {}, writing: {}, checkpointing: {}",
                 live.shared.state().position(),

@@ -101,7 +101,8 @@ async fn recover_keeps_data_and_drops_other_members() {
     store.shutdown().await.unwrap();
     assert_eq!(known_peers(&config).unwrap(), Some(vec![info.clone()]));
 
-    let Recovered { removed_members: lost, previous_dir, unconfirmed, .. } = recover(&config).unwrap();
+    let Recovered { removed_members: lost, previous_dir, unconfirmed_entries: unconfirmed, .. } =
+        recover(&config).unwrap();
     assert_eq!((lost, unconfirmed), (vec![info], 0));
     assert!(previous_dir.join("log").exists(), "the previous store is kept");
     assert_eq!(known_peers(&config).unwrap(), Some(vec![]));

@@ -13,7 +13,7 @@ use super::put;
 use crate::{
     command::{self, Command, Proposal},
     disk::memory::MemoryDisk,
-    input::{Input, Proposed, Waiter},
+    input::{Input, ProposalRequest, Waiter},
     mvcc::Limits,
     peer_message::{OutgoingSnapshot, Transport},
     raft::{
@@ -98,7 +98,7 @@ impl TestCluster {
         let (reply_to, receiver) = oneshot::channel();
         let data = command::encode(&Proposal { proposed_at: 1, command: Command::Txn(put(key, "v")) });
         let waiter = Waiter { operation: "test", reply_to, permit: None };
-        self.enqueue(id, Input::Propose(Proposed { data, waiter }));
+        self.enqueue(id, Input::Propose(ProposalRequest { data, waiter }));
         receiver
     }
 

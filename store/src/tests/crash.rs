@@ -13,7 +13,7 @@ use crate::{
 /// Small enough that a short run covers trims, snapshots, log compaction and segment rotation.
 fn parts(disk: &MemoryDisk) -> MemberParts {
     let limits = Limits { revisions: 10, age_ms: u64::MAX / 8, bytes: 1 << 20 };
-    let sizes = LogSizes { segment: 4 << 10, compact_after: 4 << 10, tail: 0, spares: 1 };
+    let sizes = LogSizes { segment_bytes: 4 << 10, compact_after_bytes: 4 << 10, tail_bytes: 0, spare_segments: 1 };
     MemberParts { sizes, ..MemberParts::on_disk(1, limits, Arc::new(disk.clone())) }
 }
 
@@ -66,17 +66,22 @@ async fn every_acknowledged_write_survives_a_power_cut() {
         let acknowledged = with_deadline("the run", run(&disk)).await;
         for seed in 0..2 {
             let disk = disk.after_power_cut(seed * 7919 + fail_after);
-            let store =
-                Store::open_with(parts(&disk)).await.unwrap_or_else(|error| panic!("fuse {fail_after}: {error}"));
+            let store = Store::open_with(parts(&disk))
+                .await
+                .unwrap_or_else(|error| panic!("failed at op {fail_after}: {error}"));
             let snapshot = store.snapshot();
             for key in &acknowledged {
-                let kv = snapshot.get(key.as_bytes()).unwrap_or_else(|| panic!("fuse {fail_after}: {key} is lost"));
-                assert_eq!(kv.version, 1, "fuse {fail_after}: {key} was written twice");
+                let kv =
+                    snapshot.get(key.as_bytes()).unwrap_or_else(|| panic!("failed at op {fail_after}: {key} is lost"));
+                assert_eq!(kv.version, 1, "failed at op {fail_after}: {key} was written twice");
             }
             // Each revision created one key, so there are no extra or partial writes.
-            assert_eq!(snapshot.revision(), 1 + snapshot.len() as u64, "fuse {fail_after}");
-            assert!(snapshot.len() <= acknowledged.len() + CLIENTS, "fuse {fail_after}: more than was in flight");
-            put_into(&store, "after", "1").await.unwrap_or_else(|error| panic!("fuse {fail_after}: {error}"));
+            assert_eq!(snapshot.revision(), 1 + snapshot.len() as u64, "failed at op {fail_after}");
+            assert!(
+                snapshot.len() <= acknowledged.len() + CLIENTS,
+                "failed at op {fail_after}: more than was in flight"
+            );
+            put_into(&store, "after", "1").await.unwrap_or_else(|error| panic!("failed at op {fail_after}: {error}"));
             store.shutdown().await.unwrap();
         }
     }

@@ -10,11 +10,16 @@ use crate::{
     raft::{LogSizes, MemberParts},
 };
 
-const SEGMENT: usize = 64 << 10;
+const TEST_SEGMENT_BYTES: usize = 64 << 10;
 
 async fn open(disk: &MemoryDisk) -> Store {
     let limits = Limits { revisions: 4, age_ms: u64::MAX / 8, bytes: 1 << 20 };
-    let sizes = LogSizes { segment: SEGMENT as u64, compact_after: 16 << 10, tail: 0, spares: 3 };
+    let sizes = LogSizes {
+        segment_bytes: TEST_SEGMENT_BYTES as u64,
+        compact_after_bytes: 16 << 10,
+        tail_bytes: 0,
+        spare_segments: 3,
+    };
     Store::open_with(MemberParts { sizes, ..MemberParts::on_disk(1, limits, Arc::new(disk.clone())) }).await.unwrap()
 }
 
@@ -78,15 +83,15 @@ async fn batch_larger_than_a_segment_uses_several_spares() {
     let disk = MemoryDisk::default();
     let store = open(&disk).await;
     disk.set_full(true);
-    put_into(&store, "large", &"v".repeat(SEGMENT + 1)).await.unwrap();
+    put_into(&store, "large", &"v".repeat(TEST_SEGMENT_BYTES + 1)).await.unwrap();
     store.txn(delete("other")).await.unwrap();
     let store = open(&disk.after_power_cut(1)).await;
-    assert_eq!(store.snapshot().get(b"large").unwrap().value.len(), SEGMENT + 1);
+    assert_eq!(store.snapshot().get(b"large").unwrap().value.len(), TEST_SEGMENT_BYTES + 1);
 }
 
 #[tokio::test]
 async fn power_cut_while_a_spare_is_taken_loses_no_acknowledged_write() {
-    let value = "v".repeat(SEGMENT * 2 / 3);
+    let value = "v".repeat(TEST_SEGMENT_BYTES * 2 / 3);
     // More operations than the second put makes.
     for fail_after in 0..12 {
         let disk = MemoryDisk::default();
@@ -97,8 +102,8 @@ async fn power_cut_while_a_spare_is_taken_loses_no_acknowledged_write() {
         let is_acknowledged = put_into(&store, "second", &value).await.is_ok();
         for seed in 0..4 {
             let snapshot = open(&disk.after_power_cut(seed)).await.snapshot();
-            assert!(snapshot.get(b"first").is_some(), "fuse {fail_after}, seed {seed}");
-            assert!(!is_acknowledged || snapshot.get(b"second").is_some(), "fuse {fail_after}, seed {seed}");
+            assert!(snapshot.get(b"first").is_some(), "failed at op {fail_after}, seed {seed}");
+            assert!(!is_acknowledged || snapshot.get(b"second").is_some(), "failed at op {fail_after}, seed {seed}");
         }
     }
 }

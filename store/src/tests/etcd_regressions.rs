@@ -25,7 +25,7 @@ fn delete(key: &str) -> Txn {
 
 fn parts(disk: &MemoryDisk) -> MemberParts {
     let limits = Limits { revisions: 1000, age_ms: u64::MAX / 8, bytes: 1 << 20 };
-    let sizes = LogSizes { segment: 4 << 10, compact_after: 4 << 10, tail: 0, spares: 0 };
+    let sizes = LogSizes { segment_bytes: 4 << 10, compact_after_bytes: 4 << 10, tail_bytes: 0, spare_segments: 0 };
     MemberParts { sizes, ..MemberParts::on_disk(1, limits, Arc::new(disk.clone())) }
 }
 
@@ -71,7 +71,7 @@ async fn crash_during_compaction_keeps_revision() {
         let acknowledged = with_deadline("the run", run(&disk)).await;
         let store = Store::open_with(parts(&disk.after_power_cut(fail_after))).await.unwrap();
         let revision = store.snapshot().revision();
-        assert!(revision >= acknowledged, "fuse {fail_after}: {revision} after {acknowledged}");
+        assert!(revision >= acknowledged, "failed at op {fail_after}: {revision} after {acknowledged}");
         assert!(put_into(&store, "after", "1").await.unwrap().revision > revision);
         store.shutdown().await.unwrap();
     }

@@ -59,7 +59,12 @@ impl Network {
         let store = Store::open_with(MemberParts {
             voters: vec![1, 2, 3],
             transport: Box::new(TestTransport { network: self.clone(), from: id }),
-            sizes: LogSizes { segment: 64 << 10, compact_after: 32 << 10, tail: 6 << 10, spares: 0 },
+            sizes: LogSizes {
+                segment_bytes: 64 << 10,
+                compact_after_bytes: 32 << 10,
+                tail_bytes: 6 << 10,
+                spare_segments: 0,
+            },
             ..MemberParts::on_disk(id, limits, Arc::new(disk.clone()))
         })
         .await

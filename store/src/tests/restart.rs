@@ -25,8 +25,8 @@ async fn open_short(dir: &Path) -> Result<Store, Error> {
         checkpoint: Some(dir.join("checkpoint")),
         lock: Some(dir.join("lock")),
         transport: Box::new(NoPeers),
-        sizes: LogSizes { segment: 64 << 10, compact_after: 16 << 10, tail: 0, spares: 0 },
-        quota: crate::QUOTA_BYTES,
+        sizes: LogSizes { segment_bytes: 64 << 10, compact_after_bytes: 16 << 10, tail_bytes: 0, spare_segments: 0 },
+        quota_bytes: crate::DEFAULT_QUOTA_BYTES,
     })
     .await
 }
@@ -53,7 +53,7 @@ async fn restart_keeps_keys_and_history() {
     let mut before = Vec::new();
     for run in 0..4 {
         let store = Store::open(Config::new(dir.path())).await.unwrap();
-        assert_eq!(contents(&store), before, "life {run}");
+        assert_eq!(contents(&store), before, "run {run}");
         for n in 0..20 {
             put_into(&store, &format!("{n}"), &format!("{run}")).await.unwrap();
         }

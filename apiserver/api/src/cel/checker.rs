@@ -103,7 +103,7 @@ impl<'s> Type<'s> {
     pub fn truncated(&self, depth: usize) -> Type<'s> {
         match self {
             Type::Concrete(name, params) if depth > 0 => {
-                Type::Concrete(name, params.iter().map(|body_type| body_type.truncated(depth - 1)).collect())
+                Type::Concrete(name, params.iter().map(|param| param.truncated(depth - 1)).collect())
             }
             Type::Concrete(..) | Type::Named(_) => Type::Any,
             ty => ty.clone(),

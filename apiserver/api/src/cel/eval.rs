@@ -363,13 +363,13 @@ impl Evaluator<'_> {
                     args.iter().map(|arg| self.charge_size(arg, MAX_VALUE_DEPTH)).collect::<Result<Vec<_>, _>>()?;
                 self.charge(match (name, args, &sizes[..]) {
                     // Quadratic in the number of items.
-                    ("distinct", _, [own_cost]) => own_cost.saturating_mul(*own_cost),
+                    ("distinct", _, [list_cost]) => list_cost.saturating_mul(*list_cost),
                     ("sets.contains" | "sets.equivalent" | "sets.intersects", _, [lhs, rhs]) => {
                         lhs.saturating_mul(*rhs)
                     }
                     ("join", [list, _], [_, separator_cost]) => length(list).saturating_mul(*separator_cost),
                     ("format", [_, values], _) => length(values).saturating_mul(FORMAT_NUMBER_COST),
-                    ("getQuery", _, [own_cost]) => own_cost.saturating_mul(BYTES_PER_STEP),
+                    ("getQuery", _, [url_cost]) => url_cost.saturating_mul(BYTES_PER_STEP),
                     ("check", [Cel::AuthzCheck(_), _], _) => AUTHZ_CHECK_COST,
                     _ => 0,
                 })?;
@@ -474,7 +474,7 @@ fn unwrap_optional(value: Cel, is_optional: bool) -> Result<Option<Cel>, String>
     }
 }
 
-/// `from.name`
+/// Evaluates `operand.name`.
 fn field(operand: &Cel, name: &str) -> EvalResult {
     match operand {
         Cel::Map(map) => {

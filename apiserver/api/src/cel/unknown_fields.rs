@@ -27,11 +27,11 @@ struct Selection<'t> {
 fn selections(text: &str) -> Vec<Selection<'_>> {
     let tokens = TOKENS.find_iter(text.as_bytes()).filter_map(|token| Some((token.start(), text.get(token.range())?)));
     let tokens: Vec<_> = tokens.filter(|(_, token)| !token.starts_with("//") && !token.trim().is_empty()).collect();
-    let (mut open_paren, mut selections) = (Vec::new(), Vec::new());
+    let (mut open_parens, mut selections) = (Vec::new(), Vec::new());
     for (index, &(offset, token)) in tokens.iter().enumerate() {
         match token {
-            "(" => open_paren.push(offset),
-            ")" => _ = open_paren.pop(),
+            "(" => open_parens.push(offset),
+            ")" => _ = open_parens.pop(),
             "." => {
                 let mut next = tokens[index + 1..].iter().map(|(_, token)| *token).skip_while(|token| *token == "?");
                 let name = next.next().unwrap_or_default();
@@ -41,7 +41,7 @@ fn selections(text: &str) -> Vec<Selection<'_>> {
                     selections.push(Selection {
                         name,
                         offset,
-                        open_paren: open_paren.last().copied().unwrap_or_default(),
+                        open_paren: open_parens.last().copied().unwrap_or_default(),
                     });
                 }
             }
@@ -54,6 +54,7 @@ fn selections(text: &str) -> Vec<Selection<'_>> {
 struct FieldChecker<'t> {
     /// Selections not yet visited.
     selections: vec::IntoIter<Selection<'t>>,
+    /// The byte offset and message of each error.
     found: Vec<(usize, String)>,
 }
 

@@ -65,7 +65,7 @@ impl Map {
     }
 
     pub fn get(&self, key: &Cel) -> Option<&Cel> {
-        self.find(|rhs| compare_keys(rhs, key))
+        self.find(|candidate| compare_keys(candidate, key))
     }
 
     pub fn get_by_name(&self, name: &str) -> Option<&Cel> {
@@ -276,8 +276,8 @@ impl Cel {
             return Some(Cel::list(result));
         };
         for item in rhs_items.iter() {
-            let expected = item.set_key(keys);
-            match result.iter().position(|existing| existing.set_key(keys) == expected) {
+            let item_key = item.set_key(keys);
+            match result.iter().position(|existing| existing.set_key(keys) == item_key) {
                 Some(index) => result[index] = item.clone(),
                 None => result.push(item.clone()),
             }

@@ -83,10 +83,10 @@ impl Subresource {
         Subresource::new("scale", body, READ_WRITE, SubresourceAction::Scale(scale))
     }
 
-    pub fn proxy(options: &'static str) -> Arc<Subresource> {
+    pub fn proxy(options_kind: &'static str) -> Arc<Subresource> {
         Subresource::new(
             "proxy",
-            Body::Type { group: "", version: "v1", kind: options },
+            Body::Type { group: "", version: "v1", kind: options_kind },
             PROXY_VERBS,
             SubresourceAction::Proxy,
         )

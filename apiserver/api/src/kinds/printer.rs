@@ -76,7 +76,7 @@ pub fn owner(owner: &Value) -> String {
     format!("{}{group}/{}", str_field(owner, "kind").to_lowercase(), str_field(owner, "name"))
 }
 
-/// Returns the string, or `otherwise` if it is empty.
+/// Returns the string, or `fallback` if it is empty.
 pub fn or_text(text: &str, fallback: &str) -> String {
     if text.is_empty() { fallback.to_owned() } else { text.to_owned() }
 }
@@ -93,10 +93,10 @@ pub fn text_or_unset<'v>(value: &'v Value, key: &str) -> &'v str {
 
 /// Abbreviates access modes: `RWO,ROX`.
 pub fn access_modes(value: &Value) -> String {
-    const SHORT: [(&str, &str); 4] =
+    const ABBREVIATIONS: [(&str, &str); 4] =
         [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
     let modes = items(value, "accessModes");
-    let formatted = SHORT.iter().filter(|(mode, _)| modes.iter().any(|listed| listed == mode));
+    let formatted = ABBREVIATIONS.iter().filter(|(mode, _)| modes.iter().any(|listed| listed == mode));
     formatted.map(|(_, short)| *short).collect::<Vec<_>>().join(",")
 }
 

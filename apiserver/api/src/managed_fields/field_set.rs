@@ -232,11 +232,11 @@ mod tests {
 
     #[test]
     fn ignores_malformed_nodes() {
-        for (json, read) in [
+        for (json, expected) in [
             (json!(7), json!({})),
             (json!({".": {}, "f:a": {".": {}}, "f:b": 7, "f:c": {"f:d": null}}), json!({"f:a": {}})),
         ] {
-            assert_eq!(Value::from(FieldSet::read(json).0), read);
+            assert_eq!(Value::from(FieldSet::read(json).0), expected);
         }
     }
 }

@@ -130,8 +130,8 @@ pub fn list_key_error(merge_type: MergeType<'_>, value: &Value) -> Option<String
             return Some(format!("[{index}]: associative list has an element that omits key field {keys}"));
         }
         let formatted_step = || field_set::format_step(&step.clone().into_key());
-        if let Some(child_nodes) = list_key_error(part.merge_type, part.value) {
-            return Some(formatted_step() + &child_nodes);
+        if let Some(child_error) = list_key_error(part.merge_type, part.value) {
+            return Some(formatted_step() + &child_error);
         }
         if !seen.insert(step.clone()) {
             return Some(formatted_step() + ": duplicate entries for key");

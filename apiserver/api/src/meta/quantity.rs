@@ -7,9 +7,9 @@ use std::{cmp::Ordering, fmt, str::FromStr};
 
 use serde_json::Value;
 
-const NANO: i128 = 1_000_000_000;
+const NANOS_PER_UNIT: i128 = 1_000_000_000;
 /// Quantities are capped at 2^63-1 units.
-const LIMIT: i128 = i64::MAX as i128 * NANO;
+const MAX_NANOS: i128 = i64::MAX as i128 * NANOS_PER_UNIT;
 
 /// Which family of suffixes an amount is written with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,12 +38,12 @@ impl Quantity {
 
     /// Thousandths, such as milli-CPUs.
     pub fn from_milli(milli: i64) -> Self {
-        Self { nanos: i128::from(milli) * (NANO / 1000), notation: Notation::Decimal }.capped()
+        Self { nanos: i128::from(milli) * (NANOS_PER_UNIT / 1000), notation: Notation::Decimal }.capped()
     }
 
     /// Whole units.
     pub fn from_units(units: i64, notation: Notation) -> Self {
-        Self { nanos: i128::from(units) * NANO, notation }.capped()
+        Self { nanos: i128::from(units) * NANOS_PER_UNIT, notation }.capped()
     }
 
     /// Bytes, printed with `Ki`, `Mi`, `Gi`.
@@ -53,16 +53,16 @@ impl Quantity {
 
     /// Thousandths, rounded up.
     pub fn milli(self) -> i64 {
-        round_up(self.nanos, NANO / 1000)
+        round_up(self.nanos, NANOS_PER_UNIT / 1000)
     }
 
     /// Whole units, rounded up.
     pub fn units(self) -> i64 {
-        round_up(self.nanos, NANO)
+        round_up(self.nanos, NANOS_PER_UNIT)
     }
 
     pub fn approximate(self) -> f64 {
-        self.nanos as f64 / NANO as f64
+        self.nanos as f64 / NANOS_PER_UNIT as f64
     }
 
     pub fn is_zero(self) -> bool {
@@ -75,11 +75,11 @@ impl Quantity {
 
     /// Returns whether the quantity is a whole number of units.
     pub fn is_whole(self) -> bool {
-        self.nanos % NANO == 0
+        self.nanos % NANOS_PER_UNIT == 0
     }
 
     fn capped(self) -> Self {
-        Self { nanos: self.nanos.clamp(-LIMIT, LIMIT), ..self }
+        Self { nanos: self.nanos.clamp(-MAX_NANOS, MAX_NANOS), ..self }
     }
 
     /// A sum keeps the first operand's notation, unless that operand is zero.
@@ -162,7 +162,7 @@ pub fn divided(
 ) -> i64 {
     let nanos =
         |q: &k8s_openapi::apimachinery::pkg::api::resource::Quantity| q.0.parse::<Quantity>().unwrap_or_default().nanos;
-    let divisor_nanos = Some(nanos(divisor)).filter(|divisor_nanos| *divisor_nanos > 0).unwrap_or(NANO);
+    let divisor_nanos = Some(nanos(divisor)).filter(|divisor_nanos| *divisor_nanos > 0).unwrap_or(NANOS_PER_UNIT);
     round_up(nanos(quantity), divisor_nanos)
 }
 
@@ -223,13 +223,13 @@ impl Scale {
         }
     }
 
-    /// Returns the amount in nano-units, at most [`LIMIT`]. The digits have no leading or trailing zeros.
+    /// Returns the amount in nano-units, at most [`MAX_NANOS`]. The digits have no leading or trailing zeros.
     fn nanos(&self, whole: &str, fraction: &str) -> i128 {
         // Digits past these are worth less than a billionth of a unit even of the largest suffix that fits.
         const FRACTION_DIGITS: usize = 18;
         const WHOLE_DIGITS: usize = 19;
         if whole.len() > WHOLE_DIGITS {
-            return LIMIT;
+            return MAX_NANOS;
         }
         let is_truncated = fraction.len() > FRACTION_DIGITS;
         let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS)];
@@ -242,22 +242,22 @@ impl Scale {
             }
             Self::Binary(power) => {
                 let unit = 1024_i128.pow(power);
-                let whole = number(whole).checked_mul(unit * NANO).unwrap_or(LIMIT);
+                let whole = number(whole).checked_mul(unit * NANOS_PER_UNIT).unwrap_or(MAX_NANOS);
                 whole.saturating_add(shift(number(fraction) * unit, 9 - places))
             }
         };
-        nanos.saturating_add(i128::from(is_truncated)).min(LIMIT)
+        nanos.saturating_add(i128::from(is_truncated)).min(MAX_NANOS)
     }
 }
 
-/// `value` times ten to `power`, rounded up, at most [`LIMIT`].
+/// `value` times ten to `power`, rounded up, at most [`MAX_NANOS`].
 fn shift(value: i128, power: i32) -> i128 {
     if value == 0 {
         return 0;
     }
     let factor = 10_i128.checked_pow(power.unsigned_abs());
     if power >= 0 {
-        return factor.and_then(|factor| value.checked_mul(factor)).unwrap_or(LIMIT).min(LIMIT);
+        return factor.and_then(|factor| value.checked_mul(factor)).unwrap_or(MAX_NANOS).min(MAX_NANOS);
     }
     factor.map_or(1, |factor| div_up(value, factor))
 }
@@ -276,10 +276,10 @@ fn round_up(nanos: i128, unit: i128) -> i64 {
 impl fmt::Display for Quantity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Below 1024 a binary suffix never fits.
-        let is_small = self.nanos.abs() < 1024 * NANO;
+        let is_small = self.nanos.abs() < 1024 * NANOS_PER_UNIT;
         match self.notation {
             Notation::Binary if !is_small => {
-                let (number, power) = reduce(div_up(self.nanos, NANO), 1024, 6);
+                let (number, power) = reduce(div_up(self.nanos, NANOS_PER_UNIT), 1024, 6);
                 write!(f, "{number}{}", ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"][power])
             }
             Notation::Binary | Notation::Decimal => {
@@ -299,7 +299,7 @@ impl fmt::Display for Quantity {
     }
 }
 
-/// Divides out up to `max` factors of `base`.
+/// Divides out up to `max` factors of `base`. Returns the quotient and the number of factors.
 fn reduce(mut number: i128, base: i128, max: usize) -> (i128, usize) {
     let mut power = 0;
     while power < max && number != 0 && number % base == 0 {

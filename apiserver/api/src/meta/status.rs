@@ -329,9 +329,9 @@ mod tests {
 
     #[test]
     fn formats_dial_errors_like_go() {
-        const REFUSED: i32 = 111;
+        const ECONNREFUSED: i32 = 111;
         for (error, detail) in [
-            (io::Error::from_raw_os_error(REFUSED), "connect: connection refused"),
+            (io::Error::from_raw_os_error(ECONNREFUSED), "connect: connection refused"),
             (io::ErrorKind::TimedOut.into(), "i/o timeout"),
             (io::Error::other("no such name"), "no such name"),
         ] {

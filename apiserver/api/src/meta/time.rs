@@ -53,6 +53,7 @@ pub fn age(time: &str, now: i64) -> String {
     parse(time).map_or_else(|| "<unknown>".to_owned(), |then| human_duration(now - then))
 }
 
+/// Go's duration units, in nanoseconds. Microseconds may be written with the micro sign or the Greek letter mu.
 const UNITS: [(&str, i128); 8] = [
     ("ns", 1),
     ("us", 1_000),

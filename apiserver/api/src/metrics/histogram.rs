@@ -48,14 +48,14 @@ impl Histogram {
     /// Writes the samples into a family that is already started.
     pub fn write_samples(&self, page: &mut MetricsPage, name: &str, labels: Labels<'_>) {
         let observations = self.observations.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut sum: u64 = 0;
+        let mut cumulative_count: u64 = 0;
         let bounds = self.bounds.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
         for (bound, count) in bounds.zip(&observations.counts) {
-            sum += count;
-            page.sample(&format!("{name}_bucket"), &[labels, &[("le", &*bound)]].concat(), sum as f64);
+            cumulative_count += count;
+            page.sample(&format!("{name}_bucket"), &[labels, &[("le", &*bound)]].concat(), cumulative_count as f64);
         }
         page.sample(&format!("{name}_sum"), labels, observations.sum.as_secs_f64());
-        page.sample(&format!("{name}_count"), labels, sum as f64);
+        page.sample(&format!("{name}_count"), labels, cumulative_count as f64);
     }
 }
 

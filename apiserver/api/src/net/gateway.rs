@@ -262,8 +262,8 @@ impl<'a> Route<'a> {
 
     /// Returns the route's hostnames. An empty one matches any host.
     pub fn hosts(self) -> Vec<&'a str> {
-        let references: Vec<&str> = items(&self.object["spec"], "hostnames").iter().filter_map(Value::as_str).collect();
-        if references.is_empty() { vec![""] } else { references }
+        let hostnames: Vec<&str> = items(&self.object["spec"], "hostnames").iter().filter_map(Value::as_str).collect();
+        if hostnames.is_empty() { vec![""] } else { hostnames }
     }
 
     pub fn rules(self) -> &'a [Value] {
@@ -343,7 +343,7 @@ impl Protocol {
 
 impl<'a> Listener<'a> {
     /// Returns why a listener is not accepted, given all listeners of its Gateway.
-    fn rejection_reason(&self, entries: &[Listener<'_>]) -> Option<&'static str> {
+    fn rejection_reason(&self, all_listeners: &[Listener<'_>]) -> Option<&'static str> {
         let Some(protocol) = self.protocol else { return Some("UnsupportedProtocol") };
         // Client certificate validation is not implemented; reject the listener instead of admitting every client.
         if protocol == Protocol::Https && self.gateway["spec"]["tls"]["frontend"].is_object() {
@@ -353,7 +353,7 @@ impl<'a> Listener<'a> {
         if self.raw["tls"]["frontendValidation"].is_object() {
             return Some("UnsupportedValue");
         }
-        let mut same_port = entries.iter().filter(|other| other.port == self.port && other.name != self.name);
+        let mut same_port = all_listeners.iter().filter(|other| other.port == self.port && other.name != self.name);
         same_port.find_map(|other| match other.protocol {
             Some(other_protocol) if other_protocol.is_secure() != protocol.is_secure() => Some("ProtocolConflict"),
             Some(_) if other.host == self.host => Some("HostnameConflict"),
@@ -382,7 +382,7 @@ impl<'a> Listener<'a> {
         let (raw, default_namespace) = (self.raw, meta::namespace(self.gateway));
         items(&raw["tls"], "certificateRefs")
             .iter()
-            .map(move |references| Reference::parse(references, ("", "Secret"), default_namespace))
+            .map(move |reference| Reference::parse(reference, ("", "Secret"), default_namespace))
     }
 }
 
@@ -401,8 +401,11 @@ pub fn listeners(gateway: &Value) -> Vec<Listener<'_>> {
         raw,
         gateway,
     };
-    let entries: Vec<Listener<'_>> = items(&gateway["spec"], "listeners").iter().map(listener).collect();
-    entries.iter().map(|listener| Listener { rejection: listener.rejection_reason(&entries), ..*listener }).collect()
+    let parsed_listeners: Vec<Listener<'_>> = items(&gateway["spec"], "listeners").iter().map(listener).collect();
+    parsed_listeners
+        .iter()
+        .map(|listener| Listener { rejection: listener.rejection_reason(&parsed_listeners), ..*listener })
+        .collect()
 }
 
 /// Returns whether two hostnames intersect. `*.a` matches by suffix, and an empty one matches any.
@@ -464,13 +467,13 @@ mod tests {
             json!({"name": name, "port": port,
             "protocol": "HTTP", "hostname": host, "allowedRoutes": allowed})
         };
-        let entries = json!({"from": "All"});
+        let from_all = json!({"from": "All"});
         let selector = json!({"from": "Selector", "selector": {"matchLabels": {"team": "a"}}});
         let gateway = json!({"metadata": {"name": "g", "namespace": "n"}, "spec": {"gatewayClassName": "own", "listeners": [
             listener("same", 80, "", json!({})),
-            listener("all", 81, "*.example.com", json!({"namespaces": entries})),
+            listener("all", 81, "*.example.com", json!({"namespaces": from_all})),
             listener("team", 82, "a.org", json!({"namespaces": selector})),
-            listener("grpc", 83, "", json!({"namespaces": entries, "kinds": [{"kind": "GRPCRoute"}]})),
+            listener("grpc", 83, "", json!({"namespaces": from_all, "kinds": [{"kind": "GRPCRoute"}]})),
         ]}});
         let namespaces = [namespace("n", "b"), namespace("a", "a")];
         for (from, parent, hosts, expected) in [

@@ -13,6 +13,7 @@ pub struct Url {
 }
 
 impl Url {
+    /// Returns the size in bytes, for CEL cost accounting.
     pub fn length(&self) -> usize {
         self.host.len() + self.path.len() + self.query.len()
     }

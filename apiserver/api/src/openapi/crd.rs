@@ -42,8 +42,8 @@ pub fn schema(
         add_meta_fields(meta_schemas, &mut schema);
     }
     schema["x-kubernetes-group-version-kind"] = json!([group_version_kind(&kind.api_version(), &kind.kind)]);
-    if !kind.selectable.is_empty() {
-        let fields = kind.selectable.iter().map(|path| json!({ "fieldPath": path }));
+    if !kind.selectable_fields.is_empty() {
+        let fields = kind.selectable_fields.iter().map(|path| json!({ "fieldPath": path }));
         schema["x-kubernetes-selectable-fields"] = fields.collect();
     }
     schema
@@ -81,8 +81,8 @@ fn publish(schema: &mut Value, openapi_version: OpenApiVersion, meta_schemas: &M
 
 /// Adds `apiVersion`, `kind` and `metadata`, replacing the CRD's own.
 fn add_meta_fields(meta_schemas: &MetaSchemas, schema: &mut Value) {
-    for (name, ty) in meta_schemas {
-        schema["properties"][name] = ty.clone();
+    for (name, meta_schema) in meta_schemas {
+        schema["properties"][name] = meta_schema.clone();
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 use serde_json::{Map, Value, json};
 
 use super::{
-    META, group_path, group_version_kind, reference,
+    META_PACKAGE, group_path, group_version_kind, reference,
     schemas::{list_name, subresource_schema},
 };
 use crate::{
@@ -71,8 +71,8 @@ const ANY_MEDIA_TYPE: &[&str] = &["*/*"];
 pub fn build_paths(document: &str, kinds: &[&Arc<Kind>]) -> Map<String, Value> {
     let (id_part, tag) = id_part_and_tag(document);
     let mut builder = PathsBuilder { id_part, tag, paths: BTreeMap::new() };
-    let (operation_name, schema, media_type) = discovery_operation(document);
-    let content = content(schema.as_deref(), media_type);
+    let (operation_name, schema, media_types) = discovery_operation(document);
+    let content = content(schema.as_deref(), media_types);
     let fields = json!({ "responses": responses(&[], &content) });
     builder.add(
         format!("/{document}/"),
@@ -86,7 +86,7 @@ pub fn build_paths(document: &str, kinds: &[&Arc<Kind>]) -> Map<String, Value> {
 
 /// Returns a document's discovery operation: its name, response type and media types.
 fn discovery_operation(document: &str) -> (&'static str, Option<String>, &'static [&'static str]) {
-    let meta = |name: &str| Some(format!("{META}.{name}"));
+    let meta = |name: &str| Some(format!("{META_PACKAGE}.{name}"));
     match document.split('/').collect::<Vec<_>>()[..] {
         ["api"] => ("APIVersions", meta("APIVersions"), OBJECT_MEDIA_TYPES),
         ["apis"] => ("APIVersions", meta("APIGroupList"), OBJECT_MEDIA_TYPES),
@@ -279,7 +279,7 @@ impl PathsBuilder {
 impl OperationTarget<'_> {
     /// Returns an action's request and response types.
     fn body_types(&self, action: &Action) -> (Option<String>, Option<String>) {
-        let (subject_type, meta) = (|| self.schema.clone(), |name: &str| Some(format!("{META}.{name}")));
+        let (subject_type, meta) = (|| self.schema.clone(), |name: &str| Some(format!("{META_PACKAGE}.{name}")));
         match action.name {
             "list" => (None, Some(list_name(self.kind))),
             "watch" | "watchlist" => (None, meta("WatchEvent")),

@@ -10,7 +10,7 @@ use flate2::read::DeflateDecoder;
 use serde_json::{Map, Value, json};
 
 use super::{
-    META, SCHEMAS,
+    META_PACKAGE, SCHEMA_REF_PREFIX,
     crd::{self, MetaSchemas, OpenApiVersion},
     group_version_kind, reference,
 };
@@ -83,7 +83,7 @@ impl EmbeddedSchemas {
 pub fn collect_refs(value: &Value, names: &mut BTreeSet<String>) {
     match value {
         Value::Object(fields) => {
-            let reference = fields.get("$ref").and_then(Value::as_str).and_then(|r| r.strip_prefix(SCHEMAS));
+            let reference = fields.get("$ref").and_then(Value::as_str).and_then(|r| r.strip_prefix(SCHEMA_REF_PREFIX));
             if let Some(name) = reference.filter(|name| !names.contains(*name)) {
                 names.insert(name.to_owned());
             }
@@ -130,7 +130,7 @@ fn list_schema(kind: &Kind, openapi_version: OpenApiVersion, meta_schemas: &Meta
         "properties": {
             "apiVersion": api_version,
             "kind": kind_schema,
-            "metadata": { "allOf": [{ "$ref": reference(&format!("{META}.ListMeta")) }] },
+            "metadata": { "allOf": [{ "$ref": reference(&format!("{META_PACKAGE}.ListMeta")) }] },
             "items": { "type": "array", "items": { "$ref": reference(&kind.schema.name()) } },
         },
         "x-kubernetes-group-version-kind": [group_version_kind(&kind.api_version(), &name)],
@@ -248,7 +248,7 @@ fn element_schema(property: &mut Map<String, Value>) -> &mut Map<String, Value> 
 const TYPES_IN_ALL_GROUPS: [&str; 2] = ["DeleteOptions", "WatchEvent"];
 
 fn group_version_kinds(message: &Message, kinds: &[&Arc<Kind>]) -> Value {
-    if !message.name().starts_with(META) {
+    if !message.name().starts_with(META_PACKAGE) {
         return json!([group_version_kind(message.api_version(), &message.short_name)]);
     }
     let mut versions = vec!["v1".to_owned()];

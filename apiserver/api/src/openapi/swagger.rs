@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::{META, TOKEN, crd::OpenApiVersion, documents, info, paths, schemas, security_schemes};
+use super::{
+    BEARER_TOKEN_SCHEME, META_PACKAGE, crd::OpenApiVersion, documents, info, paths, schemas, security_schemes,
+};
 use crate::catalog::Catalog;
 
 type Object = Map<String, Value>;
@@ -27,7 +29,7 @@ pub fn document(catalog: &Catalog) -> Value {
     definitions.values_mut().for_each(schema);
     let mut document = json!({
         "swagger": "2.0", "info": info(), "schemes": ["https"],
-        "security": [{ TOKEN: [] }], "securityDefinitions": security_schemes(),
+        "security": [{ BEARER_TOKEN_SCHEME: [] }], "securityDefinitions": security_schemes(),
     });
     // Assigned separately, because `json!` would copy these large values.
     for (name, part) in [("definitions", definitions), ("parameters", shared), ("paths", all_paths)] {
@@ -93,7 +95,9 @@ fn parameter(param: &mut Value, shared: &mut Object) {
     let Value::Object(fields) = param else { return };
     let name = fields["name"].as_str().unwrap_or_default().to_owned();
     let is_common = match fields.get("schema") {
-        Some(schema) if name == "body" => schema["$ref"].as_str().is_some_and(|reference| reference.contains(META)),
+        Some(schema) if name == "body" => {
+            schema["$ref"].as_str().is_some_and(|reference| reference.contains(META_PACKAGE))
+        }
         _ => !INLINE_PARAMETERS.contains(&&*name),
     };
     if name != "body"

@@ -13,7 +13,7 @@ pub const MAX_OPERATIONS: usize = 10_000;
 /// takes no memory, but as much time.
 const MAX_COPIED_BYTES: usize = 3 << 20;
 /// Limits the list items shifted by inserts and removals: about half a second's work.
-const MAX_SHIFTED: usize = 100_000_000;
+const MAX_SHIFTED_ITEMS: usize = 100_000_000;
 
 #[derive(Deserialize)]
 struct Operation {
@@ -97,8 +97,8 @@ pub fn apply(mut document: Value, patch: &Value) -> Result<Value, Error> {
             Op::Test => Err(TEST_FAILED),
         };
         shifted += result.map_err(not_applicable)?;
-        if shifted > MAX_SHIFTED {
-            return Err(Error::TooLarge { detail: "shifted items", limit: MAX_SHIFTED });
+        if shifted > MAX_SHIFTED_ITEMS {
+            return Err(Error::TooLarge { detail: "shifted items", limit: MAX_SHIFTED_ITEMS });
         }
     }
     Ok(document)

@@ -131,8 +131,8 @@ impl Standard {
             rules.iter().filter(applies)
         };
         let strict = rules_for(&RESTRICTED, Level::Restricted);
-        let is_replaced = |rule: &&Rule| !strict.clone().any(|strict| strict.overrides == rule.name);
-        let applicable = rules_for(&BASELINE, Level::Baseline).filter(is_replaced).chain(strict.clone());
+        let is_not_overridden = |rule: &&Rule| !strict.clone().any(|strict| strict.overrides == rule.name);
+        let applicable = rules_for(&BASELINE, Level::Baseline).filter(is_not_overridden).chain(strict.clone());
         applicable.filter_map(|rule| Some(Violation { name: rule.name, detail: (rule.check)(&subject)? })).collect()
     }
 }
@@ -430,6 +430,7 @@ fn selinux(pod: &PodUnderCheck<'_>) -> Option<String> {
         ["", "container_t", "container_init_t", "container_kvm_t"].contains(&kind)
             || kind == "container_engine_t" && pod.standard.minor >= 31
     };
+    // Returns the forbidden type, if any, and whether `user` and `role` are set.
     let options = |security: &Value| {
         let value = |key| str_field(&security["seLinuxOptions"], key).to_owned();
         (Some(value("type")).filter(|kind| !is_allowed(kind)), !value("user").is_empty(), !value("role").is_empty())

@@ -94,7 +94,7 @@ fn converter(conversion: &Value) -> Option<ConversionWebhook> {
     let review_version =
         accepted.filter_map(|version| REVIEW_VERSIONS.into_iter().find(|candidate| *candidate == version)).next();
     Some(ConversionWebhook {
-        client: webhook["clientConfig"].clone(),
+        client_config: webhook["clientConfig"].clone(),
         review_version: review_version.unwrap_or(REVIEW_VERSIONS[0]),
     })
 }
@@ -122,9 +122,9 @@ fn kind(stored: &Bytes, crd: &Value, version: &Value, storage_version: &str) -> 
         scope: if str_field(spec, "scope") == "Cluster" { Scope::Cluster } else { Scope::Namespaced },
         subresources: parse_subresources(&version["subresources"]),
         columns: columns(items(version, "additionalPrinterColumns")),
-        selectable: items(version, "selectableFields").iter().filter_map(selectable).collect(),
+        selectable_fields: items(version, "selectableFields").iter().filter_map(selectable_field_path).collect(),
         stored_as: Some(format!("{group}/{storage_version}").into()),
-        deprecated: deprecated.unwrap_or_default().into(),
+        deprecation_warning: deprecated.unwrap_or_default().into(),
         requires_resource_version: true,
         generate_name_check: GenerateNameCheck::OnCreate,
         finalizers: FinalizerNames::Unrestricted,
@@ -151,7 +151,7 @@ fn json_pointer(path: &str) -> Option<CowStr> {
     Some(path.fields()?.iter().map(|name| format!("/{}", name.replace('~', "~0").replace('/', "~1"))).collect())
 }
 
-fn selectable(field: &Value) -> Option<CowStr> {
+fn selectable_field_path(field: &Value) -> Option<CowStr> {
     let path = JsonPath::parse(str_field(field, "jsonPath"))?;
     Some(path.fields()?.join(".").into())
 }
@@ -202,7 +202,7 @@ mod tests {
             (v1.columns.len(), v1.subresources.len(), beta.columns.len(), beta.subresources.len()),
             (2, 2, 2, 0)
         );
-        assert_eq!(beta.deprecated, "stable.example.com/v1beta1 CronTab is deprecated");
+        assert_eq!(beta.deprecation_warning, "stable.example.com/v1beta1 CronTab is deprecated");
         let mut object = json!({"apiVersion": "stable.example.com/v1beta1"});
         beta.to_stored(&mut object);
         assert_eq!(object["apiVersion"], "stable.example.com/v1", "one version is stored");

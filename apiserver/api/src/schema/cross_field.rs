@@ -36,7 +36,7 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("device-count", resource::common::count),
     ("device-toleration", resource::common::toleration),
     ("device-expression", cel::validate_device_selector),
-    ("gate", gate),
+    ("gate", validate_gate_name),
     ("os", os),
     ("deployment-strategy", |errors, field_path, strategy| {
         check_enum_at_parent(errors, field_path, strategy, "type", &["Recreate", "RollingUpdate"])
@@ -55,7 +55,7 @@ fn os(errors: &mut Errors, field_path: &Path<'_>, os: &Value) {
     check_enum_at_parent(errors, field_path, os, "name", &["linux", "windows"]);
 }
 
-fn gate(errors: &mut Errors, field_path: &Path<'_>, gate: &Value) {
+fn validate_gate_name(errors: &mut Errors, field_path: &Path<'_>, gate: &Value) {
     let name = str_field(gate, "name");
     errors.invalid_each(field_path, name, names::qualified_name(name));
 }

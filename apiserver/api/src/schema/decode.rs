@@ -44,7 +44,7 @@ pub fn decode(message: &Message, value: &mut Value) -> Result<Vec<String>, Misma
 const ZERO_SECOND: i64 = -62_135_596_800;
 
 /// Bounds the unknown fields reported, so a hostile body cannot inflate the response.
-const MAX_UNKNOWN: usize = 100;
+const MAX_UNKNOWN_FIELDS: usize = 100;
 /// Bounds their total length, since paths can be long.
 const MAX_UNKNOWN_BYTES: usize = 64 << 10;
 
@@ -133,7 +133,8 @@ impl Decoder {
     }
 
     fn can_record(&self) -> bool {
-        self.unknown.len() < MAX_UNKNOWN && self.unknown.iter().map(String::len).sum::<usize>() < MAX_UNKNOWN_BYTES
+        self.unknown.len() < MAX_UNKNOWN_FIELDS
+            && self.unknown.iter().map(String::len).sum::<usize>() < MAX_UNKNOWN_BYTES
     }
 
     /// A null within a list or map is its type's empty value.
@@ -329,7 +330,7 @@ mod tests {
     use super::*;
     use crate::schema;
 
-    fn pod(mut spec: Value) -> Result<(Value, Vec<String>), Mismatch> {
+    fn decode_pod_spec(mut spec: Value) -> Result<(Value, Vec<String>), Mismatch> {
         let unknown = decode(schema::message("io.k8s.api.core.v1.PodSpec").unwrap(), &mut spec)?;
         Ok((spec, unknown))
     }
@@ -356,7 +357,7 @@ mod tests {
             ),
         ];
         for (input, output, unknown) in cases {
-            let (value, found) = pod(input.clone()).unwrap();
+            let (value, found) = decode_pod_spec(input.clone()).unwrap();
             assert_eq!((value, found.iter().map(String::as_str).collect()), (output, unknown.to_vec()), "{input}");
         }
         let mut meta = json!({"creationTimestamp": "2024-01-02T04:04:05.9+01:00", "labels": {"a": null}});
@@ -452,7 +453,7 @@ mod tests {
             ),
         ];
         for (input, message) in cases {
-            assert_eq!(pod(input).unwrap_err().to_string(), message);
+            assert_eq!(decode_pod_spec(input).unwrap_err().to_string(), message);
         }
     }
 }

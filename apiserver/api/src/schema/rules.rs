@@ -31,7 +31,7 @@ const FORMATS: &[(&str, names::Rule)] = &[
     ("endpoint-ip", names::endpoint_ip),
     ("cidr", names::cidr),
     ("file-path", names::file_path),
-    ("descending", names::no_backsteps),
+    ("no-backsteps", names::no_backsteps),
     ("header", names::header),
     ("percentage", names::percentage),
     ("dns-name", names::dns_name),
@@ -39,8 +39,8 @@ const FORMATS: &[(&str, names::Rule)] = &[
     ("version", names::version),
     ("uuid", names::uuid),
     ("extended-resource", names::extended_resource),
-    ("interface", names::interface),
-    ("share", names::percentage_up_to_100),
+    ("interface", names::interface_address),
+    ("percentage-up-to-100", names::percentage_up_to_100),
 ];
 
 /// A field's role in a union.
@@ -73,9 +73,9 @@ pub struct Rules {
     pub labels: bool,
     /// Forbidden if this other field has this value.
     pub forbidden_if: Option<(&'static str, &'static str)>,
-    /// The values that its type names.
-    pub values: Box<[&'static str]>,
-    /// Other values are rejected.
+    /// The values of its enum type. Enforced only if `is_closed_enum` is set.
+    pub enum_values: Box<[&'static str]>,
+    /// Values outside `enum_values` are rejected.
     pub is_closed_enum: bool,
     pub min: Option<i64>,
     pub max: Option<i64>,
@@ -84,7 +84,7 @@ pub struct Rules {
     /// On a map, the format of its keys.
     pub format: Option<names::Rule>,
     /// The format of a map's keys, reported at the map's path.
-    pub keys: Option<names::Rule>,
+    pub key_format: Option<names::Rule>,
     pub check: Option<cross_field::Check>,
     /// The fields that must be unique among a list's items.
     pub unique: Box<[&'static str]>,
@@ -97,7 +97,7 @@ pub struct Rules {
 #[derive(Debug)]
 pub struct FieldRules {
     pub name: CowStr,
-    /// [`hint`] of the name.
+    /// The name's bit in a presence filter: see [`hint`].
     pub hint: u64,
     /// Validation must run even if the field is absent.
     pub check_when_absent: bool,
@@ -123,11 +123,11 @@ impl Rules {
             "union-member" => self.union_role = Some(UnionRole::Member),
             "labels" => self.labels = true,
             "not" => self.forbidden_if = Some(value.split_once('=')?),
-            "v" => self.values = value.split(',').collect(),
+            "v" => self.enum_values = value.split(',').collect(),
             "enum" => {
                 self.is_closed_enum = true;
                 if !value.is_empty() {
-                    self.values = value.split(',').collect();
+                    self.enum_values = value.split(',').collect();
                 }
             }
             "min" => self.min = Some(value.parse().ok()?),
@@ -135,7 +135,7 @@ impl Rules {
             "bytes" => self.max_bytes = Some(value.parse().ok()?),
             "items" => self.max_items = Some(value.parse().ok()?),
             "format" => self.format = Some(format_by_name(value)?),
-            "keys" => self.keys = Some(format_by_name(value)?),
+            "keys" => self.key_format = Some(format_by_name(value)?),
             "check" => self.check = Some(cross_field::CHECKS.iter().find(|(name, _)| *name == value)?.1),
             "unique" => self.unique = value.split(',').collect(),
             "distinct" => (self.unique, self.report_item) = (value.split(',').collect(), true),
@@ -159,7 +159,7 @@ impl Rules {
             || limits
             || self.forbidden_if.is_some()
             || self.format.is_some()
-            || self.keys.is_some()
+            || self.key_format.is_some()
             || self.check.is_some()
             || !self.unique.is_empty()
             || self.default.is_some()
@@ -245,7 +245,7 @@ mod tests {
                 assert!(message.field(field).is_some(), "{name} has no {field}");
                 count += 1;
             }
-            assert!(!fields_with_rules(message).is_empty() || lines.ends_with(" free"), "{name}");
+            assert!(!fields_with_rules(message).is_empty() || lines.ends_with(" skip-type-rules"), "{name}");
         }
         assert_eq!(RULES_TEXT.matches("\n= ").count(), BY_TYPE.len(), "a type is listed twice");
         assert!(count > 50, "{count}");

@@ -45,11 +45,11 @@ pub struct StructuralSchema {
     list: Option<ListType>,
     /// `x-kubernetes-list-map-keys`.
     keys: Arc<[String]>,
-    /// Server-side apply takes the whole of it as one.
+    /// `x-kubernetes-map-type: atomic`: server-side apply treats the object as a single value.
     atomic: bool,
     constraints: Option<Box<Constraints>>,
     rules: Option<Box<Rules>>,
-    /// Has rules, in itself or below.
+    /// Whether this node or a descendant has CEL rules.
     has_rules: bool,
 }
 

@@ -223,7 +223,7 @@ fn check_string(errors: &mut Errors, field_path: &Path<'_>, field_rules: &FieldR
     let rules = &field_rules.rules;
     match text {
         "" if rules.non_empty => return errors.required(field_path, ""),
-        _ if rules.is_closed_enum => errors.one_of(field_path, Some(text), &rules.values),
+        _ if rules.is_closed_enum => errors.one_of(field_path, Some(text), &rules.enum_values),
         _ => {}
     }
     if let Some(limit) = rules.max_bytes.filter(|limit| text.len() > *limit) {
@@ -255,7 +255,7 @@ fn check_map(
         if let Some(format) = field_rules.rules.format {
             errors.invalid_each(&field_path.key(key), key, format(key));
         }
-        if let Some(format) = field_rules.rules.keys {
+        if let Some(format) = field_rules.rules.key_format {
             errors.invalid_each(field_path, key, format(key));
         }
         if field_rules.rules.labels {

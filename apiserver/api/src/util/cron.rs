@@ -22,7 +22,7 @@ pub struct Times {
     pub months: u64,
     /// Sunday is 0.
     pub weekdays: u64,
-    /// Whether the field is a wildcard. If neither day field is, either may match.
+    /// Whether the field is a wildcard. If neither day field is, a date needs to match only one of them.
     pub any_day: bool,
     pub any_weekday: bool,
 }

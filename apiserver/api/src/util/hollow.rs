@@ -9,10 +9,10 @@ use serde_json::Value;
 use crate::{meta, validation::field::str_field};
 
 /// Labels hollow nodes with their agent's name. Also a pod field selector, for the pods that the agent must act on.
-pub const HOLLOW: &str = "minik8s.io/hollow";
+pub const HOLLOW_AGENT_LABEL: &str = "minik8s.io/hollow";
 
 /// A pod annotation: on a hollow node its containers exit at once with this code.
-pub const EXIT_CODE: &str = "minik8s.io/hollow-exit-code";
+pub const EXIT_CODE_ANNOTATION: &str = "minik8s.io/hollow-exit-code";
 
 pub fn name(agent: &str, number: usize) -> String {
     format!("hollow-{number}.{agent}")

@@ -123,14 +123,14 @@ impl Step {
             }
             (Step::All, value) => children(value),
             (Step::Recursive, value) => {
-                let (mut found, mut open) = (Vec::new(), vec![value]);
-                while let Some(value) = open.pop() {
+                let (mut found, mut stack) = (Vec::new(), vec![value]);
+                while let Some(value) = stack.pop() {
                     let inner = children(value);
                     *budget = budget.saturating_sub(inner.len());
                     if !inner.is_empty() {
                         found.push(value);
                     }
-                    open.extend(inner.into_iter().rev());
+                    stack.extend(inner.into_iter().rev());
                 }
                 found
             }

@@ -10,21 +10,21 @@ use crate::net::cidr;
 pub const SERVERS_ANNOTATION: &str = "minik8s.io/servers";
 
 /// The taints of nodes that report not ready, and of those that do not report.
-pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
-pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+pub const NOT_READY_TAINT: &str = "node.kubernetes.io/not-ready";
+pub const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";
 
 /// Topology labels of nodes and volumes.
 pub const ZONE: &str = "topology.kubernetes.io/zone";
 pub const REGION: &str = "topology.kubernetes.io/region";
 
 /// The time of the change that triggered an endpoints update.
-pub const LAST_CHANGE: &str = "endpoints.kubernetes.io/last-change-trigger-time";
+pub const LAST_CHANGE_ANNOTATION: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
 /// Marks the mirror pod of a static pod. Mirror pods have no service account.
-pub const MIRROR: &str = "kubernetes.io/config.mirror";
+pub const MIRROR_POD_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 /// The annotation of a Node that a running agent registered again: the UID of the deleted Node that it continues.
-pub const PREVIOUS_UID: &str = "minik8s.io/previous-uid";
+pub const PREVIOUS_UID_ANNOTATION: &str = "minik8s.io/previous-uid";
 
 /// The namespace and name of the ConfigMap with stub domains for cluster DNS, the same as in k3s.
 pub const CUSTOM_DNS: (&str, &str) = ("kube-system", "coredns-custom");
@@ -336,13 +336,13 @@ fn is_iqn_suffix(text: &str) -> bool {
 /// An IPv4 or IPv6 address.
 pub fn ip(text: &str) -> Vec<String> {
     match text.parse::<IpAddr>() {
-        Ok(ip) if is_ipv4_mapped(ip) => vec![IPV4_MAPPED.to_owned()],
+        Ok(ip) if is_ipv4_mapped(ip) => vec![IPV4_MAPPED_MESSAGE.to_owned()],
         Ok(_) => Vec::new(),
         Err(_) => vec!["must be an IP address (such as 10.9.8.7 or 2001:db8::1)".to_owned()],
     }
 }
 
-const IPV4_MAPPED: &str = "must not be an IPv4-mapped IPv6 address";
+const IPV4_MAPPED_MESSAGE: &str = "must not be an IPv4-mapped IPv6 address";
 
 /// Programs disagree about the family of such addresses.
 fn is_ipv4_mapped(ip: IpAddr) -> bool {
@@ -353,7 +353,7 @@ fn is_ipv4_mapped(ip: IpAddr) -> bool {
 pub fn cidr(text: &str) -> Vec<String> {
     let message = match cidr::parse_strict(text) {
         None => "must be a network (such as 10.9.8.0/24 or 2001:db8::/64)",
-        Some(network) if is_ipv4_mapped(network.addr()) => IPV4_MAPPED,
+        Some(network) if is_ipv4_mapped(network.addr()) => IPV4_MAPPED_MESSAGE,
         Some(network) if network.trunc() != network => "must not have bits set beyond its prefix length",
         Some(_) => return Vec::new(),
     };
@@ -453,11 +453,11 @@ pub fn version(text: &str) -> Vec<String> {
     let is_number = |word: &str| !word.is_empty() && is_digits(word) && (word == "0" || !word.starts_with('0'));
     let (rest, build) = text.split_once('+').unwrap_or((text, "0"));
     let (numbers, prerelease) = rest.split_once('-').unwrap_or((rest, "0"));
-    let is_allowed = numbers.split('.').count() == 3
+    let is_valid = numbers.split('.').count() == 3
         && numbers.split('.').all(is_number)
         && prerelease.split('.').all(|word| is_word(word) && (is_number(word) || !is_digits(word)))
         && build.split('.').all(is_word);
-    if is_allowed { Vec::new() } else { vec!["must be a semantic version (such as '1.2.3')".to_owned()] }
+    if is_valid { Vec::new() } else { vec!["must be a semantic version (such as '1.2.3')".to_owned()] }
 }
 
 /// `0f1e2d3c-0000-4000-8000-0123456789ab`
@@ -473,7 +473,7 @@ pub fn uuid(text: &str) -> Vec<String> {
 }
 
 /// An interface address with its prefix length: `10.9.8.7/24`.
-pub fn interface(text: &str) -> Vec<String> {
+pub fn interface_address(text: &str) -> Vec<String> {
     let (address, bits) = text.split_once('/').unwrap_or((text, ""));
     let max_len = if address.contains(':') { 128 } else { 32 };
     // Require the canonical form.
@@ -559,7 +559,7 @@ mod tests {
             (version, &["1.2.3", "0.0.0-a-b.1+01"], &["", "1.2", "01.2.3", "1.2.3-", "1.2.3-01", "1.2.3+"]),
             (uuid, &["0f1e2d3c-0000-4000-8000-0123456789ab"], &["", "0F1e2d3c-0000-4000-8000-0123456789ab"]),
             (
-                interface,
+                interface_address,
                 &["10.9.8.7/24", "fd00::1/64"],
                 &["", "10.9.8.7", "10.9.8.7/33", "10.9.8.7/024", "FD00::1/64", "a/1"],
             ),

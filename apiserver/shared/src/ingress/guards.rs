@@ -1,5 +1,5 @@
-//! Annotations by which other ingress controllers restrict access. Nodes enforce those that limit an Ingress to HTTP or
-//! HTTPS. Any other makes the Ingress fail closed. Pure.
+//! Guards: annotations by which other ingress controllers restrict access. Nodes enforce those that limit an Ingress to
+//! HTTP or HTTPS. Any other makes the Ingress fail closed. Pure.
 //!
 //! A guard is recognized by keywords, not by its exact name, so that a misspelled or newer one fails closed too.
 
@@ -14,14 +14,14 @@ use k8s_openapi::{api::core::v1::Service, apimachinery::pkg::apis::meta::v1::Obj
 /// guard that is added later still fails closed.
 const IGNORE_ANNOTATIONS: &str = "ingress.minik8s.io/ignore-annotations";
 
-pub(super) const NGINX: &str = "nginx.ingress.kubernetes.io/";
-const TRAEFIK: &str = "traefik.ingress.kubernetes.io/";
+pub(super) const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
+const TRAEFIK_PREFIX: &str = "traefik.ingress.kubernetes.io/";
 
 /// Each reported annotation becomes an event, and an Ingress can have thousands.
 const MAX_REPORTED: usize = 16;
 
 /// An annotation belongs to an ingress controller if its prefix contains one of these.
-const CONTROLLERS: &[&str] = &[
+const CONTROLLER_KEYWORDS: &[&str] = &[
     "apisix",
     "bunkerweb",
     "contour",
@@ -52,8 +52,8 @@ const LIST_KEYWORDS: &[&str] = &[
     "whitelist",
 ];
 
-/// Keywords of the remaining guards: authentication, firewalls, TLS verification, raw configuration that may contain any
-/// of those, and conditions that a request must meet.
+/// Keywords of the remaining guards: authentication, firewalls, TLS verification, raw configuration that may contain
+/// any of those, and conditions that a request must meet.
 const KEYWORDS: &[&str] = &[
     "/conditions",
     "/configbackend",
@@ -98,7 +98,7 @@ const NOT_GUARDS: &[&str] = &[
 ];
 
 /// Annotations of ingress-nginx with a keyword that [`super::Annotations`] reads, or that only tune one that it reads.
-const NGINX_HANDLED: &[&str] = &[
+const SUPPORTED_NGINX_ANNOTATIONS: &[&str] = &[
     "allowlist-source-range",
     "auth-always-set-cookie",
     "auth-cache-duration",
@@ -150,7 +150,7 @@ pub struct Unenforced {
 }
 
 /// The annotations that are neither empty nor listed in [`IGNORE_ANNOTATIONS`].
-pub(super) fn effective(metadata: &ObjectMeta) -> EffectiveAnnotations<'_> {
+pub(super) fn effective_annotations(metadata: &ObjectMeta) -> EffectiveAnnotations<'_> {
     let ignored = metadata
         .annotations
         .as_ref()
@@ -166,7 +166,7 @@ pub(super) fn effective(metadata: &ObjectMeta) -> EffectiveAnnotations<'_> {
 /// The guards on a Service. Traefik, HAProxy and Kong apply them to every Ingress that has the Service as a backend.
 pub fn service_guards(service: &Service) -> Vec<Unenforced> {
     let mut guards = Guards::default();
-    for (annotation, value) in effective(&service.metadata) {
+    for (annotation, value) in effective_annotations(&service.metadata) {
         guards.classify(annotation, value);
     }
     guards.unenforced
@@ -182,9 +182,9 @@ impl Guards {
                 None => guards.classify(annotation, value),
             }
         }
-        let allowlist = |name: &str| annotations.get(format!("{NGINX}{name}-source-range").as_str());
+        let allowlist = |name: &str| annotations.get(format!("{NGINX_PREFIX}{name}-source-range").as_str());
         if allowlist("allowlist").zip(allowlist("whitelist")).is_some_and(|(new, old)| new != old) {
-            guards.fail_closed(&format!("{NGINX}whitelist-source-range"), "differs from allowlist-source-range");
+            guards.fail_closed(&format!("{NGINX_PREFIX}whitelist-source-range"), "differs from allowlist-source-range");
         }
         guards
     }
@@ -206,8 +206,11 @@ impl Guards {
 
     fn classify(&mut self, annotation: &str, value: &str) {
         let (prefix, name) = annotation.split_once('/').unwrap_or((annotation, annotation));
-        let is_handled = annotation.strip_prefix(NGINX).is_some_and(|name| NGINX_HANDLED.contains(&name));
-        if is_handled || NOT_GUARDS.contains(&name) || !CONTROLLERS.iter().any(|controller| prefix.contains(controller))
+        let is_handled =
+            annotation.strip_prefix(NGINX_PREFIX).is_some_and(|name| SUPPORTED_NGINX_ANNOTATIONS.contains(&name));
+        if is_handled
+            || NOT_GUARDS.contains(&name)
+            || !CONTROLLER_KEYWORDS.iter().any(|controller| prefix.contains(controller))
         {
             return;
         }
@@ -232,7 +235,7 @@ fn allowed_ports(annotation: &str, value: &str) -> Option<Result<Ports, &'static
             .ok_or(reason)
     };
     let flag = || value.to_lowercase().parse::<bool>().map_err(|_| "must be true or false");
-    Some(match (annotation, annotation.strip_prefix(TRAEFIK)) {
+    Some(match (annotation, annotation.strip_prefix(TRAEFIK_PREFIX)) {
         (_, Some("router.entrypoints")) => ports_from_names(
             ["web", "http"],
             ["websecure", "https"],

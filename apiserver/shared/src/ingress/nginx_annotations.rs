@@ -13,7 +13,7 @@ use client::Key;
 use http::{HeaderName, HeaderValue, Uri, uri::PathAndQuery};
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress};
 
-use super::guards::{self, EffectiveAnnotations, Guards, NGINX as PREFIX};
+use super::guards::{self, EffectiveAnnotations, Guards, NGINX_PREFIX as PREFIX};
 
 /// Nodes keep a copy of the annotations' values for each path. This allows 2,000 source ranges on 250 paths.
 const MAX_ANNOTATION_BYTES_TIMES_PATHS: usize = 8 << 20;
@@ -41,12 +41,12 @@ const ALLOWLISTS: [&str; 2] = ["whitelist-source-range", "allowlist-source-range
 pub const SIGNIN_VARIABLES: [&str; 6] =
     ["scheme", "host", "http_host", "request_method", "request_uri", "escaped_request_uri"];
 
-const CORS_METHODS: &str = "GET,PUT,POST,DELETE,PATCH,OPTIONS";
-const CORS_HEADERS: &str =
+const DEFAULT_CORS_METHODS: &str = "GET,PUT,POST,DELETE,PATCH,OPTIONS";
+const DEFAULT_CORS_HEADERS: &str =
     "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
-const CORS_MAX_AGE: u32 = 1_728_000;
+const DEFAULT_CORS_MAX_AGE_SECONDS: u32 = 1_728_000;
 const CANARY: &str = "canary";
-const COOKIE: &str = "INGRESSCOOKIE";
+const DEFAULT_COOKIE_NAME: &str = "INGRESSCOOKIE";
 
 /// The parsed annotations of an Ingress. An invalid one is treated as unset and listed in `invalid`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,7 +69,7 @@ pub struct Annotations {
     pub invalid: Vec<InvalidAnnotation>,
     pub guards: Guards,
     /// How many paths the Ingress has.
-    paths: usize,
+    path_count: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,8 +111,8 @@ pub struct Cors {
     pub origins: Vec<String>,
     pub methods: Vec<String>,
     pub headers: Vec<String>,
-    pub exposed: Vec<String>,
-    pub credentials: bool,
+    pub exposed_headers: Vec<String>,
+    pub allows_credentials: bool,
     pub max_age_seconds: u32,
 }
 
@@ -168,7 +168,7 @@ impl Annotations {
     pub fn of(ingress: &Ingress) -> Annotations {
         let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
         let paths = rules.map(|rule| rule.http.as_ref().map_or(1, |http| http.paths.len())).sum();
-        let effective = guards::effective(&ingress.metadata);
+        let effective = guards::effective_annotations(&ingress.metadata);
         let parsed = Annotations::parse(&effective, paths);
         let sizes =
             effective.iter().filter(|(name, _)| name.starts_with(PREFIX)).map(|(name, value)| (value.len(), *name));
@@ -178,7 +178,7 @@ impl Annotations {
             Some((_, largest)) => {
                 let (use_regex, mut guards) = (parsed.has_patterns(), parsed.guards);
                 guards.fail_closed(largest, "is too large for an Ingress with so many paths");
-                Annotations { use_regex, guards, paths, ..Annotations::default() }
+                Annotations { use_regex, guards, path_count: paths, ..Annotations::default() }
             }
         }
     }
@@ -210,13 +210,13 @@ impl Annotations {
             cookie: reader.cookie(),
             invalid: reader.invalid,
             guards: Guards::from_annotations(effective),
-            paths,
+            path_count: paths,
         }
     }
 
     /// The limits for compiling each [`pattern`](Annotations::pattern).
     pub fn pattern_budget(&self) -> Budget {
-        Budget::shared_by(self.paths)
+        Budget::shared_by(self.path_count)
     }
 
     /// Whether paths are regular expressions that match a prefix of the request path.
@@ -337,12 +337,12 @@ impl AnnotationReader<'_> {
         let credentials = self.allowlist("cors-allow-credentials", "true", boolean);
         Cors {
             // nginx responds with a literal `*`, for which browsers reject requests with credentials.
-            credentials: credentials && !origins.iter().any(|origin| origin == "*"),
+            allows_credentials: credentials && !origins.iter().any(|origin| origin == "*"),
             origins,
-            methods: self.allowlist("cors-allow-methods", CORS_METHODS, |text| list(text, token)),
-            headers: self.allowlist("cors-allow-headers", CORS_HEADERS, |text| list(text, token)),
-            exposed: self.allowlist("cors-expose-headers", "", |text| list(text, token)),
-            max_age_seconds: self.read("cors-max-age", seconds).unwrap_or(CORS_MAX_AGE),
+            methods: self.allowlist("cors-allow-methods", DEFAULT_CORS_METHODS, |text| list(text, token)),
+            headers: self.allowlist("cors-allow-headers", DEFAULT_CORS_HEADERS, |text| list(text, token)),
+            exposed_headers: self.allowlist("cors-expose-headers", "", |text| list(text, token)),
+            max_age_seconds: self.read("cors-max-age", seconds).unwrap_or(DEFAULT_CORS_MAX_AGE_SECONDS),
         }
     }
 
@@ -356,7 +356,7 @@ impl AnnotationReader<'_> {
         self.read("affinity", |text| require(text == "cookie", "must be cookie"))?;
         let max_age = self.read("session-cookie-max-age", seconds);
         Some(Cookie {
-            name: self.read("session-cookie-name", token).unwrap_or_else(|| COOKIE.to_owned()),
+            name: self.read("session-cookie-name", token).unwrap_or_else(|| DEFAULT_COOKIE_NAME.to_owned()),
             path: self.read("session-cookie-path", path),
             max_age_seconds: max_age.or_else(|| self.read("session-cookie-expires", seconds)),
         })
@@ -601,7 +601,7 @@ mod tests {
             ("cors-allow-origin=a.org", ("", true)),
         ] {
             let cors = parse_pairs(&format!("enable-cors=true {values}")).cors.expect("CORS is enabled");
-            assert_eq!((&*cors.origins.join(" "), cors.credentials), expected, "{values}");
+            assert_eq!((&*cors.origins.join(" "), cors.allows_credentials), expected, "{values}");
         }
     }
 

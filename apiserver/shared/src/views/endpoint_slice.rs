@@ -12,7 +12,7 @@ use std::{
 
 use api::{
     net::ip_family::Family,
-    validation::names::{LAST_CHANGE, SERVERS_ANNOTATION},
+    validation::names::{LAST_CHANGE_ANNOTATION, SERVERS_ANNOTATION},
 };
 use client::{
     Cached, IdentityRef,
@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// The label that names a slice's Service.
-pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
+pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// Marks the slice of a headless Service: it is used for DNS only, and no cluster IP routes to it.
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
 
@@ -60,8 +60,8 @@ pub struct EndpointSlice {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyPeerRef {
     /// The policy's uid.
-    pub policy: String,
-    pub name: String,
+    pub policy_uid: String,
+    pub peer_id: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,13 +124,14 @@ impl From<full::EndpointSlice> for EndpointSlice {
         };
         EndpointSlice {
             identity: ObjectIdentity::of(&full),
-            service: object::label(&full, SERVICE_NAME).map(Box::from),
-            peer: peer
-                .map(|(policy, name)| Box::new(PolicyPeerRef { policy: policy.uid.clone(), name: name.to_owned() })),
+            service: object::label(&full, SERVICE_NAME_LABEL).map(Box::from),
+            peer: peer.map(|(policy, name)| {
+                Box::new(PolicyPeerRef { policy_uid: policy.uid.clone(), peer_id: name.to_owned() })
+            }),
             is_headless: object::label(&full, HEADLESS).is_some(),
             family,
             ports: full.ports.iter().flatten().filter_map(port).collect(),
-            last_change_time: object::annotation(&full, LAST_CHANGE).and_then(|time| time.parse().ok()),
+            last_change_time: object::annotation(&full, LAST_CHANGE_ANNOTATION).and_then(|time| time.parse().ok()),
             servers: object::annotation(&full, SERVERS_ANNOTATION).map(Box::from),
             endpoints: full.endpoints.iter().flatten().filter(|_| family.is_some()).filter_map(Endpoint::of).collect(),
         }

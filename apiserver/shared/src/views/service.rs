@@ -151,7 +151,7 @@ impl From<full::Service> for Service {
             internal_traffic: TrafficPolicy::of(spec.internal_traffic_policy.as_deref()),
             external_traffic,
             health_check_node_port: spec.health_check_node_port.filter(|_| has_health_check).and_then(port_number),
-            affinity_seconds: affinity(spec),
+            affinity_seconds: session_affinity_seconds(spec),
             has_traffic_distribution: spec.traffic_distribution.is_some(),
             has_other_proxy: object::label(&full, OTHER_PROXY_LABEL).is_some(),
             has_ingress_guard: !service_guards(&full).is_empty(),
@@ -210,7 +210,7 @@ fn addresses<'a>(texts: impl Iterator<Item = &'a String>) -> Box<[IpAddr]> {
     texts.filter_map(|text| text.parse().ok()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-fn affinity(spec: &ServiceSpec) -> Option<u32> {
+fn session_affinity_seconds(spec: &ServiceSpec) -> Option<u32> {
     let seconds = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
     let seconds = seconds.and_then(|seconds| u32::try_from(seconds).ok()).unwrap_or(DEFAULT_AFFINITY_SECONDS);
     (spec.session_affinity.as_deref() == Some("ClientIP")).then_some(seconds)

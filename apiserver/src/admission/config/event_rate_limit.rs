@@ -128,13 +128,13 @@ struct Buckets {
     by_key_hash: HashMap<u64, Bucket>,
     /// Key hashes by last use.
     lru: BTreeMap<u64, u64>,
-    tick: u64,
+    use_counter: u64,
 }
 
 struct Bucket {
     tokens: f64,
     last_refill: Duration,
-    tick: u64,
+    last_use: u64,
 }
 
 impl Buckets {
@@ -146,28 +146,32 @@ impl Buckets {
             capacity: if size == 0 { DEFAULT_CACHE_SIZE } else { size },
             by_key_hash: HashMap::new(),
             lru: BTreeMap::new(),
-            tick: 0,
+            use_counter: 0,
         }
     }
 
     fn take(&mut self, key: &str, now: Duration) -> bool {
-        self.tick += 1;
+        self.use_counter += 1;
         let hash = self.by_key_hash.hasher().hash_one(key);
         let mut bucket = match self.by_key_hash.remove(&hash) {
             Some(bucket) => bucket,
-            None => Bucket { tokens: self.burst, last_refill: now, tick: 0 },
+            None => Bucket { tokens: self.burst, last_refill: now, last_use: 0 },
         };
-        self.lru.remove(&bucket.tick);
+        self.lru.remove(&bucket.last_use);
         let elapsed = now.saturating_sub(bucket.last_refill).as_secs_f64();
         let tokens = (bucket.tokens + elapsed * self.qps).min(self.burst);
         let is_allowed = tokens >= 1.0;
-        bucket = Bucket { tokens: if is_allowed { tokens - 1.0 } else { tokens }, last_refill: now, tick: self.tick };
+        bucket = Bucket {
+            tokens: if is_allowed { tokens - 1.0 } else { tokens },
+            last_refill: now,
+            last_use: self.use_counter,
+        };
         if self.by_key_hash.len() >= self.capacity
             && let Some((_, oldest)) = self.lru.pop_first()
         {
             self.by_key_hash.remove(&oldest);
         }
-        self.lru.insert(self.tick, hash);
+        self.lru.insert(self.use_counter, hash);
         self.by_key_hash.insert(hash, bucket);
         is_allowed
     }

@@ -38,7 +38,7 @@ pub async fn evaluate<T>(
 
 async fn authorize(authz: &Authorization, user: &Identity, check: &Value) -> Result<bool, Status> {
     let account = str_field(check, "account").split_once('/');
-    let account = account.map(|(namespace, name)| authn::account(namespace, name));
+    let account = account.map(|(namespace, name)| authn::service_account_identity(namespace, name));
     let (user, verb) = (account.as_ref().unwrap_or(user), str_field(check, "verb"));
     let attributes = match check.get("path").and_then(Value::as_str) {
         Some(path) => Attributes::NonResource { verb, path },

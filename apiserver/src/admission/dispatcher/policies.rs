@@ -42,7 +42,8 @@ pub async fn findings(
     cel_authorizer::evaluate(&app.authz, request, findings).await
 }
 
-/// Evaluates a mutating policy. Returns `None` if it does not apply.
+/// Evaluates a mutating policy. Returns the mutated object, or `None` if the policy does not apply. The inner error is
+/// the policy's denial; the outer one is a server failure.
 pub async fn mutate(
     app: &App,
     bound: &BoundPolicy,
@@ -79,14 +80,15 @@ fn activation(objects: &AdmissionObjects, object: &Value, old: &Value, request: 
     Activation::new(variables.into_iter().chain([("namespaceObject", namespace)]))
 }
 
-/// Resolves a binding's params; a single null if it has none. Fails if required params are missing.
+/// Resolves a binding's params; a single null if it has none. The inner error means that required params are missing,
+/// and is subject to the failure policy; the outer one is a storage failure.
 fn params(
     storage: &Storage,
     kinds: &ServedKinds,
     bound: &BoundPolicy,
     namespace: &str,
 ) -> Result<Result<Vec<Value>, String>, Status> {
-    let (Some((version, name)), reference) = (&bound.policy.param_kind, &bound.binding.params) else {
+    let (Some((version, name)), reference) = (&bound.policy.param_kind, &bound.binding.param_ref) else {
         return Ok(Ok(vec![Value::Null]));
     };
     if !reference.is_object() {

@@ -19,6 +19,7 @@ struct KindWithClass {
     field: &'static str,
     /// The annotation that preceded the field.
     legacy_annotation: &'static str,
+    /// The group and plural name of its class kind.
     classes: (&'static str, &'static str),
     /// The annotation that marks the default class.
     default_annotation: &'static str,
@@ -39,7 +40,7 @@ const KINDS_WITH_CLASS: [KindWithClass; 2] = [
         field: "ingressClassName",
         legacy_annotation: "kubernetes.io/ingress.class",
         classes: ("networking.k8s.io", "ingressclasses"),
-        default_annotation: ingress_class::IS_DEFAULT,
+        default_annotation: ingress_class::IS_DEFAULT_CLASS_ANNOTATION,
     },
 ];
 
@@ -63,8 +64,9 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
 
 fn newest_default(classes: Vec<Value>, default_annotation: &str) -> Option<Value> {
     let defaults = classes.into_iter().filter(|class| meta::annotation(class, default_annotation) == Some("true"));
-    let age = |class: &Value| (meta::creation_timestamp(class).to_owned(), Reverse(meta::name(class).to_owned()));
-    defaults.max_by_key(age)
+    let creation_order =
+        |class: &Value| (meta::creation_timestamp(class).to_owned(), Reverse(meta::name(class).to_owned()));
+    defaults.max_by_key(creation_order)
 }
 
 #[cfg(test)]

@@ -111,10 +111,11 @@ fn requirements(storage: &Storage, kinds: &ServedKinds, change: &Change<'_>) -> 
 }
 
 /// A policy can leak its params, so its author must be able to read them. An unknown kind requires a wildcard.
-fn read_permission(kinds: &ServedKinds, kind: &Value, param_ref: &Value) -> Permission {
+fn read_permission(kinds: &ServedKinds, param_kind: &Value, param_ref: &Value) -> Permission {
     let catalog = kinds.catalog();
-    let served_kind = catalog.by_kind(str_field(kind, "apiVersion"), str_field(kind, "kind"));
-    let group = non_empty_str(kind, "apiVersion").map_or("*", |version| version.split_once('/').unwrap_or_default().0);
+    let served_kind = catalog.by_kind(str_field(param_kind, "apiVersion"), str_field(param_kind, "kind"));
+    let group =
+        non_empty_str(param_kind, "apiVersion").map_or("*", |version| version.split_once('/').unwrap_or_default().0);
     let [namespace, name] = ["namespace", "name"].map(|key| non_empty_str(param_ref, key).unwrap_or("*").to_owned());
     Permission { namespace, name, ..Permission::new("get", group, served_kind.map_or("*", |kind| &kind.plural)) }
 }

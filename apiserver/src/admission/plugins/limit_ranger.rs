@@ -26,8 +26,8 @@ fn is_limited(change: &Change<'_>) -> bool {
 
 /// Returns the namespace's LimitRanges, cached across stages, and the object.
 fn ranges<'a>(change: &'a mut Change<'_>) -> Result<(&'a [Value], &'a mut Value), Status> {
-    let ranges = change.limits.take().map_or_else(|| change.list_related(core("limitranges")), Ok)?;
-    Ok((change.limits.insert(ranges), &mut change.new))
+    let ranges = change.limit_ranges.take().map_or_else(|| change.list_related(core("limitranges")), Ok)?;
+    Ok((change.limit_ranges.insert(ranges), &mut change.new))
 }
 
 /// Applies default requests and limits to a pod.
@@ -47,7 +47,7 @@ pub fn check(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
     let (ranges, new) = ranges(change)?;
     match limit_range::limit_violations(ranges, kind, new).as_slice() {
         [] => Ok(()),
-        [violations] => Err(Status::forbidden(kind, meta::name(new), violations)),
+        [violation] => Err(Status::forbidden(kind, meta::name(new), violation)),
         violations => Err(Status::forbidden(kind, meta::name(new), &format!("[{}]", violations.join(", ")))),
     }
 }

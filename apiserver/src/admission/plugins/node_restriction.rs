@@ -87,8 +87,11 @@ fn check_mirror_pod(node: &str, kind: &Kind, pod: &Value, node_object: &Value) -
         let identity = ["apiVersion", "kind", "name", "uid"].map(|field| str_field(owner, field));
         identity == ["v1", "Node", node, meta::uid(node_object)] && !is_true(owner, "blockOwnerDeletion")
     };
-    let reason = if meta::annotation(pod, names::MIRROR).is_none() {
-        format!("pod does not have {:?} annotation, node {node:?} can only create mirror pods", names::MIRROR)
+    let reason = if meta::annotation(pod, names::MIRROR_POD_ANNOTATION).is_none() {
+        format!(
+            "pod does not have {:?} annotation, node {node:?} can only create mirror pods",
+            names::MIRROR_POD_ANNOTATION
+        )
     } else if str_field(spec, "nodeName") != node {
         format!("node {node:?} can only create pods with spec.nodeName set to itself")
     } else if owners.len() != 1 || !owners.iter().all(is_this_node) {
@@ -265,7 +268,7 @@ mod tests {
     fn node_creates_only_mirror_pods() {
         let node_object = json!({"metadata": {"name": "a", "uid": "n"}});
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "a", "uid": "n", "controller": true});
-        let valid_pod = json!({"metadata": {"name": "p-a", "annotations": {names::MIRROR: "x"}, "ownerReferences": [owner]},
+        let valid_pod = json!({"metadata": {"name": "p-a", "annotations": {names::MIRROR_POD_ANNOTATION: "x"}, "ownerReferences": [owner]},
             "spec": {"nodeName": "a", "containers": [{"name": "c"}], "volumes": [{"name": "h", "hostPath": {"path": "/"}}]}});
         let volumes = json!([{"name": "s", "secret": {"secretName": "s"}}]);
         for (pointer, value, fragment) in [

@@ -90,9 +90,9 @@ fn check_namespace(admission: &Admission, change: &mut Change<'_>) -> Result<(),
         return Err(Status::invalid(change.kind, &name, errors.0));
     }
     let settings = admission.plugin_config.current();
-    let [before, standard] = [&change.old, &change.new]
+    let [old_standard, standard] = [&change.old, &change.new]
         .map(|namespace| Standard::for_namespace(namespace, Mode::Enforce, &settings.pod_security.defaults));
-    if change.is_new() || !standard.may_reject_after(&before) || settings.pod_security.exempts_namespace(&name) {
+    if change.is_new() || !standard.may_reject_after(&old_standard) || settings.pod_security.exempts_namespace(&name) {
         return Ok(());
     }
     let range = keys::collection(core("pods"), &name);

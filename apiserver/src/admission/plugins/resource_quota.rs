@@ -70,12 +70,13 @@ pub fn charge(kind: &Kind, object: &Value, quota: &Value, delta: &Amounts) -> Re
     if let Some(missing) = missing_compute_resources(tracked, object) {
         return reject(format!("failed quota: {name}: must specify {missing}"));
     }
-    let limited = amounts(&quota["spec"], "hard");
+    let spec_hard = amounts(&quota["spec"], "hard");
     let (mut new, mut exceeded, mut is_affected) = (quota.clone(), Amounts::new(), false);
     for (resource, amount) in delta {
         let Some(limit) = hard.get(resource) else {
-            // Touch the quota, so that a concurrent first count conflicts and is repeated.
-            is_affected |= limited.contains_key(resource);
+            // The quota controller has not computed this resource's usage yet. Rewrite the quota anyway, so that a
+            // concurrent first computation conflicts and is repeated.
+            is_affected |= spec_hard.contains_key(resource);
             continue;
         };
         let sum = used.get(resource).copied().unwrap_or_default() + *amount;

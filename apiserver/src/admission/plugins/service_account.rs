@@ -29,11 +29,11 @@ use crate::{
 
 /// The default ServiceAccount is created just after its namespace; the first pods wait for it.
 const DEFAULT_ACCOUNT: &str = "default";
-const DEFAULT_WAIT: Duration = Duration::from_secs(1);
+const DEFAULT_ACCOUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Gives a new pod its ServiceAccount's token and pull secrets. Fails if the account is missing.
 pub async fn admit(storage: &Storage, change: &mut Change<'_>) -> Result<(), Status> {
-    if meta::annotation(&change.new, names::MIRROR).is_some() {
+    if meta::annotation(&change.new, names::MIRROR_POD_ANNOTATION).is_some() {
         return Ok(());
     }
     let (namespace, name) = (&change.write.target.namespace, account_name(&change.new));
@@ -130,7 +130,7 @@ async fn account(storage: &Storage, namespace: &str, name: &str) -> Result<Optio
             }
         }
     };
-    timeout(DEFAULT_WAIT, wait).await.unwrap_or(Ok(None))
+    timeout(DEFAULT_ACCOUNT_TIMEOUT, wait).await.unwrap_or(Ok(None))
 }
 
 #[cfg(test)]

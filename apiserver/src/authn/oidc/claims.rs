@@ -46,12 +46,12 @@ struct ExtraConfig {
 /// Compiled claim mappings and validation rules.
 pub struct Mapping {
     /// Each rule with its failure message.
-    claims: Vec<(Program, String)>,
+    claim_rules: Vec<(Program, String)>,
     username: Source,
     groups: Option<Source>,
     uid: Option<Source>,
     extra: Vec<(String, Program)>,
-    user: Vec<(Program, String)>,
+    user_rules: Vec<(Program, String)>,
 }
 
 enum Source {
@@ -83,19 +83,19 @@ impl Mapping {
         let username = with_field("username", mappings.username.read(true))?;
         mappings.check_email_verified(rules)?;
         Ok(Mapping {
-            claims: read_rules("claimValidationRules", "claims", rules)?,
+            claim_rules: read_rules("claimValidationRules", "claims", rules)?,
             username,
             groups: optional("groups", &mappings.groups)?,
             uid: optional("uid", &mappings.uid)?,
             extra: extra.collect::<Result<_, _>>()?,
-            user: read_rules("userValidationRules", "user", &config.user_validation_rules)?,
+            user_rules: read_rules("userValidationRules", "user", &config.user_validation_rules)?,
         })
     }
 
     /// Maps claims to a user. Fails if a claim is missing or a rule is violated.
     pub fn identity(&self, claims: &Value) -> Result<Identity, String> {
         let activation = Activation::new([("claims", claims)]);
-        check_rules(&self.claims, &activation)?;
+        check_rules(&self.claim_rules, &activation)?;
         let single_string = |source: &Source| match <[String; 1]>::try_from(source.strings(claims, &activation)?) {
             Ok([text]) if !text.is_empty() => Ok(text),
             _ => Err(format!("{} is not a non-empty string", source.describe())),
@@ -130,7 +130,7 @@ impl Mapping {
         }
         let extra_json: Value = extra.iter().map(|(key, values)| (key.clone(), json!(values))).collect();
         let user_json = json!({"username": user, "groups": groups, "uid": uid, "extra": extra_json});
-        check_rules(&self.user, &Activation::new([("user", &user_json)]))?;
+        check_rules(&self.user_rules, &Activation::new([("user", &user_json)]))?;
         groups.push(AUTHENTICATED.to_owned());
         Ok(Identity { user, groups, uid, extra, term: None })
     }

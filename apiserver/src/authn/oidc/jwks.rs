@@ -29,18 +29,18 @@ pub struct Keys {
     http: Client,
     issuer: String,
     /// The OIDC discovery URL.
-    discovery: String,
+    discovery_url: String,
     cached: Mutex<Arc<Vec<Key>>>,
     /// The lock makes concurrent callers share one refresh.
     last_refresh: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl Keys {
-    pub fn new(http: Client, issuer: &str, discovery: String) -> Keys {
+    pub fn new(http: Client, issuer: &str, discovery_url: String) -> Keys {
         Keys {
             http,
             issuer: issuer.to_owned(),
-            discovery,
+            discovery_url,
             cached: Mutex::default(),
             last_refresh: tokio::sync::Mutex::default(),
         }
@@ -69,11 +69,11 @@ impl Keys {
             let response = kubeconfig_client::fetch_json(self.http.get(url), FETCH_TIMEOUT).await;
             response.map_err(|error| format!("Get \"{url}\": {error}"))
         };
-        let discovery = get(&self.discovery).await?;
+        let discovery = get(&self.discovery_url).await?;
         if discovery["issuer"] != self.issuer.as_str() {
             return Err(format!(
                 "{}: the discovery document names the issuer {}, not {:?}",
-                self.discovery, discovery["issuer"], self.issuer
+                self.discovery_url, discovery["issuer"], self.issuer
             ));
         }
         let keys = get(str_field(&discovery, "jwks_uri")).await?;

@@ -50,13 +50,15 @@ impl Entry {
 }
 
 impl Record {
-    /// The record of a single key whose tokens expire by `lasts`.
-    pub fn first(id: String, now: i64, lasts: i64) -> Self {
-        Self { keys: vec![Entry { id, created: now, replaced: None, latest_expiration: lasts, wrapped: None }] }
+    /// The record of a single key whose tokens expire by `latest_expiration`.
+    pub fn first(id: String, now: i64, latest_expiration: i64) -> Self {
+        Self {
+            keys: vec![Entry { id, created: now, replaced: None, latest_expiration: latest_expiration, wrapped: None }],
+        }
     }
 
     /// Returns the index of the active key.
-    pub fn signer(&self, now: i64) -> usize {
+    pub fn signer_index(&self, now: i64) -> usize {
         self.keys.iter().position(|key| key.replaced.is_none_or(|replaced_at| now < replaced_at)).unwrap_or_default()
     }
 
@@ -81,7 +83,7 @@ impl Record {
 
     /// Returns the record needed to sign a token that expires at `end`, or `None` if this one suffices.
     pub fn extended_until(&self, end: i64, now: i64) -> Option<Self> {
-        let signer = self.signer(now);
+        let signer = self.signer_index(now);
         if end <= now + SHORT_TOKEN_TTL || end <= self.keys.get(signer)?.latest_expiration {
             return None;
         }
@@ -147,14 +149,14 @@ mod tests {
     #[test]
     fn key_is_published_before_it_signs() {
         let scheduled = Record::first("a".into(), NOW, 0).rotated(key("b"), NOW + PUBLISH_LEAD).unwrap();
-        assert_eq!([NOW, NOW + PUBLISH_LEAD - 1, NOW + PUBLISH_LEAD].map(|now| scheduled.signer(now)), [0, 0, 1]);
+        assert_eq!([NOW, NOW + PUBLISH_LEAD - 1, NOW + PUBLISH_LEAD].map(|now| scheduled.signer_index(now)), [0, 0, 1]);
         let extended = scheduled.extended_until(NOW + 90 * DAY, NOW).unwrap();
         assert!(
             extended.keys[0].latest_expiration > NOW && extended.keys[1].latest_expiration == 0,
             "only the active key is extended"
         );
         let rotated_early = scheduled.rotated(key("c"), NOW + 5).unwrap();
-        assert_eq!([NOW, NOW + 5, NOW + PUBLISH_LEAD].map(|now| rotated_early.signer(now)), [0, 2, 2]);
+        assert_eq!([NOW, NOW + 5, NOW + PUBLISH_LEAD].map(|now| rotated_early.signer_index(now)), [0, 2, 2]);
     }
 
     #[test]

@@ -46,8 +46,9 @@ pub async fn denial_reason(
             (node, related)
         }
         (Verdict::IfOwnedByNode(node), Route::Resource(target)) => {
-            let attachment = authz.storage.find(&target.kind, "", &target.name)?;
-            let is_on_node = attachment.is_none_or(|attachment| str_field(&attachment["spec"], "nodeName") == node);
+            let stored_object = authz.storage.find(&target.kind, "", &target.name)?;
+            let is_on_node =
+                stored_object.is_none_or(|stored_object| str_field(&stored_object["spec"], "nodeName") == node);
             (node, is_on_node)
         }
         (Verdict::IfVolumeReleased(node), Route::Resource(target)) => {
@@ -106,7 +107,7 @@ fn is_reclaimable(storage: &Storage, volume: &Value) -> Result<bool, Status> {
 
 /// Whether a CSI volume used by one of the node's pods references the Secret.
 async fn is_volume_secret(authz: &Authorization, node: &str, secret: &PodReference) -> Result<bool, Status> {
-    const REFERENCES: [&str; 3] = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
+    const SECRET_REF_FIELDS: [&str; 3] = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
     let (range, state) = (keys::collection(core("persistentvolumes"), ""), authz.storage.store.snapshot());
     let mut claims = Vec::new();
     for kv in state.range(&range.start, &range.end) {
@@ -116,7 +117,7 @@ async fn is_volume_secret(authz: &Authorization, node: &str, secret: &PodReferen
             let secret_ref = &volume["spec"]["csi"][*reference];
             (str_field(secret_ref, "namespace"), str_field(secret_ref, "name")) == (&*secret.namespace, &*secret.name)
         };
-        if REFERENCES.iter().any(is_secret) {
+        if SECRET_REF_FIELDS.iter().any(is_secret) {
             claims.push(claim_of(&volume));
         }
     }

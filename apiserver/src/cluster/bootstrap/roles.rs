@@ -24,8 +24,8 @@ use crate::{
 
 const TABLE: &str = include_str!("../../../data/roles.txt");
 /// `false` opts a role out of reconciliation.
-const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
-const AGGREGATE_TO: &str = "rbac.authorization.k8s.io/aggregate-to-";
+const AUTO_UPDATE_ANNOTATION: &str = "rbac.authorization.kubernetes.io/autoupdate";
+const AGGREGATE_TO_LABEL_PREFIX: &str = "rbac.authorization.k8s.io/aggregate-to-";
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Retries until all roles are reconciled.
@@ -44,7 +44,7 @@ pub async fn reconcile_once(app: &App) -> Result<(), Error> {
     let (mut txn, state) = (Txn::default(), app.storage.store.snapshot());
     let failed = |status: Status| Error::Bootstrap { object: "roles".into(), problem: status.message };
     let now = clock::seconds();
-    for DefaultObject { plural, namespace, mut object } in table() {
+    for DefaultObject { plural, namespace, mut object } in default_objects() {
         let kind = kind_of(GROUP, plural);
         if let Some(found) = app.storage.find(kind, namespace, meta::name(&object)).map_err(failed)? {
             if let Some(repaired) = repaired(&found, &object) {
@@ -75,7 +75,7 @@ pub async fn reconcile_once(app: &App) -> Result<(), Error> {
 
 /// Returns the object with missing rules and subjects added, or `None` if it is complete.
 fn repaired(found: &Value, desired: &Value) -> Option<Value> {
-    if meta::annotation(found, AUTO_UPDATE) == Some("false") {
+    if meta::annotation(found, AUTO_UPDATE_ANNOTATION) == Some("false") {
         return None;
     }
     let mut repaired = found.clone();
@@ -107,7 +107,7 @@ struct DefaultObject {
     object: Value,
 }
 
-fn table() -> Vec<DefaultObject> {
+fn default_objects() -> Vec<DefaultObject> {
     let mut defaults: Vec<DefaultObject> = Vec::new();
     // The table lists bindings under their roles; they are created after all roles.
     let mut bindings = Vec::new();
@@ -144,7 +144,7 @@ fn push(role: &mut Value, rule: Value) {
 }
 
 fn metadata(name: &str) -> Value {
-    json!({"name": name, "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"}, "annotations": {AUTO_UPDATE: "true"}})
+    json!({"name": name, "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"}, "annotations": {AUTO_UPDATE_ANNOTATION: "true"}})
 }
 
 fn role(name: &'static str, marks: &[&str]) -> DefaultObject {
@@ -156,10 +156,10 @@ fn role(name: &'static str, marks: &[&str]) -> DefaultObject {
     for mark in marks {
         match mark.split_once(':') {
             Some(("in", target_role)) => {
-                object["metadata"]["labels"][format!("{AGGREGATE_TO}{target_role}")] = "true".into()
+                object["metadata"]["labels"][format!("{AGGREGATE_TO_LABEL_PREFIX}{target_role}")] = "true".into()
             }
             Some((_, target_role)) => {
-                let selector = json!({"matchLabels": {format!("{AGGREGATE_TO}{target_role}"): "true"}});
+                let selector = json!({"matchLabels": {format!("{AGGREGATE_TO_LABEL_PREFIX}{target_role}"): "true"}});
                 object["aggregationRule"] = json!({"clusterRoleSelectors": [selector]});
             }
             None => unreachable!("malformed role mark in roles.txt: {mark}"),
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn default_roles_are_complete_and_valid() {
-        let defaults = table();
+        let defaults = default_objects();
         let count = |plural: &str| defaults.iter().filter(|default_object| default_object.plural == plural).count();
         let kinds = ["clusterroles", "clusterrolebindings", "roles", "rolebindings"];
         assert_eq!(kinds.map(count), [74, 54, 7, 7]);
@@ -220,7 +220,7 @@ mod tests {
             Some(json!([rule("get"), rule("delete"), rule("list")]))
         );
         let mut opted_out = found;
-        meta::set_annotation(&mut opted_out, AUTO_UPDATE, "false");
+        meta::set_annotation(&mut opted_out, AUTO_UPDATE_ANNOTATION, "false");
         assert_eq!(repaired(&opted_out, &desired), None);
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use super::{RETRY_INTERVAL, catch_up, change, write_record};
 use crate::{
     app::App,
-    cluster::{ClusterState, peers::REMOVED},
+    cluster::{ClusterState, peers::REMOVED_MESSAGE},
 };
 
 /// Longer than an election, even a repeated one.
@@ -18,9 +18,9 @@ const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// While leading, promotes learners that have caught up and repairs member records.
 pub async fn run(app: Arc<App>) {
-    let mut group = app.storage.store.raw().membership();
+    let mut membership = app.storage.store.raw().membership();
     loop {
-        let current = group.borrow_and_update().clone();
+        let current = membership.borrow_and_update().clone();
         if current.is_leader() {
             for id in current.learners.iter().copied().filter(|id| current.active.contains(id)) {
                 // Fails for a lagging learner, which is retried.
@@ -40,7 +40,7 @@ pub async fn run(app: Arc<App>) {
             }
         };
         tokio::select! {
-            changed = group.changed() => if changed.is_err() { return },
+            changed = membership.changed() => if changed.is_err() { return },
             () = pause => {}
         }
     }
@@ -50,16 +50,16 @@ pub async fn run(app: Arc<App>) {
 async fn repair_records(cluster: &ClusterState) -> Result<(), Status> {
     let _guard = cluster.membership_lock.lock().await;
     catch_up(&cluster.store).await?;
-    let group = cluster.store.raw().membership().borrow().clone();
+    let membership = cluster.store.raw().membership().borrow().clone();
     // Leadership may have moved, and the new leader writes a joining member's record before adding it.
-    if !group.is_leader() {
+    if !membership.is_leader() {
         return Ok(());
     }
     let members = cluster.store.raw().snapshot().members();
-    for id in group.ids().filter(|id| members.get(id).is_some_and(|info| info.removed)) {
-        change(&cluster.store, MemberChange::Remove(id), |group| !group.contains(id)).await?;
+    for id in membership.ids().filter(|id| members.get(id).is_some_and(|info| info.removed)) {
+        change(&cluster.store, MemberChange::Remove(id), |membership| !membership.contains(id)).await?;
     }
-    for (&id, info) in members.iter().filter(|(id, info)| !info.removed && !group.contains(**id)) {
+    for (&id, info) in members.iter().filter(|(id, info)| !info.removed && !membership.contains(**id)) {
         write_record(&cluster.store, id, &MemberInfo { removed: true, ..info.clone() }).await?;
     }
     Ok(())
@@ -67,28 +67,28 @@ async fn repair_records(cluster: &ClusterState) -> Result<(), Status> {
 
 /// Shuts the server down once it is removed from the cluster.
 pub async fn watch_for_removal(app: Arc<App>) {
-    let mut group = app.storage.store.raw().membership();
+    let mut membership = app.storage.store.raw().membership();
     let local_id = app.storage.store.raw().status().member_id;
-    let _ = group.wait_for(|group| group.contains(local_id)).await;
-    if group.wait_for(|group| group.leader_id != 0 && !group.contains(local_id)).await.is_ok() {
+    let _ = membership.wait_for(|membership| membership.contains(local_id)).await;
+    if membership.wait_for(|membership| membership.leader_id != 0 && !membership.contains(local_id)).await.is_ok() {
         // Peers may still need this server's acknowledgement of the removal.
         tokio::time::sleep(RETRY_INTERVAL * 20).await;
-        app.storage.store.raw().leave(REMOVED.to_owned());
+        app.storage.store.raw().leave(REMOVED_MESSAGE.to_owned());
     }
 }
 
 /// Signals while there has been no leader for longer than an election takes.
-pub async fn watch_for_leader_loss(mut group: watch::Receiver<Membership>, partitioned: watch::Sender<bool>) {
+pub async fn watch_for_leader_loss(mut membership: watch::Receiver<Membership>, partitioned: watch::Sender<bool>) {
     loop {
-        if group.wait_for(|group| group.leader_id == 0).await.is_err() {
+        if membership.wait_for(|membership| membership.leader_id == 0).await.is_err() {
             return;
         }
-        let leader_elected = group.wait_for(|group| group.leader_id != 0);
+        let leader_elected = membership.wait_for(|membership| membership.leader_id != 0);
         if tokio::time::timeout(LEADERLESS_TIMEOUT, leader_elected).await.is_ok() {
             continue;
         }
         partitioned.send_replace(true);
-        if group.wait_for(|group| group.leader_id != 0).await.is_err() {
+        if membership.wait_for(|membership| membership.leader_id != 0).await.is_err() {
             return;
         }
         partitioned.send_replace(false);
@@ -103,16 +103,16 @@ mod tests {
     #[tokio::test]
     async fn leaderless_server_is_partitioned_after_timeout() {
         let led_by = |leader_id| Membership { member_id: 1, leader_id, ..Membership::default() };
-        let (group, partitioned) = (watch::Sender::new(led_by(2)), watch::Sender::new(false));
+        let (membership, partitioned) = (watch::Sender::new(led_by(2)), watch::Sender::new(false));
         let mut receiver = partitioned.subscribe();
-        let task = tokio::spawn(watch_for_leader_loss(group.subscribe(), partitioned));
+        let task = tokio::spawn(watch_for_leader_loss(membership.subscribe(), partitioned));
         let started = clock::instant();
-        group.send_replace(led_by(0));
+        membership.send_replace(led_by(0));
         receiver.wait_for(|partitioned| *partitioned).await.expect("partition is detected");
         assert!(started.elapsed() >= LEADERLESS_TIMEOUT, "an election is not a partition: {:?}", started.elapsed());
-        group.send_replace(led_by(2));
+        membership.send_replace(led_by(2));
         receiver.wait_for(|partitioned| !*partitioned).await.expect("partition clears");
-        drop(group);
+        drop(membership);
         task.await.expect("task exits when the store closes");
     }
 }

@@ -34,7 +34,7 @@ use crate::{
     app::App,
     cluster::{
         ClusterState,
-        peers::{GENERATION, MEMBER, TO, URL},
+        peers::{GENERATION_HEADER, MEMBER_HEADER, RECIPIENT_HEADER, URL_HEADER},
     },
     pki,
     request::paths,
@@ -136,15 +136,15 @@ where
             .method(method)
             .uri(path)
             .header(header::HOST, self.authority.as_str())
-            .header(MEMBER, format!("{:016x}", cluster.store.raw().status().member_id))
-            .header(URL, cluster.url());
+            .header(MEMBER_HEADER, format!("{:016x}", cluster.store.raw().status().member_id))
+            .header(URL_HEADER, cluster.url());
         if let Some(to) = self.to {
-            request = request.header(TO, format!("{to:016x}"));
+            request = request.header(RECIPIENT_HEADER, format!("{to:016x}"));
         }
         let snapshot = cluster.store.raw().snapshot();
         // A server without any state has no generation.
         if !snapshot.members().is_empty() {
-            request = request.header(GENERATION, snapshot.generation());
+            request = request.header(GENERATION_HEADER, snapshot.generation());
         }
         let request = request.body(body).map_err(io::Error::other)?;
         self.sender.send_request(request).await.map_err(io::Error::other)
@@ -152,7 +152,13 @@ where
 }
 
 /// Sends a unary request to a peer and returns the response body.
-pub async fn post(cluster: &ClusterState, url: &str, method: Method, path: &str, body: Bytes) -> Result<Bytes, Status> {
+pub async fn call_peer(
+    cluster: &ClusterState,
+    url: &str,
+    method: Method,
+    path: &str,
+    body: Bytes,
+) -> Result<Bytes, Status> {
     let fail = |error: io::Error| Status::service_unavailable(format!("the server at {url}: {error}")).retry_after(1);
     let connection = connect(cluster, url).await.map_err(fail)?;
     // From here on the peer may execute the request even if the response is lost.
@@ -220,11 +226,11 @@ impl Outbox {
 }
 
 /// The endless request body. The queue outlives it.
-struct Stream {
+struct MessageStreamBody {
     outbox: Arc<Mutex<Outbox>>,
 }
 
-impl http_body::Body for Stream {
+impl http_body::Body for MessageStreamBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -236,10 +242,9 @@ impl http_body::Body for Stream {
 }
 
 /// Streams messages to a peer while it is a member.
-pub async fn messages(app: Arc<App>, id: u64, mut urls: watch::Receiver<String>, outbox: Outbox) {
+pub async fn run_message_sender(app: Arc<App>, id: u64, mut urls: watch::Receiver<String>, outbox: Outbox) {
     let outbox = Arc::new(Mutex::new(outbox));
     let (mut last_logged, mut log_throttle) = (String::new(), LogThrottle::default());
-    // When it was last connected.
     let mut last_connected = clock::instant();
     loop {
         let url = urls.borrow_and_update().clone();
@@ -255,7 +260,7 @@ pub async fn messages(app: Arc<App>, id: u64, mut urls: watch::Receiver<String>,
         }
         match result {
             Err(StreamEnd::Removed(reason)) => return app.storage.store.raw().leave(reason),
-            Err(StreamEnd::Superseded) => return drop(app.cluster.superseded.send_replace(Some(url))),
+            Err(StreamEnd::Superseded) => return drop(app.cluster.superseded_by.send_replace(Some(url))),
             Err(StreamEnd::Broken(reason))
                 if last_connected + UNREACHABLE_AFTER < clock::instant() && log_throttle.is_due(LOG_INTERVAL) =>
             {
@@ -296,7 +301,7 @@ async fn stream_messages(
     let mut config = ClientConfig::clone(&cluster.tls.borrow().peer_client);
     config.alpn_protocols.insert(0, pki::RAFT_ALPN.to_vec());
     let connection = connect_with(Arc::new(config), url).await.map_err(broken)?;
-    let body = Stream { outbox: outbox.clone() };
+    let body = MessageStreamBody { outbox: outbox.clone() };
     let response = connection.to(id).send(cluster, Method::POST, paths::RAFT, body).await.map_err(broken)?;
     let code = response.status();
     if code.is_success() {
@@ -312,7 +317,7 @@ async fn stream_messages(
 }
 
 /// Sends snapshots to a peer, one at a time.
-pub async fn snapshots(
+pub async fn run_snapshot_sender(
     app: Arc<App>,
     id: u64,
     urls: watch::Receiver<String>,

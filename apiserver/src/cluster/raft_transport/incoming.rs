@@ -12,16 +12,16 @@ use tokio::time::timeout;
 use crate::{
     cluster::{
         ClusterState,
-        peers::{GENERATION, MEMBER, REMOVED, TO, URL},
+        peers::{GENERATION_HEADER, MEMBER_HEADER, RECIPIENT_HEADER, REMOVED_MESSAGE, URL_HEADER},
     },
     response,
     server::lifecycle::Lifecycle,
 };
 
 /// Several times the largest append.
-const MAX_MESSAGE: usize = 64 << 20;
+const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// More than a server should hold in memory.
-const MAX_SNAPSHOT: usize = 4 << 30;
+const MAX_SNAPSHOT_BYTES: usize = 4 << 30;
 /// Between two chunks. The sender gives up after two seconds.
 const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A stopping server keeps receiving this long, to finish writes in flight.
@@ -33,9 +33,9 @@ enum Sender {
     Superseded,
 }
 
-fn sender(cluster: &ClusterState, headers: &HeaderMap) -> Result<Sender, Status> {
+fn identify_sender(cluster: &ClusterState, headers: &HeaderMap) -> Result<Sender, Status> {
     let header_value = |name: &HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    let (Some(member), Some(url)) = (header_value(&MEMBER), header_value(&URL)) else {
+    let (Some(member), Some(url)) = (header_value(&MEMBER_HEADER), header_value(&URL_HEADER)) else {
         return Err(Status::bad_request("this route is for peers, and requires their identity headers"));
     };
     let id = u64::from_str_radix(member, 16)
@@ -44,7 +44,7 @@ fn sender(cluster: &ClusterState, headers: &HeaderMap) -> Result<Sender, Status>
         return Err(Status::bad_request(format!("{url:?} is not a valid peer URL")));
     }
     let snapshot = cluster.store.raw().snapshot();
-    let generation = header_value(&GENERATION).and_then(|header_value| header_value.parse::<u64>().ok());
+    let generation = header_value(&GENERATION_HEADER).and_then(|text| text.parse::<u64>().ok());
     // Check the generation before the ID, which another generation may reuse. A server without members has no
     // generation.
     let members = snapshot.members();
@@ -59,11 +59,11 @@ fn sender(cluster: &ClusterState, headers: &HeaderMap) -> Result<Sender, Status>
         Some(Ordering::Equal | Ordering::Greater) | None => {}
     }
     if members.get(&id).is_some_and(|info| info.removed) {
-        return Err(Status::gone(REMOVED));
+        return Err(Status::gone(REMOVED_MESSAGE));
     }
     // Checked last, so that a superseded or removed sender learns that from any server.
     let local_id = format!("{:016x}", cluster.store.raw().status().member_id);
-    if header_value(&TO).is_some_and(|to| to != local_id) {
+    if header_value(&RECIPIENT_HEADER).is_some_and(|to| to != local_id) {
         return Err(Status::new(Reason::Conflict, "another server of the cluster is at its address"));
     }
     cluster.peers.record_address(id, url);
@@ -83,7 +83,7 @@ pub async fn receive(
     lifecycle: &Lifecycle,
     request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
-    let Sender::Member(id) = sender(cluster, request.headers())? else { return Ok(superseded()) };
+    let Sender::Member(id) = identify_sender(cluster, request.headers())? else { return Ok(superseded()) };
     tracing::debug!(member = format!("{id:016x}"), "another server is connected");
     let mut body = request.into_body();
     let mut stop = lifecycle.stop.clone();
@@ -99,7 +99,7 @@ pub async fn receive(
         let frame = tokio::select! {
             frame = body.frame() => frame,
             () = &mut stopped => break,
-            () = &mut removed => return Err(Status::gone(REMOVED)),
+            () = &mut removed => return Err(Status::gone(REMOVED_MESSAGE)),
         };
         let Some(frame) = frame else { break };
         let frame =
@@ -117,8 +117,8 @@ pub async fn receive(
 fn next_message(received: &mut BytesMut) -> Result<Option<Bytes>, Status> {
     let Some(length) = received.first_chunk() else { return Ok(None) };
     let length = u32::from_le_bytes(*length) as usize;
-    if length > MAX_MESSAGE {
-        return Err(Status::request_entity_too_large(MAX_MESSAGE));
+    if length > MAX_MESSAGE_BYTES {
+        return Err(Status::request_entity_too_large(MAX_MESSAGE_BYTES));
     }
     if received.len() < 4 + length {
         received.reserve(4 + length - received.len());
@@ -129,8 +129,8 @@ fn next_message(received: &mut BytesMut) -> Result<Option<Bytes>, Status> {
 }
 
 pub async fn receive_snapshot(cluster: &ClusterState, request: Request<Body>) -> Result<Response<Body>, Status> {
-    let Sender::Member(id) = sender(cluster, request.headers())? else { return Ok(superseded()) };
-    let Ok(_guard) = cluster.peers.receiving.try_lock() else {
+    let Sender::Member(id) = identify_sender(cluster, request.headers())? else { return Ok(superseded()) };
+    let Ok(_guard) = cluster.peers.snapshot_receive_lock.try_lock() else {
         return Err(Status::new(Reason::Conflict, "another snapshot is being received"));
     };
     let mut body = request.into_body();
@@ -140,8 +140,8 @@ pub async fn receive_snapshot(cluster: &ClusterState, request: Request<Body>) ->
     while let Some(frame) = timeout(SNAPSHOT_IDLE_TIMEOUT, body.frame()).await.map_err(timed_out)? {
         let frame = frame.map_err(|error| Status::bad_request(format!("the snapshot was interrupted: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
-        if received.len() + data.len() > MAX_SNAPSHOT {
-            return Err(Status::request_entity_too_large(MAX_SNAPSHOT));
+        if received.len() + data.len() > MAX_SNAPSHOT_BYTES {
+            return Err(Status::request_entity_too_large(MAX_SNAPSHOT_BYTES));
         }
         received.extend_from_slice(&data);
     }

@@ -28,7 +28,7 @@ const URL_ATTRIBUTES: &[&[u8]] = &[
     b"src",
 ];
 /// Larger pages are passed through unchanged.
-const MAX_PAGE: usize = 4 << 20;
+const MAX_PAGE_BYTES: usize = 4 << 20;
 /// Bounds on concurrent rewrites and their read time; beyond them pages pass unchanged.
 static REWRITE_PERMITS: Semaphore = Semaphore::const_new(32);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,7 +63,7 @@ async fn rewrite_body(body: Body, prefix: &str) -> Body {
     let Ok(_permit) = REWRITE_PERMITS.try_acquire() else { return body };
     let (mut chunks, mut buffered) = (body.into_data_stream(), BytesMut::new());
     let deadline = clock::instant() + READ_TIMEOUT;
-    while buffered.len() <= MAX_PAGE {
+    while buffered.len() <= MAX_PAGE_BYTES {
         let Ok(next) = timeout_at(deadline, chunks.next()).await else { break };
         match next {
             Some(Ok(chunk)) => buffered.extend_from_slice(&chunk),

@@ -48,7 +48,7 @@ pub async fn respond(
     }
     // A review has no metadata or table form.
     if form.shape != Shape::Object {
-        return Err(Status::not_acceptable(negotiation::RESPONSES));
+        return Err(Status::not_acceptable(negotiation::RESPONSE_MEDIA_TYPES));
     }
     let kind = &target.kind;
     let format = negotiation::body(header_text(request.headers(), header::CONTENT_TYPE))?;

@@ -15,8 +15,8 @@ use crate::{
     storage::{self, Storage, keys},
 };
 
-pub fn respond(call: &RequestContext) -> Result<Response<Body>, Status> {
-    let (view, kind, app) = (call.view()?, &call.target.kind, &call.app);
+pub fn respond(context: &RequestContext) -> Result<Response<Body>, Status> {
+    let (view, kind, app) = (context.view()?, &context.target.kind, &context.app);
     let revision = app.storage.store.snapshot().revision();
     let object = |(name, failure): (&str, Option<String>)| {
         let health = match failure {
@@ -28,7 +28,7 @@ pub fn respond(call: &RequestContext) -> Result<Response<Body>, Status> {
         let (key, value) = (keys::object(kind, "", name), storage::codec::encode(&object));
         Arc::new(KeyValue { key, value, create_revision: revision, mod_revision: revision, version: 1, lease: None })
     };
-    let requested_name = &*call.target.name;
+    let requested_name = &*context.target.name;
     let components = components(&app.storage, &app.metrics)
         .into_iter()
         .filter(|(name, _)| requested_name.is_empty() || *name == requested_name);
@@ -37,7 +37,7 @@ pub fn respond(call: &RequestContext) -> Result<Response<Body>, Status> {
         return Ok(response::list(
             &view,
             items,
-            &ListMeta { revision, next: None, remaining: None },
+            &ListMeta { revision, continue_token: None, remaining_item_count: None },
             &app.caches.list_bodies,
         ));
     }

@@ -23,7 +23,7 @@ pub async fn status(storage: &Storage, cluster: &ClusterState) -> Result<Respons
 
 /// Returns once the new key is active; re-encryption continues in the background.
 pub async fn rotate(storage: &Storage, cluster: &ClusterState) -> Result<Response<Body>, Status> {
-    if let Some(forwarded) = forward_to_leader(cluster, Method::POST, paths::ROTATE, Bytes::new()).await? {
+    if let Some(forwarded) = forward_to_leader(cluster, Method::POST, paths::ROTATE_ENCRYPTION, Bytes::new()).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
     storage.read_barrier().await?;

@@ -16,39 +16,39 @@ use crate::{
     subresource,
 };
 
-pub async fn get(call: RequestContext) -> Result<Response<Body>, Status> {
-    let view = call.view()?;
-    let snapshot = call.app.storage.snapshot(options::get(&call.query)?).await?;
-    let key = keys::object(&call.target.kind, &call.target.namespace, &call.target.name);
-    let kv = snapshot.get(&key)?.ok_or_else(|| Status::not_found(&call.target.kind, &call.target.name))?;
+pub async fn get(context: RequestContext) -> Result<Response<Body>, Status> {
+    let view = context.view()?;
+    let snapshot = context.app.storage.snapshot(options::get(&context.query)?).await?;
+    let key = keys::object(&context.target.kind, &context.target.namespace, &context.target.name);
+    let kv = snapshot.get(&key)?.ok_or_else(|| Status::not_found(&context.target.kind, &context.target.name))?;
     let kv = match conversion_webhook::is_needed(&view) {
         true => {
-            conversion_webhook::convert_stored(&call.app.egress, &view, vec![kv.into_owned()]).await?.swap_remove(0)
+            conversion_webhook::convert_stored(&context.app.egress, &view, vec![kv.into_owned()]).await?.swap_remove(0)
         }
         false => kv.into_owned(),
     };
-    if subresource::has_object_body(call.target.action()) {
+    if subresource::has_object_body(context.target.action()) {
         return Ok(response::object(StatusCode::OK, &view, &kv.value, kv.mod_revision));
     }
     response::subresource_view(
-        &call.target,
-        call.form,
+        &context.target,
+        context.form,
         &storage::codec::StoredValue { value: &kv.value, revision: kv.mod_revision },
     )
 }
 
-pub async fn list(call: RequestContext) -> Result<Response<Body>, Status> {
-    let view = call.view()?;
-    let filter = Filter::parse(&call.target, &call.query)?;
-    let list_options = options::list(&call.query)?;
-    let snapshot = match call.app.storage.snapshot(list_options.consistency).await {
+pub async fn list(context: RequestContext) -> Result<Response<Body>, Status> {
+    let view = context.view()?;
+    let filter = Filter::parse(&context.target, &context.query)?;
+    let list_options = options::list(&context.query)?;
+    let snapshot = match context.app.storage.snapshot(list_options.consistency).await {
         Ok(snapshot) => snapshot,
         Err(status) if status.reason == Reason::Expired => return Ok(expired(&status, &list_options)),
         Err(status) => return Err(status),
     };
     let (items, list_meta) =
-        read_page(&call.app.storage, &call.app.egress, &view, &filter, &list_options, &snapshot).await?;
-    Ok(response::list(&view, items, &list_meta, &call.app.caches.list_bodies))
+        read_page(&context.app.storage, &context.app.egress, &view, &filter, &list_options, &snapshot).await?;
+    Ok(response::list(&view, items, &list_meta, &context.app.caches.list_bodies))
 }
 
 /// Reads one page, converted to the requested version, with its list metadata.
@@ -64,7 +64,7 @@ pub async fn read_page(
         return page(&storage.parse_cache, filter, list_options, snapshot);
     }
     let (items, mut list_meta) = page(&storage.parse_cache, &filter.without_selectors(), list_options, snapshot)?;
-    list_meta.remaining = list_meta.remaining.filter(|_| filter.is_everything());
+    list_meta.remaining_item_count = list_meta.remaining_item_count.filter(|_| filter.is_everything());
     Ok((convert_and_filter(storage, egress, view, filter, items).await?, list_meta))
 }
 
@@ -92,7 +92,7 @@ fn page(
     start.extend_from_slice(list_options.start.as_bytes());
     let is_unfiltered = filter.is_everything();
     let matching = filter.select(parse_cache, snapshot.range(&start, &filter.range.end));
-    let mut list_meta = ListMeta { revision: snapshot.revision(), next: None, remaining: None };
+    let mut list_meta = ListMeta { revision: snapshot.revision(), continue_token: None, remaining_item_count: None };
     if list_options.limit == 0 {
         return Ok((matching.collect::<Result<_, _>>()?, list_meta));
     }
@@ -104,9 +104,9 @@ fn page(
         if is_unfiltered {
             let mut rest = filter.range.start.to_vec();
             rest.extend_from_slice(next.as_bytes());
-            list_meta.remaining = Some(snapshot.count(&rest, &filter.range.end));
+            list_meta.remaining_item_count = Some(snapshot.count(&rest, &filter.range.end));
         }
-        list_meta.next = Some(options::token(Some(snapshot.revision()), &next));
+        list_meta.continue_token = Some(options::token(Some(snapshot.revision()), &next));
     }
     Ok((items, list_meta))
 }

@@ -17,7 +17,7 @@ use http::{Response, StatusCode};
 use serde_json::{Value, json};
 
 use crate::{
-    authn::{self, Bound, Claims, Reference},
+    authn::{self, BoundObjects, Claims, Reference},
     request::{
         body::BodyType,
         negotiation::{Form, Shape},
@@ -34,37 +34,38 @@ use crate::{
 const DEFAULT_EXPIRATION_SECONDS: i64 = 3600;
 
 /// Issues a service account token, optionally bound to another object.
-pub async fn create(mut call: RequestContext) -> Result<Response<Body>, Status> {
-    let format = call.body_format()?;
-    let bytes = call.take_body().await?;
-    let validation = options::field_validation(&call.query)?;
+pub async fn create(mut context: RequestContext) -> Result<Response<Body>, Status> {
+    let format = context.body_format()?;
+    let bytes = context.take_body().await?;
+    let validation = options::field_validation(&context.query)?;
     let (mut request, _) =
         BodyType::named("authentication.k8s.io", "v1", "TokenRequest")?.read(format, &bytes, validation)?;
-    let (app, namespace, name) = (&call.app, call.target.namespace.as_str(), call.target.name.as_str());
+    let (app, namespace, name) = (&context.app, context.target.namespace.as_str(), context.target.name.as_str());
     let account = app
         .storage
-        .find(&call.target.kind, namespace, name)?
-        .ok_or_else(|| Status::not_found(&call.target.kind, name))?;
-    request["spec"]["expirationSeconds"] = expiration_seconds(&call, &request["spec"]["expirationSeconds"])?.into();
+        .find(&context.target.kind, namespace, name)?
+        .ok_or_else(|| Status::not_found(&context.target.kind, name))?;
+    request["spec"]["expirationSeconds"] = expiration_seconds(&context, &request["spec"]["expirationSeconds"])?.into();
     request["spec"]["audiences"] = json!(audiences(&request["spec"])?);
-    let dry_run = options::dry_run(&call.query)?;
-    let warnings = Box::pin(write::admit_transient(app, &call.identity, &call.target, dry_run, &mut request)).await?;
+    let dry_run = options::dry_run(&context.query)?;
+    let warnings =
+        Box::pin(write::admit_transient(app, &context.identity, &context.target, dry_run, &mut request)).await?;
     // A mutating webhook may have replaced the spec.
     if !request["spec"].is_object() {
         return Err(Status::internal("admission removed the TokenRequest's spec"));
     }
     let spec = &request["spec"];
-    let ttl = expiration_seconds(&call, &spec["expirationSeconds"])?;
-    let mut bound = Bound {
+    let ttl = expiration_seconds(&context, &spec["expirationSeconds"])?;
+    let mut bound = BoundObjects {
         namespace: namespace.into(),
         serviceaccount: Reference { name: name.into(), uid: meta::uid(&account).into() },
         pod: None,
         secret: None,
         node: None,
     };
-    let pod = bind(&call, &spec["boundObjectRef"], &mut bound)?;
+    let pod = bind(&context, &spec["boundObjectRef"], &mut bound)?;
     let aud = audiences(spec)?;
-    if let Some(node) = call.identity.node() {
+    if let Some(node) = context.identity.node() {
         let pod = pod.filter(|pod| pod["spec"]["nodeName"] == node);
         let reason = match &pod {
             None => Some("node requested token bound to a pod scheduled on a different node, or to no pod"),
@@ -78,7 +79,7 @@ pub async fn create(mut call: RequestContext) -> Result<Response<Body>, Status> 
             Some(_) => None,
         };
         if let Some(reason) = reason {
-            return Err(Status::forbidden(&call.target.kind, name, reason));
+            return Err(Status::forbidden(&context.target.kind, name, reason));
         }
     }
     request["spec"]["audiences"] = json!(aud);
@@ -101,12 +102,12 @@ pub async fn create(mut call: RequestContext) -> Result<Response<Body>, Status> 
     request["apiVersion"] = "authentication.k8s.io/v1".into();
     request["metadata"] = json!({"name": name, "namespace": namespace});
     request["status"] = json!({"token": token, "expirationTimestamp": time::rfc3339(exp)});
-    let mut response = response::value(StatusCode::CREATED, Form { shape: Shape::Object, ..call.form }, &request);
+    let mut response = response::value(StatusCode::CREATED, Form { shape: Shape::Object, ..context.form }, &request);
     response::warn(&mut response, &warnings);
     Ok(response)
 }
 
-fn expiration_seconds(call: &RequestContext, seconds: &Value) -> Result<i64, Status> {
+fn expiration_seconds(context: &RequestContext, seconds: &Value) -> Result<i64, Status> {
     let message = match seconds.as_i64() {
         None if seconds.is_null() => return Ok(DEFAULT_EXPIRATION_SECONDS),
         None => "must be a whole number",
@@ -119,7 +120,7 @@ fn expiration_seconds(call: &RequestContext, seconds: &Value) -> Result<i64, Sta
         message: format!("Invalid value: {seconds}: {message}"),
         field: "spec.expirationSeconds".into(),
     };
-    Err(Status::invalid(&call.target.kind, &call.target.name, vec![cause]))
+    Err(Status::invalid(&context.target.kind, &context.target.name, vec![cause]))
 }
 
 /// Returns the requested audiences, defaulting to the API server's.
@@ -139,7 +140,7 @@ fn is_audience_allowed(pod: &Value, audiences: &[String]) -> bool {
 }
 
 /// Resolves `boundObjectRef` into `bound`. Returns the object if it is a pod.
-fn bind(call: &RequestContext, reference: &Value, bound: &mut Bound) -> Result<Option<Value>, Status> {
+fn bind(context: &RequestContext, reference: &Value, bound: &mut BoundObjects) -> Result<Option<Value>, Status> {
     if reference.is_null() {
         return Ok(None);
     }
@@ -157,8 +158,8 @@ fn bind(call: &RequestContext, reference: &Value, bound: &mut Bound) -> Result<O
         }
     };
     let kind = core(plural);
-    let namespace = if kind.namespaced() { call.target.namespace.as_str() } else { "" };
-    let object = call.app.storage.find(kind, namespace, name)?.ok_or_else(|| Status::not_found(kind, name))?;
+    let namespace = if kind.namespaced() { context.target.namespace.as_str() } else { "" };
+    let object = context.app.storage.find(kind, namespace, name)?.ok_or_else(|| Status::not_found(kind, name))?;
     let (uid, requested_uid) = (meta::uid(&object), text("uid"));
     if !requested_uid.is_empty() && requested_uid != uid {
         let reason = format!(
@@ -179,7 +180,7 @@ fn bind(call: &RequestContext, reference: &Value, bound: &mut Bound) -> Result<O
             }
             bound.pod = object_ref;
             let node = text_of(&object["spec"], "nodeName");
-            if let Some(node) = call.app.storage.find(core("nodes"), "", node)? {
+            if let Some(node) = context.app.storage.find(core("nodes"), "", node)? {
                 bound.node = Some(Reference { name: meta::name(&node).into(), uid: meta::uid(&node).into() });
             }
             return Ok(Some(object));

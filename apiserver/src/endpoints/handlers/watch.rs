@@ -37,19 +37,19 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const MAX_TIMEOUT_SECONDS: u64 = 24 * 3600;
 /// Marks the bookmark that ends the initial events.
-const INITIAL_END: &str = "k8s.io/initial-events-end";
+const INITIAL_EVENTS_END_ANNOTATION: &str = "k8s.io/initial-events-end";
 
-pub async fn watch(call: RequestContext) -> Result<Response<Body>, Status> {
-    let view = call.view()?;
-    let filter = Filter::parse(&call.target, &call.query)?;
-    let options = options::watch(&call.query)?;
-    let app = &call.app;
+pub async fn watch(context: RequestContext) -> Result<Response<Body>, Status> {
+    let view = context.view()?;
+    let filter = Filter::parse(&context.target, &context.query)?;
+    let options = options::watch(&context.query)?;
+    let app = &context.app;
     if *app.cluster.partitioned.borrow() {
         return Err(no_leader());
     }
-    let (backlog, end, revision_seen) = match options.start {
-        WatchStart::State { consistency: at, end } => {
-            let snapshot = app.storage.snapshot(at).await?;
+    let (backlog, end, start_revision) = match options.start {
+        WatchStart::State { consistency: consistency, end } => {
+            let snapshot = app.storage.snapshot(consistency).await?;
             let items = snapshot.range(&filter.range.start, &filter.range.end);
             let initial_filter =
                 if conversion_webhook::is_needed(&view) { &filter.without_selectors() } else { &filter };
@@ -72,7 +72,7 @@ pub async fn watch(call: RequestContext) -> Result<Response<Body>, Status> {
         false => backlog,
     };
     let range = &filter.range;
-    let watcher = match app.storage.store.watch(range.start.clone(), range.end.clone(), revision_seen + 1) {
+    let watcher = match app.storage.store.watch(range.start.clone(), range.end.clone(), start_revision + 1) {
         Ok(watcher) => watcher,
         // Clients expect this error inside the stream.
         Err(error @ store::Error::Compacted { .. }) => {
@@ -96,7 +96,7 @@ pub async fn watch(call: RequestContext) -> Result<Response<Body>, Status> {
         encoder,
         watcher,
         pending_frame: None,
-        initial_events: Some(InitialEvents { items: backlog.into_iter(), end, revision: revision_seen }),
+        initial_events: Some(InitialEvents { items: backlog.into_iter(), end, revision: start_revision }),
         bookmarks: options.bookmarks,
         deadline: now + duration,
         timer: Box::pin(sleep_until((now + BOOKMARK_INTERVAL).min(now + duration))),
@@ -376,7 +376,7 @@ impl Encoder {
     fn bookmark(&self, revision: u64, end: StateEnd) -> Bytes {
         let mut metadata = json!({"resourceVersion": revision.to_string()});
         if end == StateEnd::Bookmark {
-            metadata["annotations"] = json!({INITIAL_END: "true"});
+            metadata["annotations"] = json!({INITIAL_EVENTS_END_ANNOTATION: "true"});
         }
         let object = match self.view.form.shape {
             Shape::Object => {

@@ -37,10 +37,10 @@ use crate::{
     write::{self, Payload, Write, WriteOp, WrittenObject},
 };
 
-pub async fn write(mut call: RequestContext) -> Result<Response<Body>, Status> {
-    let view = call.view()?;
-    let (write, mut warnings) = parse_write(&mut call).await?;
-    let written = call.app.write(&write).await?;
+pub async fn write(mut context: RequestContext) -> Result<Response<Body>, Status> {
+    let view = context.view()?;
+    let (write, mut warnings) = parse_write(&mut context).await?;
+    let written = context.app.write(&write).await?;
     warnings.extend(written.warnings);
     let code = if written.is_new { StatusCode::CREATED } else { StatusCode::OK };
     let mut response = match written.object {
@@ -48,13 +48,13 @@ pub async fn write(mut call: RequestContext) -> Result<Response<Body>, Status> {
             render(code, &write, &view, &storage::codec::StoredValue { value: &value, revision })?
         }
         WrittenObject::Deleted { .. } if matches!(write.target.action(), Some(SubresourceAction::Evict)) => {
-            success(call.form)
+            success(context.form)
         }
         WrittenObject::Deleted { uid, .. }
             if matches!(write.op, WriteOp::Delete(_)) && !write.target.kind.returns_deleted_object =>
         {
             let body = status::deleted(&write.target.kind, &write.target.name, &uid);
-            response::value(StatusCode::OK, Form { shape: Shape::Object, ..call.form }, &body)
+            response::value(StatusCode::OK, Form { shape: Shape::Object, ..context.form }, &body)
         }
         // The last finalizer was removed, or this kind returns the deleted object.
         WrittenObject::Deleted { value, revision, .. } => {
@@ -83,25 +83,33 @@ fn success(form: Form) -> Response<Body> {
 }
 
 /// Parses the request into a write, with any admission warnings so far.
-async fn parse_write(call: &mut RequestContext) -> Result<(Write, Vec<String>), Status> {
+async fn parse_write(context: &mut RequestContext) -> Result<(Write, Vec<String>), Status> {
     let mut warnings = Vec::new();
-    let (mut dry_run, validation) = (options::dry_run(&call.query)?, options::field_validation(&call.query)?);
-    let content_type = header_text(&call.parts.headers, header::CONTENT_TYPE).to_owned();
-    let is_apply = call.target.verb == Verb::Patch && negotiation::media_type(&content_type) == APPLY;
+    let (mut dry_run, validation) = (options::dry_run(&context.query)?, options::field_validation(&context.query)?);
+    let content_type = header_text(&context.parts.headers, header::CONTENT_TYPE).to_owned();
+    let is_apply = context.target.verb == Verb::Patch && negotiation::media_type(&content_type) == APPLY_MEDIA_TYPE;
     let operation = if is_apply { Operation::Apply } else { Operation::Update };
-    let name = options::field_manager(&call.query, header_text(&call.parts.headers, header::USER_AGENT), operation)?;
-    let manager = write::manager(&name, operation, &call.target);
-    let bytes = body::read(std::mem::take(&mut call.body)).await?;
-    let op = match (call.target.verb, call.target.action()) {
+    let name =
+        options::field_manager(&context.query, header_text(&context.parts.headers, header::USER_AGENT), operation)?;
+    let manager = write::manager(&name, operation, &context.target);
+    let bytes = body::read(std::mem::take(&mut context.body)).await?;
+    let op = match (context.target.verb, context.target.action()) {
         // Admit the Binding first; from then on it is a write to `pods/binding`.
-        _ if call.target.kind.is(BINDINGS) => {
+        _ if context.target.kind.is(BINDINGS) => {
             let (mut binding, _) =
-                BodyType::object(&call.target.kind).read(negotiation::body(&content_type)?, &bytes, validation)?;
-            call.target.name = meta::name(&binding).to_owned();
-            warnings = Box::pin(write::admit_transient(&call.app, &call.identity, &call.target, dry_run, &mut binding))
-                .await?;
+                BodyType::object(&context.target.kind).read(negotiation::body(&content_type)?, &bytes, validation)?;
+            context.target.name = meta::name(&binding).to_owned();
+            warnings = Box::pin(write::admit_transient(
+                &context.app,
+                &context.identity,
+                &context.target,
+                dry_run,
+                &mut binding,
+            ))
+            .await?;
             let pods = core("pods");
-            (call.target.kind, call.target.subresource_spec) = (pods.clone(), pods.subresource("binding").cloned());
+            (context.target.kind, context.target.subresource_spec) =
+                (pods.clone(), pods.subresource("binding").cloned());
             WriteOp::Replace(Payload::Value(binding))
         }
         (Verb::Patch, _) if is_apply => {
@@ -109,53 +117,64 @@ async fn parse_write(call: &mut RequestContext) -> Result<(Write, Vec<String>), 
             if let Some(duplicate) = duplicates.first() {
                 return Err(Status::bad_request(format!("error decoding YAML: {duplicate}")));
             }
-            WriteOp::Apply(config, if call.query.flag("force") { Force::Yes } else { Force::No })
+            WriteOp::Apply(config, if context.query.flag("force") { Force::Yes } else { Force::No })
         }
         (Verb::Patch, _) => {
             let ParsedPatch { kind, patch, duplicates } = read_patch(&content_type, &bytes, validation)?;
             // Custom resources have no patch strategies.
-            if kind == PatchKind::Strategic && call.target.kind.schema.crd_schema.is_some() {
-                return Err(Status::unsupported_media_type(&PATCHES[..3]));
+            if kind == PatchKind::Strategic && context.target.kind.schema.crd_schema.is_some() {
+                return Err(Status::unsupported_media_type(&PATCH_MEDIA_TYPES[..3]));
             }
             WriteOp::Patch(kind, patch, duplicates)
         }
         (_, Some(SubresourceAction::Evict)) => {
-            let Some(subresource) = &call.target.subresource_spec else { return Err(Status::no_such_resource()) };
-            let eviction = BodyType::subresource(&call.target.kind, subresource)?;
+            let Some(subresource) = &context.target.subresource_spec else { return Err(Status::no_such_resource()) };
+            let eviction = BodyType::subresource(&context.target.kind, subresource)?;
             let (mut eviction, _) = eviction.read(negotiation::body(&content_type)?, &bytes, validation)?;
-            let query = &call.query;
+            let query = &context.query;
             let eviction_options = |eviction: &Value| {
                 let options = eviction.get("deleteOptions").filter(|o| o.is_object());
                 delete_options(BodyFormat::Json, options.map(Value::to_string).unwrap_or_default().as_bytes(), query)
             };
             let dry_run = eviction_options(&eviction)?.dry_run(dry_run);
             let name = meta::name(&eviction);
-            if !name.is_empty() && name != call.target.name {
+            if !name.is_empty() && name != context.target.name {
                 return Err(Status::bad_request("name in URL does not match name in Eviction object"));
             }
-            warnings =
-                Box::pin(write::admit_transient(&call.app, &call.identity, &call.target, dry_run, &mut eviction))
-                    .await?;
+            warnings = Box::pin(write::admit_transient(
+                &context.app,
+                &context.identity,
+                &context.target,
+                dry_run,
+                &mut eviction,
+            ))
+            .await?;
             WriteOp::Delete(eviction_options(&eviction)?)
         }
-        (Verb::Delete, _) => WriteOp::Delete(delete_options(negotiation::body(&content_type)?, &bytes, &call.query)?),
+        (Verb::Delete, _) => {
+            WriteOp::Delete(delete_options(negotiation::body(&content_type)?, &bytes, &context.query)?)
+        }
         (Verb::Create, None) => WriteOp::Create(Payload::Bytes(negotiation::body(&content_type)?, bytes)),
         _ => WriteOp::Replace(Payload::Bytes(negotiation::body(&content_type)?, bytes)),
     };
     if let WriteOp::Delete(options) = &op {
         dry_run = options.dry_run(dry_run);
     }
-    let target = call.target.clone();
+    let target = context.target.clone();
     Ok((
-        Write { identity: call.identity.clone(), manager, target, op, validation, dry_run, skips_admission: false },
+        Write { identity: context.identity.clone(), manager, target, op, validation, dry_run, skips_admission: false },
         warnings,
     ))
 }
 
 /// Supported patch types. The last is for built-in kinds only.
-const PATCHES: &[&str] =
-    &["application/json-patch+json", "application/merge-patch+json", APPLY, "application/strategic-merge-patch+json"];
-const APPLY: &str = "application/apply-patch+yaml";
+const PATCH_MEDIA_TYPES: &[&str] = &[
+    "application/json-patch+json",
+    "application/merge-patch+json",
+    APPLY_MEDIA_TYPE,
+    "application/strategic-merge-patch+json",
+];
+const APPLY_MEDIA_TYPE: &str = "application/apply-patch+yaml";
 
 #[derive(Debug)]
 struct ParsedPatch {
@@ -170,7 +189,7 @@ fn read_patch(content_type: &str, bytes: &[u8], validation: FieldValidation) -> 
         "application/json-patch+json" => PatchKind::Json,
         "application/merge-patch+json" => PatchKind::Merge,
         "application/strategic-merge-patch+json" => PatchKind::Strategic,
-        _ => return Err(Status::unsupported_media_type(PATCHES)),
+        _ => return Err(Status::unsupported_media_type(PATCH_MEDIA_TYPES)),
     };
     let (patch, mut duplicates) = body::parse(BodyFormat::Json, bytes, validation)?;
     if kind == PatchKind::Json {
@@ -225,32 +244,32 @@ fn delete_options(format: BodyFormat, bytes: &[u8], query: &Query) -> Result<Del
 /// Enough for the store to batch many deletes into one fsync.
 const DELETE_CONCURRENCY: usize = 64;
 
-pub async fn delete_collection(mut call: RequestContext) -> Result<Response<Body>, Status> {
-    let view = call.view()?;
-    let format = negotiation::body(header_text(&call.parts.headers, header::CONTENT_TYPE))?;
-    let bytes = body::read(std::mem::take(&mut call.body)).await?;
-    let options = delete_options(format, &bytes, &call.query)?;
-    let (dry_run, validation) = (options.dry_run(options::dry_run(&call.query)?), FieldValidation::Ignore);
-    let filter = Filter::parse(&call.target, &call.query)?;
-    let page = options::list(&call.query)?;
-    let snapshot = call.app.storage.snapshot(page.consistency).await?;
-    let agent = header_text(&call.parts.headers, header::USER_AGENT);
-    let manager = options::field_manager(&call.query, agent, Operation::Update)?;
-    let manager = write::manager(&manager, Operation::Update, &call.target);
+pub async fn delete_collection(mut context: RequestContext) -> Result<Response<Body>, Status> {
+    let view = context.view()?;
+    let format = negotiation::body(header_text(&context.parts.headers, header::CONTENT_TYPE))?;
+    let bytes = body::read(std::mem::take(&mut context.body)).await?;
+    let options = delete_options(format, &bytes, &context.query)?;
+    let (dry_run, validation) = (options.dry_run(options::dry_run(&context.query)?), FieldValidation::Ignore);
+    let filter = Filter::parse(&context.target, &context.query)?;
+    let list_options = options::list(&context.query)?;
+    let snapshot = context.app.storage.snapshot(list_options.consistency).await?;
+    let agent = header_text(&context.parts.headers, header::USER_AGENT);
+    let manager = options::field_manager(&context.query, agent, Operation::Update)?;
+    let manager = write::manager(&manager, Operation::Update, &context.target);
     let (items, list_meta) =
-        get::read_page(&call.app.storage, &call.app.egress, &view, &filter, &page, &snapshot).await?;
+        get::read_page(&context.app.storage, &context.app.egress, &view, &filter, &list_options, &snapshot).await?;
     for batch in items.chunks(DELETE_CONCURRENCY) {
         let delete = |kv: &Arc<KeyValue>| {
-            let (namespace, name) = keys::names(&call.target.kind, &kv.key);
+            let (namespace, name) = keys::names(&context.target.kind, &kv.key);
             let target = RequestInfo {
                 verb: Verb::Delete,
                 namespace: namespace.into(),
                 name: name.into(),
-                ..call.target.clone()
+                ..context.target.clone()
             };
             let op = WriteOp::Delete(options.clone());
             let write = Write {
-                identity: call.identity.clone(),
+                identity: context.identity.clone(),
                 manager: manager.clone(),
                 target,
                 op,
@@ -258,7 +277,7 @@ pub async fn delete_collection(mut call: RequestContext) -> Result<Response<Body
                 dry_run,
                 skips_admission: false,
             };
-            let app = call.app.clone();
+            let app = context.app.clone();
             async move { app.write(&write).await }
         };
         for result in join_all(batch.iter().map(delete)).await {
@@ -270,8 +289,8 @@ pub async fn delete_collection(mut call: RequestContext) -> Result<Response<Body
             }
         }
     }
-    let mut response = response::list(&view, items, &list_meta, &call.app.caches.list_bodies);
-    response::warn(&mut response, options.warning(&call.target.kind).as_slice());
+    let mut response = response::list(&view, items, &list_meta, &context.app.caches.list_bodies);
+    response::warn(&mut response, options.warning(&context.target.kind).as_slice());
     Ok(response)
 }
 

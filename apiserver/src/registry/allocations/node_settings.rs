@@ -1,14 +1,16 @@
-//! Carries a deleted Node's labels, annotations, taints and cordon over to the Node that its running agent registers next.
+//! Carries a deleted Node's labels, annotations, taints and cordon over to the Node that its running agent registers
+//! next.
 //!
-//! NodeRestriction forbids a node to set some of these, so the server keeps them: in the record of the node's name, from
-//! the deletion until the next Node is created. A machine that joins with a token replaces the record and inherits nothing.
+//! NodeRestriction forbids a node to set some of these, so the server keeps them: in the record of the node's name,
+//! from the deletion until the next Node is created. A machine that joins with a token replaces the record and inherits
+//! nothing.
 
 use api::{
     kind::Claim,
     meta::{self, status::Status},
     validation::{
         field::{items, member, object_mut, str_field},
-        names::{NOT_READY, PREVIOUS_UID, UNREACHABLE},
+        names::{NOT_READY_TAINT, PREVIOUS_UID_ANNOTATION, UNREACHABLE_TAINT},
     },
 };
 use serde::{Deserialize, Serialize};
@@ -43,7 +45,7 @@ impl Settings {
     pub fn of(node: &Value) -> Settings {
         let spec = member(node, "spec");
         let mut annotations = meta::annotations(node).cloned().unwrap_or_default();
-        annotations.remove(PREVIOUS_UID);
+        annotations.remove(PREVIOUS_UID_ANNOTATION);
         Settings {
             uid: meta::uid(node).to_owned(),
             labels: meta::labels(node).cloned().unwrap_or_default(),
@@ -72,7 +74,7 @@ impl Settings {
 }
 
 fn is_readiness(taint: &Value) -> bool {
-    [NOT_READY, UNREACHABLE].contains(&str_field(taint, "key"))
+    [NOT_READY_TAINT, UNREACHABLE_TAINT].contains(&str_field(taint, "key"))
 }
 
 /// Runs after admission, which judges only what the node itself sent.
@@ -86,7 +88,7 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
     let Tombstone { record, deleted } = serde_json::from_slice(&kv.value).map_err(Status::internal)?;
     let Some(settings) = deleted else { return Ok(()) };
     let is_same_agent = change.write.identity.node() == Some(name)
-        && meta::annotation(&change.new, PREVIOUS_UID) == Some(settings.uid.as_str());
+        && meta::annotation(&change.new, PREVIOUS_UID_ANNOTATION) == Some(settings.uid.as_str());
     if is_same_agent {
         settings.apply(&mut change.new);
     }

@@ -40,12 +40,15 @@ enum Wait {
 
 /// Runs rotations until the store closes.
 pub async fn run(encrypted_store: Arc<EncryptedStore>) {
-    let record = keys::Range::key(Bytes::from_static(keys::ENCRYPTION.as_bytes()));
+    let record_range = keys::Range::key(Bytes::from_static(keys::ENCRYPTION.as_bytes()));
     let mut membership = encrypted_store.store.membership();
     loop {
         membership.mark_unchanged();
         // Watch before reading, so that no change is missed.
-        let Ok(mut changes) = encrypted_store.store.watch(record.start.clone(), record.end.clone(), 0) else { return };
+        let Ok(mut changes) = encrypted_store.store.watch(record_range.start.clone(), record_range.end.clone(), 0)
+        else {
+            return;
+        };
         let step = match encrypted_store.store.read_barrier().await {
             Ok(()) => encrypted_store.step().await,
             // No leader, which is logged elsewhere. An election wakes this loop.

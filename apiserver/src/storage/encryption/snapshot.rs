@@ -87,7 +87,7 @@ impl<'a> PlainSnapshot<'a> {
             return Err(Status::internal(format!("{} has no key {id}", keys::ENCRYPTION)));
         };
         let value = envelope::seal(id, primary, util::random::bytes(), key, value);
-        let record = Bytes::from_static(keys::ENCRYPTION.as_bytes());
-        Ok(Sealed { value, guard: Some(Compare::ModRevision { key: record, equals: ring.revision }) })
+        let record_key = Bytes::from_static(keys::ENCRYPTION.as_bytes());
+        Ok(Sealed { value, guard: Some(Compare::ModRevision { key: record_key, equals: ring.revision }) })
     }
 }

@@ -60,8 +60,8 @@ impl Networks {
 
     /// Returns the load balancer address pool. Fails if it overlaps the pod or Service CIDR.
     pub fn pool(&self) -> Result<Pool, String> {
-        for (flag, networks) in [("cluster-cidr", &self.cluster_cidr), ("service-cidr", &self.service_cidr)] {
-            for network in networks.parse().into_iter().flat_map(Dual::<Cidr>::iter) {
+        for (flag, cidrs_text) in [("cluster-cidr", &self.cluster_cidr), ("service-cidr", &self.service_cidr)] {
+            for network in cidrs_text.parse().into_iter().flat_map(Dual::<Cidr>::iter) {
                 if let Some(range) = self.load_balancer_pool.iter().find(|range| range.overlaps(network)) {
                     return Err(format!("--load-balancer-pool {range} overlaps --{flag} {network}"));
                 }

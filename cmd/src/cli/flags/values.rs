@@ -70,11 +70,11 @@ pub fn node_name(text: &str) -> Result<String, String> {
 }
 
 pub fn node_label(text: &str) -> Result<String, String> {
-    validated(text, node::registration::labels::label(text))
+    validated(text, node::registration::labels::parse_label(text))
 }
 
 pub fn node_taint(text: &str) -> Result<String, String> {
-    validated(text, node::registration::labels::taint(text))
+    validated(text, node::registration::labels::parse_taint(text))
 }
 
 /// Validates a sysctl name or pattern that a node can allow, such as `net.*`.
@@ -134,9 +134,9 @@ pub fn trace_destination(text: &str) -> Result<TraceDestination, String> {
 /// Parses a store quota, such as `2Gi` or `512MiB`.
 pub fn size(text: &str) -> Result<usize, String> {
     // A smaller store cannot hold an empty cluster.
-    const MIN_QUOTA: usize = 16 << 20;
+    const MIN_QUOTA_BYTES: usize = 16 << 20;
     match bytes(text)? {
-        size if size >= MIN_QUOTA => Ok(size),
+        size if size >= MIN_QUOTA_BYTES => Ok(size),
         _ => Err("must be at least 16MiB".to_owned()),
     }
 }

@@ -60,24 +60,24 @@ pub async fn collect_facts(server: RunningServer) -> Facts {
 
 /// Lists the given subdirectories of `data_dir` and the files directly in them.
 fn files(data_dir: &Path, subdirs: &[&str]) -> Vec<File> {
-    let owner = fs::metadata(data_dir).map_or(0, |metadata| metadata.uid());
+    let owner_uid = fs::metadata(data_dir).map_or(0, |metadata| metadata.uid());
     let mut collected = Vec::new();
     for name in subdirs {
         let dir = data_dir.join(name);
         let entries = fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path());
         // Subdirectories count only if they are listed themselves.
         let entries = entries.filter(|path| !path.is_dir());
-        collected.extend([dir.clone()].into_iter().chain(entries).filter_map(|path| file(path, data_dir, owner)));
+        collected.extend([dir.clone()].into_iter().chain(entries).filter_map(|path| file(path, data_dir, owner_uid)));
     }
     collected.sort_by(|a, b| a.path.cmp(&b.path));
     collected
 }
 
 /// Returns `None` if the file does not exist.
-fn file(path: PathBuf, data_dir: &Path, owner: u32) -> Option<File> {
+fn file(path: PathBuf, data_dir: &Path, owner_uid: u32) -> Option<File> {
     let metadata = fs::metadata(&path).ok()?;
     let name = path.strip_prefix(data_dir).unwrap_or(&path).display().to_string();
-    let is_foreign = metadata.uid() != 0 && metadata.uid() != owner;
+    let is_foreign = metadata.uid() != 0 && metadata.uid() != owner_uid;
     Some(File { name, mode: metadata.mode() & 0o7777, has_foreign_owner: is_foreign, path })
 }
 
@@ -100,7 +100,7 @@ async fn node(data_dir: &Path) -> Node {
     Node {
         files: files(data_dir, &["agent"]),
         units: system_files(units.filter(|path| is_minik8s_unit(path))),
-        settings: system_files(CONFIG_FILES.into_iter().map(PathBuf::from)),
+        config_files: system_files(CONFIG_FILES.into_iter().map(PathBuf::from)),
         probe,
     }
 }

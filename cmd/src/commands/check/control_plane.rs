@@ -186,13 +186,13 @@ fn audit(cluster: &Cluster) -> Verdict {
 
 fn audit_retention(cluster: &Cluster) -> Verdict {
     let audit = &cluster.settings["audit"];
-    let (Some(keep), Some(size)) = (audit["keep"].as_u64(), audit["megabytes"].as_u64()) else {
+    let (Some(backup_count), Some(megabytes)) = (audit["keep"].as_u64(), audit["megabytes"].as_u64()) else {
         return skip("audit logging is disabled");
     };
-    match keep >= 10 && size >= 100 {
-        true => pass(format!("{keep} files of {size} MB are kept, with no age limit")),
+    match backup_count >= 10 && megabytes >= 100 {
+        true => pass(format!("{backup_count} files of {megabytes} MB are kept, with no age limit")),
         false => fail(
-            format!("only {keep} files of {size} MB are kept"),
+            format!("only {backup_count} files of {megabytes} MB are kept"),
             "start servers with --audit-log-maxbackup 10 and --audit-log-maxsize 100, or more",
         ),
     }
@@ -216,6 +216,7 @@ fn encryption(cluster: &Cluster) -> Verdict {
             "start all servers with --encrypt secrets, then run: minik8s encryption rotate",
         );
     }
+    // `left` is the deprecated name of `remaining`, which servers of every release send.
     match status["left"].as_u64() {
         Some(0) => pass("encrypted with AES-256-GCM"),
         remaining => fail(
@@ -251,6 +252,7 @@ fn etcd(cluster: &Cluster) -> Verdict {
 }
 
 fn user_authentication(cluster: &Cluster) -> Verdict {
+    // `knowsPeople` is the settings key for "an OIDC issuer or authentication webhook is configured".
     match cluster.settings["knowsPeople"] == true {
         true => pass("an OIDC issuer or authentication webhook is configured"),
         false => warn(

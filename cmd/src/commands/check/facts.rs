@@ -88,7 +88,7 @@ pub struct Node {
     /// The systemd units at the documented location.
     pub units: Vec<File>,
     /// The config files at the documented location.
-    pub settings: Vec<File>,
+    pub config_files: Vec<File>,
     /// `None` if the agent does not respond.
     pub probe: Option<EndpointProbe>,
 }

@@ -25,7 +25,7 @@ pub const ALL: &[Check] = &[
     row(
         &["4.1.9", "4.1.10"],
         "the kubelet config files have restricted permissions and ownership",
-        Evaluator::Node(|node| owner_only(&node.settings)),
+        Evaluator::Node(|node| owner_only(&node.config_files)),
     ),
     row(&["4.2.1", "4.2.2"], "the kubelet denies anonymous requests", Evaluator::Node(anonymous_access)),
     row(

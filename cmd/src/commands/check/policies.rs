@@ -56,7 +56,7 @@ pub const ALL: &[Check] = &[
         "access to create service account tokens is minimized",
         Evaluator::Cluster(|cluster| permission(cluster, &["create"], "", "serviceaccounts/token")),
     ),
-    row(&["5.2.1"], "a pod security policy mechanism is active in every namespace", Evaluator::Cluster(policies)),
+    row(&["5.2.1"], "a pod security policy mechanism is active in every namespace", Evaluator::Cluster(pod_security)),
     row(
         &["5.2.2"],
         "no container is privileged",
@@ -111,7 +111,7 @@ pub const ALL: &[Check] = &[
             pods(cluster, |pod| items(pod, "volumes").iter().any(|volume| volume.get("hostPath").is_some()))
         }),
     ),
-    row(&["5.2.12"], "no pod uses host ports", Evaluator::Cluster(|cluster| pods(cluster, host_ports))),
+    row(&["5.2.12"], "no pod uses host ports", Evaluator::Cluster(|cluster| pods(cluster, uses_host_ports))),
     row(&["5.3.1"], "the pod network supports NetworkPolicies", ByDesign("each node enforces them for its pods")),
     row(&["5.3.2"], "namespaces with pods have NetworkPolicies", Evaluator::Cluster(network_policies)),
     row(
@@ -225,20 +225,20 @@ fn pods(cluster: &Cluster, violates: impl Fn(&Value) -> bool) -> Verdict {
     }
 }
 
-fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
-    ["containers", "initContainers"].into_iter().flat_map(move |list| items(pod, list))
+fn containers(pod_spec: &Value) -> impl Iterator<Item = &Value> {
+    ["containers", "initContainers"].into_iter().flat_map(move |list| items(pod_spec, list))
 }
 
 /// Whether any container's security context matches `predicate`.
-fn any_security_context(pod: &Value, predicate: impl Fn(&Value) -> bool) -> bool {
-    containers(pod).any(|container| predicate(&container["securityContext"]))
+fn any_security_context(pod_spec: &Value, predicate: impl Fn(&Value) -> bool) -> bool {
+    containers(pod_spec).any(|container| predicate(&container["securityContext"]))
 }
 
 fn drops(context: &Value, capability: &str) -> bool {
     items(&context["capabilities"], "drop").iter().any(|dropped| dropped == "ALL" || dropped == capability)
 }
 
-fn may_be_root(pod: &Value) -> bool {
+fn may_be_root(pod_spec: &Value) -> bool {
     let runs_as_root = |security_context: &Value| match (
         security_context["runAsNonRoot"].as_bool(),
         security_context["runAsUser"].as_i64(),
@@ -247,28 +247,29 @@ fn may_be_root(pod: &Value) -> bool {
         (_, Some(user)) => Some(user == 0),
         _ => None,
     };
-    any_security_context(pod, |context| {
-        runs_as_root(context).or_else(|| runs_as_root(&pod["securityContext"])).unwrap_or(true)
+    any_security_context(pod_spec, |context| {
+        runs_as_root(context).or_else(|| runs_as_root(&pod_spec["securityContext"])).unwrap_or(true)
     })
 }
 
-fn host_ports(pod: &Value) -> bool {
+fn uses_host_ports(pod_spec: &Value) -> bool {
     let has_host_port = |port: &Value| port["hostPort"].as_u64().is_some_and(|port| port != 0);
-    !is_true(pod, "hostNetwork") && containers(pod).any(|container| items(container, "ports").iter().any(has_host_port))
+    !is_true(pod_spec, "hostNetwork")
+        && containers(pod_spec).any(|container| items(container, "ports").iter().any(has_host_port))
 }
 
-fn uses_secret_env(pod: &Value) -> bool {
-    containers(pod).any(|container| {
+fn uses_secret_env(pod_spec: &Value) -> bool {
+    containers(pod_spec).any(|container| {
         items(container, "env").iter().any(|variable| variable["valueFrom"].get("secretKeyRef").is_some())
             || items(container, "envFrom").iter().any(|source| source.get("secretRef").is_some())
     })
 }
 
 /// Whether a container runs without seccomp. One that sets no profile gets the runtime's default and does not count.
-fn is_seccomp_unconfined(pod: &Value) -> bool {
+fn is_seccomp_unconfined(pod_spec: &Value) -> bool {
     let is_unconfined =
         |context: &Value| context["seccompProfile"]["type"] == "Unconfined" || is_true(context, "privileged");
-    is_unconfined(&pod["securityContext"]) || any_security_context(pod, is_unconfined)
+    is_unconfined(&pod_spec["securityContext"]) || any_security_context(pod_spec, is_unconfined)
 }
 
 fn has_token(pod: &Value) -> bool {
@@ -347,7 +348,7 @@ fn used_namespaces(cluster: &Cluster) -> BTreeSet<&str> {
     user_pods(cluster).map(namespace).collect()
 }
 
-fn policies(cluster: &Cluster) -> Verdict {
+fn pod_security(cluster: &Cluster) -> Verdict {
     let default_level = str_field(&cluster.settings, "podSecurity");
     if !default_level.is_empty() && !default_level.starts_with("privileged") {
         return pass(format!("the PodSecurity default for unlabeled namespaces is {default_level}"));
@@ -450,18 +451,21 @@ mod tests {
 
     #[test]
     fn flags_risky_role_bindings() {
-        let rule = |verb: &str, group: &str, resource: &str| {
+        let role_with_rule = |verb: &str, group: &str, resource: &str| {
             json!({"metadata": {"name": "r"}, "rules": [
             {"verbs": [verb], "apiGroups": [group], "resources": [resource]}]})
         };
         let binding = json!({"metadata": {"name": "b"}, "roleRef": {"name": "r"},
             "subjects": [{"kind": "ServiceAccount", "namespace": "n", "name": "default"}]});
         for (role, want) in [
-            (rule("list", "", "secrets"), &["5.1.2", "5.1.5"][..]),
-            (rule("update", "", "secrets"), &["5.1.5"]),
-            (rule("impersonate", "", "users"), &["5.1.5", "5.1.8"]),
-            (rule("*", "", "nodes/proxy"), &["5.1.3", "5.1.5", "5.1.8", "5.1.10"]),
-            (rule("patch", "admissionregistration.k8s.io", "mutatingwebhookconfigurations"), &["5.1.5", "5.1.12"]),
+            (role_with_rule("list", "", "secrets"), &["5.1.2", "5.1.5"][..]),
+            (role_with_rule("update", "", "secrets"), &["5.1.5"]),
+            (role_with_rule("impersonate", "", "users"), &["5.1.5", "5.1.8"]),
+            (role_with_rule("*", "", "nodes/proxy"), &["5.1.3", "5.1.5", "5.1.8", "5.1.10"]),
+            (
+                role_with_rule("patch", "admissionregistration.k8s.io", "mutatingwebhookconfigurations"),
+                &["5.1.5", "5.1.12"],
+            ),
         ] {
             let cluster = cluster(json!({"clusterroles": [role], "clusterrolebindings": [binding]}));
             assert_eq!(flagged_ids(&cluster), want, "{role}");

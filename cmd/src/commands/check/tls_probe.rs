@@ -20,7 +20,7 @@ const WEAK_CIPHERS: [u16; 15] = [
     0xc009, 0xc00a, 0xc013, 0xc014, 0xc023, 0xc024, 0xc027, 0xc028, 0x002f, 0x0035, 0x003c, 0x003d, 0x009c, 0x009d,
     0x000a,
 ];
-const HANDSHAKE: u8 = 22;
+const HANDSHAKE_RECORD_TYPE: u8 = 22;
 
 /// Whether the server at `HOST:PORT` continues a handshake that offers at most `version` and only weak ciphers.
 pub async fn accepts_weak_handshake(address: &str, version: u16) -> io::Result<bool> {
@@ -30,7 +30,7 @@ pub async fn accepts_weak_handshake(address: &str, version: u16) -> io::Result<b
         let mut record_type = [0];
         // A closed connection is a rejection, like an alert.
         let read = stream.read(&mut record_type).await.unwrap_or(0);
-        Ok(read == 1 && record_type[0] == HANDSHAKE)
+        Ok(read == 1 && record_type[0] == HANDSHAKE_RECORD_TYPE)
     };
     timeout(PROBE_TIMEOUT, probe).await.map_err(io::Error::from)?
 }
@@ -39,7 +39,8 @@ pub async fn accepts_weak_handshake(address: &str, version: u16) -> io::Result<b
 fn client_hello(version: u16) -> Vec<u8> {
     let list =
         |numbers: &[u16]| length_prefixed(&numbers.iter().flat_map(|number| number.to_be_bytes()).collect::<Vec<u8>>());
-    // X25519, P-256 and P-384; uncompressed points; ECDSA and RSA with SHA-256, RSA with SHA-1.
+    // Extension 10, supported groups: X25519, P-256 and P-384. Extension 11, point formats: uncompressed. Extension 13,
+    // signature algorithms: ECDSA and RSA with SHA-256, RSA with SHA-1.
     let extensions = [
         [&[0, 10][..], &length_prefixed(&list(&[0x001d, 0x0017, 0x0018]))].concat(),
         vec![0, 11, 0, 2, 1, 0],
@@ -58,7 +59,7 @@ fn client_hello(version: u16) -> Vec<u8> {
     .concat();
     // A handshake message has a three-byte length.
     let message = [&[1, 0][..], &length_prefixed(&body)].concat();
-    [&[HANDSHAKE, 3, 1][..], &length_prefixed(&message)].concat()
+    [&[HANDSHAKE_RECORD_TYPE, 3, 1][..], &length_prefixed(&message)].concat()
 }
 
 /// Prefixes `bytes` with their two-byte length.

@@ -21,7 +21,7 @@ const ALLOCATION_FILE: &str = "dev.json";
 /// How many ports above the default to try. No machine can run this many clusters.
 const PORT_SEARCH_RANGE: u16 = 200;
 /// Keeps Unix socket paths in the cluster's directories within their length limit.
-const NAME_MAX: usize = 40;
+const MAX_NAME_LEN: usize = 40;
 
 /// The ports and CIDRs of a named cluster, as persisted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,8 +56,8 @@ impl PendingAllocation {
 /// Fills in the directories, ports and CIDRs that the user did not set.
 pub async fn apply_defaults(flags: &mut Dev, name: &str) -> Result<PendingAllocation> {
     ensure!(
-        name.len() <= NAME_MAX && api::validation::names::dns1123_label(name).is_empty(),
-        "--name {name:?}: must be at most {NAME_MAX} lowercase letters, digits and dashes, such as b"
+        name.len() <= MAX_NAME_LEN && api::validation::names::dns1123_label(name).is_empty(),
+        "--name {name:?}: must be at most {MAX_NAME_LEN} lowercase letters, digits and dashes, such as b"
     );
     let defaulted = std::mem::take(&mut flags.defaulted_flags);
     let is_default = |flag: &str| defaulted.iter().any(|name| name == flag);

@@ -17,8 +17,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Formats the command that joins another server through `url`. The server token grants full access, so only its
 /// location is shown.
-pub fn command(server: &str, url: &str, token_file: &str) -> String {
-    format!("{server} --join {url} --token TOKEN  (TOKEN is in {token_file})")
+pub fn command(server_command: &str, url: &str, token_location: &str) -> String {
+    format!("{server_command} --join {url} --token TOKEN  (TOKEN is in {token_location})")
 }
 
 /// Describes where to find the server token.

@@ -35,8 +35,8 @@ pub async fn run(data_dir: &Path) -> Result<()> {
         error => anyhow::Error::new(error).context("recover the store"),
     })?;
     println!("recovered {} keys as of revision {}", recovered.keys, recovered.revision);
-    if recovered.unconfirmed > 0 {
-        println!("kept {} changes that were not known to be committed", recovered.unconfirmed);
+    if recovered.unconfirmed_entries > 0 {
+        println!("kept {} changes that were not known to be committed", recovered.unconfirmed_entries);
     }
     for member in &recovered.removed_members {
         println!("removed member: {} at {}", member.name, member.peer_urls.join(", "));

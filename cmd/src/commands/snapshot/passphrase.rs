@@ -21,14 +21,14 @@ const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
 /// A file with a higher count would keep the reader busy for minutes.
 const MAX_ITERATIONS: u32 = 20_000_000;
 /// Shorter passphrases can be brute-forced.
-const MIN_PASSPHRASE_LEN: usize = 12;
+const MIN_PASSPHRASE_BYTES: usize = 12;
 
 #[derive(Clone)]
 pub struct Passphrase {
     bytes: Vec<u8>,
     /// Earlier releases took a file's byte order mark and encoding for part of the passphrase. These are the forms that
     /// they may have encrypted with, tried after `bytes` when decrypting.
-    legacy: Vec<Vec<u8>>,
+    legacy_forms: Vec<Vec<u8>>,
 }
 
 impl std::fmt::Debug for Passphrase {
@@ -44,9 +44,9 @@ impl Passphrase {
         let passphrase = Self::parse(&content);
         // A file that was long enough with its byte order mark stays valid.
         ensure!(
-            passphrase.bytes.len().max(first_line(&content).len()) >= MIN_PASSPHRASE_LEN
+            passphrase.bytes.len().max(first_line(&content).len()) >= MIN_PASSPHRASE_BYTES
                 && !passphrase.bytes.is_empty(),
-            "the passphrase in {} is shorter than {MIN_PASSPHRASE_LEN} characters: use a longer one",
+            "the passphrase in {} is shorter than {MIN_PASSPHRASE_BYTES} bytes: use a longer one",
             file.display()
         );
         Ok(passphrase)
@@ -80,7 +80,7 @@ impl Passphrase {
                 legacy.push(form);
             }
         }
-        Passphrase { bytes, legacy }
+        Passphrase { bytes, legacy_forms: legacy }
     }
 }
 
@@ -129,7 +129,7 @@ pub fn open(passphrase: &Passphrase, sealed: &[u8]) -> Result<Vec<u8>> {
         plain.truncate(length);
         Some(plain)
     };
-    let mut forms = std::iter::once(&passphrase.bytes).chain(&passphrase.legacy);
+    let mut forms = std::iter::once(&passphrase.bytes).chain(&passphrase.legacy_forms);
     forms.find_map(decrypt).context("wrong passphrase, or the snapshot is corrupt")
 }
 
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     fn raw_passphrase(bytes: &[u8]) -> Passphrase {
-        Passphrase { bytes: bytes.to_vec(), legacy: Vec::new() }
+        Passphrase { bytes: bytes.to_vec(), legacy_forms: Vec::new() }
     }
 
     fn utf16(text: &str) -> Vec<u8> {

@@ -19,7 +19,7 @@ fn service() -> Service {
     }
 }
 
-fn web(i: usize) -> Arc<Pod> {
+fn web_pod(i: usize) -> Arc<Pod> {
     let mut pod = running(&format!("p{i:04}"), "n", Some(1));
     pod.metadata.labels = Some(pairs(&[("app", "web")]));
     pod.status.as_mut().expect("a status").pod_ip = Some(format!("10.1.{}.{}", i / 250, i % 250));
@@ -72,28 +72,28 @@ fn endpoints_of(slice: &EndpointSlice) -> &[Endpoint] {
 #[test]
 fn fills_slices_and_converges() {
     let service = service();
-    let pods: Vec<_> = (0..250).map(web).collect();
+    let pods: Vec<_> = (0..250).map(web_pod).collect();
     let mut slices = Vec::new();
     assert_eq!(apply(&run(Some(&service), &pods, &slices), &mut slices), 3);
     assert_eq!(sizes(&slices), [100, 100, 50]);
     assert_eq!(run(Some(&service), &pods, &slices), Plan::nothing());
     let slice = value(&*slices[0]);
-    assert_eq!(slice["metadata"]["labels"][SERVICE_NAME], "web");
+    assert_eq!(slice["metadata"]["labels"][SERVICE_NAME_LABEL], "web");
     assert_eq!(slice["metadata"]["labels"][MANAGED_BY], MANAGER);
     assert_eq!(slice["metadata"]["ownerReferences"][0]["kind"], "Service");
     assert_eq!(slice["addressType"], "IPv4");
     assert_eq!(slice["ports"][0]["port"], 80);
     assert_eq!(slice["endpoints"][0]["zone"], "zone-a");
-    assert_eq!(slice["metadata"]["annotations"][LAST_CHANGE], time(7).0.to_string());
+    assert_eq!(slice["metadata"]["annotations"][LAST_CHANGE_ANNOTATION], time(7).0.to_string());
 }
 
 #[test]
 fn one_pod_more_or_less_is_one_write() {
     let service = service();
-    let mut pods: Vec<_> = (0..150).map(web).collect();
+    let mut pods: Vec<_> = (0..150).map(web_pod).collect();
     let mut slices = Vec::new();
     apply(&run(Some(&service), &pods, &slices), &mut slices);
-    pods.push(web(150));
+    pods.push(web_pod(150));
     assert_eq!(apply(&run(Some(&service), &pods, &slices), &mut slices), 1);
     assert_eq!(sizes(&slices), [100, 51]);
     pods.remove(3);
@@ -101,7 +101,7 @@ fn one_pod_more_or_less_is_one_write() {
     assert_eq!(sizes(&slices), [99, 51]);
     // One pod replaces another: the slice that changes anyway takes the new one.
     pods.remove(3);
-    pods.push(web(151));
+    pods.push(web_pod(151));
     assert_eq!(apply(&run(Some(&service), &pods, &slices), &mut slices), 1);
     assert_eq!(sizes(&slices), [99, 51]);
 }
@@ -109,7 +109,7 @@ fn one_pod_more_or_less_is_one_write() {
 #[test]
 fn conditions() {
     let mut service = service();
-    let ready = web(0);
+    let ready = web_pod(0);
     let unready = edit(&ready, |p| {
         *p = {
             let mut q = running("p0000", "n", None);
@@ -147,7 +147,7 @@ fn an_empty_service_has_one_empty_slice() {
     assert_eq!(apply(&run(Some(&service), &[], &slices), &mut slices), 1);
     assert_eq!(sizes(&slices), [0]);
     assert_eq!(run(Some(&service), &[], &slices), Plan::nothing());
-    apply(&run(Some(&service), &[web(1)], &slices), &mut slices);
+    apply(&run(Some(&service), &[web_pod(1)], &slices), &mut slices);
     assert_eq!(sizes(&slices), [1]);
     apply(&run(Some(&service), &[], &slices), &mut slices);
     assert_eq!(sizes(&slices), [0]);
@@ -160,13 +160,13 @@ fn an_empty_service_has_one_empty_slice() {
 fn removing_selector_deletes_slices() {
     let mut service = service();
     let mut slices = Vec::new();
-    let plan = run(Some(&service), &[web(1)], &slices);
+    let plan = run(Some(&service), &[web_pod(1)], &slices);
     apply(&plan, &mut slices);
     let events = plan.writes().next().and_then(|write| write.events.as_ref()).expect("an event");
     let failure_reason = events.on_failure.as_ref().map(|note| note.reason);
     assert_eq!((events.regarding.name.as_deref(), failure_reason), (Some("web"), Some("FailedToUpdateEndpointSlices")));
     service.spec.as_mut().expect("a spec").selector = None;
-    assert_eq!(apply(&run(Some(&service), &[web(1)], &slices), &mut slices), 1);
+    assert_eq!(apply(&run(Some(&service), &[web_pod(1)], &slices), &mut slices), 1);
     assert!(slices.is_empty(), "its endpoints are now user-managed");
 }
 
@@ -177,7 +177,7 @@ fn slices_match_pods_after_random_churn() {
     let (mut pods, mut slices, mut next, mut rng) = (Vec::new(), Vec::new(), 0, fastrand::Rng::with_seed(1));
     for _ in 0..60 {
         for _ in 0..rng.usize(..40) {
-            pods.push(web(next));
+            pods.push(web_pod(next));
             next += 1;
         }
         for _ in 0..rng.usize(..35).min(pods.len()) {
@@ -203,7 +203,8 @@ fn traffic_distribution_sets_hints() {
         let for_nodes = node.map(|name| vec![ForNode { name: name.to_owned() }]);
         Some(EndpointHints { for_nodes, for_zones })
     };
-    let (ready, zoneless) = (web(0), edit(&web(0), |p| p.spec.as_mut().expect("a spec").node_name = Some("m".into())));
+    let (ready, zoneless) =
+        (web_pod(0), edit(&web_pod(0), |p| p.spec.as_mut().expect("a spec").node_name = Some("m".into())));
     let terminating = edit(&ready, |p| p.metadata.deletion_timestamp = Some(time(5)));
     for (distribution, annotation, pod, expected) in [
         (None, None, &ready, None),
@@ -234,7 +235,7 @@ fn traffic_distribution_sets_hints() {
 #[test]
 fn creates_slices_before_deleting() {
     let mut service = service();
-    let pods = [web(0)];
+    let pods = [web_pod(0)];
     let mut slices = Vec::new();
     apply(&run(Some(&service), &pods, &[]), &mut slices);
     let verbs = |plan: &Plan| -> Vec<Vec<&str>> {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use e2e::{Cluster, cluster::Families, host::Host, wait::seconds};
+use e2e::{Cluster, cluster::IpFamilies, host::Host, wait::seconds};
 
 use super::netns::{Netns, Outcome, cluster_ips, pod, service};
 
@@ -53,7 +53,7 @@ struct Mesh {
 impl Mesh {
     /// `prepare` can configure the router and the hosts before the nodes join.
     fn start(test: &str, prepare: impl FnOnce(&Cluster, &[Host]) -> Result<()>) -> Result<Mesh> {
-        let mut cluster = Cluster::start_with(test, &[], Families::Both)?;
+        let mut cluster = Cluster::start_with(test, &[], IpFamilies::Both)?;
         cluster.network.route()?;
         let hosts: Vec<Host> =
             NODES.iter().map(|(name, address)| cluster.network.host(test, name, address)).collect::<Result<_>>()?;
@@ -235,11 +235,7 @@ fn pod_traffic_recovers_from_address_conflict() -> Result<()> {
     claim(&b.address)?;
     mesh.cluster.wait("poisoned neighbor entry", seconds(10), || {
         let neighbor_entry = a.sh(&format!("ip neigh show {}", b.address))?;
-        Ok(external_link
-            .split_whitespace()
-            .nth(2)
-            .filter(|external_link| neighbor_entry.contains(external_link))
-            .map(drop))
+        Ok(external_link.split_whitespace().nth(2).filter(|mac| neighbor_entry.contains(mac)).map(drop))
     })?;
     client_host.sh(&format!("ip addr del {}/32 dev eth0", b.address))?;
     mesh.wait_connected()
@@ -262,7 +258,7 @@ fn node_ports_work_with_a_bridged_uplink() -> Result<()> {
         let advice = format!("sysctl net.bridge.bridge-nf-call-{rules}=0");
         let is_logged =
             |node: &str| Ok(fs::read_to_string(mesh.cluster.path(&format!("{node}.log")))?.contains(&advice));
-        mesh.cluster.wait(&advice, seconds(10), || is_logged("a").map(|actual| actual.then_some(())))?;
+        mesh.cluster.wait(&advice, seconds(10), || is_logged("a").map(|logged| logged.then_some(())))?;
         ensure!(!is_logged("b")?, "the other node has no bridge");
         mesh.host(0).sh(&advice)?;
     }

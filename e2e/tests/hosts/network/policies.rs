@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use e2e::{
     Cluster,
-    cluster::Families,
+    cluster::IpFamilies,
     policies::{PODS, PORTS, PolicyConnection, PolicyScenario, allows, seeds},
     wait::{seconds, wait},
 };
@@ -18,7 +18,7 @@ const TIMEOUT_STEP: Duration = Duration::from_millis(150);
 
 #[test]
 fn connections_match_the_network_policy_model() -> Result<()> {
-    let cluster = Cluster::start_with("policies", &["a", "b"], Families::Both)?;
+    let cluster = Cluster::start_with("policies", &["a", "b"], IpFamilies::Both)?;
     let endpoints = create_endpoints(&cluster)?;
     let ips: Vec<_> = endpoints.iter().map(|endpoint| endpoint.ips).collect();
     let (mut allowed, mut forbidden) = (0, 0);
@@ -37,7 +37,10 @@ fn connections_match_the_network_policy_model() -> Result<()> {
         allowed += connections.iter().filter(|(_, is_allowed)| *is_allowed).count();
         forbidden += connections.iter().filter(|(_, is_allowed)| !*is_allowed).count();
     }
-    println!("{} rounds: {allowed} calls were allowed, {forbidden} forbidden, and none differs", seeds(1).count());
+    println!(
+        "{} rounds: {allowed} connections were allowed, {forbidden} forbidden, and none differs",
+        seeds(1).count()
+    );
     Ok(())
 }
 
@@ -48,9 +51,9 @@ fn create_endpoints(cluster: &Cluster) -> Result<Vec<Netns>> {
         cluster
             .wait("a service account", seconds(20), || cluster.get(&format!("-n {namespace} sa default")).map(Some))?;
     }
-    let pods = PODS.map(|(namespace, name, web, names)| {
+    let pods = PODS.map(|(namespace, name, web_port, names_port)| {
         let port = |name, protocol, port| json!({"name": name, "protocol": protocol, "containerPort": port});
-        let ports = [web.map(|it| port("web", "TCP", it)), names.map(|it| port("names", "UDP", it))];
+        let ports = [web_port.map(|it| port("web", "TCP", it)), names_port.map(|it| port("names", "UDP", it))];
         let mut pod = pod(namespace, name, name);
         pod["spec"]["containers"][0]["ports"] = ports.into_iter().flatten().collect();
         pod["metadata"]["labels"].take();

@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use e2e::{
     Cluster,
-    cluster::Families,
+    cluster::IpFamilies,
     host::binary,
     wait::{seconds, wait},
 };
@@ -81,7 +81,7 @@ metadata: {name: further}
 spec: {cidrs: [10.201.0.0/24, 'fd00:201::/120']}
 ";
 
-const EXTERNAL: [&str; 2] = ["192.0.2.5", "2001:db8::5"];
+const EXTERNAL_IPS: [&str; 2] = ["192.0.2.5", "2001:db8::5"];
 /// Probes for a Service with two endpoints. One endpoint is missed by chance once in 2,000 runs.
 const SAMPLES: usize = 12;
 
@@ -117,7 +117,7 @@ fn trace_predicts_real_packets() -> Result<()> {
 
 impl Fixture {
     fn new() -> Result<Fixture> {
-        let cluster = Cluster::start_with("verdicts", &["a", "b"], Families::Both)?;
+        let cluster = Cluster::start_with("verdicts", &["a", "b"], IpFamilies::Both)?;
         let mut pods =
             [("near", "a"), ("far", "b"), ("client", "a"), ("shy", "b")].map(|it| pod("default", it.0, it.1));
         pods[0]["spec"]["containers"][0]["ports"] = json!([{"containerPort": 8080, "hostPort": 8081}]);
@@ -132,8 +132,8 @@ impl Fixture {
         for (node, pod) in [("a.pods", "near"), ("b.pods", "far")] {
             addresses.insert(node.to_owned(), addresses[pod].map(node_gateway));
         }
-        addresses.insert("external".to_owned(), [EXTERNAL[0].parse()?, EXTERNAL[1].parse()?]);
-        for (external, node) in EXTERNAL.iter().zip(addresses["a"]) {
+        addresses.insert("external".to_owned(), [EXTERNAL_IPS[0].parse()?, EXTERNAL_IPS[1].parse()?]);
+        for (external, node) in EXTERNAL_IPS.iter().zip(addresses["a"]) {
             cluster.client_host.sh(&format!("ip route add {external} via {node}"))?;
         }
         cluster.apply(&format!("{POLICY}{EXTRA_SERVICE_CIDR}"))?;
@@ -213,7 +213,7 @@ fn services(addresses: &BTreeMap<String, [IpAddr; 2]>) -> Vec<Value> {
     let udp = json!({"name": "udp", "protocol": "UDP", "port": 80, "targetPort": 8080, "nodePort": 30080});
     let only_x = [format!("{}/32", addresses["x"][0]), format!("{}/128", addresses["x"][1])];
     let specs = [
-        ("plain", json!({"type": "NodePort", "externalIPs": EXTERNAL, "ports": [port(80, 30080), udp]})),
+        ("plain", json!({"type": "NodePort", "externalIPs": EXTERNAL_IPS, "ports": [port(80, 30080), udp]})),
         ("both", json!({"selector": {"is": "both"}})),
         ("empty", json!({"selector": {"app": "nobody"}})),
         ("sticky", json!({"sessionAffinity": "ClientIP"})),

@@ -27,7 +27,7 @@ impl Attachments {
         Attachments { dir: data_dir.join("network/cni") }
     }
 
-    /// Configurations may hold credentials.
+    /// Creates the directory, readable only by its owner, because configurations may hold credentials.
     pub(super) fn create(&self) -> Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).map_err(Error::file("create", &self.dir))
     }

@@ -212,7 +212,7 @@ fn bandwidth_limits(Bandwidth { ingress, egress }: Bandwidth) -> Option<Value> {
         let Some(rate) = rate else { continue };
         let limits = limits.get_or_insert(Value::Null);
         limits[format!("{direction}Rate")] = rate.bits_per_second.into();
-        limits[format!("{direction}Burst")] = (u64::from(rate.burst()) * 8).into();
+        limits[format!("{direction}Burst")] = (u64::from(rate.burst_bytes()) * 8).into();
     }
     limits
 }

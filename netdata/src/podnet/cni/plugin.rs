@@ -30,7 +30,7 @@ const MAX_OUTPUT_BYTES: u64 = 256 << 10;
 
 /// Finds a plugin's executable.
 pub fn find(bin: &[PathBuf], program: &str) -> Result<PathBuf> {
-    nft::find(bin.iter().cloned(), program).ok_or_else(|| {
+    nft::find_executable(bin.iter().cloned(), program).ok_or_else(|| {
         let dirs: Vec<String> = bin.iter().map(|dir| dir.display().to_string()).collect();
         Error::Cni(format!("the CNI plugin {program} is not in {} (--cni-bin)", dirs.join(" or ")))
     })
@@ -58,7 +58,12 @@ pub(super) async fn run_within(limit: Duration, bin: &[PathBuf], call: &Call) ->
 }
 
 pub fn call_error(call: &Call, reason: &str) -> Error {
-    Error::Cni(format!("the CNI plugin {} failed ({}): {}", call.program, call.verb.name(), nft::first_lines(reason)))
+    Error::Cni(format!(
+        "the CNI plugin {} failed ({}): {}",
+        call.program,
+        call.verb.name(),
+        nft::summarize_error(reason)
+    ))
 }
 
 async fn output(mut command: Command, input: String) -> io::Result<Output> {

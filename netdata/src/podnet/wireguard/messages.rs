@@ -18,8 +18,8 @@ use rtnetlink::packet_core::NetlinkSerializable;
 
 use super::plan::{Key, Step};
 
-/// In seconds. NATs typically expire idle UDP flows after 30.
-const KEEPALIVE: u16 = 25;
+/// NATs typically expire idle UDP flows after 30 seconds.
+const KEEPALIVE_SECONDS: u16 = 25;
 
 /// Keeps the peer list within an attribute's 64 KiB limit, which the crate does not check. An entry with two allowed
 /// IPs takes at most 200 bytes.
@@ -104,7 +104,7 @@ fn peer_entries(step: &Step) -> Vec<WireguardPeer> {
         Step::Set { key, endpoint, pods } => (key, endpoint, pods),
     };
     // Only the first entry replaces the allowed IPs; the others add to them.
-    let mut first_only = vec![Flags(WireguardPeerFlags::ReplaceAllowedIps), PersistentKeepalive(KEEPALIVE)];
+    let mut first_only = vec![Flags(WireguardPeerFlags::ReplaceAllowedIps), PersistentKeepalive(KEEPALIVE_SECONDS)];
     first_only.extend(endpoint.map(Endpoint));
     let entry = |cidrs: &[Cidr]| {
         let allowed_ips = AllowedIps(cidrs.iter().copied().map(allowed_ip).collect());

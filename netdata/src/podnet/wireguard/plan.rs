@@ -12,7 +12,7 @@ use api::{
         cidr::Cidr,
         ip_family::{Dual, Family, HasIpFamily},
     },
-    util::hollow::HOLLOW,
+    util::hollow::HOLLOW_AGENT_LABEL,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use client::object;
@@ -66,7 +66,7 @@ pub struct Peer {
 pub struct Plan {
     pub peers: BTreeMap<Key, Peer>,
     /// Nodes with a podCIDR but no key. Pod traffic to and from them is blocked.
-    pub keyless: BTreeSet<String>,
+    pub keyless_nodes: BTreeSet<String>,
 }
 
 /// One peer change.
@@ -86,13 +86,13 @@ pub enum Step {
 /// Nodes that publish the same key become one peer, so copying a key cannot displace its owner: the holder of the
 /// private key receives the packets for both, and its traffic updates the endpoint.
 pub fn plan<'a>(own_key: &Key, others: impl Iterator<Item = &'a Node>, family: Family) -> Plan {
-    let mut others: Vec<&Node> = others.filter(|node| object::label(*node, HOLLOW).is_none()).collect();
+    let mut others: Vec<&Node> = others.filter(|node| object::label(*node, HOLLOW_AGENT_LABEL).is_none()).collect();
     others.sort_by_key(|node| object::name(*node));
     let mut plan = Plan::default();
     for node in others {
         let (Some(peer), Some(pods)) = (routes::peer(node, family), routes::pod_cidrs(node)) else { continue };
         let Some(Identity { key, port }) = Identity::of(node).filter(|identity| identity.key != *own_key) else {
-            plan.keyless.insert(object::name(node).to_owned());
+            plan.keyless_nodes.insert(object::name(node).to_owned());
             continue;
         };
         let new = Peer { endpoint: SocketAddr::new(peer.ip, port), pods: BTreeSet::new() };
@@ -130,7 +130,7 @@ pub fn route_kind(local_node: &Node, other: &Node) -> Option<RouteKind> {
     match (Identity::of(local_node), Identity::of(other)) {
         (None, None) => None,
         (Some(_), Some(other)) => Some(RouteKind::WireGuard { port: other.port }),
-        (Some(_), None) | (None, Some(_)) => Some(RouteKind::Closed),
+        (Some(_), None) | (None, Some(_)) => Some(RouteKind::Unreachable),
     }
 }
 
@@ -157,10 +157,11 @@ pub fn overhead(family: Family) -> u32 {
 /// appear on the wire. A peer accepts only this node's podCIDRs as sources, so everything else is masqueraded.
 pub fn rules(names: &Names, cluster_cidr: Dual<Cidr>) -> String {
     let Names { bridge, wireguard, .. } = names;
+    // The chain `clear` drops cleartext pod packets. `arriving` and `leaving` are the inbound and outbound hooks.
     let allowed_links = format!("{{ \"lo\", \"{bridge}\", \"{wireguard}\" }}");
     let family_rules = |pods: Cidr| {
         let ip = keyword(pods.family());
-        let table = format!("{ip} {}", names.encryption());
+        let table = format!("{ip} {}", names.wireguard_table());
         format!(
             "add table {table}
 delete table {table}
@@ -223,7 +224,7 @@ mod tests {
         let nodes: Vec<Node> = (2..).zip(values).map(|(number, values)| node(number, values)).collect();
         let expected = Plan {
             peers: [([2; 32], Peer { endpoint: socket_addr(2, 51820), pods: pods(&[2, 3]) })].into(),
-            keyless: ["n4", "n5", "n6", "n7", "n8"].map(str::to_owned).into(),
+            keyless_nodes: ["n4", "n5", "n6", "n7", "n8"].map(str::to_owned).into(),
         };
         assert_eq!(plan(&[1; 32], nodes.iter().rev(), Family::V4), expected);
         assert_eq!(plan(&[1; 32], nodes.iter(), Family::V6), Plan::default(), "none has an address yet");
@@ -257,8 +258,8 @@ mod tests {
         let others = [node(2, Some(&annotation_value(2, 7))), node(3, None)];
         let peers: Vec<_> = others.iter().filter_map(|node| routes::peer(node, Family::V4)).collect();
         for (own, expected_kinds) in [
-            (Some(annotation_value(1, 51820)), [RouteKind::WireGuard { port: 7 }, RouteKind::Closed]),
-            (None, [RouteKind::Closed, RouteKind::Vxlan]),
+            (Some(annotation_value(1, 51820)), [RouteKind::WireGuard { port: 7 }, RouteKind::Unreachable]),
+            (None, [RouteKind::Unreachable, RouteKind::Vxlan]),
         ] {
             let mut routes = routes::plan(&peers, socket_addr(1, 0).ip(), &[]);
             reroute(&mut routes, &node(1, own.as_deref()), others.iter());

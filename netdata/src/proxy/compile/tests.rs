@@ -10,8 +10,8 @@ fn proxy_config() -> ProxyConfig {
     let pods = "10.244.0.0/16".parse().unwrap();
     ProxyConfig {
         node_name: "a".into(),
-        pods,
-        services: "10.96.0.0/16".parse().unwrap(),
+        cluster_cidr: pods,
+        service_cidr: "10.96.0.0/16".parse().unwrap(),
         cluster_dns: [10, 96, 0, 10].into(),
     }
 }
@@ -148,7 +148,7 @@ fn udp_flows_to_terminating_endpoints_are_kept() {
     assert_eq!(rules.frontends[&udp], balance(&["10.244.2.2:9090"]), "new flows avoid terminating endpoints");
     let serving = ["10.244.1.2:9090", "10.244.2.2:9090"].map(|at| at.parse::<SocketAddr>().unwrap());
     assert_eq!(rules.serving_udp, BTreeSet::from(serving));
-    assert_eq!(rules.allocated, BTreeSet::from([SERVICE.parse().unwrap()]));
+    assert_eq!(rules.allocated_ips, BTreeSet::from([SERVICE.parse().unwrap()]));
 }
 
 #[test]
@@ -185,7 +185,8 @@ fn health_check_counts_ready_local_endpoints() {
     let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30001,
             "metadata": {"name": "web", "namespace": "shop"}});
     let terminating = json!({"ready": false, "serving": true, "terminating": true});
-    let check = |endpoints| Some(HealthCheck { service: Key::new("shop", "web"), port: 30001, endpoints });
+    let check =
+        |endpoints| Some(HealthCheck { service: Key::new("shop", "web"), port: 30001, local_endpoints: endpoints });
     assert_eq!(rules(spec.clone(), two_endpoints()).health, check(1));
     assert_eq!(rules(spec.clone(), json!([endpoint("10.244.1.2", "a", terminating)])).health, check(0));
     let mut cluster = spec;
@@ -236,10 +237,10 @@ fn addresses_ports_affinity_and_ranges() {
         (vip("192.0.2.7", 81), FrontendAction::Reject),
     ];
     assert_eq!(actual.frontends, expected.into());
-    assert_eq!(actual.local, BTreeSet::from([[10, 244, 1, 2].into()]));
-    assert_eq!(actual.external, BTreeSet::new());
+    assert_eq!(actual.local_endpoint_ips, BTreeSet::from([[10, 244, 1, 2].into()]));
+    assert_eq!(actual.external_endpoint_ips, BTreeSet::new());
     let outside = rules(json!({}), json!([endpoint("192.0.2.9", "b", json!({}))]));
-    assert_eq!(outside.external, BTreeSet::from([[192, 0, 2, 9].into()]));
+    assert_eq!(outside.external_endpoint_ips, BTreeSet::from([[192, 0, 2, 9].into()]));
     let default = rules(json!({"sessionAffinity": "ClientIP"}), two_endpoints());
     let FrontendAction::Dedicated(dedicated) = &default.frontends[&vip(SERVICE, 80)] else { panic!("{default:?}") };
     assert_eq!(dedicated.affinity_seconds, Some(3 * 60 * 60));
@@ -247,7 +248,7 @@ fn addresses_ports_affinity_and_ranges() {
 
 #[test]
 fn compiles_each_ip_family_separately() {
-    let v6 = ProxyConfig { pods: "fd00:1::/56".parse().unwrap(), ..proxy_config() };
+    let v6 = ProxyConfig { cluster_cidr: "fd00:1::/56".parse().unwrap(), ..proxy_config() };
     let slice = |family: &str, ip: &str| -> EndpointSlice {
         serde_json::from_value(json!({"metadata": {}, "addressType": family,
             "endpoints": [endpoint(ip, "a", json!({}))], "ports": [{"port": 8080}]}))

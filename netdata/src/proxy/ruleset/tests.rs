@@ -41,7 +41,7 @@ impl Kernel {
         for kind in FrontendKind::ALL {
             kernel.items.maps.insert(kind.name().into(), kind);
         }
-        for set in [HAIRPIN, EXTERNAL_ENDPOINTS] {
+        for set in [HAIRPIN_SET, EXTERNAL_ENDPOINTS_SET] {
             kernel.items.sets.insert(set.into(), 0);
         }
         for chain in [COUNT_CHAIN, REJECT_CHAIN, DROP_CHAIN, SOURCE_DENIED_CHAIN] {
@@ -69,15 +69,15 @@ impl Kernel {
                 self.items.chains.get_mut(&chain).unwrap().push(rule);
             }
             Command::FlushChain { name } => items.chains.get_mut(&name).unwrap().clear(),
-            Command::AddElement { set_name: of, key: element_key, value } => {
+            Command::AddElement { set_name: set_name, key: element_key, value } => {
                 if let Some(MapValue::Chain(name)) = &value {
                     assert!(self.has(name), "{element_key:?} needs {name}");
                 }
-                assert!(self.has(&of), "{of} must exist");
-                assert_eq!(self.items.elements.insert((of, element_key), value), None);
+                assert!(self.has(&set_name), "{set_name} must exist");
+                assert_eq!(self.items.elements.insert((set_name, element_key), value), None);
             }
-            Command::DeleteElement { set_name: of, key: element_key } => {
-                assert!(items.elements.remove(&(of, element_key)).is_some())
+            Command::DeleteElement { set_name: set_name, key: element_key } => {
+                assert!(items.elements.remove(&(set_name, element_key)).is_some())
             }
             Command::DeleteChain { name } => {
                 self.assert_unused(&name);
@@ -104,7 +104,7 @@ impl Kernel {
         assert_eq!(user, None, "{name} is still used");
         let targets_chain = |value: &Option<MapValue>| matches!(value, Some(MapValue::Chain(chain)) if chain == name);
         assert!(!self.items.elements.values().any(targets_chain), "{name} is still referenced");
-        assert!(!self.items.elements.keys().any(|(of, _)| of == name), "{name} is not empty");
+        assert!(!self.items.elements.keys().any(|(set_name, _)| set_name == name), "{name} is not empty");
     }
 
     /// Returns the chains, sets and maps that a rule references.
@@ -132,11 +132,11 @@ fn endpoint_change_updates_few_elements() {
         let destination = SocketAddr::new(vip(n).ip, vip(n).port);
         Flows::from([((Protocol::Udp, destination), valid_endpoints.iter().map(|n| endpoint(*n)).collect())])
     };
-    let (of, element_key, value) =
+    let (set_name, element_key, value) =
         ("vip-1".to_owned(), ElementKey::Frontend(vip(7)), Some(MapValue::Endpoint(endpoint(9))));
     let expected = [
-        Command::DeleteElement { set_name: of.clone(), key: element_key },
-        Command::AddElement { set_name: of, key: element_key, value },
+        Command::DeleteElement { set_name: set_name.clone(), key: element_key },
+        Command::AddElement { set_name: set_name, key: element_key, value },
     ];
     assert_eq!(swapped.batch.commands, expected);
     assert_eq!(swapped.flows, flows(7, &[1, 3, 9]));
@@ -185,8 +185,9 @@ fn conflicting_claims_resolve_by_name() {
 #[test]
 fn allocated_ip_beats_external_ip_claim() {
     let mut ruleset = Ruleset::default();
-    let allocated =
-        |action| single_frontend(vip(1), action).map(|rules| Rules { allocated: BTreeSet::from([vip(1).ip]), ..rules });
+    let allocated = |action| {
+        single_frontend(vip(1), action).map(|rules| Rules { allocated_ips: BTreeSet::from([vip(1).ip]), ..rules })
+    };
     ruleset.apply([(key("a"), single_frontend(vip(1), balance(&[2])))]);
     ruleset.apply([(key("b"), allocated(balance(&[1])))]);
     assert_eq!(ruleset.action(&vip(1)), Some(&balance(&[1])));
@@ -261,9 +262,9 @@ fn any_rules() -> impl Strategy<Value = Option<Rules>> {
     let rules = (frontends, local, external, allocated);
     let rules = rules.prop_map(|(frontends, local, external, allocated)| Rules {
         frontends,
-        local,
-        external,
-        allocated,
+        local_endpoint_ips: local,
+        external_endpoint_ips: external,
+        allocated_ips: allocated,
         ..Rules::default()
     });
     proptest::option::weighted(0.8, rules)

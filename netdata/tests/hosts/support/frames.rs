@@ -11,17 +11,17 @@ pub type Mac = [u8; 6];
 
 pub const BROADCAST: Mac = [0xff; 6];
 
-const IPV4: [u8; 2] = [0x08, 0x00];
-const ARP: [u8; 2] = [0x08, 0x06];
-const IPV6: [u8; 2] = [0x86, 0xdd];
+const ETHER_TYPE_IPV4: [u8; 2] = [0x08, 0x00];
+const ETHER_TYPE_ARP: [u8; 2] = [0x08, 0x06];
+const ETHER_TYPE_IPV6: [u8; 2] = [0x86, 0xdd];
 
 /// Sends frames from `eth0` of the network namespace that the calling thread is in.
 pub fn send(frames: &[Vec<u8>]) {
-    send_by("eth0", frames);
+    send_from("eth0", frames);
 }
 
 /// Sends frames from the given interface.
-pub fn send_by(link: &str, frames: &[Vec<u8>]) {
+pub fn send_from(link: &str, frames: &[Vec<u8>]) {
     // SAFETY: socket takes no pointers, and the returned descriptor has no other owner.
     let socket = unsafe {
         let fd = libc::socket(libc::AF_PACKET, libc::SOCK_RAW, i32::from((libc::ETH_P_ALL as u16).to_be()));
@@ -49,22 +49,23 @@ fn frame(to: Mac, from: Mac, kind: [u8; 2], payload: &[u8]) -> Vec<u8> {
 
 /// Builds an ARP reply that maps `ip` to `mac`.
 pub fn arp_reply(to: Mac, from: Mac, ip: Ipv4Addr, mac: Mac) -> Vec<u8> {
+    // Ethernet and IPv4, the lengths of their addresses, and the reply operation.
     let head = [0, 1, 8, 0, 6, 4, 0, 2];
-    frame(to, from, ARP, &[&head[..], &mac, &ip.octets(), &to, &ip.octets()].concat())
+    frame(to, from, ETHER_TYPE_ARP, &[&head[..], &mac, &ip.octets(), &to, &ip.octets()].concat())
 }
 
 /// A datagram without a checksum, as IPv4 allows.
 pub fn datagram(to: Mac, from: Mac, source: Ipv4Addr, destination: Ipv4Addr, port: u16, text: &str) -> Vec<u8> {
     let length = 8 + text.len() as u16;
     let head = [12345, port, length, 0].map(u16::to_be_bytes).concat();
-    frame(to, from, IPV4, &packet(17, source, destination, &[&head[..], text.as_bytes()].concat()))
+    frame(to, from, ETHER_TYPE_IPV4, &packet(17, source, destination, &[&head[..], text.as_bytes()].concat()))
 }
 
 /// Builds a TCP segment with an invalid checksum.
 pub fn invalid_segment(to: Mac, from: Mac, source: Ipv4Addr, destination: Ipv4Addr) -> Vec<u8> {
     // Ports, sequence number and acknowledgment number.
     let head = [8080, 12345, 0, 1, 0, 1, 0x5010, 1024, 0, 0].map(u16::to_be_bytes).concat();
-    frame(to, from, IPV4, &packet(6, source, destination, &head))
+    frame(to, from, ETHER_TYPE_IPV4, &packet(6, source, destination, &head))
 }
 
 fn packet(protocol: u8, source: Ipv4Addr, destination: Ipv4Addr, payload: &[u8]) -> Vec<u8> {
@@ -88,11 +89,11 @@ pub fn router_advertisement(from: Mac, prefix: Ipv6Addr) -> Vec<u8> {
     body.extend(from);
     body.extend([3, 4, 64, 0xc0, 0, 0, 0x0e, 0x10, 0, 0, 0x0e, 0x10, 0, 0, 0, 0]);
     body.extend(prefix.octets());
-    frame([0x33, 0x33, 0, 0, 0, 1], from, IPV6, &icmp6(source.into(), all_nodes, body))
+    frame([0x33, 0x33, 0, 0, 0, 1], from, ETHER_TYPE_IPV6, &icmp6(source.into(), all_nodes, body))
 }
 
 /// Builds a neighbor advertisement that maps `ip` to `mac`.
-pub fn neighbour_advertisement(
+pub fn neighbor_advertisement(
     to: Mac,
     from: Mac,
     source: Ipv6Addr,
@@ -102,7 +103,7 @@ pub fn neighbour_advertisement(
 ) -> Vec<u8> {
     // The solicited and override flags, then the link-layer address option.
     let head = [136, 0, 0, 0, 0x60, 0, 0, 0];
-    frame(to, from, IPV6, &icmp6(source, destination, [&head[..], &ip.octets(), &[2, 1], &mac].concat()))
+    frame(to, from, ETHER_TYPE_IPV6, &icmp6(source, destination, [&head[..], &ip.octets(), &[2, 1], &mac].concat()))
 }
 
 fn icmp6(source: Ipv6Addr, destination: Ipv6Addr, mut body: Vec<u8>) -> Vec<u8> {

@@ -9,10 +9,10 @@ use http::{HeaderMap, HeaderName};
 pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
-const V1: &[u8] = b"PROXY ";
+const V1_SIGNATURE: &[u8] = b"PROXY ";
 /// The protocol's limit, including CRLF.
 const V1_MAX_LEN: usize = 107;
-const V2: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 /// Addresses take at most 216 bytes; the rest allows for cloud load balancers' TLVs.
 const V2_MAX_LEN: usize = 4096;
 
@@ -62,11 +62,11 @@ fn list_items_reversed(headers: &HeaderMap, name: HeaderName) -> impl Iterator<I
 
 impl ProxyHeader {
     pub fn parse(bytes: &[u8]) -> ProxyHeader {
-        if bytes.starts_with(V1) {
+        if bytes.starts_with(V1_SIGNATURE) {
             parse_v1(bytes)
-        } else if let Some(rest) = bytes.strip_prefix(V2) {
+        } else if let Some(rest) = bytes.strip_prefix(V2_SIGNATURE) {
             parse_v2(rest)
-        } else if V1.starts_with(bytes) || V2.starts_with(bytes) {
+        } else if V1_SIGNATURE.starts_with(bytes) || V2_SIGNATURE.starts_with(bytes) {
             ProxyHeader::Incomplete
         } else {
             ProxyHeader::Absent
@@ -98,7 +98,7 @@ fn parse_v2(bytes: &[u8]) -> ProxyHeader {
         return ProxyHeader::Incomplete;
     };
     let length = usize::from(u16::from_be_bytes([high, low]));
-    let total_length = V2.len() + 4 + length;
+    let total_length = V2_SIGNATURE.len() + 4 + length;
     if total_length > V2_MAX_LEN {
         return ProxyHeader::Malformed;
     }
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn parses_proxy_protocol_headers() {
         let from = |length, ip: &str| ProxyHeader::Present(length, Some(ip.parse().expect("an address")));
-        let v2 = |rest: &[&[u8]]| [V2, &rest.concat()].concat();
+        let v2 = |rest: &[&[u8]]| [V2_SIGNATURE, &rest.concat()].concat();
         let ipv6 = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 7).octets();
         for (bytes, expected) in [
             (b"PROXY TCP4 192.0.2.7 10.0.0.1 5000 80\r\nGET".to_vec(), from(39, "192.0.2.7")),

@@ -16,11 +16,11 @@ pub fn filters(annotations: &Annotations, path: &str) -> Filters {
     let cors = annotations.cors.as_ref().map(|cors| {
         json!({"type": "CORS", "cors": {
             "allowOrigins": cors.origins, "allowMethods": cors.methods, "allowHeaders": cors.headers,
-            "exposeHeaders": cors.exposed, "allowCredentials": cors.credentials, "maxAge": cors.max_age_seconds,
+            "exposeHeaders": cors.exposed_headers, "allowCredentials": cors.allows_credentials, "maxAge": cors.max_age_seconds,
         }})
     });
     let specs: Vec<Value> = [annotations.redirect.as_ref().map(redirect), host, cors].into_iter().flatten().collect();
-    let filters = Filters::object(&specs, |_| None);
+    let filters = Filters::parse(&specs, |_| None);
     match &annotations.rewrite_target {
         Some(new) if !path.is_empty() && new != path => filters.with_rewrite(new),
         _ => filters,
@@ -30,7 +30,7 @@ pub fn filters(annotations: &Annotations, path: &str) -> Filters {
 /// Returns the `app-root` redirect for `/`.
 pub fn app_root(annotations: &Annotations) -> Option<Filters> {
     let to = annotations.app_root.as_ref().filter(|_| !annotations.is_refused())?.parse().ok()?;
-    Some(Filters::object(&[redirect(&Redirect { to, keeps_path: false, code: 302 })], |_| None))
+    Some(Filters::parse(&[redirect(&Redirect { to, keeps_path: false, code: 302 })], |_| None))
 }
 
 fn redirect(Redirect { to, keeps_path, code }: &Redirect) -> Value {

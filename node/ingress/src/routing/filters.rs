@@ -14,8 +14,8 @@ const MAX_PATH_BYTES: usize = 1 << 16;
 
 #[derive(Debug, Default)]
 pub struct Filters {
-    request: Headers,
-    response: Headers,
+    request: HeaderModifier,
+    response: HeaderModifier,
     host: Option<HeaderValue>,
     path: Option<NewPath>,
     redirect: Option<Redirect>,
@@ -34,7 +34,7 @@ impl From<Filters> for CompactFilters {
         let Filters { request, response, host, path, redirect, cors, mirrors, is_unsupported } = &filters;
         let has_filters =
             [host.is_some(), path.is_some(), redirect.is_some(), cors.is_some(), !mirrors.is_empty(), *is_unsupported];
-        let has_filters = has_filters.contains(&true) || [request, response] != [&Headers::default(); 2];
+        let has_filters = has_filters.contains(&true) || [request, response] != [&HeaderModifier::default(); 2];
         CompactFilters(has_filters.then(|| Box::new(filters)))
     }
 }
@@ -49,7 +49,7 @@ impl Deref for CompactFilters {
 }
 
 #[derive(Debug, Default, PartialEq)]
-struct Headers {
+struct HeaderModifier {
     set: Vec<(HeaderName, HeaderValue)>,
     add: Vec<(HeaderName, HeaderValue)>,
     remove: Vec<HeaderName>,
@@ -79,8 +79,8 @@ struct Cors {
     origins: Vec<String>,
     methods: Vec<String>,
     headers: Vec<String>,
-    exposed: Vec<String>,
-    credentials: bool,
+    exposed_headers: Vec<String>,
+    allows_credentials: bool,
     max_age_seconds: Option<i64>,
 }
 
@@ -118,23 +118,24 @@ impl RequestContext<'_> {
 }
 
 impl Filters {
-    pub fn object(spec: &[Value], target: impl Fn(&Value) -> Option<Target>) -> Filters {
+    /// Parses the `filters` of a rule or backendRef. `target` resolves the backendRef of a mirror.
+    pub fn parse(spec: &[Value], target: impl Fn(&Value) -> Option<Target>) -> Filters {
         let mut filters = Filters::default();
         for filter in spec {
             match str_field(filter, "type") {
-                "RequestHeaderModifier" => match Headers::object(&filter["requestHeaderModifier"]) {
+                "RequestHeaderModifier" => match HeaderModifier::parse(&filter["requestHeaderModifier"]) {
                     Some(headers) => filters.request = headers,
                     None => filters.is_unsupported = true,
                 },
-                "ResponseHeaderModifier" => match Headers::object(&filter["responseHeaderModifier"]) {
+                "ResponseHeaderModifier" => match HeaderModifier::parse(&filter["responseHeaderModifier"]) {
                     Some(headers) => filters.response = headers,
                     None => filters.is_unsupported = true,
                 },
-                "RequestRedirect" => filters.redirect = Some(Redirect::object(&filter["requestRedirect"])),
+                "RequestRedirect" => filters.redirect = Some(Redirect::parse(&filter["requestRedirect"])),
                 "URLRewrite" => {
                     let new = &filter["urlRewrite"];
                     filters.host = non_empty_str(new, "hostname").and_then(|host| host.parse().ok());
-                    filters.path = NewPath::object(&new["path"]);
+                    filters.path = NewPath::parse(&new["path"]);
                     filters.is_unsupported |= filters.host.is_none() && non_empty_str(new, "hostname").is_some()
                         || filters.path.is_none() && new["path"].is_object();
                 }
@@ -148,7 +149,7 @@ impl Filters {
                     };
                     filters.mirrors.push(Mirror { to: target(&mirror["backendRef"]), numerator, denominator });
                 }
-                "CORS" => filters.cors = Some(Cors::object(&filter["cors"])),
+                "CORS" => filters.cors = Some(Cors::parse(&filter["cors"])),
                 _ => filters.is_unsupported = true,
             }
         }
@@ -216,13 +217,13 @@ impl Filters {
     }
 }
 
-impl Headers {
+impl HeaderModifier {
     /// Returns `None` if any name or value is invalid; skipping it would leave the client's own header in place.
-    fn object(spec: &Value) -> Option<Headers> {
+    fn parse(spec: &Value) -> Option<HeaderModifier> {
         let pair =
             |field: &Value| Some((str_field(field, "name").parse().ok()?, str_field(field, "value").parse().ok()?));
         let remove = items(spec, "remove").iter().map(|name| name.as_str()?.parse::<HeaderName>().ok());
-        Some(Headers {
+        Some(HeaderModifier {
             set: items(spec, "set").iter().map(pair).collect::<Option<Vec<(HeaderName, HeaderValue)>>>()?,
             add: items(spec, "add").iter().map(pair).collect::<Option<_>>()?,
             remove: remove.collect::<Option<_>>()?,
@@ -243,7 +244,7 @@ impl Headers {
 }
 
 impl NewPath {
-    fn object(spec: &Value) -> Option<NewPath> {
+    fn parse(spec: &Value) -> Option<NewPath> {
         match str_field(spec, "type") {
             "ReplaceFullPath" => Some(NewPath::Full(str_field(spec, "replaceFullPath").to_owned())),
             "ReplacePrefixMatch" => Some(NewPath::Prefix(str_field(spec, "replacePrefixMatch").to_owned())),
@@ -283,13 +284,13 @@ fn expand_captures(pattern: &Regex, path: &str, new: &str) -> String {
 }
 
 impl Redirect {
-    fn object(spec: &Value) -> Redirect {
+    fn parse(spec: &Value) -> Redirect {
         let code = int(spec, "statusCode").and_then(|code| StatusCode::from_u16(u16::try_from(code).ok()?).ok());
         Redirect {
             scheme: non_empty_str(spec, "scheme").map(str::to_owned),
             host: non_empty_str(spec, "hostname").map(str::to_owned),
             port: int(spec, "port").and_then(|port| u16::try_from(port).ok()),
-            path: NewPath::object(&spec["path"]),
+            path: NewPath::parse(&spec["path"]),
             code: code.unwrap_or(StatusCode::FOUND),
         }
     }
@@ -313,14 +314,14 @@ impl Redirect {
 }
 
 impl Cors {
-    fn object(spec: &Value) -> Cors {
+    fn parse(spec: &Value) -> Cors {
         let strings = |key| items(spec, key).iter().filter_map(Value::as_str).map(str::to_owned).collect();
         Cors {
             origins: strings("allowOrigins"),
             methods: strings("allowMethods"),
             headers: strings("allowHeaders"),
-            exposed: strings("exposeHeaders"),
-            credentials: is_true(spec, "allowCredentials"),
+            exposed_headers: strings("exposeHeaders"),
+            allows_credentials: is_true(spec, "allowCredentials"),
             max_age_seconds: int(spec, "maxAge"),
         }
     }
@@ -341,10 +342,10 @@ impl Cors {
         let Some(origin) = origin else { return false };
         response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
         response.append(header::VARY, HeaderValue::from_static("origin"));
-        if self.credentials {
+        if self.allows_credentials {
             response.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
         }
-        insert_non_empty(response, header::ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed.join(", "));
+        insert_non_empty(response, header::ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed_headers.join(", "));
         true
     }
 
@@ -384,7 +385,7 @@ mod tests {
     use super::*;
 
     fn filters(kind: &str, field: &str, value: Value) -> Filters {
-        Filters::object(&[json!({"type": kind, field: value})], |_| None)
+        Filters::parse(&[json!({"type": kind, field: value})], |_| None)
     }
 
     fn request(uri: &str, headers: &[(&str, &str)]) -> Parts {

@@ -91,18 +91,18 @@ fn routes(graph: GatewayGraph<'_>, route: api::net::gateway::Route<'_>, spec: &V
     let meter = |service: &str| Meter::new(&route.kind.kind, key.clone(), service);
     let backend = |spec: &Value| Backend {
         weight: int(spec, "weight").map_or(1, |weight| u64::try_from(weight).unwrap_or_default()),
-        filters: Filters::object(items(spec, "filters"), target).into(),
+        filters: Filters::parse(items(spec, "filters"), target).into(),
         to: target(spec),
         meter: meter(str_field(spec, "name")),
     };
-    let (limits, retry) = (&spec["timeouts"], &spec["retry"]);
+    let (timeouts, retry) = (&spec["timeouts"], &spec["retry"]);
     let codes = items(retry, "codes").iter().filter_map(|code| u16::try_from(code.as_u64()?).ok());
     let rule = Arc::new(Rule {
-        filters: Filters::object(items(spec, "filters"), target).into(),
+        filters: Filters::parse(items(spec, "filters"), target).into(),
         meter: meter(""),
         backends: items(spec, "backendRefs").iter().map(backend).collect(),
-        request_timeout: parse_timeout(limits, "request"),
-        attempt_timeout: parse_timeout(limits, "backendRequest"),
+        request_timeout: parse_timeout(timeouts, "request"),
+        attempt_timeout: parse_timeout(timeouts, "backendRequest"),
         retry: RetryPolicy {
             attempts: if retry.is_object() {
                 int(retry, "attempts").map_or(1, i64::unsigned_abs).min(MAX_RETRIES)
@@ -198,9 +198,9 @@ fn backend_tls(policy: &Value) -> BackendTls {
     let config_maps = ca_config_maps(policy).unwrap_or_default().into_iter();
     BackendTls {
         policy: (namespace.to_owned(), meta::name(policy).to_owned()),
-        name,
+        server_name: name,
         identities,
-        authorities: (!uses_system_roots)
+        ca_config_maps: (!uses_system_roots)
             .then(|| config_maps.map(|name| (namespace.to_owned(), name.to_owned())).collect()),
     }
 }
@@ -311,23 +311,23 @@ mod tests {
         }
         let (late, stream) = (table.ports[&30080].listener("b.org"), table.ports[&443].listener("a.org"));
         assert_eq!(late.map(|listener| listener.port), Some(80), "the listener keeps its own port");
-        let to = stream.and_then(|listener| listener.stream("a.org").1).and_then(|rule| rule.backends[0].to.as_ref());
+        let to =
+            stream.and_then(|listener| listener.stream_route("a.org").1).and_then(|rule| rule.backends[0].to.as_ref());
         assert_eq!(to.map(|to| &*to.service.name), Some("stream"));
         let secret_name =
             |host: &str| table.ports[&443].listener(host)?.certificate(host).map(|secret| secret.1.as_str());
         assert_eq!((secret_name("b.example.com"), secret_name("a.org")), (Some("shown"), None));
         let backend_policy = &table.backend_tls[&Key::new("n", "any")][""];
         assert_eq!(
-            (&backend_policy.identities[..], backend_policy.authorities.as_ref().map(Vec::len)),
+            (&backend_policy.identities[..], backend_policy.ca_config_maps.as_ref().map(Vec::len)),
             (&[Identity::Host("any.org".to_owned())][..], Some(1))
         );
     }
 
     #[test]
     fn parses_timeouts() {
-        let limits = json!({"a": "1s500ms", "b": "0s", "c": "1h"});
-        let read =
-            ["a", "b", "c", "d"].map(|key| parse_timeout(&limits, key).map(|parse_timeout| parse_timeout.as_millis()));
+        let timeouts = json!({"a": "1s500ms", "b": "0s", "c": "1h"});
+        let read = ["a", "b", "c", "d"].map(|key| parse_timeout(&timeouts, key).map(|timeout| timeout.as_millis()));
         assert_eq!(read, [Some(1500), None, Some(3_600_000), None]);
     }
 

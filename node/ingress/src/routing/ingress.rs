@@ -70,7 +70,7 @@ fn https_listener(table: &mut RouteTable) -> &mut Listener {
 fn add_route(table: &mut RouteTable, host: &str, ports: Ports, matcher: RouteMatch, rule: &Arc<Rule>) {
     // An Ingress wildcard matches exactly one label.
     let dots = host.starts_with('*').then(|| host.matches('.').count());
-    let matcher = RouteMatch { dots, ..matcher };
+    let matcher = RouteMatch { host_dots: dots, ..matcher };
     for (port, protocol) in INGRESS_PORTS {
         let is_served = if protocol.is_secure() { ports.https } else { ports.http };
         let placeholder = || Arc::new(Rule { availability: Availability::OtherPortOnly, ..Rule::default() });
@@ -133,7 +133,7 @@ impl IngressHost<'_> {
             }
             Some(None) => return None,
         };
-        Some((RouteMatch { length: Some(text.len()), ..RouteMatch::path(path) }, rule))
+        Some((RouteMatch { ingress_path_len: Some(text.len()), ..RouteMatch::path(path) }, rule))
     }
 
     /// The rule for a path. A guarded path fails closed if its backend is not a Service.
@@ -316,7 +316,7 @@ mod tests {
 
     /// Builds a table from `(host, path, annotations)` Ingresses, oldest first. Their Services are `s0`, `s1`, ...
     fn annotated(specs: &[(&str, &str, &str)]) -> RouteTable {
-        let entry = |((host, path, annotation), nth): (&(&str, &str, &str), u32)| {
+        let build_ingress = |((host, path, annotation), nth): (&(&str, &str, &str), u32)| {
             let spec = json!({"rules": [rule(host, &[(path, "Prefix", &format!("s{nth}"))])]});
             let mut ingress = Arc::unwrap_or_clone(ingress("i", 30 + nth, spec));
             let pair = |(name, value): (&str, &str)| (format!("nginx.ingress.kubernetes.io/{name}"), value.to_owned());
@@ -325,7 +325,7 @@ mod tests {
             Arc::new(ingress)
         };
         let mut table = RouteTable::default();
-        add(&mut table, &specs.iter().zip(0..).map(entry).collect::<Vec<_>>(), &[]);
+        add(&mut table, &specs.iter().zip(0..).map(build_ingress).collect::<Vec<_>>(), &[]);
         table.sorted()
     }
 
@@ -400,7 +400,7 @@ mod tests {
         for (host, expected) in [("a.org", Protocol::TlsPassthrough), ("b.org", Protocol::Https), ("", Protocol::Https)]
         {
             assert_eq!(
-                table.ports[&443].listener(host).map(|listener| listener.stream(host).0),
+                table.ports[&443].listener(host).map(|listener| listener.stream_route(host).0),
                 Some(expected),
                 "{host}"
             );

@@ -67,7 +67,8 @@ struct Index {
     /// Exact and prefix routes.
     by_path: HashMap<String, Vec<usize>>,
     /// The longest indexed path. Bounds the lookups for a request path full of slashes.
-    longest: usize,
+    longest_path_len: usize,
+    /// The routes that cannot be indexed by path, such as patterns.
     others: Vec<usize>,
 }
 
@@ -85,9 +86,9 @@ pub struct RouteMatch {
     pub headers: Vec<(HeaderName, ValueMatch)>,
     pub query: Vec<(String, ValueMatch)>,
     /// The required number of dots in the host: an Ingress wildcard matches one label, a Gateway wildcard any number.
-    pub dots: Option<usize>,
+    pub host_dots: Option<usize>,
     /// The length of the Ingress path. As in nginx, Ingress patterns rank among prefixes, longest first.
-    pub length: Option<usize>,
+    pub ingress_path_len: Option<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -195,10 +196,10 @@ pub enum Port {
 pub struct BackendTls {
     pub policy: NamespacedName,
     /// The SNI name. The certificate must match one of `identities`.
-    pub name: String,
+    pub server_name: String,
     pub identities: Vec<Identity>,
     /// The CA ConfigMaps, or `None` for the system roots.
-    pub authorities: Option<Vec<NamespacedName>>,
+    pub ca_config_maps: Option<Vec<NamespacedName>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -326,13 +327,13 @@ impl Listener {
         let Some(uri) = normalized(path).and_then(|path| path.parse().ok()) else { return true };
         let mut normalized_request = request.clone();
         normalized_request.uri = uri;
-        self.find(host, &normalized_request).is_some_and(|normalized_request| {
-            normalized_request.rule.is_guarded() && !Arc::ptr_eq(&normalized_request.rule, &route.rule)
+        self.find(host, &normalized_request).is_some_and(|normalized_route| {
+            normalized_route.rule.is_guarded() && !Arc::ptr_eq(&normalized_route.rule, &route.rule)
         })
     }
 
     /// Returns the protocol for an SNI name, and the rule to use if it is not HTTP.
-    pub fn stream(&self, host: &str) -> (Protocol, Option<&Arc<Rule>>) {
+    pub fn stream_route(&self, host: &str) -> (Protocol, Option<&Arc<Rule>>) {
         match self.passthrough.get(host) {
             Some(rule) => (Protocol::TlsPassthrough, Some(rule)),
             None => {
@@ -360,7 +361,8 @@ impl Routes {
         let (path, is_match) =
             (request.uri.path(), |position: &&usize| self.ordered[**position].matcher.matches(request, dots));
         let ends = (0..path.len()).filter(|offset| path.as_bytes()[*offset] == b'/').chain([path.len()]);
-        let candidates = ends.take_while(|end| *end <= index.longest).filter_map(|end| index.by_path.get(&path[..end]));
+        let candidates =
+            ends.take_while(|end| *end <= index.longest_path_len).filter_map(|end| index.by_path.get(&path[..end]));
         let first = candidates.filter_map(|positions| positions.iter().find(is_match)).min();
         let other =
             index.others.iter().take_while(|position| first.is_none_or(|first| *position < first)).find(is_match);
@@ -380,7 +382,7 @@ impl Index {
                     continue;
                 }
             };
-            index.longest = index.longest.max(path.len());
+            index.longest_path_len = index.longest_path_len.max(path.len());
             index.by_path.entry(path.to_owned()).or_default().push(position);
         }
         index
@@ -434,8 +436,8 @@ fn host_keys(host: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Returns whether a pattern such as `*.example.com` covers `host`.
-pub fn host_matches(hosts: &str, host: &str) -> bool {
-    let pattern_key = host_key(hosts);
+pub fn host_matches(pattern: &str, host: &str) -> bool {
+    let pattern_key = host_key(pattern);
     host_keys(&host_key(host)).any(|name| name == pattern_key)
 }
 
@@ -463,15 +465,22 @@ pub fn normalize_host(host: &str) -> Cow<'_, str> {
 
 impl RouteMatch {
     pub fn path(path: Path) -> RouteMatch {
-        RouteMatch { path, method: None, headers: Vec::new(), query: Vec::new(), dots: None, length: None }
+        RouteMatch {
+            path,
+            method: None,
+            headers: Vec::new(),
+            query: Vec::new(),
+            host_dots: None,
+            ingress_path_len: None,
+        }
     }
 
     /// Returns the sort key; more specific matches come first.
     fn rank(&self) -> impl Ord + use<> {
         let (kind, length) = match &self.path {
             Path::Exact(path) => (0, path.len()),
-            Path::Pattern(pattern) => self.length.map_or((1, pattern.as_str().len()), |length| (2, length)),
-            Path::Prefix(path) => (2, self.length.unwrap_or(path.len())),
+            Path::Pattern(pattern) => self.ingress_path_len.map_or((1, pattern.as_str().len()), |length| (2, length)),
+            Path::Prefix(path) => (2, self.ingress_path_len.unwrap_or(path.len())),
             // An empty one stands for `/`.
             Path::StringPrefix(path) => (2, path.len().max(1)),
             // After matches on a gRPC service, and before catch-alls.
@@ -493,7 +502,7 @@ impl RouteMatch {
             let mut query = form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
             query.find(|(actual, _)| actual == name).is_some_and(|(_, actual)| expected.matches(&actual))
         };
-        self.dots.is_none_or(|expected| expected == dots)
+        self.host_dots.is_none_or(|expected| expected == dots)
             && self.path.matches(request.uri.path())
             && self.method.as_ref().is_none_or(|method| *method == request.method)
             && self.headers.iter().all(has_header)
@@ -579,7 +588,7 @@ mod tests {
             ("exact", "", exact("/a/b")),
             ("number", "", RouteMatch::path(pattern)),
             ("wild", "*.example.com", prefix("/w")),
-            ("label", "*.example.com", RouteMatch { dots: Some(2), ..prefix("/l") }),
+            ("label", "*.example.com", RouteMatch { host_dots: Some(2), ..prefix("/l") }),
             ("host", "a.example.com", prefix("/h")),
             ("method", "calls.org", RouteMatch::path(Path::Method("C".to_owned()))),
             ("service", "calls.org", prefix("/a.B")),
@@ -660,7 +669,7 @@ mod tests {
         ] {
             let listener = table.ports[&443].listener(host);
             assert_eq!(listener.map(|listener| listener.port), Some(expected), "{host}");
-            assert!(listener.is_some_and(|listener| listener.stream(host).1.is_some()));
+            assert!(listener.is_some_and(|listener| listener.stream_route(host).1.is_some()));
         }
     }
 

@@ -38,7 +38,7 @@ pub struct RequestRecord {
     pub counts: Option<Arc<Counts>>,
     pub status: u16,
     /// Response body bytes.
-    pub sent: u64,
+    pub sent_bytes: u64,
     pub endpoint: Option<SocketAddr>,
     logged: Option<Box<(AccessLog, Line)>>,
 }
@@ -81,7 +81,7 @@ impl RequestRecord {
             started: Instant::now(),
             counts: None,
             status: CLIENT_CLOSED_REQUEST,
-            sent: 0,
+            sent_bytes: 0,
             endpoint: None,
             logged,
         }
@@ -91,7 +91,12 @@ impl RequestRecord {
         let labels = self.counts.as_ref().map(|counts| &counts.route_labels).filter(|labels| !labels.name.is_empty());
         let route = labels.map_or("-".to_owned(), |labels| format!("{}/{}", labels.namespace, labels.name));
         let endpoint = self.endpoint.map_or("-".to_owned(), |endpoint| endpoint.to_string());
-        format!("{before} {} {} {after} {:.3} {route} {endpoint}\n", self.status, self.sent, elapsed.as_secs_f64())
+        format!(
+            "{before} {} {} {after} {:.3} {route} {endpoint}\n",
+            self.status,
+            self.sent_bytes,
+            elapsed.as_secs_f64()
+        )
     }
 }
 
@@ -99,7 +104,7 @@ impl Drop for RequestRecord {
     fn drop(&mut self) {
         let elapsed = self.started.elapsed();
         if let Some(counts) = &self.counts {
-            counts.count(self.status, elapsed, self.sent);
+            counts.count(self.status, elapsed, self.sent_bytes);
         }
         if let Some((log, line)) = self.logged.as_deref() {
             log.write(self.line(line, elapsed));
@@ -153,7 +158,7 @@ mod tests {
                 Key::new("n", "shop"),
                 "",
             ))));
-            (record.status, record.sent, record.endpoint) = (200, 5, "10.244.1.2:80".parse().ok());
+            (record.status, record.sent_bytes, record.endpoint) = (200, 5, "10.244.1.2:80".parse().ok());
             let line = record.line(&Line::of(client, &request, Timestamp::UNIX_EPOCH), Duration::from_millis(12));
             let prefix = r#"192.0.2.7 - - [01/Jan/1970:00:00:00 +0000] "GET /a?b HTTP/1.1" 200 5 "-""#;
             assert_eq!(line, format!("{prefix} \"{expected}\" \"a.org\" 0.012 n/shop 10.244.1.2:80\n"));

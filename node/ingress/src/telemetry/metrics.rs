@@ -16,7 +16,7 @@ use client::{Key, lock};
 
 /// ingress-nginx's buckets, in seconds.
 const DURATION_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
-const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
+const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
 #[derive(Debug, Default)]
 pub struct IngressMetrics {
@@ -48,11 +48,11 @@ pub struct Meter {
 #[derive(Debug)]
 pub struct Counts {
     pub route_labels: RouteLabels,
-    requests: [AtomicU64; CLASSES.len()],
+    requests: [AtomicU64; STATUS_CLASSES.len()],
     duration: Histogram,
     /// Body bytes.
-    pub received: AtomicU64,
-    sent: AtomicU64,
+    pub received_bytes: AtomicU64,
+    sent_bytes: AtomicU64,
 }
 
 impl Meter {
@@ -64,10 +64,10 @@ impl Meter {
 }
 
 impl Counts {
-    pub fn count(&self, status: u16, duration: Duration, sent: u64) {
-        self.requests[usize::from(status / 100).clamp(1, CLASSES.len()) - 1].fetch_add(1, Relaxed);
+    pub fn count(&self, status: u16, duration: Duration, sent_bytes: u64) {
+        self.requests[usize::from(status / 100).clamp(1, STATUS_CLASSES.len()) - 1].fetch_add(1, Relaxed);
         self.duration.observe(duration);
-        self.sent.fetch_add(sent, Relaxed);
+        self.sent_bytes.fetch_add(sent_bytes, Relaxed);
     }
 
     fn labels(&self) -> [(&str, &str); 4] {
@@ -84,8 +84,8 @@ impl IngressMetrics {
                 route_labels: route_labels.clone(),
                 requests,
                 duration: Histogram::new(DURATION_BUCKETS),
-                received,
-                sent,
+                received_bytes: received,
+                sent_bytes: sent,
             })
         };
         meter.counts.get_or_init(|| {
@@ -107,7 +107,7 @@ impl IngressMetrics {
         let name = "nginx_ingress_controller_requests";
         page.family(name, MetricType::Counter, "Completed requests by status class.");
         for counts in &series {
-            let classes = CLASSES.into_iter().zip(counts.requests.iter().map(|count| count.load(Relaxed)));
+            let classes = STATUS_CLASSES.into_iter().zip(counts.requests.iter().map(|count| count.load(Relaxed)));
             for (class, count) in classes.filter(|(_, count)| *count > 0) {
                 page.sample(name, &[&counts.labels()[..], &[("status", class)]].concat(), count as f64);
             }
@@ -119,8 +119,8 @@ impl IngressMetrics {
             "Time in seconds from the request headers to the end of the response.",
         );
         series.iter().for_each(|counts| counts.duration.write_samples(page, name, &counts.labels()));
-        write_size_histogram(page, "request", &series, |counts| &counts.received);
-        write_size_histogram(page, "response", &series, |counts| &counts.sent);
+        write_size_histogram(page, "request", &series, |counts| &counts.received_bytes);
+        write_size_histogram(page, "response", &series, |counts| &counts.sent_bytes);
         let name = "minik8s_ingress_access_log_dropped_lines_total";
         page.family(name, MetricType::Counter, "Access log lines dropped because the output was not read in time.");
         page.sample(name, &[], self.dropped_log_lines.load(Relaxed) as f64);

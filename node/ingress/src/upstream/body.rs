@@ -50,7 +50,7 @@ pub struct Upload {
     source: ClientBody,
     counts: Arc<Counts>,
     /// Bytes remaining under the size limit.
-    remaining: u64,
+    remaining_bytes: u64,
     /// Dropped once the body is sent, which [`Progress`] observes.
     stage: Option<watch::Sender<Stage>>,
     /// Likewise, for [`UploadWatch`].
@@ -148,7 +148,13 @@ impl RequestBody {
             return (RequestBody::buffered(Bytes::new()), progress);
         }
         let remaining = limits.body_size.unwrap_or(u64::MAX);
-        let upload = Upload { source, counts: Arc::clone(counts), remaining, stage, in_progress: Arc::default() };
+        let upload = Upload {
+            source,
+            counts: Arc::clone(counts),
+            remaining_bytes: remaining,
+            stage,
+            in_progress: Arc::default(),
+        };
         (RequestBody::Upload(Box::new(upload)), progress)
     }
 
@@ -187,11 +193,11 @@ impl Upload {
         let Some(body) = &mut self.source.body else { return Poll::Ready(None) };
         let polled = Pin::new(body).poll_frame(context).map_err(BodyError::Hyper);
         let length = frame_length(&polled);
-        self.counts.received.fetch_add(length, Ordering::Relaxed);
-        let (stage, polled) = match self.remaining.checked_sub(length) {
+        self.counts.received_bytes.fetch_add(length, Ordering::Relaxed);
+        let (stage, polled) = match self.remaining_bytes.checked_sub(length) {
             None => (Stage::TooLarge, Poll::Ready(Some(Err(BodyError::TooLarge)))),
             Some(remaining) => {
-                self.remaining = remaining;
+                self.remaining_bytes = remaining;
                 (if polled.is_pending() { Stage::WaitingForClient } else { Stage::WaitingForBackend }, polled)
             }
         };
@@ -317,7 +323,7 @@ impl hyper::body::Body for ResponseBody {
         }
         this.read_timer = None;
         if let Some(record) = &mut this.record {
-            record.sent += frame_length(&polled);
+            record.sent_bytes += frame_length(&polled);
         }
         polled
     }

@@ -40,9 +40,9 @@ pub struct SelectedEndpoint {
 pub struct BackendResolver {
     services: Arc<Cache<Service>>,
     slices: Arc<Cache<EndpointSlice>>,
-    plain: Arc<ConnectionPool>,
+    plaintext_pool: Arc<ConnectionPool>,
     /// For TLS backends without a BackendTLSPolicy. Created on first use.
-    unverified: OnceLock<Arc<ConnectionPool>>,
+    unverified_tls_pool: OnceLock<Arc<ConnectionPool>>,
     /// TLS pools by BackendTLSPolicy.
     tls_pools: RwLock<BTreeMap<NamespacedName, TlsPool>>,
     endpoints: RwLock<Endpoints>,
@@ -72,8 +72,8 @@ impl BackendResolver {
         BackendResolver {
             services: client.cache(),
             slices: client.cache(),
-            plain: Arc::new(ConnectionPool::new(None)),
-            unverified: OnceLock::new(),
+            plaintext_pool: Arc::new(ConnectionPool::new(None)),
+            unverified_tls_pool: OnceLock::new(),
             tls_pools: RwLock::default(),
             endpoints: RwLock::default(),
             avoided: RwLock::default(),
@@ -117,13 +117,13 @@ impl BackendResolver {
             None => self.endpoint(&service, port, sticky_hash),
         };
         let pool = match table.backend_tls_for(&to.service, name) {
-            None if to.protocol.is_tls => {
-                Arc::clone(self.unverified.get_or_init(|| Arc::new(ConnectionPool::new(Some(Tls::unverified())))))
-            }
-            None => Arc::clone(&self.plain),
+            None if to.protocol.is_tls => Arc::clone(
+                self.unverified_tls_pool.get_or_init(|| Arc::new(ConnectionPool::new(Some(Tls::unverified())))),
+            ),
+            None => Arc::clone(&self.plaintext_pool),
             Some(backend_tls) => {
-                let secure = read(&self.tls_pools);
-                let cached = secure.get(&backend_tls.policy).filter(|cached| cached.backend_tls == *backend_tls);
+                let tls_pools = read(&self.tls_pools);
+                let cached = tls_pools.get(&backend_tls.policy).filter(|cached| cached.backend_tls == *backend_tls);
                 // Never fall back to plaintext if the CA bundle is missing.
                 Arc::clone(&cached.ok_or(ProxyError::BackendUnavailable)?.pool)
             }
@@ -169,7 +169,7 @@ impl BackendResolver {
 
     /// The CA bundles in use, by BackendTLSPolicy.
     pub fn ca_bundles(&self) -> Vec<(NamespacedName, Option<String>)> {
-        read(&self.tls_pools).iter().map(|(policy, secure)| (policy.clone(), secure.ca_bundle.clone())).collect()
+        read(&self.tls_pools).iter().map(|(policy, tls_pool)| (policy.clone(), tls_pool.ca_bundle.clone())).collect()
     }
 
     /// Like `prepare`, with saved CA bundles in place of the API server.
@@ -204,14 +204,17 @@ impl BackendResolver {
             match cached.filter(|_| !refresh) {
                 Some(cached) => drop(pools_by_policy.insert(backend_tls.policy.clone(), cached.clone())),
                 None => match load_tls_pool(client, backend_tls, cached).await {
-                    Ok(secure) => drop(pools_by_policy.insert(backend_tls.policy.clone(), secure)),
+                    Ok(tls_pool) => drop(pools_by_policy.insert(backend_tls.policy.clone(), tls_pool)),
                     Err(error) => drop(errors.insert(backend_tls.policy.clone(), error)),
                 },
             }
         }
         if refresh {
-            let pools = pools_by_policy.values().map(|secure| &secure.pool);
-            pools.chain([&self.plain]).chain(self.unverified.get()).for_each(|pool| pool.close_idle());
+            let pools = pools_by_policy.values().map(|tls_pool| &tls_pool.pool);
+            pools
+                .chain([&self.plaintext_pool])
+                .chain(self.unverified_tls_pool.get())
+                .for_each(|pool| pool.close_idle());
             write(&self.avoided).clear();
         }
         *write(&self.tls_pools) = pools_by_policy;
@@ -259,8 +262,8 @@ async fn load_tls_pool(
     backend_tls: &Arc<BackendTls>,
     cached: Option<&TlsPool>,
 ) -> Result<TlsPool, String> {
-    let mut ca_bundle = backend_tls.authorities.as_ref().map(|_| String::new());
-    for (namespace, name) in backend_tls.authorities.iter().flatten() {
+    let mut ca_bundle = backend_tls.ca_config_maps.as_ref().map(|_| String::new());
+    for (namespace, name) in backend_tls.ca_config_maps.iter().flatten() {
         match client.get::<ConfigMap>(namespace, name).await {
             Ok(map) => {
                 let found = map.data.as_ref().and_then(|data| data.get("ca.crt"));

@@ -104,10 +104,12 @@ struct IdleHttp1 {
 struct Http2Connection {
     sender: http2::SendRequest<RequestBody>,
     /// Each in-flight request holds a clone, so the reference count tracks the streams.
-    slot: StreamSlot,
+    stream_slot: StreamSlot,
     is_old: bool,
 }
 
+/// Held by each in-flight request on an HTTP/2 connection, so that the reference count gives the number of open
+/// streams.
 pub type StreamSlot = Arc<()>;
 
 /// An HTTP/1.1 connection that returns to the pool on drop.
@@ -250,12 +252,12 @@ impl ConnectionPool {
     /// Returns an HTTP/2 connection with a free stream slot.
     async fn http2_connection(&self, to: Peer) -> Result<(http2::SendRequest<RequestBody>, StreamSlot), Error> {
         let has_capacity = |connection: &&mut Http2Connection| {
-            !connection.sender.is_closed() && Arc::strong_count(&connection.slot) <= MAX_H2_STREAMS
+            !connection.sender.is_closed() && Arc::strong_count(&connection.stream_slot) <= MAX_H2_STREAMS
         };
         let existing = lock(&self.http2).get_mut(&to.address).and_then(|connections| {
             let existing = connections.iter_mut().find(has_capacity)?;
             existing.is_old = false;
-            Some((existing.sender.clone(), Arc::clone(&existing.slot)))
+            Some((existing.sender.clone(), Arc::clone(&existing.stream_slot)))
         });
         match existing {
             Some(existing) => Ok(existing),
@@ -279,7 +281,7 @@ impl ConnectionPool {
             }
         });
         let slot = StreamSlot::default();
-        let new = Http2Connection { sender: sender.clone(), slot: Arc::clone(&slot), is_old: false };
+        let new = Http2Connection { sender: sender.clone(), stream_slot: Arc::clone(&slot), is_old: false };
         lock(&self.http2).entry(to.address).or_default().push(new);
         Ok((sender, slot))
     }
@@ -291,7 +293,7 @@ impl ConnectionPool {
             !connections.is_empty()
         });
         lock(&self.http2).retain(|_, connections| {
-            let is_used = |connection: &Http2Connection| Arc::strong_count(&connection.slot) > 1;
+            let is_used = |connection: &Http2Connection| Arc::strong_count(&connection.stream_slot) > 1;
             connections.retain_mut(|connection| {
                 !connection.sender.is_closed() && (is_used(connection) || !mem::replace(&mut connection.is_old, true))
             });

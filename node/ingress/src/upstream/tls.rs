@@ -21,7 +21,7 @@ pub struct Tls {
 impl Tls {
     /// Verifies against the PEM `authorities`, or the system roots if `None`.
     pub fn new(settings: &BackendTls, authorities: Option<&str>) -> Result<Tls, String> {
-        let name = ServerName::try_from(settings.name.clone()).map_err(|error| error.to_string())?;
+        let name = ServerName::try_from(settings.server_name.clone()).map_err(|error| error.to_string())?;
         let bundle = match authorities {
             Some(pem) => CaBundle::from_pem(pem.as_bytes()).map_err(|error| format!("ca.crt: {error}"))?,
             None => CaBundle::system(),
@@ -30,15 +30,15 @@ impl Tls {
             Identity::Host(host) => SubjectAltName::Dns(host.clone()),
             Identity::Uri(uri) => SubjectAltName::Uri(uri.clone()),
         });
-        Ok(Tls::with(Verifier::for_names(bundle, names.collect()), Some(name)))
+        Ok(Tls::from_verifier(Verifier::for_names(bundle, names.collect()), Some(name)))
     }
 
     /// Accepts any certificate, as ingress-nginx does; most TLS backends are self-signed.
     pub fn unverified() -> Tls {
-        Tls::with(Verifier::insecure(), None)
+        Tls::from_verifier(Verifier::insecure(), None)
     }
 
-    fn with(verifier: Verifier, name: Option<ServerName<'static>>) -> Tls {
+    fn from_verifier(verifier: Verifier, name: Option<ServerName<'static>>) -> Tls {
         let config = verifier.into_config();
         Tls { connector: TlsConnector::from(Arc::new(config.with_no_client_auth())), name }
     }

@@ -1,7 +1,7 @@
 //! Tests that leased layers survive removal and garbage collection.
 
 use super::*;
-use crate::image::{Access, Collect, ImageConfig, Registries};
+use crate::image::{Access, GcScope, ImageConfig, Registries};
 
 const WEB: LeaseHolder<'static> = LeaseHolder { pod_uid: "u1", container: "main_0" };
 
@@ -29,7 +29,7 @@ fn image(store: &ImageStore, reference: &str, id: &str, layers: &[&str]) -> Imag
         size: 1,
         access: Access::Public,
     };
-    store.record_with(&[(digest(id), id.as_bytes().to_vec())], image.clone()).unwrap();
+    store.record_with_documents(&[(digest(id), id.as_bytes().to_vec())], image.clone()).unwrap();
     image
 }
 
@@ -50,7 +50,7 @@ fn keeps_layers_leased_by_a_container() {
         assert_eq!(error, ImageError::InUse { image: name.to_owned(), pods: vec!["default/web".to_owned()] });
         assert!(error.to_string().contains("in use by default/web: delete these pods first"), "{error}");
     }
-    other.gc(&BTreeSet::new(), Collect::Unused).unwrap();
+    other.gc(&BTreeSet::new(), GcScope::Unused).unwrap();
     assert_eq!(layers_exist(&other, &["a", "b"]), [true, true]);
     assert_eq!(other.get("web"), Some(web.clone()));
     // An alias can be removed, the last name cannot.
@@ -58,21 +58,21 @@ fn keeps_layers_leased_by_a_container() {
     assert!(other.remove("alias").unwrap());
     // The tag moves to another image.
     image(&other, "web", "2", &["c"]);
-    other.gc(&BTreeSet::new(), Collect::Unused).unwrap();
+    other.gc(&BTreeSet::new(), GcScope::Unused).unwrap();
     assert_eq!(layers_exist(&other, &["a", "b", "c"]), [true, true, false]);
     // The same image returns with other layers, as from an uncompressed archive.
     image(&other, "web", "1", &["d"]);
-    other.gc(&BTreeSet::new(), Collect::Unreferenced).unwrap();
+    other.gc(&BTreeSet::new(), GcScope::Unreferenced).unwrap();
     assert_eq!(layers_exist(&other, &["a", "b", "d"]), [true, true, true]);
     // A restarted agent that has not seen any pod yet.
     let restarted = open(tmp.path());
     restarted.retain_leases(|holder| holder.pod_uid == "u1").unwrap();
-    restarted.gc(&BTreeSet::new(), Collect::Unused).unwrap();
+    restarted.gc(&BTreeSet::new(), GcScope::Unused).unwrap();
     assert_eq!(layers_exist(&restarted, &["a", "b"]), [true, true]);
     // Collected once the lease is released.
     restarted.release_lease(WEB).unwrap();
     restarted.release_lease(WEB).unwrap();
-    restarted.gc(&BTreeSet::new(), Collect::Unused).unwrap();
+    restarted.gc(&BTreeSet::new(), GcScope::Unused).unwrap();
     assert_eq!(layers_exist(&restarted, &["a", "b", "d"]), [false, false, false]);
     assert!(restarted.list().unwrap().is_empty());
 }
@@ -107,7 +107,7 @@ fn corrupt_lease_blocks_removal() {
     store.acquire_lease(WEB, "default/web".to_owned(), &web).unwrap();
     let record = store.boot_leases_dir().unwrap().join("u1/main_0");
     fs::write(&record, "torn").unwrap();
-    let error = store.gc(&BTreeSet::new(), Collect::Unused).unwrap_err().to_string();
+    let error = store.gc(&BTreeSet::new(), GcScope::Unused).unwrap_err().to_string();
     assert!(error.contains("u1/main_0"), "{error}");
     assert!(store.remove("web").is_err());
     assert_eq!(layers_exist(&store, &["a"]), [true]);
@@ -118,12 +118,12 @@ fn pin_protects_layers_without_blocking_gc() {
     let tmp = tempfile::tempdir().unwrap();
     let (agent, other) = (open(tmp.path()), open(tmp.path()));
     let mut pin = agent.pin().unwrap();
-    other.gc(&BTreeSet::new(), Collect::Unused).unwrap();
-    pin.layers(&agent, vec![digest("a"), digest("b")]).unwrap();
+    other.gc(&BTreeSet::new(), GcScope::Unused).unwrap();
+    pin.add_layers(&agent, vec![digest("a"), digest("b")]).unwrap();
     for layer in ["a", "b", "c"] {
         fs::create_dir_all(agent.layer_dir(&digest(layer))).unwrap();
     }
-    other.gc(&BTreeSet::new(), Collect::Unused).unwrap();
+    other.gc(&BTreeSet::new(), GcScope::Unused).unwrap();
     assert_eq!(layers_exist(&other, &["a", "b", "c"]), [true, true, false]);
     // Its process dies: the lock is released, the file remains.
     let lease_path = pin.path.clone();
@@ -132,7 +132,7 @@ fn pin_protects_layers_without_blocking_gc() {
     fs::write(&lease_path, text).unwrap();
     // A pull that has not locked its file yet looks the same, so only garbage collection may remove it.
     assert_eq!((other.in_use().unwrap(), lease_path.exists()), (BTreeSet::new(), true));
-    other.gc(&BTreeSet::new(), Collect::Unused).unwrap();
+    other.gc(&BTreeSet::new(), GcScope::Unused).unwrap();
     assert_eq!(layers_exist(&other, &["a", "b"]), [false, false]);
     assert!(!lease_path.exists());
 }
@@ -216,7 +216,7 @@ async fn cancels_pull_without_waiters() {
     wait_until(&|| store.progress(&name).is_some_and(|p| p.done > 3 && p.total == 100_000)).await;
     // A pull does not block garbage collection.
     let other = open(tmp.path());
-    tokio::task::spawn_blocking(move || other.gc(&BTreeSet::new(), Collect::Unused)).await.unwrap().unwrap();
+    tokio::task::spawn_blocking(move || other.gc(&BTreeSet::new(), GcScope::Unused)).await.unwrap().unwrap();
     // The pull continues while one waiter remains.
     first.abort();
     let done = store.progress(&name).unwrap().done;

@@ -6,7 +6,7 @@ use tokio::net::TcpListener;
 use super::*;
 
 /// Exceeds every read limit, but lets a failing test finish.
-const ENDLESS: usize = 64 << 20;
+const ENDLESS_BODY_BYTES: usize = 64 << 20;
 
 /// Starts a fake registry. `respond` returns the response head and a number of filler bytes to send after it. The
 /// channel reports how many were sent.
@@ -69,11 +69,11 @@ const CLOSE: &str = "connection: close\r\n\r\n";
 #[tokio::test(flavor = "multi_thread")]
 async fn bounds_response_sizes() {
     let (host, mut sent) = fake_registry(|line| match line.split(' ').nth(1).unwrap() {
-        "/v2/a/manifests/error" => (format!("HTTP/1.1 500 No\r\n{CLOSE}"), ENDLESS),
-        "/v2/a/manifests/long" => (format!("HTTP/1.1 200 OK\r\n{CLOSE}"), ENDLESS),
+        "/v2/a/manifests/error" => (format!("HTTP/1.1 500 No\r\n{CLOSE}"), ENDLESS_BODY_BYTES),
+        "/v2/a/manifests/long" => (format!("HTTP/1.1 200 OK\r\n{CLOSE}"), ENDLESS_BODY_BYTES),
         "/v2/a/manifests/token" => {
             let realm = format!("HTTP/1.1 401 No\r\nwww-authenticate: Bearer realm=\"http://127.0.0.1:1/\"\r\n{CLOSE}");
-            (realm, ENDLESS)
+            (realm, ENDLESS_BODY_BYTES)
         }
         other => panic!("{other}"),
     })
@@ -94,9 +94,10 @@ async fn bounds_response_sizes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bounds_token_size() {
-    let (tokens, mut sent) = fake_registry(|_| (format!("HTTP/1.1 200 OK\r\n{CLOSE}{{\"token\":\""), ENDLESS)).await;
+    let (token_server_host, mut sent) =
+        fake_registry(|_| (format!("HTTP/1.1 200 OK\r\n{CLOSE}{{\"token\":\""), ENDLESS_BODY_BYTES)).await;
     let (host, _) = fake_registry(move |_| {
-        (format!("HTTP/1.1 401 No\r\nwww-authenticate: Bearer realm=\"http://{tokens}/t\"\r\ncontent-length: 0\r\n{CLOSE}"), 0)
+        (format!("HTTP/1.1 401 No\r\nwww-authenticate: Bearer realm=\"http://{token_server_host}/t\"\r\ncontent-length: 0\r\n{CLOSE}"), 0)
     })
     .await;
     let error = registry(&host).manifest("x").await.unwrap_err().to_string();

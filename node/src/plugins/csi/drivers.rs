@@ -56,10 +56,10 @@ impl Driver {
 pub struct Drivers {
     pub kubelet: KubeletDirs,
     registered: Mutex<BTreeMap<String, Driver>>,
-    /// The drivers last published, and the Node's resource version at the time.
+    /// The Node's resource version when the drivers were last published, and those drivers.
     published: Mutex<(String, BTreeMap<String, Driver>)>,
     /// Signals a change in `volumesInUse`.
-    pub in_use: watch::Sender<()>,
+    pub in_use_changed: watch::Sender<()>,
     /// Per-volume locks, since pods may share a volume.
     pub volume_locks: KeyedMutex,
 }
@@ -74,7 +74,7 @@ impl Drivers {
         registered.ok_or_else(|| format!("driver name {name} not found in the list of registered CSI drivers"))
     }
 
-    /// Replaces the set of drivers and publishes it.
+    /// Replaces the set of drivers. [`Drivers::publish`] writes it to the CSINode.
     pub fn set_drivers(&self, drivers: Vec<Driver>) {
         *lock(&self.registered) = drivers.into_iter().map(|driver| (driver.name.clone(), driver)).collect();
     }

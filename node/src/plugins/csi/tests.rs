@@ -91,7 +91,7 @@ impl FakeDriver {
 fn client(kubelet: &KubeletDirs) -> Client {
     let (kubelet, polls) = (kubelet.clone(), Arc::new(AtomicUsize::new(0)));
     let node = move || {
-        let node = json!({"status": {"volumesInUse": in_use(&kubelet)}});
+        let node = json!({"status": {"volumesInUse": volumes_in_use(&kubelet)}});
         async move { node.to_string() }
     };
     let attachment = move || {
@@ -129,8 +129,13 @@ async fn publishes_per_pod_and_unstages_after_last() {
     let heartbeat = client.watchdog().register("loop/plugins", watcher::WATCHDOG_TIMEOUT);
     let devices = Arc::new(dra::Drivers::new(Paths::new(tmp.path())));
     let storage = Arc::clone(&drivers);
-    let plugins =
-        PluginWatcher { client: client.clone(), node: "node".to_owned(), kubelet: kubelet.clone(), storage, devices };
+    let plugins = PluginWatcher {
+        client: client.clone(),
+        node: "node".to_owned(),
+        kubelet: kubelet.clone(),
+        csi_drivers: storage,
+        dra_drivers: devices,
+    };
     let watcher_task = tokio::spawn(Arc::new(plugins).run(heartbeat));
     let registered = async {
         while drivers.find("memory").is_err() {
@@ -144,7 +149,7 @@ async fn publishes_per_pod_and_unstages_after_last() {
     let volume = from_value(json!({"metadata": {"name": "v"}, "spec": {"csi": csi}})).expect("a volume");
     let claim = from_value(json!({"metadata": {"name": "c", "namespace": "n"}})).expect("a claim");
     let claimed = BoundClaim { claim: Arc::new(claim), volume: Arc::new(volume) };
-    let sources = Sources { claimed: [("c".to_owned(), Ok(claimed))].into(), ..Sources::default() };
+    let sources = Sources { bound_claims: [("c".to_owned(), Ok(claimed))].into(), ..Sources::default() };
     let (stop, terminating) = watch::channel(false);
     let mount_pod = async |pod: &Pod| mount_volumes(&client, &drivers, pod, &sources, terminating.clone()).await;
     let (first, second) = (pod("first"), pod("second"));
@@ -156,13 +161,13 @@ async fn publishes_per_pod_and_unstages_after_last() {
         assert_eq!((mount_pod(pod).await, fake_driver.calls().as_str()), (Ok(()), expected));
     }
     assert!(mounts::is_mounted(&mount_point(&kubelet, &first, "v").expect("a place")));
-    assert_eq!(in_use(&kubelet), ["kubernetes.io/csi/memory^h"]);
+    assert_eq!(volumes_in_use(&kubelet), ["kubernetes.io/csi/memory^h"]);
     for (pod, expected) in
         [("first", "NodeUnpublishVolume"), ("first", ""), ("second", "NodeUnpublishVolume NodeUnstageVolume")]
     {
         assert_eq!((release(&drivers, pod).await, fake_driver.calls().as_str()), (Ok(()), expected));
     }
-    assert!(in_use(&kubelet).is_empty() && children(&kubelet.resolve(Path::new(PODS))).is_empty());
+    assert!(volumes_in_use(&kubelet).is_empty() && children(&kubelet.resolve(Path::new(PODS_DIR))).is_empty());
     drop(stop);
     watcher_task.abort();
 }
@@ -180,7 +185,7 @@ async fn fs_group_is_applied_once_per_mount() {
     let volume = json!({"metadata": {"name": "v"}, "spec": {"csi": csi, "accessModes": ["ReadWriteOnce"]}});
     let claim = from_value(json!({"metadata": {"name": "c", "namespace": "n"}})).expect("a claim");
     let claimed = BoundClaim { claim: Arc::new(claim), volume: Arc::new(from_value(volume).expect("a volume")) };
-    let sources = Sources { claimed: [("c".to_owned(), Ok(claimed))].into(), ..Sources::default() };
+    let sources = Sources { bound_claims: [("c".to_owned(), Ok(claimed))].into(), ..Sources::default() };
     let mut pod = pod("p");
     pod.spec.get_or_insert_default().security_context = from_value(json!({"fsGroup": 999})).expect("a context");
     let mount_dir = mount_point(&kubelet, &pod, "v").expect("a place");
@@ -199,7 +204,7 @@ async fn fs_group_is_applied_once_per_mount() {
     fs::set_permissions(&mount_dir, fs::Permissions::from_mode(0o700)).expect("changed");
     let refreshed = mount().await;
     let earlier_release = json!({"driverName": "memory", "volumeHandle": "h", "stagingPath": null});
-    fs::write(mount_dir.with_file_name(RECORD), earlier_release.to_string()).expect("written");
+    fs::write(mount_dir.with_file_name(RECORD_FILE), earlier_release.to_string()).expect("written");
     let upgraded = mount().await;
     mounts::unmount_below(&mount_dir).expect("unmounted");
     let rebooted = mount().await;

@@ -137,7 +137,7 @@ async fn allocations_survive_agent_restart() {
     let tmp = tempfile::tempdir().expect("a directory");
     let paths = Paths::new(tmp.path());
     let plugin_dir = paths.kubelet().resolve(Path::new(PLUGIN_DIR));
-    let (devices, node) = start_manager(&paths).await;
+    let (devices, manager_task) = start_manager(&paths).await;
     let calls = CallLog::default();
     let take_calls = || std::mem::take(&mut *calls.lock().expect("unbroken")).join("; ");
     let plugin = listen(&plugin_dir.join("gpu.sock"), Arc::clone(&calls));
@@ -180,8 +180,8 @@ async fn allocations_survive_agent_restart() {
     assert_eq!(devices.allocatable(), [a, b]);
 
     // A restarted agent keeps its allocations and waits for the plugin.
-    drop((devices, node));
-    let (devices, _node) = start_manager(&paths).await;
+    drop((devices, manager_task));
+    let (devices, _manager_task) = start_manager(&paths).await;
     assert_eq!(devices.resource_counts(), [(RESOURCE.to_owned(), (0, 0))].into());
     drop(plugin);
     let plugin = listen(&plugin_dir.join("gpu.sock"), Arc::clone(&calls));

@@ -30,7 +30,7 @@ const PREFIX_BYTES: usize = 5;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The maximum frame size and the initial flow control window.
 const MAX_FRAME_BYTES: usize = 16_384;
-const WINDOW: usize = 65_535;
+const DEFAULT_WINDOW_BYTES: usize = 65_535;
 /// The HPACK table that a client may use until it has read our SETTINGS.
 const DEFAULT_HEADER_TABLE_BYTES: usize = 4096;
 
@@ -163,10 +163,11 @@ impl Calls {
     fn on_headers(&mut self, kind: u8, flags: u8, id: u32, body: &[u8]) -> io::Result<()> {
         let mut chunk = if kind == HEADERS { unpadded(flags, body) } else { body };
         if kind == HEADERS && flags & PRIORITY != 0 {
+            // Skip the stream dependency and weight.
             chunk = chunk.get(5..).unwrap_or_default();
         }
         self.header_block.extend_from_slice(chunk);
-        if self.header_block.len() > WINDOW {
+        if self.header_block.len() > DEFAULT_WINDOW_BYTES {
             return Err(io::Error::other("the request's headers are too large"));
         }
         if flags & END_HEADERS != 0 {
@@ -186,13 +187,13 @@ impl Calls {
     /// Appends a DATA frame, and returns the call once it is complete.
     fn on_data(&mut self, flags: u8, id: u32, body: &[u8]) -> io::Result<Option<Call>> {
         self.bodies.entry(id).or_default().extend_from_slice(unpadded(flags, body));
-        if self.bodies.values().map(BytesMut::len).sum::<usize>() > WINDOW {
+        if self.bodies.values().map(BytesMut::len).sum::<usize>() > DEFAULT_WINDOW_BYTES {
             return Err(io::Error::other("request too large"));
         }
         if flags & END_STREAM == 0 {
             return Ok(None);
         }
-        let message = match unframed(&mut self.bodies.remove(&id).unwrap_or_default(), WINDOW) {
+        let message = match unframed(&mut self.bodies.remove(&id).unwrap_or_default(), DEFAULT_WINDOW_BYTES) {
             Ok(Some(message)) => Ok(message),
             Ok(None) => Err(failed("empty request")),
             Err(error) => Err(error),
@@ -220,7 +221,7 @@ struct ResponseQueue {
 
 impl Default for ResponseQueue {
     fn default() -> ResponseQueue {
-        let window = WINDOW as i64;
+        let window = DEFAULT_WINDOW_BYTES as i64;
         ResponseQueue { waiting: VecDeque::new(), window, initial_window: window, stream_delta: HashMap::new() }
     }
 }

@@ -43,7 +43,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::pod::state::{ContainerRunState, Desired, Phase, Terminal};
+    use crate::pod::state::{ContainerRunState, DesiredState, Phase, TerminalStatus};
 
     #[test]
     fn measures_running_pods_with_a_limit_or_under_disk_pressure() {
@@ -59,15 +59,15 @@ mod tests {
         let due = || running(Some(100));
         let act = |action| Plan { actions: vec![action], ..Plan::default() };
         let reschedule = |second: Option<i64>| act(Action::ScheduleMeasurement(second.map(at)));
-        let terminal = Some(Terminal { phase: Phase::Failed, reason: None, message: None });
-        let desired = Desired::Stop { since: at(0), grace_seconds: 600 };
+        let terminal = Some(TerminalStatus { phase: Phase::Failed, reason: None, message: None });
+        let desired = DesiredState::Stop { since: at(0), grace_seconds: 600 };
         for (case, pod, state, expected) in [
             ("no limit", &unlimited, running(None), Plan::default()),
             ("not started", &limited, PodState::default(), Plan::default()),
             ("started", &limited, running(None), reschedule(Some(110))),
             ("disk pressure", &unlimited, PodState { disk_pressure: true, ..running(None) }, reschedule(Some(110))),
             ("disk pressure ended", &unlimited, due(), reschedule(None)),
-            ("not due", &limited, running(Some(105)), Plan { wake: Some(at(105)), ..Plan::default() }),
+            ("not due", &limited, running(Some(105)), Plan { wake_time: Some(at(105)), ..Plan::default() }),
             ("due", &limited, due(), act(Action::MeasureDiskUsage)),
             ("in progress", &limited, PodState { measuring: true, ..due() }, Plan::default()),
             ("terminating", &limited, PodState { desired, ..due() }, act(Action::MeasureDiskUsage)),

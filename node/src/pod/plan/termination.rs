@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::pod::state::{Desired, PodState};
+use crate::pod::state::{DesiredState, PodState};
 
 /// The default of `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_SECONDS: i64 = 30;
@@ -14,7 +14,7 @@ const MAX_GRACE_SECONDS: i64 = 100 * 365 * 24 * 3600;
 
 /// Returns whether the pod should run. Termination is final: a later request can only shorten the grace period, which
 /// counts from the first.
-pub fn desired(pod: &Pod, state: &PodState, now: Timestamp) -> Desired {
+pub fn desired(pod: &Pod, state: &PodState, now: Timestamp) -> DesiredState {
     let spec_grace = grace_period(pod).as_secs();
     let deletion_grace = pod.metadata.deletion_grace_period_seconds.unwrap_or(spec_grace);
     let requests = [
@@ -24,8 +24,10 @@ pub fn desired(pod: &Pod, state: &PodState, now: Timestamp) -> Desired {
     ];
     let Some(requested) = requests.into_iter().flatten().min() else { return state.desired.clone() };
     match state.desired {
-        Desired::Run => Desired::Stop { since: now, grace_seconds: requested },
-        Desired::Stop { since, grace_seconds } => Desired::Stop { since, grace_seconds: grace_seconds.min(requested) },
+        DesiredState::Run => DesiredState::Stop { since: now, grace_seconds: requested },
+        DesiredState::Stop { since, grace_seconds } => {
+            DesiredState::Stop { since, grace_seconds: grace_seconds.min(requested) }
+        }
     }
 }
 
@@ -48,13 +50,13 @@ mod tests {
     #[test]
     fn shortest_requested_grace_period_wins() {
         let at = |second| Timestamp::from_second(second).expect("a time");
-        let stop = |since, grace_seconds| Desired::Stop { since: at(since), grace_seconds };
+        let stop = |since, grace_seconds| DesiredState::Stop { since: at(since), grace_seconds };
         let running = PodState::default;
         let gone = || PodState { is_gone: true, ..running() };
         let shutdown = || PodState { node_shutdown: true, ..running() };
         let terminating = |state| PodState { desired: stop(90, 20), ..state };
         for (case, deletion_grace, state, expected) in [
-            ("running", None, running(), Desired::Run),
+            ("running", None, running(), DesiredState::Run),
             ("deleted", Some(60), running(), stop(100, 60)),
             ("force-deleted", None, gone(), stop(100, 2)),
             ("force-deleted without grace", Some(0), gone(), stop(100, 0)),

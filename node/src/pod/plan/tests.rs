@@ -42,7 +42,7 @@ impl Scenario {
     }
 
     fn wake(&self) -> Option<i64> {
-        plan(&self.pod, &self.state, self.now).wake.map(|at| at.as_second() - 1_000_000)
+        plan(&self.pod, &self.state, self.now).wake_time.map(|at| at.as_second() - 1_000_000)
     }
 
     fn at(&mut self, n: i64) -> &mut Scenario {
@@ -89,7 +89,7 @@ impl Scenario {
     }
 
     fn stop(&mut self, grace_seconds: i64) -> &mut Scenario {
-        self.state.desired = Desired::Stop { since: self.now, grace_seconds };
+        self.state.desired = DesiredState::Stop { since: self.now, grace_seconds };
         self
     }
 }
@@ -115,9 +115,9 @@ fn show(action: &Action) -> String {
         Action::Suspend => "suspend".into(),
         Action::ScheduleMeasurement(_) => "schedule measurement".into(),
         Action::MeasureDiskUsage => "measure".into(),
-        Action::RestartAll => "again".into(),
+        Action::RestartAll => "restart all".into(),
         Action::AnnounceBackoff { container } => format!("announce {container}"),
-        Action::Record { note, .. } => format!("event {}", note.reason),
+        Action::RecordEvent { note, .. } => format!("event {}", note.reason),
     }
 }
 
@@ -174,9 +174,9 @@ fn set_memory(sim: &mut Scenario, memory: &str) {
 
 /// Applies a finished resize, as the worker does.
 fn resized(sim: &mut Scenario) {
-    let change = resize::change(&sim.pod, &sim.state).expect("a change");
+    let change = resize::next_change(&sim.pod, &sim.state).expect("a change");
     for container_resize in change.containers {
-        sim.state.view_mut(&container_resize.container).applied = Some(container_resize.resources);
+        sim.state.view_mut(&container_resize.container).applied_resources = Some(container_resize.resources);
     }
     (sim.state.cgroup, sim.state.resize) = (Some(change.pod), Step::Idle);
 }
@@ -361,7 +361,7 @@ fn a_second_delete_shortens_the_grace() {
     sim.plan();
     sim.ready().image("c").plan();
     sim.runs("c").stop(30).plan();
-    sim.state.desired = Desired::Stop { since: second(0), grace_seconds: 5 };
+    sim.state.desired = DesiredState::Stop { since: second(0), grace_seconds: 5 };
     assert_eq!((sim.at(4).plan(), sim.wake()), (Vec::new(), Some(5)));
     assert_eq!(sim.at(5).plan(), ["kill c"]);
 }
@@ -607,7 +607,7 @@ fn evicted_pod_is_killed_immediately() {
     sim.plan();
     sim.image("a").ready().plan();
     assert_eq!(sim.runs("a").plan(), Vec::<String>::new());
-    sim.state.eviction = Some("too much".into());
+    sim.state.eviction_message = Some("too much".into());
     assert_eq!(sim.plan(), ["event Evicted", "finish Failed", "event Killing", "kill a"]);
     assert_eq!(sim.exits("a", 137).plan(), ["teardown"]);
     let terminal = sim.state.terminal.clone().expect("a terminal state");
@@ -618,7 +618,7 @@ fn evicted_pod_is_killed_immediately() {
     sim.plan();
     sim.image("a").ready().plan();
     assert_eq!(sim.runs("a").stop(9999).plan(), ["event Killing", "term a"]);
-    sim.state.eviction = Some("too much".into());
+    sim.state.eviction_message = Some("too much".into());
     assert_eq!(sim.at(1).plan(), ["kill a"]);
 }
 

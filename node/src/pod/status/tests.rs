@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::pod::state::{Backoff, Failure, Terminal};
+use crate::pod::state::{Backoff, Failure, TerminalStatus};
 
 fn second(n: i64) -> Timestamp {
     Timestamp::from_second(1_767_225_600 + n).expect("a time")
@@ -108,11 +108,11 @@ fn reports_applied_resources() {
     let requests = |cpu: &str| json!({"requests": {"cpu": cpu}});
     let mut pod = pod(json!({"containers": [{"name": "c", "image": "x", "resources": requests("2")}]}));
     let pending_status =
-        json!({"conditions": [{"type": PENDING, "status": "True", "reason": DEFERRED, "message": "full"}]});
+        json!({"conditions": [{"type": RESIZE_PENDING, "status": "True", "reason": DEFERRED, "message": "full"}]});
     let applied = serde_json::from_value(requests("1")).expect("resources");
     let mut pod_state = pod_state();
-    pod_state.containers.insert("c".into(), ContainerView { applied: Some(applied), ..running() });
-    let failure = Failure::new(FAILED, "why".into(), 0, second(0));
+    pod_state.containers.insert("c".into(), ContainerView { applied_resources: Some(applied), ..running() });
+    let failure = Failure::new(RESIZE_ERROR_REASON, "why".into(), 0, second(0));
     // (the resize step, whether another is pending, the expected conditions)
     let table = [
         (Step::InProgress { tries: 0 }, false, vec!["PodResizeInProgress=True"]),
@@ -128,7 +128,7 @@ fn reports_applied_resources() {
         assert_eq!((&container["allocatedResources"]["cpu"], &container["resources"]), (&json!("2"), &requests("1")));
         assert_eq!((&status["allocatedResources"]["cpu"], &status["resources"]), (&json!("2"), &Value::Null));
     }
-    pod_state.view_mut("c").applied = serde_json::from_value(requests("2000m")).expect("resources");
+    pod_state.view_mut("c").applied_resources = serde_json::from_value(requests("2000m")).expect("resources");
     pod.status = None;
     let status = status_json(&pod, &pod_state, 9);
     assert_eq!((conditions(&status).len(), &status["resources"]), (5, &requests("2")));
@@ -238,14 +238,14 @@ fn derives_terminal_phase() {
     let pod = pod(
         json!({"containers": [{"name": "a", "image": "x"}, {"name": "b", "image": "x"}], "restartPolicy": "Never"}),
     );
-    let terminal = |phase| Some(Terminal { phase, reason: Some("Why".into()), message: None });
-    let stop = Desired::Stop { since: second(0), grace_seconds: 30 };
+    let terminal = |phase| Some(TerminalStatus { phase, reason: Some("Why".into()), message: None });
+    let stop = DesiredState::Stop { since: second(0), grace_seconds: 30 };
     // (a, b, terminal, desired, phase, reason of Ready)
     let table = [
-        (exited(0), running(), None, Desired::Run, "Running", "ContainersNotReady"),
-        (exited(0), exited(0), terminal(Phase::Succeeded), Desired::Run, "Succeeded", "PodCompleted"),
-        (exited(0), exited(1), terminal(Phase::Failed), Desired::Run, "Failed", "PodFailed"),
-        (exited(0), running(), terminal(Phase::Failed), Desired::Run, "Running", "ContainersNotReady"),
+        (exited(0), running(), None, DesiredState::Run, "Running", "ContainersNotReady"),
+        (exited(0), exited(0), terminal(Phase::Succeeded), DesiredState::Run, "Succeeded", "PodCompleted"),
+        (exited(0), exited(1), terminal(Phase::Failed), DesiredState::Run, "Failed", "PodFailed"),
+        (exited(0), running(), terminal(Phase::Failed), DesiredState::Run, "Running", "ContainersNotReady"),
         (exited(0), exited(137), None, stop.clone(), "Failed", "PodFailed"),
         (exited(0), exited(0), None, stop, "Succeeded", "PodCompleted"),
     ];
@@ -263,7 +263,7 @@ fn derives_terminal_phase() {
 fn terminal_phase_waits_for_claim_release() {
     let claims = json!([{"name": "gpu", "resourceClaimName": "gpu"}]);
     let pod = pod(json!({"containers": [{"name": "c", "image": "x"}], "resourceClaims": claims}));
-    let terminal = Some(Terminal { phase: Phase::Succeeded, reason: None, message: None });
+    let terminal = Some(TerminalStatus { phase: Phase::Succeeded, reason: None, message: None });
     let mut pod_state = PodState { terminal, ..pod_state() };
     pod_state.containers.insert("c".into(), exited(0));
     for (teardown, before, expected) in [
@@ -300,7 +300,7 @@ fn termination_messages_share_twelve_kibibytes() {
     let (mut pod_state, mut view) = (pod_state(), exited(1));
     if let ContainerRunState::Exited(exit) = &mut view.run_state {
         exit.message = Some("é".repeat(2048));
-        view.last = Some(exit.clone());
+        view.previous_exit = Some(exit.clone());
     }
     pod_state.containers.extend(names.into_iter().map(|name| (name, view.clone())));
     let status = status_json(&pod, &pod_state, 9);

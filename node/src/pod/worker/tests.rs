@@ -44,7 +44,7 @@ mod resize;
 mod secrets;
 
 /// The pod's resource version before the first status write.
-const REVISION: u32 = 5;
+const INITIAL_REVISION: u32 = 5;
 /// The node's initial pod CIDR.
 const INITIAL_CIDR: &str = "10.244.0.0/24";
 /// Longer than anything here takes on a busy machine.
@@ -332,8 +332,7 @@ impl Transport for Api {
                 *api.status.lock().expect("unpoisoned") = patch["status"].clone();
                 let mut writes = api.writes.lock().expect("unpoisoned");
                 *writes += 1;
-                let meta =
-                    json!({"name": "p", "namespace": "ns", "resourceVersion": (REVISION * (1 + *writes)).to_string()});
+                let meta = json!({"name": "p", "namespace": "ns", "resourceVersion": (INITIAL_REVISION * (1 + *writes)).to_string()});
                 json!({"metadata": meta, "spec": {"containers": []}, "status": patch["status"]})
             } else if *request.method() == Method::DELETE {
                 let options: Value = serde_json::from_slice(request.body())?;
@@ -367,7 +366,7 @@ struct Fixture {
 }
 
 fn pod(spec: Value) -> Pod {
-    let meta = json!({"name": "p", "namespace": "ns", "uid": "u", "resourceVersion": REVISION.to_string()});
+    let meta = json!({"name": "p", "namespace": "ns", "uid": "u", "resourceVersion": INITIAL_REVISION.to_string()});
     serde_json::from_value(json!({"metadata": meta, "spec": spec})).expect("a pod")
 }
 
@@ -399,7 +398,7 @@ fn context(
         events: Events::new(recorder),
         paths: Paths::new(tmp),
         node: crate::podenv::env::NodeView { ips: vec!["192.0.2.1".to_owned()], ..Default::default() },
-        node_memory: 1 << 30,
+        node_memory_bytes: 1 << 30,
         dns: ClusterDns { server: IpAddr::from([10, 96, 0, 10]), domain: "cluster.local".to_owned() },
         permits: Permits::default(),
         shutdown: NodeShutdown::default(),
@@ -417,7 +416,8 @@ impl Fixture {
         let context = context(&runtime, &api, &pod_cidrs, tmp.path());
         let (desired, receiver) = watch::channel(DesiredPod { pod: Arc::new(pod.clone()), is_gone: false });
         let signals = Arc::new(Signals::default());
-        let seed = WorkerSeed { pod: Arc::new(pod.clone()), started_from: None, found: Some(RuntimePod::default()) };
+        let seed =
+            WorkerSeed { pod: Arc::new(pod.clone()), started_from: None, runtime_pod: Some(RuntimePod::default()) };
         let (mut changes, worker_signals) = (runtime.events(), Arc::clone(&signals));
         tokio::spawn(async move {
             while let Ok(event) = changes.recv().await {
@@ -552,7 +552,7 @@ async fn rewrites_overwritten_status() {
     }
     *fixture.api.0.status.lock().expect("unpoisoned") = Value::Null;
     fixture.pod.status = serde_json::from_value(status).expect("a status");
-    let overwritten_revision = REVISION * (1 + before) + 1;
+    let overwritten_revision = INITIAL_REVISION * (1 + before) + 1;
     fixture.pod.metadata.resource_version = Some(overwritten_revision.to_string());
     fixture.handle.desired.send_replace(DesiredPod { pod: Arc::new(fixture.pod.clone()), is_gone: false });
     fixture.ready().await;
@@ -610,7 +610,7 @@ async fn a_lost_shim_is_replaced() {
 async fn evicts_pod_on_signal() {
     let fixture = Fixture::new(basic_spec(), |_, _| {});
     fixture.ready().await;
-    fixture.handle.signals.evicted.set("the disk is full".to_owned()).expect("set once");
+    fixture.handle.signals.eviction_message.set("the disk is full".to_owned()).expect("set once");
     fixture.handle.signals.wake.notify_one();
     let status = fixture.status("phase Failed", |s| s["phase"] == "Failed").await;
     assert_eq!((&status["reason"], &status["message"]), (&json!("Evicted"), &json!("the disk is full")));

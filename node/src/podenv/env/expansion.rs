@@ -6,15 +6,15 @@ use super::ConfigError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExecLimits {
     /// One argument or one `NAME=value`, with its terminating NUL (`MAX_ARG_STRLEN`).
-    pub string: usize,
+    pub max_string_bytes: usize,
     /// All of them together, as [`exec_size`] counts them (`ARG_MAX`).
-    pub total: usize,
+    pub max_total_bytes: usize,
 }
 
 impl ExecLimits {
     /// The limits on a host with this page size and this `RLIMIT_STACK`, as execve(2) derives them.
     pub fn new(page_size: usize, stack_size: usize) -> ExecLimits {
-        ExecLimits { string: 32 * page_size, total: (stack_size / 4).clamp(128 << 10, 6 << 20) }
+        ExecLimits { max_string_bytes: 32 * page_size, max_total_bytes: (stack_size / 4).clamp(128 << 10, 6 << 20) }
     }
 }
 
@@ -25,7 +25,7 @@ impl Default for ExecLimits {
     }
 }
 
-/// Returns a string's cost towards [`ExecLimits::total`]: its bytes, its NUL and the pointer to it.
+/// Returns a string's cost towards [`ExecLimits::max_total_bytes`]: its bytes, its NUL and the pointer to it.
 pub fn exec_size(length: usize) -> usize {
     length + 1 + size_of::<usize>()
 }
@@ -69,7 +69,7 @@ pub fn expand<'a>(text: &str, max: usize, lookup: impl Fn(&str) -> Option<&'a st
 /// Expands the arguments of one process.
 pub struct Arguments<F> {
     pub limits: ExecLimits,
-    /// How much of [`ExecLimits::total`] is taken.
+    /// How much of [`ExecLimits::max_total_bytes`] is taken.
     pub used: usize,
     pub lookup: F,
 }
@@ -77,16 +77,16 @@ pub struct Arguments<F> {
 impl<'a, F: Fn(&str) -> Option<&'a str>> Arguments<F> {
     /// Expands the list in `field`. Errors name the field and never a value, which may come from a Secret.
     pub fn expand(&mut self, field: &str, arguments: &[String]) -> Result<Vec<String>, ConfigError> {
-        let ExecLimits { string, total } = self.limits;
+        let ExecLimits { max_string_bytes, max_total_bytes } = self.limits;
         let mut out = Vec::new();
         for (index, argument) in arguments.iter().enumerate() {
-            let argument = expand(argument, string - 1, &self.lookup).map_err(|TooLong| {
-                ConfigError(format!("{field}[{index}] is longer than {string} bytes, the limit of exec"))
+            let argument = expand(argument, max_string_bytes - 1, &self.lookup).map_err(|TooLong| {
+                ConfigError(format!("{field}[{index}] is longer than {max_string_bytes} bytes, the limit of exec"))
             })?;
             self.used += exec_size(argument.len());
-            if self.used > total {
+            if self.used > max_total_bytes {
                 return Err(ConfigError(format!(
-                    "command, args and environment are larger than {total} bytes at {field}[{index}], the limit of exec"
+                    "command, args and environment are larger than {max_total_bytes} bytes at {field}[{index}], the limit of exec"
                 )));
             }
             out.push(argument);
@@ -117,7 +117,10 @@ mod tests {
 
     #[test]
     fn limits_follow_page_size_and_stack_size() {
-        assert_eq!(ExecLimits::default(), ExecLimits { string: 128 << 10, total: 2 << 20 });
-        assert_eq!(ExecLimits::new(16 << 10, usize::MAX), ExecLimits { string: 512 << 10, total: 6 << 20 });
+        assert_eq!(ExecLimits::default(), ExecLimits { max_string_bytes: 128 << 10, max_total_bytes: 2 << 20 });
+        assert_eq!(
+            ExecLimits::new(16 << 10, usize::MAX),
+            ExecLimits { max_string_bytes: 512 << 10, max_total_bytes: 6 << 20 }
+        );
     }
 }

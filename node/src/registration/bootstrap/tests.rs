@@ -48,7 +48,7 @@ fn reuses_stored_certificate_while_usable() {
     let tmp = tempfile::tempdir().expect("a directory");
     assert!(load(tmp.path()).expect("readable").is_none());
     save(tmp.path(), &issued("n1", "192.0.2.1")).expect("saved");
-    let mode = fs::metadata(tmp.path().join(IDENTITY)).expect("a file").permissions().mode();
+    let mode = fs::metadata(tmp.path().join(IDENTITY_FILE)).expect("a file").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     let stored = load(tmp.path()).expect("readable").expect("a complete identity");
     let hash = hex(&Sha256::digest(first_der(&stored.ca).expect("a CA")));
@@ -117,7 +117,7 @@ fn certificate_and_key_are_replaced_together() {
     }
     assert_eq!(key(), cert_and_key(&old), "an earlier version's files");
     // Simulate a failed write at each file.
-    let files = [IDENTITY, LEGACY_SERVING].into_iter().chain(LEGACY_FILES);
+    let files = [IDENTITY_FILE, LEGACY_SERVING_FILE].into_iter().chain(LEGACY_FILES);
     let blocked: Vec<_> = files.map(|name| tmp.path().join(format!("{name}.next"))).collect();
     for path in &blocked {
         fs::create_dir(path).expect("made");
@@ -218,7 +218,7 @@ async fn reports_join_outcomes() {
             dir: dir.to_owned(),
         };
         let joined =
-            tokio::time::timeout(Duration::from_secs(20), identity(&join_params)).await.expect("the join finishes");
+            tokio::time::timeout(Duration::from_secs(20), load_or_join(&join_params)).await.expect("the join finishes");
         let outcome = joined.map_or_else(|error| error.to_string(), |identity| identity.certificate);
         assert!(outcome.contains(expected), "{outcome}");
     }
@@ -230,7 +230,7 @@ fn machine_secret_is_stable() {
     let dir = tmp.path().join("agent");
     let first = secret(&dir).expect("a secret");
     assert_eq!((first.len(), secret(&dir).expect("the same")), (64, first.clone()));
-    let mode = fs::metadata(dir.join(SECRET)).expect("a file").permissions().mode();
+    let mode = fs::metadata(dir.join(SECRET_FILE)).expect("a file").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     assert_ne!(secret(&tmp.path().join("other")).expect("a secret"), first);
 }

@@ -29,8 +29,8 @@ const MAX_PENDING_ERROR_STREAMS: usize = 512;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Connection {
     pub port: u16,
-    pub data: u32,
-    pub error: u32,
+    pub data_stream: u32,
+    pub error_stream: u32,
 }
 
 /// An event from the client.
@@ -62,8 +62,8 @@ impl ForwardTransport {
 
     pub fn channels(socket: WebSocket, ports: Vec<u16>) -> ForwardTransport {
         let (sink, stream) = socket.split();
-        let writer = Writer::Channels { sink, open: ports.len() };
-        ForwardTransport { reader: Reader::Channels { stream, ports: ports.into_iter(), next: 0 }, writer }
+        let writer = Writer::Channels { sink, open_connections: ports.len() };
+        ForwardTransport { reader: Reader::Channels { stream, ports: ports.into_iter(), next_channel: 0 }, writer }
     }
 }
 
@@ -99,7 +99,7 @@ pub async fn tunnel<F: Future<Output = ()>>(socket: WebSocket, serve: impl FnOnc
 
 pub enum Reader {
     Spdy(ReadHalf<Box<dyn Io>>, Session),
-    Channels { stream: SplitStream<WebSocket>, ports: std::vec::IntoIter<u16>, next: u32 },
+    Channels { stream: SplitStream<WebSocket>, ports: std::vec::IntoIter<u16>, next_channel: u32 },
 }
 
 impl Reader {
@@ -117,18 +117,18 @@ impl Reader {
                     Decoded::NeedMore => {}
                     Decoded::End => return None,
                 }
-                let received = session.decoder.received();
+                let received = session.decoder.input_buffer();
                 received.reserve(BLOCK_SIZE);
                 if io.read_buf(received).await.ok()? == 0 {
                     return None;
                 }
             },
-            Reader::Channels { stream, ports, next } => {
+            Reader::Channels { stream, ports, next_channel: next } => {
                 if let Some(port) = ports.next() {
-                    let connection = Connection { port, data: *next, error: *next + 1 };
+                    let connection = Connection { port, data_stream: *next, error_stream: *next + 1 };
                     *next += 2;
                     // Each channel begins with the port that it is for.
-                    for channel in [connection.data, connection.error] {
+                    for channel in [connection.data_stream, connection.error_stream] {
                         let port = Bytes::copy_from_slice(&port.to_le_bytes());
                         sender.send(Outgoing::Data(channel, port, Fin::More)).await.ok()?;
                     }
@@ -154,7 +154,7 @@ pub struct Session {
     decoder: Decoder,
     encoder: Encoder,
     /// Error streams awaiting their data streams, by request ID.
-    errors: HashMap<String, u32>,
+    pending_error_streams: HashMap<String, u32>,
 }
 
 enum Decoded {
@@ -197,11 +197,15 @@ impl Session {
         let header = |name: &str| headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
         let (port, request_id) = (header("port")?.parse().ok()?, header("requestid").unwrap_or_default());
         match header("streamtype")? {
-            "error" if self.errors.len() < MAX_PENDING_ERROR_STREAMS => {
-                self.errors.insert(request_id.to_owned(), stream);
+            "error" if self.pending_error_streams.len() < MAX_PENDING_ERROR_STREAMS => {
+                self.pending_error_streams.insert(request_id.to_owned(), stream);
                 Some(None)
             }
-            "data" => Some(Some(Connection { port, data: stream, error: self.errors.remove(request_id)? })),
+            "data" => Some(Some(Connection {
+                port,
+                data_stream: stream,
+                error_stream: self.pending_error_streams.remove(request_id)?,
+            })),
             _ => None,
         }
     }
@@ -209,7 +213,7 @@ impl Session {
 
 pub enum Writer {
     Spdy(WriteHalf<Box<dyn Io>>),
-    Channels { sink: SplitSink<WebSocket, Message>, open: usize },
+    Channels { sink: SplitSink<WebSocket, Message>, open_connections: usize },
 }
 
 impl Writer {
@@ -231,7 +235,7 @@ impl Writer {
                 // Send close_notify, or the tunnel would see a broken connection and drop buffered data.
                 let _ = io.shutdown().await;
             }
-            Writer::Channels { mut sink, mut open } => {
+            Writer::Channels { mut sink, open_connections: mut open } => {
                 while let Some(item) = receiver.recv().await {
                     let Outgoing::Data(channel, data, fin) = item else { continue };
                     if !data.is_empty() {
@@ -272,7 +276,7 @@ mod tests {
         let mut session = Session::default();
         assert_eq!(session.open(1, &headers("error", "80", "0")), Some(None));
         assert_eq!(session.open(3, &headers("error", "80", "1")), Some(None));
-        let connection = |data, error| Some(Some(Connection { port: 80, data, error }));
+        let connection = |data, error| Some(Some(Connection { port: 80, data_stream: data, error_stream: error }));
         assert_eq!(session.open(5, &headers("data", "80", "1")), connection(5, 3));
         assert_eq!(session.open(7, &headers("data", "80", "0")), connection(7, 1));
         for invalid in [headers("data", "80", "0"), headers("data", "x", "1"), headers("stdin", "80", "1"), Vec::new()]

@@ -7,7 +7,7 @@ use tokio::{
 };
 
 use super::*;
-use crate::server::spdy::{KUBECTL, bytes};
+use crate::server::spdy::{KUBECTL_FRAMES, decode_hex};
 
 #[global_allocator]
 static BOUNDED: BoundedAllocator = BoundedAllocator;
@@ -24,8 +24,8 @@ fn decoders_survive_fuzzed_input() {
 
 /// What kubectl sends, whole and frame by frame.
 fn frames() -> Vec<Vec<u8>> {
-    let session = KUBECTL.concat();
-    [&*session].into_iter().chain(KUBECTL.iter().copied()).map(bytes).collect()
+    let session = KUBECTL_FRAMES.concat();
+    [&*session].into_iter().chain(KUBECTL_FRAMES.iter().copied()).map(decode_hex).collect()
 }
 
 fn read_frames(data: &[u8]) {
@@ -46,7 +46,7 @@ fn messages() -> Vec<Vec<u8>> {
 
 fn read_message(data: &[u8]) {
     let data = Bytes::copy_from_slice(data);
-    for coding in [MessageEncoding::Plain, MessageEncoding::Base64] {
-        decode_message(coding, &data);
+    for encoding in [MessageEncoding::Plain, MessageEncoding::Base64] {
+        decode_message(encoding, &data);
     }
 }

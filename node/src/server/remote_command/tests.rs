@@ -3,7 +3,7 @@ use super::*;
 #[test]
 fn messages_name_their_channel() {
     let size = |width, height| Some(ClientInput::Resize(Size { width, height }));
-    for (message, expected_value) in [
+    for (message, expected) in [
         (&b"\0ab"[..], Some(ClientInput::Stdin(Bytes::from_static(b"ab")))),
         (b"\x04{\"Width\":80,\"Height\":24}\n", size(80, 24)),
         (b"\x04{\"Width\":80,\"Height\":24}\n{\"Width\":81,\"Height\":25}\n", size(81, 25)),
@@ -13,9 +13,9 @@ fn messages_name_their_channel() {
         (b"\x01from a client", None),
         (b"", None),
     ] {
-        assert_eq!(decode_message(MessageEncoding::Plain, &Bytes::from_static(message)), expected_value, "{message:?}");
+        assert_eq!(decode_message(MessageEncoding::Plain, &Bytes::from_static(message)), expected, "{message:?}");
     }
-    for (message, expected_value) in [
+    for (message, expected) in [
         (&b"0YWI="[..], Some(ClientInput::Stdin(Bytes::from_static(b"ab")))),
         (b"0", Some(ClientInput::Stdin(Bytes::new()))),
         (b"4eyJXaWR0aCI6ODAsIkhlaWdodCI6MjR9", size(80, 24)),
@@ -23,11 +23,7 @@ fn messages_name_their_channel() {
         (b"\0YWI=", None),
         (b"", None),
     ] {
-        assert_eq!(
-            decode_message(MessageEncoding::Base64, &Bytes::from_static(message)),
-            expected_value,
-            "{message:?}"
-        );
+        assert_eq!(decode_message(MessageEncoding::Base64, &Bytes::from_static(message)), expected, "{message:?}");
     }
 }
 
@@ -87,7 +83,7 @@ impl Client {
     }
 
     async fn send(&mut self, opcode: u8, data: &[u8]) {
-        // Masked with zeros, which is a mask too.
+        // Client frames must be masked. An all-zero mask leaves the payload unchanged.
         let mut frame = vec![0x80 | opcode];
         match u8::try_from(data.len()) {
             Ok(length @ ..126) => frame.push(0x80 | length),
@@ -123,11 +119,11 @@ impl Client {
     }
 }
 
-/// In place of a length that does not fit.
+/// The length marker that announces a 64-bit payload length.
 const EXTENDED_LENGTH: u8 = 127;
 const TEXT: u8 = 1;
 const BINARY: u8 = 2;
-const CLOSED: u8 = 8;
+const CLOSE_FRAME: u8 = 8;
 const PING: u8 = 9;
 const PONG: u8 = 10;
 
@@ -144,7 +140,7 @@ async fn accepts_text_and_binary_messages() {
         let status =
             if protocol.starts_with('v') { &b"\x03{\"status\":\"Failure\",\"message\":\"no\"}"[..] } else { b"\x03no" };
         assert_eq!(client.receive().await, (BINARY, status.to_vec()));
-        assert_eq!(client.receive().await.0, CLOSED);
+        assert_eq!(client.receive().await.0, CLOSE_FRAME);
     }
 }
 
@@ -167,7 +163,7 @@ async fn base64_protocol_uses_text_messages() {
     assert_eq!(client.receive().await, (TEXT, b"1YWI=".to_vec()));
     client.send(TEXT, b"0ZW5k").await;
     assert_eq!(client.receive().await, (TEXT, b"3bm8=".to_vec()));
-    assert_eq!(client.receive().await.0, CLOSED);
+    assert_eq!(client.receive().await.0, CLOSE_FRAME);
 }
 
 /// Measures the time to first output for a client that sends its pong after `pong_delay`, or never.
@@ -213,20 +209,20 @@ async fn delays_output_until_client_is_ready() {
 #[test]
 fn streams_follow_from_the_query() {
     use Channel::{Error, Resize, Stderr, Stdin, Stdout};
-    for (requested, expected_value) in [
+    for (requested, expected) in [
         (&["stdout", "stderr"][..], &[Stdout, Stderr, Error][..]),
         (&["stdin", "stdout", "stderr"], &[Stdin, Stdout, Stderr, Error]),
         (&["stdin", "stdout", "stderr", "tty"], &[Stdin, Stdout, Error, Resize]),
         (&[], &[Error]),
     ] {
-        assert_eq!(expected_channels(|name| requested.contains(&name)), expected_value, "{requested:?}");
+        assert_eq!(expected_channels(|name| requested.contains(&name)), expected, "{requested:?}");
     }
 }
 
 #[test]
 fn protocols_come_in_one_header_or_in_many() {
     let headers = |values: &[&'static str]| -> HeaderMap {
-        values.iter().map(|v| (STREAM_PROTOCOL.parse().unwrap(), v.parse().unwrap())).collect()
+        values.iter().map(|v| (STREAM_PROTOCOL_HEADER.parse().unwrap(), v.parse().unwrap())).collect()
     };
     assert!(offers(&headers(&["v5.channel.k8s.io, v4.channel.k8s.io"]), SPDY_PROTOCOL));
     assert!(offers(&headers(&["v5.channel.k8s.io", "v4.channel.k8s.io"]), SPDY_PROTOCOL));
@@ -234,47 +230,51 @@ fn protocols_come_in_one_header_or_in_many() {
     assert!(!offers(&headers(&[]), SPDY_PROTOCOL));
 }
 
+/// Decodes and concatenates hex-encoded SPDY frames.
 fn frames(hex: &[&str]) -> Vec<u8> {
-    crate::server::spdy::bytes(&hex.concat())
+    crate::server::spdy::decode_hex(&hex.concat())
 }
 
 #[tokio::test]
 async fn serves_recorded_kubectl_session() {
-    use crate::server::spdy::KUBECTL;
+    use crate::server::spdy::KUBECTL_FRAMES;
     let (mut client, server) = tokio::io::duplex(4096);
     let mut streams = Streams::new(server);
-    client.write_all(&frames(&KUBECTL[..4])).await.unwrap();
+    client.write_all(&frames(&KUBECTL_FRAMES[..4])).await.unwrap();
     streams.accept_streams(&expected_channels(|name| name != "tty")).await.unwrap();
+    // Four SYN_REPLY frames. The first is for stream 1, and is longer because it carries the zlib header.
     let mut replies = [0; 32 + 3 * 26];
     client.read_exact(&mut replies).await.unwrap();
     assert_eq!(replies[..12], frames(&["800300020000001800000001"]));
 
-    // An extra stream and a ping are both replied to before the next read.
+    // A SYN_STREAM for an extra stream 9, then PING 11. Both are replied to before the next read.
     client.write_all(&frames(&["800300010000001500000009000000000000c229975a5404000000ffff"])).await.unwrap();
     client.write_all(&frames(&["80030006000000040000000b"])).await.unwrap();
-    client.write_all(&frames(&KUBECTL[4..6])).await.unwrap();
+    client.write_all(&frames(&KUBECTL_FRAMES[4..6])).await.unwrap();
     assert_eq!(streams.receive().await.unwrap(), ClientInput::Stdin(Bytes::from_static(b"hello\n")));
     assert_eq!(streams.receive().await.unwrap(), ClientInput::StdinEnd);
     streams.send(Channel::Stdout, b"ok").await.unwrap();
-    let expected_value =
-        frames(&["80030003000000080000000900000003", "80030006000000040000000b", "00000005000000026f6b"]);
-    let mut responses = vec![0; expected_value.len()];
+    // RST_STREAM (REFUSED_STREAM) for stream 9, the reply to PING 11, and DATA "ok" on stream 5 (stdout).
+    let expected = frames(&["80030003000000080000000900000003", "80030006000000040000000b", "00000005000000026f6b"]);
+    let mut responses = vec![0; expected.len()];
     client.read_exact(&mut responses).await.unwrap();
-    assert_eq!(responses, expected_value);
+    assert_eq!(responses, expected);
 
-    client.write_all(&frames(&KUBECTL[6..])).await.unwrap();
+    client.write_all(&frames(&KUBECTL_FRAMES[6..])).await.unwrap();
     Remote::Spdy(streams).end("{}").await;
     let mut end = Vec::new();
     client.read_to_end(&mut end).await.unwrap();
+    // Empty DATA frames with FIN for stdin (3), stdout (5), stderr (7) and the error stream (1).
     let fins = ["0000000301000000", "0000000501000000", "0000000701000000", "0000000101000000"];
+    // DATA "{}" on the error stream, the FINs, and GOAWAY with last stream 7.
     assert_eq!(end, frames(&[&["00000001000000027b7d"], &fins[..], &["80030007000000080000000700000000"]].concat()));
 }
 
 #[tokio::test]
 async fn rejects_data_before_streams_are_open() {
-    use crate::server::spdy::KUBECTL;
+    use crate::server::spdy::KUBECTL_FRAMES;
     let (mut client, server) = tokio::io::duplex(4096);
     let mut streams = Streams::new(server);
-    client.write_all(&frames(&[KUBECTL[0], KUBECTL[1], KUBECTL[4]])).await.unwrap();
+    client.write_all(&frames(&[KUBECTL_FRAMES[0], KUBECTL_FRAMES[1], KUBECTL_FRAMES[4]])).await.unwrap();
     assert!(streams.accept_streams(&expected_channels(|name| name != "tty")).await.is_err());
 }

@@ -9,7 +9,7 @@ use super::Malformed;
 const MAX_BLOCK_BYTES: usize = 16 << 10;
 
 /// The dictionary's length-prefixed words, followed by its raw tail.
-const WORDS: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language \
+const DICTIONARY_WORDS: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language \
     accept-ranges age allow authorization cache-control connection content-base content-encoding content-language \
     content-length content-location content-md5 content-range content-type date etag expect expires from host if-match \
     if-modified-since if-none-match if-range if-unmodified-since last-modified location max-forwards pragma \
@@ -22,8 +22,8 @@ const DICTIONARY_TAIL: &str = "1001012012022052063003023033043053063074024054064
     Sept Oct Nov Dec 00:00:00 Mon, Tue, Wed, Thu, Fri, Sat, Sun, GMTchunked,text/html,image/png,image/jpg,image/gif,\
     application/xml,application/xhtml+xml,text/plain,text/javascript,publicprivatemax-age=gzip,deflate,sdch\
     charset=utf-8charset=iso-8859-1,utf-,*,enq=0.";
-/// How a zlib stream names the dictionary: its Adler-32.
-const DICTIONARY: [u8; 4] = [0xe3, 0xc6, 0xa7, 0xc2];
+/// The dictionary's Adler-32 checksum, by which a zlib stream identifies it.
+const DICTIONARY_ID: [u8; 4] = [0xe3, 0xc6, 0xa7, 0xc2];
 
 /// Empty header blocks, for the first and for later replies: a stored zero count followed by a sync flush.
 pub(super) const FIRST_EMPTY_BLOCK: &[u8] =
@@ -32,7 +32,7 @@ pub(super) const NEXT_EMPTY_BLOCK: &[u8] = &[0, 4, 0, 0xfb, 0xff, 0, 0, 0, 0, 0,
 
 fn dictionary() -> Vec<u8> {
     let mut bytes = Vec::new();
-    for word in WORDS.split(' ') {
+    for word in DICTIONARY_WORDS.split(' ') {
         let word = word.replace('\u{a0}', " ");
         bytes.extend((word.len() as u32).to_be_bytes());
         bytes.extend(word.bytes());
@@ -51,7 +51,7 @@ impl Inflater {
             Some(stream) => inflate(stream, block)?,
             None => {
                 let [method, flags, a, b, c, d, rest @ ..] = block else { return Err(BAD_DICTIONARY) };
-                if method & 0x0f != 8 || flags & 0x20 == 0 || [*a, *b, *c, *d] != DICTIONARY {
+                if method & 0x0f != 8 || flags & 0x20 == 0 || [*a, *b, *c, *d] != DICTIONARY_ID {
                     return Err(BAD_DICTIONARY);
                 }
                 // Raw deflate cannot name a dictionary, so prime the window by inflating it as a stored block.
@@ -64,7 +64,7 @@ impl Inflater {
                 inflate(self.0.insert(stream), rest)?
             }
         };
-        pairs(&plain)
+        parse_pairs(&plain)
     }
 }
 
@@ -95,19 +95,19 @@ fn inflate(stream: &mut Decompress, mut block: &[u8]) -> Result<Vec<u8>, Malform
     }
 }
 
-fn pairs(mut plain: &[u8]) -> Result<Vec<(String, String)>, Malformed> {
+fn parse_pairs(mut plain: &[u8]) -> Result<Vec<(String, String)>, Malformed> {
     let count = plain.try_get_u32().map_err(|_| TRUNCATED)?;
     // Each pair consumes input, so the block's length bounds the count.
     let mut pairs = Vec::new();
     for _ in 0..count {
-        pairs.push((string(&mut plain)?, string(&mut plain)?));
+        pairs.push((read_string(&mut plain)?, read_string(&mut plain)?));
     }
     Ok(pairs)
 }
 
 const TRUNCATED: Malformed = Malformed("a block of headers is cut off");
 
-fn string(plain: &mut &[u8]) -> Result<String, Malformed> {
+fn read_string(plain: &mut &[u8]) -> Result<String, Malformed> {
     let length = plain.try_get_u32().map_err(|_| TRUNCATED)? as usize;
     let (text, rest) = plain.split_at_checked(length).ok_or(TRUNCATED)?;
     *plain = rest;
@@ -124,7 +124,7 @@ mod tests {
             let a = (a + u32::from(*byte)) % 65521;
             (a, (a + b) % 65521)
         });
-        assert_eq!((b << 16 | a).to_be_bytes(), DICTIONARY);
+        assert_eq!((b << 16 | a).to_be_bytes(), DICTIONARY_ID);
     }
 
     #[test]

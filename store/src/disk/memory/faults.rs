@@ -10,7 +10,7 @@ use fastrand::Rng;
 use super::{Contents, Inner, MemoryDisk, write};
 
 /// The unit that a real disk writes atomically.
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 
 impl MemoryDisk {
     /// Lets `operations` more mutations succeed, and fails all later ones.
@@ -79,7 +79,8 @@ impl Contents {
                     // Each sector is written or lost independently.
                     let mut start = 0;
                     while start < bytes.len() {
-                        let end = bytes.len().min((offset + start) / SECTOR * SECTOR + SECTOR - offset);
+                        let end =
+                            bytes.len().min((offset + start) / SECTOR_BYTES * SECTOR_BYTES + SECTOR_BYTES - offset);
                         if rng.bool() {
                             write(&mut surviving, offset + start, &bytes[start..end]);
                         }

@@ -22,10 +22,10 @@ pub struct Options {
     pub id: i64,
     pub start: Bytes,
     pub end: Bytes,
-    pub puts: bool,
-    pub deletes: bool,
-    pub previous: bool,
-    pub progress: bool,
+    pub includes_puts: bool,
+    pub includes_deletes: bool,
+    pub wants_prev_kv: bool,
+    pub progress_notify: bool,
     pub fragment: bool,
 }
 
@@ -42,8 +42,8 @@ impl Events {
         self.revision = batch.revision;
         for event in &batch.events {
             let (is_selected, event_type) = match event.kind {
-                EventKind::Put => (options.puts, EventType::Put),
-                EventKind::Delete => (options.deletes, EventType::Delete),
+                EventKind::Put => (options.includes_puts, EventType::Put),
+                EventKind::Delete => (options.includes_deletes, EventType::Delete),
             };
             if !is_selected {
                 continue;
@@ -57,7 +57,7 @@ impl Events {
                     ..KeyValue::default()
                 },
             };
-            let prev_kv = event.previous.as_ref().filter(|_| options.previous).map(|kv| key_value(kv));
+            let prev_kv = event.previous.as_ref().filter(|_| options.wants_prev_kv).map(|kv| key_value(kv));
             let event = Event { r#type: event_type.into(), kv: Some(kv), prev_kv };
             self.bytes += event.encoded_len();
             self.events.push(event);

@@ -26,10 +26,10 @@ impl Driver {
     /// single member would elect itself while the others continue without it.
     pub(super) fn apply_committed(&mut self) -> Result<(), Error> {
         let is_undurable_conf_change =
-            |entry: &Entry| entry.entry_type != EntryType::EntryNormal && entry.index > self.durable.commit;
+            |entry: &Entry| entry.entry_type != EntryType::EntryNormal && entry.index > self.durable_hard_state.commit;
         let must_wait = |entry: &Entry| is_undurable_conf_change(entry) || self.must_delay_own_removal(entry);
-        let ready = self.committed.iter().position(must_wait).unwrap_or(self.committed.len());
-        let entries = self.committed.drain(..ready).collect();
+        let ready = self.committed_entries.iter().position(must_wait).unwrap_or(self.committed_entries.len());
+        let entries = self.committed_entries.drain(..ready).collect();
         self.apply(entries)
     }
 
@@ -66,7 +66,7 @@ impl Driver {
         let trimmed = self.trim(&mut state, self.log_time);
         self.shared.gauges.set_usage(&state);
         drop(state);
-        self.applied = last;
+        self.applied_index = last;
         self.checkpoint(&trimmed.changes, trimmed.base);
         let wakeups = self.shared.hub.dispatch(&batches);
         for (id, result) in replies {
@@ -149,7 +149,8 @@ impl Driver {
             trimmed.changes = state.trim(&self.limits, log_time);
             let log_growth = self.shared.gauges.log_size().saturating_sub(self.log_bytes_compacted);
             let may_start = !self.snapshot_in_progress && self.now() >= self.next_snapshot;
-            let due = may_start && log_growth > self.sizes.compact_after.max(COMPACTION_RATIO * self.snapshot_bytes);
+            let due =
+                may_start && log_growth > self.sizes.compact_after_bytes.max(COMPACTION_RATIO * self.snapshot_bytes);
             trimmed.base = due.then(|| state.base_image());
         }
         trimmed.expired_revision = state.oldest_event() - 1;

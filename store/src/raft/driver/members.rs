@@ -9,7 +9,8 @@ use raft::{
 use tokio::sync::oneshot;
 
 use super::{
-    CONTEXT_BYTES, Driver, INACTIVE_AFTER, MAX_PROMOTION_LAG, SLOW_DISK, SLOW_DISK_COOLDOWN, apply::parse, put_context,
+    CONTEXT_BYTES, Driver, INACTIVE_AFTER, MAX_PROMOTION_LAG, SLOW_DISK_COOLDOWN, SLOW_DISK_THRESHOLD, apply::parse,
+    put_context,
 };
 use crate::{
     Error, MemberChange, Membership,
@@ -124,7 +125,7 @@ impl Driver {
         for (&id, _) in raft.prs().iter().filter(|(id, progress)| **id != raft.id && progress.recent_active) {
             self.last_active.insert(id, now);
         }
-        let slow = self.writes_in_flight.front().is_some_and(|(_, since)| *since + SLOW_DISK < now);
+        let slow = self.writes_in_flight.front().is_some_and(|(_, since)| *since + SLOW_DISK_THRESHOLD < now);
         let cooled_down = self.last_slow_transfer.is_none_or(|last| last + SLOW_DISK_COOLDOWN < now);
         if slow && cooled_down && raft.lead_transferee.is_none() && self.stop.is_none() {
             tracing::warn!("disk is slow; transferring leadership");

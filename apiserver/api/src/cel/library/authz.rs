@@ -20,6 +20,7 @@ pub struct CelAuthorizer(Arc<Mutex<BTreeMap<String, Option<bool>>>>);
 pub struct AuthzCheck(Value);
 
 impl AuthzCheck {
+    /// Returns the size in bytes, for cost accounting.
     pub fn length(&self) -> usize {
         self.0.to_string().len()
     }
@@ -72,10 +73,10 @@ impl CelAuthorizer {
             (
                 "group" | "resource" | "subresource" | "namespace" | "name" | "path" | "fieldSelector"
                 | "labelSelector",
-                [Cel::AuthzCheck(of), Cel::String(value)],
-            ) => wrap(of.with(name, value)),
-            ("serviceAccount", [Cel::AuthzCheck(of), Cel::String(namespace), Cel::String(name)]) => {
-                wrap(of.with("account", &format!("{namespace}/{name}")))
+                [Cel::AuthzCheck(receiver), Cel::String(value)],
+            ) => wrap(receiver.with(name, value)),
+            ("serviceAccount", [Cel::AuthzCheck(receiver), Cel::String(namespace), Cel::String(name)]) => {
+                wrap(receiver.with("account", &format!("{namespace}/{name}")))
             }
             ("allowed", [Cel::Decision(is_allowed)]) => Cel::Bool(*is_allowed),
             // An authorizer error fails the whole request instead.

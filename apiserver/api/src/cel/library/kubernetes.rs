@@ -66,6 +66,7 @@ enum Identifier {
 }
 
 impl Version {
+    /// Returns the size in bytes of the pre-release part, for cost accounting.
     pub fn length(&self) -> usize {
         self.prerelease
             .iter()
@@ -142,6 +143,7 @@ fn ip_functions(name: &str, args: &[Cel]) -> CallResult {
         ("isLoopback", [Cel::Ip(ip)]) => Cel::Bool(ip.is_loopback()),
         ("isLinkLocalMulticast", [Cel::Ip(ip)]) => Cel::Bool(match ip {
             IpAddr::V4(ip) => ip.octets()[..3] == [224, 0, 0],
+            // ff02::/16, ignoring the flag bits.
             IpAddr::V6(ip) => ip.segments()[0] & 0xff0f == 0xff02,
         }),
         ("isLinkLocalUnicast", [Cel::Ip(ip)]) => Cel::Bool(is_link_local(*ip)),
@@ -240,8 +242,8 @@ fn mask_trailing_dash(prefix: &str) -> String {
     prefix.strip_suffix('-').map_or_else(|| prefix.to_owned(), |start| format!("{start}a"))
 }
 
-fn error_unless(is_valid: bool, text: &str) -> Vec<String> {
-    if is_valid { Vec::new() } else { vec![text.to_owned()] }
+fn error_unless(is_valid: bool, message: &str) -> Vec<String> {
+    if is_valid { Vec::new() } else { vec![message.to_owned()] }
 }
 
 fn format_functions(name: &str, args: &[Cel]) -> CallResult {

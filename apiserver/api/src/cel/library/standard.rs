@@ -110,8 +110,8 @@ fn shift_timestamp(time: Timestamp, offset: SignedDuration) -> Result<Cel, Strin
 
 /// Rejects timestamps before the year 1.
 fn in_range(time: Timestamp) -> Option<Cel> {
-    const FIRST_SECOND: i64 = -62_135_596_800;
-    (time.as_second() >= FIRST_SECOND).then_some(Cel::Time(time))
+    const MIN_UNIX_SECONDS: i64 = -62_135_596_800;
+    (time.as_second() >= MIN_UNIX_SECONDS).then_some(Cel::Time(time))
 }
 
 /// Functions that accept several types.
@@ -220,14 +220,14 @@ impl Cel {
 
 /// Timestamp and duration accessors. A time zone is a name or a UTC offset such as `-05:00`.
 fn time_functions(name: &str, args: &[Cel]) -> CallResult {
-    const SECOND: i64 = 1_000_000_000;
+    const NANOS_PER_SECOND: i64 = 1_000_000_000;
     let (time, zone) = match args {
         [Cel::Duration(nanos)] => {
             let unit = match name {
-                "getHours" => 3600 * SECOND,
-                "getMinutes" => 60 * SECOND,
-                "getSeconds" => SECOND,
-                "getMilliseconds" => SECOND / 1000,
+                "getHours" => 3600 * NANOS_PER_SECOND,
+                "getMinutes" => 60 * NANOS_PER_SECOND,
+                "getSeconds" => NANOS_PER_SECOND,
+                "getMilliseconds" => NANOS_PER_SECOND / 1000,
                 _ => return Ok(None),
             };
             return Ok(Some(Cel::Int(nanos / unit)));

@@ -37,7 +37,7 @@ pub fn kind() -> Kind {
 struct Deployments;
 
 /// Status counts that may not exceed `replicas`.
-const COUNTS: &[&str] = &["updatedReplicas", "readyReplicas", "availableReplicas"];
+const STATUS_COUNT_FIELDS: &[&str] = &["updatedReplicas", "readyReplicas", "availableReplicas"];
 
 impl Strategy for Deployments {
     fn default(&self, object: &mut Value) {
@@ -51,7 +51,7 @@ impl Strategy for Deployments {
 
     fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
         if scope == UpdateScope::Status {
-            workload::validate_status(errors, new, old, COUNTS);
+            workload::validate_status(errors, new, old, STATUS_COUNT_FIELDS);
         }
     }
 

@@ -16,7 +16,7 @@ pub fn kind() -> Kind {
         categories: cow_strs(&["all"]),
         subresources: vec![Subresource::status(), Subresource::scale(Scale::STANDARD)],
         columns: columns(),
-        selectable: cow_strs(&["status.replicas"]),
+        selectable_fields: cow_strs(&["status.replicas"]),
         strategy: &ReplicaSets,
         generate_name_check: GenerateNameCheck::OnCreate,
         validates_only_spec: true,
@@ -39,7 +39,7 @@ pub fn columns() -> Vec<Column> {
 }
 
 /// Status counts that may not exceed `replicas`.
-pub const COUNTS: &[&str] = &["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
+pub const STATUS_COUNT_FIELDS: &[&str] = &["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
 
 struct ReplicaSets;
 
@@ -54,7 +54,7 @@ impl Strategy for ReplicaSets {
 
     fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
         if scope == UpdateScope::Status {
-            workload::validate_status(errors, new, old, COUNTS);
+            workload::validate_status(errors, new, old, STATUS_COUNT_FIELDS);
         }
     }
 

@@ -37,7 +37,7 @@ pub fn kind() -> Kind {
 }
 
 /// Status counts that may not exceed `replicas`.
-const COUNTS: &[&str] = &["readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas"];
+const STATUS_COUNT_FIELDS: &[&str] = &["readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas"];
 
 struct StatefulSets;
 
@@ -91,7 +91,7 @@ impl Strategy for StatefulSets {
         if scope != UpdateScope::Status {
             return;
         }
-        workload::validate_status(errors, new, old, COUNTS);
+        workload::validate_status(errors, new, old, STATUS_COUNT_FIELDS);
         let count = |key| int(&new["status"], key).unwrap_or_default();
         if count("availableReplicas") > count("readyReplicas") {
             let field_path = Path::root("status.availableReplicas");

@@ -39,7 +39,7 @@ pub fn kind() -> Kind {
 }
 
 /// Job names append a hyphen and ten digits.
-const NAME_LIMIT: usize = names::LABEL_LIMIT - 11;
+const MAX_NAME_LEN: usize = names::LABEL_LIMIT - 11;
 
 struct CronJobs;
 
@@ -81,8 +81,8 @@ impl Strategy for CronJobs {
 
     fn validate_create(&self, errors: &mut Errors, object: &Value) {
         let name = meta::name(object);
-        if name.len() > NAME_LIMIT {
-            let detail = format!("must be no more than {NAME_LIMIT} characters");
+        if name.len() > MAX_NAME_LEN {
+            let detail = format!("must be no more than {MAX_NAME_LEN} characters");
             errors.invalid_str(&Path::root("metadata.name"), name, &detail);
         }
     }

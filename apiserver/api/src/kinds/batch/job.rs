@@ -88,7 +88,7 @@ impl Strategy for Jobs {
         }
     }
 
-    fn prepare_update(&self, new: &mut Value, _old: &Value, _part: UpdateScope, _context: &Context<'_>) {
+    fn prepare_update(&self, new: &mut Value, _old: &Value, _scope: UpdateScope, _context: &Context<'_>) {
         default_labels(new);
     }
 

@@ -33,7 +33,7 @@ pub fn kind() -> Kind {
             Column::string("RequestedDuration", "The requested certificate lifetime."),
             Column::string("Condition", "The approval and issuance state."),
         ],
-        selectable: cow_strs(&["spec.signerName"]),
+        selectable_fields: cow_strs(&["spec.signerName"]),
         generation_fields: &[],
         strategy: &CertificateSigningRequests,
         generate_name_check: GenerateNameCheck::OnCreate,
@@ -43,12 +43,11 @@ pub fn kind() -> Kind {
 }
 
 /// Conditions that only approvers may set.
-const DECISIONS: [&str; 2] = ["Approved", "Denied"];
+const APPROVAL_CONDITIONS: [&str; 2] = ["Approved", "Denied"];
 /// Conditions that cannot be removed.
-const PERMANENT_CONDITIONS: [&str; 3] = [DECISIONS[0], DECISIONS[1], "Failed"];
+const PERMANENT_CONDITIONS: [&str; 3] = [APPROVAL_CONDITIONS[0], APPROVAL_CONDITIONS[1], "Failed"];
 
-/// In seconds.
-const HOUR: u64 = 3600;
+const HOUR_SECONDS: u64 = 3600;
 
 /// The valid key usages.
 const USAGES: [&str; 23] = [
@@ -86,9 +85,9 @@ impl Strategy for CertificateSigningRequests {
         let is_decided = PERMANENT_CONDITIONS.into_iter().any(|kind| condition(&object["status"], kind).is_some());
         let seconds = match int(&object["spec"], "expirationSeconds").and_then(|lifetime| u64::try_from(lifetime).ok())
         {
-            _ if !is_decided => 24 * HOUR,
-            Some(lifetime) => lifetime.next_multiple_of(HOUR / 6).min(HOUR),
-            None => HOUR,
+            _ if !is_decided => 24 * HOUR_SECONDS,
+            Some(lifetime) => lifetime.next_multiple_of(HOUR_SECONDS / 6).min(HOUR_SECONDS),
+            None => HOUR_SECONDS,
         };
         Some(Duration::from_secs(seconds))
     }
@@ -150,10 +149,10 @@ impl Strategy for CertificateSigningRequests {
                 errors.not_supported(&path.child("conditions").index(index).child("status"), status, &["True"]);
             }
         }
-        if DECISIONS.into_iter().all(has_condition) {
+        if APPROVAL_CONDITIONS.into_iter().all(has_condition) {
             errors.invalid(
                 &path.child("conditions"),
-                &json!(DECISIONS),
+                &json!(APPROVAL_CONDITIONS),
                 "Approved and Denied conditions are mutually exclusive",
             );
         }
@@ -166,7 +165,7 @@ impl Strategy for CertificateSigningRequests {
             let (new, old) = (condition(new, kind), condition(old, kind));
             if old.is_some() && new.is_none() {
                 errors.forbidden(&field_path, &format!("updates may not remove a condition of type {kind}"));
-            } else if new != old && scope == UpdateScope::Status && DECISIONS.contains(&kind) {
+            } else if new != old && scope == UpdateScope::Status && APPROVAL_CONDITIONS.contains(&kind) {
                 errors.forbidden(&field_path, &format!("a condition of type {kind} may only be set through /approval"));
             }
         }
@@ -198,7 +197,7 @@ fn keep_decisions(object: &mut Value, old: &Value) {
     let Some(status) = object.get_mut("status") else { return };
     for new in items_mut(status, "conditions") {
         let kind = str_field(new, "type");
-        if let Some(old) = condition(&old["status"], kind).filter(|_| DECISIONS.contains(&kind)) {
+        if let Some(old) = condition(&old["status"], kind).filter(|_| APPROVAL_CONDITIONS.contains(&kind)) {
             *new = old.clone();
         }
     }
@@ -287,11 +286,11 @@ mod tests {
     #[test]
     fn decided_requests_expire_sooner() {
         for (kinds, seconds, expected) in [
-            (&[][..], 600, 24 * HOUR),
-            (&["Approved"], 7200, HOUR),
+            (&[][..], 600, 24 * HOUR_SECONDS),
+            (&["Approved"], 7200, HOUR_SECONDS),
             (&["Approved"], 601, 1200),
-            (&["Denied"], 3600, HOUR),
-            (&["Approved", "Failed"], 3600, HOUR),
+            (&["Denied"], 3600, HOUR_SECONDS),
+            (&["Approved", "Failed"], 3600, HOUR_SECONDS),
         ] {
             let mut object = with_conditions(kinds);
             object["spec"]["expirationSeconds"] = seconds.into();

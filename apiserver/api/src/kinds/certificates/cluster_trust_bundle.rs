@@ -20,7 +20,7 @@ pub fn kind() -> Kind {
         scope: Scope::Cluster,
         name_rule: names::path_segment,
         columns: vec![Column::name(), Column::string("SignerName", "The associated signer.")],
-        selectable: cow_strs(&["spec.signerName"]),
+        selectable_fields: cow_strs(&["spec.signerName"]),
         generation_fields: &[],
         requires_resource_version: true,
         strategy: &ClusterTrustBundles,

@@ -40,7 +40,7 @@ pub fn kind() -> Kind {
             Column::string("State", "Pending, Issued, Denied or Failed."),
             Column::string("UnverifiedUserAnnotations", "Annotations that the pod passes to the signer."),
         ],
-        selectable: cow_strs(&["spec.signerName", "spec.podName", "spec.nodeName"]),
+        selectable_fields: cow_strs(&["spec.signerName", "spec.podName", "spec.nodeName"]),
         generation_fields: &[],
         requires_resource_version: true,
         strategy: &PodCertificateRequests,
@@ -60,9 +60,9 @@ const MAX_UID_LEN: usize = 128;
 const MAX_REQUEST_BYTES: usize = 10 * 1024;
 const MAX_CHAIN_BYTES: usize = 100 * 1024;
 
-const MINUTE: i64 = 60;
-const HOUR: i64 = 60 * MINUTE;
-const DAY: i64 = 24 * HOUR;
+const MINUTE_SECONDS: i64 = 60;
+const HOUR_SECONDS: i64 = 60 * MINUTE_SECONDS;
+const DAY_SECONDS: i64 = 24 * HOUR_SECONDS;
 
 struct PodCertificateRequests;
 
@@ -90,10 +90,10 @@ impl Strategy for PodCertificateRequests {
                 _ => errors.too_long(&path.child(key), MAX_UID_LEN),
             }
         }
-        let max_lifetime = if common::is_kubernetes_signer(signer) { DAY } else { 91 * DAY };
+        let max_lifetime = if common::is_kubernetes_signer(signer) { DAY_SECONDS } else { 91 * DAY_SECONDS };
         let lifetime = int(spec, "maxExpirationSeconds").unwrap_or_default();
-        if !(HOUR..=max_lifetime).contains(&lifetime) {
-            let detail = format!("must be between {HOUR} and {max_lifetime}");
+        if !(HOUR_SECONDS..=max_lifetime).contains(&lifetime) {
+            let detail = format!("must be between {HOUR_SECONDS} and {max_lifetime}");
             errors.invalid(&path.child("maxExpirationSeconds"), &lifetime.into(), &detail);
         }
         validate_annotations(errors, &path.child("unverifiedUserAnnotations"), spec);
@@ -265,9 +265,9 @@ fn validate_issued(errors: &mut Errors, path: &Path<'_>, object: &Value) {
         reject(&path.child("notBefore"), "must be set to the NotBefore time encoded in the leaf certificate");
     } else if not_after != validity.not_after.timestamp() {
         reject(&path.child("notAfter"), "must be set to the NotAfter time encoded in the leaf certificate");
-    } else if !(HOUR..=max_lifetime).contains(&(not_after - not_before)) {
+    } else if !(HOUR_SECONDS..=max_lifetime).contains(&(not_after - not_before)) {
         reject(&field_path, "leaf certificate lifetime must be between 1 hour and maxExpirationSeconds");
-    } else if !(not_before + 10 * MINUTE..=not_after - 10 * MINUTE).contains(&refresh) {
+    } else if !(not_before + 10 * MINUTE_SECONDS..=not_after - 10 * MINUTE_SECONDS).contains(&refresh) {
         reject(
             &path.child("beginRefreshAt"),
             "must be at least 10 minutes after notBefore and at least 10 minutes before notAfter",
@@ -323,7 +323,7 @@ mod tests {
             ("nodeName", json!("A"), "nodeName"),
             ("signerName", json!(""), "signerName"),
             ("maxExpirationSeconds", json!(3599), "maxExpirationSeconds"),
-            ("maxExpirationSeconds", json!(91 * DAY), ""),
+            ("maxExpirationSeconds", json!(91 * DAY_SECONDS), ""),
             ("unverifiedUserAnnotations", json!({"a.b/c": "", "a": ""}), "unverifiedUserAnnotations"),
             ("stubPKCS10Request", json!(""), "spec"),
             ("stubPKCS10Request", json!(REQUEST.replace("SQE", "SQI")), "stubPKCS10Request"),
@@ -335,7 +335,7 @@ mod tests {
         }
         let mut reserved_signer = request();
         reserved_signer["spec"]["signerName"] = "kubernetes.io/pods".into();
-        reserved_signer["spec"]["maxExpirationSeconds"] = (2 * DAY).into();
+        reserved_signer["spec"]["maxExpirationSeconds"] = (2 * DAY_SECONDS).into();
         assert_eq!(error_fields(kind().validate_create(&reserved_signer)), "maxExpirationSeconds");
     }
 

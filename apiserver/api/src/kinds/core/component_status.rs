@@ -20,7 +20,7 @@ pub fn kind() -> Kind {
         ],
         strategy: &ComponentStatuses,
         verbs: &["get", "list"],
-        deprecated: "v1 ComponentStatus is deprecated in v1.19+".into(),
+        deprecation_warning: "v1 ComponentStatus is deprecated in v1.19+".into(),
         is_computed: true,
         ..Kind::built_in("", "ComponentStatus", "componentstatuses")
     }

@@ -35,7 +35,7 @@ impl Strategy for ConfigMaps {
 }
 
 /// The limit on the total size of a ConfigMap's or Secret's values.
-pub const SIZE_LIMIT: usize = 1024 * 1024;
+pub const MAX_DATA_BYTES: usize = 1024 * 1024;
 
 fn validate_data(errors: &mut Errors, object: &Value) {
     let mut size = 0;
@@ -49,8 +49,8 @@ fn validate_data(errors: &mut Errors, object: &Value) {
             }
         }
     }
-    if size > SIZE_LIMIT {
-        errors.too_long(&Path::root("data"), SIZE_LIMIT);
+    if size > MAX_DATA_BYTES {
+        errors.too_long(&Path::root("data"), MAX_DATA_BYTES);
     }
 }
 
@@ -87,7 +87,7 @@ mod tests {
             (json!({"data": {"a.conf": "x"}, "binaryData": {"b": "aGk="}}), ""),
             (json!({"data": {"a/b": "x"}}), "data[a/b]"),
             (json!({"data": {"a": "x"}, "binaryData": {"a": "aGk="}}), "data[a]"),
-            (json!({"data": {"a": "x".repeat(SIZE_LIMIT + 1)}}), "data"),
+            (json!({"data": {"a": "x".repeat(MAX_DATA_BYTES + 1)}}), "data"),
         ];
         for (mut object, expected) in table {
             object["metadata"] = json!({"name": "a", "namespace": "n"});

@@ -20,7 +20,7 @@ pub fn kind() -> Kind {
             Column::age(),
         ],
         strategy: &EndpointsStrategy,
-        deprecated: "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice".into(),
+        deprecation_warning: "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice".into(),
         create_on_update: true,
         ..Kind::built_in("", "Endpoints", "endpoints")
     }

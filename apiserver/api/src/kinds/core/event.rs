@@ -21,7 +21,7 @@ pub fn kind() -> Kind {
     Kind {
         short_names: cow_strs(&["ev"]),
         columns: columns(),
-        selectable: cow_strs(&[
+        selectable_fields: cow_strs(&[
             "involvedObject.kind",
             "involvedObject.namespace",
             "involvedObject.name",
@@ -192,10 +192,10 @@ mod tests {
 
     #[test]
     fn namespace_must_match_object() {
-        for (namespace, involved, fields) in [("a", "a", 0), ("default", "", 0), ("a", "b", 1), ("a", "", 1)] {
+        for (namespace, involved, error_count) in [("a", "a", 0), ("default", "", 0), ("a", "b", 1), ("a", "", 1)] {
             let object = json!({"metadata": {"name": "e", "namespace": namespace},
                 "involvedObject": {"namespace": involved}});
-            assert_eq!(kind().validate(&object).len(), fields, "{namespace} {involved}");
+            assert_eq!(kind().validate(&object).len(), error_count, "{namespace} {involved}");
         }
     }
 

@@ -25,11 +25,11 @@ pub fn kind() -> Kind {
             Column::string("Status", "Active or Terminating.").at("/status/phase"),
             Column::age(),
         ],
-        selectable: cow_strs(&["status.phase"]),
+        selectable_fields: cow_strs(&["status.phase"]),
         generation_fields: &[],
         strategy: &Namespaces,
         // Kubernetes allows deleting `kube-node-lease`, which makes nodes NotReady until it is re-created.
-        protected: &["default", "kube-system", "kube-public", "kube-node-lease"],
+        protected_names: &["default", "kube-system", "kube-public", "kube-node-lease"],
         // No `deletecollection`: one request must not delete every namespace.
         verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
         ..Kind::built_in("", "Namespace", "namespaces")

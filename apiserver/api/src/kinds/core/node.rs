@@ -33,7 +33,7 @@ pub fn kind() -> Kind {
             Column::string("Kernel-Version", "The kernel version.").wide(),
             Column::string("Container-Runtime", "The container runtime and its version.").wide(),
         ],
-        selectable: cow_strs(&["spec.unschedulable"]),
+        selectable_fields: cow_strs(&["spec.unschedulable"]),
         generation_fields: &[],
         strategy: &Nodes,
         create_keeps_status: true,

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{
-    persistent_volume_claim::{MOUNT_OPTIONS, phase, size, storage_class, warn_deprecated_annotations},
+    persistent_volume_claim::{MOUNT_OPTIONS_ANNOTATION, phase, size, storage_class, warn_deprecated_annotations},
     pod::warnings::{self, Warnings},
     resource_names::{amounts, check_amount},
     volume_source::{self, VolumeSourceTypes},
@@ -114,12 +114,16 @@ impl Strategy for PersistentVolumes {
         let (path, spec) = (Path::root("spec"), &object["spec"]);
         validate_capacity(errors, &path.child("capacity"), spec);
         validate_source(errors, &path, spec, meta::name(object));
-        let policy = path.child("persistentVolumeReclaimPolicy");
-        errors.one_of(&policy, non_empty_str(spec, "persistentVolumeReclaimPolicy"), &["Delete", "Recycle", "Retain"]);
+        let policy_path = path.child("persistentVolumeReclaimPolicy");
+        errors.one_of(
+            &policy_path,
+            non_empty_str(spec, "persistentVolumeReclaimPolicy"),
+            &["Delete", "Recycle", "Retain"],
+        );
         errors.one_of(&path.child("volumeMode"), spec["volumeMode"].as_str(), &["Block", "Filesystem"]);
         let host_path = spec["hostPath"]["path"].as_str().unwrap_or_default();
         if str_field(spec, "persistentVolumeReclaimPolicy") == "Recycle" && is_root(host_path) {
-            errors.forbidden(&policy, "may not be 'recycle' for a hostPath mount of '/'");
+            errors.forbidden(&policy_path, "may not be 'recycle' for a hostPath mount of '/'");
         }
         for key in ["storageClassName", "volumeAttributesClassName"] {
             if let Some(class) = non_empty_str(spec, key) {
@@ -134,11 +138,12 @@ impl Strategy for PersistentVolumes {
                 errors.required(&path.child("csi"), "has to be specified when using volumeAttributesClassName");
             }
         }
-        if meta::annotation(object, MOUNT_OPTIONS).is_some()
+        if meta::annotation(object, MOUNT_OPTIONS_ANNOTATION).is_some()
             && SOURCES_WITHOUT_MOUNT_OPTIONS.iter().any(|key| spec.get(key).is_some())
         {
             let path = Path::root("metadata.annotations");
-            errors.forbidden(&path.child(MOUNT_OPTIONS), "may not specify mount options for this volume type");
+            errors
+                .forbidden(&path.child(MOUNT_OPTIONS_ANNOTATION), "may not specify mount options for this volume type");
         }
     }
 
@@ -201,7 +206,7 @@ impl Strategy for PersistentVolumes {
 }
 
 fn is_root(path: &str) -> bool {
-    path.starts_with('/') && path.split('/').all(|field| matches!(field, "" | "."))
+    path.starts_with('/') && path.split('/').all(|segment| matches!(segment, "" | "."))
 }
 
 fn validate_capacity(errors: &mut Errors, field_path: &Path<'_>, spec: &Value) {

@@ -37,7 +37,7 @@ pub fn kind() -> Kind {
 
 /// The deprecated annotations for the storage class and mount options.
 pub const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
-pub const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
+pub const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 
 pub const PROTECTION_FINALIZER: &str = "kubernetes.io/pvc-protection";
 
@@ -114,7 +114,7 @@ pub fn warn_deprecated_annotations(out: &mut Warnings, object: &Value) {
     let path = Path::root("metadata.annotations");
     for (key, notice) in [
         (CLASS_ANNOTATION, r#"deprecated since v1.8; use "storageClassName" attribute instead"#),
-        (MOUNT_OPTIONS, r#"deprecated since v1.31; use "mountOptions" attribute instead"#),
+        (MOUNT_OPTIONS_ANNOTATION, r#"deprecated since v1.31; use "mountOptions" attribute instead"#),
     ] {
         if meta::annotation(object, key).is_some() {
             out.warn(&path.key(key), notice);
@@ -293,7 +293,7 @@ mod tests {
         let pvc_source = json!({"kind": "PersistentVolumeClaim", "name": "b"});
         let job = json!({"apiGroup": "batch", "kind": "Job", "name": "b"});
         let [same_namespace, cross_namespace] =
-            ["", "m"].map(|field_path| json!({"kind": "PersistentVolumeClaim", "name": "b", "namespace": field_path}));
+            ["", "m"].map(|namespace| json!({"kind": "PersistentVolumeClaim", "name": "b", "namespace": namespace}));
         let table = [
             (json!({"dataSource": pvc_source}), json!({"dataSource": pvc_source, "dataSourceRef": pvc_source})),
             (json!({"dataSourceRef": job}), json!({"dataSource": job, "dataSourceRef": job})),

@@ -17,7 +17,7 @@ pub(crate) mod warnings;
 
 pub(crate) use pod_resources::container_totals;
 pub(crate) use prepare::qos_class;
-pub use volumes::{PROVIDED as PROVIDED_VOLUMES, ephemeral_claim_name};
+pub use volumes::{SUPPORTED_VOLUME_TYPES, ephemeral_claim_name};
 
 pub use prepare::admit;
 pub use volumes::TOKEN_TTL_RANGE;
@@ -43,7 +43,7 @@ pub fn kind() -> Kind {
         categories: cow_strs(&["all"]),
         subresources: subresources(),
         columns: printer::columns(),
-        selectable: cow_strs(&[
+        selectable_fields: cow_strs(&[
             "spec.nodeName",
             "spec.restartPolicy",
             "spec.schedulerName",
@@ -88,7 +88,7 @@ struct Pods;
 
 impl Strategy for Pods {
     fn field(&self, object: &Value, path: &str) -> Option<String> {
-        (path == hollow::HOLLOW).then(|| hollow::pending_agent(object).unwrap_or_default().to_owned())
+        (path == hollow::HOLLOW_AGENT_LABEL).then(|| hollow::pending_agent(object).unwrap_or_default().to_owned())
     }
 
     fn default(&self, object: &mut Value) {
@@ -96,7 +96,7 @@ impl Strategy for Pods {
     }
 
     fn prepare_create(&self, object: &mut Value, _context: &Context<'_>) {
-        prepare::new_pod(object);
+        prepare::prepare_new_pod(object);
         match_label_keys::merge_into_selectors(object);
         profile_annotations::copy_apparmor_to_fields(object);
     }

@@ -18,7 +18,7 @@ pub fn kind() -> Kind {
         categories: cow_strs(&["all"]),
         subresources: vec![Subresource::status(), Subresource::scale(Scale::STANDARD)],
         columns: replica_set::columns(),
-        selectable: cow_strs(&["status.replicas"]),
+        selectable_fields: cow_strs(&["status.replicas"]),
         strategy: &ReplicationControllers,
         generate_name_check: GenerateNameCheck::Never,
         garbage_collection: GarbageCollection::OrphanDependents,
@@ -50,7 +50,7 @@ impl Strategy for ReplicationControllers {
 
     fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
         if scope == UpdateScope::Status {
-            workload::validate_status(errors, new, old, replica_set::COUNTS);
+            workload::validate_status(errors, new, old, replica_set::STATUS_COUNT_FIELDS);
         }
     }
 

@@ -13,8 +13,8 @@ use crate::{
 /// The type of legacy, long-lived service account token Secrets.
 pub const LEGACY_TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
 /// The annotations that name such a Secret's service account.
-pub const ACCOUNT: &str = "kubernetes.io/service-account.name";
-pub const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+pub const SERVICE_ACCOUNT_NAME_ANNOTATION: &str = "kubernetes.io/service-account.name";
+pub const SERVICE_ACCOUNT_UID_ANNOTATION: &str = "kubernetes.io/service-account.uid";
 
 pub fn kind() -> Kind {
     Kind {
@@ -24,7 +24,7 @@ pub fn kind() -> Kind {
             Column::string("Data", "Number of keys."),
             Column::age(),
         ],
-        selectable: cow_strs(&["type"]),
+        selectable_fields: cow_strs(&["type"]),
         strategy: &Secrets,
         ..Kind::built_in("", "Secret", "secrets")
     }
@@ -64,8 +64,8 @@ fn merge_string_data(object: &mut Value) {
 
 fn validate_size(errors: &mut Errors, object: &Value) {
     let size: usize = entries(object, "data").map(|(_, value)| value.len() / 4 * 3).sum();
-    if size > config_map::SIZE_LIMIT {
-        errors.too_long(&Path::root("data"), config_map::SIZE_LIMIT);
+    if size > config_map::MAX_DATA_BYTES {
+        errors.too_long(&Path::root("data"), config_map::MAX_DATA_BYTES);
     }
 }
 
@@ -80,9 +80,9 @@ fn validate_required_keys(errors: &mut Errors, object: &Value) {
         "kubernetes.io/dockerconfigjson" => &[".dockerconfigjson"],
         "kubernetes.io/basic-auth" if !has_key("username") && !has_key("password") => &["username", "password"],
         LEGACY_TOKEN_TYPE => {
-            if meta::annotation(object, ACCOUNT).is_none_or(str::is_empty) {
+            if meta::annotation(object, SERVICE_ACCOUNT_NAME_ANNOTATION).is_none_or(str::is_empty) {
                 let path = Path::root("metadata");
-                errors.required(&path.child("annotations").key(ACCOUNT), "");
+                errors.required(&path.child("annotations").key(SERVICE_ACCOUNT_NAME_ANNOTATION), "");
             }
             &[]
         }

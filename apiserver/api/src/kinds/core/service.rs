@@ -22,7 +22,7 @@ pub fn kind() -> Kind {
         name_rule: names::dns1123_label,
         subresources: vec![Subresource::proxy("ServiceProxyOptions"), Subresource::status()],
         columns: printer::columns(),
-        selectable: cow_strs(&["spec.clusterIP", "spec.type"]),
+        selectable_fields: cow_strs(&["spec.clusterIP", "spec.type"]),
         generation_fields: &[],
         strategy: &Services,
         claim: Some(Claim::Addresses),

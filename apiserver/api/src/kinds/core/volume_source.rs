@@ -43,10 +43,10 @@ impl VolumeSourceTypes {
 }
 
 /// Validates a source of the given type.
-pub fn check(errors: &mut Errors, volume: &Path<'_>, kind: &str, source: &Value) {
-    let field_path = &volume.child(kind);
+pub fn check(errors: &mut Errors, volume_path: &Path<'_>, kind: &str, source: &Value) {
+    let field_path = &volume_path.child(kind);
     match kind {
-        "gcePersistentDisk" => gce_disk(errors, &volume.child("persistentDisk"), source),
+        "gcePersistentDisk" => gce_disk(errors, &volume_path.child("persistentDisk"), source),
         "azureDisk" => azure_disk(errors, &field_path.child("diskURI"), source),
         "fc" => fibre_channel(errors, field_path, source),
         "flexVolume" => flex_volume(errors, &field_path.child("options"), source),

@@ -158,14 +158,14 @@ fn validate_rule(errors: &mut Errors, field_path: &Path<'_>, rule: &Value) {
     for (index, rule) in resources.iter().enumerate() {
         let field_path = list_path.index(index);
         validate_verbs(errors, &field_path, rule);
-        has_wildcard(errors, &field_path, rule, "apiGroups");
-        has_wildcard(errors, &field_path, rule, "resources");
+        check_wildcard(errors, &field_path, rule, "apiGroups");
+        check_wildcard(errors, &field_path, rule, "resources");
         let list_path = field_path.child("namespaces");
         if items(rule, "namespaces").is_empty() && !is_true(rule, "clusterScope") {
             errors
                 .required(&list_path, "resource rules that are not cluster scoped must supply at least one namespace");
         }
-        if !has_wildcard(errors, &field_path, rule, "namespaces") {
+        if !check_wildcard(errors, &field_path, rule, "namespaces") {
             for (index, namespace) in items(rule, "namespaces").iter().enumerate() {
                 let namespace = namespace.as_str().unwrap_or_default();
                 errors.invalid_each(&list_path.index(index), namespace, names::dns1123_label(namespace));
@@ -176,7 +176,7 @@ fn validate_rule(errors: &mut Errors, field_path: &Path<'_>, rule: &Value) {
     for (index, rule) in non_resource_rules.iter().enumerate() {
         let field_path = list_path.index(index);
         validate_verbs(errors, &field_path, rule);
-        if !has_wildcard(errors, &field_path, rule, "nonResourceURLs") {
+        if !check_wildcard(errors, &field_path, rule, "nonResourceURLs") {
             let list_path = field_path.child("nonResourceURLs");
             for (index, path) in items(rule, "nonResourceURLs").iter().enumerate() {
                 self::validate_url_path(errors, &list_path.index(index), path.as_str().unwrap_or_default());
@@ -204,7 +204,7 @@ fn validate_subject(errors: &mut Errors, field_path: &Path<'_>, subject: &Value)
 }
 
 /// Returns whether the list has `*`, and reports it if there are other entries.
-fn has_wildcard(errors: &mut Errors, field_path: &Path<'_>, rule: &Value, key: &str) -> bool {
+fn check_wildcard(errors: &mut Errors, field_path: &Path<'_>, rule: &Value, key: &str) -> bool {
     let values = items(rule, key);
     let found = values.iter().any(|item| item == "*");
     if found && values.len() > 1 {
@@ -215,7 +215,7 @@ fn has_wildcard(errors: &mut Errors, field_path: &Path<'_>, rule: &Value, key: &
 
 fn validate_verbs(errors: &mut Errors, field_path: &Path<'_>, rule: &Value) {
     let is_known = |verb: &Value| VERBS.iter().any(|known| verb == known);
-    if !has_wildcard(errors, field_path, rule, "verbs")
+    if !check_wildcard(errors, field_path, rule, "verbs")
         && let Some(verb) = items(rule, "verbs").iter().find(|verb| !is_known(verb))
     {
         errors.not_supported(&field_path.child("verbs"), verb.as_str().unwrap_or_default(), &VERBS);

@@ -138,12 +138,12 @@ fn validate_path(errors: &mut Errors, field_path: &Path<'_>, rule: &Value) {
     let (kind, path) = (rule.get("pathType").and_then(Value::as_str), str_field(rule, "path"));
     let Some(kind) = kind else { return errors.required(&field_path.child("pathType"), "") };
     errors.one_of(&field_path.child("pathType"), Some(kind), &["Exact", "ImplementationSpecific", "Prefix"]);
-    let is_exact = ["Exact", "Prefix"].contains(&kind);
+    let is_exact_or_prefix = ["Exact", "Prefix"].contains(&kind);
     let path_field = field_path.child("path");
-    if !path.starts_with('/') && (is_exact || kind == "ImplementationSpecific" && !path.is_empty()) {
+    if !path.starts_with('/') && (is_exact_or_prefix || kind == "ImplementationSpecific" && !path.is_empty()) {
         errors.invalid_str(&path_field, path, "must begin with '/'");
     }
-    if is_exact {
+    if is_exact_or_prefix {
         // Proxies interpret these inconsistently.
         for part in ["//", "/./", "/../", "%2f", "%2F"].into_iter().filter(|part| path.contains(part)) {
             errors.invalid_str(&path_field, path, &format!("must not contain '{part}'"));

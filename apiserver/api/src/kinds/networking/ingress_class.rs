@@ -30,7 +30,7 @@ pub fn kind() -> Kind {
 }
 
 /// Marks the class for Ingresses that specify none.
-pub const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
+pub const IS_DEFAULT_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 
 /// The deprecated predecessor of `ingressClassName`.
 pub const LEGACY_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
@@ -75,7 +75,7 @@ impl Strategy for IngressClasses {
     }
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
-        let is_default = meta::annotation(object, IS_DEFAULT) == Some("true");
+        let is_default = meta::annotation(object, IS_DEFAULT_CLASS_ANNOTATION) == Some("true");
         let name = format!("{}{}", meta::name(object), if is_default { " (default)" } else { "" });
         let parameters = object["spec"].get("parameters").map(|parameters| {
             let group = non_empty_str(parameters, "apiGroup").map(|group| format!(".{group}")).unwrap_or_default();
@@ -127,7 +127,7 @@ mod tests {
             let fields: Vec<String> = kind().validate(&object).into_iter().map(|cause| cause.field).collect();
             assert_eq!(fields.join(" "), expected, "{spec}");
         }
-        let object = json!({"metadata": {"name": "a", "annotations": {IS_DEFAULT: "true"}},
+        let object = json!({"metadata": {"name": "a", "annotations": {IS_DEFAULT_CLASS_ANNOTATION: "true"}},
             "spec": {"controller": "a.b/c", "parameters": {"apiGroup": "x.y", "kind": "K", "name": "n"}}});
         assert_eq!(json!(table::cells(&kind(), &object, 0)), json!(["a (default)", "a.b/c", "K.x.y/n", "<unknown>"]));
     }

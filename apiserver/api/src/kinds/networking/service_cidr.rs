@@ -74,9 +74,9 @@ fn validate_cidrs(errors: &mut Errors, cidrs: &[Value]) {
         }
         errors.invalid_each(&item_path, text, messages);
     }
-    let families: Vec<bool> =
+    let is_ipv4: Vec<bool> =
         texts().filter_map(cidr::parse_strict).map(|network| matches!(network, IpNet::V4(_))).collect();
-    if let [first, second] = families[..]
+    if let [first, second] = is_ipv4[..]
         && first == second
     {
         errors.invalid(&path, &cidrs.into(), "must be one of each family");

@@ -107,6 +107,7 @@ fn drop_deallocated_devices(new: &mut Value, old: &Value) {
     let results = |claim: &Value| items(&claim["status"]["allocation"]["devices"], "results").to_vec();
     let (new_results, old_results) = (results(new), results(old));
     let contains_device = |allocated: &[Value], device: &Value| {
+        // Compare driver, pool and device, but not `shareID`.
         allocated.iter().any(|result| device_id(result)[..3] == device_id(device)[..3])
     };
     let Some(status) = new.get_mut("status").and_then(Value::as_object_mut) else { return };

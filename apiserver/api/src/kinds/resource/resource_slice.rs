@@ -19,7 +19,7 @@ pub fn kind() -> Kind {
             Column::string("Pool", "The name of the resource pool.").at("/spec/pool/name"),
             Column::age(),
         ],
-        selectable: cow_strs(&["spec.driver", "spec.nodeName"]),
+        selectable_fields: cow_strs(&["spec.driver", "spec.nodeName"]),
         strategy: &ResourceSlices,
         generate_name_check: GenerateNameCheck::OnCreate,
         returns_deleted_object: true,

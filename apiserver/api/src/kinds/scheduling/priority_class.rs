@@ -22,7 +22,7 @@ pub fn kind() -> Kind {
         ],
         generation_fields: &["value"],
         strategy: &PriorityClasses,
-        protected: &[SYSTEM_CLASSES[0].0, SYSTEM_CLASSES[1].0],
+        protected_names: &[SYSTEM_CLASSES[0].0, SYSTEM_CLASSES[1].0],
         generate_name_check: GenerateNameCheck::OnCreate,
         ..Kind::built_in("scheduling.k8s.io", "PriorityClass", "priorityclasses")
     }

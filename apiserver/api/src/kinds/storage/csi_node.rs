@@ -26,7 +26,7 @@ pub fn kind() -> Kind {
 }
 
 /// The limit on a driver's node ID.
-const ID_LIMIT: usize = 256;
+const MAX_NODE_ID_BYTES: usize = 256;
 
 struct CsiNodes;
 
@@ -36,7 +36,7 @@ impl Strategy for CsiNodes {
         let list = path.child("drivers");
         for (index, driver) in items(&object["spec"], "drivers").iter().enumerate() {
             let (driver_path, id) = (list.index(index), str_field(driver, "nodeID"));
-            if id.len() > ID_LIMIT {
+            if id.len() > MAX_NODE_ID_BYTES {
                 errors.invalid_str(&driver_path.child("nodeID"), id, "must be no more than 256 bytes");
             }
             for key in items(driver, "topologyKeys").iter().filter_map(Value::as_str) {
@@ -90,7 +90,7 @@ mod tests {
         ] {
             assert_eq!(kind().validate_update(&node(driver.clone()), &old, UpdateScope::Main).len(), count, "{driver}");
         }
-        let causes = kind().validate(&node(json!({"name": "d", "nodeID": "1".repeat(ID_LIMIT + 1)})));
+        let causes = kind().validate(&node(json!({"name": "d", "nodeID": "1".repeat(MAX_NODE_ID_BYTES + 1)})));
         assert_eq!(causes[0].field, "spec.drivers[0].nodeID");
     }
 }

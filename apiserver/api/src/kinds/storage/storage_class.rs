@@ -91,9 +91,9 @@ const MAX_PARAMETERS: usize = 512;
 const MAX_PARAMETERS_BYTES: usize = 256 * 1024;
 
 /// Validates a class's driver name and opaque parameters.
-pub fn validate_driver_and_parameters(errors: &mut Errors, object: &Value, driver: &str) {
-    if let Some(name) = non_empty_str(object, driver) {
-        errors.invalid_each(&Path::root(driver), name, names::qualified_name(&name.to_lowercase()));
+pub fn validate_driver_and_parameters(errors: &mut Errors, object: &Value, driver_field: &str) {
+    if let Some(name) = non_empty_str(object, driver_field) {
+        errors.invalid_each(&Path::root(driver_field), name, names::qualified_name(&name.to_lowercase()));
     }
     let path = Path::root("parameters");
     let (mut count, mut size) = (0, 0);

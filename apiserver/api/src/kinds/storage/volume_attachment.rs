@@ -35,7 +35,7 @@ pub fn kind() -> Kind {
 }
 
 /// The size limit of `attachmentMetadata`.
-const METADATA_LIMIT: usize = 256 * 1024;
+const MAX_METADATA_BYTES: usize = 256 * 1024;
 
 struct VolumeAttachments;
 
@@ -54,8 +54,8 @@ impl Strategy for VolumeAttachments {
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let size: usize =
             entries(&object["status"], "attachmentMetadata").map(|(key, value)| key.len() + value.len()).sum();
-        if size > METADATA_LIMIT {
-            errors.too_long(&Path::root("status").child("attachmentMetadata"), METADATA_LIMIT);
+        if size > MAX_METADATA_BYTES {
+            errors.too_long(&Path::root("status").child("attachmentMetadata"), MAX_METADATA_BYTES);
         }
         let path = Path::root("spec");
         let (path, source) = (path.child("source"), &object["spec"]["source"]);

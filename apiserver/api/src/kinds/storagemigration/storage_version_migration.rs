@@ -90,12 +90,12 @@ impl Strategy for StorageVersionMigrations {
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let resource = &object["spec"]["resource"];
-        let kind = [str_field(resource, "resource"), str_field(resource, "group")].join(".");
+        let group_resource = [str_field(resource, "resource"), str_field(resource, "group")].join(".");
         let conditions =
             items(&object["status"], "conditions").iter().filter(|condition| condition["status"] == "True");
         let mut state = conditions.map(|condition| str_field(condition, "type"));
         let state = state.rfind(|kind| *kind == "Running" || TERMINAL_CONDITIONS.contains(kind));
-        vec![kind.trim_end_matches('.').into(), state.unwrap_or("Unknown").into()]
+        vec![group_resource.trim_end_matches('.').into(), state.unwrap_or("Unknown").into()]
     }
 }
 

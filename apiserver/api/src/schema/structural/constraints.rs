@@ -17,7 +17,7 @@ use crate::validation::{
 #[derive(Debug, Default)]
 pub struct Constraints {
     pub required: Box<[String]>,
-    pub values: Box<[Value]>,
+    pub enum_values: Box<[Value]>,
     pub all_of: Vec<StructuralSchema>,
     pub any_of: Vec<StructuralSchema>,
     pub one_of: Vec<StructuralSchema>,
@@ -86,7 +86,7 @@ impl Constraints {
         let pattern = non_empty_str(schema, "pattern");
         Some(Constraints {
             required: items(schema, "required").iter().filter_map(Value::as_str).map(str::to_owned).collect(),
-            values: items(schema, "enum").into(),
+            enum_values: items(schema, "enum").into(),
             all_of: subschemas("allOf"),
             any_of: subschemas("anyOf"),
             one_of: subschemas("oneOf"),

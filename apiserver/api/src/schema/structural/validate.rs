@@ -207,9 +207,9 @@ impl Constraints {
         if let Value::String(text) = value {
             self.check_string(errors, field_path, text);
         }
-        if !self.values.is_empty() && !self.values.contains(value) {
+        if !self.enum_values.is_empty() && !self.enum_values.contains(value) {
             let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            let values: Vec<String> = self.values.iter().map(text).collect();
+            let values: Vec<String> = self.enum_values.iter().map(text).collect();
             errors.not_supported(field_path, &text(value), &values.iter().map(String::as_str).collect::<Vec<_>>());
         }
         match value {

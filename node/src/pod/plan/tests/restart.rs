@@ -34,7 +34,7 @@ fn rule_restarts_all_containers() {
         sim.exits(others[1], 137);
         // A restarted agent does not know why they exited.
         sim.state.containers.values_mut().for_each(|view| view.replacing = false);
-        assert_eq!(sim.plan(), ["again", "start i 1"]);
+        assert_eq!(sim.plan(), ["restart all", "start i 1"]);
         assert_eq!(sim.runs("i").exits("i", 0).plan(), ["start s 1"]);
         assert_eq!(sim.runs("s").plan(), ["start a 1", "start b 1"]);
         sim.runs("a").runs("b");
@@ -45,7 +45,7 @@ fn rule_restarts_all_containers() {
         sim.exits(others[0], 137).exits(others[1], 137);
         assert_eq!(sim.plan(), [format!("announce {cause}"), "event BackOff".to_owned()]);
         assert_eq!(sim.wake(), Some(11));
-        assert_eq!(sim.at(11).plan(), ["again", "start i 2"]);
+        assert_eq!(sim.at(11).plan(), ["restart all", "start i 2"]);
     }
 }
 

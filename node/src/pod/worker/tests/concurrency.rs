@@ -3,7 +3,7 @@ use super::*;
 #[tokio::test]
 async fn startup_permit_is_awaited_and_expires() {
     let fixture = Fixture::new(basic_spec(), |_, _| {});
-    let Permits { pod_startups: startups, starts, .. } = &fixture.context.permits;
+    let Permits { pod_startups: startups, container_starts: starts, .. } = &fixture.context.permits;
     let available = |permits: &tokio::sync::Semaphore| permits.available_permits() as u32;
     let (permits, startup_permits) = (available(startups), startups.try_acquire_many(available(startups)));
     let start_permits = starts.try_acquire_many(available(starts));

@@ -6,7 +6,7 @@ async fn applies_resize_after_retry() {
         let limits = json!({"limits": {"memory": memory}});
         json!({"containers": [{"name": "c", "image": "x:1", "resources": limits}]})
     };
-    let mut fixture = Fixture::new(spec_with_limit("1Gi"), |memory, _| memory.faults = [("resize", 1)].into());
+    let mut fixture = Fixture::new(spec_with_limit("1Gi"), |fake_state, _| fake_state.faults = [("resize", 1)].into());
     fixture.ready().await;
     fixture.pod.spec = serde_json::from_value(spec_with_limit("2Gi")).expect("a spec");
     fixture.handle.update(&Arc::new(fixture.pod.clone()));

@@ -6,13 +6,13 @@ async fn repulls_private_image_for_pod_without_secret() {
     let auth = Auth::Bearer("t".to_owned());
     let private_access = Access::pulled_with(Some(&PullSecret { uid: "s".to_owned(), auth }));
     for (access, pulls) in [(Access::Public, 0), (private_access.clone(), 1)] {
-        let fixture = Fixture::new(basic_spec(), |memory, _| memory.image = Some(image_of(access)));
+        let fixture = Fixture::new(basic_spec(), |fake_state, _| fake_state.image = Some(image_of(access)));
         fixture.ready().await;
         assert_eq!(fixture.runtime.count("pull x:1"), pulls);
     }
     let mut spec = basic_spec();
     spec["containers"][0]["imagePullPolicy"] = json!("Never");
-    let fixture = Fixture::new(spec, |memory, _| memory.image = Some(image_of(private_access)));
+    let fixture = Fixture::new(spec, |fake_state, _| fake_state.image = Some(image_of(private_access)));
     let is_never_pull = |s: &Value| s["containerStatuses"][0]["state"]["waiting"]["reason"] == "ErrImageNeverPull";
     fixture.status("ErrImageNeverPull", is_never_pull).await;
     assert_eq!(fixture.runtime.count("pull x:1"), 0);
@@ -31,7 +31,7 @@ async fn a_missing_config_map_is_named() {
 async fn rejects_artifact_as_container_image() {
     let mut artifact = image_of(Access::Public);
     artifact.config.artifact = true;
-    let fixture = Fixture::new(basic_spec(), |memory, _| memory.image = Some(artifact));
+    let fixture = Fixture::new(basic_spec(), |fake_state, _| fake_state.image = Some(artifact));
     let message = |s: &Value| s["containerStatuses"][0]["state"]["waiting"]["message"].as_str().map(str::to_owned);
     let status = fixture.status("the error message", |s| message(s).is_some()).await;
     assert!(message(&status).is_some_and(|text| text.contains("an OCI artifact")), "{status}");

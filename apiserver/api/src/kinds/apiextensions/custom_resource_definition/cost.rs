@@ -13,9 +13,9 @@ use crate::{
 };
 
 /// The limit for one rule, summed over all values that a request can hold.
-const RULE_LIMIT: u64 = 10_000_000;
+const RULE_COST_LIMIT: u64 = 10_000_000;
 /// The limit for all rules of a schema.
-const SCHEMA_LIMIT: u64 = 100_000_000;
+const SCHEMA_COST_LIMIT: u64 = 100_000_000;
 const MAX_REQUEST_BYTES: u64 = 3 << 20;
 /// Cost per character of a string traversal.
 const STRING_COST_FACTOR: f64 = 0.1;
@@ -28,14 +28,15 @@ const MAX_REPORTED_RULES: usize = 4;
 #[derive(Default)]
 pub struct CostTotal {
     cost: u64,
+    /// The cost and field path of the costliest rules, highest first.
     highest: Vec<(u64, String)>,
 }
 
 impl CostTotal {
     /// Adds a rule's cost, and reports the rule if it is over the limit.
     pub fn add(&mut self, errors: &mut Errors, path: &Path<'_>, cost: u64) {
-        if cost > RULE_LIMIT {
-            errors.forbidden(path, &format!("estimated rule cost {}", excess(cost, RULE_LIMIT)));
+        if cost > RULE_COST_LIMIT {
+            errors.forbidden(path, &format!("estimated rule cost {}", excess(cost, RULE_COST_LIMIT)));
         }
         self.cost = self.cost.saturating_add(cost);
         if self.highest.len() < MAX_REPORTED_RULES || self.highest.last().is_some_and(|(lowest, _)| cost > *lowest) {
@@ -47,7 +48,7 @@ impl CostTotal {
 
     /// Reports an error if the total is over the limit.
     pub fn check(&self, errors: &mut Errors, path: &Path<'_>) {
-        if self.cost <= SCHEMA_LIMIT {
+        if self.cost <= SCHEMA_COST_LIMIT {
             return;
         }
         for (_, field) in &self.highest {
@@ -56,7 +57,7 @@ impl CostTotal {
                 "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema",
             );
         }
-        let excess = excess(self.cost, SCHEMA_LIMIT);
+        let excess = excess(self.cost, SCHEMA_COST_LIMIT);
         errors.forbidden(path, &format!("estimated cost of all rules {excess}"));
     }
 }

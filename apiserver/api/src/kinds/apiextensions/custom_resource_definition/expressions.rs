@@ -11,7 +11,7 @@ use crate::{
     validation::field::{Errors, Path, items, non_empty_str, str_field},
 };
 
-const RULES: &str = "x-kubernetes-validations";
+const VALIDATIONS_KEY: &str = "x-kubernetes-validations";
 const REASONS: [&str; 4] = ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
 /// A schema node and the context that its rules depend on.
@@ -33,12 +33,12 @@ pub fn are_safe_to_parse(schema: &Value) -> bool {
         is_within_operator_limit(str_field(rule, "rule"))
             && is_within_operator_limit(str_field(rule, "messageExpression"))
     };
-    items(schema, RULES).iter().all(is_safe) && children(schema).all(are_safe_to_parse)
+    items(schema, VALIDATIONS_KEY).iter().all(is_safe) && children(schema).all(are_safe_to_parse)
 }
 
 pub fn check(errors: &mut Errors, total: &mut CostTotal, field_path: &Path<'_>, node: &Node<'_>) {
-    let list_path = field_path.child(RULES);
-    for (index, rule) in items(node.schema, RULES).iter().enumerate() {
+    let list_path = field_path.child(VALIDATIONS_KEY);
+    for (index, rule) in items(node.schema, VALIDATIONS_KEY).iter().enumerate() {
         let field_path = list_path.index(index);
         validate_rule_fields(errors, &field_path, rule, node.schema);
         if node.can_compile && !str_field(rule, "rule").trim().is_empty() {

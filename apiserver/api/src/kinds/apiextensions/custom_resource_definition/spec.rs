@@ -244,18 +244,18 @@ fn validate_selectable_fields(errors: &mut Errors, list_path: &Path<'_>, version
 
 fn validate_conversion(errors: &mut Errors, field_path: &Path<'_>, conversion: &Value) {
     let webhook = &conversion["webhook"];
-    let (client, versions) = (webhook.get("clientConfig"), items(webhook, "conversionReviewVersions"));
+    let (client_config, versions) = (webhook.get("clientConfig"), items(webhook, "conversionReviewVersions"));
     let (client_path, versions_path) =
         (field_path.child("webhookClientConfig"), field_path.child("conversionReviewVersions"));
     if str_field(conversion, "strategy") != "Webhook" {
-        for (field_path, is_set) in [(client_path, client.is_some()), (versions_path, !versions.is_empty())] {
+        for (field_path, is_set) in [(client_path, client_config.is_some()), (versions_path, !versions.is_empty())] {
             if is_set {
                 errors.forbidden(&field_path, "should not be set when strategy is not set to Webhook");
             }
         }
         return;
     }
-    match client {
+    match client_config {
         None => errors.required(&client_path, "`strategy` is Webhook"),
         Some(client) => {
             admissionregistration::common::client(errors, &client_path, client);

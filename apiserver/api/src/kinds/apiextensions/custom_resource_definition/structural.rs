@@ -79,7 +79,7 @@ fn check_node(errors: &mut Errors, path: &Path<'_>, schema: &Value, level: Level
     let int_or_string = json!([{"type": "integer"}, {"type": "string"}]);
     let is_int_or_string = |schema: &Value| schema.get("anyOf") == Some(&int_or_string);
     let first_all_of = items(schema, "allOf").first().is_some_and(is_int_or_string);
-    value_validations(
+    check_value_validations(
         errors,
         path,
         schema,
@@ -153,7 +153,7 @@ struct IntOrStringExemption {
 }
 
 /// Checks a node's junctors and pattern.
-fn value_validations(
+fn check_value_validations(
     errors: &mut Errors,
     path: &Path<'_>,
     schema: &Value,
@@ -167,7 +167,7 @@ fn value_validations(
         let list = path.child(key);
         for (index, subschema) in items(schema, key).iter().enumerate() {
             let any_of = exemption.first_all_of && key == "allOf" && index == 0;
-            nested_validation(
+            check_nested_schema(
                 errors,
                 &list.index(index),
                 subschema,
@@ -177,7 +177,7 @@ fn value_validations(
         }
     }
     if let Some(not) = schema.get("not") {
-        nested_validation(errors, &path.child("not"), not, level, IntOrStringExemption::default());
+        check_nested_schema(errors, &path.child("not"), not, level, IntOrStringExemption::default());
     }
     if let Some(text) = non_empty_str(schema, "pattern").filter(|text| !validation::regex::is_valid_pattern(text)) {
         errors.invalid_str(&path.child("pattern"), text, "must be a valid regular expression");
@@ -185,20 +185,20 @@ fn value_validations(
 }
 
 /// Checks a schema nested in a junctor.
-fn nested_validation(
+fn check_nested_schema(
     errors: &mut Errors,
     path: &Path<'_>,
     schema: &Value,
     level: Level,
     exemption: IntOrStringExemption,
 ) {
-    value_validations(errors, path, schema, level, exemption);
+    check_value_validations(errors, path, schema, level, exemption);
     if let Some(item) = schema.get("items") {
-        nested_validation(errors, &path.child("items"), item, Level::Item, IntOrStringExemption::default());
+        check_nested_schema(errors, &path.child("items"), item, Level::Item, IntOrStringExemption::default());
     }
     let properties_path = path.child("properties");
     for (name, field) in fields(schema) {
-        nested_validation(errors, &properties_path.key(name), field, Level::Field, IntOrStringExemption::default());
+        check_nested_schema(errors, &properties_path.key(name), field, Level::Field, IntOrStringExemption::default());
         if level == Level::Root && name == "metadata" {
             errors.forbidden(&properties_path.key(name), "must not be specified in a nested context");
         }

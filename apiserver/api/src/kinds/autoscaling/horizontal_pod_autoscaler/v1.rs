@@ -16,7 +16,7 @@ pub fn kind() -> Kind {
         categories: cow_strs(&["all"]),
         subresources: vec![Subresource::status()],
         columns: super::columns(),
-        alias: Some(Alias { stored: Arc::new(super::kind()), names: &[], to_stored, from_stored }),
+        alias: Some(Alias { stored: Arc::new(super::kind()), renamed_fields: &[], to_stored, from_stored }),
         ..Kind::built_in("autoscaling", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
     }
 }
@@ -89,12 +89,12 @@ fn to_stored(object: &mut Value) {
             _ => value,
         };
         let Some(mut value) = decode_checked(value, ty) else { continue };
-        let slot = &mut object_mut(object, section)[field];
+        let stored_value = &mut object_mut(object, section)[field];
         // The CPU metric from the v1 field comes last.
-        if let ("metrics", Some(metrics), Some(cpu)) = (field, value.as_array_mut(), slot.as_array_mut()) {
+        if let ("metrics", Some(metrics), Some(cpu)) = (field, value.as_array_mut(), stored_value.as_array_mut()) {
             metrics.append(cpu);
         }
-        *slot = value;
+        *stored_value = value;
     }
     drop_annotations(object);
 }

@@ -82,7 +82,7 @@ fn validate_indexed(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     }
 }
 
-/// `example.com/controller`
+/// Validates `managedBy`, a domain-prefixed path such as `example.com/controller`.
 fn validate_managed_by(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     match spec.get("managedBy").and_then(Value::as_str) {
         None => {}

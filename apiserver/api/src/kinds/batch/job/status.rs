@@ -75,10 +75,10 @@ fn inconsistencies(job: &Value) -> Vec<StatusError> {
 
     let completions = int(spec, "completions").unwrap_or(i64::MAX);
     let parse_indexes = |key: &str| Indexes::parse(str_field(status, key), completions);
-    let (completed, failed_set) = (parse_indexes("completedIndexes"), parse_indexes("failedIndexes"));
+    let (completed, failed_indexes) = (parse_indexes("completedIndexes"), parse_indexes("failedIndexes"));
     let overlap = completed
         .as_ref()
-        .zip(failed_set.as_ref())
+        .zip(failed_indexes.as_ref())
         .is_some_and(|(completed, failed_set)| completed.overlaps(failed_set));
     let indexed = str_field(spec, "completionMode") == "Indexed";
     let per_index = spec.get("backoffLimitPerIndex").is_some();
@@ -110,7 +110,7 @@ fn inconsistencies(job: &Value) -> Vec<StatusError> {
         (completed.is_none(), "completedIndexes", "must be increasing indexes below completions, such as 1,3-5"),
         (!indexed && is_set("completedIndexes"), "completedIndexes", "may only be set for indexed jobs"),
         (
-            per_index && failed_set.is_none(),
+            per_index && failed_indexes.is_none(),
             "failedIndexes",
             "must be increasing indexes below completions, such as 1,3-5",
         ),
@@ -194,21 +194,21 @@ mod tests {
         let (start, end) = (time::rfc3339(10), time::rfc3339(20));
         let completed =
             with_conditions(&["SuccessCriteriaMet", "Complete"], json!({"startTime": start, "completionTime": end}));
-        let failed_set = with_conditions(&["FailureTarget", "Failed"], json!({"startTime": start}));
+        let failed = with_conditions(&["FailureTarget", "Failed"], json!({"startTime": start}));
         let running = json!({"startTime": start, "active": 1, "failed": 1});
         let table = [
             (json!({}), running.clone(), ""),
             (running.clone(), json!({"startTime": end, "active": 1, "failed": 1}), "status.startTime"),
             (running.clone(), json!({"startTime": start}), "status.failed"),
             (json!({}), completed.clone(), ""),
-            (json!({}), failed_set.clone(), ""),
+            (json!({}), failed.clone(), ""),
             (json!({}), with_conditions(&["Failed"], json!({"startTime": start})), "status.conditions"),
             (
                 json!({}),
                 with_conditions(&["SuccessCriteriaMet", "Complete"], json!({"startTime": start})),
                 "status.completionTime",
             ),
-            (completed, failed_set, "status.conditions status.conditions"),
+            (completed, failed, "status.conditions status.conditions"),
             (json!({}), json!({"completedIndexes": "0"}), "status.completedIndexes"),
             (json!({}), json!({"ready": 1}), "status.ready"),
             (

@@ -8,13 +8,18 @@ pub fn kind() -> Kind {
     Kind {
         short_names: cow_strs(&["ev"]),
         columns: super::columns(),
-        alias: Some(Alias { stored: Arc::new(super::kind()), names: NAMES, to_stored: |_| {}, from_stored: |_| {} }),
+        alias: Some(Alias {
+            stored: Arc::new(super::kind()),
+            renamed_fields: RENAMED_FIELDS,
+            to_stored: |_| {},
+            from_stored: |_| {},
+        }),
         ..Kind::built_in("events.k8s.io", "Event", "events")
     }
 }
 
 /// Field names in `events.k8s.io/v1` and in the core group.
-const NAMES: &[(&str, &str)] = &[
+const RENAMED_FIELDS: &[(&str, &str)] = &[
     ("regarding", "involvedObject"),
     ("note", "message"),
     ("reportingController", "reportingComponent"),

@@ -100,7 +100,7 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
 
 /// Rejects the fields that ephemeral containers may not have.
 fn validate_ephemeral(errors: &mut Errors, field_path: &Path<'_>, container: &Value, regular_names: &HashSet<&str>) {
-    const FORBIDDEN: [&str; 9] = [
+    const FORBIDDEN_FIELDS: [&str; 9] = [
         "ports",
         "resources",
         "livenessProbe",
@@ -116,7 +116,7 @@ fn validate_ephemeral(errors: &mut Errors, field_path: &Path<'_>, container: &Va
         Some(Value::Array(list)) => !list.is_empty(),
         Some(value) => key != "resources" || *value != json!({}),
     };
-    for key in FORBIDDEN.iter().filter(|key| is_set(key)) {
+    for key in FORBIDDEN_FIELDS.iter().filter(|key| is_set(key)) {
         errors.forbidden(&field_path.child(key), "cannot be set for an Ephemeral Container");
     }
     if let Some(target) = non_empty_str(container, "targetContainerName").filter(|name| !regular_names.contains(name)) {
@@ -151,13 +151,13 @@ fn validate_name_and_image<'v>(
 
 fn validate_ports(
     errors: &mut Errors,
-    list: &Path<'_>,
+    list_path: &Path<'_>,
     container: &Value,
     host_network: bool,
     seen: &mut HashSet<String>,
 ) {
     for (index, port) in items(container, "ports").iter().enumerate() {
-        let field_path = list.index(index);
+        let field_path = list_path.index(index);
         let host_port = int(port, "hostPort").unwrap_or_default();
         if host_port == 0 {
             continue;
@@ -166,9 +166,9 @@ fn validate_ports(
             let detail = "must match `containerPort` when `hostNetwork` is true";
             errors.invalid(&field_path.child("hostPort"), &host_port.into(), detail);
         }
-        let claim = format!("{}/{}/{host_port}", str_field(port, "protocol"), str_field(port, "hostIP"));
-        if !seen.insert(claim.clone()) {
-            errors.duplicate(&field_path.child("hostPort"), &claim.into());
+        let host_port_key = format!("{}/{}/{host_port}", str_field(port, "protocol"), str_field(port, "hostIP"));
+        if !seen.insert(host_port_key.clone()) {
+            errors.duplicate(&field_path.child("hostPort"), &host_port_key.into());
         }
     }
 }
@@ -208,7 +208,7 @@ fn validate_env(errors: &mut Errors, field_path: &Path<'_>, container: &Value, v
     }
 }
 
-const RESOURCES: [&str; 6] = [
+const DOWNWARD_API_RESOURCES: [&str; 6] = [
     "limits.cpu",
     "limits.ephemeral-storage",
     "limits.memory",
@@ -216,7 +216,7 @@ const RESOURCES: [&str; 6] = [
     "requests.ephemeral-storage",
     "requests.memory",
 ];
-const HUGE_PAGES: [&str; 2] = ["limits.hugepages-", "requests.hugepages-"];
+const HUGE_PAGE_PREFIXES: [&str; 2] = ["limits.hugepages-", "requests.hugepages-"];
 /// The valid divisors for CPU and for bytes.
 const CPU_DIVISORS: [&str; 2] = ["1m", "1"];
 const BYTE_DIVISORS: [&str; 13] = ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
@@ -235,7 +235,7 @@ const ENVIRONMENT_FIELDS: &[&str] = &[
 ];
 
 /// All pod fields that the downward API recognizes.
-const FIELDS: [&str; 14] = [
+const DOWNWARD_API_FIELDS: [&str; 14] = [
     "metadata.annotations",
     "metadata.labels",
     "metadata.name",
@@ -264,7 +264,7 @@ pub fn validate_field_ref(errors: &mut Errors, field_path: &Path<'_>, reference:
         (Some(key), _) => errors.invalid_each(field_path, key, names::qualified_name(key)),
         (_, Some(key)) => errors.invalid_each(field_path, key, names::qualified_name(&key.to_lowercase())),
         _ if supported.contains(&path) => {}
-        _ if FIELDS.contains(&path) => errors.not_supported(&path_field, path, supported),
+        _ if DOWNWARD_API_FIELDS.contains(&path) => errors.not_supported(&path_field, path, supported),
         _ => errors.invalid_str(&path_field, path, "error converting fieldPath: field label not supported"),
     }
 }
@@ -273,8 +273,10 @@ pub fn validate_resource_field_ref(errors: &mut Errors, field_path: &Path<'_>, r
     let resource = str_field(reference, "resource");
     if resource.is_empty() {
         errors.required(&field_path.child("resource"), "");
-    } else if !RESOURCES.contains(&resource) && !HUGE_PAGES.iter().any(|prefix| resource.starts_with(prefix)) {
-        errors.not_supported(&field_path.child("resource"), resource, &RESOURCES);
+    } else if !DOWNWARD_API_RESOURCES.contains(&resource)
+        && !HUGE_PAGE_PREFIXES.iter().any(|prefix| resource.starts_with(prefix))
+    {
+        errors.not_supported(&field_path.child("resource"), resource, &DOWNWARD_API_RESOURCES);
     }
     let divisors: &[&str] = if resource.ends_with(".cpu") { &CPU_DIVISORS } else { &BYTE_DIVISORS };
     let Some(divisor) = non_empty_str(reference, "divisor") else { return };
@@ -331,7 +333,7 @@ fn validate_mounts(errors: &mut Errors, field_path: &Path<'_>, container: &Value
 }
 
 /// Validates raw block `volumeDevices`.
-fn validate_devices(errors: &mut Errors, list: &Path<'_>, container: &Value, volumes: &Volumes<'_>) {
+fn validate_devices(errors: &mut Errors, list_path: &Path<'_>, container: &Value, volumes: &Volumes<'_>) {
     let devices = items(container, "volumeDevices");
     if devices.is_empty() {
         return;
@@ -339,7 +341,7 @@ fn validate_devices(errors: &mut Errors, list: &Path<'_>, container: &Value, vol
     let mounts = ["name", "mountPath"].map(|key| field_values(container, "volumeMounts", key));
     let (mut names, mut paths) = (HashSet::new(), HashSet::new());
     for (index, device) in devices.iter().enumerate() {
-        let field_path = list.index(index);
+        let field_path = list_path.index(index);
         let (name, path) = (str_field(device, "name"), str_field(device, "devicePath"));
         let (name_field, path_field) = (field_path.child("name"), field_path.child("devicePath"));
         if !names.insert(name) && !name.is_empty() {
@@ -365,15 +367,15 @@ fn validate_devices(errors: &mut Errors, list: &Path<'_>, container: &Value, vol
     }
 }
 
-fn validate_propagation(errors: &mut Errors, list: &Path<'_>, mount: &Value, container: &Value) {
-    let field_path = list.child("mountPropagation");
+fn validate_propagation(errors: &mut Errors, list_path: &Path<'_>, mount: &Value, container: &Value) {
+    let field_path = list_path.child("mountPropagation");
     let propagation = mount.get("mountPropagation").and_then(Value::as_str);
     errors.one_of(&field_path, propagation, &["None", "HostToContainer", "Bidirectional"]);
     let security = member(container, "securityContext");
     if propagation == Some("Bidirectional") && !is_true(security, "privileged") {
         errors.forbidden(&field_path, "only privileged containers may propagate mounts to the host");
     }
-    let field_path = list.child("recursiveReadOnly");
+    let field_path = list_path.child("recursiveReadOnly");
     match mount.get("recursiveReadOnly").and_then(Value::as_str) {
         None | Some("Disabled") => {}
         Some("Enabled" | "IfPossible") => {
@@ -416,10 +418,10 @@ fn validate_pod_level_resources(errors: &mut Errors, field_path: &Path<'_>, spec
 }
 
 /// Validates claim references: each claim, or each of its requests, at most once.
-fn validate_claims(errors: &mut Errors, list: &Path<'_>, resources: &Value, pod_claims: &HashSet<&str>) {
+fn validate_claims(errors: &mut Errors, list_path: &Path<'_>, resources: &Value, pod_claims: &HashSet<&str>) {
     let mut used: HashMap<&str, HashSet<&str>> = HashMap::new();
     for (index, claim) in items(resources, "claims").iter().enumerate() {
-        let field_path = list.index(index);
+        let field_path = list_path.index(index);
         let (name, request) = (str_field(claim, "name"), str_field(claim, "request"));
         if name.is_empty() {
             errors.required(&field_path, "");
@@ -496,26 +498,32 @@ pub fn validate_resources(
 }
 
 /// Validates `resizePolicy`.
-fn validate_resize_policy(errors: &mut Errors, list: &Path<'_>, container: &Value, role: ContainerRole, spec: &Value) {
+fn validate_resize_policy(
+    errors: &mut Errors,
+    list_path: &Path<'_>,
+    container: &Value,
+    role: ContainerRole,
+    spec: &Value,
+) {
     let never_restarts = str_field(spec, "restartPolicy") == "Never";
     let mut seen = HashSet::new();
     for (index, policy) in items(container, "resizePolicy").iter().enumerate() {
         let (resource, restart) = (str_field(policy, "resourceName"), str_field(policy, "restartPolicy"));
         if !seen.insert(resource) {
-            errors.duplicate(&list.index(index), &resource.into());
+            errors.duplicate(&list_path.index(index), &resource.into());
         }
         // Kubernetes reports the list's path, not the item's.
         for (value, supported) in [(resource, ["cpu", "memory"]), (restart, ["NotRequired", "RestartContainer"])] {
             match value {
-                "" => errors.required(list, ""),
-                _ => errors.one_of(list, Some(value), &supported),
+                "" => errors.required(list_path, ""),
+                _ => errors.one_of(list_path, Some(value), &supported),
             }
         }
         if never_restarts && restart != "NotRequired" {
-            errors.invalid_str(list, restart, "must be 'NotRequired' when the pod's `restartPolicy` is 'Never'");
+            errors.invalid_str(list_path, restart, "must be 'NotRequired' when the pod's `restartPolicy` is 'Never'");
         }
         if role == ContainerRole::Init && restart == "RestartContainer" {
-            let field_path = list.index(index);
+            let field_path = list_path.index(index);
             errors.invalid_str(
                 &field_path.child("restartPolicy"),
                 restart,

@@ -8,17 +8,17 @@ use crate::{
     meta::{self, quantity::Quantity},
     validation::{
         field::{copy_field, items, non_empty_str, object_mut, push, set_default, set_default_str},
-        names::{MIRROR, NOT_READY, UNREACHABLE},
+        names::{MIRROR_POD_ANNOTATION, NOT_READY_TAINT, UNREACHABLE_TAINT},
     },
 };
 
 /// The default `tolerationSeconds` for not-ready and unreachable nodes.
 const DEFAULT_TOLERATION_SECONDS: i64 = 300;
-const DEFAULT_TOLERATED_TAINTS: [&str; 2] = [NOT_READY, UNREACHABLE];
+const DEFAULT_TOLERATED_TAINTS: [&str; 2] = [NOT_READY_TAINT, UNREACHABLE_TAINT];
 
 /// Applies what Kubernetes' built-in admission plugins set, before webhooks see the pod.
 pub fn admit(object: &mut Value) {
-    let is_mirror = meta::annotation(object, MIRROR).is_some();
+    let is_mirror = meta::annotation(object, MIRROR_POD_ANNOTATION).is_some();
     let spec = object_mut(object, "spec");
     if !is_mirror {
         set_default_str(spec, "serviceAccountName", "default");
@@ -30,7 +30,7 @@ pub fn admit(object: &mut Value) {
     add_default_tolerations(spec);
 }
 
-pub fn new_pod(object: &mut Value) {
+pub fn prepare_new_pod(object: &mut Value) {
     admit(object);
     let created = meta::creation_timestamp(object).to_owned();
     let spec = object_mut(object, "spec");
@@ -110,7 +110,7 @@ mod tests {
     fn new_pod_is_pending_with_default_tolerations() {
         let mut object = json!({"spec": {"containers": [{"name": "c"}], "tolerations": [
             {"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5}]}});
-        new_pod(&mut object);
+        prepare_new_pod(&mut object);
         assert_eq!(object["status"], json!({"phase": "Pending", "qosClass": "BestEffort"}));
         let spec = &object["spec"];
         assert_eq!(spec["serviceAccountName"], "default");
@@ -118,10 +118,10 @@ mod tests {
         let seconds: Vec<_> = items(spec, "tolerations").iter().map(|t| t["tolerationSeconds"].clone()).collect();
         assert_eq!(seconds, [5, 300]);
         let mut tolerates_all = json!({"spec": {"tolerations": [{"operator": "Exists"}]}});
-        new_pod(&mut tolerates_all);
+        prepare_new_pod(&mut tolerates_all);
         assert_eq!(tolerates_all["spec"]["tolerations"], json!([{"operator": "Exists"}]));
-        let mut mirror = json!({"metadata": {"annotations": {MIRROR: "x"}}, "spec": {}});
-        new_pod(&mut mirror);
+        let mut mirror = json!({"metadata": {"annotations": {MIRROR_POD_ANNOTATION: "x"}}, "spec": {}});
+        prepare_new_pod(&mut mirror);
         assert_eq!(mirror["spec"].get("serviceAccountName"), None, "mirror pods get no service account");
     }
 
@@ -130,7 +130,7 @@ mod tests {
         let mut old =
             json!({"spec": {"containers": [{"name": "c"}], "serviceAccountName": "a", "serviceAccount": "a"}});
         let mut new = old.clone();
-        new_pod(&mut old);
+        prepare_new_pod(&mut old);
         restore_server_fields(&mut new, &old);
         assert_eq!(new["spec"], old["spec"]);
     }

@@ -16,24 +16,26 @@ use crate::{
     },
 };
 
-pub const SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
+pub const SECCOMP_POD_ANNOTATION: &str = "seccomp.security.alpha.kubernetes.io/pod";
 /// Prefixes: the container's name follows.
-pub const SECCOMP_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
-pub const APPARMOR_CONTAINER: &str = "container.apparmor.security.beta.kubernetes.io/";
+pub const SECCOMP_CONTAINER_PREFIX: &str = "container.seccomp.security.alpha.kubernetes.io/";
+pub const APPARMOR_CONTAINER_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 const SECCOMP_FIELD: &str = "seccompProfile";
 const APPARMOR_FIELD: &str = "appArmorProfile";
 const SECURITY_CONTEXT: &str = "securityContext";
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
-/// Sets the `appArmorProfile` of each container that has an annotation and no field, unless the pod's profile is the same.
+/// Sets the `appArmorProfile` of each container that has an annotation and no field, unless the pod's profile is the
+/// same.
 pub fn copy_apparmor_to_fields(pod: &mut Value) {
     if is_windows(&pod["spec"]) {
         return;
     }
     for list in CONTAINER_LISTS {
         let missing = |(index, container): (usize, &Value)| {
-            let profile = apparmor_profile(meta::annotation(pod, &annotation_key(APPARMOR_CONTAINER, container))?)?;
+            let profile =
+                apparmor_profile(meta::annotation(pod, &annotation_key(APPARMOR_CONTAINER_PREFIX, container))?)?;
             let is_set = security_context_field(container, APPARMOR_FIELD).is_some()
                 || security_context_field(&pod["spec"], APPARMOR_FIELD) == Some(&profile);
             (!is_set).then_some((index, profile))
@@ -53,7 +55,7 @@ pub fn validate(errors: &mut Errors, annotations_path: &Path<'_>, spec_path: &Pa
     let container_names: HashSet<&str> = containers.map(|container| str_field(container, "name")).collect();
     for (key, value) in annotations(pod) {
         validate_seccomp(errors, annotations_path, key, value);
-        let Some(container) = key.strip_prefix(APPARMOR_CONTAINER) else { continue };
+        let Some(container) = key.strip_prefix(APPARMOR_CONTAINER_PREFIX) else { continue };
         if !container_names.contains(container) {
             errors.invalid_str(&annotations_path.key(key), container, "container not found");
         }
@@ -72,7 +74,7 @@ pub fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     let changed = annotations(new).filter(|(key, value)| meta::annotation(old, key) != Some(*value));
     let removed = annotations(old).filter(|(key, _)| meta::annotation(new, key).is_none());
     for (key, _) in changed.chain(removed) {
-        if key.starts_with(APPARMOR_CONTAINER) {
+        if key.starts_with(APPARMOR_CONTAINER_PREFIX) {
             errors.forbidden(&path.key(key), "AppArmor annotations cannot be added, changed or removed");
         } else if let Some(value) = meta::annotation(new, key) {
             validate_seccomp(errors, &path, key, value);
@@ -81,7 +83,7 @@ pub fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
 }
 
 fn validate_seccomp(errors: &mut Errors, path: &Path<'_>, key: &str, value: &str) {
-    if key != SECCOMP && !key.starts_with(SECCOMP_CONTAINER) {
+    if key != SECCOMP_POD_ANNOTATION && !key.starts_with(SECCOMP_CONTAINER_PREFIX) {
         return;
     }
     // Kubernetes reports these keys as fields, not as map keys.
@@ -100,6 +102,7 @@ fn validate_seccomp(errors: &mut Errors, path: &Path<'_>, key: &str, value: &str
 /// Where an annotation and a field both select a profile, it must be the same one.
 fn validate_fields_match(errors: &mut Errors, path: &Path<'_>, pod: &Value) {
     let spec = &pod["spec"];
+    // `annotated` is `None` without an annotation, and `Some(None)` for an invalid one.
     let mut compare = |owner: &Path<'_>, name: &str, annotated: Option<Option<Value>>, field: Option<&Value>| {
         let (Some(annotated), Some(field)) = (annotated, field) else { return };
         let annotated = annotated.unwrap_or_default();
@@ -115,18 +118,19 @@ fn validate_fields_match(errors: &mut Errors, path: &Path<'_>, pod: &Value) {
     compare(
         path,
         SECCOMP_FIELD,
-        meta::annotation(pod, SECCOMP).map(seccomp_profile),
+        meta::annotation(pod, SECCOMP_POD_ANNOTATION).map(seccomp_profile),
         security_context_field(spec, SECCOMP_FIELD),
     );
     for list in CONTAINER_LISTS {
         let list_path = path.child(list);
         for (index, container) in items(spec, list).iter().enumerate() {
             let field_path = list_path.index(index);
-            let seccomp = meta::annotation(pod, &annotation_key(SECCOMP_CONTAINER, container)).map(seccomp_profile);
+            let seccomp =
+                meta::annotation(pod, &annotation_key(SECCOMP_CONTAINER_PREFIX, container)).map(seccomp_profile);
             compare(&field_path, SECCOMP_FIELD, seccomp, security_context_field(container, SECCOMP_FIELD));
             if !is_windows(spec) {
                 let apparmor =
-                    meta::annotation(pod, &annotation_key(APPARMOR_CONTAINER, container)).map(apparmor_profile);
+                    meta::annotation(pod, &annotation_key(APPARMOR_CONTAINER_PREFIX, container)).map(apparmor_profile);
                 compare(
                     &field_path,
                     APPARMOR_FIELD,

@@ -123,9 +123,9 @@ pub fn validate_resize(errors: &mut Errors, new: &Value, old: &Value) {
     if non_resizable(&new["resources"]) != non_resizable(&old["resources"]) {
         errors.forbidden(&path, "only cpu and memory resources are mutable at pod-level");
     }
-    let before = errors.0.len();
+    let errors_before = errors.0.len();
     CONTAINER_LISTS.iter().for_each(|list| validate_container_order(errors, &path, list, new, old));
-    if errors.0.len() > before {
+    if errors.0.len() > errors_before {
         return;
     }
     for list in CONTAINER_LISTS {
@@ -234,7 +234,7 @@ fn validate_gates(errors: &mut Errors, list: &Path<'_>, new: &Value, old: &Value
     }
 }
 
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+const REQUIRED_AFFINITY: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
 /// Node selectors and required node affinity may only be narrowed.
 fn validate_placement(errors: &mut Errors, path: &Path<'_>, new: &Value, old: &Value) {
@@ -248,13 +248,14 @@ fn validate_placement(errors: &mut Errors, path: &Path<'_>, new: &Value, old: &V
             "only additions to spec.nodeSelector are allowed (no mutations or deletions)",
         );
     }
-    let terms = |spec: &Value| items(&spec["affinity"]["nodeAffinity"][REQUIRED], "nodeSelectorTerms").to_vec();
+    let terms =
+        |spec: &Value| items(&spec["affinity"]["nodeAffinity"][REQUIRED_AFFINITY], "nodeSelectorTerms").to_vec();
     let (before, after) = (terms(old), terms(new));
     if before.is_empty() {
         return;
     }
     let field_path = path.child("affinity.nodeAffinity");
-    let field_path = field_path.child(REQUIRED);
+    let field_path = field_path.child(REQUIRED_AFFINITY);
     let list = field_path.child("nodeSelectorTerms");
     if before.len() != after.len() {
         return errors.invalid(
@@ -479,23 +480,23 @@ mod tests {
     fn ephemeral_containers_are_immutable() {
         let pod = |list: Value| json!({"spec": {"ephemeralContainers": list}});
         let (first, second) = (json!({"name": "a", "image": "i"}), json!({"name": "b", "image": "i"}));
-        let found = |new: Value, old: Value| {
+        let error_count = |new: Value, old: Value| {
             let mut errors = Errors::new();
             validate_ephemeral(&mut errors, &pod(new), &pod(old));
             errors.0.len()
         };
-        assert_eq!(found(json!([first, second]), json!([first])), 0);
-        assert_eq!(found(json!([second]), json!([first])), 1);
-        assert_eq!(found(json!([{"name": "a", "image": "j"}]), json!([first])), 1);
+        assert_eq!(error_count(json!([first, second]), json!([first])), 0);
+        assert_eq!(error_count(json!([second]), json!([first])), 1);
+        assert_eq!(error_count(json!([{"name": "a", "image": "j"}]), json!([first])), 1);
     }
 
     #[test]
     fn gated_pod_placement_can_be_narrowed() {
         let term = |values: Value| json!({"matchExpressions": values});
-        let nodes = |terms: Value| json!({"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": terms}}});
+        let nodes = |terms: Value| json!({"nodeAffinity": {REQUIRED_AFFINITY: {"nodeSelectorTerms": terms}}});
         let spec = |selector: Value, affinity: Value| json!({"containers": [], "schedulingGates": [{"name": "g"}], "nodeSelector": selector, "affinity": affinity});
         let old = spec(json!({"a": "b"}), nodes(json!([term(json!(["x"]))])));
-        let terms = format!("spec.affinity.nodeAffinity.{REQUIRED}.nodeSelectorTerms");
+        let terms = format!("spec.affinity.nodeAffinity.{REQUIRED_AFFINITY}.nodeSelectorTerms");
         let table = [
             (spec(json!({"a": "b", "c": "d"}), nodes(json!([term(json!(["x", "y"]))]))), String::new()),
             (spec(json!({"a": "c"}), nodes(json!([term(json!(["x"]))]))), "spec.nodeSelector".to_owned()),
@@ -504,7 +505,7 @@ mod tests {
             (
                 spec(
                     json!({"a": "b"}),
-                    json!({"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [term(json!(["x"]))]}},
+                    json!({"nodeAffinity": {REQUIRED_AFFINITY: {"nodeSelectorTerms": [term(json!(["x"]))]}},
                 "podAffinity": {}}),
                 ),
                 "spec".to_owned(),

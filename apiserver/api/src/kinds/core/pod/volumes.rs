@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The volume types that nodes implement. Others are accepted too, since an object may be meant for another cluster.
-pub const PROVIDED: [&str; 11] = [
+pub const SUPPORTED_VOLUME_TYPES: [&str; 11] = [
     "configMap",
     "secret",
     "downwardAPI",
@@ -87,8 +87,8 @@ const SOURCES: VolumeSourceTypes = VolumeSourceTypes {
     may_coexist: None,
 };
 
-fn validate_source(errors: &mut Errors, volume: &Path<'_>, kind: &str, source: &Value) {
-    let field_path = &volume.child(kind);
+fn validate_source(errors: &mut Errors, volume_path: &Path<'_>, kind: &str, source: &Value) {
+    let field_path = &volume_path.child(kind);
     match kind {
         "emptyDir" => {
             if let Some(limit) = source.get("sizeLimit")
@@ -103,7 +103,7 @@ fn validate_source(errors: &mut Errors, volume: &Path<'_>, kind: &str, source: &
             validate_secret_ref(errors, &field_path.child("nodePublishSecretRef"), source.get("nodePublishSecretRef"))
         }
         "cinder" | "storageos" => validate_secret_ref(errors, &field_path.child("secretRef"), source.get("secretRef")),
-        _ => volume_source::check(errors, volume, kind, source),
+        _ => volume_source::check(errors, volume_path, kind, source),
     }
 }
 
@@ -206,15 +206,15 @@ fn validate_trust_bundle(errors: &mut Errors, field_path: &Path<'_>, bundle: &Va
 }
 
 /// Kubernetes' bounds on a pod certificate's lifetime, in seconds. `kubernetes.io` signers allow one day.
-const CERTIFICATE_TTL_RANGE: (i64, i64) = (3600, 91 * DAY);
-const DAY: i64 = 86_400;
+const CERTIFICATE_TTL_RANGE: (i64, i64) = (3600, 91 * DAY_SECONDS);
+const DAY_SECONDS: i64 = 86_400;
 
 fn validate_pod_certificate(errors: &mut Errors, field_path: &Path<'_>, certificate: &Value) {
     let signer = str_field(certificate, "signerName");
     certificates::common::validate_signer_name(errors, &field_path.child("signerName"), signer);
     if let Some(seconds) = int(certificate, "maxExpirationSeconds") {
         let (shortest, longest) = CERTIFICATE_TTL_RANGE;
-        let longest = if certificates::common::is_kubernetes_signer(signer) { DAY } else { longest };
+        let longest = if certificates::common::is_kubernetes_signer(signer) { DAY_SECONDS } else { longest };
         let field_path = field_path.child("maxExpirationSeconds");
         if seconds < shortest {
             errors.invalid(

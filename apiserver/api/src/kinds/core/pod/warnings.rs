@@ -10,8 +10,8 @@ use std::{
 use serde_json::Value;
 
 use super::{
-    profile_annotations::{APPARMOR_CONTAINER, SECCOMP, SECCOMP_CONTAINER},
-    volumes::PROVIDED,
+    profile_annotations::{APPARMOR_CONTAINER_PREFIX, SECCOMP_CONTAINER_PREFIX, SECCOMP_POD_ANNOTATION},
+    volumes::SUPPORTED_VOLUME_TYPES,
 };
 use crate::{
     meta::{self, quantity::Quantity},
@@ -65,11 +65,11 @@ const MAX_WARNINGS: usize = 100;
 /// Returns the warnings for a pod.
 pub fn pod(object: &Value) -> Vec<String> {
     let mut out = Warnings::default();
-    let label = names::dns1123_label(str_field(&object["metadata"], "name"));
-    if non_empty_str(&object["metadata"], "name").is_some() && !label.is_empty() {
+    let label_errors = names::dns1123_label(str_field(&object["metadata"], "name"));
+    if non_empty_str(&object["metadata"], "name").is_some() && !label_errors.is_empty() {
         let message =
             "this is used in the Pod's hostname, which can result in surprising behavior; a DNS label is recommended";
-        out.warn(&Path::root("metadata.name"), format_args!("{message}: {}", label.join("; ")));
+        out.warn(&Path::root("metadata.name"), format_args!("{message}: {}", label_errors.join("; ")));
     }
     let (metadata, spec) = (Path::root("metadata"), Path::root("spec"));
     collect_all(&mut out, &metadata, &spec, object);
@@ -81,7 +81,7 @@ pub fn template(path: &Path<'_>, template: &Value) -> Vec<String> {
     let mut out = Warnings::default();
     collect_all(&mut out, &path.child("metadata"), &path.child("spec"), template);
     for container in items(&template["spec"], "containers") {
-        let key = format!("{APPARMOR_CONTAINER}{}", str_field(container, "name"));
+        let key = format!("{APPARMOR_CONTAINER_PREFIX}{}", str_field(container, "name"));
         let has_field = template["spec"].pointer("/securityContext/appArmorProfile").is_some()
             || container.pointer("/securityContext/appArmorProfile").is_some();
         if !has_field && has_annotation(template, &key) {
@@ -104,10 +104,10 @@ fn has_annotation(object: &Value, key: &str) -> bool {
     object["metadata"].get("annotations").and_then(|annotations| annotations.get(key)).is_some()
 }
 
-fn collect_all(out: &mut Warnings, metadata: &Path<'_>, path: &Path<'_>, object: &Value) {
+fn collect_all(out: &mut Warnings, metadata_path: &Path<'_>, path: &Path<'_>, object: &Value) {
     let spec = member(object, "spec");
     node_labels(out, path, spec);
-    annotations(out, metadata, object);
+    annotations(out, metadata_path, object);
     volumes(out, path, spec);
     duplicates(out, path, spec);
     fractional_bytes(out, &path.child("overhead"), member(spec, "overhead"));
@@ -202,8 +202,8 @@ fn affinity(out: &mut Warnings, field_path: &Path<'_>, affinity: &Value) {
     }
 }
 
-fn annotations(out: &mut Warnings, metadata: &Path<'_>, object: &Value) {
-    let list = metadata.child("annotations");
+fn annotations(out: &mut Warnings, metadata_path: &Path<'_>, object: &Value) {
+    let list = metadata_path.child("annotations");
     let Some(pod_annotations) = meta::annotations(object) else { return };
     for (key, notice) in DEPRECATED_ANNOTATIONS {
         if pod_annotations.contains_key(*key) {
@@ -211,11 +211,12 @@ fn annotations(out: &mut Warnings, metadata: &Path<'_>, object: &Value) {
         }
     }
     let spec = member(object, "spec");
-    if pod_annotations.contains_key(SECCOMP) && spec.pointer("/securityContext/seccompProfile").is_none() {
-        out.warn(&list.key(SECCOMP), SECCOMP_WARNING);
+    if pod_annotations.contains_key(SECCOMP_POD_ANNOTATION) && spec.pointer("/securityContext/seccompProfile").is_none()
+    {
+        out.warn(&list.key(SECCOMP_POD_ANNOTATION), SECCOMP_WARNING);
     }
     for (_, _, container) in containers(spec) {
-        let key = [SECCOMP_CONTAINER, str_field(container, "name")].concat();
+        let key = [SECCOMP_CONTAINER_PREFIX, str_field(container, "name")].concat();
         if pod_annotations.contains_key(&key) && container.pointer("/securityContext/seccompProfile").is_none() {
             out.warn(&list.key(&key), SECCOMP_WARNING);
         }
@@ -228,7 +229,7 @@ fn volumes(out: &mut Warnings, path: &Path<'_>, spec: &Value) {
         let field_path = list.index(index);
         volume_source(out, &field_path, volume);
         for kind in volume.as_object().into_iter().flat_map(|fields| fields.keys()) {
-            if kind != "name" && !PROVIDED.contains(&kind.as_str()) {
+            if kind != "name" && !SUPPORTED_VOLUME_TYPES.contains(&kind.as_str()) {
                 out.warn(
                     &field_path.child(kind),
                     "this volume type is not supported by minik8s; the pod will not start",
@@ -346,7 +347,7 @@ pub fn fractional_bytes(out: &mut Warnings, field_path: &Path<'_>, amounts: &Val
     }
 }
 
-fn environment(out: &mut Warnings, list: &Path<'_>, container: &Value) {
+fn environment(out: &mut Warnings, list_path: &Path<'_>, container: &Value) {
     let mut seen = BTreeSet::new();
     for (index, variable) in items(container, "env").iter().enumerate() {
         let (name, value) = (str_field(variable, "name"), str_field(variable, "value"));
@@ -357,7 +358,7 @@ fn environment(out: &mut Warnings, list: &Path<'_>, container: &Value) {
         // A value that extends the previous definition does not hide it.
         if variable.get("valueFrom").is_some() || value == reference || !value.contains(&reference) {
             let message = format!("hides previous definition of {name:?}, which may be dropped when using apply");
-            out.warn(&list.index(index), message);
+            out.warn(&list_path.index(index), message);
         }
     }
 }

@@ -17,8 +17,8 @@ const AFFINITY_SECONDS: i64 = 10_800;
 pub fn service(object: &mut Value) {
     let spec = object_mut(object, "spec");
     if str_field(spec, "sessionAffinity") == "ClientIP" {
-        let client = object_mut(object_mut(spec, "sessionAffinityConfig"), "clientIP");
-        set_default(client, "timeoutSeconds", AFFINITY_SECONDS);
+        let client_ip = object_mut(object_mut(spec, "sessionAffinityConfig"), "clientIP");
+        set_default(client_ip, "timeoutSeconds", AFFINITY_SECONDS);
     } else {
         unset(spec, "sessionAffinityConfig");
     }
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn node_ports_are_kept_by_name() {
-        let port = |to_external_name: &str, port: u64, node_port: u64| json!({"name": to_external_name, "port": port, "nodePort": node_port});
+        let port = |name: &str, port: u64, node_port: u64| json!({"name": name, "port": port, "nodePort": node_port});
         let spec = |ports: [Value; 2]| json!({"spec": {"type": "NodePort", "ports": ports}});
         let old = spec([port("a", 81, 30001), port("b", 82, 30002)]);
         for (input, expected) in [
@@ -271,11 +271,11 @@ mod tests {
         );
         let old_dual = json!({"spec": {"type": "ClusterIP", "clusterIP": "10.96.0.9", "clusterIPs": ["10.96.0.9", "fd00::9"],
             "ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]}});
-        let mut cluster_ip = old_dual.clone();
-        cluster_ip["spec"]["ipFamilyPolicy"] = "SingleStack".into();
-        carry_over(&mut cluster_ip, &old_dual);
-        assert_eq!(cluster_ip["spec"]["clusterIPs"], json!(["10.96.0.9"]));
-        assert_eq!(cluster_ip["spec"]["ipFamilies"], json!(["IPv4"]));
+        let mut to_single_stack = old_dual.clone();
+        to_single_stack["spec"]["ipFamilyPolicy"] = "SingleStack".into();
+        carry_over(&mut to_single_stack, &old_dual);
+        assert_eq!(to_single_stack["spec"]["clusterIPs"], json!(["10.96.0.9"]));
+        assert_eq!(to_single_stack["spec"]["ipFamilies"], json!(["IPv4"]));
         let mut to_external_name = old.clone();
         to_external_name["spec"]["type"] = "ExternalName".into();
         carry_over(&mut to_external_name, &old);

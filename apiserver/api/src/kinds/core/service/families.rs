@@ -19,7 +19,7 @@ const REQUIRE_DUAL_STACK: &str = "RequireDualStack";
 
 /// Fills in the IP families, or returns errors if the request is invalid or the cluster cannot satisfy it. Runs before
 /// all other validation.
-pub fn init_ip_families(service: &mut Value, old: Option<&Value>, cluster: Dual<Cidr>) -> Vec<Cause> {
+pub fn init_ip_families(service: &mut Value, old: Option<&Value>, service_cidrs: Dual<Cidr>) -> Vec<Cause> {
     let mut errors = Errors::new();
     let spec = object_mut(service, "spec");
     let path = Path::root("spec");
@@ -49,7 +49,7 @@ pub fn init_ip_families(service: &mut Value, old: Option<&Value>, cluster: Dual<
     let mut families: Vec<Family> = requested.collect();
     let ip_families = items(spec, "clusterIPs").iter().filter_map(|ip| ip.as_str()?.parse().ok()).map(Family::of);
     for (index, family) in ip_families.enumerate().skip(families.len()) {
-        if cluster.get(family).is_none() {
+        if service_cidrs.get(family).is_none() {
             let detail = format!("{} is not configured on this cluster", family.name());
             errors.invalid(&path.child("clusterIPs").index(index), &spec["clusterIPs"], &detail);
         }
@@ -58,13 +58,13 @@ pub fn init_ip_families(service: &mut Value, old: Option<&Value>, cluster: Dual<
     if !errors.0.is_empty() {
         return errors.0;
     }
-    let is_dual_stack = cluster.families().count() > 1;
+    let is_dual_stack = service_cidrs.families().count() > 1;
     if !is_external {
         if str_field(spec, "ipFamilyPolicy") == REQUIRE_DUAL_STACK && !is_dual_stack {
             let detail = "this cluster is not configured for dual-stack services";
             errors.invalid_str(&path.child("ipFamilyPolicy"), REQUIRE_DUAL_STACK, detail);
         }
-        for (index, family) in families.iter().enumerate().filter(|(_, family)| cluster.get(**family).is_none()) {
+        for (index, family) in families.iter().enumerate().filter(|(_, family)| service_cidrs.get(**family).is_none()) {
             let list = path.child("ipFamilies");
             errors.invalid(&list.index(index), &family.name().into(), "not configured on this cluster");
         }
@@ -73,7 +73,7 @@ pub fn init_ip_families(service: &mut Value, old: Option<&Value>, cluster: Dual<
         }
     }
     if families.is_empty() {
-        families.push(cluster.families().next().unwrap_or(Family::V4));
+        families.push(service_cidrs.families().next().unwrap_or(Family::V4));
     }
     if let ([single_family], true) =
         (&families[..], str_field(spec, "ipFamilyPolicy") != SINGLE_STACK && (is_dual_stack || is_external))

@@ -81,13 +81,13 @@ pub fn validate_cluster_ips(errors: &mut Errors, path: &Path<'_>, spec: &Value) 
     }
     // Compare families only if every IP is valid.
     let family = |ip: &&str| ip.parse().ok().filter(|_| names::ip(ip).is_empty()).map(Family::of);
-    let Some(ips) = cluster_ips.iter().map(family).collect::<Option<Vec<Family>>>() else { return };
-    if ips.len() > 1 && ips.iter().all(|family| *family == ips[0]) {
+    let Some(ip_families) = cluster_ips.iter().map(family).collect::<Option<Vec<Family>>>() else { return };
+    if ip_families.len() > 1 && ip_families.iter().all(|family| *family == ip_families[0]) {
         reject(errors, "may hold one address of each family");
     }
     // An unknown family is reported at its own index.
     let declared_families = families.iter().map(|name| Family::parse(name.as_str()?));
-    for (index, (family, ip)) in declared_families.zip(&ips).enumerate() {
+    for (index, (family, ip)) in declared_families.zip(&ip_families).enumerate() {
         if let Some(family) = family.filter(|family| family != ip) {
             let detail = format!("is an {} address, but `ipFamilies[{index}]` is {}", ip.name(), family.name());
             errors.invalid_str(&list.index(index), cluster_ips[index], &detail);
