@@ -52,8 +52,7 @@ impl FamilyState {
         let (names, cluster_dns) = (Names::new("0000000a"), [10, 96, 0, 10].into());
         let base =
             BaseChains { names, cluster_cidr: pods, service_cidr, cluster_dns, network_mode: NetworkMode::Bridge };
-        let local =
-            ProxyConfig { node_name: "a".to_owned(), cluster_cidr: pods, service_cidr: service_cidr, cluster_dns };
+        let local = ProxyConfig { node_name: "a".to_owned(), cluster_cidr: pods, service_cidr, cluster_dns };
         FamilyState { proxy_config: local, base, ruleset: None, policies: String::new() }
     }
 

@@ -250,7 +250,7 @@ impl Announcer {
     async fn tick(&self, all_sockets: &SocketsByLink, recorder: &Recorder) {
         for (link, sockets) in all_sockets {
             let actions = lock(&self.elections).get_mut(link).map(Election::tick);
-            let TickActions { advertise, announce, acquired: acquired } = actions.unwrap_or_default();
+            let TickActions { advertise, announce, acquired } = actions.unwrap_or_default();
             let send = async {
                 for packet in advertise.iter().flat_map(packets::encode_advertisement).collect::<Vec<_>>() {
                     sockets.election.send(&packet).await;

@@ -157,8 +157,8 @@ impl Config {
         let family_config = |(cluster_cidr, service_cidr)| FamilyConfig {
             proxy: ProxyConfig {
                 node_name: self.node_name.clone(),
-                cluster_cidr: cluster_cidr,
-                service_cidr: service_cidr,
+                cluster_cidr,
+                service_cidr,
                 cluster_dns: self.cluster_dns,
             },
             base: BaseChains {

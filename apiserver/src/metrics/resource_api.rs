@@ -116,7 +116,7 @@ pub async fn respond(app: &App, info: &RemoteInfo, query: &Query) -> Result<Resp
     let metrics: Vec<Value> = metrics.collect();
     if info.verb == Verb::List {
         return ok(
-            &json!({"kind": format!("{name}List"), "apiVersion": api_version, "metadata": {}, "items": metrics}),
+            &json!({"kind": format!("{metrics_kind}List"), "apiVersion": api_version, "metadata": {}, "items": metrics}),
         );
     }
     match metrics.first() {

@@ -483,7 +483,7 @@ mod tests {
     }
 
     fn log(events: Vec<(Micros, WatchEvent)>) -> WatchLog {
-        WatchLog { watcher: "s".to_owned(), from: 1, events: events }
+        WatchLog { watcher: "s".to_owned(), from: 1, events }
     }
 
     /// Created at 10 as value 1, swapped at 20 to value 2, deleted at 30.

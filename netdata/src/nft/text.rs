@@ -47,10 +47,8 @@ pub fn lookup(family: Family, kind: FrontendKind) -> &'static str {
 fn write_command(out: &mut String, table: Table<'_>, run: &[Command]) -> fmt::Result {
     let address = address_type(table.family);
     match &run[0] {
-        Command::AddElement { set_name: set_name, .. } => {
-            write_elements(out, &format!("add element {table} {set_name}"), run)
-        }
-        Command::DeleteElement { set_name: set_name, .. } => {
+        Command::AddElement { set_name, .. } => write_elements(out, &format!("add element {table} {set_name}"), run),
+        Command::DeleteElement { set_name, .. } => {
             write_elements(out, &format!("delete element {table} {set_name}"), run)
         }
         Command::AddSet { name, seconds } => {

@@ -91,7 +91,7 @@ impl Cni {
     pub fn open(dirs: Dirs, families: Vec<Family>, attachments: Attachments) -> Result<Cni> {
         attachments.create()?;
         let (network, pod_locks, gc_lock) = (watch::Sender::new(None), Default::default(), RwLock::default());
-        Ok(Cni { dirs, families, attachments, network, pod_locks, gc_lock: gc_lock })
+        Ok(Cni { dirs, families, attachments, network, pod_locks, gc_lock })
     }
 
     /// Runs ADD with the current configuration and returns the pod IPs. Rolls back on failure.

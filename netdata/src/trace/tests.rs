@@ -66,12 +66,8 @@ impl Fixture {
         self.index.set_service(&key, Some(Arc::new(serde_json::from_value(service).unwrap())));
         self.index.set_slice(None, Some(&Arc::new(serde_json::from_value(slice).unwrap())));
         let BaseChains { cluster_cidr, cluster_dns, .. } = self.base;
-        let local = ProxyConfig {
-            node_name: "a".to_owned(),
-            cluster_cidr: cluster_cidr,
-            service_cidr: cidr("10.96.0.0/16"),
-            cluster_dns,
-        };
+        let local =
+            ProxyConfig { node_name: "a".to_owned(), cluster_cidr, service_cidr: cidr("10.96.0.0/16"), cluster_dns };
         let rules = compile::service(&local, None, self.index.service(&key).unwrap(), &self.index.slices(&key));
         self.ruleset.apply([(Owner::Service(key), Some(rules))]);
     }

@@ -256,7 +256,7 @@ impl Lan {
             node.host.netns.exec("sysctl", &format!("-qw net.bridge.bridge-nf-call-iptables={bridge_nf}"));
             node.host.netns.exec("sysctl", "-qw net.ipv4.conf.all.accept_redirects=0");
         }
-        let mut lan = Lan { api, a, b, external, switch: switch };
+        let mut lan = Lan { api, a, b, external, switch };
         lan.a.start(&lan.api);
         lan.b.start(&lan.api);
         lan

@@ -65,10 +65,8 @@ impl LayerPin {
     /// Pins layers. Call before checking whether they exist.
     pub(super) fn add_layers(&mut self, store: &ImageStore, layers: Vec<String>) -> Result<(), ImageError> {
         let _gc_guard = store.block_gc()?;
-        let text = encode(
-            &ImageLease { holder: String::new(), image: String::new(), layers: layers, mount_point: None },
-            &self.path,
-        )?;
+        let text =
+            encode(&ImageLease { holder: String::new(), image: String::new(), layers, mount_point: None }, &self.path)?;
         self.file.write_all(&text).map_err(ImageError::io("write", &self.path))
     }
 }

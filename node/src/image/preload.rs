@@ -49,7 +49,7 @@ impl ImageStore {
                     Ok(images) => {
                         let names: Vec<&str> = images.iter().map(|image| image.reference.as_str()).collect();
                         tracing::info!(archive = %path.display(), images = names.join(" "), "imported image archive");
-                        Archive { stamp: stamp, images: images.into_iter().map(|image| image.id).collect() }
+                        Archive { stamp, images: images.into_iter().map(|image| image.id).collect() }
                     }
                     Err(error) => {
                         tracing::error!(%error, archive = %path.display(), "failed to import image archive");

@@ -107,7 +107,7 @@ impl SelectorCache {
             tolerations,
             class,
             matches: fits,
-            unusable: unusable,
+            unusable,
             error: first_error,
         })
     }

@@ -249,7 +249,7 @@ pub fn read_offline(config: &Config, member_id: u64) -> Result<OfflineState, Err
             state.skip(position);
             continue;
         }
-        let Proposal { proposed_at: proposed_at, command } = command::decode(entry.data)
+        let Proposal { proposed_at, command } = command::decode(entry.data)
             .map_err(|error| Error::Fatal { reason: format!("cannot decode log entry {}: {error}", entry.index) })?;
         // A command that fails here also failed originally.
         let _ = state.apply(position, proposed_at, &command);

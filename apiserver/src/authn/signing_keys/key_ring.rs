@@ -52,9 +52,7 @@ impl Entry {
 impl Record {
     /// The record of a single key whose tokens expire by `latest_expiration`.
     pub fn first(id: String, now: i64, latest_expiration: i64) -> Self {
-        Self {
-            keys: vec![Entry { id, created: now, replaced: None, latest_expiration: latest_expiration, wrapped: None }],
-        }
+        Self { keys: vec![Entry { id, created: now, replaced: None, latest_expiration, wrapped: None }] }
     }
 
     /// Returns the index of the active key.

@@ -69,14 +69,14 @@ impl Kernel {
                 self.items.chains.get_mut(&chain).unwrap().push(rule);
             }
             Command::FlushChain { name } => items.chains.get_mut(&name).unwrap().clear(),
-            Command::AddElement { set_name: set_name, key: element_key, value } => {
+            Command::AddElement { set_name, key: element_key, value } => {
                 if let Some(MapValue::Chain(name)) = &value {
                     assert!(self.has(name), "{element_key:?} needs {name}");
                 }
                 assert!(self.has(&set_name), "{set_name} must exist");
                 assert_eq!(self.items.elements.insert((set_name, element_key), value), None);
             }
-            Command::DeleteElement { set_name: set_name, key: element_key } => {
+            Command::DeleteElement { set_name, key: element_key } => {
                 assert!(items.elements.remove(&(set_name, element_key)).is_some())
             }
             Command::DeleteChain { name } => {
@@ -136,7 +136,7 @@ fn endpoint_change_updates_few_elements() {
         ("vip-1".to_owned(), ElementKey::Frontend(vip(7)), Some(MapValue::Endpoint(endpoint(9))));
     let expected = [
         Command::DeleteElement { set_name: set_name.clone(), key: element_key },
-        Command::AddElement { set_name: set_name, key: element_key, value },
+        Command::AddElement { set_name, key: element_key, value },
     ];
     assert_eq!(swapped.batch.commands, expected);
     assert_eq!(swapped.flows, flows(7, &[1, 3, 9]));
