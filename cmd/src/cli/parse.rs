@@ -241,11 +241,11 @@ mod tests {
     #[test]
     fn name_selects_the_data_directory() {
         let dir = |args: &[&str]| match parsed(args).expect("parsed") {
-            Command::Kubeconfig(Kubeconfig { cluster: cluster, .. })
-            | Command::Token(Token { cluster: cluster, .. })
-            | Command::Uninstall(Uninstall { cluster: cluster, .. })
-            | Command::Snapshot { action: SnapshotAction::Ls { cluster: cluster, .. } }
-            | Command::Status { server: RunningServer { cluster: cluster, .. }, .. } => cluster.data_dir(),
+            Command::Kubeconfig(Kubeconfig { cluster, .. })
+            | Command::Token(Token { cluster, .. })
+            | Command::Uninstall(Uninstall { cluster, .. })
+            | Command::Snapshot { action: SnapshotAction::Ls { cluster, .. } }
+            | Command::Status { server: RunningServer { cluster, .. }, .. } => cluster.data_dir(),
             Command::Image(image) => image.data_dir(),
             other => panic!("{other:?}"),
         };

@@ -78,7 +78,7 @@ fn verdict_parts(verdict: &Verdict) -> (&'static str, &str, &str) {
 /// Formats the text report: one line per node requirement and per check, plus one per remediation.
 fn format_text(requirements: &[Requirement], results: &[(&Check, Verdict)]) -> String {
     let mut out = String::new();
-    for Requirement { name: title, necessity: necessity, state } in requirements {
+    for Requirement { name: title, necessity, state } in requirements {
         out += &match (state, necessity) {
             (Ok(()), _) => format!("ok        {title}\n"),
             (Err(reason), Necessity::Required) => format!("missing   {title}: {reason}\n"),
@@ -108,7 +108,7 @@ fn totals(results: &[(&Check, Verdict)]) -> [(&'static str, usize); 4] {
 }
 
 fn as_json(requirements: &[Requirement], results: &[(&Check, Verdict)]) -> Value {
-    let requirements = requirements.iter().map(|Requirement { name: title, necessity: necessity, state }| {
+    let requirements = requirements.iter().map(|Requirement { name: title, necessity, state }| {
         let (required, met, reason) = (*necessity == Necessity::Required, state.is_ok(), state.as_ref().err());
         json!({
             "title": title, "required": required, "met": met, "reason": reason,

@@ -59,7 +59,7 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
             let (contents, bytes) = save(&file, &archive, passphrase.as_ref())?;
             println!("{}: {}", file.display(), describe(contents, bytes));
         }
-        SnapshotAction::Ls { cluster: cluster, secret } => {
+        SnapshotAction::Ls { cluster, secret } => {
             let (passphrase, dir) = (passphrase_to_decrypt(&secret)?, dir(&cluster.data_dir()));
             let found = list_dir(&dir, EXTENSION)?;
             if found.is_empty() {
@@ -75,7 +75,7 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
                 }
             }
         }
-        SnapshotAction::Restore { in_place, cluster: cluster, secret, file } => {
+        SnapshotAction::Restore { in_place, cluster, secret, file } => {
             let data_dir = cluster.data_dir();
             let (snapshot, _) = read(&file, passphrase_to_decrypt(&secret)?.as_ref())?;
             let verified = SnapshotSummary::of(snapshot.image.clone()).map_err(anyhow::Error::msg);

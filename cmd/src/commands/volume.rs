@@ -14,7 +14,7 @@ use crate::cli::flags::{Output, VolumeAction};
 const UNKNOWN: &str = "<unknown>";
 
 pub fn run(action: VolumeAction) -> Result<()> {
-    let VolumeAction::Ls { cluster: cluster, output } = action;
+    let VolumeAction::Ls { cluster, output } = action;
     let data_dir = std::path::absolute(cluster.data_dir()).context("resolve --data-dir")?;
     let display_path = data_dir.display();
     let has_node = Paths::new(&data_dir).identity().try_exists().with_context(|| format!("read {display_path}"))?;

@@ -48,7 +48,7 @@ pub async fn watch(context: RequestContext) -> Result<Response<Body>, Status> {
         return Err(no_leader());
     }
     let (backlog, end, start_revision) = match options.start {
-        WatchStart::State { consistency: consistency, end } => {
+        WatchStart::State { consistency, end } => {
             let snapshot = app.storage.snapshot(consistency).await?;
             let items = snapshot.range(&filter.range.start, &filter.range.end);
             let initial_filter =
