@@ -97,7 +97,7 @@ fn declare(base: &BaseChains) -> String {
     let dns = Some(cluster_dns.to_string()).filter(|_| Family::of(*cluster_dns) == table.family);
     let loopback_match = (table.family == Family::V6).then(|| format!("saddr {loopback}"));
     let exemptions = loopback_match.into_iter().chain(dns.as_ref().map(|dns| format!("daddr {dns}")));
-    let exemption: String = exemptions.map(|exemption| format!("    {ip} {exemption} return\n")).collect();
+    let exemption_rules: String = exemptions.map(|exemption| format!("    {ip} {exemption} return\n")).collect();
     let except_dns = dns.as_ref().map_or_else(String::new, |dns| format!("{ip} daddr != {dns} "));
     let pod_egress_rules = match network_mode {
         NetworkMode::Bridge => format!(
@@ -170,7 +170,7 @@ fn declare(base: &BaseChains) -> String {
     fib daddr type local {node} vmap @{node_outside}
   }}
   chain services {{
-{exemption}    {ip} saddr != {cluster_cidr} fib saddr type != local jump outside
+{exemption_rules}    {ip} saddr != {cluster_cidr} fib saddr type != local jump outside
     {vip} vmap @{vip_map}
     {ip} daddr {service_cidr} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
     {ip} daddr @{CLOSED_IPS_SET} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
