@@ -306,9 +306,9 @@ impl Record {
     }
 
     /// Records the response. A streaming response gets its final event when the body is dropped.
-    pub async fn end(mut self, response: Response<Body>, denial: Option<&Status>) -> Response<Body> {
+    pub async fn end(mut self, response: Response<Body>, rejection: Option<&Status>) -> Response<Body> {
         let code = response.status().as_u16();
-        let status = match denial {
+        let status = match rejection {
             Some(Status { message, reason, .. }) => {
                 json!({"metadata": {}, "status": "Failure", "message": message, "reason": reason, "code": code})
             }
@@ -319,6 +319,7 @@ impl Record {
         if body.size_hint().exact().is_none() {
             self.write(Stage::ResponseStarted).await;
             let streaming = body.map_frame(move |frame| {
+                // Moves the record into the body, so that dropping the body writes the final event.
                 let _record = &self;
                 frame
             });

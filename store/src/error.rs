@@ -74,7 +74,7 @@ pub enum WatchError {
     #[error("the watcher fell behind and lost the events after revision {delivered}")]
     Slow { delivered: Revision },
     /// A compaction removed undelivered revisions.
-    #[error("revisions up to {oldest} were compacted before the watcher received those after {delivered}")]
+    #[error("events up to revision {oldest} were compacted before the watcher received those after {delivered}")]
     Compacted { delivered: Revision, oldest: Revision },
     #[error("the store has been closed")]
     Closed,

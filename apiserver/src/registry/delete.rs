@@ -64,7 +64,7 @@ impl DeleteOptions {
 /// Whether a delete removes the object at once, without marking it.
 pub fn is_immediate(kind: &Kind, old: &Value, options: &DeleteOptions) -> Result<bool, Status> {
     check_preconditions(kind, old, options.preconditions.as_ref())?;
-    // Some kinds add a finalizer on deletion.
+    // Some kinds add a finalizer on deletion. Running the strategy on an empty object reveals it without a copy.
     let mut empty_object = Value::Null;
     kind.strategy.prepare_delete(&mut empty_object);
     let is_blocked =

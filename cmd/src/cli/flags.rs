@@ -131,7 +131,7 @@ impl LocalCluster {
     }
 
     /// Whether the user selected a cluster other than the default one, with `--name` or `--data-dir`.
-    pub fn is_named(&self) -> bool {
+    pub fn is_non_default(&self) -> bool {
         self.name.is_some() || self.data.data_dir != Path::new(DATA_DIR)
     }
 }

@@ -96,7 +96,7 @@ fn find_kubeconfig(local_cluster: &LocalCluster, explicit_path: Option<PathBuf>)
         // KUBECONFIG is a list. Like kubectl, skip files that do not exist.
         None => std::env::var_os("KUBECONFIG")
             // Never fall back to another cluster if the user selected one.
-            .filter(|_| !local_cluster.is_named())
+            .filter(|_| !local_cluster.is_non_default())
             .and_then(|paths| std::env::split_paths(&paths).find(|path| path.is_file()))
             .with_context(|| {
                 let display_path = data_dir.display();
@@ -167,13 +167,13 @@ mod tests {
 
     #[test]
     fn data_dir_or_name_selects_a_cluster() {
-        for (flags, is_named) in
+        for (flags, is_non_default) in
             [("minik8s", false), ("minik8s --name b", true), ("minik8s --data-dir /srv/minik8s", true)]
         {
             let command = LocalCluster::augment_args(Command::new("minik8s"));
             let matches = command.try_get_matches_from(flags.split(' ')).expect("flags");
             let local_cluster = LocalCluster::from_arg_matches(&matches).expect("flags");
-            assert_eq!(local_cluster.is_named(), is_named, "{flags}");
+            assert_eq!(local_cluster.is_non_default(), is_non_default, "{flags}");
         }
     }
 

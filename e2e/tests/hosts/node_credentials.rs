@@ -46,6 +46,7 @@ fn assert_refused(mut command: Command, fragment: &str) -> Result<()> {
 #[test]
 fn node_credentials_grant_access_only_to_own_objects() -> Result<()> {
     let mut cluster = Cluster::start("trust", &["a", "b"])?;
+    // `m` is the server's data directory.
     let token = fs::read_to_string(cluster.path("m/token"))?.trim().to_owned();
     let arguments = fs::read_to_string(format!("/proc/{}/cmdline", cluster.agent_pid(0)?))?;
     ensure!(arguments.contains("--token") && !arguments.contains(&token), "{arguments}");
@@ -124,7 +125,7 @@ fn pods_cannot_reach_abstract_sockets_of_others() -> Result<()> {
             "containers": [{{"name": "c", "image": "busybox", "command": ["sleep", "1000"]}}]}}}}"#
         )
     };
-    for (name, extra_spec) in [("one", ""), ("two", ""), ("beside", r#""hostNetwork": true,"#)] {
+    for (name, extra_spec) in [("one", ""), ("two", ""), ("host-network", r#""hostNetwork": true,"#)] {
         cluster.apply(&pod(name, extra_spec))?;
     }
     cluster.pods_ready("app=x", 3, seconds(60))?;
@@ -137,7 +138,7 @@ fn pods_cannot_reach_abstract_sockets_of_others() -> Result<()> {
         Ok((abstract_sockets(&cluster)? == ["door"]).then_some(()))
     });
     let unix_sockets = |name: &str| cluster.kubectl(&["exec", name, "--", "cat", "/proc/net/unix"]);
-    let unix_sockets = listening.and_then(|()| Ok([unix_sockets("one")?, unix_sockets("beside")?]));
+    let unix_sockets = listening.and_then(|()| Ok([unix_sockets("one")?, unix_sockets("host-network")?]));
     listener.kill()?;
     listener.wait()?;
     let [isolated_pod, host_network_pod] = unix_sockets?;

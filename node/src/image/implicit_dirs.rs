@@ -39,9 +39,9 @@ impl ImageStore {
                 implicit_dirs: self.read_implicit_dirs(digest)?.unwrap_or_default(),
             });
         }
-        let implied_dirs: BTreeSet<&PathBuf> = stack.iter().flat_map(|layer| &layer.implicit_dirs).collect();
-        let hidden: Vec<&PathBuf> = implied_dirs.into_iter().filter(|path| shadows(&stack, path)).collect();
-        if hidden.is_empty() {
+        let implicit_dirs: BTreeSet<&PathBuf> = stack.iter().flat_map(|layer| &layer.implicit_dirs).collect();
+        let shadowing_dirs: Vec<&PathBuf> = implicit_dirs.into_iter().filter(|path| shadows(&stack, path)).collect();
+        if shadowing_dirs.is_empty() {
             return Ok(digests);
         }
         let top = fixup_digest(layers);
@@ -50,7 +50,7 @@ impl ImageStore {
             let make = || -> io::Result<()> {
                 fs::create_dir(&fixup_dir.0)?;
                 fs::set_permissions(&fixup_dir.0, fs::Permissions::from_mode(0o755))?;
-                hidden.iter().try_for_each(|path| restore(&stack, path, &fixup_dir.0))
+                shadowing_dirs.iter().try_for_each(|path| restore(&stack, path, &fixup_dir.0))
             };
             make().map_err(|e| ImageError::Unpack {
                 image: image.to_owned(),

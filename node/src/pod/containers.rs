@@ -46,6 +46,7 @@ pub fn pod_containers(pod: &Pod) -> Vec<PodContainer<'_>> {
         spec: c,
         role: if is_sidecar(c.restart_policy.as_deref()) { Role::Sidecar } else { Role::Init },
     });
+    // `ephemeral_containers::merged` has appended the ephemeral containers to `spec.containers`.
     let role =
         |c: &Container| if ephemeral_containers::find(spec, &c.name).is_some() { Role::Ephemeral } else { Role::Main };
     init.chain(spec.containers.iter().map(|c| PodContainer { spec: c, role: role(c) })).collect()
@@ -78,7 +79,7 @@ pub(super) fn should_restart(pod: &Pod, container: PodContainer<'_>, code: i32) 
     match policy {
         "Never" => false,
         "OnFailure" => code != 0,
-        // An init container is never repeated after success, whatever the pod's policy says; `Always` is the default.
+        // `Always`, the default.
         _ => true,
     }
 }

@@ -101,12 +101,14 @@ fn scheduler_with_full_nodes(nodes: &[&str]) -> Scheduler {
 async fn removed_pod_wakes_pods_it_may_help() {
     let mut scheduler = scheduler_with_full_nodes(&["a", "b", "c"]);
     scheduler.place(PodInfo { terminating: true, priority: -1, ..pod_with_cpu("a0", 500, Some("a")) });
-    scheduler.nominated.nominate(&mut scheduler.snapshot, pod_with_cpu("kept", 1000, Some("a")));
-    for (name, cpu) in [("kept", 1000), ("plain", 1000), ("huge", 2000)] {
+    scheduler.nominated.nominate(&mut scheduler.snapshot, pod_with_cpu("nominated", 1000, Some("a")));
+    for (name, cpu) in [("nominated", 1000), ("plain", 1000), ("huge", 2000)] {
         scheduler.queue.upsert(pod_with_cpu(name, cpu, None));
     }
     scheduler.schedule_batch();
-    for (removed_pod, expected) in [("b0", "plain"), ("a1", "kept plain"), ("c0", "plain"), ("c1", "kept plain")] {
+    for (removed_pod, expected) in
+        [("b0", "plain"), ("a1", "nominated plain"), ("c0", "plain"), ("c1", "nominated plain")]
+    {
         scheduler.remove_pod(&Key::new("d", removed_pod));
         let woken: Vec<Key> = std::iter::from_fn(|| scheduler.queue.pop()).map(|pod| pod.key).collect();
         woken.iter().for_each(|key| scheduler.queue.park(key, Remedy::Pods));
@@ -119,15 +121,15 @@ async fn nomination_yields_only_to_higher_priority() {
     for (priority, nomination_cleared, is_placed) in [(0, false, false), (1, false, true), (0, true, true)] {
         let mut scheduler = scheduler_with_full_nodes(&["a"]);
         scheduler.remove_pod(&Key::new("d", "a0"));
-        scheduler.nominated.nominate(&mut scheduler.snapshot, pod_with_cpu("kept", 500, Some("a")));
+        scheduler.nominated.nominate(&mut scheduler.snapshot, pod_with_cpu("nominated", 500, Some("a")));
         scheduler.queue.upsert(PodInfo { priority, ..pod_with_cpu("new", 500, None) });
         scheduler.schedule_batch();
         if nomination_cleared {
-            scheduler.clear_nomination(&Key::new("d", "kept"), Some("b"));
+            scheduler.clear_nomination(&Key::new("d", "nominated"), Some("b"));
             scheduler.schedule_batch();
         }
         assert_eq!(scheduler.assumed.contains_key(&Key::new("d", "new")), is_placed, "{priority} {nomination_cleared}");
-        assert_eq!(scheduler.snapshot.pod(&Key::new("d", "kept")).is_none(), nomination_cleared);
+        assert_eq!(scheduler.snapshot.pod(&Key::new("d", "nominated")).is_none(), nomination_cleared);
     }
 }
 

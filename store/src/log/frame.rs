@@ -19,6 +19,7 @@ pub const ALIGN: usize = 8;
 pub enum Record<'a> {
     HardState(&'a HardState),
     Entry(&'a Entry),
+    /// Discards all earlier entries, because a snapshot at this position replaces them.
     Reset(Position),
 }
 
@@ -72,6 +73,7 @@ fn put_record(out: &mut Vec<u8>, record: &Record<'_>) {
 /// A frame with a valid checksum.
 #[derive(Debug)]
 pub struct Frame<'a> {
+    /// The frame's sequence number, consecutive across segments.
     pub number: u64,
     /// The size in the file, including padding.
     pub size: usize,

@@ -89,6 +89,7 @@ pub struct DriverParts {
     pub transport: Box<dyn Transport>,
     pub limits: Limits,
     pub sizes: LogSizes,
+    /// Signalled when opening the store may return: once a sole voter leads, or at once with other members.
     pub opened: oneshot::Sender<()>,
     /// Unique per member and process. It randomizes election timeouts and numbers proposals.
     pub seed: u64,
@@ -399,6 +400,7 @@ impl Driver {
         self.readers.expire(now);
         self.check_leader_health(now);
         self.trim_by_age();
+        // The gauge is set only while the log's reserve of spare segments is incomplete.
         if now >= self.next_refill && self.shared.gauges.reserve_remaining().is_some() {
             self.next_refill = now + REFILL_INTERVAL;
             self.log.push_without_wake(writer::Job::RefillReserve);

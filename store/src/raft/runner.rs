@@ -44,6 +44,7 @@ pub struct RunnerState {
     pub writer: Option<Writer>,
     /// The writer and checkpointer threads, which stop after the driver.
     pub threads: Vec<Thread>,
+    /// The lock file that keeps other processes out of the directory.
     pub lock: Option<fs::File>,
     pub started: Instant,
     /// How long the last batch took to reach the disk.
@@ -188,9 +189,9 @@ impl RunnerState {
             return;
         }
         let write_start = self.started.elapsed();
-        let done = writer.process(jobs);
+        let flow = writer.process(jobs);
         self.last_write_duration = self.started.elapsed() - write_start;
-        if done.is_break() {
+        if flow.is_break() {
             self.writer = None;
         }
     }

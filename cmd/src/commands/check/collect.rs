@@ -49,7 +49,7 @@ pub async fn collect_facts(server: RunningServer) -> Facts {
         true => Some(node(&data_dir).await),
         false => None,
     };
-    // Ignore KUBECONFIG: a user who checks a would-be node does not mean the cluster that it points to.
+    // Ignore KUBECONFIG: on a machine without a server, it may point to an unrelated cluster.
     let cluster = match has_server || server.kubeconfig.is_some() {
         true => Some(cluster(server).await.map_err(|error| format!("{error:#}"))),
         false => None,

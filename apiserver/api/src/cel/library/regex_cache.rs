@@ -1,7 +1,8 @@
 //! Compiles, caches and charges for the regular expressions in CEL expressions.
 //!
 //! An evaluation pays for compiling a pattern whether or not the thread has it cached, so its cost does not depend on
-//! earlier requests. Both lists evict in the same order, so a pattern that is still paid for is still cached.
+//! earlier requests. `COMPILED` and `PaidPatterns` evict in the same order, so a pattern that is still paid for is
+//! still cached.
 
 use std::cell::RefCell;
 
