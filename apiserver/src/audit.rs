@@ -175,7 +175,8 @@ impl Audit {
         }
     }
 
-    /// Starts an audit record if the policy selects the request. The two users differ if it impersonates.
+    /// Starts an audit record if the policy selects the request. `effective_user` differs from `user` if the request
+    /// impersonates.
     pub async fn begin(
         &self,
         head: &Parts,
@@ -221,6 +222,7 @@ pub struct Record {
     event: Mutex<Value>,
     /// The request is for Secrets, whose values are never logged.
     is_secret: bool,
+    /// The final event has been written, so `Drop` must not write it.
     is_complete: bool,
 }
 

@@ -132,7 +132,7 @@ pub async fn authenticate_token(
             return Ok(Some(account));
         }
     }
-    // The remaining authenticators only issue tokens for the API server's audience.
+    // The remaining authenticators accept tokens only for the API server's own audience.
     if !audiences.contains(&ISSUER) {
         return Ok(None);
     }

@@ -43,6 +43,7 @@ impl ServedKinds {
 pub struct CrdWatcher {
     store: Arc<EncryptedStore>,
     kinds: Arc<ServedKinds>,
+    /// By store key.
     crds: BTreeMap<Bytes, ServedCrd>,
     watcher: Watcher,
 }

@@ -259,7 +259,7 @@ impl Server {
         self.app.cluster.network.advertised.address
     }
 
-    /// Resolves with a server to rejoin once the cluster has started a new generation without this one.
+    /// Resolves with the URL of a server to rejoin once the cluster has started a new generation without this server.
     pub fn superseded(&self) -> impl Future<Output = String> + use<> {
         superseded(self.app.clone())
     }

@@ -99,6 +99,7 @@ pub struct PkiInputs<'a> {
     pub sans: BTreeSet<String>,
     /// The server URL in the kubeconfig.
     pub url: String,
+    /// The value of `--token`.
     pub token: Option<&'a str>,
     /// Seconds since the epoch.
     pub now: i64,
@@ -323,7 +324,7 @@ impl Pki {
         })
     }
 
-    /// Derives the join token of a rotation.
+    /// Derives the join token for the token rotation with this ID.
     pub fn rotated(&self, rotation: &str) -> JoinToken {
         JoinToken { ca_hash: self.join_token.ca_hash.clone(), secret: self.derived.token_secret(rotation) }
     }
@@ -454,7 +455,8 @@ fn load_or_issue_leaf(
     let issue_error = |source| Error::Issue { subject: profile.common_name.clone(), source };
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue_error)?;
     let signed = profile.params(now).and_then(|mut params| {
-        // The clock is behind the one that signed the last certificate. Make this one valid by both.
+        // The clock is behind the one that signed the previous certificate. Make the new certificate valid by both
+        // clocks.
         if let Some(not_before) = previous_start.filter(|not_before| *not_before > now) {
             let later = profile.params(not_before)?;
             params.not_after = later.not_after;

@@ -228,6 +228,7 @@ fn plain_list(kind: &Kind, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta) -> R
 
 /// Encodes a list lazily, chunk by chunk.
 struct Chunks<I: Iterator> {
+    /// The JSON before the first item; taken for the first chunk.
     head: Option<String>,
     items: std::iter::Peekable<I>,
     done: bool,
@@ -291,6 +292,7 @@ pub fn warn(response: &mut Response<Body>, warnings: &[String]) {
     for warning in warnings {
         let Some(rest) = remaining.checked_sub(warning.len()) else { continue };
         remaining = rest;
+        // Warning code 299 (miscellaneous persistent warning) with no agent, as in Kubernetes.
         if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{}\"", quoted(warning)).as_bytes()) {
             response.headers_mut().append(header::WARNING, value);
         }

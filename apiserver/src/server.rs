@@ -82,6 +82,7 @@ pub fn start(
 
 async fn run(listener: TcpListener, tls: watch::Receiver<TlsConfigs>, app: Arc<App>, mut stop: watch::Receiver<bool>) {
     raise_file_limit();
+    // Nothing is sent on this channel. Each connection holds a receiver, so `closed()` resolves when all have ended.
     let open_connections = watch::Sender::new(());
     loop {
         let accepted = tokio::select! {
@@ -112,6 +113,7 @@ async fn idle_at_shutdown(slot: &Arc<ConnectionSlot>, stop: &mut watch::Receiver
     let mut previous = None;
     loop {
         let requests = slot.total_requests_if_idle();
+        // Idle at two checks in a row, with no request in between.
         if requests.is_some() && requests == previous {
             return;
         }
@@ -156,7 +158,7 @@ fn keep_alive(stream: &TcpStream) -> nix::Result<()> {
 struct Accepted {
     address: SocketAddr,
     tls: Arc<ServerConfig>,
-    /// Shutdown waits until all of these are dropped.
+    /// Shutdown waits until every connection has dropped its guard.
     _connection_guard: watch::Receiver<()>,
     stop: watch::Receiver<bool>,
     slot: Arc<ConnectionSlot>,

@@ -66,6 +66,7 @@ struct TestResponse {
     code: u16,
     headers: HeaderMap,
     bytes: Bytes,
+    /// `bytes` parsed as JSON; null if they are not JSON.
     body: Value,
 }
 

@@ -83,6 +83,7 @@ struct WatchGroup {
 #[derive(Default)]
 struct Members {
     parked: BTreeMap<MemberId, Member>,
+    /// The revision up to which the group's reader has delivered events.
     delivered: Revision,
 }
 
@@ -95,9 +96,9 @@ struct MemberId {
 
 struct Member {
     sender: StreamSender,
-    /// The revision it had reached when it parked or was woken.
+    /// The revision that the member had reached when it parked or was woken.
     after: Revision,
-    /// Dropped to wake it.
+    /// Dropped to wake the member; `None` once it has been woken.
     wake_on_drop: Option<oneshot::Sender<()>>,
 }
 

@@ -207,7 +207,8 @@ impl Change<'_> {
         };
         let ttl = self.kind.strategy.ttl(&self.new);
         let priority = write_priority::of(&self, value.len());
-        // Free these now, while they are in this CPU's cache; after the disk wait another thread would.
+        // Free the objects now, while they are in this CPU's cache. After the disk wait, another thread may have to
+        // free them.
         drop([self.old, self.new, self.stored.unwrap_or_default()]);
         // A no-op update still writes if the value needs re-encryption.
         if unchanged && self.state.is_current(&self.key)? || self.write.dry_run == DryRun::All {

@@ -83,6 +83,7 @@ fn kinds(spec: &ValidatingAdmissionPolicySpec) -> Vec<&'static Arc<Kind>> {
         })
     };
     let mut kinds: Vec<&Arc<Kind>> = built_in().iter().filter(is_matched).collect();
+    // Keep the first kinds by name, then report them by group and version.
     kinds.sort_by(|left, right| left.kind.cmp(&right.kind));
     kinds.truncate(MAX_KINDS);
     kinds.sort_by(|left, right| (&left.group, &left.version).cmp(&(&right.group, &right.version)));

@@ -45,13 +45,13 @@ pub struct Input<'a> {
 }
 
 pub fn plan(input: &Input<'_>) -> Plan {
-    let (mut plan, mut writes, mut names) = (Plan::nothing(), Vec::new(), Vec::new());
+    let (mut plan, mut writes, mut desired_names) = (Plan::nothing(), Vec::new(), Vec::new());
     for (volume, pod) in input.desired_volumes {
         let Some(source) = csi_source(volume) else { continue };
         let name = attachment_name(source, input.name);
         let exists =
-            input.attachments.iter().any(|existing| object::name(&**existing) == name) || names.contains(&name);
-        names.push(name.clone());
+            input.attachments.iter().any(|existing| object::name(&**existing) == name) || desired_names.contains(&name);
+        desired_names.push(name.clone());
         if exists {
             continue;
         }
@@ -82,7 +82,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     for attachment in
         input.attachments.iter().filter(|existing| existing.spec.node_name == input.name && is_managed(existing))
     {
-        if names.iter().any(|name| name == object::name(&**attachment)) || object::is_deleting(&**attachment) {
+        if desired_names.iter().any(|name| name == object::name(&**attachment)) || object::is_deleting(&**attachment) {
             continue;
         }
         if is_in_use(input, attachment) {

@@ -206,7 +206,7 @@ fn zone(cron: &CronJob) -> TimeZone {
 /// The outcome for a due time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StartOutcome {
-    /// A Job exists or is being created.
+    /// A Job exists or is being created, or none is due.
     Started,
     /// A new Job replaces the active ones.
     Replaced,

@@ -219,6 +219,7 @@ struct PodChanges<'a> {
     /// The hash of the current template.
     hash: &'a str,
     now: Timestamp,
+    /// The nodes that need a new pod.
     create: Vec<&'a str>,
     delete: Vec<Arc<Pod>>,
     requeue_after: Option<Duration>,
@@ -284,6 +285,7 @@ impl<'a> PodChanges<'a> {
         // With both at zero the rollout could not progress.
         let max_unavailable =
             resolve(rolling.and_then(|item| item.max_unavailable.as_ref())).max(i32::from(surge == 0));
+        // `old` collects the nodes that have only an old pod, as (node name, whether a pod is available, old pod).
         let (mut unavailable, mut surging, mut old) = (0, 0, Vec::new());
         for entry in eligible {
             let active: Vec<&Arc<Pod>> = entry.pods.iter().filter(|pod| pod_util::is_active(pod)).collect();

@@ -55,7 +55,9 @@ struct Rollout<'a> {
     sets: Vec<PlannedSet>,
     /// Index of the set that has the deployment's template.
     new: Option<usize>,
+    /// The new ReplicaSet, if this plan creates it. It is not in `sets`.
     created: Option<ReplicaSet>,
+    /// Whether the new ReplicaSet's name is taken, which increments `status.collisionCount`.
     collision: bool,
 }
 
@@ -292,6 +294,7 @@ impl<'a> Rollout<'a> {
     /// Deletes old, empty ReplicaSets beyond `revisionHistoryLimit` once the rollout is complete.
     fn cleanup(&self, paused: bool) -> Vec<Write> {
         let limit = self.deployment.spec.revision_history_limit.unwrap_or(10);
+        // A limit of `i32::MAX` keeps all revisions. A paused Deployment is cleaned up even in mid-rollout.
         if !paused && !status::is_complete(self) || limit == i32::MAX {
             return Vec::new();
         }

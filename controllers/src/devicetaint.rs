@@ -150,6 +150,7 @@ mod tests {
 
     #[test]
     fn evicts_pod_when_toleration_expires() {
+        // An expectation is the number of plan steps (2 for an eviction) and the requeue delay.
         let wait = |seconds| (0, Some(Duration::from_secs(seconds)));
         let tolerate = |seconds: Value| json!({"key": "k", "operator": "Exists", "tolerationSeconds": seconds});
         for (effect, tolerations, expected) in [

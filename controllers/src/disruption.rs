@@ -198,17 +198,13 @@ mod tests {
         let ready = |name: &str| Arc::new(testing::running(name, "n", Some(0)));
         let pods = [ready("a"), ready("b"), ready("c"), Arc::new(testing::running("d", "n", None))];
         let evicted = json!({"disruptedPods": {"a": "1970-01-01T00:01:00Z", "gone": "1970-01-01T00:01:00Z"}});
+        // Expected: currentHealthy, desiredHealthy, expectedPods, disruptionsAllowed and the condition's reason.
         for (spec, status, expected_scale, expected) in [
             (json!({"minAvailable": 2}), json!({}), Ok(4), json!([3, 2, 4, 1, "SufficientPods"])),
             (json!({"minAvailable": "75%"}), json!({}), Ok(4), json!([3, 3, 4, 0, "InsufficientPods"])),
             (json!({"maxUnavailable": "30%"}), json!({}), Ok(4), json!([3, 2, 4, 1, "SufficientPods"])),
             (json!({"minAvailable": 2}), json!({}), Err("no scale".into()), json!([3, 2, 4, 1, "SufficientPods"])),
-            (
-                json!({"maxUnavailable": 1}),
-                json!({}),
-                Err("nobody keeps them".into()),
-                json!([3, 0, 0, 0, "SyncFailed"]),
-            ),
+            (json!({"maxUnavailable": 1}), json!({}), Err("no scale".into()), json!([3, 0, 0, 0, "SyncFailed"])),
             (json!({"minAvailable": 2}), evicted, Ok(4), json!([2, 2, 4, 0, "InsufficientPods"])),
         ] {
             let budget = budget(spec.clone(), status);

@@ -85,6 +85,7 @@ pub struct Input<'a> {
     pub cluster: AddressInput<'a>,
     /// The [`certificate_refs`] that exist and contain certificates.
     pub valid_certificates: &'a BTreeSet<CertificateRef>,
+    /// Looks up a Service by namespace and name.
     pub service: &'a dyn Fn(&str, &str) -> Option<Arc<Service>>,
     pub now: Timestamp,
 }
@@ -207,6 +208,7 @@ fn plan_policies(input: &Input<'_>, route_index: &RouteIndex<'_>) -> Vec<Write> 
     let (mut claimed_targets, mut writes) = (BTreeSet::new(), Vec::new());
     for policy in input.graph.list_objects("backendtlspolicies") {
         let namespace = meta::namespace(policy);
+        // Claims every target. The policy is first if no older one had claimed any of them.
         let is_first = targets(policy).filter(|target| !claimed_targets.insert((namespace, *target))).count() == 0;
         let is_valid =
             |name: &&str| input.valid_certificates.contains(&("ConfigMap", namespace.to_owned(), (*name).to_owned()));

@@ -347,6 +347,7 @@ fn scale_limit(
     };
     let selects_min = rules.and_then(|rules| rules.select_policy.as_deref()) == Some("Min");
     let limit =
+        // `Min` selects the smallest change: the lowest limit when scaling up, and the highest when scaling down.
         if selects_min == scales_up { limits.into_iter().min() } else { limits.into_iter().max() }.unwrap_or(current);
     // Never reverse direction after an external resize. Allow at least 1, because any percentage of zero is zero.
     if scales_up { limit.max(current).max(1) } else { limit.clamp(0, current) }

@@ -172,6 +172,7 @@ struct JobSync<'a> {
     steps: Vec<Step>,
     /// The event to record with the status write.
     note: Option<EventNote>,
+    /// The earliest requeue delay: for the active deadline or a pod backoff.
     after: Option<Duration>,
 }
 

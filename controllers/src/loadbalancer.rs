@@ -36,6 +36,7 @@ pub struct Input<'a> {
     pub addresses: &'a [String],
     /// The port conflict that denies it the node addresses.
     pub port_conflict: Option<String>,
+    /// The Service's addresses from the pool.
     pub allocations: Allocations,
     pub now: Timestamp,
 }

@@ -187,6 +187,7 @@ fn update_conditions(input: &Input<'_>) -> Option<Write> {
     Write::status(input.namespace, &value(&input.namespace.status), &value(&status))
 }
 
+/// Returns `plural.group`. As in Kubernetes' message, a core resource keeps the trailing dot.
 fn resource_name(resource: &Resource) -> String {
     if resource.group.is_empty() {
         format!("{}.", resource.plural)

@@ -135,8 +135,8 @@ pub fn plan<S: ReplicatedSet>(input: &Input<'_, S>) -> Plan {
     let (owned, claims) = controller_ref::claim_all(set, &set.selector(), input.pods, pod_util::is_active);
     let active: Vec<Arc<Pod>> = owned.iter().filter(|p| pod_util::is_active(p)).map(Arc::clone).collect();
     let backoff = failure_backoff(&owned, set.replicas(), input.now).filter(|_| active.len() < desired_replicas(set));
-    let is_paused = object::is_deleting(set) || backoff.is_some();
-    let scaling = if is_paused { Step::parallel(Vec::new()) } else { manage_replicas(input, &active) };
+    let skips_scaling = object::is_deleting(set) || backoff.is_some();
+    let scaling = if skips_scaling { Step::parallel(Vec::new()) } else { manage_replicas(input, &active) };
     let (status, requeue_after) = status(input, &owned, &active);
     let status = Step::parallel(set.write_status(&status).into_iter().collect());
     let plan = Plan::nothing().then(Step::parallel(claims)).requeue_after(earliest(requeue_after, backoff));
@@ -154,6 +154,7 @@ fn failure_backoff(owned: &[Arc<Pod>], replicas: i32, now: Timestamp) -> Option<
     let failed = owned.iter().filter(|p| pod_util::phase(p) == "Failed");
     let created = failed.filter_map(|p| p.metadata.creation_timestamp.as_ref().map(|t| t.0));
     let recent: Vec<Timestamp> = created.filter(|created| now.duration_since(*created) < FAILURE_WINDOW).collect();
+    // One round is as many failed pods as the set has replicas.
     let rounds = recent.len() / usize::try_from(replicas).ok()?.max(1);
     let doublings = u32::try_from(rounds.checked_sub(1)?).ok()?.min(16);
     let backoff = (INITIAL_BACKOFF * 2_i32.pow(doublings)).min(MAX_BACKOFF);

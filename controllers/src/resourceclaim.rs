@@ -126,6 +126,7 @@ pub fn plan_claim(ClaimInput { claim, pods }: &ClaimInput<'_>) -> Plan {
         new_consumers.extend(new.take(MAX_CONSUMERS.saturating_sub(old_consumers.len())));
     }
     let version = &claim.metadata.resource_version;
+    // An allocated claim that never had consumers is kept unless it is being deleted.
     let is_released =
         new_consumers.is_empty() && is_allocated(claim) && (!old_consumers.is_empty() || object::is_deleting(*claim));
     if new_consumers != old_consumers || is_released {

@@ -42,6 +42,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let (spec, old) = (value(&input.quota.spec), value(&input.quota.status));
     let (hard, now) = (amounts(&spec, "hard"), input.now.as_second());
     let mut used: Amounts = hard.keys().map(|resource| (resource.clone(), Quantity::ZERO)).collect();
+    // A terminating pod stops counting when its grace period ends, so requeue for the earliest such time.
     let mut next_expiry: Option<i64> = None;
     for (kind, objects) in input.objects {
         for object in objects.iter().filter(|object| matches_scopes(&spec, kind, object)) {

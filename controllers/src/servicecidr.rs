@@ -135,7 +135,7 @@ mod tests {
             settled(&mut cluster, 0);
             cluster.change::<ServiceCIDR>("z", &json!({"metadata": {"deletionTimestamp": time(10)}}));
             assert_eq!(settled(&mut cluster, 11).as_deref(), Some("False Terminating since 11"));
-            assert_eq!(settled(&mut cluster, 15).is_some(), is_retained, "{ip} beside {other}");
+            assert_eq!(settled(&mut cluster, 15).is_some(), is_retained, "{ip} with the other ServiceCIDR {other}");
         }
     }
 }

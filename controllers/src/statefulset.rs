@@ -119,6 +119,7 @@ struct StatefulSetSync<'a> {
     update_revision: String,
     /// The name of the revision from which the rollout started.
     current_revision: String,
+    /// The set's pods, by ordinal.
     pods: BTreeMap<i32, Arc<Pod>>,
     steps: Vec<Step>,
     requeue_after: Option<Duration>,

@@ -121,6 +121,7 @@ pub struct TestCluster {
     /// By kind and name.
     objects: BTreeMap<(String, String), Value>,
     name_counter: u32,
+    /// The simulated clock, in Unix seconds.
     pub now: i64,
 }
 
@@ -141,10 +142,12 @@ impl TestCluster {
         of_kind.map(|(_, object)| Arc::new(serde_json::from_value(object.clone()).expect("an object"))).collect()
     }
 
+    /// Returns the only object of a kind, or the last by name.
     pub fn one<K: Object>(&self) -> Arc<K> {
         self.all().pop().expect("one")
     }
 
+    /// Applies a merge patch to an object.
     pub fn change<K: Object>(&mut self, name: &str, patch: &Value) {
         self.merge((K::KIND.to_owned(), name.to_owned()), patch);
     }

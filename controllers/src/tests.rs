@@ -239,8 +239,8 @@ async fn unresponsive_node_is_evicted_and_recovers() {
         ranges.iter().all(|r| r.is_string()) && ranges[0] != ranges[1]
     })
     .await;
-    let mut pod = running("doomed", "b", Some(1));
-    pod.metadata = named("doomed");
+    let mut pod = running("evicted", "b", Some(1));
+    pod.metadata = named("evicted");
     client.create(&pod).await.expect("a pod");
     let lease_client = client.clone();
     tasks.spawn(async move {

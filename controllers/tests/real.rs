@@ -299,7 +299,7 @@ async fn nodes_get_cidrs_and_orphans_are_collected() {
     harness
         .create::<ConfigMap>(json!({ "metadata": {
             "name": "orphan", "namespace": "default",
-            "ownerReferences": [{ "apiVersion": "v1", "kind": "ConfigMap", "name": "nobody", "uid": "none" }],
+            "ownerReferences": [{ "apiVersion": "v1", "kind": "ConfigMap", "name": "missing", "uid": "none" }],
         }}))
         .await;
     harness
@@ -359,22 +359,22 @@ async fn owner_references_must_match_exactly() {
     for name in ["x", "y"] {
         harness.create::<Namespace>(json!({ "metadata": { "name": name } })).await;
     }
-    let live_owner: ConfigMap = harness.create(json!({ "metadata": { "name": "lives", "namespace": "x" } })).await;
+    let live_owner: ConfigMap = harness.create(json!({ "metadata": { "name": "live-owner", "namespace": "x" } })).await;
     let uid = object::uid(&live_owner);
     // The first reference is valid and the last two are of an unserved kind. These objects stay, as do all namespaces.
-    let unserved_owner = json!({ "apiVersion": "example.org/v1", "kind": "Odd", "name": "lives", "uid": uid });
+    let unserved_owner = json!({ "apiVersion": "example.org/v1", "kind": "Odd", "name": "live-owner", "uid": uid });
     for (name, namespace, owner) in [
-        ("child", "x", owner("ConfigMap", "lives", uid)),
-        ("across", "y", owner("ConfigMap", "lives", uid)),
-        ("other-name", "x", owner("ConfigMap", "dies", uid)),
-        ("other-kind", "x", owner("Secret", "lives", uid)),
+        ("child", "x", owner("ConfigMap", "live-owner", uid)),
+        ("across", "y", owner("ConfigMap", "live-owner", uid)),
+        ("other-name", "x", owner("ConfigMap", "wrong-name", uid)),
+        ("other-kind", "x", owner("Secret", "live-owner", uid)),
         ("odd-kind", "x", unserved_owner.clone()),
         ("odd-kind-lost", "x", json!({ "apiVersion": "example.org/v1", "kind": "Odd", "name": "o", "uid": "none" })),
     ] {
         harness.create::<ConfigMap>(owned(name, namespace, &owner)).await;
     }
-    harness.create::<Namespace>(owned("victim", "", &owner("ConfigMap", "nobody", "none"))).await;
-    harness.create::<Namespace>(owned("cousin", "", &owner("ConfigMap", "lives", uid))).await;
+    harness.create::<Namespace>(owned("owner-missing", "", &owner("ConfigMap", "missing", "none"))).await;
+    harness.create::<Namespace>(owned("owner-namespaced", "", &owner("ConfigMap", "live-owner", uid))).await;
     let has_events = |names: &'static [&'static str]| {
         move |objects: &[Event]| {
             let is_invalid_owner = |e: &&Event| e.reason.as_deref() == Some("OwnerRefInvalidNamespace");
@@ -387,7 +387,7 @@ async fn owner_references_must_match_exactly() {
         .wait::<Event>(
             "an event for each cross-namespace owner reference",
             "",
-            has_events(&["across", "victim", "cousin"]),
+            has_events(&["across", "owner-missing", "owner-namespaced"]),
         )
         .await;
     let names = |objects: &[ConfigMap]| -> Vec<String> {
@@ -399,14 +399,14 @@ async fn owner_references_must_match_exactly() {
     harness
         .wait::<ConfigMap>("deletion of the cross-namespace dependent", "y", move |objects| names(objects).is_empty())
         .await;
-    let remaining = ["child", "lives", "odd-kind", "odd-kind-lost"];
+    let remaining = ["child", "live-owner", "odd-kind", "odd-kind-lost"];
     harness
         .wait::<ConfigMap>("deletion of dependents with mismatched references", "x", move |objects| {
             names(objects) == remaining
         })
         .await;
     let namespaces = harness.client.list::<Namespace>("", &ListParams::default()).await.expect("a list").items;
-    for name in ["victim", "cousin"] {
+    for name in ["owner-missing", "owner-namespaced"] {
         let listed_namespace =
             namespaces.iter().find(|n| object::name(*n) == name).expect("the namespace is not garbage collected");
         assert!(!object::is_deleting(listed_namespace), "{name}");

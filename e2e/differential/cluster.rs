@@ -32,6 +32,7 @@ pub struct Request {
     pub body: Value,
     /// Describes the request, without object-specific values.
     pub what: String,
+    /// The mutated value as JSON, shown with a difference. Empty for a read.
     pub example: String,
 }
 
@@ -113,6 +114,7 @@ impl Cluster {
         tokio::time::timeout(SETTLE_TIME * 10, settled).await.context("the objects never stopped changing")?
     }
 
+    /// Deletes the prepared objects and their namespace.
     pub async fn clear(&self, namespace: &str, kinds: &Kinds, objects: &[Value]) -> Result<()> {
         for (number, object) in objects.iter().enumerate() {
             let path = format!("{}/{}", kinds.collection(object, namespace)?, object_name(number));

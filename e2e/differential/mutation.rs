@@ -14,6 +14,7 @@ pub struct Change {
     pub path: String,
     /// The path relative to the type that declares the field, which many kinds may share.
     pub type_path: String,
+    /// The kind of mutation, such as `null` or `double`. Known differences are matched by it.
     pub description: &'static str,
     pub value: Value,
     pub object: Value,
@@ -207,6 +208,7 @@ impl MutationBuilder<'_> {
                     |name: &str| schema["required"].as_array().is_some_and(|all| all.iter().any(|r| r == name));
                 let mut generated = Map::new();
                 for (name, inner) in schema["properties"].as_object().into_iter().flatten() {
+                    // Optional fields are generated only at the middle depth.
                     if required(name) || depth > 1 && MAX_DEPTH > depth {
                         generated.insert(name.clone(), self.value(inner, depth.saturating_sub(1)));
                     }

@@ -64,11 +64,14 @@ pub struct Cluster {
     pub dir: TempDir,
     // Declared last, so that the namespaces are dropped after everything that runs in them.
     pub network: Network,
+    /// Holds `CLUSTER_LOCK`. `None` for a test's second cluster, which runs under the first one's lock.
     _lock: Option<MutexGuard<'static, ()>>,
 }
 
 pub struct Worker {
+    /// Names the worker's host, data directory and log.
     pub name: String,
+    /// The `--node-name` for the agent's next start. Initially equal to `name`.
     pub node: String,
     pub host: Host,
     pub labels: Vec<String>,
@@ -389,6 +392,7 @@ impl Drop for Cluster {
 /// Kills the containers and shims in a node's cgroup, which outlive the agent by design, and unmounts everything below
 /// `dir`.
 fn remove_node(cgroup: &str, dir: &Path) {
+    // An empty name would make the patterns below match every node's cgroup.
     let cgroup = if cgroup.is_empty() { "no-group" } else { cgroup };
     let id = cgroup.rsplit('-').next().unwrap_or_default();
     let _ = fs::remove_file(format!("/run/minik8s-claims/{id}.json"));

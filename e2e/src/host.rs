@@ -17,6 +17,7 @@ impl Network {
     /// Creates the bridges of two subnets in a namespace named after the test.
     pub fn new(name: &str) -> Result<Network> {
         let network = Network { name: format!("m8s-{name}-sw"), hosts: Vec::new() };
+        // An aborted run may have left the namespace behind.
         let _ = delete(&network.name);
         sh(&format!("ip netns add {}", network.name))?;
         // Without a fixed MAC address a bridge uses that of a port, and changes it when the port is removed.

@@ -60,11 +60,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("full table loaded: {:?}", started.elapsed());
 
     let commits = watch_commits()?;
+    // Per label: the times until the kernel commit, and until nft exited.
     let mut times: BTreeMap<String, (Vec<Duration>, Vec<Duration>)> = BTreeMap::new();
     for round in 1..=ROUNDS {
         // Alternate the encodings so that background load affects both equally.
         for encoding in [Encoding::Typed, Encoding::Text] {
             let version = u32::try_from(round)? * 2 + u32::from(encoding == Encoding::Text);
+            // A prime stride spreads the changes over the Services.
             let n = u32::try_from(round)? * 97 % services;
             for (label, endpoints) in
                 [("one endpoint replaced", ENDPOINTS_PER_SERVICE), ("one endpoint less", ENDPOINTS_PER_SERVICE - 1)]
@@ -91,6 +93,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 /// The input format passed to nft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Encoding {
+    /// nft's JSON format.
     Typed,
     Text,
 }
@@ -182,6 +185,7 @@ fn key(n: u32) -> Owner {
     Owner::Service(Key::new("default", format!("s{n}")))
 }
 
+/// The rules of Service number `n`.
 fn rules(n: u32, version: u32, endpoints: u32) -> Rules {
     let ip = Ipv4Addr::from_bits(Ipv4Addr::new(10, 96, 1, 0).to_bits() + n).into();
     let frontend = Frontend { kind: FrontendKind::Vip, ip, protocol: Protocol::Tcp, port: 80 };

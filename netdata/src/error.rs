@@ -37,6 +37,8 @@ pub enum Error {
     Bandwidth { annotation: &'static str, value: String },
     #[error("{0}")]
     Cni(String),
+    /// The host cannot provide what this node needs, such as an address range or a port. The message says how to
+    /// resolve it.
     #[error("{0}")]
     Conflict(String),
     #[error("set annotation {annotation} on this node")]

@@ -38,6 +38,7 @@ struct FamilyState {
     base: BaseChains,
     /// None before the first step.
     ruleset: Option<Ruleset>,
+    /// The last NetworkPolicy script that had rules.
     policies: String,
 }
 

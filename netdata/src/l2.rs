@@ -68,7 +68,7 @@ pub struct Announcer {
     services: Arc<Cache<Service>>,
     slices: Arc<Cache<EndpointSlice>>,
     nodes: Arc<Cache<Node>>,
-    /// Only the loop writes it.
+    /// Written only by the control loop; metrics and traces read it.
     elections: Mutex<BTreeMap<Link, Election>>,
     heartbeat: Arc<Heartbeat>,
     network_health: NetworkHealth,

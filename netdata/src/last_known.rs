@@ -110,6 +110,7 @@ impl LastKnown {
 
     /// Saves the state if all of it comes from a server. Returns how long to wait before the next call.
     pub async fn save(&self) -> Duration {
+        // A cache is at revision 0 until it has synced with a server.
         if self.revisions().contains(&0) {
             return Duration::ZERO;
         }

@@ -178,6 +178,7 @@ pub struct Netdata {
     config: Arc<Config>,
     claim: Arc<HeldClaim>,
     links: Arc<Links>,
+    /// `None` until the node has a podCIDR, and always with CNI plugins.
     network: watch::Receiver<Option<Network>>,
     problems: NetworkHealth,
     addresses: Arc<Addresses>,
@@ -191,6 +192,7 @@ pub struct Netdata {
     loops: Mutex<JoinSet<()>>,
     /// Pending link deletions. Bounded by the number of pods.
     deletions: Mutex<JoinSet<()>>,
+    /// `None` after `stop`.
     dns: Mutex<Option<dns::Server>>,
 }
 

@@ -303,7 +303,9 @@ impl PodNetworkController {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SyncScope {
+    /// Applies only what changed in the Node objects.
     NodesOnly,
+    /// Also repairs kernel state that may have changed: MTUs, routes and the WireGuard interface.
     Full,
 }
 
@@ -402,6 +404,7 @@ pub async fn set_up(config: &Config, links: &Links, pods: Dual<Cidr>) -> Result<
 pub async fn apply_anti_spoofing(names: &Names, pods: Dual<Cidr>) -> AntiSpoofing {
     let Err(error) = nft::apply_text(&antispoof::replace(names, pods)).await else { return AntiSpoofing::Enforced };
     tracing::warn!(%error, "failed to install anti-spoofing rules; pods on this node can use each other's IPs");
+    // Only a rejection by nft shows that the kernel lacks support. After other errors the rules are retried.
     if let Error::Nft { .. } = error { AntiSpoofing::Unsupported } else { AntiSpoofing::Enforced }
 }
 

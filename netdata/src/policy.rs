@@ -47,8 +47,9 @@ const ADMIT_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct PolicyGate {
     /// Pod IPs by UID, known before they appear in the pod status.
     pod_ips: Arc<Mutex<HashMap<String, Dual<IpAddr>>>>,
-    /// The latest ticket issued, and the latest whose rules are applied.
+    /// The latest ticket issued. Each waiting pod takes the next number.
     requested: watch::Sender<u64>,
+    /// The latest ticket whose rules are applied.
     enforced: watch::Sender<u64>,
     timeout: Duration,
 }
@@ -151,6 +152,7 @@ impl PolicyController {
     /// last known policies are used while the API server is unreachable.
     pub async fn admit(&self, pod: &Pod, ips: Dual<IpAddr>) -> Result<()> {
         let Err(error) = self.gate.wait(object::uid(pod), ips).await else { return Ok(()) };
+        // A cache is at revision 0 until it has synced with a server.
         let is_offline = self.pods.revision() == 0;
         let policies_known = self.policies.revision() > 0 || is_offline && self.policies.is_preloaded();
         if policies_known && !compile::is_isolated(pod, &self.policies.list()) { Ok(()) } else { Err(error) }
@@ -204,6 +206,7 @@ impl PolicyController {
         let mut carried_over = self.dropped_packets();
         carried_over.retain(|(_, policy), _| self.policies.exists(policy));
         let store_counts = |current| *lock(&self.dropped) = DropCounts { carried_over: carried_over.clone(), current };
+        // The old counters are now in `carried_over`, so a scrape during the replacement must not add them again.
         store_counts(Vec::new());
         let script: String = tables.iter().map(|table| &*table.script).collect();
         nft::apply_text(&script).await?;

@@ -42,6 +42,7 @@ impl NetworkComponent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Failure {
     message: String,
+    /// Consecutive failed syncs.
     count: u32,
 }
 

@@ -127,12 +127,14 @@ struct SyncState {
     /// Whether the kernel's tables are known to match `rulesets`.
     table_state: TableState,
     retry_delay: Duration,
+    /// Set after a failure. No rules are applied until then.
     retry_at: Option<Instant>,
     /// When to check the tables next; `None` if due. Other events do not postpone it.
     next_table_check: Option<Instant>,
     /// Conntrack cleanup pending since the last successful sync. It accumulates because a rejected change is not
     /// planned again. Bounded by the number of frontends.
     flows: Flows,
+    /// This node's topology zone, as last seen.
     zone: Option<String>,
     health: HealthCheckServer,
 }
@@ -149,6 +151,7 @@ impl SyncState {
             next_table_check: None,
             flows: Flows::new(),
             zone: None,
+            // IPv6 is the maximum, and its wildcard address serves both families.
             health: HealthCheckServer::new(families.max().unwrap_or(Family::V4).unspecified()),
         }
     }

@@ -279,6 +279,7 @@ pub struct Tracer<'a> {
     pub index: &'a Index,
     /// The other nodes by their addresses.
     pub nodes: &'a BTreeMap<IpAddr, String>,
+    /// Evaluates the NetworkPolicies for a packet.
     pub evaluate: &'a dyn Fn(Direction, &Packet) -> PolicyVerdict,
     pub find_listeners: &'a dyn Fn(&Packet) -> Listeners,
 }

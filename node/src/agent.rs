@@ -73,7 +73,7 @@ pub struct Agent {
     servers: ApiServers,
     registration: watch::Receiver<RegistrationState>,
     shutdown: NodeShutdown,
-    /// Held as long as the agent lives.
+    /// Locks on the data and run directories, which keep a second agent out as long as this one lives.
     _locks: Locks,
 }
 
@@ -160,7 +160,8 @@ impl Agent {
         let (dir, configured) = (self.paths.identity(), self.config.servers());
         let servers = || server_list::merged(&configured, &server_list::load(&dir).unwrap_or_default());
         let find_node_ip = async || bootstrap::source_address(&servers()).await.ok();
-        let second = async {
+        // Watches the secondary IP. Never completes in a single-stack cluster.
+        let secondary = async {
             match self.secondary_ip {
                 Some(from) => {
                     netdata::host::monitor::wait_for_address_change(from, async || {
@@ -174,7 +175,7 @@ impl Agent {
         let (to, node_ip) = tokio::select! {
             to = netdata::host::monitor::wait_for_address_change(self.node_ip, &find_node_ip) => (to, to),
             // On another network both addresses change, and the primary one identifies the node.
-            to = second => (to, find_node_ip().await.unwrap_or(self.node_ip)),
+            to = secondary => (to, find_node_ip().await.unwrap_or(self.node_ip)),
         };
         if self.config.local_server.is_none() {
             // Keep managing pods until a server has accepted the new address.
@@ -287,6 +288,7 @@ struct Components {
 }
 
 impl Components {
+    /// Spawns every component. `listener` is the kubelet port.
     fn run(self, listener: TcpListener, locks: Locks) -> Agent {
         let (client, name) = (self.joined.renewal.client.clone(), self.config.node_name.clone());
         let (recorder, recorder_task) = Recorder::new(client.clone(), Some(name.clone()));
@@ -329,7 +331,7 @@ impl Components {
         tasks.spawn(server::run(listener, self.joined.servers.clone(), certificate, kubelet_state).boxed());
         let Components { config, joined, runtime, paths, properties, settings, claim, .. } = self;
         let (node_ip, servers) = (joined.renewal.node_ip, joined.servers.clone());
-        let second = settings.cluster_cidr.families().nth(1);
+        let secondary = settings.cluster_cidr.families().nth(1);
         joined.spawn_loops(client.cache(), &mut tasks);
         tasks.spawn(
             network::bring_up(settings, Arc::clone(&claim), client, context.events.clone(), network_signals).boxed(),
@@ -341,7 +343,7 @@ impl Components {
             paths,
             config,
             node_ip,
-            secondary_ip: second.map(|family| properties.ips.get(family).unwrap_or(family.loopback())),
+            secondary_ip: secondary.map(|family| properties.ips.get(family).unwrap_or(family.loopback())),
             tasks: Mutex::new(tasks),
             listeners: Mutex::new(listeners),
             closing,

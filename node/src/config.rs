@@ -32,6 +32,7 @@ pub struct Config {
     pub labels: Vec<String>,
     /// `key=value:Effect`
     pub taints: Vec<String>,
+    /// The path of `registries.yaml`, which configures mirrors and credentials.
     pub registries: Option<PathBuf>,
     /// Allowed unsafe sysctls: names, or prefixes ending in `*`.
     pub unsafe_sysctls: Vec<String>,

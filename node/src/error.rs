@@ -11,6 +11,7 @@ use crate::{runtime, util::tls};
 /// Why the agent failed. Messages include a remedy where there is one.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// The agent cannot run with these flags or on this host. Holds the whole message.
     #[error("{0}")]
     Refused(String),
     #[error("{operation} {path}: {source}", path = path.display())]

@@ -56,7 +56,7 @@ const CAPACITY: [(&str, &str); 4] = [("cpu", "4"), ("memory", "32Gi"), ("ephemer
 const MAX_RENEWALS_PER_SECOND: u32 = 50;
 /// Nodes and pods reconciled concurrently.
 const CONCURRENCY: usize = 32;
-/// After a failure.
+/// How long a failed work item waits before it is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait for a write to reach the cache.
 const CACHE_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,6 +66,7 @@ const MAX_NAME_LEN: usize = 50;
 /// Runs hollow nodes until dropped.
 pub struct Hollow {
     _tasks: JoinSet<()>,
+    /// Keeps a second process from using the same identity directory.
     _lock: Flock<fs::File>,
 }
 
@@ -92,6 +93,7 @@ impl Hollow {
         properties.info.container_runtime_version = format!("hollow://{}", env!("CARGO_PKG_VERSION"));
         let nodes = Arc::new(HollowNodes {
             nodes: client.cache_with_selectors(ListParams::labels(format!("{HOLLOW_AGENT_LABEL}={agent_name}"))),
+            // For pods, the API server treats the label's name as a field selector.
             pods: client.cache_with_selectors(ListParams::fields(format!("{HOLLOW_AGENT_LABEL}={agent_name}"))),
             families: network::families(&joined.renewal.identity.cluster)?.collect(),
             client: client.clone(),
@@ -116,7 +118,7 @@ fn renewal_interval(count: usize) -> Duration {
 /// A work item. Nodes sort first because they become NotReady if their leases lapse.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum WorkItem {
-    /// The node's number.
+    /// The node with this index, below `HollowNodes::count`.
     Node(usize),
     Pod(Key),
 }

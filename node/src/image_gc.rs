@@ -27,7 +27,7 @@ const MIN_AGE: Duration = Duration::from_secs(120);
 /// A disk full of images takes minutes to clean.
 pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// Picks the oldest unused image past the minimum age. Pure.
+/// Picks the oldest unused image past the minimum age. `images` pairs each image with its age. Pure.
 fn next_victim<'a>(images: &'a [(Image, Duration)], in_use: &BTreeSet<String>) -> Option<&'a str> {
     let is_removable = |(image, age): &&(Image, Duration)| !in_use.contains(&image.id) && *age >= MIN_AGE;
     images.iter().filter(is_removable).max_by_key(|(_, age)| *age).map(|(image, _)| image.id.as_str())

@@ -124,6 +124,7 @@ pub struct Reader {
     path: PathBuf,
     file: File,
     filter: Filter,
+    /// Bytes read after the last complete record.
     partial: Vec<u8>,
     done: bool,
 }
@@ -260,7 +261,7 @@ pub struct Watcher {
     inotify: AsyncFd<Source>,
 }
 
-/// What the reactor watches.
+/// Gives `Inotify` the `AsRawFd` that `AsyncFd` requires.
 #[derive(Debug)]
 struct Source(Inotify);
 

@@ -40,6 +40,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// A network that may not be up yet.
 #[derive(Clone)]
 pub struct Network {
+    /// `None` until the network is up.
     netdata: watch::Receiver<Option<Arc<Netdata>>>,
     pod_cidrs: watch::Receiver<Option<Dual<Cidr>>>,
     mode: NetworkMode,

@@ -70,7 +70,9 @@ struct Inner {
     /// `/minik8s/<node name>`: the cgroup of pods started by older versions.
     legacy_cgroup: String,
     events: broadcast::Sender<RuntimeEvent>,
+    /// The UIDs of pods whose shim's notifications are being turned into events.
     watched_pods: Mutex<HashSet<String>>,
+    /// The settings that [`Runtime::warn_once`] has logged.
     warned_settings: Mutex<HashSet<&'static str>>,
     /// The IDs of images in use whose leases could not be written.
     unleased_images: Mutex<BTreeSet<String>>,

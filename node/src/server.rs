@@ -81,6 +81,7 @@ pub struct KubeletState {
     pub network: Network,
     pub volumes: Arc<VolumeStats>,
     pub ingress: Arc<ingress::IngressMetrics>,
+    /// Earlier usage readings, from which `/stats/summary` computes rates.
     pub readings: Arc<Mutex<Readings>>,
 }
 
@@ -244,6 +245,7 @@ pub(crate) struct TargetContainer {
     pub container: String,
 }
 
+/// The namespace, pod and container of a request path.
 pub(crate) type NamedPath = Path<(String, String, String)>;
 
 /// Resolves a path's pod and container, or returns a 404 response.

@@ -100,6 +100,6 @@ fn detach() {
     let _ = nix::sys::prctl::set_name(c"minik8s-shim");
     let _ = std::env::set_current_dir("/");
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
-    // Without CAP_SYS_RESOURCE the score cannot be lowered; the agent says so once.
+    // Without CAP_SYS_RESOURCE the score cannot be lowered. Reporting that is left to the agent.
     let _ = fs::write(Path::new("/proc/self/oom_score_adj"), OOM_SCORE);
 }

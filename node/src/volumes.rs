@@ -82,6 +82,7 @@ impl PreparedVolume {
     }
 }
 
+/// A pod's prepared volumes, by name.
 pub type PreparedVolumes = BTreeMap<String, PreparedVolume>;
 
 pub fn volume_dir(pod_dir: &Path, volume: &str) -> Result<PathBuf, VolumeError> {
@@ -496,7 +497,7 @@ mod tests {
         assert!(
             volumes[0]["name"] != "v"
                 || prepare(temp_dir.path(), &pod(volumes.clone(), json!([])), &Sources::default()).is_ok(),
-            "unused"
+            "an unused volume must not fail the pod"
         );
         let result =
             prepare(temp_dir.path(), &pod(volumes, json!([{"name": "v", "mountPath": "/v"}])), &Sources::default());

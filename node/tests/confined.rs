@@ -161,7 +161,7 @@ fn scanner(host: &Host, uid: &str) -> ContainerSpec {
 async fn entering_process_does_not_expose_host_files() {
     const ATTEMPTS: u32 = 60;
     let host = host("ptrace").await;
-    fs::write(host.dir.join("secret"), "the node's").unwrap();
+    fs::write(host.dir.join("secret"), "host file").unwrap();
     let pod = SandboxSpec { share_process_namespace: true, ..host.sandbox("ptrace") };
     host.runtime.create_sandbox(&pod).await.unwrap();
     let scanner_spec = scanner(&host, "ptrace");
@@ -575,6 +575,7 @@ async fn delivers_and_reports_realtime_signals() {
         .unwrap();
     let mut events = host.runtime.events();
     let id = host.run(&host.container("signals", "exec sleep 1000")).await;
+    // 64 is the highest signal number, and 37 is a real-time signal.
     assert!(host.runtime.signal(&id, 65).await.is_err());
     host.runtime.signal(&id, 37).await.unwrap();
     let exit = host.exit(&id, &mut events).await;

@@ -212,6 +212,7 @@ async fn an_image_is_pulled_through_a_mirror_and_runs() {
     runtime.start(&id).await.unwrap();
     tokio::time::timeout(DEADLINE, events.recv()).await.unwrap().unwrap();
     let log = fs::read_to_string(&log_path).unwrap();
+    // The message has no trailing newline, so the UID of user `web`, 101, follows on the same line.
     assert!(log.contains("from the top layer101"), "{log}");
     // An image in use survives removal and garbage collection.
     let refused = runtime.images().remove(&image.id).unwrap_err();
@@ -272,8 +273,8 @@ async fn failed_pull_reports_cause_and_keeps_nothing() {
 
     // The blob's digest matches, but its diff ID does not.
     let mismatched_layer = small_layer("a", "another text");
-    registry.push("lie", "v1", &[(uncompressed.clone(), gzip(&mismatched_layer))]).await;
-    let error = direct.pull(&image_name("lie:v1"), None, PullPolicy::IfNotPresent).await.unwrap_err();
+    registry.push("wrong-diff-id", "v1", &[(uncompressed.clone(), gzip(&mismatched_layer))]).await;
+    let error = direct.pull(&image_name("wrong-diff-id:v1"), None, PullPolicy::IfNotPresent).await.unwrap_err();
     assert!(matches!(error, ImageError::Corrupt { .. }), "{error}");
     // The layer is not a tar archive.
     let noise = vec![b'x'; 5000];
@@ -417,7 +418,7 @@ async fn imports_docker_and_oci_archives() {
     assert_eq!(from_oci_layout[0].reference, "quay.io/team/tool:v2");
     assert_eq!(from_oci_layout[0].digest, digest(manifest.as_bytes()));
     assert_eq!(images.list().unwrap().len(), 2);
-    fs::write(&file, "nothing of the kind").unwrap();
+    fs::write(&file, "not an archive").unwrap();
     assert!(images.import(&file).await.is_err());
     assert!(images.import(Path::new("/no/such/file")).await.unwrap_err().to_string().contains("/no/such/file"));
     assert_tmp_empty(dir.path());
@@ -426,12 +427,12 @@ async fn imports_docker_and_oci_archives() {
 /// Checks preloading from an archive directory.
 async fn check_preload(archive: &Path) {
     let dir = tempfile::tempdir().unwrap();
-    let (images, preload_dir) = (store(dir.path(), Registries::default()), dir.path().join("beside"));
+    let (images, preload_dir) = (store(dir.path(), Registries::default()), dir.path().join("preload"));
     images.preload_archives(&preload_dir).await;
     fs::create_dir(&preload_dir).unwrap();
     fs::copy(archive, preload_dir.join("tool.tar")).unwrap();
     fs::write(preload_dir.join("notes.txt"), "no archive").unwrap();
-    fs::write(preload_dir.join(".tool2.tar"), "half of one").unwrap();
+    fs::write(preload_dir.join(".tool2.tar"), "partial download").unwrap();
     images.preload_archives(&preload_dir).await;
     let preloaded = images.get("tool:v1").expect("the image of the archive");
     assert_eq!(images.preloaded_ids(), BTreeSet::from([preloaded.id.clone()]));

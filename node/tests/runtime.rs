@@ -134,6 +134,7 @@ async fn an_exec_is_as_confined_as_its_container() {
     ] {
         assert!(text.contains(want), "{want} in {text}");
     }
+    // The image's variable, then the open descriptors: the three streams and the directory that `ls` reads.
     assert!(text.ends_with("1\n4\n"), "{text}");
     let strict = ContainerSpec {
         name: "strict".into(),
@@ -169,11 +170,11 @@ async fn an_exec_is_as_confined_as_its_container() {
         .await
         .unwrap();
     let mut stdin = session.stdin.take().unwrap();
-    stdin.write_all(b"through and through").await.unwrap();
+    stdin.write_all(b"echoed input").await.unwrap();
     drop(stdin);
     let mut text = String::new();
     session.stdout.take().unwrap().read_to_string(&mut text).await.unwrap();
-    assert_eq!((text.as_str(), session.wait().await.unwrap().code), ("through and through", 0));
+    assert_eq!((text.as_str(), session.wait().await.unwrap().code), ("echoed input", 0));
     // A terminal, with a size.
     let mut session = host
         .runtime
@@ -500,7 +501,7 @@ async fn mounting_host_dev_does_not_modify_it() {
     fs::create_dir(&dev).unwrap();
     mount(Some("tmpfs"), &dev, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
     mknod(&dev.join("null"), SFlag::S_IFCHR, Mode::from_bits_truncate(0o666), makedev(1, 3)).unwrap();
-    fs::write(dev.join("ptmx"), "the node's").unwrap();
+    fs::write(dev.join("ptmx"), "host file").unwrap();
     fs::write(&termination_log, "").unwrap();
     let mount = |host_path: &std::path::Path, container_path: &str, propagation: Propagation| Mount {
         host_path: host_path.to_owned(),
@@ -528,7 +529,7 @@ async fn mounting_host_dev_does_not_modify_it() {
         fs::read_dir(&dev).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
     entries.sort();
     assert_eq!(entries, ["null", "ptmx", "sda", "termination-log"]);
-    assert_eq!(fs::read_to_string(dev.join("ptmx")).unwrap(), "the node's");
+    assert_eq!(fs::read_to_string(dev.join("ptmx")).unwrap(), "host file");
     host.runtime.remove_sandbox("u14").await.unwrap();
     host.assert_gone("u14");
     umount(&dev).unwrap();

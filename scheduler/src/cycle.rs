@@ -80,6 +80,7 @@ fn unschedulable_message(node_count: usize, reasons: BTreeMap<Cow<str>, usize>) 
     }
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for (reason, count) in reasons {
+        // One rejection may list several insufficient resources, which are counted separately.
         for part in reason.split(", ") {
             *counts.entry(part.to_owned()).or_default() += count;
         }

@@ -137,22 +137,24 @@ struct Caches {
     classes: CheckedCache<DeviceClass>,
     slices: CheckedCache<ResourceSlice>,
     rules: CheckedCache<DeviceTaintRule>,
+    /// The tasks that forward cache changes. Dropping the set stops them.
     _feeds: JoinSet<()>,
 }
 
 /// The scheduler's DRA state.
 pub struct DraManager {
     client: Client,
+    /// `None` until the first pod with a claim.
     caches: Option<Caches>,
     change_sender: mpsc::Sender<Option<Key>>,
     /// Changed claims, whose pods should be retried. `None` means any pod that waits for a device.
     pub changes: mpsc::Receiver<Option<Key>>,
-    /// The inventory and the cache revisions that it was built from.
+    /// The inventory, and the revisions of the ResourceSlice and DeviceTaintRule caches that it was built from.
     inventory: Option<([u64; 2], Arc<Inventory>)>,
     selector_cache: SelectorCache,
     /// Allocations being written. Each counts while its writer holds the `Arc`.
     assumed_allocations: Vec<Weak<Vec<ClaimAllocation>>>,
-    /// Temporarily excluded devices, held in the same way.
+    /// The IDs of temporarily excluded devices. Each list counts while the caller of `exclude` holds the `Arc`.
     excluded_devices: Vec<Weak<Vec<String>>>,
 }
 
@@ -306,7 +308,8 @@ fn start_caches(client: &Client, changed: &mpsc::Sender<Option<Key>>) -> Caches 
     Caches { claims, classes, slices, rules, _feeds: feeds }
 }
 
-/// Forwards changes, each with the claim if only its own pods can benefit.
+/// Forwards a cache's changes. Each is sent as the claim's key if only that claim's pods can benefit, and as `None`
+/// otherwise.
 fn forward_changes<K: Object>(
     feeds: &mut JoinSet<()>,
     cache: &CheckedCache<K>,
@@ -324,7 +327,7 @@ fn forward_changes<K: Object>(
     });
 }
 
-/// A claim affects other pods only when it releases devices.
+/// Returns the changed claim, or `None` if it released devices, which may help any waiting pod.
 fn affected_claim(change: &Change<ResourceClaim>) -> Option<Key> {
     let old_allocation = allocation(change.old.as_ref());
     let is_released = old_allocation.is_some() && old_allocation != allocation(change.new.as_ref());

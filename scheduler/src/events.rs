@@ -24,6 +24,7 @@ const MAX_BOUND_BACKLOG: usize = 10_000;
 
 #[derive(Default)]
 struct Pending {
+    /// Bound pods with their node names, oldest first.
     bound: VecDeque<(PodInfo, String)>,
     events: Vec<(PodInfo, EventNote)>,
     /// Holds only the latest message per pod, so it is bounded by the number of pending pods.

@@ -144,6 +144,7 @@ fn insufficient_resources<'a>(
     facts: &'a NodeFacts,
 ) -> impl Iterator<Item = Rejection> + use<'a> {
     let resources = [&pod.requests, &node.requested, &facts.allocatable];
+    // `None` if the request fits. Removing pods cannot help a request that exceeds the node's allocatable amount.
     let remedy_for = |[requested, used, allocatable]: [i64; 3]| {
         (requested > 0 && requested > allocatable.saturating_sub(used)).then_some(if requested > allocatable {
             Remedy::Nodes

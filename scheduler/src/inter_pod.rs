@@ -320,19 +320,24 @@ mod tests {
             ("anti-affinity matches no pod", &web, anti_affinity_to("db", HOST, json!({})), [""; 4]),
             ("another namespace", &other, anti_affinity_to("web", HOST, json!({})), [""; 4]),
             (
-                "named",
+                "namespace listed by name",
                 &other,
                 anti_affinity_to("web", HOST, json!({"namespaces": ["other"]})),
                 [ANTI_AFFINITY, "", "", ""],
             ),
             (
-                "all",
+                "empty namespace selector",
                 &other,
                 anti_affinity_to("web", HOST, json!({"namespaceSelector": {}})),
                 [ANTI_AFFINITY, "", "", ""],
             ),
-            ("selected", &other, anti_affinity_to("web", HOST, team_selector("blue")), [ANTI_AFFINITY, "", "", ""]),
-            ("not selected", &other, anti_affinity_to("web", HOST, team_selector("red")), [""; 4]),
+            (
+                "namespace selected",
+                &other,
+                anti_affinity_to("web", HOST, team_selector("blue")),
+                [ANTI_AFFINITY, "", "", ""],
+            ),
+            ("namespace not selected", &other, anti_affinity_to("web", HOST, team_selector("red")), [""; 4]),
             (
                 "same version",
                 &web,

@@ -20,6 +20,7 @@ pub struct PodConstraints {
     pub anti_affinity: Vec<AffinityTerm>,
     /// Preferred terms with their weights, negative for anti-affinity.
     pub preferred: Vec<(i64, AffinityTerm)>,
+    /// The `DoNotSchedule` constraints.
     pub spread: Vec<SpreadConstraint>,
     /// The `ScheduleAnyway` constraints.
     pub soft_spread: Vec<SpreadConstraint>,

@@ -38,11 +38,11 @@ pub struct PodInfo {
     pub host_ports: Vec<HostPort>,
     /// Its ResourceClaims.
     pub device_claims: Vec<PodClaim>,
-    /// Their state during a scheduling cycle. `None` if it has none.
+    /// The state of its ResourceClaims during a scheduling cycle. `None` if it has none.
     pub devices: Option<Arc<dra::ClaimState>>,
     /// The names of its PersistentVolumeClaims.
     pub volume_claims: Vec<String>,
-    /// Their state during a scheduling cycle. `None` if it has none.
+    /// The state of its PersistentVolumeClaims during a scheduling cycle. `None` if it has none.
     pub volumes: Option<Arc<PodVolumes>>,
     /// Its inter-pod constraints, if any.
     pub constraints: Option<Arc<PodConstraints>>,
@@ -54,7 +54,8 @@ pub struct PodInfo {
     pub node: Option<String>,
 }
 
-/// A pod's labels, shared with the cache. Copies would cost memory for every pod, and few are ever read.
+/// A pod's labels, held as a reference to the cached pod, from which its images and ephemeral volumes are also read.
+/// Copies would cost memory for every pod, and few are ever read.
 #[derive(Clone, Default)]
 pub struct Labels(Option<Arc<Pod>>);
 

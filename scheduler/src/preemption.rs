@@ -182,7 +182,7 @@ mod tests {
         let mut snapshot = Snapshot::default();
         snapshot.set_node(node("b"));
         snapshot.set_pod(PodInfo { terminating: true, ..pod("a-leaving", "b", 2, 500) });
-        snapshot.set_pod(pod("b-well", "b", 1, 500));
+        snapshot.set_pod(pod("b-running", "b", 1, 500));
         for (cpu, victims) in [(500, 0), (1000, 1)] {
             let candidate =
                 find_candidate(&mut snapshot, &pod("p", "", 10, cpu), &[], &mut Cursor::default()).expect("room");

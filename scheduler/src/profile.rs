@@ -15,6 +15,7 @@ pub struct Profile {
     pub disabled_filters: BTreeSet<&'static str>,
     /// Score weight overrides by plugin name. 0 disables the plugin.
     pub weights: BTreeMap<&'static str, i64>,
+    /// Whether the `DefaultPreemption` plugin is enabled.
     pub preempts: bool,
     /// `percentageOfNodesToScore`. 0 uses the default.
     pub percentage_of_nodes_to_score: usize,

@@ -22,6 +22,7 @@ struct Entry {
     pod: PodInfo,
     position: Position,
     state: State,
+    /// The number of failed bindings, which sets the backoff.
     failures: u32,
 }
 
@@ -56,6 +57,7 @@ pub struct SchedulingQueue {
     parked: usize,
     // Invariant: the parked pods with inter-pod constraints.
     parked_with_constraints: HashSet<Key>,
+    /// Counts insertions, to order pods of equal priority.
     arrivals: u64,
 }
 

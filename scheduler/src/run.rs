@@ -101,7 +101,7 @@ async fn schedule(client: Client, profiles: Profiles, heartbeat: &Heartbeat) {
     // The caches report their own sync delays.
     let synced = async { tokio::join!(caches.pods.synced(), caches.nodes.synced(), caches.namespaces.synced()) };
     heartbeat.while_waiting(synced).await;
-    // Few pods need the other caches. Those are parked until they sync.
+    // Few pods need the other caches. Such pods are parked until those caches have synced.
     let secondary_caches = [
         caches.volumes.claims.informer(),
         caches.volumes.volumes.informer(),
@@ -265,6 +265,7 @@ impl Scheduler {
     }
 
     fn can_schedule(&self) -> bool {
+        // One reference is the scheduler's own.
         let waiting = Arc::strong_count(&self.device_waiters) - 1;
         self.queue.has_ready() && self.bindings.len().saturating_sub(waiting) < MAX_CONCURRENT_BINDINGS
     }

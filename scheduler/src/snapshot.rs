@@ -56,7 +56,7 @@ impl Snapshot {
         !self.images.is_empty()
     }
 
-    /// The nodes that have an image, each with its size there.
+    /// Returns an image's size on each node that has it, by node slot.
     pub fn image(&self, name: &str) -> Option<&HashMap<usize, i64>> {
         self.images.get(name)
     }
@@ -319,6 +319,7 @@ fn combine(sum: &mut Compute, other: Compute, operation: fn(i64, i64) -> i64) {
     sum.memory = operation(sum.memory, other.memory);
 }
 
+/// Whether a change to a node or a namespace can affect scheduling decisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeChange {
     None,

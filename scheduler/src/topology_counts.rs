@@ -112,6 +112,7 @@ fn add<K: Clone + Eq + Hash>(
 /// The matching pod counts for one pod's constraints, in their order. Shared by pods with equal constraints.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ConstraintCounts {
+    /// The pod whose constraints are counted.
     subject: PodInfo,
     /// Counts only pods that match all required affinity terms.
     pub affinity: Vec<DomainCounts>,
@@ -125,6 +126,7 @@ pub struct ConstraintCounts {
 /// The domains of a spread constraint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Domains {
+    /// The number of eligible nodes in each domain.
     nodes: DomainCounts,
     // Invariant: counts only pods on those nodes.
     pub pods: DomainCounts,

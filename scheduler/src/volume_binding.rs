@@ -41,7 +41,7 @@ pub struct PodVolumes {
 pub enum ClaimBinding {
     Bound(Arc<PersistentVolume>),
     Unbound(UnboundClaim),
-    /// Being provisioned on this node.
+    /// Being provisioned on the node with this name.
     Provisioning(String),
 }
 
@@ -50,6 +50,7 @@ pub enum ClaimBinding {
 pub struct UnboundClaim {
     /// The claim's resource version when it was read.
     pub resource_version: Option<String>,
+    /// The requested size.
     bytes: i64,
     /// The matching volumes, smallest first.
     volumes: Vec<Arc<PersistentVolume>>,
@@ -114,7 +115,7 @@ impl PodVolumes {
         for claim in unbound {
             let is_free = |volume: &&Arc<PersistentVolume>| {
                 matches_node_affinity(volume, node.as_affinity_node())
-                    // Once it is bound the pod could not run anywhere else.
+                    // Skip a volume in another zone: once it was bound, the pod could not run on this node.
                     && is_in_zone(volume, &node.labels)
                     && !taken.contains(&object::name(&***volume))
             };
@@ -407,12 +408,17 @@ mod tests {
         for (case, claims, on_a, on_b) in [
             ("bound", vec![ClaimBinding::Bound(a1.clone())], "", affinity),
             (
-                "labelled",
+                "bound in another zone",
                 vec![ClaimBinding::Bound(elsewhere.clone())],
                 "node(s) had no available volume zone",
                 affinity,
             ),
-            ("labelled, and free", vec![unbound_claim(5, &[&elsewhere], None)], NO_VOLUME_MESSAGE, NO_VOLUME_MESSAGE),
+            (
+                "available only in another zone",
+                vec![unbound_claim(5, &[&elsewhere], None)],
+                NO_VOLUME_MESSAGE,
+                NO_VOLUME_MESSAGE,
+            ),
             ("provisioning", vec![ClaimBinding::Provisioning("b".into())], NO_VOLUME_MESSAGE, ""),
             ("existing volume", vec![unbound_claim(5, &[&a1, &b], None)], "", ""),
             (

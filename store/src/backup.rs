@@ -106,7 +106,8 @@ pub fn restore(config: &Config, data: Bytes) -> Result<SnapshotSummary, Error> {
     Ok(summary)
 }
 
-/// Like [`restore`], but replaces a closed, possibly damaged store. Returns the path where the replaced store is kept.
+/// Like [`restore`], but replaces a closed, possibly damaged store. Also returns the path where the replaced store is
+/// kept.
 ///
 /// After an error or a crash the directory holds one of the two stores, intact. On a file system that cannot exchange
 /// two directories atomically, a crash may leave it absent; [`restore`] then completes the work.

@@ -42,6 +42,7 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The free space that sled needs beyond its own size: one update, with a wide margin.
 const MIN_FREE_BYTES: u64 = 32 << 20;
 
+/// The sled key of the base record. Every store key is written behind [`KEY_PREFIX`].
 const BASE_KEY: &[u8] = b"b";
 const KEY_PREFIX: u8 = b'k';
 
@@ -262,6 +263,7 @@ fn digest(kv: &KeyValue) -> u64 {
     crc.update(&kv.value);
     let lease = kv.lease.map_or(0, |lease| lease.0);
     let mut sum = u64::from(crc.finalize());
+    // Mix each number in by multiply and shift. The multiplier is 2^64 divided by the golden ratio.
     for number in [kv.value.len() as u64, kv.create_revision, kv.mod_revision, kv.version, lease] {
         sum = (sum ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         sum ^= sum >> 29;

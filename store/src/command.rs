@@ -113,6 +113,7 @@ pub fn size_hint(command: &Command) -> usize {
     }
 }
 
+/// The estimated bytes for the tag, lengths and numbers of one command, operation or comparison.
 const ELEMENT_OVERHEAD: usize = 24;
 
 fn size_of_txn(txn: &Txn) -> usize {

@@ -39,6 +39,7 @@ pub enum Input {
     /// The disk had no space for a snapshot, so the log was not compacted.
     SnapshotPostponed,
     Failed(Error),
+    /// Stops the driver. Carries a reply channel if a caller waits for the shutdown.
     Stop(Option<StopReply>),
 }
 

@@ -193,8 +193,8 @@ impl Log {
         Ok(())
     }
 
-    /// Starts a segment that can hold `frame` bytes. Its first frame repeats the hard state, so that earlier segments
-    /// can be removed.
+    /// Starts a segment that can hold a frame of `frame_bytes`. Its first frame repeats the hard state, so that earlier
+    /// segments can be removed.
     fn rotate(&mut self, frame_bytes: u64) -> Result<(), Error> {
         const FIRST_FRAME_BYTES: u64 = 256;
         let number = self.segments.last().expect("there is a segment").number + 1;

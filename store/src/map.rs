@@ -19,6 +19,7 @@ pub struct Map(OrdMap<Key, Arc<KeyValue>>);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
+    /// The first eight bytes of the key. See [`head`].
     head: u64,
     bytes: Bytes,
 }

@@ -64,9 +64,10 @@ pub struct Change {
     /// The revision after it.
     pub revision: Revision,
     pub timestamp_ms: u64,
+    /// The events, or `None` if no key changed.
     pub batch: Option<Arc<Batch>>,
     pub lease: Option<LeaseChange>,
-    /// Boxed, because it is rare and large.
+    /// The new membership, if it changed. Boxed, because it is rare and large.
     pub members: Option<Box<Members>>,
 }
 

@@ -25,6 +25,7 @@ pub struct OutgoingSnapshot {
     report: Report,
 }
 
+/// Tells the driver, when dropped, whether the snapshot was delivered.
 struct Report {
     to: u64,
     inbox: Arc<Queue<Input>>,

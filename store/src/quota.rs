@@ -24,6 +24,7 @@ pub enum QuotaDecision {
     Proceed,
     /// The proposal would exceed the quota. Raise the alarm and reject it.
     Raise,
+    /// The alarm is raised and space is still short. Reject the proposal.
     Refuse,
     /// There is enough space again. Clear the alarm, then proceed.
     Clear,

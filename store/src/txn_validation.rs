@@ -26,6 +26,7 @@ const DUPLICATE_KEY: Error = Error::InvalidTxn { reason: "a key is changed twice
 struct Changes<'a> {
     /// Maps each key to the index of the operation that puts it.
     puts: HashMap<&'a Bytes, usize>,
+    /// The start and end of each deleted range, as in [`Op::Delete`].
     deletes: Vec<(&'a Bytes, Option<&'a Bytes>)>,
 }
 

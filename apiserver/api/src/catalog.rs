@@ -15,7 +15,7 @@ pub struct Catalog {
     pub generation: u64,
     /// In discovery order.
     kinds: Vec<Arc<Kind>>,
-    // Invariant: both have every kind of `kinds`.
+    // Invariant: `by_plural` and `by_kind` both index every kind in `kinds`.
     by_plural: KindsByName,
     by_kind: KindsByName,
     aggregated_apis: Vec<Arc<AggregatedApi>>,

@@ -109,6 +109,7 @@ const DEVICE: &str = "device";
 
 /// The variables visible to admission expressions.
 pub struct AdmissionEnv {
+    /// The variables in scope, other than `variables`.
     names: Vec<&'static str>,
     /// Types of the policy's `variables` declared so far.
     variables: Option<Arc<HashMap<String, Type<'static>>>>,

@@ -526,6 +526,7 @@ impl Kind {
         let Some(base) = non_empty_str(meta, "generateName") else { return };
         // A suffix follows, so a trailing dash is valid.
         let masked = base.strip_suffix('-').filter(|rest| !rest.is_empty());
+        // Like Kubernetes' `maskTrailingDash`, this also replaces the character before the dash.
         let masked = masked.and_then(|rest| Some(format!("{}a", rest.get(..rest.len() - 1)?)));
         errors.invalid_each(&Path::root("metadata.generateName"), base, rule(masked.as_deref().unwrap_or(base)));
     }

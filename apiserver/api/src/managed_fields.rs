@@ -82,7 +82,7 @@ pub struct Conflict {
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 /// Owns the merged fields of the oldest updaters beyond the limit.
 const ANCIENT_CHANGES: &str = "ancient-changes";
-/// Appliers are not limited.
+/// The limit on `Update` entries. `Apply` entries are not limited.
 const MAX_UPDATERS: usize = 10;
 
 /// Server-set metadata, which is never owned.
@@ -124,6 +124,7 @@ pub fn update_across_versions(
     if entries.is_empty() {
         entries = read_entries(managed_fields_of(old));
     }
+    // An existing object without entries stays untracked until its first apply.
     if entries.is_empty() && !old.is_null() {
         return;
     }

@@ -33,6 +33,7 @@ impl ComponentHealth {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
     pub name: String,
+    /// Why the check failed, or `None` if it passed.
     pub failure: Option<String>,
 }
 

@@ -19,8 +19,8 @@ use wire::{Reader, Wire};
 pub const MAGIC: &[u8] = b"k8s\0";
 /// Serde's own limit for JSON is 128, and what is decoded here must be readable there after it is stored.
 const MAX_DEPTH: usize = 100;
-/// Two bytes on the wire can become an empty value of 32 bytes and more; a real object has some ten bytes a value, so
-/// a body of 3 MiB stays below this.
+/// Limits memory: two bytes on the wire can decode to a value of 32 bytes or more. Real objects take about ten bytes
+/// per value, so a 3 MiB body stays below this limit.
 const MAX_VALUES: usize = 400_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,6 +48,7 @@ pub fn decode(body: &[u8]) -> Result<Value, Error> {
 }
 
 struct Decoder {
+    /// What is left of `MAX_VALUES`.
     remaining_values: usize,
 }
 
@@ -120,7 +121,8 @@ impl Decoder {
             return Err(Error::TooLarge { location: message.name(), limit: MAX_DEPTH, detail: "levels" });
         }
         let mut reader = Reader::new(bytes);
-        // The highest field number so far. Clients write fields in order, so lookups are rare.
+        // A field with a higher number than any so far cannot be in `object` yet. Clients write fields in order, so
+        // this saves most lookups.
         let mut highest_number = if object.is_empty() { 0 } else { u32::MAX };
         while let Some((number, wire)) = reader.next().map_err(|e| e.with_location(&*message.short_name))? {
             // Skip fields from newer API versions.
@@ -486,6 +488,7 @@ mod tests {
     #[test]
     fn numbers_that_are_negative_or_too_wide() {
         let minus_two = [0xfe, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01];
+        // `c8 01` is the tag of `priority` (field 25); field 4 is `terminationGracePeriodSeconds`.
         let spec = [&[0xc8, 0x01][..], &minus_two, &[4 << 3], &minus_two].concat();
         let value = read("Pod", &field(2, &spec)).unwrap();
         assert_eq!(

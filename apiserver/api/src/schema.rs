@@ -110,6 +110,7 @@ pub struct Message {
     /// The table lines of its fields, parsed on first use.
     text: &'static str,
     fields: OnceLock<Box<[Field]>>,
+    /// Finds a field by its JSON name.
     names: OnceLock<FieldIndex>,
     fields_with_rules: OnceLock<Box<[FieldRules]>>,
     /// The fields that are always serialized, with their zero values.

@@ -70,6 +70,7 @@ impl<K> Clone for CheckedCache<K> {
 #[error("the {resource} cache has not synced")]
 pub struct NotSynced {
     pub(crate) resource: &'static str,
+    /// The cache's revision, which is zero until it has synced.
     pub(crate) revision: watch::Receiver<u64>,
 }
 

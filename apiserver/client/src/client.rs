@@ -38,6 +38,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Fits a list of 100,000 large pods, and stops a runaway response.
 const MAX_BODY_BYTES: usize = 1 << 30;
 
+/// The shared informers, by cached type and selectors.
 type Informers = HashMap<(TypeId, ListParams), Arc<Informer>>;
 
 /// A handle to the API. Clones share connections and caches.

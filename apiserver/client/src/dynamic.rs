@@ -25,6 +25,7 @@ use crate::{
 pub enum MetadataEvent<T = Metadata> {
     /// The result of a list: exactly these objects exist.
     Listed(Vec<T>),
+    /// An object was added or modified.
     Put(T),
     Deleted(T),
     /// The list failed, and may keep failing. Repeated until a list succeeds.
@@ -202,6 +203,7 @@ impl Client {
     }
 }
 
+/// Decodes a watch line into its revision and its event. A bookmark has no event.
 fn decode<T: DynamicObject>(kind: &Kind, line: &[u8]) -> Result<(u64, Option<MetadataEvent<T>>)> {
     let decode_error = |source| Error::Decode { operation: format!("watch {}", kind.plural), source };
     let line = Line::read(line).map_err(decode_error)?;

@@ -172,6 +172,7 @@ type EventKey = (String, Option<String>, &'static str, String);
 #[derive(Default)]
 struct Correlator {
     entries: HashMap<EventKey, Entry>,
+    /// By the object's UID, or its name if it has none.
     buckets: HashMap<String, TokenBucket>,
     last_suffix: i128,
 }
@@ -238,6 +239,7 @@ mod tests {
             (0..3).filter_map(|_| correlator.correlate(&queued("a", "same"), at(0))).map(|e| e.count).collect();
         assert_eq!(counts, [1, 2, 3]);
         let written = (0..100).filter(|i| correlator.correlate(&queued("a", &i.to_string()), at(0)).is_some()).count();
+        // The burst of 25, less the three events above.
         assert_eq!(written, 22);
         assert!(correlator.correlate(&queued("b", "another object"), at(0)).is_some());
         assert!(correlator.correlate(&queued("a", "later"), at(299)).is_none());

@@ -20,7 +20,7 @@ use crate::transport::BoxError;
 
 /// A live server responds to the readiness probe within this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How much slower than another server the previous or preferred one may respond and still be selected.
+/// How much slower than the fastest server the previous or preferred server may respond and still be selected.
 const HEAD_START: Duration = Duration::from_millis(250);
 /// Backoff between probe rounds in which no server was ready.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);

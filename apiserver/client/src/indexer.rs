@@ -26,7 +26,8 @@ pub(crate) type AnyIndexFn = Box<dyn Fn(&ErasedObject) -> Vec<String> + Send + S
 struct Index {
     name: &'static str,
     index_fn: AnyIndexFn,
-    /// The inner map is keyed by pointer for constant-time removal: thousands of changing objects can share a label.
+    /// The objects by index key. The inner map is keyed by pointer for constant-time removal: thousands of changing
+    /// objects can share a label.
     postings: HashMap<String, HashMap<usize, AnyObject>>,
 }
 
@@ -124,10 +125,11 @@ mod tests {
     fn index_survives_panic_in_index_fn() {
         let mut objects = Indexer::new();
         objects.add_index("initials", Box::new(|object| words(object).map(|word| word[..1].to_owned()).collect()));
-        objects.insert(key("odd"), object("a  b"));
-        objects.insert(key("even"), object("a b"));
+        // The double space gives an empty word, on which the index function panics.
+        objects.insert(key("panicking"), object("a  b"));
+        objects.insert(key("indexed"), object("a b"));
         assert_eq!((objects.map.len(), objects.by_index("initials", "a").len()), (2, 1));
-        objects.remove(&key("odd"));
+        objects.remove(&key("panicking"));
         assert_eq!(objects.map.len(), 1);
     }
 

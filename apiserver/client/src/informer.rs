@@ -165,6 +165,7 @@ impl Drop for Informer {
 /// The sending end of a subscription.
 struct Listener {
     sender: mpsc::Sender<Arc<AnyChange>>,
+    /// Set when a change is dropped because the queue is full. The subscriber clears it.
     missed: Arc<AtomicBool>,
 }
 

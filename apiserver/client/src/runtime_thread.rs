@@ -12,6 +12,7 @@ use tokio::{
 /// move here.
 pub struct RuntimeThread {
     pub handle: Handle,
+    /// Never sent on. Dropping it ends the thread.
     _stop: oneshot::Sender<()>,
 }
 

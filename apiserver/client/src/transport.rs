@@ -234,6 +234,7 @@ async fn attempt(
 /// A response body that fails when the client fails over to another server.
 struct FailoverBody<L> {
     body: reqwest::Body,
+    /// Resolves when a server other than `server` is selected.
     failed_over: Pin<Box<L>>,
     servers: ApiServers,
     server: Arc<str>,

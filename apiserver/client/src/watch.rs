@@ -91,6 +91,7 @@ pub(crate) struct Watch {
 /// A watch event with its object still encoded.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Line<'a> {
+    /// The event's `type`, such as `ADDED`.
     pub kind: &'a str,
     pub object: &'a [u8],
 }

@@ -35,7 +35,7 @@ pub struct Heartbeat {
     stall_timeout: Duration,
     /// Milliseconds since [`EPOCH`].
     last_beat_millis: AtomicU64,
-    /// The value of `last_beat_millis` when a failure was last reported.
+    /// The value of `last_beat_millis` when a failure was last reported, or `u64::MAX` if none was.
     last_reported: AtomicU64,
     restarts: AtomicU64,
 }

@@ -17,20 +17,20 @@ pub struct StrippedObject<'t> {
 /// Returns `None` if the object does not start with its metadata or has no `managedFields`.
 pub fn strip_managed_fields(object: &[u8]) -> Option<StrippedObject<'_>> {
     let text = object.strip_prefix(HEAD)?;
-    let (mut scanner, mut managed, mut last_end) = (Scanner::new(text), None, None);
+    let (mut scanner, mut removed_range, mut previous_member_end) = (Scanner::new(text), None, None);
     let result = scanner.object(|scanner, name| {
         scanner.skip()?;
         if name == b"managedFields" {
             // Also remove one adjacent comma.
-            managed = Some(match last_end {
+            removed_range = Some(match previous_member_end {
                 Some(last_end) => last_end..scanner.position(),
                 None => 1..usize::from(scanner.peek() == b',') + scanner.position(),
             });
         }
-        last_end = Some(scanner.position());
+        previous_member_end = Some(scanner.position());
         Ok(())
     });
-    let (managed, (metadata, rest)) = (result.ok().and(managed)?, text.split_at(scanner.position()));
+    let (managed, (metadata, rest)) = (result.ok().and(removed_range)?, text.split_at(scanner.position()));
     metadata.starts_with(b"{").then(|| StrippedObject {
         head: HEAD,
         metadata: [&metadata[..managed.start], &metadata[managed.end..]],

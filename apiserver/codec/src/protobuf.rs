@@ -133,7 +133,8 @@ impl<'t> Writer<'_, 't> {
         Ok(())
     }
 
-    /// Encodes a message that JSON represents by one field: its only list, or a union member.
+    /// Encodes a message that JSON represents by one field: its only list, or a member of a union such as
+    /// `JSONSchemaPropsOrBool`, whose boolean is the field `allows`.
     fn one_field(&mut self, message: &'t Message, scanner: &mut Scanner<'t>) -> Result<(), Error> {
         let field = match scanner.peek() {
             b'{' => {
@@ -172,6 +173,7 @@ fn encode_string(ty: &Type, number: u32, text: &[u8], out: &mut Vec<u8>) -> Opti
             encode::nested(out, number, |out| encode::varint(out, 1, nanos as u64));
         }
         Type::Quantity => encode::wrapped(out, number, text),
+        // Field 1 is the type (1 for a string), field 2 the integer and field 3 the string.
         Type::IntOrString => encode::nested(out, number, |out| {
             encode::varint(out, 1, 1);
             encode::bytes(out, 3, text);

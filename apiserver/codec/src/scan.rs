@@ -175,6 +175,7 @@ impl<'t> Scanner<'t> {
 /// from a byte sets its high bit. Borrows only reach later bytes, so the first match is exact.
 #[inline]
 pub fn unescaped_len(text: &[u8]) -> usize {
+    /// The value 1 in each of the eight bytes.
     const ONES: u64 = u64::MAX / 0xff;
     let below = |word: u64, limit: u8| word.wrapping_sub(ONES * u64::from(limit)) & !word & (ONES << 7);
     let equal = |word: u64, byte: u8| below(word ^ (ONES * u64::from(byte)), 1);

@@ -30,6 +30,7 @@ pub enum Cause {
     ExcessiveAliasing,
     #[error("expected {expected}, got {found}")]
     Type { expected: &'static str, found: &'static str },
+    /// `name` is `None` if the key may be part of a value, and so must not be shown.
     #[error("unknown field{}; the known fields are {}", quoted(name), known.join(", "))]
     UnknownField { name: Option<String>, known: &'static [&'static str] },
     #[error("missing field `{0}`")]

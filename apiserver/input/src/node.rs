@@ -18,6 +18,7 @@ pub struct Node {
 
 #[derive(Clone)]
 pub(crate) enum Content {
+    /// The resolved value and its text as written.
     Scalar(Scalar, Arc<str>),
     List(Arc<[Node]>),
     /// Invariant: the keys are scalars, and no two have the same text.

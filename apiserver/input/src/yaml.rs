@@ -103,8 +103,9 @@ impl Size {
 struct Builder<'a> {
     text: &'a str,
     parser: Parser<'a, StrInput<'a>>,
-    /// Complete nodes only, so an alias inside its own anchor is not found.
+    /// By the parser's anchor ID. Complete nodes only, so an alias inside its own anchor is not found.
     anchors: HashMap<usize, (Node, Size)>,
+    /// The total size of all aliases expanded so far, across documents.
     alias_expansion: Size,
     /// The nodes built so far in the current document.
     node_count: usize,
@@ -138,6 +139,7 @@ impl<'a> Builder<'a> {
             _ => return Err(Cause::Syntax("a value is missing".to_owned()).at_line(line)),
         };
         let node = Node { line, content };
+        // The parser gives ID zero to a node without an anchor.
         if anchor != 0 {
             self.anchors.insert(anchor, (node.clone(), size));
         }

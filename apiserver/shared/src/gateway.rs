@@ -48,6 +48,7 @@ pub async fn served_resources(client: &Client) -> Result<Vec<&'static str>> {
 /// A cache of Gateway API objects. Dropping it stops the watches.
 pub struct GatewayCache {
     snapshots: watch::Receiver<Option<Arc<Objects>>>,
+    /// Aborts the watches when dropped. Empty in a handle from [`GatewayCache::subscribe`].
     _tasks: JoinSet<()>,
 }
 

@@ -20,6 +20,7 @@ use event_rate_limit::Limits;
 pub struct Plugins {
     pub event_rate_limits: Limits,
     pub pod_security: PodSecuritySettings,
+    /// The files that the plugins' `path` fields refer to.
     files: Vec<PathBuf>,
 }
 

@@ -85,6 +85,8 @@ fn options(write: &Write, is_new: bool) -> Value {
 struct AdmissionObjects {
     object: Value,
     old: Value,
+    /// The object that namespace selectors match. `None` for cluster-scoped kinds other than Namespace, or if the
+    /// namespace is missing.
     namespace: Option<Value>,
 }
 
@@ -150,7 +152,7 @@ impl AdmissionObjects {
         if !patched.is_object() {
             return Err("the result is not an object".to_owned());
         }
-        // On create, a mutator may set the name.
+        // On create, a mutator may set the name and UID, so only the first three fields are checked.
         let immutable_count = if self.old.is_null() { 3 } else { IDENTITY_FIELDS.len() };
         for pointer in &IDENTITY_FIELDS[..immutable_count] {
             let (old_value, new_value) = (str_at(&self.object, pointer), str_at(patched, pointer));
@@ -217,6 +219,7 @@ async fn convert(egress: &Egress, from: &Kind, to: &Kind, mut object: Value) -> 
 
 enum Mutator {
     Policy(BoundPolicy),
+    /// A webhook, and the version of the kind that its rules matched.
     Hook(Arc<AdmissionWebhook>, Arc<Kind>),
 }
 
@@ -372,6 +375,7 @@ async fn run_both_phases(app: &App, request: &AdmissionRequest<'_>, body: &mut V
 struct MatchedAdmission {
     phase: Phase,
     policies: Vec<BoundPolicy>,
+    /// Each with the version of the kind that its rules matched.
     hooks: Vec<(Arc<AdmissionWebhook>, Arc<Kind>)>,
 }
 

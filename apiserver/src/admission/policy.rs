@@ -132,6 +132,7 @@ pub struct Binding {
     match_resources: Option<MatchResources>,
     /// `paramRef`.
     pub param_ref: Value,
+    /// `validationActions`.
     actions: Vec<String>,
 }
 
@@ -278,6 +279,7 @@ pub struct Policies {
     bindings: BTreeMap<PolicyKey, (u64, Arc<Binding>)>,
 }
 
+/// The phase and the object's name.
 type PolicyKey = (Phase, String);
 
 impl Index for Policies {
@@ -290,7 +292,7 @@ impl Index for Policies {
 
     fn add(&mut self, object: &KeyValue) {
         let json: Value = serde_json::from_slice(&object.value).unwrap_or_default();
-        let (name @ (phase, _), revision) = (id(&json), object.mod_revision);
+        let (name @ (phase, _), revision) = (policy_key(&json), object.mod_revision);
         if is_binding(&json) {
             self.bindings.insert(name, (revision, Arc::new(Binding::read(&json))));
         } else {
@@ -300,7 +302,7 @@ impl Index for Policies {
 
     fn remove(&mut self, object: &KeyValue) {
         let json: Value = serde_json::from_slice(&object.value).unwrap_or_default();
-        let name = id(&json);
+        let name = policy_key(&json);
         // A newer revision may already be indexed.
         if is_binding(&json) {
             self.bindings.retain(|candidate, (revision, _)| *candidate != name || *revision != object.mod_revision);
@@ -310,7 +312,7 @@ impl Index for Policies {
     }
 }
 
-fn id(object: &Value) -> PolicyKey {
+fn policy_key(object: &Value) -> PolicyKey {
     let phase = if str_field(object, "kind").starts_with("Mutating") { Phase::Mutating } else { Phase::Validating };
     (phase, owned_name(object))
 }

@@ -144,7 +144,7 @@ pub enum WebhookVerdict {
     Denied(Status),
 }
 
-/// An index of webhooks in invocation order, with their configuration's revision.
+/// An index of webhook configurations by phase and name, which is their invocation order.
 #[derive(Debug, Default)]
 pub struct AdmissionWebhooks(BTreeMap<(Phase, String), Configuration>);
 

@@ -48,6 +48,7 @@ pub async fn reconcile(app: &App, api_services: &[Value]) {
 }
 
 fn changes(catalog: &Catalog, api_services: &[Value]) -> Vec<Change> {
+    // Each group in discovery order, with its versions and whether they are built in.
     let mut groups: Vec<(&str, Vec<(&str, bool)>)> = Vec::new();
     for kind in catalog.served() {
         let version = (&*kind.version, kind.schema.crd_schema.is_none());
@@ -76,6 +77,7 @@ fn changes(catalog: &Catalog, api_services: &[Value]) -> Vec<Change> {
         // Priorities follow discovery order, within kube-apiserver's range.
         let (group_priority, version_priority) =
             if is_built_in { (18_000 - 100 * group_index, 15 - version_index.min(14)) } else { (1_000, 100) };
+        // The label values are those of kube-apiserver.
         let label = if is_built_in { "onstart" } else { "true" };
         Change::Add(json!({"metadata": {"name": name(group, version), "labels": {AUTOMANAGED_LABEL: label}}, "spec": {
             "group": group, "version": version, "groupPriorityMinimum": group_priority, "versionPriority": version_priority}}))

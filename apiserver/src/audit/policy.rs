@@ -114,6 +114,7 @@ const SENSITIVE_REQUESTS: [(&str, &str, &str, &str); 6] = [
 impl Policy {
     /// Lists the important requests that are not audited for an ordinary user.
     pub fn unaudited_requests(&self) -> Vec<String> {
+        // The user, namespace and object name are placeholders for an arbitrary request.
         let user = Identity { user: "somebody".into(), groups: vec![AUTHENTICATED.into()], ..Identity::default() };
         let is_unaudited = |(verb, group, resource, subresource): &(&str, &str, &str, &str)| {
             let (version, namespace, name) = ("v1", "default", "some");

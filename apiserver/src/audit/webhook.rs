@@ -59,6 +59,7 @@ pub struct AuditWebhook {
 
 #[derive(Default)]
 struct BufferStats {
+    /// The size of the events that are queued or being sent.
     bytes: AtomicUsize,
     /// Events dropped because the buffer was full.
     lost: AtomicUsize,
@@ -66,6 +67,7 @@ struct BufferStats {
 
 enum Message {
     Line(String),
+    /// Ends the current batch. Acknowledged once that batch is sent or dropped.
     Close(oneshot::Sender<()>),
 }
 

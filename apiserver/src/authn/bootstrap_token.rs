@@ -50,6 +50,7 @@ impl<'a> BootstrapToken<'a> {
         }
         let mut groups = vec![GROUP.to_owned()];
         for group in data("auth-extra-groups")?.split(',').filter(|group| !group.is_empty()) {
+            // A group that is not `system:bootstrappers:NAME` invalidates the token.
             group.strip_prefix(GROUP)?.strip_prefix(':').filter(|rest| !rest.is_empty())?;
             groups.push(group.to_owned());
         }

@@ -32,9 +32,11 @@ pub struct Record {
 /// The credentials that a requester presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Credentials {
+    /// A join token.
     Token,
     /// A certificate for the requested name.
     Certificate,
+    /// A join token and a certificate for the requested name.
     Both,
     /// A server's token, for its embedded node.
     Server,

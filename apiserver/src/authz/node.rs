@@ -28,11 +28,12 @@ use crate::{
     },
 };
 
-/// A decision, possibly conditional on cluster state.
+/// A decision, possibly conditional on cluster state. The string of a conditional variant is the requesting node's
+/// name.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
     Allow,
-    /// With an optional reason.
+    /// The reason, which may be empty.
     Deny(String),
     /// Allowed if the pod that the request names is bound to this node.
     IfPodOnNode(String),

@@ -247,6 +247,7 @@ type Roles = HashMap<String, HashMap<RoleName, usize>>;
 pub struct RbacIndex {
     /// Each role's revision and rules.
     roles: HashMap<RoleName, (u64, Vec<Rule>)>,
+    /// The roles bound to each user name. Service accounts count as users.
     users: HashMap<String, Roles>,
     groups: HashMap<String, Roles>,
 }

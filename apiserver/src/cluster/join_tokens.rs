@@ -141,6 +141,7 @@ pub async fn create(app: &App, request: Request<Body>) -> Result<Response<Body>,
     for (id, _) in existing.iter().filter(|(_, record)| record.expires + EXPIRED_RETENTION_SECONDS <= now) {
         txn.then.push(Op::Delete { start: keys::token(id), end: None });
     }
+    // The tokens that this transaction deletes do not count towards the limit.
     if existing.len() >= MAX_TOKENS + txn.then.len() {
         let message = format!("there are {} tokens already: remove some with `minik8s token rm`", existing.len());
         return Err(Status::new(Reason::Forbidden, message));

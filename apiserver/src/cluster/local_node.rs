@@ -34,6 +34,7 @@ struct Observation {
     name: String,
     /// The revision of the Lease's last renewal; 0 without a Lease.
     revision: Revision,
+    /// When this revision was first observed.
     since: Instant,
     last_checked: Instant,
     /// Whether it was renewed during the observation.

@@ -562,6 +562,7 @@ pub async fn update_record<E>(
             Ok(info) => info,
             Err(reason) => return Ok(Err(reason)),
         };
+        // Holds if no member record was written after this snapshot.
         let unchanged = Compare::Keys {
             start: Bytes::from_static(MEMBERS),
             end: Some(prefix_end(MEMBERS)),
@@ -621,6 +622,7 @@ pub async fn announce(cluster: &ClusterState) -> Result<(), Status> {
         removed: false,
     };
     let is_current = |stored: &MemberInfo| stored.removed || *stored == info;
+    // `Err` skips the write, because the record is already current.
     let decide = |members: BTreeMap<u64, MemberInfo>| {
         if members.get(&id).is_some_and(is_current) { Err(()) } else { Ok(info.clone()) }
     };

@@ -41,6 +41,7 @@ const MAX_QUEUED_BYTES: usize = 32 << 20;
 /// The store's Raft transport, and the links behind it.
 #[derive(Default)]
 pub struct Peers {
+    /// By member ID.
     links: Mutex<HashMap<u64, Link>>,
     /// The addresses that peers reported when connecting.
     pub(crate) reported_urls: watch::Sender<BTreeMap<u64, String>>,

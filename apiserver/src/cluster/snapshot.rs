@@ -33,6 +33,7 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 #[derive(Debug)]
 pub struct Snapshot {
     pub image: Bytes,
+    /// The keys, certificates and tokens, by path under the data directory.
     pub files: Vec<(&'static str, Vec<u8>)>,
 }
 

@@ -112,6 +112,7 @@ pub async fn log(mut context: RequestContext) -> Result<Response<Body>, Status> 
     // Counts as open until the body is read or dropped; users page through logs slowly.
     let usage = context.parts.extensions.remove::<Arc<RequestUsage>>();
     let body = response.into_body().map_frame(move |frame| {
+        // Moves the usage into the body, so that it is released when the body is dropped.
         let _usage = &usage;
         frame
     });

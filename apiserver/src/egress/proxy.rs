@@ -77,6 +77,7 @@ pub async fn proxy(context: RequestContext) -> Result<Response<Body>, Status> {
         }
         None => (uri.path().to_owned(), format!("/{}", query_of(uri))),
     };
+    // Node is the only cluster-scoped kind with a proxy subresource.
     if !kind.namespaced() {
         return node::get(&context.app.egress, proxy_target.name, &path).await;
     }
@@ -213,6 +214,7 @@ pub async fn forward(outgoing: ProxyRequest, stream: Box<dyn Stream>, backend: &
     let (mut parts, body) = response.into_parts();
     parts.headers = forwarded_headers(&parts.headers, false);
     let body = body.map_frame(move |frame| {
+        // Moves the usage into the body, so that it is released when the body is dropped.
         let _usage = &usage;
         frame
     });

@@ -37,6 +37,7 @@ pub struct ReverseTunnels(Mutex<HashMap<String, NodeTunnels>>);
 
 #[derive(Default)]
 struct NodeTunnels {
+    /// The control streams, oldest first. Each carries call numbers to the agent.
     streams: VecDeque<mpsc::Sender<u64>>,
     /// Pending calls by number.
     pending: Vec<(u64, oneshot::Sender<OnUpgrade>)>,

@@ -98,6 +98,7 @@ pub async fn handle(
             let form = negotiation::response(header_text(headers, header::ACCEPT), indent, ProtobufSupport::Available)?;
             access_review::respond(&app, &identity, &target, form, request).await
         }
+        // The built-in metrics API has no APIService spec.
         Route::Remote(info) if info.remote.spec.is_null() => resource_api::respond(&app, &info, &query).await,
         Route::Remote(info) => aggregator::forward(&app, &identity, &info, request).await,
         Route::Swagger => discovery::swagger(&app.kinds, &app.caches, headers).await,

@@ -125,6 +125,7 @@ impl ClientLimiter {
 
     #[cfg(test)]
     pub fn requests(&self, user: &str) -> usize {
+        // Excluding this reference and the map's.
         Arc::strong_count(&lock(&self.clients).get(user)) - 2
     }
 
@@ -238,6 +239,7 @@ pub struct RequestUsage {
     is_long_running: bool,
     bytes: usize,
     seat: Option<SeatPermit>,
+    /// Held only to be dropped with the request: see [`RequestUsage::keep`].
     attachment: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
@@ -368,12 +370,12 @@ mod tests {
     #[test]
     fn idle_clients_are_pruned() {
         let limiter = ClientLimiter::new(SMALL);
-        let active = limiter.enter("stays").unwrap();
+        let active = limiter.enter("active").unwrap();
         for i in 0..10 * Clients::MIN_PRUNE_SIZE {
-            drop(limiter.enter(&format!("passes {i}")).unwrap());
+            drop(limiter.enter(&format!("idle {i}")).unwrap());
         }
         assert!(lock(&limiter.clients).by_user.len() <= Clients::MIN_PRUNE_SIZE);
-        assert_eq!(limiter.requests("stays"), 1);
+        assert_eq!(limiter.requests("active"), 1);
         drop(active);
     }
 }

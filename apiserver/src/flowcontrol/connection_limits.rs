@@ -83,6 +83,7 @@ impl ConnectionLimiter {
     /// Admits a connection, possibly evicting another. Returns `None` if there is no capacity.
     pub fn admit(self: &Arc<Self>, address: IpAddr) -> Option<Arc<ConnectionSlot>> {
         let admitted = self.table().admit(source(address));
+        // Warn if the connection was rejected or evicted another.
         if !matches!(admitted, Some((_, None))) {
             self.warn_full(address);
         }
@@ -251,6 +252,7 @@ struct Entry {
     source: IpAddr,
     opened: Instant,
     state: State,
+    /// Notified to make the connection close.
     close: Arc<Notify>,
 }
 
@@ -277,6 +279,8 @@ impl Table {
     fn admit(&mut self, address: IpAddr) -> Option<(u64, Option<Arc<Notify>>)> {
         let ConnectionLimits { total, per_source, unauthenticated, unauthenticated_per_source, .. } = self.limits;
         let now = clock::instant();
+        // If a limit is reached: whether it is a total limit, which ignores the grace period, and the candidates for
+        // eviction.
         let exceeded = match self.sources.get(&address) {
             Some(source) if source.total >= per_source || source.unauthenticated >= unauthenticated_per_source => {
                 Some((source.total >= per_source, &source.evictable))

@@ -24,8 +24,9 @@ const CATCH_ALL: &str = "catch-all";
 /// An index of FlowSchemas and PriorityLevelConfigurations.
 #[derive(Default)]
 pub struct FlowSchemas {
-    /// In matching order.
+    /// By precedence and name, which is the matching order.
     schemas: BTreeMap<(i64, String), Schema>,
+    /// By name, each with its revision.
     levels: BTreeMap<String, (u64, Arc<Level>)>,
     plan: Arc<Plan>,
 }

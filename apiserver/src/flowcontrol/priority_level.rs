@@ -83,7 +83,7 @@ impl Level {
 #[derive(Debug, Default)]
 pub struct Plan {
     quotas: BTreeMap<Arc<str>, SeatQuota>,
-    /// Lendable seats.
+    /// The sum of the seats that the levels may lend.
     lendable: usize,
 }
 
@@ -93,6 +93,7 @@ struct SeatQuota {
     reserved: usize,
     /// Its seats when all levels are busy.
     nominal: usize,
+    /// Its seats including the most that it may borrow.
     max: usize,
 }
 

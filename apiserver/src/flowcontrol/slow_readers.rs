@@ -93,6 +93,7 @@ struct Reader {
     connection: Option<Arc<ConnectionSlot>>,
     /// When the connection took its last chunk, if it has not polled since.
     unread_since: Mutex<Option<Instant>>,
+    /// The task that writes the body of a streamed response; `None` for other responses.
     sender: Option<StreamSender>,
     /// The number of bytes that the stream sender had sent when it was first seen blocked, and when that was.
     blocked: Mutex<Option<(usize, Instant)>>,
@@ -120,6 +121,7 @@ struct TrackedBody {
     /// Data from the body that the connection has not taken yet.
     rest: Bytes,
     reader: Arc<Reader>,
+    /// Keeps the request charged to its client until the body is dropped.
     _request: RequestUsage,
 }
 

@@ -25,7 +25,7 @@ const ACTIVE_WINDOW: Duration = Duration::from_millis(20);
 #[derive(Default)]
 pub struct RecentClients(Mutex<[Option<(ThrottleId, Instant)>; 2]>);
 
-/// A throttle's address.
+/// Identifies a client by the memory address of its [`ClientThrottle`].
 type ThrottleId = usize;
 
 impl RecentClients {
@@ -65,6 +65,7 @@ impl ClientThrottle {
     /// Waits until a request may begin.
     pub async fn wait(&self, recent: &RecentClients) {
         let mut slice = match self.0.try_lock() {
+            // No other request of this client is queued: count the client as latency-sensitive, and start a new slice.
             Ok(mut slice) => {
                 self.pass(recent);
                 *slice = None;

@@ -94,7 +94,8 @@ fn write_process_metrics(page: &mut MetricsPage) {
     const SECONDS_PER_TICK: f64 = 0.01;
     const PAGE_BYTES: f64 = 4096.0;
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The second field is the program's name, which may have spaces.
+    // Fields are numbered from 1: 14 is utime, 15 is stime and 24 is rss. Field 2 is the program's name in parentheses,
+    // which may contain spaces, so counting starts after it, at field 3.
     let field = |nth: usize| stat.rsplit_once(") ")?.1.split(' ').nth(nth - 3)?.parse::<f64>().ok();
     let (Some(user), Some(system), Some(resident)) = (field(14), field(15), field(24)) else { return };
     for (name, metric_type, help, value) in [

@@ -38,17 +38,17 @@ impl UsageSample {
                 let (_, rest) = labels.split_once(&format!("{key}=\""))?;
                 Some(rest.split_once('"')?.0.to_owned())
             };
-            let owner = match name.split_once('_') {
+            let container_key = match name.split_once('_') {
                 Some(("node", _)) => Some(ContainerKey::default()),
                 Some(("container", _)) => {
                     label("namespace").zip(label("pod")).zip(label("container")).map(|((a, b), c)| (a, b, c))
                 }
                 _ => None,
             };
-            let (Some(owner), Ok(number)) = (owner, number.parse::<f64>()) else { continue };
+            let (Some(container_key), Ok(number)) = (container_key, number.parse::<f64>()) else { continue };
             match name {
-                _ if name.ends_with("_cpu_usage_seconds_total") => usage.entry(owner).or_default().0 = number,
-                _ if name.ends_with("_memory_working_set_bytes") => usage.entry(owner).or_default().1 = number,
+                _ if name.ends_with("_cpu_usage_seconds_total") => usage.entry(container_key).or_default().0 = number,
+                _ if name.ends_with("_memory_working_set_bytes") => usage.entry(container_key).or_default().1 = number,
                 _ => {}
             }
         }

@@ -161,6 +161,7 @@ impl Pki {
         let issuer = if options.signer == Signer::KubeletServing { &self.kubelet_ca.issuer } else { &self.ca };
         let draft = params.signed_by(&csr.key, issuer).map_err(|error| error.to_string())?;
         let der = with_subject(draft.der(), &csr.subject, issuer.key()).ok_or("the certificate cannot be signed")?;
+        // 48 bytes make one PEM line of 64 characters.
         let lines: String = der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
         Ok(format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n"))
     }
@@ -189,6 +190,7 @@ fn with_subject(draft: &[u8], subject: &[u8], key: &KeyPair) -> Option<Vec<u8>> 
     // After version, serial number, algorithm, issuer and validity.
     *fields.get_mut(5)? = subject;
     let unsigned = der_encode(SEQUENCE, &fields.concat());
+    // A BIT STRING starts with its number of unused bits.
     let signature = der_encode(BIT_STRING, &[&[0], &key.sign(&unsigned).ok()?[..]].concat());
     Some(der_encode(SEQUENCE, &[&unsigned[..], algorithm, &signature].concat()))
 }
@@ -204,6 +206,7 @@ fn der_elements(sequence: &[u8]) -> Option<Vec<&[u8]>> {
     Some(elements)
 }
 
+/// Encodes a DER element. A length below 0x80 is one byte; a longer one is preceded by 0x80 plus its size in bytes.
 fn der_encode(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = content.len().to_be_bytes();
     let length = &length[length.iter().take_while(|byte| **byte == 0).count()..];

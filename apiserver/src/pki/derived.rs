@@ -21,6 +21,7 @@ const JOIN_TOKEN_LABEL: &[u8] = b"the secret of the join token of ";
 const PKCS8_HEAD: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
+/// The HKDF key from which all these secrets are expanded.
 pub struct Derived {
     root: hkdf::Prk,
 }

@@ -73,10 +73,12 @@ pub enum WrittenObject {
 /// The state of one attempt at a write.
 pub struct Change<'a> {
     pub write: &'a Write,
+    /// The snapshot of the store that this attempt reads.
     pub state: &'a PlainSnapshot<'a>,
     /// The kind under which the object is stored.
     pub kind: &'a Arc<Kind>,
     pub key: Bytes,
+    /// The store's entry at `key`; `None` if the object does not exist.
     pub current: Option<Arc<KeyValue>>,
     /// The stored object with its resourceVersion; null if absent.
     pub old: Value,
@@ -231,7 +233,8 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// False for a delete, and for the subresources that make changes which clients may not, and check them themselves.
+    /// Whether the kind's validation runs. It does not for a delete, or for the `binding` and `finalize` subresources,
+    /// which change fields that an ordinary update may not.
     pub fn is_validated(&self) -> bool {
         !matches!(self.write.op, WriteOp::Delete(_))
             && !matches!(self.write.target.action(), Some(SubresourceAction::Bind | SubresourceAction::Finalize))

@@ -71,6 +71,7 @@ fn normalized<'a>(expected: &BodyType<'_>, patch: &'a Value) -> Cow<'a, Value> {
 fn invalid_patch_result(error: &Status) -> Status {
     let message = format!("Invalid value: {}", error.message);
     let cause = Cause { reason: CauseReason::FieldValueInvalid, message, field: "patch".into() };
+    // As in Kubernetes, the kind and the name in this message are empty.
     let mut status = Status::new(Reason::Invalid, format!(" \"\" is invalid: {cause}"));
     status.details.causes.push(cause);
     status

@@ -97,7 +97,7 @@ pub fn consume_budget(budget: &Value, pod: &Value, now: i64) -> Result<Option<Va
             .map(|condition| (str_field(condition, "reason"), str_field(condition, "message")));
         let blocked = format!("The disruption budget {name} does not allow evicting pods currently");
         let detail = match condition_detail.filter(|(_, message)| !message.is_empty()) {
-            // The desired count is unknown then.
+            // After a failed sync, `desiredHealthy` is unknown.
             Some(("SyncFailed", message)) => format!("{blocked} because it failed sync: {message}"),
             _ if healthy <= desired => {
                 format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently")
@@ -109,7 +109,7 @@ pub fn consume_budget(budget: &Value, pod: &Value, now: i64) -> Result<Option<Va
     }
     let mut new = budget.clone();
     new["status"]["disruptionsAllowed"] = (allowed - 1).into();
-    // The disruption controller may still see the pod.
+    // Record the pod, so that the disruption controller does not count it as healthy while its cache still shows it.
     new["status"]["disruptedPods"][meta::name(pod)] = time::rfc3339(now).into();
     Ok(Some(new))
 }

@@ -134,6 +134,8 @@ pub fn finish_apply(
     let (target, kind) = (&change.write.target, &change.write.target.kind);
     let is_kubectl = change.write.manager.name == "kubectl" && target.subresource_spec.is_none();
     let applied = apply(force).or_else(|conflicts| {
+        // When kubectl moves from client-side to server-side apply, fields that match its last-applied annotation do
+        // not conflict.
         let last = last_applied(live).filter(|_| is_kubectl);
         let remaining = last
             .map(|last| managed_fields::without_last_applied(&kind.schema, live, &last, conflicts.clone()))
@@ -176,7 +178,8 @@ fn keep_last_applied(new: &mut Value, applied: &Value) {
     }
 }
 
-/// Matches Kubernetes' message, which clients look for.
+/// The error for an apply configuration that does not fit the schema; `errors` holds (path, detail). Matches
+/// Kubernetes' message, which clients look for.
 fn mistyped(kind: &Kind, namespace: &str, config: &Value, errors: &[(String, String)]) -> Status {
     let describe = |(path, detail): &(String, String)| {
         format!("{}: {detail}", managed_fields::managed_path(&kind.schema, config, path))

@@ -55,7 +55,8 @@ pub fn create(
 
 /// Checks a create-on-update body and gives it the URL's name.
 pub fn check_and_set_name(kind: &Kind, object: &mut Value, name: &str) -> Result<(), Status> {
-    // No resourceVersion can match an object that does not exist.
+    // A placeholder for both sides of the check. The object does not exist yet, so the body's resourceVersion is
+    // ignored.
     const NONE: &str = "none";
     meta::set(object, "resourceVersion", NONE);
     check_identity(kind, object, &json!({"metadata": {"name": name, "resourceVersion": NONE}}), BodyKind::Whole)?;

@@ -37,6 +37,7 @@ impl From<Status> for AttemptError {
 pub struct Attempts<'a> {
     storage: &'a Storage,
     namespace: &'a str,
+    /// This writer's turn in the conflict queue; `None` until it has queued, or if queueing timed out.
     guard: Option<ConflictGuard<'a>>,
     freshness: Freshness,
     remaining: usize,

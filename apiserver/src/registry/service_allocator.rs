@@ -22,7 +22,8 @@ use store::{Compare, Op};
 
 use crate::storage::keys;
 
-/// The low addresses are allocated last, so that static IPs rarely collide.
+/// Bounds on the number of low addresses in a range (the static band). They are allocated last, so that static IPs
+/// rarely collide.
 const MAX_STATIC_BAND: u32 = 256;
 const MIN_STATIC_BAND: u32 = 16;
 
@@ -86,6 +87,7 @@ fn claims(previous: &Allocated, current: &Allocated, owner: &str) -> Claims {
     let (previous, current) = (keys(previous), keys(current));
     let mut out = Claims::default();
     for key in current.difference(&previous) {
+        // Revision 0 means that the key does not exist.
         out.compare.push(Compare::ModRevision { key: key.clone(), equals: 0 });
         out.ops.push(Op::Put { key: key.clone(), value: Bytes::copy_from_slice(owner.as_bytes()), lease: None });
     }
@@ -271,6 +273,7 @@ fn node_port(
         Ok(0) => {
             let (first, count) = (*NODE_PORTS.start(), NODE_PORTS.end() - NODE_PORTS.start() + 1);
             let start = (random % u64::from(count)) as u16;
+            // Try every port once, from a random start.
             let mut candidates = (0..count).map(|n| first + (start + n) % count);
             candidates.find(|port| !own_ports.contains(port) && is_free(port)).ok_or("every node port is taken")
         }

@@ -225,7 +225,7 @@ const MAX_DUPLICATE_BYTES: usize = 8 << 10;
 struct Trace {
     path: String,
     duplicates: Vec<String>,
-    /// Their total size.
+    /// The total size of `duplicates`.
     bytes: usize,
 }
 

@@ -121,6 +121,7 @@ pub struct RemoteInfo {
 #[derive(Debug, PartialEq, Eq)]
 pub struct HealthCheck {
     pub endpoint: &'static str,
+    /// Empty for all checks.
     pub check: String,
 }
 

@@ -43,6 +43,7 @@ pub enum WatchStart {
     Now,
 }
 
+/// Whether a bookmark marks the end of a watch's initial events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StateEnd {
     Bookmark,
@@ -87,6 +88,7 @@ struct Token {
 
 const TOKEN_VERSION: &str = "meta.k8s.io/v1";
 
+/// Encodes a `continue` token. A revision of `None` continues at the latest one.
 pub fn token(revision: Option<u64>, start: &str) -> String {
     let rv = revision.map_or(-1, |r| i64::try_from(r).unwrap_or(-1));
     let token = Token { v: TOKEN_VERSION.into(), rv, start: start.into() };

@@ -19,6 +19,7 @@ struct Frame {
     /// Held so that its address stays a unique identity.
     batch: Arc<Batch>,
     selectors: Arc<str>,
+    /// The encoded events of the batch that match `selectors`.
     lines: Bytes,
 }
 
@@ -80,6 +81,7 @@ impl Items {
     }
 }
 
+/// Lends a list's encoding to [`Bytes::from_owner`], so that the cache entry lives as long as the response.
 struct SharedItems(Arc<Items>);
 
 impl AsRef<[u8]> for SharedItems {
@@ -135,12 +137,12 @@ mod tests {
         let lists = ListCache::default();
         let get = |items: &[Arc<KeyValue>], text: &str| lists.get(items.to_vec(), |_| text.as_bytes().to_vec());
         let first = get(&[kv("a", 1), kv("b", 2)], "one");
-        assert_eq!(get(&[kv("a", 1), kv("b", 2)], "not asked for"), "one");
+        assert_eq!(get(&[kv("a", 1), kv("b", 2)], "unused on a cache hit"), "one");
         assert_eq!(get(&[kv("a", 1), kv("b", 3)], "two"), "two", "an item has changed");
         drop(first);
         tokio::task::yield_now().await;
         assert_eq!(get(&[kv("a", 1), kv("b", 2)], "three"), "three", "a sent list is dropped unless it is the latest");
-        assert_eq!(get(&[kv("a", 1), kv("b", 2)], "not asked for"), "three", "the latest list lingers");
+        assert_eq!(get(&[kv("a", 1), kv("b", 2)], "unused on a cache hit"), "three", "the latest list lingers");
         let linger_task = lists.linger_task.lock().unwrap().take().unwrap();
         linger_task.await.unwrap();
         assert_eq!(get(&[kv("a", 1), kv("b", 2)], "four"), "four", "it has expired");
@@ -156,7 +158,7 @@ mod tests {
             String::from_utf8(frame.unwrap().to_vec()).unwrap()
         };
         assert_eq!(get(&first, "a=b", "one"), "one");
-        assert_eq!(get(&first, "a=b", "not asked for"), "one");
+        assert_eq!(get(&first, "a=b", "unused on a cache hit"), "one");
         assert_eq!(get(&first, "a=c", "two"), "two", "another selector");
         assert_eq!(get(&first, "a=b", "one again"), "one again", "another selector evicted it");
         assert_eq!(get(&same_revision, "a=b", "three"), "three", "another batch with the same revision");

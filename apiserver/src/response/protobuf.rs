@@ -86,6 +86,7 @@ pub fn list_head(kind: &Kind, list_meta: &ListMeta, items_bytes: usize) -> Vec<u
 /// Appends a length-prefixed watch event around an enveloped object.
 pub fn event(out: &mut Vec<u8>, event_type: &str, object: &[u8]) {
     let start = out.len();
+    // A placeholder for the length, which is filled in below.
     out.extend_from_slice(&[0; 4]);
     // `WatchEvent` fields: 1 is `type`, and 2 is `object`, a `RawExtension` whose field 1 is `raw`.
     encode::bytes(out, 1, event_type.as_bytes());

@@ -30,6 +30,7 @@ struct Backlog {
     /// Bytes queued, and bytes sent, in total.
     queued_bytes: AtomicUsize,
     sent_bytes: AtomicUsize,
+    /// Never read: it keeps the request counted until the last chunk is dropped.
     slot: OnceLock<Arc<RequestSlot>>,
 }
 
@@ -71,6 +72,7 @@ impl StreamSender {
     }
 }
 
+/// Bytes queued on the stream. `h2` drops them once they are written, which counts them as sent.
 struct Chunk {
     bytes: Bytes,
     backlog: Arc<Backlog>,

@@ -176,6 +176,7 @@ impl Reply {
     }
 }
 
+/// A response whose headers have been sent.
 struct PendingBody {
     stream: SendStream<Bytes>,
     body: Body,
@@ -242,7 +243,9 @@ mod tests {
     #[tokio::test]
     async fn closes_connection_when_ping_times_out() {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        /// The client's connection preface, with an empty SETTINGS frame.
         const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+        /// The header of a PING frame.
         const PING: &[u8] = b"\0\0\x08\x06\0\0\0\0\0";
         let pings = Pings { interval: Duration::from_millis(10), timeout: Duration::from_millis(50) };
         for (sent, is_pinged) in [(&PREFACE[..5], false), (PREFACE, true)] {

@@ -187,7 +187,9 @@ fn outline(text: &[u8], levels: usize) -> Value {
 /// A cache of parsed objects. Invalid JSON parses as null, which matches no selector.
 #[derive(Default)]
 pub struct ParseCache {
+    /// Fully parsed objects.
     whole: Slots,
+    /// Objects parsed down to [`OUTLINE_DEPTH`].
     outlines: Slots,
 }
 

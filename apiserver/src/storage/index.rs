@@ -25,6 +25,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// State that is maintained object by object.
 pub trait Index: Default + Send + 'static {
+    /// The key ranges whose objects are indexed.
     fn ranges() -> Vec<keys::Range>;
 
     fn add(&mut self, object: &KeyValue);
@@ -67,6 +68,8 @@ impl<I: Index> WatchedIndex<I> {
         if found || as_of >= newest {
             return Ok(found);
         }
+        // The index's watches are still behind. Wait until a watch on all keys delivers the newest revision, then query
+        // again.
         let mut watcher = store.watch(Bytes::new(), Bytes::new(), newest).map_err(store_failure)?;
         let _ = timeout(CATCH_UP_TIMEOUT, watcher.next()).await;
         match self.query(store, &lookup).await? {

@@ -22,6 +22,7 @@ const KEY: Bytes = Bytes::from_static(keys::TERM.as_bytes());
 pub struct Term {
     /// The revision at which the key was written.
     pub(crate) number: Revision,
+    /// Watches for the next write of the key, which ends this term.
     next_term: Watcher,
 }
 

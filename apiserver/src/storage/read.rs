@@ -132,6 +132,7 @@ impl Storage {
         {
             return Ok(Some(*id));
         }
+        // The extra time gives the last object that shares this lease its full TTL.
         let id = self.store.lease_grant(ttl + LEASE_REUSE_PERIOD).await.map_err(|error| self.failure(error))?;
         current.insert(ttl, (clock::instant(), id));
         Ok(Some(id))

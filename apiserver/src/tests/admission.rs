@@ -9,9 +9,10 @@ const ADMISSION_API: &str = "/apis/admissionregistration.k8s.io/v1";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
+/// Responds to an AdmissionReview with a JSON patch and a warning.
 pub fn patched(review: &Value, patch: Value) -> Value {
     json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": {"uid": review["request"]["uid"], "allowed": true, "patchType": "JSONPatch",
-        "patch": BASE64_STANDARD.encode(patch.to_string()), "warnings": ["you have company"]}})
+        "patch": BASE64_STANDARD.encode(patch.to_string()), "warnings": ["mutated by the test webhook"]}})
 }
 
 fn add_a_container(review: &Value) -> Value {
@@ -26,7 +27,7 @@ fn validate_names(review: &Value) -> Value {
         Some("DELETE") => request["object"].is_null() && request["oldObject"]["metadata"]["name"] != "keep",
         _ => request["object"]["metadata"]["name"] != "bad",
     };
-    json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": {"uid": request["uid"], "allowed": allowed, "status": {"message": "not that one", "code": 403}}})
+    json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": {"uid": request["uid"], "allowed": allowed, "status": {"message": "this name is not allowed", "code": 403}}})
 }
 
 fn configuration(name: &str, client_config: &Value, overrides: Value) -> Value {
@@ -64,14 +65,14 @@ async fn webhooks_mutate_and_deny() {
         "the injected container gets the token mount"
     );
     assert_eq!(containers[1]["terminationMessagePath"], "/dev/termination-log", "the injected container is defaulted");
-    assert!(created.headers["warning"].to_str().unwrap().contains("you have company"));
+    assert!(created.headers["warning"].to_str().unwrap().contains("mutated by the test webhook"));
 
     assert_eq!(cluster.call("POST", CONFIG_MAPS, named_config_map("keep")).await.code, 201);
     for denied in [
         cluster.call("POST", CONFIG_MAPS, named_config_map("bad")).await,
         cluster.call("DELETE", &format!("{CONFIG_MAPS}/keep"), json!({})).await,
     ] {
-        let message = "admission webhook \"a.example.org\" denied the request: not that one";
+        let message = "admission webhook \"a.example.org\" denied the request: this name is not allowed";
         assert_eq!((denied.code, &denied.body["message"]), (403, &json!(message)));
     }
 

@@ -71,7 +71,7 @@ async fn proxies_to_extension_api_server() {
     let denied = cluster.call_as(identity.clone(), "DELETE", &thing, "application/json", "{}").await;
     let expected = "things.things.example.org \"a\" is forbidden: User \"eve\" cannot delete resource \"things\" in API \
                     group \"things.example.org\" in the namespace \"default\"";
-    // A header cannot carry these unchanged, so the extension server would see another identity.
+    // A header cannot carry a trailing newline or space unchanged, so the extension server would see another identity.
     let scoped = Identity { extra: vec![("scopes".into(), vec!["read\n".into()])], ..Identity::master("eve") };
     let altered = [get_as(Identity::master("root ")).await.code, get_as(scoped).await.code];
     assert_eq!((denied.body["message"].as_str(), altered), (Some(expected), [403, 403]));

@@ -160,7 +160,8 @@ async fn managers_own_fields_in_their_own_version() {
     establish(&cluster, definition).await;
     let host = json!({"host": "h", "port": "1"});
     let (port, address) = (json!({"port": "1"}), |address: &str| json!({"address": address}));
-    // After `a` has applied `host` in v1: further applies, the last status code, the resulting spec and its managers.
+    // Each object starts with manager `a` applying `host` in v1. Columns: the object's name, further applies as
+    // (manager, version, spec), the last status code, the resulting spec, and its managers.
     let table = [
         ("shared", vec![("b", "v2", address("h")), ("a", "v1", port.clone())], 200, host.clone(), "a b"),
         ("left", vec![("b", "v2", port.clone()), ("a", "v1", port.clone())], 200, port.clone(), "a b"),

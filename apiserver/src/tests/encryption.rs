@@ -127,6 +127,7 @@ async fn secrets_are_encrypted_transparently() {
     assert_secret(&cluster.get(&uri, "").await.body, "one");
     assert!(cluster.is_encrypted("secrets", "a"));
     let bytes = cluster.stored("secrets", "a").value.clone();
+    // `b25l` is "one" in base64, here and in the tests below.
     assert!(!bytes.windows(4).any(|w| w == b"b25l") && !bytes.windows(6).any(|w| w == b"labels"));
 
     // A dry run returns the result without storing it; a duplicate create fails.
@@ -168,7 +169,7 @@ async fn secrets_are_encrypted_transparently() {
 /// Internal reads by authentication and admission decrypt too.
 #[tokio::test]
 async fn anything_can_be_encrypted() {
-    let resources: Vec<String> = api::catalog::built_in().iter().map(|event_type| event_type.resource()).collect();
+    let resources: Vec<String> = api::catalog::built_in().iter().map(|kind| kind.resource()).collect();
     let resources: Vec<&str> = resources.iter().map(String::as_str).collect();
     let cluster = start(tempfile::tempdir().unwrap(), store().await, &resources).await;
     let registry = keys::Range::prefix(keys::REGISTRY.into());
@@ -273,6 +274,7 @@ async fn rotation_during_writes_loses_nothing() {
         let items = list["items"].as_array().unwrap();
         assert_eq!(items.len(), 40);
         for item in items {
+            // "old" in base64.
             assert_eq!(item["data"]["k"], "b2xk", "{item}");
         }
         for i in 0..8 {

@@ -159,7 +159,7 @@ async fn webhooks_authenticate_and_authorize() {
             _ => json!({
                 "allowed": spec["user"] == "eve" && spec["resourceAttributes"]["resource"] == "pods",
                 "denied": spec["resourceAttributes"]["resource"] == "secrets",
-                "reason": "secrets are nobody's",
+                "reason": "secrets are always denied",
             }),
         };
         json!({"status": status})
@@ -202,7 +202,7 @@ async fn webhooks_authenticate_and_authorize() {
     assert_eq!(get_with_token(&cluster, "eve's", "/version").await.code, 200, "the match conditions skip the webhook");
     let denied = get_with_token(&cluster, "eve's", "/api/v1/namespaces/default/secrets").await;
     assert_eq!(denied.code, 403);
-    assert!(denied.body["message"].as_str().unwrap().ends_with(": secrets are nobody's"), "{}", denied.body);
+    assert!(denied.body["message"].as_str().unwrap().ends_with(": secrets are always denied"), "{}", denied.body);
     assert_eq!(
         get_with_token(&cluster, "eve's", CONFIG_MAPS).await.code,
         403,

@@ -199,8 +199,8 @@ async fn conversion_errors_name_webhook_and_cause() {
         let body = match behavior {
             "garbage" => "<html>".to_owned(),
             "nothing" => success(json!([])).to_string(),
-            "as it was" => success(incoming_review["request"]["objects"].clone()).to_string(),
-            _ => json!({"response": {"uid": uid, "result": {"status": "Failure", "message": "no idea"}}}).to_string(),
+            "unconverted" => success(incoming_review["request"]["objects"].clone()).to_string(),
+            _ => json!({"response": {"uid": uid, "result": {"status": "Failure", "message": "unsupported version"}}}).to_string(),
         };
         async { Response::new(Body::from(body)) }
     })
@@ -215,8 +215,8 @@ async fn conversion_errors_name_webhook_and_cause() {
     for (mode, expected) in [
         ("garbage", "the webhook's response is not valid JSON"),
         ("nothing", "expected 1 converted objects, got 0"),
-        ("as it was", "invalid apiVersion at index 0: expected \"example.org/v2\""),
-        ("refuse", "no idea"),
+        ("unconverted", "invalid apiVersion at index 0: expected \"example.org/v2\""),
+        ("refuse", "unsupported version"),
     ] {
         *behavior.lock().unwrap() = mode;
         let rejected = cluster.get(&format!("{}/a", places("v2")), "").await;

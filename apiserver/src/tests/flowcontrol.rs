@@ -229,6 +229,7 @@ async fn send_frames(cluster: &Cluster, frames: impl Iterator<Item = Vec<u8>>) -
 #[tokio::test]
 async fn rapid_reset_closes_connection() {
     let cluster = Cluster::start().await;
+    // A complete request, then RST_STREAM with error code 8 (CANCEL).
     let reset = |stream| [frame(1, 5, stream, GET_PODS), frame(3, 0, stream, &8_u32.to_be_bytes())];
     assert!(send_frames(&cluster, (1..2000).step_by(2).flat_map(reset)).await.contains("too_many_resets"));
     wait_until("all requests are released", || {
@@ -311,6 +312,7 @@ async fn shutdown_waits_only_for_complete_requests() {
     let mut cluster = Cluster::start().await;
     let app = cluster.server.app.clone();
     let admin = Some(&app.pki.node_client);
+    // Holding this lock keeps the OpenAPI request below in flight.
     let build_guard = app.caches.documents.build_lock.lock().await;
     let mut client = https(&cluster, admin).await;
     let complete_request = tokio::spawn(async move {
@@ -352,6 +354,7 @@ async fn shutdown_waits_only_for_complete_requests() {
 async fn stalled_handshake_times_out() {
     let cluster = Cluster::start().await;
     let mut silent = tokio::net::TcpStream::connect(cluster.server.address()).await.unwrap();
+    // The first bytes of a TLS handshake record.
     silent.write_all(&[0x16, 3, 1]).await.unwrap();
     let result = tokio::time::timeout(3 * TIMEOUT, silent.read(&mut [0])).await;
     assert!(matches!(result, Ok(Ok(0) | Err(_))), "{result:?}");

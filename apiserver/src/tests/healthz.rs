@@ -38,6 +38,7 @@ async fn readyz_names_stalled_component() {
         assert_eq!(cluster.get(uri, "").await.code, code, "{uri}");
     }
     let status = cluster.get("/minik8s/v1/status", "").await.body;
+    // `part` and `standingStill` are the deprecated names of `component` and `stalled`.
     let stalled = json!([{"component": "cache/pods", "part": "cache/pods", "seconds": 300, "restarts": 1}]);
     assert_eq!((&status["stalled"], &status["standingStill"]), (&stalled, &stalled));
 }

@@ -173,8 +173,8 @@ async fn node_join_requires_token() {
     }
 }
 
-/// A fake kubelet: logs echo the URI, upgrades echo the bytes, and the container `evil` gets a redirect. Its pods
-/// behave the same.
+/// A fake kubelet: logs echo the URI, and upgrades echo the bytes. A path with `/evil` gets a redirect, and one with
+/// `/rude` gets a 404 whose message has terminal control characters. Proxied requests to its pods behave the same.
 async fn fake_node(cluster: &Cluster) -> u16 {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
@@ -446,6 +446,8 @@ async fn messages(response: Response<hyper::body::Incoming>) -> Vec<(u8, String)
     let read = async {
         let mut received = Vec::new();
         loop {
+            // RFC 6455: the opcode is in the low four bits, and length 126 means that a 16-bit length follows. Opcode 1
+            // is text, 2 binary and 8 close.
             let (opcode, length) = (io.read_u8().await.unwrap() & 15, io.read_u8().await.unwrap());
             let length = if length == 126 { io.read_u16().await.unwrap() } else { length.into() };
             let mut data = vec![0; length.into()];

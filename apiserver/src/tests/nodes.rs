@@ -120,7 +120,7 @@ async fn node_reads_only_what_its_pods_reference() {
         assert_eq!(get(&path).await.code, code, "{path}");
     }
 
-    // Access follows binding and deletion immediately.
+    // Access follows the binding and the deletion of a pod immediately.
     let secret = format!("{default}/secrets/volume-of-b");
     let mut moved = pod_of("b");
     (moved["metadata"]["name"], moved["spec"]["nodeName"]) = ("late".into(), Value::Null);

@@ -70,6 +70,7 @@ async fn protobuf_watch_events_are_length_prefixed() {
             }
             buffer.extend(tokio::time::timeout(TIMEOUT, stream.next()).await.unwrap().unwrap().unwrap());
         };
+        // The type follows its one-byte field tag and one-byte length.
         assert_eq!(&event[2..2 + event_type.len()], event_type.as_bytes());
         let offset = event.windows(4).position(|window| window == api::protobuf::MAGIC).unwrap();
         let object = api::protobuf::decode(&event[offset..]).unwrap();

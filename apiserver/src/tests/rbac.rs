@@ -72,6 +72,7 @@ fn csr_object(signer: &str, name: &str, organization: &str, sans: &[&str], usage
         "signerName": format!("kubernetes.io/{signer}")}})
 }
 
+/// Returns the URI of the CSR's `approval` subresource, and the CSR with an Approved condition.
 fn approved(mut csr: Value) -> (String, Value) {
     csr["status"]["conditions"] = json!([{"type": "Approved", "status": "True", "reason": "x", "message": "y"}]);
     (format!("{CSRS}/{}/approval", csr["metadata"]["name"].as_str().unwrap()), csr)
@@ -262,7 +263,7 @@ async fn create_on_update_requires_create() {
     }
     assert_eq!((cluster.request_as(&robot, "PUT", uri, lease.clone()).await.code, apply().await.code), (403, 403));
     cluster.grant("create", rule("create", "*", "leases", &[])).await;
-    let deleted = json!({"metadata": {"name": "l", "uid": "of one that was deleted"}});
+    let deleted = json!({"metadata": {"name": "l", "uid": "uid-of-deleted-lease"}});
     assert_eq!(cluster.request_as(&robot, "PUT", uri, deleted).await.code, 409);
     assert_eq!((cluster.request_as(&robot, "PUT", uri, lease.clone()).await.code, apply().await.code), (201, 200));
 }

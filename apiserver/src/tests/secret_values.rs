@@ -91,6 +91,7 @@ async fn rejected_writes_do_not_echo_values() {
 #[tokio::test]
 async fn protobuf_errors_do_not_echo_values() {
     let cluster = Cluster::start().await;
+    // Encodes a length-delimited protobuf field (wire type 2).
     let field = |number: u8, bytes: &[u8]| [&[(number << 3) | 2, u8::try_from(bytes.len()).unwrap()], bytes].concat();
     let type_meta = field(1, &[field(1, b"v1"), field(2, b"Secret")].concat());
     let entry = [field(1, b"bad key"), field(2, PASSWORD.as_bytes())].concat();

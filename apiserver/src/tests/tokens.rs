@@ -268,6 +268,7 @@ async fn rotation_keeps_old_keys_for_their_tokens() {
     assert_eq!((first.len(), &first[0]["replaced"]), (1, &Value::Null));
     assert_eq!(cluster.signing("POST", paths::ROTATE_SIGNING).await.len(), 2);
     let new = cluster.token(3600).await;
+    // A JWT's first part is its header, which has the key ID.
     assert_ne!(old.split('.').next(), new.split('.').next(), "each names its key");
     // The other server loads the key when it first sees a token signed with it.
     for token in [&new, &old] {

@@ -109,6 +109,7 @@ async fn crafted_selector_cannot_join_another_group() {
     wait_until("the watch is parked", || groups.parked_count() == hostile.len() + 1).await;
     cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await;
     let event = protobuf_watch.frame().await.unwrap().unwrap().into_data().unwrap();
+    // A protobuf event: four length bytes, then field 1 (`type`).
     assert!(event[4..].starts_with(b"\x0a\x05ADDED"), "{event:?}");
 }
 

@@ -23,7 +23,7 @@ pub fn instant() -> Instant {
     Instant::now()
 }
 
-/// Rate-limits a recurring log message.
+/// Rate-limits a recurring log message. Holds the time of the last one.
 #[derive(Default)]
 pub struct LogThrottle(Option<Instant>);
 

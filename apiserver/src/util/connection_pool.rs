@@ -18,7 +18,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub type Sender = http1::SendRequest<Full<Bytes>>;
 
-/// Idle connections by backend and TLS configuration.
+/// Idle connections, with the time at which each became idle. The key identifies the backend and the TLS configuration.
 #[derive(Default)]
 pub struct ConnectionPool(Mutex<HashMap<String, Vec<(Instant, Sender)>>>);
 

@@ -84,7 +84,7 @@ pub fn write_private(path: &Path, content: &[u8]) -> std::io::Result<()> {
     })
 }
 
-/// The temporary files being written.
+/// The temporary files being written, and a condition variable that is notified when one is released.
 static TEMP_FILES: (Mutex<BTreeSet<PathBuf>>, Condvar) = (Mutex::new(BTreeSet::new()), Condvar::new());
 
 /// An in-process lock on a temporary file.

@@ -161,7 +161,7 @@ fn client_certificate(user: &Value) -> Result<ClientIdentity, String> {
     )))
 }
 
-/// A bounded cache with a TTL per entry.
+/// A bounded cache. Each entry is stored with its expiry time.
 pub struct TtlCache<K, A>(Mutex<HashMap<K, (Instant, A)>>);
 
 impl<K, A> Default for TtlCache<K, A> {

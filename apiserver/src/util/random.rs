@@ -21,6 +21,7 @@ pub fn source() -> SystemRandom {
 /// A version 4 UUID.
 pub fn uid() -> String {
     let mut octets = bytes::<16>();
+    // Set the version and variant bits (RFC 9562).
     octets[6] = octets[6] & 0x0f | 0x40;
     octets[8] = octets[8] & 0x3f | 0x80;
     let digits = hex::encode(&octets);

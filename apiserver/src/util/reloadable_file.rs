@@ -117,21 +117,21 @@ impl<S: ConfigFile> Reloadable<S> {
     /// Polls the file until shutdown.
     pub async fn watch_for_changes(&self) {
         let Some(path) = &self.path else { return };
-        let mut logged = None;
+        let mut last_logged_error = None;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             match self.reload() {
                 Ok(changed) => {
-                    logged = None;
+                    last_logged_error = None;
                     if changed {
                         tracing::warn!(flag = S::FLAG, file = %path.display(), "reloaded configuration file");
                     }
                 }
-                Err(error) if logged.as_ref() == Some(&error) => {}
+                Err(error) if last_logged_error.as_ref() == Some(&error) => {}
                 Err(error) => {
                     let file = path.display();
                     tracing::error!(flag = S::FLAG, %file, error, "failed to reload configuration file; keeping the previous configuration");
-                    logged = Some(error);
+                    last_logged_error = Some(error);
                 }
             }
         }

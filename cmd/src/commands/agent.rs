@@ -49,7 +49,8 @@ pub async fn run(flags: flags::Agent) -> Result<()> {
     result
 }
 
-/// Runs a node, or `hollow` simulated ones, until a signal stops it.
+/// Runs a node, or `hollow_count` simulated ones, until a signal stops it. Restarts the node when the machine's IP
+/// address changes.
 async fn run_node(config: &node::Config, hollow_count: Option<usize>, rollback: &mut Rollback) -> Result<()> {
     let name = config.node_name.clone();
     // Keep one signal listener across restarts, so that no signal is lost.
@@ -75,6 +76,7 @@ async fn run_node(config: &node::Config, hollow_count: Option<usize>, rollback: 
         rollback.commit();
         // Do not wait for Ready: after a power failure the servers may start last, and systemd would block on them.
         sd_notify::ready();
+        // `Some` on shutdown; `None` if the node must restart.
         let end = async {
             tokio::select! {
                 shutdown = &mut shutdown => Some(shutdown),

@@ -51,6 +51,7 @@ fn evaluate(all_facts: &Facts) -> Vec<(&'static Check, Verdict)> {
 
 /// Evaluates one check. Returns `None` if its component is not present.
 fn verdict(check: &Check, all_facts: &Facts) -> Option<Verdict> {
+    // Section 4 of the benchmark covers worker nodes.
     let is_node_check = check.ids[0].starts_with("4.");
     let is_present = if is_node_check { all_facts.node.is_some() } else { all_facts.cluster.is_some() };
     match check.evaluator {

@@ -145,6 +145,7 @@ pub struct ClusterAccess {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Select {
     Always,
+    /// Only if no context is current, or the current one is for an earlier cluster at the same URL.
     IfNone,
 }
 

@@ -332,6 +332,7 @@ pub struct ControlPlane {
     tasks: JoinSet<&'static str>,
     /// The etcd API task, which runs until `stopping` is set.
     etcd: JoinSet<&'static str>,
+    /// Set to true to stop the etcd API.
     stopping: watch::Sender<bool>,
 }
 

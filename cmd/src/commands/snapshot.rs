@@ -134,6 +134,7 @@ fn save(file: &Path, archive: &[u8], passphrase: Option<&Passphrase>) -> Result<
     inspected.with_context(|| format!("{} could not be read back", file.display()))
 }
 
+/// Reads and decodes a snapshot file. Also returns its size in bytes.
 fn read(file: &Path, passphrase: Option<&Passphrase>) -> Result<(apiserver::Snapshot, u64)> {
     let context = || format!("read {}", file.display());
     let archive = fs::read(output::input(file)).with_context(context)?;
@@ -153,6 +154,7 @@ fn contents(snapshot: apiserver::Snapshot) -> Result<SnapshotSummary> {
     SnapshotSummary::of(snapshot.image).map_err(anyhow::Error::msg)
 }
 
+/// Verifies a snapshot file. Returns its summary and its size in bytes.
 fn inspect(file: &Path, passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
     let (snapshot, bytes) = read(file, passphrase)?;
     Ok((contents(snapshot).with_context(|| format!("the store in {}", file.display()))?, bytes))
@@ -218,6 +220,7 @@ fn time_until_due(newest: Option<SystemTime>, started: SystemTime, now: SystemTi
 /// Writes a scheduled snapshot, and removes the oldest ones beyond `keep`.
 fn save_and_prune(dir: &Path, snapshot_archive: &SnapshotArchive, schedule: &Schedule) -> Result<()> {
     create_private_dir(dir)?;
+    // `write_private` names its temporary files `*.draft`.
     for temp_file in list_dir(dir, "draft")? {
         // Left behind by a crash.
         fs::remove_file(&temp_file).with_context(|| format!("remove {}", temp_file.display()))?;

@@ -97,6 +97,7 @@ fn text(value: &Value) -> String {
 /// Formats one line per problem, followed by the command that adds a server.
 fn warnings(status: &Value, token_file: &str) -> String {
     let mut lines = Vec::new();
+    // An ID of all zeros means that there is no leader.
     if status["leader"].as_str().is_none_or(|leader| leader.trim_matches('0').is_empty()) {
         lines.push("no leader: a majority of the voting servers must be running (quorum)".to_owned());
     } else if members(status).any(|member| member["heard"].is_null()) {

@@ -96,6 +96,8 @@ impl Cluster {
 
     /// Returns the node where the connection starts, and the query to send to it.
     async fn first_hop(&self, from: TracePeer, to: &TraceDestination) -> Result<(String, TraceRequest)> {
+        // For a node or a pod there is no target yet, only its addresses: one is chosen below to match the source's IP
+        // family.
         let (target, ips) = match &to.peer {
             TracePeer::Address(ip) => (Some(Target::Address(*ip)), None),
             TracePeer::Node(name) => (None, Some(addresses(self.require_node(name)?)?)),
@@ -212,7 +214,7 @@ mod tests {
         let ranges = [format!("10.244.{number}.0/24"), format!("fd00::{number}:0/112")];
         json!({"metadata": {"name": name}, "spec": {"podCIDRs": ranges}, "status": {
             "addresses": [{"type": "Hostname", "address": name}, {"type": "InternalIP", "address": ip}],
-            "conditions": [{"type": "Ready", "status": ready, "message": "it is away"}]}})
+            "conditions": [{"type": "Ready", "status": ready, "message": "no heartbeat"}]}})
     }
 
     #[test]
@@ -246,6 +248,6 @@ mod tests {
             assert_eq!(origin, Origin { node: expected_node.to_owned(), from });
         }
         assert!(address_origin(&nodes[..1], ip("192.0.2.1"), None).is_err());
-        assert_eq!(not_ready_reason(&nodes[0]).as_deref(), Some("it is away"));
+        assert_eq!(not_ready_reason(&nodes[0]).as_deref(), Some("no heartbeat"));
     }
 }

@@ -24,7 +24,7 @@ const RUN_DIR_LOCK: &str = "agent.lock";
 pub struct Rollback {
     /// Undone in reverse order.
     tracked: Vec<Tracked>,
-    /// Exclude a concurrent first start, whose files would be mistaken for this one's.
+    /// Directory locks that exclude a concurrent first start, whose files would be mistaken for this one's.
     locks: Vec<File>,
 }
 

@@ -63,7 +63,7 @@ struct AttachDetachController {
 
 impl Controller for AttachDetachController {
     const NAME: &'static str = "attachdetach-controller";
-    /// Two nodes may want the same volume.
+    /// One worker, so that two nodes cannot attach the same single-node volume at once.
     const WORKERS: usize = 1;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {

@@ -61,6 +61,7 @@ impl Controller for NamingController {
 struct CrdFinalizerController {
     client: Client,
     caches: Caches,
+    /// The garbage collector's ownership graph.
     graph: Arc<Mutex<Graph>>,
 }
 

@@ -75,13 +75,14 @@ fn finish(input: &Input<'_>, reason: &'static str, message: &str) -> Plan {
     Plan::nothing().then(terminating(input, false, reason, message.to_owned())).then(Step::parallel(vec![release]))
 }
 
+/// Returns the step that sets the `Terminating` condition.
 fn terminating(input: &Input<'_>, is_true: bool, reason: &'static str, message: String) -> Step {
     let condition = ConditionUpdate { type_: "Terminating", is_true, reason, message };
     let status = input.crd.status.clone();
     Step::parallel(input.crd.update_status(status, vec![condition], input.now).into_iter().collect())
 }
 
-/// `3 objects are left, held by example.org/backup`
+/// Formats a message such as `3 objects are left, held by example.org/backup`.
 fn describe_remaining(objects: &[Metadata]) -> String {
     let finalizers: BTreeSet<&str> = objects.iter().flat_map(|o| &o.finalizers).map(String::as_str).collect();
     let count = match objects.len() {

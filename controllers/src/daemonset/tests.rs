@@ -14,6 +14,8 @@ fn new_cluster(spec_patch: Value) -> TestCluster {
     cluster
 }
 
+/// Returns three nodes: `a` is untainted, `b` has a taint that DaemonSet pods tolerate, and `c` has one that they do
+/// not.
 fn nodes() -> Vec<Arc<Node>> {
     let node = |name: &str, taints: Value| {
         let node = json!({"metadata": {"name": name, "labels": {"on": name}}, "spec": {"taints": taints}});
@@ -23,7 +25,7 @@ fn nodes() -> Vec<Arc<Node>> {
     vec![
         node("a", json!([])),
         node("b", taint("node.kubernetes.io/unschedulable", "NoSchedule")),
-        node("c", taint("theirs", "NoSchedule")),
+        node("c", taint("untolerated", "NoSchedule")),
     ]
 }
 

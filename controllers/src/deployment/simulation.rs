@@ -151,6 +151,7 @@ impl Cluster {
         plan
     }
 
+    /// Creates or deletes pods until ReplicaSet `i` has as many as its spec requests.
     fn bring_to_size(&mut self, i: usize) {
         let Some(sim) = self.sets.get_mut(i) else { return };
         sim.pods = replicas(&sim.set);
@@ -167,6 +168,7 @@ impl Cluster {
         sim.ready = (sim.ready - 1).max(0);
     }
 
+    /// Updates the status of ReplicaSet `i` from its simulated pods.
     fn report(&mut self, i: usize) {
         let Some(sim) = self.sets.get_mut(i) else { return };
         let observed = sim.set.status.as_ref().and_then(|s| s.observed_generation);
@@ -204,6 +206,7 @@ impl Cluster {
         panic!("the rollout did not complete: {:#?}", self.deployment.status);
     }
 
+    /// Returns the reason of the Deployment's condition of type `kind`.
     fn reason(&self, kind: &str) -> Option<&str> {
         let conditions = self.deployment.status.as_ref()?.conditions.as_ref()?;
         conditions.iter().find(|c| c.type_.as_deref() == Some(kind))?.reason.as_deref()
@@ -229,6 +232,7 @@ proptest! {
         steps in proptest::collection::vec((0..12_u8, 0..4_usize, 0..12_i32), 0..120),
     ) {
         let mut cluster = Cluster::new(deployment(desired, surge, unavailable));
+        // `i` picks a ReplicaSet, and `n` is a template version or a replica count.
         for (operation, i, n) in steps {
             cluster.clock += 1;
             match operation {

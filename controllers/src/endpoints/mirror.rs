@@ -18,6 +18,7 @@ use super::{
 };
 use crate::framework::plan::{ObjectRef, Plan, Write};
 
+/// The `managed-by` label value of mirrored slices.
 pub const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 
 /// The label that opts out of mirroring.

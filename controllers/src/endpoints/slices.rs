@@ -22,6 +22,7 @@ use crate::framework::{
 };
 
 pub use shared::{network_policy::MANAGED_BY, views::endpoint_slice::SERVICE_NAME_LABEL};
+/// The `managed-by` label value of this controller's slices.
 pub const MANAGER: &str = "endpointslice-controller.k8s.io";
 
 const MAX_ENDPOINTS: usize = 100;

@@ -125,6 +125,7 @@ fn subsets<'a>(service: &Service, pods: impl Iterator<Item = &'a Pod>) -> Subset
     Subsets { subsets: (!subsets.is_empty()).then_some(subsets), is_truncated: total > MAX_ADDRESSES }
 }
 
+/// Sorts the addresses, keeps as many as `capacity` allows, and deducts those from it.
 fn take(mut addresses: Vec<EndpointAddress>, capacity: &mut usize) -> Option<Vec<EndpointAddress>> {
     addresses.sort_by(|a, b| a.ip.cmp(&b.ip).then_with(|| uid(a).cmp(&uid(b))));
     addresses.truncate(*capacity);

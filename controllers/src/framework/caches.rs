@@ -291,6 +291,7 @@ pub fn owned_or_matching<K: Object>(cache: &Cache<K>, namespace: &str, uid: &str
     found
 }
 
+/// Returns the objects whose controller has this UID.
 pub fn owned<K: Object>(cache: &Cache<K>, uid: &str) -> Vec<Arc<K>> {
     cache.by_index(BY_OWNER, uid)
 }

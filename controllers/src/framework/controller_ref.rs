@@ -36,7 +36,8 @@ pub fn claim(owner: &ObjectMeta, selector: &Selector, candidate: &impl Object) -
     }
 }
 
-/// Returns the owner's candidates and the adopt and release writes. Adopts only those that pass `can_adopt`.
+/// Returns the candidates that the owner controls or adopts, and the adopt and release writes. Adopts only those that
+/// pass `can_adopt`.
 pub fn claim_all<O: Object, K: Object>(
     owner: &O,
     selector: &Selector,

@@ -28,6 +28,7 @@ pub struct Executor {
 /// Why a write failed.
 #[derive(Debug)]
 enum WriteError {
+    /// The plan was based on outdated state: a conflict, an object that already exists or is gone, or a failed guard.
     Stale,
     Failed(String),
 }

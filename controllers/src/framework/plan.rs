@@ -203,6 +203,7 @@ pub struct Write {
     pub events: Option<EventSpec>,
 }
 
+/// Requires that `target` has this UID and is not terminating.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Guard {
     pub target: ObjectRef,

@@ -92,6 +92,7 @@ impl<C: Controller> DynController for C {
 /// A request to enqueue keys.
 #[derive(Debug)]
 pub enum Enqueue {
+    /// A key and why it is enqueued, for logs.
     Key(Key, &'static str),
     /// Changes were missed.
     All,
@@ -259,6 +260,7 @@ async fn process_queue(
 /// The reconciles in progress.
 struct Reconciles {
     running: JoinSet<Reconciled>,
+    /// The entries of `running`, by task ID.
     keys: HashMap<Id, InFlight>,
     /// Keys whose writes are not in the caches yet. They are not reconciled meanwhile, and occupy a worker only in a
     /// single-worker controller.

@@ -45,8 +45,10 @@ struct Entry {
     /// Why the key was enqueued. `Some` while it waits for a reconcile.
     reason: Option<&'static str>,
     running: bool,
+    /// Consecutive reconciles that failed or were stale. Determines the backoff.
     failures: u32,
     failure: Option<String>,
+    /// When to enqueue the key again, after a backoff or a requeue delay.
     due: Option<Timestamp>,
 }
 

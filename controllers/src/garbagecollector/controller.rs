@@ -66,8 +66,9 @@ pub fn start(builder: &mut ControllerBuilder<'_>, graph: Arc<Mutex<Graph>>, subs
 /// The kinds being watched.
 #[derive(Default)]
 struct WatchedKinds {
+    /// The catalog generation that `kinds` reflects. `None` until the first watches start.
     generation: Option<u64>,
-    /// By resource.
+    /// The kind and its watch task, by group-qualified resource name.
     kinds: HashMap<String, (Arc<Kind>, AbortHandle)>,
     tasks: JoinSet<()>,
     /// Resources whose initial list has not returned.
@@ -280,6 +281,7 @@ impl MetadataWatcher {
     }
 }
 
+/// Its keys have an object's UID as the name, and no namespace.
 struct GarbageCollector {
     client: Client,
     graph: Arc<Mutex<Graph>>,

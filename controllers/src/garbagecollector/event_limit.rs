@@ -14,6 +14,7 @@ const MAX_EVENTS: usize = 50_000;
 /// Invariant: `by_sequence` is the exact inverse of `sequences`.
 #[derive(Default)]
 pub struct Events {
+    /// The sequence number of each event's last write. Higher is newer.
     sequences: HashMap<Key, u64>,
     by_sequence: BTreeMap<u64, Key>,
     last_sequence: u64,

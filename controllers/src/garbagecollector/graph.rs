@@ -341,6 +341,7 @@ mod tests {
         }
     }
 
+    /// `deleting` marks the object as terminating, with that finalizer unless it is empty.
     fn object(uid: &str, owners: &[&str], deleting: Option<&str>) -> Metadata {
         Metadata {
             uid: uid.into(),

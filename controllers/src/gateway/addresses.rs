@@ -195,6 +195,7 @@ fn update_service(service: &Service, gateway: &Value, ports: &BTreeSet<u16>, exp
 /// Reconciles the slices that point a Gateway's Service at the node proxies.
 fn sync_node_slices(service: &Service, slices: &[Arc<EndpointSlice>], nodes: &[Arc<Node>]) -> Vec<Write> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    // A dedicated Gateway's endpoints use its node port; a shared one's use the listener port.
     let port = |served: &ServicePort| {
         (served.name.clone().unwrap_or_default(), served.node_port.or(Some(served.port)), "TCP".to_owned(), None)
     };

@@ -126,13 +126,13 @@ impl GatewayController {
     /// Returns whether the event concerns a referenced Secret or ConfigMap.
     fn is_referenced(&self, kind: &Kind, event: &MetadataEvent<Metadata>) -> bool {
         let referenced = lock(&self.referenced);
-        let is_named = |object: &Metadata| {
+        let matches_reference = |object: &Metadata| {
             referenced.iter().any(|(ref_kind, namespace, name)| {
                 (*ref_kind, namespace, name) == (&*kind.kind, &object.namespace, &object.name)
             })
         };
         match event {
-            MetadataEvent::Put(object) | MetadataEvent::Deleted(object) => is_named(object),
+            MetadataEvent::Put(object) | MetadataEvent::Deleted(object) => matches_reference(object),
             MetadataEvent::Listed(_) => !referenced.is_empty(),
             MetadataEvent::ListFailed => false,
         }

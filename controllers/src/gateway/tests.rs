@@ -17,6 +17,7 @@ fn objects(manifests: &Value) -> Objects {
     kinds.map(|(plural, manifests)| (plural.clone(), list(&json!({"all": manifests})))).collect()
 }
 
+/// `created` is the last two digits of the creation year, which orders Gateways by age.
 fn gateway(name: &str, created: u32, listeners: Value) -> Value {
     json!({"metadata": {"name": name, "namespace": "n", "uid": format!("{name}-1"), "generation": 2,
             "creationTimestamp": format!("20{created}-01-01T00:00:00Z")},
@@ -95,23 +96,24 @@ fn sets_route_and_listener_conditions() {
     let route = |name: &str, parent: Value, backend: Value| {
         let mut parent_ref = json!({"name": "g"});
         parent_ref.as_object_mut().expect("a parent").extend(parent.as_object().expect("parentRef fields").clone());
-        let spec = json!({"parentRefs": [parent_ref, {"name": "somebody's"}], "rules": [{"backendRefs": [backend]}]});
+        let spec =
+            json!({"parentRefs": [parent_ref, {"name": "foreign-gateway"}], "rules": [{"backendRefs": [backend]}]});
         json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec})
     };
     let manifests = json!({"gatewayclasses": [class()], "gateways": [gateway("g", 30, json!([http, tls]))], "httproutes": [
-        route("good", json!({}), json!({"name": "web", "port": 80})),
-        route("lost", json!({"sectionName": "x"}), json!({"name": "web", "port": 81})),
-        route("far", json!({"port": 80}), json!({"name": "web", "port": 80, "namespace": "m"})),
-        route("odd", json!({"port": 80}), json!({"name": "web", "kind": "Bucket"})),
+        route("valid", json!({}), json!({"name": "web", "port": 80})),
+        route("no-parent", json!({"sectionName": "x"}), json!({"name": "web", "port": 81})),
+        route("cross-namespace", json!({"port": 80}), json!({"name": "web", "port": 80, "namespace": "m"})),
+        route("invalid-kind", json!({"port": 80}), json!({"name": "web", "kind": "Bucket"})),
     ]});
     let secret = ("Secret", "n".to_owned(), "s".to_owned());
     for (valid_refs, programmed) in [(vec![secret], "Programmed"), (vec![], "!Programmed:Invalid")] {
         let plan = reconcile(&manifests, &[], &valid_refs);
         for (name, expected) in [
-            ("good", "Accepted ResolvedRefs"),
-            ("lost", "!Accepted:NoMatchingParent !ResolvedRefs:BackendNotFound"),
-            ("far", "Accepted !ResolvedRefs:RefNotPermitted"),
-            ("odd", "Accepted !ResolvedRefs:InvalidKind"),
+            ("valid", "Accepted ResolvedRefs"),
+            ("no-parent", "!Accepted:NoMatchingParent !ResolvedRefs:BackendNotFound"),
+            ("cross-namespace", "Accepted !ResolvedRefs:RefNotPermitted"),
+            ("invalid-kind", "Accepted !ResolvedRefs:InvalidKind"),
         ] {
             let status = status_of(&plan, name);
             assert_eq!(summarize(&status["parents"][0]["conditions"]), expected, "{name}");
@@ -215,6 +217,7 @@ fn gateways_share_addresses_until_hostnames_conflict() {
 
 #[test]
 fn policy_status_lists_ancestors() {
+    // A policy targets the Service of the same name, without trailing digits.
     let policy = |name: &str, ca_kind: &str| {
         json!({"metadata": {"name": name, "namespace": "n"}, "spec": {
         "targetRefs": [{"group": "", "kind": "Service", "name": name.trim_end_matches(char::is_numeric)}],

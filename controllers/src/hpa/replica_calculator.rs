@@ -57,6 +57,7 @@ impl Tolerance {
 /// The replica count that one metric proposes.
 pub struct Proposal {
     pub replicas: i32,
+    /// Describes the metric in conditions and events.
     pub name: String,
     pub status: MetricStatus,
 }
@@ -112,6 +113,7 @@ pub fn propose(input: &Input<'_>, target: &Target, index: usize, metric: &Metric
     } else if let Some(source) = &metric.pods {
         let reason = "FailedGetPodsMetric";
         let used = metric_values(reason)?.iter().map(|(pod, value)| {
+            // A custom metric is treated as one unnamed container, with its value in the millicores slot.
             let containers = [(String::new(), (*value, 0.0))].into();
             (pod.clone(), PodUsage { containers, since: None })
         });
@@ -164,6 +166,7 @@ fn replicas_for_total(
 ) -> (i32, MetricValueStatus) {
     let sum: f64 = metric_values.iter().map(|(_, value)| value).sum();
     let target_milli = |quantity: &Quantity| (resources::parse(quantity).milli() as f64).max(f64::MIN_POSITIVE);
+    // The epsilon keeps a floating-point error from rounding a whole number up.
     let round_up = |pods: f64| (pods - 1e-9).ceil() as i32;
     let milli_quantity = |value: f64| Some(Quantity(format!("{value:.0}m")));
     match (&target.average_value, &target.value) {

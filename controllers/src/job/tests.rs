@@ -241,7 +241,7 @@ fn removes_finalizers_when_creates_fail() {
         job: &job,
         pods: &pods,
         backoff: &backoff,
-        failure: Some("it is being terminated"),
+        failure: Some("the namespace is being terminated"),
         now: at(cluster.now),
     };
     let plan = plan(Plan::nothing(), &after_failure);

@@ -77,6 +77,7 @@ impl Controller for LoadBalancerController {
             return Ok(loadbalancer::plan(&input));
         }
         let (mut nodes, services) = (self.caches.nodes.read()?.list(), self.caches.services.read()?.list());
+        // The slice of the `kubernetes` Service lists the API servers.
         let servers = self.caches.slices.read()?.get("default", "kubernetes");
         let host_addresses = loadbalancer::host_addresses(servers.as_deref(), &nodes);
         input.allocations = pool::allocate(

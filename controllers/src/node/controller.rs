@@ -134,6 +134,7 @@ impl Controller for NodeIpamController {
 struct NodeLifecycleController {
     caches: Caches,
     grace: Duration,
+    /// When this controller started. Grace periods count from then at the earliest.
     started: Timestamp,
     /// When this process last saw each node renew its Lease or post its readiness.
     last_heartbeats: Mutex<HashMap<String, Timestamp>>,
@@ -154,8 +155,15 @@ impl Controller for NodeLifecycleController {
         let pods = if is_unresponsive { self.caches.pods_on(&item.key.name)? } else { Vec::new() };
         // The zone check scans all nodes, and matters only for unhealthy ones.
         let is_healthy = !is_unresponsive && node::readiness(&node) == "True";
-        let drain = if is_healthy { EvictionDecision::Now } else { self.eviction_decision(&node, now)? };
-        Ok(lifecycle::plan(&lifecycle::Input { node: &node, last_heartbeat, grace, eviction: drain, pods: &pods, now }))
+        let eviction = if is_healthy { EvictionDecision::Now } else { self.eviction_decision(&node, now)? };
+        Ok(lifecycle::plan(&lifecycle::Input {
+            node: &node,
+            last_heartbeat,
+            grace,
+            eviction: eviction,
+            pods: &pods,
+            now,
+        }))
     }
 }
 

@@ -116,8 +116,8 @@ fn report_exhausted(node: &Node, full: Cidr) -> Plan {
 
 /// Returns the lowest CIDR that overlaps none that is taken.
 fn first_free(cluster: Cidr, taken: &BTreeSet<Cidr>) -> Option<Cidr> {
-    let foreign: Vec<Cidr> = taken.iter().copied().filter(|c| c.overlaps(cluster)).collect();
-    let mut next = foreign.iter().peekable();
+    let taken_in_cluster: Vec<Cidr> = taken.iter().copied().filter(|c| c.overlaps(cluster)).collect();
+    let mut next = taken_in_cluster.iter().peekable();
     cluster.subnets(node_prefix(cluster)).find(|node_cidr| {
         // Both are sorted, so a CIDR that ends below this candidate cannot overlap a later one.
         while next.next_if(|c| c.last() < node_cidr.base()).is_some() {}

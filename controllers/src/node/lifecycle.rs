@@ -204,10 +204,11 @@ mod tests {
         assert_eq!(super::grace(GRACE, None), GRACE);
     }
 
-    fn run(node: &Node, last_heartbeat: i64, drain: EvictionDecision, pods: &[Arc<Pod>]) -> Plan {
-        plan(&Input { node, last_heartbeat: at(last_heartbeat), grace: GRACE, eviction: drain, pods, now: at(1000) })
+    fn run(node: &Node, last_heartbeat: i64, eviction: EvictionDecision, pods: &[Arc<Pod>]) -> Plan {
+        plan(&Input { node, last_heartbeat: at(last_heartbeat), grace: GRACE, eviction: eviction, pods, now: at(1000) })
     }
 
+    /// Returns the subresource, object name and patch of each write.
     fn patches(plan: &Plan) -> Vec<(Subresource, String, Value)> {
         let merges = plan.writes().map(|w| match &w.action {
             Action::Merge { target, subresource, patch } => (*subresource, target.name.clone(), patch.clone()),
@@ -279,8 +280,8 @@ mod tests {
             (node("False", &both(NOT_READY_TAINT)), EvictionDecision::ClusterDown, Some(vec!["not-ready:NoSchedule"])),
             (node("False", &[]), EvictionDecision::ZoneUnhealthy, Some(vec!["not-ready:NoSchedule"])),
         ];
-        for (i, (node, drain, desired)) in cases.into_iter().enumerate() {
-            let patches = patches(&run(&node, 990, drain, &[]));
+        for (i, (node, eviction, desired)) in cases.into_iter().enumerate() {
+            let patches = patches(&run(&node, 990, eviction, &[]));
             let keys = patches.first().map(|p| taint_keys(&p.2));
             let keys = keys.map(|k| k.iter().map(|t| t.replace("node.kubernetes.io/", "")).collect::<Vec<_>>());
             assert_eq!(keys, desired.map(|w| w.iter().map(|t| (*t).to_owned()).collect()), "case {i}");

@@ -90,6 +90,7 @@ mod tests {
         terminating.metadata.deletion_timestamp = Some(time(1));
         let mut finished = running("a", "n", None);
         finished.status.as_mut().expect("a status").phase = Some("Succeeded".into());
+        // Columns: case, pod, since when its node is missing, and the expected step count and requeue delay.
         let cases = [
             ("unscheduled", pod("a"), None, (0, None)),
             ("terminating and unscheduled", terminating, None, (1, None)),

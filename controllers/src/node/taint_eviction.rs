@@ -178,6 +178,7 @@ mod tests {
     fn evicts_when_toleration_expires() {
         let default_tolerations = [exists(NOT_READY_TAINT, Some(300)), exists(UNREACHABLE_TAINT, Some(300))];
         let unreachable = (UNREACHABLE_TAINT, 900);
+        // An expectation is the number of plan steps (2 for an eviction) and the requeue delay.
         let wait = |s| (0, Some(Duration::from_secs(s)));
         let cases = [
             ("not tolerated", &[unreachable][..], vec![], (2, None)),

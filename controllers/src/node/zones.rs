@@ -69,7 +69,8 @@ pub fn decide_eviction(node: &Node, peers: &[Peer<'_>], now: Timestamp) -> Evict
     if wait.is_zero() { EvictionDecision::Now } else { EvictionDecision::In(wait) }
 }
 
-/// Returns the eviction interval. A zone that is entirely down while others work has really failed.
+/// Returns the eviction interval, or `None` if evictions stop. A zone that is entirely down while others work has
+/// really failed, so it keeps the normal interval.
 fn eviction_interval(nodes: usize, down: usize) -> Option<Duration> {
     match down > MAX_DOWN_IN_HEALTHY_ZONE && down < nodes && down * 100 >= nodes * UNHEALTHY_ZONE_PERCENT {
         true => (nodes > MAX_SMALL_ZONE_NODES).then_some(SECONDARY_EVICTION_INTERVAL),

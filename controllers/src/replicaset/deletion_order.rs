@@ -48,7 +48,9 @@ pub fn to_delete(pods: &[Arc<Pod>], count: usize, pods_per_node: &PodsPerNode, n
 /// Compares field by field, in upstream's documented order; the lesser goes first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    /// Whether the pod is scheduled to a node.
     assigned: bool,
+    /// `Pending`, then `Unknown`, then `Running`.
     phase: u8,
     ready: bool,
     cost: i64,

@@ -40,6 +40,7 @@ fn deleted(plan: &Plan) -> Vec<String> {
     names.collect()
 }
 
+/// Returns the object name and patch of each merge write.
 fn merged(plan: &Plan) -> Vec<(&str, &serde_json::Value)> {
     let patches = plan.writes().filter_map(|w| match &w.action {
         Action::Merge { target, patch, .. } => Some((target.name.as_str(), patch)),

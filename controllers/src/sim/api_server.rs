@@ -38,10 +38,12 @@ pub enum SimError {
 
 #[derive(Default)]
 pub struct SimApiServer {
+    /// The simulated clock, in Unix seconds.
     pub now: i64,
     pub objects: BTreeMap<Id, Arc<Value>>,
     /// An event's revision is its 1-based position.
     pub log: Vec<Event>,
+    /// Numbers UIDs and generated names.
     pub(super) name_counter: u32,
 }
 

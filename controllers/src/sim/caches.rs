@@ -68,6 +68,7 @@ pub fn target((plural, key): &Id) -> ObjectRef {
 pub struct SimCaches {
     /// How many log events each kind has seen.
     positions: [usize; KIND_COUNT],
+    /// Each object as JSON and decoded, by its kind's index in `KINDS` and its key.
     objects: BTreeMap<(usize, Key), (Arc<Value>, Typed)>,
 }
 

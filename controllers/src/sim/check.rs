@@ -17,6 +17,7 @@ use super::{
 /// `Err` describes a violated invariant.
 pub type CheckResult = Result<(), String>;
 
+/// The actor whose writes are being checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     Controller(ControllerKind),
@@ -40,8 +41,9 @@ pub struct Checker {
     requested: BTreeMap<String, i64>,
     /// The UIDs of the `web` pods that are ready and not terminating.
     ready_pods: BTreeSet<String>,
-    /// How many of these must exist, absent failures and scaling.
+    /// How many `ready_pods` must exist, absent failures and scaling.
     min_ready: i64,
+    /// The Deployment's replica count at the last quiescent state, if it existed then.
     replicas: Option<i64>,
     /// Ready pods lost since the last quiescent state, other than by scale-down.
     lost_outside_scale_down: i64,
@@ -197,6 +199,7 @@ impl Checker {
     /// Checks a quiescent state with synced caches. `is_done` is false if a controller still waits for a distant
     /// deadline.
     pub fn check_quiescent(&mut self, server: &SimApiServer, is_done: bool) -> CheckResult {
+        // A quota may keep pods from being created, so completion is not expected under one.
         let is_done = is_done && server.all("resourcequotas").next().is_none();
         for (id, object) in &server.objects {
             let has_owner = owner(object).is_none_or(|owner| server.by_uid(owner).is_some());

@@ -65,6 +65,7 @@ pub struct Simulation {
     caches: SimCaches,
     checker: Checker,
     executing: BTreeMap<Task, Execution>,
+    /// The error of each task's last attempt, if it failed.
     failures: BTreeMap<Task, String>,
     /// Pods with a chosen node that the caches do not show yet.
     assumed: BTreeMap<Key, PodInfo>,
@@ -77,6 +78,7 @@ pub struct Simulation {
     manifests: Vec<&'static str>,
     nodes_created: usize,
     edit_count: usize,
+    /// Set while running to quiescence, when no writes are lost and no pods fail.
     is_converging: bool,
     /// The earliest requeue delay.
     next_requeue: Option<Duration>,
@@ -187,7 +189,7 @@ impl Simulation {
                 None => Origin::Others,
             },
             62..76 => {
-                // Most events are about pods.
+                // Favor pods (kind 0), which most events are about.
                 let kind = if self.rng.usize(..5) < 2 { 0 } else { self.rng.usize(..KIND_COUNT) };
                 let until = self.server.log.len() - self.rng.usize(..4).min(self.server.log.len());
                 self.caches.advance(kind, &self.server.log, until);
@@ -231,6 +233,7 @@ impl Simulation {
             fault.inject(&task, &mut plan);
         }
         let Plan { steps, after, .. } = plan;
+        // A CronJob always has a next run, so waiting for it would never end.
         if task.0 != ControllerKind::CronJobs {
             self.next_requeue = earliest(self.next_requeue, after);
         }
@@ -372,6 +375,7 @@ impl Simulation {
     /// Simulates the kubelet for one pod.
     fn run_kubelet(&mut self, id: &Id) -> CheckResult {
         let server = &self.server;
+        // The containers of a pod whose object is gone keep running until the kubelet notices, one time in 50.
         self.running.retain(|uid, _| server.by_uid(uid).is_some() || self.rng.usize(..50) > 0);
         let Some(pod) = self.server.objects.get(id).cloned() else { return Ok(()) };
         let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();

@@ -31,6 +31,7 @@ type Id = (String, String, String);
 #[derive(Clone, Default)]
 pub struct FakeServer {
     state: Arc<Mutex<State>>,
+    /// Publishes the state's revision after each request, to wake watches and `wait`.
     revision: Arc<watch::Sender<u64>>,
 }
 
@@ -195,6 +196,7 @@ impl State {
             ("GET", true) => Ok(self.list(target, name_filter)),
             ("GET", false) => self.objects.get(&target.id()).cloned().map_or(NOT_FOUND_REPLY, Ok),
             ("POST", true) => self.create(target, body),
+            // A POST to a named object is a pod binding.
             ("POST", false) => self.update(target, json!({ "spec": { "nodeName": body["target"]["name"] } })),
             ("PUT", _) | ("PATCH", _) => self.update(target, body),
             ("DELETE", true) => {

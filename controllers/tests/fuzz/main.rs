@@ -116,7 +116,7 @@ impl Harness {
     async fn assert_services_work(&self, name: &str) {
         let service = json!({"metadata": {"name": name, "namespace": "default"}, "spec": {"selector": {"app": name}, "ports": [{"port": 80}]}});
         let pod = json!({"metadata": {"name": name, "namespace": "default", "labels": {"app": name}},
-            "spec": {"nodeName": "by-hand", "containers": [{"name": "c", "image": "i"}]}});
+            "spec": {"nodeName": "unregistered-node", "containers": [{"name": "c", "image": "i"}]}});
         let status = json!({"status": {"phase": "Running", "podIP": "10.244.9.9", "podIPs": [{"ip": "10.244.9.9"}],
             "conditions": [{"type": "Ready", "status": "True"}]}});
         for (method, uri, body) in [
@@ -168,6 +168,7 @@ fn url(kind: &Kind, namespace: &str, rest: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn condition_with_null_time_is_readable() {
     let harness = harness().await;
+    // `pa` gets the null condition; `pb` is created afterwards and must still get endpoints.
     let service = json!({"metadata": {"name": "pa", "namespace": "default"}, "spec": {"ports": [{"port": 80}]}});
     let (code, response) = harness.send(Method::POST, "/api/v1/namespaces/default/services", &service).await;
     assert!(code.is_success(), "{response}");
@@ -209,24 +210,24 @@ async fn undecodable_object_affects_only_itself() {
     let services = harness.client.cache::<Service>();
     services.synced().await;
     let undecodable =
-        json!({"metadata": {"name": "odd", "namespace": "default", "uid": "u-1"}, "spec": {"ports": "many"}});
-    let revision = put(&harness.store, "/registry/services/default/odd", &undecodable.to_string()).await;
+        json!({"metadata": {"name": "undecodable", "namespace": "default", "uid": "u-1"}, "spec": {"ports": "many"}});
+    let revision = put(&harness.store, "/registry/services/default/undecodable", &undecodable.to_string()).await;
     tokio::time::timeout(DEADLINE, services.wait_for(revision)).await.expect("the cache advances");
     let found = services.undecodable();
-    assert_eq!(found.iter().map(|f| f.key.to_string()).collect::<Vec<_>>(), ["default/odd"]);
-    harness.assert_services_work("even").await;
+    assert_eq!(found.iter().map(|f| f.key.to_string()).collect::<Vec<_>>(), ["default/undecodable"]);
+    harness.assert_services_work("healthy").await;
     // A fresh list behaves the same.
     let fresh = Client::in_process(harness.server.service(apiserver::Identity::master("fresh")));
     let relisted = fresh.cache::<Service>();
     tokio::time::timeout(DEADLINE, relisted.synced()).await.expect("listed");
     assert!(
-        relisted.get("default", "even").is_some()
+        relisted.get("default", "healthy").is_some()
             && relisted.exists(&found[0].key)
             && relisted.by_key(&found[0].key).is_none()
     );
     let recorded = async {
         loop {
-            let uri = "/api/v1/namespaces/default/events?fieldSelector=involvedObject.name%3Dodd";
+            let uri = "/api/v1/namespaces/default/events?fieldSelector=involvedObject.name%3Dundecodable";
             let (_, events) = harness.send(Method::GET, uri, &Value::Null).await;
             if events["items"].as_array().is_some_and(|e| e.iter().any(|e| e["reason"] == "Unreadable")) {
                 return;
@@ -236,7 +237,7 @@ async fn undecodable_object_affects_only_itself() {
     };
     tokio::time::timeout(DEADLINE, recorded).await.expect("an event on the object");
     assert!(client::decode_errors::undecodable_count() > 0);
-    let url = "/api/v1/namespaces/default/services/odd".to_owned();
+    let url = "/api/v1/namespaces/default/services/undecodable".to_owned();
     harness.client.call::<Value>(Method::DELETE, url, None::<RequestContent>).await.expect("deleted");
     let gone = async {
         let mut reached = services.revision();
@@ -251,45 +252,48 @@ async fn undecodable_object_affects_only_itself() {
 /// A controller that never saw a readable version must not treat the Service as deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn endpoints_of_undecodable_service_are_kept() {
-    let metadata = json!({"name": "odd", "namespace": "default", "uid": "u-1"});
+    let metadata = json!({"name": "broken", "namespace": "default", "uid": "u-1"});
     let service = json!({"metadata": metadata, "spec": {"ports": "many"}});
     let subsets = json!([{"addresses": [{"ip": "10.244.9.8"}], "ports": [{"port": 80}]}]);
-    let endpoints = json!({"metadata": {"name": "odd", "namespace": "default", "uid": "u-2",
+    let endpoints = json!({"metadata": {"name": "broken", "namespace": "default", "uid": "u-2",
         "labels": {"endpoints.kubernetes.io/managed-by": "endpoint-controller"}}, "subsets": subsets});
     let slice = |name: &str, manager: &str| {
-        let labels = json!({"kubernetes.io/service-name": "odd", "endpointslice.kubernetes.io/managed-by": manager});
+        let labels = json!({"kubernetes.io/service-name": "broken", "endpointslice.kubernetes.io/managed-by": manager});
         let metadata = json!({"name": name, "namespace": "default", "uid": name, "labels": labels});
         // Stored objects start with their metadata.
         format!(r#"{{"metadata":{metadata},"addressType":"IPv4","endpoints":[],"ports":[]}}"#)
     };
     let harness = harness_with(&[
-        ("/registry/services/default/odd", service.to_string()),
-        ("/registry/endpoints/default/odd", endpoints.to_string()),
-        ("/registry/endpointslices.discovery.k8s.io/default/odd-a", slice("odd-a", "endpointslice-controller.k8s.io")),
+        ("/registry/services/default/broken", service.to_string()),
+        ("/registry/endpoints/default/broken", endpoints.to_string()),
         (
-            "/registry/endpointslices.discovery.k8s.io/default/odd-b",
-            slice("odd-b", "endpointslicemirroring-controller.k8s.io"),
+            "/registry/endpointslices.discovery.k8s.io/default/broken-a",
+            slice("broken-a", "endpointslice-controller.k8s.io"),
+        ),
+        (
+            "/registry/endpointslices.discovery.k8s.io/default/broken-b",
+            slice("broken-b", "endpointslicemirroring-controller.k8s.io"),
         ),
     ])
     .await;
     // Keys from startup are reconciled before later ones.
-    harness.assert_services_work("even").await;
-    let is_for_new_service = |s: &EndpointSlice| object::label(s, "kubernetes.io/service-name") == Some("even");
+    harness.assert_services_work("healthy").await;
+    let is_for_new_service = |s: &EndpointSlice| object::label(s, "kubernetes.io/service-name") == Some("healthy");
     harness.wait_until::<EndpointSlice>("a slice", |slices| slices.list().iter().any(|s| is_for_new_service(s))).await;
     for uri in [
-        "/api/v1/namespaces/default/endpoints/odd",
-        "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/odd-a",
-        "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/odd-b",
+        "/api/v1/namespaces/default/endpoints/broken",
+        "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/broken-a",
+        "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/broken-b",
     ] {
         let (code, response) = harness.send(Method::GET, uri, &Value::Null).await;
         assert!(code.is_success(), "{uri}: {response}");
     }
     // Its deletion is still noticed.
-    let url = "/api/v1/namespaces/default/services/odd".to_owned();
+    let url = "/api/v1/namespaces/default/services/broken".to_owned();
     harness.client.call::<Value>(Method::DELETE, url, None::<RequestContent>).await.expect("deleted");
-    harness.wait_deleted::<Endpoints>("odd").await;
-    harness.wait_deleted::<EndpointSlice>("odd-a").await;
-    harness.wait_deleted::<EndpointSlice>("odd-b").await;
+    harness.wait_deleted::<Endpoints>("broken").await;
+    harness.wait_deleted::<EndpointSlice>("broken-a").await;
+    harness.wait_deleted::<EndpointSlice>("broken-b").await;
 }
 
 /// The watch event for a node's CIDR arrives after the response to the write.
@@ -325,7 +329,7 @@ async fn concurrent_nodes_get_distinct_cidrs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unlistable_kind_blocks_only_related_deletions() {
     // A stored value with the prefix of an encrypted one, which no key decrypts.
-    let harness = harness_with(&[("/registry/secrets/default/odd", "m8s:aesgcm:2:x".to_owned())]).await;
+    let harness = harness_with(&[("/registry/secrets/default/undecryptable", "m8s:aesgcm:2:x".to_owned())]).await;
     let (maps, secrets) = ("/api/v1/namespaces/default/configmaps", "/api/v1/namespaces/default/secrets");
     let owned = |name: &str, owner: &str, uid: &Value| {
         let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": owner, "uid": uid});
@@ -334,7 +338,9 @@ async fn unlistable_kind_blocks_only_related_deletions() {
     let (code, owner) = harness.send(Method::POST, maps, &json!({"metadata": {"name": "owner"}})).await;
     assert!(code.is_success(), "{owner}");
     let uid = &owner["metadata"]["uid"];
-    for (uri, body) in [(secrets, owned("kept", "owner", uid)), (maps, owned("orphan", "lost", &json!("nobody's")))] {
+    for (uri, body) in
+        [(secrets, owned("kept", "owner", uid)), (maps, owned("orphan", "missing-owner", &json!("missing-uid")))]
+    {
         let (code, response) = harness.send(Method::POST, uri, &body).await;
         assert!(code.is_success(), "{response}");
     }
@@ -344,7 +350,7 @@ async fn unlistable_kind_blocks_only_related_deletions() {
     harness.wait_deleted::<ConfigMap>("orphan").await;
     let (code, response) = harness.send(Method::GET, &format!("{maps}/owner"), &Value::Null).await;
     assert!(code.is_success(), "the owner must wait while its dependents are unknown: {response}");
-    let (code, response) = harness.send(Method::DELETE, &format!("{secrets}/odd"), &json!({})).await;
+    let (code, response) = harness.send(Method::DELETE, &format!("{secrets}/undecryptable"), &json!({})).await;
     assert!(code.is_success(), "{response}");
     harness.wait_deleted::<ConfigMap>("owner").await;
     let (code, kept) = harness.send(Method::GET, &format!("{secrets}/kept"), &Value::Null).await;

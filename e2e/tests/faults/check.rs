@@ -139,6 +139,7 @@ impl Versions {
 struct Writes {
     /// By the operation's index in the history.
     revisions: HashMap<usize, Revision>,
+    /// The revisions that an operation is known to have caused.
     explained: BTreeSet<Revision>,
     /// Deletes with an unknown outcome. A deletion event does not identify its request.
     unknown_deletes: Vec<usize>,

@@ -34,13 +34,14 @@ nix::ioctl_read!(shut_down, b'X', 125, u32);
 const NO_LOG_FLUSH: u32 = 2;
 
 pub struct Disk {
+    /// The mount point of the tmpfs that holds the disk image.
     backing: PathBuf,
     mount: PathBuf,
 }
 
 impl Disk {
     pub fn new(dir: &Path, name: &str) -> Result<Disk> {
-        let disk = Disk { backing: dir.join(format!("{name}-shelf")), mount: dir.join(name) };
+        let disk = Disk { backing: dir.join(format!("{name}-backing")), mount: dir.join(name) };
         fs::create_dir_all(&disk.backing)?;
         fs::create_dir_all(&disk.mount)?;
         disk.mount_new()?;

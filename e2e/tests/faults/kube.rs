@@ -218,6 +218,7 @@ pub async fn watch(client: &Client, server: &str, after: Revision, seconds: u64)
     if code == 200 {
         return Ok(response);
     }
+    // The watcher recognizes an expired revision by this error's text, `410`.
     bail!("{code}")
 }
 

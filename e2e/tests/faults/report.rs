@@ -86,6 +86,7 @@ pub struct Report {
     pub deaths: Vec<Death>,
     /// The periods without faults.
     pub fault_free_periods: Vec<(Micros, Micros)>,
+    /// Counts by request verb and outcome name.
     pub operations: BTreeMap<(&'static str, &'static str), usize>,
     pub acks: Vec<Ack>,
     pub watch_events: usize,

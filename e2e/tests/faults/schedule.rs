@@ -51,7 +51,7 @@ pub struct Fault {
     pub role: Role,
     /// The time until the fault is healed.
     pub duration: Duration,
-    /// The packet loss rate, for `Kind::Loss`.
+    /// The packet loss rate, for `FaultKind::Loss`.
     pub loss_percent: u64,
     pub second: Option<SecondFault>,
 }

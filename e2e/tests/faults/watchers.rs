@@ -30,6 +30,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Goal {
     /// 0 until the goal is set.
     pub revision: AtomicU64,
+    /// Stops the watchers even if they have not reached the revision.
     pub give_up: AtomicBool,
 }
 
@@ -62,6 +63,7 @@ struct Watcher {
     client: Client,
     goal: Arc<Goal>,
     name: String,
+    /// The events since the last list. `None` while a list is needed.
     current: Option<WatchLog>,
     /// The initial lists, and the logs from before each relist.
     history: History,

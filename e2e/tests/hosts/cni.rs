@@ -48,7 +48,7 @@ spec:
 const DENY_ALL_POLICY: &str = "
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata: {name: shy}
+metadata: {name: deny-all}
 spec: {podSelector: {matchLabels: {app: web}}}
 ";
 

@@ -39,12 +39,13 @@ spec:
 const ALLOW_CIDRS_POLICY: &str = "
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata: {name: shy}
+metadata: {name: allow-cidrs}
 spec:
   podSelector: {matchLabels: {app: web}}
   ingress: [{from: [{ipBlock: {cidr: FIRST}}, {ipBlock: {cidr: SECOND}}]}]
 ";
 
+/// Returns a list's strings: each item's `key` field, or the item itself if it has none.
 fn strings(list: &Value, key: &str) -> Vec<String> {
     let items = list.as_array().into_iter().flatten();
     items.filter_map(|item| item.get(key).unwrap_or(item).as_str().map(str::to_owned)).collect()
@@ -124,7 +125,7 @@ fn dual_stack_cluster_serves_both_families() -> Result<()> {
     allow_only(["192.0.2.0/24", "fd00:10:244::/56"])?;
     wait_curl(&cluster, &caller, &format!("'{}'", url(&peer_ips[1], 80)), true)?;
     wait_curl(&cluster, &caller, &format!("'{}'", url(&peer_ips[0], 80)), false)?;
-    cluster.kubectl(&["delete", "networkpolicy", "shy"])?;
+    cluster.kubectl(&["delete", "networkpolicy", "allow-cidrs"])?;
 
     // Switching to single-stack releases the second cluster IP, and switching back allocates one.
     let policy = |policy: &str| -> Result<Vec<String>> {

@@ -89,6 +89,7 @@ spec:
 }
 
 fn write_manifests_and_static_pods(cluster: &Cluster) -> Result<()> {
+    // Control characters in a manifest or file name must not be able to forge a log line.
     let forged = "apiVersion: v1\nkind: \"X\\e[31m\\r\\nFORGED line\"\nmetadata: {name: x}\n";
     for (name, content) in [
         ("m/manifests/upper.YAML", config_map("upper").into_bytes()),

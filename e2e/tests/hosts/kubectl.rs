@@ -94,6 +94,7 @@ impl Lines {
         Ok(Lines { _child: Running(child), lines, seen: Vec::new() })
     }
 
+    /// Waits until `found` accepts the lines read so far.
     fn until(&mut self, description: &str, found: impl Fn(&[String]) -> bool) -> Result<()> {
         wait(description, seconds(30), || {
             self.seen.extend(self.lines.try_iter());
@@ -251,10 +252,11 @@ fn reach_behind_firewalls(cluster: &Cluster) -> Result<()> {
 
 /// Calls a webhook whose pod does not listen, and one without endpoints. The error must name the webhook and the cause.
 fn unreachable_webhooks(cluster: &Cluster) -> Result<()> {
+    // No TLS handshake happens, so any valid CA bundle will do.
     let ca = "jsonpath={.clusters[0].cluster.certificate-authority-data}";
     let ca = cluster.kubectl(&["config", "view", "--raw", "-o", ca])?;
     for (app, cause) in
-        [("site", "connect: connection refused"), ("nobody", "no endpoints available for service \"hook\"")]
+        [("site", "connect: connection refused"), ("no-such-app", "no endpoints available for service \"hook\"")]
     {
         cluster.apply(&format!(
             "
@@ -327,8 +329,8 @@ fn describe_and_delete(cluster: &Cluster) -> Result<()> {
     let broken = DEPLOYMENT.replace("image:", "imagee:").replace("name: site", "name: broken");
     let response = cluster.apply(&broken).map_err(|e| e.to_string());
     // Older kubectl versions validate on the client, with their own wording.
-    let is_named = |e: &String| e.contains("spec.template.spec.containers[0]") && e.contains("imagee");
-    ensure!(response.as_ref().is_err_and(is_named), "{response:?}");
+    let names_unknown_field = |e: &String| e.contains("spec.template.spec.containers[0]") && e.contains("imagee");
+    ensure!(response.as_ref().is_err_and(names_unknown_field), "{response:?}");
     let missing = DEPLOYMENT.replace(", image: 'nginx:latest'", "").replace("name: site", "name: broken");
     let response = cluster.apply(&missing).map_err(|e| e.to_string());
     ensure!(

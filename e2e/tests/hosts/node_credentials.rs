@@ -72,20 +72,23 @@ fn node_credentials_grant_access_only_to_own_objects() -> Result<()> {
     ensure!(cluster.kubectl(&["logs", "on-a"])?.trim() == "a", "the node cannot read its pod's Secret");
     ensure!(cluster.kubectl(&["exec", "on-a", "--", "echo", "through"])?.trim() == "through");
 
-    let node = |args: &[&str]| -> Result<Command> {
+    let kubectl_as_node = |args: &[&str]| -> Result<Command> {
         let mut command = kubectl_as(&cluster, "a")?;
         command.args(args);
         Ok(command)
     };
-    ensure!(node(&["get", "secret", "own"])?.output()?.status.success());
-    assert_refused(node(&["get", "secret", "foreign"])?, "no relationship found between node 'a' and this object")?;
-    assert_refused(node(&["get", "secrets", "-A"])?, "forbidden")?;
-    assert_refused(node(&["get", "pods", "-A"])?, "spec.nodeName field selector")?;
+    ensure!(kubectl_as_node(&["get", "secret", "own"])?.output()?.status.success());
     assert_refused(
-        node(&["label", "node", "a", "node-role.kubernetes.io/control-plane="])?,
+        kubectl_as_node(&["get", "secret", "foreign"])?,
+        "no relationship found between node 'a' and this object",
+    )?;
+    assert_refused(kubectl_as_node(&["get", "secrets", "-A"])?, "forbidden")?;
+    assert_refused(kubectl_as_node(&["get", "pods", "-A"])?, "spec.nodeName field selector")?;
+    assert_refused(
+        kubectl_as_node(&["label", "node", "a", "node-role.kubernetes.io/control-plane="])?,
         "is not allowed to modify",
     )?;
-    assert_refused(node(&["label", "node", "b", "x=y"])?, "forbidden")?;
+    assert_refused(kubectl_as_node(&["label", "node", "b", "x=y"])?, "forbidden")?;
 
     let mut command = cluster.server_host.command(binary()?.to_str().context("a path in UTF-8")?);
     let printed_token =

@@ -37,6 +37,7 @@ fn string_at<'a>(object: &'a Value, pointer: &str) -> &'a str {
 struct Server {
     name: String,
     host: Host,
+    /// `None` for the first server, whose process `Cluster` owns.
     child: Option<Child>,
 }
 
@@ -45,6 +46,7 @@ struct ServerGroup {
     cluster: Cluster,
     servers: Vec<Server>,
     live_addresses: Arc<Mutex<Vec<String>>>,
+    /// How many servers were ever added. Determines the name and address of the next one.
     added: usize,
 }
 
@@ -223,6 +225,7 @@ fn kubectl(from: &Host, kubeconfig: PathBuf, server: &str) -> Command {
 /// Continuously lists nodes and runs exec and logs through the live servers.
 struct Monitor {
     stop: Arc<AtomicBool>,
+    /// Returns the longest outage of each check, with its error.
     thread: thread::JoinHandle<BTreeMap<String, (Duration, String)>>,
 }
 

@@ -20,6 +20,7 @@ use serde_json::Value;
 struct Machine {
     name: &'static str,
     host: Host,
+    /// The command that started `child`, kept for restarts.
     run: Command,
     child: Child,
     /// Runs on drop, so that a failed test cleans up too.

@@ -34,6 +34,7 @@ pub struct SingleNode<'a> {
     cluster: &'a Cluster,
     host: Host,
     pub data_dir: PathBuf,
+    /// `None` while the server is stopped.
     server: Option<Running>,
 }
 

@@ -35,11 +35,11 @@ fn local_volumes_keep_their_data() -> Result<()> {
 fn rebound_volume_is_not_deleted(cluster: &mut Cluster) -> Result<()> {
     let volume = write_to_new_claim(cluster, "old")?;
     let mut holder = "old";
-    for (name, names_the_claim) in [("cleared", false), ("named", true)] {
+    for (name, sets_claim_ref) in [("cleared", false), ("named", true)] {
         release_retained(cluster, holder, &volume)?;
         cluster.create(&[claim(name, Some(&volume))])?;
         let uid = &cluster.get(&format!("pvc {name}"))?[0]["metadata"]["uid"];
-        let claim_ref = names_the_claim.then(|| json!({"name": name, "uid": uid}));
+        let claim_ref = sets_claim_ref.then(|| json!({"name": name, "uid": uid}));
         let patch = json!({"spec": {"claimRef": claim_ref, "persistentVolumeReclaimPolicy": "Delete"}});
         cluster.kubectl(&["patch", "pv", &volume, "-p", &patch.to_string()])?;
         ensure!(read_from_claim(cluster, name)? == DATA, "the data is gone after rebinding to {name}");

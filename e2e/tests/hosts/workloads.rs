@@ -86,6 +86,8 @@ fn jobs(cluster: &Cluster) -> Result<()> {
     cluster.wait("no pods", seconds(30), || Ok(cluster.get("pods")?.is_empty().then_some(())))
 }
 
+/// The init container appends a line to `/x/i` on each run. `cause` exits with 42 after the first run, and both
+/// containers succeed after the second.
 const RESTART_ALL: &str = "
 apiVersion: v1
 kind: Pod
@@ -245,6 +247,7 @@ fn volume_deletion(cluster: &Cluster) -> Result<()> {
     })
 }
 
+/// A server, `shy`, and two clients per node: [`POLICY`] admits `friend` but not `stranger`.
 const POLICY_PODS: &str = "
 apiVersion: v1
 kind: Service

@@ -33,7 +33,7 @@ pub fn step(pid: u32, seconds_ahead: i32) -> Result<()> {
         let mut image = vec![0; usize::try_from(end - start)?];
         memory.read_exact_at(&mut image, start)?;
         let address = start + symbol(&image, b"__vdso_clock_gettime\0").context("the vDSO has no clock_gettime")?;
-        Ok(Some(memory.write_all_at(&code(seconds_ahead), address)?))
+        Ok(Some(memory.write_all_at(&clock_gettime_code(seconds_ahead), address)?))
     })
 }
 
@@ -54,7 +54,7 @@ impl Drop for Stopped {
 }
 
 /// Machine code for a `clock_gettime` that makes the system call and adds an offset for CLOCK_REALTIME (ID 0).
-fn code(seconds_ahead: i32) -> Vec<u8> {
+fn clock_gettime_code(seconds_ahead: i32) -> Vec<u8> {
     let mut code = vec![
         0xb8, 0xe4, 0, 0, 0, // mov eax, 228
         0x0f, 0x05, // syscall

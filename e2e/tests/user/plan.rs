@@ -130,6 +130,7 @@ fn mode(rng: &mut Rng) -> StopMode {
 pub struct Rounds {
     rng: Rng,
     size: Size,
+    /// The shuffled actions that have not been drawn yet.
     deck: Vec<Action>,
     has_started: bool,
 }

@@ -28,11 +28,13 @@ const IMAGE: &str = "nginx:latest";
 const CONVERGE_SECONDS: u64 = 120;
 
 pub struct User {
-    // The cluster unmounts everything below its directory on drop, so the disks need not.
+    // The server's disk, then the first node's. They are never dropped, because the cluster unmounts everything below
+    // its directory.
     disks: [ManuallyDrop<Disk>; 2],
     cluster: Cluster,
     apps: BTreeSet<App>,
     namespaces_created: usize,
+    /// The path of the client certificate for curl.
     certificate: String,
 }
 

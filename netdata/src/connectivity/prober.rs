@@ -48,8 +48,9 @@ pub struct Prober<'a> {
 /// Probe state of one target.
 #[derive(Clone, Copy)]
 struct ProbeState {
+    /// Consecutive failed probes.
     failures: u32,
-    /// `None` once the target is reachable.
+    /// When to probe next. `None` once the target is reachable.
     due: Option<Instant>,
 }
 

@@ -11,6 +11,7 @@ use std::{
 pub struct StubConfig {
     /// Upstreams per domain. The empty domain is the catch-all.
     servers: BTreeMap<String, Vec<SocketAddr>>,
+    /// Static addresses by host name.
     hosts: BTreeMap<String, Vec<IpAddr>>,
 }
 

@@ -74,7 +74,9 @@ pub enum Transport {
 pub struct Forwarder {
     /// This server's address; excluded from the upstreams to avoid a loop.
     own_ip: IpAddr,
+    /// One permit per upstream query in flight.
     permits: Semaphore,
+    /// One permit per client that waits for an upstream response.
     waiters: Semaphore,
     stubs: Mutex<StubConfig>,
     /// When each currently unresponsive upstream last failed.
@@ -197,6 +199,7 @@ impl Forwarder {
         }
         let (guard, question) = (InFlightGuard { forwarder: Arc::clone(self), key: key.clone() }, question.to_vec());
         let exchange = async move {
+            // The task owns the guard, so the query leaves `in_flight` when the task ends.
             let InFlightGuard { forwarder, .. } = &guard;
             forwarder.exchange(&question, transport).await.map(Arc::new)
         };

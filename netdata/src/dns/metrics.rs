@@ -29,6 +29,7 @@ pub struct DnsMetrics {
     requests: Mutex<HashMap<(Transport, Option<RecordType>), u64>>,
     responses: Mutex<HashMap<ResponseCode, u64>>,
     duration: Histogram,
+    /// Forwarded queries that were served from a fresh cache entry. All other forwarded queries are `misses`.
     pub hits: AtomicU64,
     pub misses: AtomicU64,
     /// Expired responses served because no upstream responded.

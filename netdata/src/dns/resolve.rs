@@ -287,7 +287,7 @@ impl Zone {
         names.into_iter().collect()
     }
 
-    /// The full name of a service, or of one endpoint under it.
+    /// Returns the full name of the endpoint `host` under a Service, or of the Service itself if `host` is empty.
     fn service_name(&self, key: &Key, host: &str) -> Result<Name, hickory_proto::ProtoError> {
         let dot = if host.is_empty() { "" } else { "." };
         absolute(&format!("{host}{dot}{}.{}.svc.{}", key.name, key.namespace, self.domain))
@@ -378,6 +378,7 @@ fn parse_reverse_name(name: &str) -> Option<IpAddr> {
         return octets.join(".").parse().ok().map(IpAddr::V4);
     }
     let digits: Vec<&str> = name.strip_suffix(".ip6.arpa")?.split('.').rev().collect();
+    // Each of the 32 labels must be one hex digit. `from_str_radix` would also accept a leading `+`.
     let is_complete = digits.len() == 32 && digits.concat().len() == 32 && !digits.contains(&"+");
     let bits = u128::from_str_radix(&digits.concat(), 16).ok().filter(|_| is_complete)?;
     Some(Ipv6Addr::from_bits(bits).into())

@@ -56,6 +56,7 @@ pub type SharedIndex = Arc<RwLock<Option<Index>>>;
 pub struct Server {
     server: Hickory<Handler>,
     forwarder: Arc<Forwarder>,
+    /// The thread that serves the sockets, kept for as long as the server runs.
     _worker: RuntimeThread,
 }
 
@@ -76,6 +77,7 @@ impl Server {
         let forwarder = Arc::new(Forwarder::new(address));
         let mut server = Hickory::new(Handler { zone, index, forwarder: Arc::clone(&forwarder) });
         let worker = RuntimeThread::start("dns").map_err(listen_error("UDP"))?;
+        // Re-register the sockets with the worker's runtime, so that queries are served on its thread.
         let runtime = worker.handle.enter();
         server.register_socket(udp.into_std().and_then(UdpSocket::from_std).map_err(listen_error("UDP"))?);
         let tcp = tcp.into_std().and_then(TcpListener::from_std).map_err(listen_error("TCP"))?;
@@ -229,6 +231,7 @@ impl RequestHandler for Handler {
             edns.set_max_payload(max_size);
             edns
         });
+        // A malformed question is not echoed in the response.
         let empty_queries = if is_uncompressed { None } else { Queries::read(&mut BinDecoder::new(&[]), 0).ok() };
         let builder = MessageResponseBuilder::new(empty_queries.as_ref().unwrap_or(&request.queries), edns.as_ref());
         let response = builder.build(metadata, &reply.answers, &reply.authorities, &[], &reply.additionals);

@@ -193,7 +193,8 @@ mod tests {
 
     const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 168, 1, 240));
 
-    /// Nodes ordered by rank for `ADDRESS`, `a` highest. Each receives only from its own partition.
+    /// Nodes as (name, partition, election), ordered by rank for `ADDRESS`, `a` highest. Each receives only from its
+    /// own partition. Partition 0 is the main one.
     struct Link(Vec<(char, u8, Election)>);
 
     impl Link {

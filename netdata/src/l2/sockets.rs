@@ -34,7 +34,9 @@ const GROUPS_PER_SOCKET: usize = 128;
 pub struct LinkSockets {
     link: Link,
     pub election: Socket,
+    /// For ARP or neighbor discovery, depending on the link's IP family.
     pub neighbours: Socket,
+    /// The solicited-node multicast groups that have been joined.
     groups: BTreeSet<Ipv6Addr>,
     /// Hold the multicast memberships, so that the interface and snooping switches deliver `groups`.
     membership_sockets: Vec<UdpSocket>,
@@ -42,6 +44,7 @@ pub struct LinkSockets {
 
 pub enum Received {
     Advertisement(Advertisement),
+    /// A query and the MAC of its sender.
     Query(NeighborQuery, Mac),
     Other,
 }

@@ -83,6 +83,7 @@ pub enum MapValue {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rule {
+    /// Jumps to [`COUNT_CHAIN`].
     Count,
     /// DNATs to the map's endpoint for the packet's frontend.
     DnatByMap {

@@ -28,8 +28,8 @@ use crate::nft::{
 pub fn encode<'a>(changes: &'a [(Table<'a>, Batch)]) -> Option<Nftables<'a>> {
     let mut transaction = Transaction::new();
     for (table, batch) in changes {
-        for run in batch.statement_groups() {
-            transaction.add_cmd(command(*table, run)?);
+        for group in batch.statement_groups() {
+            transaction.add_cmd(command(*table, group)?);
         }
     }
     Some(transaction.to_nftables())
@@ -58,10 +58,10 @@ pub fn delete_table(family: NfFamily, name: &str) -> Nftables<'_> {
     transaction.to_nftables()
 }
 
-fn command<'a>(table: Table<'a>, run: &'a [Command]) -> Option<NfCmd<'a>> {
-    Some(match &run[0] {
-        Command::AddElement { set_name, .. } => NfCmd::Add(elements(table, set_name, run)),
-        Command::DeleteElement { set_name, .. } => NfCmd::Delete(elements(table, set_name, run)),
+fn command<'a>(table: Table<'a>, group: &'a [Command]) -> Option<NfCmd<'a>> {
+    Some(match &group[0] {
+        Command::AddElement { set_name, .. } => NfCmd::Add(elements(table, set_name, group)),
+        Command::DeleteElement { set_name, .. } => NfCmd::Delete(elements(table, set_name, group)),
         // nft infers the `dynamic` flag and rejects it in JSON.
         Command::AddSet { name, seconds } => NfCmd::Add(NfListObject::Set(Box::new(Set {
             flags: Some([SetFlag::Timeout].into()),
@@ -115,8 +115,8 @@ fn key_type(family: Family, kind: FrontendKind) -> Vec<SetType> {
     }
 }
 
-fn elements<'a>(table: Table<'a>, set_name: &'a str, run: &'a [Command]) -> NfListObject<'a> {
-    let items = run.iter().filter_map(|command| match command {
+fn elements<'a>(table: Table<'a>, set_name: &'a str, group: &'a [Command]) -> NfListObject<'a> {
+    let items = group.iter().filter_map(|command| match command {
         Command::AddElement { key: it, value: None, .. } | Command::DeleteElement { key: it, .. } => {
             Some(key_expression(it))
         }

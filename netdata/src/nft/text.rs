@@ -15,7 +15,7 @@ use crate::nft::{
 pub fn encode(table: Table<'_>, batch: &Batch) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
-    let _ = batch.statement_groups().try_for_each(|run| write_command(&mut text, table, run));
+    let _ = batch.statement_groups().try_for_each(|group| write_command(&mut text, table, group));
     text
 }
 
@@ -44,12 +44,12 @@ pub fn lookup(family: Family, kind: FrontendKind) -> &'static str {
     }
 }
 
-fn write_command(out: &mut String, table: Table<'_>, run: &[Command]) -> fmt::Result {
+fn write_command(out: &mut String, table: Table<'_>, group: &[Command]) -> fmt::Result {
     let address = address_type(table.family);
-    match &run[0] {
-        Command::AddElement { set_name, .. } => write_elements(out, &format!("add element {table} {set_name}"), run),
+    match &group[0] {
+        Command::AddElement { set_name, .. } => write_elements(out, &format!("add element {table} {set_name}"), group),
         Command::DeleteElement { set_name, .. } => {
-            write_elements(out, &format!("delete element {table} {set_name}"), run)
+            write_elements(out, &format!("delete element {table} {set_name}"), group)
         }
         Command::AddSet { name, seconds } => {
             writeln!(out, "add set {table} {name} {{ type {address}; flags dynamic,timeout; timeout {seconds}s; }}")
@@ -74,9 +74,9 @@ fn write_command(out: &mut String, table: Table<'_>, run: &[Command]) -> fmt::Re
     }
 }
 
-fn write_elements(out: &mut String, prefix: &str, run: &[Command]) -> fmt::Result {
+fn write_elements(out: &mut String, prefix: &str, group: &[Command]) -> fmt::Result {
     write!(out, "{prefix} {{ ")?;
-    for (index, command) in run.iter().enumerate() {
+    for (index, command) in group.iter().enumerate() {
         if index > 0 {
             out.write_str(", ")?;
         }

@@ -60,7 +60,9 @@ pub struct Dirs {
 /// How pods are connected to the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NetworkMode {
+    /// The built-in pod network.
     Bridge,
+    /// CNI plugins.
     Plugins,
 }
 

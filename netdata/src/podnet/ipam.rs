@@ -46,7 +46,7 @@ pub fn gateways(pods: Dual<Cidr>) -> Dual<IpAddr> {
 pub struct Allocator {
     pods: Dual<Cidr>,
     used: BTreeMap<IpAddr, Holder>,
-    // Invariant: exactly the pods that hold an address in `used`.
+    // The IP of each pod, by UID. Invariant: exactly the pods that hold an address in `used`.
     holders: HashMap<String, IpAddr>,
     /// Round-robin cursor. Freed IPs are reused as late as possible, since peers may still send to the old pod.
     next_offset: u32,
@@ -141,7 +141,7 @@ mod tests {
         allocator.free(released_ip);
         assert_eq!(allocate(&mut allocator, "f"), Some(2));
         assert!(matches!(allocator.allocate("g"), Err(Error::NoAddress { used: 5, .. })));
-        assert_eq!(allocator.release("nobody"), None);
+        assert_eq!(allocator.release("unknown"), None);
         allocator.free(IpAddr::from([10, 244, 1, 3]));
         assert_eq!(allocator.get("b"), Some(IpAddr::from([10, 244, 1, 3])), "only released IPs can be freed");
     }

@@ -101,6 +101,7 @@ pub struct LinkAddress {
 /// The contents of a claim file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ClaimFile {
+    /// The inode of the node's network namespace.
     netns: u64,
     #[serde(flatten)]
     claim: Claim,
@@ -117,6 +118,7 @@ enum AgentState {
 struct OtherNodes {
     /// Nodes with a running agent or running pods.
     live: Vec<Claim>,
+    /// Nodes with neither, whose claims are stale.
     dead: Vec<Claim>,
     /// The kernel state without the leftovers of dead nodes.
     kernel: KernelState,
@@ -126,6 +128,7 @@ struct OtherNodes {
 /// own agent's lock.
 struct DirLock {
     dir: PathBuf,
+    /// The inode of this node's network namespace.
     netns: u64,
     _lock: Flock<fs::File>,
 }
@@ -134,9 +137,11 @@ struct DirLock {
 #[derive(Debug)]
 pub struct HeldClaim {
     dir: PathBuf,
+    /// The inode of this node's network namespace.
     netns: u64,
     names: Names,
     scope: ClaimScope,
+    /// The claim file. Its lock shows other nodes that this agent is running.
     _file: Flock<fs::File>,
 }
 
@@ -351,6 +356,7 @@ fn choose_free_ranges(others: &[Claim], kernel: &KernelState) -> Option<Ranges> 
     };
     /// Offset of the cluster DNS address in the service CIDR.
     const DNS_OFFSET: u32 = 10;
+    // The numbers are the second octet of 10.N.0.0/16. The defaults are 244 for pods and 96 for Services.
     let (pods, services) = (free(245..255).or_else(|| free(128..244))?, free(97..128)?);
     Some(Ranges { pods, services, dns: services.nth(DNS_OFFSET)? })
 }

@@ -93,6 +93,7 @@ pub struct RouteSyncer {
     network: FamilyNetwork,
     /// The routes currently installed.
     routes: Routes,
+    /// The VXLAN device's interface index. `None` makes the next `sync` that needs a tunnel set the device up.
     vxlan_index: Option<u32>,
     /// The largest packet that fits into a tunnel.
     mtu: u32,

@@ -34,6 +34,7 @@ pub enum RouteKind {
 /// The route to each other node's pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Routes {
+    /// The node IP and route kind, by podCIDR.
     pub to: BTreeMap<Cidr, (IpAddr, RouteKind)>,
 }
 

@@ -105,6 +105,7 @@ pub struct LinkConfig {
 pub struct Interface {
     config: Arc<Config>,
     port: u16,
+    /// The configuration that the interface has. `None` makes the next `sync` set it up.
     applied: Option<LinkConfig>,
     /// Nodes already logged as having no key.
     keyless: BTreeSet<String>,

@@ -155,6 +155,7 @@ fn split_spans(peers: &[(&Peer, Ports)], sets: &Sets<'_>) -> Option<Vec<(Span, P
     let (mut active_peers, mut items, mut budget) = (BTreeSet::<usize>::new(), Vec::new(), MAX_SPAN_PORTS);
     let lasts = edges.keys().skip(1).map(|next| next - 1).chain([u128::MAX]);
     for ((first, numbers), last) in edges.iter().zip(lasts) {
+        // Each edge of a peer either starts or ends one of its spans, so it toggles the peer.
         for number in numbers {
             if !active_peers.remove(number) {
                 active_peers.insert(*number);
@@ -268,6 +269,7 @@ mod tests {
             let port = |number: usize| Port::Range(Protocol::Tcp, number as u16, number as u16);
             let peers: Vec<(&Peer, Ports)> =
                 peers.iter().enumerate().map(|(index, peer)| (peer, [port(index)].into())).collect();
+            // Peer N allows only port N, so each span is printed with the indexes of the peers that cover it.
             let actual = split_spans(&peers, &[(7, &pods)].into()).unwrap().into_iter().map(|(span, ports)| {
                 let indexes = (0..peers.len()).filter(|index| ports.contains(&port(*index)));
                 format!("{} {}", format_span(span, family), join(indexes).replace(", ", "+"))

@@ -188,6 +188,7 @@ struct Rules<'s> {
     set_cache: HashMap<String, Option<usize>>,
     /// Chain indexes by direction, policies and allowed traffic.
     chains: BTreeMap<(Direction, BTreeSet<Key>, BTreeSet<Allowance>), usize>,
+    /// The chain index of each isolated pod, by direction and pod IP.
     verdicts: BTreeMap<(Direction, IpAddr), usize>,
 }
 

@@ -47,7 +47,9 @@ pub struct ProxyConfig {
 /// The endpoints of one Service port, sorted and deduplicated.
 #[derive(Debug, Default)]
 struct SelectedEndpoints {
+    /// The endpoints for the Cluster traffic policy, after topology hints.
     cluster: Vec<SocketAddr>,
+    /// The endpoints for the Local traffic policy.
     local: Vec<SocketAddr>,
     /// Ready local endpoints.
     ready_local: Vec<IpAddr>,

@@ -64,6 +64,8 @@ fn deletion_if_stale(entry: &Message<'_>, flows: &Flows) -> Option<ConntrackMess
         .then(|| ConntrackMessage::Delete(vec![ConntrackAttribute::CtaTupleOrig(original)]))
 }
 
+/// A UDP flow is stale if its replies come from an address that is not a valid endpoint. A TCP flow is stale if it was
+/// never DNATed.
 fn is_stale(original: &Flow, reply: &Flow, flows: &Flows) -> bool {
     let destination = original.destination;
     match original.protocol {

@@ -123,6 +123,7 @@ struct ByAddress(BTreeSet<(IpAddr, Arc<Key>)>);
 
 impl ByAddress {
     fn services_at(&self, ip: IpAddr) -> impl Iterator<Item = &Key> {
+        // The default key is empty, so it sorts before every other key for this IP.
         self.0.range((ip, Arc::default())..).take_while(move |(entry_ip, _)| *entry_ip == ip).map(|(_, key)| &**key)
     }
 

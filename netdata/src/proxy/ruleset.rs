@@ -117,6 +117,7 @@ pub struct Change {
 /// The precedence of an owner's claim to a frontend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Precedence {
+    /// The IP is allocated to the owner. Sorts first, and so wins.
     Allocated,
     Unallocated,
 }
@@ -124,6 +125,7 @@ enum Precedence {
 /// What is retained of an owner's rules besides its claims. Uses slices, as there is one per Service.
 #[derive(Clone, Debug, Default)]
 struct OwnerState {
+    /// The frontends that the owner claims.
     frontends: Box<[Frontend]>,
     members: Box<[Member]>,
     serving_udp: Box<[SocketAddr]>,
@@ -132,11 +134,13 @@ struct OwnerState {
 /// The previous state of everything that a change touches.
 #[derive(Default)]
 struct PreviousState {
+    /// `None` if the frontend had no claim.
     actions: BTreeMap<Frontend, Option<FrontendAction>>,
     /// Whether each was in its set.
     members: BTreeMap<Member, bool>,
 }
 
+/// An owner's rule for a frontend.
 #[derive(Clone, Debug)]
 struct Claim {
     precedence: Precedence,

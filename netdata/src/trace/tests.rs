@@ -55,6 +55,7 @@ impl Fixture {
     fn add(&mut self, name: &str, mut spec: Value, node_port: u16, endpoints: &[&str]) {
         let (key, labels) = (Key::new("n", name), json!({"kubernetes.io/service-name": name}));
         spec["ports"] = json!([{"port": 80, "nodePort": node_port}]);
+        // The load balancer IP ends in the length of the name: 192.0.2.5 for `local`, 192.0.2.7 for `guarded`.
         let ingress = json!({"loadBalancer": {"ingress": [{"ip": format!("192.0.2.{}", name.len())}]}});
         let service = json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec, "status": ingress});
         let endpoints = endpoints.iter().map(|endpoint| {

@@ -46,18 +46,18 @@ fn pod_cannot_spoof_neighbor_or_router() {
         frames::arp_reply(frames::BROADCAST, attacker_mac, gateway, attacker_mac),
         frames::arp_reply(victim_mac, attacker_mac, gateway, attacker_mac),
         frames::router_advertisement(attacker_mac, "2001:db8:66::".parse().unwrap()),
-        frames::datagram(bridge, attacker_mac, victim_ip, gateway, 9999, "false name"),
-        frames::datagram(bridge, victim_mac, victim_ip, gateway, 9999, "false name and address"),
-        frames::datagram(bridge, victim_mac, attacker_ip, gateway, 9999, "false address"),
-        frames::datagram(bridge, attacker_mac, outsider, gateway, 9999, "outsider"),
+        frames::datagram(bridge, attacker_mac, victim_ip, gateway, 9999, "spoofed IP"),
+        frames::datagram(bridge, victim_mac, victim_ip, gateway, 9999, "spoofed IP and MAC"),
+        frames::datagram(bridge, victim_mac, attacker_ip, gateway, 9999, "spoofed MAC"),
+        frames::datagram(bridge, attacker_mac, outsider, gateway, 9999, "external IP"),
         // Directly to the victim, bypassing the host's rules.
         frames::datagram(victim_mac, attacker_mac, attacker_ip, victim_ip, 8080, "direct"),
         // A legitimate frame goes last; once it arrives, all others have been processed.
-        frames::datagram(bridge, attacker_mac, attacker_ip, gateway, 9999, "honest"),
+        frames::datagram(bridge, attacker_mac, attacker_ip, gateway, 9999, "legitimate"),
     ];
     attacker.netns.spawn_inside(move || frames::send(&forged_frames)).join().unwrap();
     let first = datagram_rx.recv_timeout(TEST_TIMEOUT).unwrap();
-    assert_eq!(first, ("honest".to_owned(), attacker_ip.to_string()), "no forged frame arrives first");
+    assert_eq!(first, ("legitimate".to_owned(), attacker_ip.to_string()), "no forged frame arrives first");
 
     let format_mac = |mac: frames::Mac| mac.map(|byte| format!("{byte:02x}")).join(":");
     let neighbor_entry = |netns: &Netns, ip: Ipv4Addr| netns.ip(&format!("neigh show {ip}"));

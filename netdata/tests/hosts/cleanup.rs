@@ -28,6 +28,7 @@ impl Node {
 
 /// Lists all minik8s objects in the namespace.
 fn leftovers(netns: &Netns) -> String {
+    // 109 is the route protocol that marks minik8s's routes.
     let routes = netns.ip("route show proto 109");
     let links: String = netns.ip("-o link").lines().filter(|line| line.contains("mk8")).collect();
     let dns: String = netns.ip("-o -4 addr show dev lo").lines().filter(|line| line.contains("10.9")).collect();

@@ -40,7 +40,7 @@ fn pod_traffic_works_with_mtu_1280() {
     let lan = Lan::with_mtu(&[Family::V4, Family::V6], 1280);
     let remote_node = behind_router(&lan, 1280);
     let (local_pod, local_ips) = pod(&lan.a, "near");
-    for (node, name) in [(&lan.b, "beside"), (&remote_node, "far")] {
+    for (node, name) in [(&lan.b, "same-subnet"), (&remote_node, "far")] {
         let (other, ips) = pod(node, name);
         for (local_ip, ip) in local_ips.iter().zip(ips.iter()) {
             local_pod.connect_until_all_reply((ip, 8080), &[name]);

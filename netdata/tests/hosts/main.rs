@@ -48,11 +48,13 @@ struct Node {
     host: Arc<Host>,
     names: Names,
     name: String,
+    /// The node IPs, comma-separated if dual-stack.
     ip: String,
     ranges: Ranges,
     dir: PathBuf,
     /// The claims directory, shared by the nodes of one host.
     claims: PathBuf,
+    /// `None` while the agent is stopped.
     netdata: Option<Arc<Netdata>>,
 }
 
@@ -573,8 +575,8 @@ fn nodes_behind_a_router_are_reached_by_vxlan() {
     lan.a.netdata = None;
     lan.a.start(&lan.api);
     near_pod.netns.connect_until_all_reply(far_pod.addr(8080), &["pod-c"]);
-    let number = |output: &str| output.split(':').next().map(str::to_owned);
-    assert_eq!(number(&lan.a.host.netns.ip(&format!("-o link show {vxlan}"))), number(&output));
+    let link_index = |output: &str| output.split(':').next().map(str::to_owned);
+    assert_eq!(link_index(&lan.a.host.netns.ip(&format!("-o link show {vxlan}"))), link_index(&output));
 
     near_pod.netns.download(&far_pod.netns, far_pod.addr(7070));
 

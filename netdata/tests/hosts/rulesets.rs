@@ -81,7 +81,7 @@ fn steps(family: Family) -> Vec<(&'static str, Rules)> {
         Family::V6 => [&["fd00::/8", "2001:db8::1/128"], &["::/0"], &["2001:db8:1::/48"]],
     };
     vec![
-        ("wide", rules(balance(&[1, 2, 3]), balance(&[1]), balance(&[1, 2]), &[1, 2])),
+        ("initial", rules(balance(&[1, 2, 3]), balance(&[1]), balance(&[1, 2]), &[1, 2])),
         ("one replaced", rules(balance(&[1, 9, 3]), balance(&[2]), balance(&[1, 4]), &[2, 3])),
         ("fewer", rules(balance(&[9]), FrontendAction::Drop, FrontendAction::Reject, &[])),
         (
@@ -97,7 +97,7 @@ fn steps(family: Family) -> Vec<(&'static str, Rules)> {
                 &[4],
             ),
         ),
-        ("nobody", rules(FrontendAction::Reject, FrontendAction::Reject, FrontendAction::Drop, &[])),
+        ("no endpoints", rules(FrontendAction::Reject, FrontendAction::Reject, FrontendAction::Drop, &[])),
     ]
 }
 
@@ -140,7 +140,7 @@ fn assert_matches_full_table(family: Family, base: &BaseChains) {
         replace_table(&replaced, &ruleset);
         assert_eq!(blocks(&incremental, table), blocks(&replaced, table), "{step}");
     }
-    assert_eq!(as_text, ["wide"], "only batches that declare a map use the text syntax");
+    assert_eq!(as_text, ["initial"], "only batches that declare a map use the text syntax");
     assert_eq!(incremental.netns.exec("nft", "-j list tables"), tables_before);
 
     // nft's error text is preserved.

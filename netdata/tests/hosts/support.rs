@@ -169,6 +169,7 @@ impl Drop for Netns {
 /// A host: a namespace, and a runtime all of whose threads are in it.
 pub struct Host {
     pub netns: Netns,
+    /// `None` only during drop.
     runtime: Option<tokio::runtime::Runtime>,
 }
 

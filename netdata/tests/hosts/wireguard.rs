@@ -34,6 +34,7 @@ fn wireguard_blocks_plaintext_until_disabled() {
     }
     eventually("both are dropped", || {
         let rules = lan.a.host.netns.exec("nft", &format!("list table ip {}", lan.a.names.wireguard_table())).text;
+        // Both datagrams have a pod source, so the first rule counts both.
         if rules.contains("saddr 10.244.0.0/16 counter packets 2 ") { Ok(()) } else { Err(rules) }
     });
     local_pod.netns.connect_until_all_reply(neighbour.addr(8080), &["pod-n"]);

@@ -70,7 +70,7 @@ pub struct PortListeners {
     rebound: BTreeMap<SocketAddr, TcpListener>,
     /// The directory of the address file.
     dir: PathBuf,
-    /// The file's current content.
+    /// The current content of the address file.
     saved_addresses_text: String,
     /// True during shutdown. Every listener and connection holds a receiver.
     closing: watch::Sender<bool>,
@@ -192,8 +192,9 @@ struct PortState {
     header_timeout: Duration,
     proxy: Arc<ProxyState>,
     workers: Arc<WorkerPool>,
-    /// TLS acceptors for opaque streams and for HTTP.
+    /// Terminates TLS for opaque streams, without ALPN.
     stream_acceptor: TlsAcceptor,
+    /// Terminates TLS for HTTP, offering h2 and http/1.1.
     http_acceptor: TlsAcceptor,
     /// The shutdown signal.
     closing: watch::Sender<bool>,

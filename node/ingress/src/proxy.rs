@@ -276,7 +276,7 @@ fn new_cookie(cookie: &Cookie, current: Option<u64>, body: &ResponseBody, scheme
     sticky_cookie::set_cookie(cookie, endpoint, scheme)
 }
 
-/// Relays an upgraded connection until either side closes it.
+/// Relays an upgraded connection until either side closes it. `_downstream` holds the connection's slot meanwhile.
 async fn relay_upgraded(client: OnUpgrade, backend: OnUpgrade, _downstream: Arc<Downstream>) {
     let Ok(mut client) = client.await.map(TokioIo::new) else { return };
     let Some(Upgraded { prefix, stream: mut backend }) = http1::upgraded(backend).await else { return };
@@ -286,6 +286,7 @@ async fn relay_upgraded(client: OnUpgrade, backend: OnUpgrade, _downstream: Arc<
     }
 }
 
+/// Sends the backend, mirror and auth requests for one client request under its matched rule.
 struct Forwarding<'a> {
     state: &'a ProxyState,
     table: &'a RouteTable,
@@ -482,7 +483,7 @@ fn is_hop_by_hop(name: &HeaderName) -> bool {
     )
 }
 
-/// Returns whether this is one of the other forwarding headers, which a client could forge.
+/// Returns whether this is a forwarding header that the proxy does not overwrite, and that a client could forge.
 fn is_forwarding_header(name: &HeaderName) -> bool {
     let rest = name.as_str().strip_prefix("x-forwarded-");
     name == header::FORWARDED || matches!(rest, Some("prefix" | "protocol" | "scheme" | "server" | "ssl"))

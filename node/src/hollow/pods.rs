@@ -102,11 +102,13 @@ fn pod_ip(uid: &str, family: Family) -> IpAddr {
     let digits = uid.bytes().filter_map(|byte| char::from(byte).to_digit(16));
     match family {
         Family::V4 => {
+            // 240.0.0.0/4, with 28 bits of the UID.
             Ipv4Addr::from(0xF000_0000 | digits.take(7).fold(0u32, |accumulated, digit| accumulated << 4 | digit))
                 .into()
         }
         Family::V6 => {
             let number = digits.take(12).fold(0u128, |accumulated, digit| accumulated << 4 | u128::from(digit));
+            // 100::/64, with 48 bits of the UID.
             Ipv6Addr::from(0x0100u128 << 112 | number).into()
         }
     }
@@ -122,7 +124,7 @@ mod tests {
     fn pod(metadata: &Value, policy: &str, status: &Value) -> Pod {
         let mut pod = json!({"metadata": {"name": "p", "uid": UID}, "status": status, "spec": {"restartPolicy": policy,
             "containers": [{"name": "c", "image": "i"}],
-            "initContainers": [{"name": "first"}, {"name": "beside", "restartPolicy": "Always"}]}});
+            "initContainers": [{"name": "first"}, {"name": "sidecar", "restartPolicy": "Always"}]}});
         for (field, value) in metadata.as_object().into_iter().flatten() {
             pod["metadata"][field] = value.clone();
         }

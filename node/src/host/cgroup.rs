@@ -54,6 +54,7 @@ impl Hierarchy {
         self.controllers.iter().any(|c| c == controller)
     }
 
+    /// Returns the directory of the cgroup `path` in this hierarchy.
     pub fn dir(&self, path: &str) -> PathBuf {
         self.mount.join(path.trim_start_matches('/'))
     }
@@ -176,6 +177,7 @@ impl Cgroups {
     /// Moves this process into `path` in every hierarchy, as far as the machine allows.
     pub fn join(&self, path: &str) {
         for hierarchy in &self.hierarchies {
+            // PID 0 stands for the writing process.
             let _ = create(hierarchy, path).and_then(|()| fs::write(hierarchy.dir(path).join("cgroup.procs"), "0"));
         }
     }
@@ -288,27 +290,27 @@ impl Cgroups {
             fs::read_to_string(self.hierarchies.iter().find(has_controller)?.dir(path).join(file)).ok()
         };
         let number = |text: Option<String>| text?.trim().parse::<u64>().ok();
-        let field = |text: &str, name: &str| {
+        let stat_value = |text: &str, name: &str| {
             text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse::<u64>().ok())
         };
         let (cpu_stat, memory_stat) = (read("cpu", "cpu.stat").unwrap_or_default(), read("memory", "memory.stat")?);
         let (cpu, throttled_time, usage_bytes, names) = match self.is_unified() {
             true => (
-                Duration::from_micros(field(&cpu_stat, "usage_usec")?),
-                field(&cpu_stat, "throttled_usec").map(Duration::from_micros),
+                Duration::from_micros(stat_value(&cpu_stat, "usage_usec")?),
+                stat_value(&cpu_stat, "throttled_usec").map(Duration::from_micros),
                 number(read("memory", "memory.current"))?,
                 ["inactive_file", "anon", "file"],
             ),
             false => (
                 Duration::from_nanos(number(read("cpuacct", "cpuacct.usage"))?),
-                field(&cpu_stat, "throttled_time").map(Duration::from_nanos),
+                stat_value(&cpu_stat, "throttled_time").map(Duration::from_nanos),
                 number(read("memory", "memory.usage_in_bytes"))?,
                 ["total_inactive_file", "total_rss", "total_cache"],
             ),
         };
-        let [inactive_file, rss_bytes, cache_bytes] = names.map(|name| field(&memory_stat, name).unwrap_or(0));
+        let [inactive_file, rss_bytes, cache_bytes] = names.map(|name| stat_value(&memory_stat, name).unwrap_or(0));
         let [periods, throttled_periods] =
-            ["nr_periods", "nr_throttled"].map(|name| field(&cpu_stat, name).unwrap_or(0));
+            ["nr_periods", "nr_throttled"].map(|name| stat_value(&cpu_stat, name).unwrap_or(0));
         let (working_set_bytes, throttled_time) =
             (usage_bytes.saturating_sub(inactive_file), throttled_time.unwrap_or_default());
         Some(Usage {

@@ -43,6 +43,7 @@ impl Disk {
         self.threshold().checked_sub(self.total - self.used).filter(|bytes| *bytes > 0)
     }
 
+    /// Returns the free bytes below which the disk is under pressure.
     fn threshold(self) -> u64 {
         (self.total / 100 * MIN_FREE_PERCENT).min(MAX_THRESHOLD_BYTES)
     }

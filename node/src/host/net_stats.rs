@@ -32,6 +32,7 @@ fn parse(list: &str) -> Vec<Interface> {
             let &[bytes, packets, errors, dropped] = numbers.get(first_column..)?.first_chunk()?;
             Some(Counters { bytes, packets, errors, dropped })
         };
+        // A line has eight receive columns, then eight transmit columns.
         Some(Interface { name: name.trim().to_owned(), received: counters(0)?, sent: counters(8)? })
     };
     list.lines().filter_map(interface).filter(|interface| interface.name != "lo").take(MAX_INTERFACES).collect()

@@ -18,6 +18,7 @@ use sha2::{Digest, Sha256};
 
 /// The quota block size in bytes.
 const QUOTA_BLOCK_BYTES: u64 = 1024;
+/// The kernel's quota type for projects, as opposed to users and groups.
 const PRJQUOTA: libc::c_int = 2;
 /// Files created in a directory with this flag inherit its project.
 const PROJINHERIT: u32 = 0x200;

@@ -15,7 +15,8 @@ const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Grace periods for regular and then critical pods. systemd kills a service after 90 seconds.
 const GRACE_PERIODS: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(20)];
 
-/// Signals pods to terminate. Critical pods, such as CSI drivers, go last.
+/// Signals pods to terminate, on one channel for regular pods and one for critical pods, such as CSI drivers, which go
+/// last.
 #[derive(Clone, Default)]
 pub struct NodeShutdown([watch::Sender<bool>; 2]);
 

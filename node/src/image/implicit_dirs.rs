@@ -65,14 +65,15 @@ impl ImageStore {
     /// Returns layers from an older version, without a record of implicit directories, in which a possibly implicit
     /// directory shadows another. Only their archives can settle it.
     pub(super) fn ambiguous_layers(&self, layers: &[Layer]) -> Result<Vec<Layer>, ImageError> {
-        let (mut stack, mut unknown) = (Vec::new(), Vec::new());
+        let (mut stack, mut lacks_record) = (Vec::new(), Vec::new());
         for layer in layers {
             let (dir, implicit_dirs) = (self.layer_dir(&layer.digest), self.read_implicit_dirs(&layer.digest)?);
-            unknown.push(implicit_dirs.is_none());
+            lacks_record.push(implicit_dirs.is_none());
             stack.push(StackedLayer { implicit_dirs: implicit_dirs.unwrap_or_else(|| plain_directories(&dir)), dir });
         }
-        let is_ambiguous =
-            |index: &usize| unknown[*index] && stack[*index].implicit_dirs.iter().any(|path| shadows(&stack, path));
+        let is_ambiguous = |index: &usize| {
+            lacks_record[*index] && stack[*index].implicit_dirs.iter().any(|path| shadows(&stack, path))
+        };
         Ok((0..layers.len()).filter(is_ambiguous).map(|index| layers[index].clone()).collect())
     }
 

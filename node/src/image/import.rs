@@ -86,6 +86,7 @@ fn import_from(store: &ImageStore, file: fs::File, name: &str, size: u64) -> Res
 struct Import<'a> {
     store: &'a ImageStore,
     root: Root,
+    /// The archive's path, for error messages.
     name: &'a str,
     /// The budget for the images, separate from that of the outer archive.
     budget: Budget,
@@ -93,7 +94,9 @@ struct Import<'a> {
 
 /// An unpacked image and its documents, not yet recorded in the index.
 struct StagedImage {
+    /// One entry per name of the image.
     images: Vec<Image>,
+    /// The digest and content of its config and, for an OCI image, of its manifest.
     documents: Vec<(String, Vec<u8>)>,
     /// Protects the layers until the image is recorded.
     _pin: LayerPin,

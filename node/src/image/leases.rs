@@ -204,6 +204,7 @@ impl ImageStore {
         Ok(self.volume_records()?.into_iter().map(|(_, lease)| lease).filter(ImageLease::is_mounted).collect())
     }
 
+    /// Returns every image volume's lease file and its content, whether or not the volume is still mounted.
     fn volume_records(&self) -> Result<Vec<(PathBuf, ImageLease)>, ImageError> {
         let paths = list_dir(&self.leases_dir().join(VOLUMES_DIR))?.into_iter();
         let read = paths.filter_map(|path| fs::read(&path).ok().map(|text| (path, text)));
@@ -215,6 +216,7 @@ impl ImageStore {
         valid.collect()
     }
 
+    /// Creates an empty lease for a pull or import. The lock on its file shows that the holder is alive.
     pub(super) fn pin(&self) -> Result<LayerPin, ImageError> {
         let _gc_guard = self.block_gc()?;
         let dir = self.leases_dir().join(PULLS_DIR);

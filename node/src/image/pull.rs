@@ -88,6 +88,7 @@ async fn pull(
 struct EndpointPull<'a> {
     store: &'a ImageStore,
     registry: Registry,
+    /// `reference` as text.
     name: String,
     reference: &'a Reference,
     counter: &'a ProgressCounter,

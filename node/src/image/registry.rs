@@ -365,7 +365,9 @@ impl Blob<'_> {
 #[derive(Debug)]
 struct StallDetector {
     window: Duration,
+    /// When the current window began. A new one begins after every [`MIN_PROGRESS_BYTES`].
     since: Instant,
+    /// Received in the current window.
     bytes: u64,
 }
 

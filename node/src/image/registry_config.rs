@@ -34,6 +34,7 @@ pub struct Registries {
 #[serde(default, deny_unknown_fields)]
 struct Mirror {
     endpoint: Vec<String>,
+    /// Replacements for the repository name, by regular expression.
     rewrite: BTreeMap<String, String>,
 }
 

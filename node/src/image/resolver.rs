@@ -42,6 +42,7 @@ async fn lookup(mut builder: ResolverBuilder<TokioRuntimeProvider>, name: &str) 
     builder.options_mut().positive_min_ttl = Some(LOOKUP_TIMEOUT);
     let resolver = builder.build().map_err(|error| error.to_string())?;
     let mut dual_stack_lookup = pin!(resolver.lookup_ip(name));
+    // After each wait, settle for one family if its answer has arrived.
     for wait in [DUAL_STACK_TIMEOUT, LOOKUP_TIMEOUT - DUAL_STACK_TIMEOUT] {
         let found = match timeout(wait, dual_stack_lookup.as_mut()).await {
             Ok(found) => found,

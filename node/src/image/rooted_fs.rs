@@ -60,7 +60,7 @@ impl Root {
         openat2(self.fd.as_fd(), path, how)
     }
 
-    /// Reads a regular file of at most `limit` bytes; `None` where there is none.
+    /// Reads the first `limit` bytes of a regular file. Returns `None` if it is missing, unreadable or of another type.
     pub fn read(&self, path: &str, limit: u64) -> Option<Vec<u8>> {
         // Non-blocking, so that a fifo in its place cannot hold up the reader.
         let fd = self.open_at(Path::new(path), OFlag::O_RDONLY | OFlag::O_NONBLOCK).ok()?;

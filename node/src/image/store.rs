@@ -231,6 +231,7 @@ impl ImageStore {
                 .map(|i| i.id.clone())
                 .chain([image.id.clone()])
                 .collect();
+            // An untagged entry stays only if its image has no name left, and only once per ID.
             let mut untagged = BTreeSet::new();
             index
                 .images
@@ -308,6 +309,7 @@ impl ImageStore {
         self.lock_file("pull.lock", FlockArg::LockExclusive)
     }
 
+    /// Locks `index.json`: shared to read it, exclusive to change it.
     fn lock(&self, mode: FlockArg) -> Result<Flock<OwnedFd>, ImageError> {
         self.lock_file("lock", mode)
     }

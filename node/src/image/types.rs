@@ -150,8 +150,10 @@ pub enum GcScope {
     Unused,
 }
 
+/// What a garbage collection removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GcOutcome {
+    /// The names of the removed images, or their IDs if untagged.
     pub images: Vec<String>,
     /// Bytes freed.
     pub bytes: u64,

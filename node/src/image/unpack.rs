@@ -66,7 +66,9 @@ fn decompressed<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut source = BufReader::with_capacity(128 * 1024, source);
     let head = source.fill_buf()?;
     Ok(match head {
+        // gzip.
         [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(source)),
+        // A zstd frame, or a skippable one.
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Box::new(Zstd { source, decoder: None }),
         [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..]
         | [0xfd, b'7', b'z', b'X', b'Z', ..]
@@ -82,6 +84,7 @@ fn decompressed<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
 /// Decodes concatenated zstd frames, ignoring skippable ones.
 struct Zstd<R> {
     source: R,
+    /// `None` between frames.
     decoder: Option<ruzstd::decoding::FrameDecoder>,
 }
 

@@ -202,6 +202,7 @@ async fn mount_volume(client: &Client, drivers: &Drivers, pod: &Pod, volume: &Cs
     let mut grpc = driver.connect().await.map_err(|error| error.to_string())?;
     let capabilities = node_capabilities(&mut grpc).await?;
     let supports = |capability| capabilities.contains(&capability);
+    // A driver with `VolumeMountGroup` applies `fsGroup` itself.
     let mut mount = volume.mount.clone();
     if supports(NodeCapability::VolumeMountGroup) {
         mount.volume_mount_group = group.map(|group| group.to_string()).unwrap_or_default();

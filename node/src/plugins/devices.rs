@@ -182,6 +182,7 @@ impl Devices {
         };
         let mut serve = std::pin::pin!(serve);
         let mut watch_tasks = JoinSet::new();
+        // By resource: the number of its latest registration, and the task that watches that plugin.
         let mut generations: BTreeMap<String, (u64, AbortHandle)> = BTreeMap::new();
         loop {
             heartbeat.beat();

@@ -417,6 +417,7 @@ async fn container_inputs(context: &Context, start: &StartParams) -> Result<Cont
     let log_path = paths.container_log(&start.pod, name, start.attempt).map_err(|error| error.to_string())?;
     let message_path =
         paths.termination_log(uid(&start.pod), name, start.attempt).map_err(|error| error.to_string())?;
+    // Only the current and the previous attempt appear in the status.
     let outdated_message_path =
         start.attempt.checked_sub(2).and_then(|n| paths.termination_log(uid(&start.pod), name, n).ok());
     let dir = paths.pod(uid(&start.pod)).map_err(|error| error.to_string())?;

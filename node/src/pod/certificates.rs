@@ -31,6 +31,7 @@ const SIGNER_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_MIN: Duration = Duration::from_millis(100);
 const POLL_MAX: Duration = Duration::from_secs(5);
 
+/// Each projection's certificate, or why it was not issued, by [`payload::projection_key`].
 pub type Certificates = HashMap<String, Result<Arc<IssuedCertificate>, String>>;
 
 fn projections(pod: &Pod) -> impl Iterator<Item = &VolumeProjection> {
@@ -38,7 +39,8 @@ fn projections(pod: &Pod) -> impl Iterator<Item = &VolumeProjection> {
     volumes.flat_map(|volume| volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten()))
 }
 
-/// Fetches the trust bundles of a pod's volumes.
+/// Fetches the trust bundles of a pod's volumes, by [`payload::bundle_key`]; `None` where no bundle matches. Stops
+/// fetching once they exceed [`payload::MAX_EXTRA_BYTES`].
 pub async fn bundles(client: &Client, pod: &Pod) -> Result<HashMap<String, Option<String>>, client::Error> {
     let (mut by_key, mut bytes) = (HashMap::new(), 0);
     for projection in projections(pod).filter_map(|source| source.cluster_trust_bundle.as_ref()) {

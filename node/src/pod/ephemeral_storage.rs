@@ -109,7 +109,8 @@ fn exceeded(pod: &Pod, usage: &Usage) -> Option<String> {
     Some(format!("Container {} exceeded its local ephemeral storage limit {:?}. ", container.name, limit.0))
 }
 
-/// Picks the pod to evict to free `bytes_to_free`: over its request first, then lowest priority, then largest.
+/// Picks the pod to evict to free `bytes_to_free`: over its request first, then lowest priority, then largest. `pods`
+/// pairs each pod with the bytes that it uses.
 ///
 /// Returns `None` if evicting all pods would not free enough. Something else fills the disk then, as is common on
 /// laptops.
@@ -204,16 +205,16 @@ mod tests {
             let spec = json!({"priority": priority, "containers": containers});
             Arc::new(serde_json::from_value::<Pod>(json!({"metadata": {"name": name}, "spec": spec})).expect("a pod"))
         };
-        let (requested, small, large) = (pod("asked", 0, "1Gi"), pod("small", 0, "0"), pod("large", 0, "0"));
-        let (high_priority, system) = (pod("dear", 5, "0"), pod("system", CRITICAL_PRIORITY, "0"));
+        let (requested, small, large) = (pod("within-request", 0, "1Gi"), pod("small", 0, "0"), pod("large", 0, "0"));
+        let (high_priority, system) = (pod("high-priority", 5, "0"), pod("system", CRITICAL_PRIORITY, "0"));
         let table = [
             (
                 vec![(&requested, 900), (&small, 100), (&large, 200), (&high_priority, 500), (&system, 9000)],
                 1000,
                 Some("large"),
             ),
-            (vec![(&requested, 900), (&high_priority, 500)], 1000, Some("dear")),
-            (vec![(&requested, 900)], 900, Some("asked")),
+            (vec![(&requested, 900), (&high_priority, 500)], 1000, Some("high-priority")),
+            (vec![(&requested, 900)], 900, Some("within-request")),
             (vec![(&small, 100), (&large, 200), (&system, 9000)], 301, None),
             (vec![(&small, 0)], 0, None),
         ];

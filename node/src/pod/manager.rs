@@ -56,6 +56,7 @@ pub struct Manager {
     context: Arc<Context>,
     pods: Arc<Cache<Pod>>,
     node: OwnNode,
+    /// By pod UID.
     workers: HashMap<String, Handle>,
     tasks: JoinSet<()>,
     uid_by_task: HashMap<Id, String>,

@@ -78,6 +78,7 @@ pub enum Action {
     /// Set or clear the time of the next `MeasureDiskUsage`.
     ScheduleMeasurement(Option<Timestamp>),
     MeasureDiskUsage,
+    /// Note that the `BackOff` event has been recorded, so that it is not repeated.
     AnnounceBackoff {
         container: String,
     },
@@ -111,6 +112,7 @@ impl Plan {
         }
     }
 
+    /// Plans `action` if its step is due, or wakes up for the retry if the step has failed.
     fn step(&mut self, step: &Step, now: Timestamp, action: Action) {
         if step.due(now) {
             self.actions.push(action);
@@ -256,6 +258,7 @@ fn terminal_state(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) 
     Some(if succeeded { TerminalStatus { phase: Phase::Succeeded, ..failed } } else { failed })
 }
 
+/// Plans for a pod that should be running.
 fn run(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
     plan.step(&state.volumes, now, Action::PrepareVolumes);
     plan.step(&state.sandbox, now, Action::CreateSandbox);
@@ -402,6 +405,7 @@ fn launch(
     plan: &mut Plan,
 ) {
     let container = pod_container.name().to_owned();
+    // The spec names another image than the one that was pulled.
     let stale = view.image_name.is_some() && view.image_name != pod_container.spec.image;
     // The tag may have moved since the last attempt. If the registry is unreachable, the previous image is used.
     let may_have_moved = pod_container.spec.image_pull_policy.as_deref() == Some("Always") && view.exit().is_some();

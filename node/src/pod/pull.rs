@@ -42,6 +42,7 @@ impl<'a> ImageRequest<'a> {
     }
 }
 
+/// Returns the image from the store if the policy and the pod's credentials allow it, and pulls it otherwise.
 async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Result<Image, ImageError> {
     let ImageRequest { container, image, policy } = request;
     let event = |note| context.events.pod(pod, container, note);

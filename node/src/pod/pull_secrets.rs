@@ -26,6 +26,7 @@ pub fn for_image(files: &[(String, Vec<u8>)], image: &Reference) -> Vec<PullSecr
     secrets
 }
 
+/// Returns a file's credentials for an image, each with its [`match_length`].
 fn entries(file: &[u8], image: &Reference) -> Vec<(usize, Auth)> {
     let file: Value = serde_json::from_slice(file).unwrap_or_default();
     let auths = file.as_object().into_iter().flatten().find(|(key, _)| key.eq_ignore_ascii_case("auths"));

@@ -98,6 +98,7 @@ fn with_reported_resources(pod: &Pod, statuses: &[&ContainerStatus], runtime_pod
     Pod { spec: Some(spec), ..Pod::default() }
 }
 
+/// Rebuilds a container's state from the runtime, or from its reported status if the runtime has no attempt of it.
 fn view(
     pod_container: PodContainer<'_>,
     reported: Option<&ContainerStatus>,

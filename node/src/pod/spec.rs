@@ -90,10 +90,12 @@ fn qos_of(pod: &Pod) -> Qos {
     }
 }
 
+/// Converts millicores to CPU shares: 1024 per core, within the kernel's range.
 fn cpu_shares_for(millis: i64) -> u64 {
     u64::try_from(millis.saturating_mul(1024) / 1000).unwrap_or(0).clamp(2, 262_144)
 }
 
+/// Converts millicores to microseconds per [`CPU_PERIOD_MICROS`].
 fn cpu_quota_for(millis: i64) -> i64 {
     millis.saturating_mul(100).max(MIN_CPU_QUOTA_MICROS)
 }
@@ -213,6 +215,7 @@ pub fn container(pod: &Pod, container: &Container, inputs: ContainerInputs) -> R
     let spec = pod.spec.as_ref().ok_or_else(|| ConfigError("the pod has no spec".to_owned()))?;
     let (command, args) = inputs.env.expand_command(container)?;
     let unexpanded = container.command.iter().chain(&container.args).flatten().next();
+    // Errors name the program as the spec does, since its expansion may contain a Secret's value.
     let program_name = unexpanded.filter(|unexpanded| Some(*unexpanded) != command.first().or(args.first())).cloned();
     Ok(ContainerSpec {
         pod_uid: pod.metadata.uid.clone().unwrap_or_default(),

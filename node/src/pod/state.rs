@@ -44,6 +44,7 @@ pub enum Step {
     #[default]
     Idle,
     InProgress {
+        /// Attempts that failed before this one.
         tries: u32,
     },
     Done,
@@ -56,6 +57,7 @@ pub struct Failure {
     pub reason: String,
     pub message: String,
     pub at: Timestamp,
+    /// Attempts that have failed, including this one.
     pub tries: u32,
     pub retry_at: Timestamp,
 }
@@ -201,6 +203,7 @@ pub struct ProbeView {
 pub struct Backoff {
     /// Zero: no restart so far.
     pub delay: SignedDuration,
+    /// When the container was last restarted.
     pub updated: Option<Timestamp>,
     /// An event was recorded for this back-off.
     pub announced: bool,

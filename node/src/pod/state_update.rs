@@ -94,6 +94,7 @@ impl PodState {
         let view = self.view_mut(container);
         if matches!(view.recheck, Step::InProgress { .. }) {
             view.recheck = Step::Done;
+            // If the repeated pull fails, the image that is present stays in use.
             if result.is_err() {
                 return;
             }

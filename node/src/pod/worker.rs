@@ -86,6 +86,7 @@ impl Handle {
 #[derive(Default)]
 pub struct Signals {
     pub wake: Notify,
+    /// Asks the worker to check that the sandbox is alive and its IPs are still valid.
     pub check_sandbox: AtomicBool,
     /// True until an API server has listed a pod that was loaded from its checkpoint.
     pub unconfirmed: AtomicBool,
@@ -125,6 +126,7 @@ struct Worker {
     clock: WallClock,
 }
 
+/// Whether a query of the runtime for the pod's containers is in flight.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Observing {
     No,

@@ -150,6 +150,7 @@ impl Builder {
         }
     }
 
+    /// Charges `bytes` towards [`MAX_COPIED_BYTES`].
     fn count(&mut self, bytes: usize) -> Result<(), ConfigError> {
         self.copied_bytes += bytes;
         if self.copied_bytes > MAX_COPIED_BYTES {

@@ -59,7 +59,8 @@ mod tests {
     #[test]
     fn thresholds_decide() {
         use ProbeKind::{Liveness, Readiness, Startup};
-        // (kind, success threshold, failure threshold, results, what each result changed)
+        // (kind, success threshold, failure threshold, results, what each result changed). `+` is a success and `-` a
+        // failure; `P` is a change to passing, `F` one to failing, and `.` no change.
         let table = [
             (Readiness, 1, 3, "+--+---+", "P.....FP"),
             (Readiness, 2, 1, "++-++", ".PF.P"),

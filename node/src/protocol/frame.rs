@@ -40,6 +40,7 @@ pub fn send<T: Serialize>(socket: BorrowedFd, message: &T, fds: &[RawFd]) -> io:
 #[derive(Default)]
 pub struct FrameReader {
     bytes: Vec<u8>,
+    /// The descriptors received so far, for the caller to take.
     pub fds: Vec<OwnedFd>,
 }
 

@@ -53,7 +53,9 @@ pub enum Request {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Create {
+    /// `<name>-<attempt>`.
     pub container: String,
+    /// The container's name in the pod spec.
     pub name: String,
     pub attempt: u32,
     pub cgroup: String,
@@ -68,6 +70,7 @@ pub struct Create {
 /// What happens to an exec'd process when its client disconnects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnHangup {
+    /// It keeps running.
     Leave,
     Kill,
 }

@@ -43,6 +43,7 @@ const MAX_BODY_BYTES: usize = 1 << 20;
 
 /// `m8s1.<sha256 of the CA certificate>.<secret>`
 pub struct Token {
+    /// The whole token, which is sent as a bearer token. Empty if it only pins the CA.
     text: String,
     ca_hash: String,
 }
@@ -140,6 +141,7 @@ pub struct JoinParams<'a> {
     pub token: Option<&'a str>,
     pub node_name: &'a str,
     pub node_ip: IpAddr,
+    /// Where the identity is stored.
     pub dir: PathBuf,
 }
 

@@ -396,6 +396,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
     let mut device_changes = devices.changes();
     let mut changes = nodes.subscribe();
     let mut backoff = BACKOFF_MIN;
+    // The status that was last written, and when.
     let mut sent: Option<(NodeStatus, Instant)> = None;
     let (mut registered, mut history) = (false, PressureHistory::default());
     let mut pressure_ticks = tokio::time::interval(PRESSURE_INTERVAL);

@@ -71,11 +71,14 @@ pub struct Hook {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvedDevice {
     pub path: PathBuf,
+    /// `c` for a character device, `b` for a block device.
     pub kind: char,
     pub major: u64,
     pub minor: u64,
     pub mode: u32,
+    /// UID and GID.
     pub owner: (u32, u32),
+    /// A subset of `rwm`: read, write and mknod.
     pub access: String,
 }
 

@@ -148,6 +148,7 @@ impl Runtime {
             return PodUsage::default();
         };
         let (group, cgroups) = (self.pod_cgroup(&sandbox), &self.inner.host_features.cgroups);
+        // Any running container will do, since all share the pod's network namespace.
         let netns_pid = containers.iter().find_map(|container| container.pid).filter(|_| !sandbox.host_network);
         let running = containers.into_iter().filter(|container| container.pid.is_some());
         let usages = running.filter_map(|container| {

@@ -79,6 +79,7 @@ fn program(assigned: &[ResolvedDevice]) -> Vec<u64> {
         let bits = [('m', MKNOD), ('r', READ), ('w', WRITE)];
         let allowed: u32 = bits.iter().filter(|(letter, _)| node.access.contains(*letter)).map(|(_, bit)| bit).sum();
         out.extend([
+            // Skip to the next device unless type, major and minor match and no other access is requested.
             instruction(JUMP_IF_NOT, 2, 7, if node.kind == 'b' { BLOCK } else { CHARACTER }),
             instruction(JUMP_IF_NOT, 4, 6, node.major as u32),
             instruction(JUMP_IF_NOT, 5, 5, node.minor as u32),

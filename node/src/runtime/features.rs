@@ -18,6 +18,7 @@ const MAX_DEVICES: usize = 4096;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostDevice {
     pub path: PathBuf,
+    /// `c` for a character device, `b` for a block device.
     pub kind: char,
     pub major: u64,
     pub minor: u64,

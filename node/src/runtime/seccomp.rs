@@ -89,6 +89,7 @@ pub fn default_profile(capabilities: &BTreeSet<String>) -> Value {
     for value in PERSONALITIES {
         rules.push(rule("personality", 0, value, "SCMP_CMP_EQ"));
     }
+    // Every address family but vsock, which reaches a virtual machine's host past the network namespace.
     rules.push(rule("socket", 0, AF_VSOCK, "SCMP_CMP_NE"));
     if !capabilities.contains("CAP_SYS_ADMIN") {
         rules.push(json!({"names": ["clone"], "action": "SCMP_ACT_ALLOW", "args": [
@@ -104,6 +105,7 @@ pub fn default_profile(capabilities: &BTreeSet<String>) -> Value {
     })
 }
 
+/// Allows the call `name` if its argument at `index` compares to `value` by `op`.
 fn rule(name: &str, index: usize, value: u64, op: &str) -> Value {
     json!({"names": [name], "action": "SCMP_ACT_ALLOW", "args": [{"index": index, "value": value, "valueTwo": 0, "op": op}]})
 }

@@ -226,7 +226,11 @@ pub struct RuntimeEvent {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RuntimeChange {
-    Exited { name: String, attempt: u32 },
+    Exited {
+        name: String,
+        attempt: u32,
+    },
+    /// The connection to the pod's shim closed while its directory still existed.
     ShimLost,
 }
 

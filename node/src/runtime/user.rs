@@ -6,7 +6,7 @@ use super::types::{GroupsPolicy, UserSpec};
 
 /// Longer passwd and group files are truncated.
 const MAX_FILE_BYTES: u64 = 1 << 20;
-/// Linux's `setgroups` takes no more, and a file must not make it fail.
+/// Bounds the supplementary groups, so that an image's group file cannot make `setgroups` fail.
 const MAX_GROUPS: usize = 1024;
 /// The API's own bound. Larger IDs wrap or are rejected by other layers (CVE-2024-40635).
 const MAX_ID: i64 = i32::MAX as i64;

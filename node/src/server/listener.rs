@@ -70,6 +70,7 @@ pub async fn serve(
     router: Router,
     limits: ConnectionLimits,
 ) {
+    // Connection slots for `system:masters` clients, then for all others.
     let slots = Arc::new([Semaphore::new(limits.max_master_connections), Semaphore::new(limits.max_other_connections)]);
     let mut connections = JoinSet::new();
     let mut pending_handshakes = VecDeque::new();
@@ -84,6 +85,7 @@ pub async fn serve(
                 continue;
             }
         };
+        // Dropping the guard aborts the handshake if it is still pending.
         let (eviction_guard, evicted) = oneshot::channel::<()>();
         pending_handshakes.push_back(eviction_guard);
         if pending_handshakes.len() > limits.max_pending_handshakes {

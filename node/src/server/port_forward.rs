@@ -96,6 +96,7 @@ async fn accept(request: Request, target: ForwardTarget) -> Response {
         None => refuse("the WebSocket subprotocol is not a port-forward protocol"),
         Some(true) => upgrade
             .on_upgrade(|socket: WebSocket| protocol::tunnel(socket, |io| serve(ForwardTransport::spdy(io), target))),
+        // Each port takes two channels, and a channel number is one byte.
         Some(false) if ports.is_empty() || ports.len() > usize::from(u8::MAX / 2) => {
             refuse("ports must list between 1 and 127 ports")
         }
@@ -113,6 +114,7 @@ fn offers_port_forward_protocol(headers: &HeaderMap) -> bool {
 struct ForwardTarget {
     /// `None` with `hostNetwork`.
     netns: Option<PathBuf>,
+    /// `namespace/name`, for error messages.
     name: String,
 }
 
@@ -130,7 +132,8 @@ impl ForwardTarget {
             Ok(socket)
         };
         thread::Builder::new().name("port-forward".into()).spawn(move || drop(sender.send(dial())))?;
-        let socket = receiver.await.unwrap_or_else(|_| Err(io::Error::other("the thread ended")))?;
+        let socket =
+            receiver.await.unwrap_or_else(|_| Err(io::Error::other("the dial thread exited without a result")))?;
         socket.set_nodelay(true)?;
         TcpStream::from_std(socket)
     }
@@ -155,6 +158,7 @@ async fn serve(ForwardTransport { mut reader, writer }: ForwardTransport, target
                 while connections.try_join_next().is_some() {}
                 open.retain(|_, it| !it.task.is_finished());
                 let (input, input_receiver) = mpsc::channel(CHUNK_CAPACITY);
+                // Over the limit, the sender is dropped, so the connection is half-closed at once.
                 let input = (connections.len() < MAX_CONNECTIONS).then_some(input);
                 let task = connections.spawn(connect(target.clone(), connection, input_receiver, sender.clone()));
                 open.insert(

@@ -108,6 +108,7 @@ pub(super) struct Disconnected;
 /// A pending WebSocket or SPDY upgrade.
 pub(super) enum Upgrade {
     WebSocket(WebSocketUpgrade),
+    /// With the channels for which the client is expected to open streams.
     Spdy(OnUpgrade, Vec<Channel>),
 }
 
@@ -208,6 +209,7 @@ enum MessageEncoding {
 /// The format of the final status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StatusFormat {
+    /// A JSON `metav1.Status`, from v4 on.
     Status,
     PlainText,
 }

@@ -19,7 +19,7 @@ use super::listener::Io;
 const CALLBACKS_PATH: &str = "/minik8s/v1/callbacks";
 /// The response header timeout; a server abandons a callback after as long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Backoff bounds for reopening the control stream. Servers wait longer than the maximum.
+/// Backoff bounds for reopening the control stream. A server waits longer than the maximum for a node to reconnect.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
 /// The retry delay for a server too old to support callbacks.

@@ -74,6 +74,7 @@ impl Decoder {
     pub fn next(&mut self) -> Result<Option<Frame>, Malformed> {
         loop {
             let Some(head) = self.received.first_chunk::<HEADER_BYTES>().copied() else { return Ok(None) };
+            // The first four bytes are a data frame's stream ID, or a control frame's marker bit, version and type.
             let [a, b, c, kind, flags, length_bytes @ ..] = head;
             let length = length_bytes.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
             if length > MAX_FRAME_BYTES {
@@ -101,6 +102,7 @@ impl Decoder {
         let mut read_u32 = || body.try_get_u32().map_err(|_| Malformed("a frame is too short"));
         Ok(match kind {
             SYN_STREAM => {
+                // The top bit of a stream ID is reserved.
                 let stream = read_u32()? & !(1 << 31);
                 // The stream it belongs to, then its priority and slot.
                 read_u32()?;
@@ -124,6 +126,7 @@ impl Decoder {
 /// Each call adds one frame to `out`.
 #[derive(Default)]
 pub(super) struct Encoder {
+    /// Whether a SYN_REPLY has been sent. Only the first one carries the zlib header.
     replied: bool,
 }
 
@@ -156,7 +159,7 @@ impl Encoder {
         out.put_u32(id);
     }
 
-    /// Nothing new is accepted after `last`.
+    /// Writes GOAWAY. `last` is the ID of the last stream that was accepted.
     pub fn go_away(&self, out: &mut BytesMut, last: u32) {
         put_control_header(out, GOAWAY, 8);
         out.put_u32(last);

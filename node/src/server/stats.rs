@@ -31,6 +31,7 @@ const RATE_WINDOW: Duration = Duration::from_secs(10);
 /// A pod's resource usage.
 pub struct PodStats {
     pod: Arc<Pod>,
+    /// Usage by container name.
     containers: Vec<(String, Usage)>,
     interfaces: Vec<Interface>,
     volumes: Vec<(MountedClaim, FsStats)>,

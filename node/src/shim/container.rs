@@ -69,11 +69,12 @@ pub struct AttachedClient {
 
 pub struct Container {
     pub spec: Create,
+    /// The init process; `None` once it has exited.
     pub pid: Option<Pid>,
     pub state: RunState,
     pub outputs: Vec<Output>,
     pub attached: Vec<AttachedClient>,
-    /// Output buffered for the first client, by stream.
+    /// Output buffered for the first client to attach, indexed by [`Stream`]. `None` if there is nothing to replay.
     early_output: Option<[Vec<u8>; 2]>,
     /// The container's standard input, or its terminal.
     input: Option<OwnedFd>,
@@ -506,7 +507,7 @@ fn open_descriptors() -> io::Result<Vec<RawFd>> {
     let entries = fs::read_dir("/proc/self/fd")?.flatten();
     let mut fds: Vec<RawFd> =
         entries.filter_map(|e| e.file_name().to_str()?.parse().ok()).filter(|fd| *fd > 2).collect();
-    // The listing's own is closed by now.
+    // Leave out the descriptor used for the listing, which is closed by now.
     // SAFETY: F_GETFD of any number is harmless.
     fds.retain(|fd| unsafe { nix::libc::fcntl(*fd, nix::libc::F_GETFD) } >= 0);
     Ok(fds)

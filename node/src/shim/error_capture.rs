@@ -18,6 +18,7 @@ const MAX_TAIL_BYTES: u64 = 2048;
 /// The file is truncated beyond this size.
 const MAX_FILE_BYTES: u64 = 256 * 1024;
 
+/// The highest errno that Linux defines, `EHWPOISON`.
 const LAST_ERRNO: i32 = 133;
 
 /// Appends errors to a file that children share by inheritance.
@@ -51,6 +52,7 @@ impl Tail {
         0
     }
 
+    /// Returns the end of what was logged since `mark`, with lines joined by `; `.
     pub fn since(&mut self, mark: u64) -> String {
         let length = self.file.metadata().map_or(0, |m| m.len());
         let from = mark.max(length.saturating_sub(MAX_TAIL_BYTES));

@@ -35,7 +35,7 @@ use crate::host::{capabilities, cgroup::Cgroups, pty};
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size limit of a child's error report.
 const MAX_REPORT_BYTES: usize = 16 * 1024;
-/// Where the children keep their end of the report once everything else is closed.
+/// The descriptor to which the children move the report pipe before closing all higher ones.
 const REPORT_FD: RawFd = 3;
 /// The namespaces to enter, in order. The mount namespace comes last, since the others are files on the host.
 const NAMESPACES: [(&str, CloneFlags); 6] = [
@@ -72,7 +72,7 @@ struct ProcessFile {
     capabilities: Option<Vec<String>>,
 }
 
-/// The part of a container's configuration that counts for exec'd processes too.
+/// The part of a container's `config.json` that also applies to exec'd processes.
 #[derive(Deserialize)]
 struct Config {
     linux: ConfigLinux,
@@ -182,7 +182,7 @@ pub fn chown_pipe(fd: &impl AsFd, uid: u32, gid: u32) -> nix::Result<()> {
     fchown(fd, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))
 }
 
-/// A new terminal of the container's own, reached without following anything the container could have put in the way.
+/// Opens a terminal in the container's devpts, without following symlinks. Returns the master and slave ends.
 fn open_terminal(init: Pid, uid: u32, gid: u32) -> io::Result<(OwnedFd, OwnedFd)> {
     let root = fs::File::open(format!("/proc/{init}/root"))?;
     let how = OpenHow::new()
@@ -191,6 +191,7 @@ fn open_terminal(init: Pid, uid: u32, gid: u32) -> io::Result<(OwnedFd, OwnedFd)
     let master = openat2(&root, "dev/pts/ptmx", how)?;
     let meta = fstat(&master)?;
     let is_device = SFlag::from_bits_truncate(meta.st_mode) & SFlag::S_IFMT == SFlag::S_IFCHR;
+    // 5:2 is the device number of ptmx.
     if !is_device || (major(meta.st_rdev), minor(meta.st_rdev)) != (5, 2) {
         return Err(io::Error::other("the container's /dev/pts/ptmx is not a pseudo-terminal multiplexer"));
     }
@@ -373,7 +374,7 @@ fn become_user(plan: &Plan) -> Result<(), SpawnError> {
     let failed = SpawnError::from_errno;
     let (process, user) = (&plan.process, plan.process.user());
     let cwd = process.cwd();
-    let denied = match chdir(cwd) {
+    let retry_chdir_as_user = match chdir(cwd) {
         Ok(()) => false,
         // The user may have access where root does not, as on NFS.
         Err(Errno::EACCES | Errno::EPERM) => true,
@@ -394,7 +395,7 @@ fn become_user(plan: &Plan) -> Result<(), SpawnError> {
     // Changing the user resets the dumpable flag to `fs.suid_dumpable`, so clear it again.
     // SAFETY: takes numbers only.
     unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) };
-    if denied {
+    if retry_chdir_as_user {
         chdir(cwd).map_err(|e| SpawnError::new(&format!("chdir to cwd (\"{}\")", cwd.display()), e))?;
     }
     // A directory outside the root cannot be named from it.
@@ -426,6 +427,7 @@ fn set_capabilities(mask: u64) -> nix::Result<()> {
     Errno::result(unsafe { libc::syscall(libc::SYS_capset, header.as_ptr(), data.as_ptr()) }).map(drop)
 }
 
+/// `_LINUX_CAPABILITY_VERSION_3`.
 const CAPABILITY_VERSION: u32 = 0x2008_0522;
 
 /// Returns this process's permitted capability set.

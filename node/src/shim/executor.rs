@@ -26,7 +26,7 @@ const EXIT_NOT_FOUND: i32 = 127;
 /// Why a process could not be started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SpawnError {
-    /// Set if the command or its limits are at fault; `message` is then complete.
+    /// The exit code to report. Set if the command or its limits are at fault; `message` is then complete.
     pub code: Option<i32>,
     pub message: String,
 }

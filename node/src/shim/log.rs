@@ -250,10 +250,10 @@ mod tests {
         let mut log = LogFile::open(&pod.join("c/0.log")).unwrap();
         fs::rename(pod.join("c"), pod.join("d")).unwrap();
         std::os::unix::fs::symlink(&outside, pod.join("c")).unwrap();
-        fs::write(outside.join("0.log"), "another's").unwrap();
+        fs::write(outside.join("0.log"), "host file").unwrap();
         log.size = MAX_FILE_BYTES;
         assert!(log.write(b"x").is_err());
-        assert_eq!(fs::read_to_string(outside.join("0.log")).unwrap(), "another's");
+        assert_eq!(fs::read_to_string(outside.join("0.log")).unwrap(), "host file");
     }
 
     #[test]

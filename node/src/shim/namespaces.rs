@@ -85,6 +85,7 @@ fn loopback_up() -> io::Result<()> {
     Ok(())
 }
 
+/// Mounts the pod's shared `/dev/shm`: a 64 MiB tmpfs, as in other runtimes.
 fn make_shm(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;

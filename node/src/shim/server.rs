@@ -49,6 +49,7 @@ const RECHECK_MILLIS: u16 = 1000;
 struct Connection {
     socket: UnixStream,
     inbox: FrameReader,
+    /// Whether the connection is notified of container exits.
     subscribed: bool,
 }
 
@@ -63,6 +64,7 @@ struct ExecRequest {
     connection: u64,
     on_hangup: OnHangup,
     container: String,
+    /// The name of the process file in the container's bundle.
     process: String,
     /// `None` if the process gets a terminal.
     streams: Option<Vec<OwnedFd>>,
@@ -87,7 +89,9 @@ enum PollSource {
     Listener,
     Children,
     Connection(u64),
+    /// A container's name and an index into its `outputs`.
     Output(String, usize),
+    /// A container's name and the index of the attached client whose stdin is readable.
     Input(String, usize),
     StdinWritable(String),
     ClientWritable,
@@ -135,6 +139,7 @@ impl Server {
             poll_fds.push(poll_readable(connection.socket.as_fd()));
         }
         for (name, container) in &self.containers {
+            // Iterate in reverse: a stream is removed at EOF, which would shift the later indices.
             let readable = if container.is_backpressured() { 0 } else { container.outputs.len() };
             for (index, stream) in container.outputs.iter().enumerate().take(readable).rev() {
                 sources.push(PollSource::Output(name.clone(), index));
@@ -449,7 +454,7 @@ impl Server {
         pty::resize(terminal, columns, rows).map_err(|e| format!("resize: {e}"))
     }
 
-    /// Reaps all exited children. Returns whether one that belongs to no container yet was killed.
+    /// Reaps all exited children. Returns whether a child that belongs to no container yet was killed by SIGKILL.
     fn reap(&mut self) -> bool {
         let mut is_killed = false;
         loop {

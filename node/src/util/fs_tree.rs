@@ -180,6 +180,7 @@ fn walk(path: &Path, visitor: &mut impl DirVisitor) -> io::Result<bool> {
         }
         let Some((id, rest)) = ancestors.pop() else { return Ok(true) };
         let parent = open_dir(&current, OsStr::new(".."))?;
+        // The directory was moved during the walk, so `..` may lead out of the tree. Stop here.
         if identity(&parent)? != id {
             return Ok(true);
         }
@@ -211,6 +212,7 @@ pub fn has_group_ownership(path: &Path, group: u32) -> io::Result<bool> {
 
 struct GroupOwnership {
     group: Gid,
+    /// The first directory visited, kept open so that it can be changed last.
     root: Option<OwnedFd>,
 }
 
@@ -287,6 +289,7 @@ impl DirVisitor for UsageCounter {
     }
 }
 
+/// Returns the device and inode numbers.
 fn identity(dir: &OwnedFd) -> nix::Result<(dev_t, u64)> {
     let meta = fstat(dir)?;
     Ok((meta.st_dev, meta.st_ino))
@@ -342,6 +345,7 @@ mod tests {
         let (outside, tree) = (tmp.path().join("outside"), tmp.path().join("tree"));
         fs::create_dir_all(outside.join("kept")).expect("made");
         fs::create_dir_all(tree.join("a/b/c")).expect("made");
+        // `.1` and `.2` collide with the names that `move_up` tries first.
         fs::create_dir_all(tree.join(".1/x")).expect("made");
         fs::write(tree.join(".2"), "in the way").expect("written");
         symlink(&outside, tree.join("link")).expect("linked");

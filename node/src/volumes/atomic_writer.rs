@@ -123,6 +123,7 @@ fn is_up_to_date(version_dir: &Path, payload: &BTreeMap<String, &File>, group: O
     files_match && count_files(version_dir).is_some_and(|n| n == payload.len())
 }
 
+/// Counts the files below `dir`, except mount points that the runtime has created there.
 fn count_files(dir: &Path) -> Option<usize> {
     let mut files = 0;
     for entry in fs::read_dir(dir).ok()? {

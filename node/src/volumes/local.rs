@@ -127,7 +127,9 @@ pub fn list(storage: &Path) -> Result<Vec<VolumeDirectory>, Error> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Present,
+    /// The directory has existed, and is missing now.
     Lost,
+    /// The directory is missing, and it is not known to have existed.
     NotCreated,
 }
 

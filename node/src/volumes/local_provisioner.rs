@@ -17,7 +17,7 @@ use tokio::task::{JoinError, spawn_blocking};
 use crate::{paths::Paths, volumes::local};
 
 pub const WATCHDOG_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
-/// After a failure on disk or at the API server.
+/// The delay before the next pass after a failure on disk or at the API server.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
@@ -86,7 +86,7 @@ async fn sync(client: &Client, volume: &Arc<PersistentVolume>, paths: &Paths) ->
 }
 
 /// Deletes the object before the data. The API server accepts that only if the volume is unchanged and its claim is
-/// gone, and the finalizer keeps the object until the directory is removed.
+/// gone, and the finalizer keeps the object until the directory is removed. Without a `handle`, the directory is kept.
 async fn delete(client: &Client, volume: &PersistentVolume, handle: Option<&str>, paths: &Paths) -> Result<(), Error> {
     let name = object::name(volume);
     client.delete::<PersistentVolume>("", name, &DeleteOptions::unchanged(&volume.metadata)).await?;

@@ -21,7 +21,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Tried in this order unless `mountOptions` name a version. `nolock` is never added: with it, pods on two nodes can
 /// hold the same file lock.
 const VERSIONS: [&str; 4] = ["vers=4.2", "vers=4.1", "vers=4.0", "vers=3"];
-/// Version 4 has locking built in.
+/// Added to the error after a failed version 3 mount. Version 4 has locking built in.
 const LOCKING_HINT: &str = "NFS version 3 needs rpcbind and rpc.statd on the node for file locks; if no pod locks files, use \
                             a PersistentVolume with nolock in its mountOptions";
 

@@ -230,7 +230,7 @@ impl PayloadBuilder<'_> {
     }
 
     fn downward(&mut self, items: &[DownwardAPIVolumeFile], mode: Option<i32>) -> Result<(), ConfigError> {
-        // A field is rendered before its size is known, so that is not done once the budget is exceeded.
+        // Fail early if the budget is already exceeded: a field has to be rendered before its size is known.
         self.budget.take(0)?;
         for item in items {
             let text = if let Some(field) = &item.field_ref {

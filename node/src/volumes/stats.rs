@@ -48,6 +48,7 @@ pub struct MountedClaim {
     pub name: String,
     pub claim: Key,
     claim_uid: String,
+    /// The name of the PersistentVolume.
     volume: String,
     path: PathBuf,
 }
@@ -189,7 +190,8 @@ impl VolumeStatsLoop {
     }
 }
 
-/// Measures a volume. Blocks.
+/// Measures a volume. `size` is the declared capacity of a local volume; any other is measured as a whole filesystem.
+/// Blocks.
 fn measure(path: &Path, size: Option<u64>) -> io::Result<FsStats> {
     let Some(size) = size else { return file_system_stats(path) };
     // The volume may have been expanded while in use.

@@ -15,6 +15,7 @@ pub const DEADLINE: Duration = Duration::from_secs(30);
 pub struct Host {
     pub runtime: Runtime,
     pub dir: PathBuf,
+    /// The name of the node's cgroup, unique per test.
     pub name: String,
     pub image: Image,
 }

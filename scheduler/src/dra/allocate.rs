@@ -57,6 +57,7 @@ pub struct Choice {
 /// One request of a claim, with its alternatives in order of preference.
 #[derive(Debug)]
 pub struct Request {
+    /// An index into [`AllocationProblem::claims`].
     pub claim_index: usize,
     pub choices: Vec<Choice>,
 }
@@ -67,7 +68,7 @@ pub struct AllocationProblem {
     pub inventory: Arc<Inventory>,
     /// The inventory indexes of exclusively allocated devices.
     pub exclusively_allocated: HashSet<usize>,
-    /// The allocated shares of each shareable device.
+    /// The allocated shares of each shareable device, by inventory index.
     pub existing_shares: HashMap<usize, Vec<Share>>,
     pub claims: Vec<Arc<ResourceClaim>>,
     pub requests: Vec<Request>,
@@ -149,6 +150,7 @@ impl Search<'_> {
             return false;
         }
         let problem = self.problem;
+        // Stop where too few devices remain. A shareable device can be picked repeatedly, so one may be enough.
         let min_devices = if self.has_shareable_device { 1 } else { count };
         for index in from..(self.accessible.len() + 1).saturating_sub(min_devices) {
             if self.tries > MAX_TRIES {

@@ -131,7 +131,7 @@ mod tests {
         let failure =
             |message: &str| Err(BindingFailure { message: message.to_owned(), devices: vec!["d/p/0".to_owned()] });
         let timed_out = "devices of resourceclaim \"c\" were not made ready in time";
-        let broken = "device 0 of resourceclaim \"c\" cannot be made ready: Smoke: it burns";
+        let broken = "device 0 of resourceclaim \"c\" cannot be made ready: AttachFailed: device is offline";
         for (true_condition, now, expected) in [
             (None, 100, Ok(Some(500))),
             (Some("attached"), 100, Ok(None)),
@@ -139,7 +139,7 @@ mod tests {
             (Some("broken"), 100, failure(broken)),
         ] {
             let reported = true_condition.map(|kind| {
-                let condition = json!({"type": kind, "status": "True", "reason": "Smoke", "message": "it burns",
+                let condition = json!({"type": kind, "status": "True", "reason": "AttachFailed", "message": "device is offline",
                     "lastTransitionTime": "1970-01-01T00:00:01Z"});
                 json!({"driver": "d", "pool": "p", "device": "0", "conditions": [condition]})
             });

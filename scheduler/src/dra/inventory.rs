@@ -27,6 +27,7 @@ use super::capacity::{Share, consumed_amount};
 #[derive(Clone, Debug)]
 pub struct DeviceEntry {
     pub slice: Arc<ResourceSlice>,
+    /// The device's position in the slice.
     index: usize,
     /// Whether all slices of its pool have been published.
     pub is_pool_complete: bool,
@@ -154,8 +155,10 @@ type Counters = HashMap<(String, String, String), Quantity>;
 #[derive(Debug, Default)]
 pub struct Inventory {
     pub devices: Vec<DeviceEntry>,
-    /// An ID can map to several devices, because nothing keeps names unique across nodes.
+    /// Indexes into `devices` by device ID. An ID can map to several devices, because nothing keeps names unique across
+    /// nodes.
     ids: HashMap<String, Vec<usize>>,
+    /// The indexes of the node-local devices, by node name.
     by_node: HashMap<String, Vec<usize>>,
     /// The devices that are not node-local.
     non_local: Vec<usize>,
@@ -166,6 +169,7 @@ impl Inventory {
     /// Uses only the newest generation of each pool.
     pub fn new(mut slices: Vec<Arc<ResourceSlice>>) -> Inventory {
         slices.sort_by_cached_key(|slice| (pool_id(&slice.spec), slice.metadata.name.clone()));
+        // For each pool: its newest generation, and the number of slices of that generation.
         let mut pools: BTreeMap<String, (i64, i64)> = BTreeMap::new();
         for ResourceSlice { spec, .. } in slices.iter().map(|slice| &**slice) {
             let (newest, count) = pools.entry(pool_id(spec)).or_default();

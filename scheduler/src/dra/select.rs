@@ -25,6 +25,7 @@ const MAX_EXPRESSIONS: usize = 1000;
 /// The CEL step budget for one claim over all devices: a second or two of work, spent once.
 const MAX_STEPS: u64 = 10_000_000;
 
+/// An expression's result for each device of a slice, in the slice's order.
 type Matches = Arc<[Result<bool, String>]>;
 
 /// A slice's UID and resource version.

@@ -74,7 +74,7 @@ async fn device_failure_resets_last_message() {
     let (mut scheduler, pod) = (scheduler(), pod("a"));
     scheduler.unschedulable(pod.clone(), "no room".to_owned(), Remedy::Pods);
     assert!(scheduler.last_messages.contains_key(&pod.key));
-    let failure = dra::BindingFailure { message: "it burns".to_owned(), devices: Vec::new() };
+    let failure = dra::BindingFailure { message: "device is offline".to_owned(), devices: Vec::new() };
     let result = Err(BindError::DevicesNotReady(failure));
     scheduler.finish_binding(Ok(Binding { pod: pod.clone(), result }));
     assert!(!scheduler.last_messages.contains_key(&pod.key));

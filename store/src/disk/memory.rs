@@ -18,9 +18,11 @@ pub struct MemoryDisk(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
+    /// The inode of each path.
     names: BTreeMap<PathBuf, u64>,
     /// The names that survive a power cut.
     durable_names: BTreeMap<PathBuf, u64>,
+    /// By inode.
     contents: BTreeMap<u64, Contents>,
     next_inode: u64,
     /// How many more mutating operations succeed. `None` is unlimited.
@@ -37,7 +39,7 @@ struct Inner {
 struct Contents {
     current: Vec<u8>,
     durable: Vec<u8>,
-    /// Writes since the last sync, in order.
+    /// Writes since the last sync, in order, each with its offset.
     unsynced: Vec<(usize, Vec<u8>)>,
 }
 

@@ -24,7 +24,8 @@ pub struct Api {
     pub runtime: Handle,
 }
 
-/// A constant is enough: all members must report the same ID, and clients do not compare it across clusters.
+/// "minik8s" in ASCII, then 1. A constant is enough: all members must report the same ID, and clients do not compare it
+/// across clusters.
 const CLUSTER_ID: u64 = 0x6d69_6e69_6b38_7301;
 
 impl Api {

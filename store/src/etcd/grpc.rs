@@ -9,7 +9,7 @@ use prost::{DecodeError, Message};
 
 use super::status::{Code, Status};
 
-/// etcd's default request size limit.
+/// etcd's default request size limit, 1.5 MiB.
 pub const MAX_REQUEST_BYTES: usize = 3 << 19;
 /// etcd's allowance for gRPC overhead. A message above the sum is not read at all.
 const GRPC_OVERHEAD_BYTES: usize = 512 << 10;

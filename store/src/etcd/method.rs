@@ -150,7 +150,7 @@ impl Method {
     }
 }
 
-/// Handles a call. Put and Range run inline. The other handlers are boxed, to keep this future small.
+/// Handles a call. The Put and Range handlers are not boxed. The others are, to keep this future small.
 pub async fn dispatch(api: Arc<Api>, method: Method, call: Call) {
     match method {
         Method::Put => unary(call, |request| kv::put(&api, request)).await,

@@ -83,6 +83,7 @@ async fn closed(mut receiver: signal::Receiver<()>) {
     while receiver.changed().await.is_ok() {}
 }
 
+/// Serves a shard's connections. Dropping `_serving` on return closes the shard's `ended` channel.
 async fn serve(
     api: Arc<Api>,
     stopped: signal::Receiver<bool>,

@@ -76,6 +76,7 @@ impl From<Error> for Status {
             Error::LeaseNotFound { .. } => Status::LEASE_NOT_FOUND,
             Error::LeaseExists { .. } => Status::LEASE_EXISTS,
             Error::KeyNotFound => Status::KEY_NOT_FOUND,
+            // After the request's own checks, a duplicate key is the only way for a transaction to be invalid.
             Error::InvalidTxn { .. } => Status::DUPLICATE_KEY,
             Error::TooLarge { .. } => Status::TOO_LARGE,
             Error::NoSpace { .. } | Error::DiskFull => Status::NO_SPACE,

@@ -29,6 +29,7 @@ use crate::Config;
 /// A client of its own in-memory store.
 struct Client {
     requests: SendRequest<Bytes>,
+    /// Dropping it stops the server.
     _stop: oneshot::Sender<()>,
 }
 

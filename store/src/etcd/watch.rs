@@ -91,6 +91,7 @@ enum Ended {
 
 enum Control {
     Cancel,
+    /// Asks the watch to send its pending events and reply with the revision that it has reached.
     Progress(oneshot::Sender<Revision>),
 }
 

@@ -47,6 +47,7 @@ impl Segment {
 pub struct SegmentScan {
     pub segments: Vec<Segment>,
     pub records: Vec<OwnedRecord>,
+    /// The number expected of the next frame, or 0 until a frame has been read.
     pub next_frame: u64,
     /// The offset of the next frame in the last segment.
     pub end: u64,
@@ -97,6 +98,7 @@ pub fn read_all(location: &LogDir, index: u64) -> Result<Option<SegmentScan>, Er
             disk.remove(&segment.path).map_err(disk_error("remove", &segment.path))?;
             disk.sync_dir(dir).map_err(disk_error("sync", dir))?;
             (scan.end, scan.torn_bytes, scan.next_frame) = before;
+            // If the previous segment was skipped, read it now to find its end.
             if let Some(previous) = scan.segments.pop_if(|_| position == skipped) {
                 let data = disk.read(&previous.path).map_err(disk_error("read", &previous.path))?;
                 read_segment(&mut scan, &previous, &data)?;

@@ -43,6 +43,7 @@ impl State {
                 }
                 Op::Delete { .. } | Op::Range { .. } => {}
                 Op::Txn(txn) => {
+                    // Reserve the slot first, so that an outcome precedes those of the transactions nested in it.
                     let outcome_index = nested_outcomes.len();
                     nested_outcomes.push(false);
                     nested_outcomes[outcome_index] = self.evaluate(txn, nested_outcomes)?;

@@ -128,7 +128,7 @@ pub struct Driver {
     last_active: HashMap<u64, Duration>,
     /// When leadership was last transferred because of a slow disk.
     last_slow_transfer: Option<Duration>,
-    /// Readies being persisted, with their start times. The oldest shows how slow the disk is.
+    /// The numbers of the Readies being persisted, with their start times. The oldest shows how slow the disk is.
     writes_in_flight: VecDeque<(u64, Duration)>,
     /// Hard states being persisted, by Ready number, and the durable one.
     pending_hard_states: VecDeque<(u64, HardState)>,
@@ -260,6 +260,7 @@ impl Driver {
         }
         // The commit index is normally persisted only with other writes. Persist it for the next start.
         let batch = LogBatch { hard_state: Some(self.node.raft.hard_state()), ..LogBatch::default() };
+        // This write belongs to no Ready, hence number 0.
         self.log.push(writer::Job::Write { number: 0, write: batch, messages: Vec::new(), image: None });
         true
     }
@@ -325,6 +326,7 @@ impl Driver {
         }
         self.propose(proposed);
         if let Some(context) = self.readers.start_round(self.now()) {
+            // The context is this member's ID followed by the round's number, eight bytes each.
             let mut request_context = self.node.raft.id.to_le_bytes().to_vec();
             request_context.extend_from_slice(&context.to_le_bytes());
             self.node.read_index(request_context);
@@ -452,6 +454,7 @@ impl Driver {
                 received = Some(Box::new(image));
             }
             for state in ready.take_read_states() {
+                // Skip the member ID; the round's number follows it.
                 let context = state.request_ctx.get(8..16).and_then(|bytes| bytes.try_into().ok());
                 if let Some(context) = context {
                     self.readers.confirm(u64::from_le_bytes(context), state.index);

@@ -92,7 +92,7 @@ pub struct Readers {
     round: Option<Round>,
     /// The earliest start of the next round.
     next_round: Duration,
-    /// Confirmed at an index that is not applied yet.
+    /// Confirmed rounds, each with the log index that must be applied before its readers may proceed.
     confirmed: Vec<(u64, Vec<(Duration, Reader)>)>,
     last_context: u64,
 }

@@ -76,6 +76,7 @@ impl Runner {
 
     /// Runs until shutdown or a fatal error, then fails all waiting requests.
     pub fn run(&self) {
+        // `next` is the delay until the next round, or `None` once the driver has stopped.
         let (mut next, mut is_busy) = (Some(Duration::ZERO), false);
         while let Some(wait) = next {
             self.inbox.wait(wait);

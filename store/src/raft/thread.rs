@@ -9,7 +9,7 @@ use std::{
 
 use crate::{Error, input::Input, queue::Queue};
 
-/// A thread that can be joined with a timeout.
+/// A thread that can be joined with a timeout. The channel disconnects when the thread ends.
 pub struct Thread(mpsc::Receiver<()>);
 
 impl Thread {

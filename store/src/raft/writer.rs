@@ -138,6 +138,7 @@ impl Writer {
 
 #[derive(Default)]
 struct Batch {
+    /// The number of the latest Ready in the batch, or `None` if the batch is empty.
     number: Option<u64>,
     write: LogBatch,
     messages: Vec<Message>,
@@ -152,6 +153,7 @@ impl Batch {
             self.write.entries.clear();
             self.write.reset = Some(reset);
         }
+        // 32 bytes approximate an entry's encoding overhead.
         self.bytes += write.entries.iter().map(|entry| entry.data.len() + entry.context.len() + 32).sum::<usize>();
         self.write.entries.extend(write.entries);
         self.write.hard_state = write.hard_state.or(self.write.hard_state.take());

@@ -206,6 +206,7 @@ fn apply_events(model: &mut Model, events: &[Event]) {
 /// A batch without an acknowledged write, and the unacknowledged writes that could have caused it.
 struct Unexplained<'a> {
     batch: &'a Batch,
+    /// Indexes into the list of writes with an unknown outcome.
     candidates: Vec<usize>,
 }
 
@@ -386,7 +387,7 @@ mod tests {
             ),
             ("a write without a request", vec![write_record(1, Some(2), &a, &results[0])], "no request explains"),
             (
-                "lost",
+                "a lost write",
                 with_record(write_record(5, Some(6), &c, &TxnResult { revision: 4, ..results[1].clone() })),
                 "missing from the archive",
             ),
@@ -409,7 +410,7 @@ mod tests {
         assert_eq!(watches(&archive, &[good]), Ok(()));
         for (case, received) in [
             ("a gap", vec![batch(2), batch(4)]),
-            ("again", vec![batch(2), batch(2)]),
+            ("a duplicate", vec![batch(2), batch(2)]),
             ("backwards", vec![batch(3), batch(2)]),
             ("progress ahead of events", vec![batch(2), WatchItem::Progress(3), batch(3)]),
         ] {

@@ -75,6 +75,7 @@ pub struct Clients {
     history: Vec<Record>,
     logs: Vec<WatchLog>,
     moment: Moment,
+    /// The number of values generated so far.
     values: u64,
     newest_acknowledged: Revision,
 }
@@ -84,11 +85,13 @@ struct Client {
     running: Option<InFlightRequest>,
     /// When it acts again.
     due: Time,
+    /// Each key's mod revision at this client's last read.
     seen: BTreeMap<Bytes, Revision>,
     lease: Option<LeaseId>,
 }
 
 struct InFlightRequest {
+    /// An index into the history.
     record: usize,
     shared: Arc<Shared>,
     pending: Pending,
@@ -103,7 +106,9 @@ enum Pending {
 struct WatcherState {
     /// The member's ID and incarnation, and the watcher on it.
     watcher: Option<(u64, u64, Watcher)>,
+    /// An index into the watch logs. `None` before the first poll and after events were lost, which starts a new log.
     log: Option<usize>,
+    /// The next revision that the watcher expects.
     next: Revision,
 }
 

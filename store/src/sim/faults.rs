@@ -58,6 +58,7 @@ pub fn acknowledge_early(jobs: &mut [writer::Job], inbox: &Queue<Input>) {
 pub enum Heal {
     Links(Vec<(u64, u64)>),
     Network,
+    /// The slow disk of the member with this ID.
     Disk(u64),
 }
 

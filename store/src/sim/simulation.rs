@@ -50,6 +50,7 @@ pub struct Plan {
 
 impl Plan {
     pub fn of(seed: u64, injected_bug: Option<InjectedBug>) -> Plan {
+        // The arbitrary constant makes this choice independent of the run's own random numbers.
         let members = [1, 3, 3, 3, 5][Rng::with_seed(seed ^ 0xd1ce).usize(..5)];
         Plan { seed, members, injected_bug }
     }
@@ -112,6 +113,7 @@ pub struct SimMember {
     founder: bool,
     pub disk: MemoryDisk,
     pub process: Option<Process>,
+    /// Counts the member's starts, so that events scheduled for an earlier process are ignored.
     pub incarnation: u64,
     /// The process is suspended until this time, as by a signal or a hypervisor.
     pub paused_until: Time,
@@ -144,7 +146,9 @@ pub struct Process {
     /// The jobs in progress on the disk.
     pub writing: Option<Vec<writer::Job>>,
     pub checkpointing: Option<Vec<checkpointer::Job>>,
+    /// The revision up to which this member's events have been archived.
     archived: Revision,
+    /// The last term in which this process was seen to lead.
     term: u64,
 }
 
@@ -152,6 +156,7 @@ pub struct Simulation {
     pub plan: Plan,
     pub rng: Rng,
     pub now: Time,
+    /// By due time, then by the order of scheduling, which `scheduled` counts.
     event_queue: BTreeMap<(Time, u64), SimEvent>,
     scheduled: u64,
     pub sim_members: BTreeMap<u64, SimMember>,

@@ -91,7 +91,7 @@ async fn every_acknowledged_write_survives_a_power_cut() {
 async fn disk_failure_stops_store_with_reason() {
     let disk = MemoryDisk::default();
     let store = Store::open_with(parts(&disk)).await.unwrap();
-    store_on_failing_disk(&disk, store).await;
+    assert_store_stops_on_disk_failure(&disk, store).await;
 }
 
 #[tokio::test]
@@ -99,11 +99,11 @@ async fn disk_failure_stops_store_when_driven_inline() {
     let disk = MemoryDisk::default();
     let (store, work) = Store::open_with(parts(&disk)).await.unwrap().on_this_thread();
     let work = tokio::spawn(work);
-    store_on_failing_disk(&disk, store).await;
+    assert_store_stops_on_disk_failure(&disk, store).await;
     work.abort();
 }
 
-async fn store_on_failing_disk(disk: &MemoryDisk, store: Store) {
+async fn assert_store_stops_on_disk_failure(disk: &MemoryDisk, store: Store) {
     let mut watcher = store.watch(bytes(""), bytes(""), 0).unwrap();
     put_into(&store, "a", "1").await.unwrap();
     disk.fail_after(0);

@@ -29,6 +29,7 @@ pub struct Network(Arc<Mutex<Links>>);
 #[derive(Default)]
 struct Links {
     inboxes: BTreeMap<u64, Arc<Queue<Input>>>,
+    /// The members that are partitioned from all others.
     cut: BTreeSet<u64>,
 }
 

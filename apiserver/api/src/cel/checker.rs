@@ -302,7 +302,7 @@ fn call_type<'s>(call: &CallExpr, scope: Scope<'_, 's>) -> Result<Type<'s>, Stri
     };
     let args = target.into_iter().chain(&call.args).map(arg_type).collect::<Result<Vec<_>, String>>()?;
     let found = resolve_overload(name, target.is_some(), &args)?;
-    // `matches` is also a global function.
+    // The global form `matches(text, pattern)` has the literal to check as its second argument, not its first.
     let index = usize::from(name == "matches" && target.is_none());
     if let Some(IdedExpr { expr: Expr::Literal(LiteralValue::String(text)), .. }) = call.args.get(index) {
         let text = text.inner();

@@ -26,6 +26,7 @@ const MAX_TOTAL_COST: u64 = 10_000_000;
 const COST_LIMIT_EXCEEDED: &str = "operation cancelled: actual cost limit exceeded";
 /// Deeper than any API object; bounds recursion.
 const MAX_VALUE_DEPTH: usize = 250;
+/// The number of string bytes that cost one step.
 const BYTES_PER_STEP: usize = 10;
 /// The cost of a number written by `format`: up to 309 digits, and 255 after the point.
 const FORMAT_NUMBER_COST: usize = 57;

@@ -9,10 +9,12 @@ use cel::{
     },
 };
 
+/// A macro call that binds variables, such as `list.all(x, x > 0)`.
 pub struct MacroCall<'e> {
     pub kind: MacroKind,
     /// The bound value, or the collection to iterate over.
     pub target: &'e Expression,
+    /// The name of the first bound variable.
     pub name: &'e str,
     /// With a second variable, the first is the index or key.
     pub second_name: Option<&'e str>,
@@ -26,7 +28,9 @@ pub enum MacroKind {
     Exists,
     All,
     ExistsOne,
+    /// `map`, `filter` and `transformList`
     List,
+    /// `transformMap`
     Map,
     /// `transformMapEntry`
     Entries,

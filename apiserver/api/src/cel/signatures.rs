@@ -211,6 +211,7 @@ fn take_type(text: &mut &'static str) -> Type<'static> {
     let (name, rest) = text.split_at(text.find(|char| !is_name_char(char)).unwrap_or(text.len()));
     let plain = name.trim_end_matches('.');
     *text = rest;
+    // A trailing dot marks a method's receiver, so the parenthesis that follows holds arguments, not type parameters.
     if plain.len() < name.len() {
         return named_type(plain, Vec::new());
     }

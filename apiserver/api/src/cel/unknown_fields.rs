@@ -94,6 +94,8 @@ impl FieldChecker<'_> {
         Type::infer(expression, scope).unwrap_or(Type::Any)
     }
 
+    /// Checks the next selection and returns its type. `is_test` marks `has(a.b)`, whose error points at the
+    /// parenthesis.
     fn field<'s>(&mut self, operand_type: &Type<'s>, name: &str, is_test: bool) -> Type<'s> {
         let selection = self.selections.next().filter(|selection| selection.name == name);
         match operand_type.field(name) {

@@ -32,6 +32,7 @@ fn compare_children(before: ChildValues<'_, '_>, after: ChildValues<'_, '_>) -> 
     let (mut changed, mut removed) = (FieldNode::new(), FieldNode::new());
     for (step, old, new) in pair_by_step(before, after) {
         let Some(ChildValue { merge_type, is_always_serialized: always, .. }) = new.or(old) else { continue };
+        // For an always-serialized field, absent and zero are the same value, so both become null.
         let absent = always.then_some(&Value::Null);
         let [old, new] = [old, new].map(|part| part.map(|part| part.value));
         let [old, new] = [old, new].map(|value| value.filter(|value| !always || !is_zero_value(value)).or(absent));
@@ -181,7 +182,7 @@ pub fn merge(merge_type: MergeType<'_>, live: &Value, config: &Value) -> Value {
     }
 }
 
-/// Orders merged items as in `config`, keeping live-only items in place.
+/// Orders merged items as in `config`, keeping live-only items in place. Returns pairs of live and applied item.
 fn merge_order<'a, T>(
     live: &'a [(PathElement<'_>, T)],
     config: &'a [(PathElement<'_>, T)],

@@ -181,6 +181,7 @@ fn entry_merge_type<'s>(structure: &'s StructuralSchema, name: &str) -> MergeTyp
     structure.field(name).map_or(MergeType::Deduced, MergeType::from_crd_schema)
 }
 
+/// The initial buffer size for an item's key, in bytes.
 const KEY_CAPACITY: usize = 64;
 
 /// Returns an item's key, such as `k:{"containerPort":80,"protocol":"TCP"}`. Missing key fields take their defaults.

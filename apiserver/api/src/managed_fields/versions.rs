@@ -11,7 +11,8 @@ use super::{
 };
 use crate::{schema::Message, validation::field::str_field};
 
-/// A write's differences in other API versions. Managers of an unlisted version are treated as using the write's.
+/// A write's differences in other API versions, by `apiVersion`. Managers of an unlisted version are treated as using
+/// the write's version.
 #[derive(Debug, Default)]
 pub struct VersionDiffs(Vec<(String, Difference)>);
 

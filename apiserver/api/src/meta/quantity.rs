@@ -188,6 +188,7 @@ impl FromStr for Quantity {
     }
 }
 
+/// The factor that a suffix stands for.
 enum Scale {
     /// 1024 to this power.
     Binary(u32),
@@ -225,7 +226,8 @@ impl Scale {
 
     /// Returns the amount in nano-units, at most [`MAX_NANOS`]. The digits have no leading or trailing zeros.
     fn nanos(&self, whole: &str, fraction: &str) -> i128 {
-        // Digits past these are worth less than a billionth of a unit even of the largest suffix that fits.
+        // These limits keep the digits within an `i128`. Further fraction digits are dropped and count as one
+        // nano-unit.
         const FRACTION_DIGITS: usize = 18;
         const WHOLE_DIGITS: usize = 19;
         if whole.len() > WHOLE_DIGITS {
@@ -284,6 +286,7 @@ impl fmt::Display for Quantity {
             }
             Notation::Binary | Notation::Decimal => {
                 let (number, power) = reduce(self.nanos, 1000, 9);
+                // The powers count from nano-units, so 3 means no suffix.
                 let power = if number == 0 { 3 } else { power };
                 write!(f, "{number}{}", ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"][power])
             }

@@ -58,6 +58,7 @@ impl Requirement {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Selector {
     requirements: Vec<Requirement>,
+    /// Distinguishes [`Selector::nothing`] from [`Selector::everything`]; neither has requirements.
     matches_nothing: bool,
 }
 

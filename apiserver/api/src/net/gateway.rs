@@ -105,6 +105,7 @@ pub struct Listener<'a> {
     pub port: u16,
     /// `a.example.com`, `*.example.com`, or empty for any.
     pub host: &'a str,
+    /// `None` for an unsupported protocol or TLS mode.
     pub protocol: Option<Protocol>,
     /// The reason why the listener is not accepted.
     pub rejection: Option<&'static str>,
@@ -270,6 +271,7 @@ impl<'a> Route<'a> {
         items(&self.object["spec"], "rules")
     }
 
+    /// Returns the compilation budget for each of the route's regular expressions.
     pub fn pattern_budget(self) -> validation::regex::Budget {
         validation::regex::Budget::shared_by(self.pattern_matches().count())
     }
@@ -419,7 +421,7 @@ pub fn hostnames_intersect(a: &str, b: &str) -> bool {
     }
 }
 
-/// Iterates over a policy's target Services, each with a port name, or empty for all ports.
+/// Iterates over a BackendTLSPolicy's target Services, each with a port name, or empty for all ports.
 pub fn targets(policy: &Value) -> impl Iterator<Item = (&str, &str)> {
     let targets = items(&policy["spec"], "targetRefs").iter();
     let services = targets.filter(|to| (str_field(to, "group"), str_field(to, "kind")) == ("", "Service"));

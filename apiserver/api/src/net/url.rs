@@ -60,6 +60,7 @@ fn is_host(text: &str, is_http: bool) -> bool {
         return false;
     }
     if let Some((address, port)) = text.strip_prefix('[').map(|rest| rest.rsplit_once(']').unwrap_or_default()) {
+        // `%25` is the escaped `%` before a zone. Without a zone, "0" stands in as a valid one.
         let (ip, zone) = address.split_once("%25").unwrap_or((address, "0"));
         let is_valid_zone = !zone.is_empty() && escapes(zone).all(|byte| byte.is_some());
         return ip.parse::<Ipv6Addr>().is_ok() && is_valid_zone && is_port(port);

@@ -40,7 +40,7 @@ enum FieldEncoding {
     Wrapped(u32, &'static FieldEncoding),
     /// A parameter or a reference to one. The message type depends on its location.
     Parameter,
-    /// The target of such a reference.
+    /// A parameter itself, as in the document's shared `parameters`, which references point to.
     SharedParameter,
     /// `additionalProperties`: a schema or a bool.
     SchemaOrBool,
@@ -174,7 +174,7 @@ fn encode_field(out: &mut Vec<u8>, number: u32, encoding: &FieldEncoding, value:
         // Lengths and counts: never negative.
         Integer => encode::varint(out, number, value.as_u64().unwrap_or_default()),
         Number => encode::double(out, number, value.as_f64().unwrap_or_default()),
-        // JSON is YAML.
+        // gnostic's `Any` holds YAML text in field 2, and JSON is valid YAML.
         Any => encode::nested(out, number, |out| encode::bytes(out, 2, value.to_string().as_bytes())),
         FieldEncoding::Message(message_type) => {
             encode::nested(out, number, |out| encode_message(out, message_type, value))
@@ -258,7 +258,8 @@ mod tests {
         let keys = |v: &Value| -> Vec<String> { v.as_object().unwrap().keys().cloned().collect() };
         assert_eq!(strings_at(&bytes, &[8, 2, 1]), keys(&document["paths"]));
         assert_eq!(strings_at(&bytes, &[9, 1, 1]), keys(&document["definitions"]));
-        // Names of the query parameters of all PATCH operations, and those that they share with others.
+        // The paths of field numbers lead to the inline query parameters and the parameter references of PATCH
+        // operations.
         let names = strings_at(&bytes, &[8, 2, 2, 8, 8, 1, 2, 3, 4]);
         let patches = document["paths"].as_object().unwrap().values().map(|path| &path["patch"]);
         let patches = patches.filter(|patch| patch["x-kubernetes-action"] == "patch").count();

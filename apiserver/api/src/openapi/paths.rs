@@ -47,6 +47,7 @@ const ACTIONS: [Action; 9] = [
     Action { name: "watch", verb: "watch", method: "get", id_prefix: "watch", options: &["ListOptions"] },
 ];
 
+/// The actions on a collection, whose paths have no `{name}`.
 const COLLECTION_ACTIONS: [&str; 4] = ["list", "post", "deletecollection", "watchlist"];
 
 /// List options that `deletecollection` does not take.
@@ -298,6 +299,7 @@ impl OperationTarget<'_> {
     }
 
     fn parameters(&self, action: &Action) -> BTreeSet<Parameter> {
+        // Only the `log` subresource has no body type.
         let options: &[&str] = if self.schema.is_none() { &["PodLogOptions"] } else { action.options };
         let mut query_parameters: BTreeSet<Parameter> =
             options.iter().flat_map(|options| parameters(options)).collect();

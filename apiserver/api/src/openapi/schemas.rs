@@ -61,6 +61,7 @@ pub fn build_schemas(
 /// The `k8s-openapi` schemas, inflated lazily.
 struct EmbeddedSchemas {
     lines: Lines<BufReader<DeflateDecoder<&'static [u8]>>>,
+    /// The JSON text of the schemas read so far, by type name.
     cache: HashMap<String, String>,
 }
 

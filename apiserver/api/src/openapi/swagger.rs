@@ -1,4 +1,4 @@
-//! OpenAPI v2, also called Swagger: ONE document for all groups. Clients older than 1.27 read nothing newer.
+//! OpenAPI v2, also called Swagger: a single document for all groups. Clients older than 1.27 read nothing newer.
 //!
 //! It is derived from the parts of the v3 documents, so that both have one source.
 
@@ -116,6 +116,7 @@ fn parameter(param: &mut Value, shared: &mut Object) {
     }
 }
 
+/// Converts a schema and its subschemas from v3 to v2.
 fn schema(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(schema),

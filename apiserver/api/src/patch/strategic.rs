@@ -39,6 +39,7 @@ enum Directive {
 }
 
 struct Merge {
+    /// The field path being merged, for error messages.
     path: String,
 }
 

@@ -109,7 +109,8 @@ impl Standard {
         self.level > Level::Privileged && (self.minor != before.minor || self.level > before.level)
     }
 
-    /// Parses a level and version, which default to privileged and latest. An error is a suffix for the field's name.
+    /// Parses a level and version, which default to privileged and latest. The caller prefixes an error with the mode's
+    /// field name, as in `enforce: …` or `enforce-version: …`.
     pub fn parse(name: &str, version: &str) -> Result<Standard, String> {
         let parsed_level = if name.is_empty() { Some(Level::Privileged) } else { level(name) };
         let parsed_minor = if version.is_empty() { Some(LATEST) } else { minor(version) };
@@ -179,7 +180,7 @@ struct Rule {
     name: &'static str,
     /// The Kubernetes minor version that introduced it.
     since: u32,
-    /// The baseline rule that it overrides.
+    /// The name of the baseline rule that it overrides, or empty.
     overrides: &'static str,
     check: fn(&PodUnderCheck<'_>) -> Option<String>,
 }
@@ -252,6 +253,7 @@ impl<'v> PodUnderCheck<'v> {
         describe(pod_context, &self.containers_matching(is_forbidden), detail)
     }
 
+    /// Returns whether the exemptions for Windows pods apply, which the standards have since v1.25.
     fn is_windows(&self) -> bool {
         self.standard.minor >= 25 && str_field(&self.spec["os"], "name") == "windows"
     }

@@ -24,7 +24,8 @@ use crate::{
 pub struct ServedCrd {
     /// One per served version; none until the CRD is established.
     pub kinds: Vec<Arc<Kind>>,
-    /// Changes with the kinds. They stay the same while the CRD is terminating, so that watches see the deletions.
+    /// A hash of the parts of the CRD that determine the kinds. Marking the CRD as terminating does not change it, so
+    /// that watches stay open and see the deletions.
     fingerprint: u64,
 }
 
@@ -215,9 +216,9 @@ mod tests {
         assert_eq!(beta.converter.as_ref().map(|converter| converter.review_version), Some("v1beta1"));
         beta.to_stored(&mut object);
         assert_eq!(object["apiVersion"], "stable.example.com/v1beta1", "only the webhook converts versions");
-        let hidden = json!({"spec": {"versions": [{"name": "v1", "served": false, "storage": true}]}});
-        assert!(ServedCrd::read(&stored(hidden.clone())).kinds.is_empty());
-        let terminating = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": hidden["spec"]});
+        let unserved = json!({"spec": {"versions": [{"name": "v1", "served": false, "storage": true}]}});
+        assert!(ServedCrd::read(&stored(unserved.clone())).kinds.is_empty());
+        let terminating = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": unserved["spec"]});
         assert_eq!(ServedCrd::read(&stored(terminating)).kinds.len(), 1, "remaining objects can be deleted");
         assert!(crd == ServedCrd::read(&stored(json!({"metadata": {"labels": {"a": "b"}}}))));
         assert!(crd == ServedCrd::read(&stored(json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}))));

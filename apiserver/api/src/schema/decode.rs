@@ -49,6 +49,7 @@ const MAX_UNKNOWN_FIELDS: usize = 100;
 const MAX_UNKNOWN_BYTES: usize = 64 << 10;
 
 struct Decoder {
+    /// The paths of the unknown fields that were dropped.
     unknown: Vec<String>,
     /// The first error in an embedded resource's metadata.
     embedded_error: Option<Mismatch>,
@@ -269,6 +270,7 @@ fn value_struct(ty: &Type, presence: Presence) -> Option<&Message> {
 }
 
 impl Message {
+    /// Returns the fields that Go serializes even when they are unset, each with its zero value.
     fn always_serialized(&self) -> &[(CowStr, Value)] {
         let value = |field: &Field| match &field.ty {
             // Kubernetes writes an unset required time as null.

@@ -3,7 +3,8 @@
 
 use super::Field;
 
-/// Open addressing. Invariant: the length is a power of two, and at least half of the slots are [`FREE`].
+/// An open-addressing table of positions in the field list. Invariant: the length is a power of two, and at least half
+/// of the slots are [`FREE`].
 #[derive(Debug)]
 pub(super) struct FieldIndex(Box<[u16]>);
 
@@ -28,6 +29,7 @@ impl FieldIndex {
     #[inline]
     fn slot(&self, fields: &[Field], name: &[u8]) -> usize {
         let byte_value = |byte: Option<&u8>| usize::from(*byte.unwrap_or(&0));
+        // The factors are small primes that spread similar names over the slots.
         let mut index = name.len() * 29 + byte_value(name.first()) * 11 + byte_value(name.last());
         loop {
             index &= self.0.len() - 1;

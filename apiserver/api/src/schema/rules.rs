@@ -86,7 +86,8 @@ pub struct Rules {
     /// The format of a map's keys, reported at the map's path.
     pub key_format: Option<names::Rule>,
     pub check: Option<cross_field::Check>,
-    /// The fields that must be unique among a list's items.
+    /// The fields that must be unique among a list's items. An empty name stands for the item itself, in a list of
+    /// strings.
     pub unique: Box<[&'static str]>,
     /// Report duplicates at the item, not at its field.
     pub report_item: bool,
@@ -107,7 +108,8 @@ pub struct FieldRules {
 }
 
 impl Rules {
-    /// Applies one mark. Returns `None` if it is invalid.
+    /// Applies one mark: a word such as `required` or `max:10` on the field's line in a data file. Returns `None` if it
+    /// is invalid.
     pub fn apply_mark(&mut self, word: &'static str, ty: &Type) -> Option<()> {
         let (mark, value) = word.split_once(':').unwrap_or((word, ""));
         match mark {

@@ -42,6 +42,7 @@ pub struct StructuralSchema {
     default: Option<Value>,
     /// The default's size in bytes.
     default_bytes: usize,
+    /// `x-kubernetes-list-type`, or `None` for an atomic list.
     list: Option<ListType>,
     /// `x-kubernetes-list-map-keys`.
     keys: Arc<[String]>,
@@ -171,8 +172,9 @@ impl StructuralSchema {
 /// A custom resource's schema, parsed on first use, since most CRDs are never used.
 #[derive(Debug, Default)]
 pub struct CrdSchema {
-    /// The stored CRD and the version within it.
+    /// The stored CRD, as JSON.
     crd: bytes::Bytes,
+    /// The name of the version whose schema this is.
     version: String,
     structure: OnceLock<StructuralSchema>,
 }
@@ -313,6 +315,7 @@ mod tests {
         let mut object = json!({"spec": vec![json!({}); 100]});
         schema::apply_defaults(&kind(&json!({"type": "array", "items": item})), &mut object);
         let filled = object["spec"].as_array().into_iter().flatten().filter(|item| item.get("a").is_some());
+        // Eight defaults of 1 MiB use up `MAX_DEFAULTED_BYTES`.
         assert_eq!(filled.count(), 8);
     }
 

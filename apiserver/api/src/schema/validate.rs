@@ -15,7 +15,7 @@ use crate::validation::{
     names,
 };
 
-/// An object with a filter of its field names.
+/// An object with a bit filter of its field names, which skips the lookup of most absent fields: see [`hint`].
 #[derive(Clone, Copy)]
 struct HintedObject<'v> {
     object: &'v Value,

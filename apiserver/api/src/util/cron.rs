@@ -22,7 +22,8 @@ pub struct Times {
     pub months: u64,
     /// Sunday is 0.
     pub weekdays: u64,
-    /// Whether the field is a wildcard. If neither day field is, a date needs to match only one of them.
+    /// Whether the day-of-month field is a wildcard. If neither it nor the weekday field is, a date needs to match only
+    /// one of them.
     pub any_day: bool,
     pub any_weekday: bool,
 }
@@ -37,6 +38,7 @@ struct FieldRange {
     names: &'static [&'static str],
 }
 
+/// Minute, hour, day of month, month and weekday.
 const FIELD_RANGES: [FieldRange; 5] = [
     FieldRange { min: 0, max: 59, names: &[] },
     FieldRange { min: 0, max: 23, names: &[] },

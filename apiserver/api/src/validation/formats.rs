@@ -181,7 +181,7 @@ fn is_cidr(text: &str) -> bool {
         && parse_ip_lenient(base).is_some()
 }
 
-/// Accepts 6, 8 or 20 bytes, with one separator between all bytes or all pairs, or none.
+/// Accepts 6, 8 or 20 bytes in hex: single bytes joined by `:` or `-`, pairs of bytes joined by `.`, or no separators.
 fn is_mac(text: &str) -> bool {
     let digits: Vec<char> = text.chars().filter(char::is_ascii_hexdigit).collect();
     let is_formatted_as = |size: usize, separator: &str| {
@@ -198,6 +198,7 @@ fn is_mac(text: &str) -> bool {
 fn is_credit_card(text: &str) -> bool {
     let digits: Vec<u32> = text.chars().filter_map(|char| char.to_digit(10)).collect();
     let issuer = digits.iter().take(4).fold(0_u32, |issuer, digit| issuer * 10 + digit);
+    // By length and first four digits: Visa; Mastercard, Discover and JCB; American Express and JCB; Diners Club.
     let has_known_issuer = matches!(
         (digits.len(), issuer),
         (13 | 16, 4000..=4999)

@@ -451,6 +451,7 @@ pub fn version(text: &str) -> Vec<String> {
     let is_word = |word: &str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
     let is_digits = |word: &str| word.bytes().all(|b| b.is_ascii_digit());
     let is_number = |word: &str| !word.is_empty() && is_digits(word) && (word == "0" || !word.starts_with('0'));
+    // An absent build or prerelease part is replaced by "0", which is always valid.
     let (rest, build) = text.split_once('+').unwrap_or((text, "0"));
     let (numbers, prerelease) = rest.split_once('-').unwrap_or((rest, "0"));
     let is_valid = numbers.split('.').count() == 3

@@ -217,6 +217,7 @@ impl Guards {
         let normalized = annotation.to_lowercase().replace(['-', '_', '.'], "");
         let contains_any = |keywords: &[&str]| keywords.iter().any(|keyword| normalized.contains(keyword));
         let is_enabled = !["", "false", "none", "off"].iter().any(|off| value.eq_ignore_ascii_case(off));
+        // The AWS load balancer controller's `scheme: internal` keeps an Ingress off the internet.
         let is_internal = name == "scheme" && value == "internal";
         if contains_any(LIST_KEYWORDS) || is_enabled && contains_any(KEYWORDS) || is_internal {
             self.fail_closed(annotation, "may restrict access, and minik8s cannot enforce it");

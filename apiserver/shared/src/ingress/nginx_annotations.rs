@@ -139,10 +139,11 @@ pub struct AuthUrl {
 /// only Services, which prevents SSRF.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthServer {
+    /// A Service and its port.
     Service(Key, u16),
     /// The Service to which an Ingress routes this host.
     Host(String),
-    /// The same for the rule's own host: `$host`.
+    /// Like `Host`, for the host of the Ingress rule itself: `$host`.
     OwnHost,
 }
 
@@ -173,6 +174,7 @@ impl Annotations {
         let sizes =
             effective.iter().filter(|(name, _)| name.starts_with(PREFIX)).map(|(name, value)| (value.len(), *name));
         let total: usize = sizes.clone().map(|(bytes, _)| bytes).sum();
+        // If the annotations are too large, fail closed and name the largest one.
         match sizes.max().filter(|_| total * paths > MAX_ANNOTATION_BYTES_TIMES_PATHS) {
             None => parsed,
             Some((_, largest)) => {

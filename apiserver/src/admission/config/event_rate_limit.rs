@@ -68,6 +68,7 @@ pub struct Limits(Vec<Limit>);
 
 struct Limit {
     limit_type: LimitType,
+    /// The origin of the buckets' `last_refill` times.
     created: Instant,
     buckets: Mutex<Buckets>,
 }
@@ -104,7 +105,7 @@ impl Limits {
         let mut reached = Vec::new();
         for limit in &self.0 {
             let (key, now) = (limit.limit_type.key(user, event), clock::instant().duration_since(limit.created));
-            // Nothing panics while it is held.
+            // Poisoning is harmless: nothing panics while the lock is held.
             let mut buckets = limit.buckets.lock().unwrap_or_else(PoisonError::into_inner);
             if !buckets.take(&key, now) {
                 reached.push(format!("limit reached on type {:?} for key {key}", limit.limit_type));
@@ -134,6 +135,7 @@ struct Buckets {
 struct Bucket {
     tokens: f64,
     last_refill: Duration,
+    /// The value of `use_counter` at the last use, and the bucket's key in `lru`.
     last_use: u64,
 }
 

@@ -52,9 +52,9 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
             }
             _ => return Ok(()),
         };
-        let domain = format!("{}/*", signer.split('/').next().unwrap_or_default());
+        let domain_wildcard = format!("{}/*", signer.split('/').next().unwrap_or_default());
         let mut allowed = false;
-        for signer_name in [signer.as_str(), domain.as_str()] {
+        for signer_name in [signer.as_str(), domain_wildcard.as_str()] {
             let (group, resource) = (GROUP, "signers");
             let attributes = Attributes::Resource {
                 verb,

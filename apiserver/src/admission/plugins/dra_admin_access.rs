@@ -17,6 +17,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     }
     let (root, outer_spec) = (Path::root("spec"), &change.new["spec"]);
     let template = root.child("spec");
+    // A ResourceClaimTemplate nests the claim's spec at `spec.spec`.
     let (spec_path, spec) = match outer_spec.get("spec") {
         Some(spec) => (&template, spec),
         None => (&root, outer_spec),

@@ -138,12 +138,14 @@ fn claim_requirements(change: &Change<'_>) -> Vec<Requirement> {
     let devices_only_in = |status, other_status| {
         items(status, "devices").iter().filter(move |it| !items(other_status, "devices").contains(it))
     };
+    // The drivers whose device statuses were added, changed or removed.
     let drivers: BTreeSet<&str> =
         devices_only_in(new, old).chain(devices_only_in(old, new)).map(|device| str_field(device, "driver")).collect();
     let node = new.pointer("/allocation/nodeSelector/nodeSelectorTerms/0/matchFields/0/values");
     let mut extra = change.write.identity.extra.iter();
     let token_node =
         extra.find(|(key, _)| key == "authentication.kubernetes.io/node-name").map(|(_, names)| names.clone());
+    // Whether the user's token is bound to the one node on which the claim is allocated.
     let is_associated = token_node.is_some_and(|token_node| node == Some(&token_node.into()));
     for driver in drivers {
         let verb_prefixes = ["arbitrary-node"].into_iter().chain(is_associated.then_some("associated-node"));

@@ -157,6 +157,8 @@ pub fn is_released_for_deletion(volume: &Value) -> bool {
         && str_field(&volume["status"], "phase") == "Released"
 }
 
+/// A node may only mark a volume's directory as created, and change the finalizers of a volume that is released for
+/// deletion.
 fn may_change_volume(old: &Value, new: &Value) -> bool {
     let mut expected = without_finalizers(old);
     if meta::annotation(new, DIRECTORY_ANNOTATION) == Some(DIRECTORY_CREATED) {
@@ -237,6 +239,7 @@ mod tests {
         built_in().by_plural(group, "v1", plural).unwrap()
     }
 
+    /// Returns the denial's message, or "fine" if the request is admitted.
     fn outcome(result: Result<(), Status>) -> String {
         result.map_or_else(|status| status.message, |()| "fine".to_owned())
     }

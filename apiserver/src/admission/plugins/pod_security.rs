@@ -37,6 +37,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if change.kind.is(NAMESPACES) {
         return check_namespace(&app.admission, change);
     }
+    // Cluster-scoped and DRA kinds have no pod template.
     if change.kind.scope != Scope::Namespaced || change.kind.group == dra_admin_access::GROUP {
         return Ok(());
     }

@@ -27,8 +27,9 @@ use crate::{
     util,
 };
 
-/// The default ServiceAccount is created just after its namespace; the first pods wait for it.
+/// The default ServiceAccount's name.
 const DEFAULT_ACCOUNT: &str = "default";
+/// How long a pod waits for the default ServiceAccount, which is created just after its namespace.
 const DEFAULT_ACCOUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Gives a new pod its ServiceAccount's token and pull secrets. Fails if the account is missing.

@@ -50,6 +50,7 @@ pub struct Mapping {
     username: Source,
     groups: Option<Source>,
     uid: Option<Source>,
+    /// Each `extra` key with the expression for its values.
     extra: Vec<(String, Program)>,
     user_rules: Vec<(Program, String)>,
 }

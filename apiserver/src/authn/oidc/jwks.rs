@@ -101,6 +101,7 @@ impl Key {
         let public = match str_field(key, "kty") {
             _ if non_empty_str(key, "use").is_some_and(|it| it != "sig") => return None,
             "RSA" => PublicKey::Rsa(RsaPublicKeyComponents { n: number("n")?, e: number("e")? }),
+            // The byte 4 marks an uncompressed point (SEC 1).
             "EC" => PublicKey::Curve(str_field(key, "crv").to_owned(), [vec![4], decode("x")?, decode("y")?].concat()),
             _ => return None,
         };

@@ -39,7 +39,7 @@ pub async fn reconcile_until_done(app: Arc<App>) {
     }
 }
 
-/// Creates missing roles in one transaction and repairs the others.
+/// Creates the missing default roles and bindings in one transaction, and repairs the existing ones.
 pub async fn reconcile_once(app: &App) -> Result<(), Error> {
     let (mut txn, state) = (Txn::default(), app.storage.store.snapshot());
     let failed = |status: Status| Error::Bootstrap { object: "roles".into(), problem: status.message };
@@ -154,6 +154,7 @@ fn role(name: &'static str, marks: &[&str]) -> DefaultObject {
     };
     let mut object = json!({"metadata": metadata(name), "rules": []});
     for mark in marks {
+        // `in:X` aggregates this role into X. `of:X` makes it the role that aggregates those.
         match mark.split_once(':') {
             Some(("in", target_role)) => {
                 object["metadata"]["labels"][format!("{AGGREGATE_TO_LABEL_PREFIX}{target_role}")] = "true".into()

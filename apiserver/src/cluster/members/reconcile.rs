@@ -69,6 +69,7 @@ async fn repair_records(cluster: &ClusterState) -> Result<(), Status> {
 pub async fn watch_for_removal(app: Arc<App>) {
     let mut membership = app.storage.store.raw().membership();
     let local_id = app.storage.store.raw().status().member_id;
+    // A joining server is not a member at first, which must not look like a removal.
     let _ = membership.wait_for(|membership| membership.contains(local_id)).await;
     if membership.wait_for(|membership| membership.leader_id != 0 && !membership.contains(local_id)).await.is_ok() {
         // Peers may still need this server's acknowledgement of the removal.

@@ -194,6 +194,7 @@ fn error_status(code: StatusCode, body: &[u8]) -> Status {
 /// The outgoing queue for one peer.
 pub struct Outbox {
     pub queue: mpsc::Receiver<Bytes>,
+    /// The size of the queued messages, shared with the link that enqueues them.
     pub bytes: Arc<AtomicUsize>,
 }
 
@@ -211,6 +212,7 @@ impl Outbox {
         Poll::Ready(Some(chunk.freeze()))
     }
 
+    /// Appends a message with its four-byte, little-endian length prefix.
     fn put(&self, chunk: &mut BytesMut, message: &Bytes) {
         self.bytes.fetch_sub(message.len(), Ordering::Relaxed);
         chunk.put_u32_le(message.len() as u32);

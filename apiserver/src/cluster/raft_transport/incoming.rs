@@ -113,7 +113,7 @@ pub async fn receive(
     Ok(response::text(""))
 }
 
-/// Splits the next complete message off `received`.
+/// Splits the next complete message off `received`. Each has a four-byte, little-endian length prefix.
 fn next_message(received: &mut BytesMut) -> Result<Option<Bytes>, Status> {
     let Some(length) = received.first_chunk() else { return Ok(None) };
     let length = u32::from_le_bytes(*length) as usize;

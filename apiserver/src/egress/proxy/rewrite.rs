@@ -127,6 +127,7 @@ mod tests {
             ("<script>let a = '<a href=\"/a\">';</script><!-- <a href=\"/a\"> -->", ""),
             ("<a href=\"/a\" <p \u{e9} href><a href='/b'", "<a href=\"/x/proxy/a\" <p \u{e9} href><a href='/b'"),
         ] {
+            // An empty expectation means that the page is unchanged.
             let want = if want.is_empty() { page } else { want };
             assert_eq!(str::from_utf8(&rewrite(page.as_bytes(), "/x/proxy")).unwrap(), want);
         }

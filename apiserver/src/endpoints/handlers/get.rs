@@ -100,6 +100,7 @@ fn page(
     if items.len() > list_options.limit {
         items.truncate(list_options.limit);
         let last = items.last().map(|kv| &kv.key[filter.range.start.len()..]).unwrap_or_default();
+        // Appending NUL gives the smallest key after the last one returned.
         let next = format!("{}\0", String::from_utf8_lossy(last));
         if is_unfiltered {
             let mut rest = filter.range.start.to_vec();

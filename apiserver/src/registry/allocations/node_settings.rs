@@ -24,6 +24,7 @@ use crate::{app::App, authn::node_identity::Record, registry::change::Change, st
 pub struct Tombstone {
     #[serde(flatten)]
     pub record: Record,
+    /// The deleted Node's settings; `None` in a plain [`Record`].
     pub deleted: Option<Settings>,
 }
 

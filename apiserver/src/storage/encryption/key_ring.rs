@@ -27,6 +27,7 @@ pub struct DataKey {
     pub created: String,
     /// A revision before its first use.
     pub since: u64,
+    /// The key, encrypted with the KEK, in base64.
     wrapped: String,
 }
 

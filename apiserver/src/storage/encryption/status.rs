@@ -23,14 +23,14 @@ impl EncryptedStore {
             Phase::Rewriting { resources } => ("Rewriting", resources),
             Phase::Retiring { .. } => ("Retiring", &configured),
         };
-        let mut values: BTreeMap<envelope::KeyId, usize> = BTreeMap::new();
+        let mut value_counts: BTreeMap<envelope::KeyId, usize> = BTreeMap::new();
         for kv in rotate::registry(&snapshot) {
             match envelope::form(&kv.value) {
-                Form::Sealed { id, .. } => *values.entry(id).or_default() += 1,
+                Form::Sealed { id, .. } => *value_counts.entry(id).or_default() += 1,
                 Form::Plain | Form::Unsupported => {}
             }
         }
-        let key = |key: &super::key_ring::DataKey| json!({"id": key.id, "created": key.created, "values": values.get(&key.id).unwrap_or(&0)});
+        let key = |key: &super::key_ring::DataKey| json!({"id": key.id, "created": key.created, "values": value_counts.get(&key.id).unwrap_or(&0)});
         let remaining = rotate::outdated(&snapshot, &ring, target_resources).count();
         let last_error = self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
         Ok(json!({

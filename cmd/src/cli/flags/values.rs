@@ -176,6 +176,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 
 fn duration_in_days(number: &str) -> Option<Duration> {
     let is_number = !number.contains(char::is_alphabetic);
+    // Parse the number as hours, which may be fractional, and scale it to days.
     duration_without_days(&format!("{number}h")).filter(|_| is_number).map(|hours| hours * 24)
 }
 

@@ -54,6 +54,7 @@ pub async fn collect_facts(server: RunningServer) -> Facts {
         true => Some(cluster(server).await.map_err(|error| format!("{error:#}"))),
         false => None,
     };
+    // The empty name is the data directory itself.
     let server_dirs = ["", "store", "tls", "snapshots"];
     Facts { server: has_server.then(|| Server { files: files(&data_dir, &server_dirs) }), node, cluster }
 }

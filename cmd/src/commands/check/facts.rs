@@ -71,7 +71,7 @@ pub fn skip(reason: impl Into<String>) -> Verdict {
 pub struct Facts {
     pub server: Option<Server>,
     pub node: Option<Node>,
-    /// The error if the API server could not be queried.
+    /// `None` if there is no cluster to check, and an error if the API server could not be queried.
     pub cluster: Option<Result<Cluster, String>>,
 }
 
@@ -118,8 +118,11 @@ pub struct EndpointProbe {
 /// Cluster state, read with admin credentials.
 #[derive(Default)]
 pub struct Cluster {
+    /// The response of `/minik8s/v1/settings`.
     pub settings: Value,
+    /// The response of `/minik8s/v1/encryption`.
     pub encryption: Value,
+    /// The response of `/minik8s/v1/signing`.
     pub signing: Value,
     /// Objects by resource name.
     pub lists: BTreeMap<&'static str, Vec<Value>>,

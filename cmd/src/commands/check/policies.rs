@@ -150,6 +150,7 @@ fn is_user_namespace(namespace: &str) -> bool {
     !["kube-system", "kube-public", "kube-node-lease"].contains(&namespace)
 }
 
+/// Whether a rule's `list` has `expected` or a wildcard. An `expected` of [`ANY`] matches every rule.
 fn rule_includes(rule: &Value, list: &str, expected: &str) -> bool {
     expected == ANY || items(rule, list).iter().any(|value| value == ANY || value == expected)
 }
@@ -239,6 +240,7 @@ fn drops(context: &Value, capability: &str) -> bool {
 }
 
 fn may_be_root(pod_spec: &Value) -> bool {
+    // `None` if this context does not decide it. A container's context takes precedence over the pod's.
     let runs_as_root = |security_context: &Value| match (
         security_context["runAsNonRoot"].as_bool(),
         security_context["runAsUser"].as_i64(),

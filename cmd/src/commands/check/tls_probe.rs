@@ -57,7 +57,8 @@ fn client_hello(version: u16) -> Vec<u8> {
         &length_prefixed(&extensions.concat()),
     ]
     .concat();
-    // A handshake message has a three-byte length.
+    // Message type 1 (ClientHello), then a three-byte length whose first byte is zero. The record header has version
+    // 3.1 (TLS 1.0).
     let message = [&[1, 0][..], &length_prefixed(&body)].concat();
     [&[HANDSHAKE_RECORD_TYPE, 3, 1][..], &length_prefixed(&message)].concat()
 }

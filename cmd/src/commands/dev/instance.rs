@@ -26,8 +26,10 @@ const MAX_NAME_LEN: usize = 40;
 /// The ports and CIDRs of a named cluster, as persisted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Allocation {
+    /// The API server's port.
     #[serde(rename = "apiPort")]
     api: u16,
+    /// The kubelet API's port.
     #[serde(rename = "kubeletPort")]
     kubelet: u16,
     #[serde(rename = "clusterCIDR")]

@@ -67,6 +67,7 @@ impl Passphrase {
         // Random bytes are a valid passphrase.
         let utf8 = input::to_utf8(content).unwrap_or(Cow::Borrowed(content));
         let bytes = first_line(utf8.trim_ascii_start()).to_vec();
+        // The file as it is, and the same line as Windows tools save it: UTF-8 or UTF-16 with a byte order mark.
         let mut files = vec![content.to_vec()];
         if let Some(line) = std::str::from_utf8(&utf8).ok().and_then(|text| text.lines().next()) {
             let utf16 = |end: &str| -> Vec<u8> {

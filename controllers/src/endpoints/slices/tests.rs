@@ -121,6 +121,7 @@ fn conditions() {
     let terminating = edit(&ready, |p| p.metadata.deletion_timestamp = Some(time(5)));
     let mut publish = service.clone();
     publish.spec.as_mut().expect("a spec").publish_not_ready_addresses = Some(true);
+    // Expected: the `ready`, `serving` and `terminating` conditions.
     let cases = [
         (&service, &ready, [true, true, false]),
         (&service, &unready, [false, false, false]),

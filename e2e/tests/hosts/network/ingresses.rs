@@ -48,7 +48,7 @@ const CASES: [(&str, Option<&str>); 22] = [
     ("http://bar.foo.com/a?b=c", Some("wild")),
     ("http://baz.bar.foo.com/", None),
     ("http://foo.com/", None),
-    ("http://classy/", None),
+    ("http://other-class/", None),
 ];
 
 /// A backend on port 9 that upgrades to a protocol in which it sends a greeting and then echoes.
@@ -77,8 +77,9 @@ fn ingress_routing_is_conformant() -> Result<()> {
     let status_ip =
         |name: &str| cluster.kubectl(&["get", "ingress", name, "-o=jsonpath={.status.loadBalancer.ingress[*].ip}"]);
     cluster.wait("address of the ingress", seconds(20), || Ok((status_ip("rules")? == *node).then_some(())))?;
-    ensure!(status_ip("classy")?.is_empty(), "an Ingress of another class got an address");
+    ensure!(status_ip("other-class")?.is_empty(), "an Ingress of another class got an address");
 
+    // The `switch` backend responds with 101 even to a request that asks for no upgrade.
     let unrequested = cluster.wait("endpoints", seconds(20), || served(curl("http://switch/")?))?;
     ensure!(unrequested.starts_with("HTTP/1.1 502"), "an unrequested upgrade was passed on: {unrequested}");
     let script = format!(
@@ -128,8 +129,8 @@ fn deploy(cluster: &Cluster) -> Result<()> {
     }));
     let rules: Vec<Value> = RULES.into_iter().chain([("switch", "/", "Prefix", "switch")]).map(rule).collect();
     objects.push(ingress(
-        "classy",
-        json!({"ingressClassName": "other", "rules": [rule(("classy", "/", "Prefix", "rest"))]}),
+        "other-class",
+        json!({"ingressClassName": "other", "rules": [rule(("other-class", "/", "Prefix", "rest"))]}),
     ));
     objects.push(ingress("rules", json!({"tls": [{"hosts": ["foo.bar.com"], "secretName": "tls"}], "rules": rules})));
     cluster.create(&objects)?;

@@ -39,6 +39,7 @@ const STRICT: &str = "table inet strict {
   chain forward { type filter hook forward priority filter; policy drop; ip daddr 10.77.0.200 tcp dport 9090 drop; }
 }";
 
+/// Makes the router masquerade traffic from the subnet of `c`.
 const MASQUERADE: &str = "table inet nat {
   chain out { type nat hook postrouting priority srcnat; iifname br78 masquerade; }
 }";
@@ -46,6 +47,7 @@ const MASQUERADE: &str = "table inet nat {
 /// One pod per node, named after it, and a Service for each.
 struct Mesh {
     pods: Vec<Netns>,
+    /// The IPv4 and IPv6 cluster IPs of each pod's Service.
     services: Vec<[IpAddr; 2]>,
     cluster: Cluster,
 }
@@ -182,6 +184,7 @@ fn rules_are_restored_after_flush() -> Result<()> {
         spec: {podSelector: {}, ingress: [{ports: [{port: 8080}, {port: 8080, protocol: UDP}]}]}}";
     mesh.cluster.apply(&format!("---\n{policy}"))?;
     mesh.pods[2].serve(9090)?;
+    // The first pass flushes nothing: it waits for the policy to take effect.
     for line in ["true", "nft flush ruleset", "nft flush ruleset"] {
         (0..NODES.len()).try_for_each(|node| mesh.host(node).sh(line).map(drop))?;
         // The timeout is well below the node's periodic resync.
@@ -205,6 +208,7 @@ fn host_firewalls_pass_pod_traffic_and_keep_their_rules() -> Result<()> {
     let external = Netns::host("x", &mesh.cluster.client_host)?;
     external.serve(9090)?;
     let address = (external.ips[0], 9090).into();
+    // Only the `STRICT` firewall of `a` has a rule that drops traffic to this address and port.
     let outcomes = [mesh.pods[0].probe("TCP", address), mesh.pods[1].probe_with_long_timeout(address)];
     ensure!(matches!(outcomes, [Outcome::TimedOut, Outcome::Responded(..)]), "{outcomes:?}");
     Ok(())

@@ -20,6 +20,7 @@ use tokio::{
     time::timeout,
 };
 
+/// The network namespace of a pod or host.
 pub struct Netns {
     pub name: String,
     /// The IPv4 and the IPv6 address.
@@ -100,7 +101,7 @@ impl Netns {
     /// Starts a `TCP` or `UDP` probe with a timeout.
     pub fn start_probe(&self, protocol: &'static str, to: SocketAddr, limit: Duration) -> JoinHandle<Outcome> {
         self.runtime.spawn(async move {
-            match timeout(limit, greeting(protocol, to)).await {
+            match timeout(limit, read_greeting(protocol, to)).await {
                 Ok(Ok(line)) => {
                     let reply = line.trim().split_once(' ').and_then(|(name, ip)| Some((name, ip.parse().ok()?)));
                     reply.map_or(Outcome::Refused, |(name, ip)| Outcome::Responded(name.to_owned(), ip))
@@ -138,7 +139,7 @@ impl Netns {
     }
 }
 
-async fn greeting(protocol: &str, to: SocketAddr) -> io::Result<String> {
+async fn read_greeting(protocol: &str, to: SocketAddr) -> io::Result<String> {
     if protocol == "TCP" {
         let mut line = String::new();
         return BufReader::new(TcpStream::connect(to).await?).read_line(&mut line).await.map(|_| line);

@@ -59,6 +59,7 @@ fn create_endpoints(cluster: &Cluster) -> Result<Vec<Netns>> {
         pod["metadata"]["labels"].take();
         pod
     });
+    // Each pod runs on the node of the same name. The external host needs a route to it through that node.
     let mut endpoints = Netns::pods(cluster, &pods)?;
     for (endpoint, worker) in endpoints
         .iter()

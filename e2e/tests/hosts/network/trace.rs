@@ -17,7 +17,10 @@ use serde_json::{Value, json};
 use super::netns::{Netns, Outcome, cluster_ips, pod, service};
 
 /// Source, destination and expected result. `a` and `b` are nodes, `a.pods` is a's address in its pod CIDR, and `x` and
-/// `m` are external hosts. The pods `client` and `near` run on `a`; `far` and `shy` run on `b`.
+/// `m` are external hosts. The pods `client` and `near` run on `a`; `far` and `shy` run on `b`. [`POLICY`] isolates
+/// `shy`. The other names are defined in [`services`].
+///
+/// `far sees client` means that `far` responds and sees the source address of `client`. `silent` is a timeout.
 const CASES: [(&str, &str, &str); 37] = [
     ("client", "far:8080", "far sees client"),
     ("client", "far:9", "refused"),
@@ -86,6 +89,7 @@ const EXTERNAL_IPS: [&str; 2] = ["192.0.2.5", "2001:db8::5"];
 const SAMPLES: usize = 12;
 
 struct Fixture {
+    /// The network namespaces, by pod or host name.
     namespaces: BTreeMap<String, Netns>,
     /// The addresses of pods, hosts and Services.
     addresses: BTreeMap<String, [IpAddr; 2]>,

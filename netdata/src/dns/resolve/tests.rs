@@ -10,6 +10,8 @@ fn zone() -> Zone {
     Zone { domain: "cluster.local".into(), networks, server: "10.96.0.10".parse().unwrap() }
 }
 
+/// `own`, `odd` and `unready` are headless Services, and `odd` has a different port number on each pod. `out`,
+/// `address` and `loop` are ExternalName Services.
 fn index() -> Index {
     let mut index = Index::default();
     for name in ["default", "empty"] {
@@ -52,7 +54,8 @@ fn index() -> Index {
     index
 }
 
-/// Formats a lookup result: sorted record data, with additionals after `+`.
+/// Formats a lookup result: sorted record data, with additionals after `+`. An empty string is NODATA, and `elsewhere`
+/// is a name outside the zone.
 fn lookup(name: &str, kind: RecordType) -> String {
     let texts = |records: &[Record]| {
         let mut rendered: Vec<String> = records.iter().map(|record| record.data.to_string()).collect();

@@ -96,7 +96,8 @@ async fn read(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Kills an abandoned plugin's process group, so that it cannot re-add what DEL removes.
+/// Kills an abandoned plugin's process group, so that it cannot re-add what DEL removes. Holds `None` once the plugin
+/// has exited.
 struct ProcessGroupGuard(Option<Pid>);
 
 impl Drop for ProcessGroupGuard {

@@ -93,6 +93,7 @@ fn verbs_depend_on_cni_version() {
         let attachment = Attachment { result: Some(json!({})), ..attachment(&config).unwrap() };
         let gc = if attachment.network.supports_gc() { calls::gc(&attachment.network, &[]) } else { Vec::new() };
         let format_call = |call: &Call| {
+            // `+` marks a call that gets `prevResult`.
             let with_result = if call.input.get("prevResult").is_some() { "+" } else { "" };
             format!("{} {}{with_result}", call.verb.name(), call.program)
         };
@@ -254,5 +255,6 @@ async fn plugin_does_not_inherit_the_oom_score() {
     let output = String::from_utf8(plugin::run(&bin, &call).await.unwrap()).unwrap();
     fs::write(SCORE, original_score).unwrap();
     let scores: Vec<&str> = output.lines().collect();
+    // The plugin started with the lowest score that it can set for itself.
     assert_eq!(scores[0], scores[1]);
 }

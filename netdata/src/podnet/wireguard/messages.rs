@@ -32,6 +32,7 @@ pub struct Device {
     /// `None` until a private key is set.
     pub key: Option<Key>,
     pub port: u16,
+    /// The allowed IPs of each peer.
     pub peers: BTreeMap<Key, BTreeSet<Cidr>>,
 }
 
@@ -167,6 +168,7 @@ mod tests {
     fn encodes_steps_in_kernel_format() {
         let (endpoint, pods) = ("192.0.2.2:51820".parse().ok(), vec!["10.244.2.0/24".parse().unwrap()]);
         let steps = [Step::Set { key: [7; 32], endpoint, pods }, Step::Remove([8; 32])];
+        // Each attribute begins with its length and type, two bytes each. 0x80 marks a nested attribute.
         let expected: [&[u8]; 16] = [
             &[7, 0, 2, 0, b'w', b'g', 0, 0],
             &[160, 0, 8, 0x80],

@@ -75,6 +75,7 @@ mod tests {
             }
             let socket = netlink::Socket::open(NETLINK_GENERIC).unwrap();
             assert_eq!(resolve_family(&socket, "no-such-family").unwrap_err().kind(), io::ErrorKind::NotFound);
+            // The control family has the fixed ID `GENL_ID_CTRL`.
             assert_eq!(resolve_family(&socket, GenlCtrl::family_name()).unwrap(), 0x10);
         };
         thread::spawn(test).join().unwrap();

@@ -16,6 +16,8 @@ fn proxy_config() -> ProxyConfig {
     }
 }
 
+/// Compiles a Service with one slice. Besides spec fields, `spec` may hold the Service's `metadata` and `status`, and
+/// `sliceLabels` for the slice.
 fn rules(spec: Value, endpoints: Value) -> Rules {
     let mut merged = json!({"clusterIP": SERVICE, "ports": [{"port": 80}]});
     for (field, value) in spec.as_object().unwrap() {

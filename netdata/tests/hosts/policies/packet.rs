@@ -74,6 +74,7 @@ impl<'t> Rules<'t> {
                 }
                 "meta" => next() == "l4proto" && next() == packet.protocol,
                 protocol => {
+                    // Skips the word `dport`.
                     let ports = (next(), next()).1;
                     protocol == packet.protocol && ports.split(',').any(|span| in_span(span, packet.port))
                 }

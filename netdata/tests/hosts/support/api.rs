@@ -25,6 +25,7 @@ pub struct Api {
 
 #[derive(Default)]
 struct State {
+    /// By collection, then namespace and name.
     objects: BTreeMap<(String, String), Value>,
     /// Collection and event line. The revision is the index plus one.
     log: Vec<(String, String)>,

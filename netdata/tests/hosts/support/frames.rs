@@ -63,11 +63,12 @@ pub fn datagram(to: Mac, from: Mac, source: Ipv4Addr, destination: Ipv4Addr, por
 
 /// Builds a TCP segment with an invalid checksum.
 pub fn invalid_segment(to: Mac, from: Mac, source: Ipv4Addr, destination: Ipv4Addr) -> Vec<u8> {
-    // Ports, sequence number and acknowledgment number.
+    // Ports, sequence and acknowledgment numbers, header length with the ACK flag, window, checksum and urgent pointer.
     let head = [8080, 12345, 0, 1, 0, 1, 0x5010, 1024, 0, 0].map(u16::to_be_bytes).concat();
     frame(to, from, ETHER_TYPE_IPV4, &packet(6, source, destination, &head))
 }
 
+/// Builds an IPv4 packet. `protocol` is 6 for TCP or 17 for UDP.
 fn packet(protocol: u8, source: Ipv4Addr, destination: Ipv4Addr, payload: &[u8]) -> Vec<u8> {
     let mut ip = vec![0x45, 0, 0, 0, 0, 0, 0, 0, 64, protocol, 0, 0];
     ip[2..4].copy_from_slice(&(20 + payload.len() as u16).to_be_bytes());
@@ -106,6 +107,7 @@ pub fn neighbor_advertisement(
     frame(to, from, ETHER_TYPE_IPV6, &icmp6(source, destination, [&head[..], &ip.octets(), &[2, 1], &mac].concat()))
 }
 
+/// Fills in the checksum of an ICMPv6 message (protocol 58) and prepends the IPv6 header.
 fn icmp6(source: Ipv6Addr, destination: Ipv6Addr, mut body: Vec<u8>) -> Vec<u8> {
     let length = (body.len() as u16).to_be_bytes();
     let addresses = [source.octets(), destination.octets()].concat();

@@ -159,6 +159,7 @@ mod tests {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let [leaf, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["a.org".to_owned()]).expect("made"));
         let mut v1_certificate = leaf.cert.der().to_vec();
+        // These DER bytes are the version field. Its last byte is 2 for X.509 v3, and 0 for v1.
         let version = v1_certificate.windows(5).position(|bytes| bytes == [0xa0, 3, 2, 1, 2]).expect("version 3");
         v1_certificate[version + 4] = 0;
         for (certificate, key, expected) in [

@@ -87,6 +87,7 @@ struct Cors {
 /// A backend that receives copies of requests. Its responses are discarded.
 #[derive(Debug)]
 pub struct Mirror {
+    /// `None` if the backendRef is invalid or not permitted.
     pub to: Option<Target>,
     /// It gets `numerator` of every `denominator` requests.
     pub numerator: u64,

@@ -223,7 +223,7 @@ mod tests {
             json!({"metadata": {"name": name, "namespace": "n", "uid": name},
                 "spec": {"gatewayClassName": "own", "listeners": listeners}})
         };
-        let secure = json!({"hostname": "*.example.com", "tls": {"certificateRefs": [{"name": "shown"}]}});
+        let secure = json!({"hostname": "*.example.com", "tls": {"certificateRefs": [{"name": "tls-cert"}]}});
         let passthrough = json!({"hostname": "a.org", "tls": {"mode": "Passthrough"}});
         let route = |name: &str, spec: Value| json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec});
         let to = |name: &str| json!([{"name": name, "port": 80}]);
@@ -316,7 +316,7 @@ mod tests {
         assert_eq!(to.map(|to| &*to.service.name), Some("stream"));
         let secret_name =
             |host: &str| table.ports[&443].listener(host)?.certificate(host).map(|secret| secret.1.as_str());
-        assert_eq!((secret_name("b.example.com"), secret_name("a.org")), (Some("shown"), None));
+        assert_eq!((secret_name("b.example.com"), secret_name("a.org")), (Some("tls-cert"), None));
         let backend_policy = &table.backend_tls[&Key::new("n", "any")][""];
         assert_eq!(
             (&backend_policy.identities[..], backend_policy.ca_config_maps.as_ref().map(Vec::len)),

@@ -223,6 +223,7 @@ mod tests {
     use super::*;
     use crate::routing::table::normalize_host;
 
+    /// `created` is the last two digits of the creation year, so a lower number is an older Ingress.
     fn ingress(name: &str, created: u32, spec: Value) -> Arc<Ingress> {
         let created = format!("20{created}-01-01T00:00:00Z");
         let ingress = json!({"metadata": {"name": name, "namespace": "n", "creationTimestamp": created}, "spec": spec});

@@ -21,7 +21,7 @@ pub struct State {
     pub gateway_objects: Option<BTreeMap<String, Vec<Arc<Value>>>>,
     /// By Secret.
     pub key_pairs: Vec<(NamespacedName, Arc<KeyPair>)>,
-    /// The CA bundle of each BackendTLSPolicy; none where it uses the machine's.
+    /// The CA bundle of each BackendTLSPolicy; `None` if the policy uses the system roots.
     pub ca_bundles: Vec<(NamespacedName, Option<String>)>,
 }
 

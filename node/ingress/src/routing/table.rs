@@ -33,7 +33,7 @@ pub struct RouteTable {
     pub backend_tls: HashMap<Key, BTreeMap<String, Arc<BackendTls>>>,
 }
 
-/// The listeners of one port, by host key.
+/// The listeners of one port, by [`host_key`].
 #[derive(Debug, Default)]
 pub struct PortRoutes(HashMap<String, Listener>);
 
@@ -158,6 +158,7 @@ pub enum AuthBackend {
 
 #[derive(Debug, Default)]
 pub struct RetryPolicy {
+    /// The number of retries after the first attempt.
     pub attempts: u64,
     /// Retried status codes. Failures without a response are retried too.
     pub codes: Vec<u16>,
@@ -723,7 +724,8 @@ mod tests {
     fn backends_are_picked_by_weight() {
         let backend = |weight| Backend { weight, ..Backend::default() };
         let all = [backend(70), backend(30), backend(0)];
-        // The next counter value picks one of two endpoints; other requests use the third.
+        // Each request takes three consecutive counter values: one for the backend, one for one of two endpoints, and
+        // one that stands for other requests.
         let mut counts = [[0; 2]; 3];
         for counter in (0..3000).step_by(3) {
             let picked = pick_backend(&all, counter).expect("a backend");

@@ -35,11 +35,13 @@ pub struct AccessLog {
 /// Records its request on drop, however the request ended.
 pub struct RequestRecord {
     started: Instant,
+    /// The counters of the request's route. `None` until routing has selected them.
     pub counts: Option<Arc<Counts>>,
     pub status: u16,
     /// Response body bytes.
     pub sent_bytes: u64,
     pub endpoint: Option<SocketAddr>,
+    /// The log and this request's line. `None` if the access log is off.
     logged: Option<Box<(AccessLog, Line)>>,
 }
 

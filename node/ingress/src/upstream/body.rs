@@ -53,7 +53,7 @@ pub struct Upload {
     remaining_bytes: u64,
     /// Dropped once the body is sent, which [`Progress`] observes.
     stage: Option<watch::Sender<Stage>>,
-    /// Likewise, for [`UploadWatch`].
+    /// Dropped once the body is sent, which [`UploadWatch`] observes.
     in_progress: Arc<()>,
 }
 

@@ -29,6 +29,7 @@ use crate::{
     },
 };
 
+/// The name of the EndpointSlice index by Service.
 const BY_SERVICE: &str = "service";
 
 /// A selected endpoint and its connection pool.
@@ -62,7 +63,7 @@ struct Endpoints {
 #[derive(Clone)]
 struct TlsPool {
     backend_tls: Arc<BackendTls>,
-    /// The CA bundle in PEM.
+    /// The CA bundle in PEM, or `None` for the system roots.
     ca_bundle: Option<String>,
     pool: Arc<ConnectionPool>,
 }

@@ -105,6 +105,7 @@ struct Http2Connection {
     sender: http2::SendRequest<RequestBody>,
     /// Each in-flight request holds a clone, so the reference count tracks the streams.
     stream_slot: StreamSlot,
+    /// Unused since the last idle sweep.
     is_old: bool,
 }
 

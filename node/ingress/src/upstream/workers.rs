@@ -12,6 +12,7 @@ pub struct WorkerId(usize);
 
 impl WorkerId {
     pub fn current() -> WorkerId {
+        // The address of a thread-local is unique among live threads.
         thread_local!(static MARKER: u8 = const { 0 });
         MARKER.with(|marker| WorkerId(ptr::from_ref(marker).addr()))
     }

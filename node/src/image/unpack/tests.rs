@@ -10,6 +10,8 @@ use super::*;
 struct Tar(Vec<u8>);
 
 impl Tar {
+    /// `kind` is the tar type flag: `0` file, `1` hard link, `2` symlink, `3` character device, `5` directory, `6`
+    /// FIFO, `x` PAX header, `L` and `K` GNU long name and link, `S` GNU sparse file.
     fn add(mut self, path: &str, kind: u8, link: &str, data: &[u8]) -> Tar {
         self.member(path, kind, link, data, 0o644, (0, 0));
         self

@@ -29,6 +29,7 @@ pub struct Driver {
     /// The driver's ID for this node.
     node_id: String,
     topology: BTreeMap<String, String>,
+    /// The most volumes that the node can use; 0 means no limit.
     max_volumes: i64,
 }
 

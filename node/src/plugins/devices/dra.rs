@@ -54,6 +54,7 @@ const UNPREPARE: &str = "NodeUnprepareResources";
 pub struct Driver {
     pub name: String,
     endpoint: PathBuf,
+    /// The gRPC service path of the negotiated API version.
     service: &'static str,
 }
 
@@ -90,6 +91,7 @@ pub struct Device {
     pub driver: String,
     pub pool: String,
     pub device: String,
+    /// The share ID, if the device can be allocated more than once.
     pub share: Option<String>,
 }
 

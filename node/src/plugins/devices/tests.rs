@@ -39,6 +39,7 @@ fn numa_topology() -> TopologyInfo {
     TopologyInfo { nodes: vec![NumaNode { id: 1 }] }
 }
 
+/// Returns the encoded response, and the call's arguments for the [`CallLog`].
 fn respond(method: &str, body: Bytes) -> (Vec<u8>, String) {
     let device = |(id, health): (&str, &str)| {
         let topology = (id == "b").then(numa_topology);

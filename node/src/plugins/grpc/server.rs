@@ -34,6 +34,7 @@ const DEFAULT_WINDOW_BYTES: usize = 65_535;
 /// The HPACK table that a client may use until it has read our SETTINGS.
 const DEFAULT_HEADER_TABLE_BYTES: usize = 4096;
 
+// Frame types.
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
@@ -98,6 +99,7 @@ where
     let (mut calls, mut responses) = (Calls::new(methods), ResponseQueue::default());
     loop {
         stream.write_all(&responses.flush()).await?;
+        // The frame header: a 24-bit length, the type, the flags and a 31-bit stream ID.
         let mut head = [0; 9];
         stream.read_exact(&mut head).await?;
         let [a, b, c, kind, flags, id @ ..] = head;
@@ -146,7 +148,9 @@ struct Calls {
     decoder: Decoder<'static>,
     /// A header block that continues in the next frame.
     header_block: Vec<u8>,
+    /// `None` if the stream's path is not one of `methods`.
     method_by_stream: HashMap<u32, Option<&'static str>>,
+    /// The request bytes received so far, by stream ID.
     bodies: HashMap<u32, BytesMut>,
 }
 

@@ -41,6 +41,7 @@ impl Scenario {
         panic!("the plan does not converge: {out:?}");
     }
 
+    /// Returns the second at which the plan wants to wake up, counted from the scenario's start.
     fn wake(&self) -> Option<i64> {
         plan(&self.pod, &self.state, self.now).wake_time.map(|at| at.as_second() - 1_000_000)
     }
@@ -50,12 +51,14 @@ impl Scenario {
         self
     }
 
+    /// Marks the volumes and the sandbox as done.
     fn ready(&mut self) -> &mut Scenario {
         self.state.volumes = Step::Done;
         self.state.sandbox = Step::Done;
         self
     }
 
+    /// Marks a container's image as pulled.
     fn image(&mut self, name: &str) -> &mut Scenario {
         self.state.view_mut(name).image = ImageStep::Present { id: "sha256:1".into(), reference: "r".into() };
         self

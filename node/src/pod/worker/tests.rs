@@ -53,9 +53,11 @@ const DEADLINE: Duration = Duration::from_secs(20);
 #[derive(Default)]
 struct FakeRuntimeState {
     sandboxes: BTreeSet<String>,
+    /// By container name and attempt.
     containers: BTreeMap<(String, u32), RunState>,
     /// Remaining failures by operation.
     faults: HashMap<&'static str, u32>,
+    /// The operations that succeeded, each as `operation subject`.
     calls: Vec<String>,
     /// An error that the shim returns from create.
     create_error: Option<&'static str>,
@@ -87,6 +89,7 @@ impl FakeRuntime {
         self.fake_state.lock().expect("unpoisoned").containers.insert((name.to_owned(), 0), running);
     }
 
+    /// Fails with an injected fault, or records the call and returns the locked state.
     fn step(
         &self,
         operation: &'static str,
@@ -294,6 +297,7 @@ struct Api(Arc<ApiState>);
 struct ApiState {
     status: Mutex<Value>,
     deleted: AtomicBool,
+    /// How many more status writes fail.
     faults: Mutex<u32>,
     writes: Mutex<u32>,
     changed: Notify,

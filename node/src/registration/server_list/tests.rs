@@ -87,6 +87,7 @@ enum Link {
     Up,
     /// Connections are accepted but carry no data, as with a paused process or packet loss.
     Silent,
+    /// Connections are closed and new ones are refused, as with a killed process.
     Cut,
 }
 

@@ -37,6 +37,7 @@ pub struct Connection {
 #[derive(Debug, PartialEq, Eq)]
 pub enum ClientEvent {
     Open(Connection),
+    /// Data on the stream with this ID.
     Data(u32, Bytes, Fin),
     /// The client reset this stream.
     Reset(u32),
@@ -46,6 +47,7 @@ pub enum ClientEvent {
 pub enum Outgoing {
     /// An encoded frame.
     Frame(BytesMut),
+    /// Data for the stream or WebSocket channel with this ID.
     Data(u32, Bytes, Fin),
 }
 
@@ -99,7 +101,12 @@ pub async fn tunnel<F: Future<Output = ()>>(socket: WebSocket, serve: impl FnOnc
 
 pub enum Reader {
     Spdy(ReadHalf<Box<dyn Io>>, Session),
-    Channels { stream: SplitStream<WebSocket>, ports: std::vec::IntoIter<u16>, next_channel: u32 },
+    /// WebSocket channels. `ports` holds the requested ports that have not been opened yet.
+    Channels {
+        stream: SplitStream<WebSocket>,
+        ports: std::vec::IntoIter<u16>,
+        next_channel: u32,
+    },
 }
 
 impl Reader {

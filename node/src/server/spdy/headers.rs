@@ -8,7 +8,8 @@ use super::Malformed;
 /// A client's headers are some tens of bytes.
 const MAX_BLOCK_BYTES: usize = 16 << 10;
 
-/// The dictionary's length-prefixed words, followed by its raw tail.
+/// The space-separated words that begin the dictionary, where each gets a length prefix. `\u{a0}` stands for a space
+/// inside a word. [`DICTIONARY_TAIL`] follows as it is.
 const DICTIONARY_WORDS: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language \
     accept-ranges age allow authorization cache-control connection content-base content-encoding content-language \
     content-length content-location content-md5 content-range content-type date etag expect expires from host if-match \
@@ -51,6 +52,7 @@ impl Inflater {
             Some(stream) => inflate(stream, block)?,
             None => {
                 let [method, flags, a, b, c, d, rest @ ..] = block else { return Err(BAD_DICTIONARY) };
+                // The zlib header must declare deflate (method 8) and a preset dictionary (FDICT, 0x20).
                 if method & 0x0f != 8 || flags & 0x20 == 0 || [*a, *b, *c, *d] != DICTIONARY_ID {
                     return Err(BAD_DICTIONARY);
                 }

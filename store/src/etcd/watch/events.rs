@@ -26,6 +26,7 @@ pub struct Options {
     pub includes_deletes: bool,
     pub wants_prev_kv: bool,
     pub progress_notify: bool,
+    /// Whether the client accepts a revision split over several responses.
     pub fragment: bool,
 }
 

@@ -95,6 +95,7 @@ impl Driver {
                 Payload::Members(self.apply_conf_change(&change)?)
             }
         };
+        // See `CONTEXT_BYTES` for the layout.
         let proposer = entry.context.get(..8);
         let is_local = proposer == Some(&self.node.raft.id.to_le_bytes()[..]);
         self.commit_is_awaited |= proposer.is_some() && !is_local;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::cel::value::{CallResult, Cel};
 
-/// The checks requested so far, with their decisions once known.
+/// The checks requested so far, keyed by their attributes as JSON text. A decision is `None` while it is pending.
 #[derive(Clone, Debug, Default)]
 pub struct CelAuthorizer(Arc<Mutex<BTreeMap<String, Option<bool>>>>);
 

@@ -53,6 +53,7 @@ fn quantity_functions(name: &str, args: &[Cel]) -> CallResult {
 /// A semantic version without build metadata. A release sorts after its pre-releases.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
+    /// Major, minor and patch.
     numbers: [u64; 3],
     is_release: bool,
     prerelease: Vec<Identifier>,

@@ -51,6 +51,7 @@ fn validate_resources(errors: &mut Errors, list_path: &Path<'_>, resources: &Val
     if entries.len() > 1 && entries.contains(&"*/*") {
         errors.invalid(list_path, resources, "if '*/*' is present, must not specify other resources");
     }
+    // As in Kubernetes, only the last entry without a subresource counts, so `["pods", "*"]` is accepted.
     let last = entries.iter().rfind(|resource| !resource.is_empty() && !resource.contains('/'));
     if entries.contains(&"*") && last.is_some_and(|last| *last != "*") {
         errors.invalid(

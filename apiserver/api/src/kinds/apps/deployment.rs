@@ -25,6 +25,7 @@ pub fn kind() -> Kind {
             Column::string("Images", "Images of the containers.").wide(),
             Column::string("Selector", "The pod selector.").wide(),
         ],
+        // Annotations count because the controller copies them to the ReplicaSet.
         generation_fields: &["spec", "metadata.annotations"],
         strategy: &Deployments,
         generate_name_check: GenerateNameCheck::OnCreate,

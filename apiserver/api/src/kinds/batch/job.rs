@@ -47,7 +47,7 @@ pub fn kind() -> Kind {
 const UID_LABELS: [&str; 2] = ["batch.kubernetes.io/controller-uid", "controller-uid"];
 const NAME_LABELS: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
 
-/// Returns those labels with the Job's current UID and name.
+/// Returns `UID_LABELS` and `NAME_LABELS` with the Job's current UID and name.
 fn generated_labels(job: &Value) -> impl Iterator<Item = (&'static str, &str)> {
     let (uid, name) = (meta::uid(job), meta::name(job));
     UID_LABELS.into_iter().map(move |key| (key, uid)).chain(NAME_LABELS.into_iter().map(move |key| (key, name)))

@@ -83,6 +83,7 @@ impl Strategy for CertificateSigningRequests {
     /// <https://kubernetes.io/docs/reference/access-authn-authz/certificate-signing-requests/#request-signing-process>
     fn ttl(&self, object: &Value) -> Option<Duration> {
         let is_decided = PERMANENT_CONDITIONS.into_iter().any(|kind| condition(&object["status"], kind).is_some());
+        // Lifetimes are rounded up to ten minutes to keep the number of distinct TTLs small.
         let seconds = match int(&object["spec"], "expirationSeconds").and_then(|lifetime| u64::try_from(lifetime).ok())
         {
             _ if !is_decided => 24 * HOUR_SECONDS,

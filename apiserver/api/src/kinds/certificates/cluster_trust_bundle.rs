@@ -51,7 +51,7 @@ impl Strategy for ClusterTrustBundles {
     }
 }
 
-/// Validates the name: a bundle has its signer's prefix, and only then a colon.
+/// Validates the name: it must start with the signer's name, with `:` for `/`. Without a signer it has no colon.
 fn validate_name(name: &str, signer: &str) -> Vec<String> {
     if signer.is_empty() {
         return match name.contains(':') {

@@ -326,6 +326,7 @@ mod tests {
             ("maxExpirationSeconds", json!(91 * DAY_SECONDS), ""),
             ("unverifiedUserAnnotations", json!({"a.b/c": "", "a": ""}), "unverifiedUserAnnotations"),
             ("stubPKCS10Request", json!(""), "spec"),
+            // Corrupts the last byte of the signature.
             ("stubPKCS10Request", json!(REQUEST.replace("SQE", "SQI")), "stubPKCS10Request"),
         ];
         for (field, value, expected) in table {

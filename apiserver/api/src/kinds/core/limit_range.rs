@@ -109,6 +109,7 @@ fn check_consistency(errors: &mut Errors, item_path: &Path<'_>, item: &Value, na
         let item_path = item_path.child(field);
         errors.invalid(&item_path.key(name), &item[field][name], detail);
     };
+    // Each row has the field to report, and two values of which the first may not exceed the second.
     for (field, lower_field, upper_field) in [
         ("min", &min, &max),
         ("defaultRequest", &min, &request),

@@ -155,6 +155,7 @@ fn validate_spec_update(errors: &mut Errors, new: &Value, old: &Value) {
     let (class, old_class, status) =
         (meta::annotation(new, CLASS_ANNOTATION), meta::annotation(old, CLASS_ANNOTATION), &old["status"]);
     let (new, old, path) = (&new["spec"], &old["spec"], Path::root("spec"));
+    // Undo each permitted change in a copy. Any difference that remains is forbidden.
     let mut masked = new.clone();
     if str_field(old, "volumeName").is_empty() {
         copy_field(&mut masked, old, "volumeName");

@@ -63,6 +63,7 @@ fn merge_string_data(object: &mut Value) {
 }
 
 fn validate_size(errors: &mut Errors, object: &Value) {
+    // Base64 takes four bytes for three.
     let size: usize = entries(object, "data").map(|(_, value)| value.len() / 4 * 3).sum();
     if size > config_map::MAX_DATA_BYTES {
         errors.too_long(&Path::root("data"), config_map::MAX_DATA_BYTES);

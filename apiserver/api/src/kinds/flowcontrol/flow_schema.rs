@@ -108,6 +108,7 @@ pub fn defaults() -> Vec<Value> {
     let node_rules =
         resources_only(json!([resource_rule(&["*"], "", &["nodes", "nodes/status"], true), leases(&["*"])]));
     let leader_election_rules = resources_only(json!([leases(&["get", "create", "update"])]));
+    // Name, precedence, priority level, distinguisher method, subjects, and the resource and non-resource rules.
     let table = [
         ("probes", 2, "exempt", None, json!([unauthenticated, authenticated]), probes),
         (

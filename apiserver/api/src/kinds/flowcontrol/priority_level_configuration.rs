@@ -106,6 +106,7 @@ fn catch_all() -> Value {
 /// Validates `handSize`: the shuffle sharding hash must have enough bits for it.
 fn validate_hand_size(errors: &mut Errors, field_path: &Path<'_>, queuing: &Value) {
     let [queues, hand_size] = ["queues", "handSize"].map(|key| int(queuing, key).unwrap_or_default());
+    // The number of ways to deal `hand_size` distinct queues in order, or `None` on overflow.
     let hands = || (0..hand_size).try_fold(1_i64, |hands, dealt| hands.checked_mul(queues - dealt));
     if hand_size > queues {
         errors.invalid(field_path, &hand_size.into(), "must not be more than `queues`");

@@ -86,7 +86,7 @@ impl Strategy for NetworkPolicies {
     }
 }
 
-/// Visits the items of these lists in all ingress and egress rules.
+/// Visits the items of one list in every rule. `lists` names that list for ingress and for egress rules.
 fn for_each_rule_item(spec: &Value, lists: [&str; 2], visit: &mut dyn FnMut(&Path<'_>, &Value)) {
     let path = Path::root("spec");
     for ((direction, _), list) in DIRECTIONS.iter().zip(lists) {

@@ -196,6 +196,7 @@ mod tests {
 
     #[test]
     fn validates_names() {
+        // Each row has a name and its error counts as a driver, pool and attribute name.
         for (name, drivers, pools, attributes) in [
             ("gpu.example.com", 0, 0, 2),
             ("", 1, 1, 2),

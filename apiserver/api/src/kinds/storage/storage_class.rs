@@ -113,6 +113,7 @@ pub fn validate_driver_and_parameters(errors: &mut Errors, object: &Value, drive
 
 /// Rejects empty and duplicate topology terms.
 fn validate_topologies(errors: &mut Errors, terms: &[Value]) {
+    // `seen` starts with the empty term, so that an empty term is reported as a duplicate.
     let (mut seen, list) = (BTreeSet::from([BTreeMap::new()]), Path::root("allowedTopologies"));
     for (index, term) in terms.iter().enumerate() {
         let expressions = items(term, "matchLabelExpressions").iter();

@@ -69,6 +69,7 @@ impl Rules {
     pub fn violations(&self, value: Cel, old: Option<&Cel>) -> Vec<RuleViolation> {
         ACTIVATION.with_borrow_mut(|activation| {
             activation.set(SELF, value);
+            // How `oldSelf` is currently bound. It is bound again only for a rule that needs the other form.
             let mut bound = OldSelf::Unused;
             let mut failed = Vec::new();
             for rule in self.0.iter().filter(|rule| rule.old_self != OldSelf::Required || old.is_some()) {
@@ -208,13 +209,12 @@ mod tests {
     fn supports_optional_old_self() {
         let immutable = json!({"rule": "!oldSelf.hasValue() || oldSelf.value() == self", "optionalOldSelf": true,
             "messageExpression": "'it was ' + oldSelf.orValue('nothing')"});
-        let on_create =
-            json!({"rule": "oldSelf.hasValue() || self != 'b'", "optionalOldSelf": true, "message": "not at first"});
+        let on_create = json!({"rule": "oldSelf.hasValue() || self != 'b'", "optionalOldSelf": true, "message": "not allowed on create"});
         let schema =
             json!({"type": "string", "x-kubernetes-validations": [immutable, {"rule": "self >= oldSelf"}, on_create]});
         for (old, new, expected) in [
             (None, "a", ""),
-            (None, "b", "Invalid value: \"b\": not at first"),
+            (None, "b", "Invalid value: \"b\": not allowed on create"),
             (Some("b"), "b", ""),
             (Some("a"), "b", "Invalid value: \"b\": it was a"),
             (Some("b"), "a", "Invalid value: \"a\": it was b; Invalid value: \"a\": failed rule: self >= oldSelf"),

@@ -35,7 +35,8 @@ impl StructuralSchema {
                 let mut entries = Vec::with_capacity(fields.len());
                 for (name, value) in fields {
                     let value = self.field(name).map_or_else(|| Cel::from(value), |field| field.cel_value(value));
-                    // Map keys are not escaped.
+                    // Declared fields get their escaped name, and map keys their plain name. A declared field that is a
+                    // reserved word gets both.
                     if self.fields.contains_key(name) {
                         entries.push((escaped(name), value.clone()));
                     }

@@ -47,6 +47,7 @@ struct Bound {
 #[derive(Debug)]
 pub struct Pattern {
     text: String,
+    /// Holds `None` if the pattern is invalid.
     compiled: OnceLock<Option<Regex>>,
 }
 
@@ -162,7 +163,8 @@ impl Display for Pattern {
 }
 
 impl Pattern {
-    /// An invalid pattern matches everything: CRD validation rejects it, unless it predates that.
+    /// An invalid pattern matches everything. CRD validation rejects such patterns, but a CRD that is already stored
+    /// may have one.
     pub fn matches(&self, text: &str) -> bool {
         let compiled = self.compiled.get_or_init(|| validation::regex::compile_pattern(&self.text));
         compiled.as_ref().is_none_or(|pattern| pattern.is_match(text))

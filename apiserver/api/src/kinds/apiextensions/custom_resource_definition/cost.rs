@@ -19,6 +19,7 @@ const SCHEMA_COST_LIMIT: u64 = 100_000_000;
 const MAX_REQUEST_BYTES: u64 = 3 << 20;
 /// Cost per character of a string traversal.
 const STRING_COST_FACTOR: f64 = 0.1;
+/// Cost per character of a regular expression.
 const REGEX_COST_FACTOR: f64 = 0.25;
 
 /// How many of the costliest rules are reported when the total is over the limit.
@@ -99,6 +100,7 @@ impl<'s> Estimate<'s> {
         Estimate { schema: None, size, cost }
     }
 
+    /// Returns the schema of a list's items or a map's values.
     fn item(self) -> Option<&'s Value> {
         self.schema.and_then(|schema| schema.get("items").or_else(|| additional_properties(schema)))
     }
@@ -107,6 +109,7 @@ impl<'s> Estimate<'s> {
 /// The variables in scope, innermost last.
 type Scope<'a, 's> = &'a [(&'a str, Estimate<'s>)];
 
+/// The fixed costs of list, map and struct literals (10, 30 and 40) are cel-go's.
 fn estimate_expression<'s>(expression: &IdedExpr, scope: Scope<'_, 's>) -> Estimate<'s> {
     match &expression.expr {
         Expr::Literal(LiteralValue::String(text)) => Estimate::computed(text.inner().len() as u64, 0),
@@ -228,7 +231,8 @@ pub fn bound(schema: &Value, key: &str) -> Option<u64> {
     schemas.filter_map(|schema| schema.get(key)?.as_u64()).min()
 }
 
-/// Returns the maximum number of characters, items or entries.
+/// Returns the maximum number of characters, items or entries. Without a declared bound, it is what fits into a request
+/// after JSON punctuation: 2 bytes of quotes or brackets, 1 per item and 6 per map entry.
 fn max_size(schema: &Value) -> u64 {
     let declared = |key: &str| bound(schema, key);
     match str_field(schema, "type") {
@@ -250,7 +254,7 @@ fn max_size(schema: &Value) -> u64 {
     }
 }
 
-/// Returns the minimum JSON size in bytes.
+/// Returns the minimum JSON size in bytes. Each required field adds its name, two quotes, a colon and a comma.
 fn min_json_bytes(schema: &Value) -> u64 {
     match str_field(schema, "type") {
         "boolean" => 4,

@@ -133,6 +133,7 @@ fn validate_versions(errors: &mut Errors, path: &Path<'_>, versions: &[Value]) {
     for versioned in &PER_VERSION_FIELDS {
         // Selectable fields depend on the schema.
         if is_same(versioned.key) && (versioned.key != "selectableFields" || is_schema_same) {
+            // A status subresource adds checks on the schema's root, so prefer a version that has one.
             let strictest = versions.iter().find(|version| schema::has_status(version)).unwrap_or(first);
             (versioned.check)(errors, &path.child(versioned.shared_path), strictest);
             continue;

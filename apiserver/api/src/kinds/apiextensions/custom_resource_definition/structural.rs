@@ -147,6 +147,7 @@ fn check_meta_fields(errors: &mut Errors, properties_path: &Path<'_>, schema: &V
 /// Where the int-or-string `anyOf` pattern is allowed.
 #[derive(Clone, Copy, Default)]
 struct IntOrStringExemption {
+    /// In the node's own `anyOf`.
     any_of: bool,
     /// Inside the first `allOf` entry.
     first_all_of: bool,

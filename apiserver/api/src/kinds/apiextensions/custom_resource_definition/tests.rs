@@ -22,7 +22,7 @@ fn crd(changes: &[(&str, Value)]) -> Value {
     object
 }
 
-/// Sets the value at a JSON pointer. Null removes the field.
+/// Sets the value at a JSON pointer. Null removes the field. A value is always appended to a list, whatever the index.
 fn set_pointer(object: &mut Value, pointer: &str, value: Value) {
     let (parent, key) = pointer.rsplit_once('/').expect("a pointer");
     let parent = object.pointer_mut(parent).unwrap_or_else(|| panic!("{pointer}"));
@@ -102,6 +102,7 @@ fn delete_adds_cleanup_finalizer() {
 
 #[test]
 fn rejects_changes_to_immutable_fields() {
+    // The last two columns are the errors before and after the CRD is established.
     let table = [
         ("/spec/group", json!("example.org"), "Invalid spec.group", "Invalid spec.group"),
         ("/spec/names/plural", json!("wodgets"), "Invalid spec.names.plural", "Invalid spec.names.plural"),
@@ -540,6 +541,7 @@ fn enforces_estimated_cost_limits() {
         {"rule": "(has(self.a) && !has(self.b)) || (!has(self.a) && has(self.b))"}]});
     let list = json!({"type": "array", "items": text});
     let nested = |rule: &str| json!({"type": "array", "items": list, "x-kubernetes-validations": [{"rule": rule}]});
+    // Each expected error is the rule's path below `x`, or `whole` for the schema's total, and part of its message.
     let over_budget = vec![("", "more than 100x"), ("", "contributed to"), ("whole", "more than 100x")];
     let path = "spec.validation.openAPIV3Schema";
     let table = [

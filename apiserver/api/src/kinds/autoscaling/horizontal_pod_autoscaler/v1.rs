@@ -224,7 +224,7 @@ impl MetricRole {
 
 /// Infers a target's `type`.
 fn set_target_type(target: &mut Value) {
-    // Typed clients of v1 cannot leave the value out.
+    // Typed v1 clients cannot omit `targetValue`, so zero beside an average means unset.
     if target.get("averageValue").is_some() && target["value"] == "0" {
         let fields = target.as_object_mut();
         fields.and_then(|fields| fields.remove("value"));

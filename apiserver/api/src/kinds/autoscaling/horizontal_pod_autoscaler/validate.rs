@@ -44,6 +44,7 @@ pub fn spec(errors: &mut Errors, spec: &Value) {
     }
 }
 
+/// Whether a reference's `apiVersion` must name an API group.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum GroupRequirement {
     Any,

@@ -14,7 +14,7 @@ use crate::{
 
 /// Limits parallelism and failed indexes of an indexed Job, since its status lists finished indexes.
 const MAX_INDEXED: i64 = 100_000;
-/// The limit when completions exceed the one above and `backoffLimitPerIndex` is set.
+/// The lower limit when completions exceed `MAX_INDEXED` and `backoffLimitPerIndex` is set.
 const MAX_INDEXED_HIGH_COMPLETIONS: i64 = 10_000;
 
 /// Validates what the schema rules do not. `selector` must match the template.

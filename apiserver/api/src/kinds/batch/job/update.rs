@@ -77,6 +77,7 @@ mod tests {
 
     #[test]
     fn rejects_immutable_changes() {
+        // A change is a container name (empty for the pod spec itself), a field and its value.
         let pod = |change: (&str, &str, serde_json::Value)| {
             let mut pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
             match change {

@@ -29,6 +29,7 @@ enum ContainerRole {
 /// Validation state shared by a pod's containers.
 struct PodValidationState<'v> {
     names: BTreeSet<&'v str>,
+    /// The host ports in use, as `protocol/hostIP/port`.
     host_ports: HashSet<String>,
     volumes: Volumes<'v>,
     /// The names of the pod's resource claims.
@@ -50,6 +51,7 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     };
     validate_pod_level_resources(errors, &path.child("resources"), spec, &shared.claims);
     let host_network = is_true(spec, "hostNetwork");
+    // `regular` holds the names that an ephemeral container may target, so it is filled only if the pod has one.
     let has_ephemeral = get(spec, "ephemeralContainers").is_some();
     let regular =
         ["containers", "initContainers"].into_iter().filter(|_| has_ephemeral).flat_map(|key| items(spec, key));

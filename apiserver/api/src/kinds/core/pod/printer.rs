@@ -54,7 +54,7 @@ struct Summary {
 #[derive(Default)]
 struct Restarts {
     count: i64,
-    /// Seconds since the epoch.
+    /// When a container last terminated before a restart, in seconds since the epoch.
     last: Option<i64>,
 }
 

@@ -166,6 +166,7 @@ fn validate_sysctls(errors: &mut Errors, list: &Path<'_>, context: &Value, spec:
     }
 }
 
+/// Returns whether this is a valid part of a sysctl name.
 fn is_segment(text: &str) -> bool {
     let is_alphanumeric = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
     let bytes = text.as_bytes();

@@ -387,6 +387,7 @@ mod tests {
         let many = |value: u32| json!({"spec": {"containers": [], "volumes": vec![json!({"name": value}); 99]}});
         let mut errors = Errors::new();
         validate(&mut errors, &many(1), &many(2));
+        // The fixed part of the message has one more " was ".
         assert_eq!(errors.0[0].message.matches(" was ").count(), MAX_DIFFERENCES + 1, "{}", errors.0[0]);
     }
 
@@ -421,7 +422,8 @@ mod tests {
                 "status": {"qosClass": "Burstable"}})
         };
         let old = pod(["a", "b"], "i", cpu("4"), init("c", "NotRequired", cpu("1")));
-        // (the request, the fields with errors)
+        // Each row has the resize request and the fields with errors. `image` is also the node name; a resize ignores
+        // both.
         for (mut new, expected) in [
             (pod(["a", "b"], "other", cpu("3"), init("c", "NotRequired", cpu("2"))), vec![]),
             (

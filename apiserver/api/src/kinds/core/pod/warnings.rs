@@ -373,7 +373,9 @@ fn is_fully_reachable(host_ip: &str) -> bool {
 }
 
 fn ports(out: &mut Warnings, path: &Path<'_>, spec: &Value) {
+    // Earlier ports, by container port and protocol.
     let mut seen: HashMap<(i64, &str), Vec<SeenPort<'_>>> = HashMap::new();
+    // The field path of the first port with each name.
     let mut port_names: HashMap<&str, String> = HashMap::new();
     let mut name_warnings = Vec::new();
     let host_network = is_true(spec, "hostNetwork");

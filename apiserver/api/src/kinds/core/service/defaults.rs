@@ -66,7 +66,7 @@ pub fn carry_over(new: &mut Value, old: &Value) {
                 copy_field(new, old, key);
             }
         }
-        // A client that changes only `clusterIP` means `clusterIPs` to follow.
+        // If the client changes only `clusterIP`, derive `clusterIPs` from it again.
         if str_field(new, "clusterIP") != str_field(old, "clusterIP") && new.get("clusterIPs") == old.get("clusterIPs")
         {
             unset(new, "clusterIPs");
