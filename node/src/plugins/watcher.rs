@@ -159,26 +159,51 @@ fn sockets(dir: &Path) -> io::Result<Vec<Socket>> {
 
 #[cfg(test)]
 mod tests {
+    use axum::{
+        Router,
+        routing::{get, patch},
+    };
     use futures_util::stream;
     use prost::Message;
-    use tokio::net::UnixListener;
+    use serde_json::{Value, json};
+    use tokio::{net::UnixListener, sync::mpsc};
 
     use super::*;
     use crate::{paths::Paths, plugins::grpc::testing};
 
-    #[tokio::test]
-    async fn hanging_plugin_does_not_delay_others() {
-        let tmp = tempfile::tempdir().expect("a directory");
-        let paths = Paths::new(tmp.path());
-        let registry = paths.kubelet().resolve(Path::new(REGISTRY_DIR));
-        fs::create_dir_all(&registry).expect("a directory");
-        let _hanging = UnixListener::bind(registry.join("hanging.sock")).expect("a socket");
-        let info = PluginInfo { r#type: "CSIPlugin".to_owned(), name: "ready".to_owned(), ..PluginInfo::default() };
-        let listener = UnixListener::bind(registry.join("ready.sock")).expect("a socket");
+    /// A watcher that has found two CSI drivers: `ready`, and `slow`, which does not accept connections yet.
+    struct Fixture {
+        csi_drivers: Arc<csi::Drivers>,
+        slow_listener: UnixListener,
+        /// The body of each patch of the CSINode.
+        patches: mpsc::UnboundedReceiver<Value>,
+        _dir: tempfile::TempDir,
+    }
+
+    fn serve_csi_driver(listener: UnixListener, name: &str) {
+        let info = PluginInfo { r#type: "CSIPlugin".to_owned(), name: name.to_owned(), ..PluginInfo::default() };
         tokio::spawn(testing::serve(listener, move |method, _| {
             stream::iter([if method == "GetInfo" { info.encode_to_vec() } else { Vec::new() }])
         }));
-        let client = Client::in_process(axum::Router::new());
+    }
+
+    /// Starts the watcher, and waits until `ready` has registered.
+    async fn start() -> Fixture {
+        let dir = tempfile::tempdir().expect("a directory");
+        let paths = Paths::new(dir.path());
+        let registry = paths.kubelet().resolve(Path::new(REGISTRY_DIR));
+        fs::create_dir_all(&registry).expect("a directory");
+        let slow_listener = UnixListener::bind(registry.join("slow.sock")).expect("a socket");
+        serve_csi_driver(UnixListener::bind(registry.join("ready.sock")).expect("a socket"), "ready");
+        let (patch_sender, patches) = mpsc::unbounded_channel();
+        let record_patch = async move |body: String| {
+            let _ = patch_sender.send(serde_json::from_str(&body).expect("JSON"));
+            body
+        };
+        let router = Router::new()
+            .route("/api/v1/nodes/node", get(async || "{}"))
+            .route("/apis/storage.k8s.io/v1/csinodes/node", patch(record_patch));
+        let client = Client::in_process(router);
         let heartbeat = client.watchdog().register("loop/plugins", WATCHDOG_TIMEOUT);
         let (kubelet, csi_drivers) = (paths.kubelet(), Arc::new(csi::Drivers::new(paths.kubelet())));
         let dra_drivers = Arc::new(dra::Drivers::new(paths));
@@ -196,6 +221,24 @@ mod tests {
             }
         };
         let deadline = REGISTER_TIMEOUT - POLL_INTERVAL;
-        tokio::time::timeout(deadline, registered).await.expect("registered before the hanging plugin times out");
+        tokio::time::timeout(deadline, registered).await.expect("registered before the slow driver times out");
+        Fixture { csi_drivers, slow_listener, patches, _dir: dir }
+    }
+
+    #[tokio::test]
+    async fn slow_plugin_does_not_delay_others() {
+        let fixture = start().await;
+        assert!(fixture.csi_drivers.find("slow").is_err());
+    }
+
+    #[tokio::test]
+    async fn first_csi_node_update_waits_for_slow_driver() {
+        let Fixture { slow_listener, mut patches, _dir, .. } = start().await;
+        serve_csi_driver(slow_listener, "slow");
+        let patch =
+            tokio::time::timeout(2 * REGISTER_TIMEOUT, patches.recv()).await.expect("in time").expect("a patch");
+        let drivers = patch["spec"]["drivers"].as_array().expect("a list");
+        let names: Value = drivers.iter().map(|driver| driver["name"].clone()).collect();
+        assert_eq!(names, json!(["ready", "slow"]));
     }
 }

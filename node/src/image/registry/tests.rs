@@ -314,3 +314,18 @@ async fn shows_error_body_only_from_the_registry() {
         assert_eq!(registry.manifest(name).await.unwrap_err().to_string(), expected);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_error_status_lets_the_next_pull_secret_be_tried() {
+    let (host, _) = fake_registry(|line| {
+        let status = line.split(' ').nth(1).unwrap().rsplit('/').next().unwrap();
+        (format!("HTTP/1.1 {status} No\r\ncontent-length: 0\r\n{CLOSE}"), 0)
+    })
+    .await;
+    for status in ["400", "403", "404", "500"] {
+        let error = registry(&host).manifest(status).await.unwrap_err();
+        assert!(error.is_denied(), "{status}: {error}");
+    }
+    let unreachable = registry("127.0.0.1:1").manifest("x").await.unwrap_err();
+    assert!(!unreachable.is_denied(), "{unreachable}");
+}

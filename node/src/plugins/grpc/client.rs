@@ -195,7 +195,8 @@ mod tests {
 
     #[tokio::test]
     async fn reports_peer_status_from_headers_or_trailers() {
-        let cases: [(Headers, &str); 4] = [
+        let cases: [(Headers, &str); 5] = [
+            (&[("grpc-status", "9"), ("grpc-message", "not UTF-8: %ff")], "gRPC status 9"),
             (&[("grpc-status", "5"), ("grpc-message", "no%20such volume")], "gRPC status 5: no such volume"),
             (&[("grpc-status", "13"), ("grpc-message", "100%")], "gRPC status 13: 100%"),
             (&[("grpc-status", "11")], "gRPC status 11"),
