@@ -128,6 +128,9 @@ impl ParsedCsr {
             name.as_str().map(str::to_owned).map_err(|_| invalid(&"encode CN and O in the subject as UTF8String"))
         };
         let common_names: Vec<String> = subject.iter_common_name().map(text).collect::<Result<_, _>>()?;
+        if common_names.len() > 1 {
+            return Err(invalid(&"the subject has more than one CN"));
+        }
         let name = common_names.into_iter().next().unwrap_or_default();
         let organizations = subject.iter_organization().map(text).collect::<Result<_, _>>()?;
         Ok(ParsedCsr { key, subject: subject.as_raw().to_vec(), sans: names, common_name: name, organizations })
@@ -233,5 +236,16 @@ mod tests {
             let error = ParsedCsr::read(&request.pem().unwrap()).err().unwrap_or_default();
             assert!(error.contains("UTF8String"), "{error:?}");
         }
+    }
+
+    /// Go reads the last CN, so an extension server would see another user than the one that was approved.
+    #[test]
+    fn rejects_a_subject_with_two_common_names() {
+        let mut params = CertificateParams::default();
+        // rcgen keeps one value per type, so the second CN is given by its OID.
+        params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), "admin");
+        let request = params.serialize_request(&KeyPair::generate().unwrap()).unwrap();
+        let error = ParsedCsr::read(&request.pem().unwrap()).err().unwrap_or_default();
+        assert!(error.contains("more than one CN"), "{error:?}");
     }
 }
