@@ -121,7 +121,7 @@ impl Endpoint {
     }
 
     fn post_error(&self, cause: &str) -> String {
-        format!("Post \"{}\": {cause}", self.url)
+        format!("Post \"{}\": {cause}", without_credentials(&self.url))
     }
 
     /// Posts a review and returns the response.
@@ -186,5 +186,21 @@ impl<K: Eq + Hash, A: Clone> TtlCache<K, A> {
             entries.clear();
         }
         entries.insert(key, (now + ttl, response));
+    }
+}
+
+/// Drops the user, password and query, any of which may be a secret.
+fn without_credentials(url: &Url) -> String {
+    format!("{}{}", url.origin().ascii_serialization(), url.path())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_quote_no_credentials() {
+        let url = "https://user:secret@hook.example:8443/review?token=secret".parse().unwrap();
+        assert_eq!(without_credentials(&url), "https://hook.example:8443/review");
     }
 }
