@@ -157,13 +157,16 @@ async fn serve(ForwardTransport { mut reader, writer }: ForwardTransport, target
             ClientEvent::Open(connection) => {
                 while connections.try_join_next().is_some() {}
                 open.retain(|_, it| !it.task.is_finished());
+                if connections.len() >= MAX_CONNECTIONS {
+                    let message = format!("the session already forwards {MAX_CONNECTIONS} connections");
+                    finish(&sender, connection, message).await;
+                    continue;
+                }
                 let (input, input_receiver) = mpsc::channel(CHUNK_CAPACITY);
-                // Over the limit, the sender is dropped, so the connection is half-closed at once.
-                let input = (connections.len() < MAX_CONNECTIONS).then_some(input);
                 let task = connections.spawn(connect(target.clone(), connection, input_receiver, sender.clone()));
                 open.insert(
                     connection.data_stream,
-                    OpenConnection { input, error_stream: connection.error_stream, task },
+                    OpenConnection { input: Some(input), error_stream: connection.error_stream, task },
                 );
             }
             ClientEvent::Data(stream, data, fin) => {
@@ -198,11 +201,8 @@ async fn connect(
     mut input: mpsc::Receiver<Bytes>,
     sender: mpsc::Sender<Outgoing>,
 ) {
-    let Connection { port, data_stream: data, error_stream: error } = connection;
-    let finish = async |message: String| {
-        let _ = sender.send(Outgoing::Data(error, message.into(), Fin::Last)).await;
-        let _ = sender.send(Outgoing::Data(data, Bytes::new(), Fin::Last)).await;
-    };
+    let Connection { port, data_stream: data, .. } = connection;
+    let finish = |message: String| finish(&sender, connection, message);
     let (mut read, mut write) = match target.dial(port).await {
         Ok(stream) => stream.into_split(),
         Err(reason) => return finish(format!("error forwarding port {port} to pod {}: {reason}", target.name)).await,
@@ -225,6 +225,12 @@ async fn connect(
         }
     };
     tokio::join!(to_pod, to_client);
+}
+
+/// Closes both streams of a connection. An empty `error_message` means success.
+async fn finish(sender: &mpsc::Sender<Outgoing>, connection: Connection, error_message: String) {
+    let _ = sender.send(Outgoing::Data(connection.error_stream, error_message.into(), Fin::Last)).await;
+    let _ = sender.send(Outgoing::Data(connection.data_stream, Bytes::new(), Fin::Last)).await;
 }
 
 #[cfg(test)]
