@@ -7,12 +7,14 @@
 
 mod frame;
 mod message;
+mod resources;
 mod spec;
 mod state;
 
 pub use frame::{FrameReader, send};
 pub use message::{Create, OnHangup, Request, ShimContainer, ShimResponse};
-pub use spec::{Qos, Resources, SandboxSpec, private_namespaces};
+pub use resources::{Qos, Resources};
+pub use spec::{SandboxSpec, private_namespaces};
 pub use state::{Exit, RunState, read_exit, write_exit};
 
 /// The pod's [`SandboxSpec`].

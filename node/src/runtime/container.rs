@@ -12,20 +12,20 @@ use nix::mount::MsFlags;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Error, Runtime,
+    Error, Runtime, Seccomp,
     device_filter::{DeviceGuard, attach_filter},
     features::host_devices,
     mount_points, oci, rootfs,
     sandbox::remove_dir,
     seccomp, shim_client,
-    types::{ContainerId, ContainerSpec, ContainerState, ImageMount, PodUsage, Seccomp},
+    types::{ContainerId, ContainerSpec, ContainerState, ImageMount},
     user,
 };
 use crate::{
-    host::{self, mounts, net_stats},
+    host::{self, mounts},
     image::{Image, LeaseHolder, Root},
     paths::component,
-    protocol::{Create, Exit, Request, Resources, RunState, SandboxSpec, ShimResponse, read_exit},
+    protocol::{Create, Exit, Request, RunState, SandboxSpec, ShimResponse, read_exit},
 };
 
 /// Images declare a handful.
@@ -73,7 +73,7 @@ impl Runtime {
             container: id.local_name(),
             name: spec.name.clone(),
             attempt: spec.attempt,
-            cgroup: format!("{}/{}", self.pod_cgroup(&sandbox), id.local_name()),
+            cgroup: self.container_cgroup(&sandbox, &id),
             log_path: spec.log_path.clone(),
             terminal: spec.tty,
             stdin: spec.stdin,
@@ -115,47 +115,6 @@ impl Runtime {
             Ok(runtime.inner.images.mount_as_volume(&uid, &volume, pod_name, &image, &target, mount)?)
         };
         tokio::task::spawn_blocking(work).await.map_err(|e| Error::io("mount", "image")(io::Error::other(e)))?
-    }
-
-    /// Updates the limits of running containers and of their pod.
-    pub async fn resize(
-        &self,
-        pod_uid: &str,
-        containers: &[(ContainerId, Resources)],
-        pod: &Resources,
-    ) -> Result<(), Error> {
-        let sandbox = self.read_spec(pod_uid).ok_or_else(|| Error::NoSandbox { uid: pod_uid.to_owned() })?;
-        let (group, cgroups) = (self.pod_cgroup(&sandbox), &self.inner.host_features.cgroups);
-        // A child cgroup cannot exceed its parent, so set the pod's limits both before (for growth) and after (for
-        // shrinking).
-        let _ = cgroups.apply_limits(&group, pod);
-        let mut errors = Vec::new();
-        for (id, limits) in containers {
-            let container = format!("{group}/{}", id.local_name());
-            errors.extend(cgroups.apply_limits(&container, limits));
-            cgroups.configure_oom(&container, limits);
-        }
-        errors.extend(cgroups.apply_limits(&group, pod));
-        match errors.is_empty() {
-            true => Ok(()),
-            false => Err(Error::Invalid { subject: pod_uid.to_owned(), message: errors.join("; ") }),
-        }
-    }
-
-    /// Returns the usage of a pod's running containers.
-    pub async fn usage(&self, pod_uid: &str) -> PodUsage {
-        let (Some(sandbox), Ok(containers)) = (self.read_spec(pod_uid), self.status(pod_uid).await) else {
-            return PodUsage::default();
-        };
-        let (group, cgroups) = (self.pod_cgroup(&sandbox), &self.inner.host_features.cgroups);
-        // Any running container will do, since all share the pod's network namespace.
-        let netns_pid = containers.iter().find_map(|container| container.pid).filter(|_| !sandbox.host_network);
-        let running = containers.into_iter().filter(|container| container.pid.is_some());
-        let usages = running.filter_map(|container| {
-            let usage = cgroups.usage(&format!("{group}/{}", container.id.local_name()))?;
-            Some((container.id.name, usage))
-        });
-        PodUsage { containers: usages.collect(), interfaces: netns_pid.map(net_stats::of_process).unwrap_or_default() }
     }
 
     /// Returns the init PID of another container in the pod.

@@ -1,5 +1,7 @@
 //! Builds a container's OCI runtime config without I/O.
 
+mod cgroups;
+
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Component, Path, PathBuf};
 
@@ -10,7 +12,8 @@ use super::{
     device_filter::DeviceGuard,
     features::{HostDevice, HostFeatures},
     seccomp,
-    types::{Access, ContainerSpec, Propagation, Seccomp, Security},
+    security::{Seccomp, Security},
+    types::{Access, ContainerSpec, Propagation},
     user::User,
 };
 use crate::{
@@ -127,7 +130,7 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
     let mut linux = json!({
         "namespaces": namespaces(input),
         "cgroupsPath": input.cgroup,
-        "resources": resources(input),
+        "resources": cgroups::resources(input),
         "rootfsPropagation": if spec.mounts.iter().any(|m| m.propagation == Propagation::Bidirectional) { "shared" } else { "slave" },
     });
     if !security.privileged && !security.unmasked_proc {
@@ -316,32 +319,6 @@ fn namespaces(input: &OciInput) -> Value {
     Value::Array(out)
 }
 
-fn resources(input: &OciInput) -> Value {
-    let limits = &input.spec.resources;
-    let mut out = json!({});
-    if let Some(limit) = limits.memory_limit.filter(|_| input.host_features.cgroups.supports("memory")) {
-        out["memory"] = json!({"limit": limit});
-    }
-    if input.host_features.cgroups.supports("cpu") && (limits.cpu_shares.is_some() || limits.cpu_quota.is_some()) {
-        let mut cpu = json!({});
-        if let Some(shares) = limits.cpu_shares {
-            cpu["shares"] = json!(shares);
-        }
-        if let Some(quota) = limits.cpu_quota {
-            cpu["quota"] = json!(quota);
-            cpu["period"] = json!(limits.cpu_period.unwrap_or(100_000));
-        }
-        out["cpu"] = cpu;
-    }
-    if let Some(limit) = limits.pids_limit.filter(|_| input.host_features.cgroups.supports("pids")) {
-        out["pids"] = json!({"limit": limit});
-    }
-    if input.host_features.cgroups.supports("devices") {
-        out["devices"] = json!([{"allow": input.spec.security.privileged, "access": "rwm"}]);
-    }
-    out
-}
-
 fn mounts(input: &OciInput) -> Result<Value, String> {
     let privileged = input.spec.security.privileged;
     let sys =
@@ -356,7 +333,7 @@ fn mounts(input: &OciInput) -> Result<Value, String> {
         json!({"destination": "/sys", "type": "sysfs", "source": "sysfs", "options": sys}),
         json!({"destination": "/dev/shm", "type": "bind", "source": shm, "options": ["rbind", "rw", "nosuid", "nodev", "noexec"]}),
     ];
-    cgroup_mounts(input, &mut out);
+    cgroups::cgroup_mounts(input, &mut out);
     for (source, destination) in input.volumes {
         out.push(json!({"destination": destination, "type": "bind", "source": source,
             "options": ["rbind", "rprivate", "rw", "nodev"]}));
@@ -408,33 +385,6 @@ pub fn normalize_path(path: &Path) -> PathBuf {
 /// Whether a mount would cover /proc or its masks. A few files may be replaced, as by lxcfs.
 fn hides_proc(path: &Path) -> bool {
     path.starts_with("/proc") && !REPLACEABLE_PROC_FILES.iter().any(|file| path == Path::new(file))
-}
-
-/// Version 1's hierarchies are bound one by one: libcontainer's own mount of them ignores `ro`, and a container that
-/// may write there raises its own limits.
-fn cgroup_mounts(input: &OciInput, out: &mut Vec<Value>) {
-    let access = if input.spec.security.privileged { "rw" } else { "ro" };
-    if input.host_features.cgroups.is_unified() {
-        out.push(json!({"destination": "/sys/fs/cgroup", "type": "cgroup", "source": "cgroup",
-            "options": ["nosuid", "noexec", "nodev", access]}));
-        return;
-    }
-    out.push(json!({"destination": "/sys/fs/cgroup", "type": "tmpfs", "source": "tmpfs",
-        "options": ["nosuid", "noexec", "nodev", "mode=755", "size=64k"]}));
-    for hierarchy in input.host_features.cgroups.v1() {
-        // Mount only the controllers that programs read to learn their limits.
-        let is_exposed = |c: &String| match c.as_str() {
-            "cpu" | "cpuacct" | "cpuset" | "memory" | "pids" => true,
-            // Docker in a container does not start without them.
-            "blkio" | "devices" | "freezer" => input.spec.security.privileged,
-            _ => false,
-        };
-        let Some(name) = hierarchy.mount.file_name().filter(|_| hierarchy.controllers.iter().any(is_exposed)) else {
-            continue;
-        };
-        out.push(json!({"destination": Path::new("/sys/fs/cgroup").join(name), "type": "bind",
-            "source": hierarchy.dir(input.cgroup), "options": ["bind", "nosuid", "noexec", "nodev", access]}));
-    }
 }
 
 fn device(d: &HostDevice) -> Value {

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     host::mounts,
     paths::component,
-    protocol::{LOG_FILE, NAMESPACES_DIR, PID_FILE, Request, Resources, SANDBOX_FILE, SandboxSpec, ShimResponse},
+    protocol::{LOG_FILE, NAMESPACES_DIR, PID_FILE, Request, SANDBOX_FILE, SandboxSpec, ShimResponse},
     util::fs_tree,
 };
 
@@ -63,13 +63,7 @@ impl Runtime {
         let bytes = serde_json::to_vec(spec).map_err(|e| Error::io("encode", &file)(e.into()))?;
         fs::write(&file, bytes).map_err(Error::io("write", &file))?;
         fs::create_dir_all(&spec.log_dir).map_err(Error::io("create directory", &spec.log_dir))?;
-        let host_features = &self.inner.host_features;
-        let all_pods = Resources { pids_limit: host_features.max_pids, ..Resources::default() };
-        for (group, limits) in [(&self.inner.cgroup, &all_pods), (&self.pod_cgroup(spec), &spec.resources)] {
-            for warning in host_features.cgroups.apply_limits(group, limits) {
-                self.warn_once("pod limits", &warning);
-            }
-        }
+        self.create_pod_cgroup(spec);
         let listener = shim_client::listen(dir).map_err(Error::io("listen in", dir))?;
         self.spawn_shim(dir, listener.into()).map_err(Error::io("start the shim of", dir))?;
         let subject = format!("pod {}/{}", spec.namespace, spec.name);
@@ -88,7 +82,7 @@ impl Runtime {
             .arg("--dir")
             .arg(dir)
             .arg("--cgroup")
-            .arg(format!("{}/shims", self.inner.cgroup))
+            .arg(self.shim_cgroup())
             .env_clear()
             .process_group(0)
             .stdin(Stdio::from(listener))
@@ -209,15 +203,7 @@ impl Runtime {
     fn clean_up(&self, uid: &str) -> Result<(), Error> {
         let dir = self.pod_dir(uid);
         kill_shim(&dir);
-        let cgroups = &self.inner.host_features.cgroups;
-        // The pod's QoS class may be unknown by now.
-        for node in [&self.inner.cgroup, &self.inner.legacy_cgroup] {
-            for qos in ["", "/burstable", "/besteffort"] {
-                let group = format!("{node}{qos}/pod{uid}");
-                cgroups.kill(&group);
-                cgroups.remove(&group).map_err(Error::io("remove the cgroup of pod", uid))?;
-            }
-        }
+        self.remove_pod_cgroup(uid)?;
         mounts::unmount_below(&dir).map_err(Error::io("unmount everything in", &dir))?;
         for tree in [self.upper_dir(uid), dir] {
             remove_dir(&tree)?;
@@ -228,16 +214,6 @@ impl Runtime {
     /// Returns the directory of the writable layers of a pod's containers.
     pub(super) fn upper_dir(&self, uid: &str) -> PathBuf {
         self.inner.config.data_dir.join("containers").join(uid)
-    }
-
-    pub(super) fn pod_cgroup(&self, spec: &SandboxSpec) -> String {
-        let cgroup_under = |node: &str| match spec.qos.cgroup() {
-            "" => format!("{node}/pod{}", spec.uid),
-            class => format!("{node}/{class}/pod{}", spec.uid),
-        };
-        // A pod stays in the group that it was started in.
-        let legacy = cgroup_under(&self.inner.legacy_cgroup);
-        if self.inner.host_features.cgroups.exists(&legacy) { legacy } else { cgroup_under(&self.inner.cgroup) }
     }
 
     /// The pinned network namespace of a pod, wherever it is or would be.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{cdi_edits::Edits, sysctl::AllowedSysctls};
+use super::{Security, UserSpec, cdi_edits::Edits, sysctl::AllowedSysctls};
 use crate::{
     host::{cgroup::Usage, net_stats::Interface},
     image::{Image, Registries},
@@ -94,50 +94,6 @@ pub struct Mount {
     pub container_path: PathBuf,
     pub access: Access,
     pub propagation: Propagation,
-}
-
-/// `supplementalGroupsPolicy`: whether the image's /etc/group adds to the pod's groups.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum GroupsPolicy {
-    #[default]
-    Merge,
-    Strict,
-}
-
-/// The user and groups of the container's processes. Fields that are `None` come from the image.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct UserSpec {
-    pub uid: Option<i64>,
-    pub gid: Option<i64>,
-    /// Added to the groups the image's /etc/group gives that user.
-    pub supplemental_groups: Vec<u32>,
-    pub groups: GroupsPolicy,
-    /// Refuse to create a container whose processes would run as uid 0.
-    pub run_as_non_root: bool,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Seccomp {
-    #[default]
-    RuntimeDefault,
-    Unconfined,
-    /// A file of the node's, in the form of the OCI runtime specification's `linux.seccomp`.
-    Profile(PathBuf),
-}
-
-/// The security context, as far as the runtime enforces it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Security {
-    pub privileged: bool,
-    /// Names with or without `CAP_`; `ALL` means every capability.
-    pub capabilities_add: Vec<String>,
-    pub capabilities_drop: Vec<String>,
-    pub read_only_rootfs: bool,
-    /// `allowPrivilegeEscalation: false`.
-    pub no_new_privs: bool,
-    pub seccomp: Seccomp,
-    /// Show /proc without masked and read-only paths (`procMount: Unmasked`).
-    pub unmasked_proc: bool,
 }
 
 /// One container of a pod, fully resolved except for the image's defaults.

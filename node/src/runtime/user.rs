@@ -2,7 +2,7 @@
 
 use crate::image::Root;
 
-use super::types::{GroupsPolicy, UserSpec};
+use super::{GroupsPolicy, UserSpec};
 
 /// Longer passwd and group files are truncated.
 const MAX_FILE_BYTES: u64 = 1 << 20;

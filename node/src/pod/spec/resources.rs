@@ -1,0 +1,294 @@
+//! Converts requests and limits to cgroup settings and OOM scores. Pure.
+
+use std::collections::BTreeMap;
+
+use api::{
+    kinds::core::pod::is_sidecar,
+    meta::quantity,
+    scheduling::pod_requests::{ContainerAmounts, pod_total},
+};
+use k8s_openapi::{
+    api::core::v1::{Container, Pod, PodSpec, ResourceRequirements},
+    apimachinery::pkg::api::resource::Quantity,
+};
+use shared::resources::{self, Resources as Amounts};
+
+use crate::{
+    podenv::ephemeral_containers,
+    runtime::{Qos, Resources},
+};
+
+/// Microseconds of one CPU accounting period.
+const CPU_PERIOD_MICROS: u64 = 100_000;
+/// The kernel refuses smaller quotas.
+const MIN_CPU_QUOTA_MICROS: i64 = 1_000;
+/// The PID limit per pod. A node may have as few as 32,000 PIDs, and a fork bomb must leave enough for the others.
+const POD_PIDS_LIMIT: i64 = 4_096;
+/// The priority class of pods that a node cannot work without.
+const NODE_CRITICAL: &str = "system-node-critical";
+/// The kubelet's OOM scores. Burstable containers lie between the two.
+const GUARANTEED_OOM_SCORE: i32 = -997;
+const BEST_EFFORT_OOM_SCORE: i32 = 1000;
+
+/// Returns the QoS class that the API server assigned.
+pub(super) fn qos_of(pod: &Pod) -> Qos {
+    match pod.status.as_ref().and_then(|status| status.qos_class.as_deref()) {
+        Some("Guaranteed") => Qos::Guaranteed,
+        Some("Burstable") => Qos::Burstable,
+        _ => Qos::BestEffort,
+    }
+}
+
+/// Returns a container's cgroup limits. It inherits pod-level limits, because programs read only their own cgroup.
+pub fn container_cgroup(spec: &PodSpec, container: &Container) -> Resources {
+    let resources = container.resources.as_ref();
+    let limit = |name: &str| limit(resources, name).or_else(|| limit(spec.resources.as_ref(), name));
+    Resources {
+        cpu_shares: Some(cpu_shares_for(request(resources, "cpu").as_ref().map(quantity::milli).unwrap_or(0))),
+        cpu_quota: limit("cpu").as_ref().map(quantity::milli).filter(|n| *n > 0).map(cpu_quota_for),
+        cpu_period: Some(CPU_PERIOD_MICROS),
+        memory_limit: limit("memory").as_ref().map(quantity::units).filter(|n| *n > 0),
+        pids_limit: None,
+    }
+}
+
+/// Returns a container's resources, including inherited pod-level limits.
+pub fn effective_resources(spec: &PodSpec, container: &Container) -> ResourceRequirements {
+    let mut resources = container.resources.clone().unwrap_or_default();
+    for name in ["cpu", "memory"] {
+        if let Some(max) = limit(spec.resources.as_ref(), name) {
+            resources.limits.get_or_insert_default().entry(name.to_owned()).or_insert(max);
+        }
+    }
+    resources
+}
+
+/// Compares resources by value, ignoring notation.
+pub fn same_resources<'a>(left: Option<&'a ResourceRequirements>, right: Option<&'a ResourceRequirements>) -> bool {
+    let read = |resources: Option<&'a ResourceRequirements>| -> [BTreeMap<&'a str, quantity::Quantity>; 2] {
+        let lists =
+            resources.map_or([None, None], |resources| [resources.requests.as_ref(), resources.limits.as_ref()]);
+        lists.map(|list| {
+            list.into_iter().flatten().map(|(name, amount)| (name.as_str(), resources::parse(amount))).collect()
+        })
+    };
+    left == right || read(left) == read(right)
+}
+
+/// The pod's cgroup. Its weight is that of the requests that the scheduler reserves. It has a limit where the pod names
+/// one, or where every container does.
+pub fn pod_cgroup(spec: &PodSpec) -> Resources {
+    let (pod_limits, summed_limits) = (limits(spec.resources.as_ref()), container_limits(spec));
+    let overhead = Amounts::parse(spec.overhead.as_ref());
+    let pod_limit = |amount: fn(&Amounts) -> i64| {
+        let is_limited = |container: &Container| amount(&limits(container.resources.as_ref())) > 0;
+        let all_are_limited = regular_containers(spec).chain(spec.init_containers.iter().flatten()).all(is_limited);
+        let limit = [Some(amount(&pod_limits)), all_are_limited.then(|| amount(&summed_limits))];
+        limit.into_iter().flatten().find(|limit| *limit > 0).map(|limit| limit.saturating_add(amount(&overhead)))
+    };
+    Resources {
+        cpu_shares: Some(cpu_shares_for(Amounts::of_spec(spec, Amounts::default()).milli_cpu)),
+        cpu_quota: pod_limit(|amounts: &Amounts| amounts.milli_cpu).map(cpu_quota_for),
+        cpu_period: Some(CPU_PERIOD_MICROS),
+        memory_limit: pod_limit(|amounts: &Amounts| amounts.memory),
+        pids_limit: Some(POD_PIDS_LIMIT),
+    }
+}
+
+/// The limits of the containers that run at the same time, added up.
+pub fn container_limits(spec: &PodSpec) -> Amounts {
+    aggregate(spec, limits)
+}
+
+/// Returns `oom_score_adj`: the larger the share of node memory requested, the lower.
+pub(super) fn oom_score(pod: &Pod, container: &Container, node_memory_bytes: i64) -> i32 {
+    let Some(spec) = &pod.spec else { return BEST_EFFORT_OOM_SCORE };
+    match qos_of(pod) {
+        _ if spec.priority_class_name.as_deref() == Some(NODE_CRITICAL) => GUARANTEED_OOM_SCORE,
+        Qos::Guaranteed => GUARANTEED_OOM_SCORE,
+        Qos::BestEffort => BEST_EFFORT_OOM_SCORE,
+        Qos::Burstable => {
+            let memory = |container: &Container| requests(container.resources.as_ref()).memory;
+            let is_init = spec.init_containers.iter().flatten().any(|init| init.name == container.name);
+            // A sidecar is not killed before the containers that it serves.
+            let floor = regular_containers(spec).map(memory).min().filter(|_| is_init && restarts_always(container));
+            let requested = memory(container).max(floor.unwrap_or(0)).saturating_add(pod_memory_share(spec));
+            let score = 1000 - i128::from(requested) * 1000 / i128::from(node_memory_bytes.max(1));
+            // Stay above a Guaranteed pod that uses all memory, and below BestEffort.
+            i32::try_from(score.clamp(3, 999)).unwrap_or(999)
+        }
+    }
+}
+
+/// Converts millicores to CPU shares: 1024 per core, within the kernel's range.
+fn cpu_shares_for(millis: i64) -> u64 {
+    u64::try_from(millis.saturating_mul(1024) / 1000).unwrap_or(0).clamp(2, 262_144)
+}
+
+/// Converts millicores to microseconds per [`CPU_PERIOD_MICROS`].
+fn cpu_quota_for(millis: i64) -> i64 {
+    millis.saturating_mul(100).max(MIN_CPU_QUOTA_MICROS)
+}
+
+/// A missing request defaults to the limit.
+fn request(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
+    let resources = resources?;
+    let lookup = |map: &Option<BTreeMap<String, Quantity>>| map.as_ref()?.get(name).cloned();
+    lookup(&resources.requests).or_else(|| lookup(&resources.limits))
+}
+
+fn limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
+    resources?.limits.as_ref()?.get(name).cloned()
+}
+
+fn limits(resources: Option<&ResourceRequirements>) -> Amounts {
+    Amounts::parse(resources.and_then(|resources| resources.limits.as_ref()))
+}
+
+fn requests(resources: Option<&ResourceRequirements>) -> Amounts {
+    Amounts::parse(resources.and_then(|resources| resources.requests.as_ref()))
+}
+
+/// The most that a pod's containers take at a time, without pod-level resources and overhead.
+fn aggregate(spec: &PodSpec, amounts: fn(Option<&ResourceRequirements>) -> Amounts) -> Amounts {
+    let share =
+        |c: &Container| ContainerAmounts { amounts: amounts(c.resources.as_ref()), is_sidecar: restarts_always(c) };
+    let none = Amounts::default();
+    pod_total(spec.init_containers.iter().flatten().map(share), regular_containers(spec).map(share), &none, &none)
+}
+
+/// The containers that are neither init containers nor ephemeral ones.
+fn regular_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
+    spec.containers.iter().filter(|container| ephemeral_containers::find(spec, &container.name).is_none())
+}
+
+/// An init container that always restarts is a sidecar.
+fn restarts_always(container: &Container) -> bool {
+    is_sidecar(container.restart_policy.as_deref())
+}
+
+/// Returns each container's share of the memory requested only at pod level.
+fn pod_memory_share(spec: &PodSpec) -> i64 {
+    let pod_only_memory =
+        requests(spec.resources.as_ref()).memory.saturating_sub(aggregate(spec, requests).memory).max(0);
+    let count = regular_containers(spec).count() + spec.init_containers.as_ref().map_or(0, Vec::len);
+    pod_only_memory / i64::try_from(count).unwrap_or(i64::MAX).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::pod::spec::tests::build_specs;
+
+    #[test]
+    fn resources_become_cgroup_values() {
+        let (sandbox, container) =
+            build_specs(json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}, "spec": {
+            "containers": [{"name": "c", "resources": {
+                "limits": {"cpu": "500m", "memory": "256Mi"}, "requests": {"cpu": "250m", "memory": "128Mi"},
+            }}],
+            "initContainers": [{"name": "i", "resources": {"limits": {"cpu": "1", "memory": "64Mi"}}}],
+        }, "status": {"qosClass": "Burstable"}}));
+        let expected = Resources {
+            cpu_shares: Some(256),
+            cpu_quota: Some(50_000),
+            cpu_period: Some(100_000),
+            memory_limit: Some(256 << 20),
+            pids_limit: None,
+        };
+        assert_eq!(container.resources, expected);
+        assert_eq!(
+            sandbox.resources,
+            Resources { cpu_quota: Some(100_000), pids_limit: Some(POD_PIDS_LIMIT), ..expected }
+        );
+        assert_eq!((sandbox.qos, container.oom_score_adj), (Qos::Burstable, Some(875)));
+    }
+
+    #[test]
+    fn applies_pod_level_limits() {
+        let (sandbox, container) = build_specs(json!({"metadata": {"name": "p"}, "spec": {
+            "resources": {"limits": {"cpu": "1", "memory": "512Mi"}, "requests": {"cpu": "500m", "memory": "512Mi"}},
+            "containers": [{"name": "c", "resources": {"limits": {"cpu": "200m"}}}, {"name": "d"}],
+        }, "status": {"qosClass": "Burstable"}}));
+        let expected = Resources {
+            cpu_shares: Some(512),
+            cpu_quota: Some(100_000),
+            cpu_period: Some(100_000),
+            memory_limit: Some(512 << 20),
+            pids_limit: Some(POD_PIDS_LIMIT),
+        };
+        assert_eq!(sandbox.resources, expected);
+        let expected_container =
+            Resources { cpu_shares: Some(204), cpu_quota: Some(20_000), pids_limit: None, ..expected };
+        assert_eq!(container.resources, expected_container);
+        assert_eq!(container.oom_score_adj, Some(750), "half of the pod-level request");
+    }
+
+    #[test]
+    fn compares_resources_by_value() {
+        let read =
+            |value: serde_json::Value| -> ResourceRequirements { serde_json::from_value(value).expect("resources") };
+        let left = read(json!({"requests": {"cpu": "1", "memory": "500Mi"}}));
+        for (other, expected) in [
+            (json!({"requests": {"cpu": "1000m", "memory": "524288k"}, "limits": {}}), true),
+            (json!({"requests": {"cpu": "1", "memory": "500M"}}), false),
+            (json!({"requests": {"cpu": "1", "memory": "500Mi"}, "limits": {"cpu": "1"}}), false),
+        ] {
+            assert_eq!(same_resources(Some(&left), Some(&read(other.clone()))), expected, "{other}");
+        }
+        assert!(same_resources(None, Some(&ResourceRequirements::default())) && !same_resources(None, Some(&left)));
+    }
+
+    #[test]
+    fn pod_cgroup_counts_sidecars_init_containers_and_overhead() {
+        let resources = |cpu: &str| {
+            let amounts = json!({"cpu": cpu, "memory": "100"});
+            json!({"requests": amounts, "limits": amounts})
+        };
+        let sidecar = json!({"name": "s", "restartPolicy": "Always", "resources": resources("2")});
+        let init = json!({"name": "i", "resources": resources("3")});
+        for (mut spec, millis, memory) in [
+            (json!({"initContainers": [sidecar]}), 2100, 200),
+            (json!({"initContainers": [init]}), 3000, 100),
+            (json!({"initContainers": [sidecar, init]}), 5000, 200),
+            (json!({"overhead": {"cpu": "250m", "memory": "20"}}), 350, 120),
+            (json!({"overhead": {"cpu": "250m", "memory": "20"}, "resources": resources("1")}), 1250, 120),
+        ] {
+            spec["containers"] = json!([{"name": "c", "resources": resources("100m")}]);
+            let cgroup = pod_cgroup(&serde_json::from_value(spec.clone()).expect("a spec"));
+            let expected = (Some(cpu_shares_for(millis)), Some(millis * 100), Some(memory));
+            assert_eq!((cgroup.cpu_shares, cgroup.cpu_quota, cgroup.memory_limit), expected, "{spec}");
+        }
+        let unlimited = json!({"containers": [{"name": "c"}], "overhead": {"cpu": "1", "memory": "20"}});
+        let cgroup = pod_cgroup(&serde_json::from_value(unlimited).expect("a spec"));
+        assert_eq!((cgroup.cpu_quota, cgroup.memory_limit), (None, None));
+    }
+
+    #[test]
+    fn oom_score_follows_the_kubelet() {
+        let memory_request = |memory: &str| json!({"requests": {"memory": memory}});
+        let main = json!([{"name": "c", "resources": memory_request("256Mi")}]);
+        let sidecar = json!([{"name": "first", "restartPolicy": "Always"}]);
+        for (spec, qos, expected) in [
+            (json!({"containers": [{"name": "c"}], "priorityClassName": "system-node-critical"}), "BestEffort", -997),
+            (
+                json!({"containers": [{"name": "c"}], "priorityClassName": "system-cluster-critical"}),
+                "BestEffort",
+                1000,
+            ),
+            (json!({"containers": main, "initContainers": sidecar}), "Burstable", 750),
+            (json!({"containers": main, "initContainers": [{"name": "first"}]}), "Burstable", 999),
+            (
+                json!({"containers": main, "initContainers": [{"name": "first"}], "resources": memory_request("512Mi")}),
+                "Burstable",
+                875,
+            ),
+        ] {
+            let pod: Pod = serde_json::from_value(json!({"spec": spec, "status": {"qosClass": qos}})).expect("a pod");
+            let last = pod.spec.iter().flat_map(crate::util::pod_object::containers).last().expect("a container");
+            assert_eq!(oom_score(&pod, last, 1 << 30), expected, "{spec}");
+        }
+    }
+}
