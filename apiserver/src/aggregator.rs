@@ -82,7 +82,7 @@ pub async fn run(app: Arc<App>) {
             remotes.push(Arc::new(remote));
         }
         let period = if remotes.iter().all(|remote| remote.available) { DISCOVERY_INTERVAL } else { RETRY_INTERVAL };
-        // The built-in metrics API is the fallback.
+        // Serve the built-in metrics API unless an APIService routes its group and version to an extension server.
         let built_in_metrics = resource_api::built_in_api();
         let overrides_built_in = |object: &Value| {
             let spec = &object["spec"];
@@ -214,7 +214,7 @@ async fn connect(app: &App, remote: &AggregatedApi) -> Result<Box<dyn Stream>, S
 /// Sets the `X-Remote-*` headers, which the extension server trusts only with the front-proxy certificate.
 fn set_identity_headers(headers: &mut HeaderMap, user: &Identity) -> Result<(), Status> {
     let mut add = |name: &str, value: &str| -> Result<(), Status> {
-        // HTTP strips white space around a value, which would make "admin " the user "admin".
+        // Reject a value with white space at either end: HTTP would strip it, turning the user "admin " into "admin".
         let is_padded = value.trim_matches([' ', '\t']) != value;
         let (Ok(header), Ok(value), false) = (HeaderName::try_from(name), HeaderValue::from_str(value), is_padded)
         else {
@@ -263,7 +263,7 @@ pub async fn forward(
     let address = service_address(&remote.spec);
     let response_future = async {
         let response = proxy::forward(proxy_request, connect(app, remote).await?, &address).await?;
-        // Clients would follow it with their credentials: CVE-2022-3172.
+        // Do not pass a redirect on, since clients would follow it with their credentials (CVE-2022-3172).
         if response.status().is_redirection() && response.headers().contains_key(header::LOCATION) {
             return Err(Status { code: 502, ..Status::internal(format!("{address} responded with a redirect")) });
         }

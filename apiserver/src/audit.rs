@@ -51,8 +51,8 @@ const AUDIT_ID_HEADER: &str = "audit-id";
 const MAX_ID_CHARS: usize = 64;
 const MAX_ANNOTATION_CHARS: usize = 10 << 10;
 
-/// Correlates a request across the audit and server logs. Unless the client supplies it, it is generated on first use,
-/// and only then returned in the response.
+/// Correlates a request across the audit and server logs. If the client supplies no ID, one is generated on first use.
+/// The response has an `Audit-ID` header only if an ID was supplied or generated.
 #[derive(Default)]
 pub struct AuditId(OnceLock<String>);
 

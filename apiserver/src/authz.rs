@@ -113,7 +113,7 @@ async fn run_authorizers(
             (Authorizer::Webhook(webhook), _) => match webhook.authorize(identity, attributes).await {
                 Decision::Allow => return Ok(None),
                 Decision::Deny(reason) => return Ok(Some(reason)),
-                Decision::None(reason) => reasons.push(reason),
+                Decision::NoOpinion(reason) => reasons.push(reason),
             },
         }
     }

@@ -52,18 +52,18 @@ pub struct Network {
 }
 
 impl Network {
-    /// Explains why a node cannot use an address, as a phrase that follows it.
+    /// Returns why a node cannot use an address, as a phrase to print after the address: "is in the pod CIDR".
     pub fn node_address_error(&self, address: IpAddr) -> Option<&'static str> {
         let address = address.to_canonical();
         let link_local = match address {
-            // Cloud metadata services hand out credentials there.
+            // Link-local addresses are rejected below, because cloud metadata services hand out credentials on them.
             IpAddr::V4(v4) => v4.is_link_local(),
             IpAddr::V6(v6) => v6.is_unicast_link_local(),
         };
         if address.is_unspecified() || matches!(address, IpAddr::V4(v4) if v4.octets()[0] == 0) {
             Some("is an unspecified address")
         } else if address.is_loopback() && !self.advertised.address.is_loopback() {
-            // Allowed for a single-machine cluster without a network.
+            // Loopback is allowed only if the server itself advertises it, as on a single machine without a network.
             Some("is a loopback address")
         } else if address.is_multicast() || matches!(address, IpAddr::V4(v4) if v4.is_broadcast()) {
             Some("is a multicast or broadcast address")

@@ -79,7 +79,7 @@ pub struct Pki {
     front_proxy_ca: DerivedCa,
     server: Leaf,
     /// The client certificate for kubelets and peers.
-    pub node_client: Leaf,
+    pub kubelet_client: Leaf,
     /// The first service account signing key. Later ones are in the store.
     pub service_account_key: Arc<TokenKey>,
     pub join_token: JoinToken,
@@ -202,20 +202,20 @@ impl Pki {
 
         let server = load_or_issue_leaf(&tls_dir, "server", &ca, inputs.now, &Profile::server(inputs.sans.clone()))?;
         let admin = load_or_issue_leaf(&tls_dir, "admin", &ca, inputs.now, &Profile::client("minik8s-admin"))?;
-        let node_client = load_or_issue_leaf(
+        let kubelet_client = load_or_issue_leaf(
             &tls_dir,
             "apiserver-node-client",
             &ca,
             inputs.now,
             &Profile::client(SERVER_CLIENT_USER),
         )?;
-        // Only written for `etcdctl`.
+        // The server does not use this certificate. It is written to disk for `etcdctl`.
         load_or_issue_leaf(&tls_dir, "etcd-client", &ca, inputs.now, &Profile::client("minik8s-etcd-client"))?;
         let service_accounts = Arc::new(token_key(&tls_dir)?);
         let server_token = token(&inputs.data_dir.join(SERVER_TOKEN), &ca_hash, None)?;
         let join_token = token(&inputs.data_dir.join(JOIN_TOKEN), &ca_hash, inputs.token)?;
         if join_token.secret == server_token.secret {
-            return Err(server_token_for_agents());
+            return Err(server_token_misuse_error());
         }
 
         let kubeconfig = inputs.data_dir.join("kubeconfig.yaml");
@@ -228,7 +228,7 @@ impl Pki {
             kubelet_ca,
             front_proxy_ca,
             server,
-            node_client,
+            kubelet_client,
             service_account_key: service_accounts,
             join_token,
             token_from_flag: inputs.token.is_some(),
@@ -279,7 +279,7 @@ impl Pki {
 
     /// The TLS configuration for connections to kubelets. Also trusts the cluster CA, which signed older serving
     /// certificates, so callers must check [`is_node`].
-    pub fn node_client_config(&self) -> Result<Arc<rustls::ClientConfig>, Error> {
+    pub fn kubelet_client_config(&self) -> Result<Arc<rustls::ClientConfig>, Error> {
         self.client_config([&self.kubelet_ca.certificate, &self.ca_der])
     }
 
@@ -292,8 +292,8 @@ impl Pki {
         for root in trusted {
             roots.add(root.clone()).map_err(|e| tls_error(&e))?;
         }
-        let certificate = parse_certificate(&self.node_client.certificate).map_err(|e| tls_error(&e))?;
-        let key = PrivateKeyDer::from_pem_slice(self.node_client.key.as_bytes()).map_err(|e| tls_error(&e))?;
+        let certificate = parse_certificate(&self.kubelet_client.certificate).map_err(|e| tls_error(&e))?;
+        let key = PrivateKeyDer::from_pem_slice(self.kubelet_client.key.as_bytes()).map_err(|e| tls_error(&e))?;
         let mut config = rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
             .with_safe_default_protocol_versions()
             .map_err(|e| tls_error(&e))?
@@ -427,7 +427,8 @@ fn load_ca(tls_dir: &Path, now: i64) -> Result<(String, Issuer<'static, KeyPair>
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
     set_validity(&mut params, now, CA_VALIDITY);
-    // The CA cannot be reissued if the clock was ahead and is corrected.
+    // Valid from 1970: if the clock is ahead now and is corrected later, a CA dated by it would not be valid yet, and
+    // it cannot be reissued.
     params.not_before = rcgen::date_time_ymd(1970, 1, 1);
     let pem = params.self_signed(&pair).map_err(issue_error)?.pem();
     // Write the key last: its presence implies both files.
@@ -544,7 +545,7 @@ pub fn write_token(data_dir: &Path, token: &JoinToken) -> Result<(), Error> {
     write_if_changed(&data_dir.join(JOIN_TOKEN), format!("{token}\n").as_bytes())
 }
 
-/// Validates `--token` of a server that does not join, against the data directory as it is. Writes nothing.
+/// Validates the `--token` of a server started without `--join` against the existing data directory. Writes nothing.
 pub fn check_token(data_dir: &Path, flag_value: &str) -> Result<(), Error> {
     let path = data_dir.join("tls/ca.crt");
     let ca = read(&path)?
@@ -554,12 +555,12 @@ pub fn check_token(data_dir: &Path, flag_value: &str) -> Result<(), Error> {
     let secret = parse_token_flag(flag_value, &ca.map(|der| hex::encode(&Sha256::digest(&der))).unwrap_or_default())?;
     let server_token = read(&data_dir.join(SERVER_TOKEN))?.unwrap_or_default();
     if server_token.trim().rsplit('.').next() == Some(secret.as_str()) {
-        return Err(server_token_for_agents());
+        return Err(server_token_misuse_error());
     }
     Ok(())
 }
 
-fn server_token_for_agents() -> Error {
+fn server_token_misuse_error() -> Error {
     let problem = "is the server token, which gives access to all of the cluster's keys. Without --join, --token sets the \
                 agents' join token: add --join, or omit --token";
     Error::Token { problem: problem.to_owned() }
@@ -641,7 +642,7 @@ mod tests {
         assert!(second.service_account_key.verify(b"x", &first.service_account_key.sign(b"x")));
         assert!(!second.service_account_key.verify(b"y", &first.service_account_key.sign(b"x")));
         first.server_config().unwrap();
-        first.node_client_config().unwrap();
+        first.kubelet_client_config().unwrap();
         for file in ["tls/ca.key", "tls/server.key", "token", "kubeconfig.yaml"] {
             let mode = fs::metadata(dir.path().join(file)).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o600, "{file}");
@@ -676,7 +677,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             Pki::load(&inputs(dir.path(), &["a"], None, first)).unwrap();
             let pki = Pki::load(&inputs(dir.path(), &["a"], None, second)).unwrap();
-            for pem in [&pki.ca_pem, &pki.server.certificate, &pki.node_client.certificate] {
+            for pem in [&pki.ca_pem, &pki.server.certificate, &pki.kubelet_client.certificate] {
                 let (begins, ends) = validity_of(pem).unwrap();
                 assert!(valid_at.iter().all(|now| (begins..ends).contains(now)), "{first} {second}: {begins} {ends}");
             }
@@ -761,7 +762,7 @@ mod tests {
                 assert!(!is_allowed_on_etcd(&parse_certificate(pem).unwrap()), "{name}");
             }
         }
-        assert!(is_allowed_on_etcd(&parse_certificate(&pki.node_client.certificate).unwrap()));
+        assert!(is_allowed_on_etcd(&parse_certificate(&pki.kubelet_client.certificate).unwrap()));
     }
 
     #[test]

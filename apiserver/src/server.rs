@@ -47,7 +47,8 @@ use crate::{
 
 /// A slower client is gone or hostile.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Also the HTTP/1.1 idle timeout. Longer than clients' (90 s), so that a request does not race with the close.
+/// How long an HTTP/1.1 client may take to send request headers, which also limits how long its connection may stay
+/// idle. Longer than clients' own idle timeout (90 s), so that a request does not race with the close.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(100);
 /// A dead peer is detected within a minute.
 const KEEP_ALIVE_IDLE_SECONDS: u32 = 30;

@@ -30,7 +30,7 @@ pub struct WatchGroups(Mutex<Registry>);
 #[derive(Default)]
 struct Registry {
     groups: HashMap<GroupKey, Weak<WatchGroup>>,
-    /// Empty groups are pruned at this size.
+    /// Entries of empty groups are removed when `groups` reaches this size.
     prune_at: usize,
     /// The last subscriber ID.
     last_id: u64,
@@ -87,7 +87,8 @@ struct Members {
     delivered: Revision,
 }
 
-/// Ordered by connection first, so that each connection has all its chunks before it writes.
+/// Ordered by connection first, so that the watches on one connection get their chunks back to back and the connection
+/// can send them in one write.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct MemberId {
     connection: u64,
@@ -109,7 +110,8 @@ impl Members {
         if !chunk.is_empty() {
             for member in self.parked.values_mut().filter(|member| member.wake_on_drop.is_some() && member.after < last)
             {
-                // A member that joined mid-range already has part of it.
+                // Wake the member to catch up by itself if its stream is full, or if it parked in the middle of this
+                // range and so already has part of the chunk.
                 if member.after >= first || !member.sender.offer(chunk) {
                     member.wake(self.delivered);
                 }
@@ -183,8 +185,8 @@ struct Parked<'a> {
 }
 
 impl Parked<'_> {
-    /// Waits to become the reader, then delivers to all. On a read or encode error it wakes them, so that each reports
-    /// it.
+    /// Waits to become the group's reader, then delivers events to all parked members. On a read or encode error it
+    /// wakes them all, so that each runs into the error itself and reports it to its client.
     async fn read_for_all(&mut self, mut encode: impl FnMut(&Arc<Batch>) -> Option<Bytes>) {
         let _guard = self.group.reader_lock.lock().await;
         self.watcher.seek(lock(&self.group.members).delivered);

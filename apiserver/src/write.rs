@@ -59,7 +59,7 @@ enum Run {
     Async(fn(&Change<'_>) -> bool, for<'a> fn(&'a App, &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>>),
 }
 
-/// The total for all async stages; kube-apiserver's request timeout.
+/// The deadline for all async stages of a write together. The same as kube-apiserver's request timeout.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The stages in order. A subresource body becomes a full object only at `prepare`.
@@ -69,7 +69,7 @@ const STAGES: &[Stage] = &[
     Stage { name: "decode", run: Run::Sync(decode::run) },
     Stage { name: "server-side apply", run: Run::Async(field_manager::spans_versions, field_manager_versions::apply) },
     Stage { name: "default", run: Run::Sync(default) },
-    // Fields that admission adds to a new object have no manager.
+    // Record managed fields before admission, so that the fields that admission adds to a new object have no manager.
     Stage { name: "managed fields", run: Run::Sync(field_manager::on_create) },
     Stage { name: "CRD terminating", run: Run::Sync(crd_terminating::run) },
     Stage { name: "NamespaceLifecycle", run: Run::Sync(namespace_lifecycle::run) },
@@ -162,7 +162,7 @@ fn authorize_create<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'
     Box::pin(authz::require_create(&app.authz, &change.write.identity, &change.write.target))
 }
 
-/// Nothing has been written at this point.
+/// The error for a stage that hit [`WRITE_TIMEOUT`]. Stages run before the commit, so nothing has been written.
 fn stage_timeout(stage: &str) -> Status {
     let timeout_message = format!("request did not complete within {} s", WRITE_TIMEOUT.as_secs());
     Status::new(Reason::Timeout, format!("Timeout: {timeout_message}: timed out in the {stage:?} stage"))
@@ -210,7 +210,8 @@ impl Change<'_> {
         // Free the objects now, while they are in this CPU's cache. After the disk wait, another thread may have to
         // free them.
         drop([self.old, self.new, self.stored.unwrap_or_default()]);
-        // A no-op update still writes if the value needs re-encryption.
+        // Skip the write for a dry run or a no-op update. A no-op update is still written if the stored value needs
+        // re-encryption.
         if unchanged && self.state.is_current(&self.key)? || self.write.dry_run == DryRun::All {
             // A dry-run create has no revision.
             return Ok(Step::Unchanged(WriteResult {
@@ -309,7 +310,8 @@ fn prepare_object(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
     Ok(())
 }
 
-/// Serde reads at most 127 levels, and lists and watch events add two.
+/// The maximum nesting depth of an object. Serde reads at most 127 levels, and a list or watch event wraps the object
+/// in up to two more.
 const MAX_DEPTH: usize = 120;
 
 /// Validates the object and collects warnings.

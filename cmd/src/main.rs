@@ -32,7 +32,8 @@ use cli::flags::Command;
 static ALLOCATOR: node::host::allocator::PerProcessAllocator = node::host::allocator::PerProcessAllocator;
 
 fn main() -> ExitCode {
-    // The shim must stay small and single-threaded, so it branches off before the runtime and logger are created.
+    // `minik8s shim` runs the container shim, which must stay small and single-threaded. Dispatch it before the Tokio
+    // runtime and the logger are created.
     let mut args = std::env::args_os().skip(1);
     if args.next().is_some_and(|arg| arg == "shim") {
         return node::shim::main(args);
@@ -127,7 +128,8 @@ fn start_logging() {
         .fmt_fields(logging::EscapedFields)
         .with_ansi(std::io::stderr().is_terminal())
         .with_writer(std::io::stderr);
-    // At `trace`, libraries log stored values and request headers, which hold Secrets and tokens.
+    // Cap the level at `debug`: at `trace`, libraries log stored values and request headers, which hold Secrets and
+    // tokens.
     tracing_subscriber::registry().with(fmt_layer.with_filter(targets).with_filter(LevelFilter::DEBUG)).init();
     if let Some(error) = error {
         tracing::warn!(

@@ -39,7 +39,8 @@ pub struct Input<'a> {
     pub desired_volumes: &'a [(Arc<PersistentVolume>, Arc<Pod>)],
     /// The attachments of all nodes.
     pub attachments: &'a [Arc<VolumeAttachment>],
-    /// When this controller started. A node could not report while no server was running.
+    /// When this controller started. The force-detach timeout counts from this time at the earliest, because a node
+    /// could not report while no server was running.
     pub started: Timestamp,
     pub now: Timestamp,
 }
@@ -111,7 +112,8 @@ fn is_attached_elsewhere(input: &Input<'_>, volume: &PersistentVolume) -> bool {
         })
 }
 
-/// Returns whether the node's last status reports the volume as mounted.
+/// Returns whether the node's last status reports the volume as mounted. The report is ignored, which forces a detach,
+/// if the node is deleted, out of service, or not ready for [`FORCE_DETACH_TIMEOUT`].
 fn is_in_use(input: &Input<'_>, attachment: &VolumeAttachment) -> bool {
     let Some(node) = input.node.filter(|node| !is_out_of_service(node)) else { return false };
     let Some(status) = &node.status else { return false };

@@ -162,7 +162,7 @@ impl Due {
             .and_then(|timestamp| Timestamp::from_second(timestamp).ok());
         let next =
             schedule.next(latest.unwrap_or(begin), &zone).and_then(|timestamp| Timestamp::from_second(timestamp).ok());
-        // Waking up early would waste a reconcile.
+        // Requeue exactly at the next scheduled time.
         let delay = next.and_then(|next| Duration::try_from(next.duration_since(now)).ok());
         let warning = if next.is_none() {
             let message = format!("invalid schedule: {}: it never matches a date", cron.spec.schedule);
@@ -219,7 +219,7 @@ fn start_job(plan: Plan, input: &Input<'_>, active: &[&Arc<Job>], due: Option<Ti
     let Some(due) = due else { return (plan, StartOutcome::Started) };
     let unit_seconds = if is_sub_minute(cron) { 1 } else { 60 };
     let name = format!("{}-{}", object::name(cron), due.as_second().div_euclid(unit_seconds));
-    // The Job was created but the status write failed.
+    // The Job for this time already exists: an earlier reconcile created it but failed to write the status.
     if jobs.iter().any(|job| object::name(&**job) == name) {
         return (plan, StartOutcome::Started);
     }

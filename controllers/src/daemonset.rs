@@ -128,7 +128,8 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let mut changes = PodChanges { set, hash, now, create: Vec::new(), delete: Vec::new(), requeue_after: None };
     entries.iter().for_each(|entry| changes.sync_node(entry));
     changes.rolling_update(&entries);
-    // Pods that are bound to a missing node are left to the pod garbage collector, which waits for the node to return.
+    // What remains in `by_node` belongs to nodes that do not exist. Delete only the pods that are not bound yet. Bound
+    // ones are left to the pod garbage collector, which waits for the node to return.
     let without_node = by_node.into_iter().filter(|(node, _)| !node.is_empty()).flat_map(|(_, pods)| pods);
     changes.delete.extend(without_node.filter(|pod| pod_util::node(pod).is_empty()));
     let terminated = changes.delete.iter().filter_map(|pod| termination_event(pod));
@@ -141,7 +142,8 @@ pub fn plan(input: &Input<'_>) -> Plan {
     });
     let (status, after) = (Step::parallel(write), earliest(changes.requeue_after, next_available));
     let plan = plan.then(history.writes).requeue_after(after);
-    // As for ReplicaSets, write the status first after a failure.
+    // After a failure, write the status first. Otherwise a create or delete that keeps failing would abort every plan
+    // before the status is updated.
     let steps = match input.failure {
         Some(_) => [status, deletes, creates],
         None => [deletes, creates, status],
@@ -282,7 +284,7 @@ impl<'a> PodChanges<'a> {
             amount.map_or(0, |amount| resolve_int_or_percent(amount, desired, Round::Up))
         };
         let surge = resolve(rolling.and_then(|item| item.max_surge.as_ref()));
-        // With both at zero the rollout could not progress.
+        // If `maxSurge` is zero, allow at least one unavailable pod, or the rollout could not progress.
         let max_unavailable =
             resolve(rolling.and_then(|item| item.max_unavailable.as_ref())).max(i32::from(surge == 0));
         // `old` collects the nodes that have only an old pod, as (node name, whether a pod is available, old pod).
@@ -374,7 +376,8 @@ fn new_pod(set: &DaemonSet, spec: &PodSpec, hash: &str, node: &str) -> WholePod 
         ..ObjectMeta::default()
     };
     let mut spec = spec.clone();
-    // The template's required node affinity has already been evaluated.
+    // Replace the template's required node affinity with one that selects only this node. `eligibility` has already
+    // checked the node against the original.
     let field = NodeSelectorRequirement {
         key: "metadata.name".to_owned(),
         operator: "In".to_owned(),

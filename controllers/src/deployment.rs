@@ -265,7 +265,7 @@ impl<'a> Rollout<'a> {
         self.created = Some(set);
     }
 
-    /// Creates, updates and resizes, with the events that go with them.
+    /// Returns the writes that create, update and resize ReplicaSets, with their events.
     fn set_writes(&self) -> Vec<Write> {
         let deployment_ref = reference(self.deployment);
         let mut writes = Vec::new();

@@ -36,8 +36,9 @@ pub struct AppliedTaint {
     pub tolerations: Vec<DeviceToleration>,
 }
 
-/// Evicts a pod when a device taint requires it. Tolerations count from `started`, the start of this controller, at the
-/// earliest: a driver could not remove a taint while no server was running.
+/// Evicts a pod when a device taint requires it. `tolerationSeconds` counts from when the taint was added or from
+/// `started`, the start of this controller, whichever is later: a driver could not remove a taint while no server was
+/// running.
 pub fn plan(pod: &Pod, taints: &[AppliedTaint], started: Timestamp, now: Timestamp) -> Plan {
     if object::is_deleting(pod) || pod_util::is_finished(pod) || pod_util::node(pod).is_empty() {
         return Plan::nothing();
@@ -104,7 +105,7 @@ pub fn plan_rule(input: &RuleInput<'_>) -> Plan {
                 || input.pods.iter().any(|pod| is_evicted(pod, &DEVICE_EVICTOR));
             (if has_started { "Completed" } else { "NotStarted" }, String::new())
         }
-        // Computed only once, as a dry run.
+        // With the effect `None`, the status is a dry run that is computed only once per generation.
         "None" if previous_reason == "NoEffect" => return Plan::nothing(),
         "None" => {
             let RuleInput { published, allocated, .. } = input;

@@ -303,7 +303,7 @@ fn status_of_listener(input: &Input<'_>, route_index: &RouteIndex<'_>, listener:
     let is_served = listener.rejection.is_none() && certificates.is_ok();
     let results = [
         ("Accepted", listener.rejection.map_or(Ok("Accepted"), Err)),
-        // Negative polarity: true means a problem.
+        // `Conflicted` is true when there is a problem, so here `Ok` carries the conflict and `Err` means none.
         ("Conflicted", conflict.ok_or("NoConflicts")),
         ("Programmed", if is_served { Ok("Programmed") } else { Err("Invalid") }),
         ("ResolvedRefs", resolved),

@@ -82,7 +82,8 @@ impl History {
         list.iter().filter(move |(time, _)| now.duration_since(*time) < span).map(|(_, number)| *number)
     }
 
-    /// Drops expired entries. The first observed size counts as a recommendation.
+    /// Drops expired entries, and the last change if it did not take effect. If no recommendation remains, records the
+    /// observed size as the first.
     fn prune(&mut self, now: Timestamp, observed_size: i32) {
         if self.previous_size.take() == Some(observed_size) {
             // The last change failed and must not count against the rate limit.
@@ -105,8 +106,9 @@ struct StatusBuilder<'a> {
 }
 
 impl StatusBuilder<'_> {
-    /// Returns whether the HPA itself scaled the target to zero. A status without the `ScaledToZero` condition implies
-    /// it by not reporting `ScalingDisabled`.
+    /// Returns whether the HPA itself, and not a user, scaled the target to zero. If the status has no `ScaledToZero`
+    /// condition, this is assumed when it wants zero replicas and the reason of `ScalingActive` is not
+    /// `ScalingDisabled`.
     fn is_scaled_to_zero(&self) -> bool {
         let find = |kind: &str| self.status.conditions.iter().flatten().find(|condition| condition.type_ == kind);
         match (find(SCALED_TO_ZERO), find("ScalingActive")) {
@@ -349,7 +351,9 @@ fn scale_limit(
     let limit =
         // `Min` selects the smallest change: the lowest limit when scaling up, and the highest when scaling down.
         if selects_min == scales_up { limits.into_iter().min() } else { limits.into_iter().max() }.unwrap_or(current);
-    // Never reverse direction after an external resize. Allow at least 1, because any percentage of zero is zero.
+    // A resize by someone else can put the limit on the wrong side of `current`, so clamp it: a scale-up must not
+    // shrink the target, nor a scale-down grow it. A scale-up may always reach 1, because any percentage of zero is
+    // zero.
     if scales_up { limit.max(current).max(1) } else { limit.clamp(0, current) }
 }
 

@@ -18,7 +18,7 @@ use crate::framework::plan::{EventNote, Plan, Step, Write, reference, value};
 /// The ports on which nodes serve Ingresses.
 pub const INGRESS_PORTS: [i32; 2] = [80, 443];
 
-/// An Ingress can have thousands of invalid paths.
+/// The most `InvalidPath` events per reconcile, because an Ingress can have thousands of invalid paths.
 const MAX_PATH_EVENTS: usize = 16;
 
 /// The cluster state that affects an Ingress.

@@ -113,7 +113,8 @@ pub fn plan(base: Plan, input: &Input<'_>) -> Plan {
     // A terminated pod's finalizer can be removed once the status lists it.
     let terminated = remove_finalizers(owned.iter().filter(|pod| pods::has_ended(spec, pod)));
     let counting_steps = vec![status, terminated];
-    // After a failure do these first, so that rejected creates cannot block finalizer removal.
+    // After a failure, write the status and remove finalizers first, so that creates that keep being rejected cannot
+    // block them.
     let (first, last) = if input.failure.is_some() { (counting_steps, steps) } else { (steps, counting_steps) };
     first.into_iter().chain(last).fold(plan.requeue_after(after), Plan::then)
 }
@@ -389,7 +390,8 @@ impl<'a> JobSync<'a> {
         let [interim_type, terminal_type] =
             if outcome.succeeded { ["SuccessCriteriaMet", "Complete"] } else { ["FailureTarget", "Failed"] };
         self.set_condition(interim_type, "True", &outcome.reason, &outcome.message);
-        // Pods stopped because the Job failed count as failures.
+        // If the Job succeeded, the deleted pods are not counted. If it failed, they stay tracked and count as
+        // failures.
         self.delete_pods(active, outcome.succeeded);
         let uncounted = self.status.uncounted_terminated_pods.as_ref();
         let has_uncounted = uncounted.is_some_and(|pods| pods.succeeded.is_some() || pods.failed.is_some());
@@ -459,7 +461,8 @@ impl<'a> JobSync<'a> {
             None => parallelism,
         };
         let surplus = pods::surplus(spec, active, desired, &self.completed_indexes, &self.failed_indexes, self.now);
-        // Track adopted pods, and those left untracked by an interrupted deletion, if they stay.
+        // Add the tracking finalizer to active pods that lack it and are not about to be deleted: adopted pods, and
+        // those whose deletion was interrupted after the finalizer was removed.
         let is_retained = |pod: &&Arc<Pod>| !surplus.iter().any(|other| Arc::ptr_eq(other, pod));
         let untracked = active.iter().filter(|pod| !is_tracked(pod)).filter(is_retained);
         self.steps.push(Step::parallel(untracked.map(|pod| set_finalizer(pod, true)).collect()));

@@ -120,7 +120,8 @@ pub fn plan(input: &Input<'_>) -> Plan {
         .fold(plan_status(input), |plan, note| plan.with_event(reference(input.service), note))
 }
 
-/// Why nodes admit fewer clients than the Service appears to say. This holds for any load balancer class.
+/// Returns warnings if nodes admit fewer clients than the Service's spec suggests, because of an invalid source range
+/// or too many rules. They apply whatever the Service's `loadBalancerClass`.
 fn rule_warnings(service: &Service) -> Vec<EventNote> {
     let (ranges, mut warnings) = (SourceRanges::of(service), Vec::new());
     if let Some(entry) = ranges.invalid.first() {

@@ -79,8 +79,9 @@ fn desired_endpoints(peer_selector: &PeerSelector<'_>, family: Family, pods: &[A
         };
         let endpoint =
             Endpoint { addresses: vec![ip.to_owned()], target_ref: Some(target_ref(pod)), ..Endpoint::default() };
-        // Port names must be unique within a slice and sorted to match existing slices. A pod may use one name for
-        // several protocols.
+        // Group the ports by protocol, one slice each: port names must be unique within a slice, and a pod may use one
+        // name for several protocols. `names` is sorted, so each group compares equal to the sorted ports of an
+        // existing slice.
         let mut groups: BTreeMap<&str, Ports> = BTreeMap::new();
         for (protocol, port) in names.iter().filter_map(|name| Some((name.1, port(name)?))) {
             groups.entry(protocol).or_default().push(port);

@@ -50,7 +50,7 @@ const PROVISIONER_ANNOTATIONS: [&str; 2] =
 /// The observed state of one claim.
 pub struct ClaimInput<'a> {
     pub claim: &'a PersistentVolumeClaim,
-    /// At least the volume that it names, or else all candidates.
+    /// Includes the volume that the claim names or, if it names none, every volume that it could bind.
     pub volumes: &'a [Arc<PersistentVolume>],
     pub class: Option<&'a StorageClass>,
     /// The default StorageClass, if any.
@@ -97,7 +97,8 @@ pub fn plan_claim(input: &ClaimInput<'_>) -> Plan {
             let plan = expand(volume, claim).or_else(|| mark_bind_completed(claim));
             plan.unwrap_or_else(|| write_status(input, "Bound", Some(&spec)))
         }
-        // A volume populator waits for this after rebinding the volume.
+        // The claim's volume is now bound to another claim, so mark it `Lost`. A volume populator waits for that phase
+        // after rebinding the volume.
         Some(_) if has_had_volume(claim) => {
             let message = "Two claims are bound to the same volume, this one is bound incorrectly";
             let lost = write_status(input, "Lost", None);
@@ -357,7 +358,8 @@ fn provision_local(claim: &PersistentVolumeClaim, class: &StorageClass, node: &N
 fn write_status(input: &ClaimInput<'_>, phase: &str, volume: Option<&PersistentVolumeSpec>) -> Plan {
     let claim = input.claim;
     let old = claim.status.clone().unwrap_or_default();
-    // For a CSI volume the file system is expanded later, and the resizer updates the claim's capacity.
+    // A bound claim of an external CSI driver keeps its current capacity. The driver's resizer updates it, once the
+    // file system has been expanded too.
     let is_driver_managed =
         volume.and_then(|volume| volume.csi.as_ref()).is_some_and(|csi| csi.driver != LOCAL_PROVISIONER);
     let current_capacity = old.capacity.clone().filter(|_| is_driver_managed && is_bound(claim));

@@ -60,7 +60,8 @@ pub fn plan_pod(
             }
         }
     }
-    // Only this controller writes the field, so a different name means that the claim replaced a deleted one.
+    // Update the pod's status unless it already names every claim. A different recorded name is overwritten: only this
+    // controller writes the field, so that name belongs to a deleted claim that has been replaced.
     let is_recorded = |claim: &Value| {
         let mut recorded = recorded.unwrap_or_default().iter();
         recorded.any(|recorded| {
@@ -145,7 +146,8 @@ pub fn plan_claim(ClaimInput { claim, pods }: &ClaimInput<'_>) -> Plan {
         return Plan::nothing();
     }
     if object::is_deleting(*claim) {
-        // Keep the finalizer on a claim that is only unused: the scheduler adds it just before allocating.
+        // Remove the finalizer only from a claim that is being deleted. Being unused is not enough, because the
+        // scheduler adds the finalizer just before it allocates the claim.
         let Some(remaining) = object::finalizers_without(*claim, DELETE_PROTECTION_FINALIZER) else {
             return Plan::nothing();
         };

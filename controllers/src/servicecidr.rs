@@ -21,7 +21,8 @@ const READY: &str = "Ready";
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 /// The default ServiceCIDR mirrors the server flags, so it needs no finalizer.
 const DEFAULT_NAME: &str = "kubernetes";
-/// How long after deletion a Service that was just allocated an address may still appear. Also the recheck interval.
+/// How long a deleted ServiceCIDR is kept at least, because a Service that was just allocated one of its addresses may
+/// not be in the cache yet. Also the interval between checks for remaining Services.
 const DELETION_GRACE: Duration = Duration::from_secs(5);
 
 /// `service_cidrs` are all ServiceCIDRs, including this one.

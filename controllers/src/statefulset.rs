@@ -106,7 +106,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
         name == current || owned.iter().any(|pod| object::label(&**pod, REVISION_HASH_LABEL) == Some(name))
     });
     let plan = plan.then(history.writes).requeue_after(requeue_after);
-    // As for ReplicaSets, write the status first after a failure.
+    // After a failure, write the status first, so that a pod write that keeps failing cannot block status updates.
     let (first, last) = if input.failure.is_some() { (vec![status], steps) } else { (steps, vec![status]) };
     first.into_iter().chain(last).chain([prune]).fold(plan, Plan::then)
 }
@@ -199,7 +199,8 @@ impl StatefulSetSync<'_> {
                 if pod_util::is_finished(&pod) {
                     self.delete(&pod);
                 } else if is_outdated && has_not_started(&pod) {
-                    // Refused if the node has reported a start since.
+                    // Replace an outdated pod that never started without waiting for the rollout. The precondition
+                    // makes the deletion fail if the kubelet has reported a start in the meantime.
                     self.delete_with(&pod, DeleteOptions::unchanged(&pod.metadata));
                 }
             }
@@ -284,7 +285,8 @@ impl StatefulSetSync<'_> {
                 ));
                 continue;
             };
-            // This claim is being deleted with an earlier pod of the same name.
+            // Wait if the claim is terminating, or is owned by an earlier pod of the same name and so is about to be
+            // garbage collected.
             may_reuse &= !object::is_deleting(&**existing) && !owners(existing).any(|owner| is_pod(owner, &name));
         }
         self.steps.push(Step::parallel(missing));
@@ -453,7 +455,8 @@ fn new_pod(set: &StatefulSet, template: PodTemplateSpec, ordinal: i32, revision:
     labels.insert(POD_INDEX_LABEL.to_owned(), ordinal.to_string());
     let metadata = ObjectMeta {
         name: Some(name.clone()),
-        // Identifies the set's pods, as it does for pods with generated names.
+        // Unused for naming, since `name` is set. It gives the set's pods a common `generateName`, like the pods of
+        // other workloads.
         generate_name: Some(format!("{}-", object::name(set))),
         namespace: set.metadata.namespace.clone(),
         labels: Some(labels),

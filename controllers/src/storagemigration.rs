@@ -105,7 +105,8 @@ pub fn plan(input: &Input<'_>) -> Plan {
     };
     let crd_write = input.crd.and_then(|(crd, stored)| {
         let mut status = crd.status.clone();
-        // If the CRD changed in the meantime, some objects may be stored in yet another version.
+        // Trim `storedVersions` only if the CRD has not changed since the migration started, which `is_migrating`
+        // checks. Otherwise some objects may be stored in yet another version.
         if input.progress == Progress::Done && crd.is_migrating() {
             status.stored_versions = Some(vec![stored.to_owned()]);
         }

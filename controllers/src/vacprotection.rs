@@ -25,7 +25,7 @@ pub fn plan(
         .filter_map(|volume| class_of_volume(volume))
         .chain(claims.iter().flat_map(|claim| classes_of_claim(claim)));
     match (finalizers.contains(&PROTECTION_FINALIZER), object::is_deleting(class)) {
-        // An earlier release created it, or an update dropped the finalizer.
+        // Add the missing finalizer: an earlier minik8s release created the class without it, or an update dropped it.
         (false, false) => finalizers.push(PROTECTION_FINALIZER),
         (true, true) if !used.any(|name| name == object::name(class)) => {
             finalizers.retain(|finalizer| *finalizer != PROTECTION_FINALIZER);

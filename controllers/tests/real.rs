@@ -361,7 +361,8 @@ async fn owner_references_must_match_exactly() {
     }
     let live_owner: ConfigMap = harness.create(json!({ "metadata": { "name": "live-owner", "namespace": "x" } })).await;
     let uid = object::uid(&live_owner);
-    // The first reference is valid and the last two are of an unserved kind. These objects stay, as do all namespaces.
+    // `child` has a valid reference and the two `odd-kind` objects have owners of an unserved kind, so these three
+    // stay. The other ConfigMaps are collected. No namespace is.
     let unserved_owner = json!({ "apiVersion": "example.org/v1", "kind": "Odd", "name": "live-owner", "uid": uid });
     for (name, namespace, owner) in [
         ("child", "x", owner("ConfigMap", "live-owner", uid)),

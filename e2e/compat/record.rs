@@ -15,7 +15,8 @@ use crate::serves;
 
 const MANIFESTS: &str = include_str!("objects.yaml");
 
-/// The first releases took a byte order mark for a part of the passphrase; their snapshots must still open.
+/// Starts with a byte order mark on purpose: the first releases treated one as part of the passphrase, and their
+/// snapshots must still open.
 const PASSPHRASE: &str = "\u{feff}correct horse battery\n";
 
 pub fn run(binary: &Path, directory: &Path) -> Result<()> {
@@ -31,7 +32,7 @@ pub fn run(binary: &Path, directory: &Path) -> Result<()> {
     let mut previous = objects::Objects::new();
     let stored = cluster.wait("stable set of objects", seconds(300), || {
         let mut current = objects::list_all(&cluster)?;
-        // Servers renew their leases all the time.
+        // Leave Leases out of the comparison, because servers renew them all the time.
         let leases = current.remove_entry("/apis/coordination.k8s.io/v1/leases");
         let is_stable = std::mem::replace(&mut previous, current.clone()) == current;
         current.extend(leases);
@@ -48,14 +49,15 @@ pub fn run(binary: &Path, directory: &Path) -> Result<()> {
          {save} --passphrase-file {PASSPHRASE_FILE} {ENCRYPTED_SNAPSHOT}
          gzip -9n <{scratch}/objects.json >{OBJECTS}"
     ))?;
-    // Killed, so that the last writes are only in the log.
+    // Kill the server instead of stopping it, so that the last writes are only in the store's write-ahead log.
     cluster.kill_server()?;
     sh(&format!("tar --sparse --numeric-owner -C {scratch}/m -czf {output_dir}/{DATA_DIR_ARCHIVE} ."))?;
     println!("recorded {} objects and {} commands and flags", stored.values().flatten().count(), entries.len());
     Ok(())
 }
 
-/// Creates each object whose kind the release serves, and then makes the store hold more than plain creates.
+/// Creates each object whose kind the release serves. Then adds a restart, a key rotation, an update and deletions, so
+/// that the recorded store covers those too.
 fn populate(cluster: &mut Cluster) -> Result<()> {
     for object in serde_saphyr::from_multiple::<Value>(MANIFESTS)? {
         let kind = object["kind"].as_str().context("an object without a kind")?;

@@ -78,7 +78,8 @@ impl Cluster {
         send_request(builder).await
     }
 
-    /// Creates the objects that updates apply to. Some are invalid under another name, and get no updates.
+    /// Creates the objects that updates apply to, named `d-N`. Failures are ignored: some objects are invalid under
+    /// such a name, and their updates then find no object.
     pub async fn prepare(&self, namespace: &str, kinds: &Kinds, objects: &[Value]) -> Result<()> {
         let body = json!({"metadata": {"name": namespace}});
         let created = self.send(Method::POST, "/api/v1/namespaces", "application/json", Some((JSON, &body))).await?;

@@ -163,7 +163,7 @@ impl NormalizedResponse {
 fn mask(object: &mut Value, request: &Request) {
     if request.method == "GET" {
         if UNSTABLE_TABLE_KINDS.iter().any(|kind| request.body["kind"] == *kind) {
-            // Their table cells show such values too.
+            // Drop the cells, which show server-specific values for these kinds.
             let rows = object["rows"].as_array_mut().into_iter().flatten();
             rows.for_each(|row| drop(row["cells"].take()));
         }
@@ -171,7 +171,7 @@ fn mask(object: &mut Value, request: &Request) {
             && request.path.contains("Selector")
             && !request.path.contains("metadata.name")
         {
-            // Controllers create more of these.
+            // Drop the items: each cluster's controllers create further pods and events, which the selector may match.
             object["items"].take();
         }
         return mask_read(object);

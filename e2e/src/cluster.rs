@@ -257,13 +257,8 @@ impl Cluster {
     }
 
     /// Like [`wait`], but prints the cluster's state on timeout.
-    pub fn wait<T>(
-        &self,
-        description: &str,
-        deadline: Duration,
-        query: impl FnMut() -> Result<Option<T>>,
-    ) -> Result<T> {
-        wait(description, deadline, query).inspect_err(|_| self.dump())
+    pub fn wait<T>(&self, description: &str, timeout: Duration, query: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+        wait(description, timeout, query).inspect_err(|_| self.dump())
     }
 
     pub fn kubectl_command(&self) -> Command {
@@ -307,8 +302,8 @@ impl Cluster {
     }
 
     /// Waits until exactly `count` pods match and all are Ready.
-    pub fn pods_ready(&self, selector: &str, count: usize, deadline: Duration) -> Result<Vec<Value>> {
-        self.wait(&format!("{count} Ready pods of {selector}"), deadline, || {
+    pub fn pods_ready(&self, selector: &str, count: usize, timeout: Duration) -> Result<Vec<Value>> {
+        self.wait(&format!("{count} Ready pods of {selector}"), timeout, || {
             let pods = self.get(&format!("pods -l {selector}"))?;
             let all_ready = pods.len() == count && pods.iter().all(|p| condition(p, "Ready") == "True");
             if all_ready { Ok(Some(pods)) } else { Err(anyhow!("{}", self.kubectl(&["get", "pods", "-o", "wide"])?)) }

@@ -295,7 +295,7 @@ fn mutate_bytes(bytes: &mut Vec<u8>, other: &[u8], rng: &mut Rng) {
             drop(bytes.splice(start..start, chunk));
         }
         4 => drop(bytes.splice(start..start, pick(&EDGE_CASES, rng).bytes())),
-        // Lengths and numbers are often encoded in one or four bytes.
+        // Overwrite one to four bytes with a boundary value, to hit the lengths and numbers of binary formats.
         5 => {
             let number = *pick(&[0, 1, 0x7f, 0x80, 0xff, 0xffff, 1 << 24, u32::MAX >> 1, u32::MAX], rng);
             let written = number.to_be_bytes().into_iter().skip(rng.usize(..4));

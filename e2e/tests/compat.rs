@@ -99,7 +99,8 @@ fn commands_flags_and_variables_of_earlier_releases_are_accepted() -> Result<()>
     Ok(())
 }
 
-/// The arguments are parsed before `--help` ends the run, so this also finds hidden flags and aliases.
+/// Checks that the current binary accepts a recorded command or flag, by running it with `--help` appended. The
+/// arguments are parsed before `--help` ends the run, so this also works for hidden flags and aliases.
 fn check_entry(host: &Host, entry: &Entry, current: &[Entry]) -> Result<()> {
     let mut args: Vec<String> = entry.command.split_whitespace().map(str::to_owned).collect();
     args.extend(entry.flag.iter().map(|flag| match &entry.default {
@@ -112,7 +113,8 @@ fn check_entry(host: &Host, entry: &Entry, current: &[Entry]) -> Result<()> {
     let lacks_only_value = entry.takes_value && error.contains("a value is required");
     ensure!(output.status.success() || lacks_only_value, "minik8s {}: {error}", args.join(" "));
 
-    // A flag that is hidden now has no effect, so neither has its variable.
+    // Check the environment variable only if `--help` still lists the flag. A hidden flag is accepted but has no
+    // effect, so its variable need not be read.
     let listed = current.iter().find(|candidate| candidate.command == entry.command && candidate.flag == entry.flag);
     if let (Some(variable), Some(_)) = (&entry.env, listed) {
         let is_read = current.iter().any(|candidate| candidate.command == entry.command && candidate.env == entry.env);
@@ -121,7 +123,8 @@ fn check_entry(host: &Host, entry: &Entry, current: &[Entry]) -> Result<()> {
     Ok(())
 }
 
-/// Each long flag is a key of the `--config` file. An unknown last key ends the run, and must be the only one reported.
+/// Checks that each recorded long flag is still a key of the `--config` file. An unknown key is appended so that the
+/// command fails instead of starting. The error must name that key, which shows that all earlier keys were accepted.
 fn check_config_keys(host: &Host, command: &str, entries: &[Entry]) -> Result<()> {
     const UNKNOWN: &str = "zz-unknown";
     let flags = entries.iter().filter(|entry| entry.command == command).filter_map(|entry| entry.flag.as_deref());

@@ -72,7 +72,8 @@ impl LastKnown {
     pub async fn restore(&self, node_name: &str, cluster_cidr: Dual<Cidr>) {
         let Some(mut saved) = self.file.load::<SavedState>().await else { return };
         if !self.boot_marker.exists() {
-            // The reboot ended this node's pods, and other pods may get their addresses.
+            // The machine has rebooted, which ended this node's pods. Drop their endpoints, because other pods may get
+            // their addresses.
             for slice in &mut saved.slices {
                 let survivors = slice.endpoints.iter().filter(|endpoint| {
                     endpoint.node() != Some(node_name) || !cluster_cidr.iter().any(|pods| pods.contains(endpoint.ip))
@@ -84,7 +85,7 @@ impl LastKnown {
         self.policies.preload(saved.policies);
         self.namespaces.preload(saved.namespaces);
         self.slices.preload(saved.slices);
-        // Last, because the ingress waits for this one.
+        // Preload Services last: the ingress controller waits for this cache, and then expects the others to be filled.
         self.services.preload(saved.services);
     }
 
@@ -96,7 +97,8 @@ impl LastKnown {
         loop {
             let saved_revisions = self.revisions();
             sleep(self.save().await).await;
-            // Not subscribed during the pause: a subscription keeps the old versions of changed objects in memory.
+            // Subscribe only after the pause above, because a subscription keeps the old versions of changed objects in
+            // memory.
             let mut subscriptions = self.informers().map(Informer::subscribe);
             if self.revisions() == saved_revisions {
                 let changes: Vec<_> =

@@ -354,7 +354,7 @@ impl Netdata {
         // If the records cannot be read, assume that the pod is connected so that it is not restarted.
         let is_loaded = network.is_some_and(|network| self.addresses.load(network.pods).is_ok());
         let has_no_ip = self.addresses.lock().as_ref().is_some_and(|allocator| allocator.get(pod_uid).is_none());
-        if is_loaded && has_no_ip { PodNetworkStatus::Unknown } else { PodNetworkStatus::Connected }
+        if is_loaded && has_no_ip { PodNetworkStatus::NotAttached } else { PodNetworkStatus::Connected }
     }
 
     /// Releases a pod's link and IP, if any. Link deletion is slow, so it runs in the background and frees the IP

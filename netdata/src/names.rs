@@ -30,7 +30,8 @@ pub struct Names {
     pub wireguard: String,
 }
 
-/// The names used by single-node, IPv4-only releases. An upgraded node migrates these objects.
+/// The names used by earlier releases, which supported only IPv4 and one node per network namespace. An upgraded node
+/// migrates these objects.
 pub const LEGACY_NAMES: LegacyNames = LegacyNames { table: "minik8s", bridge: "mk8s0", vxlan: "mk8s-vxlan" };
 
 #[derive(Clone, Copy, Debug)]

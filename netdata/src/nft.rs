@@ -89,7 +89,8 @@ impl Script {
 
 /// Lists the tables, as `ip minik8s-1f2e3d4c`, without reading any rules.
 pub async fn tables() -> Result<Vec<String>> {
-    // For `list tables`, nft 1.0.6 reads all elements of all sets: seconds, with 10,000 services.
+    // Use `list chains`, because for `list tables` nft 1.0.6 reads all elements of all sets, which takes seconds with
+    // 10,000 Services.
     Ok(tables_in(&chains().await?))
 }
 

@@ -98,7 +98,7 @@ impl Network {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AntiSpoofing {
     /// The rules are restored if they disappear.
-    Enforced,
+    Required,
     /// The kernel does not support bridge rules; they are not retried.
     Unsupported,
 }
@@ -317,7 +317,8 @@ async fn table_deleted(deletions: Option<&mut mpsc::Receiver<()>>) -> Option<()>
     deletions?.recv().await
 }
 
-/// Returns the pod MTU for an uplink MTU. If that is below the IPv6 minimum, WireGuard fragments.
+/// Returns the pod MTU for an uplink MTU. With WireGuard and IPv6 it is at least the IPv6 minimum, even if the
+/// encrypted packets must then be fragmented.
 fn pod_mtu(config: &Config, uplink_mtu: u32) -> u32 {
     if config.wireguard_port.is_none() {
         return uplink_mtu;
@@ -402,10 +403,11 @@ pub async fn set_up(config: &Config, links: &Links, pods: Dual<Cidr>) -> Result<
 
 /// Installs the anti-spoofing rules. The network still works on kernels without bridge rules.
 pub async fn apply_anti_spoofing(names: &Names, pods: Dual<Cidr>) -> AntiSpoofing {
-    let Err(error) = nft::apply_text(&antispoof::replace(names, pods)).await else { return AntiSpoofing::Enforced };
+    let Err(error) = nft::apply_text(&antispoof::replace(names, pods)).await else { return AntiSpoofing::Required };
     tracing::warn!(%error, "failed to install anti-spoofing rules; pods on this node can use each other's IPs");
-    // Only a rejection by nft shows that the kernel lacks support. After other errors the rules are retried.
-    if let Error::Nft { .. } = error { AntiSpoofing::Unsupported } else { AntiSpoofing::Enforced }
+    // Only a rejection by nft shows that the kernel lacks support. After other errors, report `Required`, so that the
+    // missing rules are restored later.
+    if let Error::Nft { .. } = error { AntiSpoofing::Unsupported } else { AntiSpoofing::Required }
 }
 
 /// Renames the legacy bridge, keeping its ports. The legacy VXLAN device is deleted and re-created later, because only

@@ -274,7 +274,8 @@ impl PolicyController {
 
     fn local_pods(&self, family: Family) -> Vec<LocalPod> {
         let pod_ips = lock(&self.gate.pod_ips);
-        // An IP from before the node's last restart may now belong to another pod.
+        // Prefer the IPs allocated by this agent. An IP from a pod's status may predate the node's last restart, so
+        // ignore it if it is now allocated to another pod.
         let taken: HashSet<IpAddr> = pod_ips.values().filter_map(|ips| ips.get(family)).collect();
         let local_pod = |pod: Arc<Pod>| {
             let allocated_ip = pod_ips.get(object::uid(&*pod)).and_then(|ips| ips.get(family));

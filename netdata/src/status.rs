@@ -68,8 +68,9 @@ impl NetworkHealth {
         });
     }
 
-    /// Describes the failures that make the node NotReady, if any. Policy failures block only the affected pods, the
-    /// host firewall may allow traffic anyway, and other nodes take over announcements.
+    /// Describes the failures that make the node NotReady, if any. Three components never do: policy failures block
+    /// only the affected pods, the host firewall may allow pod traffic even without our rules, and other nodes take
+    /// over announcements.
     pub fn not_ready_message(&self) -> Option<String> {
         let failures = self.failures.borrow();
         let affects_readiness = |component: &NetworkComponent| {

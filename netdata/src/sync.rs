@@ -151,7 +151,8 @@ impl SyncState {
             next_table_check: None,
             flows: Flows::new(),
             zone: None,
-            // IPv6 is the maximum, and its wildcard address serves both families.
+            // Listen on the IPv6 wildcard address if the cluster has IPv6 (`V6` sorts after `V4`), since it serves both
+            // families.
             health: HealthCheckServer::new(families.max().unwrap_or(Family::V4).unspecified()),
         }
     }
@@ -584,7 +585,7 @@ fn missing_tables(
 ) -> MissingTables {
     let missing = |family: &str| !tables.contains(&format!("{family} {}", names.table));
     let rules = families.any(|family| missing(keyword(family)));
-    MissingTables { rules, anti_spoofing: anti_spoofing == Some(AntiSpoofing::Enforced) && missing("bridge") }
+    MissingTables { rules, anti_spoofing: anti_spoofing == Some(AntiSpoofing::Required) && missing("bridge") }
 }
 
 #[cfg(test)]
@@ -610,12 +611,12 @@ mod tests {
     fn bridge_table_is_missing_only_if_supported() {
         let (ip, bridge) = ("ip minik8s-0000000a", "bridge minik8s-0000000a");
         for (tables, anti_spoofing, rules_lost, anti_spoofing_lost) in [
-            (vec![ip, bridge], Some(AntiSpoofing::Enforced), false, false),
-            (vec!["ip minik8s-0000000b", "bridge filter"], Some(AntiSpoofing::Enforced), true, true),
-            (vec![ip], Some(AntiSpoofing::Enforced), false, true),
+            (vec![ip, bridge], Some(AntiSpoofing::Required), false, false),
+            (vec!["ip minik8s-0000000b", "bridge filter"], Some(AntiSpoofing::Required), true, true),
+            (vec![ip], Some(AntiSpoofing::Required), false, true),
             (vec![ip], Some(AntiSpoofing::Unsupported), false, false),
             (vec![ip], None, false, false),
-            (vec![bridge], Some(AntiSpoofing::Enforced), true, false),
+            (vec![bridge], Some(AntiSpoofing::Required), true, false),
         ] {
             let tables: Vec<String> = tables.into_iter().map(str::to_owned).collect();
             let expected = MissingTables { rules: rules_lost, anti_spoofing: anti_spoofing_lost };

@@ -31,7 +31,7 @@ use crate::{
     },
 };
 
-/// The remaining endpoints of a Service are assumed to behave alike.
+/// Only this many endpoints of a Service are traced. The others are assumed to behave alike.
 const MAX_TRACED_ENDPOINTS: usize = 8;
 
 /// The first packet of a connection.
@@ -90,18 +90,18 @@ impl NodeNetwork<'_> {
         let lookup = |kind| {
             let ip = match kind {
                 FrontendKind::Vip | FrontendKind::VipOutside => ip,
-                FrontendKind::Node | FrontendKind::NodeOutside if is_host_ip => Family::of(ip).unspecified(),
-                FrontendKind::Node | FrontendKind::NodeOutside => return None,
+                FrontendKind::NodePort | FrontendKind::NodePortOutside if is_host_ip => Family::of(ip).unspecified(),
+                FrontendKind::NodePort | FrontendKind::NodePortOutside => return None,
             };
             let frontend = Frontend { kind, ip, protocol: packet.protocol, port };
             ruleset.winning_claim(&frontend).map(|(owner, action)| ServiceMatch::Matched(frontend, owner, action))
         };
         let is_outside = !self.in_cluster_cidr(packet.from) && !self.is_host_address(packet.from);
-        let outside = || lookup(FrontendKind::VipOutside).or_else(|| lookup(FrontendKind::NodeOutside));
+        let outside = || lookup(FrontendKind::VipOutside).or_else(|| lookup(FrontendKind::NodePortOutside));
         let no_service =
             || (self.base.service_cidr.contains(ip) || ruleset.is_closed(ip)).then_some(ServiceMatch::NoService);
         let matched = is_outside.then(outside).flatten().or_else(|| lookup(FrontendKind::Vip));
-        matched.or_else(no_service).or_else(|| lookup(FrontendKind::Node)).unwrap_or(ServiceMatch::Unmatched)
+        matched.or_else(no_service).or_else(|| lookup(FrontendKind::NodePort)).unwrap_or(ServiceMatch::Unmatched)
     }
 
     pub fn route_target(&self, to: IpAddr) -> RouteTarget {
@@ -413,7 +413,7 @@ impl Tracer<'_> {
         let is_frontend_port = |port: &&Port| {
             let number = match frontend.kind {
                 FrontendKind::Vip | FrontendKind::VipOutside => Some(port.number),
-                FrontendKind::Node | FrontendKind::NodeOutside => port.node_port,
+                FrontendKind::NodePort | FrontendKind::NodePortOutside => port.node_port,
             };
             number == Some(frontend.port) && port.protocol == frontend.protocol
         };

@@ -174,11 +174,13 @@ impl Agent {
         };
         let (to, node_ip) = tokio::select! {
             to = netdata::host::monitor::wait_for_address_change(self.node_ip, &find_node_ip) => (to, to),
-            // On another network both addresses change, and the primary one identifies the node.
+            // After a move to another network both addresses change, so look up the primary one again: it identifies
+            // the node.
             to = secondary => (to, find_node_ip().await.unwrap_or(self.node_ip)),
         };
         if self.config.local_server.is_none() {
-            // Keep managing pods until a server has accepted the new address.
+            // Rejoin with the new address before returning, so that this agent keeps managing pods until a server has
+            // accepted it.
             let join_params = bootstrap::JoinParams {
                 servers: &servers(),
                 token: self.config.token.as_deref(),

@@ -49,8 +49,8 @@ pub struct Permits {
     pub status_writes: Semaphore,
     pub sandbox_creations: Semaphore,
     pub container_starts: Semaphore,
-    /// Bounds concurrent container creation within a pod. Each pod has a fixed number of keys, one per concurrent
-    /// creation.
+    /// Bounds concurrent container creation within a pod. A creation locks one of a fixed number of keys per pod, so
+    /// the keys act as a per-pod semaphore.
     pub(crate) launches: KeyedMutex,
     pub disk_scans: Arc<Semaphore>,
 }
@@ -68,7 +68,7 @@ impl Default for Permits {
             // Beyond a few, container starts contend on kernel locks and every pod gets slower.
             container_starts: Semaphore::new(8),
             launches: KeyedMutex::default(),
-            // Volumes can hold any number of files and share one disk.
+            // One scan at a time, because volumes can hold any number of files and share one disk.
             disk_scans: Arc::new(Semaphore::new(1)),
         }
     }

@@ -93,7 +93,8 @@ impl Hollow {
         properties.info.container_runtime_version = format!("hollow://{}", env!("CARGO_PKG_VERSION"));
         let nodes = Arc::new(HollowNodes {
             nodes: client.cache_with_selectors(ListParams::labels(format!("{HOLLOW_AGENT_LABEL}={agent_name}"))),
-            // For pods, the API server treats the label's name as a field selector.
+            // Select the pods on this agent's nodes. The API server accepts the name of the hollow agent label as a
+            // field selector for pods.
             pods: client.cache_with_selectors(ListParams::fields(format!("{HOLLOW_AGENT_LABEL}={agent_name}"))),
             families: network::families(&joined.renewal.identity.cluster)?.collect(),
             client: client.clone(),
@@ -220,7 +221,7 @@ impl HollowNodes {
         }
         let terms = lease::LeaseTerms { node: name, renew_interval: renewal_interval(self.count) };
         match lease::renew(&self.client, &terms, &self.nodes, exists).await {
-            // The Lease was deleted with the previous Node.
+            // The Lease was deleted with the previous Node, so create it again.
             Err(error) if error.is_not_found() => lease::renew(&self.client, &terms, &self.nodes, false).await,
             result => result,
         }

@@ -88,7 +88,7 @@ fn free_space(runtime: &Runtime, pods: &Cache<Pod>) -> Result<(), ImageError> {
     let mut protected = pod_image_ids(images, assigned.iter().map(AsRef::as_ref));
     protected.append(&mut runtime.unleased_images());
     protected.append(&mut images.preloaded_ids());
-    // One round per image, as every round but the last removes one or spares one more.
+    // One round per image is enough: every round but the last removes an image or adds one to `protected`.
     for _ in 0..=images.list()?.len() {
         let disk = disk_usage()?;
         if !disk.is_above_percent(LOW_THRESHOLD_PERCENT) {
@@ -104,7 +104,7 @@ fn free_space(runtime: &Runtime, pods: &Cache<Pod>) -> Result<(), ImageError> {
         };
         match images.remove(id) {
             Ok(_) => {}
-            // It has come into use since.
+            // The image came into use after it was picked: keep it and pick another.
             Err(ImageError::InUse { .. }) => {
                 protected.insert(id.to_owned());
                 continue;

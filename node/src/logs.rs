@@ -112,7 +112,7 @@ pub fn open(path: &Path) -> io::Result<std::fs::File> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextFile {
     /// Nothing yet: this is the current file.
-    Nothing,
+    StillCurrent,
     /// More to read: the rest of this file, or another one.
     More,
     /// The file was rotated and its successor does not exist yet.
@@ -147,7 +147,7 @@ impl Reader {
         for _ in 0..MAX_ROTATION_RETRIES {
             let inodes: Vec<Option<u64>> = (0..MAX_FILES).map(|n| inode_of(&self.path, n)).collect();
             let next = match inodes.iter().position(|number| *number == Some(current_inode)) {
-                Some(0) => return Ok(NextFile::Nothing),
+                Some(0) => return Ok(NextFile::StillCurrent),
                 // The file was rotated, but may have grown since the last read.
                 _ if self.file.stream_position().await? < self.file.metadata().await?.len() => {
                     return Ok(NextFile::More);
@@ -457,7 +457,7 @@ mod tests {
             }
             match reader.advance().await.expect("looked") {
                 NextFile::More => {}
-                NextFile::Nothing => return,
+                NextFile::StillCurrent => return,
                 NextFile::Pending => panic!("no rotation is in progress"),
             }
         }
@@ -484,7 +484,7 @@ mod tests {
             // As if all this was written between the last read and the advance.
             assert_eq!(
                 reader.advance().await.expect("looked"),
-                if from == 1 { NextFile::Nothing } else { NextFile::More }
+                if from == 1 { NextFile::StillCurrent } else { NextFile::More }
             );
             read_all(&mut reader, &mut out).await;
             numbers.extend(

@@ -95,7 +95,7 @@ impl PodNetwork for Network {
             let network = self.netdata.clone().wait_for(Option::is_some).await.ok().and_then(|up| up.clone());
             match network {
                 Some(network) => network.check(pod_uid).await,
-                // The agent is stopping.
+                // The agent is stopping. Report the pod as connected, so that its sandbox is not re-created.
                 None => PodNetworkStatus::Connected,
             }
         })

@@ -66,8 +66,8 @@ impl KubeletDirs {
         node_dir.filter(|_| self.0.is_absolute()).unwrap_or_else(|| well_known.to_owned())
     }
 
-    /// Creates the well-known directory that contains `well_known`, if any. The kubelet directory becomes a shared
-    /// mount, so that mounts propagate between the node and plugins.
+    /// If `well_known` is in the kubelet directory or a log directory, creates this node's version of that directory.
+    /// The kubelet directory becomes a shared mount, so that mounts propagate between the node and plugins.
     pub fn share(&self, well_known: &Path) -> io::Result<()> {
         if !self.0.is_absolute() {
             return Ok(());

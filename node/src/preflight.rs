@@ -93,7 +93,7 @@ fn ensure(requirements: &[Requirement]) -> Result<(), Error> {
 /// Runs all checks, in the order in which to fix them. Blocks for about 30 ms.
 pub fn run_checks() -> Vec<Requirement> {
     let mut requirements = quick_checks();
-    // Without root and nft, every kernel probe would fail for that reason.
+    // Skip the kernel probes unless both root and nft are available, since they would all fail for that one reason.
     if requirements.iter().all(|r| r.state.is_ok() || !PROBE_PREREQUISITES.contains(&r.name)) {
         requirements.extend(
             network::check_kernel(Family::V4).into_iter().map(|(feature, result)| kernel_requirement(feature, result)),

@@ -139,7 +139,7 @@ mod tests {
         let started = Instant::now();
         let prober = tokio::spawn(run(spec, FakeRuntime::new(), reports));
         assert!(received.recv().await.expect("a report").failure.is_some());
-        // Five attempts that do not count would take longer.
+        // The limit rules out five uncounted fast retries, each of which would wait for the 1 s timeout.
         assert!(started.elapsed() < Duration::from_secs(6), "{:?}", started.elapsed());
         prober.abort();
     }

@@ -77,7 +77,8 @@ struct Inner {
     watched_pods: Mutex<HashSet<String>>,
     /// The settings that [`Runtime::warn_once`] has logged.
     warned_settings: Mutex<HashSet<&'static str>>,
-    /// The IDs of images in use whose leases could not be written.
+    /// The IDs of images that containers use but whose image leases, the records that protect them from garbage
+    /// collection, could not be written.
     unleased_images: Mutex<BTreeSet<String>>,
     operation_permits: Semaphore,
 }
@@ -135,7 +136,7 @@ impl Runtime {
     pub fn remove_node_resources(&self) -> Result<(), Error> {
         let cgroups = &self.inner.host_features.cgroups;
         cgroups.remove(&self.inner.cgroup).map_err(Error::io("remove the cgroups of", &self.inner.cgroup))?;
-        // Another node may have pods in the legacy cgroup.
+        // Remove the legacy cgroups only if they are empty, since another node may have pods in them.
         for group in ["/shims", "/burstable", "/besteffort", ""] {
             cgroups.remove_empty(&format!("{}{group}", self.inner.legacy_cgroup));
         }

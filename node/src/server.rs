@@ -110,7 +110,7 @@ pub async fn run(
     config: watch::Receiver<Arc<ServerConfig>>,
     kubelet: KubeletState,
 ) {
-    // The listener accepts each connection at once.
+    // A capacity of 1 is enough, since the listener takes each tunneled connection at once.
     let (tunnel_sender, tunnel_receiver) = mpsc::channel(1);
     let sources = listener::ConnectionSources { listener, tunneled: tunnel_receiver };
     tokio::join!(

@@ -165,8 +165,8 @@ pub async fn remove_node_state(
     failures
 }
 
-/// Removes the files of a stopped node's canonical data directory. Disks mounted for its parts are emptied and
-/// unmounted; a disk mounted at the directory itself is emptied and stays mounted.
+/// Removes the files of a stopped node's data directory, whose path must be canonical. A disk mounted at one of
+/// `MOUNTABLE_DIRS` is emptied and unmounted. A disk mounted at `data_dir` itself is emptied and stays mounted.
 pub fn remove_files(data_dir: &Path) -> io::Result<()> {
     let parts = MOUNTABLE_DIRS.map(|part| data_dir.join(part));
     let disks: Vec<PathBuf> =

@@ -72,7 +72,8 @@ pub struct PreparedVolume {
     pub path: PathBuf,
     /// The maximum access that containers get.
     pub access: Access,
-    /// Only for a hostPath without a type. Any other missing path is an error, never an empty directory.
+    /// Whether `path` is created if it is missing when a container starts. True only for a hostPath without a type; any
+    /// other missing path is an error.
     pub create_if_missing: bool,
 }
 
@@ -100,7 +101,8 @@ pub fn prepare(pod_dir: &Path, pod: &Pod, sources: &Sources) -> Result<PreparedV
     for volume in pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()) {
         match prepare_one(&volume_dir(pod_dir, &volume.name)?, pod, volume, sources, &mut budget) {
             Ok(prepared) => drop(out.insert(volume.name.clone(), prepared)),
-            // Helm charts often declare unused volumes whose Secrets do not exist.
+            // Ignore the failure of a volume that no container uses: Helm charts often declare unused volumes whose
+            // Secrets do not exist.
             Err(_) if !is_used(pod, &volume.name) => {}
             Err(error) => return Err(error),
         }
@@ -231,8 +233,8 @@ fn with_options(dir: PathBuf, mount_point: &Path, options: &[String]) -> Result<
     Ok(mount_point.to_owned())
 }
 
-/// Applies `fsGroup` to a local directory once per pod, with `mount_point` as the marker, since another pod may use
-/// another group.
+/// Applies `fsGroup` to a local directory only once per pod, so that later syncs do not take it back from a pod with
+/// another group. `mount_point` is created afterwards, and its existence records that this was done.
 fn apply_fs_group(dir: PathBuf, mount_point: &Path, pod: &Pod) -> Result<PathBuf, String> {
     let Some(group) = fs_group(pod).filter(|_| !mount_point.exists()) else { return Ok(dir) };
     let policy = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group_change_policy.as_deref());
@@ -440,7 +442,7 @@ fn access(volume: &PreparedVolume, mount_spec: &VolumeMount) -> Access {
         (Access::Projected, _) => Access::Projected,
         (Access::Write, _) if mount_spec.read_only != Some(true) => Access::Write,
         // Every supported kernel has recursive read-only mounts.
-        (_, Some("Enabled" | "IfPossible")) => Access::ReadAll,
+        (_, Some("Enabled" | "IfPossible")) => Access::RecursiveRead,
         (_, _) => Access::Read,
     }
 }
@@ -534,7 +536,7 @@ mod tests {
             [
                 (Some("/scratch"), Access::Write),
                 (Some("/host"), Access::Read),
-                (Some("/all"), Access::ReadAll),
+                (Some("/all"), Access::RecursiveRead),
                 (Some("/about"), Access::Projected)
             ]
         );

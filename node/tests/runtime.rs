@@ -472,7 +472,7 @@ async fn mounts_honor_access_modes() {
         mounts: vec![
             mount(&shared, "/made/on/the/way", Access::Write, Propagation::None),
             mount(&shared, "/ro", Access::Read, Propagation::HostToContainer),
-            mount(&shared, "/all", Access::ReadAll, Propagation::None),
+            mount(&shared, "/all", Access::RecursiveRead, Propagation::None),
             mount(&config, "/etc/passwd", Access::Read, Propagation::None),
             mount(&config, "/new/file", Access::Write, Propagation::Bidirectional),
         ],

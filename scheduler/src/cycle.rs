@@ -17,7 +17,8 @@ const MIN_FEASIBLE_NODES: usize = 100;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
     Node(String),
-    /// No node fits. Carries the message for the pod's condition and event, and the best remedy of any node.
+    /// No node fits. Carries the message for the pod's condition and event, and what must change before a retry:
+    /// `Remedy::Pods` if a change to pods could help on any node.
     Unschedulable(String, Remedy),
 }
 

@@ -82,9 +82,9 @@ pub struct Claimant<'a> {
 pub struct ClaimState {
     /// The claims that are already allocated.
     allocated_claims: Vec<Arc<ResourceClaim>>,
-    /// The inventory indexes of their devices with taints that the pod does not tolerate.
+    /// The inventory indexes of the allocated claims' devices that have taints which the pod does not tolerate.
     tainted_devices: Vec<usize>,
-    /// Whether a binding condition of theirs failed or timed out.
+    /// Whether a binding condition of an allocated claim failed or timed out.
     binding_failed: bool,
     problem: AllocationProblem,
 }

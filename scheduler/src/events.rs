@@ -47,7 +47,7 @@ pub(crate) struct Reporter {
 impl Reporter {
     pub(crate) fn bound(&self, pod: PodInfo, node: &str) {
         self.update_pending(|pending| {
-            // A late report would mark a bound pod as unschedulable.
+            // Withdraw any queued unschedulable report: written now, it would mark a bound pod as unschedulable.
             pending.unschedulable.remove(&pod.key);
             if pending.bound.len() == MAX_BOUND_BACKLOG {
                 pending.bound.pop_front();
@@ -116,7 +116,8 @@ impl Reporter {
     }
 }
 
-/// Drops the labels, which would keep an old version of the pod in memory while the report waits.
+/// Drops the labels. They are a reference to the whole cached Pod, and would keep an old version of it in memory while
+/// the report waits.
 fn without_labels(pod: PodInfo) -> PodInfo {
     PodInfo { labels: Labels::default(), ..pod }
 }

@@ -120,8 +120,9 @@ impl SpreadConstraint {
     }
 }
 
-/// An absent selector matches nothing, even with additions. An existing requirement for a key wins: it was merged in
-/// when the pod was created, and its labels may have changed since.
+/// Builds a selector with the `extra` requirements added. An absent selector matches nothing, even with them. An extra
+/// requirement is skipped if the selector has one with the same key and operator: that one was merged in when the pod
+/// was created, and the pod's labels may have changed since.
 fn selector(selector: Option<&LabelSelector>, extra: impl IntoIterator<Item = LabelSelectorRequirement>) -> Selector {
     let Some(selector) = selector else { return Selector::nothing() };
     let mut selector = selector.clone();

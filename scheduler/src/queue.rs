@@ -72,7 +72,8 @@ impl SchedulingQueue {
         let key = pod.key.clone();
         if let Some(entry) = self.entries.get_mut(&key) {
             if entry.pod == pod {
-                // Replace it anyway, so that its labels do not keep the old pod version in memory.
+                // The pod is unchanged, but store the new copy: the old one's `labels` would keep the previous Pod
+                // object in memory.
                 entry.pod = pod;
                 return;
             }

@@ -35,7 +35,7 @@ use crate::{
     profile::{self, Profiles},
     queue::{PendingCounts, SchedulingQueue},
     selected_node::{self, RETRY_DELAY},
-    snapshot::{NodeChange, Snapshot},
+    snapshot::{SchedulingImpact, Snapshot},
     volume_binding::{ClaimBinding, VolumeCaches},
 };
 
@@ -175,7 +175,8 @@ fn next_heartbeat() -> Instant {
     now() + watchdog::HEARTBEAT_INTERVAL
 }
 
-/// The main loop starts once pods, nodes and namespaces have synced. Reads of the other caches are checked.
+/// The main loop starts once pods, nodes and namespaces have synced. The others are `CheckedCache`s, whose reads fail
+/// until they have synced.
 struct Caches {
     pods: Arc<Cache<Pod>>,
     nodes: Arc<Cache<Node>>,
@@ -344,7 +345,7 @@ impl Scheduler {
                 let description = format!("waiting for binding conditions for device on node {node}");
                 reporter.record(pod.clone(), EventNote::normal("BindingConditionsPending", description));
             }
-            // The cache now reflects the allocations.
+            // Stop assuming the allocations: the claim cache now shows them.
             drop(allocations);
             let waiter = waiting.upgrade();
             let ready = dra::wait_until_ready(&client, pod.as_claimant()).await;
@@ -401,8 +402,8 @@ impl Scheduler {
     /// Adds a pod to the snapshot and wakes the pods that may have waited for it.
     fn place(&mut self, mut pod: PodInfo) {
         let (namespaces, before) = (self.snapshot.namespaces(), self.snapshot.pod(&pod.key));
-        // A victim's condition is updated before it is deleted. It must stay terminating, or more victims would be
-        // chosen.
+        // Keep a preemption victim marked as terminating. Its `DisruptionTarget` condition is written before it is
+        // deleted, and if that update cleared the mark, more victims would be chosen.
         pod.terminating |= before.is_some_and(|before| before.terminating && before.uid == pod.uid);
         match before {
             None => self.queue.wake_constrained(|waiting| waiting.is_helped_by(&pod, namespaces)),
@@ -443,19 +444,20 @@ impl Scheduler {
                 match bind_error {
                     BindError::Api(error) => tracing::debug!(pod = %pod.key, %node, %error, "failed to bind pod"),
                     BindError::DevicesNotReady(dra::BindingFailure { message, devices }) => {
-                        // Its condition no longer shows the last reported message.
+                        // The report below overwrites the pod's condition, so forget the last message. Otherwise a
+                        // repeat of it would not be reported.
                         self.last_messages.remove(&pod.key);
                         self.reporter.unschedulable(pod.clone(), message);
                         let excluded = self.devices.exclude(devices);
                         self.claim_writes.spawn(async move {
                             tokio::time::sleep(DEVICE_COOLDOWN).await;
                             drop(excluded);
-                            // Wake the pods that wait for devices.
+                            // `false` makes the main loop wake the pods that wait for devices.
                             false
                         });
                     }
                 }
-                // Its assumed devices are free again.
+                // The devices assumed for this pod are free again, so retry the pods that have ResourceClaims.
                 self.queue.wake_on_resource_claim(None);
                 // A new pod with the same name may already be assumed.
                 if self.assumed.get(&pod.key).is_some_and(|assumed| assumed.uid != pod.uid) {
@@ -480,11 +482,11 @@ impl Scheduler {
             }
             None => {
                 self.snapshot.remove_node(&key.name);
-                // The messages of pending pods include the node count.
-                NodeChange::Relevant
+                // Retry unschedulable pods, because their messages include the node count.
+                SchedulingImpact::Relevant
             }
         };
-        if relevant == NodeChange::Relevant {
+        if relevant == SchedulingImpact::Relevant {
             self.queue.wake();
         }
     }
@@ -492,7 +494,7 @@ impl Scheduler {
     fn namespace_update(&mut self, update: CacheUpdate<Namespace>) {
         let CacheUpdate::Change(change) = update else { return self.resync() };
         let labels = change.new.as_ref().map(|namespace| namespace.metadata.labels.clone().unwrap_or_default());
-        if self.snapshot.set_namespace(&change.key.name, labels) == NodeChange::Relevant {
+        if self.snapshot.set_namespace(&change.key.name, labels) == SchedulingImpact::Relevant {
             self.queue.wake();
         }
     }

@@ -135,29 +135,29 @@ impl Snapshot {
     }
 
     /// Sets or removes a namespace's labels, and returns whether that may change a decision.
-    pub fn set_namespace(&mut self, name: &str, labels: Option<Labels>) -> NodeChange {
+    pub fn set_namespace(&mut self, name: &str, labels: Option<Labels>) -> SchedulingImpact {
         let before = match labels.clone() {
             Some(labels) => self.namespaces.insert(name.to_owned(), labels),
             None => self.namespaces.remove(name),
         };
         if before == labels {
-            return NodeChange::None;
+            return SchedulingImpact::None;
         }
         // Cached counts may depend on its old labels.
         self.cached_counts.clear();
-        NodeChange::Relevant
+        SchedulingImpact::Relevant
     }
 
     /// Updates a node, and returns whether that may change a decision.
-    pub fn set_node(&mut self, facts: NodeFacts) -> NodeChange {
+    pub fn set_node(&mut self, facts: NodeFacts) -> SchedulingImpact {
         let slot = self.get_or_create_slot(&facts.name);
         if self.nodes[slot].facts.as_ref() == Some(&facts) {
-            return NodeChange::None;
+            return SchedulingImpact::None;
         }
         self.count_node(slot, Delta::Remove);
         self.node_count += usize::from(self.nodes[slot].facts.replace(facts).is_none());
         self.count_node(slot, Delta::Add);
-        NodeChange::Relevant
+        SchedulingImpact::Relevant
     }
 
     /// Updates a node's images. Call it before [`Snapshot::set_node`]. Images never affect feasibility.
@@ -305,8 +305,8 @@ fn images(node: &Node) -> impl Iterator<Item = (&str, i64)> {
         .flat_map(|image| image.names.iter().flatten().map(move |name| (name.as_str(), image.size_bytes.unwrap_or(0))))
 }
 
-/// Whether a sum has saturated, so that subtracting from it would give too little. A pod with `nodeName` set is counted
-/// whatever it requests.
+/// Whether a sum has saturated, so that subtracting from it would give too little. That can happen because a pod
+/// created with `nodeName` bypasses the scheduler, and is counted however much it requests.
 fn is_saturated(NodeInfo { requested, non_zero_requested: non_zero, .. }: &NodeInfo) -> bool {
     let basic =
         [requested.milli_cpu, requested.memory, requested.ephemeral_storage, non_zero.milli_cpu, non_zero.memory];
@@ -321,7 +321,7 @@ fn combine(sum: &mut Compute, other: Compute, operation: fn(i64, i64) -> i64) {
 
 /// Whether a change to a node or a namespace can affect scheduling decisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NodeChange {
+pub enum SchedulingImpact {
     None,
     /// An unschedulable pod may fit now.
     Relevant,
@@ -351,8 +351,8 @@ mod tests {
     fn sums_follow_every_change_and_slots_are_reused() {
         let mut snapshot = Snapshot::default();
         let facts = NodeFacts { name: "a".into(), ..NodeFacts::default() };
-        assert_eq!(snapshot.set_node(facts.clone()), NodeChange::Relevant);
-        assert_eq!(snapshot.set_node(facts), NodeChange::None);
+        assert_eq!(snapshot.set_node(facts.clone()), SchedulingImpact::Relevant);
+        assert_eq!(snapshot.set_node(facts), SchedulingImpact::None);
         snapshot.set_pod(pod("x", "a", 100));
         snapshot.set_pod(pod("x", "a", 150));
         snapshot.set_pod(pod("y", "a", 50));

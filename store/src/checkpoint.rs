@@ -30,9 +30,10 @@ mod dirty;
 /// sled's page cache. It is small because the checkpoint is read only at startup.
 const CACHE_BYTES: u64 = 8 << 20;
 
-/// sled's cost per key in microseconds, and the minimum ratio of elapsed time to that cost between full rewrites.
-/// Rewrites thus use at most 2% of a CPU.
+/// The estimated time that sled takes to write one key, in microseconds.
 const KEY_MICROS: u64 = 10;
+/// The interval between full rewrites is at least this multiple of a rewrite's estimated cost, so rewrites use at most
+/// 2% of a CPU.
 const REWRITE_INTERVAL_FACTOR: u64 = 50;
 
 /// Retries of sled's file lock: five seconds in total.

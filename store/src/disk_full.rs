@@ -1,4 +1,4 @@
-//! Which writes may use the log's reserve while the disk is full.
+//! Which writes may use the log's reserve, its preallocated spare segments, while the disk is full.
 
 /// The priority of a write when space is short.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -7,7 +7,7 @@ pub enum Priority {
     Normal,
     /// Updates the status of existing objects. May use the reserve except for its last segment.
     Status,
-    /// Deletes, or leads to a deletion. May use all of the reserve, and passes the quota.
+    /// Deletes, or leads to a deletion. May use all of the reserve except Raft's share, and is exempt from the quota.
     Cleanup,
 }
 

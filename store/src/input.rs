@@ -79,7 +79,8 @@ pub struct Waiter {
 }
 
 impl Waiter {
-    /// Releases the permit first: on a full disk, the caller's next write must not be refused for this one's size.
+    /// Sends the result. Releases the permit first: on a full disk, space is set aside for proposals in flight, and
+    /// this one must no longer count when the caller sends its next write.
     pub fn reply(self, result: Result<CommandOutput, Error>) {
         drop(self.permit);
         let _ = self.reply_to.send(result);

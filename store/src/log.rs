@@ -161,7 +161,7 @@ impl Log {
         frame::encode(self.next_frame, &records, &mut buffer);
         if self.offset + buffer.len() as u64 > self.capacity {
             self.rotate(buffer.len() as u64)?;
-            // The new segment's first frame took this one's number.
+            // Encode the batch again with the next frame number: the new segment's first frame used the previous one.
             frame::encode(self.next_frame, &records, &mut buffer);
         }
         self.write_frame(&buffer)?;

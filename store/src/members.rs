@@ -121,7 +121,7 @@ fn removal_marker(dir: &Path) -> PathBuf {
 
 /// Marks the store as removed from its cluster. Its own log may end before the removal entry.
 pub fn mark_removed(dir: &Path) {
-    // Without the marker, uninstalling merely asks for confirmation.
+    // Ignore errors: if the marker is missing, the only effect is that uninstalling asks for confirmation.
     let _ = RealDisk.open(&removal_marker(dir), Mode::New);
 }
 

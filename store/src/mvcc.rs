@@ -287,7 +287,8 @@ impl State {
         let id = match id {
             Some(id) if self.leases.contains_key(&id) => return Applied::rejected(ApplyError::LeaseExists(id)),
             Some(id) => id,
-            // A client may have chosen this ID explicitly.
+            // Use the entry's log index as the ID, or the next free number if a client has already chosen that ID
+            // explicitly.
             None => (position.index..).map(LeaseId).find(|id| !self.leases.contains_key(id)).unwrap_or(LeaseId(1)),
         };
         self.leases.insert(id, Lease { ttl_ms, renewed_at: timestamp_ms, keys: BTreeSet::new() });
@@ -302,7 +303,8 @@ impl State {
         Applied::without_events(CommandOutput::Lease { id, ttl_ms })
     }
 
-    /// Compacts up to `revision`. A revision that was already trimmed automatically succeeds once.
+    /// Compacts up to `revision`. Fails only for a future revision, or one at or below an earlier explicit compaction.
+    /// Automatic trimming does not count as a compaction.
     fn compact(&mut self, revision: Revision) -> Applied {
         if revision > self.revision {
             return Applied::rejected(ApplyError::Future { requested: revision, current: self.revision });
@@ -403,8 +405,9 @@ impl State {
         trimmed
     }
 
-    /// Captures what is needed to rebuild the base image. Cheap, because `undo` does the work.
-    pub fn base_image(&self) -> Undo {
+    /// Captures what is needed to rebuild the base image. This is cheap: the rebuilding happens later, in
+    /// [`Undo::undo`].
+    pub fn undo_to_base(&self) -> Undo {
         Undo {
             base: self.base.clone(),
             map: self.map.clone(),

@@ -115,7 +115,8 @@ impl<T> Queue<T> {
             return items;
         }
         let waited = self.not_empty.wait_timeout_while(items, timeout, |items| {
-            // Another consumer may have taken the item that caused this wakeup.
+            // Set `has_waiter` again on every wakeup that finds nothing: `notify` cleared it, and another consumer may
+            // have taken the item.
             items.has_waiter = items.queued.is_empty() && !items.interrupted;
             items.has_waiter
         });

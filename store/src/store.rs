@@ -147,7 +147,8 @@ impl Store {
     }
 
     /// Returns a handle for use on one thread, and a future that processes that handle's requests on the same thread
-    /// while it is polled. Two thread wakeups take as long as a write to a fast disk.
+    /// while it is polled. This saves the two thread wakeups of a handoff to the runner and back, which take as long as
+    /// a write to a fast disk.
     pub(crate) fn on_this_thread(&self) -> (Store, impl Future<Output = Infallible> + Send + use<>) {
         let (inline_notify, runner) = (Arc::new(Notify::new()), self.runner.clone());
         let store = Store { inline_notify: Some(inline_notify.clone()), ..self.clone() };

@@ -27,7 +27,8 @@ impl StoreThread {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (store, work) = store.on_this_thread();
         let thread = StoreThread { runtime: runtime.handle().clone(), store };
-        // As a spawned task it runs after the connections that are already readable, so their writes share a log sync.
+        // Spawn `work` instead of passing it to `block_on`. As a task it runs after the connections that are already
+        // readable, so their writes share a log sync.
         runtime.spawn(work);
         thread::Builder::new().name(name.to_owned()).spawn(move || runtime.block_on(shutdown))?;
         Ok(thread)

@@ -159,7 +159,7 @@ impl WatchHub {
     /// Returns the group of a range, creating it if needed.
     pub fn group(&self, start: &Bytes, end: &Bytes) -> Arc<RangeGroup> {
         let mut index = lock(&self.index);
-        // The lock excludes dispatch, so the new ring lacks exactly the earlier revisions.
+        // `dispatch` cannot run while the index is locked, so a new ring will receive every batch after `floor`.
         let floor = self.dispatched.load(Ordering::Acquire);
         let closed = index.closed;
         let new_group = || {
@@ -268,8 +268,9 @@ impl Index {
                 None => drop(self.keys.remove(key)),
             }
         }
-        // Check the greatest prefix up to `bound`. If it does not match the key, any matching prefix is within their
-        // common prefix, so the bound shrinks quickly.
+        // Find all watched prefixes of `key`, longest first, without scanning the map. Take the greatest entry up to
+        // `bound`. If it is a prefix of `key`, continue with shorter ones. If not, any remaining match is a prefix of
+        // the bytes that the two have in common, so those become the new bound.
         let mut bound = Some(key.clone());
         while let Some(upper) = bound.take() {
             let below = (Bound::Unbounded, Bound::Included(&upper));
@@ -365,7 +366,8 @@ impl Watcher {
         self.cursor
     }
 
-    /// Moves the cursor: forward if the caller got those batches from another watcher, or back.
+    /// Moves the cursor, so that delivery continues after this revision. Moving it back repeats batches. Moving it
+    /// forward skips batches, for a caller that got them from another watcher.
     pub fn seek(&mut self, cursor: Revision) {
         self.cursor = cursor;
         self.delivered = self.delivered.min(cursor);

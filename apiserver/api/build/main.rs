@@ -40,7 +40,8 @@ fn schemas(types: &[fn(&mut SchemaGenerator)]) -> Map<String, Value> {
     schemas.values_mut().for_each(convert);
     for (name, schema) in &mut schemas {
         let Value::Object(schema) = schema else { continue };
-        // Clients would enforce the declared type or generate unusable types from it.
+        // These hold values of several JSON types, so keep only the description. Clients would enforce a declared type,
+        // or generate unusable types from it.
         if name == JSON_TYPE_NAME || name.starts_with(SCHEMA_UNION_PREFIX) {
             schema.retain(|key, _| key == "description");
         }

@@ -35,7 +35,7 @@ pub use value::Cel;
 /// Limits operators per expression, because the parser recurses along operator chains. Hand-written expressions have
 /// fewer than half as many.
 const MAX_OPERATORS: usize = 600;
-/// Variables can nest other variables repeatedly, so their types are truncated at this depth.
+/// A policy variable can wrap an earlier one in a list or map, again and again, so its type is truncated at this depth.
 const MAX_TYPE_DEPTH: usize = 5;
 /// Matches every CEL token. Operators that form chains are capture group 1.
 /// <https://github.com/google/cel-spec/blob/master/doc/langdef.md#syntax>
@@ -90,8 +90,9 @@ pub fn program(text: &str, variable: &str, expected: &[Type<'_>]) -> Result<Prog
     compile(text, &scope, expected).map(Program::from)
 }
 
-/// Checks that operator chains cannot overflow the stack; the parser limits bracket depth itself. Unknown tokens fail
-/// the check, because the parser skips them and may then find chains in what looked like a string.
+/// Checks that operator chains cannot overflow the stack; the parser limits bracket depth itself. A long expression
+/// with an unknown token fails the check: the parser would skip that token, and might then read as code what was
+/// counted here as a string.
 pub fn is_within_operator_limit(expression: &str) -> bool {
     if expression.len() <= MAX_OPERATORS {
         return true;

@@ -83,8 +83,8 @@ pub struct Kind {
     pub verbs: &'static [&'static str],
     /// Set if objects are stored as another kind.
     pub alias: Option<Alias>,
-    /// A CRD's storage `apiVersion`. The CRD can change at any time, so stored objects are read with its current
-    /// schema.
+    /// For a custom resource, the `apiVersion` of the CRD's storage version. The CRD can change at any time, so stored
+    /// objects are pruned and defaulted with its current schema on every read.
     pub stored_as: Option<CowStr>,
     /// The conversion webhook, if versions differ in more than `apiVersion`.
     pub converter: Option<Arc<ConversionWebhook>>,
@@ -407,7 +407,8 @@ impl Kind {
     /// Converts an object to its storage form.
     pub fn to_stored(&self, object: &mut Value) {
         if let (Some(version), Some(fields)) = (&self.stored_as, object.as_object_mut()) {
-            // With a conversion webhook, the version changes only when the object is written.
+            // With a conversion webhook, keep the served version here. The webhook converts the object to the storage
+            // version when it is written.
             let version = if self.converter.is_some() { self.api_version() } else { version.to_string() };
             fields.insert("apiVersion".to_owned(), version.into());
         }
@@ -468,14 +469,15 @@ impl Kind {
         meta::validation::validate(&mut errors, object, self.finalizers);
         let first = errors.0.len();
         schema::check_except(&mut errors, &self.schema, object, (spec == SpecValidation::Skipped).then_some("spec"));
-        // Custom resources report every error.
+        // The schema errors that the strategy may suppress. The range is empty for custom resources, which report every
+        // error.
         let schema_errors = first..if self.schema.crd_schema.is_some() { first } else { errors.0.len() };
         if spec == SpecValidation::Checked {
             self.strategy.validate(&mut errors, object);
         }
         self.check_scale(&mut errors, object);
         let remaining = errors.drop_suppressed(schema_errors);
-        // The strategy's errors come first.
+        // Move the remaining schema errors behind the strategy's errors.
         errors.0[first..].rotate_left(remaining);
         errors.0
     }

@@ -211,7 +211,8 @@ impl<'a> ApplyState<'a> {
 
     /// Returns all fields owned in the matching versions.
     pub fn owned(&self, includes: impl Fn(&str) -> bool) -> FieldSet {
-        // Keep `metadata`, although no manager owns the name.
+        // Count `metadata.name` as owned, although no manager owns it, so that pruning never removes `metadata` as a
+        // whole.
         let mut owned = FieldSet::read(json!({"f:metadata": {"f:name": {}}}));
         for entry in self.entries.iter().filter(|entry| includes(&entry.manager.api_version)) {
             owned.add(entry.fields.clone());
@@ -227,7 +228,8 @@ impl<'a> ApplyState<'a> {
     /// Detects conflicts and records ownership in the final object.
     pub fn end(self, mut new: Value, force: Force, version_diffs: &VersionDiffs) -> Result<Value, Vec<Conflict>> {
         let ApplyState { message, live, manager, now, mut entries, .. } = self;
-        // Like Kubernetes, compare before canonicalizing: another spelling of a value is a change.
+        // Like Kubernetes, compare before canonicalizing, so another spelling of the same value (`1000m` for `1`)
+        // counts as a change.
         let difference = compare(MergeType::Struct(message), live, &new);
         let (mut conflicts, is_no_op) = (Vec::new(), difference == Difference::default());
         for entry in &mut entries {
@@ -248,7 +250,7 @@ impl<'a> ApplyState<'a> {
             conflicts.sort_by_cached_key(|conflict| conflict.manager.to_string());
             return Err(conflicts);
         }
-        // Decoding errors were reported earlier.
+        // Canonicalize the object. Ignore decoding errors, which were reported earlier.
         let _ = schema::decode(message, &mut new);
         write_entries(&mut new, entries);
         Ok(new)
@@ -417,7 +419,7 @@ fn write_entries(object: &mut Value, mut entries: Vec<Entry>) {
     entries.sort_by(|lhs, rhs| lhs.order().cmp(&rhs.order()));
     let first_updater = entries.partition_point(|entry| entry.manager.operation == Operation::Apply);
     while entries.len() - first_updater > MAX_UPDATERS {
-        // Merge the two oldest.
+        // Too many `Update` entries: merge the two oldest into one.
         let oldest = entries.remove(first_updater);
         let next = &mut entries[first_updater];
         next.fields.add(oldest.fields);

@@ -191,7 +191,8 @@ pub fn carry_over(new: &mut Value, old: &Value) {
     for key in ["creationTimestamp", "generation"] {
         copy_field(new, old, key);
     }
-    // Only a delete sets these.
+    // Only a delete sets these, so an update keeps the old values. If there are none, leave the client's for validation
+    // to reject.
     for key in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
         if get(old, key).is_some() {
             copy_field(new, old, key);

@@ -244,7 +244,8 @@ impl Decoder {
         }
     }
 
-    /// JSON inside a message with one field of bytes; a client may also have put a whole protobuf body there.
+    /// Decodes a raw field, such as a `RawExtension`: a message whose field 1 holds either JSON or a whole protobuf
+    /// body.
     fn raw(&mut self, wire: Wire<'_>, depth: usize, location: &dyn Fn() -> String) -> Result<Value, Error> {
         let mut raw: &[u8] = &[];
         let mut reader = Reader::new(wire.bytes().map_err(|e| e.with_location(location()))?);
@@ -271,7 +272,8 @@ impl Decoder {
     }
 }
 
-/// Go writes empty non-pointer scalars, which are more than half of all fields.
+/// Returns whether this is an empty scalar that JSON would omit. Go writes these in protobuf, where they are more than
+/// half of all fields, so they are skipped without decoding.
 fn is_unset(field: &Field, wire: Wire<'_>) -> bool {
     field.presence == Presence::UnlessEmpty
         && matches!(
@@ -280,7 +282,7 @@ fn is_unset(field: &Field, wire: Wire<'_>) -> bool {
         )
 }
 
-/// Go writes non-pointer structs even when they are empty.
+/// Returns whether a value is an empty struct. Go writes non-pointer structs even when they are unset.
 fn is_empty_struct(ty: &Type, value: &Value) -> bool {
     matches!(ty, Type::Message(_)) && value.as_object().is_some_and(Map::is_empty)
 }

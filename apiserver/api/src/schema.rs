@@ -175,7 +175,7 @@ pub enum Presence {
     Always,
     /// Left out when empty.
     UnlessEmpty,
-    /// Left out when absent; an empty value is a value.
+    /// Left out only when absent. An empty value is kept, as for a Go pointer.
     Optional,
 }
 

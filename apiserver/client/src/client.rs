@@ -110,7 +110,7 @@ impl Client {
     pub(crate) fn informer(&self, kind: TypeInfo, params: ListParams) -> Arc<Informer> {
         let mut informers = self.informers.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let entry = informers.entry((kind.id, params.clone())).or_insert_with(|| {
-            // An informer must not own the client that owns it.
+            // Give the informer a client with an empty informer map. Sharing this map would create a reference cycle.
             let reader = Client { informers: Arc::default(), ..self.clone() };
             Arc::new(Informer::start(reader, kind, params))
         });
@@ -239,7 +239,8 @@ impl Client {
 /// The API server derives the field manager from this, so `managedFields` shows what minik8s components wrote.
 const USER_AGENT_VALUE: &str = concat!("minik8s/", env!("CARGO_PKG_VERSION"));
 
-/// `Accept` values: full objects, or only the metadata of an object or list, which needs no conversion.
+/// `Accept` values: for full objects, and for only the metadata of an object or a list. The server can return metadata
+/// without calling a conversion webhook.
 pub(crate) const ACCEPT_JSON: &str = "application/json";
 pub(crate) const ACCEPT_METADATA: &str =
     "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";

@@ -85,7 +85,7 @@ fn is_secret(api_version: &str, kind: &str) -> bool {
     api_version == "v1" && matches!(kind, "Secret" | "SecretList")
 }
 
-/// The error for a response that cannot be decoded, without the values of a Secret.
+/// Replaces the decoding error if the response is a Secret, because the error may quote its values.
 fn redacted(bytes: &[u8], error: serde_json::Error) -> serde_json::Error {
     let object: Value = serde_json::from_slice(bytes).unwrap_or_default();
     match is_secret(str_field(&object, "apiVersion"), str_field(&object, "kind")) {

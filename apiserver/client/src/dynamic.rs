@@ -22,7 +22,7 @@ use crate::{
 
 /// An event of a dynamic watch. A receiver that applies the events in order has the complete state.
 #[derive(Debug)]
-pub enum MetadataEvent<T = Metadata> {
+pub enum DynamicEvent<T = Metadata> {
     /// The result of a list: exactly these objects exist.
     Listed(Vec<T>),
     /// An object was added or modified.
@@ -33,7 +33,7 @@ pub enum MetadataEvent<T = Metadata> {
 }
 
 /// Receives the events of several kinds.
-type EventSender<T> = mpsc::Sender<(Arc<Kind>, MetadataEvent<T>)>;
+type EventSender<T> = mpsc::Sender<(Arc<Kind>, DynamicEvent<T>)>;
 
 /// The form in which a dynamic watch decodes objects: metadata only, or the full JSON.
 pub trait DynamicObject: Sized + Send + 'static {
@@ -109,8 +109,8 @@ fn resource_path<'a>(kind: &'a Kind, namespace: &'a str, name: &'a str) -> Resou
     ResourcePath { group: &kind.group, version: &kind.version, namespace, plural: &kind.plural, name }
 }
 
-/// Chooses the `Accept` header. Full objects are cheaper for the server, unless they need a conversion webhook, which
-/// may be down.
+/// Chooses the `Accept` header. Asks for full objects, which are cheaper for the server. If the kind has a conversion
+/// webhook and metadata is enough, asks for metadata, which works while the webhook is down.
 fn accept_header<T: DynamicObject>(kind: &Kind, accept_metadata: &'static str) -> &'static str {
     if T::IS_METADATA_ONLY && kind.converter.is_some() { accept_metadata } else { ACCEPT_JSON }
 }
@@ -176,12 +176,13 @@ impl Client {
             Some(revision) => revision,
             None => {
                 let list = self.list_kind(kind, "").await;
-                // An undecodable or timed-out list gives no more information than a rejected one.
+                // Report a list that got no response or could not be decoded as failed, just like one that the server
+                // keeps rejecting.
                 if list.as_ref().is_err_and(|error| error.status().is_none() || error.is_persistent()) {
-                    let _ = sender.send((kind.clone(), MetadataEvent::ListFailed)).await;
+                    let _ = sender.send((kind.clone(), DynamicEvent::ListFailed)).await;
                 }
                 let list = list?;
-                let _ = sender.send((kind.clone(), MetadataEvent::Listed(list.items))).await;
+                let _ = sender.send((kind.clone(), DynamicEvent::Listed(list.items))).await;
                 *revision.insert(list.revision)
             }
         };
@@ -204,7 +205,7 @@ impl Client {
 }
 
 /// Decodes a watch line into its revision and its event. A bookmark has no event.
-fn decode<T: DynamicObject>(kind: &Kind, line: &[u8]) -> Result<(u64, Option<MetadataEvent<T>>)> {
+fn decode<T: DynamicObject>(kind: &Kind, line: &[u8]) -> Result<(u64, Option<DynamicEvent<T>>)> {
     let decode_error = |source| Error::Decode { operation: format!("watch {}", kind.plural), source };
     let line = Line::read(line).map_err(decode_error)?;
     if line.kind == "ERROR" {
@@ -213,8 +214,8 @@ fn decode<T: DynamicObject>(kind: &Kind, line: &[u8]) -> Result<(u64, Option<Met
     let object = T::decode_one(line.object).map_err(decode_error)?;
     let revision = parse_revision(Some(object.resource_version()));
     let event = match line.kind {
-        "ADDED" | "MODIFIED" => Some(MetadataEvent::Put(object)),
-        "DELETED" => Some(MetadataEvent::Deleted(object)),
+        "ADDED" | "MODIFIED" => Some(DynamicEvent::Put(object)),
+        "DELETED" => Some(DynamicEvent::Deleted(object)),
         "BOOKMARK" => None,
         other => return Err(decode_error(serde::de::Error::custom(format!("unknown watch event type {other:?}")))),
     };
@@ -232,7 +233,7 @@ mod tests {
             br#"{"type":"MODIFIED","object":{"kind":"Pod","spec":{"x":[1]},"metadata":{"name":"a","namespace":"b",
             "uid":"u","resourceVersion":"7","managedFields":[{}],"finalizers":["f"]}}}"#;
         let (revision, event) = decode::<Metadata>(kind, line).expect("an event");
-        let Some(MetadataEvent::Put(metadata)) = event else { panic!("expected a Put event: {event:?}") };
+        let Some(DynamicEvent::Put(metadata)) = event else { panic!("expected a Put event: {event:?}") };
         assert_eq!((revision, metadata.name.as_str(), metadata.uid.as_str()), (7, "a", "u"));
         assert_eq!(metadata.finalizers, ["f"]);
         let metadata_first =

@@ -133,7 +133,7 @@ async fn write(client: &Client, event: &Event, count: i32) -> Result<()> {
     if count > 1 {
         let patch = Patch::Merge(json!({ "count": count, "lastTimestamp": event.last_timestamp }));
         match client.patch::<Event>(object::namespace(event), object::name(event), &patch).await {
-            // The Event has expired.
+            // The Event has expired, so create it again below.
             Err(error) if error.is_not_found() => {}
             result => return result.map(drop),
         }

@@ -295,7 +295,8 @@ async fn probe(client: &reqwest::Client, server: &str) -> Result<(), String> {
         })?;
     match response.status() {
         status if status.is_server_error() => Err(failure_message(response, status).await),
-        // A server of another version may not have this endpoint, but it is serving.
+        // Any other status counts as ready, even 404: a server of another version may lack this endpoint but still be
+        // serving.
         _ => Ok(()),
     }
 }

@@ -44,7 +44,7 @@ pub use cache::{Cache, CacheUpdate, Subscription};
 pub use checked_cache::{CheckedCache, NotSynced};
 pub use client::{Client, HttpsClient, RequestContent};
 pub use decode::Undecodable;
-pub use dynamic::MetadataEvent;
+pub use dynamic::DynamicEvent;
 pub use error::{Error, Result};
 pub use error_chain::with_causes;
 pub use failover::ApiServers;

@@ -8,8 +8,8 @@ use tokio::{
     sync::oneshot,
 };
 
-/// Dropping it cancels its tasks. A socket belongs to the runtime that registered it, and must be registered again to
-/// move here.
+/// A running thread and its runtime. Dropping it cancels its tasks. A socket belongs to the runtime that registered it,
+/// so one opened elsewhere must be registered with this runtime before use here.
 pub struct RuntimeThread {
     pub handle: Handle,
     /// Never sent on. Dropping it ends the thread.

@@ -223,7 +223,8 @@ async fn attempt(
             return Err(AttemptError { before, error: error.into() });
         }
     };
-    // The server is up, but may be partitioned from its peers or shutting down.
+    // With these codes the server is up, but may be partitioned from its peers or shutting down, so look for a ready
+    // one.
     if matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT) {
         servers.suspect(server, format!("it responded with {}", response.status()));
     }

@@ -67,7 +67,7 @@ impl Heartbeat {
         Duration::from_millis(millis_since_epoch().saturating_sub(self.last_beat_millis.load(Ordering::Relaxed)))
     }
 
-    /// Returns when there has been no heartbeat for the timeout since the last start.
+    /// Returns once the stall timeout has passed without a heartbeat, counting from this call at the earliest.
     async fn stalled(&self) {
         let started = now();
         loop {

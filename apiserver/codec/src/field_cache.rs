@@ -5,7 +5,7 @@ use std::ptr;
 
 use api::schema::Field;
 
-/// More than a pod has objects and arrays. Colliding fields evict each other.
+/// More slots than a pod has fields that are objects or arrays. Fields that map to the same slot evict each other.
 const SLOTS: usize = 256;
 /// Larger values are not cached, but their children are.
 const MAX_CACHED_BYTES: usize = 16 << 10;
@@ -46,7 +46,8 @@ impl<'t> FieldCache<'t> {
     }
 }
 
-/// A type's fields are adjacent in memory, so they never collide.
+/// Derives the slot from the field's address. The fields of one type are adjacent in memory, so they get different
+/// slots.
 fn slot_index(field: &Field) -> usize {
     ptr::from_ref(field).addr() / size_of::<Field>() % SLOTS
 }

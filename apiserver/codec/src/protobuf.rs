@@ -133,12 +133,12 @@ impl<'t> Writer<'_, 't> {
         Ok(())
     }
 
-    /// Encodes a message that JSON represents by one field: its only list, or a member of a union such as
-    /// `JSONSchemaPropsOrBool`, whose boolean is the field `allows`.
+    /// Encodes a message whose JSON form is just one of its fields: either a wrapper around a list, or a union such as
+    /// `JSONSchemaPropsOrBool`. In a union, a JSON object is the field `schema` and a boolean is the field `allows`.
     fn one_field(&mut self, message: &'t Message, scanner: &mut Scanner<'t>) -> Result<(), Error> {
         let field = match scanner.peek() {
             b'{' => {
-                // A schema implies `allows`.
+                // If the union has an `allows` field, giving a schema also sets it to true.
                 message.field("allows").iter().for_each(|allows| encode::varint(self.out, allows.number, 1));
                 message.field("schema")
             }

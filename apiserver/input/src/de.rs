@@ -175,7 +175,8 @@ impl<'de> MapAccess<'de> for Entries<'_> {
         self.current = self.rest.find(|(key, value)| !value.is_null() || !fields.contains(&key.spelling()));
         let Some((key, value)) = self.current else { return Ok(None) };
         seed.deserialize(IntoDeserializer::<Error>::into_deserializer(key.spelling())).map(Some).map_err(|mut error| {
-            // In `{password: abc,def}` the end of the password is a key without a value.
+            // Do not show an unknown key that has no value, since it may be part of a secret: `{password: abc,def}`
+            // parses `def` as such a key.
             if let (Cause::UnknownField { name, .. }, true) = (&mut error.cause, value.is_null()) {
                 *name = None;
             }

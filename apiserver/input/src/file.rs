@@ -55,7 +55,7 @@ fn read_raw(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     if file.metadata()?.len() > max_bytes {
         return Err(too_large());
     }
-    // Pipes and devices have no length.
+    // Pipes and devices report no length, so limit the read as well.
     let mut bytes = Vec::new();
     file.take(max_bytes + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > max_bytes { Err(too_large()) } else { Ok(bytes) }

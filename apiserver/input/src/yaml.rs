@@ -15,7 +15,8 @@ use crate::{
     text,
 };
 
-/// Leaves room for `managedFields` and a list below the 128 levels at which stored JSON can no longer be parsed.
+/// Stored JSON cannot be parsed beyond 128 levels. This leaves room for the levels that `managedFields` and an
+/// enclosing list add.
 const MAX_DEPTH: usize = 100;
 /// Per document. Several times as many as the largest CustomResourceDefinitions have.
 const MAX_NODES: usize = 500_000;

@@ -11,7 +11,7 @@ use api::{
 };
 use client::{
     Client,
-    dynamic::MetadataEvent,
+    dynamic::DynamicEvent,
     error::{Error, Result},
     object,
 };
@@ -85,7 +85,7 @@ impl GatewayCache {
 }
 
 async fn publish_snapshots(
-    mut receiver: mpsc::Receiver<(Arc<Kind>, MetadataEvent<Value>)>,
+    mut receiver: mpsc::Receiver<(Arc<Kind>, DynamicEvent<Value>)>,
     kind_count: usize,
     publisher: watch::Sender<Option<Arc<Objects>>>,
 ) {
@@ -100,7 +100,7 @@ async fn publish_snapshots(
     }
 }
 
-fn apply_event(objects: &mut Objects, kind: &Kind, event: MetadataEvent<Value>) {
+fn apply_event(objects: &mut Objects, kind: &Kind, event: DynamicEvent<Value>) {
     let key = |object: &Value| (meta::namespace(object).to_owned(), meta::name(object).to_owned());
     let strip = |mut object: Value| {
         meta::unset(&mut object, "managedFields");
@@ -108,11 +108,11 @@ fn apply_event(objects: &mut Objects, kind: &Kind, event: MetadataEvent<Value>) 
     };
     let plural = kind.plural.to_string();
     match event {
-        MetadataEvent::Listed(listed) => drop(objects.insert(plural, listed.into_iter().map(strip).collect())),
-        MetadataEvent::Put(object) => objects.entry(plural).or_default().extend([strip(object)]),
-        MetadataEvent::Deleted(object) => drop(objects.entry(plural).or_default().remove(&key(&object))),
+        DynamicEvent::Listed(listed) => drop(objects.insert(plural, listed.into_iter().map(strip).collect())),
+        DynamicEvent::Put(object) => objects.entry(plural).or_default().extend([strip(object)]),
+        DynamicEvent::Deleted(object) => drop(objects.entry(plural).or_default().remove(&key(&object))),
         // The objects may still exist. Treating them as deleted would tear down their resources.
-        MetadataEvent::ListFailed => {}
+        DynamicEvent::ListFailed => {}
     }
 }
 
@@ -132,10 +132,10 @@ mod tests {
     #[test]
     fn failed_list_keeps_objects() {
         let (mut objects, kind) = (Objects::new(), &api::net::gateway::kinds()[0]);
-        apply_event(&mut objects, kind, MetadataEvent::ListFailed);
+        apply_event(&mut objects, kind, DynamicEvent::ListFailed);
         assert!(objects.is_empty(), "the kind is not listed yet");
-        apply_event(&mut objects, kind, MetadataEvent::Listed(vec![json!({"metadata": {"name": "a"}})]));
-        apply_event(&mut objects, kind, MetadataEvent::ListFailed);
+        apply_event(&mut objects, kind, DynamicEvent::Listed(vec![json!({"metadata": {"name": "a"}})]));
+        apply_event(&mut objects, kind, DynamicEvent::ListFailed);
         assert_eq!(objects.values().map(|by_key| by_key.len()).sum::<usize>(), 1);
     }
 
@@ -149,10 +149,10 @@ mod tests {
             sender.send((Arc::clone(&kinds[kind]), event)).await.expect("the receiver is alive")
         };
         let object = |name: &str| json!({"metadata": {"name": name, "namespace": "n", "managedFields": [{}]}});
-        send(0, MetadataEvent::Listed(vec![object("class")])).await;
-        send(1, MetadataEvent::Listed(vec![object("a"), object("b")])).await;
-        send(1, MetadataEvent::Put(object("c"))).await;
-        send(1, MetadataEvent::Deleted(object("a"))).await;
+        send(0, DynamicEvent::Listed(vec![object("class")])).await;
+        send(1, DynamicEvent::Listed(vec![object("a"), object("b")])).await;
+        send(1, DynamicEvent::Put(object("c"))).await;
+        send(1, DynamicEvent::Deleted(object("a"))).await;
         let is_complete = |snapshots: &Option<Arc<Objects>>| {
             let names =
                 |snapshots: &Arc<Objects>| snapshots["gateways"].keys().map(|key| key.1.clone()).collect::<Vec<_>>();

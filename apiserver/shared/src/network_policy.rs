@@ -137,7 +137,8 @@ impl Rule<'_> {
     /// selectors, not the position, so that an edited policy never matches the stale slices of a different peer.
     pub fn peer_id(&self, index: usize) -> String {
         let (prefix, ports) = match self.direction {
-            // Ingress ports resolve against the local pod.
+            // Named ports of an ingress rule refer to the pod that the policy protects, not to the peer, so they are
+            // left out.
             Direction::Ingress => ("in", Vec::new()),
             Direction::Egress => ("out", self.ports.iter().filter_map(port_name).collect()),
         };
@@ -188,7 +189,8 @@ pub fn peer_selectors<'p>(policy: &'p NetworkPolicy) -> Vec<PeerSelector<'p>> {
     };
     for rule in rules(policy) {
         let ports: Vec<PortName<'_>> = match rule.direction {
-            // Ingress ports resolve against the local pod.
+            // Named ports of an ingress rule refer to the pod that the policy protects, so none are resolved on the
+            // peer.
             Direction::Ingress => Vec::new(),
             Direction::Egress => rule.ports.iter().filter_map(port_name).collect(),
         };

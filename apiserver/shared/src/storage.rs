@@ -95,7 +95,8 @@ pub fn add_volume_index(volumes: &CheckedCache<PersistentVolume>) {
     volumes.add_index(BY_CLAIM_OR_CLASS, |volume| vec![volume_index_key(volume)]);
 }
 
-/// The two kinds of key cannot collide: only a claim's contains a slash.
+/// Returns `namespace/name` of the volume's claim, or else its class. The two cannot collide, because a class name has
+/// no slash.
 fn volume_index_key(volume: &PersistentVolume) -> String {
     let class = || volume.spec.as_ref().map_or("", |spec| class_of(volume, &spec.storage_class_name));
     claim_ref(volume).map_or_else(|| class().to_owned(), |claim| claim.to_string())

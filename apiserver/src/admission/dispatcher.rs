@@ -91,8 +91,8 @@ struct AdmissionObjects {
 }
 
 impl AdmissionObjects {
-    /// For a subresource, mutating admission sees the request body and validating admission the view of the merged
-    /// object.
+    /// For a subresource whose body is not the object itself, such as a Scale, mutating admission sees the request
+    /// body. Validating admission sees the subresource as derived from the updated object.
     fn new(storage: &Storage, phase: Phase, change: &Change<'_>) -> Result<AdmissionObjects, Status> {
         let (target, action) = (&change.write.target, change.write.target.action());
         let in_request_version = |object: &Value| {
@@ -362,7 +362,7 @@ async fn run_both_phases(app: &App, request: &AdmissionRequest<'_>, body: &mut V
     body["apiVersion"] = api_version(group, version).into();
     let mut objects =
         AdmissionObjects { object: body.take(), old: Value::Null, namespace: namespace(&app.storage, target)? };
-    // Mutations do not affect a CONNECT, so validate the unmodified options.
+    // Mutations have no effect on a CONNECT, so keep its original options and validate those.
     let original = (request.operation == "CONNECT").then(|| objects.object.clone());
     let (_, mut warnings) = mutating.run_mutators(app, request, &mut objects).await?;
     objects.object = original.unwrap_or(objects.object);

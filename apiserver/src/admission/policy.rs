@@ -303,7 +303,7 @@ impl Index for Policies {
     fn remove(&mut self, object: &KeyValue) {
         let json: Value = serde_json::from_slice(&object.value).unwrap_or_default();
         let name = policy_key(&json);
-        // A newer revision may already be indexed.
+        // Remove only this revision of the object, since a newer one may already be indexed.
         if is_binding(&json) {
             self.bindings.retain(|candidate, (revision, _)| *candidate != name || *revision != object.mod_revision);
         } else {

@@ -123,7 +123,7 @@ impl AdmissionWebhook {
         let code = json["code"].as_u64().and_then(|code| u16::try_from(code).ok()).filter(|code| *code >= 400);
         let reason = serde_json::from_value(json["reason"].clone()).unwrap_or(Reason::Unknown);
         let mut status = Status { code: code.unwrap_or(400), ..Status::new(reason, message) };
-        // For Invalid, kubectl shows the causes instead of the message.
+        // Pass on the webhook's causes: for the reason `Invalid`, kubectl shows them instead of the message.
         let cause = |cause: &Value| Cause {
             reason: serde_json::from_value(cause["reason"].clone()).unwrap_or(CauseReason::None),
             message: str_field(cause, "message").to_owned(),
@@ -168,7 +168,7 @@ impl Index for AdmissionWebhooks {
 
     fn remove(&mut self, object: &KeyValue) {
         let key = key(&serde_json::from_slice(&object.value).unwrap_or_default());
-        // A newer revision may already be indexed.
+        // Remove only this revision of the configuration, since a newer one may already be indexed.
         if self.0.get(&key).is_some_and(|(revision, _)| *revision == object.mod_revision) {
             self.0.remove(&key);
         }

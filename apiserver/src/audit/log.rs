@@ -134,7 +134,7 @@ impl RotatingFile {
             0 => options.log.clone(),
             index => PathBuf::from(format!("{}.{index}", options.log.display())),
         };
-        // The log may be missing after a failed rotation.
+        // If the log is missing, as after a failed rotation, do not shift the backups again.
         let backups = if options.log.exists() { options.max_backups } else { 0 };
         for index in (0..backups).rev() {
             match fs::rename(numbered(index), numbered(index + 1)) {

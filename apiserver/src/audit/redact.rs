@@ -5,8 +5,8 @@ use serde_json::Value;
 
 const REDACTED: &str = "[redacted]";
 
-/// Fields that hold no values: of a Secret, a Table, a JSON patch operation and DeleteOptions. Everything else is
-/// redacted, so that a misspelled `stringData` is too.
+/// Fields that cannot hold secret data, in a Secret, a Table, a JSON patch operation or DeleteOptions. This is an
+/// allowlist, so that a misspelled `stringData` is redacted too.
 const UNREDACTED_FIELDS: [&str; 13] = [
     "apiVersion",
     "kind",

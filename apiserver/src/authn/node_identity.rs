@@ -25,7 +25,8 @@ pub struct Record {
     pub secret: String,
     /// The kubelet address in its certificate.
     pub address: IpAddr,
-    /// When the machine joined without a Node, in Unix seconds.
+    /// When the name's reservation began, in Unix seconds. The machine then has [`RESERVATION_SECONDS`] to create its
+    /// Node.
     pub since: i64,
 }
 
@@ -59,7 +60,7 @@ pub struct NameState {
     pub node: Option<Value>,
     /// The node does not respond at its address, although it may be Ready until its Lease expires.
     pub unreachable: bool,
-    /// Only used for a server's embedded node.
+    /// Whether the name's current owner still renews its Lease. Consulted only for [`Credentials::Server`].
     pub liveness: Liveness,
 }
 
@@ -129,7 +130,7 @@ fn by_certificate(
     requested: Record,
 ) -> Result<Option<Record>, NameRejection> {
     let Some(record) = &state.record else {
-        // A deleted Node's name stays free until the Node is re-created.
+        // No record yet: create one only if the Node exists, so that a certificate alone cannot reserve a name.
         return Ok(state.node.is_some().then_some(requested));
     };
     if record.address == request.address {
@@ -139,7 +140,7 @@ fn by_certificate(
         return Err(NameRejection::AddressMismatch);
     }
     check_not_alive_elsewhere(state, request)?;
-    // Keep the original secret: a certificate can outlive its machine.
+    // Change only the address. A certificate can outlive its machine, so it is not enough to replace the secret.
     Ok(Some(Record { address: request.address, ..record.clone() }))
 }
 

@@ -138,7 +138,8 @@ impl SigningKeys {
         self.ring()
     }
 
-    /// Returns the keys after recording that the signer must be kept until `end`.
+    /// Returns the keys for signing a token that expires at `end`, after recording that the active key must be kept
+    /// until then.
     pub async fn ring_valid_until(&self, end: i64, now: i64) -> Result<Arc<KeyRing>, Status> {
         for _ in 0..MAX_ATTEMPTS {
             let ring = self.ring()?;

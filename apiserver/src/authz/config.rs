@@ -103,7 +103,7 @@ pub enum Decision {
     Allow,
     Deny(String),
     /// No opinion: the next authorizer decides.
-    None(String),
+    NoOpinion(String),
 }
 
 impl ConfigFile for Authorizers {
@@ -216,11 +216,11 @@ impl Webhook {
         let failed = |reason: String| {
             tracing::warn!(authorizer = self.name, reason, "failed to call the authorization webhook");
             let reason = format!("the authorizer {:?} failed", self.name);
-            if self.fail_closed { Decision::Deny(reason) } else { Decision::None(reason) }
+            if self.fail_closed { Decision::Deny(reason) } else { Decision::NoOpinion(reason) }
         };
         match matches_conditions(&self.conditions, &spec) {
             Ok(true) => {}
-            Ok(false) => return Decision::None(String::new()),
+            Ok(false) => return Decision::NoOpinion(String::new()),
             Err(reason) => return failed(reason),
         }
         let cache_key = Sha256::digest(spec.to_string().as_bytes()).into();
@@ -257,7 +257,7 @@ fn parse_decision(status: &Value) -> Decision {
     let reason = str_field(status, "reason").to_owned();
     match (status["allowed"] == true, status["denied"] == true) {
         (true, false) => Decision::Allow,
-        (false, false) => Decision::None(reason),
+        (false, false) => Decision::NoOpinion(reason),
         (_, true) => Decision::Deny(reason),
     }
 }

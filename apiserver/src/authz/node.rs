@@ -96,7 +96,8 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         // Individual health checks are for administrators.
         Route::Health(health) if !health.check.is_empty() => Verdict::deny(),
         Route::Health(_) | Route::CaCerts | Route::Join | Route::Servers => Verdict::Allow,
-        // Nodes keep working whatever happens to the default roles. For other users, RBAC decides.
+        // Nodes may always use discovery, so that they keep working if the default roles are changed. For other users,
+        // RBAC decides.
         Route::Version
         | Route::CoreDiscovery
         | Route::GroupsDiscovery
@@ -106,7 +107,7 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         | Route::OpenApiIndex
         | Route::OpenApi { .. } => Verdict::allow_if(identity.node().is_some()),
         Route::Remote(info) => Verdict::allow_if(identity.node().is_some() && info.resource.is_empty()),
-        // A node reviews the tokens and the access of clients that read its metrics.
+        // Nodes may create token and access reviews, to authenticate and authorize clients that read their metrics.
         Route::Review(_) => Verdict::allow_if(identity.node().is_some()),
         Route::Root
         | Route::Metrics

@@ -291,7 +291,7 @@ impl Index for RbacIndex {
         let Ok(stored) = serde_json::from_slice::<StoredRbacObject>(&object.value) else { return };
         if stored.role_ref.is_none() {
             let name = (stored.metadata.namespace, stored.metadata.name);
-            // A newer revision may already be indexed.
+            // Remove only this revision of the role, since a newer one may already be indexed.
             if self.roles.get(&name).is_some_and(|(revision, _)| *revision == object.mod_revision) {
                 self.roles.remove(&name);
             }

@@ -59,7 +59,8 @@ pub async fn initialize(app: &App, advertised: AdvertisedAddress) -> Result<(), 
             Err(error) => Err(bootstrap_error(error)),
         };
         match result {
-            // A single server has no peers to wait for.
+            // With several servers, the failure may only mean that there is no quorum yet, so retry. A single server
+            // fails at once.
             Err(Error::Bootstrap { problem, .. })
                 if app.storage.store.raw().membership().borrow().ids().count() != 1 =>
             {
@@ -90,13 +91,13 @@ async fn try_bootstrap(app: &App, advertised: AdvertisedAddress) -> Result<(), E
     let announced = members::announce(&app.cluster).await;
     announced.map_err(|status| Error::Bootstrap { object: "this server".into(), problem: status.message })?;
     app.storage.store.initialize(&app.cluster.data_dir).await?;
-    // Fails if the store is full; the key rotation loop retries.
+    // Ignore a failure, such as a full store: the key rotation loop retries.
     let _ = app.authn.signing_keys.initialize(clock::seconds()).await;
     ensure_required(app, advertised).await?;
     // Checked only at startup, so that a running server survives a peer adding a second IP family.
     check_service_cidr(&app.storage, &app.cluster.network)?;
-    // Failures must not block serving: clients have to free a full store, and a controller has to finish a terminating
-    // namespace. [`reconcile_forever`] retries and logs.
+    // Ignore a failure, because fixing it may need a serving API: clients must free space in a full store, or a
+    // controller must finish deleting a namespace. [`reconcile_forever`] retries and logs.
     let _ = ensure_optional(app, advertised).await;
     Ok(())
 }
@@ -121,7 +122,7 @@ async fn ensure_required(app: &App, advertised: AdvertisedAddress) -> Result<(),
 }
 
 async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
-    // System pods need not wait for the ServiceAccount controller.
+    // Create each system namespace's default ServiceAccount here, so that system pods need not wait for the controller.
     let accounts = core("namespaces").protected_names.iter();
     let accounts =
         accounts.map(|name| ensure(app, "", "serviceaccounts", name, json!({"metadata": {"name": "default"}})));
@@ -143,7 +144,7 @@ async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(),
     if !advertised.is_routable() {
         return Ok(());
     }
-    // Only the leader knows which peers are active.
+    // Only the leader writes the endpoints of the `kubernetes` Service, because only it knows which peers are active.
     if !app.storage.store.raw().membership().borrow().is_leader() {
         return Ok(());
     }

@@ -75,7 +75,7 @@ fn derive_expiring(permanent: &str, expiry: i64) -> String {
 
 /// Checks an agent's join token.
 pub async fn authenticate(storage: &Storage, pki: &Pki, presented: &str) -> Result<(), Status> {
-    // See revocations made through other servers.
+    // Catch up with the leader first, so that a token revoked through another server is rejected here too.
     storage.read_barrier().await?;
     let (permanent, now) = (permanent_token(&storage.store, pki)?, clock::seconds());
     if same_secret(presented, &permanent.to_string()) {
@@ -219,14 +219,16 @@ pub async fn rotate(app: &App) -> Result<Response<Body>, Status> {
     let then = vec![Op::Put { key: keys::JOIN_TOKEN_ROTATION.into(), value: rotation.clone().into(), lease: None }];
     app.storage.store.txn(Txn { then, ..Txn::default() }).await.map_err(|error| app.storage.failure(error))?;
     let token = app.pki.rotated(&rotation);
-    // Local clients read the file next. Peers learn of it through the store.
+    // Write the token file now, because local clients read it as soon as this request returns. Other servers update
+    // theirs in [`sync_token_file`].
     pki::write_token(&app.cluster.data_dir, &token).map_err(Status::internal)?;
     tracing::info!("the join token has been rotated");
     Ok(response::value(StatusCode::OK, Form::JSON, &json!({"token": token.to_string()})))
 }
 
-/// Deletes the stored rotation, which would otherwise override `--token` at the next start without the flag. With peers
-/// it stays, because they do not know the flag's token.
+/// Deletes the stored rotation nonce when the server runs with `--token`. Otherwise the next start without the flag
+/// would return to the token rotated earlier. A server with peers keeps the nonce, because they do not know the flag's
+/// token.
 async fn forget_rotation(store: &EncryptedStore) {
     let delete = Op::Delete { start: keys::JOIN_TOKEN_ROTATION.into(), end: None };
     while store.raw().is_sole_leader()

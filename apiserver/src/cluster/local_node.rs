@@ -1,8 +1,8 @@
-//! The server's embedded node. It joins with a private token that lets it take over the name of a dead node, because
-//! the cluster may have no server yet through which an administrator could free the name.
+//! The server's embedded node. It joins with a private token that lets it take over the name of a dead node. An
+//! administrator cannot be asked to delete that Node first, because this may be the only server.
 //!
-//! Invariant: a node counts as dead only after its Lease was observed for the whole grace period. Clocks differ, and a
-//! restored Lease is as old as its snapshot.
+//! Invariant: a node counts as dead only after this server has seen its Lease go unrenewed for the whole grace period.
+//! The Lease's own timestamp is not used: clocks differ, and a restored Lease is as old as its snapshot.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -18,7 +18,8 @@ use crate::{
     util::{self, hex},
 };
 
-/// A longer gap restarts the observation: there may have been no leader, so no Lease could be renewed.
+/// A longer gap between two checks of the Lease restarts the observation: there may have been no leader, so the node
+/// could not renew it.
 const MAX_OBSERVATION_GAP: Duration = Duration::from_secs(20);
 
 pub struct LocalNode {

@@ -61,7 +61,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Between retries, and between checks of a learner.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Member records rarely change, so this many conflicts in a row are not bad luck.
+/// Attempts to update a member record. Records rarely change, so this many conflicts in a row mean a real problem.
 const MAX_CONFLICTS: usize = 8;
 
 /// A server's request to join.
@@ -160,7 +160,8 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
     if let Some(node) = &join_request.node {
         check_node(app, node).await?;
     }
-    // Read first, so that a failure does not add a member on every retry.
+    // Read the files before adding the member. Otherwise a read failure would add another member on every retry of the
+    // join.
     let files = data_dir::shared_files(&app.cluster.data_dir).map_err(Status::internal)?;
     let id = add_member(&app.cluster, join_request).await?;
     let joined = ServerJoinResponse { member: format!("{id:016x}"), files };
@@ -270,7 +271,8 @@ fn check_networks(cluster: &ClusterState, join_request: &ServerJoinRequest) -> R
     Ok(())
 }
 
-/// Rejects the name of a responding node. A joining server runs none yet, so it is another machine.
+/// Rejects a joining server's node name if a node of that name responds. The joining server has not started its own
+/// node yet, so the responder must be another machine.
 pub async fn check_node(app: &App, name: &str) -> Result<(), Status> {
     match app.storage.find(core("nodes"), "", name)? {
         Some(node) if egress::node::is_reachable(&app.egress, name, &node).await => {
@@ -466,7 +468,8 @@ async fn add_member(cluster: &ClusterState, join_request: ServerJoinRequest) -> 
                 "{url} is the address of this server: give the new one its own by --advertise-address or --bind"
             )));
         }
-        // A server that just died and returns with an empty disk briefly still counts as active.
+        // Do not replace an active member. The error is retryable, because a server that has just died and returned
+        // with an empty disk still counts as active for a moment.
         if cluster.store.raw().membership().borrow().active.contains(&old_id) {
             return Err(Status::service_unavailable(format!(
                 "{url} is the address of the server {:?}, which is running: give the new one its own by --advertise-address or --bind",
@@ -475,7 +478,8 @@ async fn add_member(cluster: &ClusterState, join_request: ServerJoinRequest) -> 
             .retry_after(1));
         }
         tracing::info!(member = format!("{old_id:016x}"), url, "replacing a member that rejoined with an empty disk");
-        // Too few peers may be active right now; the joining server retries.
+        // Raft may reject the removal because too few peers are active right now. Report that as a 503, so that the
+        // joining server retries.
         let make_retryable = |rejection: Status| match rejection.reason {
             Reason::BadRequest => Status::service_unavailable(rejection.message).retry_after(1),
             _ => rejection,
@@ -502,7 +506,7 @@ async fn remove_member(store: &EncryptedStore, id: u64) -> Result<(), Status> {
 /// Waits until this server has applied all committed changes.
 async fn catch_up(store: &EncryptedStore) -> Result<(), Status> {
     store.read_barrier().await.map_err(|error| match classify_failure(error) {
-        // A read changes nothing.
+        // A failed read leaves no proposal behind, so both cases are reported as "nothing was changed".
         Ok(AttemptEffect::Nothing | AttemptEffect::Proposal) => no_leader(),
         Err(status) => status,
     })

@@ -1,8 +1,8 @@
 //! Node join: a machine presents the join token, its node secret and a CSR, and gets certificates for its name. Renewal
 //! needs only the current certificate.
 //!
-//! Invariant: while a Node exists, only its machine gets certificates for its name, or a server's embedded node once
-//! that machine is dead.
+//! Invariant: while a Node exists, only the machine that owns its name gets certificates for that name. The one
+//! exception is a server's embedded node, which may take over the name once that machine is dead.
 
 use std::{net::IpAddr, sync::Arc};
 

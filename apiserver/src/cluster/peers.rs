@@ -35,7 +35,8 @@ pub fn is_from_peer(headers: &HeaderMap) -> bool {
     headers.contains_key(MEMBER_HEADER)
 }
 
-/// Several full appends. Anything beyond would arrive too late.
+/// Per peer: room for several full-size Raft append messages. Messages queued beyond that would arrive too late to be
+/// useful.
 const MAX_QUEUED_BYTES: usize = 32 << 20;
 
 /// The store's Raft transport, and the links behind it.
@@ -77,7 +78,7 @@ impl PeerTransport for Peers {
 
     fn send_snapshot(&self, to: u64, snapshot: OutgoingSnapshot) {
         if let Some(link) = self.links().get(&to) {
-            // The store is notified when a snapshot is dropped.
+            // If the queue is full, the snapshot is dropped, which tells the store that it was not delivered.
             let _ = link.snapshots.try_send(snapshot);
         }
     }

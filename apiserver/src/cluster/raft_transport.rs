@@ -65,7 +65,8 @@ fn sync_links(app: &Arc<App>, addresses: &BTreeMap<u64, String>, members: &BTree
     let peer_ids: BTreeSet<u64> = addresses
         .keys()
         .copied()
-        // An unknown caller may be the leader that this new server has not heard of yet.
+        // Also link to a server that has contacted this one but has no member record here. On a new server, that may be
+        // the leader.
         .filter(|&id| id != local_id && (membership.contains(id) || !members.contains_key(&id)))
         .collect();
     let mut links = app.cluster.peers.links();

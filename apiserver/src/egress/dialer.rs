@@ -1,5 +1,5 @@
 //! Resolves and dials in-cluster backends. Pods are reached through their node, since this machine need not be in the
-//! pod network; other hosts directly.
+//! pod network. Other hosts are dialled directly.
 
 use std::{io, net::IpAddr, time::Duration};
 

@@ -58,9 +58,11 @@ use crate::{
 /// The default kubelet port.
 const DEFAULT_KUBELET_PORT: u16 = 10250;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A round trip around the world. If the node has not accepted by then, the reverse tunnel is tried too.
+/// How long the direct dial runs alone: about one round trip around the world. If the node has not accepted the
+/// connection by then, the reverse tunnel is tried too.
 const HEAD_START: Duration = Duration::from_millis(300);
-/// Extra time for the handshake once accepted: the node is probably busy, and a callback costs it more.
+/// Extends the head start once the node has accepted the TCP connection. A slow TLS handshake probably means a busy
+/// node, and the reverse tunnel would add to its load.
 const HANDSHAKE_HEAD_START: Duration = Duration::from_secs(3);
 /// Allows for one lost SYN, which the kernel resends after a second.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -109,7 +111,8 @@ pub async fn log(mut context: RequestContext) -> Result<Response<Body>, Status> 
     if response.status() != StatusCode::OK {
         return Err(error_status(&location, response).await);
     }
-    // Counts as open until the body is read or dropped; users page through logs slowly.
+    // The request counts against the client's limit of open streams until the body is read or dropped. It is not
+    // subject to the slow-reader timeout, because users page through logs slowly.
     let usage = context.parts.extensions.remove::<Arc<RequestUsage>>();
     let body = response.into_body().map_frame(move |frame| {
         // Moves the usage into the body, so that it is released when the body is dropped.
@@ -129,7 +132,7 @@ pub async fn tunnel(mut context: RequestContext) -> Result<Response<Body>, Statu
     let Some(client) = context.parts.extensions.remove::<OnUpgrade>() else {
         return Err(Status::bad_request("this connection cannot be upgraded: use HTTP/1.1"));
     };
-    // Counted as open until the tunnel ends.
+    // The request counts against the client's limit of open streams until the tunnel ends.
     let usage = context.parts.extensions.remove::<Arc<RequestUsage>>();
     let mut request = pod_request(&context, &location, context.target.subresource(), &pod, EXEC_PARAMETERS)?;
     copy_handshake(&context.parts.headers, request.headers_mut());
@@ -220,7 +223,8 @@ pub async fn dial_through(
         .map_err(|error| Status::service_unavailable(format!("lost the connection to node {node}: {error}")))
 }
 
-/// Rejects an invalid or uncertified address, since a node controls its own status.
+/// Rejects an address that no node may have, or that differs from the one the node joined with. A node writes its own
+/// status, so the address there cannot be trusted.
 fn check_node_address(store: &EncryptedStore, network: &Network, name: &str, address: IpAddr) -> Result<(), Status> {
     let reject = |detail: String| {
         Err(Status::service_unavailable(format!("node {name} reports the address {address}, {detail}")))
@@ -309,8 +313,8 @@ fn authority(location: &KubeletAddress) -> String {
     std::net::SocketAddr::new(location.address, location.port).to_string()
 }
 
-/// Probes whether a node responds at its status address. Does not use the reverse tunnel, which a moved agent opens
-/// from its new address.
+/// Probes whether a node responds at the address in its status. Only dials directly: an agent that has moved to another
+/// address would still answer through the reverse tunnel.
 pub async fn is_reachable(egress: &Egress, name: &str, node: &Value) -> bool {
     let Some((address, port)) =
         address(node).filter(|(node_address, _)| egress.network.node_address_error(*node_address).is_none())
@@ -331,7 +335,8 @@ async fn connect(egress: &Egress, location: &KubeletAddress) -> Result<KubeletSt
         handshake(egress, node, *address, stream).await
     });
     let mut head_start = pin!(async {
-        // Always dial too: if that works again, it is faster and is remembered.
+        // The direct dial gets a head start unless the node was last reached through the reverse tunnel. In that case
+        // both start at once, so that a direct route that works again is noticed.
         if egress.tunnels.method(node) == DialMethod::Direct {
             sleep(HEAD_START).await;
             if is_accepted.load(Ordering::Relaxed) {
@@ -342,7 +347,8 @@ async fn connect(egress: &Egress, location: &KubeletAddress) -> Result<KubeletSt
     let mut deadline = pin!(sleep(CONNECT_TIMEOUT));
     let mut callback = pin!(async { handshake(egress, node, *address, egress.tunnels.call(node).await?).await });
     let (mut dial_error, mut callback_error, mut is_calling) = (None, None, false);
-    // Wait for a node without a control stream only while the dial may still succeed.
+    // Keep waiting while the direct dial may still succeed. Once it has failed, wait for the callback only if the agent
+    // has a control stream on which to receive the call.
     while dial_error.is_none() || callback_error.is_none() && egress.tunnels.has_control_stream(node) {
         let attempt = tokio::select! {
             biased;

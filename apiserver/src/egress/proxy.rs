@@ -172,7 +172,7 @@ fn add_trailing_slash(uri: &Uri) -> Response<Body> {
 pub struct ProxyRequest {
     pub request: http::Request<Body>,
     pub upgrade: Option<OnUpgrade>,
-    /// Counts as open until the response is read or dropped.
+    /// Counts the request against the client's limit of open streams until the response is read or dropped.
     pub usage: Option<Arc<RequestUsage>>,
 }
 

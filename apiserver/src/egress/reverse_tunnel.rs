@@ -26,7 +26,8 @@ use crate::{
     util::{io::Stream, write_coalescing},
 };
 
-/// Per node: one for each name of this server, plus dead ones not yet detected. The oldest is evicted.
+/// Per node. An agent opens one stream for each URL under which it knows this server, and dead streams linger until
+/// they are detected. At the limit, the oldest is evicted.
 pub const MAX_CONTROL_STREAMS: usize = 8;
 /// Per node; equal to the kubelet's concurrency limit.
 const MAX_PENDING_CALLS: usize = 1_024;
@@ -91,7 +92,8 @@ impl ReverseTunnels {
     pub async fn call(&self, name: &str) -> io::Result<Box<dyn Stream>> {
         let upgrade = self.request_callback(name)?.await.map_err(io::Error::other)?;
         match write_coalescing::tunnel(upgrade.await.map_err(io::Error::other)?) {
-            // The TLS client speaks first. Tunnel traffic flushes like a socket, so it is not coalesced.
+            // The TLS client (this server) speaks first, so nothing may be buffered yet. The write-coalescing wrapper
+            // is removed, because tunnel traffic must be sent as soon as it is flushed.
             Some((stream, buffered)) if buffered.is_empty() => Ok(Box::new(stream.into_inner())),
             _ => Err(io::Error::other("the agent sent data before the TLS handshake")),
         }

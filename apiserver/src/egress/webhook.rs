@@ -127,7 +127,8 @@ pub async fn call(
 
 async fn post(egress: &Egress, target: &Target, client_config: &Value, review: &Value) -> Result<Value, String> {
     let (pool_key, review) = (client_config.to_string(), Bytes::from(review.to_string()));
-    // A pooled connection may have just closed.
+    // Try pooled connections first. One may have just closed, so on failure go on to the next, and finally dial a new
+    // one.
     while let Some(mut sender) = egress.webhook_connections.take(&pool_key) {
         if sender.ready().await.is_ok()
             && let Ok(response) = sender.send_request(target.request(&review)).await

@@ -359,8 +359,8 @@ async fn build_large(
     Ok(document)
 }
 
-/// The media types of `/openapi/v2`. Older clients request protobuf by the name with `@`, which is invalid, and reject
-/// a response that carries it.
+/// The media types of `/openapi/v2`. Older clients request protobuf by the name with `@`. That is not a valid media
+/// type and they reject it as a `Content-Type`, so responses always use the name with a dot.
 const SWAGGER_FORMS: [(&str, SwaggerForm); 3] = [
     ("application/json", SwaggerForm::Json),
     ("application/com.github.proto-openapi.spec.v2@v1.0+protobuf", SwaggerForm::Protobuf),

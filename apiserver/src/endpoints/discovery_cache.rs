@@ -25,7 +25,8 @@ pub struct Document {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum BodyEncoding {
     Plain,
-    /// Gzipped, to a seventh of the size: it is rarely requested, and nearly all clients accept gzip.
+    /// Kept gzipped, at about a seventh of the size. Decompression is seldom needed: these documents are rarely
+    /// requested, and nearly all clients accept gzip.
     Gzipped,
 }
 

@@ -30,7 +30,8 @@ pub struct ClientLimits {
 }
 
 pub const DEFAULT_LIMITS: ClientLimits = ClientLimits {
-    // Two connections full of streams; a node needs about twenty. An unread response costs two small chunks.
+    // Enough for two HTTP/2 connections with all their streams in use; a node needs about twenty requests. Each unread
+    // response buffers about two small chunks.
     requests: 2_000,
     // The largest known client is a load test with a thousand watches. An active watch costs about 10 KiB.
     long_running: (1_500, 10_000),
@@ -71,7 +72,7 @@ struct Clients {
     prune_at: usize,
 }
 
-/// The reference count tracks the client's requests in flight.
+/// One user's usage. Each request in flight holds an `Arc` to it, so the reference count gives their number.
 struct Client {
     user: Arc<str>,
     usage: Mutex<Usage>,
@@ -181,7 +182,9 @@ impl RequestSlot {
         [lock(&self.client.usage), lock(&self.limiter.total_usage)]
     }
 
-    /// Charges bytes if they fit. Always succeeds if the request's `already_held` bytes are the only ones held.
+    /// Charges `bytes`, or fails if that exceeds the client's or the total limit. `already_held` is what this request
+    /// has been charged so far. A limit is not enforced while no other request holds bytes under it, so that a single
+    /// large request can succeed.
     fn hold(&self, bytes: usize, already_held: usize) -> Result<(), Status> {
         let (per_client, total) = self.limiter.limits.bytes;
         let [mut client, mut total_used] = self.lock_usage();
@@ -270,7 +273,7 @@ impl RequestUsage {
         Ok(())
     }
 
-    /// Charges bytes. A client's first request is always accepted, whatever its size.
+    /// Charges bytes, or fails with 429. A limit is not enforced while no other request holds bytes under it.
     pub fn hold(&mut self, bytes: usize) -> Result<(), Status> {
         self.slot.hold(bytes, self.bytes)?;
         self.bytes += bytes;

@@ -41,9 +41,10 @@ pub struct ConnectionLimits {
 }
 
 pub const DEFAULT_LIMITS: ConnectionLimits = ConnectionLimits {
-    // Three times a thousand nodes and two thousand watchers; a connection costs about 50 KiB.
+    // About three times what a thousand nodes and two thousand watchers need. A connection costs about 50 KiB.
     total: 10_000,
-    // High, because a proxy makes all clients share its address, but never the whole total.
+    // High, because all clients behind a proxy share its address. Still below `total`, so that one source cannot take
+    // every connection.
     per_source: 5_000,
     // Joining nodes, health checks, and token clients before their first request.
     unauthenticated: 2_000,
@@ -132,7 +133,7 @@ pub struct ConnectionSlot {
     id: u64,
     close: Arc<Notify>,
     authenticated: AtomicBool,
-    /// Requests so far. Each holds a reference until its response is sent.
+    /// The number of requests that this connection has carried so far.
     requests: AtomicUsize,
 }
 
@@ -152,7 +153,8 @@ impl ConnectionSlot {
 
     /// Returns the number of requests so far, or `None` if one is in flight.
     pub fn total_requests_if_idle(self: &Arc<Self>) -> Option<usize> {
-        // The connection and its service each hold a reference.
+        // The connection and its service each hold a reference to this slot. Any further reference belongs to a request
+        // in flight.
         (Arc::strong_count(self) <= 2).then(|| self.requests.load(Ordering::Relaxed))
     }
 
@@ -279,8 +281,8 @@ impl Table {
     fn admit(&mut self, address: IpAddr) -> Option<(u64, Option<Arc<Notify>>)> {
         let ConnectionLimits { total, per_source, unauthenticated, unauthenticated_per_source, .. } = self.limits;
         let now = clock::instant();
-        // If a limit is reached: whether it is a total limit, which ignores the grace period, and the candidates for
-        // eviction.
+        // `Some((is_full, evictable))` if a limit is reached. `is_full` means a limit on all connections, not just on
+        // unauthenticated ones; the grace period then does not apply. `evictable` holds the candidates for eviction.
         let exceeded = match self.sources.get(&address) {
             Some(source) if source.total >= per_source || source.unauthenticated >= unauthenticated_per_source => {
                 Some((source.total >= per_source, &source.evictable))

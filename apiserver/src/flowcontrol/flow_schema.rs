@@ -202,7 +202,7 @@ impl Index for FlowSchemas {
     fn remove(&mut self, object: &KeyValue) {
         let Ok(json) = serde_json::from_slice::<Value>(&object.value) else { return };
         let (revision, name) = (object.mod_revision, meta::name(&json));
-        // A newer revision may already be indexed.
+        // Remove the entry only if it has this revision, because a newer one may already have replaced it.
         if is_level(&json) {
             if self.levels.get(name).is_some_and(|(newest, _)| *newest == revision) {
                 self.levels.remove(name);

@@ -33,8 +33,8 @@ use crate::{
     response::stream_sender::StreamSender,
 };
 
-/// What a request holds of the limits. The filter chain calls the public methods in the order in which they appear.
-/// A rejected request skips to [`Permit::release`].
+/// The flow control resources that one request holds. The filter chain calls the public methods in the order in which
+/// they appear. A rejected request skips to [`Permit::release`].
 pub struct Permit<'a> {
     flow_control: &'a FlowControl,
     /// False for in-process components, which are few and essential.

@@ -126,8 +126,8 @@ struct TrackedBody {
 }
 
 impl TrackedBody {
-    /// Splits a complete body into small chunks, because the connection buffers any chunk whole and drops the body
-    /// after the last.
+    /// Returns the next frame. A body of known size is split into small chunks. Otherwise the connection would buffer
+    /// it all at once and drop this body, releasing the charge before the client has read anything.
     fn next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         if self.rest.is_empty() {
             let is_whole = self.body.size_hint().exact().is_some();

@@ -20,8 +20,8 @@ const MAX_PAUSE: Duration = Duration::from_millis(5);
 /// How long a client counts as active after a request.
 const ACTIVE_WINDOW: Duration = Duration::from_millis(20);
 
-/// The last two clients whose request found their queue empty, and when. Such clients are latency-sensitive. Two, so
-/// that one is always not the caller.
+/// The last two clients that had a request arrive while none of their own was queued, and when. Such clients are
+/// latency-sensitive. Keeping two ensures that a client can always see one other than itself.
 #[derive(Default)]
 pub struct RecentClients(Mutex<[Option<(ThrottleId, Instant)>; 2]>);
 
@@ -47,7 +47,8 @@ impl RecentClients {
     }
 }
 
-/// A client's queue of starting requests. The lock guards the start of its time slice.
+/// A client's queue of requests waiting to start: they queue on this lock. The value is when the client's current time
+/// slice began.
 #[derive(Default)]
 pub struct ClientThrottle(tokio::sync::Mutex<Option<Instant>>);
 

@@ -123,7 +123,8 @@ impl ParsedCsr {
         });
         let names =
             names.map(convert_san).collect::<Option<_>>().ok_or_else(|| invalid(&"unsupported subjectAltName type"))?;
-        // The subject is signed as it is, so an attribute that the checks here skip could still count elsewhere.
+        // Reject a CN or O that cannot be decoded, rather than skip it. The subject is copied into the certificate
+        // unchanged, so an extension server could decode a name that was never checked here.
         let text = |name: &AttributeTypeAndValue<'_>| {
             name.as_str().map(str::to_owned).map_err(|_| invalid(&"encode CN and O in the subject as UTF8String"))
         };

@@ -44,7 +44,8 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     let Some(claim) = change.kind.claim else { return Ok(()) };
     let old = (!change.is_new()).then_some(&change.old);
     let is_deleted = change.outcome == WriteOutcome::Deleted;
-    // A Service claims its ClusterIPs and node ports. A Node's name is only released here.
+    // A Service claims its ClusterIPs and node ports. A Node's name is claimed when the node joins, so this stage only
+    // releases it.
     let claims = match claim {
         Claim::Addresses => {
             let (state, pool) = (change.state, pool(&app.cluster.network, change)?);

@@ -94,7 +94,7 @@ pub fn mark(kind: &Kind, old: &Value, options: &DeleteOptions, now: i64) -> Resu
         // A later request can only shorten the grace period.
         Some(_) if grace >= current_grace => {}
         previous => {
-            // The client may send any value.
+            // Saturating, because the client may send any grace period.
             let end = now.saturating_add(grace);
             meta::set(&mut new, "deletionTimestamp", time::rfc3339(previous.map_or(end, |deadline| deadline.min(end))));
             meta::set(&mut new, "deletionGracePeriodSeconds", grace);

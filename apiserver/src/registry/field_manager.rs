@@ -24,7 +24,7 @@ use crate::{app::App, request::body::BodyType, util::clock};
 pub fn on_create(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if let WriteOp::Create(_) = change.write.op {
         let kind = change.kind;
-        // The status of a new object is dropped later anyway.
+        // Drop the status now, so that the manager does not own fields that a later stage discards.
         if kind.has_status()
             && !kind.create_keeps_status
             && let Some(fields) = change.new.as_object_mut()
@@ -79,7 +79,7 @@ pub fn apply(change: &mut Change<'_>, expected: &BodyType<'_>, config: &Value, f
         Err(mismatch) => vec![(mismatch.path, format!("expected {}, got {}", mismatch.expected, mismatch.found))],
     };
     if !errors.is_empty() {
-        return Err(mistyped(kind, &target.namespace, &config, &errors));
+        return Err(schema_mismatch_error(kind, &target.namespace, &config, &errors));
     }
     if let Some(detail) = managed_fields::list_key_error(&kind.schema, &config) {
         return Err(Status::bad_request(format!("failed to create typed patch object: {detail}")));
@@ -180,7 +180,7 @@ fn keep_last_applied(new: &mut Value, applied: &Value) {
 
 /// The error for an apply configuration that does not fit the schema; `errors` holds (path, detail). Matches
 /// Kubernetes' message, which clients look for.
-fn mistyped(kind: &Kind, namespace: &str, config: &Value, errors: &[(String, String)]) -> Status {
+fn schema_mismatch_error(kind: &Kind, namespace: &str, config: &Value, errors: &[(String, String)]) -> Status {
     let describe = |(path, detail): &(String, String)| {
         format!("{}: {detail}", managed_fields::managed_path(&kind.schema, config, path))
     };

@@ -91,7 +91,8 @@ impl<'a> Versions<'a> {
         Ok(version_diffs)
     }
 
-    /// Removes the fields that the manager applied before, in that version, except those owned in any version.
+    /// Removes the fields that the manager applied last time, unless they are still owned in some version. Works in the
+    /// version of that earlier apply.
     async fn prune(&self, apply_state: &ApplyState<'_>, merged: Value) -> Result<Value, Status> {
         let last = self.kind_for(apply_state.last_version());
         let [full] = self.convert(last, [&merged]).await?;
@@ -109,7 +110,8 @@ impl<'a> Versions<'a> {
                 remaining = restore(&kind.schema, unpruned, &reduced, owned(kind));
             }
         }
-        // The round trip may have lost more than was applied, so use it only to decide what stays.
+        // Converting back and forth may have lost unrelated fields, so `remaining` is not the result. Its fields only
+        // extend the set to keep, and the full object is pruned again.
         let [remaining] = self.convert(last, [&remaining]).await?;
         retained.add(all_fields(&last.schema, &remaining));
         let Some(pruned) = without(&retained) else { return Ok(merged) };

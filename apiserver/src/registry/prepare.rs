@@ -150,7 +150,7 @@ pub fn check_identity(kind: &Kind, new: &Value, old: &Value, body_kind: BodyKind
     let name = meta::name(old);
     check_name(new, name, body_kind)?;
     let (uid, supplied) = (meta::uid(old), meta::uid(new));
-    // In a patch, the UID is an ordinary immutable field.
+    // A patch skips this precondition: a changed UID is reported by validation instead, like any other immutable field.
     if body_kind != BodyKind::Patched && !supplied.is_empty() && supplied != uid {
         let detail = format!("Precondition failed: UID in precondition: {supplied}, UID in object meta: {uid}");
         return Err(Status::conflict_because(kind, name, &detail));
@@ -204,7 +204,7 @@ fn only_ephemeral(mut new: Value, old: &Value) -> Value {
     out
 }
 
-/// Validation limits which parts of the spec may change.
+/// Takes only the spec, for the `resize` subresource. Validation limits which parts of it may change.
 fn only_spec(mut new: Value, old: &Value) -> Value {
     let mut out = old.clone();
     out["spec"] = new["spec"].take();

@@ -1,7 +1,8 @@
 //! Optimistic concurrency retries for one write.
 //!
-//! A commit compares what was read, so it is correct even on stale state. A rejection or no-op is not, since this
-//! replica may lag. Those count only on state that was current after the request arrived.
+//! This replica may lag. A commit is safe regardless, because its transaction checks that what was read is unchanged. A
+//! rejection or a no-op commits nothing and gets no such check, so it is final only if the replica had caught up after
+//! the request arrived. Otherwise the write is attempted again after a read barrier.
 
 use api::{kind::Kind, meta::status::Status};
 
@@ -74,7 +75,8 @@ impl<'a> Attempts<'a> {
             (Err(AttemptError::Final(status)), _) | (Err(AttemptError::ByState(status)), Freshness::Current) => {
                 Some(Err(status))
             }
-            // Queue from now on.
+            // After a conflict, take a turn in the conflict queue before retrying. If this writer has its turn and
+            // still keeps losing, make new writers queue too.
             (Ok(Step::Conflict), _) => {
                 match &self.guard {
                     None => self.guard = self.storage.conflict_queue.acquire(self.namespace).await,

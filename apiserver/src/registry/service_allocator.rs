@@ -69,7 +69,7 @@ pub fn allocate(
 ) -> Result<Claims, Status> {
     let previous = old.map(allocated).unwrap_or_default();
     let Some(new) = new else { return Ok(claims(&previous, &Allocated::default(), "")) };
-    // Validation rejects changes to existing addresses.
+    // The addresses that the Service already has are not checked below, since validation rejects changes to them.
     let existing_count = old.map_or(0, |old| items(&old["spec"], "clusterIPs").len());
     let allocation = cluster_ips(pool, existing_count, new, taken, random)
         .and_then(|()| node_ports(&previous, new, taken, random))
@@ -203,7 +203,8 @@ fn pick_ip(pool: &Pool, family: Family, taken: &dyn Fn(&[u8]) -> bool, random: u
     pool.cidrs_of(family).find_map(|network| {
         let size = network.len();
         let band = (size / 16).clamp(MIN_STATIC_BAND.min(size / 2), MAX_STATIC_BAND);
-        // Neither the network's own address nor the broadcast address; the static band last.
+        // Search the upper part of the range first and the static band last. Both exclude the network and broadcast
+        // addresses.
         let (upper, lower) = (band..size - 1, 1..band);
         // The smallest ranges have no usable address.
         let start = random.checked_rem(u64::from(upper.end - upper.start))? as u32 + upper.start;

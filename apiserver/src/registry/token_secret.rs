@@ -16,7 +16,7 @@ use crate::{
     util::{self, clock},
 };
 
-/// The token is revoked by deleting its Secret or ServiceAccount.
+/// In effect unlimited: a legacy token is revoked by deleting its Secret or ServiceAccount.
 const TOKEN_TTL_SECONDS: i64 = 100 * 365 * 24 * 3600;
 
 pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
@@ -31,7 +31,8 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if change.new.pointer("/data/token").is_some() {
         return Ok(());
     }
-    // The account may be created later, and the Secret written again.
+    // If the ServiceAccount does not exist yet, store the Secret without a token. A later write of the Secret fills it
+    // in.
     let Some(service_account) = app.storage.find(core("serviceaccounts"), &namespace, &account)? else { return Ok(()) };
     let (now, uid) = (clock::seconds(), meta::uid(&service_account).to_owned());
     let bound = BoundObjects {

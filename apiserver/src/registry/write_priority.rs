@@ -24,12 +24,14 @@ pub fn of(change: &Change<'_>, bytes: usize) -> Priority {
         return Priority::Normal;
     }
     let is_status = change.write.update_scope() == UpdateScope::Status;
-    // Other updates of a terminating object must not grow it, or repeating them would fill the store.
+    // An update of a terminating object counts as cleanup only if it does not grow the object, or repeating it would
+    // fill the store. Status updates of these kinds may grow it, since they report the termination.
     let reports_termination =
         is_status && [PODS, PERSISTENT_VOLUME_CLAIMS, NAMESPACES].into_iter().any(|resource| change.kind.is(resource));
     let advances_deletion = matches!(change.write.op, WriteOp::Delete(_))
         || meta::deletion_timestamp(&change.old).is_some() && (reports_termination || bytes <= stored.value.len());
-    // A volume is released, and loses its finalizer, before it is deleted.
+    // Every update of a PersistentVolume counts as cleanup, because a volume must be released and lose its finalizer
+    // before it can be deleted.
     if advances_deletion || change.kind.is(PERSISTENT_VOLUMES) {
         Priority::Cleanup
     } else if is_status || change.kind.is(LEASES) {

@@ -23,7 +23,8 @@ struct Frame {
     lines: Bytes,
 }
 
-/// More than the batches in flight. Different selectors evict each other.
+/// More than the number of batches in flight at once. A slot holds one encoding, so watches of the same batch with
+/// different selectors evict each other.
 const FRAME_SLOTS: usize = 64;
 
 impl Default for FrameCache {
@@ -73,7 +74,8 @@ struct Items {
 
 impl Items {
     fn matches(&self, items: &[Arc<KeyValue>]) -> bool {
-        // Decryption yields a new copy each time, but with the same key buffer.
+        // Decryption yields a new `Arc` each time, but the copy shares the key's buffer. So the same key address and
+        // revision also mean the same item.
         let same = |(a, b): (&Arc<KeyValue>, &Arc<KeyValue>)| {
             Arc::ptr_eq(a, b) || a.key.as_ptr() == b.key.as_ptr() && a.mod_revision == b.mod_revision
         };

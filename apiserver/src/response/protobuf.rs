@@ -53,7 +53,8 @@ pub fn items(kind: &Kind, items: &[Arc<KeyValue>]) -> Vec<u8> {
     out
 }
 
-/// Page faults on fresh memory cost an eighth of a large list's encoding time.
+/// Asks the kernel to back the buffer with huge pages. With normal pages, page faults cost an eighth of a large list's
+/// encoding time.
 fn advise_huge_pages(out: &mut Vec<u8>) {
     let spare = out.spare_capacity_mut();
     let Some(aligned) = spare.get_mut(spare.as_ptr().align_offset(HUGE_PAGE)..) else { return };

@@ -10,7 +10,8 @@ use h2::SendStream;
 
 use crate::flowcontrol::client_limits::{RequestSlot, SEND_BUFFER_BYTES, SMALL_BODY_BYTES, lock};
 
-/// A response extension. HTTP/2 opens it; on other transports it stays closed.
+/// A handle for writing to a response's stream, carried as a response extension. The HTTP/2 server opens it; on other
+/// transports it stays closed.
 ///
 /// Invariant: data is offered only while the body is waiting for its next chunk, so nothing is reordered.
 #[derive(Clone, Default)]
@@ -23,8 +24,8 @@ struct Shared {
     backlog: Arc<Backlog>,
 }
 
-/// The state that queued chunks hold. It excludes the stream: `h2` drops chunks under the lock that a stream's drop
-/// takes.
+/// The state shared with queued chunks. It must not include the stream: `h2` drops chunks while holding the lock that
+/// dropping a stream also takes, which would deadlock.
 #[derive(Default)]
 struct Backlog {
     /// Bytes queued, and bytes sent, in total.
@@ -63,7 +64,7 @@ impl StreamSender {
         let mut stream = lock(stream);
         let waiting =
             backlog.queued_bytes.load(Ordering::Relaxed).wrapping_sub(backlog.sent_bytes.load(Ordering::Relaxed));
-        // Asking the stream for capacity would wake the body's task.
+        // Use our own byte counts, because asking the stream for its capacity would wake the task that sends the body.
         if bytes.len() > SMALL_BODY_BYTES || waiting + bytes.len() > SEND_BUFFER_BYTES {
             return false;
         }

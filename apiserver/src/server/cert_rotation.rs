@@ -22,7 +22,8 @@ use crate::{
 const RENEWAL_CHECK_SECONDS: i64 = 12 * 3600;
 /// Container networks can add hundreds of irrelevant addresses.
 const MAX_LOCAL_ADDRESSES: usize = 32;
-/// The clock may jump by years, and a VPN may come up after the server.
+/// How often to look for a clock jump or a new local address, such as that of a VPN that came up after the server.
+/// Either triggers an early certificate check.
 const CHANGE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// TLS configurations, swapped together on certificate renewal.
@@ -71,7 +72,7 @@ pub fn load(config: &Config, network: &Network) -> Result<(Pki, TlsConfigs), Err
     let tls = TlsConfigs {
         serving: pki.server_config()?,
         peer_client: pki.peer_client_config()?,
-        kubelet_client: pki.node_client_config()?,
+        kubelet_client: pki.kubelet_client_config()?,
         etcd,
     };
     Ok((pki, tls))

@@ -279,7 +279,8 @@ fn put(record: &Record, revision: Revision) -> Txn {
 
 /// Creates the first data key. Losing the race to a peer is fine.
 async fn create_first_key(store: &Store, snapshot: &Snapshot, kek: &Key) -> Result<(), Error> {
-    // With existing ciphertext, a new first key would reuse its key ID.
+    // Refuse if encrypted values exist: the key record was lost, and a new first key would reuse the ID of a key that
+    // encrypted them.
     let registry = keys::Range::prefix(keys::REGISTRY.into());
     let mut values = snapshot.range(&registry.start..&registry.end);
     if let Some(kv) = values.find(|kv| envelope::form(&kv.value) != Form::Plain) {

@@ -96,7 +96,8 @@ impl<I: Index> WatchedIndex<I> {
 
     fn caught_up(&self, store: &EncryptedStore) -> MutexGuard<'_, Option<State<I>>> {
         let mut state = self.lock();
-        // After a long idle time, the watch's revision may be compacted.
+        // Discard the index if it cannot catch up, so that the query rebuilds it. That happens when it has been idle
+        // for so long that its watch revision was compacted.
         state.take_if(|state| state.catch_up(store).is_err());
         state
     }

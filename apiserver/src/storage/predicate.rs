@@ -59,7 +59,8 @@ impl Filter {
         Ok(Self { kind: kind.clone(), labels, fields: (!is_implied).then_some(fields), range, text: key })
     }
 
-    /// Returns the filter without selectors, which can only be applied after conversion.
+    /// Returns the filter without its selectors, for reading objects that need webhook conversion. The selectors apply
+    /// to the converted objects.
     pub fn without_selectors(&self) -> Filter {
         let (kind, range) = (self.kind.clone(), self.range.clone());
         Filter { kind, labels: Selector::everything(), fields: None, range, text: selector_key("", "") }

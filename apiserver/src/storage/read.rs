@@ -45,7 +45,8 @@ fn failure(error: store::Error, leader: Leader, server_count: usize) -> Status {
             let status = no_leader();
             Status { message: format!("{}; the outcome of this write is unknown until then", status.message), ..status }
         }
-        // It failed at once, and an election takes a second or two.
+        // The request failed at once rather than after a timeout, so let the client retry: an election takes only a
+        // second or two.
         (store::Error::Unavailable, Leader::Missing) => no_leader().retry_after(1),
         (store::Error::Timeout { operation: "read", waited }, Leader::Present) => {
             let message = format!("the servers did not agree on the newest state within {} s", waited.as_secs());

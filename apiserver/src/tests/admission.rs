@@ -232,7 +232,7 @@ async fn validating_policy_denies_where_bound() {
     assert_eq!(cluster.call("POST", other_namespace, config_map("a", json!({"x": "", "y": ""}))).await.code, 201);
     let exempt = cluster.call("POST", other_namespace, config_map("limit", json!({}))).await;
     assert_eq!(exempt.code, 201);
-    // Let the params object itself be created.
+    // Allow writes while the params object is missing, so that the params object itself can be created.
     let binding_uri = format!("{ADMISSION_API}/validatingadmissionpolicybindings/here");
     let allow = json!({"spec": {"paramRef": {"parameterNotFoundAction": "Allow"}}});
     assert_eq!(cluster.patch(&binding_uri, "merge-patch", allow).await.code, 200);

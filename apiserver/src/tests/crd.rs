@@ -146,7 +146,8 @@ async fn custom_resources_are_served_like_built_in_kinds() {
     let crd_uri = format!("{CRDS}/widgets.example.org");
     assert_eq!(cluster.call("DELETE", &crd_uri, json!({})).await.code, 200);
     assert_eq!(cluster.get(WIDGETS, "").await.code, 200, "a terminating CRD is still served");
-    // Through the status subresource, like the controller, so that no policy on CRDs can block it.
+    // Remove the finalizer through the status subresource, as the controller does, so that no admission policy on CRDs
+    // can block it.
     let no_finalizers = json!({"metadata": {"finalizers": null}});
     let released = cluster.patch(&format!("{crd_uri}/status"), "merge-patch", no_finalizers).await;
     assert_eq!(released.code, 200, "{}", released.body);
@@ -289,7 +290,8 @@ async fn garbage_is_collected_after_a_version_is_retired() {
     let _controllers = start_controllers_with_crd(&cluster).await;
     let first = cluster.call("POST", WIDGETS, json!({"metadata": {"name": "first"}})).await.body;
     let (_, mut dependent_watch) = create_and_watch(&cluster, CONFIG_MAPS, dependent("of-first", &first)).await;
-    // Once this is collected, the garbage collector is watching the version about to be retired.
+    // Wait for an orphaned Widget to be collected. That proves that the garbage collector is watching v1, which is
+    // retired next.
     let missing_owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "lost", "uid": "lost"}});
     let (_, mut early_watch) = create_and_watch(&cluster, WIDGETS, dependent("early", &missing_owner)).await;
     assert_eq!(early_watch.event().await.0, "DELETED");
@@ -332,7 +334,8 @@ async fn deleting_crd_deletes_objects_and_dependents() {
     assert_eq!(held.next().await, None, "the watch ends with the kind");
     assert_eq!(owned.event().await.0, "DELETED");
 
-    // The kind is no longer served; only owners seen to be deleted count as gone.
+    // The owner's kind is no longer served. The garbage collector now deletes a dependent only if it saw that owner
+    // being deleted.
     let mut unseen = owner.clone();
     unseen["metadata"]["uid"] = "unseen".into();
     assert_eq!(cluster.call("POST", CONFIG_MAPS, dependent("kept", &unseen)).await.code, 201);

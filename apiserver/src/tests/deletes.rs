@@ -120,7 +120,8 @@ async fn node_deletes_a_volume_only_if_its_claim_is_gone() {
         "csi": {"driver": "local.minik8s.io", "volumeHandle": "v"}});
     let volume = json!({"metadata": {"name": "v", "labels": {"minik8s.io/node": "a"}}, "spec": spec});
     assert_eq!(cluster.call("POST", "/api/v1/persistentvolumes", volume).await.code, 201);
-    // The phase lags behind an edit of the claimRef.
+    // `Released` alone must not let the node delete the volume: the phase may be outdated after an edit of the
+    // claimRef.
     patch(&format!("{VOLUME}/status"), json!({"status": {"phase": "Released"}})).await;
     let reference = |uid: &str| json!({"namespace": "default", "name": "new", "uid": uid});
     for claim_ref in [Value::Null, reference(""), reference(api::meta::uid(&claim))] {

@@ -248,7 +248,7 @@ async fn requests_are_audited() {
     cluster.get(CONFIG_MAPS, "").await;
     drop(cluster.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion=0")).await);
     assert_eq!(get_with_token(&cluster, "nonsense", "/version").await.code, 401);
-    // Another thread writes the log.
+    // Another thread writes the log, so poll the file until the events appear.
     let is_from_test = |event: &Value| event["user"] == json!({}) || event["objectRef"]["namespace"] == "default";
     let lines = tokio::time::timeout(TIMEOUT, async {
         loop {

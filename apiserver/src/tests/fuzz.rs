@@ -219,7 +219,7 @@ fn read_apply(input: &[u8]) {
     let (mut live, config) = (case["live"].clone(), &case["config"]);
     let uri = format!("{DEPLOYMENTS}/d?dryRun=All&fieldManager=b&force=1");
     send("PATCH", &uri, "application/apply-patch+yaml", config.to_string().as_bytes());
-    // Only well-typed objects get this far.
+    // The server calls the functions below only on objects that fit the schema, so skip the others.
     let (schema, mut typed) = (&kind(config).schema, config.clone());
     if schema::decode(schema, &mut live).is_ok()
         && schema::decode(schema, &mut typed).is_ok_and(|unknown_fields| unknown_fields.is_empty())
@@ -369,7 +369,7 @@ fn read_token(input: &[u8]) {
 fn certificates() -> Vec<Vec<u8>> {
     let pki = &server().1.app.pki;
     let der = |pem: &String| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap().to_vec();
-    [&pki.ca_pem, &pki.node_client.certificate].map(der).into()
+    [&pki.ca_pem, &pki.kubelet_client.certificate].map(der).into()
 }
 
 fn read_certificate(input: &[u8]) {

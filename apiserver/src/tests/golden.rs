@@ -23,7 +23,8 @@ impl Backend {
             Some(socket) => Self::Upstream(socket.into()),
             None => {
                 let cluster = Cluster::start().await;
-                // Kubernetes has no default StorageClass.
+                // Unset the default StorageClass, because the Kubernetes cluster that produced the golden data has
+                // none.
                 let patch = json!({"metadata": {"annotations": {storage_class::DEFAULT_CLASS_ANNOTATION: "false"}}});
                 let class = "/apis/storage.k8s.io/v1/storageclasses/local";
                 assert_eq!(cluster.patch(class, "merge-patch", patch).await.code, 200);
@@ -84,7 +85,7 @@ fn save(backend: &Backend, name: &str, cases: &[Value]) {
 /// Removes server-generated values that the golden data omits.
 fn strip(actual: &mut Value, input: &Value) {
     if input["kind"] == "Job" {
-        // Its selector contains its UID.
+        // A Job's selector contains its UID, so replace the UID everywhere with a fixed value.
         *actual = actual.to_string().replace(meta::uid(actual), "u").parse().unwrap();
     }
     for key in ["uid", "creationTimestamp", "resourceVersion", "managedFields"] {

@@ -25,7 +25,8 @@ fn pod_with(patch: &Value) -> Value {
     pod
 }
 
-/// Checks a pod, and the same pod as a template, in whose paths Kubernetes omits `metadata`.
+/// Asserts which fields are rejected, both in a pod and in a PodTemplate of it. For the template, Kubernetes omits
+/// `metadata` from the field paths.
 async fn assert_invalid_fields(cluster: &Cluster, patch: &Value, expected: &str) {
     let pod = pod_with(patch);
     assert_eq!(invalid_fields(&dry_run(cluster, PODS, pod.clone()).await), expected, "{patch}");

@@ -117,7 +117,7 @@ async fn call_is_resent_on_new_control_stream() {
 #[tokio::test]
 async fn only_the_node_takes_its_calls() {
     let (cluster, agent) = Cluster::with_node_at(CLOSED_PORT).await;
-    let (other, admin) = (Agent::new(&cluster, "other"), &cluster.server.app.pki.node_client);
+    let (other, admin) = (Agent::new(&cluster, "other"), &cluster.server.app.pki.kubelet_client);
     let role = json!({"metadata": {"name": "all"}, "rules": [{"nonResourceURLs": ["*"], "verbs": ["*"]}]});
     let binding = json!({"metadata": {"name": "all"}, "roleRef": {"kind": "ClusterRole", "name": "all"},
         "subjects": [{"kind": "User", "name": "system:node:n"}]});

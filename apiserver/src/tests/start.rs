@@ -10,7 +10,8 @@ use crate::{
     storage::{self, keys},
 };
 
-/// A store over quota and a terminating system namespace are left to clients and controllers.
+/// The server must start even if the store is over quota or a system namespace is terminating, because clients and
+/// controllers need it to fix either.
 #[tokio::test]
 async fn failed_bootstrap_writes_do_not_block_startup() {
     let mut cluster = Cluster::start().await;
@@ -58,7 +59,7 @@ async fn object_with_a_finalizer_can_be_deleted_over_quota() {
     assert_eq!(cluster.get(&uri, "").await.code, 404);
 }
 
-/// As after `kubectl delete all --all` in a cluster of several servers.
+/// Several servers may re-create the `kubernetes` Service at once, as after `kubectl delete all --all`.
 #[tokio::test]
 async fn concurrent_bootstraps_do_not_conflict() {
     let cluster = Cluster::start().await;

@@ -56,7 +56,7 @@ async fn first_pods_wait_for_default_service_account() {
     };
     let (mut created, account) = tokio::join!(created, create_account);
     if created.code == 403 {
-        // A busy disk took longer than admission waits.
+        // Admission gave up waiting for the ServiceAccount, as can happen on a busy disk. It exists now, so retry.
         created = cluster.call("POST", pods, pod("p")).await;
     }
     assert_eq!((created.code, account.code), (201, 201), "{}", created.body);
@@ -106,7 +106,7 @@ async fn some_kinds_allow_create_on_update() {
     let role = |name: &str, version: &str| json!({"metadata": {"name": name, "resourceVersion": version}});
     for (name, version, code) in [
         ("other", "", 400),
-        // The object does not exist yet.
+        // The object does not exist yet, so this PUT creates it and its resourceVersion is ignored.
         ("system:a B", "1", 201),
         ("system:a B", "1", 409),
         ("system:a B", "", 200),
@@ -201,7 +201,7 @@ async fn access_reviews_report_permissions() {
     );
     let user = Identity { user: "a".into(), groups: vec!["system:authenticated".into()], ..Identity::default() };
     assert_eq!(review(user, "subjectaccessreviews", node_review.clone()).await.code, 403);
-    // A kubelet authorizes the clients of its own API.
+    // A node may create SubjectAccessReviews, because the kubelet uses them to authorize clients of its own API.
     assert_eq!(review(node.clone(), "subjectaccessreviews", node_review).await.code, 201);
     let uri = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let identity = cluster.call_as(node, "POST", uri, "application/json", json!({"metadata": {}}).to_string()).await;

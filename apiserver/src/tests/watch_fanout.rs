@@ -33,7 +33,7 @@ async fn fan_out_continues_when_reader_leaves() {
         for watch in &mut identical {
             assert_eq!(watch.event().await, added(name));
         }
-        // Remove the group's reader.
+        // Close the oldest watch, which is the one that reads the store for the group. Another must take over.
         identical.remove(0);
         wait_until("the removed watch leaves its group", || groups.parked_count() == identical.len() + 1).await;
     }

@@ -15,7 +15,7 @@ use crate::error::Error;
 /// The files that all servers of a cluster share, and that only servers receive.
 pub const SHARED_FILES: [&str; 6] =
     ["tls/ca.crt", "tls/ca.key", "tls/service-account.key", ENCRYPTION_KEY, JOIN_TOKEN, SERVER_TOKEN];
-/// The agent token. It may have been rotated while a server was down.
+/// The token with which agents join. A server's copy may be stale, if the token was rotated while that server was down.
 pub const JOIN_TOKEN: &str = "token";
 pub const SERVER_TOKEN: &str = "server-token";
 /// The key encryption key.
@@ -62,7 +62,8 @@ pub fn write(path: &Path, content: &[u8]) -> Result<(), Error> {
 /// Atomically writes a file with mode 0600. Its directory must exist.
 pub fn write_private(path: &Path, content: &[u8]) -> std::io::Result<()> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // Append to the full name, to avoid clashing with other files.
+    // Append the suffix instead of replacing the extension, so that `ca.crt` and `ca.key` get different temporary
+    // files.
     let mut temp_path = path.to_owned();
     temp_path.as_mut_os_string().push(".draft");
     // Concurrent writers of one file would remove or half-publish each other's temporary file.

@@ -66,7 +66,7 @@ pub fn parse_node<T: DeserializeOwned>(root: &Node, group: &str, versions: &[&st
     root.without(&["apiVersion", "kind", "metadata"]).deserialize().map_err(|error| error.to_string())
 }
 
-/// Adds the line to an error that starts with the path of a field in `text`.
+/// Adds the line number to an error that starts with the path of a field in `text`.
 fn with_line(text: &str, error: String) -> String {
     input::document(text).map(|document| document.locate(&error)).unwrap_or(error)
 }
@@ -74,7 +74,8 @@ fn with_line(text: &str, error: String) -> String {
 pub struct Reloadable<S> {
     /// `None` means the defaults.
     path: Option<PathBuf>,
-    /// The last contents of the file and those it references.
+    /// The contents of the file and of the files that it references, as of the last successful load. Used to detect
+    /// changes.
     contents: Mutex<Vec<Vec<u8>>>,
     current: watch::Sender<Arc<S>>,
 }

@@ -26,9 +26,9 @@ use tokio_rustls::server::TlsStream;
 
 /// Four TLS records, as much as TLS accepts at once.
 const MAX_BUFFER_BYTES: usize = 64 << 10;
-/// An idle flush frees a larger buffer.
+/// A flush with no new data frees the buffer if its capacity exceeds this.
 const MAX_IDLE_CAPACITY: usize = 32 << 10;
-/// How often a flush yields while that brings more data.
+/// The most times that one flush yields to other tasks. It yields again only if more data was written meanwhile.
 const MAX_YIELDS: u8 = 4;
 
 pub struct CoalescingStream<S> {
@@ -118,8 +118,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
     }
 }
 
-/// Unwraps an upgraded connection and its read-ahead bytes. Disables the send timeout, since a user may be paging
-/// through output.
+/// Returns the stream under an upgraded connection, and the bytes that hyper has already read from it. Disables
+/// `TCP_USER_TIMEOUT`, since a client whose user is paging through output may stop reading for a long time.
 pub fn tunnel(client: Upgraded) -> Option<(CoalescingStream<TlsStream<TcpStream>>, Bytes)> {
     let Parts { io, read_buf, .. } = client.downcast::<TokioIo<CoalescingStream<TlsStream<TcpStream>>>>().ok()?;
     let stream = io.into_inner();

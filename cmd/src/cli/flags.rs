@@ -545,7 +545,7 @@ pub struct PassphraseFile {
 pub enum EncryptionAction {
     /// Show the encryption keys, the encrypted resources and the progress of a key rotation.
     Status(RunningServer),
-    /// Create a new encryption key and re-encrypt all encrypted resources with it.
+    /// Create a new data key and re-encrypt all encrypted resources with it.
     Rotate(RunningServer),
 }
 

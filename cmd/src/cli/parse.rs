@@ -50,7 +50,8 @@ fn parse_from(args: Vec<OsString>) -> Result<Command, clap::Error> {
             ids.map(str::to_owned).collect()
         };
         let is_default = |id: &str| match source(id) {
-            // Directories from the environment apply to the default cluster, so a named cluster derives its own.
+            // A directory set in the environment is meant for the default cluster. Treat it as a default, so that `dev
+            // --name` derives its own directory from it.
             Some(ValueSource::EnvVariable) => ["data_dir", "run_dir"].contains(&id),
             source => source == Some(ValueSource::DefaultValue),
         };
@@ -123,8 +124,9 @@ fn arguments(subcommand: &str, path: &Path, sub_matches: &ArgMatches) -> Result<
     Ok(out)
 }
 
-/// A scalar as the value of a flag: as written, except that integers such as `10_250` and `0x10` become decimal. A
-/// token is never a number, and a leading zero does not mean octal, as on the command line.
+/// Converts a YAML scalar to a flag value. The text is kept as written, except that integers such as `10_250` and
+/// `0x10` become decimal. The value of `token` is never converted. Nor is a number with a leading zero, so `010` means
+/// ten, as it does on the command line.
 fn flag_value(flag: &str, value: &Node) -> Option<String> {
     let text = value.as_text()?;
     let has_leading_zero = matches!(text.trim_start_matches(['+', '-']).as_bytes(), [b'0', b'0'..=b'9' | b'_', ..]);

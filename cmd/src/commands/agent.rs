@@ -36,13 +36,15 @@ pub async fn run(flags: flags::Agent) -> Result<()> {
         node::registration::bootstrap::Token::parse(token).context("--token")?;
     }
     if flags.hollow.is_none() {
-        // A missing requirement is a clearer error than the data directory that cannot be created without it.
+        // Run the preflight checks before creating the data directory. A missing requirement can make that fail too,
+        // with a less helpful error.
         node::preflight::begin()?;
     }
     let mut rollback = Rollback::default();
     rollback.track_node(&config)?;
     let result = run_node(&config, flags.hollow.map(Into::into), &mut rollback).await;
-    // Once a server may have registered the node's secret, the node needs it to keep its name.
+    // Keep the node's files even after a failure if a server may have registered its secret: without that secret, the
+    // node could not join under the same name again.
     if result.is_ok() || rollback::has_joined(&config.data_dir) {
         rollback.commit();
     }
@@ -202,10 +204,11 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         (Some(name), _) => name,
         // Pods and volumes are bound to this name, even if the host name has changed since.
         (None, Ok(Some(name))) => name,
-        // The agent reads the name again when it joins, and reports any error then.
+        // Ignore a read error here: the agent reads the stored name again when it joins, and reports the error then.
         (None, Ok(None) | Err(_)) => hostname().context("cannot read the host name: set --node-name")?,
     };
-    // `uninstall` runs the plugins too, from another directory.
+    // Make the CNI plugin directories absolute, because `uninstall` also runs the plugins, from another working
+    // directory.
     let bin = flags.cni.cni_bin.iter().map(std::path::absolute).collect::<Result<_, _>>().context("--cni-bin")?;
     Ok(node::Config {
         server_urls: Vec::new(),

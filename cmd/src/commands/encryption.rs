@@ -29,7 +29,7 @@ fn describe(status: &Value) -> String {
         let created = key["created"].as_str().unwrap_or_default();
         out += &format!("key {}: {state}, created {created}, {} values\n", key["id"], key["values"]);
     }
-    // Older servers send `remaining` only under this name.
+    // `left` is the deprecated name of `remaining`. Read it, because older servers send only that name.
     let remaining = &status["left"];
     out += &match status["phase"].as_str() {
         Some("Rewriting") => format!("rotation: {remaining} values remain to be re-encrypted\n"),
@@ -41,7 +41,7 @@ fn describe(status: &Value) -> String {
             "rotation: not in progress; {remaining} values do not match the current settings: run `minik8s encryption rotate`\n"
         ),
     };
-    // Older servers send `lastError` only under this name.
+    // `trouble` is the deprecated name of `lastError`. Read it, because older servers send only that name.
     if let Some(error) = status["trouble"].as_str() {
         out += &format!("error: {error}\n");
     }

@@ -117,7 +117,7 @@ async fn run_server(
     let started = tokio::select! {
         started = ControlPlane::start(config, rollback) => started,
         shutdown = &mut shutdown => {
-            // The store may still be open, and the next start resumes from this state.
+            // Do not roll back: the store may still be open, and the next start resumes from the files written so far.
             rollback.commit();
             return shutdown.map(|()| StopReason::Signal);
         }
@@ -246,7 +246,8 @@ impl Config {
         let mut settings = self.api_server()?;
         self.take_server_token(&mut settings)?;
         settings.validate()?;
-        // With a store, the better error is that another server has it open.
+        // Check the port only at a first start. Otherwise a busy port probably means that this server is already
+        // running, and opening its store reports that more clearly.
         if self.is_first_start() {
             settings.check_port().await?;
         }
@@ -278,7 +279,8 @@ impl Config {
         Ok(())
     }
 
-    /// With `--join` the token is the server token, and must not become the agents' join token.
+    /// With `--join`, moves the token out of `settings` and parses it. It is then the server token, and must not become
+    /// the agents' join token. Returns `None` without `--join`.
     fn take_server_token(
         &self,
         settings: &mut apiserver::Config,
@@ -337,7 +339,8 @@ pub struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Commits `rollback` once another server has admitted this one: the cluster counts on its store from then on.
+    /// Starts the control plane. With `--join`, commits `rollback` as soon as the cluster has admitted this server,
+    /// because from then on the cluster counts on this server's store.
     pub async fn start(config: Config, rollback: &mut Rollback) -> Result<ControlPlane> {
         let mut settings = config.api_server()?;
         let server_token = config.take_server_token(&mut settings)?;

@@ -38,7 +38,7 @@ pub fn list(data_dir: &Path) -> Result<Vec<VolumeDirectory>> {
 pub fn table(volumes: &[VolumeDirectory]) -> String {
     let row = |VolumeDirectory { record, bytes, path }: &VolumeDirectory| {
         let claim = record.namespace.as_ref().zip(record.claim.as_ref());
-        // The API server does not validate the names in a claimRef.
+        // Escape the names: they come from a claimRef, which the API server does not validate.
         let claim = claim.map(|(namespace, name)| format!("{namespace}/{name}").escape_debug().to_string());
         [claim, bytes.map(size), Some(path.display().to_string())]
             .map(|cell| cell.unwrap_or_else(|| UNKNOWN.to_owned()))

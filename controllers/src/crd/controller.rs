@@ -78,8 +78,9 @@ impl Controller for CrdFinalizerController {
         let crd = self.caches.crds.read()?.by_key(&item.key);
         let Some(crd) = crd.filter(|d| object::is_deleting(&**d)) else { return Ok(Plan::nothing()) };
         let remaining = self.remaining(&crd).await?;
-        // The garbage collector must see each object and its deletion while the resource is served: afterwards it
-        // cannot check whether an owner is gone. Each event that it sees triggers another reconcile.
+        // Wait until the garbage collector's graph has exactly the remaining objects. It must see each object and its
+        // deletion while the resource is still served, because afterwards it cannot check whether an owner is gone.
+        // Each event that it sees triggers another reconcile here.
         if matches!(&remaining, finalizer::Remaining::Objects(kind, objects) if !lock(&self.graph).has_exactly(kind, objects))
         {
             return Ok(Plan::nothing());

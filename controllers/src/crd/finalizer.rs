@@ -41,7 +41,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
         Remaining::Objects(_, objects) if objects.is_empty() => {
             finish(input, "InstanceDeletionCompleted", "removed all instances")
         }
-        // Once it is served, its objects trigger another reconcile.
+        // No requeue is needed: once the resource is served, events for its objects trigger another reconcile.
         Remaining::NotServed => {
             let message = "cannot delete instances: the resource is not served".to_owned();
             Plan::nothing().then(terminating(input, true, "InstanceDeletionInProgress", message))

@@ -19,7 +19,8 @@ pub fn plan(group: &[Arc<Crd>], now: Timestamp) -> Plan {
     let mut group: Vec<&Crd> = group.iter().map(|crd| &**crd).collect();
     // If two CRDs request the same name, the older one gets it.
     group.sort_by_key(|item| (item.metadata.creation_timestamp.as_ref().map(|time| time.0), object::revision(*item)));
-    // A released name becomes available only after the release is written.
+    // Start from the accepted names in each CRD's status. A name that a CRD gives up thus becomes available only after
+    // its status is written.
     let mut owners = NameOwners::default();
     group.iter().for_each(|crd| owners.record(crd));
     let active = group.into_iter().filter(|crd| !object::is_deleting(*crd));

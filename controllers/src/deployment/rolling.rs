@@ -57,7 +57,7 @@ pub fn resolve_int_or_percent(amount: &IntOrString, total: i32, round: Round) ->
         IntOrString::String(text) => {
             let digits = text.trim_end_matches('%');
             let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-            // Validation accepts any number of digits.
+            // Saturate on overflow, because validation accepts any number of digits.
             let percent = if is_number { digits.parse().unwrap_or(i64::MAX) } else { 0 };
             let hundredths = percent.saturating_mul(i64::from(total));
             let rounded = match round {

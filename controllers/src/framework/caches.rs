@@ -45,7 +45,8 @@ const BY_POOL: &str = "pool";
 const BY_ADDRESS: &str = "address";
 const BY_GROUP: &str = "group";
 
-/// Every read goes through [`CheckedCache::read`], so no controller can act on a cache that only looks empty.
+/// The caches of all controllers. Every read goes through [`CheckedCache::read`], which fails until the cache has
+/// synced, so no controller mistakes an unsynced cache for an empty one.
 #[derive(Clone)]
 pub struct Caches {
     pub pods: CheckedCache<Pod>,

@@ -186,7 +186,7 @@ fn is_namespace_terminating(error: &client::Error) -> bool {
 }
 
 fn write_error(error: &client::Error) -> WriteError {
-    // The cache is stale and will catch up shortly.
+    // These errors mean that the plan was based on a stale cache, which will catch up shortly.
     if error.is_conflict() || error.is_already_exists() || error.is_not_found() {
         return WriteError::Stale;
     }

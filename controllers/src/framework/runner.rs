@@ -179,7 +179,8 @@ impl Trigger {
     }
 }
 
-/// A longer reconcile is stuck, because each of its requests has a timeout.
+/// A reconcile that runs longer than this is considered stuck and is aborted. Each of its requests has its own timeout,
+/// so a healthy one ends sooner.
 const RECONCILE_TIMEOUT: SignedDuration = SignedDuration::from_mins(15);
 
 /// Runs one controller until dropped. It waits only for the caches that it reads to sync.
@@ -211,7 +212,7 @@ async fn process_queue(
     let all_keys = || heartbeat.while_waiting(retry_until_synced(|| controller.all_keys()));
     all_keys().await.into_iter().for_each(|key| queue.enqueue(key, "start"));
     let mut requests = Vec::with_capacity(RECV_BATCH);
-    // Keeps ticking under load.
+    // An interval, because a sleep would restart on every iteration and never fire under load.
     let mut tick = tokio::time::interval(watchdog::HEARTBEAT_INTERVAL);
     loop {
         heartbeat.beat();

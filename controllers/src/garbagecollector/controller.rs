@@ -7,7 +7,7 @@ use std::{
 };
 
 use api::{catalog::Catalog, kind::Kind};
-use client::{Client, Heartbeat, Key, Metadata, MetadataEvent, NotSynced, lock, object, watchdog};
+use client::{Client, DynamicEvent, Heartbeat, Key, Metadata, NotSynced, lock, object, watchdog};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use tokio::{
@@ -112,7 +112,8 @@ impl WatchedKinds {
         added
     }
 
-    /// Filters out late events from stopped watches.
+    /// Returns whether an event comes from a current watch. A stopped watch may still have events in the channel.
+    /// Events of built-in kinds always pass.
     fn is_watched(&self, kind: &Arc<Kind>) -> bool {
         let is_current =
             || self.kinds.get(&kind.resource()).is_some_and(|(watched_kind, _)| Arc::ptr_eq(watched_kind, kind));
@@ -172,14 +173,15 @@ impl MetadataWatcher {
             if kind.is_event() {
                 self.track_event(&event).await;
             }
-            let listed = matches!(event, MetadataEvent::Listed(_));
+            let listed = matches!(event, DynamicEvent::Listed(_));
             let is_first_list =
-                (listed || matches!(event, MetadataEvent::ListFailed)) && watched.unsynced.remove(&kind.resource());
+                (listed || matches!(event, DynamicEvent::ListFailed)) && watched.unsynced.remove(&kind.resource());
             let touched = if kind.is_event() && !is_first_list { Vec::new() } else { self.update_graph(kind, event) };
             self.notify_crd(kind).await;
-            // Until every kind has synced, an unseen owner means nothing. A kind that cannot be listed does not block
-            // the others, because the collector queries the API server for unknown owners. Once it can be listed,
-            // requeue everything that may have waited for it.
+            // Enqueue nothing until every kind's first list has returned: an owner that is missing from the graph may
+            // just not be listed yet. A failed list counts as returned, because the collector queries the API server
+            // for unknown owners. After that, every successful list requeues all keys, since any of them may have
+            // waited for that kind.
             match (watched.unsynced.is_empty(), is_first_list || listed) {
                 (true, true) => self.enqueue(&self.collector_queue, vec![Enqueue::All]).await,
                 (true, false) => {
@@ -191,9 +193,10 @@ impl MetadataWatcher {
         }
     }
 
-    fn update_graph(&self, kind: &Arc<Kind>, event: MetadataEvent) -> Vec<String> {
-        // Events neither own objects nor have owners.
-        let event = if kind.is_event() { MetadataEvent::Listed(Vec::new()) } else { event };
+    fn update_graph(&self, kind: &Arc<Kind>, event: DynamicEvent) -> Vec<String> {
+        // Keep Event objects out of the graph, by recording their kind as listed and empty. They neither own objects
+        // nor have owners.
+        let event = if kind.is_event() { DynamicEvent::Listed(Vec::new()) } else { event };
         lock(&self.graph).apply(kind, event)
     }
 
@@ -205,14 +208,14 @@ impl MetadataWatcher {
     }
 
     /// Enqueues a terminating namespace whose contents changed.
-    async fn notify_namespace(&self, kind: &Kind, event: &MetadataEvent) {
+    async fn notify_namespace(&self, kind: &Kind, event: &DynamicEvent) {
         if !kind.namespaced() {
             return;
         }
         let metadata = match event {
-            MetadataEvent::Put(metadata) | MetadataEvent::Deleted(metadata) => metadata,
-            MetadataEvent::Listed(_) => return self.enqueue(&self.subscribers.namespaces, vec![Enqueue::All]).await,
-            MetadataEvent::ListFailed => return,
+            DynamicEvent::Put(metadata) | DynamicEvent::Deleted(metadata) => metadata,
+            DynamicEvent::Listed(_) => return self.enqueue(&self.subscribers.namespaces, vec![Enqueue::All]).await,
+            DynamicEvent::ListFailed => return,
         };
         let key = Key::new("", &metadata.namespace);
         let Ok(namespaces) = self.caches.namespaces.read() else { return };
@@ -235,41 +238,41 @@ impl MetadataWatcher {
     }
 
     /// Enqueues the quotas of a deleted object's namespace.
-    async fn notify_quotas(&self, kind: &Kind, event: &MetadataEvent) {
+    async fn notify_quotas(&self, kind: &Kind, event: &DynamicEvent) {
         let requests = match event {
             _ if kind.is_event() => return,
-            MetadataEvent::Deleted(metadata) => {
+            DynamicEvent::Deleted(metadata) => {
                 let quotas = self.caches.quotas_in(&metadata.namespace).unwrap_or_default().into_iter();
                 quotas.map(|quota| Enqueue::Key(quota, "an object was deleted")).collect()
             }
-            MetadataEvent::Listed(_) => vec![Enqueue::All],
-            MetadataEvent::Put(_) | MetadataEvent::ListFailed => return,
+            DynamicEvent::Listed(_) => vec![Enqueue::All],
+            DynamicEvent::Put(_) | DynamicEvent::ListFailed => return,
         };
         self.enqueue(&self.subscribers.quotas, requests).await;
     }
 
-    async fn notify_account(&self, kind: &Kind, event: &MetadataEvent) {
+    async fn notify_account(&self, kind: &Kind, event: &DynamicEvent) {
         let requests = match event {
             _ if kind.resource() != "serviceaccounts" => return,
-            MetadataEvent::Put(account) | MetadataEvent::Deleted(account) => {
+            DynamicEvent::Put(account) | DynamicEvent::Deleted(account) => {
                 vec![Enqueue::Key(Key::new(&account.namespace, &account.name), "the account changed")]
             }
-            MetadataEvent::Listed(_) => vec![Enqueue::All],
-            MetadataEvent::ListFailed => return,
+            DynamicEvent::Listed(_) => vec![Enqueue::All],
+            DynamicEvent::ListFailed => return,
         };
         self.enqueue(&self.subscribers.accounts, requests).await;
     }
 
-    async fn track_event(&self, event: &MetadataEvent) {
+    async fn track_event(&self, event: &DynamicEvent) {
         let key = |m: &Metadata| Key::new(&m.namespace, &m.name);
         let touched = match event {
-            MetadataEvent::Deleted(metadata) => {
+            DynamicEvent::Deleted(metadata) => {
                 lock(&self.events).remove(&key(metadata));
                 Vec::new()
             }
-            MetadataEvent::Put(metadata) => lock(&self.events).put(key(metadata)).into_iter().collect(),
-            MetadataEvent::ListFailed => Vec::new(),
-            MetadataEvent::Listed(objects) => {
+            DynamicEvent::Put(metadata) => lock(&self.events).put(key(metadata)).into_iter().collect(),
+            DynamicEvent::ListFailed => Vec::new(),
+            DynamicEvent::Listed(objects) => {
                 let mut events = lock(&self.events);
                 events.retain(&objects.iter().map(key).collect::<HashSet<Key>>());
                 objects.iter().for_each(|m| drop(events.put(key(m))));
@@ -350,7 +353,8 @@ impl GarbageCollector {
                 let target = ObjectRef { resource: Resource::of_kind(&kind), namespace, name };
                 Ok((metadata.uid == uid).then_some(Dependent { target, metadata }))
             }
-            // A version that was removed in the meantime also returns 404.
+            // A 404 proves that the object is gone only if its version is still served, because a version that was
+            // removed in the meantime also returns 404.
             Err(error) if error.is_not_found() && served().is_some_and(|current| Arc::ptr_eq(&current, &kind)) => {
                 Ok(None)
             }

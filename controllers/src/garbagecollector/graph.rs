@@ -7,7 +7,7 @@ use std::{
 };
 
 use api::{catalog::Catalog, kind::Kind};
-use client::{Metadata, MetadataEvent};
+use client::{DynamicEvent, Metadata};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use crate::framework::plan::Resource;
@@ -63,7 +63,8 @@ pub enum OwnerLookup {
     Mismatch,
 }
 
-/// An eight-byte hash of namespace and name. A collision skips one reconcile, once in 2^32 mismatched references.
+/// An eight-byte hash of an object's namespace and name, stored in their place to save memory. On a collision (about 1
+/// in 2^32), an owner reference with the right UID but the wrong name is taken for a match.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct NameDigest {
     namespace: u32,
@@ -79,7 +80,7 @@ impl NameDigest {
 fn digest(text: &str) -> u32 {
     let mut hasher = DefaultHasher::new();
     text.hash(&mut hasher);
-    // The upper half is as good as the lower.
+    // Truncating to the lower 32 bits is fine: all bits of the hash are equally well mixed.
     hasher.finish() as u32
 }
 
@@ -133,9 +134,10 @@ impl Graph {
             self.unlink(uid);
         }
         self.unlisted.retain(|kind| catalog.by_plural(&kind.group, &kind.version, &kind.plural).is_some());
-        // Until they are listed, these kinds must not be assumed to be empty.
+        // Mark the added kinds as unlisted, as a failed list does, so that they are not assumed to be empty before
+        // their first list.
         for kind in added {
-            self.apply(kind, MetadataEvent::ListFailed);
+            self.apply(kind, DynamicEvent::ListFailed);
         }
         self.catalog = catalog;
     }
@@ -211,18 +213,18 @@ impl Graph {
     }
 
     /// Applies a metadata event. Returns the UIDs to reconcile.
-    pub fn apply(&mut self, kind: &Arc<Kind>, event: MetadataEvent) -> Vec<String> {
-        if matches!(event, MetadataEvent::Listed(_) | MetadataEvent::ListFailed) {
+    pub fn apply(&mut self, kind: &Arc<Kind>, event: DynamicEvent) -> Vec<String> {
+        if matches!(event, DynamicEvent::Listed(_) | DynamicEvent::ListFailed) {
             self.unlisted.retain(|unlisted| unlisted.resource() != kind.resource());
         }
         match event {
-            MetadataEvent::ListFailed => {
+            DynamicEvent::ListFailed => {
                 self.unlisted.push(kind.clone());
                 Vec::new()
             }
-            MetadataEvent::Put(metadata) => self.put(kind, metadata),
-            MetadataEvent::Deleted(metadata) => self.remove(kind, &metadata.uid),
-            MetadataEvent::Listed(listed) => {
+            DynamicEvent::Put(metadata) => self.put(kind, metadata),
+            DynamicEvent::Deleted(metadata) => self.remove(kind, &metadata.uid),
+            DynamicEvent::Listed(listed) => {
                 let uids: HashSet<&str> = listed.iter().map(|m| m.uid.as_str()).collect();
                 let digests = self.present.entry(Resource::of_kind(kind)).or_default();
                 let missing: Vec<String> = digests.keys().filter(|u| !uids.contains(u.as_str())).cloned().collect();
@@ -358,11 +360,11 @@ mod tests {
     fn deleted_owner_enqueues_dependents() {
         let mut graph = Graph::new(api::catalog::built_in().clone());
         let (sets, pods) = (kind("replicasets"), kind("pods"));
-        assert!(graph.apply(sets, MetadataEvent::Put(object("set", &[], None))).is_empty());
-        assert!(graph.apply(pods, MetadataEvent::Put(object("a", &["set"], None))).is_empty());
-        assert_eq!(graph.apply(pods, MetadataEvent::Put(object("b", &["lost"], None))), ["b"]);
-        assert_eq!(graph.apply(sets, MetadataEvent::Deleted(object("set", &[], None))), ["a"]);
-        assert!(graph.apply(pods, MetadataEvent::Deleted(object("a", &["set"], None))).is_empty());
+        assert!(graph.apply(sets, DynamicEvent::Put(object("set", &[], None))).is_empty());
+        assert!(graph.apply(pods, DynamicEvent::Put(object("a", &["set"], None))).is_empty());
+        assert_eq!(graph.apply(pods, DynamicEvent::Put(object("b", &["lost"], None))), ["b"]);
+        assert_eq!(graph.apply(sets, DynamicEvent::Deleted(object("set", &[], None))), ["a"]);
+        assert!(graph.apply(pods, DynamicEvent::Deleted(object("a", &["set"], None))).is_empty());
         assert!(graph.dependents("set").is_empty() && graph.node("set").is_none());
     }
 
@@ -370,22 +372,22 @@ mod tests {
     fn deleted_dependent_enqueues_waiting_owner() {
         let mut graph = Graph::new(api::catalog::built_in().clone());
         let (sets, pods) = (kind("replicasets"), kind("pods"));
-        graph.apply(sets, MetadataEvent::Put(object("set", &[], None)));
-        graph.apply(pods, MetadataEvent::Put(object("a", &["set"], None)));
-        let mut touched = graph.apply(sets, MetadataEvent::Put(object("set", &[], Some(FOREGROUND))));
+        graph.apply(sets, DynamicEvent::Put(object("set", &[], None)));
+        graph.apply(pods, DynamicEvent::Put(object("a", &["set"], None)));
+        let mut touched = graph.apply(sets, DynamicEvent::Put(object("set", &[], Some(FOREGROUND))));
         touched.sort();
         assert_eq!(touched, ["a", "set"]);
-        assert_eq!(graph.apply(pods, MetadataEvent::Deleted(object("a", &["set"], None))), ["set"]);
+        assert_eq!(graph.apply(pods, DynamicEvent::Deleted(object("a", &["set"], None))), ["set"]);
     }
 
     #[test]
     fn relist_detects_missed_deletions() {
         let mut graph = Graph::new(api::catalog::built_in().clone());
         let (sets, pods) = (kind("replicasets"), kind("pods"));
-        graph.apply(pods, MetadataEvent::Listed(vec![object("a", &["set"], None), object("free", &[], None)]));
-        graph.apply(sets, MetadataEvent::Listed(vec![object("set", &[], None)]));
+        graph.apply(pods, DynamicEvent::Listed(vec![object("a", &["set"], None), object("free", &[], None)]));
+        graph.apply(sets, DynamicEvent::Listed(vec![object("set", &[], None)]));
         assert!(graph.candidates().is_empty());
-        assert_eq!(graph.apply(sets, MetadataEvent::Listed(vec![])), ["a"]);
+        assert_eq!(graph.apply(sets, DynamicEvent::Listed(vec![])), ["a"]);
         assert_eq!(graph.candidates(), ["a"]);
         assert!(graph.node("free").is_none());
         assert_eq!(graph.lookup_owner(&reference("v1", "Pod", "free", "free"), "x"), OwnerLookup::Matches);
@@ -394,9 +396,9 @@ mod tests {
     #[test]
     fn owner_must_match_uid_kind_and_name() {
         let mut graph = Graph::new(api::catalog::built_in().clone());
-        graph.apply(kind("replicasets"), MetadataEvent::Put(object("set", &[], None)));
+        graph.apply(kind("replicasets"), DynamicEvent::Put(object("set", &[], None)));
         let node = Metadata { namespace: String::new(), ..object("node", &[], None) };
-        graph.apply(kind("nodes"), MetadataEvent::Put(node));
+        graph.apply(kind("nodes"), DynamicEvent::Put(node));
         for (owner, from, expected_lookup, in_other_namespace) in [
             (reference("apps/v1", "ReplicaSet", "set", "set"), "x", OwnerLookup::Matches, false),
             (reference("apps/v1", "ReplicaSet", "set", "set"), "y", OwnerLookup::Mismatch, true),
@@ -413,7 +415,7 @@ mod tests {
         }
         // A cross-namespace reference is enqueued immediately.
         let cross_namespace = Metadata { namespace: "y".into(), ..object("a", &["set"], None) };
-        assert_eq!(graph.apply(kind("pods"), MetadataEvent::Put(cross_namespace)), ["a"]);
+        assert_eq!(graph.apply(kind("pods"), DynamicEvent::Put(cross_namespace)), ["a"]);
         assert_eq!(graph.candidates(), ["a"]);
     }
 
@@ -434,21 +436,21 @@ mod tests {
             (Graph::new(api::catalog::built_in().clone()), [widgets("v1")], [widgets("v2")]);
         let owned = object("a", &["set"], None);
         serve(&mut graph, &first);
-        graph.apply(&first[0], MetadataEvent::Listed(vec![owned.clone(), object("b", &[], None)]));
-        graph.apply(&first[0], MetadataEvent::Deleted(object("b", &[], None)));
+        graph.apply(&first[0], DynamicEvent::Listed(vec![owned.clone(), object("b", &[], None)]));
+        graph.apply(&first[0], DynamicEvent::Deleted(object("b", &[], None)));
         serve(&mut graph, &second);
         assert!(
             graph.node("a").is_none()
                 && !graph.has_exactly(&Resource::of_kind(&second[0]), std::slice::from_ref(&owned))
         );
         assert_eq!(graph.unlisted().iter().map(|kind| &*kind.version).collect::<Vec<_>>(), ["v2"]);
-        graph.apply(&second[0], MetadataEvent::Listed(vec![owned.clone()]));
+        graph.apply(&second[0], DynamicEvent::Listed(vec![owned.clone()]));
         assert!(
             graph.has_exactly(&Resource::of_kind(&first[0]), &[owned])
                 && !graph.has_exactly(&Resource::of_kind(&first[0]), &[])
         );
         assert_eq!(graph.lookup_owner(&reference("example.org/v1", "Widget", "a", "a"), "x"), OwnerLookup::Matches);
-        graph.apply(&second[0], MetadataEvent::ListFailed);
+        graph.apply(&second[0], DynamicEvent::ListFailed);
         serve(&mut graph, &[]);
         assert!(graph.unlisted().is_empty() && graph.node("a").is_none());
         assert_eq!((graph.is_deleted("a"), graph.is_deleted("b")), (false, true));
@@ -457,10 +459,10 @@ mod tests {
     #[test]
     fn deleted_set_is_bounded_but_keeps_owners() {
         let (mut graph, custom) = (Graph::new(api::catalog::built_in().clone()), widgets("v1"));
-        graph.apply(&custom, MetadataEvent::Deleted(object("owner", &[], None)));
-        graph.apply(kind("pods"), MetadataEvent::Put(object("late", &["owner"], None)));
+        graph.apply(&custom, DynamicEvent::Deleted(object("owner", &[], None)));
+        graph.apply(kind("pods"), DynamicEvent::Put(object("late", &["owner"], None)));
         for number in 0..3 * MAX_DELETED {
-            graph.apply(&custom, MetadataEvent::Deleted(object(&number.to_string(), &[], None)));
+            graph.apply(&custom, DynamicEvent::Deleted(object(&number.to_string(), &[], None)));
         }
         assert!(graph.is_deleted("owner") && graph.deleted.len() <= MAX_DELETED + 1);
     }
@@ -472,7 +474,7 @@ mod tests {
             let mut graph = Graph::new(api::catalog::built_in().clone());
             for (uid, owner, state) in [("a", "c", finalizers[0]), ("b", "a", finalizers[1]), ("c", "b", finalizers[2])]
             {
-                graph.apply(sets, MetadataEvent::Put(object(uid, &[owner], state)));
+                graph.apply(sets, DynamicEvent::Put(object(uid, &[owner], state)));
             }
             graph
         };
@@ -485,8 +487,8 @@ mod tests {
             "b is terminating without the foreground finalizer"
         );
         let mut self_owned = Graph::new(api::catalog::built_in().clone());
-        self_owned.apply(sets, MetadataEvent::Put(object("a", &["a"], foreground)));
-        self_owned.apply(sets, MetadataEvent::Put(object("b", &["a"], foreground)));
+        self_owned.apply(sets, DynamicEvent::Put(object("a", &["a"], foreground)));
+        self_owned.apply(sets, DynamicEvent::Put(object("b", &["a"], foreground)));
         assert!(self_owned.waits_for_itself("a") && !self_owned.waits_for_itself("b"));
     }
 }

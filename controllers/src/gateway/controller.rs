@@ -10,7 +10,7 @@ use api::{
     kind::Kind,
     net::gateway::{GatewayGraph, kinds},
 };
-use client::{Change, Client, Key, Metadata, MetadataEvent, NotSynced, lock, object};
+use client::{Change, Client, DynamicEvent, Key, Metadata, NotSynced, lock, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use shared::gateway::{GatewayCache, owner_uid};
@@ -88,7 +88,7 @@ async fn run(executor: &Executor, served: &[&str], pool: Pool) {
             });
     let (client, referenced) = (executor.client.clone(), Mutex::default());
     let controller = Arc::new(GatewayController { client, caches, gateways, pool, referenced });
-    let (event_sender, mut certificate_events) = mpsc::channel::<(Arc<Kind>, MetadataEvent<Metadata>)>(EVENT_BUFFER);
+    let (event_sender, mut certificate_events) = mpsc::channel::<(Arc<Kind>, DynamicEvent<Metadata>)>(EVENT_BUFFER);
     let (sender, forward_controller) = (triggers.sender(), Arc::clone(&controller));
     let forward = async move {
         loop {
@@ -124,7 +124,7 @@ struct GatewayController {
 
 impl GatewayController {
     /// Returns whether the event concerns a referenced Secret or ConfigMap.
-    fn is_referenced(&self, kind: &Kind, event: &MetadataEvent<Metadata>) -> bool {
+    fn is_referenced(&self, kind: &Kind, event: &DynamicEvent<Metadata>) -> bool {
         let referenced = lock(&self.referenced);
         let matches_reference = |object: &Metadata| {
             referenced.iter().any(|(ref_kind, namespace, name)| {
@@ -132,9 +132,9 @@ impl GatewayController {
             })
         };
         match event {
-            MetadataEvent::Put(object) | MetadataEvent::Deleted(object) => matches_reference(object),
-            MetadataEvent::Listed(_) => !referenced.is_empty(),
-            MetadataEvent::ListFailed => false,
+            DynamicEvent::Put(object) | DynamicEvent::Deleted(object) => matches_reference(object),
+            DynamicEvent::Listed(_) => !referenced.is_empty(),
+            DynamicEvent::ListFailed => false,
         }
     }
 

@@ -28,7 +28,7 @@ use crate::{
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
-    // Ignore status updates.
+    // Trigger only on spec changes, not on status updates.
     let triggers = Triggers::new().on(&caches.autoscalers, "the autoscaler changed", |change| {
         let spec_of = |autoscaler: &Option<Arc<HorizontalPodAutoscaler>>| {
             autoscaler.as_ref().map(|autoscaler| autoscaler.spec.clone())

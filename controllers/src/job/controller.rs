@@ -89,8 +89,9 @@ impl Controller for JobController {
         let job = self.caches.jobs.read()?.by_key(&item.key);
         let selector = job.as_ref().map_or(Selector::nothing(), |job| selector(job));
         let uid = job.as_ref().map(|job| object::uid(&**job));
-        // Release the pods of earlier Jobs with this name. They may lack the name label, but only a deleted Job
-        // justifies a full scan.
+        // Remove the tracking finalizer from the pods of earlier Jobs with this name. While a Job with the name exists,
+        // look only at pods with the job name label, which is cheap. Once it is deleted, scan the whole namespace,
+        // because a pod may lack that label.
         let mut leftover_pods = match &job {
             Some(_) => matching(self.caches.pods.read()?, namespace, &job::name_selector(&item.key.name)),
             None => self.caches.pods.read()?.list_in(namespace),

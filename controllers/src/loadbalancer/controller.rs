@@ -39,8 +39,9 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
             Ok(services.filter(is_local).collect::<BTreeSet<Key>>().into_iter().collect())
         })
         .try_on(&caches.nodes, "a node changed", move |change| {
-            let host_ips_in_pool =
-                |node: &Option<Arc<Node>>| for_nodes.in_pool(loadbalancer::host_addresses(None, node.as_slice()));
+            let host_ips_in_pool = |node: &Option<Arc<Node>>| {
+                for_nodes.filter_in_pool(loadbalancer::host_addresses(None, node.as_slice()))
+            };
             let changed =
                 node_addresses_changed(change) || host_ips_in_pool(&change.old) != host_ips_in_pool(&change.new);
             Ok(if changed { for_nodes.keys_where(is_managed)? } else { Vec::new() })
@@ -102,7 +103,7 @@ impl LoadBalancerController {
     /// Returns the other Services that a change affects.
     fn affected_others(&self, change: &Change<Service>) -> Result<Vec<Key>, NotSynced> {
         let pool_ips_of =
-            |service: &Option<Arc<Service>>| self.in_pool(service.iter().flat_map(|cached| ingress_ips(cached)));
+            |service: &Option<Arc<Service>>| self.filter_in_pool(service.iter().flat_map(|cached| ingress_ips(cached)));
         let (old_ips, new_ips) = (pool_ips_of(&change.old), pool_ips_of(&change.new));
         let request_changed = change.old.as_ref().filter(|old| is_managed(old)).is_some_and(|old| {
             change.new.as_ref().is_none_or(|new| {
@@ -119,7 +120,7 @@ impl LoadBalancerController {
         })
     }
 
-    fn in_pool(&self, addresses: impl IntoIterator<Item = IpAddr>) -> BTreeSet<IpAddr> {
+    fn filter_in_pool(&self, addresses: impl IntoIterator<Item = IpAddr>) -> BTreeSet<IpAddr> {
         addresses.into_iter().filter(|ip| self.pool.contains(*ip)).collect()
     }
 

@@ -51,8 +51,11 @@ pub struct PoolState<'a> {
     pub host_addresses: &'a BTreeSet<IpAddr>,
 }
 
-/// Allocates the requested address, else the current one, else the first free one. A Service also keeps its address if
-/// its request is invalid, or if this server has no pool: the next leader could not restore it.
+/// Allocates an address per family: the requested one, else the current one, else the first free one.
+///
+/// A Service keeps its current address if its request cannot be parsed. It also keeps it if this server has no pool for
+/// the family, because the status is the only record of the address, and a later leader with a pool could not restore
+/// it.
 pub fn allocate(service: &Service, state: &PoolState<'_>) -> Allocations {
     let allocation = |family: Family| {
         if !state.pool.has_family(family) {

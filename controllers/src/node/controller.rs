@@ -218,7 +218,7 @@ impl NodeLifecycleController {
         let readiness_changed = old_readiness.as_deref() != Some(node::readiness(new));
         let reported =
             change.old.as_ref().is_none_or(|old| heartbeat_time(old) != heartbeat_time(new)) || readiness_changed;
-        // This controller's own write is not a heartbeat.
+        // A change to `Unknown` is this controller's own write, so it does not count as a heartbeat.
         if reported && node::readiness(new) != "Unknown" {
             lock(&self.last_heartbeats).insert(change.key.name.clone(), runner::now());
         } else if change.old.is_none() {
@@ -335,7 +335,8 @@ impl Controller for PodGcController {
         let node = pod_util::node(&pod);
         let cached = self.caches.nodes.read()?.get("", node);
         if cached.as_ref().is_some_and(|node| mirror_pods::stale_owner(&pod, node).is_some()) {
-            // The cached Node may be older than the pod.
+            // This mirror pod's owner is not the cached Node. Read the Node from the API server before acting, because
+            // the cached one may be older than the pod.
             return Ok(mirror_pods::plan(&pod, &self.client.get::<Node>("", node).await?));
         }
         let is_out_of_service = cached.is_some_and(|node| node::is_out_of_service(&node));
@@ -372,7 +373,8 @@ struct TerminatedPodGcController {
 }
 
 impl Controller for TerminatedPodGcController {
-    /// A metric label, so it cannot change. This is the part of Kubernetes' PodGC that deletes excess terminated pods.
+    /// The part of Kubernetes' PodGC that deletes excess terminated pods. The name is a metric label, so it must not
+    /// change.
     const NAME: &'static str = "ended-pods-controller";
     const WORKERS: usize = 1;
 

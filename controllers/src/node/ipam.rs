@@ -39,7 +39,7 @@ pub fn cidrs_in_use<'a>(
 ) -> BTreeMap<String, BTreeSet<Cidr>> {
     let mut cidrs_by_node = BTreeMap::<String, BTreeSet<Cidr>>::new();
     for pod in pods.into_iter().filter(|pod| !pod_util::is_finished(pod)) {
-        // A `hostNetwork` pod's address is outside the cluster CIDR.
+        // `hostNetwork` pods need no special case: `node_cidr_of` ignores addresses outside the cluster CIDR.
         let status = pod.status.iter();
         let ips = status.flat_map(|s| s.pod_ip.iter().chain(s.pod_ips.iter().flatten().map(|ip| &ip.ip)));
         for node_cidr in ips.filter_map(|ip| node_cidr_of(ip.parse().ok()?, cluster)) {

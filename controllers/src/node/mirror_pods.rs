@@ -26,8 +26,8 @@ pub fn stale_owner<'a>(pod: &'a Pod, node: &Node) -> Option<&'a OwnerReference> 
     owner(pod).filter(|owner| owner.uid != object::uid(node) && !object::is_deleting(pod))
 }
 
-/// Transfers the pod to a Node that re-registered as its owner. Any other Node may be another machine, which must not
-/// run it.
+/// Handles a mirror pod whose owner is an earlier Node of this name. If the new Node's previous-UID annotation names
+/// that owner, it becomes the owner. Otherwise it may be another machine, so the pod is deleted.
 pub fn plan(pod: &Pod, node: &Node) -> Plan {
     let Some(owner) = stale_owner(pod, node) else { return Plan::nothing() };
     let write = if object::annotation(node, PREVIOUS_UID_ANNOTATION) == Some(owner.uid.as_str()) {

@@ -45,7 +45,8 @@ pub struct Input<'a> {
 
 /// The times from which tolerations of taints count.
 pub struct TaintTimes {
-    /// When this controller started. A node could not clear a taint while no server was running.
+    /// When this controller started. Tolerations count from this time at the earliest, because a node could not clear a
+    /// taint while no server was running.
     started: Timestamp,
     /// When taints without `timeAdded`, as `kubectl taint` creates them, were first seen on each node.
     undated: Vec<(String, Taint, Timestamp)>,

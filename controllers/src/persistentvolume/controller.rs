@@ -165,7 +165,7 @@ struct PersistentVolumeController {
 
 impl Controller for PersistentVolumeController {
     const NAME: &'static str = "persistentvolume-controller";
-    /// Two claims may want the same volume.
+    /// One worker, so that two claims cannot bind the same volume at once.
     const WORKERS: usize = 1;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {

@@ -34,7 +34,8 @@ pub fn to_delete(pods: &[Arc<Pod>], count: usize, pods_per_node: &PodsPerNode, n
     }
     let mut ranked: Vec<(Rank, &Arc<Pod>)> = pods.iter().map(|p| (rank(p, pods_per_node, now), p)).collect();
     ranked.sort_by(compare);
-    // Each deletion lowers its node's count. Otherwise all survivors might be on one node.
+    // Rank again as if each pod's predecessors on its node were already deleted. Otherwise the most crowded node would
+    // lose all of its pods, and the survivors might all be on another.
     let mut deleted_per_node: BTreeMap<String, usize> = BTreeMap::new();
     for (rank, pod) in &mut ranked {
         let deleted_on_node = deleted_per_node.entry(pod_util::node(pod).to_owned()).or_default();

@@ -85,7 +85,8 @@ fn served<'c>(catalog: &'c Catalog, group: &str, plural: &str) -> Option<&'c Arc
 
 impl ResourceQuotaController {
     async fn list(&self, kind: &Arc<Kind>, namespace: &str) -> client::Result<Vec<Value>> {
-        // Other resources are only counted, so metadata suffices.
+        // Only the usage of PVCs, pods and Services depends on their content. For any other resource, list only
+        // metadata and return one `Null` per object.
         if !kind.group.is_empty() || !["persistentvolumeclaims", "pods", "services"].contains(&&*kind.plural) {
             return Ok(vec![Value::Null; self.client.list_metadata(kind, namespace).await?.items.len()]);
         }

@@ -20,7 +20,8 @@ pub fn step(account: Option<&ServiceAccount>, secrets: &[Secret]) -> Step {
             (Some(annotated_uid), uid) if uid != Some(annotated_uid) => {
                 Some(Write::delete(ObjectRef::of(secret), DeleteOptions::uid(object::uid(secret))))
             }
-            // The API server adds the token on write.
+            // A new Secret: annotate it with the account's UID. The API server adds the token when it handles this
+            // write.
             (None, Some(uid)) => {
                 let version = &secret.metadata.resource_version;
                 let patch = json!({"metadata": {"resourceVersion": version, "annotations": {SERVICE_ACCOUNT_UID_ANNOTATION: uid}}});

@@ -31,7 +31,8 @@ pub fn plan(name: &str, holder: Option<&Service>, existing: Option<&IPAddress>) 
         (Some(existing), _) if object::label(existing, MANAGED_BY.0) != Some(MANAGED_BY.1) => None,
         (Some(existing), Some(desired)) if existing.spec == desired.spec => None,
         (Some(existing), _) if existing.metadata.deletion_timestamp.is_some() => None,
-        // `parentRef` is immutable. The deletion triggers another reconcile.
+        // Unused, or it references the wrong Service. `parentRef` is immutable, so delete the IPAddress in both cases;
+        // the next reconcile re-creates it if it is needed.
         (Some(existing), _) => Some(Write::delete(ObjectRef::of(existing), DeleteOptions::uid(object::uid(existing)))),
     };
     Plan::nothing().then(Step::parallel(write.into_iter().collect()))

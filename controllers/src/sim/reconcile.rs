@@ -79,7 +79,8 @@ pub fn tasks(server: &SimApiServer) -> Vec<Task> {
         {
             tasks.push((ControllerKind::GarbageCollector, id.clone()));
         }
-        // The pods of a deleted Job are released under its key.
+        // Also add a task for the owning Job, which may no longer exist: that task removes the finalizers of a deleted
+        // Job's pods.
         let owners = metadata["ownerReferences"].as_array().into_iter().flatten();
         let jobs = owners.filter(|owner| owner["kind"] == "Job").filter_map(|owner| owner["name"].as_str());
         tasks.extend(jobs.map(|name| (ControllerKind::Jobs, self::id("jobs", name))));
@@ -164,14 +165,14 @@ fn reconcile_budget(server: &SimApiServer, caches: &SimCaches, budget: &PodDisru
     let evicted = budget.status.iter().flat_map(|status| status.disrupted_pods.iter().flatten());
     let is_unseen = |pod: Id| server.objects.contains_key(&pod) && caches.get::<Pod>(&pod.1).is_none();
     if evicted.into_iter().any(|(name, _)| is_unseen(id("pods", name))) {
-        // The real controller waits until the cache has it.
+        // An evicted pod is not in the cache yet. The real controller waits for it too.
         return Plan::nothing();
     }
     let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     let selector = selector.map_or(Selector::nothing(), Selector::from_typed);
     let mut pods = caches.all::<Pod>();
     pods.retain(|pod| selector.matches(pod.metadata.labels.as_ref()));
-    // Simulated budgets have an integer `minAvailable`.
+    // `expected_scale` is unused, because simulated budgets have an integer `minAvailable`.
     disruption::plan(&disruption::Input { budget, pods: &pods, expected_scale: Ok(0), now })
 }
 

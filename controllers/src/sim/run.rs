@@ -44,7 +44,7 @@ use crate::{
 const STEPS: usize = 150;
 /// Rounds within which the cluster must converge.
 const MAX_ROUNDS: usize = 400;
-/// How many requeue delays are skipped while converging.
+/// How many times the clock may jump ahead to the next requeue while converging.
 const MAX_WAITS: usize = 20;
 /// Trace lines shown for a failure.
 const TRACE_LINES: usize = 40;
@@ -269,7 +269,8 @@ impl Simulation {
         match result {
             Ok(written) => executing.written.extend(written),
             Err(error) => {
-                // The other writes of this step are already in flight.
+                // Drop the later steps. Keep the rest of this step if it is parallel, because those writes would
+                // already be in flight.
                 executing.steps.truncate(usize::from(!is_last && !is_slow_start));
                 executing.has_failed = true;
                 if let SimError::Failed(message) = error {
@@ -375,7 +376,8 @@ impl Simulation {
     /// Simulates the kubelet for one pod.
     fn run_kubelet(&mut self, id: &Id) -> CheckResult {
         let server = &self.server;
-        // The containers of a pod whose object is gone keep running until the kubelet notices, one time in 50.
+        // The containers of a pod whose object is gone keep running until the kubelet notices. Each call has a 1 in 50
+        // chance of noticing.
         self.running.retain(|uid, _| server.by_uid(uid).is_some() || self.rng.usize(..50) > 0);
         let Some(pod) = self.server.objects.get(id).cloned() else { return Ok(()) };
         let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();

@@ -32,7 +32,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let migrations =
         Arc::new(StorageMigrationController { client: builder.executor.client.clone(), caches: caches.clone() });
     let controller = Arc::clone(&migrations);
-    // Another migration of the same resource may be waiting for this one.
+    // Enqueue all unfinished migrations on any change, because one may be waiting for the changed migration to finish.
     let triggers = Triggers::new().try_on(&caches.migrations, "a migration changed", move |_| controller.keys());
     builder.run(migrations, triggers);
 }

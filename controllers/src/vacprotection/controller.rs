@@ -19,7 +19,7 @@ use crate::{
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
-    // Only a reference that an object had before the change can have ended.
+    // For volumes and claims, enqueue the classes that the old object referred to: only those can have become unused.
     let triggers = Triggers::new()
         .on(&caches.volume_attributes_classes, "the class changed", |change| vec![change.key.clone()])
         .on(&caches.volumes, "a volume changed", |change| {

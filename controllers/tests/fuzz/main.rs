@@ -276,7 +276,8 @@ async fn endpoints_of_undecodable_service_are_kept() {
         ),
     ])
     .await;
-    // Keys from startup are reconciled before later ones.
+    // Keys from startup are reconciled before later ones, so once a new Service has endpoints, `broken` has been
+    // reconciled too.
     harness.assert_services_work("healthy").await;
     let is_for_new_service = |s: &EndpointSlice| object::label(s, "kubernetes.io/service-name") == Some("healthy");
     harness.wait_until::<EndpointSlice>("a slice", |slices| slices.list().iter().any(|s| is_for_new_service(s))).await;
@@ -296,7 +297,7 @@ async fn endpoints_of_undecodable_service_are_kept() {
     harness.wait_deleted::<EndpointSlice>("broken-b").await;
 }
 
-/// The watch event for a node's CIDR arrives after the response to the write.
+/// No CIDR is allocated twice, even though the cache shows a node's CIDR only some time after the write has returned.
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_nodes_get_distinct_cidrs() {
     const NODES: usize = 60;

@@ -41,10 +41,12 @@ pub fn list<'a>(cluster: &Cluster, paths: impl IntoIterator<Item = &'a String>) 
     paths.into_iter().map(|path| Ok((path.clone(), array(&get(cluster, path)?["items"]).to_vec()))).collect()
 }
 
-/// Describes each object of `before` that `after` has lost or changed.
+/// Describes each object of `before` that `after` has lost or changed. Every object must still exist with its UID. In
+/// addition:
 ///
-/// An object with the same resource version must have every field that it had. If a controller has written it since,
-/// a user's object must keep all but its status, and one that the cluster maintains (a lease, a default role) its UID.
+/// - An object with the same resource version must have every field that it had.
+/// - A user's object that was written since must keep everything except its status and managed fields.
+/// - An object that the cluster maintains (a Lease, a default role) and has written since may differ in any way.
 pub fn differences(before: &Objects, after: &Objects) -> Vec<String> {
     let mut differences = Vec::new();
     for (path, old) in before.iter().flat_map(|(path, items)| items.iter().map(move |item| (path, item))) {
@@ -68,7 +70,8 @@ pub fn differences(before: &Objects, after: &Objects) -> Vec<String> {
     differences
 }
 
-/// A later release may add fields, such as new defaults.
+/// Reports the fields of `expected` that differ in `actual`. Extra fields are allowed, because a later release may add
+/// some, such as new defaults.
 fn compare(location: &str, expected: &Value, actual: &Value, differences: &mut Vec<String>) {
     match (expected, actual) {
         (Value::Null, _) => {}

@@ -100,8 +100,8 @@ impl Disk {
     /// Makes every write that reaches the device fail.
     fn fail_blocks(&self) -> Result<()> {
         let backing = self.backing.display();
-        // A tmpfs has at least one page, so fill that too. A concurrent write by the server can make this fail, hence
-        // the retry.
+        // Discard the image's blocks and shrink the tmpfs to its minimum of one page, then fill that page, so that no
+        // block can be written again. A concurrent write by the server can make this fail, hence the retry.
         let script = format!(
             "fallocate -p -o 0 -l {DISK_SIZE} {backing}/disk && mount -o remount,size=4k {backing} &&
              head -c 4096 /dev/zero >{backing}/page"

@@ -259,7 +259,8 @@ fn full_disk_refuses_writes_until_space_returns() -> Result<()> {
         servers.all[0].disk.fill()?;
         let mut values = 1..;
         wait("refusal by a server whose disk is full", seconds(20), || {
-            // The current WAL segment still has preallocated space.
+            // Write bulk data, because small writes would still fit into the preallocated space of the current WAL
+            // segment.
             let (client, address) = (servers.client.clone(), servers.all[0].host.address.clone());
             let value = values.next().unwrap_or_default();
             let outcome = servers.runtime.run(async move { kube::write_bulk(&client, &address, value).await })?;

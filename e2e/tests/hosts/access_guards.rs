@@ -68,7 +68,8 @@ fn ingress_guards_fail_closed_and_large_policies_apply() -> Result<()> {
         Ok((status("http://web.test/")? == "500" && events.contains("konghq.com/plugins")).then_some(()))
     })?;
 
-    // The kernel limits the expressions of one rule.
+    // The kernel limits the number of expressions in one nftables rule. A policy with 200 exceptions must still be
+    // applied.
     let except: Vec<String> = (0..200).map(|n| format!("198.18.{n}.1/32")).collect();
     cluster.create(&[json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "large"},
         "spec": {"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": "198.18.0.0/15", "except": except}}]}]}})])?;

@@ -7,7 +7,8 @@ use e2e::{Cluster, cluster::IpFamilies, wait::seconds};
 
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// One pod per node. Without a server, a dead node's endpoints are never removed, so each node uses only its own.
+/// One pod per node. The test kills the server, after which a dead node's endpoints are never removed, so the Service
+/// has `externalTrafficPolicy: Local` to make each node use only its own pod.
 const WEB: &str = "
 apiVersion: apps/v1
 kind: DaemonSet
@@ -81,7 +82,8 @@ fn pool_address_fails_over_without_a_server() -> Result<()> {
     wait_for_event(&cluster, "Failed to assign an address: the pool has no free IPv4 address")?;
     cluster.kubectl(&["patch", "service", "second", "-p", r#"{"spec": {"type": "ClusterIP"}}"#])?;
     wait_for_ips(&cluster, "third", "10.77.0.14")?;
-    // This shows that node b has caught up with the server.
+    // Before killing the server, wait until node b has seen all changes so far: it has once it can reach this Service
+    // through the new selector.
     cluster.kubectl(&["patch", "service", "third", "-p", r#"{"spec": {"selector": {"app": "web"}}}"#])?;
     cluster.wait("response to node b", seconds(30), || cluster.workers[1].host.curl("http://10.77.0.14/").map(Some))?;
 

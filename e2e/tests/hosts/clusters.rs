@@ -141,7 +141,8 @@ fn host_state(cluster: &Cluster, host: &Host) -> Result<Vec<String>> {
         // Cgroups are kernel-wide, so list only those of the node names that these tests use.
         r#"find /sys/fs/cgroup -type d | grep -E "/minik8s/(one|$(uname -n))-" | sort"#,
     ];
-    // List only this test's claims, because other clusters on this kernel come and go.
+    // Each node records the host resources that it uses in a file in `/run/minik8s-claims`. List only this test's
+    // files, because other clusters on this kernel come and go.
     let claims = format!("grep -ls -- {} /run/minik8s-claims/*.json || true", cluster.dir.path().display());
     commands.into_iter().chain([&*claims]).map(|command| host.sh(command)).collect()
 }

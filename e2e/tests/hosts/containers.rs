@@ -72,7 +72,8 @@ fn expansion_is_bounded_and_never_shows_a_secret() -> Result<()> {
         texts.iter().filter(|(_, text)| text.contains(SECRET)).map(|(source, _)| format!("secret in {source}")),
     );
 
-    // Without CAP_SYS_RESOURCE the score cannot be set, and the process logs that.
+    // Each process must either have set its `oom_score_adj`, or have logged that it cannot, as happens without
+    // CAP_SYS_RESOURCE.
     for (pid, log) in [(cluster.server_pid()?, "server.log"), (cluster.agent_pid(0)?, "a.log")] {
         let score = fs::read_to_string(format!("/proc/{pid}/oom_score_adj"))?;
         let refused = fs::read_to_string(cluster.path(log))?.contains("cannot set oom_score_adj to -999");

@@ -11,7 +11,8 @@ use e2e::{
 
 use crate::single_node::SingleNode;
 
-/// More config maps of `BULK_BYTES` than fit into the log segment that is open when the disk fills up.
+/// Enough ConfigMaps of `BULK_BYTES` to use up the preallocated space of the store's current WAL segment, so that a
+/// write hits the full disk.
 const BULK_COUNT: usize = 16;
 const BULK_BYTES: usize = 900_000;
 

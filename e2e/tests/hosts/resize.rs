@@ -28,7 +28,7 @@ fn wait_for_pod(cluster: &Cluster, name: &str, description: &str, predicate: imp
 fn resize(cluster: &Cluster, resources: Value) -> Result<()> {
     let mut pod = cluster.get("pod grower")?.remove(0);
     pod["spec"]["containers"][0]["resources"] = resources;
-    // The node may update the pod's status concurrently.
+    // Replace unconditionally, because the kubelet may update the pod's status concurrently.
     pod["metadata"]["resourceVersion"] = "".into();
     let file = cluster.path("resized.json");
     std::fs::write(&file, pod.to_string())?;

@@ -223,7 +223,8 @@ fn worker_can_become_a_server() -> Result<()> {
     let status = stdout_of(minik8s(&cluster, &cluster.server_host, "status", "m")?.output()?, "status")?;
     ensure!(!status.contains("learner") && !status.contains("voting servers"), "{status}");
 
-    // The Node object remains, but its node secret is deleted.
+    // Uninstalling leaves the Node object but deletes the secret that proves ownership of its name. So the new server
+    // must wait for the Node's lease to expire before it takes over the name.
     worker.stop(&cluster)?;
     stdout_of(worker.uninstall(&cluster, &["--yes"])?, "uninstall")?;
     let server = Machine::start(&cluster, host, "server", "w", &joining)?;

@@ -54,7 +54,8 @@ fn rebound_volume_is_not_deleted(cluster: &mut Cluster) -> Result<()> {
 fn finished_pod_protects_its_claim(cluster: &mut Cluster) -> Result<()> {
     let volume = write_to_new_claim(cluster, "done")?;
     cluster.create(&[claim("unused", None)])?;
-    // The controller takes claims in order: it has seen the first deletion when the second is complete.
+    // The controller processes claims in order, so once `unused` is gone it has also seen the deletion of `done`, which
+    // must still exist.
     cluster.kubectl(&["delete", "pvc", "done", "--wait=false"])?;
     cluster.kubectl(&["delete", "pvc", "unused", TIMEOUT])?;
     cluster.get("pvc done").context("the claim of a finished pod")?;
@@ -114,7 +115,8 @@ spec:
     Ok(())
 }
 
-/// The node loses its records with the directories, as when a data directory is replaced.
+/// Moves the node's whole storage directory away, as when a data directory is replaced. The mount must fail instead of
+/// giving the pod an empty directory.
 fn missing_directory_fails_the_mount(cluster: &mut Cluster) -> Result<()> {
     let volume = write_to_new_claim(cluster, "lost")?;
     cluster.kubectl(&["delete", "pod", "lost", TIMEOUT])?;

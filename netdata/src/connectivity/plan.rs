@@ -31,8 +31,9 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 /// After this many consecutive failures (11 s or more), a running peer has had time to install its return route.
 const FAILURE_THRESHOLD: u32 = 4;
-/// After this many failures (2 min), a peer that is down would be NotReady.
-const SILENT_FAILURE_THRESHOLD: u32 = 8;
+/// The threshold for a peer whose agent does not respond either. After this many failures (2 min), a peer that is
+/// merely down would be NotReady and no longer probed, so it causes no event.
+const UNRESPONSIVE_PEER_THRESHOLD: u32 = 8;
 
 /// Another node's pod CIDR in one IP family, and the route to it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,10 +53,11 @@ pub enum ProbeResult {
     /// No packets arrive, although the peer's agent responds on its node IP.
     Blocked,
     /// The peer's agent does not respond either.
-    Silent,
+    Unresponsive,
 }
 
-/// Returns whether the node is Ready and not hollow. Other nodes may have no routes.
+/// Returns whether a node takes part in the self-test: it must be Ready and not hollow (simulated). Other nodes may
+/// have no routes.
 pub fn is_eligible(node: &Node) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     object::label(node, HOLLOW_AGENT_LABEL).is_none() && conditions.any(|it| it.type_ == "Ready" && it.status == "True")
@@ -70,7 +72,7 @@ pub fn targets<'a>(local_node: &Node, nodes: impl Iterator<Item = &'a Node>, loc
     peers.sort_by_cached_key(|node| BuildHasherDefault::<DefaultHasher>::new().hash_one((name, object::name(*node))));
     let target = |node: &Node, family| {
         let encrypted = wireguard::plan::route_kind(local_node, node);
-        // One WireGuard session, between the primary-family addresses, carries both families.
+        // One WireGuard session carries both IP families, so probe only the primary one.
         if encrypted.is_some() && routes::pod_cidrs(local_node)?.first().family() != family {
             return None;
         }
@@ -125,8 +127,8 @@ impl Target {
                 )),
             ),
             ProbeResult::Blocked => (FAILURE_THRESHOLD, unreachable(format!(": {blocked}"))),
-            ProbeResult::Silent => (
-                SILENT_FAILURE_THRESHOLD,
+            ProbeResult::Unresponsive => (
+                UNRESPONSIVE_PEER_THRESHOLD,
                 unreachable(format!(", and so is its agent: the node is down, or {blocked}")),
             ),
         };
@@ -233,15 +235,15 @@ mod tests {
             (tunneled, ProbeResult::Blocked, 5, ProbeResult::Blocked, None),
             (direct, ProbeResult::Blocked, 4, ProbeResult::Reached, warning(dropped.to_owned())),
             (tunneled, ProbeResult::TooLarge(1450), 5, ProbeResult::Blocked, warning(large.to_owned())),
-            (tunneled, ProbeResult::Silent, 7, ProbeResult::Reached, None),
+            (tunneled, ProbeResult::Unresponsive, 7, ProbeResult::Reached, None),
             (
                 tunneled,
-                ProbeResult::Silent,
+                ProbeResult::Unresponsive,
                 8,
                 ProbeResult::Reached,
                 warning(format!("c (10.0.1.4) are unreachable, and so is its agent: the node is down, or {port}")),
             ),
-            (tunneled, ProbeResult::Reached, 0, ProbeResult::Silent, Some(recovered)),
+            (tunneled, ProbeResult::Reached, 0, ProbeResult::Unresponsive, Some(recovered)),
         ] {
             assert_eq!(target.event(result, failures, reported), expected, "{result:?} {failures} {reported:?}");
         }

@@ -110,7 +110,8 @@ impl Prober<'_> {
         let gateway = target.gateway();
         if !ping_succeeds(gateway, SMALL_PACKET_BYTES).await {
             let result = self.probe_tcp(target).await;
-            // Either the peer ignores pings or the route has only just come up.
+            // If TCP gets through, ping again, because the route may only just have come up. If that fails too, the
+            // peer ignores pings: count it as reached and skip the MTU check.
             if result != ProbeResult::Reached || !ping_succeeds(gateway, SMALL_PACKET_BYTES).await {
                 return result;
             }
@@ -124,13 +125,13 @@ impl Prober<'_> {
     /// reachability.
     async fn probe_tcp(&self, target: &Target) -> ProbeResult {
         let Some(agent) = self.nodes.get("", &target.node).as_deref().and_then(kubelet_endpoint) else {
-            return ProbeResult::Silent;
+            return ProbeResult::Unresponsive;
         };
         let connect = |to: SocketAddr| timeout(PROBE_TIMEOUT, TcpStream::connect(to).map_err(|error| error.kind()));
         match tokio::join!(connect((target.gateway(), agent.port()).into()), connect(agent)) {
             (Ok(Ok(_) | Err(io::ErrorKind::ConnectionRefused)), _) => ProbeResult::Reached,
             (_, Ok(Ok(_))) => ProbeResult::Blocked,
-            _ => ProbeResult::Silent,
+            _ => ProbeResult::Unresponsive,
         }
     }
 }

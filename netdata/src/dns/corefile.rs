@@ -18,7 +18,8 @@ pub struct StubConfig {
 /// CoreDNS imports these files into its root server block, so they have no block of their own.
 const OVERRIDE_SUFFIX: &str = ".override";
 
-/// CoreDNS has the same limit. Each domain of a block has its own copy of the list.
+/// The upstreams kept per `forward` directive, as in CoreDNS. It bounds memory, because the list is copied for each
+/// domain of the block.
 const MAX_UPSTREAMS: usize = 15;
 
 impl StubConfig {
@@ -36,7 +37,8 @@ impl StubConfig {
                     let servers: Vec<SocketAddr> =
                         to.iter().filter_map(|to| parse_upstream(to)).take(MAX_UPSTREAMS).collect();
                     let from = Some(parse_domain(from)).filter(|from| !from.is_empty());
-                    // As in CoreDNS, the first `forward .` of a block takes all its names.
+                    // `forward .` applies to all domains of its block. As in CoreDNS, only the first one counts, so it
+                    // takes the list.
                     let domains = from.map_or_else(|| std::mem::take(&mut domains), |from| vec![from]);
                     config.servers.extend(domains.into_iter().map(|domain| (domain, servers.clone())));
                 }

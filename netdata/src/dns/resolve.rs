@@ -24,7 +24,8 @@ use crate::proxy::index::Index;
 /// Record TTL in seconds, as in kube-dns. Bounds how long clients see a stale endpoint.
 pub const TTL: u32 = 5;
 
-/// A headless Service has an SRV record for each endpoint and port. A DNS message of 64 KiB holds fewer than this.
+/// Bounds the work for a headless Service, which has an SRV record for each endpoint and port. No usable record is
+/// lost, because a DNS message of 64 KiB holds fewer than this.
 const MAX_SRV_RECORDS: usize = 4096;
 
 /// The specification version, served as the `dns-version` TXT record.
@@ -118,8 +119,8 @@ impl Zone {
                     Some(service) => {
                         self.resolve_service(index, name, kind, &ServiceQuery { key, service, rest: &rest[1..] })
                     }
-                    // There is no kube-dns Service, but many charts configure nginx with this resolver name, and nginx
-                    // does not start without it.
+                    // minik8s has no kube-dns Service, but resolves its name to this server anyway: many charts
+                    // configure nginx with this resolver name, and nginx does not start unless it resolves.
                     None if namespace == "kube-system" && *rest == ["kube-dns"] => {
                         Resolution::addresses(name, [self.server], kind)
                     }
@@ -179,7 +180,8 @@ impl Zone {
                 }
                 Resolution::addresses(name, found.iter().map(|host| host.ip), kind)
             }
-            // `_<protocol>.<service>` is an empty non-terminal.
+            // `_<protocol>.<service>` has no records itself, but names below it do (an empty non-terminal), so answer
+            // NODATA instead of NXDOMAIN.
             [protocol] if self.has_port(query, &slices, |_, p| p == protocol) => Resolution::no_data(),
             [protocol, port] => {
                 let filter = |name: &str, p: &str| name == port && p == protocol;
@@ -297,7 +299,7 @@ impl Zone {
 struct ServiceQuery<'a> {
     key: Key,
     service: &'a Service,
-    /// The labels before the service's, nearest first.
+    /// The labels to the left of the Service's name, from right to left: `["_tcp", "_http"]` for `_http._tcp.web`.
     rest: &'a [&'a str],
 }
 

@@ -60,7 +60,7 @@ pub struct Server {
     _worker: RuntimeThread,
 }
 
-/// Retries an address in use for one second in total.
+/// With `BIND_RETRY_INTERVAL`, binding is retried for one second in total while the address is in use.
 const BIND_ATTEMPTS: usize = 50;
 const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -127,7 +127,7 @@ fn drop_responses(socket: &UdpSocket) -> std::io::Result<()> {
     SockRef::from(socket).attach_filter(&[
         SockFilter::new((BPF_LD | BPF_B | BPF_ABS) as u16, 0, 0, FLAGS_OFFSET),
         SockFilter::new((BPF_JMP | BPF_JSET) as u16, 0, 1, QR_BIT),
-        // How many bytes to keep.
+        // The filter returns how many bytes to keep: none of a response, all of a query.
         SockFilter::new(BPF_RET as u16, 0, 0, 0),
         SockFilter::new(BPF_RET as u16, 0, 0, u32::MAX),
     ])
@@ -180,7 +180,9 @@ impl Reply {
         }
         let mut bytes = Vec::new();
         let mut encoder = BinEncoder::new(&mut bytes);
-        // The encoder writes a name in full before compressing it, so only the same limit fails at the same record.
+        // Give this trial encoder the size limit instead of comparing lengths afterwards. An encoder needs room for a
+        // name in full before it compresses it, so only this way does the trial fail at the same record as the real
+        // encoding.
         encoder.set_max_size(max_size);
         let mut fits = true;
         let mut retain_fitting = |records: &mut Vec<Record>| {

@@ -150,8 +150,9 @@ pub fn enable_ipv6(interface: &str) -> Result<()> {
     set(&format!("net/ipv6/conf/{interface}/disable_ipv6"), "0")
 }
 
-/// Ignores router advertisements and redirects. Only a malicious pod would advertise a router. The host's redirects
-/// would make pods talk directly, which the bridge rules drop, and IPv6 has no `send_redirects`.
+/// Makes an interface ignore IPv6 router advertisements and redirects. Only a malicious pod would advertise a router. A
+/// redirect from the host would make pods talk to each other directly, and the nftables rules on the bridge drop such
+/// traffic. IPv6 has no `send_redirects` to turn off on the host, so the receiver must ignore them.
 pub fn ignore_adverts_and_redirects(interface: &str) {
     for setting in ["accept_ra", "accept_redirects"] {
         try_set(&format!("net/ipv6/conf/{interface}/{setting}"), "0");
@@ -167,8 +168,8 @@ fn read(name: &str) -> Option<String> {
     fs::read_to_string(Path::new("/proc/sys").join(name)).ok().map(|text| text.trim().to_owned())
 }
 
-/// Sets an optional sysctl. It may be missing (no IPv6) or read-only (in a container); the bridge rules apply
-/// regardless.
+/// Sets an optional sysctl and ignores failure: it may be missing (no IPv6) or read-only (in a container). The nftables
+/// rules on the pod bridge apply even without these settings.
 fn try_set(name: &str, value: &str) {
     if let (Some(_), Err(error)) = (read(name), set(name, value)) {
         tracing::debug!(%error, "failed to set optional sysctl");

@@ -68,7 +68,7 @@ pub fn parse_query(family: Family, bytes: &[u8]) -> Option<NeighborQuery> {
         Family::V4 => {
             let rest = bytes.strip_prefix(&ARP_HEADER_PREFIX)?.strip_prefix(&ARP_REQUEST)?;
             let (from, target) = (Ipv4Addr::from(bytes_at::<4>(rest, 6)?), Ipv4Addr::from(bytes_at::<4>(rest, 16)?));
-            // A request for the sender's own address is a gratuitous ARP.
+            // Ignore a gratuitous ARP, which is a request for the sender's own address.
             (from != target).then_some(NeighborQuery { target: target.into(), from: from.into() })
         }
         Family::V6 => {

@@ -62,8 +62,8 @@ pub fn plan(Input { host, node, services, slices }: &Input<'_>) -> BTreeMap<Link
     links
 }
 
-/// Returns the pool IPs outside all of this node's subnets. The pool is probably misconfigured, so only the first
-/// eligible node reports them.
+/// Returns the pool IPs outside all of this node's subnets, which suggest a misconfigured pool. To avoid one warning
+/// per node, the result is empty unless this is the first eligible node by name.
 pub fn off_subnet(host: &Host, services: &[Arc<Service>], node_name: &str, nodes: &[Arc<Node>]) -> BTreeSet<IpAddr> {
     let is_first =
         nodes.iter().filter(|node| is_eligible_node(node)).map(|node| object::name(&**node)).min() == Some(node_name);

@@ -96,7 +96,8 @@ impl LinkSockets {
 
 impl Socket {
     fn open(link_index: u32, ether_type: u16) -> io::Result<Socket> {
-        // Without a protocol it gets nothing until it is bound.
+        // Open the socket without a protocol, so that it receives nothing before the filter is attached and it is
+        // bound.
         let fd =
             socket(AddressFamily::Packet, SockType::Datagram, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
         if ether_type == packets::neighbor_ether_type(Family::V6) {
@@ -124,8 +125,8 @@ impl Socket {
             let Ok(received) = ready.try_io(|fd| Ok(recvfrom::<LinkAddr>(fd.as_raw_fd(), &mut buffer)?)) else {
                 continue;
             };
-            // An error reports, once, that the link went down. Frames from the link's VLANs also arrive here and are
-            // ignored.
+            // Ignore a receive error, which only reports that the link went down. Also ignore frames from the link's
+            // VLANs, which arrive here too.
             let is_for_this_link = |from: &LinkAddr| {
                 from.ifindex() == self.link_index as usize && from.pkttype() != libc::PACKET_OTHERHOST
             };

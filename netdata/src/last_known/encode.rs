@@ -21,7 +21,9 @@ use shared::{
 
 use crate::podnet::wireguard::plan::ANNOTATION;
 
-/// Stands for whichever guard a Service has: the cache does not keep its name.
+/// The annotation written for a Service with `has_ingress_guard`, that is, with an access-restricting annotation of
+/// another ingress controller. The cache does not keep which annotation it was, and any of them decodes to the same
+/// flag.
 const ANY_INGRESS_GUARD: &str = "traefik.ingress.kubernetes.io/service.middlewares";
 
 #[derive(Default, Serialize)]
@@ -157,7 +159,8 @@ impl Encode for Node {
     }
 }
 
-/// Without its rules: the saved policies only decide which pods must wait for a server.
+/// Encodes a policy without its rules. A saved policy is never enforced: it only tells which pods a policy selects, and
+/// those must wait for an API server.
 impl Encode for NetworkPolicy {
     fn encode(&self) -> Value {
         let spec =

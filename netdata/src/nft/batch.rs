@@ -19,8 +19,8 @@ pub const EXTERNAL_ENDPOINTS_SET: &str = "beyond";
 /// The set of Service addresses outside the service CIDR whose other ports are closed.
 pub const CLOSED_IPS_SET: &str = "closed";
 
-/// The chain that counts connections sent to an endpoint. This chain and the next three count by destination, in a set
-/// with the chain's name.
+/// The chain that counts connections sent to an endpoint. This chain, `REJECT_CHAIN`, `DROP_CHAIN` and
+/// `SOURCE_DENIED_CHAIN` each keep per-destination counters in a set of the same name.
 pub const COUNT_CHAIN: &str = "called";
 
 /// The chain that rejects connections.

@@ -10,21 +10,21 @@ pub use shared::views::service::Protocol;
 pub enum FrontendKind {
     Vip,
     VipOutside,
-    Node,
-    NodeOutside,
+    NodePort,
+    NodePortOutside,
 }
 
 impl FrontendKind {
     pub const ALL: [FrontendKind; 4] =
-        [FrontendKind::Vip, FrontendKind::VipOutside, FrontendKind::Node, FrontendKind::NodeOutside];
+        [FrontendKind::Vip, FrontendKind::VipOutside, FrontendKind::NodePort, FrontendKind::NodePortOutside];
 
     /// Returns the verdict map's name, which also prefixes the related chains and maps.
     pub fn name(self) -> &'static str {
         match self {
             FrontendKind::Vip => "vip",
             FrontendKind::VipOutside => "vip-outside",
-            FrontendKind::Node => "node",
-            FrontendKind::NodeOutside => "node-outside",
+            FrontendKind::NodePort => "node",
+            FrontendKind::NodePortOutside => "node-outside",
         }
     }
 

@@ -111,7 +111,7 @@ fn key_type(family: Family, kind: FrontendKind) -> Vec<SetType> {
         FrontendKind::Vip | FrontendKind::VipOutside => {
             vec![address_type(family), SetType::InetProto, SetType::InetService]
         }
-        FrontendKind::Node | FrontendKind::NodeOutside => vec![SetType::InetProto, SetType::InetService],
+        FrontendKind::NodePort | FrontendKind::NodePortOutside => vec![SetType::InetProto, SetType::InetService],
     }
 }
 

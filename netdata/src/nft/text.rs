@@ -31,7 +31,7 @@ pub fn key_type(family: Family, kind: FrontendKind) -> &'static str {
     match (kind, family) {
         (FrontendKind::Vip | FrontendKind::VipOutside, Family::V4) => "ipv4_addr . inet_proto . inet_service",
         (FrontendKind::Vip | FrontendKind::VipOutside, Family::V6) => "ipv6_addr . inet_proto . inet_service",
-        (FrontendKind::Node | FrontendKind::NodeOutside, _) => "inet_proto . inet_service",
+        (FrontendKind::NodePort | FrontendKind::NodePortOutside, _) => "inet_proto . inet_service",
     }
 }
 
@@ -40,7 +40,7 @@ pub fn lookup(family: Family, kind: FrontendKind) -> &'static str {
     match (kind, family) {
         (FrontendKind::Vip | FrontendKind::VipOutside, Family::V4) => "ip daddr . meta l4proto . th dport",
         (FrontendKind::Vip | FrontendKind::VipOutside, Family::V6) => "ip6 daddr . meta l4proto . th dport",
-        (FrontendKind::Node | FrontendKind::NodeOutside, _) => "meta l4proto . th dport",
+        (FrontendKind::NodePort | FrontendKind::NodePortOutside, _) => "meta l4proto . th dport",
     }
 }
 
@@ -98,7 +98,7 @@ fn write_element_key(out: &mut String, key: &ElementKey) -> fmt::Result {
         ElementKey::Address(ip) => write!(out, "{ip}"),
         ElementKey::Frontend(it) => match it.kind {
             FrontendKind::Vip | FrontendKind::VipOutside => write!(out, "{} . {} . {}", it.ip, it.protocol, it.port),
-            FrontendKind::Node | FrontendKind::NodeOutside => write!(out, "{} . {}", it.protocol, it.port),
+            FrontendKind::NodePort | FrontendKind::NodePortOutside => write!(out, "{} . {}", it.protocol, it.port),
         },
     }
 }

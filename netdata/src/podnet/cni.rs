@@ -73,7 +73,7 @@ pub enum PodNetworkStatus {
     /// A plugin's CHECK failed.
     Faulty(String),
     /// The pod is not attached to the node's current network.
-    Unknown,
+    NotAttached,
 }
 
 pub struct Cni {
@@ -146,7 +146,8 @@ impl Cni {
     }
 
     async fn del_if(&self, uid: &str, should_delete: fn(&Attachment) -> bool) -> Result<()> {
-        // hostNetwork pods must not wait for another pod's lock.
+        // Check before locking, so that a pod without an attachment, such as a hostNetwork pod, never waits for another
+        // pod in the same lock shard.
         if self.attachments.get(uid).is_none() {
             return Ok(());
         }
@@ -159,7 +160,9 @@ impl Cni {
 
     pub async fn check(&self, uid: &str) -> PodNetworkStatus {
         let _guard = self.lock_pod(uid).await;
-        let Some(attachment) = self.attachments.get(uid).filter(is_complete) else { return PodNetworkStatus::Unknown };
+        let Some(attachment) = self.attachments.get(uid).filter(is_complete) else {
+            return PodNetworkStatus::NotAttached;
+        };
         for call in attachment.check() {
             if let Err(error) = plugin::run(&attachment.bin, &call).await {
                 return PodNetworkStatus::Faulty(error.to_string());
@@ -209,7 +212,8 @@ impl Cni {
         tokio::join!(polling, collecting);
     }
 
-    /// Runs DEL for attachments left by a reboot or crash, then GC for unknown ones.
+    /// Runs DEL for attachments left by a reboot or crash, then GC, which makes the plugins release whatever they hold
+    /// for pods that have no attachment.
     async fn collect_garbage(&self, network: Option<&Network>) -> Result<()> {
         let mut results = Vec::new();
         for attachment in self.attachments.all().into_iter().filter(|attachment| !is_complete(attachment)) {
@@ -235,7 +239,8 @@ impl Cni {
         let Dirs { conf, bin } = &self.dirs;
         let files = fs::read_dir(conf).into_iter().flatten().filter_map(|entry| Some(entry.ok()?.path()));
         let is_config = |file: &PathBuf| input::has_extension(file, &EXTENSIONS) && file.is_file();
-        // Other runtimes skip `.CONF`, so such a file never takes the place of one that they would choose.
+        // Files with an upper-case extension such as `.CONF` sort last. Other runtimes skip them, so they must not win
+        // over a file that those runtimes would choose.
         let is_upper_case =
             |file: &PathBuf| EXTENSIONS.iter().all(|extension| file.extension() != Some(extension.as_ref()));
         let missing_error =

@@ -56,7 +56,7 @@ fn frontend(port: &ContainerPort, pod_ip: IpAddr) -> Option<(Frontend, FrontendA
         None | Some("") => Family::of(pod_ip).unspecified(),
         Some(ip) => ip.parse().ok().filter(|ip| Family::of(*ip) == Family::of(pod_ip))?,
     };
-    let kind = if ip.is_unspecified() { FrontendKind::Node } else { FrontendKind::Vip };
+    let kind = if ip.is_unspecified() { FrontendKind::NodePort } else { FrontendKind::Vip };
     Some((
         Frontend { kind, ip, protocol, port: host_port },
         FrontendAction::Balance(vec![SocketAddr::new(pod_ip, container_port)]),

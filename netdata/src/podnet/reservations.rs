@@ -158,7 +158,7 @@ impl HeldClaim {
                 claim.node_name
             ))
         })?;
-        // A partial file is left from an interrupted attempt.
+        // `None` if the file is new, or was only partly written by an interrupted attempt.
         let previous = read(&claim_path);
         let is_restart = previous.as_ref().is_some_and(|written| written.netns == dir_lock.netns);
         let prior = if is_restart && prior == PriorState::New { PriorState::Known } else { prior };
@@ -226,7 +226,7 @@ impl HeldClaim {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(Error::file("remove", &claim_path)(e)),
             _ => {}
         }
-        // Routes are irrelevant here.
+        // Pass no IP families, which skips reading the routes: only the list of live nodes is needed.
         let other_nodes = dir_lock.other_nodes(&Links::open()?, &self.names.id, std::iter::empty()).await?;
         if other_nodes.live.is_empty() { sysctl::restore_host(&self.sysctl_file()) } else { Ok(()) }
     }

@@ -153,7 +153,8 @@ impl RouteSyncer {
                 delete_route(links, route, to).await?;
             }
         }
-        // Later diffs would not remove these tunnels.
+        // Remove unwanted tunnels now. `sync` diffs against `self.routes`, which was just cleared, so it would never
+        // see them.
         if let Some(index) = links.index(self.network.vxlan()).await? {
             for node in tunnel_peers(links, index, self.network.family()).await? {
                 if !desired.tunnels().contains(&node) {
@@ -171,7 +172,8 @@ impl RouteSyncer {
                 let mut route = self.route(*pods, *node, *kind);
                 // A fixed source lets NetworkPolicies identify the host on any route.
                 route.attributes.push(RouteAttribute::PrefSource(gateway.into()));
-                // The device MTU is then larger than the tunnel allows, so set it on the route.
+                // The VXLAN device's MTU was raised to the IPv6 minimum, which is more than the tunnel carries, so set
+                // the real MTU on the route.
                 if *kind == RouteKind::Vxlan && self.mtu < MIN_MTU_V6 {
                     route.attributes.push(RouteAttribute::Metrics(vec![RouteMetric::Mtu(self.mtu)]));
                 }

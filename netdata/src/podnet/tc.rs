@@ -1,8 +1,8 @@
 //! Limits pod bandwidth with token bucket filters (tc-tbf(8)), configured over netlink.
 //!
 //! Everything is on the host side of the veth, where a pod with `NET_ADMIN` cannot undo it. The kernel queues only
-//! egress, which there is the pod's ingress. Pod egress is redirected through an ifb device that holds the queue.
-//! Constants and layouts are from linux/pkt_sched.h.
+//! packets that leave an interface, and those that leave the host side are the pod's ingress. Pod egress is therefore
+//! redirected through an ifb device that holds the queue. Constants and layouts are from linux/pkt_sched.h.
 
 use api::net::{cidr::Cidr, ip_family::Dual};
 use futures_util::StreamExt;

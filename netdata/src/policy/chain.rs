@@ -14,7 +14,8 @@ use api::net::{
 
 use crate::nft::{batch::keyword, frontend::Protocol, text::address_type};
 
-/// The largest peers get their own rules, since their sets are shared between chains. The rest go into per-chain sets.
+/// How many peers get rules of their own. The largest are chosen, because such a rule refers to a set that all chains
+/// share. The addresses of the other peers are copied into per-chain sets.
 const MAX_INLINE_PEERS: usize = 3;
 /// More exceptions of an `ipBlock` go into a set: the kernel refuses a rule with more than 128 expressions.
 const MAX_INLINE_EXCEPTS: usize = 8;
@@ -146,7 +147,8 @@ impl<'p> Chain<'p> {
 /// Splits overlapping peers into disjoint spans, each with its allowed ports. Returns `None` if that takes more than
 /// [`MAX_SPAN_PORTS`].
 fn split_spans(peers: &[(&Peer, Ports)], sets: &Sets<'_>) -> Option<Vec<(Span, Ports)>> {
-    // The boundaries of each peer. One peer's spans are never adjacent.
+    // Maps an address to the peers that have a span starting there or ending just before it. One peer's spans are never
+    // adjacent, so a peer appears at most once per address.
     let mut edges: BTreeMap<u128, Vec<usize>> = BTreeMap::new();
     for (number, (peer, _)) in peers.iter().enumerate() {
         let edges_of = |(first, last): Span| [Some(first), last.checked_add(1)].into_iter().flatten();
@@ -175,7 +177,7 @@ fn cidr_span(range: &Cidr) -> Span {
 
 fn spans(peer: &Peer, sets: &Sets<'_>) -> Vec<Span> {
     match peer {
-        // Sorted first, so it always has its own rules.
+        // Not reached: `Chain::of` sorts `Any` first, so it always gets rules of its own.
         Peer::Any => Vec::new(),
         Peer::Set(set) => merged(sets[set].iter().map(|ip| (number(*ip), number(*ip))).collect()),
         Peer::IpBlock(range, except) => {

@@ -91,9 +91,9 @@ fn declare(base: &BaseChains) -> String {
         let _ = writeln!(maps, "  set {counted} {{ type {key}; size {MAX_COUNTED_DESTINATIONS}; flags dynamic; }}");
     }
     let count = |counted: &str| format!("update @{counted} {{ {vip} counter }}");
-    let node = lookup(table.family, FrontendKind::Node);
-    // Exempt cluster DNS, which this host serves itself, and traffic from `::1`, for which the kernel accepts no
-    // replies.
+    let node = lookup(table.family, FrontendKind::NodePort);
+    // The `services` chain skips traffic to cluster DNS, which this host serves itself, and traffic from `::1`, for
+    // which the kernel would accept no replies.
     let dns = Some(cluster_dns.to_string()).filter(|_| Family::of(*cluster_dns) == table.family);
     let loopback_match = (table.family == Family::V6).then(|| format!("saddr {loopback}"));
     let exemptions = loopback_match.into_iter().chain(dns.as_ref().map(|dns| format!("daddr {dns}")));
@@ -221,8 +221,8 @@ fn declare(base: &BaseChains) -> String {
         silenced = count(DROP_CHAIN),
         barred = count(SOURCE_DENIED_CHAIN),
         vip_outside = FrontendKind::VipOutside.name(),
-        node_outside = FrontendKind::NodeOutside.name(),
+        node_outside = FrontendKind::NodePortOutside.name(),
         vip_map = FrontendKind::Vip.name(),
-        node_map = FrontendKind::Node.name(),
+        node_map = FrontendKind::NodePort.name(),
     )
 }

@@ -130,10 +130,13 @@ fn frontends(
         }
     }
     if let Some(node_port) = node_port {
-        items.push((frontend_at(FrontendKind::Node, family.unspecified(), node_port), action(&selected.cluster, &[])));
+        items.push((
+            frontend_at(FrontendKind::NodePort, family.unspecified(), node_port),
+            action(&selected.cluster, &[]),
+        ));
         if external_local {
             let action = local_only(selected, action(&selected.local, &[]));
-            items.push((frontend_at(FrontendKind::NodeOutside, family.unspecified(), node_port), action));
+            items.push((frontend_at(FrontendKind::NodePortOutside, family.unspecified(), node_port), action));
         }
     }
     items

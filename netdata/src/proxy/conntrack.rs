@@ -71,7 +71,8 @@ fn is_stale(original: &Flow, reply: &Flow, flows: &Flows) -> bool {
     match original.protocol {
         conntrack::Protocol::Udp => {
             let wildcard = SocketAddr::new(destination.ip().family().unspecified(), destination.port());
-            // A NodePort applies only to this host's addresses.
+            // A NodePort applies only to this host's addresses. Binding a socket tests whether the destination is one
+            // of them.
             let node_port =
                 || flows.get(&(Protocol::Udp, wildcard)).filter(|_| UdpSocket::bind((destination.ip(), 0)).is_ok());
             let endpoints = flows.get(&(Protocol::Udp, destination)).or_else(node_port);

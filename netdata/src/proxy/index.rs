@@ -117,7 +117,8 @@ pub enum Exists {
     No,
 }
 
-/// An IP-to-Service multimap. Most IPs have one owner and owners have many IPs, so it stores pairs with a shared key.
+/// An IP-to-Service multimap, stored as sorted pairs because most IPs belong to one Service. A Service may have many
+/// IPs, so its key is shared through an `Arc`.
 #[derive(Clone, Debug, Default)]
 struct ByAddress(BTreeSet<(IpAddr, Arc<Key>)>);
 

@@ -144,7 +144,7 @@ fn destination_owner(ruleset: &Ruleset, protocol: Protocol, destination: SocketA
     let frontend = |kind| {
         let ip = match kind {
             FrontendKind::Vip | FrontendKind::VipOutside => destination.ip(),
-            FrontendKind::Node | FrontendKind::NodeOutside => Family::of(destination.ip()).unspecified(),
+            FrontendKind::NodePort | FrontendKind::NodePortOutside => Family::of(destination.ip()).unspecified(),
         };
         Frontend { kind, ip, protocol, port: destination.port() }
     };
@@ -160,7 +160,7 @@ mod tests {
     fn counts_are_attributed_to_their_service() {
         let mut ruleset = Ruleset::default();
         let (web, endpoint) = (Owner::Service(Key::new("shop", "web")), "10.244.1.2:80".parse().unwrap());
-        let frontends = [(FrontendKind::Vip, "10.96.1.1", 80), (FrontendKind::NodeOutside, "0.0.0.0", 30080)];
+        let frontends = [(FrontendKind::Vip, "10.96.1.1", 80), (FrontendKind::NodePortOutside, "0.0.0.0", 30080)];
         let frontends = frontends.map(|(kind, ip, port)| {
             let frontend = Frontend { kind, ip: ip.parse().unwrap(), protocol: Protocol::Tcp, port };
             (frontend, FrontendAction::Balance(vec![endpoint]))

@@ -25,7 +25,8 @@ use crate::{
     proxy::healthcheck::HealthCheck,
 };
 
-/// Owners or frontends converted at a time during a full sync. Commands take five times their memory.
+/// How many owners or frontends a full sync converts to commands at a time. Commands take five times the memory of the
+/// rules that they come from.
 pub const CHUNK_SIZE: usize = 200;
 
 /// How a frontend handles new connections.
@@ -80,7 +81,8 @@ pub struct Rules {
     pub serving_udp: BTreeSet<SocketAddr>,
     /// IPs allocated to the owner. On these it takes precedence over `externalIPs` claims.
     pub allocated_ips: BTreeSet<IpAddr>,
-    /// Allocated IPs from the pool or an additional ServiceCIDR. Their other ports reach neither the host nor the
+    /// Allocated IPs outside the initial service CIDR: from the load balancer pool or an additional ServiceCIDR.
+    /// Traffic to a port that no Service has on such an IP is refused, so that it reaches neither the host nor the
     /// network.
     pub closed_ips: BTreeSet<IpAddr>,
     pub health: Option<HealthCheck>,
@@ -122,7 +124,8 @@ enum Precedence {
     Unallocated,
 }
 
-/// What is retained of an owner's rules besides its claims. Uses slices, as there is one per Service.
+/// What is retained of an owner's rules besides its claims. There is one per Service, so the fields are boxed slices to
+/// save memory.
 #[derive(Clone, Debug, Default)]
 struct OwnerState {
     /// The frontends that the owner claims.
@@ -258,7 +261,9 @@ impl Ruleset {
     fn serving_udp(&self, frontend: &Frontend) -> BTreeSet<SocketAddr> {
         let kinds = match frontend.kind {
             FrontendKind::Vip | FrontendKind::VipOutside => [FrontendKind::Vip, FrontendKind::VipOutside],
-            FrontendKind::Node | FrontendKind::NodeOutside => [FrontendKind::Node, FrontendKind::NodeOutside],
+            FrontendKind::NodePort | FrontendKind::NodePortOutside => {
+                [FrontendKind::NodePort, FrontendKind::NodePortOutside]
+            }
         };
         let mut serving_udp = BTreeSet::new();
         for (owner, action) in kinds.into_iter().filter_map(|kind| self.winning_claim(&Frontend { kind, ..*frontend }))
@@ -314,7 +319,7 @@ impl Ruleset {
         for (frontend, action) in new.frontends {
             let precedence =
                 if new.allocated_ips.contains(&frontend.ip) { Precedence::Allocated } else { Precedence::Unallocated };
-            // Conflicts are rare.
+            // Reserve room for only one claim, since two owners rarely claim the same frontend.
             let claims = self.claims.entry(frontend).or_insert_with(|| Vec::with_capacity(1));
             let position = claims.partition_point(|other| (other.precedence, &other.owner) < (precedence, &owner));
             claims.insert(position, Claim { precedence, owner: owner.clone(), action });

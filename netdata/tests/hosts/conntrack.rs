@@ -29,7 +29,7 @@ fn udp_flow_recovers_once_host_port_exists() {
     replied.recv_timeout(TEST_TIMEOUT * 2).unwrap();
 }
 
-/// The pod would reply with a reset, ending an unrelated connection.
+/// A pod would answer such a packet with a reset, which ends the connection.
 #[test]
 fn invalid_packets_do_not_reach_pods() {
     let lan = Lan::new();

@@ -50,7 +50,7 @@ fn pod_traffic_works_with_mtu_1280() {
     }
 }
 
-/// Larger packets would be dropped in transit.
+/// If the pod MTU stayed above the uplink's, large packets would be dropped in transit.
 #[test]
 fn pod_mtu_follows_uplink_mtu() {
     let lan = Lan::of(&[Family::V4, Family::V6]);

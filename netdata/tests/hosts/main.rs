@@ -482,7 +482,8 @@ fn restart_keeps_traffic_and_removal_cleans_up() {
     assert_ne!(third.ip, pod_a.ip, "an address in use is not given again");
     assert_eq!(lan.a.attach(&pod_a.netns, "pod-a"), pod_a.ip, "the pod keeps its address");
     third.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-b"]);
-    // Nor during table replacement, which catches a packet in flight about once in 200 times.
+    // No connection fails during a table replacement either. Only about one replacement in 200 coincides with a packet
+    // in flight, so it is repeated many times.
     let rules = lan.a.host.netns.exec("nft", &format!("list table ip {}", lan.a.names.table)).text;
     let script = lan.a.dir.join("replace.nft");
     std::fs::write(&script, format!("add table ip {0}\ndelete table ip {0}\n{rules}", lan.a.names.table)).unwrap();

@@ -47,7 +47,8 @@ fn flushed_rules_are_restored_immediately() {
     }
 }
 
-/// A tracked connection bypasses the NAT rules.
+/// A connection that starts while the rules are gone is tracked without NAT, and succeeds only once its conntrack entry
+/// is deleted.
 #[test]
 fn service_traffic_resumes_after_ruleset_flush() {
     let lan = Lan::new();

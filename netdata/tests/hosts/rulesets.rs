@@ -59,15 +59,15 @@ fn steps(family: Family) -> Vec<(&'static str, Rules)> {
         let ip = services.nth(1).unwrap();
         let frontend = |kind, protocol| match kind {
             FrontendKind::Vip | FrontendKind::VipOutside => Frontend { kind, ip, protocol, port: 80 },
-            FrontendKind::Node | FrontendKind::NodeOutside => {
+            FrontendKind::NodePort | FrontendKind::NodePortOutside => {
                 Frontend { kind, ip: family.unspecified(), protocol, port: 30080 }
             }
         };
         let frontends = [
             (frontend(FrontendKind::Vip, Protocol::Tcp), vip),
             (frontend(FrontendKind::VipOutside, Protocol::Udp), outside),
-            (frontend(FrontendKind::Node, Protocol::Sctp), node.clone()),
-            (frontend(FrontendKind::NodeOutside, Protocol::Tcp), node),
+            (frontend(FrontendKind::NodePort, Protocol::Sctp), node.clone()),
+            (frontend(FrontendKind::NodePortOutside, Protocol::Tcp), node),
         ];
         Rules {
             frontends: frontends.into(),

@@ -135,8 +135,8 @@ async fn serve(
         }
     };
     heartbeat.while_waiting(until_synced).await;
-    // Older API servers do not let nodes list IngressClasses. Until they are upgraded, classes with other names are not
-    // served.
+    // Bound the wait, because older API servers do not let nodes list IngressClasses. Until they are upgraded,
+    // Ingresses that need a custom IngressClass are not served.
     let _ = heartbeat.while_waiting(timeout(SYNC_TIMEOUT, classes.synced())).await;
     let (mut reported, mut ticker, mut is_periodic) = (BTreeMap::new(), interval(HEARTBEAT_INTERVAL), true);
     loop {

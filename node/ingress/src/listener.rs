@@ -252,7 +252,8 @@ impl PortState {
             false => None,
         };
         let mut downstream = Downstream::new(client.unwrap_or(from), self.port);
-        // A PROXY protocol sender forwards the client's headers unchecked, so trust depends on that client.
+        // Trust `X-Forwarded-*` headers only if `client` is itself a trusted proxy. A proxy that speaks the PROXY
+        // protocol passes on its client's headers unchecked.
         (downstream.is_proxy, downstream.permit) = (client.is_some_and(|client| proxies.contains(client)), permit);
         if self.proxy.table().ports.get(&self.port).is_some_and(PortRoutes::is_secure) {
             return self.serve_tls(stream, prefix, downstream).await;
@@ -341,7 +342,8 @@ impl PortState {
             .max_header_list_size(READ_AHEAD_BYTES as u32);
         let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
         let mut closing = self.closing.subscribe();
-        // hyper has no timeout until it has detected the HTTP version.
+        // Resolves at shutdown, or if no request arrives within the header timeout. hyper's own timeout starts only
+        // once it has detected the HTTP version.
         let shutdown = async {
             if timeout(self.header_timeout, closed(&mut closing)).await.is_err() && has_request.load(Ordering::Relaxed)
             {

@@ -334,7 +334,7 @@ impl Forwarding<'_> {
     async fn buffer_body(&self, backend: &Backend, body: RequestBody) -> Result<RequestBody, ProxyError> {
         let has_mirrors = !(self.rule.filters.mirrors.is_empty() && backend.filters.mirrors.is_empty());
         match body.size_hint().upper() {
-            Some(..=MAX_BUFFERED_BODY_BYTES) if self.rule.retry.attempts > 0 || has_mirrors => {
+            Some(..=MAX_BUFFERED_BODY_BYTES) if self.rule.retry.max_retries > 0 || has_mirrors => {
                 Ok(RequestBody::buffered(
                     Box::pin(body.collect()).await.map_err(|_| ProxyError::IncompleteRequest)?.to_bytes(),
                 ))
@@ -359,7 +359,8 @@ impl Forwarding<'_> {
             }
         }
         // Most rules have no timeouts or retries; boxing the other path keeps this future small.
-        if progress.is_none() && rule.request_timeout.or(rule.attempt_timeout).is_none() && rule.retry.attempts == 0 {
+        if progress.is_none() && rule.request_timeout.or(rule.attempt_timeout).is_none() && rule.retry.max_retries == 0
+        {
             return self.send(to, upstream_request).await;
         }
         Box::pin(self.send_with_limits(to, upstream_request, progress)).await
@@ -387,7 +388,7 @@ impl Forwarding<'_> {
         upstream_request: &mut UpstreamRequest,
     ) -> Result<Response<ResponseBody>, ProxyError> {
         let rule = self.rule;
-        let mut retries_left = rule.retry.attempts;
+        let mut retries_left = rule.retry.max_retries;
         loop {
             let response = with_timeout(rule.attempt_timeout, pin!(self.send(to, upstream_request))).await;
             let is_retryable = match &response {

@@ -62,8 +62,8 @@ impl ImageStore {
         Ok(digests.into_iter().chain([top]).collect())
     }
 
-    /// Returns layers from an older version, without a record of implicit directories, in which a possibly implicit
-    /// directory shadows another. Only their archives can settle it.
+    /// Returns the layers that must be fetched again to learn their implicit directories. An older version unpacked
+    /// them without recording those, and one of their directories looks implicit and shadows a lower one.
     pub(super) fn ambiguous_layers(&self, layers: &[Layer]) -> Result<Vec<Layer>, ImageError> {
         let (mut stack, mut lacks_record) = (Vec::new(), Vec::new());
         for layer in layers {
@@ -82,7 +82,8 @@ impl ImageStore {
         let file = self.implicit_dirs_file(digest);
         let dir = file.parent().unwrap_or(&file);
         fs::create_dir_all(dir).map_err(ImageError::io("create directory", dir))?;
-        // With non-UTF-8 names, no directory is corrected.
+        // Serializing fails if a name is not UTF-8. Record an empty list then, so none of this layer's directories is
+        // corrected.
         self.write_file(&file, &serde_json::to_vec(paths).unwrap_or_else(|_| b"[]".to_vec()))
     }
 

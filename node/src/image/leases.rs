@@ -208,7 +208,8 @@ impl ImageStore {
     fn volume_records(&self) -> Result<Vec<(PathBuf, ImageLease)>, ImageError> {
         let paths = list_dir(&self.leases_dir().join(VOLUMES_DIR))?.into_iter();
         let read = paths.filter_map(|path| fs::read(&path).ok().map(|text| (path, text)));
-        // Leases are written atomically, so an unreadable one is from a crashed earlier boot.
+        // Delete a lease that cannot be parsed. Leases are written atomically, so it must be from an earlier boot that
+        // crashed.
         let valid = read.filter_map(|(path, text)| match decode(&text, &path) {
             Ok(lease) => Some(Ok((path, lease))),
             Err(_) => remove_if_exists(&path, |path| fs::remove_file(path)).err().map(Err),

@@ -97,8 +97,8 @@ struct Config {
     volumes: Option<std::collections::BTreeMap<String, serde::de::IgnoredAny>>,
 }
 
-/// overlayfs stacks 500 directories. One may be needed for the fix-up layer of implicit directories, and one for an
-/// image volume.
+/// overlayfs stacks at most 500 directories. Two are reserved: one for the fix-up layer of implicit directories, and
+/// one for mounting the image as a volume.
 const MAX_LAYERS: usize = 498;
 
 fn check_layer_count(layers: &[Descriptor]) -> Result<(), String> {

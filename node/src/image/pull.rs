@@ -26,7 +26,8 @@ impl ImageStore {
     pub async fn pull(&self, name: &str, secret: Option<PullSecret>, policy: PullPolicy) -> Result<Image, ImageError> {
         let reference = Reference::parse(name)?;
         if policy != PullPolicy::Always {
-            // Another pod's secret may have pulled it since the caller checked.
+            // Check the store again: since the caller checked, another pod may have pulled the image with a secret that
+            // does not authorize this one.
             let authorized = |image: &Image| image.access.allows(secret.as_slice());
             if let Some(image) = self.find(&reference)?.filter(authorized) {
                 return Ok(image);
@@ -147,7 +148,8 @@ impl<'a> EndpointPull<'a> {
         for layer in ambiguous {
             let tmp = TempEntry(store.tmp_path("blob"));
             if let Err(error) = self.fetch(&layer, &tmp.0, budget).await {
-                // The image is still as usable as before.
+                // Not fatal: the layer is already installed, and was fetched again only to record its implicit
+                // directories.
                 tracing::warn!(%error, "modes of some of the image's directories may be wrong");
             }
         }
@@ -267,7 +269,7 @@ impl<'a> EndpointPull<'a> {
 
     fn request_failed(&self, error: &RegistryError, prefix: &str) -> ImageError {
         let message = format!("{prefix}{error}");
-        if error.is_denied() {
+        if error.other_credentials_may_succeed() {
             ImageError::Denied { image: self.name.clone(), message }
         } else {
             self.pull_error(message)

@@ -28,7 +28,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_REDIRECTS: usize = 5;
 /// Bytes that must arrive per [`Timeouts::progress`]. The slowest usable link delivers ten times as much.
 const MIN_PROGRESS_BYTES: u64 = 64 << 10;
-/// Backoff bounds for resuming a broken download before it is restarted.
+/// Backoff bounds for resuming a broken download. Once the pause would exceed the maximum, the download fails.
 const RESUME_BACKOFF_MIN: Duration = Duration::from_secs(1);
 const RESUME_BACKOFF_MAX: Duration = Duration::from_secs(32);
 
@@ -71,7 +71,7 @@ pub(super) enum RegistryError {
 
 impl RegistryError {
     /// Whether other credentials might succeed.
-    pub fn is_denied(&self) -> bool {
+    pub fn other_credentials_may_succeed(&self) -> bool {
         !matches!(self, RegistryError::Other(_))
     }
 }

@@ -8,7 +8,8 @@ use tar::{GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use super::tar_entries::TarEntries;
 
-/// A map is held in memory. Go reads maps of up to 1 MiB, at four bytes or more for a fragment.
+/// Bounds a sparse map, which is held in memory. Go accepts maps of up to 1 MiB and a fragment takes at least four
+/// bytes, so this admits every map that Go does.
 const MAX_FRAGMENTS: usize = 1 << 18;
 /// The digits of the largest `u64`.
 const MAX_DIGITS: usize = 20;
@@ -27,7 +28,7 @@ fn number(digits: &[u8]) -> io::Result<u64> {
 /// Where the data of a sparse file belongs.
 #[derive(Default)]
 pub(super) struct SparseMap {
-    /// The file's name. The member's own is a placeholder then.
+    /// The file's real name. If set, the name in the tar header is a placeholder.
     pub name: Option<Vec<u8>>,
     /// The file's length, holes included.
     size: Option<u64>,
@@ -73,7 +74,7 @@ impl SparseMap {
         map.push_entries(&header.sparse)?;
         let mut is_extended = header.is_extended();
         while is_extended {
-            // These blocks do not count towards the member's length.
+            // Extension blocks are not included in the member's size, so add one block to it before reading.
             archive.set_size(archive.remaining().saturating_add(TAR_BLOCK_BYTES));
             let mut block = GnuExtSparseHeader::new();
             archive.read_exact(block.as_mut_bytes())?;

@@ -261,7 +261,8 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Saves what [`ImageStore::read_index`] would otherwise parse on every call.
+    /// Rewrites an index with an old `config_version`, so that [`ImageStore::read_index`] need not parse the image
+    /// configurations again on every call.
     fn upgrade_index(&self) -> Result<(), ImageError> {
         let stored = self.read_stored_index()?;
         if stored.config_version < CONFIG_VERSION && !stored.images.is_empty() {

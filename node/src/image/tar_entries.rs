@@ -25,7 +25,7 @@ impl<R: Read> TarEntries<R> {
     /// Skips the rest of the current entry and returns the next header, or `None` at the end.
     pub fn next(&mut self) -> io::Result<Option<Header>> {
         let rest = self.remaining.saturating_add(self.padding);
-        // Some tools end an archive with the last byte of its last file.
+        // Missing padding is not an error, since some tools end an archive with the last byte of its last file.
         if io::copy(&mut self.source.by_ref().take(rest), &mut io::sink())? < self.remaining {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

@@ -403,7 +403,7 @@ fn make_device_node(parent: &OwnedFd, name: &OsStr, tar_entry: &TarEntry) -> nix
 fn apply_metadata_at(parent: &OwnedFd, name: &OsStr, tar_entry: &TarEntry) -> nix::Result<()> {
     fchownat(parent, name, Some(tar_entry.uid), Some(tar_entry.gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
     if tar_entry.kind != EntryType::Symlink {
-        // Changing the owner clears the set-id bits.
+        // Set the mode again, because changing the owner cleared the set-id bits.
         fchmodat(parent, name, tar_entry.mode, FchmodatFlags::FollowSymlink)?;
     }
     utimensat(parent, name, &tar_entry.mtime, &tar_entry.mtime, UtimensatFlags::NoFollowSymlink)

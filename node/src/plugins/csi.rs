@@ -82,8 +82,8 @@ struct VolumeRecord {
     volume_handle: String,
     /// The node-wide staging path, as the driver sees it.
     staging_path: Option<String>,
-    /// Set from before the mount until `fsGroup` is applied. The modes of the files cannot show that: the pod may
-    /// change them.
+    /// Set before the mount and cleared once `fsGroup` is applied. Recorded here because file modes cannot tell whether
+    /// it was applied: the pod may change them.
     #[serde(default)]
     fs_group_pending: bool,
 }
@@ -272,7 +272,8 @@ async fn mount_volume(client: &Client, drivers: &Drivers, pod: &Pod, volume: &Cs
     };
     call_node(&mut grpc, "NodePublishVolume", &publish).await?;
     if let Some(group) = group.filter(|_| needs_group) {
-        // A driver that publishes without a mount point is called at each refresh.
+        // A driver that publishes without creating a mount point gets here at every volume refresh. Do not apply
+        // `fsGroup` again then.
         let is_refresh = was_set_up && !mounts::is_mounted(&target);
         if !is_refresh && !supports(NodeCapability::VolumeMountGroup) {
             apply_fs_group(pod, &target, group).await?;
@@ -345,7 +346,7 @@ async fn wait_attached(client: &Client, volume: &CsiVolume, node: &str) -> Resul
     let name = source.map(|source| attachment_name(source, node)).unwrap_or_default();
     loop {
         let status = match client.get::<VolumeAttachment>("", &name).await {
-            // A detaching volume reports `attached` until the end.
+            // A volume that is being detached still reports `attached`, so ignore its status and keep waiting.
             Ok(attachment) if object::is_deleting(&attachment) => Default::default(),
             Ok(attachment) => attachment.status.unwrap_or_default(),
             Err(error) if error.is_not_found() => Default::default(),

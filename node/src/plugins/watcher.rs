@@ -85,7 +85,8 @@ impl PluginWatcher {
             }
             registered.retain(|socket, _| present.contains(socket));
             self.set_drivers(&registered).await;
-            // After a restart, the CSINode must not lose a driver that is still registering.
+            // After an agent restart, hold back the update while plugins are still registering, up to the timeout, or
+            // the CSINode would lose their drivers.
             if pending.is_empty() || started.elapsed() >= REGISTER_TIMEOUT {
                 self.csi_drivers.publish(&self.client, &self.node).await;
             }

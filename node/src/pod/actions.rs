@@ -164,7 +164,8 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
             let message = format!("Entries of {field} that are not a single word are left out of resolv.conf");
             context.events.pod(&pod, None, EventNote::warning("DNSConfigForming", message));
         }
-        // The permit excludes network setup, which may itself wait for a CNI pod.
+        // Hold the permit only to create the sandbox, not during network setup, which may wait for a CNI pod that needs
+        // a permit too.
         let sandbox = with_permit(
             &context.permits.sandbox_creations,
             SANDBOX_PERMIT_TIMEOUT,
@@ -316,7 +317,7 @@ async fn launch(context: &Context, start: &StartParams, on_started: impl FnOnce(
     let name = &start.container.name;
     let id = |attempt| ContainerId { pod_uid: uid(&start.pod).to_owned(), name: name.clone(), attempt };
     if let Some(previous) = start.previous {
-        // Its log is kept. Leftovers are removed with the sandbox.
+        // Removing the previous attempt keeps its log. A failure is harmless: what remains is removed with the sandbox.
         if let Err(error) = context.runtime.remove(&id(previous)).await {
             tracing::debug!(pod = uid(&start.pod), container = name, %error, "failed to remove the previous container");
         }
@@ -350,8 +351,8 @@ async fn launch(context: &Context, start: &StartParams, on_started: impl FnOnce(
     after_start(context, &start.container, &id, start.ips.first().copied()).await
 }
 
-/// Classifies a create error. Spec errors are retried. Shim errors, such as a missing command, count as a failed run,
-/// or a Job would never count them.
+/// Classifies a create error. Spec errors are retried. Errors from the pod's shim process, such as a missing command,
+/// count as a failed run; otherwise they would never count toward a Job's `backoffLimit`.
 fn classify_create_error(error: runtime::Error) -> StartFailure {
     match error {
         runtime::Error::NoSandbox { .. } => StartFailure::NoSandbox,
@@ -417,7 +418,8 @@ async fn container_inputs(context: &Context, start: &StartParams) -> Result<Cont
     let log_path = paths.container_log(&start.pod, name, start.attempt).map_err(|error| error.to_string())?;
     let message_path =
         paths.termination_log(uid(&start.pod), name, start.attempt).map_err(|error| error.to_string())?;
-    // Only the current and the previous attempt appear in the status.
+    // Only the current and the previous attempt appear in the status, so the termination message of the one before them
+    // is removed below.
     let outdated_message_path =
         start.attempt.checked_sub(2).and_then(|n| paths.termination_log(uid(&start.pod), name, n).ok());
     let dir = paths.pod(uid(&start.pod)).map_err(|error| error.to_string())?;
@@ -556,7 +558,8 @@ pub async fn pre_stop(context: Arc<Context>, stop: StopParams) -> Outcome {
 
 pub async fn signal(context: Arc<Context>, id: ContainerId, signal: i32) -> Outcome {
     if let Err(error) = context.runtime.signal(&id, signal).await {
-        // The plan will signal again, and the runtime reports a lost shim.
+        // Only log the failure: the planner sends SIGKILL until the container exits, and the runtime reports it
+        // separately if the pod's shim process has died.
         tracing::warn!(
             pod = id.pod_uid,
             container = id.name,
@@ -621,7 +624,8 @@ pub async fn measure(permits: Arc<Semaphore>, paths: StoragePaths) -> Outcome {
 
 async fn termination_message(context: &Context, pod: &Pod, state: &ContainerState, code: i32) -> Option<String> {
     let path = context.paths.termination_log(uid(pod), &state.id.name, state.id.attempt).ok()?;
-    // Only this file is mounted, so the container cannot replace it.
+    // The path is safe to open: only the file is mounted, not its directory, so the container cannot replace it with a
+    // symlink.
     let file = std::fs::File::open(path).ok()?;
     let text = read_tail(file, MAX_TERMINATION_MESSAGE_BYTES).await.unwrap_or_default();
     if !text.is_empty() {

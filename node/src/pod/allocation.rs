@@ -28,7 +28,8 @@ pub struct PodAllocation {
     pub allocated: Arc<Pod>,
 }
 
-/// Adopts the latest objects except for unallocated resource changes. Returns the indexes of pods that want a resize.
+/// Updates each `allocated` pod from its `desired` one, but keeps the allocated resources. Returns the indexes of the
+/// pods whose desired resources differ, which need a resize.
 pub fn refresh(allocations: &mut [PodAllocation]) -> Vec<usize> {
     let mut resizing = Vec::new();
     for (index, PodAllocation { desired, allocated }) in allocations.iter_mut().enumerate() {

@@ -52,7 +52,7 @@ struct Volume {
 enum SavedAccess {
     Write,
     Read,
-    ReadAll,
+    RecursiveRead,
     Projected,
 }
 
@@ -70,7 +70,8 @@ impl Inputs {
                 let data = map.as_ref().map(|map| ConfigMap { data: map.data.clone(), ..ConfigMap::default() });
                 config_maps.insert(name.clone(), data);
             }
-            // A static pod's file is in the data directory, and any user can annotate a pod as static.
+            // Never save Secrets for a static pod: its file is in the persistent data directory. A real static pod has
+            // none, but any user can annotate a pod as static.
             let secret_names = secret_names.iter().filter(|_| !is_static(pod));
             for (name, secret) in secret_names.filter_map(|name| sources.secrets.get_key_value(name)) {
                 let data = secret.as_ref().map(|secret| Secret { data: secret.data.clone(), ..Secret::default() });

@@ -25,7 +25,8 @@ use super::{
 };
 use crate::probe::ProbeKind;
 
-/// SIGKILL is sent again when the process is still seen after this time; a signal can be lost with a dying shim.
+/// SIGKILL is sent again if the container still runs after this time. Signals go through the pod's shim process, and
+/// can be lost if it dies.
 pub const KILL_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(5);
 /// The minimum time after SIGTERM when the preStop hook or earlier containers used up the grace period.
 const MIN_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(2);
@@ -149,7 +150,8 @@ pub fn plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
         Some(at) => plan.wake_at(at),
         None => {}
     }
-    // Other actions may make the pod terminal, so they are marked first.
+    // Schedule measurements only when nothing else is planned, since another action may make the pod terminal. The
+    // worker plans again after starting those actions.
     if plan.actions.is_empty() {
         disk_usage::schedule(pod, state, now, &mut plan);
     }
@@ -374,7 +376,7 @@ fn advance(
                 plan.actions.push(Action::PostStart { container: pod_container.name().to_owned() });
             }
         }
-        // An ephemeral container that already ran in a lost sandbox.
+        // Do not start an ephemeral container again if it already ran in a sandbox that was lost.
         ContainerRunState::Absent if pod_container.role == Role::Ephemeral && view.previous_exit.is_some() => {}
         ContainerRunState::Absent => launch(state, pod_container, view, view.attempt, now, plan),
         ContainerRunState::Exited(exit) if view.replacing => {

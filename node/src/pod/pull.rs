@@ -64,7 +64,8 @@ async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Resul
         event(EventNote::warning("ErrImageNeverPull", error.to_string()));
         return Err(error);
     }
-    // Pull again if the pod lacks the secret that pulled the image; the registry may authorize it too.
+    // An image that is present also gets here if the pod lacks the secret that pulled it. Pulling again lets the
+    // registry decide whether this pod may use it.
     event(EventNote::normal("Pulling", format!("Pulling image {image:?}")));
     if !missing.is_empty() {
         let message = format!(

@@ -157,7 +157,8 @@ pub async fn check_runtime(client: &Client, pod: &Pod) -> Result<(), String> {
     let Some(class) = pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_deref()) else { return Ok(()) };
     let RuntimeClass { handler, .. } = match client.get("", class).await {
         Ok(found) => found,
-        // The pod ran here before, and a RuntimeClass's handler is immutable.
+        // The API server is unavailable, but a pod with an IP has passed this check before. Accept it, since a
+        // RuntimeClass's handler is immutable.
         Err(error) if error.is_transient() && pod.status.as_ref().is_some_and(|it| it.pod_ip.is_some()) => {
             return Ok(());
         }

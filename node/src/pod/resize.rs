@@ -53,7 +53,7 @@ pub fn next_change(pod: &Pod, state: &PodState) -> Option<PodResize> {
     for pod_container in pod_containers(pod) {
         let view = state.view(pod_container.name());
         if requires_restart(pod, pod_container, &view) {
-            // Keep the old limits until it has restarted.
+            // Do not lower the pod's limits until this container has restarted.
             change.pod = larger(current_cgroup, &change.pod);
         } else if is_resized(pod, pod_container, &view) {
             let container = pod_container.name().to_owned();
@@ -109,7 +109,7 @@ pub fn requires_restart(pod: &Pod, pod_container: PodContainer<'_>, view: &Conta
     })
 }
 
-/// A limit that is lower than the one before, or new.
+/// Returns the new limit if it is lower than the old one, or if there was no limit before.
 fn lowered(before: Option<i64>, after: Option<i64>) -> Option<i64> {
     after.filter(|after| before.is_none_or(|before| *after < before))
 }

@@ -50,7 +50,8 @@ pub fn restore_state(pod: &Pod, started_from: Option<&Pod>, runtime_pod: &Runtim
     for (pod_container, applied_container) in pod_containers(pod).into_iter().zip(pod_containers(&applied_pod)) {
         let reported = statuses.iter().find(|s| s.name == pod_container.name()).copied();
         let mut view = view(pod_container, reported, runtime_pod, now);
-        // It was in back-off, so this attempt counted as failed whatever its exit code.
+        // `probe_failed` is not saved, so infer it: an attempt reported in `CrashLoopBackOff` was due to restart, and
+        // must still restart even if it exited with 0.
         let same_attempt = reported.filter(|reported| u32::try_from(reported.restart_count) == Ok(view.attempt));
         view.probe_failed = same_attempt
             .and_then(|reported| reported.state.as_ref()?.waiting.as_ref()?.reason.as_deref())
@@ -88,7 +89,8 @@ fn with_reported_resources(pod: &Pod, statuses: &[&ContainerStatus], runtime_pod
         let attempts =
             runtime_pod.containers.iter().filter(|state| state.id.name == container.name).map(|state| state.id.attempt);
         let current = attempts.max().and_then(|attempt| i32::try_from(attempt).ok());
-        // A later attempt has the spec's resources.
+        // Use the reported resources only if they are those of the current attempt. A later attempt was started with
+        // the spec's resources.
         let reported =
             statuses.iter().find(|reported| reported.name == container.name && Some(reported.restart_count) == current);
         if let Some(resources) = reported.and_then(|reported| reported.resources.clone()) {
@@ -121,7 +123,7 @@ fn view(
         view.previous_exit = Some(exit_from_runtime(state, exit, None));
     }
     view.attempt = current.id.attempt;
-    // The checkpoint may be older than the container.
+    // The saved status may predate the container and have no image ID. Use the runtime's then.
     let reference =
         reported.map(|s| &s.image_id).filter(|reported| !reported.is_empty()).unwrap_or(&current.image).clone();
     view.image = ImageStep::Present { id: current.image.clone(), reference };
@@ -146,7 +148,8 @@ fn view(
             let message = reported.and_then(|s| s.state.as_ref()?.terminated.as_ref()?.message.clone());
             let exit = exit_from_runtime(current, exit, message);
             match reported.and_then(|s| u32::try_from(s.restart_count).ok()).filter(|next| *next > current.id.attempt) {
-                // A restart was already decided, regardless of policy, but had not happened.
+                // The status already counts the next attempt, which was not created yet. Start that attempt, whatever
+                // the restart policy.
                 Some(next) => (view.attempt, view.previous_exit) = (next, Some(exit)),
                 None => (view.run_state, view.start) = (ContainerRunState::Exited(exit), Step::Done),
             }

@@ -36,7 +36,7 @@ pub async fn network(context: Arc<Context>, pod: Arc<Pod>) -> Outcome {
             None,
             EventNote::warning("NetworkCheckFailed", format!("The pod keeps running, but {reason}")),
         ),
-        PodNetworkStatus::Unknown => return recreate(&context, &pod, "The node's pod network changed"),
+        PodNetworkStatus::NotAttached => return recreate(&context, &pod, "The node's pod network changed"),
     }
     Outcome::SandboxChecked { alive: true }
 }

@@ -249,7 +249,7 @@ pub struct ContainerView {
     pub image: ImageStep,
     /// The spec's image name that `image` was resolved from, and that the current attempt was started from.
     pub image_name: Option<String>,
-    /// The repeated pull of a present image before the next attempt.
+    /// The pull that `imagePullPolicy: Always` repeats before a restart, although the image is present.
     pub recheck: Step,
     /// Creation, start and post-start hook of the current attempt.
     pub start: Step,
@@ -408,7 +408,7 @@ pub struct PodState {
     pub teardown: Step,
     /// The limits applied to the pod's cgroup.
     pub cgroup: Option<Resources>,
-    /// The change of the pod's resources.
+    /// The progress of an in-place resize.
     pub resize: Step,
     pub containers: BTreeMap<String, ContainerView>,
     /// The admission rejection, if any.

@@ -57,7 +57,8 @@ impl PodState {
         if is_metadata_changed && self.refresh_at.is_some() {
             self.refresh_at = Some(now);
         }
-        // A restore can take an ephemeral container out of the spec. It ends with the sandbox, and is not waited for.
+        // Forget containers that are no longer in the spec: a snapshot restore can remove an ephemeral one. It keeps
+        // running until the sandbox is removed, and termination does not wait for it.
         let containers = pod_containers(new);
         self.containers.retain(|name, _| containers.iter().any(|container| container.name() == name));
     }
@@ -76,8 +77,8 @@ impl PodState {
         }
     }
 
-    /// Returns the event to record. After a failed refresh, containers keep their volume contents, and an unreachable
-    /// API server is not worth an event.
+    /// Records a failure to prepare or refresh volumes, and returns the event to record, if any. A refresh that fails
+    /// only because the API server is unreachable gets no event: containers keep their volume contents.
     pub(super) fn apply_volume_error(&mut self, error: &VolumeError, now: Timestamp) -> Option<EventNote> {
         (self.refreshing, self.refreshed_at) = (false, Some(now));
         let is_refresh = self.volumes == Step::Done;

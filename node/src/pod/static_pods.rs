@@ -211,7 +211,7 @@ fn parse(text: &str, node: &Node) -> Result<Manifest, String> {
         return Err(document.locate("spec: expected a pod spec"));
     }
     let node_name = object::name(node);
-    // A pod restarts when its hash changes, and earlier releases hashed `cpu: 1.0` as a float.
+    // Hash `cpu: 1.0` as a float, as earlier releases did. A different hash would restart the pod after an upgrade.
     let hashed = document.to_value_with(Numbers::KeepFloats).map_err(|error| error.to_string())?;
     let hash = hex(&Sha256::digest(format!("{node_name}\n{hashed}")));
     let hash = &hash[..HASH_DIGITS];
@@ -237,7 +237,7 @@ fn parse(text: &str, node: &Node) -> Result<Manifest, String> {
     let unknown = pods.decode(&mut pod).map_err(|error| document.locate(&error.to_string()))?;
     let warnings = unknown.iter().map(|path| document.locate(&format!("{path}: unknown field is ignored"))).collect();
     api::schema::normalize_nulls(&pods.schema, &mut pod);
-    // serde's message would quote a value.
+    // Discard serde's error, which would quote a value from the manifest in the log.
     let pod = object::from_value(&pod).map_err(|_| "it is not a valid Pod".to_owned())?;
     Ok(Manifest { pod, warnings })
 }
@@ -264,7 +264,7 @@ fn plan(files: &ManifestSet, existing: &[Arc<Pod>]) -> Vec<Action> {
             actions.push(Action::Delete { key, uid: object::uid(&**pod).to_owned() });
         }
     }
-    // A terminating pod keeps its name until it is gone.
+    // Create a pod only if none has its name, not even a terminating one: the name stays taken until that pod is gone.
     let missing = files.pods.iter().filter(|(key, _)| existing.iter().all(|pod| Key::of(&**pod) != **key));
     actions.extend(missing.map(|(_, pod)| Action::Create(Box::new(pod.clone()))));
     actions

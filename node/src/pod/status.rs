@@ -281,7 +281,8 @@ fn conditions(
                 // Keep the last error during a retry.
                 return old.clone();
             }
-            // The resize in progress belongs to an older generation than the pending one.
+            // While a newer resize is pending, the one in progress belongs to an older generation, so its condition
+            // keeps its `observedGeneration`.
             let is_older = draft.kind == RESIZE_IN_PROGRESS && resize_pending_condition(pod).is_some();
             PodCondition {
                 type_: draft.kind.to_owned(),

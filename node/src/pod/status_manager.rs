@@ -55,7 +55,7 @@ fn status_patch(pod: &Pod, status: &PodStatus) -> Result<Patch, serde_json::Erro
         for cleared in ["reason", "message", "podIP", "podIPs"] {
             fields.entry(cleared).or_insert(Value::Null);
         }
-        // Merged lists would keep the addresses that the pod had before.
+        // Replace these lists. A strategic merge would keep the addresses that the pod had before.
         for list in ["hostIPs", "podIPs"] {
             if let Some(addresses) = fields.get_mut(list).and_then(Value::as_array_mut) {
                 addresses.push(json!({"$patch": "replace"}));

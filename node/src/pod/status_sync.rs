@@ -135,7 +135,8 @@ impl StatusSync {
         }
         let resend_at = self.resend_at(pod, now);
         if resend_at.is_some_and(|at| at <= now) {
-            // A controller has overwritten the status, or a restore has undone it, and perhaps the deletion too.
+            // A controller has overwritten the status, or a snapshot restore has undone it and perhaps the deletion
+            // too. Forget what was sent, so that both are sent again.
             (self.sent, self.stored, self.deleted) = (PodStatus::default(), None, false);
         }
         if self.retry_at.is_some_and(|at| at > now) {
@@ -212,13 +213,14 @@ impl StatusSync {
         if !differs(pod.status.as_ref().unwrap_or(&PodStatus::default()), &stored.status, &self.sent) {
             return None;
         }
-        // Resource versions can go back, so each cached version causes one immediate write at most.
+        // Resend at once if the cached pod is newer than our write, but only once per cached version: a snapshot
+        // restore rewinds resource versions, so an old pod can look newer. Otherwise give the cache time to catch up.
         let revision = object::revision(pod);
         let is_overwritten = revision > stored.revision && revision != self.base_revision;
         Some(if is_overwritten { now } else { stored.at + MAX_CACHE_LAG })
     }
 
-    /// Returns how long to hold back an intermediate status.
+    /// Returns the time until which an intermediate status is held back, or `None` if it is not held back.
     fn debounce_until(&mut self, pod: &Pod, state: &PodState, now: Timestamp) -> Option<Timestamp> {
         let StatusSync { current, sent, changed_at, .. } = self;
         if current == sent {
@@ -243,7 +245,7 @@ fn is_startup_progress(current: &PodStatus, sent: &PodStatus) -> bool {
     pending(current) && pending(sent) && errors(current) == errors(sent)
 }
 
-/// Running already, and about to be ready.
+/// Whether the pod has just reached `Running` and is not ready yet.
 fn is_starting(state: &PodState, current: &PodStatus, sent: &PodStatus) -> bool {
     let is_first_attempt = state.containers.values().all(|view| view.attempt == 0 && view.exit().is_none());
     is_first_attempt
@@ -288,13 +290,14 @@ fn differs(cached: &PodStatus, stored: &PodStatus, sent: &PodStatus) -> bool {
             (&status.allocated_resources, &status.resources),
         )
     }
-    // A worker's pod has the manager's version of the `PodResizePending` condition, not the server's.
+    // Do not compare `PodResizePending`: the manager sets that condition on the worker's copy of the pod, so `cached`
+    // does not show the server's version.
     let kinds = sent.conditions.iter().flatten().map(|condition| condition.type_.as_str());
     let kinds = kinds.filter(|kind| *kind != RESIZE_PENDING).chain([RESIZE_IN_PROGRESS]);
     let mut conditions = kinds.map(|kind| (condition(cached, kind), condition(stored, kind)));
     if is_terminal(cached) && !is_terminal(stored) {
-        // A client has marked the pod as ended, and its controller is about to replace it: the phase alone is not
-        // undone.
+        // Another client has set a terminal phase, and the pod's controller is about to replace it. Do not undo that:
+        // compare only the statuses of the conditions.
         return conditions.any(|(cached, stored)| cached.map(|it| &it.status) != stored.map(|it| &it.status));
     }
     fields(cached) != fields(stored) || conditions.any(|(cached, stored)| cached != stored)

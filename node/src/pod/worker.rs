@@ -130,7 +130,7 @@ struct Worker {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Observing {
     No,
-    Once,
+    InFlight,
     /// Something changed meanwhile, so observe again afterwards.
     Again,
 }
@@ -152,14 +152,17 @@ pub async fn run(
     };
     let mut worker = Worker::new(Arc::clone(&context), seed, &runtime_pod, signals, probers);
     worker.load_inputs();
-    // A pod whose sandbox is alive has been running all along, and the node itself is the source of a static pod.
+    // A pod whose sandbox is alive has been running all along, and a static pod comes from this node, so neither needs
+    // an API server to confirm that it still exists. For any other pod, the loop below clears the flag at once, unless
+    // the pod came from its checkpoint and no API server has listed it yet.
     worker.state.unconfirmed = worker.state.sandbox != Step::Done && !is_static(&worker.pod);
     worker.remove_unstarted().await;
     if worker.state.sandbox == Step::Done {
         worker.spawn(sandbox_check::network(Arc::clone(&worker.context), Arc::clone(&worker.pod)));
     }
     let mut shutdown = worker.context.shutdown.subscribe(&worker.pod);
-    // Blocking here is safe: nothing of the pod runs yet, and permits are held briefly.
+    // Only a pod with nothing left in the runtime waits for a permit. That wait is safe: the pod has no container to
+    // look after yet, and permits are held briefly.
     let mut permit = match worker.leftovers {
         Leftovers::None => context.permits.pod_startups.acquire().await.ok(),
         Leftovers::Possible => None,
@@ -171,7 +174,8 @@ pub async fn run(
             worker.status_sync.shift(step);
         }
         let now = Timestamp::now();
-        // Read first: the manager confirms a pod after it has passed on the pod's current object.
+        // Read this flag before `desired`. The manager sends the pod's current object before it clears the flag, so a
+        // confirmed pod is never started from its checkpointed spec.
         worker.state.unconfirmed &= worker.signals.unconfirmed.load(Ordering::Acquire);
         let latest = desired.borrow_and_update().clone();
         worker.state.node_shutdown |= *shutdown.borrow_and_update();
@@ -184,7 +188,8 @@ pub async fn run(
         }
         let wake = worker.sync_status(&plan, Timestamp::now());
         if plan.clean && worker.state.node_shutdown && !worker.status_sync.is_writing() {
-            // Dropping the receiver signals that the pod has stopped. The next agent takes over.
+            // Dropping the receiver tells the node shutdown that this pod has stopped. Then idle until the agent exits;
+            // the next agent starts the pod again.
             drop(shutdown);
             return std::future::pending().await;
         }
@@ -283,7 +288,7 @@ impl Worker {
             self.state.apply_object(&self.pod, &pod, now);
             if !has_same_resources(&pod, &self.pod) {
                 self.state.apply_reallocation();
-                // The next agent must find the newly allocated resources.
+                // Rewrite the checkpoint at once, so that a restarted agent finds the newly allocated resources.
                 self.status_sync.invalidate_checkpoint();
             }
         }
@@ -296,7 +301,8 @@ impl Worker {
 
     /// Reads the manager's signals into the state.
     fn apply_signals(&mut self) {
-        // Losing the shim during teardown is expected; otherwise check with the runtime.
+        // The manager asks for this check when the pod's shim process exits or the pod CIDR changes. Skip it if there
+        // is no sandbox, as during teardown.
         if self.signals.check_sandbox.swap(false, Ordering::AcqRel) && self.state.has_sandbox() {
             self.spawn(sandbox_check::sandbox(
                 Arc::clone(&self.context),
@@ -549,7 +555,7 @@ impl Worker {
             self.observing = Observing::Again;
             return;
         }
-        self.observing = Observing::Once;
+        self.observing = Observing::InFlight;
         self.spawn(actions::observe(Arc::clone(&self.context), Arc::clone(&self.pod)));
     }
 

@@ -25,7 +25,8 @@ use shared::views::service::Service;
 use self::expansion::{ExecLimits, TooLong, exec_size, expand};
 use crate::{paths::KubeletDirs, podenv::env_file, util::pod_object::containers};
 
-/// Bounds the time spent on one environment. Variables that replace each other never reach the limit on its size.
+/// Bounds the time spent on one environment. The size limit alone does not, because a variable that is set again and
+/// again never makes the environment grow.
 const MAX_COPIED_BYTES: usize = 32 << 20;
 
 /// Everything that a pod's configuration can refer to, fetched beforehand. None: the object does not exist.
@@ -166,7 +167,7 @@ impl Builder {
     }
 
     fn finish(self) -> Result<Environment, ConfigError> {
-        // A value with a NUL, such as a binary key of a Secret, is never passed to exec.
+        // Skip values with a NUL, such as binary Secret data, in the length check: they are never passed to exec.
         let mut passed = self.env.variables.iter().filter(|(_, value)| !value.contains('\0'));
         match passed.find(|(name, value)| name.len() + "=".len() + value.len() >= self.env.limits.max_string_bytes) {
             Some((name, _)) => Err(self.too_long(name)),
@@ -212,7 +213,7 @@ pub fn environment(
                 Some(expanded.map_err(|TooLong| builder.too_long(&variable.name))?)
             }
             Some(from) => {
-                // Each reference to a file parses all of it.
+                // Each `fileKeyRef` parses the whole file, so charge the file's size every time.
                 let file = from.file_key_ref.as_ref().and_then(|selector| file_text(sources, selector).ok().flatten());
                 builder.count(file.map_or(0, str::len))?;
                 resolve_value_from(pod, container, from, sources, pod_ips)?

@@ -165,7 +165,7 @@ impl Resolv {
     fn merge(&mut self, config: &PodDNSConfig) {
         append_unique(&mut self.servers, words(config.nameservers.as_deref()));
         append_unique(&mut self.searches, words(config.searches.as_deref()));
-        // From the last to the first, as the last of each name counts.
+        // Iterate in reverse, so that the last option of each name wins.
         let (mut names, mut added) = (HashSet::new(), Vec::new());
         for option in config.options.iter().flatten().rev() {
             let name = option.name.as_deref().unwrap_or_default().trim();

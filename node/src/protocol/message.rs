@@ -27,8 +27,9 @@ pub enum Request {
     Status,
     /// From now on, exits are pushed on this connection.
     Subscribe,
-    /// Starts `containers/<container>/<process>` (an OCI process). Without a terminal the three streams come with it;
-    /// with one, its master side goes back. The exit is pushed on this connection.
+    /// Runs the OCI process spec in `containers/<container>/<process>`. Without a terminal, the request carries the
+    /// descriptors of stdin, stdout and stderr; with one, the response carries the terminal's master side. The exit is
+    /// pushed on this connection.
     Exec {
         container: String,
         process: String,

@@ -262,8 +262,8 @@ fn is_usable(stored: &Identity, join_params: &JoinParams<'_>, token: Option<&Tok
         alternatives.is_some_and(|names| names.value.general_names.contains(&node_ip_san))
     });
     let Lifetime { from, renew_at, end } = lifetime(&certificate);
-    // Without a token, an aging certificate is kept and rotated. One that is not yet valid came from a fast clock, and
-    // servers reject it.
+    // With a token, join again if the certificate is due for renewal, or not yet valid: it then came from a fast clock,
+    // and servers reject it. Without a token, keep it until it expires; certificate rotation renews it.
     let now = now.as_second();
     let fresh = if token.is_some() { (from..renew_at).contains(&now) } else { now < end };
     has_node_ip && fresh
@@ -355,7 +355,8 @@ async fn join(
                     errors.push(reason);
                     wrong_cluster_count += 1;
                 }
-                // The live node with this name is this one at its old IP; its lease will expire.
+                // Retry `NameInUse` too if this node has joined before: the live node with that name is this one at its
+                // old IP, and its Lease will expire.
                 Err(JoinFailure::Retryable(reason) | JoinFailure::NameInUse(reason)) => errors.push(reason),
             }
         }
@@ -381,8 +382,8 @@ async fn request_certificate(
     request: &serde_json::Value,
 ) -> Result<JoinResponse, JoinFailure> {
     let mut response = post_verified(None, server, token, JOIN_PATH, request).await;
-    // A node that joined before machine secrets existed authenticates with its certificate. That is only a fallback,
-    // since an expired one fails the handshake.
+    // If the server refuses, try again with the client certificate: a node that joined before machine secrets existed
+    // has no other proof. It is not sent at first, since an expired one would fail the TLS handshake.
     if let (Err(JoinFailure::Fatal(_)), Some(current_identity)) = (&response, current_identity) {
         match post_verified(Some(current_identity), server, token, JOIN_PATH, request).await {
             Err(JoinFailure::Retryable(_)) => {}

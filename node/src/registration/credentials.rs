@@ -32,7 +32,8 @@ impl JoinedNode {
         dir: PathBuf,
     ) -> Result<JoinedNode, Error> {
         let join_params = bootstrap::JoinParams {
-            // Only the local server knows the token that it issued to its node.
+            // A server's own node joins only through that server, since no other server knows the token that it was
+            // given.
             servers: config.local_server.as_ref().map_or(servers, slice::from_ref),
             token: config.token.as_deref(),
             node_name,

@@ -48,7 +48,8 @@ pub async fn run(client: Client, node: String, nodes: Arc<Cache<Node>>, heartbea
                 (exists, backoff) = (true, BACKOFF_MIN);
                 tokio::select! {
                     () = tokio::time::sleep(RENEW_INTERVAL) => {}
-                    // The Lease is deleted with the old Node, and a node without a Lease gets no pod CIDR.
+                    // Renew at once for a re-created Node: the Lease was deleted with the old Node, and a node without
+                    // a Lease gets no pod CIDR.
                     () = node_recreated(&mut changes, &node) => {}
                 }
             }

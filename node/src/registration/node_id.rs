@@ -39,7 +39,7 @@ pub fn load_or_create(dir: &Path, inputs: &IdInputs<'_>) -> Result<NodeId, Error
         return Ok(node_id);
     }
     let node_id = derive(inputs);
-    // On a full disk, the next start derives the same ID.
+    // A failed write, as on a full disk, is not fatal: the next start derives the same ID.
     if let Err(error) = state_files::write(dir, FILE, &format!("{}\n", node_id.cgroup)) {
         tracing::warn!(error = with_causes(&error), "failed to persist the node ID");
     }

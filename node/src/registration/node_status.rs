@@ -425,7 +425,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
         let listed = tokio::task::spawn_blocking(move || task_runtime.images().list().map(images).ok()).await;
         current.images = listed.ok().flatten();
         current.volumes_in_use = Some(csi::volumes_in_use(&Paths::new(&properties.data_dir).kubelet()));
-        // Deleted under a running agent: the node is created again.
+        // If the Node was deleted while this agent runs, register it again.
         registered &= sent.is_none() || observed.is_some();
         let stale = match &sent {
             None => true,

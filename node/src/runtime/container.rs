@@ -53,7 +53,8 @@ impl Runtime {
         let sandbox = self.read_spec(&id.pod_uid).ok_or_else(|| Error::NoSandbox { uid: id.pod_uid.clone() })?;
         let bundle = self.bundle(&id);
         if bundle.exists() {
-            // Either the container exists, or an agent stopped before creating it.
+            // A bundle is an error if its container exists. Otherwise an agent stopped before creating the container:
+            // remove the bundle and start over.
             if self.status(&id.pod_uid).await?.iter().any(|c| c.id == id) {
                 return Err(Error::Invalid {
                     subject: id.to_string(),
@@ -62,7 +63,8 @@ impl Runtime {
             }
             self.remove_files(&id).await?;
         }
-        // With a shared PID namespace, the target's processes are visible anyway.
+        // Join the target container's PID namespace only if containers have their own. In a shared one, its processes
+        // are visible anyway.
         let has_own_processes = !sandbox.host_pid && !sandbox.share_process_namespace;
         let target_pid = match spec.target_container.as_deref().filter(|name| !name.is_empty() && has_own_processes) {
             Some(name) => Some(self.target_pid_of(&id, name).await?),

@@ -18,7 +18,7 @@ pub enum DeviceGuard {
     /// An eBPF program on the container's cgroup.
     Filter,
     /// Unavailable: containers lose `CAP_MKNOD`, and images and volumes are mounted `nodev`.
-    None,
+    Unavailable,
 }
 
 /// Character devices that every container has, by major and minor number; without a minor, all of them.

@@ -126,7 +126,7 @@ impl Runtime {
             let (stdout, stderr) = (session.stdout.take(), session.stderr.take());
             let mut out = (Vec::new(), Vec::new());
             let status = {
-                // Children may keep the streams open, so the process's own exit decides.
+                // Do not wait for EOF alone: the command's children may keep the streams open after it has exited.
                 let reading = async { tokio::join!(capture(stdout, &mut out.0), capture(stderr, &mut out.1)) };
                 let mut reading = Box::pin(reading);
                 tokio::select! {
@@ -313,7 +313,7 @@ fn pipe_pair() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(nix::unistd::pipe2(OFlag::O_CLOEXEC)?)
 }
 
-/// Only this end: the process's own must block as programs expect.
+/// Makes the agent's end of a pipe or terminal non-blocking. The process's end must stay blocking, as programs expect.
 fn nonblocking(fd: OwnedFd) -> io::Result<OwnedFd> {
     use nix::fcntl::{FcntlArg, fcntl};
     let flags = OFlag::from_bits_truncate(fcntl(&fd, FcntlArg::F_GETFL)?);

@@ -89,7 +89,7 @@ fn detect_device_guard(cgroups: &Cgroups) -> DeviceGuard {
         Ok(()) => DeviceGuard::Filter,
         Err(error) => {
             tracing::warn!(%error, "device filtering is unavailable; only privileged containers may create device nodes");
-            DeviceGuard::None
+            DeviceGuard::Unavailable
         }
     }
 }

@@ -29,14 +29,14 @@ pub fn resolve_mounts(root: &Root, mounts: &[Mount]) -> Result<Vec<Mount>, Strin
     let mut resolved_mounts: Vec<Mount> = Vec::new();
     for mount in by_depth {
         let path = normalize_path(&mount.container_path);
-        // A symlink must not redirect a mount into /proc; the shim rejects that.
+        // If a symlink leads into /proc, keep the unresolved path, which the shim then rejects.
         let resolved = resolve(&path, |target| read_link(root, &resolved_mounts, target))
             .filter(|resolved| !resolved.starts_with("/proc"));
         resolved_mounts.push(Mount { container_path: resolved.unwrap_or(path), ..mount.clone() });
     }
     resolved_mounts.sort_by_key(depth);
-    // Before the root is changed, libcontainer and the shim's hook create and remove files in `dev` by its path on the
-    // node.
+    // Reject an image whose /dev is a symlink. libcontainer and the shim's hook create and remove files in it before
+    // the root is changed, so they would follow the link on the host.
     if readlinkat(root.open_at(Path::new(""), OFlag::O_PATH).map_err(|error| error.to_string())?, "dev").is_ok() {
         return Err("the image's /dev is a symbolic link".to_owned());
     }

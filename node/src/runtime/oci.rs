@@ -156,7 +156,8 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
         "mounts": mounts(input)?,
         "linux": linux,
     });
-    // With more arguments than the pod's own, the program is the image's entrypoint.
+    // Pass on the unexpanded program name only if the program comes from the pod spec. If `args` is longer than the
+    // pod's `command` and `args`, the program comes from the image.
     if let Some(name) = spec.program_name.as_ref().filter(|_| args.len() == spec.command.len() + spec.args.len()) {
         config["annotations"][PROGRAM_NAME_ANNOTATION] = json!(name);
     }
@@ -166,7 +167,7 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
             staged_mounts.iter().flat_map(|(index, destination)| [json!(staging_path(*index)), json!(destination)]);
         let args =
             [json!("minik8s"), json!("shim"), json!(DEV_MOUNTS_FLAG), json!(input.rootfs)].into_iter().chain(paths);
-        // The shim runs the hook, so this is the shim's binary.
+        // The shim runs the hook, so `/proc/self/exe` is the shim's binary.
         config["hooks"]["createContainer"] = json!([{"path": "/proc/self/exe", "args": args.collect::<Value>()}]);
     }
     Ok(config)
@@ -251,7 +252,7 @@ fn environment(spec: &ContainerSpec, image: &ImageConfig, hostname: &str, home: 
     let pod_env = spec.env.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     // A variable without a name, or with NUL, is one that no process can be given.
     let valid = |(name, value): &(&str, &str)| !name.is_empty() && !name.contains('\0') && !value.contains('\0');
-    // Positions are indexed, as a pod may have a hundred thousand variables.
+    // A map finds each name's position, since a linear search is too slow for a pod with a hundred thousand variables.
     let (mut env, mut positions) = (Vec::new(), HashMap::new());
     for (name, value) in defaults.chain(image_env).chain(pod_env).filter(valid) {
         let position = *positions.entry(name).or_insert(env.len());
@@ -291,7 +292,7 @@ fn capabilities(security: &Security, device_guard: DeviceGuard, bounding: &BTree
         set.retain(|c| !drop.contains(c));
     }
     // Without device filtering, a device node would expose the host's disks.
-    if device_guard == DeviceGuard::None && !security.privileged {
+    if device_guard == DeviceGuard::Unavailable && !security.privileged {
         set.remove("CAP_MKNOD");
     }
     set.retain(|c| bounding.contains(c));
@@ -353,11 +354,12 @@ fn mounts(input: &OciInput) -> Result<Value, String> {
         options.extend(match mount.access {
             Access::Write => ["rw"].as_slice(),
             Access::Read => &["ro"],
-            Access::ReadAll | Access::Projected => &["ro", "rro"],
+            Access::RecursiveRead | Access::Projected => &["ro", "rro"],
         });
-        // The device filter applies, and the container needs nodes such as /dev/null.
+        // A mount that covers nodes such as /dev/null has to provide them, so it does not get `rnodev`. That is safe
+        // only if the cgroup restricts device access.
         let needs_device_nodes = covers_devices(&mount_path, input.spec, input.devices)
-            && input.host_features.device_guard != DeviceGuard::None;
+            && input.host_features.device_guard != DeviceGuard::Unavailable;
         if !privileged && !needs_device_nodes {
             // Device nodes in volumes must not be usable.
             options.push("rnodev");
@@ -481,10 +483,13 @@ mod tests {
         assert_eq!(capabilities_with(&["NO_SUCH"], &["NOR_THIS"]), capabilities_with(&[], &[]));
         assert!(!capabilities_with(&["NET_ADMIN"], &["NET_ADMIN"]).contains("CAP_NET_ADMIN"));
         let privileged = Security { privileged: true, ..Default::default() };
-        assert_eq!(capabilities(&privileged, DeviceGuard::None, &all_capabilities()).len(), capabilities::ALL.len());
+        assert_eq!(
+            capabilities(&privileged, DeviceGuard::Unavailable, &all_capabilities()).len(),
+            capabilities::ALL.len()
+        );
         let with_mknod = Security { capabilities_add: vec!["MKNOD".into(), "ALL".into()], ..Default::default() };
         for (guard, expected) in
-            [(DeviceGuard::Allowlist, true), (DeviceGuard::Filter, true), (DeviceGuard::None, false)]
+            [(DeviceGuard::Allowlist, true), (DeviceGuard::Filter, true), (DeviceGuard::Unavailable, false)]
         {
             assert_eq!(
                 capabilities(&with_mknod, guard, &all_capabilities()).contains("CAP_MKNOD"),

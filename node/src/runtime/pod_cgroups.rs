@@ -59,7 +59,7 @@ impl Runtime {
     /// Kills the pod's processes and removes its cgroup.
     pub(super) fn remove_pod_cgroup(&self, uid: &str) -> Result<(), Error> {
         let cgroups = &self.inner.host_features.cgroups;
-        // The pod's QoS class may be unknown by now.
+        // Try the cgroup of every QoS class, since the pod's spec may be gone by now.
         for node in [&self.inner.cgroup, &self.inner.legacy_cgroup] {
             for qos in ["", "/burstable", "/besteffort"] {
                 let group = format!("{node}{qos}/pod{uid}");
@@ -75,7 +75,7 @@ impl Runtime {
             "" => format!("{node}/pod{}", spec.uid),
             class => format!("{node}/{class}/pod{}", spec.uid),
         };
-        // A pod stays in the group that it was started in.
+        // A pod that an older version started stays in its legacy cgroup.
         let legacy = cgroup_under(&self.inner.legacy_cgroup);
         if self.inner.host_features.cgroups.exists(&legacy) { legacy } else { cgroup_under(&self.inner.cgroup) }
     }

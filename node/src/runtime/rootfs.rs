@@ -21,13 +21,13 @@ pub fn check_overlay_support(dir: &Path) -> io::Result<()> {
     let probe_dir = dir.join("trial");
     let clear = || mounts::unmount_below(&probe_dir).and_then(|()| fs_tree::remove(&probe_dir));
     let layer = probe_dir.join("layer");
-    // A crash may have left one.
+    // Clear first: a crash may have left an earlier probe directory.
     let created = clear().and_then(|()| fs::create_dir_all(&layer));
     let mounted =
         created.and_then(|()| mount_overlay(&[layer], &probe_dir, &probe_dir.join("root"), MsFlags::MS_NODEV));
     let cleared = clear();
     match mounted.and(cleared) {
-        // A full disk is temporary and must not stop running pods.
+        // Pass the check on a full disk: that is temporary, and must not keep the agent from managing its running pods.
         Err(e) if matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => Ok(()),
         result => result,
     }
@@ -39,12 +39,13 @@ pub fn mount_overlay(layers: &[PathBuf], scratch_dir: &Path, target: &Path, flag
     for dir in [&upper, &work, &target.to_path_buf()] {
         fs::create_dir_all(dir)?;
     }
-    // A container sees the permissions of its root directory, and an unprivileged user must get through it.
+    // The container's `/` gets the mode of `upper`, so make it accessible to non-root users.
     use std::os::unix::fs::PermissionsExt;
     fs::set_permissions(&upper, fs::Permissions::from_mode(0o755))?;
     let (lower, scratch_dir) = (Lower::open(layers)?, directory(scratch_dir)?);
     let options = format!(",upperdir={0}/upper,workdir={0}/work", fd_path(&scratch_dir));
-    // Container file systems are scratch: no reason to write them out before the machine wants the memory.
+    // `volatile` skips syncs, since a container's writable layer need not survive a crash. Retry without it if the
+    // kernel rejects the option.
     match lower.mount(target, flags, &format!("{options},volatile")) {
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => lower.mount(target, flags, &options)?,
         result => result?,
@@ -81,7 +82,8 @@ impl Lower {
             return Err(io::Error::other(format!("{} layers do not fit into the mount options", layers.len())));
         }
         let target = std::path::absolute(target)?;
-        // The numbers are relative paths. A thread of its own can change directory without affecting the others.
+        // The descriptor numbers are paths relative to `/proc/self/fd`. Mount from a separate thread, which can unshare
+        // its working directory and change it without affecting the other threads.
         let work = || -> io::Result<()> {
             unshare(CloneFlags::CLONE_FS)?;
             std::env::set_current_dir("/proc/self/fd")?;

@@ -121,7 +121,8 @@ impl Runtime {
                 }
             }
             runtime.watched_pods().remove(&uid);
-            // A sandbox that was removed on purpose is not reported as lost.
+            // Report the loss unless the pod's directory is already removed. `remove_sandbox` stops the shim before it
+            // removes the directory, so this can also fire during teardown.
             if runtime.pod_dir(&uid).exists() {
                 runtime.publish(&uid, RuntimeChange::ShimLost);
             }

@@ -66,7 +66,8 @@ pub fn listen(pod_dir: &Path) -> io::Result<UnixListener> {
     with_socket_path(pod_dir, |path| UnixListener::bind(path))
 }
 
-/// A unix socket's path may hold 107 bytes; a pod's directory alone can be longer.
+/// Calls `action` with a short path to the shim's socket, through `/proc/self/fd`. Socket paths are limited to 107
+/// bytes, and a pod's directory alone can be longer.
 fn with_socket_path<T>(pod_dir: &Path, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
     use std::os::unix::fs::OpenOptionsExt;
     let dir = std::fs::OpenOptions::new()

@@ -81,8 +81,9 @@ pub enum Access {
     Write,
     Read,
     /// Recursively read-only.
-    ReadAll,
-    /// Recursively read-only, for files that the node writes. Only here are nested mount points created.
+    RecursiveRead,
+    /// Recursively read-only, for volumes whose files the node writes. Only in these does the node create the mount
+    /// points of nested mounts.
     Projected,
 }
 
@@ -166,7 +167,7 @@ impl fmt::Display for ContainerId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContainerState {
     pub id: ContainerId,
-    /// On the node; `None` once exited.
+    /// The init process's PID on the host; `None` once it has exited.
     pub pid: Option<i32>,
     /// The image's id.
     pub image: String,

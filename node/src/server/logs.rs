@@ -92,8 +92,8 @@ fn parse_options(query: &[(String, String)], now: Timestamp) -> Result<Options, 
     })
 }
 
-/// The response in place of a log. An error status aborts `--all-containers`, so it is used only where a log may still
-/// come.
+/// The status and text sent in place of a log. An error status aborts `kubectl logs --all-containers`, so a container
+/// that could not be started gets its explanation with status 200.
 type MissingLog = (StatusCode, String);
 
 /// Returns the number and log file of the current container attempt, or of the previous one.
@@ -223,7 +223,7 @@ async fn stream_log(
         }
         let changed = async {
             match &watcher {
-                Some(watcher) if next_file == NextFile::Nothing => watcher.changed().await,
+                Some(watcher) if next_file == NextFile::StillCurrent => watcher.changed().await,
                 _ => {
                     tokio::time::sleep(ROTATION_POLL).await;
                     Ok(())

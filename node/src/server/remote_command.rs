@@ -43,8 +43,9 @@ const BLOCK_SIZE: usize = 32 * 1024;
 /// How long a client may take to open its streams.
 const STREAM_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The minimum delay before the first output to a WebSocket client, which must also have answered a ping. kubectl up to
-/// 1.32 starts reading before it has created its streams and drops early data. It needs microseconds, or a time slice
-/// under load. Starting a process takes about as long, so this adds no latency.
+/// 1.32 starts reading before it has created its streams, and drops data that arrives earlier. Creating them takes
+/// microseconds, or a scheduler time slice under load. Starting a process takes about as long as this delay, so it adds
+/// no latency.
 const MIN_OUTPUT_DELAY: Duration = Duration::from_millis(4);
 /// The delay scales with the ping round trip, since a slow pong suggests a slow client. It is capped, because a merely
 /// distant client sets up as fast as any.

@@ -66,7 +66,8 @@ impl ControlStream {
     async fn maintain(self) {
         let mut backoff = BACKOFF_MIN;
         loop {
-            // A stream that ends at once backs off like a failure.
+            // Reset the backoff only after a stream that lasted, so that one that ends at once backs off like a
+            // failure.
             let started = Instant::now();
             let result = self.listen().await;
             if started.elapsed() > BACKOFF_MAX {

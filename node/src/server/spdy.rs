@@ -104,7 +104,7 @@ impl Decoder {
             SYN_STREAM => {
                 // The top bit of a stream ID is reserved.
                 let stream = read_u32()? & !(1 << 31);
-                // The stream it belongs to, then its priority and slot.
+                // Skip the associated stream ID, and then the two bytes of priority and slot.
                 read_u32()?;
                 let headers = body.get(2..).ok_or(Malformed("a frame is too short"))?;
                 Some(Frame::Open { stream, headers: self.inflater.headers(headers)? })

@@ -35,8 +35,8 @@ const MAX_DRAIN_BYTES: usize = 1 << 20;
 const MAX_BACKLOG_BYTES: usize = 64 * 1024;
 /// Output buffered for the first attach to a container with stdin.
 const MAX_EARLY_OUTPUT_BYTES: usize = 1 << 20;
-/// Clients such as `kubectl debug` attach within this after the start. Once a container prints later than that, its
-/// first client gets only new output, unless the container has `stdinOnce`.
+/// Clients such as `kubectl debug` attach within this time of the container's start. If the container writes output
+/// later and no client has attached yet, the buffered output is discarded, unless the container has `stdinOnce`.
 const EARLY_WINDOW: SignedDuration = SignedDuration::from_secs(60);
 /// A client that reads nothing for this long is disconnected, so the container does not block.
 const STUCK_CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -263,7 +263,7 @@ impl Container {
             if early_output.iter().map(Vec::len).sum::<usize>() > MAX_EARLY_OUTPUT_BYTES
                 || is_late && !self.spec.stdin_once
             {
-                // A truncated replay would mislead; the log has everything.
+                // Discard the whole buffer, since a truncated replay would mislead. The log has everything.
                 self.early_output = None;
             }
         }
@@ -351,7 +351,8 @@ impl Container {
 
     /// Handles the init process's exit: kills the rest, drains output and records the exit.
     pub fn finish(&mut self, paths: &Paths, cgroups: &Cgroups, status: ExitStatus, now: Timestamp) {
-        // Without a pid namespace of its own, children outlive the first process.
+        // Kill the rest of the cgroup: unless the container has its own PID namespace, children outlive the init
+        // process.
         cgroups.kill_once(&self.spec.cgroup);
         let oom_killed = cgroups.oom_kills(&self.spec.cgroup) > 0;
         let mut drained = 0;
@@ -378,7 +379,8 @@ impl Container {
             RunState::Created | RunState::Exited(_) => None,
         };
         let (code, signal) = (exit_code(status), status.signal());
-        // Often a child is OOM-killed and init fails as a result. A clean or SIGTERM exit is not OOMKilled.
+        // After an OOM kill in the cgroup, any failure of init counts as OOMKilled, since often a child is killed and
+        // init fails as a result. A clean exit or one by SIGTERM does not.
         let oom_killed = oom_killed && !matches!(code, 0 | SIGTERM_EXIT_CODE);
         let exit = Exit { code, signal, oom_killed, started_at, finished_at: now };
         if let Err(e) = write_exit(&paths.bundle(&self.spec.container), &exit) {

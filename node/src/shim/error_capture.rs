@@ -85,9 +85,10 @@ pub fn plain_cause(causes: &str) -> Option<String> {
     }
     let mut text = head.join(" ").trim_end_matches([':', ' ', '(']).to_owned();
     let suffix = first.rsplit_once("}: ").map(|(_, suffix)| suffix).filter(|_| in_struct);
-    // A single word after the struct only names another layer, whose error follows later.
+    // Use the text after the struct only if it has several words. A single word only names another layer, whose error
+    // follows later.
     let suffix = suffix.filter(|text| text.contains(' ')).map(str::to_owned);
-    // Likewise for pathrs, which only names the step that failed.
+    // An error from the `pathrs` library only names the step that failed, so prefer the errno.
     let suffix = kernel_error(causes).filter(|_| causes.contains("Pathrs(")).or(suffix);
     let error = suffix.or_else(|| kernel_error(first)).or_else(|| kernel_error(causes));
     if let Some(path) = first.split('"').nth(1).filter(|path| path.starts_with('/') && !text.contains(*path)) {

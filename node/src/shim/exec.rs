@@ -398,7 +398,7 @@ fn become_user(plan: &Plan) -> Result<(), SpawnError> {
     if retry_chdir_as_user {
         chdir(cwd).map_err(|e| SpawnError::new(&format!("chdir to cwd (\"{}\")", cwd.display()), e))?;
     }
-    // A directory outside the root cannot be named from it.
+    // Reject a working directory outside the container's root, for which `getcwd` returns no absolute path.
     match nix::unistd::getcwd() {
         Ok(dir) if dir.is_absolute() => {}
         _ => return Err(SpawnError::other("the working directory is outside of the container".to_owned())),
@@ -409,7 +409,8 @@ fn become_user(plan: &Plan) -> Result<(), SpawnError> {
             .map_err(failed("set no_new_privs"))?;
     }
     if let Some(filter) = &plan.seccomp {
-        // Installing a filter without no_new_privs takes CAP_SYS_ADMIN, which a change of user has made ineffective.
+        // Installing a filter without no_new_privs needs CAP_SYS_ADMIN. The change of user cleared the effective set,
+        // so raise it to the permitted set again first.
         set_capabilities(permitted().map_err(failed("read capabilities"))?).map_err(failed("keep capabilities"))?;
         libcontainer::seccomp::initialize_seccomp(filter)
             .map_err(|e| SpawnError::other(format!("install the system-call filter: {e}")))?;

@@ -132,7 +132,8 @@ impl Executor for InitExecutor {
         check().inspect_err(|r| self.send_report(r)).map_err(|e| ExecutorValidationError::ArgValidationError(e.message))
     }
 
-    /// The last thing that happens before the container's other processes may see this one.
+    /// Closes inherited descriptors, then sets the environment. The descriptors are closed in this hook because it is
+    /// the last step before the container's other processes may see this one.
     fn setup_envs(&self, envs: HashMap<String, String>) -> Result<(), ExecutorSetEnvsError> {
         self.close_all();
         let names: Vec<_> = std::env::vars_os().map(|(name, _)| name).collect();
@@ -246,14 +247,14 @@ fn check_executable(path: &Path) -> Result<(), Errno> {
     if meta.is_dir() {
         return Err(Errno::EISDIR);
     }
-    // execve decides for this user; here only files without any execute bit are rejected.
+    // Reject only files without any execute bit. `execve` checks later whether this user may run the file.
     if meta.permissions().mode() & 0o111 == 0 { Err(Errno::EACCES) } else { Ok(()) }
 }
 
 /// The shim blocks SIGCHLD and ignores SIGPIPE; both outlive execve unless they are undone.
 pub fn reset_signals() -> nix::Result<()> {
-    // By system call: glibc keeps two signals to itself and would leave them as some parent ignored them.
-    // An all-zero kernel sigaction is the default disposition, whatever the architecture's layout.
+    // Use the raw system call: glibc refuses to change the two signals that it reserves, so they would stay ignored if
+    // a parent ignored them. An all-zero kernel sigaction is the default disposition on every architecture.
     let default = [0u64; 8];
     for signal in (1..=LAST_SIGNAL).filter(|s| !matches!(*s, libc::SIGKILL | libc::SIGSTOP)) {
         // SAFETY: the kernel reads a sigaction no longer than `default`; no old one is asked for; 8 is its mask's size.

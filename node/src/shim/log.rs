@@ -73,7 +73,7 @@ impl LineBuffer {
         let _ = write!(out, "{now:.9} {} {tag} ", stream.name());
         out.extend_from_slice(&self.partial);
         out.push(b'\n');
-        // A quiet container keeps no buffer.
+        // Free the buffer instead of clearing it, so that a quiet container holds no memory for it.
         self.partial = Vec::new();
     }
 }

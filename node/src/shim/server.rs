@@ -139,7 +139,8 @@ impl Server {
             poll_fds.push(poll_readable(connection.socket.as_fd()));
         }
         for (name, container) in &self.containers {
-            // Iterate in reverse: a stream is removed at EOF, which would shift the later indices.
+            // Poll no output while a slow attached client holds the container back. Otherwise iterate in reverse: a
+            // stream is removed at EOF, which would shift the later indices.
             let readable = if container.is_backpressured() { 0 } else { container.outputs.len() };
             for (index, stream) in container.outputs.iter().enumerate().take(readable).rev() {
                 sources.push(PollSource::Output(name.clone(), index));
@@ -194,7 +195,7 @@ impl Server {
                     container.write_input();
                 }
             }
-            // Flushed after every round.
+            // Nothing to do here: `serve` flushes attached clients after every poll.
             PollSource::ClientWritable => {}
         }
     }
@@ -359,7 +360,7 @@ impl Server {
 
     fn signal(&mut self, container: &str, signal: i32) -> Result<(), String> {
         let Some(pid) = self.find(container)?.pid else { return Ok(()) };
-        // SAFETY: takes two numbers. `Signal` has none of the real-time signals.
+        // SAFETY: `kill` takes only integers. libc is called directly because nix's `Signal` has no real-time signals.
         match Errno::result(unsafe { libc::kill(pid.as_raw(), signal) }) {
             Ok(_) | Err(Errno::ESRCH) => Ok(()),
             Err(Errno::EINVAL) => Err(format!("signal {signal} does not exist")),
@@ -382,7 +383,8 @@ impl Server {
         while let Some(pid) = self.containers.get(name).and_then(|c| c.pid) {
             let _ = kill(pid, Signal::SIGKILL);
             self.cgroups.kill_once(cgroup);
-            // Also exec'd processes: a pid namespace does not end before they are reaped.
+            // Reap exec'd processes too: a PID namespace does not end, and its first process does not exit, until they
+            // are reaped.
             self.reap();
             if Instant::now() > deadline {
                 return Err(format!("process {pid} did not exit after SIGKILL"));
@@ -459,7 +461,8 @@ impl Server {
         let mut is_killed = false;
         loop {
             let mut status = 0;
-            // SAFETY: the kernel writes one number. nix would lose a child that a real-time signal has ended.
+            // SAFETY: the kernel writes one integer to `status`. libc is called directly because nix's `waitpid` would
+            // lose a child that was killed by a real-time signal.
             let pid = match Errno::result(unsafe { libc::waitpid(-1, &mut status, libc::WNOHANG) }) {
                 Err(Errno::EINTR) => continue,
                 Ok(0) | Err(_) => return is_killed,

@@ -39,7 +39,7 @@ pub fn lock(dir: &Path) -> Result<Flock<fs::File>, Error> {
             nix::errno::Errno::EWOULDBLOCK => Error::InUse(dir.to_owned()),
             errno => Error::io("lock", &path)(errno.into()),
         })?;
-        // An uninstall may have unlinked the file meanwhile, and a lock on it would exclude no one.
+        // Retry if an uninstall has unlinked the file meanwhile: a lock on an unlinked file excludes no one.
         let locked_inode = locked.metadata().map_err(Error::io("stat", &path))?.ino();
         if fs::metadata(&path).is_ok_and(|found| found.ino() == locked_inode) {
             return Ok(locked);

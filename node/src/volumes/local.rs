@@ -143,15 +143,19 @@ struct Evidence {
     installed_at: Option<i64>,
 }
 
-/// Whether the directory has existed. Without the annotation, which earlier releases did not write, that is inferred.
+/// Whether a missing directory has existed before. `DIRECTORY_ANNOTATION` on the PersistentVolume says so once the
+/// directory is created. If it is pending, or absent as on volumes of earlier releases, the answer is inferred from
+/// `evidence`.
 fn has_existed(volume: &PersistentVolume, evidence: Evidence) -> bool {
     let provisioned_at = volume.metadata.creation_timestamp.as_ref().map(|time| time.0.as_second());
     let provisioned_at =
         provisioned_at.filter(|_| object::annotation(volume, PROVISIONED_BY_ANNOTATION) == Some(LOCAL_PROVISIONER));
-    // A volume is provisioned for a registered node, so this node's data directory has been replaced since.
+    // Volumes are provisioned only for registered nodes. If the volume is older than this node's data directory, the
+    // data directory has been replaced since.
     let predates_node = provisioned_at.zip(evidence.installed_at).is_some_and(|(volume, node)| volume < node);
     match object::annotation(volume, DIRECTORY_ANNOTATION) {
-        // An agent of an earlier release creates the directory without a record.
+        // Also check whether the pod has run: an agent of an earlier release creates the directory without writing a
+        // record.
         Some(DIRECTORY_PENDING) => evidence.has_record || evidence.pod_has_run,
         Some(_) => true,
         None => evidence.has_record || evidence.pod_has_run || predates_node,
@@ -184,7 +188,8 @@ fn ensure(storage: &Path, volume: &PersistentVolume, pod: Option<&Pod>) -> Resul
         } else if pod.is_some() || object::annotation(volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING) {
             create(storage, &dir).map_err(io_error("create", &dir))?;
         } else {
-            // The status of the volume's pod may yet show that it has existed.
+            // Do not create it yet. Wait for a pod to mount the volume, since that pod's status may show that the
+            // directory has existed.
             return Ok(State::NotCreated);
         }
     }

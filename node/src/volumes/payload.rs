@@ -153,7 +153,8 @@ impl PayloadBuilder<'_> {
     }
 
     /// Adds a token, certificate or trust bundle. As with the kubelet, it is private to the pod's user or `fsGroup` if
-    /// there is one, and has the volume's `defaultMode` otherwise. The writer adds the group's permission.
+    /// there is one, and has the volume's `defaultMode` otherwise. `atomic_writer` later adds read permission for
+    /// `fsGroup`.
     fn credential(&mut self, path: &str, content: &str, default_mode: Option<i32>) -> Result<(), ConfigError> {
         let uid = run_as_user(self.pod);
         let fs_group = self.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group);

@@ -83,7 +83,8 @@ pub fn read(root: &Path, path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>>
         Err(nix::errno::Errno::ENOENT) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    // Opening a device has side effects, and a FIFO would block.
+    // Check the type through the `O_PATH` descriptor before opening the file: opening a device has side effects, and a
+    // FIFO would block.
     let fd_path = format!("/proc/self/fd/{}", found.as_raw_fd());
     if !std::fs::metadata(&fd_path)?.is_file() {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));

@@ -52,7 +52,8 @@ async fn reserve_claim(
                 return Ok(());
             }
             Ok(Err((error, latest))) => (error, *latest),
-            // The write may have succeeded, so the devices cannot be freed yet. If it did, the retry conflicts.
+            // Retry until the outcome is known: the write may have succeeded, so the devices cannot be freed yet. If it
+            // did succeed, the retry conflicts and `is_applied` below detects that.
             Err(error) if error.is_transient() && !error.is_persistent() => {
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;

@@ -49,7 +49,7 @@ pub struct SelectorCache {
 }
 
 impl SelectorCache {
-    /// Drops cached results for all other slices.
+    /// Keeps only the cached results for these slices, and lets claims that exceeded the budget try again.
     pub fn retain(&mut self, slices: &[Arc<ResourceSlice>]) {
         let current: HashSet<SliceId> = slices.iter().map(|slice| slice_id(slice)).collect();
         self.expressions.values_mut().for_each(|cached| cached.results.retain(|slice, _| current.contains(slice)));
@@ -128,7 +128,7 @@ impl SelectorCache {
         };
         let new: Matches = slice.spec.devices.iter().flatten().map(&mut result).collect();
         let budget = budget.saturating_sub(evaluator.cost());
-        // With the budget exhausted, the results are incomplete.
+        // Cache the results only if budget remains; otherwise they are incomplete.
         if budget > 0 {
             results.insert(slice_id(slice), Arc::clone(&new));
         }

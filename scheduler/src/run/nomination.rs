@@ -22,7 +22,7 @@ impl Scheduler {
     pub(super) fn preempt(&mut self, pod: &PodInfo, remedy: Remedy) -> bool {
         let nominated_slot = self.nominated.node(&self.snapshot, &pod.key).and_then(|node| self.snapshot.slot_of(node));
         let is_terminating = |other: &Arc<PodInfo>| other.terminating && other.priority < pod.priority;
-        // Earlier victims are still terminating.
+        // Do not preempt again while earlier victims on the nominated node are still terminating.
         if remedy == Remedy::Pods
             && nominated_slot.is_some_and(|slot| self.snapshot.pods_on(slot).iter().any(is_terminating))
         {
@@ -66,8 +66,9 @@ impl Scheduler {
         let Some(removed) = self.snapshot.remove_pod(key) else { return };
         let Scheduler { snapshot, nominated, queue, .. } = self;
         let node = removed.node.as_deref().and_then(|node| snapshot.slot_of(node)).map(|slot| &snapshot.slots()[slot]);
-        // A nominated pod needs no further victims, so only free capacity helps it, unless constraints or claims are
-        // involved.
+        // Wake every pod that is not nominated. A nominated pod already has its victims, so wake it only if this
+        // removal may help: constraints or claims are involved, a lower-priority nomination could be displaced, the
+        // node now has room for it, or it is nominated to that node.
         queue.wake_on_pod_removed(|pod| {
             let has_constraints = |pod: &PodInfo| pod.constraints.is_some() || pod.has_claims();
             has_constraints(pod)

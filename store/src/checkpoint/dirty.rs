@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::{EventKind, KeyValue, mvcc::Change};
 
-/// Bounds the tracked changes, whose values may otherwise be freed. With more than this between two log compactions (32
-/// MB of log or more), incremental checkpoints could not keep up.
+/// Limits on the tracked changes, which keep old values in memory. If more than this changes between two log
+/// compactions (32 MB of log or more), incremental checkpoints could not keep up anyway.
 const MAX_KEYS: usize = 16 << 10;
 const MAX_BYTES: usize = 8 << 20;
 

@@ -58,7 +58,7 @@ pub async fn add(api: &Api, request: MemberAddRequest) -> Result<MemberAddRespon
         });
     }
     let id = api.cluster.change(ClusterChange::Add { peer_urls: request.peer_urls.clone() }).await?;
-    // This member may apply the change later than the leader.
+    // Add the new member to the response if it is missing: this member may apply the change later than the leader.
     let member = Member { id, peer_urls: request.peer_urls, is_learner: true, ..Member::default() };
     let mut members = members(api);
     if members.iter().all(|existing| existing.id != id) {

@@ -133,7 +133,8 @@ where
         }
         while let Poll::Ready(Some(_)) = long_calls.poll_join_next(context) {}
         if stream.has_held_bytes() {
-            // All held ACKs share one timer. Some go out early, and none late.
+            // `stream` is holding back ping ACKs to send them with the next response. Release them when the timer
+            // expires or no short call is pending. They share one timer, so some go out early, but none late.
             if !std::mem::replace(&mut timer_armed, true) {
                 timer.set(sleep(MAX_PONG_DELAY));
             }

@@ -70,8 +70,8 @@ enum ResponsePlan {
 
 fn plan(api: &Api, op: &RequestOp) -> Result<ResponsePlan, Status> {
     Ok(match &op.request {
-        // Members retain different history, so it must not affect how a transaction is applied. Resolve the revision
-        // here instead.
+        // Read an older revision here, before the transaction is proposed. Members retain different amounts of history,
+        // so reading it while applying the transaction could give each a different result.
         Some(Request::RequestRange(range)) if range.revision > 0 => {
             ResponsePlan::Historical(range.clone(), kv::snapshot(api, range.revision)?.1)
         }

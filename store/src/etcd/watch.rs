@@ -35,8 +35,8 @@ const RESPONSE_BUFFER: usize = 64;
 const CONTROL_BUFFER: usize = 4;
 /// Watches per stream. kube-apiserver uses a few hundred.
 const MAX_WATCHES: usize = 100_000;
-/// The progress notification interval. etcd defaults to ten minutes, but clusters configure this value, because the
-/// watch cache cannot serve a revision that it has not been notified of.
+/// The progress notification interval. etcd defaults to ten minutes, but Kubernetes clusters usually set five seconds,
+/// because kube-apiserver's watch cache cannot serve a revision that it has not been notified of.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The watch ID of responses that concern no watch, or all of them.
 const NO_WATCH: i64 = -1;
@@ -102,7 +102,7 @@ impl Stream {
                 request = incoming.next() => request?,
                 Some(ended) = self.tasks.join_next() => match ended {
                     Ok(Ended::Watch(id)) => {
-                        // The ID may have been reused since.
+                        // Remove the entry only if its channel is closed: a new watch may have reused the ID.
                         if self.watches.get(&id).is_some_and(mpsc::Sender::is_closed) {
                             self.watches.remove(&id);
                         }

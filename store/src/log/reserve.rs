@@ -55,7 +55,8 @@ impl Reserve {
             match allocate().map_err(disk_error("allocate", path)) {
                 Ok(()) => self.present.extend(self.missing.pop()),
                 Err(error) if error.is_out_of_space() => {
-                    // It may hold the disk's last free blocks, or may never have been created.
+                    // Remove the temporary file, which may hold the disk's last free blocks. Ignore errors, since it
+                    // may never have been created.
                     let _ = location.disk.remove(&temp_path);
                     break;
                 }

@@ -469,7 +469,7 @@ proptest! {
             prop_assert_eq!(&map, model.states.last_key_value().unwrap().1);
         }
         // Simulate a restart: encode and decode the base image, then replay the log.
-        let image = snapshot::decode(snapshot::encode(&state.base_image().undo()).into()).unwrap();
+        let image = snapshot::decode(snapshot::encode(&state.undo_to_base().undo()).into()).unwrap();
         prop_assert_eq!(&image.base, state.base());
         let mut restarted = State::new(image);
         for (position, command) in log.iter().filter(|(position, _)| *position > state.base().position) {

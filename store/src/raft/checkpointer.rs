@@ -183,8 +183,8 @@ impl Checkpointer {
         self.path.as_deref().is_none_or(checkpoint::has_space)
     }
 
-    /// Leaks the checkpoint. Dropping it would make sled flush, which hangs after a failed write, and sync, which
-    /// panics on failure.
+    /// Stops using the checkpoint, and leaks it on purpose. Dropping it would make sled flush and sync; after a failed
+    /// write the flush hangs, and a failed sync panics.
     fn disable(&mut self) {
         std::mem::forget(self.checkpoint.take());
     }

@@ -89,7 +89,8 @@ pub struct DriverParts {
     pub transport: Box<dyn Transport>,
     pub limits: Limits,
     pub sizes: LogSizes,
-    /// Signalled when opening the store may return: once a sole voter leads, or at once with other members.
+    /// Signalled when `Store::open` may return. A sole voter signals once it leads; a member with peers signals at
+    /// once.
     pub opened: oneshot::Sender<()>,
     /// Unique per member and process. It randomizes election timeouts and numbers proposals.
     pub seed: u64,
@@ -121,8 +122,10 @@ pub struct Driver {
     committed_entries: VecDeque<Entry>,
     /// On the leader: the commit index last sent to followers.
     notified_commit: u64,
-    /// When to broadcast a newer commit index, and whether a follower is waiting for it.
+    /// When to broadcast a newer commit index.
     notify_at: Option<Duration>,
+    /// Whether an entry proposed by a follower was just applied. That follower is waiting, so the commit index is
+    /// broadcast without delay.
     commit_is_awaited: bool,
     /// On the leader: when each other member was last active.
     last_active: HashMap<u64, Duration>,
@@ -135,7 +138,7 @@ pub struct Driver {
     durable_hard_state: HardState,
     /// When the newest applied entry was proposed.
     log_time: u64,
-    /// The log's size after the last compaction, and the size of that snapshot.
+    /// The log's size after the last compaction, and the size of the snapshot written for that compaction.
     log_bytes_compacted: u64,
     snapshot_bytes: u64,
     snapshot_in_progress: bool,
@@ -476,8 +479,9 @@ impl Driver {
                 self.pending_hard_states.push_back((number, self.node.store().hard_state.clone()));
             }
             let mut persisted_messages = ready.take_persisted_messages();
-            // A leader need not wait for its disk, except to persist its term. Otherwise a sole voter could restart,
-            // lead the same term again, and send different entries at the same indexes.
+            // A leader may send before its own write is durable, but only once its term is: until then, hold the
+            // messages back. Otherwise a sole voter could restart, lead the same term again, and send different entries
+            // at the same indexes.
             let messages = if self.durable_hard_state.term < self.node.raft.term {
                 persisted_messages.extend(messages);
                 Vec::new()
@@ -512,12 +516,13 @@ impl Driver {
         }
         let raft = &self.node.raft;
         let is_leader = raft.state == StateRole::Leader && raft.apply_to_current_term();
-        // Learners count too: they do not vote, but need retransmissions.
+        // A member with only learners as peers is not single: learners do not vote, but they need retransmissions.
         let single = self.is_single();
         let is_sole_leader = is_leader && single && self.applied_index >= raft.raft_log.committed;
         self.shared.gauges.set_role(Role { leader: self.leader, term: raft.term, is_sole_leader });
         self.publish_membership();
-        // A member that discovers peers while replaying its log cannot wait to be elected before it opens.
+        // Let `Store::open` return once this member is the sole leader, or once replaying its log reveals peers. With
+        // peers it must not wait for an election.
         if (is_sole_leader || !single)
             && let Some(opened) = self.opened.take()
         {

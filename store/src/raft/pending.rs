@@ -21,8 +21,8 @@ struct PendingProposal {
     deadline: Duration,
 }
 
-/// Proposals in flight, numbered consecutively. Bounded by their permits and by `PROPOSAL_TIMEOUT`, which is how long
-/// an unanswered one can pin the slots after it.
+/// Proposals in flight, numbered consecutively. Permits bound how many there are. Slots are freed only from the front,
+/// so an unanswered proposal keeps the later slots allocated, for at most `PROPOSAL_TIMEOUT`.
 pub struct Proposals {
     /// Indexed by number. Proposals that complete out of order leave an empty slot.
     waiting: VecDeque<Option<PendingProposal>>,

@@ -17,11 +17,13 @@ use super::{
 };
 use crate::{Error, clock::unix_millis, input::Input, queue::Queue};
 
-/// If a log write takes longer than this, only the runner's thread waits for the disk.
+/// If the last log write took longer than this, callers stop driving inline, so that only the runner's thread waits for
+/// the disk.
 const MAX_INLINE_WRITE: Duration = Duration::from_millis(5);
 /// A batch of this many proposals indicates concurrent writers, for which group commit pays off.
 const GROUP_COMMIT_THRESHOLD: usize = 4;
-/// Under load, the next batch grows until one interval brings nothing new, up to a limit.
+/// Under load, the runner lets the next batch grow: it sleeps for `GATHER_STEP` at a time until no new input arrives,
+/// at most `GATHER_STEPS` times.
 const GATHER_STEP: Duration = Duration::from_micros(500);
 const GATHER_STEPS: usize = 8;
 /// How long each other thread may take to flush at shutdown.
@@ -117,7 +119,7 @@ impl Runner {
     }
 
     fn try_drive(&self) -> InlineOutcome {
-        // The thread that holds the lock checks the inbox again before it sleeps.
+        // If another thread holds the lock, leave the inputs to it: it checks the inbox again before it sleeps.
         let Ok(mut state) = self.state.try_lock() else { return InlineOutcome::default() };
         let call_again_in = state.as_mut().filter(|state| state.may_run_inline()).and_then(RunnerState::inline_rounds);
         let is_leader = state.as_ref().is_some_and(|state| state.driver.is_leader());
@@ -204,7 +206,8 @@ impl RunnerState {
         }
         self.driver.shut_down(&error);
         self.write();
-        // After a failure the other threads may hang, and their work is no longer needed.
+        // Wait for the other threads only after a clean shutdown. After a failure they may hang, and their work is no
+        // longer needed.
         let mut stopped = Ok(());
         if matches!(error, Error::Closed) {
             // Wait for the log writer first, which was started last. Its data matters more than the checkpoint.

@@ -97,8 +97,8 @@ pub struct Member {
 /// Starts a member on its own threads.
 pub fn start(parts: MemberParts) -> Result<(MemberHandles, Arc<Runner>), Error> {
     let lock = parts.lock.as_deref().map(lock).transpose()?;
-    // A member makes far fewer than one proposal per nanosecond, so the start time is a seed that no earlier run has
-    // reached.
+    // Proposal numbers count up from the seed, and must not repeat those of an earlier run. The time in nanoseconds
+    // ensures that, since a member makes far fewer than one proposal per nanosecond.
     #[expect(clippy::disallowed_methods, reason = "startup is part of the I/O shell")]
     let seed = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64);
     let Member { mut driver, writer, checkpointer, started } = assemble(parts, seed)?;

@@ -18,7 +18,8 @@ pub const MAX_UNCOMMITTED_BYTES: u64 = 64 << 20;
 const TAIL_BYTES: usize = 32 << 20;
 /// Limits the entries applied at once, which blocks readers.
 const MAX_APPLY_BYTES: u64 = 8 << 20;
-/// Two for the writes in flight when the disk fills up and for status updates, and one for deletions.
+/// The segments preallocated for when the disk is full: two for the writes then in flight and for status updates, and
+/// one for deletions.
 const SPARE_SEGMENTS: usize = 3;
 
 /// Log segment and retention sizes.

@@ -25,7 +25,7 @@ pub enum Job {
         /// The number of the Raft Ready that this write persists.
         number: u64,
         write: LogBatch,
-        /// Sent once this write is durable.
+        /// Raft messages to send once this write is durable.
         messages: Vec<Message>,
         /// A received snapshot, saved before the log is reset to it.
         image: Option<Box<StateImage>>,

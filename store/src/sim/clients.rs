@@ -412,8 +412,8 @@ impl Simulation {
     /// Checks that every watcher eventually receives all events.
     pub fn finish_watchers(&mut self) -> Result<(), String> {
         for index in 0..self.clients.watchers() {
-            // The first poll may end the watch and the second restarts it. That one cannot end, because nothing changes
-            // any more.
+            // Poll twice: the first poll may end the watch with an error, and the second then restarts it. The
+            // restarted watch cannot fail, because the store no longer changes.
             self.poll_watcher(index)?;
             self.poll_watcher(index)?;
             let (next_revision, newest) = (self.clients.watchers[index].next, self.archive.newest());

@@ -244,7 +244,7 @@ impl Simulation {
             }
             self.step()?;
         }
-        // Members that were removed or never added may wait forever.
+        // Keep only current members: a watcher on one that was removed or never added could wait forever.
         let members = &self.members.1;
         self.sim_members.retain(|id, _| members.voters.contains(id) || members.learners.contains(id));
         self.finish_watchers()?;

@@ -207,7 +207,8 @@ impl<'s> Type<'s> {
                     }
                 }
                 let key = match common_type(keys.into_iter())? {
-                    // Keys are scalars. Otherwise the type of `{a: a}` would be twice the size of the type of `a`.
+                    // Keys must be scalars, so any other key type becomes `dyn`. Keeping it would let each nested `{a:
+                    // a}` double the size of the type.
                     Type::Concrete(_, params) if !params.is_empty() => Type::Any,
                     key => key,
                 };
@@ -293,7 +294,7 @@ fn call_type<'s>(call: &CallExpr, scope: Scope<'_, 's>) -> Result<Type<'s>, Stri
         lookup_variable(namespace, scope)?;
     }
     let arg_type = |arg: &IdedExpr| match &arg.expr {
-        // The only list literal that may mix types.
+        // The arguments of `format` are the only list literal that may mix types.
         Expr::List(list) if name == "format" => {
             list.elements.iter().try_for_each(|element| Type::infer(element, scope).map(drop))?;
             Ok(Type::list(Type::Any))
@@ -302,7 +303,8 @@ fn call_type<'s>(call: &CallExpr, scope: Scope<'_, 's>) -> Result<Type<'s>, Stri
     };
     let args = target.into_iter().chain(&call.args).map(arg_type).collect::<Result<Vec<_>, String>>()?;
     let found = resolve_overload(name, target.is_some(), &args)?;
-    // The global form `matches(text, pattern)` has the literal to check as its second argument, not its first.
+    // Reject an invalid literal pattern, duration or timestamp at compile time. It is the first argument, except in the
+    // global form `matches(text, pattern)`.
     let index = usize::from(name == "matches" && target.is_none());
     if let Some(IdedExpr { expr: Expr::Literal(LiteralValue::String(text)), .. }) = call.args.get(index) {
         let text = text.inner();

@@ -61,7 +61,7 @@ pub struct Activation {
     /// The cost of all evaluations so far.
     steps: Cell<u64>,
     patterns: PaidPatterns,
-    /// A variable is a Secret, so errors must not quote operands.
+    /// Whether any variable holds a Secret, in which case errors must not quote operands.
     has_secret: bool,
 }
 
@@ -331,7 +331,7 @@ impl Evaluator<'_> {
     fn apply(&self, name: &str, args: &[Cel]) -> EvalResult {
         let length = |value: &Cel| value.items().map_or(0, |items| items.len());
         match (name, args) {
-            // These count characters or compare keys.
+            // Charge for the string whose characters are counted, or for the key that is looked up.
             ("size", [operand @ Cel::String(_)]) | (INDEX, [_, operand]) | (IN, [operand, Cel::Map(_)]) => {
                 self.charge_size(operand, MAX_VALUE_DEPTH)?;
             }
@@ -382,7 +382,8 @@ impl Evaluator<'_> {
         }
     }
 
-    /// Evaluates a logical OR or AND. A deciding operand absorbs errors in the others.
+    /// Evaluates a logical OR (`deciding_value` is true) or AND (false). If any operand equals `deciding_value`, that
+    /// is the result, and errors in the other operands are ignored.
     fn eval_logical(&self, deciding_value: bool, parts: impl Iterator<Item = EvalResult>) -> EvalResult {
         let mut failure = None;
         for part in parts {

@@ -23,7 +23,8 @@ struct Selection<'t> {
     open_paren: usize,
 }
 
-/// Lists selections in source order. The AST has no positions but has the same order.
+/// Lists selections in source order. The AST has no source positions, so `FieldChecker` visits its selections in this
+/// same order and takes their positions from this list.
 fn selections(text: &str) -> Vec<Selection<'_>> {
     let tokens = TOKENS.find_iter(text.as_bytes()).filter_map(|token| Some((token.start(), text.get(token.range())?)));
     let tokens: Vec<_> = tokens.filter(|(_, token)| !token.starts_with("//") && !token.trim().is_empty()).collect();

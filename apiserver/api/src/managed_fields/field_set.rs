@@ -2,7 +2,9 @@
 
 use serde_json::{Map, Value};
 
-/// A field set, kept as its serialized tree. `{}` is a member; a node with children is a member if it has a `.` child.
+/// A field set, kept as its serialized tree. A node that is itself in the set is called a member. A leaf (`{}`) is
+/// always a member; a node with children is one only if it has a `.` child.
+///
 /// Keys: `f:image` is a field or map entry, `k:{"name":"a"}` a list item by key, `v:"a"` a set value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSet(pub(super) FieldNode);

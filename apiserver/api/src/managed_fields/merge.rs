@@ -117,7 +117,8 @@ fn specified_children(merge_type: MergeType<'_>, value: &Value) -> FieldNode {
     let is_struct = merge_type.is_struct();
     let child_nodes = merge_type.children(value).unwrap_or_default().into_iter().map(|(step, part)| {
         let child_nodes = specified_children(part.merge_type, part.value);
-        // A struct is not owned apart from its fields.
+        // Setting a struct's fields does not claim the struct itself, so a child of a struct is a member only if it is
+        // a leaf. Map entries and list items are always members.
         (step.into_key(), field_set::new_node(is_member(&child_nodes) || !is_struct, child_nodes))
     });
     child_nodes.collect()
@@ -219,7 +220,8 @@ fn prune_children(merge_type: MergeType<'_>, value: &mut Value, before: &FieldNo
     let keep = |step: &str, part: Option<MergeType<'_>>, value: &mut Value| {
         let Some(before) = before.get(step).and_then(Value::as_object) else { return true };
         let owned = owned.get(step).and_then(Value::as_object);
-        // Owning a struct's field implies owning the struct.
+        // A struct's field counts as owned if anything below it is. A map entry or list item counts only if it is
+        // itself a member.
         let is_owned = |node: &FieldNode| is_struct || is_member(node);
         if is_owned(before) && !owned.is_some_and(is_owned) {
             return false;

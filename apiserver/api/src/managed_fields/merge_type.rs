@@ -54,7 +54,8 @@ pub type ChildValues<'s, 'v> = Vec<(PathElement<'v>, ChildValue<'s, 'v>)>;
 pub struct ChildValue<'s, 'v> {
     pub merge_type: MergeType<'s>,
     pub value: &'v Value,
-    /// Typed servers always serialize it, so its appearance is not a change.
+    /// Kubernetes' Go types serialize this field even when it is unset, so going from absent to the zero value is not a
+    /// change.
     pub is_always_serialized: bool,
 }
 
@@ -85,7 +86,7 @@ impl<'s> MergeType<'s> {
         }
     }
 
-    /// A struct is not owned apart from its fields.
+    /// Returns whether the value has a fixed set of fields, unlike a map or list.
     pub fn is_struct(self) -> bool {
         match self {
             MergeType::Struct(_) => true,

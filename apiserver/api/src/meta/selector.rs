@@ -133,7 +133,8 @@ impl Selector {
         Self { requirements, matches_nothing }
     }
 
-    /// A plain map, as services and replication controllers have it. An empty map matches nothing there.
+    /// Converts a plain label map, the selector form of Services and ReplicationControllers. An empty map matches
+    /// nothing.
     pub fn from_map<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> Self {
         Self::from_pairs(pairs.into_iter().map(|(key, value)| (key.as_str(), value.as_str())))
     }

@@ -55,8 +55,8 @@ pub enum Header {
     Omit,
 }
 
-/// The `meta.k8s.io/v1` Table of some objects. `list_metadata` is the list's (or the single object's) resource
-/// version and continuation; `now` is in seconds since the epoch.
+/// Builds a `meta.k8s.io/v1` Table with a row per object. `list_metadata` holds the `resourceVersion` of the list or
+/// single object, and any `continue` token. `now` is in seconds since the epoch.
 pub fn table<'v>(
     kind: &Kind,
     items: impl IntoIterator<Item = &'v Value>,

@@ -30,7 +30,8 @@ pub const CLASS: &str = "minik8s";
 /// The controller name of the built-in gateway.
 pub const CONTROLLER: &str = "minik8s.io/gateway";
 
-/// Nodes keep an entry for each parent, listener, hostname and match of a route. The schema alone allows millions.
+/// The limit above which a route is rejected. Nodes keep one routing entry per combination of a route's parents,
+/// listeners, hostnames and matches, and the CRD schema alone would allow millions.
 const MAX_ROUTE_ENTRIES: usize = 50_000;
 
 /// Each kind with its plural and the version that is read.
@@ -298,7 +299,8 @@ impl<'a> Route<'a> {
     }
 }
 
-/// The pattern for the whole text that a match of the type `RegularExpression` accepts. A gRPC method is a path.
+/// Returns the pattern of a `RegularExpression` match, anchored at both ends. A gRPC method match becomes a pattern for
+/// the path `/service/method`.
 pub fn anchored_pattern(matcher: &Value) -> String {
     const ANY: &str = "[^/]+";
     match (non_empty_str(matcher, "service"), non_empty_str(matcher, "method")) {

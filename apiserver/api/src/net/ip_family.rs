@@ -61,7 +61,8 @@ impl Family {
         }
     }
 
-    /// Returns a documentation address (RFC 5737 and 3849), which resolves to the default route if there is one.
+    /// Returns a documentation address (RFC 5737 and 3849). No real network uses it, so a route lookup for it finds the
+    /// default route, if there is one.
     pub fn documentation_address(self) -> IpAddr {
         match self {
             Family::V4 => Ipv4Addr::new(192, 0, 2, 1).into(),
@@ -69,8 +70,8 @@ impl Family {
         }
     }
 
-    /// Returns the prefix length of a node's pod CIDR: 254 pods exceed any node's limit, and /64 is the smallest IPv6
-    /// subnet.
+    /// Returns the prefix length of a node's pod CIDR. A /24 has room for 254 pods, more than any node's pod limit, and
+    /// /64 is the smallest standard IPv6 subnet.
     pub fn node_prefix_len(self) -> u8 {
         match self {
             Family::V4 => 24,

@@ -34,7 +34,8 @@ pub fn schema(
     meta_schemas: &MetaSchemas,
 ) -> Value {
     let mut schema = crd_schema.schema();
-    // v2 clients would reject fields that are not listed.
+    // Publish a bare object if there is no schema, or if the root preserves unknown fields and this is v2, whose
+    // clients would reject every field that is not listed.
     if schema.is_null() || openapi_version == OpenApiVersion::V2 && is_true(&schema, PRESERVE_UNKNOWN) {
         schema = json!({ "type": "object" });
     } else {
@@ -72,7 +73,7 @@ fn publish(schema: &mut Value, openapi_version: OpenApiVersion, meta_schemas: &M
             _ => {}
         }
     }
-    // If v2 dropped the type, it lists no properties either.
+    // An embedded resource gets the standard fields, unless the v2 downgrade dropped its type and properties.
     if fields.contains_key(EMBEDDED) && fields.contains_key("type") {
         add_meta_fields(meta_schemas, schema);
         add_required(schema, &["kind", "apiVersion"]);
@@ -118,7 +119,7 @@ fn downgrade_to_v2(fields: &mut Object) {
     for name in ["allOf", "anyOf", "default", "not", "oneOf"] {
         fields.remove(name);
     }
-    // v2 clients treat null as absent.
+    // v2 clients treat null as absent, so a nullable field must not be required.
     if let Some(Value::Array(mut required)) = fields.remove("required") {
         let properties = fields.get("properties").unwrap_or(&Value::Null);
         required.retain(|name| !name.as_str().is_some_and(|name| is_true(&properties[name], "nullable")));
@@ -132,7 +133,8 @@ fn downgrade_to_v2(fields: &mut Object) {
         fields.remove("items");
         fields.remove("properties");
     }
-    // An untyped schema accepts anything; an array must have `items`.
+    // Drop the type wherever it would be too strict, since an untyped schema accepts anything. Also drop it from an
+    // array that lost its `items`, which v2 requires.
     let drops_type = match fields.get("type").and_then(Value::as_str) {
         Some("object") => preserves_unknown,
         Some("array") => !fields.contains_key("items"),

@@ -56,7 +56,8 @@ const WATCH_OPTIONS: [&str; 2] = ["allowWatchBookmarks", "watch"];
 /// The methods of proxy subresources. Other connect subresources have only the first two.
 const METHODS: &[&str] = &["get", "post", "delete", "head", "options", "patch", "put"];
 
-/// Custom resources support neither protobuf nor strategic merge patch.
+/// Media types for built-in kinds. `OperationTarget::supported` filters out protobuf and strategic merge patch for
+/// custom resources.
 const OBJECT_MEDIA_TYPES: &[&str] = &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
 const WATCH_MEDIA_TYPES: &[&str] =
     &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];

@@ -147,7 +147,7 @@ fn annotate(message: &Message, schema: &mut Map<String, Value>, kinds: &[&Arc<Ki
     if message.is_kind || TYPES_IN_ALL_GROUPS.contains(&&*message.short_name) {
         schema.insert("x-kubernetes-group-version-kind".to_owned(), group_version_kinds(message, kinds));
     }
-    // The typed structs insist on some fields that clients may leave out.
+    // The `k8s-openapi` schemas mark some fields as required that clients may leave out. Remove those from `required`.
     if let Some(Value::Array(required)) = schema.get_mut("required") {
         let inline = message.fields().iter().filter(|field| field.is_inline()).filter_map(|field| field.ty.message());
         let may_lack_name = message.may_lack_name() || inline.into_iter().any(Message::may_lack_name);

@@ -9,8 +9,8 @@ use crate::schema::depth;
 
 /// The same limit as Kubernetes.
 pub const MAX_OPERATIONS: usize = 10_000;
-/// Limits all copies and moves of a patch. Each `copy` can double the document, so fifty would exhaust memory. A move
-/// takes no memory, but as much time.
+/// Limits the total size of the values that a patch copies or moves. Each `copy` can double the document, so fifty
+/// would exhaust memory. A `move` does not grow the document, but takes as much time as a copy.
 const MAX_COPIED_BYTES: usize = 3 << 20;
 /// Limits the list items shifted by inserts and removals: about half a second's work.
 const MAX_SHIFTED_ITEMS: usize = 100_000_000;

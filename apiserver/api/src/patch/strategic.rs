@@ -91,7 +91,7 @@ impl Merge {
             (Some(Value::Array(old)), Value::Array(patch)) if merges(field) => {
                 Value::Array(self.merge_list(field, old, patch)?)
             }
-            // There is nothing to delete or replace.
+            // A `$patch: delete` or `replace` with no existing object to act on leaves the field unset.
             (_, patch) if deletes_or_replaces(patch) => return Ok(()),
             // A replacement is taken verbatim, including its nulls.
             (Some(Value::Array(_)), Value::Array(_)) | (Some(Value::Object(_)), Value::Object(_)) => patch.clone(),

@@ -37,7 +37,7 @@ fn type_schema<'m>(ty: &'m Type, ancestors: &[&'m str]) -> Value {
         Type::Message(message) if message.form == Form::Object && !ancestors.contains(&&*message.short_name) => {
             object_schema(message, ancestors)
         }
-        // The type checker reads int-or-string as `dyn`.
+        // These should be `dyn`, which is how the type checker reads an int-or-string schema.
         Type::Message(_) | Type::Duration | Type::Quantity | Type::IntOrString | Type::Raw => {
             json!({"x-kubernetes-int-or-string": true})
         }

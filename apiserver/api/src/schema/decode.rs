@@ -261,7 +261,7 @@ pub(crate) fn zero(ty: &Type) -> Value {
     }
 }
 
-/// Returns the type of a non-pointer struct, which is always present.
+/// Returns the field's struct type if it is a non-pointer struct in Go, and therefore always present.
 fn value_struct(ty: &Type, presence: Presence) -> Option<&Message> {
     match ty {
         Type::Message(inner) if inner.form == Form::Object && presence != Presence::Optional => Some(inner),
@@ -341,7 +341,7 @@ mod tests {
     fn canonical_form() {
         let cases = [
             (json!({"nodeName": "", "hostNetwork": false, "hostname": null}), json!({}), &[][..]),
-            // A pointer's zero is a value; a required field is written though empty; an empty struct stays.
+            // Kept although empty: a pointer field's zero value, a required field, and a struct.
             (
                 json!({"terminationGracePeriodSeconds": 0, "enableServiceLinks": false, "containers": []}),
                 json!({"terminationGracePeriodSeconds": 0, "enableServiceLinks": false, "containers": []}),

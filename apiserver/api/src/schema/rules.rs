@@ -81,7 +81,7 @@ pub struct Rules {
     pub max: Option<i64>,
     pub max_bytes: Option<usize>,
     pub max_items: Option<usize>,
-    /// On a map, the format of its keys.
+    /// The format of a string, or of a map's keys.
     pub format: Option<names::Rule>,
     /// The format of a map's keys, reported at the map's path.
     pub key_format: Option<names::Rule>,
@@ -209,8 +209,8 @@ fn all_field_rules(message: &Message) -> Vec<FieldRules> {
     fields.collect()
 }
 
-/// Hashes a name to one of 64 bits, by its length and its first and last byte. Most fields with rules are absent, and
-/// this filter skips their lookups.
+/// Hashes a name to one of 64 bits, by its length and its first and last byte. Most fields with rules are absent.
+/// Validation combines the bits of an object's keys, and skips the lookup of a field whose bit is not among them.
 pub fn hint(name: &str) -> u64 {
     let byte_value = |byte: Option<&u8>| byte.map_or(0, |byte| usize::from(*byte));
     let name = name.as_bytes();

@@ -92,7 +92,7 @@ pub enum Ownership<'s> {
     Items(&'s [String]),
     /// A list of unique values.
     Set,
-    /// Untyped.
+    /// Untyped: the merge type is deduced from the value.
     Deduced,
 }
 

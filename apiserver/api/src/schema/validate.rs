@@ -136,7 +136,7 @@ fn check_immutable(errors: &mut Errors, field_path: &Path<'_>, field_rules: &Fie
 
 /// An empty value counts as unset unless the field is optional.
 fn is_unset(ty: &Type, presence: Presence, value: Option<&Value>) -> bool {
-    // An empty IntOrString string is a value.
+    // For an IntOrString, the empty string counts as set.
     let is_string = |value: &Value| matches!(ty, Type::IntOrString) && value.is_string();
     value.is_none_or(|value| {
         value.is_null() || presence != Presence::Optional && is_empty(ty, value) && !is_string(value)

@@ -8,7 +8,8 @@ use serde_json::Value;
 
 use crate::{meta, validation::field::str_field};
 
-/// Labels hollow nodes with their agent's name. Also a pod field selector, for the pods that the agent must act on.
+/// Labels hollow nodes with their agent's name. The same key is also a field selector on pods, which selects those that
+/// the agent must start or stop: see [`pending_agent`].
 pub const HOLLOW_AGENT_LABEL: &str = "minik8s.io/hollow";
 
 /// A pod annotation: on a hollow node its containers exit at once with this code.

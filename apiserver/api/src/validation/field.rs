@@ -71,7 +71,8 @@ impl std::fmt::Display for Path<'_> {
     }
 }
 
-/// The errors so far, the overrides for nested errors by path, and the errors' total size in bytes.
+/// A list of validation errors. The fields are: the errors so far; the overrides set by [`Errors::nested_errors`], by
+/// path; and the errors' total size in bytes.
 #[derive(Debug, Default)]
 pub struct Errors(pub Vec<Cause>, Vec<(String, NestedErrors)>, usize);
 
@@ -243,7 +244,7 @@ impl Errors {
     /// Drops the errors in `range` that are below a forbidden, oversized or suppressed path. Returns how many of them
     /// remain.
     pub fn drop_suppressed(&mut self, range: Range<usize>) -> usize {
-        // If the list is truncated, dropping could leave no error at all.
+        // Drop nothing from a full list: later errors were discarded, so dropping could leave no error at all.
         if range.is_empty() || self.is_full() {
             return range.len();
         }

@@ -17,7 +17,7 @@ use crate::{meta::time, net::url::Url, validation::names};
 
 /// A valid string matches the pattern and passes the check.
 struct Format {
-    /// Without dashes, which may appear anywhere in a format name.
+    /// The format's name without dashes. Lookups ignore dashes, so `date-time` finds `datetime`.
     name: &'static str,
     pattern: &'static str,
     /// Compiled on first use.
@@ -39,7 +39,8 @@ static FORMATS: [Format; 26] = [
     check_only("duration", |text| duration(text).is_some()),
     check_only("email", is_email),
     pattern_only("hexcolor", "^#?(?:[0-9A-Fa-f]{3}|[0-9A-Fa-f]{6})$"),
-    // A single label may have a dash only in second position; with several, the last has only letters.
+    // A name of one label may have a dash only as its second character. In a name of several labels, the last label has
+    // only letters.
     pattern_and_check(
         "hostname",
         r"^(?:[0-9\p{L}\p{S}]-?[0-9\p{L}\p{S}]*|(?:[0-9\p{L}\p{S}](?:[-0-9\p{L}\p{S}]*[0-9\p{L}\p{S}])?\.)+\p{L}{2,})$",
@@ -106,7 +107,7 @@ pub fn bytes(text: &str) -> Option<Vec<u8>> {
     LENIENT.decode(text).ok()
 }
 
-/// Short unit names, the prefix of long ones, and nanoseconds.
+/// Duration units: the space-separated short names, the prefix of the long names, and the length in nanoseconds.
 const UNITS: [(&str, &str, i64); 8] = [
     ("ns", "nano", 1),
     ("us µs", "micro", 1_000),

@@ -23,7 +23,7 @@ pub const LAST_CHANGE_ANNOTATION: &str = "endpoints.kubernetes.io/last-change-tr
 /// Marks the mirror pod of a static pod. Mirror pods have no service account.
 pub const MIRROR_POD_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
-/// The annotation of a Node that a running agent registered again: the UID of the deleted Node that it continues.
+/// Set on a Node that its running agent re-created after a deletion. The value is the UID of the deleted Node.
 pub const PREVIOUS_UID_ANNOTATION: &str = "minik8s.io/previous-uid";
 
 /// The namespace and name of the ConfigMap with stub domains for cluster DNS, the same as in k3s.
@@ -495,7 +495,7 @@ pub fn extended_resource(text: &str) -> Vec<String> {
     if domain.ends_with("kubernetes.io") || text.starts_with("requests.") {
         messages.push("must not use a name reserved by Kubernetes".to_owned());
     }
-    // Quotas add this prefix.
+    // The name must also be valid with the `requests.` prefix that ResourceQuota adds.
     messages.extend(qualified_name(&format!("requests.{text}")));
     messages
 }

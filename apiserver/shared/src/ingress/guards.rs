@@ -10,8 +10,8 @@ use std::{
 
 use k8s_openapi::{api::core::v1::Service, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 
-/// Lists annotations, with commas between them, that nodes treat as absent. It takes names and not `true`, so that a
-/// guard that is added later still fails closed.
+/// The annotation that lists, comma-separated, other annotations that nodes treat as absent. It takes names instead of
+/// a blanket `true`, so that a guard added later still fails closed.
 const IGNORE_ANNOTATIONS: &str = "ingress.minik8s.io/ignore-annotations";
 
 pub(super) const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
@@ -37,7 +37,8 @@ const CONTROLLER_KEYWORDS: &[&str] = &[
     "zalando",
 ];
 
-/// Keywords of guards whose value lists clients or filters. No value switches them off.
+/// Keywords of guards whose value lists clients or filters. These count as guards even if the value is `false`, `none`
+/// or `off`.
 const LIST_KEYWORDS: &[&str] = &[
     "allowed",
     "allowlist",
@@ -97,7 +98,8 @@ const NOT_GUARDS: &[&str] = &[
     "ssl-policy",
 ];
 
-/// Annotations of ingress-nginx with a keyword that [`super::Annotations`] reads, or that only tune one that it reads.
+/// Annotations of ingress-nginx that contain a guard keyword but need not fail closed here: either
+/// [`super::Annotations`] handles them, or they only tune one that it handles.
 const SUPPORTED_NGINX_ANNOTATIONS: &[&str] = &[
     "allowlist-source-range",
     "auth-always-set-cookie",
@@ -158,7 +160,8 @@ pub(super) fn effective_annotations(metadata: &ObjectMeta) -> EffectiveAnnotatio
         .map_or("", String::as_str);
     let ignored: BTreeSet<&str> = ignored.split(',').map(str::trim).collect();
     let annotations = metadata.annotations.iter().flatten();
-    // A value of only white space counts: a template may have rendered an empty allowlist.
+    // Trim only after filtering, so that a value of only white space still counts as set: a template may have rendered
+    // an empty allowlist.
     let effective = annotations.filter(|(name, value)| !value.is_empty() && !ignored.contains(name.as_str()));
     effective.map(|(name, value)| (name.as_str(), value.trim())).collect()
 }

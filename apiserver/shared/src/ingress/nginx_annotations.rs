@@ -237,7 +237,8 @@ impl Annotations {
         self.invalid.iter().any(InvalidAnnotation::fails_closed) || !self.guards.unenforced.is_empty()
     }
 
-    /// A canary should get a share of another Ingress's traffic. Served as a normal Ingress, it might get all of it.
+    /// Whether this is an ingress-nginx canary, which is not supported and gets no requests. A canary should get only a
+    /// share of another Ingress's traffic; served as a normal Ingress, it might get all of it.
     pub fn is_canary(&self) -> bool {
         self.invalid.iter().any(|invalid| invalid.name == CANARY)
     }
@@ -338,7 +339,8 @@ impl AnnotationReader<'_> {
         let origins = self.allowlist("cors-allow-origin", "*", |text| list(text, origin));
         let credentials = self.allowlist("cors-allow-credentials", "true", boolean);
         Cors {
-            // nginx responds with a literal `*`, for which browsers reject requests with credentials.
+            // A `*` origin never allows credentials, as with ingress-nginx: it responds with a literal `*`, for which
+            // browsers reject requests with credentials.
             allows_credentials: credentials && !origins.iter().any(|origin| origin == "*"),
             origins,
             methods: self.allowlist("cors-allow-methods", DEFAULT_CORS_METHODS, |text| list(text, token)),

@@ -46,7 +46,8 @@ pub struct EndpointSlice {
     pub peer: Option<Box<PolicyPeerRef>>,
     /// Whether the slice has the [`HEADLESS`] label.
     pub is_headless: bool,
-    /// `None` for FQDN slices. Their endpoints are dropped, because `127.0.0.1` is also a valid name.
+    /// `None` for FQDN slices. Their endpoints are dropped, so that a name such as `127.0.0.1` is not mistaken for an
+    /// IP address.
     pub family: Option<Family>,
     pub endpoints: Box<[Endpoint]>,
     pub ports: Box<[Port]>,

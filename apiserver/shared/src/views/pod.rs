@@ -119,7 +119,8 @@ pub struct ActualResources {
     pub requests: Option<Compute>,
 }
 
-/// The resources that can be resized in place. Every pod has two of these, so they are numbers, not a map of strings.
+/// CPU and memory, the resources that can be resized in place. Every pod's status holds two such values (allocated and
+/// actual), so they are stored as numbers to save the memory of a map of strings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<String, Quantity>", into = "BTreeMap<String, Quantity>")]
 pub struct Compute {

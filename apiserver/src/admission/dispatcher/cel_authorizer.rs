@@ -13,7 +13,8 @@ use crate::{
 /// Limits re-evaluations; each one may reach a new authorization check.
 const MAX_ROUNDS: usize = 32;
 
-/// Re-runs `run` until it has no unresolved authorization checks.
+/// Evaluates CEL that may call `authorizer`. CEL cannot await, so `run` only records the checks that it reaches. They
+/// are authorized here, and `run` is repeated until none is pending.
 pub async fn evaluate<T>(
     authz: &Authorization,
     request: &AdmissionRequest<'_>,

@@ -36,7 +36,8 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
         let (kind, name) = (change.kind, meta::name(&change.new).to_owned());
         let signer = str_field(&change.new["spec"], "signerName").to_owned();
         let verb = match change.write.target.action() {
-            // The garbage collector must be able to remove finalizers and owners.
+            // A bundle without a signer needs no `attest` permission. Nor does a change of only finalizers or owners,
+            // which the garbage collector must be able to make.
             _ if kind.is(CLUSTER_TRUST_BUNDLES)
                 && (signer.is_empty() || only_gc_fields_changed(&change.old, &change.new)) =>
             {

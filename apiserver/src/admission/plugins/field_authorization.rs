@@ -110,7 +110,8 @@ fn requirements(storage: &Storage, kinds: &ServedKinds, change: &Change<'_>) -> 
     })
 }
 
-/// A policy can leak its params, so its author must be able to read them. An unknown kind requires a wildcard.
+/// Returns the permission to read a policy's params. The author needs it, because a policy can leak its params. For an
+/// unknown kind, it is the permission to read every resource (`*`) of the group.
 fn read_permission(kinds: &ServedKinds, param_kind: &Value, param_ref: &Value) -> Permission {
     let catalog = kinds.catalog();
     let served_kind = catalog.by_kind(str_field(param_kind, "apiVersion"), str_field(param_kind, "kind"));
@@ -120,6 +121,7 @@ fn read_permission(kinds: &ServedKinds, param_kind: &Value, param_ref: &Value) -
     Permission { namespace, name, ..Permission::new("get", group, served_kind.map_or("*", |kind| &kind.plural)) }
 }
 
+/// Returns the permissions needed to change a ResourceClaim's allocation or device statuses. See
 /// <https://kubernetes.io/docs/concepts/security/hardening-guide/dynamic-resource-allocation/>
 fn claim_requirements(change: &Change<'_>) -> Vec<Requirement> {
     let (new, old, target) = (&change.new["status"], &change.old["status"], &change.write.target);

@@ -136,7 +136,7 @@ fn check_update(node: &str, kind: &Kind, old: &Value, new: &Value) -> Result<(),
         PODS if differ(old, new, "/metadata/ownerReferences") || differ(old, new, "/metadata/finalizers") => {
             Some(format!("node {node:?} cannot update ownerReferences or finalizers through pod status"))
         }
-        // Naming a claim here grants access to it and its devices.
+        // A node must not change these, because naming a claim here would give it access to the claim and its devices.
         PODS if differ(old, new, "/status/resourceClaimStatuses") => {
             Some(format!("node {node:?} cannot update resource claim statuses"))
         }

@@ -33,7 +33,8 @@ pub async fn admit(storage: &Storage, change: &mut Change<'_>) -> Result<(), Sta
     apply_priority(&mut change.new, class.as_deref()).map_err(|message| reject_pod(change, &message))
 }
 
-/// Returns the `globalDefault` PriorityClass, the lowest if there are several. System classes never are.
+/// Returns the `globalDefault` PriorityClass; if there are several, the one with the lowest value. System classes are
+/// skipped, because they are never the default.
 fn default_priority_class(storage: &Storage) -> Result<Option<Arc<Value>>, Status> {
     static KEY_RANGE: LazyLock<keys::Range> = LazyLock::new(|| keys::collection(&PRIORITY_CLASSES, ""));
     let mut found: Option<Arc<Value>> = None;

@@ -17,7 +17,7 @@ use crate::{
     request::user::MASTERS,
 };
 
-/// An aggregated role may come to grant anything.
+/// The rules that an aggregated role is treated as granting, since aggregation may later add any rule to it.
 const FULL_ACCESS: &str =
     r#"[{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}, {"verbs": ["*"], "nonResourceURLs": ["*"]}]"#;
 
@@ -31,7 +31,8 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
     Box::pin(check(&app.authz, change))
 }
 
-/// Whether only garbage collection fields changed. Labels are excluded, because they drive role aggregation.
+/// Whether only garbage collection fields changed. A label change does not qualify, because labels drive role
+/// aggregation.
 pub fn only_gc_fields_changed(old: &Value, new: &Value) -> bool {
     const GC_FIELDS: [&str; 5] = ["ownerReferences", "finalizers", "managedFields", "resourceVersion", "generation"];
     let without_gc_fields = |object: &Value| {

@@ -67,7 +67,7 @@ impl Record {
         }
         let mut keys = self.keys.clone();
         for key in &mut keys {
-            // A key scheduled for later is skipped.
+            // Every existing key stops signing by `from`, so one that was scheduled to start later never signs.
             key.replaced = Some(key.replaced.map_or(from, |replaced_at| replaced_at.min(from)));
         }
         keys.push(next);
@@ -90,7 +90,8 @@ impl Record {
         Some(next)
     }
 
-    /// Returns retired keys whose tokens have expired, not counting those in Secrets.
+    /// Returns the retired keys whose tokens have all expired. The caller must still check for legacy token Secrets
+    /// that they signed.
     pub fn expired(&self, now: i64) -> impl Iterator<Item = &Entry> {
         self.keys.iter().filter(move |key| key.removable_at().is_some_and(|end| end <= now))
     }

@@ -40,7 +40,8 @@ pub async fn denial_reason(
         (Verdict::IfPodOnNode(node), Route::Resource(target)) => {
             let key = keys::object(&target.kind, &target.namespace, &target.name);
             let snapshot = authz.storage.store.snapshot();
-            // An absent pod is the handler's 404: agents ask about pods that are already gone.
+            // Allow the request if the pod does not exist, so that the node gets 404 instead of 403. Nodes often ask
+            // about pods that are already gone.
             let pod = snapshot.get(&key)?.map(|kv| authz.storage.parse_cache.outline(&kv.value, kv.mod_revision));
             let related = pod.is_none_or(|pod| hollow::may_act_for(&node, str_field(&pod["spec"], "nodeName")));
             (node, related)
@@ -95,7 +96,8 @@ fn claim_of(volume: &Value) -> PodReference {
     PodReference { kind: ReferenceKind::Claim, namespace, name }
 }
 
-/// Whether a node may delete a volume and its data. The phase alone does not show that: it lags behind the `claimRef`.
+/// Whether a node may delete a volume and its data. The phase `Released` can be stale after an edit of the `claimRef`,
+/// so this also checks that the claim is gone.
 fn is_reclaimable(storage: &Storage, volume: &Value) -> Result<bool, Status> {
     let (claim, uid) = (claim_of(volume), str_field(&volume["spec"]["claimRef"], "uid"));
     if !node_restriction::is_released_for_deletion(volume) || uid.is_empty() {

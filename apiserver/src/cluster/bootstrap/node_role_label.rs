@@ -60,7 +60,7 @@ async fn add_role_label(app: &App, name: &str) -> Result<(), Status> {
     };
     let patch = json!({"metadata": {"labels": {label: value}}});
     match app.write(&Write::internal(target, WriteOp::Patch(PatchKind::Merge, patch, Vec::new()))).await {
-        // Just deleted; the watch fires when it is re-created.
+        // Ignore `NotFound`: the Node was just deleted, and the watch fires when it is re-created.
         Err(status) if status.reason != Reason::NotFound => Err(status),
         Ok(_) | Err(_) => Ok(()),
     }

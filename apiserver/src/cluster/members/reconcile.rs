@@ -51,7 +51,8 @@ async fn repair_records(cluster: &ClusterState) -> Result<(), Status> {
     let _guard = cluster.membership_lock.lock().await;
     catch_up(&cluster.store).await?;
     let membership = cluster.store.raw().membership().borrow().clone();
-    // Leadership may have moved, and the new leader writes a joining member's record before adding it.
+    // Stop if leadership has moved. The new leader writes a joining member's record before adding the member, and the
+    // code below would mark that record as removed.
     if !membership.is_leader() {
         return Ok(());
     }

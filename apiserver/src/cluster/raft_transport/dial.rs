@@ -94,7 +94,8 @@ where
         setsockopt(&stream, sockopt::TcpUserTimeout, &(TCP_USER_TIMEOUT.as_millis() as u32))?;
         let name = ServerName::try_from(host.clone()).map_err(|_| invalid_url())?;
         let stream = TlsConnector::from(config).connect(name, stream).await?;
-        // The cluster CA used to sign kubelet serving certificates, and some may still be valid.
+        // Check that this is a server's certificate. The signature alone is not enough: older releases signed kubelet
+        // serving certificates with the same CA, and some may still be valid.
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         match certificate.is_some_and(|der| pki::is_server(der)) {
             true => Ok(stream),
@@ -161,7 +162,7 @@ pub async fn call_peer(
 ) -> Result<Bytes, Status> {
     let fail = |error: io::Error| Status::service_unavailable(format!("the server at {url}: {error}")).retry_after(1);
     let connection = connect(cluster, url).await.map_err(fail)?;
-    // From here on the peer may execute the request even if the response is lost.
+    // From here on, a failure is reported as a timeout, since the peer may have executed the request.
     let fail = |error: io::Error| {
         Status::new(Reason::Timeout, format!("the server at {url}: {error}; the request may still have been executed"))
     };
@@ -227,7 +228,8 @@ impl Outbox {
     }
 }
 
-/// The endless request body. The queue outlives it.
+/// The body of the long-lived request that streams Raft messages. It shares the queue, which is reused after a
+/// reconnect.
 struct MessageStreamBody {
     outbox: Arc<Mutex<Outbox>>,
 }
@@ -256,7 +258,7 @@ pub async fn run_message_sender(app: Arc<App>, id: u64, mut urls: watch::Receive
             result = stream_messages(&app.cluster, id, &url, &outbox) => result,
             moved = urls.changed() => if moved.is_ok() { continue } else { return },
         };
-        // Only an established connection lasts this long.
+        // An attempt that lasted well beyond the connect timeout must have been connected.
         if started + 2 * CONNECT_TIMEOUT < clock::instant() {
             last_connected = clock::instant();
         }

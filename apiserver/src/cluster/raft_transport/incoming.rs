@@ -22,7 +22,7 @@ use crate::{
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// More than a server should hold in memory.
 const MAX_SNAPSHOT_BYTES: usize = 4 << 30;
-/// Between two chunks. The sender gives up after two seconds.
+/// The longest wait between two chunks of a snapshot. Well above the sender's TCP timeout of two seconds.
 const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A stopping server keeps receiving this long, to finish writes in flight.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);

@@ -21,7 +21,8 @@ use crate::{
 /// The user who sent a request, and the user that it runs as.
 pub struct Users {
     pub authenticated: Arc<Identity>,
-    /// The same `Arc` without impersonation; an error if impersonation is denied.
+    /// The impersonated user, or an error if impersonation is denied. Without impersonation, this is the same `Arc` as
+    /// `authenticated`.
     pub effective: Result<Arc<Identity>, Status>,
 }
 

@@ -131,9 +131,9 @@ struct Stream {
     deadline: Instant,
     /// For the next bookmark or the deadline, whichever comes first.
     timer: Pin<Box<Sleep>>,
-    /// Resolves when the watch must end: see [`stopping`]. Created once, because polling per event would take a lock
-    /// shared by all watches. `None` afterwards, while committed events (such as a deleted CRD's last objects) are
-    /// drained.
+    /// Resolves when the watch must end: see [`stopping`]. Created once per watch, because creating it for each event
+    /// would take a lock shared by all watches. Set to `None` once it has resolved; the watch then sends the events
+    /// that are already committed (such as a deleted CRD's last objects) and ends.
     stop: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     ended: bool,
 }

@@ -94,7 +94,8 @@ async fn parse_write(context: &mut RequestContext) -> Result<(Write, Vec<String>
     let manager = write::manager(&name, operation, &context.target);
     let bytes = body::read(std::mem::take(&mut context.body)).await?;
     let op = match (context.target.verb, context.target.action()) {
-        // Admit the Binding first; from then on it is a write to `pods/binding`.
+        // A create of the `bindings` resource. Run admission on the Binding, then treat the request as a write to
+        // `pods/binding`.
         _ if context.target.kind.is(BINDINGS) => {
             let (mut binding, _) =
                 BodyType::object(&context.target.kind).read(negotiation::body(&content_type)?, &bytes, validation)?;

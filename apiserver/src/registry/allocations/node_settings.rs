@@ -63,7 +63,8 @@ impl Settings {
             }
         }
         let Some(spec) = object_mut(node, "spec").as_object_mut() else { return };
-        // Taints from the agent's flags are for a new node: an administrator may have removed them since.
+        // Of the taints that the agent sent, keep only the readiness taints. The others come from its flags and are
+        // meant for the first registration: an administrator may have removed them since.
         let agent_taints = spec.remove("taints");
         let readiness = agent_taints.iter().filter_map(Value::as_array).flatten().filter(|taint| is_readiness(taint));
         let taints: Vec<Value> = self.taints.into_iter().chain(readiness.cloned()).collect();
@@ -78,7 +79,8 @@ fn is_readiness(taint: &Value) -> bool {
     [NOT_READY_TAINT, UNREACHABLE_TAINT].contains(&str_field(taint, "key"))
 }
 
-/// Runs after admission, which judges only what the node itself sent.
+/// Restores a deleted Node's settings if the same agent re-creates it. Runs after admission, so that NodeRestriction
+/// judges only what the node itself sent.
 pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if !matches!(change.kind.claim, Some(Claim::NodeName)) || !change.is_new() {
         return Ok(());

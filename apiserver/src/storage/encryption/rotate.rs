@@ -23,7 +23,8 @@ use crate::{error::store_failure, storage::keys, util};
 const REWRITE_CONCURRENCY: usize = 16;
 /// Retries on conflicts. The winner has usually re-encrypted the value already.
 const MAX_ATTEMPTS: usize = 32;
-/// Long, since an undecryptable value stays until it is deleted.
+/// The pause after a failed step. Long, because the usual cause is an undecryptable value, which keeps failing until it
+/// is deleted.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// How long watches and paged lists may still read revisions with old keys. A busy store compacts them after five
 /// minutes.

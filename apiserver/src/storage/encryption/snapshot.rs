@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{storage::keys, util};
 
-/// Values are checked in batches, so that the CPU overlaps their cache misses.
+/// How many values a range checks for encryption at once. Batching lets the CPU overlap their cache misses.
 const BATCH_SIZE: usize = 64;
 
 pub struct PlainSnapshot<'a> {

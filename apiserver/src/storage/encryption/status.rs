@@ -13,7 +13,8 @@ use super::{
 };
 
 impl EncryptedStore {
-    /// Counts values per key by scanning their prefixes, so that the counts cannot drift.
+    /// Returns the status as JSON. The values per key are counted by scanning the store on each call, so the counts
+    /// cannot drift.
     pub fn describe(&self) -> Result<Value, Status> {
         let snapshot = self.store.snapshot();
         let ring = self.keyring(&snapshot)?;

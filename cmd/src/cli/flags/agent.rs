@@ -20,7 +20,7 @@ pub struct Agent {
     #[command(flatten)]
     pub token_file: TokenFile,
     /// Simulate this many hollow nodes for scale testing. Their pods become Running immediately and have no containers.
-    /// Does not need root, and uses only --data-dir.
+    /// Does not need root, and writes only to --data-dir.
     #[arg(long, env = "MINIK8S_HOLLOW", value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     pub hollow: Option<u16>,
     #[command(flatten)]

@@ -152,7 +152,8 @@ pub fn mebibytes(text: &str) -> Result<u32, String> {
 /// A Kubernetes quantity of whole bytes. Binary units may end in `B`.
 fn bytes(text: &str) -> Result<usize, String> {
     let quantity = text.strip_suffix('B').filter(|rest| rest.ends_with('i')).unwrap_or(text);
-    // `100m` is a tenth of a byte, and a typo for `100M`. Quantities that overflow stop at the largest value.
+    // Reject fractional suffixes: `100m` is a tenth of a byte, and probably a typo for `100M`. Also reject `i64::MAX`,
+    // which is what a quantity that overflows parses to.
     let parsed = quantity.parse::<Quantity>().ok().filter(|_| !quantity.ends_with(['m', 'u', 'n']));
     let bytes = parsed.map(Quantity::units).filter(|bytes| *bytes < i64::MAX);
     bytes
@@ -181,7 +182,7 @@ fn duration_in_days(number: &str) -> Option<Duration> {
 }
 
 fn duration_without_days(text: &str) -> Option<Duration> {
-    // A whole number of one unit may exceed the 292 years of a Kubernetes duration.
+    // Parse a whole number of one unit, such as `90s`, here first: the Kubernetes parser is limited to 292 years.
     let whole_units =
         |(unit, seconds): (char, u64)| Some(u64::from(text.strip_suffix(unit)?.parse::<u32>().ok()?) * seconds);
     let whole_units = [('s', 1), ('m', 60), ('h', 3600)].into_iter().find_map(whole_units).map(Duration::from_secs);

@@ -66,7 +66,7 @@ fn files(data_dir: &Path, subdirs: &[&str]) -> Vec<File> {
     for name in subdirs {
         let dir = data_dir.join(name);
         let entries = fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path());
-        // Subdirectories count only if they are listed themselves.
+        // Skip subdirectories. One is checked only if it is in `subdirs` itself.
         let entries = entries.filter(|path| !path.is_dir());
         collected.extend([dir.clone()].into_iter().chain(entries).filter_map(|path| file(path, data_dir, owner_uid)));
     }

@@ -42,7 +42,8 @@ impl Passphrase {
     pub fn read(file: &Path) -> Result<Passphrase> {
         let content = Self::content(file)?;
         let passphrase = Self::parse(&content);
-        // A file that was long enough with its byte order mark stays valid.
+        // Earlier releases counted a byte order mark towards the length, so also accept a file whose raw first line is
+        // long enough.
         ensure!(
             passphrase.bytes.len().max(first_line(&content).len()) >= MIN_PASSPHRASE_BYTES
                 && !passphrase.bytes.is_empty(),
@@ -64,10 +65,11 @@ impl Passphrase {
     }
 
     fn parse(content: &[u8]) -> Passphrase {
-        // Random bytes are a valid passphrase.
+        // If the file is not text, use its bytes as they are: random bytes are a valid passphrase.
         let utf8 = input::to_utf8(content).unwrap_or(Cow::Borrowed(content));
         let bytes = first_line(utf8.trim_ascii_start()).to_vec();
-        // The file as it is, and the same line as Windows tools save it: UTF-8 or UTF-16 with a byte order mark.
+        // Build the legacy forms from the file as it is, and from its first line as Windows tools would save it: UTF-8
+        // or UTF-16 with a byte order mark.
         let mut files = vec![content.to_vec()];
         if let Some(line) = std::str::from_utf8(&utf8).ok().and_then(|text| text.lines().next()) {
             let utf16 = |end: &str| -> Vec<u8> {

@@ -14,8 +14,8 @@ use crate::util::rollback::Rollback;
 
 /// The file that identifies a cluster.
 const CA: &str = "tls/ca.crt";
-/// May have been rotated since the snapshot, so it may differ. A rotation that the snapshot records replaces it at
-/// startup.
+/// The only file that may differ from the snapshot's copy, because the token may have been rotated since. If the
+/// restored store records a rotation, the server overwrites this file at startup.
 const JOIN_TOKEN: &str = "token";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub fn restore(data_dir: &Path, snapshot: Snapshot, target: Target) -> Result<Re
         rollback.track_file(&path);
         write_private(&path, content).with_context(|| format!("write {}", path.display()))?;
     }
-    // A store that is a symbolic link stays on its disk.
+    // If the store directory is a symbolic link, restore into its target, so that the store stays on the same disk.
     let is_link = store_dir.is_symlink();
     let dir = if is_link { store_dir.canonicalize() } else { Ok(store_dir.clone()) };
     let config = store::Config::new(dir.with_context(|| format!("resolve {}", store_dir.display()))?);

@@ -140,7 +140,8 @@ fn node_behind_nat_is_fully_connected() -> Result<()> {
     Ok(())
 }
 
-/// The tunnel leaves an MTU below 1280 on such a link, where the kernel would disable IPv6.
+/// On a link with an MTU of 1280, subtracting the tunnel overhead would give pods less than 1280, at which the kernel
+/// disables IPv6. So pods must still get 1280.
 #[test]
 fn pod_network_works_with_mtu_1280() -> Result<()> {
     let mesh = Mesh::start("mtu", |cluster, hosts| {
@@ -220,7 +221,7 @@ fn pod_traffic_recovers_from_address_conflict() -> Result<()> {
     let (client_host, [a, b, _]) = (&mesh.cluster.client_host, [0, 1, 2].map(|node| mesh.host(node)));
     let external = Netns::host("x", client_host)?;
     external.serve(8080)?;
-    // A gratuitous ARP gets no reply, which arping reports as a failure.
+    // A gratuitous ARP gets no reply, which arping reports as a failure, so check its output instead of its exit code.
     let announce = |ip: &str| format!("busybox arping -Uc1 -w1 -I eth0 {ip} | grep 'Sent 1 probe'");
     let claim = |ip: &str| client_host.sh(&format!("ip addr add {ip}/32 dev eth0 && {}", announce(ip)));
     // Pod IPs are routed through their node, so claiming one has no effect.
@@ -245,7 +246,8 @@ fn pod_traffic_recovers_from_address_conflict() -> Result<()> {
     mesh.wait_connected()
 }
 
-/// As on hypervisor hosts. If bridged traffic passes through iptables, the node logs which sysctl to change.
+/// The node's uplink is a port of a bridge, as on hypervisor hosts. If bridged traffic passes through iptables, the
+/// node logs which sysctl to change.
 #[test]
 fn node_ports_work_with_a_bridged_uplink() -> Result<()> {
     let bridge_uplink = |host: &Host| {

@@ -184,7 +184,8 @@ impl Fixture {
         let (from, to) = packet.split_once('/')?.0.split_once(" to ")?;
         let source_ip = steps.split("; ").find_map(|step| step.strip_prefix("is masqueraded as ")).unwrap_or(from);
         let (name, source_ip) = (self.name(to.parse::<SocketAddr>().ok()?.ip()), source_ip.parse().ok()?);
-        // For an external host, nodes know only the route.
+        // The trace cannot tell whether a process listens on the external host `x`, so reaching `x` counts as a
+        // response.
         (steps.contains("a process is listening") || name == "x").then_some(Outcome::Responded(name, source_ip))
     }
 

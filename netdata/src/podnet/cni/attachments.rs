@@ -63,8 +63,8 @@ impl Attachments {
             results.push(plugin::run(&attachment.bin, &call).await.map(drop));
         }
         match results.into_iter().collect::<Result<()>>() {
-            // An invalid configuration fails DEL as it failed ADD, which would keep the pod from ever using a corrected
-            // one.
+            // ADD never succeeded, so forget the attachment even though DEL failed. An invalid configuration fails
+            // every DEL too, and the pod could never move on to a corrected one.
             Err(error) if attachment.result.is_none() => {
                 tracing::warn!(pod = attachment.uid, %error, "failed to roll back CNI ADD; plugin state may remain");
             }

@@ -149,7 +149,8 @@ impl TestDir {
         let log_call =
             format!("echo $CNI_COMMAND {name} $CNI_CONTAINERID $CNI_NETNS >>$CNI_PATH/calls; cat >$CNI_PATH/input");
         fs::write(self.0.join("script"), format!("#!/bin/sh\n{log_call}\n{script}\n")).unwrap();
-        // A file that this process has written may still be open in the child of another test, and could not be run.
+        // Let `cp` create the executable. If this process wrote it, a child forked by another test could still hold it
+        // open for writing, and running it would fail with ETXTBSY.
         assert!(
             std::process::Command::new("cp").args(["script", name]).current_dir(&self.0).status().unwrap().success()
         );
@@ -214,7 +215,7 @@ async fn added_pods_get_del_after_failure_or_config_change() {
     assert_eq!(input["cni.dev/valid-attachments"], json!([{"containerID": "u", "ifname": "eth0"}]));
     assert_eq!(
         (cni.check("u").await, cni.check("rebooted").await),
-        (PodNetworkStatus::Connected, PodNetworkStatus::Unknown)
+        (PodNetworkStatus::Connected, PodNetworkStatus::NotAttached)
     );
     assert_eq!(dir.calls(), "DEL good rebooted, GC other, CHECK good u NS");
 

@@ -106,8 +106,9 @@ impl Plan {
         self.peers.iter().map(|(key, peer)| (*key, peer.endpoint)).collect()
     }
 
-    /// Returns the steps from the kernel's peers to this plan. An endpoint is reset only if it differs from
-    /// `configured`, because the one that the kernel has learned is more accurate.
+    /// Returns the steps from the kernel's peers to this plan. `configured` holds the endpoints that were last set. An
+    /// existing peer's endpoint is set again only if the planned one has changed since then, because the kernel may
+    /// have learned a more accurate one.
     pub fn steps(&self, current: &BTreeMap<Key, BTreeSet<Cidr>>, configured: &[(Key, SocketAddr)]) -> Vec<Step> {
         let configured: BTreeSet<&(Key, SocketAddr)> = configured.iter().collect();
         let set = self.peers.iter().filter_map(|(key, peer)| {

@@ -130,7 +130,7 @@ fn follows_topology_hints() {
         let external = json!({"ports": [{"port": 80, "nodePort": 30080}]});
         let rules = rules(external, endpoints);
         assert_eq!(rules.frontends.get(&vip(SERVICE, 80)), Some(&expected), "{name}");
-        assert_eq!(rules.frontends.get(&node(FrontendKind::Node, 30080)), Some(&expected), "{name}");
+        assert_eq!(rules.frontends.get(&node(FrontendKind::NodePort, 30080)), Some(&expected), "{name}");
     }
     // A Local traffic policy ignores hints.
     let mut local_endpoint = hinted(1, &ready, &["y"], &["b"]);
@@ -165,20 +165,20 @@ fn applies_local_traffic_policies() {
     assert_eq!(local[&vip(SERVICE, 80)], cluster_wide);
     assert_eq!(local[&vip("192.0.2.1", 80)], cluster_wide, "in-cluster clients ignore the external policy");
     assert_eq!(local[&Frontend { kind: FrontendKind::VipOutside, ..vip("192.0.2.1", 80) }], local_only);
-    assert_eq!(local[&node(FrontendKind::Node, 30080)], cluster_wide);
-    assert_eq!(local[&node(FrontendKind::NodeOutside, 30080)], local_only);
+    assert_eq!(local[&node(FrontendKind::NodePort, 30080)], cluster_wide);
+    assert_eq!(local[&node(FrontendKind::NodePortOutside, 30080)], local_only);
     assert_eq!(local.len(), 5);
 
     let remote_frontends = rules(external.clone(), remote_only.clone()).frontends;
-    assert_eq!(remote_frontends[&node(FrontendKind::NodeOutside, 30080)], FrontendAction::Drop);
-    assert_eq!(remote_frontends[&node(FrontendKind::Node, 30080)], balance(&["10.244.2.2:8080"]));
+    assert_eq!(remote_frontends[&node(FrontendKind::NodePortOutside, 30080)], FrontendAction::Drop);
+    assert_eq!(remote_frontends[&node(FrontendKind::NodePort, 30080)], balance(&["10.244.2.2:8080"]));
     let no_endpoints = rules(external, json!([])).frontends;
-    assert_eq!(no_endpoints[&node(FrontendKind::NodeOutside, 30080)], FrontendAction::Reject);
+    assert_eq!(no_endpoints[&node(FrontendKind::NodePortOutside, 30080)], FrontendAction::Reject);
 
     let internal = json!({"internalTrafficPolicy": "Local", "ports": node_port});
     let rules_of = |endpoints| rules(internal.clone(), endpoints).frontends;
     assert_eq!(rules_of(two_endpoints())[&vip(SERVICE, 80)], local_only);
-    assert_eq!(rules_of(two_endpoints())[&node(FrontendKind::Node, 30080)], cluster_wide);
+    assert_eq!(rules_of(two_endpoints())[&node(FrontendKind::NodePort, 30080)], cluster_wide);
     assert_eq!(rules_of(remote_only)[&vip(SERVICE, 80)], FrontendAction::Drop);
 }
 

@@ -251,7 +251,7 @@ fn any_rules() -> impl Strategy<Value = Option<Rules>> {
     let kind = proptest::sample::select(FrontendKind::ALL.to_vec());
     let frontend = (kind, 1..4u8).prop_map(|(kind, n)| match kind {
         FrontendKind::Vip | FrontendKind::VipOutside => Frontend { kind, ..vip(n) },
-        FrontendKind::Node | FrontendKind::NodeOutside => {
+        FrontendKind::NodePort | FrontendKind::NodePortOutside => {
             Frontend { kind, ip: Family::V4.unspecified(), port: u16::from(n), ..vip(n) }
         }
     });

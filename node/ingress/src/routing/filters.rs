@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use crate::routing::table::{Path, Target, normalize_host};
 
-/// No URI is longer. Each `$1` of a rewrite can repeat the whole path of a request.
+/// Expanding a rewrite stops at this length, which no valid URI exceeds. Each `$1` can repeat the whole path of a
+/// request.
 const MAX_PATH_BYTES: usize = 1 << 16;
 
 #[derive(Debug, Default)]

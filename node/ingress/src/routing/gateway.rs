@@ -104,7 +104,7 @@ fn routes(graph: GatewayGraph<'_>, route: api::net::gateway::Route<'_>, spec: &V
         request_timeout: parse_timeout(timeouts, "request"),
         attempt_timeout: parse_timeout(timeouts, "backendRequest"),
         retry: RetryPolicy {
-            attempts: if retry.is_object() {
+            max_retries: if retry.is_object() {
                 int(retry, "attempts").map_or(1, i64::unsigned_abs).min(MAX_RETRIES)
             } else {
                 0
@@ -340,7 +340,7 @@ mod tests {
             objects.insert("httproutes".to_owned(), [(("n".to_owned(), "r".to_owned()), Arc::new(route))].into());
             add(&mut table, GatewayGraph { objects: &objects, namespaces: &[] }, &services);
             let (request, ()) = Request::get("/a").body(()).expect("a request").into_parts();
-            table.sorted().ports[&80].find(None, "a.org", &request).ok().map(|(_, route)| route.rule.retry.attempts)
+            table.sorted().ports[&80].find(None, "a.org", &request).ok().map(|(_, route)| route.rule.retry.max_retries)
         };
         let parent = json!({"name": "first"});
         assert_eq!(attempts(json!({"parentRefs": [parent], "rules": [{"retry": {"attempts": 1 << 30}}]})), Some(16));

@@ -120,7 +120,9 @@ impl IngressHost<'_> {
         let text = spec.path.as_deref().unwrap_or_default();
         let path = match self.settings.pattern(spec).map(|pattern| self.settings.pattern_budget().compile(&pattern)) {
             None if spec.path_type == "Exact" => Path::Exact(text.to_owned()),
-            // The controller that the guard was written for may match this type by string prefix, wildcard or regex.
+            // The Ingress is refused, for example because it has another controller's access control annotation. That
+            // controller may match this path type by string prefix, wildcard or regex, so refuse every path that starts
+            // with the literal prefix.
             None if spec.path_type == "ImplementationSpecific" && self.settings.is_refused() => {
                 Path::StringPrefix(literal_prefix(text).to_owned())
             }
@@ -136,7 +138,8 @@ impl IngressHost<'_> {
         Some((RouteMatch { ingress_path_len: Some(text.len()), ..RouteMatch::path(path) }, rule))
     }
 
-    /// The rule for a path. A guarded path fails closed if its backend is not a Service.
+    /// The rule for a path. If the backend is not a Service, returns `None`, unless the path has access restrictions:
+    /// it then gets a rule that fails every request, so that none falls through to another route.
     fn backend_rule(self, path: &str, spec: &IngressBackend) -> Option<Arc<Rule>> {
         self.service_rule(path, spec).or_else(|| {
             let rule = self.rule();

@@ -132,11 +132,13 @@ pub struct Rule {
 /// Whether the Ingress of a rule is served. Among equally specific routes, the order of these variants decides.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Availability {
-    /// It has a guard that cannot be enforced. No other Ingress serves the same path in its place.
+    /// It has an access restriction that cannot be enforced. It sorts first, so that no other Ingress serves the same
+    /// path in its place.
     Refused,
     #[default]
     Served,
-    /// It is served only on the other port. The rule keeps its requests from a less specific route.
+    /// It is served only on the other of ports 80 and 443. Matching requests get a 404 instead of falling through to a
+    /// less specific route.
     OtherPortOnly,
 }
 
@@ -159,7 +161,7 @@ pub enum AuthBackend {
 #[derive(Debug, Default)]
 pub struct RetryPolicy {
     /// The number of retries after the first attempt.
-    pub attempts: u64,
+    pub max_retries: u64,
     /// Retried status codes. Failures without a response are retried too.
     pub codes: Vec<u16>,
     pub backoff: Duration,
@@ -182,7 +184,8 @@ pub struct Target {
     pub protocol: BackendProtocol,
     pub connect_timeout: Option<Duration>,
     pub cookie: Option<Cookie>,
-    /// Whether it is the backend of an Ingress, to which the guards on the Service apply.
+    /// Whether it is the backend of an Ingress. Requests to it then fail if the Service has an annotation that
+    /// restricts access.
     pub is_ingress_backend: bool,
 }
 
@@ -242,7 +245,8 @@ impl RouteTable {
     }
 
     /// Finds the route to an auth server. Only routes of that exact host count, since a wildcard backend might approve
-    /// every request. So might the protected host's catch-all route, once the auth server's own route is gone.
+    /// every request. For the same reason the protected host's own catch-all route does not count; it would match once
+    /// the auth server's route is deleted.
     pub fn auth_route(&self, port: u16, auth: &AuthBackend, request: &Parts) -> Option<&Route> {
         let (AuthBackend::Host(host) | AuthBackend::SameHost(host)) = auth else { return None };
         let routes = self.ports.get(&port)?.listener(host)?.hosts.get(&host_key(host))?;
@@ -273,7 +277,8 @@ impl PortRoutes {
     pub fn find(&self, sni: Option<&str>, host: &str, request: &Parts) -> Result<(&Listener, &Route), ProxyError> {
         let (name, sni) = (normalize_host(host), sni.filter(|sni| !sni.is_empty()));
         let listener = self.listener(&name);
-        // A connection cannot be reused for another listener, which may have a different certificate.
+        // Reject a request whose host belongs to a different listener than the connection's SNI name, since that
+        // listener may have a different certificate.
         let is_other = |sni: &str| self.listener(sni).map(ptr::from_ref) != listener.map(ptr::from_ref);
         if sni.is_some_and(|sni| sni != &*name && is_other(sni)) {
             return Err(ProxyError::MisdirectedRequest);
@@ -391,6 +396,8 @@ impl Index {
 }
 
 impl Rule {
+    /// Returns whether the rule may deny requests: by external auth, source ranges, an unsupported filter, or because
+    /// it is not served here. Such a restriction is called a guard.
     pub fn is_guarded(&self) -> bool {
         let is_served = self.availability == Availability::Served;
         self.external_auth.is_some() || self.sources != Sources::default() || self.filters.is_unsupported || !is_served
@@ -482,7 +489,7 @@ impl RouteMatch {
             Path::Exact(path) => (0, path.len()),
             Path::Pattern(pattern) => self.ingress_path_len.map_or((1, pattern.as_str().len()), |length| (2, length)),
             Path::Prefix(path) => (2, self.ingress_path_len.unwrap_or(path.len())),
-            // An empty one stands for `/`.
+            // An empty prefix ranks like `/`.
             Path::StringPrefix(path) => (2, path.len().max(1)),
             // After matches on a gRPC service, and before catch-alls.
             Path::Method(_) => (2, 1),

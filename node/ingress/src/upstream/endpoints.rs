@@ -227,7 +227,8 @@ impl BackendResolver {
 }
 
 /// Returns whether to connect through the ClusterIP, so that the kernel applies session affinity and topology hints.
-/// Avoided otherwise: it balances per connection, so pooled connections would starve new endpoints.
+/// Other Services are reached by endpoint address: the kernel balances per connection, so pooled connections would send
+/// nothing to new endpoints.
 fn needs_cluster_ip(service: &Service) -> bool {
     service.affinity_seconds.is_some() || service.has_traffic_distribution
 }

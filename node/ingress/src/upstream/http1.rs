@@ -77,9 +77,11 @@ impl Connection {
         let has_body = !response.body().is_end_stream();
         message::check_framing(response.headers_mut(), has_body)?;
         self.is_response_pending = has_body;
-        // A backend that responds early may not read the rest of the body, and would take it for the next request.
+        // Do not reuse the connection after an early response: the backend may not have read the rest of the body, and
+        // would take it for the next request.
         let is_early = upload.is_some_and(|upload| upload.is_in_progress());
-        // After an HTTP/1.0 response hyper sends HTTP/1.0 requests, and omits a body of unknown length from them.
+        // Reuse also requires HTTP/1.1. After an HTTP/1.0 response hyper sends HTTP/1.0 requests, and omits a body of
+        // unknown length from them.
         self.is_reusable =
             !is_early && response.version() == Version::HTTP_11 && response.status() != StatusCode::SWITCHING_PROTOCOLS;
         // The client's connection does not depend on the backend's version.

@@ -157,7 +157,8 @@ impl Drop for PooledConnection {
         if connection.is_idle() {
             self.pool.put_idle(self.key, connection);
         } else if let Ok(runtime) = Handle::try_current() {
-            // The bodies of auth, mirror and retried responses are dropped unread.
+            // The response was dropped unread, as happens for auth, mirror and retried requests. Return the connection
+            // to the pool once hyper has discarded the rest of the body.
             let (pool, key) = (Arc::clone(&self.pool), self.key);
             runtime.spawn(async move {
                 if matches!(timeout(DRAIN_TIMEOUT, connection.wait_until_idle()).await, Ok(Ok(()))) {

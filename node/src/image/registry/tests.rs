@@ -145,7 +145,7 @@ async fn denial_mentions_credentials() {
         let error = Registry { auth, ..registry(&host) }.manifest("x").await.unwrap_err();
         let message = error.to_string();
         assert!(message.ends_with(expected), "{message}");
-        assert!(error.is_denied());
+        assert!(error.other_credentials_may_succeed());
     }
 }
 
@@ -324,8 +324,8 @@ async fn any_error_status_lets_the_next_pull_secret_be_tried() {
     .await;
     for status in ["400", "403", "404", "500"] {
         let error = registry(&host).manifest(status).await.unwrap_err();
-        assert!(error.is_denied(), "{status}: {error}");
+        assert!(error.other_credentials_may_succeed(), "{status}: {error}");
     }
     let unreachable = registry("127.0.0.1:1").manifest("x").await.unwrap_err();
-    assert!(!unreachable.is_denied(), "{unreachable}");
+    assert!(!unreachable.other_credentials_may_succeed(), "{unreachable}");
 }

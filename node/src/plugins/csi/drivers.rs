@@ -83,7 +83,8 @@ impl Drivers {
     /// Writes the registered drivers to the CSINode, unless it has them already.
     pub async fn publish(&self, client: &Client, node: &str) {
         let registered = lock(&self.registered).clone();
-        // The CSINode is deleted with the Node and undone by a restore. Both give the Node another resource version.
+        // Publish again whenever the Node's resource version changes: deleting the Node also deletes the CSINode, and a
+        // snapshot restore may revert it.
         let version = match registered.is_empty() {
             true => None,
             false => client.cache::<Node>().get("", node).and_then(|node| node.metadata.resource_version.clone()),

@@ -39,7 +39,8 @@ pub struct TooLong;
 pub fn expand<'a>(text: &str, max: usize, lookup: impl Fn(&str) -> Option<&'a str>) -> Result<String, TooLong> {
     let mut out = String::with_capacity(text.len().min(max));
     let mut push = |chunk: &str| (out.len() + chunk.len() <= max).then(|| out.push_str(chunk)).ok_or(TooLong);
-    // No reference begins after the last parenthesis. Searching for its end each time would take quadratic time.
+    // The length of the text after the last `)`. A `$(` in there is never closed, so the loop does not search for its
+    // `)`, which would take quadratic time.
     let tail = text.len() - text.rfind(')').map_or(0, |at| at + 1);
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('$') {

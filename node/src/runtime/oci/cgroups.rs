@@ -32,8 +32,8 @@ pub(super) fn resources(input: &OciInput) -> Value {
     out
 }
 
-/// Version 1's hierarchies are bound one by one: libcontainer's own mount of them ignores `ro`, and a container that
-/// may write there raises its own limits.
+/// Adds the mounts of `/sys/fs/cgroup`. cgroup v1 hierarchies are bind-mounted one by one, because libcontainer's own
+/// mount of them ignores `ro`, which would let a container raise its own limits.
 pub(super) fn cgroup_mounts(input: &OciInput, out: &mut Vec<Value>) {
     let access = if input.spec.security.privileged { "rw" } else { "ro" };
     if input.host_features.cgroups.is_unified() {

@@ -15,8 +15,9 @@ use crate::{
     mvcc::{Applied, ApplyError, Change, CommandOutput, Members, Position, State, Undo},
 };
 
-/// Compacting the log writes the whole state twice, so the log first grows to this multiple of the state. Replaying
-/// that takes a few tenths of a second for a state that fits in memory comfortably.
+/// The log is compacted only after it has grown by this multiple of the last snapshot's size, because compaction writes
+/// the whole state twice (checkpoint and snapshot). Replaying that much log takes a few tenths of a second for a state
+/// that fits in memory comfortably.
 const COMPACTION_RATIO: u64 = 4;
 
 impl Driver {
@@ -152,7 +153,7 @@ impl Driver {
             let may_start = !self.snapshot_in_progress && self.now() >= self.next_snapshot;
             let due =
                 may_start && log_growth > self.sizes.compact_after_bytes.max(COMPACTION_RATIO * self.snapshot_bytes);
-            trimmed.base = due.then(|| state.base_image());
+            trimmed.base = due.then(|| state.undo_to_base());
         }
         trimmed.expired_revision = state.oldest_event() - 1;
         trimmed

@@ -54,7 +54,8 @@ impl Driver {
     }
 
     fn propose_change(&mut self, number: u64, change: MemberChange) -> Result<(), Error> {
-        // raft-rs would silently replace the change with an empty entry.
+        // Reject the change here if this member is not the leader or another change is pending. With one pending,
+        // raft-rs would silently replace the new change with an empty entry.
         if self.role != StateRole::Leader || self.node.raft.has_pending_conf() {
             return Err(Error::Unavailable);
         }

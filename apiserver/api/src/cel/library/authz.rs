@@ -79,7 +79,7 @@ impl CelAuthorizer {
                 wrap(receiver.with("account", &format!("{namespace}/{name}")))
             }
             ("allowed", [Cel::Decision(is_allowed)]) => Cel::Bool(*is_allowed),
-            // An authorizer error fails the whole request instead.
+            // Always false: an authorizer error fails the whole request, so an expression never sees one.
             ("errored", [Cel::Decision(_)]) => Cel::Bool(false),
             ("reason" | "error", [Cel::Decision(_)]) => Cel::string(""),
             _ => return Ok(None),

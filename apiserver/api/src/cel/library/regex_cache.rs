@@ -11,13 +11,14 @@ use regex_syntax::ast::{Ast, RepetitionKind, RepetitionRange, parse::Parser};
 
 use crate::validation;
 
-/// A compiled pattern may take megabytes.
+/// The cache size. It is small because a compiled pattern may take megabytes.
 const MAX_PATTERNS: usize = 16;
 /// The cost of compiling one byte of a pattern.
 const BYTE_COST: usize = 4;
 /// A Unicode class such as `\pL` consists of hundreds of ranges.
 const UNICODE_CLASS_COST: usize = 500;
-/// An invalid pattern may have been compiled up to the size limit: a tenth of an expression's budget.
+/// The cost of an invalid pattern: a tenth of an expression's budget, because compilation may have run up to the regex
+/// size limit before it failed.
 const INVALID_PATTERN_COST: usize = 100_000;
 
 #[derive(Clone)]
@@ -67,7 +68,8 @@ fn cached(source: &str) -> Compiled {
     })
 }
 
-/// A repetition is compiled as often as it may match, so nested counts multiply and consecutive ones add up.
+/// Estimates the cost of compiling a pattern. The body of `x{n}` is compiled `n` times, so nested repetition counts
+/// multiply.
 fn compile_cost(ast: &Ast, text: &str) -> usize {
     let sum = |parts: &[Ast]| parts.iter().map(|part| compile_cost(part, text)).fold(0, usize::saturating_add);
     match ast {

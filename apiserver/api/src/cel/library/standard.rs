@@ -278,7 +278,7 @@ fn list_functions(name: &str, args: &[Cel]) -> CallResult {
         ("min" | "max", []) => min_or_max(name, items)?,
         ("sum", []) => match &items[..] {
             [] => Cel::Int(0),
-            // Summing strings or lists would copy the total for every item.
+            // Accept only numbers and durations. Summing strings or lists would copy the running total for every item.
             values if !values.iter().all(|item| item.double().is_some() || matches!(item, Cel::Duration(_))) => {
                 return Err(NO_OVERLOAD.to_owned());
             }

@@ -82,7 +82,7 @@ pub fn webhook(errors: &mut Errors, field_path: &Path<'_>, client: &Value) {
     self::client(errors, field_path, client);
     if let Some(service) = client.get("service").filter(|_| client.get("url").is_none()) {
         for key in ["name", "namespace"].into_iter().filter(|key| str_field(service, key).is_empty()) {
-            // Kubernetes swaps the two field paths.
+            // Kubernetes reports a missing `name` under `namespace` and vice versa, so do the same.
             let other = if key == "name" { "namespace" } else { "name" };
             errors.required(&field_path.child("service").child(other), &format!("`{key}` is required"));
         }

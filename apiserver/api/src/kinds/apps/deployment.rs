@@ -25,7 +25,8 @@ pub fn kind() -> Kind {
             Column::string("Images", "Images of the containers.").wide(),
             Column::string("Selector", "The pod selector.").wide(),
         ],
-        // Annotations count because the controller copies them to the ReplicaSet.
+        // An annotation change also increments the generation, because the controller must copy annotations to the
+        // ReplicaSet.
         generation_fields: &["spec", "metadata.annotations"],
         strategy: &Deployments,
         generate_name_check: GenerateNameCheck::OnCreate,

@@ -68,7 +68,7 @@ impl Strategy for StatefulSets {
         if !["OrderedReady", "Parallel"].contains(&policy) {
             errors.invalid_str(&path.child("podManagementPolicy"), policy, "must be OrderedReady or Parallel");
         }
-        // The controller sets these per pod.
+        // The controller overwrites these in each pod, so ignore errors in the template's values.
         for key in ["hostname", "subdomain"] {
             errors.nested_errors(&path.child("template.spec").child(key), NestedErrors::Suppress);
         }

@@ -38,7 +38,7 @@ pub fn kind() -> Kind {
     }
 }
 
-/// Job names append a hyphen and ten digits.
+/// The controller names each Job by appending a hyphen and up to ten digits, and the result must fit in a label.
 const MAX_NAME_LEN: usize = names::LABEL_LIMIT - 11;
 
 struct CronJobs;

@@ -82,7 +82,8 @@ impl Strategy for Jobs {
         if object["spec"]["manualSelector"] != true {
             generate_selector(object);
         }
-        // If all labels are generated, report a name that is not a valid label value only once.
+        // The Job inherits its template's labels. Skip that if they are all generated and the Job's name is not a valid
+        // label value: the same error would be reported for both sets of labels.
         if has_labels || names::label_value(meta::name(object)).is_empty() {
             default_labels(object);
         }
@@ -106,7 +107,8 @@ impl Strategy for Jobs {
         if spec["manualSelector"] == true {
             return;
         }
-        // With other values, another Job would select these pods.
+        // The generated labels must hold this Job's own UID and name. With other values, another Job could select these
+        // pods.
         let path = Path::root("spec.template.metadata.labels");
         let labels = &spec["template"]["metadata"]["labels"];
         for (key, value) in generated_labels(object).filter(|(key, value)| labels[*key] != **value) {

@@ -79,7 +79,8 @@ const USAGES: [&str; 23] = [
 struct CertificateSigningRequests;
 
 impl Strategy for CertificateSigningRequests {
-    /// A decided request expires after an hour, or with its certificate.
+    /// A pending request is deleted after a day. A decided one is deleted after an hour, or sooner if its certificate's
+    /// requested lifetime is shorter.
     /// <https://kubernetes.io/docs/reference/access-authn-authz/certificate-signing-requests/#request-signing-process>
     fn ttl(&self, object: &Value) -> Option<Duration> {
         let is_decided = PERMANENT_CONDITIONS.into_iter().any(|kind| condition(&object["status"], kind).is_some());
@@ -112,7 +113,7 @@ impl Strategy for CertificateSigningRequests {
         match scope {
             UpdateScope::Main | UpdateScope::Ephemeral | UpdateScope::Resources => return,
             // Signers cannot alter approval conditions.
-            UpdateScope::Status => keep_decisions(new, old),
+            UpdateScope::Status => restore_approval_conditions(new, old),
             // Approvers cannot set the certificate.
             UpdateScope::Approval => {
                 let submitted = new["status"].take();
@@ -194,7 +195,7 @@ fn condition<'v>(status: &'v Value, kind: &str) -> Option<&'v Value> {
 }
 
 /// Restores the old approval conditions over those that a signer sends.
-fn keep_decisions(object: &mut Value, old: &Value) {
+fn restore_approval_conditions(object: &mut Value, old: &Value) {
     let Some(status) = object.get_mut("status") else { return };
     for new in items_mut(status, "conditions") {
         let kind = str_field(new, "type");

@@ -153,7 +153,7 @@ fn check_request(request: &[u8]) -> Result<(), &'static str> {
     }
     match request.verify_signature() {
         Err(X509Error::SignatureVerificationError) => Err("is not signed with its key"),
-        // The signer must verify algorithms that are unsupported here.
+        // Also accept a signature whose algorithm is unsupported here. Verifying it is left to the signer.
         _ => Ok(()),
     }
 }
@@ -184,7 +184,7 @@ fn validate_status(errors: &mut Errors, object: &Value, old: &Value) {
     let conditions = path.child("conditions");
     let mut terminal_types = Vec::new();
     for (index, condition) in items(new, "conditions").iter().enumerate() {
-        // Kubernetes has this extra dot in the path.
+        // Kubernetes reports these errors under `conditions.[0]`, with a dot before the index, so do the same.
         let field_path = format!("[{index}]");
         let (field_path, kind) = (conditions.child(&field_path), str_field(condition, "type"));
         if !TERMINAL_CONDITIONS.contains(&kind) {

@@ -28,7 +28,7 @@ pub fn kind() -> Kind {
         selectable_fields: cow_strs(&["status.phase"]),
         generation_fields: &[],
         strategy: &Namespaces,
-        // Kubernetes allows deleting `kube-node-lease`, which makes nodes NotReady until it is re-created.
+        // Unlike Kubernetes, also protect `kube-node-lease`: deleting it makes nodes NotReady until it is re-created.
         protected_names: &["default", "kube-system", "kube-public", "kube-node-lease"],
         // No `deletecollection`: one request must not delete every namespace.
         verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],

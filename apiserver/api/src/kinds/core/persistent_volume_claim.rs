@@ -54,7 +54,7 @@ impl Strategy for PersistentVolumeClaims {
     fn prepare_update(&self, new: &mut Value, old: &Value, scope: UpdateScope, _context: &Context<'_>) {
         match scope {
             UpdateScope::Main => sync_data_source(object_mut(new, "spec"), &old["spec"]),
-            // Kubernetes has this field behind a feature gate that is off by default.
+            // Drop `healthStatus`, as Kubernetes does by default: its feature gate is off.
             _ => drop(object_mut(new, "status").as_object_mut().and_then(|status| status.remove("healthStatus"))),
         }
     }

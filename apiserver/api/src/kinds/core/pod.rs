@@ -87,7 +87,8 @@ fn subresources() -> Vec<Arc<Subresource>> {
 struct Pods;
 
 impl Strategy for Pods {
-    /// Lets a hollow node agent select the pods that it must start or stop, with its label key as the field.
+    /// Supports the hollow agent's label key as a field selector, so that an agent, which simulates nodes, can select
+    /// just the pods that it must start or stop.
     fn field(&self, object: &Value, path: &str) -> Option<String> {
         (path == hollow::HOLLOW_AGENT_LABEL).then(|| hollow::pending_agent(object).unwrap_or_default().to_owned())
     }

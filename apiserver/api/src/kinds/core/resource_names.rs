@@ -27,7 +27,7 @@ const OBJECT_COUNT_RESOURCES: [&str; 9] = [
 pub fn is_container_resource(name: &str) -> bool {
     match name.split_once('/') {
         Some((domain, _)) if domain.ends_with("kubernetes.io") => true,
-        // Quotas prefix the name with `requests.`, which must be a qualified name too.
+        // A quota refers to an extended resource as `requests.<name>`, so that must be a valid qualified name too.
         Some(_) => !name.starts_with("requests.") && names::qualified_name(&format!("requests.{name}")).is_empty(),
         None => matches!(name, "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-"),
     }

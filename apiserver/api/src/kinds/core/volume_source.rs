@@ -78,7 +78,7 @@ fn reject_parent_segments(errors: &mut Errors, field_path: &Path<'_>, path: &str
 }
 
 fn host_path(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
-    // An empty path is reported as required, and Kubernetes stops there.
+    // The schema rules report an empty path as required. Like Kubernetes, check nothing else in that case.
     let Some(path) = non_empty_str(source, "path") else { return };
     reject_parent_segments(errors, &field_path.child("path"), path);
     errors.one_of(&field_path.child("type"), Some(str_field(source, "type")), HOST_PATH_TYPES);

@@ -46,7 +46,7 @@ pub fn apply_to_pod(pod: &mut Value, class: Option<&Value>) -> Result<(), String
             return Err("Pod's Overhead doesn't match RuntimeClass's defined Overhead".to_owned());
         }
         (_, Some(overhead)) => spec["overhead"] = overhead.clone(),
-        // Validating admission rejects an overhead without a class.
+        // Leave a pod's own overhead in place. Validating admission rejects it later; see `has_unexpected_overhead`.
         (_, None) => {}
     }
     let Some(scheduling) = class.and_then(|class| class.get("scheduling")) else { return Ok(()) };

@@ -45,9 +45,10 @@ pub const LOCAL_PROVISIONER: &str = "local.minik8s.io";
 pub const VOLUME_NODE_LABEL: &str = "minik8s.io/node";
 /// An annotation of such a volume: whether its node has created the directory. Volumes of earlier releases lack it.
 pub const DIRECTORY_ANNOTATION: &str = "minik8s.io/directory";
-/// Set by the provisioner: the node may create the directory.
+/// The value of `DIRECTORY_ANNOTATION` that the provisioner sets: the node may create the directory.
 pub const DIRECTORY_PENDING: &str = "pending";
-/// Set by the node: from now on a missing directory means lost data, and is not created again.
+/// The value that the node sets once it has created the directory. From then on a missing directory means lost data, so
+/// the node does not create it again.
 pub const DIRECTORY_CREATED: &str = "created";
 
 /// Returns the built-in StorageClass.

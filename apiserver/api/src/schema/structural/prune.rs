@@ -7,7 +7,7 @@ use super::StructuralSchema;
 /// Fields of every resource, which are never pruned.
 const META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
-/// Bounds the bytes of defaults added to an object. A larger one could not be stored.
+/// Bounds the bytes of defaults added to an object. An object that needs more would be too large to store anyway.
 const MAX_DEFAULTED_BYTES: usize = 8 << 20;
 
 /// Receives events during pruning.

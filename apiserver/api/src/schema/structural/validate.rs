@@ -88,7 +88,7 @@ impl StructuralSchema {
     }
 
     fn is_of_type(&self, value: &Value) -> bool {
-        // An unsigned 64-bit value is out of range.
+        // Integers are signed 64-bit, so a value above `i64::MAX` does not count as one.
         let is_integer =
             || value.is_i64() || !value.is_u64() && value.as_f64().is_some_and(|number| number.fract() == 0.0);
         match self.ty {
@@ -267,7 +267,8 @@ impl Constraints {
         if !failed.is_empty() {
             report("all the schemas (allOf)", failed);
         }
-        // Evaluate each subschema once: junctors can nest.
+        // Keep the results instead of evaluating a subschema twice, which would take exponential time for nested
+        // junctors.
         let any_of_errors: Vec<_> = self.any_of.iter().map(errors_of).collect();
         if !any_of_errors.is_empty() && !any_of_errors.iter().any(Vec::is_empty) {
             report("at least one schema (anyOf)", closest(any_of_errors));

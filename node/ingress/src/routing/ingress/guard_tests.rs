@@ -1,4 +1,4 @@
-//! Access guards of Ingresses are enforced or fail closed.
+//! Annotations that restrict access to an Ingress (guards) are enforced or fail closed.
 
 use http::Request;
 use serde_json::{Value, from_value, json};

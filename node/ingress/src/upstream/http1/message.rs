@@ -21,7 +21,8 @@ pub fn request<B: Body>(parts: &Parts, body: B) -> Request<B> {
     let mut headers = parts.headers.clone();
     let was_chunked = headers.remove(header::TRANSFER_ENCODING).is_some();
     let had_length = headers.remove(header::CONTENT_LENGTH).is_some();
-    // hyper forwards the trailers that this header names, and they have not been sanitized as headers are.
+    // Removing `Trailer` makes hyper drop the request's trailers. It would forward those that the header names, and
+    // they have not been sanitized as headers are.
     headers.remove(header::TRAILER);
     match body.size_hint().exact() {
         Some(0) if !was_chunked && !had_length => None,

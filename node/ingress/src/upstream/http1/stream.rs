@@ -54,7 +54,8 @@ impl BackendStream {
     fn allow_reads(&mut self, context: &Context<'_>) {
         if self.state == State::New {
             self.state = State::Open;
-            // The read that waits belongs to the same task.
+            // A read that returned `Pending` in `State::New` registered no waker. The same task reads and writes, so
+            // wake it to retry that read.
             context.waker().wake_by_ref();
         }
     }

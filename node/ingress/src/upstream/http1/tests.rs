@@ -307,7 +307,8 @@ async fn cancelled_request_closes_connection_to_stalled_backend() {
     let response = connection.send_request(&request, RequestBody::buffered(vec![0; 4096].into()));
     assert!(timeout(Duration::from_millis(10), response).await.is_err());
     drop(connection);
-    // Unlike a read, a write does not make space for the rest of the request.
+    // Detect the close by writing until that fails. Reading would free buffer space and let the rest of the request
+    // through.
     timeout(DEADLINE, async { while backend.write_all(b"\n").await.is_ok() {} }).await.expect("in time");
 }
 

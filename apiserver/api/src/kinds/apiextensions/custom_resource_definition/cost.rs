@@ -1,5 +1,5 @@
 //! Static cost estimation for CEL validation rules, bounded by the maximum request size. Follows Kubernetes' cost
-//! model, and underestimates where that is unknown.
+//! model. Where its cost for an operation is not known here, the estimate errs on the low side.
 
 use std::cmp::Reverse;
 
@@ -73,7 +73,8 @@ struct Estimate<'s> {
     cost: u64,
 }
 
-/// Estimates a rule that runs `cardinality` times, or as often as its value fits into a request.
+/// Estimates a rule's cost over all the values that it runs on. There are `cardinality` such values or, if that is
+/// unbounded, as many as fit into a request.
 pub fn estimate_rule(expression: &IdedExpr, schema: &Value, cardinality: Option<u64>) -> u64 {
     let self_estimate = Estimate::from_schema(Some(schema), 1);
     let cost = estimate_expression(expression, &[("self", self_estimate), ("oldSelf", self_estimate)]).cost;

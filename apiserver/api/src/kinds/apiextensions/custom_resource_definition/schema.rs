@@ -145,7 +145,7 @@ fn check_root_with_status(errors: &mut Errors, path: &Path<'_>, schema: &Value) 
     }
 }
 
-/// Validates defaults against their schemas. Defaults under `additionalProperties` are not applied.
+/// Validates defaults against their schemas. Skips those under `additionalProperties`, because they are never applied.
 fn validate_defaults(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
     if schema.get("default").is_some() {
         StructuralSchema::read(schema).check_default(errors, &path.child("default"));

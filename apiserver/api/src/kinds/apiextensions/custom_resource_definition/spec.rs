@@ -131,7 +131,8 @@ fn validate_versions(errors: &mut Errors, path: &Path<'_>, versions: &[Value]) {
     let is_same = |key: &str| versions.iter().all(|version| version.get(key) == first.get(key));
     let is_schema_same = is_same("schema");
     for versioned in &PER_VERSION_FIELDS {
-        // Selectable fields depend on the schema.
+        // If all versions agree on a field, check it once, under its shared path. Selectable fields refer to the
+        // schema, so for them the schemas must agree too.
         if is_same(versioned.key) && (versioned.key != "selectableFields" || is_schema_same) {
             // A status subresource adds checks on the schema's root, so prefer a version that has one.
             let strictest = versions.iter().find(|version| schema::has_status(version)).unwrap_or(first);

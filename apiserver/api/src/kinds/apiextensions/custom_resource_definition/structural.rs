@@ -43,7 +43,7 @@ enum Level {
 
 pub fn check(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
     check_node(errors, path, schema, Level::Root);
-    // Kubernetes checks completeness only for the root's junctors.
+    // A field used in a junctor must also be declared outside it. Kubernetes checks this only for the root's junctors.
     junctors(schema).for_each(|junctor| check_complete(errors, path, schema, junctor));
 }
 

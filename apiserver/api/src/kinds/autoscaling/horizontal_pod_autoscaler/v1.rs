@@ -105,7 +105,7 @@ fn decode_checked(mut value: Value, ty: &str) -> Option<Value> {
     let decodes = |value: &mut Value| schema::decode(message, value).is_ok();
     let is_valid = match &mut value {
         Value::Array(items) => items.iter_mut().all(decodes),
-        // An empty object must not enable the default behavior.
+        // Ignore an empty behavior annotation: defaulting would fill `behavior: {}` with scaling policies.
         object => *object != json!({}) && decodes(object),
     };
     is_valid.then_some(value)

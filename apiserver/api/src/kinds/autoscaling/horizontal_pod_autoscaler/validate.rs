@@ -99,7 +99,8 @@ fn validate_source(errors: &mut Errors, path: &Path<'_>, field: &str, source: &V
             errors.invalid(&path.child(key), amount, "must be positive");
         }
     }
-    // The fields of which one is required, and the one reported if both are set.
+    // At least one of `alternatives` must be set. If they are mutually exclusive, `excluded` is the one to report when
+    // both are.
     let (alternatives, excluded): (&[&str], _) = match field {
         "object" => (&["averageValue", "value"], None),
         "external" => (&["averageValue", "value"], Some("value")),

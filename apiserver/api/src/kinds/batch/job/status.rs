@@ -128,7 +128,7 @@ fn invalid_transitions(new: &Value, old: &Value) -> Vec<StatusError> {
     let (spec, status, old_status) = (&new["spec"], &new["status"], &old["status"]);
     let decreased = |key: &str| int(status, key).unwrap_or_default() < int(old_status, key).unwrap_or_default();
     let changed = |key: &str| old_status.get(key).is_some() && status.get(key) != old_status.get(key);
-    // An elastic indexed Job can scale down.
+    // An elastic indexed Job can scale down, which may lower `succeeded`.
     let is_elastic =
         str_field(spec, "completionMode") == "Indexed" && spec.get("completions") == spec.get("parallelism");
     // Resuming resets the start time.

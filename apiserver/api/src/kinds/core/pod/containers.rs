@@ -67,7 +67,8 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
                 _ => ContainerRole::Init,
             };
             validate_name_and_image(errors, &field_path, container, &mut shared.names);
-            // Kubernetes checks host port conflicts only among the main containers.
+            // Kubernetes checks for host port conflicts across containers only among the main ones, so check any other
+            // container by itself.
             if role != ContainerRole::Main {
                 shared.host_ports.clear();
             }
@@ -187,7 +188,7 @@ fn validate_env(errors: &mut Errors, field_path: &Path<'_>, container: &Value, v
         let Some(source) = variable.get("valueFrom") else { continue };
         let field_path = list.index(index);
         let field_path = field_path.child("valueFrom");
-        // A missing or ambiguous source is reported instead.
+        // Skip this check if `valueFrom` already has an error, such as a missing or ambiguous source.
         if non_empty_str(variable, "value").is_some() && errors.count_under(&field_path) == 0 {
             errors.invalid_str(&field_path, "", "may not be specified when `value` is not empty");
         }
@@ -316,7 +317,7 @@ fn validate_mounts(errors: &mut Errors, field_path: &Path<'_>, container: &Value
                 "must not already exist as a path in volumeDevices",
             );
         }
-        // From here on Kubernetes reports the list's path, not the item's.
+        // For most of the errors below, Kubernetes omits the item's index from the path, as in `volumeMounts.subPath`.
         if let Some(path) = non_empty_str(mount, "subPath") {
             errors.invalid_each(&list.child("subPath"), path, names::relative_path_without_backsteps(path));
         }

@@ -36,7 +36,7 @@ fn merge_term(term: &mut Value, labels: &Map<String, Value>) {
             Some(json!({"key": key, "operator": operator, "values": [value]}))
         };
         let requirements: Vec<Value> = items(term, keys).iter().filter_map(requirements).collect();
-        // A null selector matches nothing, whatever is added.
+        // Leave a null selector as it is, so that it still matches nothing.
         let Some(selector) = term.get_mut("labelSelector").and_then(Value::as_object_mut) else { return };
         if requirements.is_empty() {
             continue;

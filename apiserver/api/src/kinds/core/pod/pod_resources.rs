@@ -23,8 +23,9 @@ pub fn container_totals(spec: &Value, key: &str) -> Amounts {
     pod_total(init.map(container_amounts), containers.map(container_amounts), &Amounts::new(), &Amounts::new())
 }
 
-/// Completes pod-level resources from the containers: their requests, and their limits if every container has one or
-/// the resource is huge pages. Remaining requests default to the limits.
+/// Fills in missing pod-level resources, if the pod sets any at all:
+/// - A request defaults to the containers' total, or else to the pod-level limit.
+/// - A limit defaults to the containers' total if every container has that limit, or if the resource is huge pages.
 pub fn default(spec: &mut Value) {
     if ["limits", "requests"].iter().all(|key| amounts(&spec["resources"], key).next().is_none()) {
         return;
@@ -35,7 +36,8 @@ pub fn default(spec: &mut Value) {
         |name: &str| containers().all(|container| amount(&container["resources"], "limits", name).is_some());
     let is_huge_pages = |name: &str| name.starts_with("hugepages-");
     let (mut requested, mut limits) = (container_totals(spec, "requests"), container_totals(spec, "limits"));
-    // Huge page requests must equal the pod-level limit.
+    // A huge page request must equal its limit. If the pod sets that limit, default the request from it, not from the
+    // containers.
     requested.retain(|name, _| !is_huge_pages(name) || amount(&spec["resources"], "limits", name).is_none());
     limits.retain(|name, _| is_huge_pages(name) || is_limited(name));
     let resources = object_mut(spec, "resources");

@@ -34,7 +34,8 @@ pub fn prepare_new_pod(object: &mut Value) {
     admit(object);
     let created = meta::creation_timestamp(object).to_owned();
     let spec = object_mut(object, "spec");
-    // LimitRange defaults have been applied by now.
+    // Pod-level resources are defaulted here, after admission, so that they include the containers' LimitRange
+    // defaults.
     pod_resources::default(spec);
     let gated = !items(spec, "schedulingGates").is_empty();
     let mut status = json!({"phase": "Pending", "qosClass": qos_class(spec)});

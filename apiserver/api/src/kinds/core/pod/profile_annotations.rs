@@ -59,7 +59,8 @@ pub fn validate(errors: &mut Errors, annotations_path: &Path<'_>, spec_path: &Pa
         if !container_names.contains(container) {
             errors.invalid_str(&annotations_path.key(key), container, "container not found");
         }
-        // Kubernetes accepts a malformed name after `localhost/`, and leaves it to the kubelet to refuse the pod.
+        // Kubernetes accepts a malformed name after `localhost/` and leaves it to the kubelet to refuse the pod. Here
+        // it is rejected at once.
         if !value.is_empty() && apparmor_profile(value).is_none() {
             let detail = "must be an AppArmor profile: runtime/default, unconfined or localhost/NAME";
             errors.invalid_str(&annotations_path.key(key), value, detail);

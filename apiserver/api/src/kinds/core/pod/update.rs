@@ -33,7 +33,7 @@ pub fn validate(errors: &mut Errors, new: &Value, old: &Value) {
         // A gated pod is not scheduled yet, so its placement may still be narrowed.
         validate_placement(errors, &path, new, old);
         copy_field(&mut masked, old, "nodeSelector");
-        keep_node_affinity(&mut masked, old);
+        restore_node_affinity(&mut masked, old);
     }
     if int(old, "terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0)
         && int(new, "terminationGracePeriodSeconds") == Some(1)
@@ -103,7 +103,7 @@ pub fn prepare_resize(new: &mut Value, old: &Value) {
             copy_field(container, submitted, "resizePolicy");
         }
     }
-    // Clients unaware of pod-level resources omit them.
+    // Clients unaware of pod-level resources omit them, so keep the old ones unless the request has some.
     if !new["spec"]["resources"].is_null() {
         copy_field(&mut spec, &new["spec"], "resources");
     }
@@ -278,7 +278,7 @@ fn validate_placement(errors: &mut Errors, path: &Path<'_>, new: &Value, old: &V
 }
 
 /// Restores the old node affinity, leaving pod affinity as it is.
-fn keep_node_affinity(spec: &mut Value, old: &Value) {
+fn restore_node_affinity(spec: &mut Value, old: &Value) {
     const NODE_AFFINITY: &str = "nodeAffinity";
     let before = old.get("affinity").and_then(|affinity| affinity.get(NODE_AFFINITY));
     let Some(affinity) = spec.get_mut("affinity").and_then(Value::as_object_mut) else {

@@ -27,7 +27,8 @@ pub fn init_ip_families(service: &mut Value, old: Option<&Value>, service_cidrs:
         return errors.0;
     }
     defaults::default_cluster_ips(spec);
-    // A change of the cluster's families does not alter existing services.
+    // An update that leaves these fields unchanged keeps its families, even if the cluster's families have changed
+    // since.
     const FAMILY_FIELDS: [&str; 3] = ["ipFamilies", "ipFamilyPolicy", "clusterIPs"];
     let is_unchanged = |old: &Value| FAMILY_FIELDS.iter().all(|key| old.get(key) == spec.get(key));
     if !items(spec, "ipFamilies").is_empty() && old.and_then(|old| old.get("spec")).is_some_and(is_unchanged) {
@@ -37,7 +38,8 @@ pub fn init_ip_families(service: &mut Value, old: Option<&Value>, service_cidrs:
     if !errors.0.is_empty() {
         return errors.0;
     }
-    // External endpoints may be of any family.
+    // A headless service without a selector has manually managed endpoints, so it is not limited to the cluster's
+    // families.
     let is_external = is_headless_without_selector(spec);
     set_default(spec, "ipFamilyPolicy", if is_external { REQUIRE_DUAL_STACK } else { SINGLE_STACK });
     let is_single = str_field(spec, "ipFamilyPolicy") == SINGLE_STACK;

@@ -85,7 +85,8 @@ pub fn validate_cluster_ips(errors: &mut Errors, path: &Path<'_>, spec: &Value) 
     if ip_families.len() > 1 && ip_families.iter().all(|family| *family == ip_families[0]) {
         reject(errors, "may hold one address of each family");
     }
-    // An unknown family is reported at its own index.
+    // Skip unknown families, which were reported above. They stay in the iterator as `None` so that the indexes line
+    // up.
     let declared_families = families.iter().map(|name| Family::parse(name.as_str()?));
     for (index, (family, ip)) in declared_families.zip(&ip_families).enumerate() {
         if let Some(family) = family.filter(|family| family != ip) {
