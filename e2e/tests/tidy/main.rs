@@ -24,7 +24,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     ("store", "store", &[]),
     ("scheduler", "scheduler", &["api", "client", "shared"]),
     ("controllers", "controllers", &["api", "client", "shared"]),
-    ("node", "node", &["api", "client", "ingress", "input", "netdata", "shared"]),
+    ("node", "node", &["api", "client", "ingress", "input", "netdata", "shared", "tls-verify"]),
     ("node/ingress", "ingress", &["api", "client", "netdata", "shared", "tls-verify"]),
     ("netdata", "netdata", &["api", "client", "input", "shared"]),
     ("e2e", "e2e", &[]),

@@ -144,7 +144,8 @@ impl Container {
 
     fn build(&mut self, builder: ContainerBuilder, bundle: &Path) -> Result<Option<Pid>, String> {
         let (uid, gid) = user(bundle)?;
-        let built = if self.spec.terminal {
+        // The second value is a terminal, which libcontainer returns only without a console socket.
+        let (built, _) = if self.spec.terminal {
             let console = Console::open(bundle)?;
             let built =
                 builder.with_console_socket(Some(console.path.clone())).as_init(bundle).with_systemd(false).build();
