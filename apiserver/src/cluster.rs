@@ -16,6 +16,7 @@ use store::StoreThread;
 use tokio::sync::{Mutex, watch};
 
 use crate::{
+    NodePortRange,
     cidrs::Network,
     cluster::{local_node::LocalNode, peers::Peers},
     config::{self, Config},
@@ -30,6 +31,9 @@ pub struct ClusterState {
     data_dir: PathBuf,
     member_name: String,
     pub network: Network,
+    /// The DNS suffix of Services.
+    pub domain: String,
+    pub node_ports: NodePortRange,
     load_balancer_pool: String,
     pub etcd_urls: Vec<String>,
     /// The `--join` flags.
@@ -61,6 +65,8 @@ impl ClusterState {
             data_dir: config.data_dir.clone(),
             member_name: config::name(config),
             network,
+            domain: config.cluster_domain.clone(),
+            node_ports: config.node_ports,
             load_balancer_pool: config.load_balancer_pool.clone(),
             etcd_urls: config.etcd_urls.clone(),
             join_urls: config.join.clone(),

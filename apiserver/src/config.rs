@@ -12,7 +12,9 @@ use api::net::{
     ip_family::{Dual, Family, HasIpFamily},
 };
 
-use crate::{audit::AuditOptions, cidrs::ServiceRanges, cluster::peers::Peers, error::Error};
+use crate::{NodePortRange, audit::AuditOptions, cidrs::ServiceRanges, cluster::peers::Peers, error::Error};
+
+pub const DEFAULT_CLUSTER_DOMAIN: &str = "cluster.local";
 
 #[derive(Clone)]
 pub struct Config {
@@ -33,6 +35,9 @@ pub struct Config {
     pub cluster_cidr: String,
     pub service_cidr: String,
     pub cluster_dns: IpAddr,
+    /// The DNS suffix of Services, in lower case and without a final dot.
+    pub cluster_domain: String,
+    pub node_ports: NodePortRange,
     /// The raw flag, empty for none. Only compared with that of joining servers.
     pub load_balancer_pool: String,
     /// The Raft transport that the store was opened with.

@@ -27,6 +27,9 @@ pub enum Error {
     #[error("--token {problem}")]
     Token { problem: String },
 
+    #[error("--cluster-domain {requested}: this cluster was created with {stored}, which cannot be changed")]
+    ClusterDomainChanged { stored: String, requested: String },
+
     #[error("--{flag} {value}: {problem}")]
     Flag { flag: &'static str, value: String, problem: &'static str },
 

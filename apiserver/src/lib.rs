@@ -84,9 +84,10 @@ pub use cluster::join_tokens::derive_for_one_day as derive_one_day_token;
 pub use cluster::members::{ServerJoinRequest, ServerJoinResponse, save_join_response};
 pub use cluster::peers::Peers;
 pub use cluster::snapshot::{Snapshot, SnapshotArchive, Snapshots};
-pub use config::{AccessControlFiles, Config, advertise_address, outgoing_address};
+pub use config::{AccessControlFiles, Config, DEFAULT_CLUSTER_DOMAIN, advertise_address, outgoing_address};
 pub use error::Error;
 pub use metrics::ComponentProbes;
+pub use registry::node_port_range::NodePortRange;
 pub use request::user::Identity;
 pub use util::data_dir::{create_dir as create_private_dir, write_private};
 // For the controller tests' model, so that it uses the same logic.

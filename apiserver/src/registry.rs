@@ -10,6 +10,7 @@ pub mod delete_corrupt;
 pub mod eviction;
 pub mod field_manager;
 pub mod field_manager_versions;
+pub mod node_port_range;
 pub mod prepare;
 pub mod retry;
 pub mod service_allocator;

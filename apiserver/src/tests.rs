@@ -167,6 +167,8 @@ fn config(dir: &TempDir) -> Config {
         cluster_name: "minik8s".to_owned(),
         peers: Arc::default(),
         etcd_urls: Vec::new(),
+        cluster_domain: crate::DEFAULT_CLUSTER_DOMAIN.to_owned(),
+        node_ports: Default::default(),
         load_balancer_pool: String::new(),
         name: None,
         join: Vec::new(),

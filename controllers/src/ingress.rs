@@ -83,7 +83,7 @@ pub fn plan(
         if served.flat_map(|other| rules(other)).all(|rule| rule.host.as_ref() != Some(&host)) {
             let message = format!(
                 "No Ingress serves the auth-url host {host}: all requests are denied unless a Gateway serves it. \
-                 To call a Service, use NAME.NAMESPACE.svc.cluster.local"
+                 To call a Service, use NAME.NAMESPACE.svc"
             );
             plan = plan.with_event(reference(ingress), EventNote::warning("UnknownAuthHost", message));
         }

@@ -48,6 +48,8 @@ async fn harness() -> Harness {
         cluster_name: "minik8s".to_owned(),
         peers: std::sync::Arc::default(),
         etcd_urls: Vec::new(),
+        cluster_domain: apiserver::DEFAULT_CLUSTER_DOMAIN.to_owned(),
+        node_ports: Default::default(),
         load_balancer_pool: String::new(),
         name: None,
         join: Vec::new(),

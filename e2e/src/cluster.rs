@@ -90,18 +90,24 @@ impl Cluster {
     /// Starts a cluster that runs another binary, such as an earlier release.
     pub fn start_binary(test: &str, workers: &[&str], binary: PathBuf) -> Result<Cluster> {
         let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        Cluster::launch(test, workers, IpFamilies::V4, Some(lock), binary)
+        Cluster::launch(test, workers, IpFamilies::V4, Some(lock), binary, &[])
     }
 
     /// Starts a cluster with the given IP families.
     pub fn start_with(test: &str, workers: &[&str], families: IpFamilies) -> Result<Cluster> {
         let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        Cluster::launch(test, workers, families, Some(lock), binary()?)
+        Cluster::launch(test, workers, families, Some(lock), binary()?, &[])
+    }
+
+    /// Starts a cluster with server flags that must be set from the first start.
+    pub fn start_with_server_flags(test: &str, workers: &[&str], flags: &[&'static str]) -> Result<Cluster> {
+        let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        Cluster::launch(test, workers, IpFamilies::V4, Some(lock), binary()?, flags)
     }
 
     /// Starts a second cluster on hosts of its own, with no link to this one.
     pub fn start_second(&self, test: &str, workers: &[&str]) -> Result<Cluster> {
-        Cluster::launch(test, workers, IpFamilies::V4, None, binary()?)
+        Cluster::launch(test, workers, IpFamilies::V4, None, binary()?, &[])
     }
 
     fn launch(
@@ -110,6 +116,7 @@ impl Cluster {
         families: IpFamilies,
         lock: Option<MutexGuard<'static, ()>>,
         binary: PathBuf,
+        server_flags: &[&'static str],
     ) -> Result<Cluster> {
         let dir = tempfile::Builder::new().prefix(&format!("m8s-{test}-")).tempdir()?;
         let mut network = Network::new(test)?;
@@ -132,7 +139,7 @@ impl Cluster {
             client_host,
             registry,
             workers: Vec::new(),
-            server_flags: Vec::new(),
+            server_flags: server_flags.to_vec(),
             binary,
             families,
             server: None,

@@ -94,8 +94,6 @@ use crate::{
 /// How long a pod waits for a new node's podCIDR.
 const POD_CIDR_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub const CLUSTER_DOMAIN: &str = "cluster.local";
-
 #[derive(Clone, Debug)]
 pub struct Config {
     pub names: Names,
@@ -105,6 +103,8 @@ pub struct Config {
     pub cluster_cidr: Dual<Cidr>,
     pub service_cidr: Dual<Cidr>,
     pub cluster_dns: IpAddr,
+    /// The DNS suffix of Services, such as `cluster.local`.
+    pub cluster_domain: String,
     /// Contains `network/`, which survives a reboot.
     pub data_dir: PathBuf,
     /// Contains `network/`, which does not survive a reboot.
@@ -222,7 +222,7 @@ impl Netdata {
 
         let index = dns::SharedIndex::default();
         let zone = dns::resolve::Zone {
-            domain: CLUSTER_DOMAIN.to_owned(),
+            domain: config.cluster_domain.clone(),
             networks: config.service_cidr.iter().chain(config.cluster_cidr.iter()).collect(),
             server: config.cluster_dns,
         };

@@ -377,7 +377,7 @@ impl Components {
                 exec_limits: crate::host::info::exec_limits(),
             },
             node_memory_bytes: self.properties.memory_bytes,
-            dns: ClusterDns { server: cluster.cluster_dns, domain: netdata::CLUSTER_DOMAIN.to_owned() },
+            dns: ClusterDns { server: cluster.cluster_dns, domain: cluster.cluster_domain.clone() },
             permits: Permits::default(),
             shutdown: NodeShutdown::default(),
             sysctls: self.sysctls.clone(),

@@ -154,6 +154,7 @@ pub fn settings(
         cluster_cidr,
         service_cidr: parse_cidrs(&cluster.service_cidr)?,
         cluster_dns: cluster.cluster_dns,
+        cluster_domain: cluster.cluster_domain.clone(),
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
         cni: config.cni.clone(),

@@ -184,10 +184,11 @@ const RESERVED_NAMES: &[&str] = &["kubernetes", "localhost"];
 const RESERVED_SUFFIXES: &[&str] = &[".localhost", ".svc", ".cluster.local"];
 
 /// Whether a node certificate for this name could impersonate another host.
-pub fn is_reserved(name: &str) -> bool {
+pub fn is_reserved(name: &str, cluster_domain: &str) -> bool {
     RESERVED_NAMES.contains(&name)
         || name.starts_with("kubernetes.default")
         || RESERVED_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+        || name.ends_with(&format!(".svc.{cluster_domain}"))
 }
 
 #[cfg(test)]
@@ -351,11 +352,13 @@ mod tests {
             ("a.localhost", true),
             ("web.shop.svc", true),
             ("node1.cluster.local", true),
+            ("web.shop.svc.corp.example", true),
+            ("node1.corp.example", false),
             ("kubernetes-1", false),
             ("minik8s-1", false),
             ("worker.example.org", false),
         ] {
-            assert_eq!(is_reserved(name), reserved, "{name}");
+            assert_eq!(is_reserved(name, "corp.example"), reserved, "{name}");
         }
     }
 }

@@ -31,6 +31,7 @@ use crate::{
     app::App,
     cidrs::{AdvertisedAddress, Network},
     cluster::{ClusterState, members},
+    config::DEFAULT_CLUSTER_DOMAIN,
     error::Error,
     flowcontrol,
     request::info::{RequestInfo, Verb},
@@ -41,6 +42,9 @@ use crate::{
 
 pub mod node_role_label;
 pub mod roles;
+
+/// On the `kubernetes` Service: the cluster domain, unless it is the default.
+const CLUSTER_DOMAIN_ANNOTATION: &str = "minik8s.io/cluster-domain";
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -96,6 +100,7 @@ async fn try_bootstrap(app: &App, advertised: AdvertisedAddress) -> Result<(), E
     ensure_required(app, advertised).await?;
     // Checked only at startup, so that a running server survives a peer adding a second IP family.
     check_service_cidr(&app.storage, &app.cluster.network)?;
+    check_cluster_domain(&app.storage, &app.cluster.domain)?;
     // Ignore a failure, because fixing it may need a serving API: clients must free space in a full store, or a
     // controller must finish deleting a namespace. [`reconcile_forever`] retries and logs.
     let _ = ensure_optional(app, advertised).await;
@@ -118,7 +123,7 @@ async fn ensure_required(app: &App, advertised: AdvertisedAddress) -> Result<(),
     let namespaces = core("namespaces").protected_names.iter();
     let namespaces = namespaces.map(|name| ensure(app, "", "namespaces", "", json!({"metadata": {"name": name}})));
     try_join_all(namespaces).await?;
-    ensure(app, "", "services", "default", service(&app.cluster.network, advertised)).await
+    ensure(app, "", "services", "default", service(&app.cluster, advertised)).await
 }
 
 async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
@@ -193,6 +198,18 @@ fn active_server_ips(cluster: &ClusterState, advertised: AdvertisedAddress) -> V
     ips.retain(|address| address.is_ipv4() == advertised.address.is_ipv4());
     ips.insert(advertised.address);
     ips.into_iter().collect()
+}
+
+/// Rejects a changed `--cluster-domain`: nodes keep the domain that they were given when they joined.
+fn check_cluster_domain(storage: &Storage, domain: &str) -> Result<(), Error> {
+    let service = storage.find(core("services"), "default", "kubernetes");
+    let failed = |status: Status| Error::Bootstrap { object: "services kubernetes".into(), problem: status.message };
+    let Some(service) = service.map_err(failed)? else { return Ok(()) };
+    let stored = service["metadata"]["annotations"][CLUSTER_DOMAIN_ANNOTATION].as_str();
+    match stored.unwrap_or(DEFAULT_CLUSTER_DOMAIN) {
+        stored if stored == domain => Ok(()),
+        stored => Err(Error::ClusterDomainChanged { stored: stored.to_owned(), requested: domain.to_owned() }),
+    }
 }
 
 /// Rejects a changed `--service-cidr`: addresses have been allocated from the stored one.
@@ -273,16 +290,20 @@ fn watched_keys() -> Vec<keys::Range> {
         .collect()
 }
 
-fn service(network: &Network, advertised: AdvertisedAddress) -> Value {
-    json!({
+fn service(cluster: &ClusterState, advertised: AdvertisedAddress) -> Value {
+    let mut service = json!({
         "metadata": {"name": "kubernetes", "labels": {"component": "apiserver", "provider": "kubernetes"}},
         "spec": {
             "type": "ClusterIP",
-            "clusterIP": network.ranges.api_server_ip().to_string(),
+            "clusterIP": cluster.network.ranges.api_server_ip().to_string(),
             "ports": [{"name": "https", "protocol": "TCP", "port": 443, "targetPort": advertised.port}],
             "sessionAffinity": "None",
         },
-    })
+    });
+    if cluster.domain != DEFAULT_CLUSTER_DOMAIN {
+        service["metadata"]["annotations"][CLUSTER_DOMAIN_ANNOTATION] = json!(cluster.domain);
+    }
+    service
 }
 
 fn endpoints(addresses: &[IpAddr], port: u16) -> Value {

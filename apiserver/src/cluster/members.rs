@@ -29,6 +29,7 @@ use store::{
 use tokio::time::Instant;
 
 use crate::{
+    NodePortRange,
     app::App,
     authn::{bearer, node_identity},
     cluster::{
@@ -82,6 +83,19 @@ pub struct ServerJoinRequest {
     pub cluster_dns: String,
     #[serde(default)]
     pub load_balancer_pool: String,
+    #[serde(default = "default_cluster_domain")]
+    pub cluster_domain: String,
+    #[serde(default = "default_node_port_range")]
+    pub service_node_port_range: String,
+}
+
+/// Older servers omit these two settings, and always use the defaults.
+fn default_cluster_domain() -> String {
+    config::DEFAULT_CLUSTER_DOMAIN.to_owned()
+}
+
+fn default_node_port_range() -> String {
+    NodePortRange::default().to_string()
 }
 
 impl ServerJoinRequest {
@@ -95,6 +109,8 @@ impl ServerJoinRequest {
             service_cidr: normalize_cidrs(&config.service_cidr),
             cluster_dns: config.cluster_dns.to_string(),
             load_balancer_pool: config.load_balancer_pool.clone(),
+            cluster_domain: config.cluster_domain.clone(),
+            service_node_port_range: config.node_ports.to_string(),
         }
     }
 }
@@ -115,6 +131,8 @@ impl ServerJoinRequest {
             service_cidr: cluster.network.ranges.services.to_string(),
             cluster_dns: cluster.network.ranges.dns.to_string(),
             load_balancer_pool: cluster.load_balancer_pool.clone(),
+            cluster_domain: cluster.domain.clone(),
+            service_node_port_range: cluster.node_ports.to_string(),
         }
     }
 }
@@ -260,6 +278,8 @@ fn check_networks(cluster: &ClusterState, join_request: &ServerJoinRequest) -> R
         ("service-cidr", ours.service_cidr, &join_request.service_cidr),
         ("cluster-dns", ours.cluster_dns, &join_request.cluster_dns),
         ("load-balancer-pool", ours.load_balancer_pool, &join_request.load_balancer_pool),
+        ("cluster-domain", ours.cluster_domain, &join_request.cluster_domain),
+        ("service-node-port-range", ours.service_node_port_range, &join_request.service_node_port_range),
     ] {
         if ours != *theirs {
             let [ours, theirs] = [&ours, theirs].map(|value| if value.is_empty() { "none" } else { value });
@@ -394,6 +414,8 @@ pub async fn status(app: &App, headers: &HeaderMap) -> Response<Body> {
                 "serviceCIDR": app.cluster.network.ranges.services.to_string(),
                 "clusterDNS": app.cluster.network.ranges.dns,
                 "loadBalancerPool": app.cluster.load_balancer_pool,
+                "clusterDomain": app.cluster.domain,
+                "serviceNodePortRange": app.cluster.node_ports.to_string(),
             },
             "alarms": app.storage.store.raw().alarms().iter().map(|id| format!("{id:016x}")).collect::<Vec<_>>(),
             "ready": app.lifecycle.is_ready(),

@@ -91,6 +91,7 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
         "clusterCIDR": app.cluster.network.pods.to_string(),
         "serviceCIDR": app.cluster.network.ranges.services.to_string(),
         "clusterDNS": app.cluster.network.ranges.dns.to_string(),
+        "clusterDomain": app.cluster.domain,
         "servers": bootstrap::server_urls(&app.cluster),
     });
     Ok(response::value(StatusCode::OK, Form::JSON, &body))
@@ -117,7 +118,7 @@ fn validate_node(network: &Network, name: &str, address: IpAddr) -> Result<(), S
     if let Some(problem) = names::dns1123_subdomain(name).into_iter().chain(names::label_value(name)).next() {
         return Err(Status::bad_request(format!("{name:?} cannot be a node's name: {problem}; use --node-name")));
     }
-    if node_identity::is_reserved(name) {
+    if node_identity::is_reserved(name, &app.cluster.domain) {
         let message = "it is reserved for the API server or services";
         return Err(Status::bad_request(format!("{name:?} cannot be a node's name: {message}; use --node-name")));
     }

@@ -22,22 +22,23 @@ use super::{
 use crate::{
     app::App,
     authn::node_identity::{NOT_RESERVED, Record},
-    cidrs::{Network, ServiceRanges},
+    cidrs::ServiceRanges,
+    cluster::ClusterState,
     registry::service_allocator::{Claims, Pool},
     storage::{encryption::PlainSnapshot, keys},
     util,
 };
 
 /// Returns the service CIDRs: those from the flags, then the ServiceCIDR objects.
-fn pool(network: &Network, change: &Change<'_>) -> Result<Pool, Status> {
-    let ServiceRanges { services, dns } = network.ranges;
+fn pool(cluster: &ClusterState, change: &Change<'_>) -> Result<Pool, Status> {
+    let ServiceRanges { services, dns } = cluster.network.ranges;
     let mut networks: Vec<Cidr> = services.iter().collect();
     let kind = built_in().by_plural("networking.k8s.io", "v1", "servicecidrs").expect("ServiceCIDR is a built-in kind");
     for range in change.list_related(kind)?.iter().filter(|range| meta::deletion_timestamp(range).is_none()) {
         let cidrs = items(&range["spec"], "cidrs").iter().filter_map(|network| network.as_str()?.parse().ok());
         networks.extend(cidrs.filter(|network| !services.iter().any(|configured| configured == *network)));
     }
-    Ok(Pool { networks, dns })
+    Ok(Pool { networks, dns, node_ports: cluster.node_ports })
 }
 
 pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
@@ -48,7 +49,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     // releases it.
     let claims = match claim {
         Claim::Addresses => {
-            let (state, pool) = (change.state, pool(&app.cluster.network, change)?);
+            let (state, pool) = (change.state, pool(&app.cluster, change)?);
             if change.write.update_scope() == UpdateScope::Main && !matches!(change.write.op, WriteOp::Delete(_)) {
                 let causes =
                     service::families::init_ip_families(&mut change.new, old, app.cluster.network.ranges.services);

@@ -1,7 +1,7 @@
 //! Allocates ClusterIPs and node ports. Pure: the caller reports what is taken and commits the result with the Service,
 //! so no address is allocated twice.
 
-use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
+use std::{collections::BTreeSet, net::IpAddr};
 
 use api::{
     kind::Kind,
@@ -20,21 +20,20 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use store::{Compare, Op};
 
-use crate::storage::keys;
+use crate::{NodePortRange, storage::keys};
 
 /// Bounds on the number of low addresses in a range (the static band). They are allocated last, so that static IPs
 /// rarely collide.
 const MAX_STATIC_BAND: u32 = 256;
 const MIN_STATIC_BAND: u32 = 16;
 
-const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
-
-/// The service CIDRs.
+/// What Services are allocated from: the service CIDRs and the node port range.
 #[derive(Debug)]
 pub struct Pool {
     pub networks: Vec<Cidr>,
     /// Allocated only on explicit request.
     pub dns: IpAddr,
+    pub node_ports: NodePortRange,
 }
 
 impl Pool {
@@ -72,8 +71,8 @@ pub fn allocate(
     // The addresses that the Service already has are not checked below, since validation rejects changes to them.
     let existing_count = old.map_or(0, |old| items(&old["spec"], "clusterIPs").len());
     let allocation = cluster_ips(pool, existing_count, new, taken, random)
-        .and_then(|()| node_ports(&previous, new, taken, random))
-        .and_then(|()| health_check_port(&previous, new, taken, random));
+        .and_then(|()| node_ports(pool.node_ports, &previous, new, taken, random))
+        .and_then(|()| health_check_port(pool.node_ports, &previous, new, taken, random));
     allocation.map_err(|cause| Status::invalid(kind, meta::name(new), vec![cause]))?;
     let owner = format!("{}/{}", meta::namespace(new), meta::name(new));
     Ok(claims(&previous, &allocated(new), &owner))
@@ -213,7 +212,13 @@ fn pick_ip(pool: &Pool, family: Family, taken: &dyn Fn(&[u8]) -> bool, random: u
     })
 }
 
-fn node_ports(previous: &Allocated, new: &mut Value, taken: &dyn Fn(&[u8]) -> bool, random: u64) -> Result<(), Cause> {
+fn node_ports(
+    range: NodePortRange,
+    previous: &Allocated,
+    new: &mut Value,
+    taken: &dyn Fn(&[u8]) -> bool,
+    random: u64,
+) -> Result<(), Cause> {
     let gets_ports = gets_node_ports(new);
     if !may_have_node_ports(new) {
         return Ok(());
@@ -227,10 +232,10 @@ fn node_ports(previous: &Allocated, new: &mut Value, taken: &dyn Fn(&[u8]) -> bo
             continue;
         }
         let is_duplicate = requested != 0 && !seen_ports.insert((requested, str_field(port, "protocol").to_owned()));
-        let allocated_port = node_port(requested, previous, &own_ports, taken, random.wrapping_add(i as u64));
-        let allocated_port = if is_duplicate { Err(ALREADY_ALLOCATED) } else { allocated_port };
+        let allocated_port = node_port(range, requested, previous, &own_ports, taken, random.wrapping_add(i as u64));
+        let allocated_port = if is_duplicate { Err(ALREADY_ALLOCATED.to_owned()) } else { allocated_port };
         let allocated_port =
-            allocated_port.map_err(|reason| invalid_port(requested, reason, format!("spec.ports[{i}].nodePort")))?;
+            allocated_port.map_err(|reason| invalid_port(requested, &reason, format!("spec.ports[{i}].nodePort")))?;
         own_ports.insert(allocated_port);
         port["nodePort"] = allocated_port.into();
     }
@@ -238,6 +243,7 @@ fn node_ports(previous: &Allocated, new: &mut Value, taken: &dyn Fn(&[u8]) -> bo
 }
 
 fn health_check_port(
+    range: NodePortRange,
     previous: &Allocated,
     new: &mut Value,
     taken: &dyn Fn(&[u8]) -> bool,
@@ -248,9 +254,10 @@ fn health_check_port(
     }
     let (requested, own_ports) = (int(&new["spec"], HEALTH_CHECK_PORT_FIELD).unwrap_or_default(), allocated(new).ports);
     // Offset the search past the Service's own node ports.
-    let allocated_port = node_port(requested, previous, &own_ports, taken, random.wrapping_add(own_ports.len() as u64));
+    let allocated_port =
+        node_port(range, requested, previous, &own_ports, taken, random.wrapping_add(own_ports.len() as u64));
     new["spec"][HEALTH_CHECK_PORT_FIELD] = allocated_port
-        .map_err(|reason| invalid_port(requested, reason, format!("spec.{HEALTH_CHECK_PORT_FIELD}")))?
+        .map_err(|reason| invalid_port(requested, &reason, format!("spec.{HEALTH_CHECK_PORT_FIELD}")))?
         .into();
     Ok(())
 }
@@ -263,24 +270,26 @@ const ALREADY_ALLOCATED: &str = "provided port is already allocated";
 
 /// Returns the requested port, or a free one for 0.
 fn node_port(
+    range: NodePortRange,
     requested: i64,
     previous: &Allocated,
     own_ports: &BTreeSet<u16>,
     taken: &dyn Fn(&[u8]) -> bool,
     random: u64,
-) -> Result<u16, &'static str> {
+) -> Result<u16, String> {
     let is_free = |port: &u16| !taken(&keys::node_port(*port));
     match u16::try_from(requested) {
         Ok(0) => {
-            let (first, count) = (*NODE_PORTS.start(), NODE_PORTS.end() - NODE_PORTS.start() + 1);
-            let start = (random % u64::from(count)) as u16;
-            // Try every port once, from a random start.
-            let mut candidates = (0..count).map(|n| first + (start + n) % count);
-            candidates.find(|port| !own_ports.contains(port) && is_free(port)).ok_or("every node port is taken")
+            let mut candidates = range.candidates(random);
+            candidates
+                .find(|port| !own_ports.contains(port) && is_free(port))
+                .ok_or("every node port is taken".to_owned())
         }
         Ok(requested) if previous.ports.contains(&requested) => Ok(requested),
-        Ok(requested) if NODE_PORTS.contains(&requested) => Some(requested).filter(is_free).ok_or(ALREADY_ALLOCATED),
-        _ => Err("provided port is not in the valid range. The range of valid ports is 30000-32767"),
+        Ok(requested) if range.contains(requested) => {
+            Some(requested).filter(is_free).ok_or(ALREADY_ALLOCATED.to_owned())
+        }
+        _ => Err(format!("provided port is not in the valid range. The range of valid ports is {range}")),
     }
 }
 
@@ -292,7 +301,7 @@ mod tests {
 
     fn pool() -> Pool {
         let networks = ["10.96.0.0/24", "fd00:96::/120", "10.97.0.0/28"].map(|network| network.parse().unwrap());
-        Pool { networks: networks.into(), dns: "10.96.0.10".parse().unwrap() }
+        Pool { networks: networks.into(), dns: "10.96.0.10".parse().unwrap(), node_ports: NodePortRange::default() }
     }
 
     fn run(old: Option<&Value>, mut new: Option<&mut Value>, taken: &[&str]) -> Result<Claims, Status> {

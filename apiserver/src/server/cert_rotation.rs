@@ -39,7 +39,11 @@ pub struct TlsConfigs {
 pub fn load(config: &Config, network: &Network) -> Result<(Pki, TlsConfigs), Error> {
     let mut sans: Vec<String> =
         ["localhost", "kubernetes", "kubernetes.default", "kubernetes.default.svc"].map(str::to_owned).to_vec();
+    // The token issuer's URL has the default domain in every cluster.
     sans.push("kubernetes.default.svc.cluster.local".into());
+    if config.cluster_domain != crate::DEFAULT_CLUSTER_DOMAIN {
+        sans.push(format!("kubernetes.default.svc.{}", config.cluster_domain));
+    }
     sans.extend(
         [IpAddr::V4(Ipv4Addr::LOCALHOST), network.ranges.api_server_ip(), network.advertised.address]
             .map(|ip| ip.to_string()),

@@ -144,6 +144,7 @@ fn cluster(networks: &flags::Networks) -> node::registration::bootstrap::Cluster
         cluster_cidr: networks.cluster_cidr.clone(),
         service_cidr: networks.service_cidr.clone(),
         cluster_dns: networks.cluster_dns,
+        cluster_domain: networks.cluster_domain.clone(),
     }
 }
 

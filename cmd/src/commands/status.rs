@@ -152,7 +152,16 @@ fn networks(status: &Value) -> String {
         let cluster_dns = field("clusterDNS")?.parse().ok()?;
         let pool = field("loadBalancerPool").unwrap_or_default();
         let load_balancer_pool = pool.split(',').filter_map(|range| range.parse().ok()).collect();
-        Some(Networks { cluster_cidr, service_cidr, cluster_dns, load_balancer_pool })
+        let cluster_domain = field("clusterDomain").unwrap_or_else(|| apiserver::DEFAULT_CLUSTER_DOMAIN.to_owned());
+        let service_node_port_range = field("serviceNodePortRange").and_then(|it| it.parse().ok()).unwrap_or_default();
+        Some(Networks {
+            cluster_cidr,
+            service_cidr,
+            cluster_dns,
+            cluster_domain,
+            service_node_port_range,
+            load_balancer_pool,
+        })
     };
     parse_networks().map_or_else(String::new, |networks| networks.non_default_flags())
 }

@@ -160,7 +160,7 @@ impl Controller for NodeLifecycleController {
             node: &node,
             last_heartbeat,
             grace,
-            eviction: eviction,
+            eviction,
             pods: &pods,
             now,
         }))

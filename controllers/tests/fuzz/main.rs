@@ -62,6 +62,8 @@ async fn harness_with(stored: &[(&'static str, String)]) -> Harness {
     let settings = apiserver::Config {
         peers: std::sync::Arc::default(),
         etcd_urls: Vec::new(),
+        cluster_domain: apiserver::DEFAULT_CLUSTER_DOMAIN.to_owned(),
+        node_ports: Default::default(),
         load_balancer_pool: String::new(),
         name: None,
         join: Vec::new(),

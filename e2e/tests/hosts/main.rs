@@ -4,6 +4,7 @@ mod access_guards;
 mod address_pool;
 mod bad_input;
 mod client_go;
+mod cluster_settings;
 mod clusters;
 mod cni;
 mod containers;

@@ -114,6 +114,7 @@ impl Node {
             cluster_cidr: self.ranges.pods.parse().unwrap(),
             service_cidr,
             cluster_dns: service_cidr.first().nth(10).unwrap(),
+            cluster_domain: "cluster.local".to_owned(),
             data_dir: self.dir.join("data"),
             run_dir: self.dir.join("run"),
             cni: None,

@@ -120,6 +120,13 @@ pub struct Cluster {
     pub service_cidr: String,
     #[serde(rename = "clusterDNS")]
     pub cluster_dns: IpAddr,
+    #[serde(rename = "clusterDomain", default = "default_cluster_domain")]
+    pub cluster_domain: String,
+}
+
+/// The domain of clusters whose servers, being older, report none.
+fn default_cluster_domain() -> String {
+    "cluster.local".to_owned()
 }
 
 #[derive(Deserialize)]

@@ -461,7 +461,7 @@ fn redirect(text: &str, code: u16) -> Parsed<Redirect> {
 }
 
 fn auth_url(text: &str) -> Parsed<AuthUrl> {
-    const REASON: &str = "must be a URL of a service (http://NAME.NAMESPACE.svc.cluster.local:PORT/PATH), \
+    const REASON: &str = "must be a URL of a service (http://NAME.NAMESPACE.svc:PORT/PATH), \
                        or with $host or the host of an ingress; it can have no other variables";
     let url: Uri = text.parse().map_err(|_| REASON)?;
     let (is_tls, default_port) = match url.scheme_str() {
@@ -479,6 +479,7 @@ fn auth_url(text: &str) -> Parsed<AuthUrl> {
     let (name, port) = name_and_port(authority).ok_or(REASON)?;
     let (labels, port): (Vec<&str>, u16) = (name.split('.').collect(), port.unwrap_or(default_port));
     let server = match labels[..] {
+        // Under another cluster domain, the short form is needed: the long one could also be an Ingress host.
         [name, namespace, "svc"] | [name, namespace, "svc", "cluster", "local"] => {
             AuthServer::Service(Key::new(namespace, name), port)
         }

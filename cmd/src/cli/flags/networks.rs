@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use apiserver::{DEFAULT_CLUSTER_DOMAIN, NodePortRange};
 use clap::Args;
 use controllers::loadbalancer::pool::{Pool, Range};
 use netdata::{Cidr, Dual, Family};
@@ -11,6 +12,15 @@ fn cidrs(text: &str) -> Result<String, String> {
     let message =
         "must be a CIDR such as 10.96.0.0/16 or fd00:10:96::/112, or a comma-separated pair with one of each IP family";
     text.parse::<Dual<Cidr>>().map(|_| text.to_owned()).map_err(|_| message.to_owned())
+}
+
+/// Validates a DNS domain, and normalizes its case and final dot.
+fn domain(text: &str) -> Result<String, String> {
+    let domain = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
+    match api::validation::names::dns1123_subdomain(&domain).is_empty() {
+        true => Ok(domain),
+        false => Err("must be a DNS domain such as cluster.local".to_owned()),
+    }
 }
 
 #[derive(Args, Clone, Debug)]
@@ -27,6 +37,12 @@ pub struct Networks {
     /// range is used.
     #[arg(long, env = "MINIK8S_CLUSTER_DNS", default_value = DEFAULT_CLUSTER_DNS, value_name = "IP")]
     pub cluster_dns: IpAddr,
+    /// DNS domain of Services, which are named NAME.NAMESPACE.svc.DOMAIN. Cannot be changed after the first start.
+    #[arg(long, env = "MINIK8S_CLUSTER_DOMAIN", default_value = DEFAULT_CLUSTER_DOMAIN, value_name = "DOMAIN", value_parser = domain)]
+    pub cluster_domain: String,
+    /// Ports for NodePort and LoadBalancer Services. Existing Services keep their ports if it changes.
+    #[arg(long, env = "MINIK8S_SERVICE_NODE_PORT_RANGE", default_value_t, value_name = "FIRST-LAST")]
+    pub service_node_port_range: NodePortRange,
     /// Unused addresses on the nodes' subnet for LoadBalancer Services, which otherwise use the node IPs. Accepts
     /// ranges, CIDRs and single addresses, such as 192.168.1.240-192.168.1.250,fd77::100/120. Use the same value on all
     /// servers.
@@ -45,10 +61,13 @@ impl Networks {
             Networks { cluster_dns: DEFAULT_CLUSTER_DNS.parse().unwrap_or(self.cluster_dns), ..self.clone() };
         defaults.default_cluster_dns();
         let pool = Pool { ranges: self.load_balancer_pool.clone() };
+        let node_ports = self.service_node_port_range;
         let flags = [
             ("cluster-cidr", self.cluster_cidr.clone(), self.cluster_cidr == DEFAULT_CLUSTER_CIDR),
             ("service-cidr", self.service_cidr.clone(), self.service_cidr == DEFAULT_SERVICE_CIDR),
             ("cluster-dns", self.cluster_dns.to_string(), self.cluster_dns == defaults.cluster_dns),
+            ("cluster-domain", self.cluster_domain.clone(), self.cluster_domain == DEFAULT_CLUSTER_DOMAIN),
+            ("service-node-port-range", node_ports.to_string(), node_ports == NodePortRange::default()),
             ("load-balancer-pool", pool.to_string(), pool.ranges.is_empty()),
         ];
         flags

@@ -39,6 +39,7 @@ fn issued(name: &str, ip: &str) -> Identity {
             cluster_cidr: "10.244.0.0/16".to_owned(),
             service_cidr: "10.96.0.0/16".to_owned(),
             cluster_dns: IpAddr::from([10, 96, 0, 10]),
+            cluster_domain: default_cluster_domain(),
         },
     }
 }

@@ -1,0 +1,79 @@
+//! The range of `--service-node-port-range`. Pure.
+
+use std::{fmt, str::FromStr};
+
+/// An inclusive, non-empty range of ports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodePortRange {
+    first: u16,
+    last: u16,
+}
+
+impl NodePortRange {
+    pub fn contains(self, port: u16) -> bool {
+        (self.first..=self.last).contains(&port)
+    }
+
+    /// Lists every port once, from a start that `random` selects.
+    pub fn candidates(self, random: u64) -> impl Iterator<Item = u16> {
+        let count = u64::from(self.last - self.first) + 1;
+        let start = self.first + (random % count) as u16;
+        (start..=self.last).chain(self.first..start)
+    }
+}
+
+impl Default for NodePortRange {
+    fn default() -> NodePortRange {
+        NodePortRange { first: 30_000, last: 32_767 }
+    }
+}
+
+impl fmt::Display for NodePortRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.first, self.last)
+    }
+}
+
+impl FromStr for NodePortRange {
+    type Err = &'static str;
+
+    /// Accepts kube-apiserver's forms: `FIRST-LAST`, `FIRST+OFFSET` and a single port.
+    fn from_str(text: &str) -> Result<NodePortRange, Self::Err> {
+        let port = |text: &str| text.trim().parse::<u16>().ok();
+        let bounds = match text.split_once('+') {
+            Some((first, offset)) => {
+                port(first).zip(port(offset)).and_then(|(first, offset)| Some((first, first.checked_add(offset)?)))
+            }
+            None => {
+                let (first, last) = text.split_once('-').unwrap_or((text, text));
+                port(first).zip(port(last))
+            }
+        };
+        match bounds {
+            Some((first, last)) if first > 0 && first <= last => Ok(NodePortRange { first, last }),
+            _ => Err("must be an ascending range of ports from 1 to 65535, such as 30000-32767"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_ranges() {
+        for (text, expected) in [("80-32767", "80-32767"), ("8000+10", "8000-8010"), ("443", "443-443")] {
+            assert_eq!(text.parse::<NodePortRange>().unwrap().to_string(), expected);
+        }
+        for text in ["", "0-10", "10-9", "1-65536", "65535+1", "a-b", "1-2-3"] {
+            assert!(text.parse::<NodePortRange>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn candidates_cover_the_range_once() {
+        let range: NodePortRange = "65533-65535".parse().unwrap();
+        assert_eq!(range.candidates(4).collect::<Vec<_>>(), [65534, 65535, 65533]);
+        assert_eq!("1-65535".parse::<NodePortRange>().unwrap().candidates(u64::MAX).count(), 65535);
+    }
+}
