@@ -26,7 +26,6 @@ use crate::{
         node_identity::{self, Credentials, Liveness, NameRejection, NameRequest, NameState, Record},
     },
     authz,
-    cidrs::Network,
     cluster::{ClusterState, bootstrap, join_tokens},
     egress,
     flowcontrol::connection_limits::ClientAddress,
@@ -71,7 +70,7 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
         (Credentials::Token, true) => Credentials::Both,
         (credentials, _) => credentials,
     };
-    validate_node(&app.cluster.network, node_name, *node_ip)?;
+    validate_node(&app.cluster, node_name, *node_ip)?;
     // Sign first, so that a bad CSR stores nothing.
     let certificates = app
         .pki
@@ -113,12 +112,12 @@ async fn authenticate(app: &App, identity: &Identity, token: Option<&str>) -> Re
 }
 
 /// Rejects invalid node names and addresses.
-fn validate_node(network: &Network, name: &str, address: IpAddr) -> Result<(), Status> {
+fn validate_node(cluster: &ClusterState, name: &str, address: IpAddr) -> Result<(), Status> {
     // The name is also a label value, which has a shorter limit.
     if let Some(problem) = names::dns1123_subdomain(name).into_iter().chain(names::label_value(name)).next() {
         return Err(Status::bad_request(format!("{name:?} cannot be a node's name: {problem}; use --node-name")));
     }
-    if node_identity::is_reserved(name, &app.cluster.domain) {
+    if node_identity::is_reserved(name, &cluster.domain) {
         let message = "it is reserved for the API server or services";
         return Err(Status::bad_request(format!("{name:?} cannot be a node's name: {message}; use --node-name")));
     }
@@ -126,7 +125,7 @@ fn validate_node(network: &Network, name: &str, address: IpAddr) -> Result<(), S
         let message = "all hollow nodes share the first one's certificate";
         return Err(Status::bad_request(format!("{name:?} cannot join by itself: {message}; use --node-name")));
     }
-    if let Some(problem) = network.node_address_error(address) {
+    if let Some(problem) = cluster.network.node_address_error(address) {
         return Err(Status::bad_request(format!("no node can be at {address}, which {problem}; use --node-ip")));
     }
     Ok(())
