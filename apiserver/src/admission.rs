@@ -72,7 +72,8 @@ pub struct AdmissionRequest<'a> {
 }
 
 impl AdmissionRequest<'_> {
-    /// Whether webhooks and policies may intercept this request.
+    /// Whether webhooks and policies may intercept this request. They never see writes to their own built-in kinds,
+    /// so that a broken webhook or policy can always be removed.
     pub fn is_interceptable(&self) -> bool {
         let is_custom_resource = self.target.kind.schema.crd_schema.is_some();
         self.target.kind.group != GROUP || is_custom_resource
@@ -168,7 +169,8 @@ impl MatchResources {
         }
     }
 
-    /// Returns the matching version of the request's kind, if any.
+    /// Returns the request's kind if the rules match it. Otherwise, with `matchPolicy: Equivalent`, returns a matching
+    /// version of the same resource. Core and `events.k8s.io` Events count as one resource.
     pub fn matching_kind(&self, catalog: &Catalog, request: &AdmissionRequest<'_>) -> Option<Arc<Kind>> {
         let requested = &request.target.kind;
         let matches_kind = |kind: &Kind| {

@@ -47,7 +47,7 @@ use webhook::{AuditWebhook, AuditWebhookConfig};
 
 /// The audit ID header.
 const AUDIT_ID_HEADER: &str = "audit-id";
-/// Limits in characters, as in kube-apiserver.
+/// A longer audit ID or annotation value is truncated.
 const MAX_ID_CHARS: usize = 64;
 const MAX_ANNOTATION_CHARS: usize = 10 << 10;
 
@@ -241,7 +241,7 @@ impl Record {
         self.set("annotations", annotations);
     }
 
-    /// Merges annotations without overwriting existing ones.
+    /// Adds the created object's name and the annotations to the event, without overwriting existing values.
     pub fn add(&self, AuditContext { annotations, name }: AuditContext) {
         let Ok(mut event) = self.event.lock() else { return };
         if let Some((name, object_ref)) = name.zip(event.get_mut("objectRef").and_then(Value::as_object_mut)) {

@@ -80,7 +80,7 @@ pub struct Claims {
     pub exp: i64,
     pub iat: i64,
     pub nbf: i64,
-    /// The token ID; absent in tokens from older servers.
+    /// The token ID; empty in tokens issued by minik8s releases that did not set it yet.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub jti: String,
     #[serde(rename = "kubernetes.io")]
@@ -169,8 +169,8 @@ pub fn sign(key: &TokenKey, claims: &Claims) -> String {
     format!("{message}.{signature}")
 }
 
-/// Leeway before `nbf`. The signer's clock may have been ahead: slightly on a peer, or by its time zone on a freshly
-/// booted machine.
+/// Leeway before `nbf`. The signer's clock may have been ahead: slightly on another server, or by hours on a freshly
+/// booted machine whose hardware clock keeps local time.
 const NBF_LEEWAY_SECONDS: i64 = 24 * 3600;
 
 /// Verifies a token's signature, issuer and validity period, and narrows `aud` to `audiences`.

@@ -56,8 +56,8 @@ pub async fn denial_reason(
     attributes: &Attributes<'_>,
 ) -> Result<Option<String>, Status> {
     let is_health_probe = matches!(route, Route::Health(health) if health.check.is_empty());
-    // Cluster-internal and health routes skip RBAC and webhooks: no role may make a user a server, and no webhook may
-    // lock out a node or fail a health probe.
+    // Cluster-internal and health routes skip RBAC and webhooks: no role may grant a user the Raft or tunnel routes,
+    // and no webhook may lock out a node or fail a health probe.
     match route.is_cluster_internal() || is_health_probe {
         true => node::relations::denial_reason(authz, identity, route, query).await,
         false => run_authorizers(authz, identity, Some((route, query)), attributes).await,
@@ -85,7 +85,8 @@ pub async fn require_create(authz: &Authorization, identity: &Identity, target: 
     }
 }
 
-/// Runs the authorizers until one allows or denies.
+/// Runs the authorizers until one allows or denies. Returns the reason for a denial, or `None` if the request is
+/// allowed. Without a `request`, the Node authorizer is skipped.
 async fn run_authorizers(
     authz: &Authorization,
     identity: &Identity,

@@ -45,7 +45,8 @@ pub struct ClusterState {
     pub local_node: LocalNode,
     /// Serializes membership changes.
     membership_lock: Mutex<()>,
-    /// The address of a newer cluster generation that this server is not part of.
+    /// The URL of a peer that reported a newer cluster generation: the cluster was restored or recovered without this
+    /// server.
     pub superseded_by: watch::Sender<Option<String>>,
     /// True once this server has seen no leader for a while. Watches end then, because it may be partitioned and stale.
     pub partitioned: watch::Sender<bool>,

@@ -38,7 +38,7 @@ pub struct Config {
     /// The DNS suffix of Services, in lower case and without a final dot.
     pub cluster_domain: String,
     pub node_ports: NodePortRange,
-    /// The raw flag, empty for none. Only compared with that of joining servers.
+    /// `--load-balancer-pool` as given, empty for none. Here it is only reported, and compared with joining servers'.
     pub load_balancer_pool: String,
     /// The Raft transport that the store was opened with.
     pub peers: Arc<Peers>,

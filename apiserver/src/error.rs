@@ -33,6 +33,7 @@ pub enum Error {
     #[error("--{flag} {value}: {problem}")]
     Flag { flag: &'static str, value: String, problem: &'static str },
 
+    /// The configuration file that a flag names cannot be loaded.
     #[error("--{flag} {}: {problem}", path.display())]
     Settings { flag: &'static str, path: PathBuf, problem: String },
 
@@ -45,6 +46,7 @@ pub enum Error {
     #[error("cannot create the bootstrap object {object}: {problem}")]
     Bootstrap { object: String, problem: String },
 
+    /// A `--join` server rejected the address that this server reported for itself.
     #[error("{server} responded: {problem}")]
     AddressRejected { server: String, problem: String },
 

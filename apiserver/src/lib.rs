@@ -90,7 +90,7 @@ pub use metrics::ComponentProbes;
 pub use registry::node_port_range::NodePortRange;
 pub use request::user::Identity;
 pub use util::data_dir::{create_dir as create_private_dir, write_private};
-// For the controller tests' model, so that it uses the same logic.
+// For the model of the API server in the controller tests, so that it uses the same logic.
 pub use admission::plugins::resource_quota::charge as charge_quota;
 pub use registry::eviction::consume_budget;
 
@@ -131,12 +131,12 @@ impl Server {
     /// before that.
     pub async fn start(config: Config, store: Store) -> Result<Self, Error> {
         let ranges = config::service_ranges(&config)?;
-        let pods = config::pod_cidrs(&config, &ranges)?;
+        let pod_cidrs = config::pod_cidrs(&config, &ranges)?;
         let advertise_ip = config::advertised(&config, &ranges)?;
         let listener = server::listen(config::listen_address(&config)).await?;
         let address = listener.local_addr().map_err(|source| Error::Listen { address: config.bind, source })?;
         let advertised = AdvertisedAddress { address: advertise_ip, port: address.port() };
-        let network = Network { ranges, pods, advertised };
+        let network = Network { ranges, pods: pod_cidrs, advertised };
         let (pki, tls) = cert_rotation::load(&config, &network)?;
         let (raft_guard, raft_stop) = oneshot::channel::<Infallible>();
         let raft_thread = StoreThread::start(&store, "store-wire", async { drop(raft_stop.await) });
@@ -217,7 +217,8 @@ impl Server {
         server.tasks.spawn(members::reconcile::run(server.app.clone()).boxed());
         server.tasks.spawn(join_tokens::sync_token_file(server.app.clone()).boxed());
         server.tasks.spawn(bootstrap::reconcile_forever(server.app.clone(), advertised).boxed());
-        // Do not block on a full store: administrators can free it without any role.
+        // If the default RBAC roles cannot be written, for example to a full store, start anyway and retry in the
+        // background: administrators need no role to free space.
         if bootstrap::roles::reconcile_once(&server.app).await.is_err() {
             server.tasks.spawn(bootstrap::roles::reconcile_until_done(server.app.clone()).boxed());
         }
@@ -260,7 +261,7 @@ impl Server {
         self.app.cluster.network.advertised.address
     }
 
-    /// Resolves with the URL of a server to rejoin once the cluster has started a new generation without this server.
+    /// Resolves with the URL of a server to rejoin once the cluster has been restored or recovered without this server.
     pub fn superseded(&self) -> impl Future<Output = String> + use<> {
         superseded(self.app.clone())
     }

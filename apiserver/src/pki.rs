@@ -211,7 +211,7 @@ impl Pki {
         )?;
         // The server does not use this certificate. It is written to disk for `etcdctl`.
         load_or_issue_leaf(&tls_dir, "etcd-client", &ca, inputs.now, &Profile::client("minik8s-etcd-client"))?;
-        let service_accounts = Arc::new(token_key(&tls_dir)?);
+        let service_account_key = Arc::new(token_key(&tls_dir)?);
         let server_token = token(&inputs.data_dir.join(SERVER_TOKEN), &ca_hash, None)?;
         let join_token = token(&inputs.data_dir.join(JOIN_TOKEN), &ca_hash, inputs.token)?;
         if join_token.secret == server_token.secret {
@@ -229,7 +229,7 @@ impl Pki {
             front_proxy_ca,
             server,
             kubelet_client,
-            service_account_key: service_accounts,
+            service_account_key,
             join_token,
             token_from_flag: inputs.token.is_some(),
             server_token,
@@ -277,8 +277,8 @@ impl Pki {
         self.client_config([&self.ca_der])
     }
 
-    /// The TLS configuration for connections to kubelets. Also trusts the cluster CA, which signed older serving
-    /// certificates, so callers must check [`is_node`].
+    /// The TLS configuration for connections to kubelets. Also trusts the cluster CA, which signed kubelet serving
+    /// certificates before the kubelet serving CA existed, so callers must check [`is_node`].
     pub fn kubelet_client_config(&self) -> Result<Arc<rustls::ClientConfig>, Error> {
         self.client_config([&self.kubelet_ca.certificate, &self.ca_der])
     }
@@ -339,7 +339,8 @@ pub fn is_node(der: &[u8], node: &str) -> bool {
     Identity::from_certificate(der).is_some_and(|identity| identity.user == node_user(node))
 }
 
-/// Whether a verified certificate is a server's, as opposed to an older kubelet serving certificate from the same CA.
+/// Whether a verified certificate is a server's. The issuer does not tell: the cluster CA also signed kubelet serving
+/// certificates before the kubelet serving CA existed.
 pub fn is_server(der: &[u8]) -> bool {
     Identity::from_certificate(der).is_some_and(|identity| identity.user == SERVING_COMMON_NAME)
 }
@@ -368,6 +369,7 @@ impl Profile {
         Self { common_name: SERVING_COMMON_NAME.into(), organization: None, sans, usages }
     }
 
+    /// A client certificate with administrator rights.
     fn client(name: &str) -> Self {
         Self {
             common_name: name.into(),
@@ -663,6 +665,7 @@ mod tests {
     #[test]
     fn certificates_survive_clock_correction() {
         const MONTH: i64 = 30 * DAY_SECONDS as i64;
+        // (the clock at the first start, at the second start, times at which the certificates must be valid)
         for (first, second, valid_at) in [
             // Without an RTC the clock starts in 1970: at the first start, and at a later one.
             (

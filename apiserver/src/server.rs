@@ -45,7 +45,7 @@ use crate::{
     util::{clock, write_coalescing::CoalescingStream},
 };
 
-/// A slower client is gone or hostile.
+/// A client that takes longer for the TLS handshake is gone or hostile.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an HTTP/1.1 client may take to send request headers, which also limits how long its connection may stay
 /// idle. Longer than clients' own idle timeout (90 s), so that a request does not race with the close.
@@ -217,6 +217,7 @@ impl Accepted {
         }
         match &peer {
             Peer::Tls(Some(_)) => self.slot.mark_authenticated(),
+            // The handshake is over: the connection counts as idle and unauthenticated until its first request.
             _ => self.slot.end_activity(),
         }
         let slot = self.slot.clone();

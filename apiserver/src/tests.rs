@@ -132,6 +132,7 @@ impl Cluster {
         read(self.send(identity, request.body(body.into()).unwrap()).await).await
     }
 
+    /// Gets as an administrator. An empty `accept` means JSON.
     async fn get(&self, uri: &str, accept: &str) -> TestResponse {
         let request = Request::get(uri).header("accept", accept).body(Body::empty()).unwrap();
         read(self.send(Identity::master("tester"), request).await).await
@@ -218,6 +219,7 @@ impl WatchLines {
     }
 }
 
+/// `data` is the value of both the `app` label and the key `x`.
 fn config_map(name: &str, data: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "labels": {"app": data}}, "data": {"x": data}})
 }
@@ -372,6 +374,7 @@ async fn concurrent_patches_all_apply() {
     for response in futures_util::future::join_all(patches).await {
         assert_eq!(response.code, 200, "{}", response.body);
     }
+    // The 16 patched keys and the original one.
     assert_eq!(cluster.get(&uri, "").await.body["data"].as_object().unwrap().len(), 17);
 }
 
@@ -401,6 +404,7 @@ async fn tables_and_yaml() {
         (Some("Table"), Some("a"))
     );
     assert!(!first["object"]["columnDefinitions"].as_array().unwrap().is_empty());
+    // Only the first event names the columns.
     assert_eq!(lines.next().await.unwrap()["object"]["columnDefinitions"], json!([]));
 }
 

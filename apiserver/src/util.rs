@@ -1,4 +1,4 @@
-//! Helpers that know nothing of the Kubernetes API.
+//! General helpers: clocks, randomness, files, TLS and HTTP clients.
 
 pub mod clock;
 pub mod connection_pool;

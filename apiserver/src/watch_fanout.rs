@@ -20,7 +20,7 @@ use crate::{flowcontrol::client_limits::lock, response::stream_sender::StreamSen
 
 /// Event bytes per chunk. Bounds the cost of an unread watch, whose stream buffers one chunk beyond its window.
 pub const CHUNK_BYTES: usize = 16 << 10;
-/// Batches per chunk.
+/// The most store batches (one per revision) that are merged into a chunk.
 pub const MAX_BATCHES: usize = 64;
 
 /// All groups of identical watches.

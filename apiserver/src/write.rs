@@ -105,6 +105,7 @@ const STAGES: &[Stage] = &[
     Stage { name: "eviction", run: Run::Sync(eviction::run) },
     Stage { name: "ResourceQuota", run: Run::Sync(resource_quota::run) },
     Stage { name: "token Secret", run: Run::Sync(token_secret::run) },
+    // Restores a deleted Node's labels, annotations, taints and cordon when its running agent re-creates it.
     Stage { name: "node settings", run: Run::Sync(allocations::node_settings::run) },
     Stage { name: "managed fields timestamp", run: Run::Sync(field_manager::drop_timestamp_only_change) },
     Stage { name: "convert for storage", run: Run::Async(conversion::applies, conversion::write) },
@@ -169,6 +170,7 @@ fn stage_timeout(stage: &str) -> Status {
 }
 
 impl Change<'_> {
+    /// Records a new object's name in the audit event, since the URL of a create does not have it.
     fn audit_name(&self) {
         if self.is_new() {
             audit::set_object_name(meta::name(&self.new));
@@ -191,7 +193,8 @@ impl Change<'_> {
         let read_revision = self.current.as_ref().map_or(0, |kv| kv.mod_revision);
         let unchanged =
             self.outcome == WriteOutcome::Present && self.new == self.old && !self.is_stale && self.stored.is_none();
-        // A deleted object is returned in its last state.
+        // A deleted object is returned in its last state. For a custom resource (`stored_as`) that is `old`, which
+        // unlike the stored bytes has been pruned and defaulted.
         let is_deleted = self.outcome == WriteOutcome::Deleted && matches!(self.write.op, WriteOp::Delete(_));
         let value = match &self.current {
             Some(kv) if unchanged || is_deleted && self.kind.stored_as.is_none() => kv.value.clone(),
@@ -239,7 +242,7 @@ impl Change<'_> {
         if !result.succeeded {
             return Ok(Step::Conflict);
         }
-        // Return the deletion's revision, so that a watch from it does not repeat the event.
+        // Return this write's revision even for a deletion, so that a watch from it does not repeat the event.
         Ok(Step::Written(WriteResult { object: object(value, result.revision), is_new, warnings: self.warnings }))
     }
 }

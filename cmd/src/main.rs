@@ -61,7 +61,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Exits quietly when stdout is closed early, as by `head`.
+/// Exits quietly when stdout is closed early, as by `head`. `println!` panics in that case, hence the panic hook.
 fn exit_on_broken_pipe() {
     let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
@@ -138,7 +138,8 @@ fn start_logging() {
     }
 }
 
-/// Parses a log filter. If it is invalid, returns the default filter and the error.
+/// Parses a log filter, and quiets noisy libraries that it does not name. If it is invalid, returns the default filter
+/// (`warn`) and the error.
 fn parse_log_filter(filter: &str) -> (Targets, Option<ParseError>) {
     /// Logs two `info` lines per DNS query, which are only useful for debugging.
     const DNS_SERVER: &str = "hickory_server";

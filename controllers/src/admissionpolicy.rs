@@ -37,7 +37,8 @@ pub fn plan(policy: &ValidatingAdmissionPolicy) -> Plan {
     Plan::nothing().then(Step::parallel(Write::status(policy, &value(&old), &value(&new)).into_iter().collect()))
 }
 
-/// Returns warnings that apply only to the matched kinds. The API server rejects expressions that are always invalid.
+/// Returns warnings about fields that the matched kinds or the parameter kind lack. Expressions that are invalid for
+/// every kind never get here: the API server rejects them.
 fn warnings(spec: &ValidatingAdmissionPolicySpec) -> Vec<ExpressionWarning> {
     let params = spec.param_kind.as_ref().and_then(|params| {
         built_in().by_kind(params.api_version.as_deref()?, params.kind.as_deref()?).map(|kind| cel_schema(&kind.schema))
@@ -149,6 +150,7 @@ mod tests {
                 with_expression("object.spec.containers.all(c, c.resources.limits.cpu == '1')"),
                 0,
             ),
+            // A warning that exceeds `MAX_WARNING_BYTES` is dropped.
             (
                 rule("apps", deployments),
                 with_expression(&format!("object.a == '{}'", "b".repeat(MAX_WARNING_BYTES))),

@@ -32,6 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The observed state of one node.
 pub struct Input<'a> {
+    /// The node's name.
     pub name: &'a str,
     /// `None` if the node was deleted.
     pub node: Option<&'a Node>,
@@ -96,7 +97,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     plan.then(Step::parallel(writes))
 }
 
-/// Returns whether this controller created the attachment, judging by its name.
+/// Returns whether this controller created the attachment, judging by its name: `csi-` and a SHA-256 digest in hex.
 fn is_managed(attachment: &VolumeAttachment) -> bool {
     let digest = object::name(attachment).strip_prefix("csi-");
     digest.is_some_and(|digest| digest.len() == 64 && digest.bytes().all(|byte| byte.is_ascii_hexdigit()))
@@ -168,8 +169,9 @@ mod tests {
         let remote = attachment(&volume("ReadWriteOnce"), "b");
         let mut foreign = VolumeAttachment::clone(&local);
         foreign.metadata.name = Some("by-hand".to_owned());
-        let (idle_node, mounting_node) = (node(&[], "True"), node(&["kubernetes.io/csi/d^h"], "True"));
+        let (idle_node, mounted_node) = (node(&[], "True"), node(&["kubernetes.io/csi/d^h"], "True"));
         let lost = node(&["kubernetes.io/csi/d^h"], "Unknown");
+        // Without a transition time the force-detach timeout never expires, so only the taint can cause the detach.
         let mut out_of_service = lost.clone();
         out_of_service
             .status
@@ -184,7 +186,7 @@ mod tests {
             ("attached to another node", "ReadWriteOnce", Some(&idle_node), true, vec![remote.clone()], ""),
             ("multi-attach is allowed", "ReadWriteMany", Some(&idle_node), true, vec![remote.clone()], "create"),
             ("an unused volume is detached", "ReadWriteOnce", Some(&idle_node), false, vec![local.clone()], "delete"),
-            ("it is still mounted", "ReadWriteOnce", Some(&mounting_node), false, vec![local.clone()], ""),
+            ("it is still mounted", "ReadWriteOnce", Some(&mounted_node), false, vec![local.clone()], ""),
             ("the node is lost", "ReadWriteOnce", Some(&lost), false, vec![local.clone()], "delete"),
             (
                 "the node is out of service",

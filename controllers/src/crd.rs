@@ -19,6 +19,7 @@ pub mod finalizer;
 pub mod naming;
 
 const ESTABLISHED: &str = "Established";
+/// The condition that the storage migration controller sets while it rewrites the custom resources.
 pub const MIGRATING: &str = "StorageMigrating";
 
 /// The parts of a CRD that controllers read. Omits the schemas (up to 1 MiB) and their copy in the `kubectl apply`
@@ -48,6 +49,7 @@ pub struct Version {
     pub storage: bool,
 }
 
+/// Drops every annotation except [`naming::APPROVAL`].
 fn deserialize_trimmed_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMeta, D::Error> {
     let mut metadata = ObjectMeta::deserialize(deserializer)?;
     if let Some(annotations) = &mut metadata.annotations {

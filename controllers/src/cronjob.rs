@@ -138,7 +138,7 @@ fn delete(cron: &CronJob, job: &Job) -> Write {
 /// The schedule evaluated at the current time.
 #[derive(Default)]
 struct Due {
-    /// The most recent scheduled time without a Job.
+    /// The most recent scheduled time that the status does not record yet, unless it is past the starting deadline.
     missed: Option<Timestamp>,
     /// The delay until the next scheduled time.
     next: Option<Duration>,
@@ -187,8 +187,8 @@ fn latest(schedule: &Schedule, zone: &TimeZone, begin: i64, end: i64) -> Option<
         let count = (end - begin) / step;
         return (count > 0).then(|| begin + count * step);
     }
-    let latest = |span: i64| {
-        let begin = begin.max(end.saturating_sub(span));
+    let latest_within = |window: i64| {
+        let begin = begin.max(end.saturating_sub(window));
         let mut times = std::iter::successors(schedule.next(begin, zone), |timestamp| schedule.next(*timestamp, zone));
         let mut latest = None;
         while let Some(timestamp) = times.next().filter(|timestamp| *timestamp <= end) {
@@ -196,7 +196,7 @@ fn latest(schedule: &Schedule, zone: &TimeZone, begin: i64, end: i64) -> Option<
         }
         latest
     };
-    SEARCH_WINDOW_SECONDS.into_iter().find_map(latest)
+    SEARCH_WINDOW_SECONDS.into_iter().find_map(latest_within)
 }
 
 fn zone(cron: &CronJob) -> TimeZone {
@@ -291,6 +291,7 @@ mod tests {
         CronJob { metadata: meta("c"), spec, status: None }
     }
 
+    /// The Job scheduled for `minute`. `end` is its terminal condition and the second at which it finished.
     fn job(cron: &CronJob, minute: i64, end: Option<(&str, i64)>) -> Arc<Job> {
         let mut job = new_job(cron, format!("c-{minute}"), at(minute * 60));
         job.metadata.uid = Some(format!("uid-{minute}"));
@@ -453,6 +454,7 @@ mod tests {
         cron.status =
             Some(CronJobStatus { last_schedule_time: Some(time(-62_135_596_800)), ..CronJobStatus::default() });
         let reconcile = move || actions(&plan(&Input { cron: &cron, jobs: &[], since: None, now: at(1_775_001_600) }));
+        // 1_769_904_000 is 2026-02-01T00:00:00Z, so this is the Job for the last minute of January.
         assert_eq!(crate::testing::within_deadline(reconcile), [format!("+c-{}", 1_769_904_000 / 60 - 1)]);
     }
 }

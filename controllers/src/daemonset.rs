@@ -232,6 +232,7 @@ impl<'a> PodChanges<'a> {
         object::label(pod, REVISION_HASH_LABEL) == Some(self.hash)
     }
 
+    /// Also schedules a requeue if the pod is ready but still within `minReadySeconds`.
     fn is_available(&mut self, pod: &Pod) -> bool {
         match pod_util::availability(pod, self.set.spec.min_ready_seconds.unwrap_or(0), self.now) {
             Availability::Available => !object::is_deleting(pod),
@@ -261,7 +262,7 @@ impl<'a> PodChanges<'a> {
             self.create.extend((entry.eligibility == Eligibility::ShouldRun).then_some(entry.name));
             return;
         }
-        // Keep the oldest. During a surge, one old and one new pod may coexist.
+        // Keep the oldest pod of the current template and the oldest of any other: during a surge the two coexist.
         let active: Vec<&Arc<Pod>> = entry.pods.iter().filter(|pod| pod_util::is_active(pod)).collect();
         for is_new in [true, false] {
             let duplicates = active.iter().filter(|pod| self.is_new(pod) == is_new).skip(1);

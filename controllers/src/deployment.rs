@@ -96,7 +96,7 @@ fn replicas(set: &ReplicaSet) -> i32 {
     set.spec.replicas.unwrap_or(1)
 }
 
-/// Each ReplicaSet may have up to `i32::MAX` replicas.
+/// Sums replica counts. Saturates, because each ReplicaSet may have up to `i32::MAX` replicas.
 fn saturating_sum(counts: impl Iterator<Item = i32>) -> i32 {
     counts.fold(0, i32::saturating_add)
 }
@@ -291,7 +291,7 @@ impl<'a> Rollout<'a> {
         (!is_current && !object::is_deleting(self.deployment)).then_some(number)
     }
 
-    /// Deletes old, empty ReplicaSets beyond `revisionHistoryLimit` once the rollout is complete.
+    /// Deletes old, empty ReplicaSets beyond `revisionHistoryLimit` once the rollout is complete or paused.
     fn cleanup(&self, paused: bool) -> Vec<Write> {
         let limit = self.deployment.spec.revision_history_limit.unwrap_or(10);
         // A limit of `i32::MAX` keeps all revisions. A paused Deployment is cleaned up even in mid-rollout.

@@ -60,6 +60,7 @@ pub fn plan(pod: &Pod, taints: &[AppliedTaint], started: Timestamp, now: Timesta
 /// node cannot taint another's devices.
 pub fn published_taints(slices: &[Arc<ResourceSlice>], node: &str, device: &str) -> Vec<DeviceTaint> {
     let mut taints = Vec::new();
+    // `None` selects the slices that name no node. Each of the two groups has its own newest pool generation.
     for slice_node in [Some(node), None] {
         let node_slices = || {
             slices.iter().filter(|item| item.spec.node_name.as_deref().filter(|name| !name.is_empty()) == slice_node)
@@ -77,8 +78,9 @@ pub struct RuleInput<'a> {
     pub rule: &'a DeviceTaintRule,
     /// The pods that the rule evicts, or would evict with `NoExecute`.
     pub pods: &'a [Arc<Pod>],
-    /// The number of matching devices that are published; `allocated` counts the allocated ones.
+    /// How many devices in ResourceSlices the rule selects.
     pub published: usize,
+    /// How many devices allocated to claims the rule selects.
     pub allocated: usize,
     pub now: Timestamp,
 }
@@ -126,6 +128,7 @@ pub fn plan_rule(input: &RuleInput<'_>) -> Plan {
     if current.is_some_and(|old| (&*old.status, &*old.reason, &*old.message) == (status, reason, &*message)) {
         return Plan::nothing();
     }
+    // Every write below resets `lastTransitionTime`, so it is also the time of the last update.
     if let Some(delay) = current.and_then(|old| remaining(old.last_transition_time.0, STATUS_INTERVAL, input.now)) {
         return Plan::nothing().requeue_after(Some(delay));
     }

@@ -97,7 +97,7 @@ fn pod_counts(input: &Input<'_>) -> Result<(i32, i32), String> {
     })
 }
 
-/// Returns `minAvailable` if it is an integer.
+/// Returns `minAvailable` if it is an integer, not a percentage, and `maxUnavailable` is unset.
 pub fn fixed_min_available(budget: &PodDisruptionBudget) -> Option<i32> {
     match budget.spec.as_ref().map(|spec| (&spec.max_unavailable, &spec.min_available)) {
         Some((None, Some(IntOrString::Int(min)))) => Some(*min),

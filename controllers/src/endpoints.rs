@@ -42,7 +42,7 @@ fn service_ports(service: &Service) -> &[ServicePort] {
     service.spec.as_ref().and_then(|s| s.ports.as_deref()).unwrap_or_default()
 }
 
-/// Returns the Service's labels plus `extra` and the headless label.
+/// Returns the Service's labels plus `extra`, with the headless label only if the Service is headless.
 fn labels(service: &Service, extra: &[(&str, &str)]) -> Labels {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.remove(HEADLESS);

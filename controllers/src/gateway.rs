@@ -153,7 +153,7 @@ fn plan_classes(input: &Input<'_>) -> Vec<Write> {
 struct RouteIndex<'a> {
     /// Route counts by Gateway namespace, Gateway name and listener name.
     attached: BTreeMap<(&'a str, &'a str, &'a str), usize>,
-    /// The Gateways that route to each Service, by namespace and name.
+    /// The Gateways that route to each Service. Both are identified by namespace and name.
     gateways_by_service: BTreeMap<(&'a str, &'a str), BTreeSet<(&'a str, &'a str)>>,
 }
 

@@ -42,7 +42,7 @@ pub struct Target {
 /// A pod's resource usage.
 #[derive(Clone, Debug, Default)]
 pub struct PodUsage {
-    /// Millicores and bytes, by container.
+    /// CPU in millicores and memory in bytes, by container.
     pub containers: HashMap<String, (f64, f64)>,
     /// The start of the measurement window.
     pub since: Option<Timestamp>,
@@ -70,7 +70,7 @@ pub struct Input<'a> {
 #[derive(Debug, Default)]
 pub struct History {
     recommendations: Vec<(Timestamp, i32)>,
-    /// Replica deltas.
+    /// Scale events, as the number of replicas added (positive) or removed (negative).
     changes: Vec<(Timestamp, i32)>,
     /// The size before the last change, until its result is observed.
     previous_size: Option<i32>,
@@ -246,6 +246,7 @@ pub fn plan(input: &Input<'_>, history: &mut History) -> Plan {
     let metrics = hpa.spec.metrics.as_deref().unwrap_or_default();
     let can_scale_from_zero = metrics.iter().any(|metric| metric.object.is_some() || metric.external.is_some());
     if target.replicas == 0 {
+        // Stay at zero if a user scaled the target there, or if neither a metric nor `minReplicas` can raise it.
         if !builder.is_scaled_to_zero() || !can_scale_from_zero && min == 0 {
             let detail = "scaling is disabled since the replica count of the target is zero";
             builder.set_condition("ScalingActive", false, "ScalingDisabled", detail);

@@ -52,6 +52,7 @@ pub fn plan(
         let reason = if invalid.fails_closed() { "UnsupportedAnnotation" } else { "InvalidAnnotation" };
         plan = plan.with_event(reference(ingress), EventNote::warning(reason, invalid.to_string()));
     }
+    // A guard is an annotation that restricts access to the backends, such as a Traefik middleware.
     for guard in &annotations.guards.unenforced {
         plan = plan.with_event(reference(ingress), EventNote::warning("UnsupportedAnnotation", guard.to_string()));
     }

@@ -52,7 +52,8 @@ pub struct Input<'a> {
     pub now: Timestamp,
 }
 
-/// Returns the name of a pod's current or former Job, or an empty name if that is no longer known.
+/// Returns the name of the Job that controls a pod. For an orphan that still has the tracking finalizer, returns its
+/// job name label, or an empty name if it has none.
 pub fn name_of(pod: &Pod) -> Option<&str> {
     match object::controller(pod) {
         Some(owner) => (owner.kind == "Job" && owner.api_version.starts_with("batch/")).then_some(&*owner.name),
@@ -182,7 +183,7 @@ impl<'a> JobSync<'a> {
         let status = input.job.status.clone().unwrap_or_default();
         let parse_indexes =
             |text: &Option<String>| Indexes::parse(text.as_deref().unwrap_or_default(), i64::MAX).unwrap_or_default();
-        let (completed, failed_set) = (parse_indexes(&status.completed_indexes), parse_indexes(&status.failed_indexes));
+        let (completed, failed) = (parse_indexes(&status.completed_indexes), parse_indexes(&status.failed_indexes));
         let Input { job, now, backoff: pod_backoff, .. } = *input;
         JobSync {
             job,
@@ -192,7 +193,7 @@ impl<'a> JobSync<'a> {
             owned,
             status,
             completed_indexes: completed,
-            failed_indexes: failed_set,
+            failed_indexes: failed,
             policy_failure: None,
             steps: Vec::new(),
             note: None,
@@ -212,6 +213,7 @@ impl<'a> JobSync<'a> {
     fn count_terminated_pods(&mut self) {
         let tracked: HashSet<&str> = self.owned.iter().filter(|p| is_tracked(p)).map(|p| object::uid(&**p)).collect();
         let mut uncounted = self.status.uncounted_terminated_pods.take().unwrap_or_default();
+        // Counts the listed pods whose finalizer is gone, and returns the UIDs of the rest.
         let move_to_counter = |pods: &mut Option<Vec<String>>, total: &mut Option<i32>| {
             let mut uids = pods.take().unwrap_or_default();
             let before = uids.len();
@@ -413,7 +415,7 @@ impl<'a> JobSync<'a> {
         }
     }
 
-    /// Sets a condition. Returns whether it changed.
+    /// Sets a condition unless it already has this status. Returns whether it changed.
     fn set_condition(&mut self, kind: &str, status: &str, reason: &str, message: &str) -> bool {
         let conditions = self.status.conditions.get_or_insert_default();
         if conditions.iter().any(|item| item.type_ == kind && item.status == status) {

@@ -16,7 +16,7 @@
 //!
 //! - A plan reads no clock, draws no random number and never waits.
 //! - A key is reconciled by one worker at a time, and after a write not until the caches reflect it, so no controller
-//!   tracks expectations.
+//!   needs Kubernetes' `ControllerExpectations`.
 //! - There is no periodic resync. Timers run only for deadlines and for state that cannot be watched.
 
 mod config;

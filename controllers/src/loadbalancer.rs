@@ -34,7 +34,7 @@ pub struct Input<'a> {
     pub service: &'a Service,
     /// The addresses of the eligible nodes.
     pub addresses: &'a [String],
-    /// The port conflict that denies it the node addresses.
+    /// The port conflict that keeps the Service off the node addresses.
     pub port_conflict: Option<String>,
     /// The Service's addresses from the pool.
     pub allocations: Allocations,
@@ -47,7 +47,8 @@ pub fn uses_node_addresses(service: &Service, pool: &Pool) -> bool {
     is_managed(service) && !endpoints::families(service).into_iter().all(uses_pool)
 }
 
-/// Returns the addresses of all nodes and servers, regardless of their state.
+/// Returns the addresses of all nodes and API servers, regardless of their state. `servers` is the EndpointSlice of the
+/// `kubernetes` Service.
 pub fn host_addresses(servers: Option<&EndpointSlice>, nodes: &[Arc<Node>]) -> BTreeSet<IpAddr> {
     let servers = servers.iter().flat_map(|slice| slice.endpoints.iter().flatten()).flat_map(|item| &item.addresses);
     let nodes = nodes.iter().flat_map(|node| &node.status).flat_map(|status| status.addresses.iter().flatten());
@@ -106,6 +107,7 @@ fn creation_order(service: &Service) -> (Option<Timestamp>, &str, &str) {
 
 /// Returns a Service that occupies one of these TCP ports on the node addresses, and that port.
 pub fn port_owner(services: &[Arc<Service>], requested: &[i32]) -> Option<(i32, Key)> {
+    // Any address in the status that is not from the pool is a node address.
     let is_on_node_addresses =
         |service: &&Arc<Service>| is_managed(service) && ingress_ips(service).count() > pool_ips(service).len();
     services.iter().filter(is_on_node_addresses).find_map(|service| {
@@ -334,7 +336,7 @@ mod tests {
             (8080, None),
             (6443, Some("port 6443 is reserved for the API server or kubelet")),
         ] {
-            let candidate = service("it", 2, port);
+            let candidate = service("candidate", 2, port);
             let port_conflict = port_conflict(&candidate, &others, &reserved, &Pool::default());
             assert_eq!(port_conflict.as_deref(), expected);
             let plan = plan(&candidate, &["10.0.0.1".to_owned()], port_conflict);
@@ -342,7 +344,7 @@ mod tests {
         }
         let pool = Pool { ranges: vec!["10.0.0.9".parse().expect("a range")] };
         assert_eq!(
-            port_conflict(&service("it", 2, 80), &others, &reserved, &pool),
+            port_conflict(&service("candidate", 2, 80), &others, &reserved, &pool),
             None,
             "the older Service uses a pool address"
         );

@@ -55,6 +55,7 @@ pub async fn start(client: Client, config: Config) -> JoinSet<()> {
     let crds = crd::controller::start(&mut builder, Arc::clone(&graph));
     let accounts = token_controller::start(&mut builder);
     storagemigration::controller::start(&mut builder);
+    // The garbage collector watches every kind, and notifies these controllers of the changes that concern them.
     garbagecollector::controller::start(
         &mut builder,
         graph,

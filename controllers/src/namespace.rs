@@ -259,9 +259,9 @@ mod tests {
         );
         assert_eq!(deleted_collections(&run(&terminating, &[remaining_objects(maps, false, None)])), ["configmaps"]);
         let policies = &Resource::of::<k8s_openapi::api::networking::v1::NetworkPolicy>();
-        let unguarded =
+        let policy_plan =
             run(&terminating, &[remaining_objects(policies, false, None), remaining_objects(pods, true, None)]);
-        assert!(deleted_collections(&unguarded).is_empty(), "no pod outlives its policies: CVE-2024-7598");
+        assert!(deleted_collections(&policy_plan).is_empty(), "no pod outlives its policies: CVE-2024-7598");
         let blocked = [remaining_objects(maps, false, None), remaining_objects(pods, true, Some("mine.io/hold"))];
         let later_plan =
             plan(&Input { namespace: &terminating, remaining: &blocked, discovery_errors: &[], now: at(9) });
@@ -297,8 +297,8 @@ mod tests {
             let resources = vec![
                 listed("things", true, &all_verbs),
                 listed("things/status", true, &["get"]),
-                listed("figures", true, &["get", "list"]),
-                listed("worlds", false, &all_verbs),
+                listed("readonlythings", true, &["get", "list"]),
+                listed("clusterthings", false, &all_verbs),
             ];
             let (group, version) = ("a.io".to_owned(), version.to_owned());
             Arc::new(AggregatedApi { group, version, spec: json!({}), resources, available: true })

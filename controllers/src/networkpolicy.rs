@@ -116,7 +116,7 @@ mod tests {
         let pod = |name: &str, ip: &str, port: Option<i32>| {
             let mut pod = running(name, "n", Some(1));
             let (spec, status) = (pod.spec.as_mut().unwrap(), pod.status.as_mut().unwrap());
-            spec.host_network = Some(name == "host");
+            spec.host_network = Some(name == "host-network");
             let ports = port.map(|port| json!({"name": "http", "containerPort": port}));
             let container = json!({"name": "c", "ports": ports.into_iter().collect::<Vec<_>>()});
             spec.containers = [serde_json::from_value(container).unwrap()].into();
@@ -127,7 +127,7 @@ mod tests {
             pod("a", "10.0.0.1", Some(80)),
             pod("b", "10.0.0.2", Some(81)),
             pod("c", "10.0.0.3", Some(80)),
-            pod("host", "192.0.2.1", None),
+            pod("host-network", "192.0.2.1", None),
         ];
         let run_in = |families: &[Family], pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>]| {
             let peers: Vec<(PeerSelector<'_>, Vec<Arc<Pod>>)> = network_policy::peer_selectors(&policy)
@@ -162,7 +162,7 @@ mod tests {
         );
         assert_eq!(run(&pods, &slices).writes().count(), 0, "a second reconcile writes nothing");
         assert_eq!(run(&pods[..1], &slices).writes().count(), 2, "one slice shrinks and one is deleted");
-        // An empty peer gets one slice, in the first family.
+        // A peer that selects no pods gets one placeholder slice, in the primary family.
         for families in [&[Family::V6][..], &[Family::V6, Family::V4], &[Family::V4, Family::V6]] {
             let plan = run_in(families, &[], &[]);
             let address_types = plan.writes().map(|write| match &write.action {

@@ -97,8 +97,8 @@ pub fn plan_claim(input: &ClaimInput<'_>) -> Plan {
             let plan = expand(volume, claim).or_else(|| mark_bind_completed(claim));
             plan.unwrap_or_else(|| write_status(input, "Bound", Some(&spec)))
         }
-        // The claim's volume is now bound to another claim, so mark it `Lost`. A volume populator waits for that phase
-        // after rebinding the volume.
+        // The claim's volume is now bound to another claim, so mark the claim `Lost`. A volume populator waits for
+        // that phase after rebinding the volume.
         Some(_) if has_had_volume(claim) => {
             let message = "Two claims are bound to the same volume, this one is bound incorrectly";
             let lost = write_status(input, "Lost", None);
@@ -269,6 +269,7 @@ fn bind_or_provision(input: &ClaimInput<'_>) -> Plan {
             );
             request_provisioning(claim, &class.provisioner).unwrap_or_else(|| inform("ExternalProvisioning", &message))
         }
+        // The class has no provisioner, and no existing volume on the selected node fits.
         (Some(_), Some(_)) => reschedule(),
         _ if class(claim).is_empty() => {
             inform("FailedBinding", "no persistent volumes available for this claim and no storage class is set")
@@ -416,7 +417,7 @@ pub fn plan_pod(pod: &WholePod, exists: impl Fn(&str) -> bool) -> Plan {
     Plan::nothing().then(Step::parallel(missing.collect()))
 }
 
-/// Returns whether the claim's UID matches the volume's `claimRef`, which rules out an earlier claim with the same
+/// Returns whether the volume's `claimRef` has the claim's UID or none, which rules out another claim with the same
 /// name.
 pub fn matches_claim_ref(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let claim_ref_uid = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
@@ -461,12 +462,12 @@ pub fn plan_volume(input: &VolumeInput<'_>) -> Plan {
     let old = volume.status.clone().unwrap_or_default();
     if old.phase.as_deref() == Some(phase) {
         let node = object::label(volume, VOLUME_NODE_LABEL);
-        // A hollow node has no directory to clear.
+        // A hollow (simulated) node has no directory to clear.
         let has_directories = |node: &Arc<Node>| object::label(&**node, HOLLOW_AGENT_LABEL).is_none();
-        let node_exists = node
+        let node_can_clear = node
             .is_some_and(|name| input.nodes.iter().any(|item| object::name(&**item) == name && has_directories(item)));
         return match (phase, object::is_deleting(volume)) {
-            ("Released", _) if is_reclaimable(volume) && node_exists => Plan::nothing(),
+            ("Released", _) if is_reclaimable(volume) && node_can_clear => Plan::nothing(),
             ("Available" | "Released" | "Failed", true) => remove_finalizer(volume, PROTECTION_FINALIZER),
             ("Released", false) if is_reclaimable(volume) && node.is_some() => {
                 let options = client::DeleteOptions::unchanged(&volume.metadata);
@@ -739,7 +740,7 @@ mod tests {
     fn warns_about_lost_or_taken_volume() {
         let mut cluster = new_cluster(true);
         cluster.change::<PersistentVolumeClaim>("c", &json!({"spec": {"volumeName": "v"}}));
-        let events = |cluster: &TestCluster, claim_reference: Option<&str>| {
+        let events = |cluster: &TestCluster, bound_claim_uid: Option<&str>| {
             let volume = |uid: &str| {
                 let claim_reference = json!({"name": "c", "uid": uid});
                 Arc::new(
@@ -747,7 +748,7 @@ mod tests {
                         .expect("a volume"),
                 )
             };
-            let volumes: Vec<Arc<PersistentVolume>> = claim_reference.into_iter().map(volume).collect();
+            let volumes: Vec<Arc<PersistentVolume>> = bound_claim_uid.into_iter().map(volume).collect();
             let claim = &cluster.one::<PersistentVolumeClaim>();
             let input = ClaimInput {
                 claim,

@@ -203,7 +203,7 @@ fn new_pod<S: ReplicatedSet>(set: &S, template: &PodTemplateSpec) -> WholePod {
     WholePod { metadata, spec: template.spec.clone(), status: None }
 }
 
-/// Returns the status and the delay until a pod becomes available.
+/// Returns the status, and the delay until the next ready pod has passed `minReadySeconds`.
 fn status<S: ReplicatedSet>(
     input: &Input<'_, S>,
     owned: &[Arc<Pod>],

@@ -31,7 +31,8 @@ fn is_done(pod: &Pod) -> bool {
     pod_util::is_finished(pod) || object::is_deleting(pod) && pod_util::node(pod).is_empty()
 }
 
-/// Creates a pod's claims from their templates. `owned` are the claims that it already owns.
+/// Creates a pod's claims from their templates, and records their names in its status. `owned` are the claims that it
+/// already owns.
 pub fn plan_pod(
     pod: &Pod,
     owned: &[Arc<ResourceClaim>],
@@ -116,14 +117,15 @@ pub fn plan_claim(ClaimInput { claim, pods }: &ClaimInput<'_>) -> Plan {
         .filter(|consumer| consumer.resource != "pods" || is_active(&consumer.uid))
         .cloned()
         .collect();
-    let is_new = |pod: &&Arc<Pod>| {
+    let needs_reservation = |pod: &&Arc<Pod>| {
         !pod_util::node(pod).is_empty()
             && !is_done(pod)
             && references_claim(pod, object::name(*claim))
             && !is_reserved_for(claim, object::uid(&***pod))
     };
     if is_allocated(claim) && !object::is_deleting(*claim) {
-        let new = pods.iter().filter(is_new).map(|pod| pod_consumer(object::name(&**pod), object::uid(&**pod)));
+        let new =
+            pods.iter().filter(needs_reservation).map(|pod| pod_consumer(object::name(&**pod), object::uid(&**pod)));
         new_consumers.extend(new.take(MAX_CONSUMERS.saturating_sub(old_consumers.len())));
     }
     let version = &claim.metadata.resource_version;

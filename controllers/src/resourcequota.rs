@@ -1,5 +1,5 @@
-//! ResourceQuota usage. Admission in the API server charges new objects; this recomputes usage for new limits and after
-//! deletions. Pure.
+//! ResourceQuota usage. Admission in the API server charges new objects; this recomputes usage when limits change,
+//! objects are deleted, or pods end or are resized. Pure.
 
 pub(crate) mod controller;
 
@@ -89,6 +89,7 @@ mod tests {
         let objects = [(core("pods").clone(), vec![pod, terminating]), (core("secrets").clone(), vec![Value::Null])];
         let plan = |quota: &ResourceQuota, now| plan(&Input { quota, objects: &objects, now: at(now) });
 
+        // The terminating pod stops counting at second 91, just after its deletion time (60) plus its grace period.
         let first = plan(&uncounted, 80);
         let Some(Action::Merge { patch, .. }) = first.writes().next().map(|write| &write.action) else {
             panic!("a patch: {first:?}")

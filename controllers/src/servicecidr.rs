@@ -103,7 +103,7 @@ mod tests {
         from_value(json!({"metadata": {"name": name}, "spec": {"cidrs": [network]}})).expect("a range")
     }
 
-    /// Reconciles the ServiceCIDR `z` and returns its condition, if it still exists.
+    /// Reconciles the ServiceCIDR `z`, so named to sort last, and returns its condition if it still exists.
     fn settled(cluster: &mut TestCluster, now: i64) -> Option<String> {
         let last =
             |cluster: &TestCluster| cluster.all::<ServiceCIDR>().pop().filter(|range| object::name(&**range) == "z");

@@ -37,7 +37,7 @@ pub enum Fault {
     ForceDeletePods,
     /// A ReplicaSet creates an extra pod.
     CreateExtraPod,
-    /// A rollout removes all pods at once.
+    /// The Deployment controller scales every ReplicaSet that it updates to zero.
     ScaleToZero,
 }
 

@@ -77,8 +77,9 @@ fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i32> {
 pub fn plan(input: &Input<'_>) -> Plan {
     let set = input.set;
     let selector = Selector::from_typed(&set.spec.selector);
-    let (owned, claims) = controller_ref::claim_all(set, &selector, input.pods, |pod| ordinal(set, pod).is_some());
-    let plan = Plan::nothing().then(Step::parallel(claims));
+    let (owned, adopt_and_release) =
+        controller_ref::claim_all(set, &selector, input.pods, |pod| ordinal(set, pod).is_some());
+    let plan = Plan::nothing().then(Step::parallel(adopt_and_release));
     if object::is_deleting(set) {
         return plan;
     }
@@ -175,7 +176,8 @@ impl StatefulSetSync<'_> {
         }
     }
 
-    /// Creates missing pods, in order unless the policy is `Parallel`. Returns whether the next phase may proceed.
+    /// Creates missing pods, in order unless the policy is `Parallel`, and deletes finished ones so that they are
+    /// re-created. Returns whether the scale-down may proceed.
     fn scale_up(&mut self) -> bool {
         let (mut created, mut batch) = (0, None);
         for ordinal in self.first_ordinal()..self.end_ordinal() {
@@ -212,7 +214,7 @@ impl StatefulSetSync<'_> {
     }
 
     /// Deletes pods outside the ordinal range, highest first. If ordered, each waits for its predecessors to be
-    /// available.
+    /// available. Returns whether none is left, so that the rolling update may proceed.
     fn scale_down(&mut self) -> bool {
         let desired = self.first_ordinal()..self.end_ordinal();
         let pods: Vec<(i32, Arc<Pod>)> = self.pods.iter().map(|(ordinal, pod)| (*ordinal, Arc::clone(pod))).collect();
@@ -264,7 +266,7 @@ impl StatefulSetSync<'_> {
         }
     }
 
-    /// Creates a pod's missing claims. Returns whether it may use the existing ones.
+    /// Creates a pod's missing claims. Returns whether the pod may use the existing ones.
     fn ensure_claims(&mut self, ordinal: i32) -> bool {
         let (input, set) = (self.input, self.input.set);
         let name = format!("{}-{ordinal}", object::name(set));
@@ -349,7 +351,7 @@ impl StatefulSetSync<'_> {
                 let others = owners(existing).filter(|owner| !is_set(owner) && !is_pod(owner, object::name(&**pod)));
                 let mut new_owners: Vec<OwnerReference> = others.cloned().collect();
                 new_owners.extend(match delete_with_pod && !desired_ordinals.contains(ordinal) {
-                    // It has another controller, and there can be only one.
+                    // The claim has another controller, and there can be only one.
                     _ if new_owners.iter().any(|owner| owner.controller == Some(true)) => Vec::new(),
                     true => vec![object::owner_reference(&**pod)],
                     false => owners(&desired).cloned().collect(),

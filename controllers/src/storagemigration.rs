@@ -61,7 +61,7 @@ pub fn is_finished(migration: &Migration) -> bool {
     has_condition(migration, SUCCEEDED) || has_condition(migration, FAILED)
 }
 
-/// Returns whether a migration may run: one at a time per resource, oldest first.
+/// Returns whether a migration may run: one at a time per resource, a running one first, then the oldest.
 pub fn is_next(migration: &Migration, migrations: &[Arc<Migration>]) -> bool {
     let rank = |candidate: &Migration| {
         let since = candidate.metadata.creation_timestamp.as_ref().map(|time| time.0);

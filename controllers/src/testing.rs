@@ -97,7 +97,7 @@ pub fn owned<K: Object>(mut object: K, owner: OwnerReference) -> K {
     object
 }
 
-/// RFC 7396, as the API server applies it.
+/// Applies a JSON merge patch (RFC 7396).
 pub fn merge(object: &mut serde_json::Value, patch: &serde_json::Value) {
     let serde_json::Value::Object(patch) = patch else {
         *object = patch.clone();
@@ -196,7 +196,7 @@ impl TestCluster {
         }
     }
 
-    /// Applies plans until one is empty. Returns the reasons of the recorded events.
+    /// Applies plans until one has no steps. Returns the reasons of the events attached to their writes.
     pub fn settle(&mut self, plan: impl Fn(&TestCluster) -> Plan) -> Vec<&'static str> {
         let mut reasons = Vec::new();
         for _ in 0..50 {

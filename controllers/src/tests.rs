@@ -62,6 +62,7 @@ async fn kubelet(client: Client) {
     while let Some(update) = changes.next().await {
         let CacheUpdate::Change(change) = update else { continue };
         if let (Some(pod), None) = (&change.new, &change.old) {
+            // Any address in the subnet will do: it need not be unique.
             let count = object::name(&**pod).len() * 7 + pods.len();
             let patch = json!({ "status": {
                 "phase": "Running", "podIP": format!("10.244.0.{}", count % 250 + 1),
@@ -193,6 +194,7 @@ async fn namespace_is_populated_and_emptied() {
 #[tokio::test]
 async fn ephemeral_claim_is_created_once_name_is_free() {
     let Harness { fake, client, tasks: _tasks } = harness();
+    // This takes the name that volume `c` of pod `a-b` needs for its claim.
     let foreign = PersistentVolumeClaim { metadata: named("a-b-c"), ..PersistentVolumeClaim::default() };
     client.create(&foreign).await.expect("a claim");
     let volume = json!({ "name": "c", "ephemeral": { "volumeClaimTemplate": { "spec": {} } } });
@@ -325,6 +327,7 @@ async fn pool_addresses_are_unique() {
     fn address(service: &Value) -> Option<&str> {
         service["status"]["loadBalancer"]["ingress"][0]["ip"].as_str()
     }
+    // The pool has 20 addresses for 30 Services.
     let is_allocated = |state: &State| {
         let addresses: Vec<&str> = state.all("services").into_iter().filter_map(address).collect();
         addresses.len() == 20 && BTreeSet::from_iter(addresses).len() == 20

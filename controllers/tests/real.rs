@@ -318,7 +318,7 @@ async fn pod_gets_another_device_after_binding_failure() {
     let status = json!({ "allocatable": { "pods": "9" }, "conditions": [{ "type": "Ready", "status": "True" }] });
     harness.create::<Node>(json!({ "metadata": { "name": "a" } })).await;
     harness.client.patch_status::<Node>("", "a", &Patch::Merge(json!({ "status": status }))).await.expect("patched");
-    let (success_conditions, failure_conditions) = (["v.com/on"], ["v.com/broken"]);
+    let (success_conditions, failure_conditions) = (["v.com/attached"], ["v.com/broken"]);
     let device = |name: &str| json!({ "name": name, "bindingConditions": success_conditions, "bindingFailureConditions": failure_conditions });
     let pool = json!({ "name": "a", "generation": 1, "resourceSliceCount": 1 });
     let slice = json!({ "driver": "v.com", "nodeName": "a", "pool": pool, "devices": [device("0"), device("1")] });
@@ -332,7 +332,7 @@ async fn pod_gets_another_device_after_binding_failure() {
     let pod = json!({ "resourceClaims": claims, "containers": [{ "name": "c", "image": "i" }] });
     harness.create::<Pod>(json!({ "metadata": metadata, "spec": pod })).await;
     tasks.spawn(scheduler::run(harness.client.clone(), Default::default()));
-    for (device, kind) in [("0", "v.com/broken"), ("1", "v.com/on")] {
+    for (device, kind) in [("0", "v.com/broken"), ("1", "v.com/attached")] {
         let has_device = |objects: &[ResourceClaim]| {
             objects.iter().any(|claim| allocated_devices(claim).any(|it| it.device == device))
         };
@@ -363,7 +363,7 @@ async fn owner_references_must_match_exactly() {
     }
     let live_owner: ConfigMap = harness.create(json!({ "metadata": { "name": "live-owner", "namespace": "x" } })).await;
     let uid = object::uid(&live_owner);
-    // `child` has a valid reference and the two `odd-kind` objects have owners of an unserved kind, so these three
+    // `child` has a valid reference and the two `odd-kind*` objects have owners of an unserved kind, so these three
     // stay. The other ConfigMaps are collected. No namespace is.
     let unserved_owner = json!({ "apiVersion": "example.org/v1", "kind": "Odd", "name": "live-owner", "uid": uid });
     for (name, namespace, owner) in [
@@ -372,7 +372,7 @@ async fn owner_references_must_match_exactly() {
         ("other-name", "x", owner("ConfigMap", "wrong-name", uid)),
         ("other-kind", "x", owner("Secret", "live-owner", uid)),
         ("odd-kind", "x", unserved_owner.clone()),
-        ("odd-kind-lost", "x", json!({ "apiVersion": "example.org/v1", "kind": "Odd", "name": "o", "uid": "none" })),
+        ("odd-kind-missing", "x", json!({ "apiVersion": "example.org/v1", "kind": "Odd", "name": "o", "uid": "none" })),
     ] {
         harness.create::<ConfigMap>(owned(name, namespace, &owner)).await;
     }
@@ -402,7 +402,7 @@ async fn owner_references_must_match_exactly() {
     harness
         .wait::<ConfigMap>("deletion of the cross-namespace dependent", "y", move |objects| names(objects).is_empty())
         .await;
-    let remaining = ["child", "live-owner", "odd-kind", "odd-kind-lost"];
+    let remaining = ["child", "live-owner", "odd-kind", "odd-kind-missing"];
     harness
         .wait::<ConfigMap>("deletion of dependents with mismatched references", "x", move |objects| {
             names(objects) == remaining
@@ -439,8 +439,9 @@ async fn ownership_cycle_is_deleted() {
         uids.push(object::uid(&map).to_owned());
     }
     for (index, name) in names.iter().enumerate() {
-        let before = (index + 2) % 3;
-        let owners = json!({ "metadata": { "ownerReferences": [owner("ConfigMap", names[before], &uids[before])] } });
+        let previous = (index + 2) % 3;
+        let owners =
+            json!({ "metadata": { "ownerReferences": [owner("ConfigMap", names[previous], &uids[previous])] } });
         harness.client.patch::<ConfigMap>("default", name, &Patch::Merge(owners)).await.expect("patched");
     }
     let foreground = DeleteOptions { propagation_policy: Some(Propagation::Foreground), ..DeleteOptions::default() };

@@ -42,6 +42,7 @@ pub fn run(binary: &Path, directory: &Path) -> Result<()> {
     fs::write(directory.join(PASSPHRASE_FILE), PASSPHRASE)?;
 
     let (scratch, output_dir) = (cluster.dir.path().display().to_string(), directory.display());
+    // `m` is the server's data directory.
     let save = format!("{} snapshot save --data-dir {scratch}/m", binary.display());
     cluster.server_host.sh(&format!(
         "set -e; cd {output_dir}; rm -f {ENCRYPTED_SNAPSHOT}

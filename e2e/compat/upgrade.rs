@@ -78,6 +78,7 @@ impl JoinedServer {
             let status = cluster.wait("exit after SIGTERM", DEADLINE, || Ok(process.0.try_wait()?))?;
             ensure!(status.success(), "server {} exited with {status}", self.name);
         }
+        // `m` is the first server's data directory.
         let token = fs::read_to_string(cluster.path("m/server-token"))?;
         let mut command = self.host.command(cluster.binary.to_str().context("a path in UTF-8")?);
         command.args([

@@ -30,7 +30,8 @@ pub struct Request {
     pub content_type: Cow<'static, str>,
     pub accept: Cow<'static, str>,
     pub body: Value,
-    /// Describes the request, without object-specific values.
+    /// Describes the request without object-specific values, such as `Pod PATCH spec.hostname text merge:`.
+    /// Differences are grouped by it, and `KNOWN_DIFFERENCES` matches fragments of it.
     pub what: String,
     /// The mutated value as JSON, shown with a difference. Empty for a read.
     pub example: String,
@@ -78,8 +79,8 @@ impl Cluster {
         send_request(builder).await
     }
 
-    /// Creates the objects that updates apply to, named `d-N`. Failures are ignored: some objects are invalid under
-    /// such a name, and their updates then find no object.
+    /// Creates the namespace and the objects that updates apply to, named `d-N` by their index. An object may be
+    /// rejected, since some kinds do not allow such a name. Its updates then find no object.
     pub async fn prepare(&self, namespace: &str, kinds: &Kinds, objects: &[Value]) -> Result<()> {
         let body = json!({"metadata": {"name": namespace}});
         let created = self.send(Method::POST, "/api/v1/namespaces", "application/json", Some((JSON, &body))).await?;
@@ -216,7 +217,7 @@ impl Kinds {
         Ok(request("POST", path, JSON, change, change.object.clone()))
     }
 
-    /// Builds a dry-run update of the prepared object, and one patch of each type.
+    /// Builds a dry-run update of the prepared object, and patches of each type. `number` is the object's index.
     pub fn update(&self, change: &Change, namespace: &str, number: usize) -> Result<Vec<Request>> {
         let path = format!("{}/{}?dryRun=All", self.collection(&change.object, namespace)?, object_name(number));
         let with_name = |mut body: Value| {

@@ -11,8 +11,8 @@
 //! `--objects e2e/differential/customs.yaml` starts from custom resources instead; `DEFINITIONS` names the directory of
 //! their CRDs.
 //!
-//! By default, mutations start from the API server's golden objects and follow the OpenAPI schemas that Kubernetes
-//! publishes. Only those objects are created; all other writes are dry runs.
+//! By default, mutations start from the objects in `apiserver/testdata/created.json` and follow the OpenAPI schemas
+//! that Kubernetes publishes. Only those objects are created; all other writes are dry runs.
 
 mod cluster;
 mod mutation;
@@ -153,8 +153,8 @@ fn objects(args: &Args) -> Result<Vec<Value>> {
 /// A request, and its recorded response if there is one.
 type Case = (Request, Option<NormalizedResponse>);
 
-/// Samples requests about the objects. A type that many kinds share, such as the pod template, is mutated in only one
-/// of them.
+/// Samples requests about the objects. Unless `--everywhere` is set, each mutation of a type that many kinds share,
+/// such as the pod template, is tried in only one of them.
 fn requests(args: &Args, kinds: &Kinds, schemas: &Schemas, objects: &[Value]) -> Result<Vec<Case>> {
     let mut requests = Vec::new();
     for (number, object) in objects.iter().enumerate() {
@@ -192,7 +192,7 @@ async fn compare(ours: &Arc<Cluster>, theirs: Option<&Arc<Cluster>>, cases: Vec<
             in_flight.spawn(async move {
                 let expected = async {
                     match (recorded, theirs) {
-                        (Some(known), _) => Ok(known),
+                        (Some(recorded), _) => Ok(recorded),
                         (None, Some(theirs)) => Ok(NormalizedResponse::new(&request, theirs.execute(&request).await?)),
                         (None, None) => anyhow::bail!("no recorded response and no reference cluster"),
                     }

@@ -14,12 +14,16 @@ pub struct Change {
     pub path: String,
     /// The path relative to the type that declares the field, which many kinds may share.
     pub type_path: String,
-    /// The kind of mutation, such as `null` or `double`. Known differences are matched by it.
+    /// The kind of mutation, such as `null`, `double` (a duplicated list item) or `named` (an enum value). Known
+    /// differences are matched by it.
     pub description: &'static str,
+    /// The new value of the field.
     pub value: Value,
+    /// The whole object after the mutation.
     pub object: Value,
-    /// The mutated location as a JSON pointer. `minimal` is an object with only that field.
+    /// The mutated location as a JSON pointer.
     pub pointer: String,
+    /// `object` pruned to the mutated field, for use as a patch.
     pub minimal: Value,
 }
 
@@ -189,7 +193,7 @@ impl MutationBuilder<'_> {
         }
     }
 
-    /// Generates a value that is valid for `schema`.
+    /// Generates a value of the schema's type. It need not pass validation.
     fn value(&self, schema: &Value, depth: u32) -> Value {
         let schema = self.schemas.resolve(schema);
         if let Some(first) = schema["enum"].get(0) {
@@ -208,7 +212,7 @@ impl MutationBuilder<'_> {
                     |name: &str| schema["required"].as_array().is_some_and(|all| all.iter().any(|r| r == name));
                 let mut generated = Map::new();
                 for (name, inner) in schema["properties"].as_object().into_iter().flatten() {
-                    // Optional fields are generated only at the middle depth.
+                    // Optional fields appear only at depth 2, so that `add_absent` tries an object with and without.
                     if required(name) || depth > 1 && MAX_DEPTH > depth {
                         generated.insert(name.clone(), self.value(inner, depth.saturating_sub(1)));
                     }

@@ -10,7 +10,7 @@ const GENERATED_FIELDS: &[&str] =
     &["uid", "creationTimestamp", "resourceVersion", "managedFields", "deletionTimestamp"];
 
 /// Intentional differences: the kind, a fragment of the request's description, our status code, and that of Kubernetes.
-/// docs/reference/compatibility.md has the reasons.
+/// The kind is matched as a prefix, so an empty one matches all. docs/reference/compatibility.md has the reasons.
 const KNOWN_DIFFERENCES: &[(&str, &str, u16, u16)] = &[
     // The request has two errors, and each server reports a different one.
     ("", "apply-patch", 400, 409),
@@ -212,6 +212,7 @@ fn mask(object: &mut Value, request: &Request) {
         }
     }
     if request.body["metadata"]["name"].as_str().is_none_or(str::is_empty) {
+        // The server may have generated the name.
         object["metadata"]["name"].take();
     }
     if object["kind"] == "Service" {
@@ -226,7 +227,7 @@ fn mask(object: &mut Value, request: &Request) {
     }
 }
 
-/// Masks timestamps and versions at any depth in a read response, and column descriptions, whose wording differs.
+/// Masks generated and server-specific values at any depth in a read response or an annotation.
 fn mask_read(value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -276,7 +277,8 @@ const UNSTABLE_TABLE_KINDS: [&str; 7] = [
     "ValidatingAdmissionPolicyBinding",
 ];
 
-/// Other server-specific fields: requester, allocated addresses and ports, UIDs, and status.
+/// Other server-specific fields: the wording of table column descriptions, generations, status, the requester,
+/// allocated addresses and ports, and UIDs.
 const SERVER_SPECIFIC_FIELDS: &[&str] = &[
     "description",
     "deprecated.daemonset.template.generation",
@@ -317,7 +319,7 @@ fn mask_controller_uids(value: &mut Value) {
     }
 }
 
-/// Masks the cluster IPs and node ports that the server allocated.
+/// Masks the cluster IPs and the health check port unless the request set them, and the node port of every port.
 fn mask_allocations(service: &mut Value, requested: &Value) {
     let empty_values = [Value::Null, "".into(), 0.into(), json!([])];
     let is_server_allocated = |key: &str| requested["spec"].get(key).is_none_or(|value| empty_values.contains(value));

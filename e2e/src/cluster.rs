@@ -300,7 +300,7 @@ impl Cluster {
         stdout_of(child.wait_with_output()?, &format!("kubectl {}", args.join(" ")))
     }
 
-    /// Returns the items of `kubectl get QUERY`. `query` may include flags.
+    /// Returns the items of `kubectl get QUERY`, or the one object that it names. `query` may include flags.
     pub fn get(&self, query: &str) -> Result<Vec<Value>> {
         let mut args: Vec<&str> = vec!["get", "-o", "json"];
         args.extend(query.split(' '));
@@ -391,8 +391,8 @@ impl Drop for Cluster {
     }
 }
 
-/// Kills the containers and shims in a node's cgroup, which outlive the agent by design, and unmounts everything below
-/// `dir`.
+/// Kills the containers and shims in a node's cgroup, which outlive the agent by design, and every process whose
+/// command line names `dir`. Removes the cgroup and the node's record of host resources, and unmounts all below `dir`.
 fn remove_node(cgroup: &str, dir: &Path) {
     // An empty name would make the patterns below match every node's cgroup.
     let cgroup = if cgroup.is_empty() { "no-group" } else { cgroup };

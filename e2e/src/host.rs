@@ -59,11 +59,11 @@ impl Network {
     pub fn move_host(&self, name: &str, host: &mut Host, address: &str) -> Result<()> {
         address.clone_into(&mut host.address);
         sh(&format!(
-            "set -e; ip -n {switch} link set p-{name} master br{link} up; ip -n {ns} addr flush dev eth0 scope global
-             ip -n {ns} addr add {address}/24 dev eth0; ip -n {ns} route add default via 10.{link}.0.254",
+            "set -e; ip -n {switch} link set p-{name} master br{subnet} up; ip -n {ns} addr flush dev eth0 scope global
+             ip -n {ns} addr add {address}/24 dev eth0; ip -n {ns} route add default via 10.{subnet}.0.254",
             ns = host.netns,
             switch = self.name,
-            link = host.subnet(),
+            subnet = host.subnet(),
         ))
     }
 
@@ -108,7 +108,7 @@ impl Host {
         stdout_of(self.command("sh").args(["-c", line]).output().context("run nsenter")?, line)
     }
 
-    /// Returns the IPv6 address that [`enable_v6`](Host::enable_v6) assigns.
+    /// Returns the IPv6 address that [`enable_v6`](Host::enable_v6) assigns: `fd77::11` for `10.77.0.11`.
     pub fn address_v6(&self) -> String {
         let number = self.address.rsplit('.').next().unwrap_or_default();
         format!("fd{}::{number}", self.subnet())
@@ -125,7 +125,7 @@ impl Host {
             .map(drop)
     }
 
-    /// Fetches a URL with curl, with a two-second timeout.
+    /// Fetches a URL with curl, with a two-second timeout. `url` goes to a shell, so it may include curl flags.
     pub fn curl(&self, url: &str) -> Result<String> {
         self.sh(&format!("curl -sS --fail -m 2 {url}"))
     }

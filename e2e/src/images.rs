@@ -63,8 +63,8 @@ impl Registry {
     }
 }
 
-/// Returns an OCI layout with the images `busybox`, `demo` (port 3000), `nginx` (responds with the server's and
-/// client's identity) and `nginx2` (a different response). It is built once per run, next to the test binary.
+/// Returns an OCI layout with the images `busybox`, `demo` (port 3000), `nginx` (responds with
+/// `POD_NAME saw CLIENT_IP`) and `nginx2` (a different response). It is built once per run, next to the test binary.
 pub fn layout() -> Result<&'static Path> {
     static LAYOUT: OnceLock<PathBuf> = OnceLock::new();
     if LAYOUT.get().is_none() {

@@ -19,6 +19,7 @@ use e2e::{
 };
 use flate2::read::GzDecoder;
 
+/// Releases are named by their commit, oldest first. See docs/operate/upgrades.md.
 const RELEASES: [&str; 2] = ["b9790e8", "85c084ea"];
 
 fn directory(release: &str) -> PathBuf {
@@ -61,6 +62,7 @@ fn check_cluster(cluster: &Cluster, release: &str, recorded: &Objects) -> Result
     let current = objects::list(cluster, recorded.keys())?;
     let differences = objects::differences(recorded, &current);
     ensure!(differences.is_empty(), "{}", differences.join("\n"));
+    // `e2e/compat/record.rs` deleted this ConfigMap before it made the record.
     let is_resurrected = current["/api/v1/configmaps"].iter().any(|object| object["metadata"]["name"] == "deleted");
     ensure!(!is_resurrected, "a deleted ConfigMap is back");
 

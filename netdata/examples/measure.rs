@@ -1,6 +1,6 @@
 //! Benchmarks a full table load, an endpoint change and a pod attachment.
 //!
-//! Run as root in its own network namespace:
+//! Run as root in its own network namespace. The argument is the number of Services:
 //! `ip netns add t && nsenter --net=/var/run/netns/t cargo run --release -p netdata --example measure -- 10000`
 
 #![expect(clippy::disallowed_methods, reason = "measuring is reading the clock")]
@@ -128,7 +128,7 @@ async fn timed(
     Ok((commits.recv()?.duration_since(started), until_exit))
 }
 
-/// Reports the time of each nftables commit (netfilter netlink group 7).
+/// Reports the time of each nftables commit (netlink group 7, NFNLGRP_NFTABLES).
 fn watch_commits() -> Result<mpsc::Receiver<Instant>, Box<dyn Error>> {
     use nix::sys::socket::{
         AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, socket,
@@ -185,13 +185,12 @@ fn key(n: u32) -> Owner {
     Owner::Service(Key::new("default", format!("s{n}")))
 }
 
-/// The rules of Service number `n`.
+/// The rules of Service number `n`, with this many endpoints. Each `version` gives the first endpoint another address.
 fn rules(n: u32, version: u32, endpoints: u32) -> Rules {
     let ip = Ipv4Addr::from_bits(Ipv4Addr::new(10, 96, 1, 0).to_bits() + n).into();
     let frontend = Frontend { kind: FrontendKind::Vip, ip, protocol: Protocol::Tcp, port: 80 };
     let base = Ipv4Addr::new(10, 244, 0, 0).to_bits();
     let endpoint = |i| {
-        // The first changes from version to version; the others stay.
         let moved = if i == 0 { version * 7 } else { 0 };
         SocketAddr::new(Ipv4Addr::from_bits(base + (n * ENDPOINTS_PER_SERVICE + i + moved) % 65_000).into(), 8080)
     };

@@ -48,18 +48,18 @@ fn all<T: DeserializeOwned>(objects: &Objects, kind: &str) -> Vec<Arc<T>> {
 }
 
 impl FamilyState {
-    fn new(pods: &str, services: &str) -> FamilyState {
-        let (pods, service_cidr) = (pods.parse().expect("a range"), services.parse().expect("a range"));
+    fn new(cluster_cidr: &str, service_cidr: &str) -> FamilyState {
+        let cluster_cidr = cluster_cidr.parse().expect("a range");
+        let service_cidr = service_cidr.parse().expect("a range");
         let (names, cluster_dns) = (Names::new("0000000a"), [10, 96, 0, 10].into());
-        let base =
-            BaseChains { names, cluster_cidr: pods, service_cidr, cluster_dns, network_mode: NetworkMode::Bridge };
-        let local = ProxyConfig { node_name: "a".to_owned(), cluster_cidr: pods, service_cidr, cluster_dns };
-        FamilyState { proxy_config: local, base, ruleset: None, policies: String::new() }
+        let base = BaseChains { names, cluster_cidr, service_cidr, cluster_dns, network_mode: NetworkMode::Bridge };
+        let proxy_config = ProxyConfig { node_name: "a".to_owned(), cluster_cidr, service_cidr, cluster_dns };
+        FamilyState { proxy_config, base, ruleset: None, policies: String::new() }
     }
 
     /// Returns the commands that sync the tables to `objects`.
     fn sync(&mut self, objects: &Objects) -> String {
-        let FamilyState { proxy_config: local, base, ruleset, policies } = self;
+        let FamilyState { proxy_config: config, base, ruleset, policies } = self;
         let Some(ruleset) = ruleset else {
             return base_chains::replace(base, LegacyTable::Absent, ruleset.insert(Ruleset::default())).collect();
         };
@@ -69,22 +69,22 @@ impl FamilyState {
             let service_slices: Vec<&EndpointSlice> = service_slices.map(Arc::as_ref).collect();
             (
                 Owner::Service(service.identity.key.clone()),
-                Some(compile::service(local, Some("z"), &service, &service_slices)),
+                Some(compile::service(config, Some("z"), &service, &service_slices)),
             )
         });
-        let ports = pods.iter().map(|pod| (Owner::Pod(Key::of(&**pod)), host_ports::pod_rules(local, pod)));
+        let ports = pods.iter().map(|pod| (Owner::Pod(Key::of(&**pod)), host_ports::pod_rules(config, pod)));
         let mut commands = text::encode(base.table(), &ruleset.apply(services.chain(ports)).batch);
 
         let local_pod = |pod: &Arc<Pod>| {
             let mut ips = pod.status.iter().flat_map(|it| it.pod_ips.iter().flatten()).flat_map(|it| it.ip.parse());
-            Some(LocalPod { ip: ips.find(|ip| local.cluster_cidr.contains(*ip))?, pod: Arc::clone(pod) })
+            Some(LocalPod { ip: ips.find(|ip| config.cluster_cidr.contains(*ip))?, pod: Arc::clone(pod) })
         };
         let local_pods: Vec<LocalPod> = pods.iter().filter_map(local_pod).collect();
         let network_policies = all::<NetworkPolicy>(objects, "NetworkPolicy");
         let script = policy::compile::compile(
             &base.names,
             base.network_mode,
-            local.cluster_cidr.family(),
+            config.cluster_cidr.family(),
             &local_pods,
             &network_policies,
             &slices,

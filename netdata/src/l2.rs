@@ -115,8 +115,9 @@ impl Announcer {
     /// Traces external traffic to a pool IP to the announcing node, unless that is this node.
     pub fn trace(&self, query: &TraceRequest) -> Option<TraceResult> {
         let Target::Address(ip) = query.to else { return None };
-        let is_outside = |from: &IpAddr| self.config.cluster_cidr.iter().all(|pods| !pods.contains(*from));
+        let is_outside = |from: &IpAddr| self.config.cluster_cidr.iter().all(|cidr| !cidr.contains(*from));
         let from = query.from?.get(Family::of(ip)).filter(is_outside)?;
+        // `holder` is `None` if no node holds the IP, which is reported as a failure below.
         let holder = Some(self.holder(ip)?).filter(|holder| *holder != Some(self.node_id))?;
         let nodes = self.nodes.list();
         let Some(node) = nodes.iter().map(|node| object::name(&**node)).find(|name| Some(NodeId::of(name)) == holder)
@@ -337,7 +338,7 @@ async fn receive(all_sockets: &SocketsByLink) -> (Link, Received) {
     .await
 }
 
-/// Returns whether the old or new object may match the predicate.
+/// Returns whether the old or new object matches the predicate. Always true for a resync, which may change anything.
 fn affects<K>(update: &CacheUpdate<K>, predicate: impl Fn(&K) -> bool) -> bool {
     update.change().is_none_or(|change| change.old.iter().chain(&change.new).any(|object| predicate(object)))
 }

@@ -76,7 +76,7 @@ impl LastKnown {
             // their addresses.
             for slice in &mut saved.slices {
                 let survivors = slice.endpoints.iter().filter(|endpoint| {
-                    endpoint.node() != Some(node_name) || !cluster_cidr.iter().any(|pods| pods.contains(endpoint.ip))
+                    endpoint.node() != Some(node_name) || !cluster_cidr.iter().any(|cidr| cidr.contains(endpoint.ip))
                 });
                 slice.endpoints = survivors.cloned().collect();
             }

@@ -14,15 +14,15 @@
 //! - `last_known`: saved state for starting without an API server.
 //!
 //! Invariants:
-//! - Every kernel object has the node's ID in its name, and clusters with overlapping addresses refuse to start side by
-//!   side. Several nodes can thus share a network namespace.
+//! - Every interface and nftables table has the node's ID in its name, and clusters with overlapping addresses refuse
+//!   to start side by side. Several nodes can thus share a network namespace.
 //! - All rules are in this node's `ip`, `ip6` and `bridge` tables, except the accept rules added to host firewall
 //!   chains with a drop policy. Drop rules in other tables still apply.
-//! - A pod sees the calling pod's IP, whatever path the traffic took.
+//! - A pod sees the calling pod's IP, whatever path the traffic took, unless it calls itself through a Service.
 //! - Rules and links outlive the agent. A new agent replaces the table in one transaction, so traffic never stops.
 //! - The cost of a Service change does not depend on the number of Services.
 //! - The same code handles each IP family separately; an unused family costs nothing.
-//! - Sockets are opened in the process's network namespace, except for one per attached pod.
+//! - Sockets are opened in the process's network namespace, except for a short-lived one that configures a pod's.
 
 pub mod connectivity;
 pub mod dns;
@@ -138,12 +138,12 @@ impl Config {
         if self.cni.is_some() { NetworkMode::Plugins } else { NetworkMode::Bridge }
     }
 
-    /// Path of the legacy per-node file of saved sysctls.
+    /// Path of the file in which earlier releases saved the host's original sysctl values, per node.
     fn legacy_sysctl_file(&self) -> PathBuf {
         self.run_dir.join("network/sysctls.json")
     }
 
-    /// Path of the marker that no kernel objects with legacy names remain.
+    /// Path of a file that exists once the nftables table named in [`names::LEGACY_NAMES`] has been deleted.
     fn migration_marker(&self) -> PathBuf {
         self.data_dir.join("network/renamed")
     }
@@ -180,7 +180,7 @@ pub struct Netdata {
     links: Arc<Links>,
     /// `None` until the node has a podCIDR, and always with CNI plugins.
     network: watch::Receiver<Option<Network>>,
-    problems: NetworkHealth,
+    health: NetworkHealth,
     addresses: Arc<Addresses>,
     cni: Option<Arc<Cni>>,
     nodes: Arc<Cache<Node>>,
@@ -232,7 +232,7 @@ impl Netdata {
         let restored = if cni.is_none() { restore(&config, &links, &addresses).await? } else { None };
         let (network_sender, network) = watch::channel(restored);
         let mut loops = JoinSet::new();
-        let problems = NetworkHealth::default();
+        let health = NetworkHealth::default();
         let settings = sync::ProxySettings {
             node_name: config.node_name.clone(),
             names: config.names.clone(),
@@ -240,7 +240,7 @@ impl Netdata {
             migration_marker: config.migration_marker(),
             index,
             network: network.clone(),
-            network_health: problems.clone(),
+            network_health: health.clone(),
             attachments: cni.is_some().then(|| Attachments::new(&config.data_dir)),
         };
         let services = Arc::new(ServiceProxy::new(&client, settings));
@@ -254,22 +254,22 @@ impl Netdata {
             &config.node_name,
             families,
             gate.clone(),
-            problems.clone(),
+            health.clone(),
         ));
         loops.spawn(Arc::clone(&policies).run().boxed());
-        let announcer = Arc::new(Announcer::new(&client, Arc::clone(&config), Arc::clone(&links), problems.clone()));
+        let announcer = Arc::new(Announcer::new(&client, Arc::clone(&config), Arc::clone(&links), health.clone()));
         loops.spawn(Arc::clone(&announcer).run().boxed());
         let custom_dns = StateFile::new(config.data_dir.join("network/last-known-dns"));
         loops.spawn(dns.poll_config(client.clone(), custom_dns).boxed());
         loops.spawn(Arc::clone(&last_known).run().boxed());
         loops.spawn(match &cni {
-            Some(cni) => Arc::clone(cni).run(&client, problems.clone()).boxed(),
+            Some(cni) => Arc::clone(cni).run(&client, health.clone()).boxed(),
             None => PodNetworkController::new(
                 &client,
                 Arc::clone(&config),
                 Arc::clone(&links),
                 network_sender,
-                problems.clone(),
+                health.clone(),
             )
             .run()
             .boxed(),
@@ -282,7 +282,7 @@ impl Netdata {
             claim,
             links,
             network,
-            problems,
+            health,
             gate,
             last_known,
             services,
@@ -296,7 +296,7 @@ impl Netdata {
 
     /// Returns the current network failures.
     pub fn problems(&self) -> &NetworkHealth {
-        &self.problems
+        &self.health
     }
 
     /// Probes pod connectivity to other nodes and records events until dropped. Returns immediately with CNI plugins,
@@ -509,22 +509,24 @@ impl Addresses {
     }
 
     /// Loads the records on first use and after a podCIDR change.
-    fn load(&self, pods: Dual<Cidr>) -> Result<()> {
+    fn load(&self, pod_cidrs: Dual<Cidr>) -> Result<()> {
         let mut allocator = self.lock();
-        if allocator.as_ref().is_none_or(|allocator| allocator.pods() != pods) {
-            *allocator = Some(self.records.restore(pods)?);
+        if allocator.as_ref().is_none_or(|allocator| allocator.pods() != pod_cidrs) {
+            *allocator = Some(self.records.restore(pod_cidrs)?);
         }
         Ok(())
     }
 
     /// Finds the listeners at a packet's destination, in a local pod or on the host.
-    fn find_listeners(&self, pods: Dual<Cidr>, packet: &Packet) -> Listeners {
+    fn find_listeners(&self, pod_cidrs: Dual<Cidr>, packet: &Packet) -> Listeners {
         let ip = packet.to.ip();
-        let offset = pods.get(ip.family()).and_then(|pods| pods.index_of(ip));
-        let pod = offset
-            .filter(|offset| ipam::offsets(pods).contains(offset))
-            .map(|offset| ipam::ips_at_offset(pods, offset).first());
-        let record = pod.map(|ip| self.records.get(ip));
+        // Records are keyed by the pod's primary IP, which has the same offset as `ip` in its podCIDR.
+        let offset = pod_cidrs.get(ip.family()).and_then(|cidr| cidr.index_of(ip));
+        let primary_ip = offset
+            .filter(|offset| ipam::offsets(pod_cidrs).contains(offset))
+            .map(|offset| ipam::ips_at_offset(pod_cidrs, offset).first());
+        let record = primary_ip.map(|ip| self.records.get(ip));
+        // The address is a pod address of this node, but no pod has it.
         if record == Some(None) {
             return Listeners::NoPod;
         }
@@ -533,8 +535,8 @@ impl Addresses {
         listening.map_or(Listeners::Unknown, Listeners::At)
     }
 
-    fn allocate(&self, pods: Dual<Cidr>, netns: &Path, pod_uid: &str) -> Result<IpAddr> {
-        self.load(pods)?;
+    fn allocate(&self, pod_cidrs: Dual<Cidr>, netns: &Path, pod_uid: &str) -> Result<IpAddr> {
+        self.load(pod_cidrs)?;
         let ip = match self.lock().as_mut() {
             Some(allocator) => allocator.allocate(pod_uid)?,
             None => return Err(Error::Stopped),
@@ -555,11 +557,11 @@ impl Addresses {
 
 /// Sets up the pod network that this node had last, if any.
 async fn restore(config: &Config, links: &Links, addresses: &Addresses) -> Result<Option<Network>> {
-    let Some(pods) = podnet::saved_pod_cidrs(config) else { return Ok(None) };
-    // Load first: it prunes the records of deleted pods, and links without a record are deleted next.
-    addresses.load(pods)?;
-    podnet::adopt_legacy_bridge(config, links, pods).await?;
-    podnet::set_up(config, links, pods).await.map(Some)
+    let Some(pod_cidrs) = podnet::saved_pod_cidrs(config) else { return Ok(None) };
+    // Load first: it prunes the records of deleted pods, and `set_up` deletes ifb devices without a record.
+    addresses.load(pod_cidrs)?;
+    podnet::adopt_legacy_bridge(config, links, pod_cidrs).await?;
+    podnet::set_up(config, links, pod_cidrs).await.map(Some)
 }
 
 fn remove_dir(dir: &Path) -> Result<()> {

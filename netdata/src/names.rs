@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 /// Prefix of every node's interfaces.
 pub const LINK_PREFIX: &str = "mk8";
-/// Set in the number of an ifb device.
+/// Set in the number that ends an ifb device's name, to tell it from the same pod's veth.
 const IFB_BIT: u32 = 0x8000;
 /// Prefix of every node's bridge.
 pub const BRIDGE_PREFIX: &str = "mk8sb-";
@@ -82,14 +82,14 @@ impl Names {
     }
 
     /// Returns a pod's host-side veth name. It encodes the pod IP, which the anti-spoofing rules rely on.
-    pub fn pod_link(&self, pods: Cidr, ip: IpAddr) -> String {
-        self.numbered_link(pods.index_of(ip).unwrap_or_default())
+    pub fn pod_link(&self, pod_cidr: Cidr, ip: IpAddr) -> String {
+        self.numbered_link(pod_cidr.index_of(ip).unwrap_or_default())
     }
 
     /// Returns the ifb device that shapes a pod's egress. The name has no space for another letter, so one bit
     /// distinguishes it from the veth.
-    pub fn pod_ifb(&self, pods: Cidr, ip: IpAddr) -> String {
-        self.numbered_link(pods.index_of(ip).unwrap_or_default() | IFB_BIT)
+    pub fn pod_ifb(&self, pod_cidr: Cidr, ip: IpAddr) -> String {
+        self.numbered_link(pod_cidr.index_of(ip).unwrap_or_default() | IFB_BIT)
     }
 
     pub fn is_pod_ifb(&self, name: &str) -> bool {
@@ -139,8 +139,8 @@ mod tests {
         /// IFNAMSIZ without the zero at its end.
         const MAX_NAME_LEN: usize = 15;
         let (a, b) = (Names::new("1f2e3d4c"), Names::new("00000000"));
-        let pods = "10.244.1.0/24".parse().unwrap();
-        let link = |names: &Names, last| names.pod_link(pods, [10, 244, 1, last].into());
+        let pod_cidr = "10.244.1.0/24".parse().unwrap();
+        let link = |names: &Names, last| names.pod_link(pod_cidr, [10, 244, 1, last].into());
         let mut interfaces = vec![
             a.bridge.clone(),
             a.vxlan.clone(),
@@ -161,7 +161,7 @@ mod tests {
             "{interfaces:?}"
         );
         assert_eq!(link(&a, 254), "mk81f2e3d4c00fe");
-        assert_eq!(a.pod_ifb(pods, [10, 244, 1, 254].into()), "mk81f2e3d4c80fe");
+        assert_eq!(a.pod_ifb(pod_cidr, [10, 244, 1, 254].into()), "mk81f2e3d4c80fe");
         // A rule for the links of one node matches neither another's nor a bridge.
         assert_eq!(interfaces.iter().filter(|name| name.starts_with(&a.pod_link_prefix())).count(), 2);
         interfaces.sort();

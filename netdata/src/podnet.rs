@@ -69,6 +69,7 @@ const DEBOUNCE: Duration = Duration::from_millis(100);
 /// This node's pod network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
+    /// The node's podCIDRs.
     pub pods: Dual<Cidr>,
     pub bridge_index: u32,
     pub mtu: u32,
@@ -145,6 +146,7 @@ impl PodNetworkController {
     async fn run_loop(&self) {
         let mut changes = self.nodes.subscribe();
         let mut route_syncers: Vec<RouteSyncer> = self.networks.iter().cloned().map(RouteSyncer::new).collect();
+        // The WireGuard interface, or `None` if WireGuard is off.
         let mut interface = Interface::of(&self.config);
         let mut table_deletions =
             interface.is_some().then(|| monitor::watch_table_deletion(self.config.names.wireguard_table()));
@@ -204,7 +206,7 @@ impl PodNetworkController {
         let Some(network) = *self.network.borrow() else { return Ok(()) };
         let nodes = self.nodes.list();
         let other_nodes = nodes.iter().filter(|node| node.metadata.name.as_deref() != Some(&*self.config.node_name));
-        let local = RouteSyncer::local_networks(&self.links).await?;
+        let subnets = RouteSyncer::local_networks(&self.links).await?;
         let mut results = Vec::new();
         if scope == SyncScope::Full {
             results.push(self.sync_mtu(network).await);
@@ -214,7 +216,8 @@ impl PodNetworkController {
             let family = Family::of(node_ip);
             let Some(gateway) = network.gateways().get(family) else { continue };
             let peers: Vec<Peer> = other_nodes.clone().filter_map(|node| routes::peer(node, family)).collect();
-            let desired = if interface.is_some() { Routes::default() } else { routes::plan(&peers, node_ip, &local) };
+            // With WireGuard, all pod traffic between nodes takes its interface, so there are no other routes.
+            let desired = if interface.is_some() { Routes::default() } else { routes::plan(&peers, node_ip, &subnets) };
             results.push(self.sync_routes(syncer, &desired, network.bridge_index, gateway, scope).await);
         }
         results.push(self.sync_wireguard(interface, other_nodes).await);
@@ -254,11 +257,11 @@ impl PodNetworkController {
             self.network.send_replace(Some(network));
             tracing::info!(mtu, "uplink MTU changed; updated the pod network MTU");
         }
-        let (records, pods) = (IpamStore::open(&self.config.run_dir)?, network.pods.first());
+        let (records, pod_cidr) = (IpamStore::open(&self.config.run_dir)?, network.pods.first());
         let mut results = Vec::new();
         for port in self.links.ports_with_other_mtu(network.bridge_index, mtu).await? {
-            let mut pod_ips = ipam::offsets(network.pods).filter_map(|offset| pods.nth(offset));
-            let ip = pod_ips.find(|ip| names.pod_link(pods, *ip) == port);
+            let mut pod_ips = ipam::offsets(network.pods).filter_map(|offset| pod_cidr.nth(offset));
+            let ip = pod_ips.find(|ip| names.pod_link(pod_cidr, *ip) == port);
             // A pod without a record is being deleted.
             if let Some((ip, record)) = ip.and_then(|ip| Some((ip, records.get(ip)?))) {
                 // A failure on one pod does not block the others.
@@ -331,7 +334,7 @@ fn pod_mtu(config: &Config, uplink_mtu: u32) -> u32 {
 fn assigned_pod_cidrs(config: &Config, nodes: &Cache<Node>) -> Option<Dual<Cidr>> {
     let pods = routes::pod_cidrs(&*nodes.get("", &config.node_name)?)?;
     // A node that joined before the cluster became dual-stack has no configuration for the second family.
-    Dual::from_values(pods.iter().filter(|pods| config.cluster_cidr.get(pods.family()).is_some()))
+    Dual::from_values(pods.iter().filter(|cidr| config.cluster_cidr.get(cidr.family()).is_some()))
 }
 
 /// Returns the podCIDRs for CNI plugins, falling back to the saved ones.
@@ -373,7 +376,7 @@ async fn migrate_from_cni(config: &Config, links: &Links) -> Result<()> {
         tracing::warn!(%error, "failed to detach some pods from the previous CNI plugins");
     }
     let is_leftover = |LinkAddress { link, ip, .. }: &&LinkAddress| {
-        !config.names.has_pods_address(link) && config.cluster_cidr.iter().any(|pods| pods.contains(*ip))
+        !config.names.has_pods_address(link) && config.cluster_cidr.iter().any(|cidr| cidr.contains(*ip))
     };
     if let Some(LinkAddress { link, ip, .. }) =
         KernelState::read(links, std::iter::empty()).await?.addresses.iter().find(is_leftover)
@@ -410,8 +413,8 @@ pub async fn apply_anti_spoofing(names: &Names, pods: Dual<Cidr>) -> AntiSpoofin
     if let Error::Nft { .. } = error { AntiSpoofing::Unsupported } else { AntiSpoofing::Required }
 }
 
-/// Renames the legacy bridge, keeping its ports. The legacy VXLAN device is deleted and re-created later, because only
-/// one can use the same VNI and port.
+/// Renames the bridge of an earlier release ([`LEGACY_NAMES`]) if it has this node's gateway address, keeping its
+/// ports. The legacy VXLAN device is deleted and re-created later, because only one can use the same VNI and port.
 pub async fn adopt_legacy_bridge(config: &Config, links: &Links, pods: Dual<Cidr>) -> Result<()> {
     let Some(index) = links.index(LEGACY_NAMES.bridge).await? else { return Ok(()) };
     let gateway = ipam::gateways(pods).first();

@@ -154,6 +154,7 @@ impl PolicyController {
         let Err(error) = self.gate.wait(object::uid(pod), ips).await else { return Ok(()) };
         // A cache is at revision 0 until it has synced with a server.
         let is_offline = self.pods.revision() == 0;
+        // While the API server is reachable, wait for its policies instead of trusting the saved ones.
         let policies_known = self.policies.revision() > 0 || is_offline && self.policies.is_preloaded();
         if policies_known && !compile::is_isolated(pod, &self.policies.list()) { Ok(()) } else { Err(error) }
     }
@@ -316,6 +317,7 @@ async fn next_change(changes: &mut Changes) -> Option<Wake> {
             update = changes.policies.next() => update.map(|_| true),
             update = changes.slices.next() => update.map(|update| match update {
                 CacheUpdate::Resync => true,
+                // Only the slices that list a policy peer's addresses matter, not those of Services.
                 CacheUpdate::Change(change) => change.old.iter().chain(&change.new).any(|slice| slice.peer.is_some()),
             }),
             update = changes.pods.next() => update.map(|update| match update {

@@ -89,6 +89,7 @@ fn check_in_temp_netns(family: Family) -> Vec<(KernelFeature, Result<()>)> {
 /// The objects that the checks create.
 struct ProbeObjects {
     names: Names,
+    /// The cluster CIDR.
     cluster: Cidr,
     rules: String,
     bridge_rules: String,
@@ -113,11 +114,11 @@ impl ProbeObjects {
             network_mode: NetworkMode::Bridge,
         };
         // A minimal podCIDR suffices to test the rule types.
-        let pods = range(cluster, family.bits() - 2);
+        let pod_cidr = range(cluster, family.bits() - 2);
         ProbeObjects {
             cluster: base.cluster_cidr,
             rules: base_chains::replace(&base, LegacyTable::Absent, &Ruleset::default()).collect(),
-            bridge_rules: antispoof::replace(&names, pods.into()),
+            bridge_rules: antispoof::replace(&names, pod_cidr.into()),
             names,
         }
     }

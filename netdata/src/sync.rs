@@ -83,7 +83,7 @@ pub struct ProxySettings {
     pub names: Names,
     /// One per IP family.
     pub configs: Vec<FamilyConfig>,
-    /// Path of the marker that no kernel objects with legacy names remain.
+    /// Path of a file that exists once the nftables table of an earlier release (`LEGACY_NAMES`) has been deleted.
     pub migration_marker: PathBuf,
     pub index: SharedIndex,
     pub network: watch::Receiver<Option<Network>>,
@@ -122,7 +122,7 @@ pub struct ServiceProxy {
 struct SyncState {
     /// Owners that changed since the last sync.
     dirty: HashSet<Owner>,
-    /// Trigger times of slice changes not yet applied.
+    /// By slice, the last-change trigger time of its oldest change not yet applied. Only metrics use it.
     trigger_times: HashMap<Key, Timestamp>,
     /// Whether the kernel's tables are known to match `rulesets`.
     table_state: TableState,
@@ -271,7 +271,8 @@ impl ServiceProxy {
         let mut configs = self.settings.configs.iter().zip(&rulesets);
         let family = query.family(index, configs.clone().map(|(config, _)| config.proxy.cluster_cidr.family()));
         let config = configs.find(|(config, _)| Some(config.proxy.cluster_cidr.family()) == family);
-        let (Some((config, ruleset)), Some(pods)) = (config, family.and_then(|family| host.pods.get(family))) else {
+        let (Some((config, ruleset)), Some(pod_cidr)) = (config, family.and_then(|family| host.pods.get(family)))
+        else {
             return TraceResult::failure(
                 "the source and destination have no IP family in common on this node".to_owned(),
             );
@@ -279,14 +280,14 @@ impl ServiceProxy {
         let nodes = self.nodes.list();
         let others = nodes.iter().filter(|node| object::name(&***node) != self.settings.node_name);
         let others =
-            others.filter_map(|node| Some((routes::peer(node, pods.family())?, object::name(&**node).to_owned())));
+            others.filter_map(|node| Some((routes::peer(node, pod_cidr.family())?, object::name(&**node).to_owned())));
         let (peers, names): (Vec<Peer>, Vec<String>) = others.unzip();
-        let node_ip = host.node_ips.get(pods.family()).unwrap_or(pods.base());
+        let node_ip = host.node_ips.get(pod_cidr.family()).unwrap_or(pod_cidr.base());
         let mut routes = routes::plan(&peers, node_ip, &host.local_networks);
         if let Some(local_node) = self.nodes.get("", &self.settings.node_name) {
             wireguard::plan::reroute(&mut routes, &local_node, nodes.iter().map(Arc::as_ref));
         }
-        let network = NodeNetwork { base: &config.base, host_ips: host.host_ips, node_ip, pods, routes };
+        let network = NodeNetwork { base: &config.base, host_ips: host.host_ips, node_ip, pods: pod_cidr, routes };
         let nodes: BTreeMap<IpAddr, String> = peers.iter().map(|peer| peer.ip).zip(names).collect();
         Tracer { network, ruleset, index, nodes: &nodes, evaluate, find_listeners }.trace(query)
     }
@@ -387,7 +388,8 @@ impl ServiceProxy {
     /// Schedules a full replacement after another process changed the table.
     fn invalidate(&self, state: &mut SyncState) {
         state.table_state = TableState::Unknown;
-        // Connections opened in the meantime were tracked without NAT, and stay so until their entries are deleted.
+        // Connections opened while the rules were missing were tracked without NAT, and stay so until their entries are
+        // deleted.
         for ruleset in &*self.rulesets() {
             state.dirty.extend(ruleset.owners().cloned());
             state.flows.extend(ruleset.tcp_destinations());
@@ -552,11 +554,11 @@ impl ServiceProxy {
         let migration_marker = &self.settings.migration_marker;
         let legacy = if migration_marker.exists() { LegacyTable::Absent } else { LegacyTable::Possible };
         let (mut script, sets) = self.script(legacy)?;
-        let clients = self.affinity_entries(&sets).await;
-        script.add(clients.as_bytes())?;
+        let affinity_commands = self.affinity_entries(&sets).await;
+        script.add(affinity_commands.as_bytes())?;
         match script.apply().await {
             // Losing affinity is better than having no rules.
-            Err(_) if !clients.is_empty() => self.script(legacy)?.0.apply().await?,
+            Err(_) if !affinity_commands.is_empty() => self.script(legacy)?.0.apply().await?,
             result => result?,
         }
         if legacy == LegacyTable::Possible
@@ -631,20 +633,20 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "the test measures real time")]
     async fn other_events_do_not_postpone_table_check() {
         let cidr = |text: &str| text.parse().unwrap();
-        let (pods, cluster_dns) = (cidr("10.244.0.0/16"), "10.96.0.10".parse().unwrap());
+        let (cluster_cidr, cluster_dns) = (cidr("10.244.0.0/16"), "10.96.0.10".parse().unwrap());
         let settings = ProxySettings {
             node_name: "a".to_owned(),
             names: names(),
             configs: vec![FamilyConfig {
                 proxy: ProxyConfig {
                     node_name: "a".to_owned(),
-                    cluster_cidr: pods,
+                    cluster_cidr,
                     service_cidr: cidr("10.96.0.0/16"),
                     cluster_dns,
                 },
                 base: BaseChains {
                     names: names(),
-                    cluster_cidr: pods,
+                    cluster_cidr,
                     service_cidr: cidr("10.96.0.0/16"),
                     cluster_dns,
                     network_mode: crate::podnet::cni::NetworkMode::Bridge,

@@ -98,6 +98,7 @@ impl NodeNetwork<'_> {
         };
         let is_outside = !self.in_cluster_cidr(packet.from) && !self.is_host_address(packet.from);
         let outside = || lookup(FrontendKind::VipOutside).or_else(|| lookup(FrontendKind::NodePortOutside));
+        // In the service CIDR, and on a Service IP outside it (`is_closed`), ports that no Service has are rejected.
         let no_service =
             || (self.base.service_cidr.contains(ip) || ruleset.is_closed(ip)).then_some(ServiceMatch::NoService);
         let matched = is_outside.then(outside).flatten().or_else(|| lookup(FrontendKind::Vip));
@@ -105,7 +106,7 @@ impl NodeNetwork<'_> {
     }
 
     pub fn route_target(&self, to: IpAddr) -> RouteTarget {
-        let node = || self.routes.to.iter().find(|(pods, _)| pods.contains(to));
+        let node = || self.routes.to.iter().find(|(pod_cidr, _)| pod_cidr.contains(to));
         if self.is_host_address(to) {
             RouteTarget::Host
         } else if self.pods.contains(to) {
@@ -127,6 +128,7 @@ impl NodeNetwork<'_> {
             _ if from.is_loopback() || is_dnat && from == to => true,
             RouteTarget::Pod => false,
             _ if self.in_cluster_cidr(from) => !self.in_cluster_cidr(to) && !to.is_multicast(),
+            // The source is outside the cluster CIDR here, and a WireGuard peer would not accept it.
             RouteTarget::Node(_, RouteKind::WireGuard { .. }) => true,
             _ => is_dnat,
         };
@@ -269,6 +271,7 @@ pub struct Host {
     /// Directly connected networks.
     pub local_networks: Vec<Cidr>,
     pub node_ips: Dual<IpAddr>,
+    /// The node's podCIDRs.
     pub pods: Dual<Cidr>,
 }
 

@@ -1,4 +1,5 @@
-//! The shim as a standalone binary for tests: `shim shim --dir DIR --cgroup PATH`.
+//! The shim as a standalone binary for tests: `shim shim --dir DIR --cgroup PATH`. The second `shim` stands for
+//! the subcommand of `minik8s shim`, and is skipped.
 
 fn main() -> std::process::ExitCode {
     node::shim::main(std::env::args_os().skip(2))

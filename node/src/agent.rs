@@ -59,6 +59,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Agent {
     runtime: Runtime,
     network: Network,
+    /// Reserves the cluster's address ranges against other nodes on this host.
     claim: Arc<HeldClaim>,
     paths: Paths,
     config: Config,
@@ -285,6 +286,7 @@ struct Components {
     sysctls: AllowedSysctls,
     paths: Paths,
     properties: NodeProperties,
+    /// The configuration of the pod network.
     settings: netdata::Config,
     claim: Arc<HeldClaim>,
 }
@@ -333,7 +335,7 @@ impl Components {
         tasks.spawn(server::run(listener, self.joined.servers.clone(), certificate, kubelet_state).boxed());
         let Components { config, joined, runtime, paths, properties, settings, claim, .. } = self;
         let (node_ip, servers) = (joined.renewal.node_ip, joined.servers.clone());
-        let secondary = settings.cluster_cidr.families().nth(1);
+        let secondary_family = settings.cluster_cidr.families().nth(1);
         joined.spawn_loops(client.cache(), &mut tasks);
         tasks.spawn(
             network::bring_up(settings, Arc::clone(&claim), client, context.events.clone(), network_signals).boxed(),
@@ -345,7 +347,7 @@ impl Components {
             paths,
             config,
             node_ip,
-            secondary_ip: secondary.map(|family| properties.ips.get(family).unwrap_or(family.loopback())),
+            secondary_ip: secondary_family.map(|family| properties.ips.get(family).unwrap_or(family.loopback())),
             tasks: Mutex::new(tasks),
             listeners: Mutex::new(listeners),
             closing,

@@ -46,7 +46,7 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn signal<'a>(&'a self, id: &'a ContainerId, signal: i32) -> BackendFuture<'a, ()>;
     fn remove<'a>(&'a self, id: &'a ContainerId) -> BackendFuture<'a, ()>;
     fn status<'a>(&'a self, pod_uid: &'a str) -> BackendFuture<'a, Vec<ContainerState>>;
-    fn usage<'a>(&'a self, _: &'a str) -> BoxFuture<'a, PodUsage> {
+    fn usage<'a>(&'a self, _pod_uid: &'a str) -> BoxFuture<'a, PodUsage> {
         Box::pin(std::future::ready(PodUsage::default()))
     }
     /// Returns the path of the container's writable layer.
@@ -172,7 +172,7 @@ impl ContainerRuntime for Runtime {
     }
 }
 
-/// The pod network. Errors are event messages.
+/// The pod network. An error is the message of the Event to record for the pod.
 pub trait PodNetwork: Send + Sync + 'static {
     /// Attaches a pod and returns its IPs, primary first.
     fn attach<'a>(&'a self, netns: PathBuf, pod: &'a Pod) -> BackendFuture<'a, Vec<IpAddr>, String>;

@@ -24,6 +24,7 @@ pub struct Context {
     pub network: Arc<dyn PodNetwork>,
     pub events: Events,
     pub paths: Paths,
+    /// The CSI drivers registered on this node.
     pub drivers: Arc<Drivers>,
     pub devices: Arc<Devices>,
     pub volume_stats: Arc<VolumeStats>,

@@ -86,13 +86,13 @@ mod tests {
         let value = serde_json::json!({
             "metadata": {"name": "p", "namespace": "ns", "uid": "u"},
             "spec": {"containers": [{"name": "main"}], "initContainers": [{"name": "prepare"}],
-                "ephemeralContainers": [{"name": "look"}]},
+                "ephemeralContainers": [{"name": "debugger"}]},
         });
         let pod: Pod = serde_json::from_value(value).expect("a pod");
         let table = [
             (Some("main"), Some("spec.containers{main}")),
             (Some("prepare"), Some("spec.initContainers{prepare}")),
-            (Some("look"), Some("spec.ephemeralContainers{look}")),
+            (Some("debugger"), Some("spec.ephemeralContainers{debugger}")),
             (None, None),
         ];
         for (container, path) in table {

@@ -1,5 +1,5 @@
 //! Hollow nodes, as in kubemark: simulated Nodes with Leases and pod statuses but no containers. One unprivileged
-//! process runs thousands for scale tests. [`api::hollow`] defines their names.
+//! process runs thousands for scale tests. [`api::util::hollow`] defines their names.
 //!
 //! Invariant: the pod cache holds only pods that need action. A running pod drops out of it.
 
@@ -60,7 +60,7 @@ const CONCURRENCY: usize = 32;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait for a write to reach the cache.
 const CACHE_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longer names are not valid label values once the node number is appended.
+/// Longer agent names are not valid label values once the node number is appended.
 const MAX_NAME_LEN: usize = 50;
 
 /// Runs hollow nodes until dropped.
@@ -93,8 +93,8 @@ impl Hollow {
         properties.info.container_runtime_version = format!("hollow://{}", env!("CARGO_PKG_VERSION"));
         let nodes = Arc::new(HollowNodes {
             nodes: client.cache_with_selectors(ListParams::labels(format!("{HOLLOW_AGENT_LABEL}={agent_name}"))),
-            // Select the pods on this agent's nodes. The API server accepts the name of the hollow agent label as a
-            // field selector for pods.
+            // As a field selector for pods, the key of the hollow agent label selects those that this agent must
+            // start or stop.
             pods: client.cache_with_selectors(ListParams::fields(format!("{HOLLOW_AGENT_LABEL}={agent_name}"))),
             families: network::families(&joined.renewal.identity.cluster)?.collect(),
             client: client.clone(),

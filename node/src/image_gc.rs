@@ -24,7 +24,7 @@ const HIGH_THRESHOLD_PERCENT: u64 = 85;
 const LOW_THRESHOLD_PERCENT: u64 = 80;
 /// Gives a freshly pulled or imported image time to be used.
 const MIN_AGE: Duration = Duration::from_secs(120);
-/// A disk full of images takes minutes to clean.
+/// How long the loop may go without a heartbeat. A disk full of images takes minutes to clean.
 pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Picks the oldest unused image past the minimum age. `images` pairs each image with its age. Pure.
@@ -77,7 +77,7 @@ pub async fn run(runtime: Runtime, pods: Arc<Cache<Pod>>, heartbeat: Arc<Heartbe
     }
 }
 
-/// Removes images until disk usage is below the low threshold.
+/// If disk usage is above the high threshold, removes images until it is down to the low one.
 fn free_space(runtime: &Runtime, pods: &Cache<Pod>) -> Result<(), ImageError> {
     let images = runtime.images();
     let disk_usage = || Disk::of(images.root()).map_err(ImageError::io("get disk usage of", images.root()));

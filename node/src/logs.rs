@@ -23,7 +23,7 @@ use crate::shim::log::{MAX_FILES, open_beneath, remove, with_number};
 
 /// The read size in bytes.
 const BLOCK_SIZE: usize = 64 * 1024;
-/// Longer records are dropped; the runtime already splits lines at 16 KiB.
+/// Bounds the buffer for a record whose newline has not been read yet. The shim already splits lines at 16 KiB.
 const MAX_LINE_BYTES: usize = 256 * 1024;
 /// An upper bound on the length of a record's time, stream and tag.
 const MAX_RECORD_HEAD_BYTES: usize = 64;
@@ -293,7 +293,7 @@ impl Watcher {
     }
 }
 
-/// The log files of a container by attempt, the newest last.
+/// The log files of a container by attempt (each restart is a new attempt), the newest last.
 pub fn attempts(dir: &Path) -> Vec<(u32, PathBuf)> {
     // Do not follow a symlink in place of the directory.
     let is_real_dir = std::fs::symlink_metadata(dir).is_ok_and(|meta| meta.is_dir());
@@ -304,7 +304,7 @@ pub fn attempts(dir: &Path) -> Vec<(u32, PathBuf)> {
     out
 }
 
-/// Removes all but the last earlier attempt's logs, so that a crash-looping container cannot fill the disk.
+/// Removes a container's logs except `log` and the previous attempt's, so that a crash loop cannot fill the disk.
 pub fn prune_attempts(log: &Path) -> io::Result<()> {
     let mut earlier_attempts = log.parent().map(attempts).unwrap_or_default();
     earlier_attempts.retain(|(_, path)| path != log);
@@ -384,7 +384,7 @@ mod tests {
         let tmp = tempfile::tempdir().expect("a directory");
         let pod = tmp.path().join("logs/pod");
         let container = |name: &str| pod.join(name).join("0.log");
-        for name in ["good", "link", "pipe", "dir", "null"] {
+        for name in ["good", "link", "pipe", "dir", "device"] {
             std::fs::create_dir_all(pod.join(name)).expect("made");
         }
         let outside = tmp.path().join("outside");
@@ -396,9 +396,9 @@ mod tests {
         symlink(&outside, pod.join("linked-dir")).expect("linked");
         nix::unistd::mkfifo(&container("pipe"), nix::sys::stat::Mode::S_IRWXU).expect("made");
         std::fs::create_dir(container("dir")).expect("made");
-        symlink("/dev/zero", container("null")).expect("linked");
+        symlink("/dev/zero", container("device")).expect("linked");
         assert!(Reader::open(&container("good"), &Options::default()).await.is_ok());
-        for bad in ["link", "linked-dir", "pipe", "dir", "null"] {
+        for bad in ["link", "linked-dir", "pipe", "dir", "device"] {
             let (path, defaults) = (container(bad), Options::default());
             let opening = Reader::open(&path, &defaults);
             let opened = tokio::time::timeout(std::time::Duration::from_secs(10), opening).await.expect("no waiting");
@@ -455,7 +455,7 @@ mod tests {
                 out.extend(chunk);
                 continue;
             }
-            match reader.advance().await.expect("looked") {
+            match reader.advance().await.expect("advanced") {
                 NextFile::More => {}
                 NextFile::StillCurrent => return,
                 NextFile::Pending => panic!("no rotation is in progress"),
@@ -478,12 +478,13 @@ mod tests {
         write(0, 1);
         let mut reader = Reader::open(&path, &Options::default()).await.expect("opened");
         let (mut out, mut numbers) = (Vec::new(), Vec::new());
+        // A log file holds about 640 of these lines, and five files are kept.
         // Within a file, across one rotation, across several, and across more than are kept.
         for (from, to) in [(1, 300), (300, 800), (800, 2900), (2900, 7500)] {
             write(from, to);
             // As if all this was written between the last read and the advance.
             assert_eq!(
-                reader.advance().await.expect("looked"),
+                reader.advance().await.expect("advanced"),
                 if from == 1 { NextFile::StillCurrent } else { NextFile::More }
             );
             read_all(&mut reader, &mut out).await;

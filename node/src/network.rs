@@ -31,7 +31,7 @@ use crate::{
     },
 };
 
-/// After this, a pod's network setup fails with an event and is retried.
+/// How long a pod waits for the network to come up. After this, its network setup fails with an event and is retried.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Backoff bounds for starting the network.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
@@ -139,7 +139,8 @@ pub fn node_ips(config: &Config, join_ip: IpAddr, cluster: &Cluster) -> Result<D
     }
 }
 
-/// Builds the netdata configuration. `node_ips` may be `None` where addresses do not matter.
+/// Builds the configuration of `netdata`, the network data plane. `id` is the node ID. `node_ips` may be `None` where
+/// addresses do not matter, as in conflict checks and cleanup.
 pub fn settings(
     config: &Config,
     node_ips: Option<Dual<IpAddr>>,

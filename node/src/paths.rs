@@ -53,7 +53,7 @@ pub const LOG_LINKS: &str = "/var/log/containers";
 const PATH_MAP: [(&str, &str); 3] = [(KUBELET_DIR, "kubelet"), (POD_LOGS, "logs"), (LOG_LINKS, "log-links")];
 
 /// Maps well-known kubelet paths to directories under the agent's own, since several nodes may share a host. If that
-/// directory is not absolute, as in the default, paths map to themselves.
+/// directory is not absolute, as in `KubeletDirs::default()`, paths map to themselves.
 #[derive(Clone, Debug, Default)]
 pub struct KubeletDirs(PathBuf);
 

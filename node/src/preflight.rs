@@ -66,7 +66,7 @@ fn check_ipv6() -> Vec<Requirement> {
     requirements.chain(probe_results.into_iter().map(|(feature, result)| kernel_requirement(feature, result))).collect()
 }
 
-/// Runs the quick checks and starts the rest in the background. An agent in this process waits for them.
+/// Runs the quick checks and starts the rest in the background. A later [`check`] in this process waits for them.
 pub fn begin() -> Result<(), Error> {
     ensure(&quick_checks())?;
     tokio::task::spawn_blocking(cached_checks);

@@ -42,11 +42,12 @@ impl ProbeKind {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Report {
     pub container: String,
+    /// The container's attempt (its restart count), not the probe's.
     pub attempt: u32,
     pub kind: ProbeKind,
     /// Set when the verdict changed.
     pub verdict: Option<Verdict>,
-    /// The event message of a failed or errored attempt.
+    /// The event message if the probe failed or could not be run.
     pub failure: Option<String>,
 }
 
@@ -174,6 +175,7 @@ mod tests {
 
     #[tokio::test]
     async fn discards_a_probe_that_cannot_be_run() {
+        // Expands to about 4 MiB, more than exec accepts.
         let mut oversized = liveness(json!({"exec": {"command": ["$(V)".repeat(200)]}}));
         let env = json!([{"name": "V", "value": "x".repeat(20 << 10)}]);
         oversized.container.env = serde_json::from_value(env).expect("variables");

@@ -3,7 +3,8 @@
 //! `spec` has the sandbox spec, `message` the requests and responses, `state` the container state, and `frame` the wire
 //! format.
 //!
-//! Invariant: a shim outlives its agent, so their versions may differ. Older messages and files must stay readable.
+//! Invariant: a shim outlives its agent, so their versions may differ. Messages and files written by earlier
+//! releases must stay readable.
 
 mod frame;
 mod message;

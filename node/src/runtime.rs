@@ -68,9 +68,9 @@ struct Inner {
     images: ImageStore,
     host_features: HostFeatures,
     shim: SealedExe,
-    /// `/minik8s/<node's group>`.
+    /// `/minik8s/<node name>-<node ID>`: the parent cgroup of this node's pods and shims.
     cgroup: String,
-    /// `/minik8s/<node name>`: the cgroup of pods started by older versions.
+    /// `/minik8s/<node name>`: the cgroup of pods started by earlier releases of minik8s.
     legacy_cgroup: String,
     events: broadcast::Sender<RuntimeEvent>,
     /// The UIDs of pods whose shim's notifications are being turned into events.

@@ -1,4 +1,5 @@
-//! The container shim, one per pod, which outlives the agent: `minik8s shim --dir <run-dir>/pods/<uid>`.
+//! The container shim, one per pod, which outlives the agent:
+//! `minik8s shim --dir <run-dir>/pods/<uid> --cgroup <path>`.
 //!
 //! - `server`: the event loop
 //! - `namespaces`: the pod's namespaces
@@ -36,7 +37,7 @@ use crate::{
 /// A shim is small and its pod dies with it, so the OOM killer should pick something else.
 const OOM_SCORE: &str = "-998";
 
-/// The hidden subcommand `minik8s shim <args>`; `args` begins behind the word `shim`. Its standard input is the
+/// The hidden subcommand `minik8s shim <args>`; `args` begins after the word `shim`. Its standard input is the
 /// socket to listen on. Call it before any thread or async runtime exists.
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     match run(args) {

@@ -28,9 +28,10 @@ use crate::{
     volumes,
 };
 
-/// The file that records the agent's last run directory.
+/// The file that records the `--run-dir` with which the agent last started.
 const RUN_DIR_FILE: &str = "run-dir";
-/// Subdirectories that may be mounted from separate disks, such as keys or volumes.
+/// Subdirectories of the data directory on which an operator may mount a separate disk, for example for keys or
+/// volumes.
 const MOUNTABLE_DIRS: [&str; 8] =
     ["agent/storage", "agent", "containers", "images", "manifests", "snapshots", "store", "tls"];
 /// The number of pods removed concurrently.
@@ -207,7 +208,7 @@ mod tests {
 
     #[test]
     fn empties_own_disks_but_not_other_mounts() {
-        for is_disk in [true, false] {
+        for on_own_disk in [true, false] {
             let tmp = tempfile::tempdir().expect("a directory");
             let tmp = tmp.path().canonicalize().expect("canonical path");
             let create_dir = |path: &str| {
@@ -221,17 +222,17 @@ mod tests {
                 mount(Some(&from), &to, None::<&str>, MsFlags::MS_BIND, None::<&str>).expect("mounted");
             };
             let data_dir = create_dir("data");
-            if is_disk {
+            if on_own_disk {
                 bind_mount("disk", "data");
             }
             bind_mount("keys", "data/tls");
             bind_mount("others", "data/agent/pods/u/volume");
             remove_files(&data_dir).expect("removed");
-            assert_eq!(mounts::is_mounted(&data_dir), is_disk);
+            assert_eq!(mounts::is_mounted(&data_dir), on_own_disk);
             mounts::unmount_below(&tmp).expect("unmounted");
             let entry_count = |path: &str| fs::read_dir(tmp.join(path)).map_or(0, Iterator::count);
-            assert_eq!((entry_count("disk"), entry_count("keys"), entry_count("others")), (0, 0, 1), "{is_disk}");
-            assert_eq!(data_dir.exists(), is_disk);
+            assert_eq!((entry_count("disk"), entry_count("keys"), entry_count("others")), (0, 0, 1), "{on_own_disk}");
+            assert_eq!(data_dir.exists(), on_own_disk);
         }
     }
 }

@@ -222,7 +222,8 @@ fn prepare_persistent_volume(
     }
 }
 
-/// Bind-mounts a local directory at `mount_point` if mount flags apply. Returns the path to use.
+/// Bind-mounts a local directory at `mount_point` if `options` hold mount flags, such as `noexec`. Filesystem-specific
+/// options are ignored. Returns the path to use.
 fn with_options(dir: PathBuf, mount_point: &Path, options: &[String]) -> Result<PathBuf, String> {
     let (flags, _) = mount_options::split(options);
     if flags.is_empty() {
@@ -238,6 +239,7 @@ fn with_options(dir: PathBuf, mount_point: &Path, options: &[String]) -> Result<
 fn apply_fs_group(dir: PathBuf, mount_point: &Path, pod: &Pod) -> Result<PathBuf, String> {
     let Some(group) = fs_group(pod).filter(|_| !mount_point.exists()) else { return Ok(dir) };
     let policy = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group_change_policy.as_deref());
+    // An unset `fsGroupChangePolicy` acts as `OnRootMismatch`.
     let apply = || match policy != Some("Always") && fs_tree::has_group_ownership(&dir, group)? {
         true => fs::create_dir_all(mount_point),
         false => fs_tree::set_group_ownership(&dir, group).and_then(|()| fs::create_dir_all(mount_point)),
@@ -291,9 +293,9 @@ fn empty_dir(dir: &Path, source: &EmptyDirVolumeSource, memory: Option<i64>, gro
     fs::set_permissions(dir, fs::Permissions::from_mode(mode))
 }
 
-/// The size limit of one env file.
+/// The size limit of one env file: a file in a volume that a variable's `fileKeyRef` names.
 const MAX_ENV_FILE_BYTES: u64 = 64 << 10;
-/// No more env files are read for a container once they have this size together: all are held in memory.
+/// No more env files are read for a container once their total size reaches this, since all are held in memory.
 const MAX_ENV_FILES_BYTES: usize = 4 << 20;
 /// `PATH_MAX`: the kernel rejects longer paths.
 const MAX_SUB_PATH_BYTES: usize = 4096;
@@ -497,6 +499,7 @@ mod tests {
     fn prepare_error(volumes: serde_json::Value) -> String {
         let temp_dir = tempfile::tempdir().expect("a directory");
         assert!(
+            // A malformed name fails even if the volume is unused, so only the valid name `v` is checked.
             volumes[0]["name"] != "v"
                 || prepare(temp_dir.path(), &pod(volumes.clone(), json!([])), &Sources::default()).is_ok(),
             "an unused volume must not fail the pod"
@@ -572,6 +575,7 @@ mod tests {
         fs::write(disk.join("file"), "x").expect("written");
         let volume: PersistentVolume =
             serde_json::from_value(json!({"spec": {"local": {"path": disk}}})).expect("a volume");
+        // Prepares the volume for the pod `name`, and returns the group of the volume's file.
         let provide_for = |name: &str, security: serde_json::Value, access| {
             let pod = json!({"spec": {"containers": [], "securityContext": security}});
             let pod = serde_json::from_value(pod).expect("a pod");
@@ -583,7 +587,7 @@ mod tests {
         };
         let provide = |name, security| provide_for(name, security, Access::Write);
         let original_gid = fs::metadata(&disk).expect("a directory").gid();
-        assert_eq!(provide("free", json!({})), original_gid);
+        assert_eq!(provide("no-fs-group", json!({})), original_gid);
         assert_eq!(provide("a", json!({"fsGroup": 2000})), 2000);
         assert_eq!(provide("b", json!({"fsGroup": 3000})), 3000);
         assert_eq!(provide("a", json!({"fsGroup": 2000})), 3000, "applied only once per pod");

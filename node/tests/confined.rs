@@ -9,6 +9,7 @@ use std::process::Command;
 use common::{DEADLINE, Host, host};
 use node::{image::Image, runtime::*, volumes::atomic_writer};
 
+/// Set in the process that `rerun_on_cgroup_v2` starts.
 const CGROUP_V2_ONLY_ENV: &str = "MINIK8S_TEST_CGROUP2_ALONE";
 
 fn strings(list: &[&str]) -> Vec<String> {
@@ -36,8 +37,8 @@ async fn image_with_devices(host: &Host) -> Image {
         tar.append_data(&mut node, name, std::io::empty()).unwrap();
     }
     let layer = tar.into_inner().unwrap();
-    let archive = host.dir.join("odd.tar");
-    fs::write(&archive, common::docker_archive("odd:1", &[&common::busybox_layer(), &layer], "")).unwrap();
+    let archive = host.dir.join("devices.tar");
+    fs::write(&archive, common::docker_archive("devices:1", &[&common::busybox_layer(), &layer], "")).unwrap();
     host.runtime.images().import(&archive).await.unwrap().remove(0)
 }
 
@@ -193,6 +194,7 @@ async fn entering_process_does_not_expose_host_files() {
     assert!(!fd_listing.lines().any(|line| line.ends_with("-> /")), "{fd_listing}");
     // The scanner still responds, so it was not left frozen.
     let proc_status = host.runtime.exec_sync(&id, &strings(&["cat", "/proc/self/status"]), DEADLINE).await.unwrap();
+    // Mode 2 means that a seccomp filter applies to the exec'd process.
     assert!(String::from_utf8_lossy(&proc_status.stdout).contains("Seccomp:\t2"));
     assert_eq!(host.log_text(&scanner_spec.log_path), "");
     host.runtime.remove_sandbox("ptrace").await.unwrap();
@@ -521,6 +523,7 @@ async fn creates_mount_points_behind_symlinks_and_in_projected_volumes() {
         String::from_utf8(host.runtime.exec_sync(&id, &command, DEADLINE).await.unwrap().stdout).unwrap()
     };
     assert!(!write("1"), "mount points do not count as a change");
+    // `cat` concatenates the files: `key` holds the text passed to `write`, and each of the others holds "i".
     assert_eq!(read_files("key dir/file /etc/resolv.conf /away/file").await, "1iii");
     assert!(write("2"));
     assert_eq!(read_files("key file kubernetes.io/account/file").await, "2ii");
@@ -546,6 +549,7 @@ async fn mount_over_device_grants_no_device_access() {
     host.runtime.create_sandbox(&host.sandbox("random")).await.unwrap();
     let kmsg = host.dir.join("kmsg");
     mknod(&kmsg, SFlag::S_IFCHR, Mode::from_bits_truncate(0o666), makedev(1, 11)).unwrap();
+    // The final `grep` must print nothing: the staging directory `/dev/.waiting` is removed before the start.
     let script =
         "head -c 2 /dev/random | od -An -tx1; (: </dev/full) 2>/dev/null && echo opened; ls -a /dev | grep wait";
     for (attempt, privileged, expected) in [(0, false, " 00 00"), (1, true, " 00 00\nopened")] {

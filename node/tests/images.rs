@@ -1,4 +1,4 @@
-//! Pulling from a real registry (Debian's docker-registry) and importing, down to running what came. Needs root.
+//! Tests of pulling images from a real registry (Debian's docker-registry), importing and running them. Needs root.
 
 mod common;
 
@@ -61,7 +61,7 @@ impl Registry {
         format!("http://{}/v2/{path}", self.host)
     }
 
-    /// Configures it as a mirror of docker.io, after an unreachable one.
+    /// Returns a configuration with two mirrors of docker.io: an unreachable one, then this registry.
     fn registries(&self) -> Registries {
         Registries::parse(&format!(
             "mirrors: {{docker.io: {{endpoint: ['http://127.0.0.1:1', 'http://{}']}}}}",
@@ -318,6 +318,8 @@ async fn pull_authorization_persists() {
     let name = format!("{}/own:v1", registry.host);
     let dir = tempfile::tempdir().unwrap();
     let secret = |uid: &str| PullSecret { uid: uid.to_owned(), auth: Auth::Bearer(uid.to_owned()) };
+    // Each row pulls with a Secret, or anonymously, and says which of the Secrets a, b and c may then use the image
+    // without a pull of their own.
     for (pulled_by, admitted) in
         [(Some("a"), [true, false, false]), (Some("b"), [true, true, false]), (None, [true, true, true])]
     {
@@ -391,6 +393,7 @@ async fn imports_docker_and_oci_archives() {
         json!({"schemaVersion": 2, "manifests": [{"digest": digest(manifest.as_bytes()), "size": manifest.len(),
         "annotations": {"io.containerd.image.name": "quay.io/team/tool:v2"}}]})
         .to_string();
+    // Builds an OCI layout in which `layer` is the content stored under the real layer's digest.
     let archive = |layer: &[u8]| {
         let mut tar = tar::Builder::new(Vec::new());
         let mut add = |path: &str, data: &[u8]| {

@@ -1,4 +1,4 @@
-//! Containers through a real shim. Needs root.
+//! Tests of the container runtime through a real shim. Needs root.
 
 mod common;
 
@@ -36,6 +36,7 @@ async fn a_container_runs_logs_and_leaves_nothing() {
     assert_eq!((exit.code, exit.signal, exit.oom_killed), (7, None, false));
     let mut lines: Vec<String> = host.log_text(&host.log("u1")).lines().map(str::to_owned).collect();
     lines.sort();
+    // The lone "1" is grep's count: `lo` is up. The other is the image's `FROM_IMAGE`.
     assert_eq!(lines, ["1", "1 two words", "end", "err", "pod-host"]);
     assert_eq!(host.runtime.images().in_use().unwrap().len(), 1);
     host.runtime.remove(&id).await.unwrap();
@@ -89,6 +90,7 @@ async fn container_is_confined_by_default() {
     };
     let (_, text) = host.output(&strict).await;
     assert!(text.lines().any(|l| l == "101"), "{text}");
+    // In the image, user 101 has the primary group 102 and the supplementary group 200.
     assert!(text.contains("102 200") && text.contains("read-only"), "{text}");
     assert!(text.contains("ports from 0"), "any user in a pod may bind low ports: {text}");
     assert!(
@@ -96,9 +98,9 @@ async fn container_is_confined_by_default() {
         "{text}"
     );
     let privileged_spec = ContainerSpec {
-        name: "open".into(),
+        name: "privileged".into(),
         security: Security { privileged: true, ..Default::default() },
-        log_path: host.dir.join("logs/u2/open.log"),
+        log_path: host.dir.join("logs/u2/privileged.log"),
         ..host.container("u2", "grep Seccomp: /proc/self/status; mount -t tmpfs x /tmp && echo mounted; ls /dev")
     };
     let (_, text) = host.output(&privileged_spec).await;
@@ -367,6 +369,7 @@ async fn failed_create_reports_cause_and_leaves_nothing() {
             "lies in /proc",
         ),
         (ContainerSpec { name: "../../etc".into(), ..base.clone() }, "not a valid name"),
+        // A leaked descriptor must not serve as the working directory (CVE-2024-21626). Any error will do.
         (ContainerSpec { working_dir: Some("/proc/self/fd/7".into()), ..base.clone() }, ""),
     ];
     for (spec, want) in cases {
@@ -447,6 +450,7 @@ async fn attach_streams_stdin_and_stdout() {
     let mut bytes = Vec::new();
     let mut stdout = session.stdout.take().unwrap();
     tokio::time::timeout(DEADLINE, stdout.read_to_end(&mut bytes)).await.unwrap().unwrap();
+    // The zeros, then "\nend\n".
     assert_eq!(bytes.len(), 3_000_005);
     assert_eq!(session.wait().await.unwrap().code, 0);
     host.runtime.remove_sandbox("u10").await.unwrap();
@@ -497,7 +501,7 @@ async fn mounting_host_dev_does_not_modify_it() {
     use nix::sys::stat::{Mode, SFlag, makedev, mknod};
     let host = host("dev").await;
     host.runtime.create_sandbox(&host.sandbox("u14")).await.unwrap();
-    let (dev, termination_log) = (host.dir.join("dev"), host.dir.join("words"));
+    let (dev, termination_log) = (host.dir.join("dev"), host.dir.join("termination-log"));
     fs::create_dir(&dev).unwrap();
     mount(Some("tmpfs"), &dev, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
     mknod(&dev.join("null"), SFlag::S_IFCHR, Mode::from_bits_truncate(0o666), makedev(1, 3)).unwrap();
@@ -517,9 +521,10 @@ async fn mounting_host_dev_does_not_modify_it() {
         ..host.container("u14", "ls /dev; echo x >/dev/null; echo new >/dev/sda; echo last >/dev/termination-log")
     };
     for privileged in [false, true] {
-        let name = if privileged { "high" } else { "low" };
+        let name = if privileged { "privileged" } else { "default" };
         let security = Security { privileged, ..Default::default() };
         let (exit, text) = host.output(&ContainerSpec { name: name.into(), security, ..spec.clone() }).await;
+        // The first run creates `sda` after its `ls`, so only the second run lists it.
         let found: Vec<&str> = text.lines().filter(|line| *line != "sda").collect();
         assert_eq!((exit.code, found), (0, vec!["null", "ptmx", "termination-log"]), "{text}");
         assert_eq!(fs::read_to_string(&termination_log).unwrap(), "last\n");

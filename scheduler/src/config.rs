@@ -10,7 +10,8 @@ use crate::{
     score,
 };
 
-/// Process-level fields of kube-scheduler, which are accepted and ignored.
+/// Top-level fields that do not affect profiles: the type's name, which [`read`] checks, and kube-scheduler's process
+/// settings, which are accepted and ignored.
 const IGNORED_FIELDS: &str = "apiVersion kind clientConnection leaderElection parallelism enableProfiling \
                               enableContentionProfiling delayCacheUntilActive";
 const PREEMPTION: &str = "DefaultPreemption";
@@ -235,6 +236,7 @@ mod tests {
         let packed = Profile {
             name: "packed".into(),
             disabled_filters: ["NodePorts"].into(),
+            // In the order of `score::ALL`: all disabled, except NodeAffinity (1) and NodeResourcesFit (5).
             weights: score::ALL.iter().map(|row| row.name).zip([0, 1, 0, 0, 5, 0, 0, 0]).collect(),
             preempts: false,
             percentage_of_nodes_to_score: 50,
@@ -256,7 +258,7 @@ mod tests {
                 "profiles[0].plugins.bind: not supported; supported fields are multiPoint,",
             ),
             (
-                json!([{"plugins": {"score": {"enabled": [{"name": "Own"}]}}}]),
+                json!([{"plugins": {"score": {"enabled": [{"name": "UnknownPlugin"}]}}}]),
                 "profiles[0].plugins.score.enabled[0].name: must be one of NodeName,",
             ),
             (

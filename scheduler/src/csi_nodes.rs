@@ -27,7 +27,8 @@ impl CsiConstraints {
         limits.any(|(driver, _)| new.iter().any(|(name, _)| name == driver))
     }
 
-    /// Computes the constraints for `new` volumes, given the `attached` ones by node name.
+    /// Computes the constraints for `new` volumes, given the `attached` ones by node name. `is_required` says whether
+    /// a driver's CSIDriver sets `preventPodSchedulingIfMissing`.
     pub fn compute(
         new: &BTreeSet<CsiVolume>,
         nodes: &[Arc<CSINode>],
@@ -92,6 +93,7 @@ mod tests {
             let driver = json!({"name": "d", "nodeID": "n", "allocatable": {"count": count}});
             Arc::new(from_value(json!({"metadata": {"name": name}, "spec": {"drivers": [driver]}})).expect("a node"))
         };
+        // Each node is named for how many volumes of driver `d` it allows.
         let nodes = [node("two", json!(2)), node("any", Value::Null), node("none", json!(0))];
         assert!(
             CsiConstraints::are_limited(&volumes(&["d/x"]), &nodes)
@@ -107,10 +109,10 @@ mod tests {
             (&["e/x"], &["d/a", "d/b"], true),
         ] {
             let attached = HashMap::from([("two".to_owned(), volumes(attached))]);
-            let drivers = CsiConstraints::compute(&volumes(new), &nodes, &attached, |_| false);
-            assert_eq!(drivers.check("two").is_ok(), fits, "{new:?} with attached {attached:?}");
-            assert!(drivers.check("any").is_ok() && drivers.check("unknown").is_ok());
-            assert_eq!(drivers.check("none").is_ok(), new == ["e/x"]);
+            let constraints = CsiConstraints::compute(&volumes(new), &nodes, &attached, |_| false);
+            assert_eq!(constraints.check("two").is_ok(), fits, "{new:?} with attached {attached:?}");
+            assert!(constraints.check("any").is_ok() && constraints.check("unknown").is_ok());
+            assert_eq!(constraints.check("none").is_ok(), new == ["e/x"]);
         }
         let constraints = CsiConstraints::compute(&volumes(&["d/x"]), &nodes, &HashMap::new(), |driver| driver == "d");
         assert!(constraints.check("two").is_ok());

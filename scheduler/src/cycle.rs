@@ -10,8 +10,8 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// Stop after finding this many feasible nodes, unless the profile asks for more. Further ones cost more than they
-/// gain.
+/// Stop after finding this many feasible nodes, unless the profile's `percentageOfNodesToScore` asks for more. Scoring
+/// further nodes takes time and rarely finds a much better one.
 const MIN_FEASIBLE_NODES: usize = 100;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,6 +101,7 @@ mod tests {
     use super::*;
     use crate::node_info::NodeFacts;
 
+    /// A node with room for 3 pods. `extra` maps JSON pointers to the values to set there.
     fn node(name: &str, extra: Value) -> NodeFacts {
         let mut node = json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}, "spec": {},
             "status": {"allocatable": {"cpu": "2", "memory": "4Gi", "pods": "3"}}});

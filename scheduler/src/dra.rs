@@ -55,7 +55,7 @@ const CHANGE_BUFFER: usize = 64;
 pub struct PodClaim {
     /// `None` until it is generated from its template.
     pub name: Option<String>,
-    /// Whether it is generated for this pod.
+    /// Whether it is generated for this pod from a ResourceClaimTemplate.
     pub is_generated: bool,
 }
 
@@ -160,18 +160,18 @@ pub struct DraManager {
 
 impl DraManager {
     pub fn new(client: Client) -> DraManager {
-        let (changed, changes) = mpsc::channel(CHANGE_BUFFER);
+        let (change_sender, changes) = mpsc::channel(CHANGE_BUFFER);
         let selector_cache = SelectorCache::default();
-        let (pending, excluded) = (Vec::new(), Vec::new());
+        let (assumed_allocations, excluded_devices) = (Vec::new(), Vec::new());
         DraManager {
             client,
             caches: None,
-            change_sender: changed,
+            change_sender,
             changes,
             inventory: None,
             selector_cache,
-            assumed_allocations: pending,
-            excluded_devices: excluded,
+            assumed_allocations,
+            excluded_devices,
         }
     }
 
@@ -279,7 +279,7 @@ impl DraManager {
         }))
     }
 
-    /// Excludes these devices from allocation until the returned value is dropped.
+    /// Excludes these devices, whose binding conditions failed, from allocation until the returned value is dropped.
     pub fn exclude(&mut self, devices: Vec<String>) -> Arc<Vec<String>> {
         let devices = Arc::new(devices);
         self.excluded_devices.retain(|other| other.strong_count() > 0);

@@ -47,7 +47,7 @@ pub struct Filter {
 /// In evaluation order. The first rejection is the node's reason, except that [`fits`] lists all insufficient
 /// resources.
 pub const ALL: &[Filter] = &[
-    // First, because a pod that names its node, such as a daemon pod, rules out all others.
+    // First, because a pod whose node affinity names its node, such as a DaemonSet's, rules out all others.
     Filter { name: "NodeName", check: node_name },
     Filter { name: "NodeUnschedulable", check: unschedulable },
     Filter { name: "TaintToleration", check: taints },
@@ -127,6 +127,7 @@ fn volumes(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rej
 }
 
 fn fits(pod: &PodInfo, Candidate { node, facts, .. }: &Candidate) -> Result<(), Rejection> {
+    // `Remedy::Nodes` is the lesser and wins: if one request exceeds the node's allocatable, removing pods cannot help.
     let merge = |first: Rejection, second: Rejection| {
         first.remedy.min(second.remedy).reject(format!("{}, {}", first.message, second.message))
     };

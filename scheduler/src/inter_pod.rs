@@ -125,7 +125,7 @@ impl<'a> InterPodState<'a> {
         term_counts.map(move |(domains, max_pods)| Some(domains.pods.count_for(facts)? <= *max_pods))
     }
 
-    /// Returns each candidate's raw spread score, or `None` if it lacks a topology label.
+    /// Returns each candidate's raw spread score, where lower is better, or `None` if it lacks a topology label.
     pub fn spread_scores(&self, candidates: &[Candidate]) -> Vec<Option<i64>> {
         let term_counts = self.constraint_counts.iter().flat_map(|constraint_counts| &constraint_counts.soft_spread);
         let counts: Vec<&DomainCounts> = term_counts.map(|domains| &domains.pods).collect();
@@ -149,7 +149,8 @@ impl<'a> InterPodState<'a> {
         candidates.iter().map(raw_score).collect()
     }
 
-    /// The default constraints, which spread an owner's pods over nodes and zones.
+    /// Scores by kube-scheduler's default constraints, which spread an owner's pods over nodes and zones. They apply
+    /// only to a pod without spread constraints of its own, hard or soft.
     fn default_spread_scores(&self, candidates: &[Candidate]) -> Vec<Option<i64>> {
         const DEFAULT_NODE_SKEW: i64 = 3;
         const DEFAULT_ZONE_SKEW: i64 = 5;
@@ -187,7 +188,7 @@ fn sum<'a>(counts: impl IntoIterator<Item = &'a DomainCounts>, facts: &NodeFacts
     counts.into_iter().filter_map(|count| count.count_for(facts)).sum()
 }
 
-/// With more domains each has fewer pods, so one pod weighs more.
+/// kube-scheduler's weight of one pod in a spread score. With more domains each has fewer pods, so one pod weighs more.
 fn weight(domains: usize) -> f64 {
     (domains as f64 + 2.0).ln()
 }
@@ -241,7 +242,7 @@ mod tests {
         PodInfo { node: node.map(str::to_owned), ..info }
     }
 
-    /// Two nodes in zone a, one in b, and one in none.
+    /// Nodes `a1` and `a2` in zone a, `b1` in zone b, and `x` in none. `running` holds (pod, node, spec).
     fn cluster(running: &[(&str, &str, Value)]) -> Snapshot {
         let mut snapshot = Snapshot::default();
         for (name, zone) in [("a1", Some("a")), ("a2", Some("a")), ("b1", Some("b")), ("x", None)] {
@@ -288,7 +289,7 @@ mod tests {
         spec
     }
 
-    /// Returns each node's rejection message, empty if it is feasible.
+    /// Returns the rejection messages of `a1`, `a2`, `b1` and `x`, each empty if the node is feasible.
     fn rejections(snapshot: &Snapshot, pod: &PodInfo) -> Vec<String> {
         let inter_pod = InterPodState::for_pod(pod, snapshot);
         let rejection_message = |(slot, node): (usize, &NodeInfo)| {

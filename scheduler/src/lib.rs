@@ -5,15 +5,15 @@
 //! - [`snapshot`]: all nodes with their pods; [`topology_counts`]: pod counts per topology domain
 //! - [`node_affinity`]: node selectors, node affinity and tolerations
 //! - [`volume_binding`], [`csi_nodes`]: volume topology and limits; [`dra`]: Dynamic Resource Allocation;
-//!   [`prefilter`]: why their claims cannot be resolved
+//!   [`prefilter`]: errors in resolving a pod's volume and device claims
 //! - [`inter_pod`]: inter-pod affinity and topology spread
 //! - [`filter`], [`score`]: the tables of filter and score plugins
 //! - [`profile`]: the plugins that apply to a pod, read by [`config`]
 //! - [`cycle`]: the decision for one pod
 //! - [`preemption`]: victim selection; [`nominated`]: nominated pods
 //! - [`queue`]: the scheduling queue
-//! - [`run`](mod@run): the loop that watches and binds; `events`: conditions and events; `selected_node`: a claim's
-//!   node
+//! - [`run`](mod@run): the loop that watches and binds; `events`: conditions and events; `selected_node`: the
+//!   `selected-node` annotation of PersistentVolumeClaims
 //!
 //! Invariant: a decision depends only on the snapshot and the pod, not on clocks or I/O.
 //!

@@ -33,7 +33,7 @@ impl NodeFacts {
         node_affinity::Node { name: &self.name, labels: &self.labels }
     }
 
-    /// Like `new`, but treats a node without a `Ready` condition as tainted not-ready.
+    /// Like `new`, but treats a node that has not reported a `Ready` condition yet as tainted not-ready.
     pub fn observed(node: &Node) -> NodeFacts {
         let mut facts = NodeFacts::new(node);
         let conditions = node.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();

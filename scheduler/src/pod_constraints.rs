@@ -16,7 +16,7 @@ pub type Namespaces = HashMap<String, Labels>;
 pub struct PodConstraints {
     /// Required affinity: each term must match a pod in the same domain.
     pub affinity: Vec<AffinityTerm>,
-    /// Required anti-affinity: no term may match there. Also applies to later pods.
+    /// Required anti-affinity: no term may match a pod in the same domain. Also keeps later matching pods out.
     pub anti_affinity: Vec<AffinityTerm>,
     /// Preferred terms with their weights, negative for anti-affinity.
     pub preferred: Vec<(i64, AffinityTerm)>,

@@ -120,7 +120,7 @@ impl PodInfo {
         self.labels.0.as_ref().is_some_and(|pod| pod.ephemeral_claims().any(|pod_claim| pod_claim == name))
     }
 
-    /// The images of its containers, each with its tag.
+    /// The images of its regular and init containers, with `:latest` added where there is no tag or digest.
     pub fn images(&self) -> impl Iterator<Item = String> {
         let spec = self.labels.0.iter().filter_map(|pod| pod.spec.as_ref());
         let containers = spec.flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
@@ -136,10 +136,12 @@ impl PodInfo {
         !(self.volume_claims.is_empty() && self.device_claims.is_empty())
     }
 
+    /// Returns whether it uses this PersistentVolumeClaim.
     pub fn has_claim(&self, namespace: &str, name: &str) -> bool {
         self.key.namespace == namespace && self.volume_claims.iter().any(|claim| claim == name)
     }
 
+    /// Returns whether it uses this ResourceClaim.
     pub fn has_device_claim(&self, claim: &Key) -> bool {
         let has_name = |pod_claim: &PodClaim| pod_claim.name.as_ref() == Some(&claim.name);
         self.key.namespace == claim.namespace && self.device_claims.iter().any(has_name)

@@ -13,7 +13,7 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// Stop after finding this many candidate nodes. Further ones cost more than they gain.
+/// Stop after finding this many candidate nodes. Searching further takes time and rarely finds a much cheaper one.
 const MAX_CANDIDATES: usize = 100;
 
 /// A node and its victims. There are none if waiting for terminating pods suffices.
@@ -68,7 +68,7 @@ fn select_victims(
     let terminating: Vec<_> = lower_priority_pods.extract_if(.., |other| other.terminating).collect();
     // Reprieve as many pods as possible: budget-violating ones first, then by priority.
     lower_priority_pods
-        .sort_by(|left, other| (Reverse(left.priority), &left.key).cmp(&(Reverse(other.priority), &other.key)));
+        .sort_by(|left, right| (Reverse(left.priority), &left.key).cmp(&(Reverse(right.priority), &right.key)));
     let violating = budget_violations(&lower_priority_pods, budgets);
     lower_priority_pods.sort_by_key(|other| !violating.contains(&other.key));
     let mut victims = Vec::new();
@@ -118,14 +118,14 @@ mod tests {
     use super::*;
     use crate::node_info::NodeFacts;
 
-    fn pod(name: &str, node: &str, priority: i32, cpu: i64) -> PodInfo {
+    fn pod(name: &str, node: &str, priority: i32, milli_cpu: i64) -> PodInfo {
         let labelled = json!({"metadata": {"labels": {"name": name, "node": node}}});
         let labels = PodInfo::new(&Arc::new(from_value(labelled).expect("a pod"))).labels;
         PodInfo {
             labels,
             key: Key::new("d", name),
             priority,
-            requests: Resources { milli_cpu: cpu, ..Resources::default() },
+            requests: Resources { milli_cpu, ..Resources::default() },
             node: Some(node.to_owned()).filter(|node| !node.is_empty()),
             ..PodInfo::default()
         }
@@ -147,6 +147,7 @@ mod tests {
             pod("b-two", "b", 2, 500),
             pod("c-same", "c", 10, 1000),
         ];
+        // Returns the victims' names. The tuple is a PodDisruptionBudget: its label, value and allowed disruptions.
         let victims_for = |preemptor: &PodInfo, (label, value, allowed): (&str, &str, i32)| {
             let mut snapshot = Snapshot::default();
             for name in ["a", "b", "c"] {

@@ -17,7 +17,7 @@ pub struct Profile {
     pub weights: BTreeMap<&'static str, i64>,
     /// Whether the `DefaultPreemption` plugin is enabled.
     pub preempts: bool,
-    /// `percentageOfNodesToScore`. 0 uses the default.
+    /// `percentageOfNodesToScore`. The search never stops before 100 feasible nodes, so 0 means 100 nodes.
     pub percentage_of_nodes_to_score: usize,
     pub fit: Fit,
 }

@@ -1,4 +1,5 @@
-//! The scheduling queue: active, backing-off and unschedulable pods. Pure.
+//! The scheduling queue. Pods are ready, retrying or parked, which kube-scheduler calls active, backoff and
+//! unschedulable. Pure.
 
 use std::{
     cmp::Reverse,
@@ -32,7 +33,7 @@ enum State {
     /// Being scheduled. Returns through [`SchedulingQueue::park`], [`SchedulingQueue::retry`] or
     /// [`SchedulingQueue::forget`].
     InFlight,
-    /// Unschedulable at the last attempt.
+    /// Unschedulable at the last attempt, or waiting for its claims. Stays here until a change wakes it.
     Parked(Remedy),
     /// Backing off until this time after a failed write.
     Retrying(Instant),
@@ -50,7 +51,7 @@ pub struct PendingCounts {
 #[derive(Debug, Default)]
 pub struct SchedulingQueue {
     // Invariant: `ready` holds exactly the entries in state Ready, and `retrying` those in state Retrying; `parked`
-    // counts those in state Parked. Entries are boxed because the table keeps its peak size.
+    // counts those in state Parked. Entries are boxed because the map never shrinks from its peak size.
     entries: HashMap<Key, Box<Entry>>,
     ready: BTreeMap<Position, Key>,
     retrying: BTreeMap<(Instant, Position), Key>,

@@ -41,7 +41,8 @@ use crate::{
 
 mod nomination;
 
-/// Enough to keep the store's batches full; more would only decide on older snapshots.
+/// Enough to keep the datastore's write batches full. With more, pods would only wait longer between their decision
+/// and their binding.
 const MAX_CONCURRENT_BINDINGS: usize = 128;
 
 /// Scheduling decisions between two polls for changes.
@@ -513,7 +514,8 @@ impl Scheduler {
         }
         let (info, profile) = (PodInfo::new(pod), self.profiles.named(scheduler_name(pod)));
         if info.node.is_some() {
-            // Binding may have added labels, so treat it as a new pod.
+            // Binding may have copied the node's topology labels to the pod. If so, treat it as a new pod, so that
+            // `place` wakes only the pods that it may help.
             if self.assumed.remove(&info.key).is_some_and(|assumed| assumed.labels != info.labels) {
                 self.snapshot.remove_pod(&info.key);
             }
@@ -553,7 +555,7 @@ impl Scheduler {
         let exists = |key: &Key| self.caches.pods.by_key(key).is_some_and(|pod| !object::is_deleting(&*pod));
         self.assumed.retain(|key, _| exists(key));
         self.last_messages.retain(|key, _| exists(key));
-        // Keep assumed pods queued, because their binding may still fail.
+        // Keep assumed pods queued, because their binding may still fail. `observe` below queues the others again.
         self.queue.retain(|key| self.assumed.contains_key(key));
         for pod in nominations.into_iter().filter(|pod| exists(&pod.key)) {
             self.nominated.nominate(&mut self.snapshot, pod);

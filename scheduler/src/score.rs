@@ -1,6 +1,6 @@
 //! Score plugins: rank the feasible nodes. A new plugin is one function and one row of [`ALL`]. Pure.
 //!
-//! Scores and weights match kube-scheduler's, so a pod gets the same node unless there is a tie.
+//! Scores and weights match kube-scheduler's, so among the same candidates a pod gets the same node, barring ties.
 
 use api::scheduling::taint::tolerates;
 use shared::views::pod::Compute;
@@ -127,7 +127,8 @@ fn fit(pod: &PodInfo, candidates: &[Candidate]) -> Vec<i64> {
     candidates.iter().map(score_node).collect()
 }
 
-/// Scores from 50, if the pod unbalances CPU and memory, to 100, if it balances them.
+/// Scores how the pod changes the balance of CPU and memory utilization: from 50 (much worse) through 75 (no change) to
+/// 100 (much better). A pod that requests neither scores 0 everywhere.
 fn balanced(pod: &PodInfo, candidates: &[Candidate]) -> Vec<i64> {
     let requested = Compute { milli_cpu: pod.requests.milli_cpu, memory: pod.requests.memory };
     if requested == Compute::default() {
@@ -211,7 +212,7 @@ mod tests {
             snapshot.set_node(NodeFacts::new(&node));
         }
         let running = pod(requests("350m", "1Gi"));
-        snapshot.set_pod(PodInfo { key: client::Key::new("d", "runs"), node: Some("a".to_owned()), ..running });
+        snapshot.set_pod(PodInfo { key: client::Key::new("d", "running"), node: Some("a".to_owned()), ..running });
         snapshot
     }
 

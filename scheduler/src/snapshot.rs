@@ -40,7 +40,7 @@ pub struct Snapshot {
     priorities: BTreeMap<i32, usize>,
     // Invariant: how many of `pods` each owner has, by their slots.
     owners: HashMap<String, HashMap<usize, u32>>,
-    // Invariant: this and the next field count every known node and its pods.
+    // Invariant: `existing_terms` and `cached_counts` count every known node and its pods.
     existing_terms: ExistingTerms,
     /// Most recently used first.
     cached_counts: VecDeque<ConstraintCounts>,
@@ -160,7 +160,8 @@ impl Snapshot {
         SchedulingImpact::Relevant
     }
 
-    /// Updates a node's images. Call it before [`Snapshot::set_node`]. Images never affect feasibility.
+    /// Updates a node's images. Follow it with [`Snapshot::set_node`], since it may create the node's slot. Images
+    /// never affect feasibility.
     pub fn set_images(&mut self, node: &Node) {
         let slot = self.get_or_create_slot(object::name(node));
         // Most node updates leave the images unchanged.
@@ -260,7 +261,7 @@ impl Snapshot {
         Some(pod)
     }
 
-    /// Counts a node and its pods, if it is known.
+    /// Adds a node and its pods to the topology counts, or removes them. Does nothing if the Node object is unknown.
     fn count_node(&mut self, slot: usize, delta: Delta) {
         let Some(facts) = &self.nodes[slot].facts else { return };
         self.cached_counts.iter_mut().for_each(|counts| counts.count_node(facts, delta));

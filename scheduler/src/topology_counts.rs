@@ -61,14 +61,14 @@ impl DomainCounts {
     }
 }
 
-/// The terms of existing pods that affect later ones. Replicas with equal terms share an entry.
+/// The terms of existing pods that affect the pods scheduled next. Replicas with equal terms share an entry.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ExistingTerms {
     /// Pod counts per required anti-affinity term.
     pub anti_affinity: HashMap<AffinityTerm, DomainCounts>,
     /// Summed weights per affinity or preferred term.
     pub affinity_weights: HashMap<AffinityTerm, DomainCounts>,
-    /// Each owner's pod count per zone.
+    /// The pod count per zone of each controller, by its UID.
     pub siblings: HashMap<String, DomainCounts>,
 }
 
@@ -133,11 +133,11 @@ pub struct Domains {
 }
 
 impl Domains {
-    /// Returns the global minimum: the pod count of the emptiest domain.
+    /// Returns the global minimum: the pod count of the emptiest domain, or 0 with fewer domains than `minDomains`.
     pub fn min_pods(&self, rule: &SpreadConstraint) -> i64 {
         let (domains, pods) = (self.nodes.by_value.len(), &self.pods.by_value);
-        let is_any_empty = domains < rule.min_domains || pods.len() < domains;
-        if is_any_empty { 0 } else { pods.values().copied().min().unwrap_or(0) }
+        let is_zero = domains < rule.min_domains || pods.len() < domains;
+        if is_zero { 0 } else { pods.values().copied().min().unwrap_or(0) }
     }
 }
 

@@ -368,6 +368,7 @@ mod tests {
         })
     }
 
+    /// `allowed` is `allowedTopologies`. Each row of `storage` is a zone, its capacity and its `maximumVolumeSize`.
     fn provisioner(allowed: Value, storage: Option<&[(&str, &str, Value)]>) -> Option<Provisioner> {
         let class = json!({"metadata": {"name": "c"}, "provisioner": "d", "allowedTopologies": allowed});
         let capacity = |(zone, total, max_volume_size): &(&str, &str, Value)| {
@@ -400,11 +401,13 @@ mod tests {
     #[test]
     fn node_must_satisfy_all_claims() {
         let (a1, a2, b) = (volume("a1", "a", json!({})), volume("a2", "a", json!({})), volume("b", "b", json!({})));
+        // Its node affinity selects zone a, but its zone label says b or c (`__` separates zones).
         let elsewhere = volume("z", "a", json!({"topology.kubernetes.io/zone": "b__c"}));
         let in_b = json!([{"matchLabelExpressions": [{"key": "zone", "values": ["b", "c"]}]}]);
         let anywhere = || provisioner(Value::Null, None);
         let affinity = "node(s) didn't match PersistentVolume's node affinity";
         let no_storage = "node(s) did not have enough free storage";
+        // `on_a` and `on_b` are the errors on the nodes in zones a and b. Empty means that the pod fits.
         for (case, claims, on_a, on_b) in [
             ("bound", vec![ClaimBinding::Bound(a1.clone())], "", affinity),
             (
@@ -475,6 +478,7 @@ mod tests {
     #[test]
     fn prefers_nodes_with_most_free_storage() {
         let storage = [("a", "100", Value::Null), ("b", "20", Value::Null)];
+        // The percentage left free in zones a, b and c. In the second case, zone a uses an existing volume of 40 bytes.
         for (claim, expected) in [
             (unbound_claim(10, &[], provisioner(Value::Null, Some(&storage))), [90, 50, 0]),
             (unbound_claim(10, &[&volume("a", "a", json!({}))], provisioner(Value::Null, Some(&storage))), [75, 50, 0]),

@@ -56,7 +56,7 @@ impl Store {
     }
 }
 
-/// A store's revision and generation. Its successor must reuse neither.
+/// A store's revision and generation (see [`GENERATION`]). A store that replaces it must reuse neither.
 #[derive(Debug, Clone, Copy, Default)]
 struct Counters {
     revision: Revision,
@@ -71,6 +71,7 @@ impl Counters {
 }
 
 /// Starts a new cluster generation with one member, so that earlier members are not mistaken for current ones.
+/// `replaced` holds the counters of the store being overwritten, which may be ahead of `image`, or else zeros.
 fn start_new_generation(image: &mut StateImage, member_id: u64, replaced: Counters) {
     let generation = Counters::of(image).generation.max(replaced.generation);
     // Use the clock, so that two restores of one snapshot get different generations.

@@ -1,8 +1,9 @@
-//! The checkpoint: a copy of the base state in sled, so that startup need not replay the whole log.
+//! The checkpoint: a copy in sled of the base (the state just before the history; see `mvcc`), so that startup need not
+//! replay the whole log.
 //!
 //! It is only a cache, written at log compaction and at shutdown, off the commit path. The snapshot and the log hold
 //! everything, so losing it loses no data. sled's crash guarantees are not relied on: the base record is absent during
-//! an update, and holds a key count and a checksum sum, so an incomplete state is detected and set aside.
+//! an update, and holds a key count and a sum of the keys' digests, so an incomplete state is detected and set aside.
 
 use std::{
     collections::BTreeMap,
@@ -43,7 +44,7 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The free space that sled needs beyond its own size: one update, with a wide margin.
 const MIN_FREE_BYTES: u64 = 32 << 20;
 
-/// The sled key of the base record. Every store key is written behind [`KEY_PREFIX`].
+/// The sled key of the base record. The store's own keys are prefixed with [`KEY_PREFIX`].
 const BASE_KEY: &[u8] = b"b";
 const KEY_PREFIX: u8 = b'k';
 
@@ -115,8 +116,8 @@ impl Checkpoint {
         catch_unwind(attempt).unwrap_or_else(|_| Err("sled panicked".to_owned()))
     }
 
-    /// Updates the database to `image`, the base at `log_time`. Invalidates it instead if a full rewrite would cost
-    /// more CPU than it can save at startup.
+    /// Updates the database to `image`, the base at `log_time`. Invalidates it instead if it needs a full rewrite
+    /// and the last one was too recent (see [`REWRITE_INTERVAL_FACTOR`]).
     pub fn update(&mut self, image: &StateImage, dirty: DirtyKeys, log_time: u64) -> Result<(), sled::Error> {
         if self.is_valid
             && let Some(keys) = dirty.into_keys()
@@ -281,7 +282,7 @@ mod tests {
         mvcc::{Change, Limits, Position, State},
     };
 
-    /// Applies a put, and returns the changes that leave the history.
+    /// Applies a put and trims the whole history, so that the put reaches the base. Returns the trimmed changes.
     fn put(state: &mut State, key: usize) -> Vec<Change> {
         let index = state.position().index + 1;
         let then = vec![Op::Put { key: format!("{key:08}").into(), value: index.to_string().into(), lease: None }];

@@ -31,7 +31,8 @@ pub enum Command {
     },
 }
 
-/// A command and the Unix time in milliseconds at which it was proposed. The time is used only to bound the history.
+/// A command and the Unix time in milliseconds at which it was proposed. The time is used only to bound the history and
+/// to report a lease's remaining TTL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposal {
     pub proposed_at: u64,
@@ -428,7 +429,7 @@ mod tests {
         }
     }
 
-    /// Entries written before `Compare::Keys` existed.
+    /// Pins the bytes of entries that existing logs may hold.
     #[test]
     fn old_entries_stay_readable() {
         let txn = Txn {

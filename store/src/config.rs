@@ -6,7 +6,7 @@ use crate::mvcc::Limits;
 
 /// The default quota, the same as etcd's. All data is also held in memory.
 pub const DEFAULT_QUOTA_BYTES: usize = 2 << 30;
-/// A hard limit on the values in the history, regardless of the other limits, to bound memory.
+/// Limits the keys and values in the history, regardless of the other limits, to bound memory.
 const HISTORY_BYTES: usize = 64 << 20;
 
 /// Matches kube-apiserver's compaction interval, after which continue tokens expire.

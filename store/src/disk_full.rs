@@ -38,6 +38,7 @@ mod tests {
 
     #[test]
     fn lower_priorities_leave_space_for_cleanup() {
+        // After a write of 10 bytes, `Status` must leave one segment (1600), and `Cleanup` Raft's share (1600 / 16).
         for (remaining, priority, is_admitted) in [
             (4800, Priority::Normal, false),
             (1610, Priority::Status, true),

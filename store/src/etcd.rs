@@ -44,7 +44,7 @@ pub use self::{
 };
 use crate::{Store, StoreThread};
 
-/// The delay after `accept` fails, which means that the process is out of file descriptors.
+/// The delay after `accept` fails, which usually means that the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A connection costs two tasks and some buffers. No cluster has this many clients.
 const MAX_CONNECTIONS: usize = 10_000;

@@ -18,7 +18,7 @@ pub enum Input {
     },
     /// Transfers leadership, if this member leads: to the given member, or else to the most up-to-date one.
     StepDown(Option<u64>),
-    /// A read barrier (ReadIndex): waits until the applied state is linearizable.
+    /// A read barrier (ReadIndex): waits until this member has applied everything committed before the request.
     Read(oneshot::Sender<Result<(), Error>>),
     Message(Box<Message>),
     /// Reports whether a snapshot reached its recipient.
@@ -26,7 +26,7 @@ pub enum Input {
         to: u64,
         delivered: bool,
     },
-    /// The log has persisted everything up to this Ready, so its messages can be sent.
+    /// The log has persisted everything up to the raft-rs `Ready` with this number, so its messages can be sent.
     Persisted {
         number: u64,
         messages: Vec<Message>,

@@ -1,5 +1,5 @@
-//! Tracks lease expiry. Only the leader counts, from when it saw a lease granted or renewed. A new leader restarts
-//! every TTL, so an election never expires a lease early. Times are monotonic milliseconds. Pure.
+//! Tracks lease expiry. Only the leader counts down a TTL, from when it saw the lease granted or renewed. A new leader
+//! restarts every TTL, so an election never expires a lease early. Times are monotonic milliseconds. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 

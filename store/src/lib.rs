@@ -13,11 +13,11 @@
 //! - `sim/` (tests only): deterministic simulation of a cluster
 //!
 //! Invariants:
-//! - Every committed change increments the revision by one, and the same log gives the same state on every member.
+//! - Every entry that changes keys increments the revision by one. The same log gives the same state on every member.
 //! - Nothing is acknowledged before its log entry is synced, or after a disk failure.
 //! - A full disk is not a failure: the log continues in reserved segments, and snapshots wait.
 //! - The snapshot and the log hold everything acknowledged. The checkpoint is a cache and may be lost at any time.
-//! - A snapshot is immutable. A watcher receives each event in its range once, in order.
+//! - A [`Snapshot`] (the read view) is immutable. A watcher receives each event in its range once, in order.
 //! - Everything is bounded: proposals by permits, the history by limits, watchers by the history, the log by snapshots,
 //!   and the checkpoint's dirty set by keys and bytes.
 

@@ -141,7 +141,8 @@ impl Log {
         self.reserve.refill(&self.location)
     }
 
-    /// Returns how many bytes can still be appended, or `None` if the reserve is complete.
+    /// Returns how many bytes can still be appended on a full disk, or `None` if no spare is missing, which counts as
+    /// the disk having space.
     pub fn reserve_remaining(&self) -> Option<u64> {
         let remaining = self.capacity.saturating_sub(self.offset) + self.reserve.spares() * self.location.segment_bytes;
         (!self.reserve.is_complete()).then_some(remaining)
@@ -224,7 +225,7 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the log's size on disk.
+    /// Returns the log's size, without the spares and the unwritten part of the active segment.
     pub fn bytes(&self) -> u64 {
         let closed_segments = self.segments.iter().rev().skip(1);
         closed_segments.map(|segment| segment.length).sum::<u64>() + self.offset

@@ -1,4 +1,4 @@
-//! A persistent ordered map of keys to their records. Cloning copies one pointer.
+//! A copy-on-write ordered map of keys to their records. Cloning copies one pointer.
 //!
 //! Each key's first eight bytes are stored inline in the tree. Following the pointer to the rest at every step would
 //! dominate a lookup; where keys differ early, only the last step needs it.
@@ -48,7 +48,7 @@ impl Equivalent<Key> for KeyRef<'_> {
     }
 }
 
-/// Returns the first eight bytes as an order-preserving number. Short keys are zero-padded, so equal prefixes do not
+/// Returns the first eight bytes as an order-preserving number. Short keys are zero-padded, so equal heads do not
 /// imply equal keys.
 fn head(key: &[u8]) -> u64 {
     match key.first_chunk() {

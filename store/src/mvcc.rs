@@ -53,7 +53,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Keeps nothing.
+    /// Keeps no history.
     pub const NONE: Limits = Limits { revisions: 0, age_ms: u64::MAX / 2, bytes: 0 };
 }
 
@@ -131,7 +131,7 @@ impl Applied {
 #[derive(Debug, Default)]
 struct Lease {
     ttl_ms: u64,
-    /// The time of the last grant or keep-alive, or 0 if that entry is no longer in the log.
+    /// The time of the last grant or keep-alive, or 0 if the lease came from an image and has not been renewed since.
     renewed_at: u64,
     keys: BTreeSet<Bytes>,
 }
@@ -458,7 +458,7 @@ impl Undo {
     }
 }
 
-/// Applies a change to the base's position, leases and members.
+/// Applies a change to the base's position, revision, leases and members.
 fn advance(base: &mut Base, change: &Change) {
     base.position = change.position;
     base.revision = change.revision;

@@ -1,5 +1,5 @@
 //! The storage quota (etcd's NOSPACE alarm). A store that exceeds it raises an alarm, and then accepts only deletes and
-//! other cleanup. The alarm clears once there is enough space, or when an operator disarms it.
+//! other cleanup. The alarm is cleared by the first write that fits again, or when an operator disarms it.
 //!
 //! An alarm is a key, so it is replicated and survives restarts.
 
@@ -9,7 +9,8 @@ use crate::{Change, Compare, Error, Op, Snapshot, Txn, types::prefix_end};
 
 /// The prefix of alarm keys. Each is named after the member that raised it.
 pub const ALARMS: &[u8] = b"/minik8s/alarms/";
-/// Internal keys are exempt: they are small, and recovery needs them.
+/// Keys under this prefix (members, alarms, generation) may be written despite the quota: they are small, and recovery
+/// needs them.
 const INTERNAL_PREFIX: &[u8] = b"/minik8s/";
 
 /// The estimated size of a lease without its keys, the same as in etcd.

@@ -185,7 +185,8 @@ impl Store {
         self.shared.gauges.is_sole_leader()
     }
 
-    /// Waits until `snapshot` includes every write that any member acknowledged before this call (a linearizable read).
+    /// Waits until [`Store::snapshot`] includes every write that any member acknowledged before this call (a
+    /// linearizable read).
     pub async fn read_barrier(&self) -> Result<(), Error> {
         // A sole leader has applied everything that it acknowledged.
         if self.is_sole_leader() {
@@ -490,7 +491,7 @@ impl Store {
     }
 
     fn deliver(&self, message: Message) {
-        // Drop messages for a member that had this address before.
+        // Drop a message with another ID: it was meant for an earlier member at the same address.
         if message.to == self.member_id {
             self.enqueue(Input::Message(Box::new(message)));
         }
@@ -515,6 +516,7 @@ impl Store {
         self.inbox.0.clone()
     }
 
+    /// Proposes without checking the quota, and with [`Priority::Cleanup`] on a full disk.
     async fn propose(&self, operation: &'static str, command: Command) -> Result<CommandOutput, Error> {
         self.shared.check_open()?;
         let encoded = encode(operation, command)?;

@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use crate::map::Map;
 
-/// The number of a committed change. An empty store is at 1, and every change adds one.
+/// The number of a committed change to the keys. An empty store is at 1, and every such change adds one.
 pub type Revision = u64;
 
-/// A lease's ID: chosen by the client, or derived from the log index of its grant so that all members agree. Never 0 or
-/// above `i64::MAX`.
+/// A lease's ID: chosen by the client, or derived from the log index of its grant so that all members agree. Never 0.
+/// The etcd API's signed IDs are cast bit for bit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub u64);
 
@@ -27,7 +27,7 @@ pub struct KeyValue {
     pub lease: Option<LeaseId>,
 }
 
-/// A condition on one key. An absent key has revision 0, version 0 and no value.
+/// A condition on a key or a range of keys. An absent key has revision 0, version 0 and no value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Compare {
     ModRevision {

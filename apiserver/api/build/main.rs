@@ -25,8 +25,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Names of the arbitrary-JSON type and of the `JSONSchemaPropsOr*` unions (a prefix).
+/// The type that holds arbitrary JSON.
 const JSON_TYPE_NAME: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON";
+/// The common prefix of unions such as `JSONSchemaPropsOrBool`.
 const SCHEMA_UNION_PREFIX: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOr";
 /// A number, or a string with a unit suffix.
 const QUANTITY: &str = "io.k8s.apimachinery.pkg.api.resource.Quantity";

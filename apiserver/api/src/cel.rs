@@ -81,12 +81,13 @@ fn compile_typed<'s>(
     Err(compile_error(&format!("must evaluate to {expected}, not {found}")))
 }
 
-/// Compiles an expression over one variable: a device, or the subject of a server configuration rule.
+/// Compiles an expression over one variable: `device` in a device selector, `claims` or `user` in the authentication
+/// configuration, or `request` in the authorization configuration.
 pub fn program(text: &str, variable: &str, expected: &[Type<'_>]) -> Result<Program, String> {
     // In the authorization configuration, `request` is a SubjectAccessReview spec.
-    let subject = if variable == "request" { "review" } else { variable };
-    let names = (variable == DEVICE).then_some((BIND_NAMESPACE, Type::Any));
-    let scope: Vec<(&str, Type<'_>)> = [(variable, variable_type(subject))].into_iter().chain(names).collect();
+    let schema_name = if variable == "request" { "review" } else { variable };
+    let bind = (variable == DEVICE).then_some((BIND_NAMESPACE, Type::Any));
+    let scope: Vec<(&str, Type<'_>)> = [(variable, variable_type(schema_name))].into_iter().chain(bind).collect();
     compile(text, &scope, expected).map(Program::from)
 }
 
@@ -170,7 +171,7 @@ pub fn validate_device_selector(errors: &mut Errors, path: &Path<'_>, expression
     }
 }
 
-/// Returns the type of a variable. Objects are `dyn`.
+/// Returns the type of a variable. Those without a fixed schema, such as `object` and `params`, are `dyn`.
 fn variable_type(variable: &str) -> Type<'static> {
     match VARIABLES.get(variable) {
         Some(schema) => Type::from_schema(schema, false),

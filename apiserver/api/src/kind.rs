@@ -176,7 +176,7 @@ pub struct ConversionWebhook {
 pub enum Claim {
     /// Cluster IPs and node ports.
     Addresses,
-    /// A node name.
+    /// A Node's name, which is claimed when the node joins and released when the Node is deleted.
     NodeName,
 }
 
@@ -223,7 +223,7 @@ pub trait Strategy: Send + Sync {
         false
     }
 
-    /// Returns the TTL since the last update. Keep distinct values few: objects with the same TTL share a lease.
+    /// Returns the TTL since the last update. Keep distinct values few: objects with the same TTL share a store lease.
     fn ttl(&self, _object: &Value) -> Option<Duration> {
         None
     }
@@ -328,7 +328,7 @@ impl Kind {
         }
     }
 
-    /// Creates a built-in kind from the compiled-in field table. A test checks that all of them are in it.
+    /// Creates a built-in `v1` kind. Panics if the compiled-in field table, `data/fields.txt`, lacks it.
     pub(crate) fn built_in(group: &'static str, kind: &'static str, plural: &'static str) -> Kind {
         Kind::built_in_version(group, "v1", kind, plural)
     }

@@ -45,7 +45,7 @@ pub mod protobuf;
 /// The version that all components report: the Kubernetes release, then minik8s's own.
 pub const VERSION: &str = concat!("v1.37.0+minik8s.", env!("CARGO_PKG_VERSION"));
 
-/// The release's major and minor number.
+/// Returns the major and minor number of the Kubernetes release in [`VERSION`].
 pub fn release() -> (&'static str, &'static str) {
     let mut numbers = VERSION.trim_start_matches('v').split('.');
     (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default())

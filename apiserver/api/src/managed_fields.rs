@@ -80,7 +80,7 @@ pub struct Conflict {
 
 /// Owns the fields of an object that had no `managedFields` before its first apply.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
-/// Owns the merged fields of the oldest updaters beyond the limit.
+/// Owns the merged fields of the oldest `Update` entries once there are more than [`MAX_UPDATERS`].
 const ANCIENT_CHANGES: &str = "ancient-changes";
 /// The limit on `Update` entries. `Apply` entries are not limited.
 const MAX_UPDATERS: usize = 10;
@@ -209,7 +209,7 @@ impl<'a> ApplyState<'a> {
         &self.last_version
     }
 
-    /// Returns all fields owned in the matching versions.
+    /// Returns all fields owned by managers whose `apiVersion` satisfies `includes`.
     pub fn owned(&self, includes: impl Fn(&str) -> bool) -> FieldSet {
         // Count `metadata.name` as owned, although no manager owns it, so that pruning never removes `metadata` as a
         // whole.
@@ -281,7 +281,7 @@ pub fn differs_only_in_timestamps(old: &Value, new: &Value) -> bool {
     before.into_iter().zip(after).all(|(old, new)| is_equal_except(old, new, "time"))
 }
 
-/// Returns whether two objects are equal apart from one field.
+/// Returns whether two objects are equal apart from the top-level field `key`.
 pub fn is_equal_except(lhs: &Value, rhs: &Value, key: &str) -> bool {
     let [lhs, rhs] = [lhs, rhs].map(|object| object.as_object().into_iter().flatten().filter(|(name, _)| *name != key));
     lhs.eq(rhs)

@@ -7,7 +7,7 @@ use std::{fmt::Write, time::Duration};
 /// The heartbeat state of a component.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ComponentHealth {
-    /// `cache/services`
+    /// The component's name, such as `cache/services`.
     pub name: String,
     /// Time since the last heartbeat.
     pub heartbeat_age: Duration,

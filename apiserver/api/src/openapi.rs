@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_are_closed_and_plain_openapi() {
+    fn documents_are_self_contained_and_plain_openapi() {
         for (path, kinds) in documents(built_in()) {
             let document = document(built_in(), &path).unwrap();
             let schemas = document["components"]["schemas"].as_object().unwrap();

@@ -245,7 +245,7 @@ mod tests {
             Value::Array(vec![json!({"op": "test", "path": "/a", "value": 1}); MAX_OPERATIONS + 1]);
         let limit = Error::TooLarge { detail: "operations", limit: MAX_OPERATIONS };
         assert_eq!(apply(PatchKind::Json, pod_type(), &json!({"a": 1}), &too_many_operations), Err(limit));
-        // Each copy doubles the document, in width and then in depth.
+        // In the first three patches every `copy` doubles the document. The fourth shifts a long list 1,000 times.
         let wide: Vec<Value> = (0..60).flat_map(|_| [json!({"op": "copy", "from": "/a", "path": "/a/-"})]).collect();
         let deep: Vec<Value> =
             (0..60).flat_map(|i| [json!({"op": "copy", "from": "", "path": format!("/k{i}")})]).collect();
@@ -255,12 +255,10 @@ mod tests {
         let shifted = [vec![list], vec![first; 1000]].concat();
         #[expect(clippy::disallowed_methods, reason = "the test is about time")]
         let started = Instant::now();
-        for (patch, detail) in
-            [(wide, "levels"), (deep, "copied bytes"), (nested, "levels"), (shifted, "shifted items")]
-        {
+        for (patch, name) in [(wide, "wide"), (deep, "deep"), (nested, "nested"), (shifted, "shifted")] {
             let error = apply(PatchKind::Json, pod_type(), &json!({"a": ["x".repeat(1000)]}), &Value::Array(patch))
                 .unwrap_err();
-            assert!(matches!(error, Error::TooLarge { .. }), "{detail}: {error}");
+            assert!(matches!(error, Error::TooLarge { .. }), "{name}: {error}");
         }
         assert!(started.elapsed().as_secs() < 10);
         let mut tree = json!(1);

@@ -17,7 +17,7 @@ use wire::{Reader, Wire};
 
 /// The first bytes of every body in this format.
 pub const MAGIC: &[u8] = b"k8s\0";
-/// Serde's own limit for JSON is 128, and what is decoded here must be readable there after it is stored.
+/// Below `serde_json`'s nesting limit of 128, because the decoded object is stored as JSON and parsed again.
 const MAX_DEPTH: usize = 100;
 /// Limits memory: two bytes on the wire can decode to a value of 32 bytes or more. Real objects take about ten bytes
 /// per value, so a 3 MiB body stays below this limit.
@@ -143,6 +143,7 @@ impl Decoder {
                     Some(value) => *existing = value,
                     None => drop(object.remove(&*field.name)),
                 },
+                // A skipped field counts as a value too. With none left, the next arm reports the limit.
                 None if is_unset(field, wire) && self.remaining_values > 0 => self.remaining_values -= 1,
                 None => {
                     if let Some(value) = self.field(message, field, wire, None, depth)? {
@@ -469,7 +470,8 @@ mod tests {
 
     #[test]
     fn merges_repeated_messages() {
-        // metadata twice, its labels twice; the last scalar wins; an unknown field 100 is skipped.
+        // `metadata` (field 1) occurs twice: its labels (11) are merged, and the last name (1) wins. `a0 06 07` is the
+        // unknown field 100, which is skipped.
         let label = |k: &[u8], v: &[u8]| field(11, &[field(1, k), field(2, v)].concat());
         let first = field(1, &[field(1, b"old"), label(b"a", b"1")].concat());
         let second = field(1, &[field(1, b"new"), label(b"b", b"2"), vec![0xa0, 0x06, 0x07]].concat());
@@ -481,7 +483,7 @@ mod tests {
 
     #[test]
     fn packed_numbers() {
-        // PodSecurityContext.supplementalGroups, once packed and once not.
+        // `spec` (field 2), `securityContext` (14), `supplementalGroups` (4): 1 and 300 packed, then 7 unpacked.
         let groups = [field(4, &[1, 0xac, 0x02]), vec![4 << 3, 7]].concat();
         let pod = field(2, &[field(14, &groups)].concat());
         assert_eq!(read("Pod", &pod).unwrap()["spec"]["securityContext"]["supplementalGroups"], json!([1, 300, 7]));
@@ -513,6 +515,7 @@ mod tests {
             (-1_500_000_000, "-1.5s"),
         ];
         for (nanos, text) in cases {
+            // The tag of field 1, a varint.
             let mut bytes = vec![8];
             let mut rest = nanos as u64;
             while rest > 0x7f {

@@ -103,7 +103,7 @@ pub struct Message {
     pub form: Form,
     /// Has `apiVersion` and `kind`.
     pub is_kind: bool,
-    /// Server-side apply takes the whole of it as one field.
+    /// Server-side apply treats the whole struct as a single value.
     pub atomic: bool,
     /// Set for a custom resource.
     pub crd_schema: Option<CrdSchema>,
@@ -138,7 +138,7 @@ pub struct Field {
     pub patch_merge_key: Option<CowStr>,
     pub list_type: Option<ListType>,
     pub list_map_keys: Box<[CowStr]>,
-    /// Server-side apply takes this map or object as one field.
+    /// Server-side apply treats this map or object as a single value.
     pub atomic: bool,
     /// Overrides an atomic type: fields are owned individually.
     pub granular: bool,
@@ -201,6 +201,7 @@ pub fn message(name: &str) -> Option<&'static Arc<Message>> {
 
 /// Finds the type for an `apiVersion` and `kind`. Options and `Status` exist in every group version.
 pub fn by_kind(api_version: &str, kind: &str) -> Option<&'static Arc<Message>> {
+    // The table's first package is `meta`, which holds those shared kinds.
     let kind_in = |p: &'static Package| p.messages.get(kind).filter(|m| m.is_kind);
     TABLE.iter().find(|p| p.api_version == api_version).and_then(kind_in).or_else(|| kind_in(TABLE.first()?))
 }
@@ -248,7 +249,7 @@ impl Message {
         self.fields.get_or_init(|| self.text.lines().map(|line| read_field(line, self.alias)).collect())
     }
 
-    /// The fields, also those of inline fields, that have rules or types with rules.
+    /// The JSON fields that have rules, or whose types have rules at any depth.
     fn fields_with_rules(&self) -> &[FieldRules] {
         self.fields_with_rules.get_or_init(|| rules::fields_with_rules(self))
     }
@@ -284,7 +285,8 @@ impl Message {
         self.fields_with_rules().iter().find(|field_rules| field_rules.name == name)?.rules.default.as_ref()
     }
 
-    /// Returns whether this is a reference whose name has always been optional.
+    /// Returns whether `name` may be omitted even where it is a list's key or OpenAPI lists it as required. Kubernetes
+    /// allows this in a `LocalObjectReference` for backward compatibility.
     pub fn may_lack_name(&self) -> bool {
         self.short_name == "LocalObjectReference"
     }
@@ -410,6 +412,7 @@ fn read_message(text: &'static str, package: &Package) -> Message {
     message
 }
 
+/// Parses a field's line. `package` is the alias of the package in which unqualified type names are looked up.
 fn read_field(line: &'static str, package: &str) -> Field {
     let malformed = || -> ! { panic!("fields.txt: field {line:?}") };
     let mut words = line.split(' ');

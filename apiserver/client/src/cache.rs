@@ -29,7 +29,8 @@ impl<K> CacheUpdate<K> {
     }
 }
 
-/// A shared informer. Dropping the last handle ends its watch.
+/// A shared informer. The client holds a handle too, so the watch runs until the client and all other handles are
+/// dropped.
 pub struct Cache<K> {
     informer: Arc<Informer>,
     kind: PhantomData<fn() -> K>,

@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn event_references_the_object() {
-        let failure = Undecodable { key: Key::new("", "n"), uid: "u".into(), revision: 1, reason: "odd".into() };
+        let failure = Undecodable { key: Key::new("", "n"), uid: "u".into(), revision: 1, reason: "bad type".into() };
         let event = event(&TypeInfo::of::<Node>(), &failure, &Timestamp::UNIX_EPOCH);
         assert_eq!(event["metadata"]["namespace"], "default");
         assert_eq!((&event["involvedObject"]["name"], &event["involvedObject"]["uid"]), (&json!("n"), &json!("u")));

@@ -151,6 +151,7 @@ impl Client {
         while !sender.is_closed() {
             let previous_revision = revision;
             let attempt = self.list_and_watch(kind, &mut revision, sender, heartbeat).await;
+            // A failed watch counts as progress too if it received events.
             if attempt.is_ok() || previous_revision.is_some() && revision > previous_revision {
                 backoff.reset();
             }

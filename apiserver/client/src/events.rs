@@ -191,7 +191,7 @@ struct TokenBucket {
 }
 
 impl Correlator {
-    /// Returns the name suffix and count to write, or `None` if the object is over its rate limit.
+    /// Returns the name suffix, first timestamp and count to write, or `None` if the object is over its rate limit.
     fn correlate(&mut self, queued: &QueuedEvent, now: Timestamp) -> Option<Entry> {
         if self.entries.len() >= MAX_TRACKED || self.buckets.len() >= MAX_TRACKED {
             self.entries.clear();
@@ -209,8 +209,8 @@ impl Correlator {
         bucket.tokens -= 1.0;
         self.last_suffix = now.as_nanosecond().max(self.last_suffix + 1);
         let new_entry = Entry { suffix: self.last_suffix, first_seen: now, count: 0 };
-        let identity = (uid, involved.field_path.clone(), queued.note.reason, queued.note.message.clone());
-        let entry = self.entries.entry(identity).or_insert(new_entry);
+        let event_key = (uid, involved.field_path.clone(), queued.note.reason, queued.note.message.clone());
+        let entry = self.entries.entry(event_key).or_insert(new_entry);
         entry.count = entry.count.saturating_add(1);
         Some(entry.clone())
     }

@@ -235,8 +235,8 @@ async fn search(inner: Weak<Inner>, mut suspect: Option<Suspect>) {
     }
 }
 
-/// Probes all servers in parallel. Selects `first_choice` if it is ready within `HEAD_START` of the first. If none is
-/// ready, returns the reason for each.
+/// Probes all servers in parallel. Selects `first_choice` if it is ready within `HEAD_START` of the fastest server.
+/// If none is ready, returns the reason for each.
 async fn probe_all(
     client: &reqwest::Client,
     known: &[Arc<str>],
@@ -250,26 +250,27 @@ async fn probe_all(
             (server, result)
         });
     }
-    let mut best = None;
+    let mut fastest = None;
     let mut reasons = HashMap::new();
+    // Not polled until a server is ready, when it is set to `HEAD_START`. The initial duration does not matter.
     let mut head_start = std::pin::pin!(sleep(PROBE_TIMEOUT));
     loop {
         let finished = tokio::select! {
             finished = probes.join_next() => finished,
-            () = &mut head_start, if best.is_some() => break,
+            () = &mut head_start, if fastest.is_some() => break,
         };
         match finished {
             None => break,
             Some(Ok((server, Ok(())))) if first_choice.as_ref().is_none_or(|f| *f == server) => return Ok(server),
-            Some(Ok((server, Ok(())))) if best.is_none() => {
-                best = Some(server);
+            Some(Ok((server, Ok(())))) if fastest.is_none() => {
+                fastest = Some(server);
                 head_start.set(sleep(HEAD_START));
             }
             Some(Ok((_, Ok(())))) => {}
             Some(Ok((server, Err(cause)))) => {
                 first_choice.take_if(|f| *f == server);
                 reasons.insert(server, cause);
-                if first_choice.is_none() && best.is_some() {
+                if first_choice.is_none() && fastest.is_some() {
                     break;
                 }
             }
@@ -277,7 +278,7 @@ async fn probe_all(
             Some(Err(_)) => {}
         }
     }
-    best.ok_or_else(|| {
+    fastest.ok_or_else(|| {
         let cause = |server: &Arc<str>| reasons.get(server).map_or("no response", String::as_str);
         known.iter().map(|server| format!("{server} ({})", cause(server))).collect::<Vec<_>>().join(", ")
     })

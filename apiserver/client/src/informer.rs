@@ -34,7 +34,8 @@ const MAX_QUEUED_CHANGES: usize = 4096;
 /// Objects per list page. As JSON, a whole list takes several times the memory of the cache.
 const PAGE_SIZE: usize = 500;
 
-/// A type-erased informer for one kind. Dropping the last handle stops its watch.
+/// A type-erased informer for one kind. The client holds a handle too, so the watch runs until the client and all
+/// other handles are dropped.
 pub struct Informer {
     shared: Arc<Shared>,
     task: JoinHandle<()>,
@@ -376,6 +377,7 @@ fn component_name(kind: &TypeInfo, params: &ListParams) -> String {
 /// Keeps the cache current until the informer is dropped.
 async fn run(client: Client, params: ListParams, shared: Arc<Shared>, heartbeat: Arc<Heartbeat>) {
     let mut backoff = WatchBackoff::new();
+    // Whether the next attempt can skip the list and resume the watch.
     let mut listed = false;
     loop {
         let previous = *shared.revision.borrow();
@@ -556,7 +558,7 @@ mod tests {
             key: Key::new("", name),
             uid: uid.into(),
             revision,
-            reason: "odd".into(),
+            reason: "invalid type".into(),
         };
         let names = || shared.read().map.keys().map(|k| k.name.clone()).collect::<Vec<_>>().join(" ");
         shared.replace(vec![map("a", "1"), map("b", "2")], &[], 5);
@@ -572,6 +574,7 @@ mod tests {
         assert_eq!((names().as_str(), *shared.revision.borrow()), ("a", 9), "a version with another UID is dropped");
         // A relist returns the same failures, except for one deleted object.
         let mut changes = shared.subscribe();
+        // The next change: the object's name, whether it has an old version, and whether it has a new one.
         let mut notified = || {
             let change = changes.receiver.try_recv().ok()?;
             let change = change.downcast::<ConfigMap>();

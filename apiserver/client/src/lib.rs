@@ -7,11 +7,12 @@
 //! - Decoding: [`decode`], [`decode_errors`]
 //! - [`object`]: keys, and accessors for any object's metadata
 //! - [`events`]: the Event recorder
-//! - [`state_file`]: saves cached objects for a start without a server
+//! - [`state_file`]: saves cached objects, so that a node can start while no server is reachable
 //! - [`watchdog`]: heartbeats, and restarts of stalled components
 //! - Runtime helpers: `runtime_thread`, `mutex`
 //!
-//! Invariant: there is one cache per kind. All callers of [`Client::cache`] share it, as do clients that share caches.
+//! Invariant: there is one cache per cached type and set of selectors. All callers of [`Client::cache`] share it, as do
+//! clients joined by [`Client::with_caches_of`].
 //!
 //! Invariant: a cache's revision decreases only if the store was restored, and readers see only versions of an object
 //! that existed.

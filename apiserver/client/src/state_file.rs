@@ -1,4 +1,5 @@
-//! A file in which a node saves cluster state for a start without a server: a line with a checksum, then JSON.
+//! A file in which a node saves cluster state so that it can start while no server is reachable: a line with a
+//! checksum, then JSON.
 //!
 //! The file has mode 0600, since it may hold TLS keys, and is replaced atomically. It is only a cache, so no failure is
 //! fatal: each is logged.
@@ -79,6 +80,7 @@ impl StateFile {
                 tracing::warn!(%path, %error, "failed to save the state for a start without a server");
             }
             inner.is_failing = result.is_err();
+            // A larger state is saved less often, which keeps the average write rate at `BYTES_PER_SECOND`.
             Duration::from_secs((json.bytes.len() / BYTES_PER_SECOND) as u64)
         };
         spawn_blocking(save).await.unwrap_or_default().clamp(MIN_SAVE_INTERVAL, MAX_SAVE_INTERVAL)

@@ -16,7 +16,7 @@ use crate::{
 
 /// A type that a cache can hold: an [`Object`], or a compact form of one.
 pub trait Cached: Sized + Send + Sync + 'static {
-    /// The API type that is decoded first.
+    /// The full API type, which is decoded and then passed to [`Cached::compact`].
     type ApiType: Object;
 
     fn compact(object: Self::ApiType) -> Self;

@@ -75,7 +75,7 @@ pub(crate) enum Event {
     /// The new version of an object cannot be decoded.
     Undecodable(Undecodable),
     Delete(ObjectIdentity),
-    /// There are no more events up to this revision.
+    /// All events up to this revision have been delivered.
     Bookmark(u64),
 }
 

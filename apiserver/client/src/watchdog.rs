@@ -46,7 +46,7 @@ impl Heartbeat {
         self.last_beat_millis.store(millis_since_epoch(), Ordering::Relaxed);
     }
 
-    /// Whether a failure should be logged. True once per heartbeat, which suppresses repeats.
+    /// Whether a failure should be logged. True only for the first failure since the last beat.
     pub fn should_report(&self) -> bool {
         let last = self.last_beat_millis.load(Ordering::Relaxed);
         self.last_reported.swap(last, Ordering::Relaxed) != last
@@ -122,7 +122,7 @@ impl Watchdog {
             restarts: AtomicU64::new(0),
         });
         let mut components = self.components.lock().unwrap_or_else(PoisonError::into_inner);
-        components.retain(|part| part.strong_count() > 0);
+        components.retain(|component| component.strong_count() > 0);
         components.push(Arc::downgrade(&heartbeat));
         heartbeat
     }
@@ -235,8 +235,8 @@ mod tests {
     #[test]
     fn dropped_heartbeats_are_unregistered() {
         let watchdog = Watchdog::default();
-        let a = watchdog.register("b", Duration::from_secs(1));
-        let b = watchdog.register("a", Duration::ZERO);
+        let b = watchdog.register("b", Duration::from_secs(1));
+        let a = watchdog.register("a", Duration::ZERO);
         let depth = watchdog.gauge("workqueue_depth", ("name", "x"));
         depth.store(3, Ordering::Relaxed);
         let (same_name, names) =
@@ -261,6 +261,7 @@ mod tests {
                 0 => std::future::pending().await,
                 1 => panic!("expected panic"),
                 _ => {
+                    // Runs for longer than the stall timeout, but keeps beating.
                     for _ in 0..11 {
                         heartbeat.beat();
                         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -21,7 +21,8 @@ pub fn strip_managed_fields(object: &[u8]) -> Option<StrippedObject<'_>> {
     let result = scanner.object(|scanner, name| {
         scanner.skip()?;
         if name == b"managedFields" {
-            // Also remove one adjacent comma.
+            // Also remove one adjacent comma: the one before it, or the one after it if it is the first member, which
+            // starts at offset 1, behind the `{`.
             removed_range = Some(match previous_member_end {
                 Some(last_end) => last_end..scanner.position(),
                 None => 1..usize::from(scanner.peek() == b',') + scanner.position(),
@@ -57,7 +58,7 @@ mod tests {
             (r#"{"metadata":{"managedFields":[]}}"#, Some(r#"{"metadata":{}}"#)),
             (r#"{"metadata":{"managedFields":[{}],"name":"a"},"b":1}"#, Some(r#"{"metadata":{"name":"a"},"b":1}"#)),
             (r#"{"metadata":{"labels":{},"managedFields":[{}]}}"#, Some(r#"{"metadata":{"labels":{}}}"#)),
-            // Users choose these names.
+            // Clients choose these values, so they may contain brackets and escapes.
             (r#"{"metadata":{"managedFields":[{"manager":"}]}"}],"name":"a"}}"#, Some(r#"{"metadata":{"name":"a"}}"#)),
             (
                 r#"{"metadata":{"managedFields":[{"subresource":"x\\"}],"name":"a"},"spec":{"a":[{"x":"y"}],"name":"b"}}"#,

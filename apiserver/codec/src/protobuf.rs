@@ -1,6 +1,7 @@
 //! Transcodes stored JSON to protobuf responses in one pass, without building a value tree.
 //!
-//! An inline message is written once per field, in JSON order; protobuf decoders merge the occurrences.
+//! An inline message (a Go struct embedded in its parent's JSON) is written once for each of its fields, in JSON
+//! order; protobuf decoders merge the occurrences.
 
 use api::{
     meta::time,

@@ -61,7 +61,7 @@ impl<'t> Scanner<'t> {
         })
     }
 
-    /// Calls `item` before each item of an array.
+    /// Calls `item` for each item of an array. It must read or skip the item.
     #[inline]
     pub fn array(&mut self, item: impl FnMut(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
         self.sequence(*b"[]", item)

@@ -172,6 +172,7 @@ impl<'de> MapAccess<'de> for Entries<'_> {
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {
         let fields = self.fields;
+        // Skip a struct's known fields that are null, so that they count as absent.
         self.current = self.rest.find(|(key, value)| !value.is_null() || !fields.contains(&key.spelling()));
         let Some((key, value)) = self.current else { return Ok(None) };
         seed.deserialize(IntoDeserializer::<Error>::into_deserializer(key.spelling())).map(Some).map_err(|mut error| {

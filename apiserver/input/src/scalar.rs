@@ -37,6 +37,7 @@ fn integer(text: &str) -> Option<Scalar> {
         [b'0', ..] => (8, unsigned),
         _ => (10, unsigned),
     };
+    // `from_str_radix` would accept a second sign, as in `0x+1`.
     if digits.starts_with('+') {
         return None;
     }

@@ -320,6 +320,7 @@ mod tests {
 
     #[test]
     fn refuses_input_that_expands_or_nests_too_far() {
+        // `length` anchors. Each after the first is a list of `width` aliases of the one before.
         let chain = |length: usize, width: usize| {
             let line = |n: usize| format!("a{n}: &a{n} [{}]\n", vec![format!("*a{}", n - 1); width].join(", "));
             "a0: &a0 x\n".to_owned() + &(1..length).map(line).collect::<String>()

@@ -94,6 +94,7 @@ async fn publish_snapshots(
     // Publish one snapshot per batch of events.
     while receiver.recv_many(&mut batch, EVENT_BUFFER).await > 0 {
         batch.drain(..).for_each(|(kind, event)| apply_event(&mut objects, &kind, event));
+        // `objects` has one entry per kind, from its first list on.
         if objects.len() == kind_count {
             publisher.send_replace(Some(Arc::new(objects.clone())));
         }

@@ -6,8 +6,8 @@ use api::{kinds::core::service::SOURCE_RANGES_ANNOTATION, net::cidr::Cidr};
 use client::object;
 use k8s_openapi::api::core::v1::{Node, Service};
 
-/// The Service condition whose message lists, comma-separated, the addresses allocated from the pool. Nodes announce
-/// only these; the others belong to nodes or to another load balancer.
+/// The Service condition whose message lists, comma-separated, the addresses allocated from the built-in load
+/// balancer's address pool. Nodes announce only these; the others belong to nodes or to another load balancer.
 pub const FROM_POOL_CONDITION: &str = "minik8s.io/FromPool";
 
 const EXCLUDE_FROM_LOAD_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";

@@ -93,6 +93,7 @@ fn disabling_defect(policy: &NetworkPolicy, rules: &[Rule<'_>]) -> Option<Policy
         let blocks = rule.peers.iter().filter_map(|peer| peer.ip_block.as_ref());
         let excepts: usize = blocks.clone().map(|block| block.except.as_ref().map_or(0, Vec::len)).sum();
         combinations += (rule.peers.len().max(1) + excepts) * rule.ports.len().max(1);
+        // A rule without peers counts as one selector, because named ports make it select all pods.
         selectors += rule.peers.len().max(1) - blocks.count();
     }
     if combinations > MAX_PEERS_TIMES_PORTS || selectors > MAX_SELECTOR_PEERS {
@@ -122,7 +123,7 @@ fn declared_rules(policy: &NetworkPolicy) -> Vec<Rule<'_>> {
     ingress.chain(egress).collect()
 }
 
-/// A named port and its protocol.
+/// A port's name and its protocol.
 pub type PortName<'p> = (&'p str, &'p str);
 
 pub fn port_name(port: &NetworkPolicyPort) -> Option<PortName<'_>> {
@@ -228,6 +229,7 @@ mod tests {
         let labels = |key: &str, value: &str| Labels::from([(key.to_owned(), value.to_owned())]);
         let (ab, cd) = (labels("a", "b"), labels("c", "d"));
         let found = |peer_selector: &PeerSelector<'_>| {
+            // Each pod's namespace, namespace labels and own labels. The policy is in the namespace "n".
             let pods = [("n", None, Some(&ab)), ("n", None, None), ("m", None, Some(&ab)), ("m", Some(&cd), None)];
             pods.map(|(namespace, namespace_labels, pod)| peer_selector.matches("n", namespace, namespace_labels, pod))
         };

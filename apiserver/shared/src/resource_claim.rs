@@ -124,6 +124,7 @@ mod tests {
             ("NoExecute", tolerating(json!(20)), false),
             ("NoExecute", tolerating(json!(5)), true),
         ] {
+            // The taint is added at second 100 and checked at second 110.
             let taint = json!({"key": "k", "value": "v", "effect": effect, "timeAdded": "1970-01-01T00:01:40Z"});
             let taint = from_value(taint).expect("a taint");
             let parsed_tolerations: Vec<DeviceToleration> = from_value(tolerations.clone()).expect("tolerations");

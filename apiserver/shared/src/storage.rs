@@ -114,7 +114,7 @@ pub fn candidates_for(volumes: &Cache<PersistentVolume>, claim: &PersistentVolum
     candidates
 }
 
-/// Returns a volume's CSI source, or `None` for a local directory.
+/// Returns a volume's CSI source, or `None` if it has none or is a directory of the built-in local provisioner.
 pub fn csi_source(volume: &PersistentVolume) -> Option<&CSIPersistentVolumeSource> {
     volume.spec.as_ref()?.csi.as_ref().filter(|csi| csi.driver != LOCAL_PROVISIONER)
 }
@@ -161,6 +161,7 @@ const TOPOLOGY_LABELS: [(&str, &str); 4] = [
 /// Whether a volume's zone and region labels match a node's (the VolumeZone filter). Multiple zones are separated by
 /// `__`.
 pub fn is_in_zone(volume: &PersistentVolume, node_labels: &Labels) -> bool {
+    // A node without any topology labels matches every volume.
     TOPOLOGY_LABELS.iter().all(|(label, _)| !node_labels.contains_key(*label))
         || TOPOLOGY_LABELS.iter().all(|(label, current)| {
             let node_value = node_labels.get(*label).or_else(|| node_labels.get(*current));

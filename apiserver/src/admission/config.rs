@@ -151,6 +151,7 @@ struct Exemptions {
 impl PodSecuritySettings {
     fn new(config: PodSecurityConfiguration) -> Result<PodSecuritySettings, String> {
         let PodSecurityConfiguration { defaults: levels, exemptions: exempt } = config;
+        // `cause` starts with `: ` or `-version: `, which completes the field's name.
         let standard = |mode: &str, level: &str, version: &str| {
             Standard::parse(level, version).map_err(|cause| format!("defaults.{mode}{cause}"))
         };

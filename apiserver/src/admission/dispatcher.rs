@@ -1,5 +1,5 @@
-//! Dispatches writes to admission webhooks and policies. The API server's own bootstrap objects skip admission, because
-//! the cluster cannot run without them.
+//! Dispatches writes to admission webhooks and policies. The API server's internal writes, such as its bootstrap
+//! objects, skip them, because the cluster cannot run without those objects.
 
 use std::sync::Arc;
 
@@ -42,6 +42,7 @@ use crate::{
 mod cel_authorizer;
 mod policies;
 
+/// Whether webhooks and policies see this write. An Eviction has already gone through [`admit_transient`].
 pub fn applies(change: &Change<'_>) -> bool {
     !change.write.skips_admission
         && !matches!(change.write.target.action(), Some(SubresourceAction::Evict))

@@ -254,7 +254,8 @@ impl BoundPolicy {
         results
     }
 
-    /// Applies the failure policy to an evaluation error at `index`.
+    /// Applies the failure policy to an evaluation error. `index` is the validation's position, reported as
+    /// `expressionIndex`; it is 0 for an error in the params or match conditions.
     pub fn on_evaluation_error(&self, index: usize, error: &str) -> Vec<Finding> {
         if self.policy.fail_closed { self.apply_actions(index, Reason::Invalid, error) } else { Vec::new() }
     }
@@ -354,12 +355,11 @@ mod tests {
     #[test]
     fn bound_policy_yields_findings() {
         let policy = |spec: Value| {
-            Arc::new(Policy::read(Phase::Validating, &json!({"metadata": {"name": "few"}, "spec": spec})))
+            Arc::new(Policy::read(Phase::Validating, &json!({"metadata": {"name": "replica-limit"}, "spec": spec})))
         };
         let binding = |actions: Value| {
-            Arc::new(Binding::read(
-                &json!({"metadata": {"name": "here"}, "spec": {"policyName": "few", "validationActions": actions}}),
-            ))
+            let spec = json!({"policyName": "replica-limit", "validationActions": actions});
+            Arc::new(Binding::read(&json!({"metadata": {"name": "prod"}, "spec": spec})))
         };
         let (object, request) = (json!({"spec": {"replicas": 7}}), json!({"operation": "CREATE"}));
         let findings_of = |spec: Value, actions: Value| {
@@ -368,11 +368,11 @@ mod tests {
             bound_policy.findings(Activation::new([("object", &object), ("request", &request)]))
         };
         let replica_limit = |extra_fields: Value| {
-            let mut validation = json!({"expression": "object.spec.replicas <= variables.most"});
+            let mut validation = json!({"expression": "object.spec.replicas <= variables.max"});
             validation.as_object_mut().unwrap().extend(extra_fields.as_object().unwrap().clone());
-            json!({"variables": [{"name": "most", "expression": "5"}], "validations": [validation]})
+            json!({"variables": [{"name": "max", "expression": "5"}], "validations": [validation]})
         };
-        let denied = "ValidatingAdmissionPolicy 'few' with binding 'here' denied request: ";
+        let denied = "ValidatingAdmissionPolicy 'replica-limit' with binding 'prod' denied request: ";
         let deny = || json!(["Deny"]);
         let denial = |error: &str| {
             Finding::Denial(PolicyDenial { reason: Reason::Invalid, message: format!("{denied}{error}") })
@@ -382,23 +382,27 @@ mod tests {
             (
                 replica_limit(json!({})),
                 deny(),
-                vec![denial("failed expression: object.spec.replicas <= variables.most")],
+                vec![denial("failed expression: object.spec.replicas <= variables.max")],
             ),
             (replica_limit(json!({"message": "too many"})), deny(), vec![denial("too many")]),
             (
                 replica_limit(json!({"messageExpression": "'not ' + string(object.spec.replicas)"})),
                 json!(["Warn"]),
                 vec![Finding::Warning(
-                    "Validation failed for ValidatingAdmissionPolicy 'few' with binding 'here': not 7".into(),
+                    "Validation failed for ValidatingAdmissionPolicy 'replica-limit' with binding 'prod': not 7".into(),
                 )],
             ),
             (
                 replica_limit(json!({"message": "too many"})),
                 json!(["Audit"]),
-                vec![Finding::Failure(json!({"message": "too many", "policy": "few", "binding": "here",
+                vec![Finding::Failure(json!({"message": "too many", "policy": "replica-limit", "binding": "prod",
                     "expressionIndex": 0, "validationActions": ["Audit"]}))],
             ),
-            (annotation("string(object.spec.replicas)"), deny(), vec![Finding::Annotation("few/k".into(), "7".into())]),
+            (
+                annotation("string(object.spec.replicas)"),
+                deny(),
+                vec![Finding::Annotation("replica-limit/k".into(), "7".into())],
+            ),
             (annotation("null"), deny(), vec![]),
             (
                 json!({"matchConditions": [{"expression": "request.operation == 'UPDATE'"}], "validations": [{"expression": "false"}]}),

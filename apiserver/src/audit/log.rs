@@ -154,7 +154,7 @@ impl RotatingFile {
 mod tests {
     use super::*;
 
-    /// Accepts a number of bytes, fails once, then recovers.
+    /// Accepts as many bytes as its second field says, fails once, then recovers. Accepted bytes go to the channel.
     struct FlakyDisk(mpsc::UnboundedSender<u8>, usize);
 
     impl Write for FlakyDisk {

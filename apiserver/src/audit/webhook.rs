@@ -26,8 +26,9 @@ use crate::util::{
 /// Buffer limits; the event count matches kube-apiserver's.
 const MAX_BUFFERED_EVENTS: usize = 10_000;
 const MAX_BUFFERED_BYTES: usize = 64 << 20;
-/// A batch's maximum events and bytes.
-const BATCH_LIMITS: (usize, usize) = (400, 8 << 20);
+/// A batch is sent once it reaches either limit.
+const BATCH_MAX_EVENTS: usize = 400;
+const BATCH_MAX_BYTES: usize = 8 << 20;
 /// How long the first event of a batch waits for more.
 const BATCH_MAX_WAIT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -116,7 +117,7 @@ async fn run(
                 }
                 Message::Close(ack) => closing = Some(ack),
             }
-            if closing.is_some() || batch.len() >= BATCH_LIMITS.0 || bytes >= BATCH_LIMITS.1 {
+            if closing.is_some() || batch.len() >= BATCH_MAX_EVENTS || bytes >= BATCH_MAX_BYTES {
                 break;
             }
             next = timeout_at(deadline, messages.recv()).await.ok().flatten();

@@ -39,6 +39,7 @@ impl<'a> BootstrapToken<'a> {
 
     /// Validates the token against its Secret at `now` (Unix seconds).
     pub fn identity(&self, secret: &Value, now: i64) -> Option<Identity> {
+        // A missing key reads as empty; only an undecodable value is `None`.
         let data = |key: &str| String::from_utf8(BASE64_STANDARD.decode(str_field(&secret["data"], key)).ok()?).ok();
         let matches = data("token-id")? == self.id && same_secret(self.secret, &data("token-secret")?);
         let is_for_authentication =
@@ -74,6 +75,7 @@ mod tests {
             ("token-id", "other1", None),
             ("token-secret", "0123456789abcdee", None),
             ("usage-bootstrap-authentication", "false", None),
+            // The token is checked at Unix time 100, which is 00:01:40.
             ("expiration", "1970-01-01T00:01:41Z", Some(default_groups)),
             ("expiration", "1970-01-01T00:01:40Z", None),
             ("expiration", "tomorrow", None),

@@ -107,7 +107,7 @@ pub fn decide(state: &NameState, request: &NameRequest<'_>) -> Result<Option<Rec
 fn by_token(state: &NameState, request: &NameRequest<'_>, requested: Record) -> Result<Option<Record>, NameRejection> {
     match (&state.record, &state.node) {
         (Some(record), _) if record.secret == requested.secret => {}
-        // A Node without a record joined before records existed; its certificate identifies it.
+        // A Node without a record joined under a release that stored none; its certificate identifies it.
         (None, Some(_)) if request.credentials == Credentials::Both => {}
         (_, Some(_)) if request.credentials == Credentials::Server => match state.liveness {
             Liveness::Gone => {}
@@ -221,6 +221,7 @@ mod tests {
         let expired = || Some(new_record(OWNER_SECRET, "10.0.0.2", NOW - RESERVATION_SECONDS));
         let (ready, lost) = (|| Some(node("True")), || Some(node("Unknown")));
         let registered_at = |address: &str| Ok(Some(new_record(OWNER_SECRET, address, NOW)));
+        // Columns: stored record, Node, credentials, secret, requested address, source address, decision.
         let table = [
             // A new name, and one whose Node has been deleted.
             (None, None, Token, OWNER_SECRET, "10.0.0.2", "10.0.0.2", registered_at("10.0.0.2")),
@@ -264,7 +265,7 @@ mod tests {
                 "10.0.0.9",
                 Ok(Some(new_record(OTHER_SECRET, "10.0.0.9", NOW))),
             ),
-            // A node that joined before there were records.
+            // A node that joined under a release that stored no records.
             (None, ready(), Token, OTHER_SECRET, "10.0.0.2", "10.0.0.9", Err(Taken)),
             (None, lost(), Token, OTHER_SECRET, "10.0.0.9", "10.0.0.9", Err(Taken)),
             (None, lost(), Both, OWNER_SECRET, "10.0.0.3", "10.0.0.3", registered_at("10.0.0.3")),

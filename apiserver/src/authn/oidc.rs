@@ -24,7 +24,7 @@ mod jwks;
 use claims::Mapping;
 use jwks::Keys;
 
-/// Allowed clock skew, in seconds.
+/// Allowed clock skew for `nbf`. There is none for `exp`.
 const CLOCK_SKEW_SECONDS: i64 = 300;
 
 #[derive(Default, Deserialize)]
@@ -70,6 +70,7 @@ struct Condition {
     path: String,
 }
 
+/// The loaded AuthenticationConfiguration: the OIDC issuers, and the paths open to anonymous requests.
 #[derive(Default)]
 pub struct Issuers {
     issuers: Vec<Issuer>,

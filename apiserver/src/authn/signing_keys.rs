@@ -139,7 +139,7 @@ impl SigningKeys {
     }
 
     /// Returns the keys for signing a token that expires at `end`, after recording that the active key must be kept
-    /// until then.
+    /// until then. Short-lived tokens need no such record.
     pub async fn ring_valid_until(&self, end: i64, now: i64) -> Result<Arc<KeyRing>, Status> {
         for _ in 0..MAX_ATTEMPTS {
             let ring = self.ring()?;
@@ -158,9 +158,10 @@ impl SigningKeys {
             return Ok(());
         }
         let registry = keys::Range::prefix(keys::REGISTRY.to_owned());
-        let is_new = snapshot.range(&registry.start..&registry.end).next().is_none();
-        // Older servers did not record token lifetimes, so assume the maximum.
-        let latest_expiry = if is_new { 0 } else { now + *TOKEN_TTL_RANGE.end() };
+        let is_new_cluster = snapshot.range(&registry.start..&registry.end).next().is_none();
+        // A cluster with objects but no record was upgraded from a release that did not record token lifetimes. Assume
+        // that it issued tokens with the maximum TTL.
+        let latest_expiry = if is_new_cluster { 0 } else { now + *TOKEN_TTL_RANGE.end() };
         // Losing the race to a peer is fine.
         self.replace(&KeyRing::of(&self.first), &Record::first(self.first.id(), now, latest_expiry)).await.map(drop)
     }

@@ -97,7 +97,8 @@ impl<'a> Impersonated<'a> {
     }
 }
 
-/// Adds the groups that such a user always has.
+/// Adds the groups that authentication would have added: `system:authenticated` or `system:unauthenticated`, and a
+/// service account's groups unless the caller named any group.
 fn with_implicit_groups(mut target: Identity) -> Identity {
     if let Some((namespace, _)) = parse_service_account(&target.user)
         && target.groups.is_empty()

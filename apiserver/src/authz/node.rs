@@ -39,11 +39,12 @@ pub enum Verdict {
     IfPodOnNode(String),
     /// Allowed if the VolumeAttachment or ResourceSlice belongs to this node.
     IfOwnedByNode(String),
-    /// Allowed if the volume is a local directory of this node and has been released.
+    /// Allowed if the volume is a local directory of this node. A delete also requires that it has been released.
     IfVolumeReleased(String),
     /// Allowed if a pod bound to this node uses the volume.
     IfVolumeUsed(String),
-    /// Allowed if a pod that is bound to this node refers to the object of this name.
+    /// Allowed if a pod that is bound to this node refers to the object of this name, or if the node needs the
+    /// object for a CSI volume, its Ingress and Gateway proxy, or cluster DNS.
     IfReferenced {
         node: String,
         kind: ReferenceKind,
@@ -86,7 +87,7 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
             return Verdict::Allow;
         }
         Route::Raft | Route::RaftSnapshot => return Verdict::deny(),
-        // Tunnel routes act on the calling node, so administrators are denied too.
+        // Reverse tunnel routes act on the calling node, so administrators are denied too.
         Route::ControlStream | Route::Callback { .. } if identity.node().is_some() => return Verdict::Allow,
         Route::ControlStream | Route::Callback { .. } => return Verdict::deny(),
         _ if identity.in_group(MASTERS) => return Verdict::Allow,
@@ -106,6 +107,7 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         | Route::Swagger
         | Route::OpenApiIndex
         | Route::OpenApi { .. } => Verdict::allow_if(identity.node().is_some()),
+        // Discovery of an aggregated API.
         Route::Remote(info) => Verdict::allow_if(identity.node().is_some() && info.resource.is_empty()),
         // Nodes may create token and access reviews, to authenticate and authorize clients that read their metrics.
         Route::Review(_) => Verdict::allow_if(identity.node().is_some()),
@@ -136,7 +138,7 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
     }
 }
 
-/// A node reads what its pods need, and writes only itself and its pods.
+/// A node reads what its pods need. It writes Events, and objects that belong to it or its pods.
 fn authorize_node(node: &str, target: &RequestInfo, query: &Query) -> Verdict {
     use Verb::{Create, Delete, Get, List, Patch, Update, Watch};
     let resource = target.kind.resource();
@@ -187,6 +189,7 @@ fn own_pods(node: &str, target: &RequestInfo, query: &Query) -> Verdict {
     }
     let fields = field_selector(query);
     let selects_node = fields.exact("spec.nodeName").is_some_and(|name| may_act_for(node, name));
+    // An agent that simulates hollow nodes selects the pods of all of them at once.
     let selects_hollow_agent =
         hollow::agent_of_first_node(node).is_some_and(|agent| fields.exact(hollow::HOLLOW_AGENT_LABEL) == Some(agent));
     match selects_node || selects_hollow_agent {
@@ -307,6 +310,7 @@ mod tests {
         let (master, anonymous) = (Identity::master("admin"), Identity::anonymous());
         let node = user("system:node:a", NODES);
         let account = user("system:serviceaccount:n:a", "system:authenticated");
+        // Only the first of an agent's hollow (simulated) nodes may act for the others.
         let (hollow, second) = (user("system:node:hollow-0.a", NODES), user("system:node:hollow-1.a", NODES));
         for (identity, method, uri, want) in [
             (&master, "DELETE", "/api/v1/nodes/a", "yes"),

@@ -219,7 +219,7 @@ mod tests {
              DeviceClaim n/gpu, DeviceClaim n/p-y-1"
         );
         let empty = json!({"metadata": {"namespace": "n"}, "spec": {"containers": [{}]}});
-        assert_eq!(describe(&references(&empty)), "", "a mirror pod references nothing");
+        assert_eq!(describe(&references(&empty)), "", "a bare pod references nothing");
     }
 
     #[test]

@@ -180,13 +180,14 @@ impl Rule {
         };
         let covers_urls = permission.urls.iter().all(|url| self.urls.iter().any(|granted| url_matches(granted, url)));
         let covers_names = permission.resource_names.iter().all(|name| self.matches_name(name));
-        let is_as_narrow = self.resource_names.is_empty() || !permission.resource_names.is_empty();
+        // A rule limited to `resourceNames` does not cover a permission for all names.
+        let is_broad_enough = self.resource_names.is_empty() || !permission.resource_names.is_empty();
         covers_all(&self.verbs, &permission.verbs)
             && covers_urls
             && covers_all(&self.api_groups, &permission.api_groups)
             && permission.resources.iter().all(|resource| self.matches_resource(resource))
             && covers_names
-            && (is_as_narrow || !permission.urls.is_empty())
+            && (is_broad_enough || !permission.urls.is_empty())
     }
 
     pub fn to_json(&self) -> Value {
@@ -240,7 +241,7 @@ pub fn missing(held: &[Rule], requested: &[Rule]) -> Vec<Rule> {
 /// Namespace (empty for a ClusterRole) and name.
 type RoleName = (String, String);
 
-/// Binding counts per role, by the binding's namespace (empty if cluster-wide).
+/// One subject's roles: how many bindings grant each, by the bindings' namespace (empty if cluster-wide).
 type Roles = HashMap<String, HashMap<RoleName, usize>>;
 
 #[derive(Debug, Default)]
@@ -448,13 +449,13 @@ mod tests {
             ),
             (true, false, false)
         );
-        let admin = user("a", &["ops"]);
-        assert_eq!((can_get_secret(&index, &admin, "n"), can_get_secret(&index, &admin, "")), (true, true));
+        let ops_member = user("a", &["ops"]);
+        assert_eq!((can_get_secret(&index, &ops_member, "n"), can_get_secret(&index, &ops_member, "")), (true, true));
         assert!(!can_get_secret(&index, &user("eve", &[]), "n"), "that namespace has no such role");
         // The new revision is added before the old one is removed.
         index.add(&stored(5, role("", "reader", json!([]))));
         index.remove(&stored(1, role("", "reader", read.clone())));
-        assert!(!can_get_secret(&index, &admin, "n") && index.rules("", "reader").is_some());
+        assert!(!can_get_secret(&index, &ops_member, "n") && index.rules("", "reader").is_some());
         index.add(&stored(6, role("", "reader", read)));
         index.remove(&namespaced_binding);
         assert!(!can_get_secret(&index, &service_account, "n") && index.users.len() == 1);

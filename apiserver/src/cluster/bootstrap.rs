@@ -94,6 +94,7 @@ pub async fn initialize(app: &App, advertised: AdvertisedAddress) -> Result<(), 
 async fn try_bootstrap(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
     let announced = members::announce(&app.cluster).await;
     announced.map_err(|status| Error::Bootstrap { object: "this server".into(), problem: status.message })?;
+    // Creates the keys for encryption at rest if there are none.
     app.storage.store.initialize(&app.cluster.data_dir).await?;
     // Ignore a failure, such as a full store: the key rotation loop retries.
     let _ = app.authn.signing_keys.initialize(clock::seconds()).await;
@@ -107,7 +108,7 @@ async fn try_bootstrap(app: &App, advertised: AdvertisedAddress) -> Result<(), E
     Ok(())
 }
 
-/// Whether any peer has ever reached this server.
+/// Whether any peer has ever reached this server: a joining server learns of a leader or of members only from peers.
 fn was_contacted(store: &EncryptedStore) -> bool {
     store.raw().membership().borrow().leader_id != 0 || !store.raw().snapshot().members().is_empty()
 }
@@ -162,7 +163,7 @@ async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(),
 
 const SERVICE_CIDRS: (&str, &str) = ("networking.k8s.io", "servicecidrs");
 
-/// Creates the default ServiceCIDR, and adds a second IP family to it.
+/// Creates the default ServiceCIDR. With two IP families it also updates an existing one, which may lack the second.
 async fn ensure_service_cidr(app: &App) -> Result<(), Error> {
     let ((group, plural), services) = (SERVICE_CIDRS, app.cluster.network.ranges.services);
     let networks: Vec<String> = services.iter().map(|network| network.to_string()).collect();

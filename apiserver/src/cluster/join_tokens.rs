@@ -29,8 +29,8 @@ use crate::{
 
 /// Stops a runaway script.
 const MAX_TOKENS: usize = 1000;
-/// The maximum TTL, and how long an expired token stays listed and reported as expired.
 const MAX_TTL_SECONDS: i64 = 365 * 24 * 3600;
+/// An expired token stays listed for at least this long. After that, creating another token deletes it.
 const EXPIRED_RETENTION_SECONDS: i64 = 24 * 3600;
 /// Displayed tokens are short-lived, because they end up in shell histories, chats and logs.
 const DISPLAYED_TOKEN_TTL_SECONDS: i64 = 24 * 3600;
@@ -82,6 +82,7 @@ pub async fn authenticate(storage: &Storage, pki: &Pki, presented: &str) -> Resu
         return Ok(());
     }
     let Some((id, secret)) = id_and_secret(presented, &permanent.ca_hash) else { return Err(invalid_token()) };
+    // A derived token has its expiry in place of an ID. A stored token's ID may be all digits too, so fall through.
     if let Ok(expiry) = id.parse()
         && same_secret(presented, &derive_expiring(&permanent.to_string(), expiry))
     {
@@ -227,8 +228,8 @@ pub async fn rotate(app: &App) -> Result<Response<Body>, Status> {
 }
 
 /// Deletes the stored rotation nonce when the server runs with `--token`. Otherwise the next start without the flag
-/// would return to the token rotated earlier. A server with peers keeps the nonce, because they do not know the flag's
-/// token.
+/// would return to the token rotated earlier. A server with peers keeps the nonce, because their token still
+/// derives from it.
 async fn forget_rotation(store: &EncryptedStore) {
     let delete = Op::Delete { start: keys::JOIN_TOKEN_ROTATION.into(), end: None };
     while store.raw().is_sole_leader()

@@ -89,7 +89,7 @@ pub struct ServerJoinRequest {
     pub service_node_port_range: String,
 }
 
-/// Older servers omit these two settings, and always use the defaults.
+/// Releases without `--cluster-domain` and `--service-node-port-range` omit both fields, and use the defaults.
 fn default_cluster_domain() -> String {
     config::DEFAULT_CLUSTER_DOMAIN.to_owned()
 }
@@ -174,7 +174,7 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
     if let Some(forwarded) = forward_to_leader(&app.cluster, Method::POST, paths::SERVERS, bytes).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
-    check_networks(&app.cluster, &join_request)?;
+    check_cluster_flags(&app.cluster, &join_request)?;
     if let Some(node) = &join_request.node {
         check_node(app, node).await?;
     }
@@ -244,7 +244,7 @@ fn parse_member_id(member_ref: &str) -> Result<u64, Status> {
         .map_err(|_| Status::bad_request(format!("{member_ref:?} is not a valid member ID")))
 }
 
-/// Whether an active member has this URL.
+/// Whether the member has this URL and has not been removed.
 fn has_peer_url(info: &MemberInfo, url: &str) -> bool {
     !info.removed && info.peer_urls.iter().any(|peer_url| peer_url == url)
 }
@@ -271,7 +271,7 @@ fn is_local_host(host: &str) -> bool {
     host.parse().is_ok_and(|address: IpAddr| address.is_loopback() || address.is_unspecified())
 }
 
-fn check_networks(cluster: &ClusterState, join_request: &ServerJoinRequest) -> Result<(), Status> {
+fn check_cluster_flags(cluster: &ClusterState, join_request: &ServerJoinRequest) -> Result<(), Status> {
     let ours = ServerJoinRequest::of_cluster(cluster);
     for (flag, ours, theirs) in [
         ("cluster-cidr", ours.cluster_cidr, &join_request.cluster_cidr),
@@ -391,7 +391,7 @@ pub async fn status(app: &App, headers: &HeaderMap) -> Response<Body> {
             "url": addresses.get(&id),
             "voter": membership.voters.contains(&id),
             "reachable": reachable,
-            // The deprecated name, which older servers and commands read.
+            // The deprecated name of `reachable`. Older releases read it, and so does `active_members`.
             "heard": reachable,
         })
     };
@@ -420,14 +420,14 @@ pub async fn status(app: &App, headers: &HeaderMap) -> Response<Body> {
             "alarms": app.storage.store.raw().alarms().iter().map(|id| format!("{id:016x}")).collect::<Vec<_>>(),
             "ready": app.lifecycle.is_ready(),
             "stalled": stalled,
-            // The deprecated name.
+            // The deprecated name of `stalled`.
             "standingStill": stalled,
             "members": membership.ids().map(member).collect::<Vec<_>>(),
         }),
     )
 }
 
-/// Returns the IDs of active members, or `None` if unknown.
+/// Returns the IDs of the leader and of the members that it has heard from recently, or `None` if unknown.
 async fn active_members(cluster: &ClusterState, headers: &HeaderMap) -> Option<BTreeSet<String>> {
     let membership = cluster.store.raw().membership().borrow().clone();
     if membership.is_leader() {
@@ -648,7 +648,7 @@ pub async fn announce(cluster: &ClusterState) -> Result<(), Status> {
         removed: false,
     };
     let is_current = |stored: &MemberInfo| stored.removed || *stored == info;
-    // `Err` skips the write, because the record is already current.
+    // `Err` skips the write, because the record is already current or marks this server as removed.
     let decide = |members: BTreeMap<u64, MemberInfo>| {
         if members.get(&id).is_some_and(is_current) { Err(()) } else { Ok(info.clone()) }
     };

@@ -37,8 +37,8 @@ use crate::{
 
 /// Concurrent requests for one name settle within a few rounds.
 const MAX_ATTEMPTS: usize = 8;
-/// Above this many name records (about a megabyte), those without a Node are pruned, one transaction-sized batch at a
-/// time.
+/// From this many records of node name ownership (about a megabyte) on, those without a Node are pruned, one
+/// transaction-sized batch at a time.
 const MAX_NAME_RECORDS: usize = 10_000;
 const PRUNE_BATCH: usize = 100;
 

@@ -23,7 +23,7 @@ pub const MEMBER_HEADER: HeaderName = HeaderName::from_static("minik8s-member");
 pub const URL_HEADER: HeaderName = HeaderName::from_static("minik8s-url");
 /// The intended recipient, since another member may have taken its address.
 pub const RECIPIENT_HEADER: HeaderName = HeaderName::from_static("minik8s-to");
-/// The sender's cluster generation, if it has one.
+/// The sender's cluster generation, which a restore or recovery increases. A server without any state sends none.
 pub const GENERATION_HEADER: HeaderName = HeaderName::from_static("minik8s-generation");
 
 /// The error for a removed server.

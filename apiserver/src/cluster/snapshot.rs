@@ -22,7 +22,7 @@ use crate::{
 
 /// Paths under the data directory, and in the archive.
 const FILES: [&str; 6] = SHARED_FILES;
-/// Missing from archives that predate HA or encryption at rest.
+/// Missing from archives of releases without encryption at rest, or without support for several servers.
 const OPTIONAL_FILES: [&str; 2] = [ENCRYPTION_KEY, SERVER_TOKEN];
 /// Written last, so that a truncated archive lacks it.
 const IMAGE_ENTRY: &str = "store";

@@ -103,7 +103,7 @@ pub async fn convert_objects(
     })
 }
 
-/// Validates a ConversionReview response. Of the metadata, only labels and annotations may change.
+/// Validates a ConversionReview response. Of the metadata, only changes to labels and annotations are kept.
 pub fn parse_response(
     response: &Value,
     uid: &str,

@@ -345,6 +345,7 @@ async fn connect(egress: &Egress, location: &KubeletAddress) -> Result<KubeletSt
         }
     });
     let mut deadline = pin!(sleep(CONNECT_TIMEOUT));
+    // The reverse tunnel: the agent is asked, over its control stream, to call back with a connection to its kubelet.
     let mut callback = pin!(async { handshake(egress, node, *address, egress.tunnels.call(node).await?).await });
     let (mut dial_error, mut callback_error, mut is_calling) = (None, None, false);
     // Keep waiting while the direct dial may still succeed. Once it has failed, wait for the callback only if the agent

@@ -60,7 +60,8 @@ pub fn path(target: &RequestInfo, uri: &Uri) -> String {
     query::decode(&uri.path()[prefix..]).into_owned()
 }
 
-/// The number of path segments up to and including `proxy`, counting the empty one before the first slash.
+/// The number of path segments up to and including `proxy`, counting the empty one before the first slash:
+/// `/api/v1/namespaces/NAMESPACE/pods/NAME/proxy` or `/api/v1/nodes/NAME/proxy`.
 fn depth(target: &RequestInfo) -> usize {
     if target.kind.namespaced() { 8 } else { 6 }
 }

@@ -1,8 +1,8 @@
 //! Reverse tunnels to nodes behind NAT or a firewall (the role of Konnectivity).
 //!
 //! Every agent keeps a control stream open to every server. To get a connection, the server writes a call number to it.
-//! The agent then sends an upgrade request with that number, which replaces a dialled connection and gets the same TLS
-//! handshake and checks.
+//! The agent then sends an upgrade request with that number (the callback). The upgraded connection takes the place of
+//! a dialled one, and gets the same TLS handshake and checks.
 //!
 //! Invariant: the node of a control stream or callback comes from its authenticated identity only.
 
@@ -147,6 +147,7 @@ impl ReverseTunnels {
         self.nodes().get(name).map(|node| node.method).unwrap_or_default()
     }
 
+    /// Records how the node was last reached. Does nothing for a node without tunnel state.
     pub fn remember(&self, name: &str, method: DialMethod) {
         if let Some(node) = self.nodes().get_mut(name) {
             node.method = method;
@@ -165,7 +166,7 @@ pub fn upgrade_to_tcp(headers: &mut http::HeaderMap) {
     headers.insert(header::UPGRADE, HeaderValue::from_static("tcp"));
 }
 
-/// Returns a node's pruned entry. Adding a node also drops departed ones.
+/// Returns a node's pruned entry. Adding a node also drops the nodes that have no control stream or pending call.
 fn entry<'a>(nodes: &'a mut HashMap<String, NodeTunnels>, name: &str) -> &'a mut NodeTunnels {
     if !nodes.contains_key(name) {
         nodes.retain(|_, node| node.prune());

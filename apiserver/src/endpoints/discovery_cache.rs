@@ -70,7 +70,8 @@ impl Document {
     }
 }
 
-/// The documents of one catalog generation, by name. Bounded by groups, versions and forms.
+/// The documents of one catalog generation, by name. Needs no eviction: there is at most one document per group
+/// version and media type.
 #[derive(Default)]
 pub struct Documents {
     cache: Mutex<Cache>,

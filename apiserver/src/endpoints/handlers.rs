@@ -148,12 +148,14 @@ async fn dispatch(context: RequestContext) -> Result<Response<Body>, Status> {
         ) => {
             let RequestContext { app, identity, target, query, parts, .. } = &context;
             let is_proxy = matches!(target.action(), Some(SubresourceAction::Proxy));
+            // A WebSocket exec, attach or port-forward is a GET, but `get` permission alone must not allow it.
             if !is_proxy && *verb == Verb::Get {
                 authz::require_create(&app.authz, identity, target).await?;
             }
             crate::write::connect(app, identity, target, query, &proxy::path(target, &parts.uri)).await?;
             if is_proxy { proxy::proxy(context).await } else { egress::node::tunnel(context).await }
         }
+        // ComponentStatus is the only kind that is computed on request.
         (_, Verb::Get | Verb::List) if kind.is_computed => component_status::respond(&context),
         (_, Verb::Get) => get::get(context).await,
         (_, Verb::List) => get::list(context).await,
@@ -172,7 +174,7 @@ fn settings(app: &App) -> serde_json::Value {
     json!({
         "userAuthentication": has_user_authenticator,
         "eventRateLimit": has_event_rate_limit,
-        // The same values under their deprecated names, which older commands read.
+        // The same values under their deprecated names. `minik8s check` still reads `knowsPeople`.
         "knowsPeople": has_user_authenticator,
         "limitsEvents": has_event_rate_limit,
         "audit": app.audit.describe(),

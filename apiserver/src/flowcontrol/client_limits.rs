@@ -242,7 +242,8 @@ pub struct RequestUsage {
     is_long_running: bool,
     bytes: usize,
     seat: Option<SeatPermit>,
-    /// Held only to be dropped with the request: see [`RequestUsage::keep`].
+    /// The audit record of an upgraded connection, held only to be dropped with the request: see
+    /// [`RequestUsage::keep`].
     attachment: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
@@ -320,6 +321,7 @@ mod tests {
     fn limits_requests_and_streams() {
         let limiter = ClientLimiter::new(SMALL);
         let enter = |user| limiter.enter(user).unwrap();
+        // `a`, `b` and `c` are requests of user "a"; `x` and `y` are requests of user "x".
         let (mut a, mut b, mut c) = (enter("a"), enter("a"), enter("a"));
         let rejection = limiter.enter("a").err().unwrap();
         assert_eq!((rejection.code, rejection.details.retry_after_seconds), (429, Some(1)));

@@ -360,6 +360,7 @@ impl Table {
         );
     }
 
+    /// Adds a connection to the counters and eviction queues. `discount` reverses it.
     fn count(&mut self, id: u64, entry: &Entry) {
         let source = self.sources.entry(entry.source).or_default();
         source.total += 1;
@@ -414,14 +415,14 @@ mod tests {
         let (busy, idle) = (limiter.admit(flood).unwrap(), limiter.admit(flood).unwrap());
         busy.begin_activity();
         idle.end_activity();
-        let newest = limiter.admit(flood).unwrap();
+        let fourth = limiter.admit(flood).unwrap();
         assert!(!is_open(&limiter, &idle), "idle is evicted before handshaking");
-        let newer = limiter.admit(flood).unwrap();
+        let fifth = limiter.admit(flood).unwrap();
         assert!(!is_open(&limiter, &first), "then the oldest handshake");
-        newest.begin_activity();
-        newer.begin_activity();
+        fourth.begin_activity();
+        fifth.begin_activity();
         assert!(limiter.admit(flood).is_none(), "busy connections are not evicted");
-        assert!([&busy, &newest, &newer, &bystander].iter().all(|slot| is_open(&limiter, slot)));
+        assert!([&busy, &fourth, &fifth, &bystander].iter().all(|slot| is_open(&limiter, slot)));
         busy.mark_authenticated();
         assert!(limiter.admit(flood).is_some(), "authenticated connections do not count as unauthenticated");
     }

@@ -112,6 +112,7 @@ impl Plan {
         Plan { lendable: quotas.values().map(|quota| quota.nominal - quota.reserved).sum(), quotas }
     }
 
+    /// A level that is not in the plan (deleted, or the default level) may use all seats.
     fn quota(&self, level: &str) -> SeatQuota {
         let unlimited = SeatQuota { reserved: SEATS, nominal: SEATS, max: SEATS };
         self.quotas.get(level).copied().unwrap_or(unlimited)
@@ -352,6 +353,7 @@ impl SeatDispatcher {
         Ok(seat(Some(dispatched)))
     }
 
+    /// Writes the `apiserver_flowcontrol_*` metrics.
     pub fn write(&self, page: &mut MetricsPage) {
         type Value = fn(&LevelState) -> f64;
         let state = self.lock();
@@ -393,6 +395,7 @@ mod tests {
 
     use super::*;
 
+    /// A `queue_length_limit` of 0 makes a level that rejects excess requests instead of queuing them.
     fn level(name: &str, shares: u32, lendable_percent: u32, queue_length_limit: u32) -> Arc<Level> {
         let response = match queue_length_limit {
             0 => json!({"type": "Reject"}),

@@ -36,8 +36,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 pub struct SlowReaders(Mutex<Vec<Weak<Reader>>>);
 
 impl SlowReaders {
-    /// Holds a request's resources until its response is sent. A read is rejected if its response does not fit; a write
-    /// never is, since a retry would repeat it. Small responses are not tracked.
+    /// Holds a request's resources until its response is sent. A read is rejected if its response exceeds the limits
+    /// on buffered bytes; a write never is, since a retry would repeat it. Small responses are not tracked.
     pub fn track(
         &self,
         response: Response<Body>,
@@ -93,7 +93,7 @@ struct Reader {
     connection: Option<Arc<ConnectionSlot>>,
     /// When the connection took its last chunk, if it has not polled since.
     unread_since: Mutex<Option<Instant>>,
-    /// The task that writes the body of a streamed response; `None` for other responses.
+    /// The handle through which watch fan-out writes to a watch's stream; `None` for other responses.
     sender: Option<StreamSender>,
     /// The number of bytes that the stream sender had sent when it was first seen blocked, and when that was.
     blocked: Mutex<Option<(usize, Instant)>>,

@@ -26,7 +26,8 @@ pub fn stalled_components(metrics: &Metrics) -> Vec<ComponentHealth> {
     components(metrics).into_iter().filter(ComponentHealth::is_stalled).collect()
 }
 
-/// Liveness only needs a response; readiness needs a leader and no stalled component.
+/// `livez` only needs a response. `readyz` and `healthz` also need a leader, free disk space, a server that is neither
+/// starting nor stopping, and no stalled component.
 fn checks(app: &App, endpoint: &str) -> Vec<Check> {
     let mut checks = vec![Check::new("ping", None)];
     if endpoint == "livez" {

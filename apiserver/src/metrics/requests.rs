@@ -71,8 +71,8 @@ impl RequestMetrics {
         let name = (kind.plural.clone(), kind.group.clone(), kind.version.clone());
         let existing = self.0.read().unwrap_or_else(PoisonError::into_inner).get(&name).cloned();
         let by_verb = existing.unwrap_or_else(|| {
-            let mut by_verb = self.0.write().unwrap_or_else(PoisonError::into_inner);
-            by_verb.entry(name).or_default().clone()
+            let mut by_resource = self.0.write().unwrap_or_else(PoisonError::into_inner);
+            by_resource.entry(name).or_default().clone()
         });
         Some(RequestSeries { by_verb, verb_index: verb })
     }

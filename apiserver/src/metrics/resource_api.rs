@@ -95,6 +95,7 @@ pub async fn respond(app: &App, info: &RemoteInfo, query: &Query) -> Result<Resp
             metrics["metadata"]["labels"] = labels.clone().into();
         }
         if !is_pod {
+            // The empty key stands for the node itself.
             let (usage, span) = usage_of_node.usage_of(&ContainerKey::default())?;
             (metrics["usage"], metrics["window"]) = (usage, window(span));
             return Some(metrics);
@@ -129,7 +130,7 @@ pub async fn respond(app: &App, info: &RemoteInfo, query: &Query) -> Result<Resp
     }
 }
 
-/// Lists the nodes or pods that the request selects.
+/// Lists the nodes or pods that the request selects. Of a field selector, only `metadata.name` is applied.
 fn selected(storage: &Storage, kind: &Arc<Kind>, info: &RemoteInfo, query: &Query) -> Result<Vec<Arc<Value>>, Status> {
     if !info.name.is_empty() {
         return Ok(storage.find(kind, &info.namespace, &info.name)?.map(Arc::new).into_iter().collect());

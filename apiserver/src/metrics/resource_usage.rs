@@ -71,7 +71,7 @@ impl NodeUsage {
                 (min..MAX_AGE).contains(&(self.latest.time - sample.time)) && sample.usage.contains_key(key)
             }
         };
-        // Prefer the newest sample with a good window, else the oldest usable one.
+        // Take the newest sample that gives at least `PREFERRED_WINDOW`, else the oldest that gives `MIN_WINDOW`.
         let previous = self
             .earlier
             .iter()

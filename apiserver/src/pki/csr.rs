@@ -89,7 +89,7 @@ const ENCIPHERMENT: &str = "key encipherment";
 /// A parsed CSR with a verified signature.
 pub struct ParsedCsr {
     key: SubjectPublicKeyInfo,
-    /// The raw DER.
+    /// The subject as raw DER, which is copied into the certificate unchanged.
     subject: Vec<u8>,
     /// The subjectAltNames.
     sans: Vec<SanType>,

@@ -26,6 +26,7 @@ impl Pki {
         Ok((certificate, PrivatePkcs8KeyDer::from(pair.serialize_der()).into()))
     }
 
+    /// The front-proxy CA certificate, which extension servers get as `requestheader-client-ca-file`.
     pub fn front_ca_pem(&self) -> String {
         let text = BASE64_STANDARD.encode(&self.front_proxy_ca.certificate);
         let lines = text.as_bytes().chunks(64).map(|line| String::from_utf8_lossy(line) + "\n");

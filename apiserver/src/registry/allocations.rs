@@ -29,7 +29,8 @@ use crate::{
     util,
 };
 
-/// Returns the service CIDRs: those from the flags, then the ServiceCIDR objects.
+/// Returns what a Service can be allocated: the node port range, and the service CIDRs from the flags followed by those
+/// of the ServiceCIDR objects.
 fn pool(cluster: &ClusterState, change: &Change<'_>) -> Result<Pool, Status> {
     let ServiceRanges { services, dns } = cluster.network.ranges;
     let mut networks: Vec<Cidr> = services.iter().collect();
@@ -41,6 +42,7 @@ fn pool(cluster: &ClusterState, change: &Change<'_>) -> Result<Pool, Status> {
     Ok(Pool { networks, dns, node_ports: cluster.node_ports })
 }
 
+/// The write stage that adds an object's allocations and releases to its transaction.
 pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     let Some(claim) = change.kind.claim else { return Ok(()) };
     let old = (!change.is_new()).then_some(&change.old);

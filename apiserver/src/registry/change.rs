@@ -93,10 +93,11 @@ pub struct Change<'a> {
     pub outcome: WriteOutcome,
     /// The name came from `generateName`, so a collision can be retried.
     pub has_generated_name: bool,
-    /// The namespace of a new object.
+    /// The store's entry for the Namespace of a new object.
     pub namespace_kv: Option<Arc<KeyValue>>,
     /// The namespace's LimitRanges, loaded on first use.
     pub limit_ranges: Option<Vec<Value>>,
+    /// Extra conditions and operations for this write's transaction.
     pub claims: Claims,
     pub warnings: Vec<String>,
 }
@@ -162,6 +163,7 @@ impl<'a> Change<'a> {
         let old = current.as_ref().map(|kv| decode(&kv.value, kv.mod_revision)).transpose();
         let mut old = old.map_err(Status::internal)?.unwrap_or_default();
         let mut is_stale = false;
+        // A custom resource is stale if a round trip through its current CRD changes it.
         if kind.stored_as.is_some() && kind.converter.is_none() && !old.is_null() {
             let stored = old.clone();
             kind.from_stored(&mut old);
@@ -169,7 +171,7 @@ impl<'a> Change<'a> {
             is_stale = old != stored;
         }
         let (new, stored, outcome) = (Value::Null, None, WriteOutcome::Present);
-        let (has_generated_name, namespace_kv, limits, claims, warnings) = Default::default();
+        let (has_generated_name, namespace_kv, limit_ranges, claims, warnings) = Default::default();
         Ok(Change {
             write,
             state,
@@ -184,7 +186,7 @@ impl<'a> Change<'a> {
             outcome,
             has_generated_name,
             namespace_kv,
-            limit_ranges: limits,
+            limit_ranges,
             claims,
             warnings,
         })

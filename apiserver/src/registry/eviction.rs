@@ -63,7 +63,8 @@ fn selects(budget: &Value, pod: &Value) -> bool {
     selector.is_some_and(|selector| selector.matches_object(pod))
 }
 
-/// Returns the budget after the eviction, or `None` if the pod does not count as healthy.
+/// Returns the budget after the eviction, or `None` if the pod is unready and `unhealthyPodEvictionPolicy` lets it go
+/// without using the budget. Fails with 429 if the budget allows no disruption.
 pub fn consume_budget(budget: &Value, pod: &Value, now: i64) -> Result<Option<Value>, Status> {
     let (spec, status, name) = (&budget["spec"], &budget["status"], meta::name(budget));
     let count = |key: &str| int(status, key).unwrap_or_default();

@@ -102,6 +102,7 @@ pub fn apply(change: &mut Change<'_>, expected: &BodyType<'_>, config: &Value, f
             config = json!({"metadata": {"name": meta::name(&config)}, "spec": new});
         }
     }
+    // `field_manager_versions::apply` does the merge later, because it must call the conversion webhook.
     if spans_versions(change) {
         change.new = config;
         return Ok(());
@@ -123,7 +124,7 @@ fn status_config(kind: &Kind, config: &Value) -> Value {
     status_only
 }
 
-/// Stores the result of `apply`, or fails on conflicts.
+/// Makes the result of `apply` the change's new object, or fails on conflicts.
 pub fn finish_apply(
     change: &mut Change<'_>,
     live: &Value,
@@ -160,7 +161,7 @@ fn last_applied(live: &Value) -> Option<Value> {
     serde_json::from_str(meta::annotation(live, LAST_APPLIED)?).ok()
 }
 
-/// Updates the annotation, so that users can return to client-side apply.
+/// Updates the last-applied annotation if the object has one, so that users can return to client-side apply.
 fn keep_last_applied(new: &mut Value, applied: &Value) {
     if meta::annotation(new, LAST_APPLIED).is_none() {
         return;
@@ -192,11 +193,11 @@ fn schema_mismatch_error(kind: &Kind, namespace: &str, config: &Value, errors: &
 
 fn conflict_status(conflicts: &[Conflict]) -> Status {
     let (mut summary, mut causes) = (String::new(), Vec::new());
-    for Conflict { manager: with, fields } in conflicts {
-        summary += &format!("\nconflicts with {with}:");
+    for Conflict { manager, fields } in conflicts {
+        summary += &format!("\nconflicts with {manager}:");
         for field in fields.paths() {
             summary += &format!("\n- {field}");
-            let message = format!("conflict with {with}");
+            let message = format!("conflict with {manager}");
             causes.push(Cause { reason: CauseReason::FieldManagerConflict, message, field });
         }
     }

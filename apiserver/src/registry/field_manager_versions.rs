@@ -41,7 +41,7 @@ pub fn apply<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Resu
 pub fn update<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         if let WriteOp::Replace(_) | WriteOp::Patch(..) = change.write.op {
-            // Field tracking must not fail an update: without the webhook, fields are compared by name.
+            // Field tracking must not fail an update: if the webhook fails, fields are compared by name.
             let version_diffs = Versions::of(app, change).compare(&change.old, &change.new).await.unwrap_or_default();
             let (schema, manager) = (&change.kind.schema, &change.write.manager);
             update_across_versions(
@@ -94,26 +94,27 @@ impl<'a> Versions<'a> {
     /// Removes the fields that the manager applied last time, unless they are still owned in some version. Works in the
     /// version of that earlier apply.
     async fn prune(&self, apply_state: &ApplyState<'_>, merged: Value) -> Result<Value, Status> {
-        let last = self.kind_for(apply_state.last_version());
-        let [full] = self.convert(last, [&merged]).await?;
+        let last_kind = self.kind_for(apply_state.last_version());
+        let [full] = self.convert(last_kind, [&merged]).await?;
+        // The object without the previously applied fields, except `retained`; `None` if that removes nothing.
         let without = |retained: &FieldSet| {
             let mut object = full.clone();
-            apply_state.prune(&last.schema, &mut object, retained);
+            apply_state.prune(&last_kind.schema, &mut object, retained);
             Some(object).filter(|object| *object != full)
         };
         let owned = |kind: &Kind| apply_state.owned(|version| self.kind_for(version).version == kind.version);
-        let mut retained = owned(last);
+        let mut retained = owned(last_kind);
         let Some(mut remaining) = without(&retained) else { return Ok(merged) };
         for kind in self.others.iter().chain([&self.request_kind]) {
-            if kind.version != last.version {
+            if kind.version != last_kind.version {
                 let [unpruned, reduced] = self.convert(kind, [&merged, &remaining]).await?;
                 remaining = restore(&kind.schema, unpruned, &reduced, owned(kind));
             }
         }
         // Converting back and forth may have lost unrelated fields, so `remaining` is not the result. Its fields only
         // extend the set to keep, and the full object is pruned again.
-        let [remaining] = self.convert(last, [&remaining]).await?;
-        retained.add(all_fields(&last.schema, &remaining));
+        let [remaining] = self.convert(last_kind, [&remaining]).await?;
+        retained.add(all_fields(&last_kind.schema, &remaining));
         let Some(pruned) = without(&retained) else { return Ok(merged) };
         let [pruned] = self.convert(&self.request_kind, [&pruned]).await?;
         Ok(pruned)

@@ -179,8 +179,8 @@ fn keep_status(kind: &Kind, mut new: Value, old: &Value) -> Value {
     new
 }
 
-/// Takes the status and the metadata that the kind allows, so that a finalizer can be removed even if updates of the
-/// object itself are rejected.
+/// Takes only the status, and the metadata fields that the kind lets a status update change. Through those, a finalizer
+/// can be removed even if updates of the object itself are rejected.
 fn only_status(kind: &Kind, mut new: Value, old: &Value) -> Value {
     let mut out = old.clone();
     if let (Some(out), Some(new)) = (out.as_object_mut(), new.as_object_mut()) {

@@ -110,7 +110,7 @@ fn service_type(service: &Value) -> &str {
     service["spec"]["type"].as_str().unwrap_or("ClusterIP")
 }
 
-/// Validation rejects addresses on ExternalName Services.
+/// Whether a Service of this type has ClusterIPs. ExternalName has none, and validation rejects any that it sets.
 fn has_addresses(service_type: Option<&Value>) -> bool {
     service_type.is_none_or(|kind| kind != "ExternalName")
 }
@@ -304,6 +304,8 @@ mod tests {
         Pool { networks: networks.into(), dns: "10.96.0.10".parse().unwrap(), node_ports: NodePortRange::default() }
     }
 
+    /// Allocates with 5 as the random number, so searches start at node port 30005 and at address 21 of a range: 5 past
+    /// its static band of 16.
     fn run(old: Option<&Value>, mut new: Option<&mut Value>, taken: &[&str]) -> Result<Claims, Status> {
         let kind = api::catalog::core("services");
         if let (Some(old), Some(new)) = (old, &mut new) {
@@ -318,6 +320,7 @@ mod tests {
             "spec": {"type": service_type, "clusterIP": ip, "ipFamilies": ["IPv4"], "ports": ports}})
     }
 
+    /// Lists the keys that are claimed (`+`) and released (`-`).
     fn written(claims: &Claims) -> Vec<String> {
         let key = |op: &Op| match op {
             Op::Put { key, .. } => format!("+{}", String::from_utf8_lossy(key)),
@@ -335,6 +338,7 @@ mod tests {
             s["spec"][HEALTH_CHECK_PORT_FIELD] = port;
             s
         };
+        // The Service's one node port moves the start of the search to 30006, which is taken.
         let mut new = local(json!(0));
         let claims = run(None, Some(&mut new), &["/allocations/nodeport/30006"]).unwrap();
         assert_eq!(new["spec"][HEALTH_CHECK_PORT_FIELD], 30007);

@@ -36,7 +36,7 @@ pub async fn read(body: Body) -> Result<Bytes, Status> {
     receive(body, |_| Ok(())).await
 }
 
-/// Reads a body, passing each chunk's size to `allow`.
+/// Reads a body, passing each chunk's size to `allow`. An error from `allow` rejects the body.
 pub async fn receive(body: Body, allow: impl FnMut(usize) -> Result<(), Status>) -> Result<Bytes, Status> {
     receive_within(BODY_TIMEOUT, body, allow).await
 }
@@ -172,7 +172,7 @@ impl<'a> BodyType<'a> {
         schema::decode(self.message, value).map_err(|mismatch| self.decode_error(&DecodeError::from(mismatch)))
     }
 
-    /// Fills in `apiVersion` and `kind`. Fails if they differ.
+    /// Fills in a missing `apiVersion` and `kind`. Fails if the value names another type.
     pub fn identify(&self, value: &mut Value) -> Result<(), Status> {
         if !value.is_object() {
             return Err(Status::bad_request(format!("the body must be a {}, not a bare value", self.kind)));

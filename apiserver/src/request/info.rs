@@ -25,6 +25,7 @@ pub enum Route {
     Version,
     /// The CA certificate, for joining nodes.
     CaCerts,
+    /// Joins a node to the cluster.
     Join,
     /// A node's reverse tunnel control stream.
     ControlStream,
@@ -79,8 +80,9 @@ pub enum Route {
         group: String,
         version: String,
     },
-    /// OIDC discovery and JWKS for service account tokens.
+    /// OIDC discovery for service account tokens.
     Issuer,
+    /// The JWKS for service account tokens.
     TokenKeys,
     /// A token or access review.
     Review(RequestInfo),

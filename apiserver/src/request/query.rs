@@ -22,7 +22,7 @@ impl Query {
         self.0.iter().filter(move |(n, _)| n == name).map(|(_, v)| v.as_str())
     }
 
-    /// Whether a flag is set: `1`, `true`, or the bare name.
+    /// Whether a flag is set: the bare name, or any value but a spelling of false (`0`, `false`, `f`).
     pub fn flag(&self, name: &str) -> bool {
         self.0.iter().any(|(n, v)| n == name && api::validation::field::is_truthy(v))
     }

@@ -36,7 +36,7 @@ struct Backlog {
 }
 
 impl StreamSender {
-    /// Stores the stream and lends it to the body's sender.
+    /// Stores the stream, and returns it for the task that sends the response body.
     pub fn open(&self, connection_id: u64, stream: SendStream<Bytes>) -> &Mutex<SendStream<Bytes>> {
         &self.0.stream.get_or_init(|| (connection_id, Mutex::new(stream))).1
     }

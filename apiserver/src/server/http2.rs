@@ -95,7 +95,8 @@ where
     }
 }
 
-/// Resolves when a ping times out. Active clients are not pinged, since some read only during a request.
+/// Resolves when a ping times out. A client that sent a request during the interval is not pinged, since some clients
+/// read their socket, and so answer pings, only during a request.
 async fn ping_timeout(ping: Option<PingPong>, pings: Pings, is_active: &AtomicBool) {
     let Some(mut ping) = ping else { return pending().await };
     loop {

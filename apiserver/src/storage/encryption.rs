@@ -55,7 +55,7 @@ pub struct EncryptedStore {
     key_file: PathBuf,
     /// The KEK, once its file exists.
     kek: OnceLock<Key>,
-    /// The resources to encrypt, such as `secrets` or `widgets.example.com`.
+    /// The resources to encrypt, such as `secrets` or `deployments.apps`. Only built-in ones are accepted.
     resources: BTreeSet<String>,
     keyring: RwLock<Arc<Keyring>>,
     decrypt_cache: DecryptCache,
@@ -77,7 +77,7 @@ struct Keyring {
 /// A value ready to be stored.
 pub struct Sealed {
     pub value: Bytes,
-    /// A condition that the transaction must include.
+    /// For an encrypted value, the condition that the key record is unchanged. The transaction must include it.
     pub guard: Option<Compare>,
 }
 

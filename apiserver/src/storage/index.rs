@@ -28,6 +28,7 @@ pub trait Index: Default + Send + 'static {
     /// The key ranges whose objects are indexed.
     fn ranges() -> Vec<keys::Range>;
 
+    /// On an update, the new version is added before the old one is removed.
     fn add(&mut self, object: &KeyValue);
 
     fn remove(&mut self, object: &KeyValue);

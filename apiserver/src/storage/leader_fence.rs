@@ -40,7 +40,8 @@ impl Term {
     }
 
     async fn try_to_begin(store: &EncryptedStore) -> Result<Option<Term>, store::Error> {
-        // Guarded, so that a former leader's late write cannot end a newer term. A full store accepts this key.
+        // Guarded, so that a former leader's late write cannot end a newer term. The store accepts this write even when
+        // it is full.
         let compare = vec![Compare::ModRevision { key: KEY, equals: current(store) }];
         let then = vec![Op::Put { key: KEY, value: Bytes::from_static(b"{}"), lease: None }];
         let result = store.txn(Txn { compare, then, otherwise: Vec::new() }).await?;

@@ -24,7 +24,7 @@ pub struct Filter {
     /// The requested kind, whose field names the selector uses.
     kind: Arc<Kind>,
     labels: Selector,
-    /// `None` if the key range already implies it.
+    /// `None` if there is no field selector, or the key range already implies it.
     fields: Option<FieldSelector>,
     pub range: keys::Range,
     /// The selectors' source text. Filters with equal range and text select the same objects.

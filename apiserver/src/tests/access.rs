@@ -1,5 +1,5 @@
-//! Authentication, authorization and admission depend on who the caller is and on a resource's API group, never on a
-//! name alone or on a header that was dropped.
+//! Edge cases of authentication, authorization and admission: undecodable headers are rejected, no user name skips
+//! admission, and a custom resource is never mistaken for the built-in one of the same name.
 
 use std::fs;
 
@@ -121,6 +121,7 @@ async fn discovery_version_and_self_reviews_follow_their_bindings() {
         codes
     };
     let anonymous = async |uri: &str| send_without_certificate(&cluster, request("GET", uri, &[])).await.code;
+    // The five GETs, then the SelfSubjectReview.
     let allowed = [200, 200, 200, 200, 200, 201];
     assert_eq!(codes(user("eve", &[])).await, allowed);
     assert_eq!(anonymous("/version").await, 200);
@@ -152,6 +153,7 @@ async fn manifests_pass_admission_and_bootstrap_objects_do_not() {
     const BOOTSTRAP: &str = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
     let cluster = Cluster::start().await;
     bind_policy(&cluster, "configmaps", "object.metadata.name == 'allowed'").await;
+    // The server re-creates this ConfigMap at startup, although the policy would deny it.
     assert_eq!(cluster.call("DELETE", BOOTSTRAP, json!({})).await.code, 200);
     let cluster = cluster
         .restart(|config, _| {
@@ -180,7 +182,7 @@ async fn cluster_routes_reject_impersonation() {
     assert_eq!(codes, [403, 403]);
 }
 
-/// Starts a cluster whose token webhook accepts any token, and reads it as the JSON of the user's attributes.
+/// Starts a cluster whose token webhook parses each token as JSON, and returns that as the authenticated user.
 async fn with_token_webhook(tasks: &mut JoinSet<()>, files: &TempDir) -> Cluster {
     let (client_config, _) = serve(tasks, |_, review| {
         let user: Value = serde_json::from_str(review["spec"]["token"].as_str().unwrap()).unwrap();

@@ -17,7 +17,7 @@ pub fn patched(review: &Value, patch: Value) -> Value {
 
 fn add_a_container(review: &Value) -> Value {
     assert_eq!(review["request"]["object"]["metadata"]["namespace"], "default");
-    patched(review, json!([{"op": "add", "path": "/spec/containers/-", "value": {"name": "beside", "image": "i"}}]))
+    patched(review, json!([{"op": "add", "path": "/spec/containers/-", "value": {"name": "sidecar", "image": "i"}}]))
 }
 
 /// Denies deleting `keep` and creating `bad`.
@@ -50,8 +50,8 @@ async fn webhooks_mutate_and_deny() {
     let pods_only =
         json!({"rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["*"], "resources": ["pods"]}]});
     for (plural, object) in [
-        ("mutatingwebhookconfigurations", configuration("adder", &injector, pods_only)),
-        ("validatingwebhookconfigurations", configuration("looker", &validator, json!({}))),
+        ("mutatingwebhookconfigurations", configuration("injector", &injector, pods_only)),
+        ("validatingwebhookconfigurations", configuration("validator", &validator, json!({}))),
     ] {
         let created = cluster.call("POST", &format!("{ADMISSION_API}/{plural}"), object).await;
         assert_eq!(created.code, 201, "{}", created.body);
@@ -80,8 +80,8 @@ async fn webhooks_mutate_and_deny() {
     let dead = json!({"url": "https://127.0.0.1:1/"});
     for (policy, code) in [("Fail", 500), ("Ignore", 201)] {
         let overrides = json!({"failurePolicy": policy});
-        let uri = format!("{ADMISSION_API}/validatingwebhookconfigurations/looker");
-        let mut changed = configuration("looker", &dead, overrides);
+        let uri = format!("{ADMISSION_API}/validatingwebhookconfigurations/validator");
+        let mut changed = configuration("validator", &dead, overrides);
         changed["metadata"]["resourceVersion"] =
             cluster.get(&uri, "").await.body["metadata"]["resourceVersion"].clone();
         assert_eq!(cluster.call("PUT", &uri, changed).await.code, 200);
@@ -117,7 +117,7 @@ async fn webhooks_deny_evictions_and_token_requests() {
     let (validator, _) = webhook(&mut tasks, validate_subresources).await;
     let subresources = json!({"rules": [{"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"],
         "resources": ["pods/eviction", "serviceaccounts/token"]}]});
-    let object = configuration("looker", &validator, subresources);
+    let object = configuration("validator", &validator, subresources);
     let created = cluster.call("POST", &format!("{ADMISSION_API}/validatingwebhookconfigurations"), object).await;
     assert_eq!(created.code, 201, "{}", created.body);
 
@@ -164,11 +164,12 @@ async fn webhooks_see_defaults_and_mutate_subresource_bodies() {
     let (mutator, _) = webhook(&mut tasks, mutate_by_kind).await;
     let rules = json!({"rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"],
         "resources": ["pods", "pods/eviction", "serviceaccounts/token", "events"]}]});
-    let hook = configuration("changer", &mutator, rules);
+    let hook = configuration("mutator", &mutator, rules);
     assert_eq!(cluster.call("POST", &format!("{ADMISSION_API}/mutatingwebhookconfigurations"), hook).await.code, 201);
     let event = json!({"metadata": {"name": "e"}, "eventTime": "2020-01-01T00:00:00.000000Z", "note": "new", "type": "Normal",
         "reason": "R", "action": "A", "reportingController": "a.org/c", "reportingInstance": "i", "regarding": {"namespace": "default"}});
     for (uri, object, pointer, expected) in [
+        // Tolerations 0 and 1 are the default ones, for not-ready and unreachable nodes.
         (PODS, pod("p"), "/spec/tolerations/2/key", json!("spot")),
         (&format!("{PODS}/p/eviction"), json!({"metadata": {"name": "p"}}), "/status", json!("Success")),
         (
@@ -198,6 +199,7 @@ async fn alternative_paths_do_not_bypass_policies() {
             .await;
         assert_eq!(created.code, 201, "{}", created.body);
     }
+    // 404 means that the policy allowed the request: the pod does not exist.
     for (path, code) in [("metrics", 404), ("%6detrics", 404), ("admin?path=/metrics", 422)] {
         assert_eq!(cluster.get(&format!("{PODS}/p/proxy/{path}"), "").await.code, code, "{path}");
     }
@@ -216,7 +218,7 @@ async fn validating_policy_denies_where_bound() {
     "variables": [{"name": "size", "expression": "has(object.data) ? size(object.data) : 0"}],
     "validations": [
         {"expression": "authorizer.group('').resource('nodes').check('list').allowed()"},
-        {"expression": "variables.size <= int(params.data.most)", "messageExpression": "'at most ' + params.data.most"},
+        {"expression": "variables.size <= int(params.data.max)", "messageExpression": "'at most ' + params.data.max"},
     ]}});
     let binding = json!({"metadata": {"name": "here"}, "spec": {"policyName": "short", "validationActions": ["Deny"],
         "paramRef": {"name": "limit", "namespace": "default", "parameterNotFoundAction": "Deny"},
@@ -236,7 +238,7 @@ async fn validating_policy_denies_where_bound() {
     let binding_uri = format!("{ADMISSION_API}/validatingadmissionpolicybindings/here");
     let allow = json!({"spec": {"paramRef": {"parameterNotFoundAction": "Allow"}}});
     assert_eq!(cluster.patch(&binding_uri, "merge-patch", allow).await.code, 200);
-    assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("limit", json!({"most": "1"}))).await.code, 201);
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("limit", json!({"max": "1"}))).await.code, 201);
     assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("a", json!({"x": ""}))).await.code, 201);
     let denied = cluster.patch(&format!("{CONFIG_MAPS}/a"), "merge-patch", json!({"data": {"y": ""}})).await;
     let message = "configmaps \"a\" is forbidden: ValidatingAdmissionPolicy 'short' with binding 'here' denied request: at most 1";
@@ -294,15 +296,15 @@ async fn mutating_policy_changes_objects() {
     let cluster = Cluster::start().await;
     let rules =
         json!([{"operations": ["CREATE"], "apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments"]}]);
-    let scale = "Object{spec: Object.spec{replicas: variables.many, template: Object.spec.template{spec: \
+    let scale = "Object{spec: Object.spec{replicas: variables.more, template: Object.spec.template{spec: \
                  Object.spec.template.spec{containers: object.spec.template.spec.containers.map(c, \
                  Object.spec.template.spec.containers{name: c.name, imagePullPolicy: 'Never'})}}}}";
     let annotate =
         "[JSONPatch{op: 'add', path: '/metadata/annotations', value: {'replicas': string(object.spec.replicas)}}]";
     let policy = json!({"metadata": {"name": "more"}, "spec": {
         "matchConstraints": {"resourceRules": rules}, "reinvocationPolicy": "Never",
-        "matchConditions": [{"name": "some", "expression": "object.metadata.name != 'left'"}],
-        "variables": [{"name": "many", "expression": "object.spec.replicas + 2"}],
+        "matchConditions": [{"name": "some", "expression": "object.metadata.name != 'exempt'"}],
+        "variables": [{"name": "more", "expression": "object.spec.replicas + 2"}],
         "mutations": [
             {"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": scale}},
             {"patchType": "JSONPatch", "jsonPatch": {"expression": annotate}}]}});
@@ -313,7 +315,7 @@ async fn mutating_policy_changes_objects() {
     }
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
     for (name, replicas, annotations, pull) in
-        [("changed", 3, json!({"replicas": "3"}), "Never"), ("left", 1, Value::Null, "Always")]
+        [("changed", 3, json!({"replicas": "3"}), "Never"), ("exempt", 1, Value::Null, "Always")]
     {
         let pod = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
         let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": pod});

@@ -23,7 +23,7 @@ async fn proxies_to_extension_api_server() {
     let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
     let (client_config, _) =
         respond(&mut tasks, async |parts: http::request::Parts, body| match parts.uri.path().rsplit('/').next() {
-            Some("elsewhere") => {
+            Some("redirect") => {
                 Response::builder().status(302).header("location", "https://a.org/").body(Body::empty()).unwrap()
             }
             Some("garbage") => Response::builder().status(500).body(Body::from("<html>")).unwrap(),
@@ -73,8 +73,8 @@ async fn proxies_to_extension_api_server() {
                     group \"things.example.org\" in the namespace \"default\"";
     // A header cannot carry a trailing newline or space unchanged, so the extension server would see another identity.
     let scoped = Identity { extra: vec![("scopes".into(), vec!["read\n".into()])], ..Identity::master("eve") };
-    let altered = [get_as(Identity::master("root ")).await.code, get_as(scoped).await.code];
-    assert_eq!((denied.body["message"].as_str(), altered), (Some(expected), [403, 403]));
+    let unforwardable = [get_as(Identity::master("root ")).await.code, get_as(scoped).await.code];
+    assert_eq!((denied.body["message"].as_str(), unforwardable), (Some(expected), [403, 403]));
     let admin = get_as(Identity { groups: vec!["system:masters".into()], ..identity }).await;
     assert_eq!(admin.body, json!({"path": THINGS, "user": "eve", "groups": "system:masters", "token": ""}));
 
@@ -91,7 +91,7 @@ async fn proxies_to_extension_api_server() {
     let _ = client.read_to_end(&mut received).await;
     assert!(String::from_utf8_lossy(&received).contains("gitVersion"), "the API server itself responds");
 
-    let redirected = cluster.get(&format!("{THINGS}/elsewhere"), "").await;
+    let redirected = cluster.get(&format!("{THINGS}/redirect"), "").await;
     assert_eq!((redirected.code, redirected.headers.get("location")), (502, None));
 
     // A failing backend's errors pass through, and a hanging one blocks no other request.

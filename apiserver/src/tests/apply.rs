@@ -34,6 +34,7 @@ pub fn managers(object: &Value) -> Vec<String> {
 async fn apply_creates_updates_and_detects_conflicts() {
     let cluster = Cluster::start().await;
     let uri = |query: &str| format!("{DEPLOYMENTS}/d?{query}");
+    // The managers: `ap` applies the Deployment, `hand` edits it by hand, `s` applies its scale and `st` its status.
     let created = cluster.apply(&uri("fieldManager=ap"), full_deployment(1)).await;
     assert_eq!((created.code, managers(&created.body)), (201, vec!["ap Apply ".to_owned()]), "{}", created.body);
     let same = cluster.apply(&uri("fieldManager=ap"), full_deployment(1)).await;
@@ -161,7 +162,7 @@ async fn kubectl_upgrades_from_client_side_apply() {
     assert_eq!((upgraded.code, &upgraded.body["data"]), (200, &json!({"a": "2", "b": "2"})), "{}", upgraded.body);
 }
 
-/// Each client applies its own field, and every other round a contested one too.
+/// Each client applies its own field, and every other round also the contested field `one`.
 #[tokio::test]
 async fn contended_applies_lose_no_update() {
     const CLIENTS: usize = 16;

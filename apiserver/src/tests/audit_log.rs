@@ -27,6 +27,7 @@ async fn admission_annotates_audit_events() {
     })
     .await;
     let rules = json!([{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}]);
+    // A webhook's name prefixes its audit annotations, so this one tries to overwrite the authorizer's `decision`.
     let hook = json!({"name": "authorization.k8s.io", "clientConfig": client_config, "rules": rules, "sideEffects": "None",
         "admissionReviewVersions": ["v1"]});
     let policy = json!({"matchConstraints": {"resourceRules": rules},

@@ -134,7 +134,7 @@ async fn clients_see_their_own_version() {
     assert_eq!(cluster.call("DELETE", &format!("{}/a", places("v2")), json!({})).await.code, 200);
 }
 
-/// Renames v1's `host` to v2's `address`. Fails for the value `down`.
+/// Renames v1's `host` to v2's `address`, or back. Fails for the value `down`.
 fn rename(object: &Value, api_version: &Value) -> Value {
     let mut object = object.clone();
     let (from, to) = if api_version == "example.org/v2" { ("host", "address") } else { ("address", "host") };
@@ -161,7 +161,8 @@ async fn managers_own_fields_in_their_own_version() {
     let host = json!({"host": "h", "port": "1"});
     let (port, address) = (json!({"port": "1"}), |address: &str| json!({"address": address}));
     // Each object starts with manager `a` applying `host` in v1. Columns: the object's name, further applies as
-    // (manager, version, spec), the last status code, the resulting spec, and its managers.
+    // (manager, version, spec), the last status code, the resulting spec, and its managers. A manager goes into the
+    // query string as it is, so `b&force=true` is a forced apply by `b`.
     let table = [
         ("shared", vec![("b", "v2", address("h")), ("a", "v1", port.clone())], 200, host.clone(), "a b"),
         ("left", vec![("b", "v2", port.clone()), ("a", "v1", port.clone())], 200, port.clone(), "a b"),

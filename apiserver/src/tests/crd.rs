@@ -172,6 +172,7 @@ async fn custom_resources_follow_their_schema() {
     assert_eq!(rejected.code, 400);
     assert!(rejected.body["message"].as_str().unwrap().contains("unknown field \"spec.odd\""), "{}", rejected.body);
 
+    // The cause that reports that CEL rules were not checked because the object is already invalid. It has no field.
     let rules_skipped = "FieldValueInvalid <nil>";
     for (spec, expected) in [
         (json!({"color": "green"}), &["FieldValueNotSupported spec.color", rules_skipped][..]),
@@ -315,8 +316,8 @@ async fn deleting_crd_deletes_objects_and_dependents() {
     let cluster = Cluster::start().await;
     let _controllers = start_controllers_with_crd(&cluster).await;
     let held = json!({"metadata": {"name": "held", "finalizers": ["example.org/hold"]}});
-    let (owner, mut held) = create_and_watch(&cluster, WIDGETS, held).await;
-    let (_, mut owned) = create_and_watch(&cluster, CONFIG_MAPS, dependent("owned", &owner)).await;
+    let (owner, mut owner_watch) = create_and_watch(&cluster, WIDGETS, held).await;
+    let (_, mut dependent_watch) = create_and_watch(&cluster, CONFIG_MAPS, dependent("owned", &owner)).await;
 
     assert_eq!(cluster.call("DELETE", WIDGET_CRD, json!({})).await.code, 200);
     let posted = cluster.call("POST", WIDGETS, json!({"metadata": {"name": "new"}})).await;
@@ -325,14 +326,14 @@ async fn deleting_crd_deletes_objects_and_dependents() {
     for rejected in [posted, apply_widget(&cluster, "new", json!({})).await] {
         assert_eq!((rejected.code, rejected.body["message"].as_str()), (403, Some(message)));
     }
-    assert_eq!(held.event().await.0, "MODIFIED");
+    assert_eq!(owner_watch.event().await.0, "MODIFIED");
     assert_eq!(apply_widget(&cluster, "held", json!({})).await.code, 200, "existing objects can still be updated");
-    assert_eq!(held.event().await.0, "MODIFIED");
+    assert_eq!(owner_watch.event().await.0, "MODIFIED");
     let release = json!({"metadata": {"finalizers": null}});
     assert_eq!(cluster.patch(&format!("{WIDGETS}/held"), "merge-patch", release).await.code, 200);
-    assert_eq!(held.event().await.0, "DELETED");
-    assert_eq!(held.next().await, None, "the watch ends with the kind");
-    assert_eq!(owned.event().await.0, "DELETED");
+    assert_eq!(owner_watch.event().await.0, "DELETED");
+    assert_eq!(owner_watch.next().await, None, "the watch ends with the kind");
+    assert_eq!(dependent_watch.event().await.0, "DELETED");
 
     // The owner's kind is no longer served. The garbage collector now deletes a dependent only if it saw that owner
     // being deleted.
@@ -351,6 +352,7 @@ async fn equal_numbers_compare_equal_in_any_notation() {
         "properties": {"ratio": {"type": "number", "default": 2.0, "enum": [2.0, 2.5]}}});
     let version = json!({"schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}}});
     create_crd(&cluster, definition("widgets", "Widget", &version)).await;
+    // `e` is 2^53 + 1, which an f64 cannot hold, and `f` is too large for an i64.
     let object = json!({"a": 1.0, "b": [{"c": -1e3}], "d": 0.1, "e": 9_007_199_254_740_993_i64, "f": 1e30});
     let created = cluster.call("POST", WIDGETS, json!({"metadata": {"name": "a"}, "spec": object})).await.body;
     let expected =

@@ -39,8 +39,8 @@ async fn delete_honors_grace_period_and_finalizers() {
     let revision = |object: &Value| api::meta::resource_version(object).parse::<u64>().unwrap();
     assert!(revision(&removed.body) > revision(&marked.body), "it has the deletion's revision");
     assert_eq!(cluster.get(&uri, "").await.code, 404);
-    let created = cluster.call("POST", CONFIG_MAPS, config_map("word", "1")).await;
-    let removed = cluster.call("DELETE", &format!("{CONFIG_MAPS}/word"), json!({})).await;
+    let created = cluster.call("POST", CONFIG_MAPS, config_map("plain", "1")).await;
+    let removed = cluster.call("DELETE", &format!("{CONFIG_MAPS}/plain"), json!({})).await;
     assert_eq!(
         (&removed.body["status"], &removed.body["details"]["uid"]),
         (&json!("Success"), &created.body["metadata"]["uid"]),
@@ -130,6 +130,7 @@ async fn node_deletes_a_volume_only_if_its_claim_is_gone() {
     }
     let annotate = |key: &str, value: Value| json!({"metadata": {"annotations": {key: value}}});
     patch(&format!("{VOLUME}/status"), json!({"status": {"phase": "Bound"}})).await;
+    // Only the volume's own node may patch it, and only to record that it has created the directory.
     for (node, change, code) in [
         ("b", annotate("minik8s.io/directory", "created".into()), 403),
         ("a", annotate("minik8s.io/directory", "created".into()), 200),

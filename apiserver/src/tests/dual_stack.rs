@@ -67,8 +67,9 @@ async fn additional_service_cidr_provides_addresses() {
 #[test]
 fn invalid_cidrs_name_their_flag() {
     let dir = tempfile::tempdir().unwrap();
+    // Each pair is (cluster CIDR, service CIDR).
     let (v4, v6) = (("10.244.0.0/16", "10.96.0.0/16"), ("fd00:1::/56", "fd00:2::/112"));
-    for (pods, services, dns, flag) in [
+    for (cluster_cidr, service_cidr, dns, flag) in [
         (v4.0.to_owned(), v4.1.to_owned(), "10.96.0.10", None),
         (format!("{},{}", v6.0, v4.0), format!("{},{}", v6.1, v4.1), "fd00:2::a", None),
         (v6.0.to_owned(), v6.1.to_owned(), "fd00:2::a", None),
@@ -78,11 +79,12 @@ fn invalid_cidrs_name_their_flag() {
         (v4.0.to_owned(), format!("{0},{0}", v4.1), "10.96.0.10", Some("service-cidr")),
         (v4.0.to_owned(), "10.96.0.0/30".to_owned(), "10.96.0.1", Some("service-cidr")),
         (v6.0.to_owned(), v6.1.to_owned(), "10.96.0.10", Some("cluster-dns")),
+        // Each node takes a /64, so the IPv6 cluster CIDR must be larger than that.
         (format!("{},fd00:1::/64", v4.0), format!("{},{}", v4.1, v6.1), "10.96.0.10", Some("cluster-cidr")),
         (format!("{},fd00:1::/63", v4.0), format!("{},{}", v4.1, v6.1), "10.96.0.10", None),
     ] {
         let dns = dns.parse().unwrap();
-        let config = Config { cluster_cidr: pods, service_cidr: services, cluster_dns: dns, ..config(&dir) };
+        let config = Config { cluster_cidr, service_cidr, cluster_dns: dns, ..config(&dir) };
         let result = config::service_ranges(&config).and_then(|ranges| config::pod_cidrs(&config, &ranges));
         let invalid_flag = result.err().map(|error| match error {
             Error::Flag { flag, .. } => flag,

@@ -366,7 +366,8 @@ async fn undecryptable_object_is_named_and_deletable() {
     }
     let mut watch = cluster.watch(&format!("{SECRETS}?watch=1")).await;
     assert_eq!((watch.event().await.1, watch.event().await.1), ("a".into(), "b".into()));
-    // A value under the wrong name, a tampered one, one with an unknown key, and a truncated one.
+    // A value under the wrong name, a tampered one, one with an unknown key, and a truncated one. Byte 16 ends the
+    // key ID, which follows the 13-byte prefix, so flipping its low bit turns key 1 into key 0.
     let a = cluster.stored("secrets", "a").value.clone();
     let flip_bit = |value: &Bytes, index: usize| {
         let mut value = value.to_vec();
@@ -423,6 +424,7 @@ async fn unencrypted_cluster_is_read_and_migrated() {
 
     let cluster = start(dir, store, &["secrets", "configmaps"]).await;
     let status = cluster.encryption().await;
+    // Five values are plaintext: the three Secrets, `m`, and the server's own ConfigMap in kube-system.
     assert_eq!((ids(&status), &status["left"], &status["phase"]), (vec![1], &json!(5), &json!("Settled")), "{status}");
     assert_eq!(cluster.get(&format!("{SECRETS}/a"), "").await.body["data"]["k"], "b25l");
     let existing = cluster.get(&format!("{SECRETS}/b"), "").await.body;

@@ -60,7 +60,7 @@ pub fn kubeconfig(path: &Path, client_config: &Value) {
     fs::write(path, config.to_string()).unwrap();
 }
 
-/// Sends a GET with a bearer token.
+/// Sends a GET with a bearer token, or anonymously if `token` is empty.
 pub async fn get_with_token(cluster: &Cluster, token: &str, uri: &str) -> TestResponse {
     let mut request = Request::get(uri);
     if !token.is_empty() {
@@ -183,6 +183,7 @@ async fn webhooks_authenticate_and_authorize() {
                     "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": webhook},
                     "matchConditions": [
                         {"expression": "has(request.resourceAttributes)"},
+                        // Fails to evaluate for nodes, which triggers the failure policy.
                         {"expression": "request.resourceAttributes.resource != 'nodes' || request.extra['missing'] == []"},
                     ],
                 },

@@ -34,31 +34,31 @@ async fn misbehave(parts: http::request::Parts, incoming_review: Value) -> Respo
         "/slow" => pending().await,
         "/garbage" => Response::new(Body::from("<html>")),
         "/broken" => Response::builder().status(500).body(Body::from("out of order")).unwrap(),
-        "/elsewhere" => Response::builder().status(302).header("location", "/fine").body(Body::empty()).unwrap(),
+        "/redirect" => Response::builder().status(302).header("location", "/fine").body(Body::empty()).unwrap(),
         "/endless" => {
             let chunk = Ok::<_, Infallible>(Bytes::from(vec![b' '; 1 << 20]));
             Response::new(Body::from_stream(stream::repeat_with(move || chunk.clone())))
         }
-        "/silent" => review(Value::Null),
-        "/another" => review(json!({"uid": "x", "allowed": true})),
+        "/absent" => review(Value::Null),
+        "/wrong-uid" => review(json!({"uid": "x", "allowed": true})),
         "/kind" => patched(json!({"op": "replace", "path": "/kind", "value": "Secret"})),
         "/namespace" => patched(json!({"op": "replace", "path": "/metadata/namespace", "value": "kube-system"})),
         "/name" => patched(json!({"op": "replace", "path": "/metadata/name", "value": "other"})),
         "/type" => patched(json!({"op": "add", "path": "/data", "value": 5})),
         "/list" => patched(json!({"op": "replace", "path": "", "value": []})),
-        "/nowhere" => patched(json!({"op": "remove", "path": "/nothing"})),
+        "/bad-path" => patched(json!({"op": "remove", "path": "/nothing"})),
         _ => review(json!({"uid": uid, "allowed": true})),
     }
 }
 
-/// Returns the same client config with another path.
+/// Returns the same client config with `path` in place of the test server's default, `/review`.
 fn with_path(client_config: &Value, path: &str) -> Value {
     let mut client_config = client_config.clone();
     client_config["url"] = client_config["url"].as_str().unwrap().replace("/review", path).into();
     client_config
 }
 
-/// Starts a server with an untrusted certificate.
+/// Starts a server, and returns its client config with the CA bundle of `client_config`, which does not trust it.
 async fn untrusted_server(tasks: &mut JoinSet<()>, client_config: &Value) -> Value {
     let (mut untrusted, _) = respond(tasks, misbehave).await;
     untrusted["caBundle"] = client_config["caBundle"].clone();
@@ -111,10 +111,10 @@ async fn admission_errors_name_webhook_and_cause() {
         (both_phases, untrusted, &call_failed, UNTRUSTED),
         (both_phases, with_path(&client_config, "/garbage"), &call_failed, "the webhook's response is not valid JSON"),
         (both_phases, with_path(&client_config, "/broken"), &call_failed, "out of order"),
-        (both_phases, with_path(&client_config, "/elsewhere"), &call_failed, "302 Found"),
+        (both_phases, with_path(&client_config, "/redirect"), &call_failed, "302 Found"),
         (mutating, with_path(&client_config, "/endless"), &call_failed, "bytes"),
-        (both_phases, with_path(&client_config, "/silent"), &invalid_response, "webhook response was absent"),
-        (both_phases, with_path(&client_config, "/another"), &invalid_response, "expected response.uid="),
+        (both_phases, with_path(&client_config, "/absent"), &invalid_response, "webhook response was absent"),
+        (both_phases, with_path(&client_config, "/wrong-uid"), &invalid_response, "expected response.uid="),
         (
             validating,
             with_path(&client_config, "/type"),
@@ -154,7 +154,7 @@ async fn admission_errors_name_webhook_and_cause() {
         }
     }
     // `Ignore` covers a failed call, but not an invalid patch.
-    for (path, code) in [("/garbage", 200), ("/another", 200), ("/kind", 500), ("/nowhere", 500)] {
+    for (path, code) in [("/garbage", 200), ("/wrong-uid", 200), ("/kind", 500), ("/bad-path", 500)] {
         cluster.install_webhook("mutating", &with_path(&client_config, path), "Ignore").await;
         let changed = cluster.patch(&existing_uri, "merge-patch", json!({"data": {"x": path}})).await;
         assert_eq!((changed.code, changed.body["kind"] == "ConfigMap"), (code, code == 200), "{}", changed.body);
@@ -351,7 +351,7 @@ async fn failing_webhooks_do_not_lock_out_administrators() {
             "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": file("webhook")}});
         let authorizers = json!([{"type": "Webhook", "name": "outside", "webhook": webhook}, {"type": "Node", "name": "node"}, {"type": "RBAC", "name": "rbac"}]);
         write(
-            &file("order"),
+            &file("authorization"),
             &json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthorizationConfiguration", "authorizers": authorizers}),
         );
         let audit_options = audit::AuditOptions {
@@ -362,7 +362,7 @@ async fn failing_webhooks_do_not_lock_out_administrators() {
             webhook: Some(file("webhook")),
         };
         let cluster = Cluster::start_with(|config| {
-            config.access.authorization = Some(file("order"));
+            config.access.authorization = Some(file("authorization"));
             config.access.audit = Some(audit_options);
         })
         .await;

@@ -136,7 +136,7 @@ async fn unread(response: Response<Body>) -> Option<Body> {
     (!http_body::Body::is_end_stream(&body)).then_some(body)
 }
 
-/// Unread lists hold at most half of the priority level's seats.
+/// One client's unread lists hold at most half of the priority level's seats.
 #[tokio::test]
 async fn unread_lists_do_not_starve_other_clients() {
     for accept in ["application/json", "application/json;as=Table;g=meta.k8s.io;v=v1"] {
@@ -163,7 +163,7 @@ async fn unread_lists(accept: &str) {
     let uri = "/api/v1/configmaps?includeObject=Object";
     let list = || Request::get(uri).header("accept", accept).body(Body::empty()).unwrap();
     let mut open = Vec::new();
-    // This priority level has 49 nominal seats.
+    // Take half of this priority level's 49 nominal seats, rounded up.
     for _ in 0..25 {
         open.push(unread(cluster.send_remote(&flood, list()).await).await.expect("the response is still unread"));
     }
@@ -260,6 +260,7 @@ async fn unread_large_watches_are_bounded_and_disconnected() {
     let cluster = Cluster::start().await;
     let big = json!({"metadata": {"name": "big"}, "data": {"x": "y".repeat(1000 << 10)}});
     assert_eq!(cluster.call("POST", CONFIG_MAPS, big).await.code, 201);
+    // With a stream window of zero, the server cannot send any response body.
     let mut flood = connect(&cluster, 0).await;
     let mut open = Vec::new();
     for _ in 0..100 {

@@ -99,6 +99,7 @@ async fn large_objects_validate_quickly() {
 async fn rejects_objects_too_deep_to_read_back() {
     let cluster = Cluster::start().await;
     let uri = "/apis/apps/v1/namespaces/default/controllerrevisions";
+    // The limit is 120 levels, and the object that holds `data` is one of them.
     for (levels, code) in [(100, 201), (119, 201), (120, 413)] {
         let data = (0..levels).fold(json!(1), |inner, _| json!({ "a": inner }));
         let name = format!("r{levels}");
@@ -163,7 +164,7 @@ fn protobuf() -> Vec<Vec<u8>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("api/testdata/protobuf");
     let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|value| value == "pb")).collect();
-    // Sorted, so that a seed is reproducible.
+    // Sorted, so that the same random seed replays the same run.
     files.sort();
     files.iter().map(|path| fs::read(path).unwrap()).collect()
 }

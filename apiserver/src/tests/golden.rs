@@ -1,6 +1,6 @@
 //! Golden tests against Kubernetes. `testdata/` holds its responses to the same requests, without values that vary
-//! (identity, allocated addresses and ports). To regenerate them, run `kubectl proxy --unix-socket=/tmp/original`
-//! against a cluster, and these tests with `GOLDEN_FROM=/tmp/original`.
+//! (identity, allocated addresses and ports). To regenerate them, run `kubectl proxy --unix-socket=/tmp/kubernetes`
+//! against a cluster, and these tests with `GOLDEN_FROM=/tmp/kubernetes`.
 
 use std::{collections::BTreeSet, env, fs, path::PathBuf};
 

@@ -1,4 +1,4 @@
-//! Only the latest term's controllers may write.
+//! Leader fencing: only the controllers of the latest leadership term may write.
 
 use tower::ServiceExt;
 
@@ -14,7 +14,7 @@ async fn create(service: &Service, name: &str) -> u16 {
 #[tokio::test]
 async fn new_term_fences_previous_one() {
     let cluster = Cluster::start().await;
-    let controller_client = cluster.server.service(Identity::master("loops"));
+    let controller_client = cluster.server.service(Identity::master("controllers"));
     let mut first = controller_client.begin_term().await;
     assert_eq!(create(&controller_client.fenced_to(&first), "a").await, 201);
     let mut second = controller_client.begin_term().await;
@@ -29,7 +29,7 @@ async fn new_term_fences_previous_one() {
 async fn store_rejects_in_flight_write_of_old_term() {
     let cluster = Cluster::start().await;
     let (store, controller_client) =
-        (&cluster.server.app.storage.store, cluster.server.service(Identity::master("loops")));
+        (&cluster.server.app.storage.store, cluster.server.service(Identity::master("controllers")));
     let former = controller_client.fenced_to(&controller_client.begin_term().await);
     let compare = Vec::from_iter(leader_fence::fence(store, &former.identity).unwrap());
     controller_client.begin_term().await;

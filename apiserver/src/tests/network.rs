@@ -9,7 +9,8 @@ use crate::{
     util::{self, clock},
 };
 
-/// A client over the network, with an optional client certificate.
+/// A client over the network, with an optional client certificate. Tests pass the server's own `pki.kubelet_client`
+/// certificate to act as an administrator.
 pub async fn https(cluster: &Cluster, leaf: Option<&pki::Leaf>) -> hyper::client::conn::http1::SendRequest<Body> {
     https_as(cluster, leaf, &[]).await
 }
@@ -161,7 +162,7 @@ async fn node_join_requires_token() {
             assert_eq!(reply.status(), 401, "an administrator is not a node");
         }
     }
-    // A node from before node secrets has only its Node and its certificate.
+    // A node that joined under a release without node secrets has only its Node and its certificate.
     let created = cluster.call("POST", "/api/v1/nodes", json!({"metadata": {"name": "old"}})).await;
     assert_eq!(created.code, 201, "{}", created.body);
     let signed = cluster.server.app.pki.sign_node(&csr, "old", "10.0.0.8".parse().unwrap(), clock::seconds());
@@ -391,6 +392,7 @@ async fn logs_and_exec_are_proxied_to_kubelet() {
     };
     let log = format!("{PODS}/p/log?container=c");
     let line = "/containerLogs/default/p/c?\n";
+    // Each expected message is an opcode (1 is text, 2 binary) and a prefix of the payload.
     for (uri, protocol, want) in [
         (log.clone(), "binary.k8s.io", vec![(2, String::new()), (2, line.into())]),
         (log, "base64.binary.k8s.io", vec![(1, String::new()), (1, BASE64_STANDARD.encode(line))]),
@@ -482,8 +484,8 @@ async fn service_proxy_reaches_only_pods() {
     for (name, address, target, code) in [
         ("loopback", "127.0.0.1", Value::Null, 422),
         ("metadata", "169.254.169.254", Value::Null, 422),
-        ("anybody", "10.1.2.3", Value::Null, 201),
-        ("pretended", "10.1.2.3", json!({"kind": "Pod", "name": "p", "namespace": "default"}), 201),
+        ("no-target", "10.1.2.3", Value::Null, 201),
+        ("false-target", "10.1.2.3", json!({"kind": "Pod", "name": "p", "namespace": "default"}), 201),
     ] {
         let created = cluster.call("POST", slices, slice(name, address, target)).await;
         assert_eq!(created.code, code, "{name}: {}", created.body);

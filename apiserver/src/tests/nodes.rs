@@ -64,6 +64,7 @@ async fn node_reads_ingress_tls_secrets() {
         let class = json!({"metadata": {"name": name}, "spec": {"controller": controller}});
         assert_eq!(cluster.call("POST", CLASSES, class).await.code, 201);
     }
+    // A node may read the TLS Secrets of Ingresses that the built-in controller serves. `minik8s` is its own class.
     for (class, code) in [("nginx", 403), ("public", 200), ("minik8s", 200)] {
         let tls = json!([{"secretName": "volume-of-b"}]);
         let spec = json!({"ingressClassName": class, "rules": [{"host": "a.b"}], "tls": tls});
@@ -333,6 +334,7 @@ async fn join_token_cannot_take_live_node_name() {
     }
     assert_eq!(cluster.join(&token, victim, ip, own_secret).await.code, 200, "the same machine may rejoin");
     assert_eq!(cluster.join(&token, victim, ip, "").await.code, 400, "an agent that has no secret");
+    // Of an agent's hollow (simulated) nodes only the first joins; the others share its certificate.
     for (hollow, code) in [("hollow-0.a", 200), ("hollow-1.a", 400)] {
         assert_eq!(cluster.join(&token, hollow, "10.0.0.5", own_secret).await.code, code, "{hollow}");
     }
@@ -348,7 +350,7 @@ async fn join_token_cannot_take_live_node_name() {
     assert_eq!(cluster.join(&token, victim, ip, other_secret).await.code, 200, "deleting the Node frees the name");
     assert_eq!(cluster.join(&token, victim, ip, own_secret).await.code, 503);
 
-    // A node from before node secrets is identified by its certificate.
+    // A node that joined under a release without node secrets is identified by its certificate.
     cluster.call("POST", "/api/v1/nodes", json!({"metadata": {"name": "old"}})).await;
     assert_eq!(cluster.join(&token, "old", "10.0.0.4", own_secret).await.code, 403);
     assert_eq!(cluster.renew("old", "old", "10.0.0.4", "10.0.0.4").await.code, 200);
@@ -444,7 +446,7 @@ async fn join_rejects_invalid_names_and_addresses() {
     for token in ["", "wrong", &cluster.server.server_token(), &format!("{token}0")] {
         assert_eq!(cluster.join(token, "zz", "10.0.0.2", NODE_SECRETS[0]).await.code, 401, "{token}");
     }
-    // Join at an address that another node has left but where it is still Ready.
+    // Node `a` is still Ready at this address but no longer responds there, so another node may join with it.
     let alive = json!({"status": {"addresses": [{"type": "InternalIP", "address": "10.0.0.2"}],
         "conditions": [{"type": "Ready", "status": "True"}]}});
     cluster.call("POST", "/api/v1/nodes", json!({"metadata": {"name": "a"}})).await;
@@ -455,7 +457,7 @@ async fn join_rejects_invalid_names_and_addresses() {
         "the old node no longer responds at that address"
     );
 
-    // A certificate renews only for the joined or the source address.
+    // A node may renew its certificate only for the address that it joined with, or the one that it connects from.
     assert_eq!(cluster.join(&token, "n", "10.0.0.3", NODE_SECRETS[0]).await.code, 200);
     for (requester, name, ip, from, code) in [
         ("n", "n", "10.0.0.3", "10.0.0.3", 200),

@@ -57,7 +57,7 @@ async fn role_applies_while_bound() {
 
 const CSRS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
-/// Builds a CertificateSigningRequest.
+/// Builds a CertificateSigningRequest for the signer `kubernetes.io/{signer}`.
 fn csr_object(signer: &str, name: &str, organization: &str, sans: &[&str], usages: &[&str]) -> Value {
     let key = rcgen::KeyPair::generate().unwrap();
     let (emails, hosts): (Vec<&str>, Vec<&str>) = sans.iter().copied().partition(|san| san.contains('@'));
@@ -328,6 +328,7 @@ async fn policy_params_require_read_permission() {
     let binding = json!({"policyName": "x", "validationActions": ["Deny"],
         "paramRef": {"name": "s", "namespace": "default", "parameterNotFoundAction": "Allow"}});
     let objects = [("validatingadmissionpolicies", policy), ("validatingadmissionpolicybindings", binding)];
+    // Both objects are rejected at first, and accepted once the first round has granted `get` on Secrets.
     for code in [422, 201] {
         for (plural, spec) in &objects {
             let object = json!({"metadata": {"name": "x"}, "spec": spec});
@@ -354,7 +355,7 @@ async fn claim_allocation_and_device_status_need_permission() {
             rule("patch", group, "resourceclaims/binding", &[]),
         ),
         (
-            "tell",
+            "device-status",
             json!({"devices": [device]}),
             rule("arbitrary-node:patch", group, "resourceclaims/driver", &["a.org"]),
         ),

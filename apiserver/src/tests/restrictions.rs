@@ -40,6 +40,7 @@ async fn assert_invalid_fields(cluster: &Cluster, patch: &Value, expected: &str)
 #[tokio::test]
 async fn dns_config_is_validated_in_pods_and_templates() {
     let cluster = Cluster::start().await;
+    // The limits are 32 search domains, 253 bytes for each, and 2048 bytes for all with the spaces between them.
     let (first, list) = ("spec.dnsConfig.searches[0]", "spec.dnsConfig.searches");
     for (config, expected) in [
         (json!({"searches": [".", "a.b.", "_tcp.a_b.c"], "options": [{"name": "ndots", "value": "2"}]}), ""),
@@ -229,6 +230,7 @@ async fn events_are_deleted_whatever_the_propagation_policy() {
     }
 }
 
+/// Repeat counts such as `{1,63}` in a regular expression must not make an ordinary pattern too costly to run.
 #[tokio::test]
 async fn consecutive_repeat_counts_stay_within_the_cel_cost_limit() {
     let cluster = Cluster::start().await;

@@ -1,4 +1,5 @@
-//! Reverse tunnels to nodes that the server cannot dial.
+//! Reverse tunnels to nodes that the server cannot dial. The server writes a call number to the agent's control stream,
+//! and the agent calls back with an upgrade request that carries this number.
 
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -12,7 +13,6 @@ use crate::{egress::reverse_tunnel::DialMethod, request::paths, util::clock};
 
 const LOG_URI: &str = "/api/v1/namespaces/default/pods/p/log";
 const EXPECTED_LOG: &str = "/containerLogs/default/p/c?\n";
-/// A closed port.
 const CLOSED_PORT: u16 = 1;
 
 /// A node's client and serving certificates.
@@ -36,7 +36,7 @@ impl Agent {
         WatchLines { stream: Body::new(response.into_body()).into_data_stream(), buffer: Vec::new() }
     }
 
-    /// Calls back for this number, serving with the given certificate.
+    /// Calls back for this call number, and runs the fake kubelet on that connection with the `serving` certificate.
     async fn serve_callback(&self, cluster: &Cluster, number: &Value, serving: &pki::Leaf) {
         let response = call_back(cluster, Some(&self.client), number).await;
         assert_eq!(response.status(), 101);

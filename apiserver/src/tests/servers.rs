@@ -36,7 +36,8 @@ async fn removed_server_is_disconnected() {
     assert_eq!((response.code, response.body["message"].as_str()), (410, Some(peers::REMOVED_MESSAGE)));
 }
 
-/// A peer learns that it is superseded or removed even if it addresses another member.
+/// A peer learns that it is superseded (412: its cluster generation is older) or removed (410), even if it addresses
+/// the wrong member (409).
 #[tokio::test]
 async fn superseded_and_removed_take_precedence_over_wrong_recipient() {
     let cluster = Cluster::start().await;
@@ -47,6 +48,7 @@ async fn superseded_and_removed_take_precedence_over_wrong_recipient() {
         [(member_key(7), removed.encode()), (Bytes::from_static(b"/minik8s/generation"), Bytes::from_static(b"3"))];
     let then = ops.into_iter().map(|(key, value)| Op::Put { key, value, lease: None }).collect();
     store.txn(Txn { then, ..Txn::default() }).await.unwrap();
+    // The cluster is at generation 3. Of the senders, member 7 has been removed and member 8 has not.
     for (to, member, generation, expected) in [
         (local_id, 8, "3", 200),
         (local_id + 1, 8, "3", 409),

@@ -45,6 +45,7 @@ async fn token_secret_gets_legacy_token() {
         "deleting the Secret revokes the token"
     );
     let keys = cluster.get("/openid/v1/jwks", "").await.body;
+    // A P-256 coordinate has 32 bytes, or 43 characters in base64url.
     assert_eq!((&keys["keys"][0]["kty"], keys["keys"][0]["x"].as_str().map(str::len)), (&json!("EC"), Some(43)));
 }
 
@@ -109,8 +110,8 @@ async fn permanent_join_token_rotates() {
         (cluster.join_status(&one_day_token).await, cluster.join_status(&format!("{one_day_token}0")).await),
         (200, 401)
     );
-    let (start, secret) = one_day_token.rsplit_once('.').unwrap();
-    assert_eq!(cluster.join_status(&format!("{start}0.{secret}")).await, 401, "the expiry cannot be forged");
+    let (up_to_expiry, secret) = one_day_token.rsplit_once('.').unwrap();
+    assert_eq!(cluster.join_status(&format!("{up_to_expiry}0.{secret}")).await, 401, "the expiry cannot be forged");
     let rotated = cluster.call("POST", paths::ROTATE_TOKEN, Value::Null).await;
     let second = rotated.body["token"].as_str().unwrap();
     assert_ne!(second, first);
@@ -250,6 +251,7 @@ impl Cluster {
         identity.expect("authentication completes").is_some()
     }
 
+    /// Calls a signing key endpoint, and returns the keys that it lists, newest first.
     async fn signing(&self, method: &str, path: &str) -> Vec<Value> {
         let response = self.call(method, path, Value::Null).await;
         assert_eq!(response.code, 200, "{}", response.body);
@@ -323,7 +325,8 @@ async fn old_keys_wait_for_long_lived_tokens() {
     assert_eq!(remaining.iter().map(|key| &key["id"]).collect::<Vec<_>>(), [&keys[0]["id"], &keys[2]["id"]]);
 }
 
-/// Older servers recorded neither their key nor its tokens' lifetimes.
+/// Releases without signing key rotation stored neither their key nor its tokens' lifetimes. Deleting the key record
+/// simulates a cluster from such a release.
 #[tokio::test]
 async fn an_upgraded_cluster_keeps_its_first_key() {
     let cluster = Cluster::start().await;

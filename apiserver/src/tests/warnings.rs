@@ -192,12 +192,12 @@ async fn access_reviews_report_permissions() {
     let mut node_review = attributes("create", "configmaps", "");
     node_review["user"] = "system:node:a".into();
     node_review["groups"] = json!(["system:nodes"]);
-    let scoped_review = review(admin.clone(), "subjectaccessreviews", node_review.clone()).await;
+    let review_of_node = review(admin.clone(), "subjectaccessreviews", node_review.clone()).await;
     assert_eq!(
-        (scoped_review.code, &scoped_review.body["status"]["allowed"]),
+        (review_of_node.code, &review_of_node.body["status"]["allowed"]),
         (201, &json!(false)),
         "{}",
-        scoped_review.body
+        review_of_node.body
     );
     let user = Identity { user: "a".into(), groups: vec!["system:authenticated".into()], ..Identity::default() };
     assert_eq!(review(user, "subjectaccessreviews", node_review.clone()).await.code, 403);

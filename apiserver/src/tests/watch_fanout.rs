@@ -1,4 +1,5 @@
-//! Fan-out to identical watches over HTTP/2.
+//! Fan-out to identical watches over HTTP/2. A watch is parked while it has caught up and its group's reader writes
+//! events for it: see `crate::watch_fanout`.
 
 use hyper::client::conn::http2::SendRequest;
 
@@ -24,6 +25,7 @@ async fn fan_out_continues_when_reader_leaves() {
     let (groups, mut client) = (&cluster.server.app.caches.watch_groups, connect(&cluster, 1 << 20).await);
     let mut different = watch(&mut client, "labelSelector=app%3D2").await;
     let mut identical = Vec::new();
+    // The count of parked watches includes `different`.
     for count in 2..5 {
         identical.push(watch(&mut client, "labelSelector=app%3D1").await);
         wait_until("the watch is parked", || groups.parked_count() == count).await;
@@ -97,6 +99,7 @@ async fn crafted_selector_cannot_join_another_group() {
     let cluster = Cluster::start().await;
     let (groups, mut client) = (&cluster.server.app.caches.watch_groups, connect(&cluster, 1 << 20).await);
     let mut hostile = Vec::new();
+    // These JSON watches end their selector with text that could be mistaken for the format in a group's key.
     for suffix in ["%0Aprotobuf", "%20protobuf", "%22%20protobuf"] {
         hostile.push(watch(&mut client, &format!("labelSelector=app&fieldSelector=metadata.name!%3Db{suffix}")).await);
     }

@@ -17,6 +17,7 @@ pub const SHARED_FILES: [&str; 6] =
     ["tls/ca.crt", "tls/ca.key", "tls/service-account.key", ENCRYPTION_KEY, JOIN_TOKEN, SERVER_TOKEN];
 /// The token with which agents join. A server's copy may be stale, if the token was rotated while that server was down.
 pub const JOIN_TOKEN: &str = "token";
+/// The token with which additional servers join.
 pub const SERVER_TOKEN: &str = "server-token";
 /// The key encryption key.
 pub const ENCRYPTION_KEY: &str = "tls/encryption.key";

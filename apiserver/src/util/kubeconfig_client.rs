@@ -181,7 +181,7 @@ impl<K: Eq + Hash, A: Clone> TtlCache<K, A> {
         if entries.len() >= MAX_CACHE_ENTRIES {
             entries.retain(|_, (expires_at, _)| now < *expires_at);
         }
-        // When full, clear the cache rather than reject.
+        // Still full of unexpired entries: drop them all, so that the new one can be cached.
         if entries.len() >= MAX_CACHE_ENTRIES {
             entries.clear();
         }

@@ -43,7 +43,8 @@ fn client_config(verifier: Verifier, identity: ClientIdentity) -> Result<Arc<Cli
     Ok(config.into())
 }
 
-/// Skips certificate verification, for in-cluster backends with self-signed certificates.
+/// Skips certificate verification, for in-cluster backends with self-signed certificates and for kubeconfigs that set
+/// `insecure-skip-tls-verify`.
 pub fn insecure_config(identity: ClientIdentity) -> Result<Arc<ClientConfig>, String> {
     client_config(Verifier::insecure(), identity)
 }

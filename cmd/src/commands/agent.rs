@@ -40,6 +40,7 @@ pub async fn run(flags: flags::Agent) -> Result<()> {
         // with a less helpful error.
         node::preflight::begin()?;
     }
+    // Removes what a failed first start has created, unless it is committed.
     let mut rollback = Rollback::default();
     rollback.track_node(&config)?;
     let result = run_node(&config, flags.hollow.map(Into::into), &mut rollback).await;
@@ -148,7 +149,8 @@ fn cluster(networks: &flags::Networks) -> node::registration::bootstrap::Cluster
     }
 }
 
-/// Returns the local address of a server that listens on `address`. The embedded node gets an IP of the same family.
+/// Returns the address at which this machine reaches a server that listens on `address`: for a wildcard address, the
+/// loopback address of `family`. The embedded node detects its own IP in the family of the result.
 fn local_address(mut address: SocketAddr, family: Family) -> SocketAddr {
     if address.ip().is_unspecified() {
         address.set_ip(match family {

@@ -31,7 +31,8 @@ pub async fn run(flags: flags::Check) -> Result<()> {
         Output::Text => print!("{}", format_text(&requirements, &results)),
         Output::Json => println!("{:#}", as_json(&requirements, &results)),
     }
-    // A machine that runs only a server need not meet the node requirements.
+    // The node requirements count if this machine runs a node, or runs nothing yet and no --kubeconfig is given. A
+    // machine that runs only a server need not meet them.
     let requires_node = all_facts.node.is_some() || all_facts.server.is_none() && !is_remote;
     let missing_count = requirements
         .iter()

@@ -62,9 +62,9 @@ mod tests {
             describe(&settled),
             "encrypted: configmaps, secrets\nkey 1: in use, created 2030-01-01T00:00:00Z, 3 values\nrotation: not in progress\n"
         );
-        let mut plain = settled.clone();
-        (plain["left"], plain["resources"]) = (5.into(), json!([]));
-        let output = describe(&plain);
+        let mut disabled = settled.clone();
+        (disabled["left"], disabled["resources"]) = (5.into(), json!([]));
+        let output = describe(&disabled);
         assert!(output.starts_with("encrypted: nothing\n") && output.contains("5 values do not match"), "{output}");
         let rewriting = json!({"resources": ["secrets"], "phase": "Rewriting", "primary": 2, "keys": [key(1, 7), key(2, 3)], "left": 7, "trouble": "it is stuck"});
         let output = describe(&rewriting);

@@ -1,4 +1,4 @@
-//! `minik8s token`, `version` and `completion`: commands that only print.
+//! `minik8s token` without a subcommand, `version` and `completion`: commands that only print.
 
 use std::path::Path;
 

@@ -322,8 +322,8 @@ mod tests {
         assert_eq!(config["current-context"], "minik8s-a");
         // Merging both again, one with a new URL, adds no duplicates.
         let (config, ..) = merged(config, &access("minik8s-a", "https://c:6443"), Select::IfNone).expect("merged");
-        let (config, other, selected) = merged(config, &b, Select::Always).expect("merged");
-        assert_eq!((other, selected), (second, true));
+        let (config, again, selected) = merged(config, &b, Select::Always).expect("merged");
+        assert_eq!((again, selected), (second, true));
         let servers: Vec<&Value> =
             config["clusters"].as_array().expect("a list").iter().map(|c| &c["cluster"]["server"]).collect();
         assert_eq!(servers, ["https://c:6443", "https://b:6443"]);
@@ -406,6 +406,7 @@ mod tests {
             !remove_entries_from(&file, &other_server, Uninstalled::Server)
                 .expect("entries for other servers are kept")
         );
+        // With the URL of the merged entry, the entry is removed.
         other_server.cluster["server"] = uninstalled.cluster["server"].clone();
         assert!(remove_entries_from(&file, &other_server, Uninstalled::Server).expect("remove the entries"));
         merge_into(&file, &uninstalled, Select::Always).expect("merged");

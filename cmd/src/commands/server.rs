@@ -98,7 +98,7 @@ pub async fn run(flags: flags::Server) -> Result<()> {
 /// Why a healthy server stops.
 pub enum StopReason {
     Signal,
-    /// The server must rejoin the cluster through this URL.
+    /// The cluster was restored or recovered without this server, which must rejoin it through this URL.
     Superseded(String),
     /// The machine's IP address changed to this one.
     IpChanged(IpAddr),
@@ -112,7 +112,7 @@ async fn run_server(
     rollback: &mut Rollback,
 ) -> Result<StopReason> {
     let (data_dir, network_flags) = (config.data_dir.clone(), config.networks.non_default_flags());
-    let is_new = !data_dir.join("token").exists();
+    let is_token_new = !data_dir.join("token").exists();
     // Startup can block for a long time while the other servers are down.
     let started = tokio::select! {
         started = ControlPlane::start(config, rollback) => started,
@@ -133,11 +133,11 @@ async fn run_server(
     println!("kubeconfig: {}", control_plane.server.kubeconfig_path().display());
     // Output that is not a terminal often goes to a log that others can read, so print the token there only once.
     let token_display =
-        if is_new || std::io::stdout().is_terminal() { TokenDisplay::Inline } else { TokenDisplay::ByCommand };
+        if is_token_new || std::io::stdout().is_terminal() { TokenDisplay::Inline } else { TokenDisplay::ByCommand };
     println!("{}", control_plane.join_instructions(token_display, &data_dir));
-    let server = if node.is_some() { SERVER_WITH_NODE } else { "minik8s server" };
-    let server = format!("{server}{network_flags}");
-    println!("add a server:  {}", join::command(&server, &control_plane.url(), &join::token_file(&data_dir)));
+    let command = if node.is_some() { SERVER_WITH_NODE } else { "minik8s server" };
+    let command = format!("{command}{network_flags}");
+    println!("add a server:  {}", join::command(&command, &control_plane.url(), &join::token_file(&data_dir)));
     sd_notify::ready();
     let result = match node {
         Some(node) => run_with_node(&mut control_plane, node, shutdown).await,
@@ -177,7 +177,7 @@ async fn ip_changed(detected_ip: Option<IpAddr>) -> IpAddr {
     }
 }
 
-/// Runs the embedded node until the server must stop. Its pods keep running, like those of an agent.
+/// Runs the embedded node until the server must stop. Its pods keep running afterwards, as when an agent stops.
 async fn run_with_node(
     control_plane: &mut ControlPlane,
     node: node::Config,
@@ -271,7 +271,7 @@ impl Config {
         !store::store_exists(&store_dir(&self.data_dir))
     }
 
-    /// Resumes an interrupted rejoin.
+    /// If a rejoin is pending, replaces `join` and `token` with its URL and the stored server token.
     fn resume_join(&mut self) -> Result<()> {
         if let Some((join, token)) = join::pending_rejoin(&self.data_dir)? {
             (self.join, self.token) = (join, Some(token));
@@ -348,7 +348,7 @@ impl ControlPlane {
         let server_token = config.take_server_token(&mut settings)?;
         let networks = config.networks;
         let load_balancer_pool = networks.pool().map_err(anyhow::Error::msg)?;
-        let is_detected = config.advertise_address.is_none() && config.bind.ip().is_unspecified();
+        let is_address_detected = config.advertise_address.is_none() && config.bind.ip().is_unspecified();
         let etcd = listen_for_etcd(config.etcd, &mut settings).await?;
         let store_dir = store_dir(&config.data_dir);
         // A server that has a store is already a member.
@@ -422,7 +422,7 @@ impl ControlPlane {
                 "the etcd API"
             });
         }
-        let detected_ip = is_detected.then(|| server.advertised_address());
+        let detected_ip = is_address_detected.then(|| server.advertised_address());
         Ok(ControlPlane { server, store, detected_ip, tasks, etcd: etcd_tasks, stopping })
     }
 

@@ -29,6 +29,7 @@ fn describe(status: &Value) -> String {
         let text = |field: &str| key[field].as_str().unwrap_or_default();
         out += &format!("key {}: created {}, ", text("id"), text("created"));
         let secrets: Vec<&str> = key["secrets"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+        // `replaced` is when the next key takes over, and may be in the future. `ends` is when this key can be removed.
         out += &match (key["signs"] == true, key["replaced"].as_str()) {
             (true, None) => "active\n".to_owned(),
             (true, Some(next)) => format!("active until {next}\n"),
@@ -52,6 +53,7 @@ mod tests {
 
     #[test]
     fn formats_status() {
+        // Capital letters stand for timestamps.
         let key = |id: &str, replaced: Option<&str>, secrets: &[&str]| {
             json!({"id": id, "signs": (["c", "d"].contains(&id)), "created": "A", "replaced": replaced, "ends": "C",
                 "secrets": secrets})

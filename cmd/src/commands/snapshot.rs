@@ -262,7 +262,7 @@ mod tests {
         }
     }
 
-    /// Snapshots are ordered by revision even if the clock goes back, and temporary files from a crash are removed.
+    /// Also checks that snapshots are ordered by revision, not by time, and that temporary files are removed.
     #[test]
     fn failed_snapshot_keeps_existing_ones() {
         let data = tempfile::tempdir().expect("a directory");

@@ -50,7 +50,7 @@ pub async fn status(server: RunningServer) -> Result<()> {
 
 pub async fn remove(server: RunningServer, target: String) -> Result<()> {
     let server = AdminClient::find(server)?;
-    // Fetch this first: afterwards the member's address is gone, and the removed server may be the one that we query.
+    // Fetch both before the removal: it drops the member's address, and may remove the server that we query.
     let status = fetch_status(&server).await?;
     let nodes: Value = server.request_json(Method::GET, NODES, "list nodes").await?;
     server.fetch(Method::DELETE, &paths::server(&target), &format!("remove {target}")).await?;
@@ -80,7 +80,7 @@ fn nodes_of(status: &Value, target: &str, nodes: &Value) -> Vec<String> {
     };
     let has_address = |node: &&Value| {
         let mut addresses = node["status"]["addresses"].as_array().into_iter().flatten();
-        addresses.any(|endpoint| endpoint["type"] == "InternalIP" && endpoint["address"] == *address)
+        addresses.any(|entry| entry["type"] == "InternalIP" && entry["address"] == *address)
     };
     let nodes = nodes["items"].as_array().into_iter().flatten();
     nodes.filter(has_address).map(|node| text(&node["metadata"]["name"])).collect()
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn join_command_repeats_non_default_networks() {
-        let status = |pods: &str| json!({"networks": {"clusterCIDR": pods, "serviceCIDR": "10.96.0.0/16", "clusterDNS": "10.96.0.10"}});
+        let status = |cidr: &str| json!({"networks": {"clusterCIDR": cidr, "serviceCIDR": "10.96.0.0/16", "clusterDNS": "10.96.0.10"}});
         assert_eq!(networks(&status("10.244.0.0/16")), "");
         assert_eq!(networks(&status("10.1.0.0/16")), " --cluster-cidr 10.1.0.0/16");
         let mut pooled = status("10.244.0.0/16");

@@ -167,8 +167,8 @@ fn addresses(node: &Value) -> Result<Dual<IpAddr>> {
 }
 
 /// Picks the node where packets from `ip` start. In order of preference: the node with that address, the node whose pod
-/// CIDR contains it (pod IPs are reused, so pods are not looked up), the destination node, or any ready node, as for a
-/// load balancer address.
+/// CIDR contains it (pod IPs are reused, so pods are not looked up), the node whose address is `destination`, or any
+/// ready node, as when `destination` is a load balancer address.
 fn address_origin(nodes: &[Value], ip: IpAddr, destination: Option<IpAddr>) -> Result<Origin> {
     let name = |node: &Value| node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
     let node_with_ip =
@@ -209,6 +209,7 @@ mod tests {
 
     use super::*;
 
+    /// A node whose pod CIDRs are numbered after the last octet of `ip`: 10.0.0.3 owns 10.244.3.0/24.
     fn node(name: &str, ip: &str, ready: &str) -> Value {
         let number = ip.rsplit('.').next().expect("a number");
         let ranges = [format!("10.244.{number}.0/24"), format!("fd00::{number}:0/112")];

@@ -34,7 +34,8 @@ enum Tracked {
     Parent(PathBuf),
     /// Removed if it holds nothing but directories.
     Tree(PathBuf),
-    /// The entries of `dir` other than `before`. New directories go with their files only if `is_recursive`.
+    /// The entries of `dir` that are not in `before`. A new subdirectory that holds files is removed only if
+    /// `is_recursive`.
     Entries {
         dir: PathBuf,
         before: BTreeSet<PathBuf>,
@@ -81,7 +82,7 @@ impl Rollback {
         }
     }
 
-    /// Keeps everything that was created, except directories that stayed empty.
+    /// Keeps everything that was created, except the directories that `lock_if` created, if they stayed empty.
     pub fn commit(&mut self) {
         self.tracked.retain(|tracked| matches!(tracked, Tracked::Parent(_)));
         self.undo();

@@ -71,12 +71,12 @@ impl Controller for CrdFinalizerController {
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
         let crds = self.caches.crds.read()?.list();
-        Ok(crds.iter().filter(|crd| object::is_deleting(&***crd)).map(|d| Key::of(&**d)).collect())
+        Ok(crds.iter().filter(|crd| object::is_deleting(&***crd)).map(|crd| Key::of(&**crd)).collect())
     }
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let crd = self.caches.crds.read()?.by_key(&item.key);
-        let Some(crd) = crd.filter(|d| object::is_deleting(&**d)) else { return Ok(Plan::nothing()) };
+        let Some(crd) = crd.filter(|crd| object::is_deleting(&**crd)) else { return Ok(Plan::nothing()) };
         let remaining = self.remaining(&crd).await?;
         // Wait until the garbage collector's graph has exactly the remaining objects. It must see each object and its
         // deletion while the resource is still served, because afterwards it cannot check whether an owner is gone.

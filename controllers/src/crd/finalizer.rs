@@ -147,6 +147,7 @@ mod tests {
         Step::parallel(vec![Write::merge(target(&terminating_crd()), Subresource::Status, patch)])
     }
 
+    /// The expected write that removes the cleanup finalizer.
     fn released() -> Step {
         let patch = json!({"metadata": {"uid": "u", "finalizers": ["mine.io/hold"]}});
         Step::parallel(vec![Write::merge(target(&terminating_crd()), Subresource::Status, patch)])

@@ -178,7 +178,7 @@ mod tests {
         testing::{at, merge},
     };
 
-    /// A new CRD in `example.org` with `changes` merged in.
+    /// A new CRD in `example.org`, created at second `created` (0 to 9), with `changes` merged in.
     fn new_crd(plural: &str, created: u8, changes: &Value) -> Arc<Crd> {
         let mut crd = json!({
             "metadata": {"name": format!("{plural}.example.org"), "uid": plural, "resourceVersion": "7", "generation": 3,

@@ -40,7 +40,7 @@ fn reconcile(cluster: &TestCluster) -> Plan {
     })
 }
 
-/// Lists pods as `node:image`.
+/// Lists pods as `node:image`. `b:a` is a pod on node `b` with the initial image, `a`.
 fn pods(cluster: &TestCluster) -> String {
     let (full, trimmed) = (cluster.all::<WholePod>(), cluster.all::<Pod>());
     let mut entries: Vec<String> = full
@@ -156,5 +156,6 @@ fn large_template_shrinks_the_batch() {
     let node = |number| Arc::new(Node { metadata: meta(&format!("n{number}")), ..Node::default() });
     let (set, nodes) = (cluster.one::<DaemonSet>(), (0..20).map(node).collect::<Vec<_>>());
     let input = Input { set: &set, pods: &[], nodes: &nodes, revisions: &[], failure: None, now: at(0) };
+    // Three pods of just over 1 MiB fit in `MAX_BATCH_BYTES`.
     assert_eq!(crate::testing::created(&plan(&input), "Pod"), 3);
 }

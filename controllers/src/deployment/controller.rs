@@ -72,6 +72,7 @@ fn deployment_triggers(deployments: &Arc<DeploymentController>) -> Triggers {
 }
 
 impl DeploymentController {
+    /// Enqueues the owner of a ReplicaSet and, for an orphan, the Deployments that could adopt it.
     fn affected_keys(&self, change: &Change<ReplicaSet>) -> Result<Vec<Key>, NotSynced> {
         let mut keys = owners::<Deployment, _>(change);
         if let Some(set) = change.new.as_ref().filter(|s| object::controller(&***s).is_none()) {

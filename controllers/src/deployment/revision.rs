@@ -120,7 +120,7 @@ fn annotations_to_copy(deployment: &Deployment) -> Labels {
 impl Rollout<'_> {
     /// Returns the highest old revision plus one.
     pub(super) fn next_revision(&self) -> i64 {
-        self.old().map(|(_, m)| revision_of(&m.set)).max().unwrap_or(0).saturating_add(1)
+        self.old().map(|(_, entry)| revision_of(&entry.set)).max().unwrap_or(0).saturating_add(1)
     }
 
     /// Updates the new ReplicaSet's revision and annotations. After a rollback it gets a new revision and records its

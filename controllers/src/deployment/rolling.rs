@@ -85,6 +85,7 @@ impl Rollout<'_> {
         self.shrink_old();
     }
 
+    /// Returns the next size of the new ReplicaSet: as close to `replicas` as `maxSurge` allows.
     fn new_size(&self, current: i32) -> i32 {
         if current > self.desired() {
             return self.desired();
@@ -132,7 +133,7 @@ impl Rollout<'_> {
     /// Applies a change of `replicas` without advancing the rollout.
     pub(super) fn scale(&mut self) {
         let active: Vec<usize> = (0..self.sets.len()).filter(|i| self.sets[*i].planned_replicas() > 0).collect();
-        // Fall back to the newest old ReplicaSet if none is active and the new one does not exist yet.
+        // If none is active, scale the new ReplicaSet, or the newest old one if the new one does not exist yet.
         let newest = self.new.or_else(|| self.old().map(|(i, _)| i).last());
         match active.as_slice() {
             [] => {
@@ -211,7 +212,7 @@ impl Rollout<'_> {
             }
             let (current, max_replicas, previous_max) =
                 (i64::from(current), i64::from(self.limits.max_replicas()), i64::from(previous_max));
-            // Rounds half up; all three are positive.
+            // The new size is `current * max_replicas / previous_max`, rounded half up. All three are positive.
             i32::try_from((2 * current * max_replicas + previous_max) / (2 * previous_max) - current)
                 .unwrap_or(i32::MAX)
         };

@@ -238,7 +238,7 @@ proptest! {
             match operation {
                 0..=3 => { cluster.step(); }
                 4 | 5 => cluster.bring_to_size(i),
-                // A ReplicaSet reports readiness immediately, and its size only after scaling.
+                // A change in readiness is reported at once. Scaling (4 and 5) is not, so the status lags behind it.
                 6 | 7 => { cluster.make_ready(i); cluster.report(i); }
                 8 => { cluster.make_unready(i); cluster.report(i); }
                 9 => cluster.report(i),

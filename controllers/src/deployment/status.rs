@@ -25,7 +25,7 @@ pub fn status(input: &Input<'_>, rollout: &Rollout<'_>) -> (DeploymentStatus, Op
     let mut status = counts(rollout, &old);
     let deleting = client::object::is_deleting(input.deployment);
     let mut conditions = old.conditions.clone().unwrap_or_default();
-    // `Recreate` tolerates no unavailable pods: the Deployment is unavailable between old and new ones.
+    // With `Recreate`, `Available` requires every replica, so it is false while the pods are being replaced.
     let min_available = if is_recreate(input.deployment) { rollout.desired() } else { rollout.limits.min_available() };
     let has_min_available = status.available_replicas.unwrap_or(0) >= min_available;
     let available = if has_min_available {
@@ -97,7 +97,7 @@ fn counts_are_complete(rollout: &Rollout<'_>, status: &DeploymentStatus) -> bool
         && equals_desired(status.available_replicas)
 }
 
-/// Returns the progress deadline. Without one there is no `Progressing` condition.
+/// Returns the progress deadline. `i32::MAX` seconds means none, and then there is no `Progressing` condition.
 fn deadline_of(rollout: &Rollout<'_>) -> Option<Duration> {
     let seconds = rollout.deployment.spec.progress_deadline_seconds.unwrap_or(600);
     (seconds != i32::MAX).then(|| Duration::from_secs(seconds.unsigned_abs().into()))
@@ -128,6 +128,7 @@ fn update_progressing_condition(
     }
     let new = rollout.created.as_ref().or_else(|| rollout.new_planned_set().map(|entry| &entry.set));
     let name = new.map_or_else(|| super::new_name(rollout.deployment), |s| client::object::name(s).to_owned());
+    // The last attempt failed and the new ReplicaSet does not exist, so the failure is attributed to its creation.
     if let (Some(message), None) = (input.failure, rollout.new) {
         set_condition(conditions, condition(PROGRESSING, "False", "ReplicaSetCreateError", message, now));
         return;

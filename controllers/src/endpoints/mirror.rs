@@ -28,7 +28,7 @@ const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that apply only to the Endpoints object.
 const ANNOTATIONS_TO_SKIP: [&str; 2] = ["kubectl.kubernetes.io/last-applied-configuration", LAST_CHANGE_ANNOTATION];
 
-/// As in Kubernetes, addresses beyond this many per subset are dropped.
+/// As in Kubernetes, addresses beyond this many per subset are dropped. It also limits the size of a slice.
 const MAX_ENDPOINTS: usize = 1000;
 
 pub struct Input<'a> {

@@ -27,7 +27,7 @@ pub const MANAGER: &str = "endpointslice-controller.k8s.io";
 
 const MAX_ENDPOINTS: usize = 100;
 
-/// The older annotation is first because it takes precedence.
+/// The deprecated `topology-aware-hints` is first because it takes precedence.
 const TOPOLOGY_MODE_ANNOTATIONS: [&str; 2] =
     ["service.kubernetes.io/topology-aware-hints", "service.kubernetes.io/topology-mode"];
 
@@ -211,12 +211,12 @@ impl SliceReconciler<'_> {
         mut unplaced: BTreeMap<String, Endpoint>,
         slices: Vec<&EndpointSlice>,
     ) -> Vec<Write> {
-        let placeholder = unplaced.is_empty();
+        let needs_placeholder = unplaced.is_empty();
         let mut planned_slices: Vec<PlannedSlice<'_>> =
             slices.into_iter().map(|slice| retain_desired(slice, &mut unplaced)).collect();
         self.place(&mut planned_slices, &mut unplaced);
         // Keep one empty slice, and only if the Service has no endpoints.
-        let mut keep_empty = placeholder;
+        let mut keep_empty = needs_placeholder;
         let mut writes = Vec::new();
         for planned in planned_slices {
             if planned.endpoints.is_empty() && !std::mem::take(&mut keep_empty) {
@@ -242,15 +242,15 @@ impl SliceReconciler<'_> {
     /// Places new endpoints in slices that change anyway, then in the fullest slice that fits all the rest. Any
     /// remainder gets new slices.
     fn place(&self, planned_slices: &mut [PlannedSlice<'_>], unplaced: &mut BTreeMap<String, Endpoint>) {
-        for planned in planned_slices.iter_mut().filter(|d| d.changed) {
+        for planned in planned_slices.iter_mut().filter(|slice| slice.changed) {
             fill(planned, unplaced);
         }
         if unplaced.is_empty() || unplaced.len() >= MAX_ENDPOINTS {
             return;
         }
         let needed = unplaced.len();
-        let fits = planned_slices.iter_mut().filter(|d| d.endpoints.len() + needed <= MAX_ENDPOINTS);
-        if let Some(planned) = fits.max_by_key(|d| d.endpoints.len()) {
+        let fits = planned_slices.iter_mut().filter(|slice| slice.endpoints.len() + needed <= MAX_ENDPOINTS);
+        if let Some(planned) = fits.max_by_key(|slice| slice.endpoints.len()) {
             fill(planned, unplaced);
         }
     }

@@ -93,8 +93,8 @@ fn subsets<'a>(service: &Service, pods: impl Iterator<Item = &'a Pod>) -> Subset
     let family = families(service).first().copied().unwrap_or(Family::V4);
     let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     for pod in pods {
-        let terminating = object::is_deleting(pod) && !publishes_unready(service);
-        let Some(ip) = address(pod, family).filter(|_| !terminating && !pod_util::is_finished(pod)) else { continue };
+        let is_excluded = object::is_deleting(pod) && !publishes_unready(service);
+        let Some(ip) = address(pod, family).filter(|_| !is_excluded && !pod_util::is_finished(pod)) else { continue };
         let ports = ports(service, pod);
         // Skip a pod that has none of the ports, unless the Service has no ports.
         if ports.is_empty() && !service_ports(service).is_empty() {

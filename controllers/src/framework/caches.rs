@@ -209,6 +209,7 @@ impl Caches {
         Ok(self.services.read()?.by_index(BY_ADDRESS, address).pop())
     }
 
+    /// Returns the keys of the ResourceQuotas in a namespace.
     pub fn quotas_in(&self, namespace: &str) -> Result<Vec<Key>, NotSynced> {
         Ok(self.quotas.read()?.list_in(namespace).iter().map(|quota| Key::of(&**quota)).collect())
     }
@@ -297,6 +298,7 @@ pub fn owned<K: Object>(cache: &Cache<K>, uid: &str) -> Vec<Arc<K>> {
     cache.by_index(BY_OWNER, uid)
 }
 
+/// Returns the objects in a namespace that the selector matches. The cache must have the label index.
 pub fn matching<K: Object>(cache: &Cache<K>, namespace: &str, selector: &Selector) -> Vec<Arc<K>> {
     let candidates = match selector.required_label() {
         Some((key, value)) => cache.by_index(BY_LABEL, &label_term(namespace, key, value)),
@@ -339,7 +341,7 @@ fn label_terms<K: Object>(object: &K) -> Vec<String> {
     labels.map(|(k, v)| label_term(object::namespace(object), k, v)).collect()
 }
 
-/// Unambiguous, because only the key can contain a slash, and at most one.
+/// Unambiguous, because a namespace cannot contain `/` and a label key cannot contain `=`.
 fn label_term(namespace: &str, key: &str, value: &str) -> String {
     [namespace, "/", key, "=", value].concat()
 }

@@ -175,7 +175,7 @@ fn path(target: &ObjectRef, subresource: Subresource) -> String {
     }
 }
 
-/// Conflicts and obsolete writes are routine and get no event.
+/// Stale writes and creates in a terminating namespace are routine and get no event.
 fn should_record(error: &client::Error) -> bool {
     !is_namespace_terminating(error) && matches!(write_error(error), WriteError::Failed(_))
 }
@@ -193,7 +193,8 @@ fn write_error(error: &client::Error) -> WriteError {
     WriteError::Failed(error.to_string())
 }
 
-/// Returns how to recognize a completed write in the cache, or `None` if it cannot be recognized.
+/// Returns how to recognize a completed write in the cache, or `None` for a collection delete or a delete without
+/// a UID precondition.
 pub fn written(action: &Action, response: &Value) -> Option<Written> {
     let text = |pointer: &str| response.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
     let at_response_revision = || Expectation::At(text("/metadata/resourceVersion").parse().unwrap_or(0));

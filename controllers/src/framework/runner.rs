@@ -303,9 +303,9 @@ impl Reconciles {
         }
     }
 
-    /// A panic fails one reconcile, not the controller.
-    fn finish(&mut self, finish: Result<(Id, Reconciled), JoinError>) -> Option<(Key, Reconciled)> {
-        match finish {
+    /// Returns the key and result of an ended task. A panic fails one reconcile, not the controller.
+    fn finish(&mut self, joined: Result<(Id, Reconciled), JoinError>) -> Option<(Key, Reconciled)> {
+        match joined {
             Ok((id, reconciled)) => Some((self.keys.remove(&id)?.key, reconciled)),
             Err(error) => {
                 let key = self.keys.remove(&error.id())?.key;

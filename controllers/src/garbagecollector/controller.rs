@@ -369,6 +369,7 @@ impl GarbageCollector {
             if deletion_state == DeletionState::Foreground { OwnerState::Waiting } else { OwnerState::Alive }
         };
         let catalog = self.client.catalog().borrow().clone();
+        // The API server cannot be asked about a kind that it does not serve, so only the graph can report a deletion.
         let unserved =
             || if lock(&self.graph).is_deleted(&reference.uid) { OwnerState::Gone } else { OwnerState::Unknown };
         let Some(kind) = kind_of(&catalog, &reference.api_version, &reference.kind) else { return Ok(unserved()) };
@@ -399,9 +400,9 @@ impl GarbageCollector {
     async fn dependents(&self, uid: &str, namespace: &str) -> client::Result<Vec<Dependent>> {
         let (known_dependents, unlisted_kinds): (Vec<(String, ObjectRef)>, _) = {
             let graph = lock(&self.graph);
-            let nodes = graph.dependents(uid).into_iter().filter_map(|d| Some((graph.node(&d)?.clone(), d)));
+            let nodes = graph.dependents(uid).into_iter().filter_map(|id| Some((graph.node(&id)?.clone(), id)));
             (
-                nodes.map(|(n, d)| (d, ObjectRef::named(n.resource.clone(), &n.namespace, &n.name))).collect(),
+                nodes.map(|(n, id)| (id, ObjectRef::named(n.resource.clone(), &n.namespace, &n.name))).collect(),
                 graph.unlisted(),
             )
         };

@@ -90,6 +90,7 @@ fn digest(text: &str) -> u32 {
 pub struct Graph {
     /// Resolves the kinds in owner references.
     catalog: Arc<Catalog>,
+    /// By resource, then by UID.
     present: HashMap<Resource, HashMap<String, NameDigest>>,
     nodes: HashMap<String, Node>,
     dependents: HashMap<String, HashSet<String>>,
@@ -153,8 +154,8 @@ impl Graph {
             .present
             .iter()
             .filter(|(present_kind, _)| present_kind.group == kind.group && present_kind.plural == kind.plural);
-        let digests: HashSet<&String> = versions.flat_map(|(_, digests)| digests.keys()).collect();
-        digests == objects.iter().map(|object| &object.uid).collect::<HashSet<_>>()
+        let uids: HashSet<&String> = versions.flat_map(|(_, digests)| digests.keys()).collect();
+        uids == objects.iter().map(|object| &object.uid).collect::<HashSet<_>>()
     }
 
     pub fn node(&self, uid: &str) -> Option<&Node> {
@@ -309,6 +310,7 @@ impl Graph {
         touched
     }
 
+    /// Removes a node and the edges to its owners. Leaves `present` unchanged.
     fn unlink(&mut self, uid: &str) -> Option<Node> {
         let old = self.nodes.remove(uid)?;
         for owner in &old.owners {
@@ -362,7 +364,7 @@ mod tests {
         let (sets, pods) = (kind("replicasets"), kind("pods"));
         assert!(graph.apply(sets, DynamicEvent::Put(object("set", &[], None))).is_empty());
         assert!(graph.apply(pods, DynamicEvent::Put(object("a", &["set"], None))).is_empty());
-        assert_eq!(graph.apply(pods, DynamicEvent::Put(object("b", &["lost"], None))), ["b"]);
+        assert_eq!(graph.apply(pods, DynamicEvent::Put(object("b", &["missing-owner"], None))), ["b"]);
         assert_eq!(graph.apply(sets, DynamicEvent::Deleted(object("set", &[], None))), ["a"]);
         assert!(graph.apply(pods, DynamicEvent::Deleted(object("a", &["set"], None))).is_empty());
         assert!(graph.dependents("set").is_empty() && graph.node("set").is_none());
@@ -403,7 +405,7 @@ mod tests {
             (reference("apps/v1", "ReplicaSet", "set", "set"), "x", OwnerLookup::Matches, false),
             (reference("apps/v1", "ReplicaSet", "set", "set"), "y", OwnerLookup::Mismatch, true),
             (reference("apps/v1", "ReplicaSet", "set", "set"), "", OwnerLookup::Mismatch, true),
-            (reference("apps/v1", "ReplicaSet", "tes", "set"), "x", OwnerLookup::Mismatch, false),
+            (reference("apps/v1", "ReplicaSet", "wrong-name", "set"), "x", OwnerLookup::Mismatch, false),
             (reference("apps/v1", "Deployment", "set", "set"), "x", OwnerLookup::Mismatch, false),
             (reference("example.org/v1", "ReplicaSet", "set", "set"), "x", OwnerLookup::Mismatch, false),
             (reference("v1", "Node", "node", "node"), "x", OwnerLookup::Matches, false),

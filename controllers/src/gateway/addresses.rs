@@ -64,6 +64,7 @@ impl PortClaim<'_> {
     fn conflicts_with_ingresses(&self) -> bool {
         match self.port {
             80 => self.protocol != Protocol::Http,
+            // Port 443 must speak TLS, and a TLS listener without a hostname would take all Ingress traffic.
             443 => self.protocol == Protocol::Http || self.protocol != Protocol::Https && self.host.is_empty(),
             _ => false,
         }
@@ -82,7 +83,7 @@ fn claims(gateway: &Value) -> Vec<PortClaim<'_>> {
 /// Returns the addresses by Gateway UID, and the required writes. Gateways already on the node addresses take
 /// precedence, then older ones.
 pub fn plan(gateways: &[&Value], cluster: &AddressInput<'_>) -> (BTreeMap<String, Vec<String>>, Vec<Write>) {
-    let (mut shared, mut addresses, mut writes) = (Vec::new(), BTreeMap::new(), Vec::new());
+    let (mut shared_claims, mut addresses, mut writes) = (Vec::new(), BTreeMap::new(), Vec::new());
     let service_type_of = |gateway: &Value| {
         cluster.services.get(meta::uid(gateway)).and_then(|(service, _)| service.spec.as_ref()?.type_.clone())
     };
@@ -94,12 +95,12 @@ pub fn plan(gateways: &[&Value], cluster: &AddressInput<'_>) -> (BTreeMap<String
         let is_taken = |claim: &PortClaim<'_>| {
             cluster.reserved_ports.contains(&i32::from(claim.port))
                 || claim.conflicts_with_ingresses()
-                || shared.iter().any(|other: &PortClaim<'_>| other.conflicts_with(claim))
+                || shared_claims.iter().any(|other: &PortClaim<'_>| other.conflicts_with(claim))
         };
         let exposure = if claims.iter().any(is_taken) { Exposure::Dedicated } else { Exposure::Shared };
         let ports: BTreeSet<u16> = claims.iter().map(|claim| claim.port).collect();
         if exposure == Exposure::Shared {
-            shared.extend(claims);
+            shared_claims.extend(claims);
         }
         let uid = meta::uid(gateway);
         let Some((service, slices)) = cluster.services.get(uid) else {

@@ -45,6 +45,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
                     std::future::pending::<()>().await;
                 }
             };
+            // Both kinds are required. They come first in `kinds()`.
             if !served_kinds.starts_with(&["gatewayclasses", "gateways"]) {
                 kinds_changed.await;
                 continue;
@@ -188,8 +189,8 @@ impl Controller for GatewayController {
         let valid = self.valid_refs(&certificate_refs).await?;
         let (service_cache, slice_cache) = (caches.services.read()?, caches.slices.read()?);
         let (nodes, services) = (caches.nodes.read()?.list(), service_cache.list());
-        let servers = slice_cache.get("default", "kubernetes");
-        let mut reserved_ports = loadbalancer::reserved_ports(servers.as_deref(), &nodes);
+        let api_server_slice = slice_cache.get("default", "kubernetes");
+        let mut reserved_ports = loadbalancer::reserved_ports(api_server_slice.as_deref(), &nodes);
         for service in &services {
             let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
             for port in ports.filter(|port| port.protocol.as_deref() != Some("UDP")) {

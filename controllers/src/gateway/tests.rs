@@ -164,17 +164,18 @@ fn status_is_idempotent_and_keeps_foreign_entries() {
 
 #[test]
 fn gateways_share_addresses_until_hostnames_conflict() {
+    // `late` overlaps the hostname of the older `first`, and `reserved` wants the API server's port.
     let listener = |port: u16, host: &str| json!([{"name": "l", "port": port, "protocol": "HTTP", "hostname": host}]);
     let manifests = json!({"gatewayclasses": [class()], "gateways": [
         gateway("late", 33, listener(80, "a.org")), gateway("first", 30, listener(80, "*.org")),
-        gateway("other", 31, listener(80, "a.com")), gateway("own", 32, listener(6443, "")),
+        gateway("other", 31, listener(80, "a.com")), gateway("reserved", 32, listener(6443, "")),
     ]});
     let created = reconcile(&manifests, &[], &[]);
     let created = created.writes().filter_map(|write| match &write.action {
         Action::Create { object, .. } => Some((meta::name(object), str_field(&object["spec"], "type"))),
         _ => None,
     });
-    let expected = [("first", "ClusterIP"), ("other", "ClusterIP"), ("own", "NodePort"), ("late", "NodePort")];
+    let expected = [("first", "ClusterIP"), ("other", "ClusterIP"), ("reserved", "NodePort"), ("late", "NodePort")];
     let expected = expected.map(|(name, kind)| (format!("gateway-{name}"), kind));
     assert!(created.eq(expected.iter().map(|(name, kind)| (&**name, *kind))));
 
@@ -217,7 +218,8 @@ fn gateways_share_addresses_until_hostnames_conflict() {
 
 #[test]
 fn policy_status_lists_ancestors() {
-    // A policy targets the Service of the same name, without trailing digits.
+    // A policy targets the Service of the same name, without trailing digits. `odd` has a CA reference of an
+    // unsupported kind, and no route uses `idle`.
     let policy = |name: &str, ca_kind: &str| {
         json!({"metadata": {"name": name, "namespace": "n"}, "spec": {
         "targetRefs": [{"group": "", "kind": "Service", "name": name.trim_end_matches(char::is_numeric)}],
@@ -231,14 +233,14 @@ fn policy_status_lists_ancestors() {
         "backendtlspolicies": [policy("web1", "ConfigMap"), policy("web2", "ConfigMap"), policy("odd", "Bucket"),
             policy("idle", "ConfigMap")]});
     let ca = ("ConfigMap", "n".to_owned(), "ca".to_owned());
-    for (valid_refs, name, expected) in [
+    for (is_ca_valid, name, expected) in [
         (true, "web1", "Accepted ResolvedRefs"),
         (true, "web2", "!Accepted:Conflicted ResolvedRefs"),
         (false, "web1", "!Accepted:NoValidCACertificate !ResolvedRefs:InvalidCACertificateRef"),
         (true, "odd", "!Accepted:NoValidCACertificate !ResolvedRefs:InvalidKind"),
         (true, "idle", ""),
     ] {
-        let valid_refs = Some(ca.clone()).filter(|_| valid_refs);
+        let valid_refs = Some(ca.clone()).filter(|_| is_ca_valid);
         let status = status_of(&reconcile(&manifests, &[], valid_refs.as_slice()), name);
         assert_eq!(summarize(&status["ancestors"][0]["conditions"]), expected, "{name}");
         assert!(expected.is_empty() || status["ancestors"][0]["ancestorRef"]["name"] == "g");

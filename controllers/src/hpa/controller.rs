@@ -126,18 +126,19 @@ impl HpaController {
             };
         let replicas = response["spec"]["replicas"].as_i64().and_then(|count| i32::try_from(count).ok()).unwrap_or(0);
         let selector = Selector::parse(response["status"]["selector"].as_str().unwrap_or_default());
-        let version = response["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_owned();
-        let target = Target { resource, resource_version: version, replicas };
+        let resource_version = response["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_owned();
+        let target = Target { resource, resource_version, replicas };
         Ok(Ok((target, selector.ok().filter(|selector| !selector.is_everything()))))
     }
 
-    /// Returns an error message if another HPA also selects some of these pods.
+    /// Records this HPA's selector. Returns an error message if another HPA also selects some of these pods.
     fn find_overlap(&self, key: &Key, selector: &Selector, pods: &[Arc<Pod>]) -> Option<String> {
         let mut selectors = lock(&self.selectors);
         selectors.insert(key.clone(), selector.clone());
         let selects_any = |selector: &Selector| pods.iter().any(|pod| selector.matches(pod.metadata.labels.as_ref()));
         let namespace_peers = selectors.iter().filter(|(other, _)| other.namespace == key.namespace && *other != key);
         let other = namespace_peers.filter(|(_, selector)| selects_any(selector)).map(|(other, _)| other).min()?;
+        // `{name namespace}` is how Kubernetes prints an HPA key in this message.
         let [this_hpa, other] = [key, other].map(|key| format!("{{{} {}}}", key.name, key.namespace));
         Some(format!("pods by selector {selector} are controlled by more than one HPA (e.g. [{this_hpa} {other}])"))
     }

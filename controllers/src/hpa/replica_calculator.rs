@@ -91,6 +91,7 @@ struct PodMetric<'a> {
 /// A condition reason and its message.
 type Failure = (&'static str, String);
 
+/// Computes the replica count for `metric`, which is at `index` in the HPA's `spec.metrics`.
 pub fn propose(input: &Input<'_>, target: &Target, index: usize, metric: &MetricSpec) -> Result<Proposal, Failure> {
     let (tolerance, now) = (Tolerance::of(input.hpa), input.now);
     let resource = |name: &str, container: Option<&str>, metric_target: &MetricTarget| {
@@ -250,7 +251,8 @@ impl PodMetric<'_> {
         let replicas = if missing_metrics.is_empty() && (unready.is_empty() || !scales_up) {
             if self.tolerance.contains(ratio) { current } else { replicas_for(ratio, count) }
         } else {
-            // Assume the usage that minimizes the change for pods without metrics.
+            // Assume the usage that minimizes the change: `fallback` for pods without metrics on scale-down, and none
+            // for those and for unready pods on scale-up.
             let (mut adjusted_totals, mut pods) = (totals, count);
             for pod_target in missing_metrics.iter().filter(|_| scales_up || scales_down) {
                 (adjusted_totals.desired, pods) = (adjusted_totals.desired + pod_target.desired, pods + 1);

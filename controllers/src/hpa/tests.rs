@@ -17,8 +17,8 @@ fn autoscaler(overrides: Value) -> HorizontalPodAutoscaler {
     HorizontalPodAutoscaler { metadata: meta("web"), spec, status: None }
 }
 
-/// Builds pods that request 100m CPU, every other one at pod level. Zero usage means no metrics, and `None` means
-/// unready.
+/// Builds one pod per entry of `used`, its CPU usage in millicores. Zero means no metrics, and `None` means unready.
+/// Each pod requests 100m CPU, alternately in its container and in the pod-level `spec.resources`.
 fn pods(used: &[Option<f64>]) -> (Vec<Arc<Pod>>, HashMap<String, PodUsage>) {
     let (mut pods, mut usage) = (Vec::new(), HashMap::new());
     for (number, used) in used.iter().enumerate() {
@@ -55,7 +55,7 @@ fn size(written: &[(Subresource, Value)]) -> Option<i64> {
     })
 }
 
-/// Returns the writes in order.
+/// Returns the writes in order. Custom metric values are in thousandths, and `now` is in seconds.
 fn reconcile_with_metrics(
     autoscaler: &HorizontalPodAutoscaler,
     used: &[Option<f64>],
@@ -106,6 +106,7 @@ fn scales_with_cpu_usage() {
         (&default_hpa, &[Some(100.0), None], None),
         // A pod without metrics is assumed to use its request on scale-down.
         (&no_window, &[Some(10.0), Some(0.0)], None),
+        // The default stabilization window delays a scale-down.
         (&default_hpa, &[Some(10.0), Some(10.0)], None),
         (&high_tolerance, &[Some(100.0), Some(100.0)], None),
         (&no_window, &[Some(10.0), Some(10.0), Some(10.0)], Some(1)),
@@ -197,7 +198,7 @@ fn scales_from_zero_only_after_own_scale_down() {
     let scaled_to_zero = json!({"conditions": [{"type": "ScaledToZero", "status": "True"}], "desiredReplicas": 0});
     autoscaler.status = Some(from_value(scaled_to_zero).expect("a status"));
     assert_eq!((reconcile(&autoscaler, 0, 20_000.0), reconcile(&autoscaler, 0, 0.0)), (Some(2), None));
-    // A status without the `ScaledToZero` condition.
+    // Without a `ScaledToZero` condition, the reason of `ScalingActive` tells who scaled the target to zero.
     for (reason, expected) in [("ValidMetricFound", Some(2)), ("ScalingDisabled", None)] {
         let legacy_status = json!({"conditions": [{"type": "ScalingActive", "status": "True", "reason": reason}],
             "desiredReplicas": 0});

@@ -54,7 +54,7 @@ pub fn has_ended(spec: &JobSpec, pod: &Pod) -> bool {
     pod_util::is_finished(pod) || object::is_deleting(pod) && !waits_for_termination
 }
 
-/// Returns when a pod terminated.
+/// Returns when a pod's last container finished, else when its readiness last changed, else when it was created.
 fn ended_at(pod: &Pod) -> Option<Timestamp> {
     let finish_times = pod_util::container_statuses(pod)
         .filter_map(|status| status.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());

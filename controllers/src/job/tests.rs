@@ -46,7 +46,7 @@ fn types(kinds: &[&str]) -> Vec<String> {
     kinds.iter().map(|kind| (*kind).to_owned()).collect()
 }
 
-/// Terminates a running pod with an exit code.
+/// Terminates the pod at `position` in [`running`] with an exit code.
 fn exit_pod(cluster: &mut TestCluster, position: usize, exit_code: i32) {
     let pod = running(cluster).swap_remove(position);
     let terminated = json!({"exitCode": exit_code, "finishedAt": crate::testing::time(cluster.now)});
@@ -245,8 +245,9 @@ fn removes_finalizers_when_creates_fail() {
         now: at(cluster.now),
     };
     let plan = plan(Plan::nothing(), &after_failure);
-    let new = plan.writes().position(|write| matches!(write.action, crate::framework::plan::Action::Create { .. }));
-    assert_eq!(new, Some(2), "creates follow the status write and the finalizer removal: {plan:?}");
+    let first_create =
+        plan.writes().position(|write| matches!(write.action, crate::framework::plan::Action::Create { .. }));
+    assert_eq!(first_create, Some(2), "creates follow the status write and the finalizer removal: {plan:?}");
 }
 
 #[test]
@@ -280,6 +281,7 @@ fn finds_job_name_of_pod() {
 fn large_template_shrinks_the_batch() {
     let mut cluster = new_cluster(json!({"parallelism": 20}));
     cluster.change::<Job>("j", &large_template());
+    // A template of just over 1 MiB fits three times into a batch of 4 MiB.
     assert_eq!(created(&reconcile(&cluster), "Pod"), 3);
 }
 

@@ -73,7 +73,7 @@ impl Controller for LoadBalancerController {
         let Some(service) = self.caches.services.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let mut input =
             Input { service: &service, addresses: &[], port_conflict: None, allocations: Allocations::new(), now };
-        // The common case.
+        // The common case: the Service gets no address from this controller, so skip the scans below.
         if !is_managed(&service) {
             return Ok(loadbalancer::plan(&input));
         }

@@ -147,7 +147,8 @@ impl Range {
         self.first <= network.last() && network.base() <= self.last
     }
 
-    /// Converts a CIDR, excluding its likely network and broadcast addresses.
+    /// Converts a CIDR, excluding its likely network and broadcast addresses: the first and last of an IPv4 /24, and
+    /// the first of an IPv6 /64.
     fn of(network: Cidr) -> Range {
         let (mut first, mut last) = (network.base(), network.last());
         if first == last {
@@ -268,6 +269,7 @@ mod tests {
     fn allocates_and_keeps_addresses() {
         let requests = |ip: &str| json!({"spec": {"loadBalancerIP": ip}});
         let dual_stack = |annotations: Value| json!({"metadata": {"annotations": annotations}, "spec": {"ipFamilies": ["IPv6", "IPv4"]}});
+        // The Service under test is created at 5: after "old" and before the rest.
         let others = [
             service("old", 1, &["10.0.0.1"], json!({})),
             service("young", 9, &["10.0.0.2"], json!({})),
@@ -309,7 +311,7 @@ mod tests {
             (wide, &[], json!({"spec": {"loadBalancerClass": "other"}}), ""),
         ] {
             assert_eq!(
-                allocated(&service("it", 5, ingress_addresses, patch.clone()), pool, &others),
+                allocated(&service("candidate", 5, ingress_addresses, patch.clone()), pool, &others),
                 expected,
                 "{pool} {ingress_addresses:?} {patch}"
             );

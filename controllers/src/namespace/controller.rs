@@ -24,7 +24,7 @@ use crate::{
 /// Poll interval for objects in aggregated API servers, which are not watched.
 const AGGREGATED_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The returned channel enqueues a terminating namespace.
+/// Starts the controller. Returns a channel on which the garbage collector enqueues namespaces.
 pub fn start(builder: &mut ControllerBuilder<'_>) -> mpsc::Sender<Enqueue> {
     let caches = builder.caches().clone();
     let triggers = Triggers::new().on(&caches.namespaces, "the namespace changed", |change| match &change.new {

@@ -116,7 +116,7 @@ impl Controller for NodeIpamController {
         if node.spec.as_ref().is_some_and(|s| s.pod_cidr.is_some()) {
             return Ok(Plan::nothing());
         }
-        // A hollow node's pods have no network, and a few hundred such nodes would exhaust the CIDRs.
+        // A hollow (simulated) node's pods have no network, and a few hundred such nodes would exhaust the CIDRs.
         if object::label(&*node, HOLLOW_AGENT_LABEL).is_some() {
             return Ok(Plan::nothing());
         }
@@ -156,14 +156,7 @@ impl Controller for NodeLifecycleController {
         // The zone check scans all nodes, and matters only for unhealthy ones.
         let is_healthy = !is_unresponsive && node::readiness(&node) == "True";
         let eviction = if is_healthy { EvictionDecision::Now } else { self.eviction_decision(&node, now)? };
-        Ok(lifecycle::plan(&lifecycle::Input {
-            node: &node,
-            last_heartbeat,
-            grace,
-            eviction,
-            pods: &pods,
-            now,
-        }))
+        Ok(lifecycle::plan(&lifecycle::Input { node: &node, last_heartbeat, grace, eviction, pods: &pods, now }))
     }
 }
 
@@ -193,7 +186,7 @@ impl NodeLifecycleController {
         Ok(nodes.iter().filter(|n| node::readiness(n) != "True").map(|n| Key::of(&**n)).collect())
     }
 
-    /// Records a Lease renewal. Enqueues the node only if it was marked `Unknown`.
+    /// Records a Lease renewal. Enqueues the node only if its readiness is `Unknown`.
     fn lease_renewed(&self, change: &Change<Lease>) -> Result<Vec<Key>, NotSynced> {
         if change.key.namespace != LEASE_NAMESPACE || change.new.is_none() {
             return Ok(Vec::new());
@@ -257,7 +250,7 @@ fn lifecycle_triggers(lifecycle_controller: &Arc<NodeLifecycleController>) -> Tr
         .try_on(&caches.pods, "a pod is ready", move |change| for_pods.pod_changed(change))
 }
 
-/// Enqueues a pod when it is scheduled, first seen on a node, deleted, or its tolerations change.
+/// Enqueues a pod when it is scheduled, first seen on a node, starts terminating, or its tolerations change.
 fn pod_placement_changed(change: &Change<Pod>) -> Vec<Key> {
     let is_relevant = |pod: &&Arc<Pod>| !pod_util::node(pod).is_empty() || object::is_deleting(&***pod);
     let Some(new) = change.new.as_ref().filter(is_relevant) else { return Vec::new() };
@@ -341,8 +334,9 @@ impl Controller for PodGcController {
         }
         let is_out_of_service = cached.is_some_and(|node| node::is_out_of_service(&node));
         let node_exists = node.is_empty() || self.caches.nodes.read()?.exists(&Key::new("", node));
-        let node_gone = (!node_exists).then(|| *lock(&self.missing_since).entry(node.to_owned()).or_insert(now));
-        Ok(pod_gc::plan(&pod_gc::Input { pod: &pod, node_missing_since: node_gone, is_out_of_service, now }))
+        let node_missing_since =
+            (!node_exists).then(|| *lock(&self.missing_since).entry(node.to_owned()).or_insert(now));
+        Ok(pod_gc::plan(&pod_gc::Input { pod: &pod, node_missing_since, is_out_of_service, now }))
     }
 }
 
@@ -363,7 +357,7 @@ impl PodGcController {
     }
 }
 
-/// The single key for all terminated pods.
+/// The only work queue key of `TerminatedPodGcController`, which handles all terminated pods at once.
 fn terminated_pods_key() -> Key {
     Key::new("", "pods")
 }

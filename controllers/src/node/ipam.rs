@@ -20,7 +20,7 @@ use crate::framework::{
     pod_util,
 };
 
-/// Returns the prefix length of a node's CIDR. A smaller cluster CIDR is allocated whole.
+/// Returns the prefix length of a node's CIDR. A cluster CIDR smaller than a /24 or /64 goes whole to one node.
 fn node_prefix(cluster: Cidr) -> u8 {
     cluster.prefix().max(cluster.family().node_prefix_len())
 }
@@ -58,7 +58,7 @@ fn node_cidr_of(ip: IpAddr, cluster: Dual<Cidr>) -> Option<Cidr> {
 /// The existing allocations.
 pub struct CidrUsage {
     pub cluster: Dual<Cidr>,
-    /// Unavailable CIDRs: those of other nodes, and those used by pods of a deleted node.
+    /// Unavailable CIDRs: those of other nodes, and those used by pods whose node is deleted or has no CIDR.
     pub taken: BTreeSet<Cidr>,
     /// The CIDRs of this node's existing pods, from an earlier registration.
     pub previous: BTreeSet<Cidr>,

@@ -36,7 +36,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The conditions that become `Unknown` on an unresponsive node.
 const MONITORED_CONDITIONS: &[&str] = &["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
-/// Returns a node's grace period. A node with a longer Lease duration renews less often and gets longer.
+/// Returns a node's grace period: `base`, plus the time by which its Lease duration exceeds [`NODE_MONITOR_GRACE`],
+/// because a node with a long Lease renews it less often.
 pub fn grace(base: Duration, lease: Option<&Lease>) -> Duration {
     let lease_duration = lease.and_then(|lease| u64::try_from(lease.spec.as_ref()?.lease_duration_seconds?).ok());
     let lease_duration = Duration::from_secs(lease_duration.unwrap_or_default()).min(MAX_LEASE_DURATION);
@@ -204,6 +205,7 @@ mod tests {
         assert_eq!(super::grace(GRACE, None), GRACE);
     }
 
+    /// Plans at second 1000, so a `last_heartbeat` of 960 or earlier has used up `GRACE`.
     fn run(node: &Node, last_heartbeat: i64, eviction: EvictionDecision, pods: &[Arc<Pod>]) -> Plan {
         plan(&Input { node, last_heartbeat: at(last_heartbeat), grace: GRACE, eviction: eviction, pods, now: at(1000) })
     }

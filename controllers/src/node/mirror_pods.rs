@@ -27,7 +27,7 @@ pub fn stale_owner<'a>(pod: &'a Pod, node: &Node) -> Option<&'a OwnerReference> 
 }
 
 /// Handles a mirror pod whose owner is an earlier Node of this name. If the new Node's previous-UID annotation names
-/// that owner, it becomes the owner. Otherwise it may be another machine, so the pod is deleted.
+/// that owner, the new Node adopts the pod. Otherwise the Node may be another machine, so the pod is deleted.
 pub fn plan(pod: &Pod, node: &Node) -> Plan {
     let Some(owner) = stale_owner(pod, node) else { return Plan::nothing() };
     let write = if object::annotation(node, PREVIOUS_UID_ANNOTATION) == Some(owner.uid.as_str()) {

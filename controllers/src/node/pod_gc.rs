@@ -1,5 +1,5 @@
-//! Pod garbage collection (PodGC): deletes pods whose node is gone, terminating pods that were never scheduled, and the
-//! oldest terminated pods beyond a threshold.
+//! Pod garbage collection (PodGC): deletes pods whose node is gone, terminating pods that were never scheduled or are
+//! on an out-of-service node, and the oldest terminated pods beyond a threshold.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::framework::{
     pod_util::{self, remaining},
 };
 
-/// Long enough for a node that is only re-registering to return.
+/// How long the pods of a missing node are kept: long enough for a node that is only re-registering to return.
 const QUARANTINE_TIME: Duration = Duration::from_secs(40);
 
 /// The maximum number of terminated pods that are kept.

@@ -178,6 +178,7 @@ mod tests {
     #[test]
     fn evicts_when_toleration_expires() {
         let default_tolerations = [exists(NOT_READY_TAINT, Some(300)), exists(UNREACHABLE_TAINT, Some(300))];
+        // A taint is its key and the second at which it was added. Plans run at second 1000.
         let unreachable = (UNREACHABLE_TAINT, 900);
         // An expectation is the number of plan steps (2 for an eviction) and the requeue delay.
         let wait = |s| (0, Some(Duration::from_secs(s)));

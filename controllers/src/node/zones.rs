@@ -18,7 +18,7 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
 const SECONDARY_EVICTION_INTERVAL: Duration = Duration::from_secs(100);
 /// A zone with more nodes is large.
 const MAX_SMALL_ZONE_NODES: usize = 50;
-/// A zone is unhealthy if this percentage of its nodes is down, and more than `MAX_DOWN_IN_HEALTHY_ZONE` nodes.
+/// A zone is unhealthy if at least this percentage of its nodes is down, and more than `MAX_DOWN_IN_HEALTHY_ZONE`.
 const UNHEALTHY_ZONE_PERCENT: usize = 55;
 const MAX_DOWN_IN_HEALTHY_ZONE: usize = 2;
 /// Excludes a node from its zone's health.

@@ -201,8 +201,8 @@ impl Controller for PersistentVolumeController {
 }
 
 impl PersistentVolumeController {
-    /// Returns a volume's claim. Only the API server can confirm that it is gone, which may delete the volume's data.
-    /// The cache may still hold an earlier claim with the same name.
+    /// Returns a volume's claim. Asks the API server if the cache lacks it or holds an earlier claim with the same
+    /// name, because treating the claim as gone may delete the volume's data.
     async fn fetch_claim(
         &self,
         volume: &PersistentVolume,

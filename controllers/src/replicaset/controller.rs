@@ -41,7 +41,7 @@ struct ReplicaSetController<S> {
 trait CachedSet: ReplicatedSet {
     const CONTROLLER_NAME: &'static str;
     fn cache(caches: &Caches) -> &CheckedCache<Self>;
-    /// Returns the pods of all sets that share this set's owner.
+    /// Returns the set's pods and, for a ReplicaSet, those of the other sets with the same owner.
     fn related_pods(caches: &Caches, set: &Self) -> Result<Vec<Arc<Pod>>, NotSynced>;
 }
 

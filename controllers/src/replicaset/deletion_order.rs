@@ -46,7 +46,7 @@ pub fn to_delete(pods: &[Arc<Pod>], count: usize, pods_per_node: &PodsPerNode, n
     ranked.into_iter().take(count).map(|(_, p)| Arc::clone(p)).collect()
 }
 
-/// Compares field by field, in upstream's documented order; the lesser goes first.
+/// Compares field by field, in Kubernetes' documented order. The pod with the lesser rank is deleted first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     /// Whether the pod is scheduled to a node.

@@ -61,6 +61,7 @@ fn backs_off_when_pods_fail_immediately() {
         };
         created_at.iter().enumerate().map(failed_pod).collect()
     };
+    // Plans run at second 1000. Every two failed pods are one round, and each round doubles the backoff.
     for (created_at, creates, requeue_secs) in [
         (&[1000][..], 2, None),
         (&[1000, 1000], 0, Some(1)),
@@ -123,7 +124,7 @@ fn ignores_finished_and_terminating_pods() {
     let set = set(1);
     let mut finished = pod("finished");
     finished.status.as_mut().expect("a status").phase = Some("Failed".into());
-    let mut terminating = running("leaving", "n", Some(1));
+    let mut terminating = running("terminating", "n", Some(1));
     terminating.metadata.deletion_timestamp = Some(time(999));
     let plan = run(&set, &[owned_pod(&set, finished), owned_pod(&set, terminating)], None);
     assert_eq!(plan.steps[0].writes.len(), 1);
@@ -138,12 +139,12 @@ fn adopts_and_releases_pods() {
     orphan.metadata.labels = Some(labels(&[("app", "web")]));
     let stray = owned(running("stray", "n", Some(1)), object::controller_reference(&set));
     let plan = run(&set, &[Arc::new(orphan), Arc::new(stray)], None);
-    let claims = &plan.steps[0];
-    assert_eq!(claims.writes.len(), 2);
+    let adopt_and_release = &plan.steps[0];
+    assert_eq!(adopt_and_release.writes.len(), 2);
     assert_eq!(merged(&plan)[0].0, "orphan");
     assert_eq!(merged(&plan)[0].1["metadata"]["ownerReferences"][0]["uid"], "web-uid");
     assert_eq!(merged(&plan)[1].1["metadata"]["ownerReferences"], json!([]));
-    assert_eq!(claims.writes[0].guard.as_ref().map(|g| g.uid.as_str()), Some("web-uid"));
+    assert_eq!(adopt_and_release.writes[0].guard.as_ref().map(|g| g.uid.as_str()), Some("web-uid"));
     assert!(!plan.writes().any(|w| matches!(w.action, Action::Create { .. } | Action::Delete { .. })));
 }
 
@@ -212,5 +213,6 @@ fn one_plan_is_bounded() {
 fn large_template_shrinks_the_batch() {
     let mut cluster = TestCluster::with(&set(20));
     cluster.change::<ReplicaSet>("web", &large_template());
+    // A template of just over 1 MiB fits three times into a batch of 4 MiB.
     assert_eq!(created(&run(&*cluster.one::<ReplicaSet>(), &[], None), "Pod"), 3);
 }

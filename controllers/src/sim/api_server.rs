@@ -31,7 +31,7 @@ pub struct Event {
 
 #[derive(Debug)]
 pub enum SimError {
-    /// A conflict with another write.
+    /// A conflict with another write. Also stands for NotFound and AlreadyExists.
     Conflict,
     Failed(String),
 }

@@ -73,7 +73,7 @@ pub struct SimCaches {
 }
 
 impl SimCaches {
-    /// Advances one kind's cache to `until`. It never goes back.
+    /// Advances the cache of `KINDS[kind]` to the log position `until`. It never goes back.
     pub fn advance(&mut self, kind: usize, log: &[Event], until: usize) {
         let from = self.positions[kind];
         for event in log[from..until.max(from)].iter().filter(|event| event.id.0 == KINDS[kind].resource.plural) {

@@ -49,7 +49,7 @@ pub struct Checker {
     lost_outside_scale_down: i64,
     /// Ready pods lost since the last quiescent state, other than by eviction.
     lost_outside_eviction: i64,
-    /// Pods that succeeded before being deleted, by Job UID.
+    /// The UIDs of pods that succeeded while not terminating, by Job UID.
     succeeded: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -170,7 +170,7 @@ impl Checker {
         Ok(())
     }
 
-    /// Checks who removes a ready pod.
+    /// Checks that a scale-down keeps within `maxUnavailable`, and an eviction within the disruption budget.
     fn check_readiness(&mut self, pod: &Value, is_gone: bool, origin: Origin) -> CheckResult {
         if pod["metadata"]["labels"]["app"] != "web" {
             return Ok(());

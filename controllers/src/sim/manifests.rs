@@ -9,7 +9,8 @@ use super::{
     check::{MIN_AVAILABLE, NODE_CAPACITY},
 };
 
-/// The workloads from which each run picks some.
+/// The workloads from which each run picks some: a DaemonSet, a CronJob, a StatefulSet, a PersistentVolumeClaim, a
+/// Deployment and a Job, in this order.
 pub const WORKLOADS: [&str; 6] = ["agent", "cron", "db", "disk", "web", "work"];
 
 const DRIVER: &str = "driver.example.org";
@@ -49,7 +50,7 @@ pub fn manifest(name: &str) -> (&'static str, Value) {
         "quota" => ("resourcequotas", json!({"hard": {"pods": "5"}})),
         "web" => ("deployments", workload(json!({"replicas": 4, "revisionHistoryLimit": 2, "strategy": rolling(0)}))),
         "work" => ("jobs", job(Some(90))),
-        // StorageClasses have no spec and no namespace.
+        // Any other name is a StorageClass, `local` or `driver`. It has no spec and no namespace.
         _ => {
             let (provisioner, mode) =
                 if name == "local" { (LOCAL_PROVISIONER, "WaitForFirstConsumer") } else { (DRIVER, "Immediate") };

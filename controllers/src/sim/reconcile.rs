@@ -115,8 +115,9 @@ pub fn reconcile(server: &SimApiServer, caches: &SimCaches, (controller, id): &T
         ControllerKind::PodGc => caches.get::<Pod>(key).map(|pod| {
             let node = pod_util::node(&pod);
             let exists = node.is_empty() || server.objects.contains_key(&self::id("nodes", node));
-            let node_gone = (!exists).then(|| at(0));
-            pod_gc::plan(&pod_gc::Input { pod: &pod, node_missing_since: node_gone, is_out_of_service: false, now })
+            // A missing node counts as gone since second 0, so its pods are deleted without the usual wait.
+            let node_missing_since = (!exists).then(|| at(0));
+            pod_gc::plan(&pod_gc::Input { pod: &pod, node_missing_since, is_out_of_service: false, now })
         }),
         ControllerKind::Quotas => caches.get::<ResourceQuota>(key).map(|quota| {
             let pods = server.all("pods").map(|(_, pod)| Value::clone(pod)).collect();

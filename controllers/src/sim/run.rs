@@ -163,7 +163,7 @@ impl Simulation {
 
     fn create_manifest(&mut self, name: &str) {
         let (plural, object) = manifest(name);
-        // It may still exist, terminating.
+        // The create fails if the object still exists.
         if self.server.create(plural, object).is_ok() {
             self.log(format!("{name} created"));
         }
@@ -311,6 +311,7 @@ impl Simulation {
         waiting
     }
 
+    /// Chooses a node, then queues a binding or, if the pod has unbound claims, marks them with that node.
     fn decide(&mut self, mut pod: PodInfo) {
         let (mut claims, mut unbound_claims) = (Vec::new(), Vec::new());
         for name in &pod.volume_claims {
@@ -344,7 +345,7 @@ impl Simulation {
         let Decision::Node(node) = decide(&snapshot, &pod, &mut self.cursor) else { return };
         for claim in &unbound_claims {
             let patch = json!({"metadata": {"annotations": {SELECTED_NODE_ANNOTATION: node}}});
-            // It may be gone.
+            // The claim may be gone.
             let _ = self.server.update(claim, Subresource::Main, |claim| merge(claim, &patch));
         }
         if unbound_claims.is_empty() {
@@ -492,7 +493,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Runs all actors without faults until the cluster converges.
+    /// Runs all actors, without lost writes or pod failures, until the cluster converges.
     fn converge(&mut self) -> CheckResult {
         self.is_converging = true;
         self.checker.observe(&self.server, Origin::Others)?;

@@ -25,7 +25,7 @@ fn reconcile(cluster: &TestCluster) -> Plan {
     })
 }
 
-/// Lists pods by ordinal and image.
+/// Lists pods by ordinal and image: `0a 1b` is `w-0` with image `a` and `w-1` with image `b`.
 fn pods(cluster: &TestCluster) -> String {
     let pods = cluster.all::<WholePod>();
     let summaries = pods.iter().map(|pod| {
@@ -218,6 +218,7 @@ fn parallel_creation_is_bounded() {
         let mut cluster = cluster_with_set(replicas, json!({"podManagementPolicy": "Parallel"}));
         assert_eq!(created(&reconcile(&cluster), "Pod"), 500);
         cluster.change::<StatefulSet>("w", &large_template());
+        // A template of just over 1 MiB fits three times into a batch of 4 MiB.
         assert_eq!(created(&reconcile(&cluster), "Pod"), 3);
     }
 }

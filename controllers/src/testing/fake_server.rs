@@ -41,7 +41,7 @@ pub struct State {
     objects: BTreeMap<Id, Value>,
     /// Every write: its revision, resource plural, watch event type and object.
     pub log: Vec<(u64, String, &'static str, Value)>,
-    /// How many more writes fail with a conflict.
+    /// How many more updates and patches fail with a conflict.
     pub conflicts: u32,
     name_counter: u32,
     /// The resource whose lists cannot be decoded.

@@ -85,6 +85,7 @@ impl Generator {
         if self.one_in(20) {
             return Value::Null;
         }
+        // A value that is probably of the wrong type.
         if self.one_in(200) {
             return self.pick(&[json!("odd"), json!(7), json!([]), json!({}), json!(true)]);
         }
@@ -167,6 +168,7 @@ impl Generator {
             }
         }
         if self.one_in(10) {
+            // A field that is in no schema.
             object.insert("unheardOf".to_owned(), json!([{"a": null}]));
         }
         Value::Object(object)
@@ -187,7 +189,7 @@ pub fn name(kind: &Kind, number: u32) -> String {
         "CustomResourceDefinition" => format!("things{number}.example.com"),
         "ClusterTrustBundle" => format!("a.b:c:{number}"),
         "IPAddress" => format!("10.96.200.{number}"),
-        // Aliases share their objects with another kind.
+        // An alias is stored as another kind, so include the version to avoid the names used for that kind.
         _ if kind.alias.is_some() => format!("{}-{}-{number}", kind.singular, kind.version),
         _ => format!("{}-{number}", kind.singular),
     }

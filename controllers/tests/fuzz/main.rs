@@ -166,7 +166,7 @@ fn url(kind: &Kind, namespace: &str, rest: &str) -> String {
     format!("{group}/{}{namespace}/{}{rest}", kind.version, kind.plural)
 }
 
-/// The input of `cases/poison.sh`: a status that Kubernetes stores with a null must break nothing.
+/// A condition without `lastTransitionTime` is stored with a null there, as in Kubernetes. That must break no reader.
 #[tokio::test(flavor = "multi_thread")]
 async fn condition_with_null_time_is_readable() {
     let harness = harness().await;
@@ -191,6 +191,7 @@ async fn condition_with_null_time_is_readable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cache_lists_all_pages() {
+    // More than one page of a list.
     const COUNT: usize = 1_100;
     let harness = harness().await;
     let writes = (0..COUNT).map(|index| {

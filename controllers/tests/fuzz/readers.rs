@@ -1,5 +1,5 @@
-//! Every way in which a kind is read: its struct, the slim pod, metadata only, the caches, and the components that
-//! process it.
+//! Every way in which a kind is read: its struct, the reduced pod view (`Slim`), metadata only, the caches, and the
+//! components that process it.
 
 use std::{
     path::{Path, PathBuf},
@@ -168,12 +168,12 @@ const PLAIN: &[Reader] = &[
 /// Each IP family with its pod CIDR.
 const FAMILIES: [(Family, &str); 2] = [(Family::V4, "10.244.0.0/16"), (Family::V6, "fd00:10:244::/56")];
 
-/// Returns a node's local configuration for each IP family.
+/// Returns a node's service proxy configuration for each IP family. The pod CIDR doubles as the Service CIDR.
 fn proxy_configs(node: &str) -> [compile::ProxyConfig; 2] {
-    FAMILIES.map(|(_, pods)| compile::ProxyConfig {
-        service_cidr: pods.parse().expect("a range"),
+    FAMILIES.map(|(_, pod_cidr)| compile::ProxyConfig {
+        service_cidr: pod_cidr.parse().expect("a range"),
         node_name: node.into(),
-        cluster_cidr: pods.parse().expect("a range"),
+        cluster_cidr: pod_cidr.parse().expect("a range"),
         cluster_dns: [10, 96, 0, 10].into(),
     })
 }

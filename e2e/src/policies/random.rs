@@ -44,7 +44,7 @@ pub struct PolicyConnection {
     /// Indexes into the scenario's `peers`.
     pub from: usize,
     pub to: usize,
-    /// Index into a peer's `ips`.
+    /// Index into a peer's `ips`: 0 for IPv4, 1 for IPv6.
     pub family: usize,
     pub protocol: &'static str,
     pub port: u16,

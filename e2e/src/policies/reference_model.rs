@@ -12,6 +12,7 @@ use super::random::{Labels, PolicyConnection, PolicyPeer, PolicyScenario};
 pub fn allows(scenario: &PolicyScenario, connection: &PolicyConnection) -> bool {
     let [from, to] = [connection.from, connection.to]
         .map(|endpoint| (&scenario.peers[endpoint], scenario.ip(endpoint, connection.family)));
+    // The policy type, the field with its rules, a rule's field with its peers, the isolated end, and the other end.
     let sides = [("Egress", "egress", "to", from, to), ("Ingress", "ingress", "from", to, from)];
     sides.into_iter().all(|(kind, rules, peers, (subject, _), remote)| {
         // A pod that no policy of this type selects is not isolated. Otherwise one of the rules must match.

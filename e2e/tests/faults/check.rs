@@ -297,6 +297,7 @@ fn check_real_time(
     for (time, event) in history.watches.iter().flat_map(|log| &log.events) {
         record_completion(&mut completions, *time, event.revision());
     }
+    // The highest revision that any client had observed before the current operation began.
     let mut floor = 0;
     for index in by_start_time {
         let operation = &operations[index];
@@ -346,7 +347,7 @@ fn check_real_time(
     observed
 }
 
-/// The newest revision that is visible at a given time: the one before the lowest revision of all writes that began
+/// The newest revision that can be visible at a given time: the one before the lowest revision of all writes that began
 /// later.
 struct Ceilings(Vec<(Micros, Revision)>);
 
@@ -439,6 +440,8 @@ fn check_lists(order: &ChangesByRevision, operations: &[Operation], violations: 
 mod tests {
     use super::*;
 
+    // In these tests the object has name 1 and UID 7. An operation's first two numbers are its start and end times.
+    // Value 9 belongs to writes that never took effect.
     fn item(revision: Revision, value: Value) -> Item {
         Item { revision, uid: 7, value }
     }
@@ -487,7 +490,7 @@ mod tests {
         WatchLog { watcher: "s".to_owned(), from: 1, events }
     }
 
-    /// Created at 10 as value 1, swapped at 20 to value 2, deleted at 30.
+    /// Created at revision 10 with value 1, swapped to value 2 at revision 20, and deleted at revision 30.
     fn lifecycle() -> Vec<(Micros, WatchEvent)> {
         vec![
             event_at(ChangeKind::Added, 1, item(10, 1)),
@@ -685,8 +688,9 @@ mod tests {
             let violations = check_events(events);
             assert!(violations.iter().any(|violation| violation.contains(expected)), "{description}: {violations:?}");
         }
-        // A read that begins after a watch event must reflect that event.
-        let events = lifecycle().into_iter().map(|(time, events)| ((time - 1_000) * 2, events)).collect();
+        // A read that begins after a watch event must reflect that event. Here the events arrive at times 20, 40 and
+        // 60, long before the writes are acknowledged.
+        let events = lifecycle().into_iter().map(|(time, event)| ((time - 1_000) * 2, event)).collect();
         let operations: Vec<Operation> =
             lifecycle_operations().into_iter().map(|done| Operation { ended: 900, ..done }).collect();
         let history = |extra| History {

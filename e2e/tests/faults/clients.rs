@@ -20,7 +20,7 @@ use super::{
 
 /// Few enough objects that clients contend for them.
 const OBJECT_COUNT: u64 = 24;
-/// Names from this one on belong to one prober each.
+/// Names from this one on belong to one prober each. A prober runs [`probe`], whose writes measure availability.
 pub const FIRST_PROBE_NAME: Name = 1_000;
 /// The interval between a client's requests. Two CPUs can sustain this together with the probes and other load.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(60);

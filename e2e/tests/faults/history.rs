@@ -73,7 +73,7 @@ pub enum Outcome {
     Listed(Revision, Items),
     NotFound,
     AlreadyExists,
-    /// The precondition failed.
+    /// The precondition failed or, without one, a concurrent write won.
     Conflict,
     /// No response, or an indeterminate one: the request may take effect now, later or never.
     Unknown,

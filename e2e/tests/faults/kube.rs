@@ -254,7 +254,7 @@ pub fn parse_watch_line(bytes: &[u8]) -> Result<WatchLine> {
 /// One server's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// The host of the leader, if there is one.
+    /// The address of the leader, if there is one.
     pub leader: Option<String>,
     /// Member addresses, and whether each is a voter.
     pub members: BTreeMap<String, bool>,

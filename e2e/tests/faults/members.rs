@@ -165,7 +165,7 @@ fn server_with_empty_disk_rejoins() -> Result<()> {
     })
 }
 
-/// Checks that a command failed with one error line that contains one of `parts`.
+/// Checks that a command exited with code 1 and one error line, which contains at least one of `parts`.
 fn ensure_refused(description: &str, output: &Output, parts: &[&str]) -> Result<()> {
     let error = String::from_utf8_lossy(&output.stderr);
     let error_lines: Vec<&str> = error.lines().filter(|line| line.starts_with("minik8s: ")).collect();
@@ -181,6 +181,7 @@ fn removed_server_and_wrong_token_are_rejected() -> Result<()> {
         let url = format!("https://{}:6443", servers.all[0].host.address);
         let token = servers.token().to_owned();
         let agent_token = servers.all[0].read("token")?;
+        // A token has the form `m8s1.<SHA-256 of the CA certificate>.<secret>`.
         let (head, secret) = token.rsplit_once('.').unwrap_or_default();
         for (description, bad_token) in [
             ("a secret that is not the cluster's", format!("{head}.00000000000000000000000000000000")),
@@ -221,7 +222,7 @@ fn removed_server_and_wrong_token_are_rejected() -> Result<()> {
 
 #[test]
 fn wrong_advertise_address_is_reported() -> Result<()> {
-    with_servers(Servers::start_first("unfound", 3)?, |servers| {
+    with_servers(Servers::start_first("advertise", 3)?, |servers| {
         let first = servers.all[0].host.address.clone();
         let (url, token) = (format!("https://{first}:6443"), servers.token().to_owned());
         let join = ["--join", &url, "--token", &token];

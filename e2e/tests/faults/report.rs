@@ -192,6 +192,7 @@ impl Display for Report {
 mod tests {
     use super::*;
 
+    /// Builds acknowledged writes from (end time, server). Each began 5 microseconds before it ended.
     fn acks_at(ended: &[(Micros, usize)]) -> Vec<Ack> {
         ended.iter().map(|(ended, server)| Ack { started: ended - 5, ended: *ended, server: *server }).collect()
     }
@@ -232,6 +233,7 @@ mod tests {
             let ack = |n: u64| Ack { started: n * 9_000_000 + 1, ended: n * 9_000_000 + after, server: 1 };
             (0..deaths).map(ack).collect::<Vec<_>>()
         };
+        // The number of leader deaths, the microseconds from each to the next write, and the number of missed targets.
         for (deaths, after, missed) in [(19, 3_000_000, 0), (20, 3_000_000, 1), (20, 1_000_000, 0)] {
             let report =
                 Report { deaths: (0..deaths).map(death).collect(), acks: acks(after, deaths), ..Report::default() };

@@ -39,7 +39,8 @@ const DISK_FULL_EXIT_WINDOW: Duration = Duration::from_secs(2);
 /// How long writes and watchers may take to recover after a fault is healed.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The first of the objects that this thread writes, one per server.
+/// The first of the objects that `write_marker` writes, one per server. The names lie between those of the workers and
+/// those of the probers.
 const FIRST_MARKER_NAME: Name = FIRST_PROBE_NAME - 100;
 
 pub struct Config {
@@ -59,7 +60,7 @@ struct Run {
     report: Report,
 }
 
-/// Fails only if the run could not be set up. Violations are in the report.
+/// Fails only if the run could not be set up, or its logs could not be saved. Violations are in the report.
 pub fn run(config: &Config) -> Result<Report> {
     let started = Instant::now();
     let mut run = Run::start(config)?;
@@ -143,7 +144,7 @@ impl Run {
         let others = self.servers.others(victim);
         self.log(&format!("{:?} of {:?} s{victim} for {:?}", fault.kind, fault.role, fault.duration));
         *self.report.faults.entry((fault.kind, fault.role)).or_default() += 1;
-        let bad_link = match fault.second {
+        let second_victim = match fault.second {
             None => None,
             Some(second) => {
                 let index = *self.schedule.pick(&others);
@@ -159,7 +160,7 @@ impl Run {
             }
         };
         let result = self.inject(&fault, victim);
-        if let Some(index) = bad_link {
+        if let Some(index) = second_victim {
             partition::heal(&self.servers.all[index].host)?;
         }
         let message = || format!("{:?} of {:?} s{victim} at {}", fault.kind, fault.role, self.shared.now());
@@ -259,7 +260,7 @@ impl Run {
         let filled_at = Instant::now();
         let mut exit_status = None;
         while exit_status.is_none() && filled_at.elapsed() < fault.duration {
-            // The preallocated space would absorb the clients' writes, so write bulk data.
+            // The preallocated space of the WAL segment would absorb the clients' small writes, so write bulk data.
             let (client, address) = (self.servers.client.clone(), self.shared.servers[victim].clone());
             let value = self.shared.unique_value();
             let _ = self.servers.runtime.run(async move { kube::write_bulk(&client, &address, value).await })?;
@@ -307,7 +308,8 @@ impl Run {
         self.servers.spawn(victim)
     }
 
-    /// Waits until all servers are ready members, checks for panics, and writes through each.
+    /// Waits until all servers are ready members, checks for panics, and writes through each. Then records a
+    /// period without faults as a baseline.
     fn settle(&mut self) -> Result<()> {
         self.servers.wait_members(self.servers.all.len())?;
         self.servers.all.iter_mut().try_for_each(|server| server.check_log())?;

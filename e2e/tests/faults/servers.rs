@@ -225,7 +225,7 @@ pub struct Servers {
     pub credentials: Credentials,
     /// For the harness's own requests, which are not recorded.
     pub client: Client,
-    /// The server token.
+    /// The token that servers join with. Empty if there is only one server.
     token: String,
     _directory: Directory,
     _network: Network,

@@ -1,4 +1,5 @@
-//! Access restrictions on Ingresses and Services fail closed.
+//! Access restrictions on Ingresses and Services fail closed. A guard is another ingress controller's annotation that
+//! restricts access: a route with one that minik8s does not implement responds with 500.
 
 use anyhow::{Result, ensure};
 use e2e::{Cluster, wait::seconds};

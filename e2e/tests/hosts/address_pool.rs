@@ -49,9 +49,10 @@ fn pool_address_fails_over_without_a_server() -> Result<()> {
     let mut cluster = Cluster::start_with("pool", &["a", &format!("b {EXCLUDE_LABEL}=true")], IpFamilies::Both)?;
     cluster.apply(WEB)?;
     cluster.pods_ready("app=web", 2, seconds(60))?;
+    // Without a pool the Service has the addresses of node a. Node b is excluded by its label.
     wait_for_ips(&cluster, "web", "10.77.0.11 fd77::11")?;
 
-    // The pool contains the addresses of both nodes, and two free ones.
+    // The pool's IPv4 range has the addresses of both nodes (.11 and .12), and two free ones.
     cluster.kill_server()?;
     cluster.server_flags = vec!["--load-balancer-pool", "10.77.0.11-10.77.0.14,fd77::100/120"];
     cluster.start_server()?;

@@ -19,6 +19,8 @@ fn client_go_controllers_work_with_leader_election() -> Result<()> {
     let cluster = Cluster::start("go", &[])?;
     let mut command = cluster.client_host.command(built);
     let output = stdout_of(command.env("KUBECONFIG", cluster.kubeconfig()).output()?, "client-go test program")?;
+    // One line per stage: the first leader created a Deployment, a conflicting apply was refused, and the second leader
+    // recreated the deleted Deployment.
     ensure!(output == "opened\nrefused\nopened again\n", "{output}");
     Ok(())
 }

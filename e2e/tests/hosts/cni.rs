@@ -88,7 +88,7 @@ fn curl_service(cluster: &Cluster, pod: &str) -> Result<String> {
     cluster.kubectl(&["exec", pod, "--", "curl", "-sSf", "-m", "1", "http://web.default/"])
 }
 
-/// Lists the plugins' per-pod state: leases, interfaces and iptables rules.
+/// Lists the plugins' per-pod state: leases, interfaces (`bwp*` are the bandwidth plugin's) and iptables rules.
 fn plugin_state(cluster: &Cluster) -> Result<String> {
     let leases = cluster.path("leases/test");
     let commands = format!("ls {}; ip -o link; iptables-save", leases.display());
@@ -116,6 +116,7 @@ fn cni_plugins_replace_the_built_in_network() -> Result<()> {
     cluster.apply(&INSTALLER.replace("HOST", &cluster.path("cni").display().to_string()))?;
     cluster.wait_nodes_ready()?;
     let (web, caller) = (wait_pod_ip(&cluster, "web", "10.88.")?, wait_pod_ip(&cluster, "caller", "10.88.")?);
+    // Nothing is left of the built-in network, whose interface names start with `mk8`.
     let host_network = host.sh("ip -o link; ip route; nft list tables bridge")?;
     ensure!(!host_network.contains("mk8") && !host_network.contains("minik8s"), "{host_network}");
 
@@ -148,7 +149,8 @@ fn cni_plugins_replace_the_built_in_network() -> Result<()> {
         Ok(Some(()))
     })?;
 
-    // Switch back to the built-in network, which waits until the plugins' bridge is removed.
+    // Switch back to the built-in network. It waits for the removal of the plugins' bridge, which is given an address
+    // in the node's pod CIDR here to make it conflict.
     host.sh("ip addr add 10.244.0.1/24 dev cni0")?;
     restart(&mut cluster, &[])?;
     wait_not_ready(&cluster, "ip link delete cni0")?;

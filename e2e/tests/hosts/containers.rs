@@ -34,6 +34,7 @@ fn outcome(cluster: &Cluster, name: &str) -> Result<String> {
 #[test]
 fn expansion_is_bounded_and_never_shows_a_secret() -> Result<()> {
     let cluster = Cluster::start("expand", &["a"])?;
+    // Each variable is twice as long as the one before. V15 is the first above the kernel's limit of 128 KiB.
     let double = |n: usize| json!({"name": format!("V{n}"), "value": format!("$(V{0})$(V{0})", n - 1)});
     let doubling: Vec<Value> =
         std::iter::once(json!({"name": "V0", "value": "$(PASSWORD)"})).chain((1..17).map(double)).collect();

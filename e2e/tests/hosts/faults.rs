@@ -131,7 +131,7 @@ fn killed_server_loses_nothing() -> Result<()> {
     Ok(())
 }
 
-/// Lists the PIDs of a node's containers from their cgroups.
+/// Lists the PIDs of a node's containers from their cgroups. Needs the cgroup v1 `pids` hierarchy.
 fn container_pids(cluster: &Cluster, worker: usize) -> Result<BTreeSet<u32>> {
     let cgroup = cluster.cgroup(worker)?;
     let line = format!("find /sys/fs/cgroup/pids/minik8s/{cgroup} -path '*pod*' -name cgroup.procs -exec cat {{}} +");
@@ -204,9 +204,9 @@ fn partitioned_node_is_evicted_and_recovers() -> Result<()> {
       containers:";
     cluster.apply(&WEB_APP.replacen("containers:", short_tolerations, 1))?;
     let pods = cluster.pods_ready("app=web-app", 2, seconds(60))?;
-    // This pod's toleration outlasts the partition, so the same pod must become Ready again.
-    let tolerating_pod = ["run", "stays", "--image=nginx:latest", r#"--overrides={"spec":{"nodeName":"b"}}"#];
-    cluster.kubectl(&tolerating_pod)?;
+    // This pod's default toleration of 300 s outlasts the partition, so the same pod must become Ready again.
+    let run_args = ["run", "stays", "--image=nginx:latest", r#"--overrides={"spec":{"nodeName":"b"}}"#];
+    cluster.kubectl(&run_args)?;
     let tolerating_pod = cluster.pods_ready("run=stays", 1, seconds(60))?;
     let on_b = pods.iter().find(|p| string_at(p, "/spec/nodeName") == "b").context("a pod on b")?;
     let (name, ip) = (string_at(on_b, "/metadata/name").to_owned(), string_at(on_b, "/status/podIP").to_owned());

@@ -8,12 +8,14 @@ const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/hosts/chart");
 #[test]
 fn helm_installs_upgrades_rolls_back_and_uninstalls() -> Result<()> {
     let program = tools::find("helm")?;
-    let cluster = Cluster::start("hm", &[])?;
+    let cluster = Cluster::start("helm", &[])?;
     let helm = |args: &[&str]| {
         let mut command = cluster.client_host.command(&program);
         command.env("KUBECONFIG", cluster.kubeconfig()).env("HOME", cluster.dir.path()).args(args);
         stdout_of(command.output()?, &format!("helm {}", args.join(" ")))
     };
+    // Three numbers: the chart's `replicas` value in its custom resource (a Till) and in its Deployment, and the
+    // release revision at which its hook last ran.
     let state = || {
         let drawers = cluster.kubectl(&["get", "till", "one", "-o", "jsonpath={.spec.drawers}"])?;
         let replicas = cluster.kubectl(&["get", "deployment", "one", "-o", "jsonpath={.spec.replicas}"])?;

@@ -58,27 +58,28 @@ spec:
 const INGRESSES: [(&str, u16, &[&str]); 14] = [
     ("plain", 80, &[]),
     ("secure", 80, &["force-ssl-redirect: 'true'"]),
-    ("some", 80, &["allowlist-source-range: 192.0.2.0/24", "denylist-source-range: 192.0.2.66"]),
+    ("ranges", 80, &["allowlist-source-range: 192.0.2.0/24", "denylist-source-range: 192.0.2.66"]),
     ("small", 80, &["proxy-body-size: 1k"]),
     ("slow", 9, &["proxy-read-timeout: '1'"]),
     ("https", 443, &["backend-protocol: HTTPS", "upstream-vhost: inner.test", "app-root: /app"]),
     ("grpcs", 444, &["backend-protocol: GRPCS"]),
-    ("passed", 443, &["ssl-passthrough: 'true'", "allowlist-source-range: 10.77.0.200"]),
+    ("passthrough", 443, &["ssl-passthrough: 'true'", "allowlist-source-range: 10.77.0.200"]),
     ("cors", 80, &["enable-cors: 'true'", "cors-allow-origin: https://page.test"]),
     ("sticky", 80, &["affinity: cookie"]),
     ("login", 80, &["auth-url: http://echo.default.svc.cluster.local/auth", "auth-response-headers: X-User"]),
     ("signin", 80, &["auth-url: https://plain.test/auth", "auth-signin: https://plain.test/start"]),
     ("outside", 80, &["auth-url: https://elsewhere.test/auth"]),
+    // An invalid auth-url: the Ingress gets an event, and its requests get 500.
     ("wrong", 80, &["auth-url: http://169.254.169.254/"]),
 ];
 
 /// curl arguments for requests from the trusted proxy, and a fragment of the expected response.
 const TRUSTED_CASES: [(&str, &str); 26] = [
-    ("-H 'X-Forwarded-For: 1.1.1.1, 192.0.2.7' http://some.test", "for=192.0.2.7,http "),
-    ("-H 'X-Forwarded-For: 192.0.2.66' http://some.test", "HTTP/1.1 403"),
+    ("-H 'X-Forwarded-For: 1.1.1.1, 192.0.2.7' http://ranges.test", "for=192.0.2.7,http "),
+    ("-H 'X-Forwarded-For: 192.0.2.66' http://ranges.test", "HTTP/1.1 403"),
     ("--haproxy-protocol http://plain.test", "for=10.77.0.200,http "),
     ("--haproxy-protocol https://plain.test", "for=10.77.0.200,https "),
-    ("--haproxy-protocol https://passed.test", "https HTTP/1.1 passed.test for=, "),
+    ("--haproxy-protocol https://passthrough.test", "https HTTP/1.1 passthrough.test for=, "),
     ("http://secure.test/a", "location: https://secure.test/a"),
     ("-H 'X-Forwarded-Proto: https' http://secure.test", "for=10.77.0.200,https "),
     ("-d $(printf %01024d 0) http://small.test/upload", "HTTP/1.1 200"),
@@ -104,13 +105,13 @@ const TRUSTED_CASES: [(&str, &str); 26] = [
 
 /// Requests from an untrusted client, whose forwarding headers must be ignored.
 const UNTRUSTED_CASES: [(&str, &str); 2] = [
-    ("-H 'X-Forwarded-For: 192.0.2.7' http://some.test", "HTTP/1.1 403"),
+    ("-H 'X-Forwarded-For: 192.0.2.7' http://ranges.test", "HTTP/1.1 403"),
     ("-H 'X-Forwarded-For: 192.0.2.7' -H 'X-Forwarded-Proto: https' http://plain.test", "for=10.77.0.1,http "),
 ];
 
 /// An untrusted client's connection is closed for these. curl's error depends on timing.
 const REJECTED_CASES: [&str; 3] =
-    ["--haproxy-protocol http://plain.test", "--haproxy-protocol https://plain.test", "https://passed.test"];
+    ["--haproxy-protocol http://plain.test", "--haproxy-protocol https://plain.test", "https://passthrough.test"];
 
 pub fn check_annotations(cluster: &Cluster) -> Result<()> {
     deploy(cluster)?;
@@ -134,7 +135,7 @@ pub fn check_annotations(cluster: &Cluster) -> Result<()> {
         ensure!(count_backends(&output) == 0, "curl {args} is served:\n{output}");
     }
     // After a PROXY header, the request's own forwarding headers come from the client and are not trusted.
-    let request = r"GET / HTTP/1.0\r\nHost: some.test\r\nX-Forwarded-For: 192.0.2.9\r\n\r\n";
+    let request = r"GET / HTTP/1.0\r\nHost: ranges.test\r\nX-Forwarded-For: 192.0.2.9\r\n\r\n";
     let script =
         format!(r#"exec 3<>/dev/tcp/{node}/80; printf "PROXY TCP4 192.0.2.7 {node} 1 80\r\n{request}" >&3; cat <&3"#);
     let output = cluster.client_host.sh(&format!("timeout 20 bash -c '{script}'"))?;

@@ -88,6 +88,8 @@ spec:
     )
 }
 
+/// `m/manifests` is applied by the server, and `a/agent/pod-manifests` holds the static pods of node `a`. Mode 0644 is
+/// 420 in decimal. `hunter2` stands for a secret, which no log or error may show.
 fn write_manifests_and_static_pods(cluster: &Cluster) -> Result<()> {
     // Control characters in a manifest or file name must not be able to forge a log line.
     let forged = "apiVersion: v1\nkind: \"X\\e[31m\\r\\nFORGED line\"\nmetadata: {name: x}\n";

@@ -17,6 +17,8 @@ fn kube_rs_controller_reconciles() -> Result<()> {
     let cluster = Cluster::start("rs", &["w1"])?;
     let mut command = cluster.client_host.command(dir.join("bin/kube-rs").to_str().context("a path in UTF-8")?);
     let output = stdout_of(command.env("KUBECONFIG", cluster.kubeconfig()).output()?, "kube-rs test program")?;
+    // One line per stage: the controller created a Deployment, logs and exec worked, it recreated the deleted
+    // Deployment, and it cleaned up.
     ensure!(output == "opened\nserved\nopened again\nclosed\n", "{output}");
     Ok(())
 }

@@ -141,9 +141,9 @@ fn finish_slow_read(slow_read: Child) -> Result<()> {
 }
 
 fn logs_and_exec(cluster: &Cluster) -> Result<()> {
-    let talker = ["run", "talker", "--image=busybox:latest", "--restart=Never", "--", "sh", "-c"];
+    let run_args = ["run", "talker", "--image=busybox:latest", "--restart=Never", "--", "sh", "-c"];
     let script = "for i in 1 2 3 4 5 6; do echo line $i; sleep 1; done";
-    cluster.kubectl(&[&talker[..], &[script]].concat())?;
+    cluster.kubectl(&[&run_args[..], &[script]].concat())?;
     cluster.wait("running talker", seconds(30), || {
         let pods = cluster.get("pods talker")?;
         Ok((pods[0]["status"]["phase"] != "Pending").then_some(()))
@@ -319,6 +319,7 @@ fn describe_and_delete(cluster: &Cluster) -> Result<()> {
     }
     ensure!(cluster.kubectl(&["describe", "deployment", "site"])?.contains("NewReplicaSetAvailable"));
     ensure!(cluster.kubectl(&["describe", "node", "a"])?.contains("PodCIDR:"));
+    // This cluster has no node with the label `disk=ssd`, so drop the manifest's nodeSelector.
     let shop =
         include_str!("../../manifests/replication-controller.yaml").replace("nodeSelector:\n        disk: ssd", "");
     cluster.apply(&shop)?;

@@ -176,6 +176,7 @@ fn name_takeover_is_rejected(cluster: &Cluster, token: &str) -> Result<()> {
 fn fresh_cluster_fails_only_the_audit_log_checks() -> Result<()> {
     let cluster = Cluster::start("check", &["a"])?;
     let worker = &cluster.workers[0].host;
+    // The IDs are those of the CIS Kubernetes Benchmark. 1.2.16 and 3.2.1 require audit logging, which is off.
     for (host, name, expected_failures) in [(&cluster.server_host, "m", &["1.2.16", "3.2.1"][..]), (worker, "a", &[])] {
         let mut command = host.command(binary()?.to_str().context("a path in UTF-8")?);
         let output = command.args(["check", "-o", "json", "--data-dir"]).arg(cluster.path(name)).output()?;

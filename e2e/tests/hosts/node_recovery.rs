@@ -53,7 +53,7 @@ fn write_static_pod(cluster: &Cluster, pod: &Value) -> Result<()> {
     Ok(fs::write(cluster.path("a/agent/pod-manifests/static.json"), pod.to_string())?)
 }
 
-/// Kills the processes in the cgroups of the first node whose paths match `pattern`.
+/// Kills the processes in the cgroups of the first node whose paths match `pattern`. Fails if there are none.
 fn kill(cluster: &Cluster, pattern: &str) -> Result<()> {
     let path = format!("*/minik8s/{}/{pattern}", cluster.cgroup(0)?);
     let list = format!("find /sys/fs/cgroup -path '{path}' -name cgroup.procs -exec cat {{}} + 2>/dev/null | sort -nu");
@@ -118,6 +118,7 @@ fn restarted_agent_restarts_containers_without_a_server() -> Result<()> {
     cluster.start_agent(0)?;
     kill(&cluster, &format!("*pod{}*", uid(&app)))?;
     let starts = wait_for_starts(&cluster, "app", 2)?;
+    // The second start saw the API server's address, the variable from the Secret, and the files of all three volumes.
     ensure!(starts[1] == "10.96.0.1 secret, secret,map,claim", "{starts:?}");
     Ok(())
 }

@@ -43,8 +43,8 @@ fn agent_serves_last_known_state_until_the_server_returns() -> Result<()> {
     cluster.kubectl(&["delete", "service/web", "ingress/web"])?;
     cluster.network.set_link("a", "up")?;
     cluster.wait("the server's state", seconds(60), || {
-        let has_key = fs::read_to_string(cluster.path(INGRESS_STATE))?.contains("web-tls");
-        Ok((resolve(&cluster)?.is_empty() && fetch(&cluster).is_err() && !has_key).then_some(()))
+        let has_tls_secret = fs::read_to_string(cluster.path(INGRESS_STATE))?.contains("web-tls");
+        Ok((resolve(&cluster)?.is_empty() && fetch(&cluster).is_err() && !has_tls_secret).then_some(()))
     })?;
 
     cluster.kill_agent(0)?;

@@ -18,6 +18,7 @@ fn python_client_works() -> Result<()> {
     let mut command = cluster.client_host.command(python.to_str().context("a path in UTF-8")?);
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/hosts/client.py")).arg(cluster.kubeconfig());
     let output = stdout_of(command.output()?, "client.py")?;
+    // client.py prints one such line for each of its four parts.
     ensure!(output.matches(" ok\n").count() == 4, "{output}");
     Ok(())
 }

@@ -11,7 +11,7 @@ use e2e::{
 
 #[test]
 fn responses_match_recorded_kubernetes_responses() -> Result<()> {
-    let cluster = Cluster::start("an", &[])?;
+    let cluster = Cluster::start("replay", &[])?;
     let socket = cluster.path("proxy");
     let mut command = cluster.kubectl_command();
     let _proxy = Running(command.arg("proxy").arg("--unix-socket").arg(&socket).spawn()?);

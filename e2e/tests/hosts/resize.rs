@@ -43,6 +43,7 @@ fn deferred_resize_completes_when_capacity_is_free() -> Result<()> {
     let node = cluster.get("node a")?.remove(0);
     let cpus: i64 = node["status"]["allocatable"]["cpu"].as_str().context("an amount")?.parse()?;
     run(&cluster, "grower", &resources(100, "64Mi"))?;
+    // This leaves 600m for `grower`: a resize to 200m fits, and one to 800m does not.
     run(&cluster, "neighbour", &resources(cpus * 1000 - 600, "64Mi"))?;
     let has_cpu = |pod: &Value, millis: i64| {
         let container = &pod["status"]["containerStatuses"][0];

@@ -315,7 +315,7 @@ fn replace_all_servers(group: &mut ServerGroup) -> Result<()> {
     group.cluster.workers[1].host.block_kubelet_port()?;
     let before = ready_since(group, "b")?;
     let monitor = Monitor::start(group, &pods);
-    let first: Vec<String> = group.live_servers();
+    let original_servers: Vec<String> = group.live_servers();
 
     for round in 0..3 {
         // Index 0 is always the oldest remaining server.
@@ -331,8 +331,8 @@ fn replace_all_servers(group: &mut ServerGroup) -> Result<()> {
         group.restart_agent(0)?;
     }
     ensure!(
-        group.live_servers().iter().all(|address| !first.contains(address)),
-        "{first:?} {:?}",
+        group.live_servers().iter().all(|address| !original_servers.contains(address)),
+        "{original_servers:?} {:?}",
         group.live_servers()
     );
 

@@ -191,6 +191,7 @@ fn run_and_uninstall(cluster: &Cluster, host: Host) -> Result<()> {
         logged.contains(join_hint) && !logged.contains(token.trim()),
         "the log must show the command, not the token: {logged}"
     );
+    // The message that shims run from an in-memory copy of the binary belongs to the debug level.
     ensure!(!logged.contains("read-only view"), "unexpected warning: {logged}");
     first.assert_uninstall_refused(cluster, &[], "--yes")?;
     ensure!(cluster.path("mn/store").exists(), "uninstall deleted the store without confirmation");
@@ -201,7 +202,8 @@ fn run_and_uninstall(cluster: &Cluster, host: Host) -> Result<()> {
     first.assert_uninstall_refused(cluster, &["--yes"], "no minik8s data found")
 }
 
-/// A server whose node cannot start is rejected before it joins, so the cluster does not lose quorum.
+/// While the agent runs, a server's node cannot start on the same host. That server is rejected before it joins, so the
+/// cluster does not lose quorum. Once the agent is uninstalled, the server joins under the same node name.
 #[test]
 fn worker_can_become_a_server() -> Result<()> {
     let mut cluster = Cluster::start("worker", &[])?;

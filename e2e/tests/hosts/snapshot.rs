@@ -60,6 +60,7 @@ fn restored_snapshot_is_the_same_cluster() -> Result<()> {
         (passphrase_file.display().to_string(), wrong_passphrase_file.display().to_string());
     let encrypted = cluster.path("sealed").display().to_string();
     succeeded(snapshot(&cluster, &["save", "--data-dir", &data, "--passphrase-file", &passphrase_file, &encrypted])?)?;
+    // A plain tar archive would show this NUL-padded file name in a header.
     ensure!(
         !fs::read(&encrypted)?.windows(14).any(|part| part == b"tls/ca.key\0\0\0\0"),
         "an encrypted archive shows its files"

@@ -32,6 +32,8 @@ fn local_volumes_keep_their_data() -> Result<()> {
     Ok(())
 }
 
+/// Binds a Released volume to a new claim, once by clearing its `claimRef` and once by naming the claim there. The same
+/// patch sets the policy Delete, which must not delete the data.
 fn rebound_volume_is_not_deleted(cluster: &mut Cluster) -> Result<()> {
     let volume = write_to_new_claim(cluster, "old")?;
     let mut holder = "old";

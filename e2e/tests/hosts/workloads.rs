@@ -247,16 +247,16 @@ fn volume_deletion(cluster: &Cluster) -> Result<()> {
     })
 }
 
-/// A server, `shy`, and two clients per node: [`POLICY`] admits `friend` but not `stranger`.
+/// A server, `isolated`, and two clients per node: [`POLICY`] admits `friend` but not `stranger`.
 const POLICY_PODS: &str = "
 apiVersion: v1
 kind: Service
-metadata: {name: shy}
-spec: {selector: {app: shy}, ports: [{port: 80}]}
+metadata: {name: isolated}
+spec: {selector: {app: isolated}, ports: [{port: 80}]}
 ---
 apiVersion: v1
 kind: Pod
-metadata: {name: shy, labels: {app: shy}}
+metadata: {name: isolated, labels: {app: isolated}}
 spec: {containers: [{name: web, image: 'nginx:latest', ports: [{name: web, containerPort: 80}]}]}
 ---
 apiVersion: apps/v1
@@ -277,9 +277,9 @@ spec:
 const POLICY: &str = "
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata: {name: shy}
+metadata: {name: isolated}
 spec:
-  podSelector: {matchLabels: {app: shy}}
+  podSelector: {matchLabels: {app: isolated}}
   ingress: [{from: [{podSelector: {matchLabels: {app: friend}}}], ports: [{port: web}]}]
 ";
 
@@ -289,7 +289,7 @@ fn network_policies(cluster: &Cluster) -> Result<()> {
     let wait_reachability = |app: &str, reaches: bool| {
         for caller in cluster.pods_ready(&format!("app={app}"), 2, seconds(60))? {
             let name = caller["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-            let call = || cluster.kubectl(&["exec", &name, "--", "curl", "-sf", "-m", "1", "http://shy/"]).is_ok();
+            let call = || cluster.kubectl(&["exec", &name, "--", "curl", "-sf", "-m", "1", "http://isolated/"]).is_ok();
             cluster.wait(&format!("{name} reaches it: {reaches}"), seconds(30), || {
                 Ok((call() == reaches).then_some(()))
             })?;
@@ -300,15 +300,17 @@ fn network_policies(cluster: &Cluster) -> Result<()> {
     cluster.apply(POLICY)?;
     wait_reachability("stranger", false)?;
     wait_reachability("friend", true)?;
-    check_trace(cluster, "stranger", Some("no rule of network policy default/shy allows it in"))?;
+    check_trace(cluster, "stranger", Some("no rule of network policy default/isolated allows it in"))?;
     check_trace(cluster, "friend", None)?;
     let metrics = cluster.kubectl(&["get", "--raw", "/api/v1/nodes/a/proxy/metrics"])?;
     let programmed = "kubeproxy_network_programming_duration_seconds_count ";
     let count = metrics.lines().find_map(|line| line.strip_prefix(programmed)?.parse::<u32>().ok());
     ensure!(count.is_some_and(|count| count > 0), "{metrics}");
-    cluster.kubectl(&["delete", "networkpolicy", "shy"])?;
+    cluster.kubectl(&["delete", "networkpolicy", "isolated"])?;
     wait_reachability("stranger", true)?;
-    cluster.kubectl(&["delete", "daemonset,pod,service", "friend", "stranger", "shy", "--ignore-not-found"]).map(drop)
+    cluster
+        .kubectl(&["delete", "daemonset,pod,service", "friend", "stranger", "isolated", "--ignore-not-found"])
+        .map(drop)
 }
 
 /// Checks that `minik8s trace` reports the expected denial, or none, for clients on both nodes.
@@ -316,11 +318,11 @@ fn check_trace(cluster: &Cluster, app: &str, denial: Option<&str>) -> Result<()>
     for caller in cluster.pods_ready(&format!("app={app}"), 2, seconds(60))? {
         let from = format!("default/{}", caller["metadata"]["name"].as_str().unwrap_or_default());
         let mut command = cluster.client_host.command(binary()?.to_str().context("a path in UTF-8")?);
-        command.args(["trace", &from, "default/shy:80", "--kubeconfig"]).arg(cluster.kubeconfig());
+        command.args(["trace", &from, "default/isolated:80", "--kubeconfig"]).arg(cluster.kubeconfig());
         let output = command.output()?;
         let [stdout, error] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
         let is_expected = output.status.success() == denial.is_none() && error.contains(denial.unwrap_or_default());
-        ensure!(is_expected && stdout.contains("which is service default/shy\n"), "{stdout}{error}");
+        ensure!(is_expected && stdout.contains("which is service default/isolated\n"), "{stdout}{error}");
     }
     Ok(())
 }

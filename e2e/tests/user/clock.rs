@@ -56,7 +56,7 @@ impl Drop for Stopped {
 /// Machine code for a `clock_gettime` that makes the system call and adds an offset for CLOCK_REALTIME (ID 0).
 fn clock_gettime_code(seconds_ahead: i32) -> Vec<u8> {
     let mut code = vec![
-        0xb8, 0xe4, 0, 0, 0, // mov eax, 228
+        0xb8, 0xe4, 0, 0, 0, // mov eax, 228 (SYS_clock_gettime)
         0x0f, 0x05, // syscall
         0x85, 0xff, // test edi, edi
         0x75, 0x07, // jne to the end
@@ -115,7 +115,7 @@ fn symbol(image: &[u8], name: &[u8]) -> Option<u64> {
     let found = entries.find(|offset| {
         read_uint(*offset, 4)
             .and_then(|name_offset| image.get(strings + name_offset..))
-            .is_some_and(|name_offset| name_offset.starts_with(name))
+            .is_some_and(|symbol_name| symbol_name.starts_with(name))
     })?;
     read_uint(found + 8, 8)?.try_into().ok()
 }

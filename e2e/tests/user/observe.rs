@@ -74,6 +74,7 @@ fn observe_host(cluster: &Cluster, index: usize) -> Result<Node> {
     let worker = &cluster.workers[index];
     let (data, run) = (cluster.path(&worker.name), cluster.path(&format!("{}-run", worker.name)));
     let cgroup = fs::read_to_string(data.join("agent/id")).context("read the node's cgroup name")?;
+    // The host end of a pod's veth pair is named `mk8` and 12 hex digits.
     let links = worker.host.sh("ip -o link | grep -cE ' mk8[0-9a-f]{12}[@:]' || true")?;
     let (data, run) = (data.display(), run.display());
     let mut pod_resources = BTreeSet::new();
@@ -113,6 +114,7 @@ fn uids(text: &str) -> BTreeSet<String> {
         UID_GROUP_LENGTHS.iter().all(|length| parts.next().is_some_and(|part| part.len() == *length))
             && parts.next().is_none()
     };
+    // A UID has 36 characters, and may follow other hex digits, such as the `d` of `pod<UID>`.
     words
         .filter_map(|word| word.get(word.len().saturating_sub(36)..))
         .filter(|w| is_uid(w))

@@ -206,7 +206,7 @@ impl User {
         Ok(())
     }
 
-    /// Whatever the commands report, images in use must be kept.
+    /// Whatever the commands report, images in use must be kept. The round's check for empty pod roots detects a loss.
     fn remove_images(&self, node: usize) -> Result<()> {
         let (data, run) = (self.cluster.path(NODES[node]), self.cluster.path(&format!("{}-run", NODES[node])));
         for verb in [&["rm", IMAGE][..], &["gc"]] {
@@ -218,10 +218,10 @@ impl User {
         Ok(())
     }
 
-    /// Fills the server's disk, and checks that it recovers once there is space again.
+    /// Fills the server's disk, attempts a write, frees the space, and checks that the server restarts after SIGKILL.
     fn fill_server_disk(&mut self) -> Result<()> {
         self.disks[0].fill()?;
-        // The write may or may not be acknowledged. Either is fine, as long as no acknowledged write is lost.
+        // The write may or may not be acknowledged, so its result is not checked.
         let _ = self.cluster.kubectl(&[
             "annotate",
             "deployment",

@@ -71,14 +71,14 @@ pub fn targets<'a>(local_node: &Node, nodes: impl Iterator<Item = &'a Node>, loc
     // Rendezvous hashing: adding or removing a node changes at most one selection.
     peers.sort_by_cached_key(|node| BuildHasherDefault::<DefaultHasher>::new().hash_one((name, object::name(*node))));
     let target = |node: &Node, family| {
-        let encrypted = wireguard::plan::route_kind(local_node, node);
+        let wireguard_route = wireguard::plan::route_kind(local_node, node);
         // One WireGuard session carries both IP families, so probe only the primary one.
-        if encrypted.is_some() && routes::pod_cidrs(local_node)?.first().family() != family {
+        if wireguard_route.is_some() && routes::pod_cidrs(local_node)?.first().family() != family {
             return None;
         }
         let (local, peer) = (routes::peer(local_node, family)?, routes::peer(node, family)?);
         let (_, route) = *routes::plan(std::slice::from_ref(&peer), local.ip, local_networks).to.get(&peer.pods)?;
-        Some(Target { node: object::name(node).to_owned(), peer, route: encrypted.unwrap_or(route), local })
+        Some(Target { node: object::name(node).to_owned(), peer, route: wireguard_route.unwrap_or(route), local })
     };
     let candidates =
         peers.into_iter().take(MAX_PEERS).flat_map(|node| [Family::V4, Family::V6].map(|family| target(node, family)));
@@ -100,10 +100,11 @@ impl Target {
         }
     }
 
-    /// Returns the event to record, if the result differs from `reported` and has persisted for long enough.
+    /// Returns the event to record, if the result differs from `reported`, the last one that caused an event. A failure
+    /// is reported only once `failures`, the number of consecutive failed probes, reaches its threshold.
     pub fn event(&self, result: ProbeResult, failures: u32, reported: ProbeResult) -> Option<EventNote> {
         let (Target { node, peer, route, local }, port) = (self, route_sync::VXLAN_PORT);
-        let (pods, between) =
+        let (subject, between) =
             (format!("pods on node {node} ({})", peer.ip), format!("between {} and {}", local.ip, peer.ip));
         let blocked = match route {
             RouteKind::Vxlan => format!("UDP port {port} {between} is blocked"),
@@ -115,10 +116,10 @@ impl Target {
             ),
         };
         let unreachable =
-            |reason: String| EventNote::warning("PodNetworkUnreachable", format!("{pods} are unreachable{reason}"));
+            |reason: String| EventNote::warning("PodNetworkUnreachable", format!("{subject} are unreachable{reason}"));
         let (threshold, note) = match result {
             ProbeResult::Reached => {
-                (0, EventNote::normal("PodNetworkReachable", format!("{pods} are reachable again")))
+                (0, EventNote::normal("PodNetworkReachable", format!("{subject} are reachable again")))
             }
             ProbeResult::TooLarge(size) => (
                 FAILURE_THRESHOLD,

@@ -70,6 +70,7 @@ impl Prober<'_> {
             let with_state = |target: Target| (target.clone(), targets.get(&target).copied().unwrap_or(initial));
             targets = self.targets().await.into_iter().map(with_state).collect();
             reported.retain(|(node, _), _| self.nodes.get("", node).is_some());
+            // `initial.due` is the time at which this pass began.
             let due = targets.iter_mut().filter(|(_, state)| state.due.is_some_and(|due| Some(due) <= initial.due));
             let probes = due.map(|(target, state)| async move { (self.probe(target).await, target, state) });
             for (result, target, state) in join_all(probes).await {
@@ -98,12 +99,12 @@ impl Prober<'_> {
     }
 
     async fn targets(&self) -> Vec<Target> {
-        let (Some(local_node), Ok(links)) =
+        let (Some(local_node), Ok(local_networks)) =
             (self.nodes.get("", self.node_name), RouteSyncer::local_networks(self.links).await)
         else {
             return Vec::new();
         };
-        plan::targets(&local_node, self.nodes.list().iter().map(Arc::as_ref), &links)
+        plan::targets(&local_node, self.nodes.list().iter().map(Arc::as_ref), &local_networks)
     }
 
     async fn probe(&self, target: &Target) -> ProbeResult {
@@ -121,8 +122,8 @@ impl Prober<'_> {
         if ping_succeeds(gateway, size).await { ProbeResult::Reached } else { ProbeResult::TooLarge(size) }
     }
 
-    /// Connects to the peer's kubelet port on its bridge and on its node IP. A refused connection also proves
-    /// reachability.
+    /// Connects to the peer's kubelet port on its bridge and on its node IP. On the bridge, a refused connection also
+    /// proves reachability.
     async fn probe_tcp(&self, target: &Target) -> ProbeResult {
         let Some(agent) = self.nodes.get("", &target.node).as_deref().and_then(kubelet_endpoint) else {
             return ProbeResult::Unresponsive;

@@ -200,6 +200,7 @@ mod tests {
             (0, Some((true, 60))),
             (59, Some((true, 1))),
             (60, Some((false, STALE_TTL_SECONDS))),
+            // The TTL of 60 s plus `MAX_STALE` ends at 240 s.
             (239, Some((false, STALE_TTL_SECONDS))),
             (240, None),
         ] {

@@ -37,8 +37,8 @@ impl StubConfig {
                     let servers: Vec<SocketAddr> =
                         to.iter().filter_map(|to| parse_upstream(to)).take(MAX_UPSTREAMS).collect();
                     let from = Some(parse_domain(from)).filter(|from| !from.is_empty());
-                    // `forward .` applies to all domains of its block. As in CoreDNS, only the first one counts, so it
-                    // takes the list.
+                    // `forward .` applies to all domains of its block. As in CoreDNS, only the first `forward .` of a
+                    // block counts: it empties `domains`, which leaves none for a later one.
                     let domains = from.map_or_else(|| std::mem::take(&mut domains), |from| vec![from]);
                     config.servers.extend(domains.into_iter().map(|domain| (domain, servers.clone())));
                 }

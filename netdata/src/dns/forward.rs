@@ -120,7 +120,8 @@ impl Forwarder {
         }
     }
 
-    /// Polls the custom DNS ConfigMap and applies it.
+    /// Polls the ConfigMap `kube-system/coredns-custom` and applies it. `last_known` keeps a copy on disk, for a start
+    /// without the API server.
     pub async fn poll_config(self: Arc<Forwarder>, client: Client, last_known: StateFile) {
         let (namespace, name) = CUSTOM_DNS;
         if let Some(files) = last_known.load::<BTreeMap<String, String>>().await {
@@ -162,6 +163,7 @@ impl Forwarder {
     }
 
     /// Resolves a query from the cache or upstream. Falls back to a stale response if upstream is slow or fails.
+    /// `question` is the whole query message in wire format, starting with its ID.
     pub async fn resolve(self: &Arc<Forwarder>, question: &[u8], transport: Transport) -> Option<Message> {
         let count = |counter: &AtomicU64| counter.fetch_add(1, Ordering::Relaxed);
         let found = lock(&self.cache).get(question.get(ID_LEN..)?, now().into_std());

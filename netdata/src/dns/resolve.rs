@@ -86,7 +86,8 @@ struct Host {
 }
 
 impl Zone {
-    /// Looks up `name`, ignoring case. Without an index, only names outside the zone can be decided.
+    /// Looks up `name`, ignoring case. `index` is `None` until the caches have synced; until then only names outside
+    /// the zone can be decided.
     pub fn resolve(&self, index: Option<&Index>, name: &Name, kind: RecordType) -> Resolution {
         let lower = &normalize(name);
         let Some(index) = index else {
@@ -136,7 +137,7 @@ impl Zone {
         let apex = Name::from_str(&format!("{}.", self.domain)).ok()?;
         let server = Name::from_str(&format!("ns.dns.{}.", self.domain)).ok()?;
         let contact = Name::from_str(&format!("hostmaster.{}.", self.domain)).ok()?;
-        // The serial is constant because there are no secondary servers.
+        // Serial, then refresh, retry and expiry in seconds. They never matter, because there are no secondary servers.
         let soa = SOA::new(server, contact, 1, 7200, 1800, 86_400, TTL);
         Some(record(&apex, RData::SOA(soa)))
     }
@@ -210,6 +211,7 @@ impl Zone {
         let slice_ports = slices.iter().flat_map(|slice| &slice.ports).map(|port| (&port.name, port.protocol));
         service_ports.chain(slice_ports).any(|(name, protocol)| {
             let (name, protocol) = srv_labels(name, protocol);
+            // An unnamed port has the label `_` and no SRV name.
             name.len() > 1 && filter(&name, &protocol)
         })
     }

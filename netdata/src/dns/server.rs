@@ -86,7 +86,8 @@ impl Server {
         Ok(Server { server, forwarder, _worker: worker })
     }
 
-    /// Keeps the stub domain configuration current until dropped.
+    /// Keeps the custom DNS configuration, such as stub domains, current until dropped. `last_known` persists it for a
+    /// start without an API server.
     pub fn poll_config(&self, client: Client, last_known: StateFile) -> impl Future<Output = ()> + use<> {
         Arc::clone(&self.forwarder).poll_config(client, last_known)
     }
@@ -171,6 +172,7 @@ impl Reply {
         // Record names are not compressed against the question section.
         let name_bytes = query.name().iter().map(|label| label.len() as u16 + 1).sum::<u16>() + 1;
         let max_size = max_size.saturating_sub(FIXED_BYTES + name_bytes);
+        // Skip the trial encoding in the common case: an address query with at most one record.
         let is_single_record = self.answers.len() + self.authorities.len() + self.additionals.len() <= 1;
         if is_single_record
             && name_bytes + AAAA_RECORD_BYTES <= max_size
@@ -216,6 +218,7 @@ impl RequestHandler for Handler {
         let started = now();
         let is_uncompressed = request.queries.len() <= 1 && is_uncompressed(request.queries.as_bytes());
         let mut reply = if is_uncompressed { self.reply(request).await } else { Reply::failure(ResponseCode::FormErr) };
+        // 512 bytes is the limit of DNS over UDP without EDNS.
         let max_size =
             request.edns.as_ref().map_or(512, |client| client.max_payload().clamp(512, MAX_UDP_RESPONSE_BYTES));
         if let (Protocol::Udp, Ok(info)) = (request.protocol(), request.request_info()) {
@@ -385,6 +388,7 @@ mod tests {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
         drop_responses(&socket).expect("a filter");
         let local_address = socket.local_addr().expect("an address");
+        // A response (QR bit set), then a query. The first two bytes are the message ID.
         for flags in [0x81, 0x01] {
             socket.send_to(&[0, 7, flags, 0], local_address).await.expect("send a datagram");
         }

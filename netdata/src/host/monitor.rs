@@ -14,7 +14,8 @@ use crate::nft::netlink::Deletions;
 
 /// Lets a burst of changes finish: the default route follows a new address within this time.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
-/// While the node IP is gone, poll this often: there is no notification when server names resolve again.
+/// While the node IP is gone, poll this often: finding the new one may need the servers' host names, and there is no
+/// notification when they resolve again.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Signals link, route and address changes that match the filter. Signals are coalesced.

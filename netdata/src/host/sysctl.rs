@@ -29,7 +29,7 @@ pub fn prepare_host(saved_path: &Path, mut families: impl Iterator<Item = Family
     let saved: BTreeMap<String, String> =
         fs::read(saved_path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
     let names = || SAVED_SETTINGS.into_iter().chain(v6_settings.iter().map(|(name, _)| name.as_str()));
-    // An older agent may have saved fewer settings.
+    // The file may be missing, or lack the settings of a new link or a new release. Values already saved take priority.
     if names().any(|name| !saved.contains_key(name)) {
         let current = names().filter_map(|name| Some((name.to_owned(), read(name)?)));
         let originals: BTreeMap<String, String> = current.chain(saved).collect();

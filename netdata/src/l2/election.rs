@@ -208,7 +208,8 @@ mod tests {
             link
         }
 
-        /// Applies an event to a node: `cut`, `joined`, `restarted`, `candidate` or `observer`.
+        /// Applies `<node> <event>`: `cut` moves the node to a partition of its own, `joined` back to the main one,
+        /// `restarted` clears its state, and `candidate` and `observer` set its role.
         fn apply_event(&mut self, event: &str) {
             let (name, event) = event.split_once(' ').unwrap();
             let (_, partition, election) = self.0.iter_mut().find(|node| name.starts_with(node.0)).unwrap();
@@ -222,7 +223,7 @@ mod tests {
         }
 
         /// Ticks every node, starting at `first`. Returns the holders in the main partition, in upper case if they
-        /// announced.
+        /// announced, or `-` if there is none.
         fn tick(&mut self, first: usize) -> String {
             let mut announcing = Vec::new();
             for index in (0..self.0.len()).map(|index| (index + first) % 3) {
@@ -292,6 +293,7 @@ mod tests {
             let [Advertisement { kind: MessageKind::Hold, addresses, .. }] = &advertise[..] else {
                 panic!("{advertise:?}")
             };
+            // Each of the three nodes holds about a third of the 256 addresses.
             assert!(
                 (60..110).contains(&addresses.len()) && announce.is_empty() && acquired.is_empty(),
                 "{addresses:?}"

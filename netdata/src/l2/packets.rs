@@ -67,6 +67,7 @@ pub fn parse_query(family: Family, bytes: &[u8]) -> Option<NeighborQuery> {
     match family {
         Family::V4 => {
             let rest = bytes.strip_prefix(&ARP_HEADER_PREFIX)?.strip_prefix(&ARP_REQUEST)?;
+            // `rest` is the sender's MAC and IP, then the target's MAC and IP.
             let (from, target) = (Ipv4Addr::from(bytes_at::<4>(rest, 6)?), Ipv4Addr::from(bytes_at::<4>(rest, 16)?));
             // Ignore a gratuitous ARP, which is a request for the sender's own address.
             (from != target).then_some(NeighborQuery { target: target.into(), from: from.into() })
@@ -92,6 +93,7 @@ pub fn reply(query: NeighborQuery, requester: Mac, own_mac: Mac) -> Packet {
             to: requester,
             bytes: neighbor_advertisement(SOLICITED_FLAG | OVERRIDE_FLAG, own_mac, target, from),
         },
+        // Duplicate address detection has no source address to reply to, so the reply goes to all nodes.
         (target, _) => announcement(target, own_mac),
     }
 }
@@ -165,6 +167,7 @@ mod tests {
             (0..100).map(|n| [10, 0, 0, n].into()).chain(["fd77::1".parse().unwrap()]).collect();
         let original = Advertisement { from: NodeId::of("a"), kind: MessageKind::Release, addresses };
         let packets: Vec<Packet> = encode_advertisement(&original).collect();
+        // A header of 14 bytes, then 75 and 26 addresses of 16 bytes.
         assert_eq!(packets.iter().map(|packet| packet.bytes.len()).collect::<Vec<_>>(), [1214, 430]);
         for (packet, addresses) in packets.iter().zip(original.addresses.chunks(MAX_ADDRESSES_PER_PACKET)) {
             let padded = [&packet.bytes[..], &[0; 20]].concat();

@@ -46,8 +46,9 @@ pub struct Input<'a> {
 }
 
 pub fn plan(Input { host, node, services, slices }: &Input<'_>) -> BTreeMap<Link, BTreeMap<IpAddr, Role>> {
-    let name = node.filter(|node| is_eligible_node(node)).map(object::name);
-    let local_endpoints = slices.iter().filter(|slice| slice.ready().any(|it| name.is_some() && it.node() == name));
+    let eligible_name = node.filter(|node| is_eligible_node(node)).map(object::name);
+    let local_endpoints =
+        slices.iter().filter(|slice| slice.ready().any(|it| eligible_name.is_some() && it.node() == eligible_name));
     let local_endpoints: BTreeSet<(Key, Family)> =
         local_endpoints.filter_map(|slice| Some((slice.service()?, slice.family?))).collect();
     let mut links = BTreeMap::<Link, BTreeMap<IpAddr, Role>>::new();
@@ -55,7 +56,7 @@ pub fn plan(Input { host, node, services, slices }: &Input<'_>) -> BTreeMap<Link
         for (ip, link) in service.pool_ips.iter().filter_map(|&ip| Some((ip, host.link(ip)?))) {
             let can_serve = service.external_traffic == TrafficPolicy::Cluster
                 || local_endpoints.contains(&(service.identity.key.clone(), link.family));
-            let role = if name.is_some() && can_serve { Role::Candidate } else { Role::Observer };
+            let role = if eligible_name.is_some() && can_serve { Role::Candidate } else { Role::Observer };
             links.entry(link).or_default().insert(ip, role);
         }
     }
@@ -100,8 +101,10 @@ mod tests {
 
     use super::*;
 
-    /// The link and role of node `a`, which has an endpoint of IPv4, for a service with this address.
+    /// Returns the link index and role of node `a`, which has an IPv4 endpoint, for a Service with the load balancer IP
+    /// `ip`. `allocated_ip` is the IP that the Service's condition lists as allocated from the pool.
     fn link_and_role(ip: &str, allocated_ip: &str, spec: &Value, node: &Value) -> Option<(u32, Role)> {
+        // Link index, address and prefix. Link 4 is missing from `macs`, so it is down.
         let addresses = [(2, "10.0.0.1", 16), (2, "fd77::1", 64), (3, "10.0.3.1", 24), (4, "10.4.0.1", 24)];
         let addresses = addresses.map(|(index, ip, prefix)| Address { index, ip: ip.parse().unwrap(), prefix });
         let host = Host { addresses: addresses.into(), macs: [(2, [2; 6]), (3, [4; 6])].into() };

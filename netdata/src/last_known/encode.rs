@@ -19,7 +19,7 @@ use shared::{
     },
 };
 
-use crate::podnet::wireguard::plan::ANNOTATION;
+use crate::podnet::wireguard::plan::ANNOTATION as WIREGUARD_ANNOTATION;
 
 /// The annotation written for a Service with `has_ingress_guard`, that is, with an access-restricting annotation of
 /// another ingress controller. The cache does not keep which annotation it was, and any of them decodes to the same
@@ -154,7 +154,7 @@ impl Encode for Node {
         let spec = self.spec.as_ref().map(|spec| json!({"podCIDR": spec.pod_cidr, "podCIDRs": spec.pod_cidrs}));
         let status = self.status.as_ref().map(|status| json!({"addresses": status.addresses}));
         let metadata = json!({"name": self.metadata.name, "labels": self.metadata.labels,
-            "annotations": {ANNOTATION: object::annotation(self, ANNOTATION)}});
+            "annotations": {WIREGUARD_ANNOTATION: object::annotation(self, WIREGUARD_ANNOTATION)}});
         json!({"metadata": metadata, "spec": spec, "status": status})
     }
 }

@@ -16,7 +16,7 @@ pub const HAIRPIN_SET: &str = "hairpin";
 /// The set of endpoint addresses outside the pod network.
 pub const EXTERNAL_ENDPOINTS_SET: &str = "beyond";
 
-/// The set of Service addresses outside the service CIDR whose other ports are closed.
+/// The set of allocated Service IPs outside the service CIDR. Traffic to a port that no Service has there is refused.
 pub const CLOSED_IPS_SET: &str = "closed";
 
 /// The chain that counts connections sent to an endpoint. This chain, `REJECT_CHAIN`, `DROP_CHAIN` and

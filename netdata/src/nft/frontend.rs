@@ -55,7 +55,7 @@ pub struct Frontend {
 }
 
 impl Frontend {
-    /// Returns a name for an object private to this frontend.
+    /// Returns a name for an nftables object, such as a chain, that only this frontend uses.
     pub fn object_name(&self, prefix: &str) -> String {
         format!("{prefix}-{}-{}-{}-{}", self.kind.name(), ip_label(self.ip), self.protocol, self.port)
     }

@@ -35,6 +35,7 @@ pub struct Deletions(TokioSocket);
 impl Deletions {
     pub fn subscribe() -> io::Result<Deletions> {
         let mut socket = TokioSocket::new(NETLINK_NETFILTER)?;
+        // The second argument is a bit mask of multicast groups, which are numbered from 1.
         socket.socket_mut().bind(&SocketAddr::new(0, 1 << (libc::NFNLGRP_NFTABLES - 1)))?;
         Ok(Deletions(socket))
     }

@@ -1,8 +1,8 @@
 //! Anti-spoofing rules: a pod may send only from its own IP and MAC, and only to the host. Pure.
 //!
 //! Pods have `CAP_NET_RAW` by default, so they could otherwise impersonate a neighbor or advertise a router. A pod's
-//! MAC and veth name derive from its IP, so the rules do not change as pods come and go. Links with legacy names are
-//! exempt until their pods exit.
+//! MAC and veth name derive from its IP, so the rules do not change as pods come and go. Links that an earlier release
+//! named (`legacy_pod_link`) are exempt until their pods exit.
 
 use std::fmt::Write;
 
@@ -49,7 +49,7 @@ pub fn replace(names: &Names, pods: Dual<Cidr>) -> String {
             Family::V6 => "    ether type ip6 iifname . ether saddr . ip6 saddr @pods6 accept\n",
         };
     }
-    let (prefix, bridge) = (names.pod_link_prefix(), mac(ipam::gateways(pods).first()));
+    let (prefix, bridge_mac) = (names.pod_link_prefix(), mac(ipam::gateways(pods).first()));
     // Frames sent directly to a neighbor's MAC would bypass the host's rules. Multicast is allowed, since ARP needs it.
     // Link-local traffic that the kernel sends on a new link is not counted as spoofing.
     format!(
@@ -60,7 +60,7 @@ table bridge {table} {{
   chain ports {{
     type filter hook prerouting priority -300; policy accept;
     iifname != \"{prefix}*\" accept
-    ether daddr & 01:00:00:00:00:00 == 00:00:00:00:00:00 ether daddr != {bridge} drop
+    ether daddr & 01:00:00:00:00:00 == 00:00:00:00:00:00 ether daddr != {bridge_mac} drop
 {accept_rules}    ether type ip6 ip6 saddr {{ ::, fe80::/10 }} drop
     counter name other_sender drop
   }}
@@ -83,6 +83,7 @@ mod tests {
         let pods = "10.244.1.0/29".parse().unwrap();
         let text = replace(&Names::new("1f2e3d4c"), pods);
         assert!(text.contains("elements = { \"mk81f2e3d4c0002\" . 02:6d:0a:f4:01:02 . 10.244.1.2, \"mk81"), "{text}");
+        // One element per pod address and family. A /29 has five pod addresses.
         assert_eq!(text.matches(" . 02:6d:").count(), 5, "{text}");
         assert!(text.contains("ether daddr != 02:6d:0a:f4:01:01 drop") && !text.contains("pods6"), "{text}");
         let dual_stack = replace(&Names::new("1f2e3d4c"), "10.244.1.0/29,fd00::/64".parse().unwrap());

@@ -46,7 +46,7 @@ use crate::{
 const CONFIG_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// For failed background DEL and GC calls.
 const GC_RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// Also bounds how many pods' plugins run concurrently.
+/// The number of locks that pods share by UID hash. Also bounds how many pods' plugins run concurrently.
 const LOCK_SHARDS: usize = 16;
 
 /// The CNI configuration and plugin directories.

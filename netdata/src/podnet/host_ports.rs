@@ -22,13 +22,13 @@ use crate::{
 };
 
 /// Returns a local pod's rules for one IP family, or `None` if it needs none.
-pub fn pod_rules(local: &ProxyConfig, pod: &Pod) -> Option<Rules> {
+pub fn pod_rules(config: &ProxyConfig, pod: &Pod) -> Option<Rules> {
     let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
     let is_terminal = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
-    if spec.host_network == Some(true) || is_terminal || spec.node_name.as_deref() != Some(&*local.node_name) {
+    if spec.host_network == Some(true) || is_terminal || spec.node_name.as_deref() != Some(&*config.node_name) {
         return None;
     }
-    let family = local.cluster_cidr.family();
+    let family = config.cluster_cidr.family();
     let ips = status.pod_ips.iter().flatten().map(|ip| &*ip.ip).chain(status.pod_ip.as_deref());
     let ip = ips.filter_map(|ip| ip.parse().ok()).find(|ip| Family::of(*ip) == family)?;
     let frontends: Vec<(Frontend, FrontendAction)> = ports(spec).filter_map(|port| frontend(port, ip)).collect();
@@ -56,6 +56,7 @@ fn frontend(port: &ContainerPort, pod_ip: IpAddr) -> Option<(Frontend, FrontendA
         None | Some("") => Family::of(pod_ip).unspecified(),
         Some(ip) => ip.parse().ok().filter(|ip| Family::of(*ip) == Family::of(pod_ip))?,
     };
+    // Without a hostIP the port is open on all node addresses, like a NodePort. With one, it is like a Service IP.
     let kind = if ip.is_unspecified() { FrontendKind::NodePort } else { FrontendKind::Vip };
     Some((
         Frontend { kind, ip, protocol, port: host_port },
@@ -71,10 +72,10 @@ mod tests {
 
     fn render_rules(spec: Value, status: Value) -> Vec<String> {
         let object: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": status})).unwrap();
-        let rendered = |pods: &str| {
-            let (pods, cluster_dns) = (pods.parse().unwrap(), "10.96.0.10".parse().unwrap());
+        let rendered = |cidr: &str| {
+            let (cidr, cluster_dns) = (cidr.parse().unwrap(), "10.96.0.10".parse().unwrap());
             pod_rules(
-                &ProxyConfig { node_name: "a".to_owned(), cluster_cidr: pods, service_cidr: pods, cluster_dns },
+                &ProxyConfig { node_name: "a".to_owned(), cluster_cidr: cidr, service_cidr: cidr, cluster_dns },
                 &object,
             )
             .unwrap_or_default()

@@ -18,33 +18,33 @@ const MAX_V6_ADDRESSES: u32 = 256;
 
 /// Returns the offsets available to pods; a pod has the same offset in each podCIDR. Excludes the first and last
 /// addresses and the gateway.
-pub fn offsets(pods: Dual<Cidr>) -> Range<u32> {
+pub fn offsets(pod_cidrs: Dual<Cidr>) -> Range<u32> {
     let capacity = |cidr: Cidr| match cidr.family() {
         Family::V4 => cidr.len(),
         Family::V6 => cidr.len().min(MAX_V6_ADDRESSES),
     };
-    2..pods.iter().map(capacity).min().unwrap_or_default().saturating_sub(1)
+    2..pod_cidrs.iter().map(capacity).min().unwrap_or_default().saturating_sub(1)
 }
 
 /// Returns the address at an offset in each podCIDR.
-pub fn ips_at_offset(pods: Dual<Cidr>, offset: u32) -> Dual<IpAddr> {
-    pods.map(|cidr| cidr.nth(offset).unwrap_or(cidr.base()))
+pub fn ips_at_offset(pod_cidrs: Dual<Cidr>, offset: u32) -> Dual<IpAddr> {
+    pod_cidrs.map(|cidr| cidr.nth(offset).unwrap_or(cidr.base()))
 }
 
 /// Returns all IPs of the pod with this primary IP.
-pub fn pod_ips(pods: Dual<Cidr>, primary_ip: IpAddr) -> Dual<IpAddr> {
-    ips_at_offset(pods, pods.first().index_of(primary_ip).unwrap_or_default())
+pub fn pod_ips(pod_cidrs: Dual<Cidr>, primary_ip: IpAddr) -> Dual<IpAddr> {
+    ips_at_offset(pod_cidrs, pod_cidrs.first().index_of(primary_ip).unwrap_or_default())
 }
 
 /// Returns the bridge's addresses, which are the pods' gateways.
-pub fn gateways(pods: Dual<Cidr>) -> Dual<IpAddr> {
-    ips_at_offset(pods, 1)
+pub fn gateways(pod_cidrs: Dual<Cidr>) -> Dual<IpAddr> {
+    ips_at_offset(pod_cidrs, 1)
 }
 
 /// Allocates IPs from the primary podCIDR. Secondary IPs derive from them.
 #[derive(Debug)]
 pub struct Allocator {
-    pods: Dual<Cidr>,
+    pod_cidrs: Dual<Cidr>,
     used: BTreeMap<IpAddr, Holder>,
     // The IP of each pod, by UID. Invariant: exactly the pods that hold an address in `used`.
     holders: HashMap<String, IpAddr>,
@@ -60,12 +60,12 @@ enum Holder {
 }
 
 impl Allocator {
-    pub fn new(pods: Dual<Cidr>) -> Allocator {
-        Allocator { pods, used: BTreeMap::new(), holders: HashMap::new(), next_offset: 2 }
+    pub fn new(pod_cidrs: Dual<Cidr>) -> Allocator {
+        Allocator { pod_cidrs, used: BTreeMap::new(), holders: HashMap::new(), next_offset: 2 }
     }
 
     pub fn pods(&self) -> Dual<Cidr> {
-        self.pods
+        self.pod_cidrs
     }
 
     pub fn get(&self, pod_uid: &str) -> Option<IpAddr> {
@@ -77,7 +77,7 @@ impl Allocator {
         if let Some(ip) = self.get(pod_uid) {
             return Ok(ip);
         }
-        let (cidr, Range { start, end }) = (self.pods.first(), offsets(self.pods));
+        let (cidr, Range { start, end }) = (self.pod_cidrs.first(), offsets(self.pod_cidrs));
         let ip = (self.next_offset..end).chain(start..self.next_offset.min(end)).find_map(|offset| {
             let ip = cidr.nth(offset)?;
             (!self.used.contains_key(&ip)).then_some((offset, ip))
@@ -90,7 +90,7 @@ impl Allocator {
 
     /// Restores an allocation from disk. Returns false if the IP is out of range or taken.
     pub fn adopt(&mut self, ip: IpAddr, pod_uid: &str) -> bool {
-        let offset = self.pods.first().index_of(ip);
+        let offset = self.pod_cidrs.first().index_of(ip);
         let offset = offset.filter(|_| !self.used.contains_key(&ip) && !self.holders.contains_key(pod_uid));
         if let Some(offset) = offset {
             self.assign(ip, pod_uid);
@@ -148,15 +148,15 @@ mod tests {
 
     #[test]
     fn pod_has_same_offset_in_both_families() {
-        for (pods, last, addresses) in [
+        for (pod_cidrs, last, addresses) in [
             ("10.244.1.0/24", 254, "10.244.1.7"),
             ("10.244.1.0/24,fd00:0:0:1::/64", 254, "10.244.1.7,fd00:0:0:1::7"),
             ("fd00:0:0:1::/64,10.244.1.0/28", 14, "fd00:0:0:1::7,10.244.1.7"),
             ("fd00:0:0:1::/64", 254, "fd00:0:0:1::7"),
         ] {
-            let pods: Dual<Cidr> = pods.parse().unwrap();
-            assert_eq!(offsets(pods), 2..last + 1, "{pods}");
-            assert_eq!(pod_ips(pods, ips_at_offset(pods, 7).first()).to_string(), addresses);
+            let pod_cidrs: Dual<Cidr> = pod_cidrs.parse().unwrap();
+            assert_eq!(offsets(pod_cidrs), 2..last + 1, "{pod_cidrs}");
+            assert_eq!(pod_ips(pod_cidrs, ips_at_offset(pod_cidrs, 7).first()).to_string(), addresses);
         }
     }
 }

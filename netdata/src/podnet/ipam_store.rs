@@ -69,8 +69,8 @@ impl IpamStore {
     }
 
     /// Builds an allocator from the records whose network namespace still exists, and deletes the rest.
-    pub fn restore(&self, pods: Dual<Cidr>) -> Result<Allocator> {
-        let mut allocator = Allocator::new(pods);
+    pub fn restore(&self, pod_cidrs: Dual<Cidr>) -> Result<Allocator> {
+        let mut allocator = Allocator::new(pod_cidrs);
         let entries = fs::read_dir(&self.dir).map_err(Error::file("read", &self.dir))?;
         for entry in entries {
             let path = entry.map_err(Error::file("read", &self.dir))?.path();

@@ -80,6 +80,7 @@ pub struct Address {
 #[derive(Clone, Debug)]
 pub struct BridgeSpec<'a> {
     pub name: &'a str,
+    /// The node's podCIDRs.
     pub pods: Dual<Cidr>,
     pub mtu: u32,
 }
@@ -103,7 +104,8 @@ impl Links {
         Ok(Links { handle, connection: tokio::spawn(connection), dump_lock: tokio::sync::Mutex::default() })
     }
 
-    /// Opens a socket in a pod's network namespace, from a temporary thread.
+    /// Opens a socket in a pod's network namespace and sets the sysctls there, from a temporary thread. `subject` names
+    /// the namespace in errors.
     pub async fn open_in(netns: Arc<File>, subject: String, ips: Dual<IpAddr>) -> Result<Links> {
         let (send, receive) = oneshot::channel();
         let runtime = tokio::runtime::Handle::current();
@@ -186,7 +188,7 @@ impl Links {
         Ok(found)
     }
 
-    /// Returns the MTU of the link that has `ip`.
+    /// Returns the MTU of the link that has `ip`, or `DEFAULT_MTU` if that link is loopback.
     pub async fn mtu_of(&self, ip: IpAddr) -> Result<Option<u32>> {
         // Loopback's 64 KiB MTU does not apply to real links.
         let mtu =
@@ -241,8 +243,8 @@ impl Links {
     /// Creates or updates the bridge, with the gateway address of each podCIDR.
     pub async fn ensure_bridge(&self, spec: &BridgeSpec<'_>) -> Result<u32> {
         let BridgeSpec { name, pods, mtu } = *spec;
-        // Without a fixed MAC, a bridge borrows one from its ports, and it would change under the pods.
         let gateways = ipam::gateways(pods);
+        // Without a fixed MAC, a bridge borrows one from its ports, and it would change under the pods.
         let mac = mac_of(gateways.first());
         let bridge = LinkBridge::new(name).address(mac.to_vec()).mtu(mtu).up().build();
         match self.handle.link().add(bridge).execute().await {
@@ -254,8 +256,8 @@ impl Links {
         sysctl::prepare_bridge(name, pods.families())?;
         let change = LinkMessageBuilder::<LinkUnspec>::new().index(index).address(mac.to_vec()).mtu(mtu).up().build();
         self.handle.link().change(change).execute().await.map_err(Error::netlink("set up bridge", name))?;
-        for (gateway, pods) in gateways.iter().zip(pods.iter()) {
-            self.set_only_address(index, gateway, pods.prefix()).await?;
+        for (gateway, pod_cidr) in gateways.iter().zip(pods.iter()) {
+            self.set_only_address(index, gateway, pod_cidr.prefix()).await?;
         }
         Ok(index)
     }

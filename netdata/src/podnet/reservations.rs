@@ -194,7 +194,8 @@ impl HeldClaim {
         self.scope
     }
 
-    /// Applies the namespace-wide sysctls, adopting the legacy per-node file of saved values.
+    /// Applies the namespace-wide sysctls. `legacy_file` is where earlier releases saved the original values, per node;
+    /// if it exists, it becomes the namespace's file.
     pub async fn prepare_host(&self, legacy_file: &Path, families: impl Iterator<Item = Family>) -> Result<()> {
         let _dir_lock = DirLock::acquire(&self.dir).await?;
         self.adopt(legacy_file)?;
@@ -257,6 +258,7 @@ pub async fn check(dir: &Path, claim: &Claim, prior: PriorState) -> Result<()> {
 /// Picks IPv4 ranges for a new cluster that overlap neither other nodes nor `taken`.
 pub async fn free_ranges(dir: &Path, taken: &[Cidr]) -> Result<Ranges> {
     let dir_lock = DirLock::acquire(dir).await?;
+    // The new cluster has no node yet, so the empty ID excludes no claim.
     let OtherNodes { live, mut kernel, .. } =
         dir_lock.other_nodes(&Links::open()?, "", [Family::V4].into_iter()).await?;
     kernel.routes.extend(taken);
@@ -272,7 +274,9 @@ pub async fn free_ranges(dir: &Path, taken: &[Cidr]) -> Result<Ranges> {
 /// The addresses of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ranges {
+    /// The cluster CIDR.
     pub pods: Cidr,
+    /// The service CIDR.
     pub services: Cidr,
     pub dns: IpAddr,
 }
@@ -280,6 +284,7 @@ pub struct Ranges {
 /// Describes a claim's conflict, if any, and how to resolve it. Pure.
 fn conflict(ours: &Claim, others: &[Claim], kernel: &KernelState, prior: PriorState) -> Option<String> {
     let mut reason = others.iter().find_map(|other| claim_conflict(ours, other));
+    // A node that has run here before may own the addresses and routes in the kernel.
     if prior == PriorState::New {
         reason = reason.or_else(|| kernel_conflict(ours, kernel));
     }
@@ -416,7 +421,7 @@ impl DirLock {
         let kernel = KernelState::read(links, families).await?;
         let has_pods = |claim: &Claim| {
             let bridge = Names::new(&claim.id).bridge;
-            kernel.bridges.iter().any(|(name, pods)| *name == bridge && *pods > 0)
+            kernel.bridges.iter().any(|(name, ports)| *name == bridge && *ports > 0)
         };
         let (mut live, mut dead) = (Vec::new(), Vec::new());
         for (ClaimFile { netns, claim }, agent) in self.claims()? {
@@ -450,8 +455,8 @@ impl DirLock {
         Ok(paths.filter(|path| path.extension().is_some_and(|e| e == extension)).collect())
     }
 
-    /// Removes claims from other namespaces whose data directory is gone, since those nodes never return. Claims in
-    /// this namespace are removed once their pods exit.
+    /// Removes claims from other namespaces whose data directory is gone, since those nodes never return, and the saved
+    /// sysctls of namespaces without a claim. Claims in this namespace are left to `remove_dead_node`.
     fn sweep(&self) -> Result<()> {
         let mut in_use = Vec::new();
         for (ClaimFile { netns, claim }, agent) in self.claims()? {
@@ -635,7 +640,7 @@ mod tests {
     async fn read_only_checks_take_the_lock() {
         /// Far longer than the calls take when they do not wait for the lock.
         const BLOCKED_TIMEOUT: Duration = Duration::from_millis(300);
-        let claims_dir = temp_dir("turn");
+        let claims_dir = temp_dir("locked");
         let ours = claim("00000001", "10.244.0.0/16", "10.96.0.0/16");
         let dir_lock = DirLock::acquire(&claims_dir).await.unwrap();
         assert!(timeout(BLOCKED_TIMEOUT, check(&claims_dir, &ours, PriorState::Known)).await.is_err());

@@ -77,14 +77,14 @@ impl FamilyNetwork {
 pub fn family_networks(
     names: &Names,
     node_ips: Dual<IpAddr>,
-    pods: Dual<Cidr>,
-    services: Dual<Cidr>,
+    cluster_cidrs: Dual<Cidr>,
+    service_cidrs: Dual<Cidr>,
 ) -> Vec<FamilyNetwork> {
     let network = |(cluster_cidr, service_cidr): (Cidr, Cidr)| {
         let node_ip = node_ips.get(cluster_cidr.family())?;
         Some(FamilyNetwork { names: names.clone(), node_ip, cluster_cidr, service_cidr })
     };
-    pods.iter().zip(services.iter()).filter_map(network).collect()
+    cluster_cidrs.iter().zip(service_cidrs.iter()).filter_map(network).collect()
 }
 
 /// Syncs the routes to other nodes for one IP family.
@@ -227,11 +227,12 @@ pub async fn remove_all_routes(links: &Links, network: &FamilyNetwork) -> Result
     Ok(())
 }
 
-/// Whether a route carries our mark.
+/// Whether any minik8s node created a route, going by its `ROUTE_PROTOCOL`.
 pub fn is_ours(route: &RouteMessage) -> bool {
     route.header.protocol == ROUTE_PROTOCOL
 }
 
+/// Lists the routes of this cluster only.
 async fn our_routes(links: &Links, network: &FamilyNetwork) -> Result<Vec<(RouteMessage, Cidr)>> {
     let entries = marked_routes(links, network.family()).await?;
     Ok(entries.into_iter().filter(|(_, to)| network.owns(*to)).collect())
@@ -270,11 +271,11 @@ async fn delete_route(links: &Links, route: RouteMessage, to: Cidr) -> Result<()
 
 /// Creates or updates the VXLAN device. It shares the bridge's address, so that packets sent or masqueraded through it
 /// have a source that other nodes can route back to.
-async fn ensure_vxlan(links: &Links, network: &FamilyNetwork, gateway: IpAddr, pod_mtu: u32) -> Result<u32> {
+async fn ensure_vxlan(links: &Links, network: &FamilyNetwork, gateway: IpAddr, tunnel_mtu: u32) -> Result<u32> {
     let FamilyNetwork { node_ip, cluster_cidr, .. } = *network;
     let (vxlan, family) = (network.vxlan(), network.family());
     let mac = mac_of(node_ip);
-    let mtu = if family == Family::V6 { pod_mtu.max(MIN_MTU_V6) } else { pod_mtu };
+    let mtu = if family == Family::V6 { tunnel_mtu.max(MIN_MTU_V6) } else { tunnel_mtu };
     let device = LinkVxlan::new(vxlan, names::vni(cluster_cidr));
     let device = match node_ip {
         IpAddr::V4(ip) => device.local(ip),
@@ -305,7 +306,8 @@ async fn ensure_vxlan(links: &Links, network: &FamilyNetwork, gateway: IpAddr, p
     Ok(index)
 }
 
-/// Returns a node's neighbor entries in the tunnel: its node IP, by which later agents identify it, and its next hop.
+/// Returns a node's neighbor entries in the tunnel: its node IP, by which `tunnel_peers` finds the tunnel after an
+/// agent restart, and its next hop.
 fn neighbours(node: IpAddr) -> impl Iterator<Item = IpAddr> {
     [node].into_iter().chain(Some(next_hop(node)).filter(|hop| *hop != node))
 }

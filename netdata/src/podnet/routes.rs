@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1::Node;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
     pub ip: IpAddr,
+    /// The podCIDR.
     pub pods: Cidr,
 }
 
@@ -23,7 +24,8 @@ pub struct Peer {
 pub enum RouteKind {
     Direct,
     Vxlan,
-    /// Encrypted, to the node's port. `plan` never returns this or `Unreachable`, as they need no per-node route.
+    /// Encrypted, to the node's port. Only `wireguard::plan::reroute` sets this and `Unreachable`, for diagnostics:
+    /// they need no per-node route.
     WireGuard {
         port: u16,
     },
@@ -73,7 +75,7 @@ pub fn plan(peers: &[Peer], node_ip: IpAddr, local_networks: &[Cidr]) -> Routes 
     let mut routes = Routes::default();
     // A peer with this node's IP is this node, possibly under an old name.
     for peer in peers.iter().filter(|peer| peer.ip != node_ip) {
-        let on_link = local_networks.iter().any(|link| link.contains(peer.ip));
+        let on_link = local_networks.iter().any(|subnet| subnet.contains(peer.ip));
         routes.to.insert(peer.pods, (peer.ip, if on_link { RouteKind::Direct } else { RouteKind::Vxlan }));
     }
     routes
@@ -129,16 +131,16 @@ mod tests {
     #[test]
     fn diff_touches_only_changed_nodes() {
         let local_ip = IpAddr::from([192, 168, 1, 1]);
-        let links = [cidr("192.168.1.0/24")];
+        let subnets = [cidr("192.168.1.0/24")];
         let old = plan(
             &[peer_at([192, 168, 1, 2], "10.244.1.0/24"), peer_at([10, 9, 9, 9], "10.244.2.0/24")],
             local_ip,
-            &links,
+            &subnets,
         );
         let new = plan(
             &[peer_at([192, 168, 1, 3], "10.244.1.0/24"), peer_at([10, 9, 9, 9], "10.244.2.0/24")],
             local_ip,
-            &links,
+            &subnets,
         );
         assert_eq!(Routes::diff(&old, &old), []);
         let (pods, kind) = (cidr("10.244.1.0/24"), RouteKind::Direct);

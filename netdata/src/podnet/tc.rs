@@ -56,11 +56,11 @@ pub async fn limit(links: &Links, link: &str, ifb: &str, bandwidth: Bandwidth) -
     Ok(())
 }
 
-/// Deletes the ifb devices of pods without a record. Unlike veths, they outlive the pod's namespace.
-pub async fn sweep(links: &Links, names: &Names, pods: Dual<Cidr>, records: &IpamStore) -> Result<()> {
+/// Deletes the ifb devices of pods without an IP record. Unlike veths, they outlive the pod's namespace.
+pub async fn sweep(links: &Links, names: &Names, pod_cidrs: Dual<Cidr>, records: &IpamStore) -> Result<()> {
     for Link { index, name, .. } in ifb_devices(links, names).await? {
-        let mut pod_ips = ipam::offsets(pods).filter_map(|offset| pods.first().nth(offset));
-        let ip = pod_ips.find(|ip| names.pod_ifb(pods.first(), *ip) == name);
+        let mut pod_ips = ipam::offsets(pod_cidrs).filter_map(|offset| pod_cidrs.first().nth(offset));
+        let ip = pod_ips.find(|ip| names.pod_ifb(pod_cidrs.first(), *ip) == name);
         if ip.and_then(|ip| records.get(ip)).is_none() {
             links.delete_index(index, &name).await?;
         }

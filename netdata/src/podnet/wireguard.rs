@@ -160,17 +160,17 @@ impl Interface {
         links.handle.link().change(up).execute().await.map_err(Error::netlink("set up", name))?;
         sysctl::ignore_adverts_and_redirects(name);
         for gateway in link.gateways.iter() {
-            let Some(pods) = self.config.cluster_cidr.get(gateway.family()) else { continue };
+            let Some(cluster_cidr) = self.config.cluster_cidr.get(gateway.family()) else { continue };
             match gateway.family() {
                 Family::V4 => sysctl::set_loose_rp_filter(name)?,
                 Family::V6 => sysctl::enable_ipv6(name)?,
             }
             links.set_only_address(index, gateway, gateway.family().bits()).await?;
-            // The route is deleted with the interface, so it needs no protocol mark.
-            let mut route = route_to(pods).output_interface(index).priority(ROUTE_METRIC).build();
+            // The route is deleted with the interface, so it needs no `ROUTE_PROTOCOL` (see `route_sync`).
+            let mut route = route_to(cluster_cidr).output_interface(index).priority(ROUTE_METRIC).build();
             route.attributes.push(RouteAttribute::PrefSource(gateway.into()));
             let added = links.handle.route().add(route).replace().execute().await;
-            added.map_err(Error::netlink("add the route to", pods.to_string()))?;
+            added.map_err(Error::netlink("add the route to", cluster_cidr.to_string()))?;
         }
         Ok(())
     }

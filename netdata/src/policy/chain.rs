@@ -19,8 +19,8 @@ use crate::nft::{batch::keyword, frontend::Protocol, text::address_type};
 const MAX_INLINE_PEERS: usize = 3;
 /// More exceptions of an `ipBlock` go into a set: the kernel refuses a rule with more than 128 expressions.
 const MAX_INLINE_EXCEPTS: usize = 8;
-/// Where peers overlap, each span repeats the ports of all peers that cover it. Beyond this many, every peer gets rules
-/// of its own, which are slower for packets but grow only linearly.
+/// Where peers overlap, each span repeats the ports of all peers that cover it. Beyond this many ports in all spans,
+/// every peer gets rules of its own, which are slower for packets but grow only linearly.
 const MAX_SPAN_PORTS: usize = 100_000;
 const PROTOCOLS: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
 
@@ -37,7 +37,7 @@ pub enum Peer {
     Any,
     /// An `ipBlock`: a CIDR and its exceptions.
     IpBlock(Cidr, Vec<Cidr>),
-    /// A set of pod IPs, by index.
+    /// A set of pod IPs, by its index in `Sets`. In the table it is `peers-<index>`.
     Set(usize),
 }
 
@@ -127,6 +127,7 @@ impl<'p> Chain<'p> {
         // Avoid a map from spans to chains, which nft would read on every run, even for other tables. Use one set per
         // protocol, because some nft versions cannot concatenate a protocol with a range.
         let mut sets = String::new();
+        // `None` stands for any protocol, whose port nft reads from the generic transport header, `th`.
         for protocol in [None].into_iter().chain(PROTOCOLS.map(Some)) {
             let elements = self.spans.iter().flat_map(|(span, ports)| {
                 let span = format_span(*span, family);
@@ -292,6 +293,7 @@ mod tests {
                 Chain::of(&(0..count).flat_map(allowance).collect(), &Sets::new()).render("c", Family::V4, "saddr");
             text.split("  chain ").map(|chain| chain.lines().filter(|line| line.starts_with("    ")).count()).max()
         };
+        // One rule per inline peer, one set lookup for all other peers, and the final drop.
         assert_eq!((rules_for(4), rules_for(1000)), (Some(MAX_INLINE_PEERS + 2), Some(MAX_INLINE_PEERS + 2)));
     }
 }

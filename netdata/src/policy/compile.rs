@@ -87,7 +87,7 @@ pub fn compile(
     CompiledPolicies { script, counters }
 }
 
-/// Returns whether the transaction creates a table.
+/// Returns whether a `script` creates the table, rather than only deleting it. Every table has a `forward` chain.
 pub fn has_rules(transaction: &str) -> bool {
     transaction.contains("chain forward")
 }
@@ -214,16 +214,16 @@ impl<'s> Rules<'s> {
     }
 
     fn add(&mut self, local_pod: &LocalPod, direction: Direction, policies: &[Arc<NetworkPolicy>]) {
-        let (mut names, mut allowed) = (BTreeSet::new(), BTreeSet::new());
+        let (mut selecting, mut allowed) = (BTreeSet::new(), BTreeSet::new());
         for policy in selecting_policies(&local_pod.pod, direction, policies) {
-            names.insert(Key::of(&**policy));
+            selecting.insert(Key::of(&**policy));
             allowed.extend(self.allowances(local_pod, direction, policy));
         }
-        if names.is_empty() {
+        if selecting.is_empty() {
             return;
         }
         let next = self.chains.len();
-        let chain = *self.chains.entry((direction, names, allowed)).or_insert(next);
+        let chain = *self.chains.entry((direction, selecting, allowed)).or_insert(next);
         self.verdicts.insert((direction, local_pod.ip), chain);
     }
 
@@ -312,17 +312,17 @@ impl<'s> Rules<'s> {
         let (ip, address) = (keyword(table.family), address_type(table.family));
         let mut out = format!("table {table} {{\n");
         let pod_ips: BTreeSet<IpAddr> = self.verdicts.keys().map(|(_, ip)| *ip).collect();
-        let pod_ip = pod_ips.iter().map(|pod_ip| format!("{pod_ip} . {pod_ip}"));
+        let self_pairs = pod_ips.iter().map(|pod_ip| format!("{pod_ip} . {pod_ip}"));
         // Writing to a string cannot fail.
-        let _ = writeln!(out, "  set itself {{ type {address} . {address}; elements = {{ {} }} }}", join(pod_ip));
+        let _ = writeln!(out, "  set itself {{ type {address} . {address}; elements = {{ {} }} }}", join(self_pairs));
         let sets: BTreeMap<usize, &BTreeSet<IpAddr>> =
             self.sets.iter().map(|(items, number)| (*number, items)).collect();
         let (mut used, mut chains) = (BTreeSet::new(), String::new());
         for ((direction, _, allowed), number) in &self.chains {
-            let (name, (_, side)) = (chain_name(*direction, *number), direction_names(*direction));
+            let (name, (_, peer_field)) = (chain_name(*direction, *number), direction_names(*direction));
             let chain = Chain::of(allowed, &sets);
             used.extend(chain.sets());
-            chains += &chain.render(&name, table.family, side);
+            chains += &chain.render(&name, table.family, peer_field);
         }
         for number in used {
             let _ =
@@ -445,11 +445,11 @@ mod tests {
                 {"from": [{"podSelector": {"matchLabels": {"x": "y"}}}]}],
             "egress": [{"ports": [{"port": "dns", "protocol": "UDP"}]}]});
         let policy: NetworkPolicy = serde_json::from_value(json!({"spec": spec})).unwrap();
-        let named = network_policy::peer_selectors(&policy);
+        let selectors = network_policy::peer_selectors(&policy);
         let slices = [
-            slice(&named[0].peer_id, &["10.244.1.2", "10.244.2.2"], None),
-            slice(&named[2].peer_id, &["10.244.1.9"], Some(53)),
-            slice(&named[2].peer_id, &["10.244.1.8"], Some(5353)),
+            slice(&selectors[0].peer_id, &["10.244.1.2", "10.244.2.2"], None),
+            slice(&selectors[2].peer_id, &["10.244.1.9"], Some(53)),
+            slice(&selectors[2].peer_id, &["10.244.1.8"], Some(5353)),
         ];
         let expected = "add table ip minik8s-0000000a-policies
 delete table ip minik8s-0000000a-policies

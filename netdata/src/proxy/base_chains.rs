@@ -44,7 +44,7 @@ impl BaseChains {
 /// Destinations tracked per counter set; further ones are not counted.
 const MAX_COUNTED_DESTINATIONS: u32 = 65_535;
 
-/// Whether a table with the legacy name may still exist.
+/// Whether the table of an earlier release, named in [`LEGACY_NAMES`], may still exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LegacyTable {
     Absent,
@@ -91,7 +91,7 @@ fn declare(base: &BaseChains) -> String {
         let _ = writeln!(maps, "  set {counted} {{ type {key}; size {MAX_COUNTED_DESTINATIONS}; flags dynamic; }}");
     }
     let count = |counted: &str| format!("update @{counted} {{ {vip} counter }}");
-    let node = lookup(table.family, FrontendKind::NodePort);
+    let node_port = lookup(table.family, FrontendKind::NodePort);
     // The `services` chain skips traffic to cluster DNS, which this host serves itself, and traffic from `::1`, for
     // which the kernel would accept no replies.
     let dns = Some(cluster_dns.to_string()).filter(|_| Family::of(*cluster_dns) == table.family);
@@ -110,9 +110,11 @@ fn declare(base: &BaseChains) -> String {
     // `services` runs in both prerouting and output. Clients inside the cluster (pods and this host) are never subject
     // to `externalTrafficPolicy`.
     //
-    // Unknown destinations in the service CIDR are rejected through a map, not a set. To a packet in flight in a table
-    // that was just replaced, maps appear empty but sets do not. Such a packet must not be rejected, so it misses this
-    // map too and is dropped. Pool IPs are treated the same; the host would otherwise forward them back to the link.
+    // Unknown destinations in the service CIDR are rejected through a verdict map, not a set. While the table is being
+    // replaced, a packet that is still traversing the old table sees its maps as empty, but not its sets. It then
+    // misses its Service's entry, and a set would reject a valid connection. It misses the rejecting map too, so it is
+    // only dropped, and the client retransmits. The IPs in `CLOSED_IPS_SET` are treated like the service CIDR; the host
+    // would otherwise forward packets for them back to the link.
     //
     // `route_localnet` (see `sysctl`) lets this host use NodePorts on loopback. The `raw` chain blocks remote access to
     // loopback.
@@ -125,11 +127,11 @@ fn declare(base: &BaseChains) -> String {
     //   CPUs could otherwise pick the same one. Traffic to local pods keeps its source. The destination match excludes
     //   other clusters in this kernel.
     //
-    // A packet in flight during a table replacement may miss both tables. It is dropped, because conntrack would
-    // otherwise record the connection without NAT for all retransmissions.
+    // A packet in flight during a table replacement may miss the DNAT of both the old and the new table. The `not_led`
+    // rules drop it, because conntrack would otherwise record the connection without NAT for all retransmissions.
     //
-    // Packets in conntrack state invalid are dropped. They are not un-NATed, and the client would reset the connection
-    // on seeing the endpoint's address.
+    // Packets from pods in conntrack state invalid are dropped. They are not un-NATed, and the client would reset the
+    // connection on seeing the endpoint's address.
     //
     // New connections are counted by destination in dynamic sets, which gives per-Service metrics at constant cost.
     //
@@ -167,14 +169,14 @@ fn declare(base: &BaseChains) -> String {
   }}
   chain outside {{
     {vip} vmap @{vip_outside}
-    fib daddr type local {node} vmap @{node_outside}
+    fib daddr type local {node_port} vmap @{node_outside}
   }}
   chain services {{
 {exemption_rules}    {ip} saddr != {cluster_cidr} fib saddr type != local jump outside
     {vip} vmap @{vip_map}
     {ip} daddr {service_cidr} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
     {ip} daddr @{CLOSED_IPS_SET} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
-    fib daddr type local {node} vmap @{node_map}
+    fib daddr type local {node_port} vmap @{node_map}
   }}
   chain raw {{
     type filter hook prerouting priority raw; policy accept;

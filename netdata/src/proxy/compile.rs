@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Each address and port of a Service has its own copy of the endpoints. Beyond this total, each uses only the first
-/// endpoints. It allows 5,000 endpoints on 100 ports.
+/// endpoints. It allows 5,000 endpoints on 100 ports, with one ClusterIP and the node port.
 const MAX_ENDPOINT_COPIES: usize = 1_000_000;
 
 /// This node's proxy configuration for one IP family.
@@ -229,7 +229,8 @@ fn select_endpoints(
     }
 }
 
-/// Returns the endpoints of a port that this node does not use, with the reason.
+/// Returns the endpoints of a port that this node does not use, with the likely reason. For a ready endpoint, that is
+/// taken to be its topology hints if it has any, and otherwise a Local traffic policy.
 pub fn excluded_endpoints(
     family: Family,
     port: &Port,

@@ -176,6 +176,7 @@ mod tests {
                 let zoned = [tuple(protocol, client, service), attribute(CTA_TUPLE_ZONE, &[0, 7])].concat();
                 let original = attribute(CTA_TUPLE_ORIG, &zoned);
                 let reply = attribute(CTA_TUPLE_REPLY, &tuple(protocol, replier, client));
+                // The nfnetlink header, both tuples, and an attribute of an unknown type.
                 let entry = [&[0; 4][..], &original, &reply, &attribute(99, &[1])].concat();
                 let deletion = deletion_if_stale(&message(IPCTNL_MSG_CT_NEW, &entry), &flows).map(|deletion| {
                     let mut bytes = vec![0; deletion.buffer_len()];

@@ -21,7 +21,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_REQUEST_BYTES: usize = 4096;
 /// Further connections wait in the listen backlog.
 const MAX_CONNECTIONS: usize = 64;
-/// For a port that is in use.
+/// How often to retry binding a port that is in use.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The state reported on a Service's health check port.

@@ -140,13 +140,13 @@ fn own_chains(chains: &str, names: &Names) -> Vec<String> {
 /// Returns the matches to accept for one IP family.
 fn accept_matches(base: &BaseChain<'_>, config: &BaseChains) -> Vec<String> {
     let Table { family, .. } = config.table();
-    let (ip, pods) = (keyword(family), config.cluster_cidr);
+    let (ip, cluster_cidr) = (keyword(family), config.cluster_cidr);
     match base.hook {
         _ if ![ip, "inet"].contains(&base.family) => Vec::new(),
-        Hook::Forward => vec![format!("{ip} saddr {pods}"), format!("{ip} daddr {pods}")],
+        Hook::Forward => vec![format!("{ip} saddr {cluster_cidr}"), format!("{ip} daddr {cluster_cidr}")],
         // Only cluster DNS is accepted; other access to the host is up to the host's firewall.
         Hook::Input if Family::of(config.cluster_dns) == family => {
-            vec![format!("{ip} saddr {pods} {ip} daddr {}", config.cluster_dns)]
+            vec![format!("{ip} saddr {cluster_cidr} {ip} daddr {}", config.cluster_dns)]
         }
         Hook::Input => Vec::new(),
     }
@@ -226,11 +226,11 @@ table bridge filter {
 }
 ";
 
-    fn config(pods: &str, services: &str) -> BaseChains {
+    fn config(cluster_cidr: &str, service_cidr: &str) -> BaseChains {
         BaseChains {
             names: Names::new("0000000a"),
-            cluster_cidr: pods.parse().unwrap(),
-            service_cidr: services.parse().unwrap(),
+            cluster_cidr: cluster_cidr.parse().unwrap(),
+            service_cidr: service_cidr.parse().unwrap(),
             cluster_dns: "10.96.0.10".parse().unwrap(),
             network_mode: crate::podnet::cni::NetworkMode::Bridge,
         }
@@ -272,9 +272,11 @@ add rule inet own through jump minik8s-0000000a-forward
             format!("table ip filter {{ # handle 1\n\tchain FORWARD {{ # handle 3\n{rules}\t}}\n}}\n")
         };
         let (our_jump, other) = ("jump minik8s-0000000a-forward", "jump minik8s-0000000b-forward");
+        // Our jump as nft lists it after iptables-restore.
         let restored = "counter packets 5 bytes 9 jump minik8s-0000000a-forward";
         let (docker, later_rule) = ("jump DOCKER-USER", "ip saddr 10.244.0.7 drop");
         let (config, base) = (config("10.244.0.0/16", "10.96.0.0/16"), &parse_base_chains(CHAINS)[0]);
+        // Rule handles count from 4. `None` means no change; otherwise these handles are deleted and the jump is added.
         for (listing, pass, expected_deleted) in [
             (&[docker, our_jump][..], SyncPass::Again, None),
             (&[docker, restored, other], SyncPass::Again, None),

@@ -102,8 +102,8 @@ impl Rules {
 /// A set, and an element of it.
 type Member = (&'static str, ElementKey);
 
-/// Destinations whose conntrack entries may be stale, each with its valid endpoints. An unspecified address means all
-/// of this host's.
+/// Destinations whose conntrack entries may be stale, each with its valid endpoints. A destination with an unspecified
+/// address is a NodePort, and stands for all of this host's addresses.
 ///
 /// Tracked UDP flows bypass the rules and would keep going to a removed endpoint, or to the host itself. For TCP, only
 /// flows that were never DNATed are stale.
@@ -176,7 +176,8 @@ impl Ruleset {
         self.owners.keys()
     }
 
-    /// Returns whether `ip` is allocated from the pool or an additional ServiceCIDR.
+    /// Returns whether `ip` is in [`Rules::closed_ips`]: allocated from the pool or an additional ServiceCIDR. Its
+    /// Service ports are open; only the other ports are refused.
     pub fn is_closed(&self, ip: IpAddr) -> bool {
         self.members.contains_key(&(CLOSED_IPS_SET, ElementKey::Address(ip)))
     }

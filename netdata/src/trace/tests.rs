@@ -41,11 +41,13 @@ impl Fixture {
         fixture.index.set_namespace("n", Exists::Yes);
         let endpoints = ["10.244.1.2 a", "10.244.2.2 b", "10.244.3.2 c -"];
         fixture.add("web", json!({"clusterIP": "10.96.1.1"}), 30080, &endpoints);
+        // `none` has no ready endpoint.
         fixture.add("none", json!({"clusterIP": "10.96.1.2"}), 30081, &["10.244.1.3 a -"]);
         let local = json!({"clusterIP": "10.96.1.3", "externalTrafficPolicy": "Local"});
         fixture.add("local", local, 30082, &["10.244.2.2 b"]);
         let restricted = json!({"clusterIP": "10.96.1.4", "loadBalancerSourceRanges": ["10.0.0.0/8"]});
         fixture.add("guarded", restricted, 30083, &["10.244.3.2 c"]);
+        // `own` is headless.
         fixture.add("own", json!({"clusterIP": "None"}), 0, &["10.244.2.2 b", "10.244.2.3 b -"]);
         fixture.add("other", json!({"type": "ExternalName", "externalName": "example.com"}), 0, &[]);
         fixture
@@ -67,28 +69,28 @@ impl Fixture {
         self.index.set_service(&key, Some(Arc::new(serde_json::from_value(service).unwrap())));
         self.index.set_slice(None, Some(&Arc::new(serde_json::from_value(slice).unwrap())));
         let BaseChains { cluster_cidr, cluster_dns, .. } = self.base;
-        let local =
+        let config =
             ProxyConfig { node_name: "a".to_owned(), cluster_cidr, service_cidr: cidr("10.96.0.0/16"), cluster_dns };
-        let rules = compile::service(&local, None, self.index.service(&key).unwrap(), &self.index.slices(&key));
+        let rules = compile::service(&config, None, self.index.service(&key).unwrap(), &self.index.slices(&key));
         self.ruleset.apply([(Owner::Service(key), Some(rules))]);
     }
 
     fn network(&self) -> NodeNetwork<'_> {
-        let peer = |(address, pods)| Peer { ip: ip(address), pods: cidr(pods) };
+        let peer = |(address, pod_cidr)| Peer { ip: ip(address), pods: cidr(pod_cidr) };
         let peers = [("192.168.1.2", "10.244.2.0/24"), ("192.168.9.3", "10.244.3.0/24")].map(peer);
         let node_ip = ip("192.168.1.1");
-        let own = ["192.168.1.1", "10.244.1.1", "10.96.0.10"].map(ip).into();
+        let host_ips = ["192.168.1.1", "10.244.1.1", "10.96.0.10"].map(ip).into();
         let routes = routes::plan(&peers, node_ip, &[cidr("192.168.1.0/24")]);
-        NodeNetwork { base: &self.base, host_ips: own, node_ip, pods: cidr("10.244.1.0/24"), routes }
+        NodeNetwork { base: &self.base, host_ips, node_ip, pods: cidr("10.244.1.0/24"), routes }
     }
 
-    /// Traces with a policy `n/shy` that allows only 10.244.1.9 to reach 10.244.1.2.
+    /// Traces with a policy `n/one-client` that allows only 10.244.1.9 to reach 10.244.1.2.
     fn trace(&self, from: Option<&str>, to: &str, port: u16) -> TraceResult {
         let evaluate = |direction: Direction, packet: &Packet| {
             if direction == Direction::Egress || packet.to.ip() != ip("10.244.1.2") {
                 return PolicyVerdict::default();
             }
-            let policy_key = Key::new("n", "shy");
+            let policy_key = Key::new("n", "one-client");
             let allowed_by = (packet.from == ip("10.244.1.9")).then(|| policy_key.clone());
             PolicyVerdict { selecting: BTreeSet::from([policy_key]), allowed_by }
         };
@@ -156,7 +158,7 @@ fn source_is_masqueraded_where_replies_need_it() {
     let (fixture, direct, tunnel) = (Fixture::new(), RouteKind::Direct, RouteKind::Vxlan);
     let (b, c) = (ip("192.168.1.2"), ip("192.168.9.3"));
     let (pod, external, host) = ("10.244.1.9", "192.0.2.99", "10.244.1.1");
-    for (from, to, is_dnat, exit, source) in [
+    for (from, to, is_dnat, route_target, source) in [
         (pod, "10.244.1.2", true, RouteTarget::Pod, pod),
         (pod, pod, true, RouteTarget::Pod, "10.244.1.1"),
         (pod, "10.244.2.2", true, RouteTarget::Node(b, direct), pod),
@@ -173,7 +175,7 @@ fn source_is_masqueraded_where_replies_need_it() {
         let packet = Packet { from: ip(from), to: SocketAddr::new(ip(to), 80), protocol: Protocol::Tcp };
         assert_eq!(
             (node_network.route_target(ip(to)), node_network.source(&packet, is_dnat)),
-            (exit, ip(source)),
+            (route_target, ip(source)),
             "{from} to {to}"
         );
     }
@@ -198,7 +200,7 @@ fn trace_lists_each_step() {
             "10.244.1.9 connects to 10.96.1.1:80/tcp, which is service n/web",
             "skipped endpoint 10.244.3.2:8080 because it is not ready",
             "one of 2 endpoints is chosen at random",
-            "10.244.1.9 to 10.244.1.2:8080/tcp: network policy n/shy allows it in; a process is listening",
+            "10.244.1.9 to 10.244.1.2:8080/tcp: network policy n/one-client allows it in; a process is listening",
             "10.244.1.9 to 10.244.2.2:8080/tcp: goes to node b at 192.168.1.2",
         ]
     );
@@ -236,7 +238,7 @@ fn failure_is_reported_in_one_line() {
             Some("10.244.1.8"),
             "10.244.1.2",
             8080,
-            Some("10.244.1.2:8080/tcp is unreachable: no rule of network policy n/shy allows it in"),
+            Some("10.244.1.2:8080/tcp is unreachable: no rule of network policy n/one-client allows it in"),
         ),
         (pod, "10.244.1.3", 80, Some("10.244.1.3:80/tcp is unreachable: no process is listening")),
         (pod, "10.244.1.3", 9090, Some("10.244.1.3:9090/tcp is unreachable: the port is bound only to 127.0.0.1")),

@@ -4,7 +4,7 @@ use std::{io::Write, net::TcpListener, time::Duration};
 
 use super::*;
 
-/// A second's worth at 4M.
+/// One second of traffic at the pods' limit of 4 Mbit/s.
 const TRANSFER_BYTES: usize = 500_000;
 
 /// Times the transfer of `TRANSFER_BYTES` between two namespaces.
@@ -34,6 +34,7 @@ fn bandwidth_is_limited_and_cleaned_up() {
     let mut lan = Lan::new();
     let unlimited = lan.a.pod("free");
     let host = Arc::clone(&lan.a.host);
+    // Each limit is a token bucket (tbf) qdisc on the host. An egress limit also needs an ifb device.
     let tbf_count = || host.netns.exec("tc", "qdisc show").text.matches("qdisc tbf").count();
     let ifbs = || host.netns.ip("-o link show type ifb").matches("mk8").count();
     assert_eq!((tbf_count(), ifbs()), (0, 0));

@@ -8,7 +8,7 @@ use std::{
 use super::*;
 
 impl Node {
-    /// Stops the agent, leaving its kernel objects and claim.
+    /// Stops the agent, leaving its kernel objects and its claim on the address ranges.
     fn stop_agent(&mut self) {
         self.with_netdata(|netdata| async move { netdata.stop().await });
         self.netdata = None;
@@ -31,6 +31,7 @@ fn leftovers(netns: &Netns) -> String {
     // 109 is the route protocol that marks minik8s's routes.
     let routes = netns.ip("route show proto 109");
     let links: String = netns.ip("-o link").lines().filter(|line| line.contains("mk8")).collect();
+    // The cluster DNS address of either service CIDR in these tests: 10.96.0.10 or 10.97.0.10.
     let dns: String = netns.ip("-o -4 addr show dev lo").lines().filter(|line| line.contains("10.9")).collect();
     [netns.exec("nft", "list tables").text, routes, links, dns].concat()
 }
@@ -102,6 +103,7 @@ fn uninstall_spares_node_that_reused_its_addresses() {
     assert!(lan.a.uninstall().unwrap_err().contains("another agent runs as this node"));
 }
 
+/// Earlier releases named their table, bridge and VXLAN device without a node ID; see `names::LEGACY_NAMES`.
 #[test]
 fn uninstall_removes_legacy_names() {
     let node = Node::new("node-a", "192.168.77.1");
@@ -128,4 +130,5 @@ fn uninstall_removes_legacy_names() {
     assert_eq!(netns.exec("cat", "/proc/sys/net/ipv4/ip_forward").text, "0\n");
 }
 
+/// The original sysctl values, as an earlier release saved them for uninstall to restore.
 const LEGACY_SYSCTLS: &str = r#"{"net/ipv4/ip_forward": "0"}"#;

@@ -29,7 +29,7 @@ fn udp_flow_recovers_once_host_port_exists() {
     replied.recv_timeout(TEST_TIMEOUT * 2).unwrap();
 }
 
-/// A pod would answer such a packet with a reset, which ends the connection.
+/// A pod would answer a TCP segment that conntrack marks as invalid with a reset, which ends the connection.
 #[test]
 fn invalid_packets_do_not_reach_pods() {
     let lan = Lan::new();
@@ -57,7 +57,7 @@ fn invalid_packets_do_not_reach_pods() {
     assert!(seen.contains("tcp counter packets 0 "), "{seen}");
 }
 
-/// Docker sets a drop policy on every host.
+/// Docker sets the policy of the FORWARD chain to drop, and host firewalls do the same for INPUT.
 #[test]
 fn pod_traffic_passes_drop_policy_firewall() {
     let mut lan = Lan::new();
@@ -81,6 +81,7 @@ fn pod_traffic_passes_drop_policy_firewall() {
     pod_b.netns.connect_until_all_reply(pod_a.addr(8080), &["pod-a"]);
     let query_dns =
         || pod_a.netns.exec("dig", &format!("@{DNS} +time=2 +tries=1 +short dns-version.cluster.local TXT")).text;
+    // 1.1.0 is the version of the Kubernetes DNS specification.
     eventually("cluster DNS responds", || match query_dns() {
         text if text.contains("1.1.0") => Ok(()),
         text => Err(text),
@@ -93,7 +94,7 @@ fn pod_traffic_passes_drop_policy_firewall() {
     assert_eq!(rules(&lan), before, "the firewall is restored");
 }
 
-/// With six Services of two endpoints, this would pass by chance once in 64 runs.
+/// With six Services of two endpoints, a restart that loses affinity passes by chance only once in 64 runs.
 #[test]
 fn session_affinity_survives_agent_restart() {
     let mut lan = Lan::new();

@@ -28,8 +28,8 @@ fn resolves_and_forwards_names() {
     let lan = Lan::new();
     let pod = lan.a.pod("pod-a");
     lan.api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
-    lan.api.put(SERVICES, service("own", json!({"clusterIP": "None"})));
-    lan.api.put(SLICES, slice("own", &[("10.244.2.7", "node-b"), ("10.244.1.9", "node-a")]));
+    lan.api.put(SERVICES, service("headless", json!({"clusterIP": "None"})));
+    lan.api.put(SLICES, slice("headless", &[("10.244.2.7", "node-b"), ("10.244.1.9", "node-a")]));
     let dig = |netns: &Netns, args: &str| {
         let Output { success, text } = netns.exec("dig", &format!("@{DNS} +time=2 +tries=1 {args}"));
         assert!(success, "{text}");
@@ -48,11 +48,11 @@ fn resolves_and_forwards_names() {
         ("+short +tcp WEB.default.svc.Cluster.Local", "10.96.1.1\n"),
         ("+short web.default.svc.cluster.local AAAA", ""),
         ("+short _web._tcp.web.default.svc.cluster.local SRV", "0 100 80 web.default.svc.cluster.local.\n"),
-        ("+short +nottlid own.default.svc.cluster.local", "10.244.1.9\n10.244.2.7\n"),
-        ("+short 10-244-2-7.own.default.svc.cluster.local", "10.244.2.7\n"),
+        ("+short +nottlid headless.default.svc.cluster.local", "10.244.1.9\n10.244.2.7\n"),
+        ("+short 10-244-2-7.headless.default.svc.cluster.local", "10.244.2.7\n"),
         ("+short 10-1-2-3.default.pod.cluster.local", "10.1.2.3\n"),
         ("+short -x 10.96.1.1", "web.default.svc.cluster.local.\n"),
-        ("+short -x 10.244.2.7", "10-244-2-7.own.default.svc.cluster.local.\n"),
+        ("+short -x 10.244.2.7", "10-244-2-7.headless.default.svc.cluster.local.\n"),
     ] {
         for netns in [&pod.netns, &lan.b.host.netns] {
             eventually(args, || match sorted(&dig(netns, args)) {
@@ -64,7 +64,7 @@ fn resolves_and_forwards_names() {
     // Records rotate, because many clients use only the first.
     for first in ["10.244.1.9", "10.244.2.7"] {
         eventually("each record is rotated to the front", || {
-            match dig(&pod.netns, "+short own.default.svc.cluster.local") {
+            match dig(&pod.netns, "+short headless.default.svc.cluster.local") {
                 text if text.starts_with(first) => Ok(()),
                 text => Err(text),
             }
@@ -91,17 +91,17 @@ fn resolves_and_forwards_names() {
             text if text == "example.com.\n192.0.2.33\n" => Ok(()),
             text => Err(text),
         });
-        // CNAME chains are followed, and loops are bounded.
+        // CNAME chains are followed, and a loop ends after 8 records (`MAX_CNAME_CHAIN`).
         let name =
             |name: &str| json!({"type": "ExternalName", "externalName": format!("{name}.default.svc.cluster.local")});
-        for (alias, target) in [("outer", "out"), ("round", "about"), ("about", "round")] {
+        for (alias, target) in [("outer", "out"), ("loop-a", "loop-b"), ("loop-b", "loop-a")] {
             lan.api.put(SERVICES, service(alias, name(target)));
         }
         eventually("aliases are followed", || match dig(host, "+short outer.default.svc.cluster.local") {
             text if text == "out.default.svc.cluster.local.\nexample.com.\n192.0.2.33\n" => Ok(()),
             text => Err(text),
         });
-        let loop_response = dig(host, "round.default.svc.cluster.local");
+        let loop_response = dig(host, "loop-a.default.svc.cluster.local");
         assert!(loop_response.contains("status: NOERROR") && loop_response.contains("ANSWER: 8,"), "{loop_response}");
     }
     let no_data = dig(&pod.netns, "web.default.svc.cluster.local AAAA");

@@ -19,12 +19,12 @@ fn pod(node: &Node, name: &str) -> (Netns, IpAddr) {
 fn dual_stack_cluster_serves_both_families() {
     let lan = Lan::of(&[Family::V4, Family::V6]);
     let ((pod_a, ip_a), (pod_b, ip_b)) = (pod(&lan.a, "pod-a"), pod(&lan.b, "pod-b"));
-    let (neighbour, near_ip) = pod(&lan.a, "pod-a2");
+    let (neighbour, neighbour_ip) = pod(&lan.a, "pod-a2");
     assert_eq!([ip_a, ip_b].map(|ip| ip.to_string()), ["fd00:10:244:1::2", "fd00:10:244:2::2"]);
 
     // Pod-to-pod traffic keeps its source IP.
     assert_eq!(pod_a.connect_until_all_reply((ip_b, 8080), &["pod-b"]), [ip_a.to_string()]);
-    assert_eq!(neighbour.connect_until_all_reply((ip_a, 8080), &["pod-a"]), [near_ip.to_string()]);
+    assert_eq!(neighbour.connect_until_all_reply((ip_a, 8080), &["pod-a"]), [neighbour_ip.to_string()]);
 
     // A dual-stack Service and its NodePort.
     let spec = json!({"clusterIP": "10.96.1.1", "clusterIPs": ["10.96.1.1", "fd00:10:96::101"], "type": "NodePort",
@@ -36,7 +36,10 @@ fn dual_stack_cluster_serves_both_families() {
         pod_a.connect_until_all_reply(vip, &["pod-a", "pod-b"]),
         ["fd00:10:244:1::1".to_owned(), ip_a.to_string()]
     );
-    assert_eq!(neighbour.connect_until_all_reply(vip, &["pod-a", "pod-b"]), [near_ip.to_string(), near_ip.to_string()]);
+    assert_eq!(
+        neighbour.connect_until_all_reply(vip, &["pod-a", "pod-b"]),
+        [neighbour_ip.to_string(), neighbour_ip.to_string()]
+    );
     lan.a.host.netns.connect_until_all_reply(vip, &["pod-a", "pod-b"]);
     let source_ips = lan.external.connect_until_all_reply(socket_addr("[fd77::1]:30090"), &["pod-a", "pod-b"]);
     assert_eq!(source_ips, ["fd77::9", "fd77::1"]);
@@ -84,7 +87,7 @@ fn dual_stack_cluster_serves_both_families() {
         );
     }
 
-    // With forwarding on, the host still accepts router advertisements. Removal restores the sysctls.
+    // With forwarding on, the host still accepts router advertisements (`accept_ra` 2). Removal restores the sysctls.
     let netns = &lan.a.host.netns;
     assert_eq!(netns.exec("cat", "/proc/sys/net/ipv6/conf/uplink/accept_ra").text, "2\n");
     lan.a.with_netdata(|netdata| async move { netdata.remove_all().await.unwrap() });

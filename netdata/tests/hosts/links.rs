@@ -17,9 +17,9 @@ pub fn behind_router(lan: &Lan, mtu: u32) -> Node {
         netns.ip(&format!("addr add 192.168.78.{number}/24 dev {link}"));
         netns.ip(&format!("addr add fd78::{number}/64 dev {link} nodad"));
     }
-    for (netns, link) in [(&remote_node.host.netns, 78), (&lan.a.host.netns, 77), (&lan.b.host.netns, 77)] {
-        netns.ip(&format!("route add default via 192.168.{link}.254"));
-        netns.ip(&format!("route add default via fd{link}::254"));
+    for (netns, subnet) in [(&remote_node.host.netns, 78), (&lan.a.host.netns, 77), (&lan.b.host.netns, 77)] {
+        netns.ip(&format!("route add default via 192.168.{subnet}.254"));
+        netns.ip(&format!("route add default via fd{subnet}::254"));
     }
     lan.api.put(NODES, api::node(&remote_node.name, &remote_node.ip, "10.244.3.0/24,fd00:10:244:3::/64"));
     remote_node.start(&lan.api);
@@ -64,6 +64,7 @@ fn pod_mtu_follows_uplink_mtu() {
             (&remote_pod, "eth0", mtu),
             (host, &*format!("master {}", names.bridge), mtu),
             (host, &*names.bridge, mtu),
+            // VXLAN adds 50 bytes over IPv4 and 70 over IPv6.
             (host, &*names.vxlan, mtu - 50),
             (host, &*names.vxlan6, mtu - 70),
         ] {
@@ -120,6 +121,7 @@ fn pods_stay_reachable_after_node_ip_change() {
     lan.a.host.netns.ip("route add default via 192.168.77.254");
     for (address, network) in [("192.168.77.12", 77), ("192.168.78.2", 78)] {
         if network == 78 {
+            // Take node-b's switch port, p2, off the bridge and route to it instead.
             router.ip("link set p2 nomaster");
             router.ip("addr add 192.168.78.254/24 dev p2");
         }

@@ -52,7 +52,7 @@ struct Node {
     ip: String,
     ranges: Ranges,
     dir: PathBuf,
-    /// The claims directory, shared by the nodes of one host.
+    /// The directory in which the nodes of one host claim their address ranges, so that overlaps are detected.
     claims: PathBuf,
     /// `None` while the agent is stopped.
     netdata: Option<Arc<Netdata>>,
@@ -195,7 +195,8 @@ fn tables(node: &Node) -> String {
     text
 }
 
-/// Two nodes and an external host on one switch, whose namespace can also act as a router.
+/// Two nodes and an external host on one switch, whose namespace can also act as a router. The addresses of
+/// `a`, `b`, `external` and the switch end in 1, 2, 9 and 254. The hosts are on switch ports `p1`, `p2` and `p9`.
 struct Lan {
     api: Api,
     a: Node,
@@ -251,8 +252,8 @@ impl Lan {
         let api = Api::default();
         api.put(NAMESPACES, api::namespace("default"));
         for (node, number) in [(&a, 1), (&b, 2)] {
-            let pods = per_family(&format!("10.244.{number}.0/24"), &format!("fd00:10:244:{number}::/64"));
-            api.put(NODES, api::node(&node.name, &node.ip, &pods));
+            let pod_cidrs = per_family(&format!("10.244.{number}.0/24"), &format!("fd00:10:244:{number}::/64"));
+            api.put(NODES, api::node(&node.name, &node.ip, &pod_cidrs));
         }
         // The rules must work with bridge netfilter both on and off.
         for (node, bridge_nf) in [(&a, 1), (&b, 0)] {
@@ -522,6 +523,7 @@ fn restart_keeps_traffic_and_removal_cleans_up() {
     lan.a.with_netdata(|netdata| async move { netdata.remove_all().await.unwrap() });
     let netns = &lan.a.host.netns;
     assert_eq!(netns.exec("nft", "list ruleset"), Output { success: true, text: String::new() });
+    // Only `lo` and `uplink` remain.
     assert_eq!(netns.ip("-br link show up").lines().count(), 2, "before: {before}");
     assert_eq!(netns.ip("route"), "192.168.77.0/24 dev uplink proto kernel scope link src 192.168.77.1 \n");
     assert!(!netns.ip("addr").contains(DNS));

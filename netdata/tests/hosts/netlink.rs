@@ -78,6 +78,7 @@ fn deletes_only_stale_conntrack_entries() {
             let _connection = TcpStream::connect(port(80)).unwrap();
             [53, 54, 55].into_iter().chain(1000..1500).for_each(|number| send_datagram(port(number)));
 
+            // The flows to ports 53 and 54 are stale. The one to port 1000 still leads to an endpoint.
             let without_endpoints = |number| ((Protocol::Udp, port(number)), [].into());
             let flows =
                 [without_endpoints(53), without_endpoints(54), ((Protocol::Udp, port(1000)), [port(1000)].into())]

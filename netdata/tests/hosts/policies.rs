@@ -13,7 +13,7 @@ use shared::network_policy::{MANAGED_BY, MANAGER, PEER, peer_selectors};
 
 use super::*;
 
-/// Simulated rounds per round with real connections.
+/// Multiplies the number of seeds (`POLICY_ROUNDS`): a simulated round is much cheaper than one with real connections.
 const SIMULATED_ROUNDS: u64 = 20;
 
 /// Builds the peer EndpointSlices that the controller would write.

@@ -11,7 +11,7 @@ use super::*;
 
 const POOL_IPS: [&str; 2] = ["192.168.77.240", "fd77::240"];
 
-/// A service with these addresses from the pool.
+/// A Service with these addresses from the pool. `number` makes its ClusterIPs unique.
 fn load_balancer(name: &str, number: u16, ips: &[&str]) -> Value {
     let cluster_ips = [format!("10.96.{}.{}", 1 + number / 200, number % 200), format!("fd00:10:96::1{number:03}")];
     let mut load_balancer =
@@ -88,7 +88,8 @@ fn one_node_announces_each_pool_ip() {
         assert_eq!(lan.external.connect_until_all_reply((ip, 80), &["pod"]), [caller]);
     }
 
-    // During a partition each node holds all IPs; afterwards they share them.
+    // During a partition each node holds all IPs; afterwards they share them. There are 302: 300 new ones and the
+    // two of `web`.
     lan.switch.ip("link set p1 nomaster up");
     let many: Vec<Value> = (3..303).map(|n| load_balancer(&format!("s{n}"), n, &[&format!("fd77::1:{n}")])).collect();
     many.iter().for_each(|service| lan.api.put(SERVICES, service.clone()));
@@ -105,6 +106,7 @@ fn one_node_announces_each_pool_ip() {
     eventually("the sockets and multicast groups are released", || {
         let groups = lan.a.host.netns.ip("-6 maddr show dev uplink");
         match packet_sockets(&lan.a) + packet_sockets(&lan.b) {
+            // The solicited-node multicast group of fd77::240.
             0 if !groups.contains("ff02::1:ff00:240") => Ok(()),
             sockets => Err(format!("{sockets} {groups}")),
         }

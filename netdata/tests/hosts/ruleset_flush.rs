@@ -1,4 +1,4 @@
-//! Recovery from `nft flush ruleset` and from an unwritable data directory.
+//! Recovery from `nft flush ruleset` and from an unwritable marker file in the data directory.
 
 use super::*;
 
@@ -22,17 +22,17 @@ fn stale_udp_flow_is_deleted_after_rejected_change() {
 #[test]
 fn flushed_rules_are_restored_immediately() {
     let lan = Lan::new();
-    let (client, web, isolated) = (lan.a.pod("client"), lan.b.pod("web"), lan.a.pod("shy"));
+    let (client, web, isolated) = (lan.a.pod("client"), lan.b.pod("web"), lan.a.pod("isolated"));
     lan.api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
     lan.api.put(SLICES, slice("web", &[(&web.ip.to_string(), "node-b")]));
     lan.api.put(
         PODS,
-        json!({"metadata": {"name": "shy", "namespace": "default", "uid": "shy"}, "spec": {
+        json!({"metadata": {"name": "isolated", "namespace": "default", "uid": "isolated"}, "spec": {
             "nodeName": "node-a", "containers": []}}),
     );
     let policy = json!({"podSelector": {}, "policyTypes": ["Ingress"]});
     lan.api
-        .put(api::POLICIES, json!({"metadata": {"name": "shy", "namespace": "default", "uid": "p"}, "spec": policy}));
+        .put(api::POLICIES, json!({"metadata": {"name": "deny", "namespace": "default", "uid": "p"}, "spec": policy}));
     let assert_rules_apply = || {
         client.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["web"]);
         eventually("the policy is enforced", || match client.netns.call(isolated.addr(8080)) {
@@ -72,7 +72,8 @@ fn unwritable_marker_does_not_cause_table_replacement() {
     let mut node = Node::new("node-a", "192.168.77.1");
     let network = node.dir.join("data/network");
     std::fs::create_dir_all(&network).unwrap();
-    // `renamed` is the migration marker. A dangling symlink makes writing it fail.
+    // The marker file `renamed` records that no kernel object still has a name from an earlier release
+    // (`names::LEGACY_NAMES`). A dangling symlink makes writing it fail.
     std::os::unix::fs::symlink("/nowhere/at/all", network.join("renamed")).unwrap();
     let api = Api::default();
     api.put(NODES, api::node("node-a", "192.168.77.1", "10.244.1.0/24"));

@@ -40,12 +40,13 @@ fn blocks(host: &Host, table: Table<'_>) -> BTreeSet<Vec<String>> {
 
 /// Returns successive rules of one Service with four frontends.
 fn steps(family: Family) -> Vec<(&'static str, Rules)> {
-    let (pods, services) = match family {
+    let (pod_cidr, service_cidr) = match family {
         Family::V4 => ("10.244.1.0/24", "10.96.0.0/16"),
         Family::V6 => ("fd00:10:244:1::/64", "fd00:10:96::/112"),
     };
-    let (pods, services): (Cidr, Cidr) = (pods.parse().unwrap(), services.parse().unwrap());
-    let to = |n: u32| SocketAddr::new(pods.nth(n).unwrap(), 8080);
+    let (pod_cidr, service_cidr): (Cidr, Cidr) = (pod_cidr.parse().unwrap(), service_cidr.parse().unwrap());
+    // An endpoint is given as the index of its address in the pod CIDR.
+    let to = |n: u32| SocketAddr::new(pod_cidr.nth(n).unwrap(), 8080);
     let balance = |endpoints: &[u32]| FrontendAction::Balance(endpoints.iter().map(|n| to(*n)).collect());
     let dedicated = |endpoints: &[u32], affinity_seconds, sources: &[&str]| {
         let sources = sources.iter().map(|source| source.parse().unwrap()).collect();
@@ -56,7 +57,7 @@ fn steps(family: Family) -> Vec<(&'static str, Rules)> {
         })
     };
     let rules = |vip: FrontendAction, outside: FrontendAction, node: FrontendAction, local: &[u32]| {
-        let ip = services.nth(1).unwrap();
+        let ip = service_cidr.nth(1).unwrap();
         let frontend = |kind, protocol| match kind {
             FrontendKind::Vip | FrontendKind::VipOutside => Frontend { kind, ip, protocol, port: 80 },
             FrontendKind::NodePort | FrontendKind::NodePortOutside => {
@@ -103,13 +104,13 @@ fn steps(family: Family) -> Vec<(&'static str, Rules)> {
 
 #[test]
 fn json_updates_match_full_text_table() {
-    for (family, pods, services) in
+    for (family, cluster_cidr, services) in
         [(Family::V4, "10.244.0.0/16", "10.96.0.0/16"), (Family::V6, "fd00:10:244::/56", "fd00:10:96::/112")]
     {
         let services: Cidr = services.parse().unwrap();
         let base = BaseChains {
             names: Names::new("0000000a"),
-            cluster_cidr: pods.parse().unwrap(),
+            cluster_cidr: cluster_cidr.parse().unwrap(),
             service_cidr: services,
             cluster_dns: services.nth(10).unwrap(),
             network_mode: netdata::podnet::cni::NetworkMode::Bridge,

@@ -52,7 +52,7 @@ fn trace_and_metrics_match_real_traffic() {
     assert_eq!(failure_on_port(8080), "");
     assert!(failure_on_port(9).ends_with("no process is listening"), "{}", failure_on_port(9));
 
-    // A deny-all policy, then a second one. Counters survive the table replacement.
+    // A deny-all policy, `shy`, then a second one, `other`. Counters survive the table replacement.
     lan.api.put(
         PODS,
         json!({"metadata": {"name": "web", "namespace": "default", "uid": "web"}, "spec": {

@@ -1,6 +1,6 @@
 //! The built-in Ingress controller and Gateway API data plane: an HTTP and TLS reverse proxy on every node.
 //!
-//! - `listener`: node ports, TLS termination and SNI.
+//! - `listener`: the node's listening ports, TLS termination and SNI.
 //! - `routing`: compiles Ingresses, Gateways and annotations into a route table.
 //! - `proxy`: request handling, filters, external auth and forwarded headers.
 //! - `upstream`: endpoint selection, connection pools and HTTP/1.1 to backends.
@@ -135,8 +135,8 @@ async fn serve(
         }
     };
     heartbeat.while_waiting(until_synced).await;
-    // Bound the wait, because older API servers do not let nodes list IngressClasses. Until they are upgraded,
-    // Ingresses that need a custom IngressClass are not served.
+    // Bound the wait, because servers of earlier minik8s releases do not let nodes list IngressClasses. Until they are
+    // upgraded, Ingresses that need a custom IngressClass are not served.
     let _ = heartbeat.while_waiting(timeout(SYNC_TIMEOUT, classes.synced())).await;
     let (mut reported, mut ticker, mut is_periodic) = (BTreeMap::new(), interval(HEARTBEAT_INTERVAL), true);
     loop {
@@ -181,7 +181,7 @@ async fn serve(
     }
 }
 
-/// Serves the saved state if no server answers soon. Runs until dropped.
+/// Serves the saved state if no API server answers soon. Runs until dropped.
 async fn serve_last_known(
     settings: &Settings,
     proxy: &ProxyState,

@@ -78,13 +78,13 @@ pub struct PortListeners {
 
 impl PortListeners {
     pub fn new(proxy: Arc<ProxyState>, certificates: Arc<Certificates>, dir: PathBuf) -> PortListeners {
-        let (open, in_use, rebound) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        let (accept_loops, in_use, rebound) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         let (workers, closing) = (Arc::new(WorkerPool::new()), watch::Sender::new(false));
         PortListeners {
             proxy,
             certificates,
             workers,
-            accept_loops: open,
+            accept_loops,
             in_use,
             rebound,
             dir,
@@ -300,22 +300,22 @@ impl PortState {
 
     /// Connects to a backend for an opaque stream.
     async fn connect_backend(&self, rule: Option<Arc<Rule>>, protocol: Protocol) -> io::Result<Box<dyn Stream>> {
-        let (services, mut last_error) = (&self.proxy.backends, io::Error::from(ErrorKind::ConnectionRefused));
+        let (resolver, mut last_error) = (&self.proxy.backends, io::Error::from(ErrorKind::ConnectionRefused));
         for _ in 0..CONNECT_ATTEMPTS {
-            let backend = rule.as_ref().and_then(|rule| pick_backend(&rule.backends, services.next_counter()));
+            let backend = rule.as_ref().and_then(|rule| pick_backend(&rule.backends, resolver.next_counter()));
             let table = self.proxy.table();
-            let endpoint = backend.and_then(|backend| services.find(&table, backend.to.as_ref()?, None).ok());
+            let endpoint = backend.and_then(|backend| resolver.find(&table, backend.to.as_ref()?, None).ok());
             let Some(SelectedEndpoint { peer, pool }) = endpoint else { break };
             let connected = match protocol {
                 // Passthrough data is already TLS between the client and the backend.
-                Protocol::TlsPassthrough => connect(peer).await.map(|service| Box::new(service) as Box<dyn Stream>),
+                Protocol::TlsPassthrough => connect(peer).await.map(|stream| Box::new(stream) as Box<dyn Stream>),
                 Protocol::Http | Protocol::Https | Protocol::TlsTerminate => pool.stream(peer, &[]).await,
             };
             match connected {
-                Ok(service) => return Ok(service),
+                Ok(stream) => return Ok(stream),
                 Err(error) => last_error = error,
             }
-            services.avoid(peer.address);
+            resolver.avoid(peer.address);
         }
         Err(last_error)
     }
@@ -444,6 +444,7 @@ mod tests {
             PortListeners::new(Arc::clone(&proxy), Arc::new(Certificates::new()), PathBuf::new()).port_state(80);
         state.header_timeout = Duration::from_millis(50);
         let get = "GET / HTTP/1.1\r\n\r\n";
+        // "PRI" starts the HTTP/2 preface, so hyper cannot tell the HTTP version yet.
         for (request, permits, expected) in
             [("", 1, ""), ("PRI", 1, ""), (get, 1, "HTTP/1.1 404"), (get, 1, "HTTP/1.1 404"), (get, 0, "HTTP/1.1 503")]
         {

@@ -78,7 +78,7 @@ pub struct ProxyState {
     pub mirror_permits: Arc<Semaphore>,
     pub trusted_proxies: TrustedProxies,
     pub metrics: Arc<IngressMetrics>,
-    /// For requests that match no route.
+    /// Counts the requests that match no route.
     pub unrouted: Meter,
     pub log: Option<AccessLog>,
 }
@@ -258,7 +258,7 @@ async fn route_request(
     Ok(response)
 }
 
-/// Applies HTTPS redirects, source ranges and responding filters, which need no backend or auth server.
+/// Applies HTTPS redirects, source ranges, redirect filters and CORS preflights, which need no backend or auth server.
 fn local_response(
     rule: &Rule,
     client: IpAddr,
@@ -411,17 +411,17 @@ impl Forwarding<'_> {
         to: &Target,
         upstream_request: &mut UpstreamRequest,
     ) -> Result<Response<ResponseBody>, ProxyError> {
-        let services = &self.state.backends;
+        let resolver = &self.state.backends;
         let sticky_hash =
             to.cookie.as_ref().and_then(|cookie| sticky_cookie::parse_cookie(cookie, &upstream_request.parts.headers));
         for _ in 0..CONNECT_ATTEMPTS {
-            let endpoint = services.find(self.table, to, sticky_hash)?;
+            let endpoint = resolver.find(self.table, to, sticky_hash)?;
             let address = endpoint.peer.address;
             match endpoint.pool.send(endpoint.peer, upstream_request).await {
                 Ok(response) => return Ok(response),
                 Err(SendError::Unsent(error)) => {
                     tracing::debug!(%address, error = &*error, "failed to connect to backend");
-                    services.avoid(address);
+                    resolver.avoid(address);
                 }
                 Err(SendError::Broken(error)) => {
                     tracing::debug!(%address, error = &*error, "failed to read backend response");

@@ -46,7 +46,7 @@ pub fn plan(pod: &Pod, families: &[Family], now: Timestamp) -> Option<Action> {
     Some(Action::UpdateStatus(status(pod, families, exit_code(pod), now)))
 }
 
-/// Returns the simulated exit code of a run-to-completion pod.
+/// Returns the exit code that a pod asks for by annotation, unless its restart policy is `Always`.
 fn exit_code(pod: &Pod) -> Option<i32> {
     let policy = pod.spec.as_ref()?.restart_policy.as_deref();
     let restarts_always = policy.is_none_or(|policy| policy == "Always");
@@ -164,7 +164,7 @@ mod tests {
             (&exits("0"), "Never", &new, "Succeeded"),
             (&exits("3"), "OnFailure", &new, "Failed"),
             (&exits("0"), "Always", &new, "Running, ready"),
-            (&exits("soon"), "Never", &new, "Running, ready"),
+            (&exits("not-a-number"), "Never", &new, "Running, ready"),
             (&plain, "Never", &failed, "nothing"),
             (&deleting(30, &[]), "Always", &ready, "delete"),
             (&deleting(30, &[]), "Always", &new, "delete"),

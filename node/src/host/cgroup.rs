@@ -68,11 +68,11 @@ pub struct Cgroups {
 
 /// The freezer interface of one cgroup, which differs between v1 and v2.
 struct Freezer {
-    /// The file that takes `freeze` or `thaw`.
+    /// The file to which the value of the field `freeze` or `thaw` is written.
     control: PathBuf,
     freeze: &'static str,
     thaw: &'static str,
-    /// The file that has the line `frozen` once all processes have stopped.
+    /// The file that has the value of the field `frozen` as a line once all processes have stopped.
     state: PathBuf,
     frozen: &'static str,
 }
@@ -164,8 +164,8 @@ impl Cgroups {
         Ok(hierarchy.dir(path))
     }
 
-    /// Makes an OOM kill take the whole v2 cgroup, and disables swap if it has a memory limit. Best effort on older
-    /// kernels.
+    /// Makes an OOM kill take the whole v2 cgroup, and disables swap if it has a memory limit. Errors are ignored,
+    /// since the kernel may lack either setting.
     pub fn configure_oom(&self, path: &str, resources: &Resources) {
         let Some(dir) = self.is_unified().then(|| self.unified_dir(path).ok()).flatten() else { return };
         let swap = resources.memory_limit.map(|_| ("memory.swap.max", "0"));
@@ -375,7 +375,7 @@ fn v2_settings(resources: &Resources) -> Vec<(&'static str, String)> {
     out
 }
 
-/// Shares 2..=262144 onto weights 1..=10000, linearly, as OCI runtimes do.
+/// Maps v1 CPU shares (2..=262144) onto v2 weights (1..=10000), linearly, as OCI runtimes do.
 pub fn cpu_weight(shares: u64) -> u64 {
     1 + (shares.clamp(2, 262_144) - 2) * 9999 / 262_142
 }
@@ -470,11 +470,11 @@ mod tests {
             Cgroups { hierarchies: vec![Hierarchy { mount: tmp.path().to_owned(), controllers }] }
         };
         let limited = Resources { memory_limit: Some(1 << 20), ..Resources::default() };
-        cgroups_with(&["memory"]).configure_oom("/old", &limited);
-        cgroups_with(&[]).configure_oom("/free", &Resources::default());
+        cgroups_with(&["memory"]).configure_oom("/v1", &limited);
+        cgroups_with(&[]).configure_oom("/unlimited", &Resources::default());
         cgroups_with(&[]).configure_oom("/limited", &limited);
         let read = |file: &str| fs::read_to_string(tmp.path().join(file)).ok();
-        let found = ["old", "free", "limited"]
+        let found = ["v1", "unlimited", "limited"]
             .map(|group| [read(&format!("{group}/memory.oom.group")), read(&format!("{group}/memory.swap.max"))]);
         let [one, zero] = ["1", "0"].map(|value| Some(value.to_owned()));
         assert_eq!(found, [[None, None], [one.clone(), None], [one, zero]]);

@@ -24,7 +24,7 @@ fn mount_points() -> io::Result<Vec<PathBuf>> {
 
 /// Whether `point`, a path without symlinks, is a mount point.
 ///
-/// Never touches the mounted filesystem, which could hang on a dead server.
+/// Never touches the mounted filesystem, which could hang if its NFS or FUSE server is dead.
 pub fn is_mounted(point: &Path) -> bool {
     match open_no_xdev(point) {
         Ok(_) | Err(Errno::ENOENT | Errno::ENOTDIR) => false,
@@ -101,7 +101,7 @@ mod tests {
         for file in ["from/file", "file"] {
             fs::write(root.join(file), "").expect("written");
         }
-        for (link, to) in [("way", "."), ("link", "dir")] {
+        for (link, to) in [("link-to-root", "."), ("link", "dir")] {
             symlink(to, root.join(link)).expect("linked");
         }
         for (from, to) in [("from", "dir"), ("from/file", "file")] {
@@ -116,7 +116,7 @@ mod tests {
             ("dir/below", false),
             ("from", false),
             ("link", false),
-            ("way/dir", false),
+            ("link-to-root/dir", false),
             ("none", false),
             ("file/none", false),
         ] {

@@ -1,7 +1,7 @@
 //! Keeps the kernel's OOM killer away from the server and the agent.
 //!
-//! Children inherit a score, so each kind is given its own: shims and the processes of containers in [`crate::shim`],
-//! CNI plugins and `nft` in `netdata`.
+//! Children inherit a score, so each kind of child is given its own: [`crate::shim`] sets those of shims and
+//! containers, and `netdata` those of CNI plugins and `nft`.
 
 /// The kubelet's score: below that of every shim and container, but not exempt.
 const OOM_SCORE_ADJ: &str = "-999";

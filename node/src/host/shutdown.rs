@@ -29,9 +29,9 @@ impl NodeShutdown {
 
     /// Terminates all pods and waits for them.
     pub async fn terminate_pods(&self) {
-        for (pods, grace_period) in self.0.iter().zip(GRACE_PERIODS) {
-            pods.send_replace(true);
-            if timeout(grace_period, pods.closed()).await.is_err() {
+        for (signal, grace_period) in self.0.iter().zip(GRACE_PERIODS) {
+            signal.send_replace(true);
+            if timeout(grace_period, signal.closed()).await.is_err() {
                 tracing::warn!("timed out waiting for pods to terminate during node shutdown");
             }
         }

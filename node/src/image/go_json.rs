@@ -49,7 +49,7 @@ fn is_null(value: &RawValue) -> bool {
     value.get() == "null"
 }
 
-/// Go folds case by Unicode's rules, under which two letters outside ASCII equal ASCII letters.
+/// Go folds case by Unicode's rules, under which the long s equals `s` and the Kelvin sign equals `k`.
 fn is_same_name(key: &str, field: &str) -> bool {
     let fold = |letter: char| match letter {
         '\u{17f}' => 's',

@@ -3,7 +3,7 @@
 //! An archive may list `var/spool/x` but omit `var/spool`, which a lower layer defines. Layers are unpacked
 //! independently and shared between images, so the implicit directory gets default metadata and shadows the real one in
 //! the overlay. Each layer therefore records its implicit directories, and an affected image gets an extra top layer
-//! with only the corrected directories.
+//! with only the corrected directories: the fix-up layer.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -62,14 +62,16 @@ impl ImageStore {
         Ok(digests.into_iter().chain([top]).collect())
     }
 
-    /// Returns the layers that must be fetched again to learn their implicit directories. An older version unpacked
-    /// them without recording those, and one of their directories looks implicit and shadows a lower one.
+    /// Returns the layers that must be fetched again to learn their implicit directories. An earlier minik8s
+    /// release unpacked them without recording those, and one of their directories looks implicit and shadows a lower
+    /// one.
     pub(super) fn ambiguous_layers(&self, layers: &[Layer]) -> Result<Vec<Layer>, ImageError> {
         let (mut stack, mut lacks_record) = (Vec::new(), Vec::new());
         for layer in layers {
             let (dir, implicit_dirs) = (self.layer_dir(&layer.digest), self.read_implicit_dirs(&layer.digest)?);
             lacks_record.push(implicit_dirs.is_none());
-            stack.push(StackedLayer { implicit_dirs: implicit_dirs.unwrap_or_else(|| plain_directories(&dir)), dir });
+            let implicit_dirs = implicit_dirs.unwrap_or_else(|| dirs_with_default_metadata(&dir));
+            stack.push(StackedLayer { implicit_dirs, dir });
         }
         let is_ambiguous = |index: &usize| {
             lacks_record[*index] && stack[*index].implicit_dirs.iter().any(|path| shadows(&stack, path))
@@ -99,7 +101,7 @@ impl ImageStore {
 }
 
 /// Returns the directories that have the default metadata of implicit ones.
-fn plain_directories(layer: &Path) -> BTreeSet<PathBuf> {
+fn dirs_with_default_metadata(layer: &Path) -> BTreeSet<PathBuf> {
     let (mut out, mut pending) = (BTreeSet::new(), vec![PathBuf::new()]);
     while let Some(current) = pending.pop() {
         for entry in fs::read_dir(layer.join(&current)).into_iter().flatten().flatten() {
@@ -274,9 +276,11 @@ mod tests {
         let layers = make();
         let names = |layers: Vec<Layer>| layers.into_iter().map(|l| l.digest).collect::<Vec<_>>();
         assert_eq!(names(store.ambiguous_layers(&layers).unwrap()), [""; 0]);
+        // Delete the records of implicit directories, as if an earlier release had unpacked the layers.
         fs::remove_dir_all(store.root().join("implied")).unwrap();
         assert_eq!(names(store.ambiguous_layers(&layers).unwrap()), [layers[2].digest.as_str()]);
         assert_eq!(store.layers_to_mount("x", &layers).unwrap().len(), 3, "no fix-up layer without a record");
+        // Installing the layers again writes the records.
         make();
         assert_eq!(names(store.ambiguous_layers(&layers).unwrap()), [""; 0]);
         assert_eq!(store.layers_to_mount("x", &layers).unwrap().len(), 4);

@@ -138,6 +138,7 @@ impl Import<'_> {
         }
         let id = bytes_digest(&config_bytes);
         let names = entry.repo_tags.clone().unwrap_or_default();
+        // This format has no registry manifest, so the ID also serves as the digest.
         let images = self.images_with_names(names, [id.clone(), id.clone()], config_file, &layers)?;
         Ok(StagedImage { images, documents: vec![(id, config_bytes)], _pin: pin })
     }

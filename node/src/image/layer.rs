@@ -57,7 +57,7 @@ impl ImageStore {
     }
 }
 
-/// Copies an artifact's file into an empty directory under its title.
+/// Copies an artifact's file into an empty directory, under the name from its title annotation.
 fn install_file(mut source: fs::File, name: &Path, budget: &Budget, dest: &Path) -> Result<Unpacked, String> {
     let (dir, file) = split(name)?.ok_or("a file has no name")?;
     let length = source.metadata().map_err(|e| e.to_string())?.len();
@@ -71,6 +71,7 @@ fn install_file(mut source: fs::File, name: &Path, budget: &Budget, dest: &Path)
         io::copy(&mut source, &mut to).map(drop)
     };
     copy().map_err(|e| format!("{}: {e}", name.display()))?;
+    // An artifact's layer has no `diff_id`, so this digest is never compared.
     Ok(Unpacked { digest: String::new(), implicit_dirs: BTreeSet::new() })
 }
 

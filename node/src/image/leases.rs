@@ -1,5 +1,5 @@
-//! On-disk leases that protect layers from garbage collection: `uses/<boot>/<pod uid>/<container>` per mounted rootfs,
-//! `uses/pulls/..` per in-flight pull or import, and `uses/volumes/<pod uid>.<volume>` per image volume.
+//! On-disk leases that protect layers from garbage collection: `uses/<boot id>/<pod uid>/<container>` per mounted
+//! rootfs, `uses/pulls/..` per in-flight pull or import, and `uses/volumes/<pod uid>.<volume>` per image volume.
 //!
 //! Leases live with the layers so that any process opening the store sees them, whatever the agent's run directory.
 //! They list layers, not just images: an image can be untagged, or return with the same ID and other layers, while a

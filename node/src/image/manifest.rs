@@ -272,7 +272,7 @@ mod tests {
             let mut next = || parts.next().unwrap_or_default();
             Platform { os: next(), architecture: next(), variant: next() }
         };
-        for (architectures, offered, expected) in [
+        for (architectures, offered, expected_index) in [
             (["amd64", "386"], &["unknown/unknown", "linux/amd64/v3", "linux/386", "linux/amd64"][..], 3),
             (["amd64", "386"], &["windows/amd64", "linux/386"], 1),
             (["arm64", "arm"], &["linux/arm/v6", "linux/arm/v7", "linux/amd64"], 1),
@@ -280,7 +280,7 @@ mod tests {
         ] {
             let ranks =
                 offered.iter().enumerate().filter_map(|(n, text)| Some((rank(&platform(text), &architectures)?, n)));
-            assert_eq!(ranks.min().map(|(_, n)| n), Some(expected), "{offered:?}");
+            assert_eq!(ranks.min().map(|(_, n)| n), Some(expected_index), "{offered:?}");
         }
         assert_eq!(rank(&platform("linux/arm64"), &["amd64", "386"]), None);
     }

@@ -34,7 +34,7 @@ impl PullSecret {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Access {
-    /// Every pod. Also the default for images recorded by older versions.
+    /// Every pod. Also the default for images that earlier minik8s releases recorded without this field.
     #[default]
     #[serde(rename = "Anybody")]
     Public,

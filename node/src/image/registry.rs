@@ -1,7 +1,7 @@
 //! The OCI distribution client: manifests, blobs and token authentication.
 //!
 //! Registries are untrusted. Every response, including errors, is bounded in size and time. Redirects never downgrade
-//! from HTTPS to HTTP, and error bodies from redirect targets are not shown.
+//! from HTTPS to HTTP, and an error body is not shown if a redirect led to another host.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -70,7 +70,7 @@ pub(super) enum RegistryError {
 }
 
 impl RegistryError {
-    /// Whether other credentials might succeed.
+    /// Whether to try the next credentials: yes after any error status from the registry, or a denied token.
     pub fn other_credentials_may_succeed(&self) -> bool {
         !matches!(self, RegistryError::Other(_))
     }
@@ -281,7 +281,7 @@ impl Registry {
             _ => {}
         }
         let summary = format!("the registry returned {status}");
-        // Do not disclose the body of a redirect target.
+        // A redirect may lead to any host that the node can reach, so show only the registry's own error body.
         if response.url().host_str() != self.base.host_str() {
             return RegistryError::Status(summary);
         }
@@ -473,11 +473,11 @@ async fn read(mut response: Response, limit: u64) -> (Vec<u8>, Result<(), String
     (bytes, Ok(()))
 }
 
-/// Returns the innermost cause; outer errors only say that the request failed.
+/// Returns the innermost cause; outer errors only say that the request failed. Explains a response that is not TLS.
 fn root_cause(error: &reqwest::Error) -> String {
     let innermost = std::iter::successors(std::error::Error::source(error), |e| e.source()).last();
     let reason = innermost.map_or_else(|| error.to_string(), ToString::to_string);
-    // A non-TLS record usually means plain HTTP.
+    // rustls reports `InvalidContentType` for a response that is not TLS, which usually means plain HTTP.
     match reason.contains("InvalidContentType") {
         true => "the registry does not use TLS; configure an http:// endpoint in registries.yaml".to_owned(),
         false => reason,

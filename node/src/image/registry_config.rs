@@ -133,7 +133,7 @@ impl Registries {
         out
     }
 
-    /// Builds an endpoint with the TLS settings of its host, or else of the first of `others` that has any.
+    /// Builds an endpoint with the TLS settings of its host, or else of the first of `others` that is in `configs`.
     fn endpoint(&self, host: String, plain_http: bool, repository: String, others: &[&str]) -> Endpoint {
         let mut names = std::iter::once(host.as_str()).chain(others.iter().copied());
         let tls = names.find_map(|name| Some(self.configs.get(name)?.tls.clone())).unwrap_or_default();
@@ -294,6 +294,7 @@ configs:
 
     #[test]
     fn deprecated_auths_apply_where_configs_has_none() {
+        // Credentials that look like YAML numbers must stay as written.
         let text = "auths: {'https://a.io': {username: 007, password: 1e3}, b.io: {username: old}}\n\
                     configs: {b.io: {auth: {username: new, password: 0123}}}\n---\n";
         let file = Registries::parse(text).unwrap();
@@ -311,6 +312,7 @@ configs:
 
     #[test]
     fn an_encoded_auth_is_read() {
+        // `dTpw` is `u:p` in base64.
         let file = Registries::parse("configs: {quay.io: {auth: {auth: dTpw}}}").unwrap();
         let expected = Some(Auth::Basic { username: "u".into(), password: "p".into() });
         assert_eq!(file.endpoints(&image("quay.io/a"))[0].auth, expected);

@@ -23,7 +23,8 @@ pub(super) struct RegistryResolver;
 impl Resolve for RegistryResolver {
     fn resolve(&self, name: Name) -> Resolving {
         Box::pin(async move {
-            // Try local names first: DNS servers may be absent or unresponsive.
+            // First try `/etc/hosts` and `localhost` alone (the default config has no name servers): the host's DNS
+            // servers may be absent or unresponsive.
             let found = match lookup(resolver_builder(ResolverConfig::default()), name.as_str()).await {
                 Ok(found) => found,
                 Err(_) => lookup(TokioResolver::builder_tokio()?, name.as_str()).await?,

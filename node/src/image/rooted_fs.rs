@@ -44,7 +44,7 @@ impl Root {
         let name = path.file_name().ok_or(Errno::EINVAL)?;
         let parent = self.make_dirs(parent)?;
         match mkdirat(&parent, name, Mode::from_bits_truncate(0o755)) {
-            // A dangling symlink is in the way; nothing can be created behind it.
+            // Either the directory was created meanwhile, or a dangling symlink has its name and the open fails.
             Err(Errno::EEXIST) => self.open_at(path, dir_flags),
             Err(e) => Err(e),
             Ok(()) => self.open_at(path, dir_flags),

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The maximum expansion ratio above [`MIN_BUDGET_BYTES`]. Real images reach 3 or 4, plain text 10.
+/// An image may unpack to this many times its compressed size, or to [`MIN_BUDGET_BYTES`] if that is more. Real images
+/// reach 3 or 4, plain text 10.
 const MAX_RATIO: u64 = 100;
 const MIN_BUDGET_BYTES: u64 = 2 << 30;
 /// Files per image; the largest real images have a quarter of this.

@@ -8,8 +8,8 @@ use tar::{GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use super::tar_entries::TarEntries;
 
-/// Bounds a sparse map, which is held in memory. Go accepts maps of up to 1 MiB and a fragment takes at least four
-/// bytes, so this admits every map that Go does.
+/// Bounds a sparse map, which is held in memory. Go's `archive/tar`, which containerd uses, accepts maps of up to 1 MiB
+/// and a fragment takes at least four bytes, so this admits every map that it does.
 const MAX_FRAGMENTS: usize = 1 << 18;
 /// The digits of the largest `u64`.
 const MAX_DIGITS: usize = 20;
@@ -67,7 +67,7 @@ impl SparseMap {
         self.checked(archive.remaining())
     }
 
-    /// Reads the map of a member of type `S`. Afterwards the member has only the file's data left.
+    /// Reads the map of a member in GNU's own format. Afterwards the member has only the file's data left.
     pub fn read_gnu(header: &Header, archive: &mut TarEntries<impl Read>) -> io::Result<SparseMap> {
         let header = header.as_gnu().ok_or_else(malformed)?;
         let mut map = SparseMap { size: header.real_size().ok(), ..SparseMap::default() };

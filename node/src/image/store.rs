@@ -1,10 +1,11 @@
 //! The on-disk image store: `blobs/sha256/<hex>` (manifests and configs), `layers/<short digest>/` (unpacked layers),
-//! `index.json` (names), `uses/` (leases) and `tmp/`.
+//! `implied/` (each layer's implicit directories, see `implicit_dirs`), `index.json` (names), `uses/` (leases, which
+//! list what containers and pulls use) and `tmp/`.
 //!
 //! The CLI and the agent share the directory: the index is read under a file lock, and every change is a rename.
 //!
-//! Invariant: nothing that a lease lists is ever removed. A second lock, held no longer than a mount takes, serializes
-//! garbage collection with new leases.
+//! Invariant: nothing that a lease lists is ever removed. A second lock (`pull.lock`), held no longer than a mount
+//! takes, serializes garbage collection with new leases.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -42,7 +43,8 @@ pub(super) struct Inner {
     tmp_serial: AtomicU64,
 }
 
-/// Raised whenever configurations are parsed differently. Version 0 ignored keys such as `user` in lower case.
+/// Raised whenever image configurations are parsed differently. Version 0 matched keys by case, so it missed `user`
+/// for `User`.
 const CONFIG_VERSION: u32 = 1;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -54,7 +56,7 @@ struct Index {
 }
 
 impl ImageStore {
-    /// Opens `<data-dir>/images`, and clears what an interrupted pull left in `tmp/`.
+    /// Opens `<data-dir>/images`, and clears what an interrupted pull left in `tmp/` and the leases of earlier boots.
     pub fn open(data_dir: &Path, registries: Registries) -> Result<ImageStore, ImageError> {
         let root = data_dir.join("images");
         for dir in ["blobs/sha256", "layers", "tmp"] {
@@ -240,7 +242,8 @@ impl ImageStore {
         })
     }
 
-    /// Records an image and its documents, blocking garbage collection in between.
+    /// Records an image and its manifest and config, each as (digest, bytes). Blocks garbage collection, which would
+    /// remove those blobs until the index names them.
     pub(super) fn record_with_documents(
         &self,
         documents: &[(String, Vec<u8>)],
@@ -326,7 +329,7 @@ impl ImageStore {
         Flock::lock(OwnedFd::from(file), mode).map_err(|(_, e)| ImageError::io("lock", &path)(e.into()))
     }
 
-    /// The index. Configurations that an earlier release has parsed are parsed again.
+    /// Reads the index. If its [`CONFIG_VERSION`] is old, parses the images' configurations again from their blobs.
     fn read_index(&self) -> Result<Index, ImageError> {
         let mut index = self.read_stored_index()?;
         if index.config_version < CONFIG_VERSION {

@@ -43,7 +43,7 @@ impl<R: Read> TarEntries<R> {
             (self.remaining, self.padding) = (0, 0);
             return Ok(None);
         }
-        // The checksum counts its own eight bytes as spaces.
+        // The checksum counts its own eight bytes, 148..156, as spaces.
         let sum = |bytes: &[u8]| bytes.iter().map(|byte| u32::from(*byte)).sum::<u32>();
         if sum(&block[..148]) + sum(&block[156..]) + 8 * u32::from(b' ') != header.cksum()? {
             return Err(io::Error::other("invalid tar header checksum"));

@@ -18,7 +18,7 @@ pub struct ImageConfig {
     /// `user`, `uid`, `user:group` or `uid:gid`; empty is root.
     pub user: String,
     pub stop_signal: String,
-    /// Declared volumes; `None` if recorded by an older version that did not store them.
+    /// Declared volumes; `None` if recorded by a minik8s release that did not store them.
     pub volumes: Option<Vec<String>>,
     /// An OCI artifact: mountable as a volume, but not runnable.
     pub artifact: bool,
@@ -27,7 +27,7 @@ pub struct ImageConfig {
 /// An image whose layers are all unpacked on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
-    /// The configuration's digest, `sha256:..`: what a pod status calls the image id.
+    /// The configuration's digest, `sha256:..`. A container status shows [`Image::repo_digest`] instead.
     pub id: String,
     /// The manifest's digest, `sha256:..`.
     pub digest: String,
@@ -44,7 +44,7 @@ pub struct Image {
 }
 
 impl Image {
-    /// What a container status shows as `imageID`: `docker.io/library/nginx@sha256:..`.
+    /// What a container status shows as `imageID`: `docker.io/library/nginx@sha256:..`, or the ID if untagged.
     pub fn repo_digest(&self) -> String {
         match super::Reference::parse(&self.reference) {
             Ok(r) => format!("{}/{}@{}", r.registry, r.repository, self.digest),

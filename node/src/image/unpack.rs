@@ -29,7 +29,7 @@ use super::{
     tar_entries::TarEntries,
 };
 
-/// A long name, a link target or a set of extended attributes.
+/// Bounds an extension header: a long name, a link target or a set of extended attributes.
 const MAX_HEADER_BYTES: u64 = 1 << 20;
 
 const WHITEOUT_PREFIX: &str = ".wh.";
@@ -60,7 +60,7 @@ pub(super) fn unpack(layer: impl Read, budget: &Budget, dest: &Path) -> Result<U
     Ok(Unpacked { digest: format!("sha256:{}", hex(&source.hash.finalize())), implicit_dirs: unpacker.implicit_dirs })
 }
 
-/// Detects gzip, zstd or no compression by magic bytes, and rejects other known formats by name.
+/// Detects gzip, zstd or no compression by magic bytes, and rejects bzip2, xz and lz4.
 fn decompressed<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     use std::io::BufRead;
     let mut source = BufReader::with_capacity(128 * 1024, source);
@@ -221,7 +221,7 @@ impl Unpacker {
             return self.make_opaque(&dir).map_err(|e| e.to_string());
         }
         if text.starts_with(".wh..wh.") {
-            // Another union file system's bookkeeping.
+            // AUFS metadata, such as `.wh..wh.plnk`.
             return Ok(());
         }
         if let Some(hidden) = text.strip_prefix(WHITEOUT_PREFIX) {
@@ -488,7 +488,7 @@ fn header_text(archive: &mut TarEntries<impl Read>) -> Result<Vec<u8>, String> {
 /// Records of the form `<length> <key>=<value>\n`; a value may hold anything, newlines too.
 fn parse_pax_records(mut bytes: &[u8], out: &mut Extensions) -> Result<(), String> {
     let malformed = || "an extended header is malformed".to_owned();
-    // A later header replaces an earlier one, as in Go. Attributes would otherwise pile up without bound.
+    // A later header's xattrs replace an earlier one's, as in Go's `archive/tar`, or they would pile up without bound.
     out.xattrs.clear();
     while !bytes.is_empty() {
         let space = bytes.iter().position(|b| *b == b' ').ok_or_else(malformed)?;
@@ -523,7 +523,8 @@ fn parse_pax_records(mut bytes: &[u8], out: &mut Extensions) -> Result<(), Strin
     Ok(())
 }
 
-/// Filters xattrs: overlayfs' own would let a layer reach into others, and the rest of `trusted` belongs to the host.
+/// Keeps only `user.*` xattrs and file capabilities. overlayfs' own would let a layer reach into others, and the
+/// remaining namespaces belong to the host.
 fn keeps_xattr(name: &[u8]) -> bool {
     name.starts_with(b"user.") && !name.starts_with(b"user.overlay.") || name == b"security.capability"
 }

@@ -49,9 +49,9 @@ use shared::storage::{attachment_name, csi_source, is_block, unique_volume_name}
 
 pub use drivers::{Driver, Drivers};
 
-/// Allows for formatting a disk.
+/// Bounds mounting or releasing one volume; long enough for a driver to format a disk.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(120);
-/// Backoff bounds for polling the attachment.
+/// Backoff bounds for polling the Node and the VolumeAttachment.
 const POLL_MIN: Duration = Duration::from_millis(100);
 const POLL_MAX: Duration = Duration::from_secs(3);
 /// The default token expiration.
@@ -96,7 +96,7 @@ fn volumes_dir(pod_uid: &str) -> String {
     format!("{PODS_DIR}/{pod_uid}/volumes/kubernetes.io~csi")
 }
 
-/// Returns the mount point of a pod's volume.
+/// Returns the mount point of a pod's volume. `name` is the PersistentVolume's, or an inline volume's in the pod spec.
 pub fn mount_point(kubelet: &KubeletDirs, pod: &Pod, name: &str) -> Result<PathBuf, String> {
     let (uid, name) = (component(object::uid(pod)), component(name));
     let (uid, name) = (uid.map_err(|error| error.to_string())?, name.map_err(|error| error.to_string())?);
@@ -148,7 +148,8 @@ impl CsiVolume {
         })
     }
 
-    /// Maps the access mode to the CSI enum.
+    /// Maps the first access mode to the CSI enum. `multi_writer_aware` says whether the driver has the
+    /// `SINGLE_NODE_MULTI_WRITER` capability.
     fn access_mode(&self, multi_writer_aware: bool) -> AccessMode {
         let mode = match (self.access_modes.first().map(String::as_str), multi_writer_aware) {
             (Some("ReadOnlyMany"), _) => Mode::MultiNodeReaderOnly,
@@ -227,7 +228,7 @@ async fn mount_volume(client: &Client, drivers: &Drivers, pod: &Pod, volume: &Cs
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
     let publish_context = match volume.bound_claim {
         Some(_) if driver_spec.attach_required != Some(false) => {
-            // From here on, the attach/detach controller will not detach it.
+            // Once the Node reports the volume in use, the attach/detach controller will not detach it.
             wait_reported_in_use(client, drivers, volume, node).await?;
             wait_attached(client, volume, node).await?
         }
@@ -479,6 +480,7 @@ async fn update_claim_capacity(client: &Client, volume: &CsiVolume) -> Result<()
 
 /// Unpublishes a pod's volumes, and unstages those that no other pod uses. Idempotent.
 pub async fn release(drivers: &Drivers, pod_uid: &str) -> Result<(), String> {
+    // The same directory, as the driver sees it and where it is on this node.
     let driver_dir = volumes_dir(component(pod_uid).map_err(|error| error.to_string())?);
     let local_dir = drivers.kubelet.resolve(Path::new(&driver_dir));
     for dir in children(&local_dir) {
@@ -490,7 +492,7 @@ pub async fn release(drivers: &Drivers, pod_uid: &str) -> Result<(), String> {
             .unwrap_or_else(|_| Err(format!("driver {} timed out after {OPERATION_TIMEOUT:?}", record.driver_name)));
         result.map_err(|error| format!("UnmountVolume.TearDown failed for {}: {error}", record.volume_handle))?;
     }
-    // Remove only empty directories: anything still mounted is user data.
+    // Remove `kubernetes.io~csi`, `volumes` and the pod's directory only if empty: anything still mounted is user data.
     for dir in local_dir.ancestors().take(3) {
         let _ = fs::remove_dir(dir);
     }

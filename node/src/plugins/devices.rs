@@ -65,13 +65,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The capacity of the registration queue.
 const REGISTRATION_QUEUE_SIZE: usize = 16;
-/// How long a container waits for a plugin to return or another pod to release a device.
+/// How long a container waits for a plugin to register again or another pod to release a device.
 const ALLOCATE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Allows for resetting a device.
+/// Bounds a call to a plugin; long enough for it to reset a device.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The allocation checkpoint in a pod's directory.
 const CHECKPOINT_FILE: &str = "devices.json";
-/// Lists the resources that plugins have registered, including disconnected ones. Stored in the identity directory.
+/// Lists the resources that plugins have registered, including disconnected ones. Stored in [`Paths::identity`].
 const RESOURCES_FILE: &str = "device-plugins.json";
 
 /// A device plugin for one resource.
@@ -84,7 +84,7 @@ pub struct Plugin {
     devices: BTreeMap<String, bool>,
     /// NUMA topology by device ID, where reported.
     topologies: BTreeMap<String, TopologyInfo>,
-    /// Counts the plugin's registrations.
+    /// Counts the plugin's registrations, so that the end of an earlier connection does not mark a later one down.
     generation: u64,
 }
 

@@ -173,7 +173,7 @@ mod tests {
         let tmp = tempfile::tempdir().expect("a directory");
         let paths = Paths::new(tmp.path());
         let pod = |name: &str, phase: &str| {
-            let init_containers = json!([{"name": "once"}, {"name": "side", "restartPolicy": "Always"}]);
+            let init_containers = json!([{"name": "init"}, {"name": "side", "restartPolicy": "Always"}]);
             let main = json!([{"name": "c", "resources": {"claims": [{"name": "nic"}]}}]);
             let spec = json!({"initContainers": init_containers, "containers": main});
             let metadata = json!({"name": name, "namespace": "n", "uid": name, "resourceVersion": "5"});

@@ -37,7 +37,7 @@ const REGISTRY_DIR: &str = "/var/lib/kubelet/plugins_registry";
 enum RegisteredPlugin {
     Csi(csi::Driver),
     Dra(dra::Driver),
-    /// An unsupported plugin type.
+    /// Rejected for its type or DRA API version. It is not asked again until its socket changes.
     Unsupported,
 }
 

@@ -143,7 +143,7 @@ pub fn uid(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or_default()
 }
 
-/// Whether an earlier sandbox may need cleaning up first.
+/// Whether an earlier sandbox or its network may need cleaning up first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Leftovers {
     None,
@@ -180,6 +180,7 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
                     false => Err(format!("pod IPs {ips:?} are outside the node's current pod CIDR")),
                 }
             }
+            // A `hostNetwork` pod has no network namespace, and its IPs are the node's.
             None => Ok(context.node.ips.iter().filter_map(|ip| ip.parse().ok()).collect()),
         }
     };
@@ -192,7 +193,7 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
 }
 
 /// Removes a pod's sandbox and network. CNI plugins run first, because DEL needs the namespace; the sandbox is removed
-/// even if they fail.
+/// even if they fail. With the built-in bridge, the sandbox goes first.
 pub async fn remove_sandbox_and_network(context: &Context, uid: &str) -> Result<(), String> {
     let detach = || context.network.detach(uid.to_owned());
     let remove = async { context.runtime.remove_sandbox(uid).await.map_err(|error| with_causes(&error)) };
@@ -266,7 +267,7 @@ pub async fn start(context: Arc<Context>, start: StartParams, on_started: impl F
     start_outcome(&context, &start.pod, container, attempt, result)
 }
 
-/// Finishes the start of a container that is already running.
+/// Runs the postStart hook of a running container, which a previous agent did not finish.
 pub async fn post_start(
     context: Arc<Context>,
     pod: Arc<Pod>,
@@ -431,6 +432,7 @@ async fn container_inputs(context: &Context, start: &StartParams) -> Result<Cont
         if let Err(error) = logs::prune_attempts(&log) {
             tracing::debug!(log = %log.display(), %error, "failed to remove old container logs");
         }
+        // From the third attempt on, pruning has removed a log and left its symlink dangling.
         if outdated_message_path.is_some() {
             symlinks::remove_dangling(&paths);
         }
@@ -591,10 +593,10 @@ pub async fn resize(context: Arc<Context>, pod: Arc<Pod>, change: PodResize) -> 
     Outcome::Resized { change, result }
 }
 
-/// Whether the IPs are within the node's pod CIDRs.
+/// Whether the IPs are within the node's pod CIDRs. True while none are known.
 pub fn within_pod_cidrs(context: &Context, ips: &[IpAddr]) -> bool {
     let cidrs = *context.network.pod_cidrs().borrow();
-    cidrs.is_none_or(|cidrs| ips.iter().all(|ip| cidrs.iter().any(|cidrs| cidrs.contains(*ip))))
+    cidrs.is_none_or(|cidrs| ips.iter().all(|ip| cidrs.iter().any(|cidr| cidr.contains(*ip))))
 }
 
 /// Queries the pod's containers, with the termination messages of exited ones.

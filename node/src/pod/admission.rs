@@ -1,4 +1,4 @@
-//! Kubelet admission: rejects pods that this node can never run. Pure.
+//! Kubelet admission: rejects pods that this node cannot run or that do not fit. Pure.
 
 use std::collections::BTreeMap;
 
@@ -77,7 +77,7 @@ impl NodeCapacity {
         self.shortage(pod).map(rejected)
     }
 
-    /// Returns why a pod does not fit.
+    /// Returns why a pod does not fit, without the `Pod was rejected` prefix, which a deferred resize must not show.
     pub fn shortage(&self, pod: &Pod) -> Option<PodRejection> {
         let spec = active_spec(pod)?;
         if ports(spec).any(|port| self.ports.iter().any(|occupied| occupied.conflicts(&port))) {
@@ -133,7 +133,8 @@ fn check_sysctls(spec: &PodSpec, allowed: &AllowedSysctls) -> Option<PodRejectio
         .map(|message| ("SysctlForbidden", message))
 }
 
-/// A container's AppArmor profile overrides the pod's. The runtime default is no profile.
+/// Rejects `Localhost` AppArmor profiles; `RuntimeDefault` is accepted and applies none. A container's profile
+/// overrides the pod's.
 fn check_app_armor(spec: &PodSpec) -> Option<PodRejection> {
     let pod_profile = spec.security_context.as_ref().and_then(|s| s.app_armor_profile.as_ref());
     let confined = containers(spec).any(|container| {

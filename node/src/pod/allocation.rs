@@ -149,10 +149,12 @@ mod tests {
 
     struct ResizeCase {
         name: &'static str,
+        /// `allocated` and `desired` are CPU requests, in cores.
         allocated: i64,
         desired: i64,
         priority: i32,
         class: &'static str,
+        /// When its resize was deferred.
         since: Option<&'static str>,
     }
 
@@ -172,7 +174,8 @@ mod tests {
         PodAllocation { desired: pod(case.desired, "2", &conditions), allocated: pod(case.allocated, "1", &None) }
     }
 
-    /// Summarizes allocations on a node with `cpus` CPUs; `?` marks a deferred resize.
+    /// Admits resizes on a node with `cpus` CPUs, and returns each pod's name and allocated CPU request. `?` marks a
+    /// deferred resize: `a1? b2` means that `a` has 1 CPU and is waiting, and `b` has 2.
     fn admit_and_summarize(cpus: i64, allocations: &mut [PodAllocation]) -> String {
         let allocatable =
             [("cpu".to_owned(), Quantity(cpus.to_string())), ("pods".to_owned(), Quantity("9".to_owned()))];

@@ -39,6 +39,7 @@ mod tests {
     fn detects_steps_but_not_drift() {
         let at = |second| Timestamp::from_second(second).expect("a time");
         let minute = Duration::from_secs(60);
+        // The clock read 1000 a minute ago. Each row is what it reads now, and the step in seconds.
         let table = [(1060, None), (1061, None), (1063, Some(3)), (4660, Some(3600)), (60, Some(-1000)), (1059, None)];
         for (now, expected) in table {
             assert_eq!(step(at(1000), minute, at(now)), expected.map(SignedDuration::from_secs), "{now}");

@@ -46,7 +46,8 @@ pub fn pod_containers(pod: &Pod) -> Vec<PodContainer<'_>> {
         spec: c,
         role: if is_sidecar(c.restart_policy.as_deref()) { Role::Sidecar } else { Role::Init },
     });
-    // `ephemeral_containers::merged` has appended the ephemeral containers to `spec.containers`.
+    // The pod manager, through `ephemeral_containers::merged`, has appended the ephemeral containers to
+    // `spec.containers`.
     let role =
         |c: &Container| if ephemeral_containers::find(spec, &c.name).is_some() { Role::Ephemeral } else { Role::Main };
     init.chain(spec.containers.iter().map(|c| PodContainer { spec: c, role: role(c) })).collect()

@@ -61,7 +61,7 @@ pub fn has_limits(pod: &Pod) -> bool {
     containers(pod).any(|c| limit(c).is_some()) || empty_dirs(pod).any(|(_, size)| size.is_some())
 }
 
-/// The names of the volumes that count.
+/// The names of the volumes that count toward a pod's usage: its emptyDirs on disk.
 pub fn counted_volumes(pod: &Pod) -> impl Iterator<Item = &str> {
     empty_dirs(pod).map(|(name, _)| name)
 }
@@ -110,7 +110,7 @@ fn exceeded(pod: &Pod, usage: &Usage) -> Option<String> {
 }
 
 /// Picks the pod to evict to free `bytes_to_free`: over its request first, then lowest priority, then largest. `pods`
-/// pairs each pod with the bytes that it uses.
+/// pairs each pod with the bytes that it uses. System-critical pods are never picked.
 ///
 /// Returns `None` if evicting all pods would not free enough. Something else fills the disk then, as is common on
 /// laptops.
@@ -151,7 +151,7 @@ mod tests {
         serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": {
             "volumes": [
                 {"name": "v", "emptyDir": {"sizeLimit": "1Mi"}},
-                {"name": "free", "emptyDir": {}},
+                {"name": "unlimited", "emptyDir": {}},
                 {"name": "m", "emptyDir": {"medium": "Memory", "sizeLimit": "1Ki"}},
             ],
             "containers": [{"name": "a", "resources": limits("1Mi")}, {"name": "b", "resources": limits("4Mi")}],
@@ -161,20 +161,21 @@ mod tests {
 
     #[test]
     fn reports_exceeded_limit() {
+        // Sizes are in KiB.
         let usage = |volumes: &[(&str, u64)], containers: &[(&str, u64)]| {
             let to_bytes = |list: &[(&str, u64)]| list.iter().map(|(name, n)| ((*name).to_owned(), n << 10)).collect();
             Usage { volumes: to_bytes(volumes), containers: to_bytes(containers), files: 0 }
         };
         let uncounted = Usage { containers: [("a".to_owned(), UNCOUNTED)].into(), ..Usage::default() };
         let table = [
-            (usage(&[("v", 1024), ("free", 2048)], &[("a", 1024), ("b", 1024)]), None),
+            (usage(&[("v", 1024), ("unlimited", 2048)], &[("a", 1024), ("b", 1024)]), None),
             (usage(&[("v", 1025)], &[]), Some("Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". ")),
             (
                 usage(&[], &[("a", 1025), ("b", 1)]),
                 Some("Container a exceeded its local ephemeral storage limit \"1Mi\". "),
             ),
             (
-                usage(&[("free", 3000)], &[("a", 1000), ("b", 2000)]),
+                usage(&[("unlimited", 3000)], &[("a", 1000), ("b", 2000)]),
                 Some("Pod ephemeral local storage usage exceeds the total limit of containers 5242880. "),
             ),
             (usage(&[("m", 100)], &[]), None),
@@ -195,7 +196,7 @@ mod tests {
             assert_eq!(eviction_message(&pod(), &usage).as_deref(), expected, "{usage:?}");
         }
         assert!(has_limits(&pod()) && !has_limits(&Pod::default()));
-        assert_eq!(counted_volumes(&pod()).collect::<Vec<_>>(), ["v", "free"]);
+        assert_eq!(counted_volumes(&pod()).collect::<Vec<_>>(), ["v", "unlimited"]);
     }
 
     #[test]

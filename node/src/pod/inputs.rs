@@ -56,7 +56,7 @@ enum SavedAccess {
     Projected,
 }
 
-/// The directory of a pod's file.
+/// The directory of a pod's `inputs.json`.
 pub fn directory(context: &Context, pod: &Pod) -> Option<PathBuf> {
     let uid = object::uid(pod);
     if is_static(pod) { context.paths.pod(uid).ok() } else { context.runtime.sandbox_dir(uid) }

@@ -46,7 +46,7 @@ use crate::{
 
 /// Long, because startup inspects every sandbox.
 pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(300);
-/// An orphan's CSI and DRA drivers are pods themselves and may take ten minutes to start.
+/// Ten minutes of retries: an orphan's CSI and DRA drivers are pods themselves, and may take that long to start.
 const MAX_ORPHAN_CLEANUP_ATTEMPTS: usize = 60;
 const ORPHAN_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long a pod waits for a deleted predecessor. Its containers stop within seconds, but its volumes may hang.
@@ -116,7 +116,8 @@ impl Manager {
         }
     }
 
-    /// Starts workers for checkpointed pods. Returns the UIDs of orphans.
+    /// Starts workers for checkpointed pods. Returns the UIDs of orphans: sandboxes and pod directories without a
+    /// readable checkpoint.
     async fn restore(&mut self) -> BTreeSet<String> {
         let sandboxes = match self.context.runtime.sandboxes().await {
             Ok(sandboxes) => sandboxes,
@@ -140,7 +141,7 @@ impl Manager {
             };
             let containers = self.context.runtime.status(&uid).await.unwrap_or_default();
             for container in &containers {
-                // Containers created by an older agent may lack the symlink.
+                // Containers created by an earlier minik8s release may lack their `/var/log/containers` symlink.
                 if let Err(error) = symlinks::link(&self.context.paths, &pod, &container.id) {
                     tracing::warn!(container = %container.id, %error, "failed to create the container log symlink");
                 }
@@ -277,12 +278,12 @@ impl Manager {
         }
     }
 
-    /// Has workers recheck their sandboxes if the pod IP is outside the node's pod CIDRs.
+    /// Has workers recheck their sandboxes if the pod IP is unknown or outside the node's pod CIDRs.
     fn on_pod_cidr_change(&self, pod_cidrs: Option<Dual<Cidr>>) {
         let Some(pod_cidrs) = pod_cidrs else { return };
         let has_ip_in_cidrs = |pod: &Pod| {
             let ip = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref()?.parse::<std::net::IpAddr>().ok());
-            ip.is_some_and(|ip| pod_cidrs.iter().any(|pod_cidrs| pod_cidrs.contains(ip)))
+            ip.is_some_and(|ip| pod_cidrs.iter().any(|cidr| cidr.contains(ip)))
         };
         for handle in self.workers.values().filter(|handle| !has_ip_in_cidrs(&handle.desired.borrow().pod)) {
             handle.signals.check_sandbox.store(true, Ordering::Release);
@@ -379,6 +380,7 @@ mod tests {
             let pod = json!({"metadata": {"namespace": namespace, "name": name}, "spec": {"containers": [], "volumes": volumes}});
             serde_json::from_value(pod).expect("a pod")
         };
+        // Each pod is [namespace, name, claim].
         for (new, expected) in [
             (["a", "db", "other"], true),
             (["a", "other", "data"], true),

@@ -79,7 +79,7 @@ pub enum Action {
     /// Set or clear the time of the next `MeasureDiskUsage`.
     ScheduleMeasurement(Option<Timestamp>),
     MeasureDiskUsage,
-    /// Note that the `BackOff` event has been recorded, so that it is not repeated.
+    /// Remember that the `BackOff` event has been recorded, so that it is not repeated.
     AnnounceBackoff {
         container: String,
     },
@@ -102,6 +102,7 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Keeps the earliest wake time.
     fn wake_at(&mut self, at: Timestamp) {
         self.wake_time = Some(self.wake_time.map_or(at, |other| other.min(at)));
     }
@@ -291,7 +292,7 @@ fn run(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
 }
 
 /// Whether later containers wait for this one's postStart hook, which service mesh proxies use to hold back the
-/// application. A container that cannot start blocks nothing.
+/// application. A container that cannot start blocks nothing. Only main containers block this way.
 fn blocks_later_containers(pod_container: PodContainer<'_>, view: &ContainerView) -> bool {
     let has_hook = pod_container.spec.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
     let is_starting = match view.start {
@@ -373,6 +374,7 @@ fn advance(
                     plan,
                 );
             } else if view.start == Step::Idle {
+                // It runs but its start is not done: an agent restart interrupted its postStart hook.
                 plan.actions.push(Action::PostStart { container: pod_container.name().to_owned() });
             }
         }
@@ -410,10 +412,10 @@ fn launch(
     // The spec names another image than the one that was pulled.
     let stale = view.image_name.is_some() && view.image_name != pod_container.spec.image;
     // The tag may have moved since the last attempt. If the registry is unreachable, the previous image is used.
-    let may_have_moved = pod_container.spec.image_pull_policy.as_deref() == Some("Always") && view.exit().is_some();
+    let tag_may_have_moved = pod_container.spec.image_pull_policy.as_deref() == Some("Always") && view.exit().is_some();
     match &view.image {
         ImageStep::Present { .. } if matches!(view.recheck, Step::InProgress { .. }) => return,
-        ImageStep::Present { .. } if may_have_moved && view.recheck == Step::Idle => {
+        ImageStep::Present { .. } if tag_may_have_moved && view.recheck == Step::Idle => {
             return plan.actions.push(Action::PullImage { container });
         }
         ImageStep::Present { .. } if !stale => {}
@@ -508,6 +510,7 @@ fn stop_all(pod: &Pod, state: &PodState, now: Timestamp, deadline: Timestamp, pl
     let mut sidecars = all_containers.iter().rev().filter(|m| m.role == Role::Sidecar).filter(running);
     if others.is_empty() {
         let exits = all_containers.iter().filter_map(|m| Some(state.view(m.name()).exit()?.finished_at));
+        // Give this sidecar the minimum grace period after the last exit, even if the pod's has run out.
         let earliest = exits.max().map_or(deadline, |last| last.min(now) + MIN_GRACE_PERIOD);
         sidecars.next().into_iter().for_each(|pod_container| stop(pod_container, deadline.max(earliest)));
     } else {

@@ -90,6 +90,7 @@ mod tests {
 
     #[test]
     fn matches_most_specific_entry_first() {
+        // In base64, `dXNlcjpwYXNz` is `user:pass`, `YTpi` is `a:b`, and `dGVhbTpwOnE` is `team:p:q`.
         let files = [
             br#"{"auths": {
                 "https://index.docker.io/v1/": {"auth": "dXNlcjpwYXNz"},
@@ -99,7 +100,7 @@ mod tests {
             }}"#
             .to_vec(),
             br#"{"ghcr.io": {"username": "second", "password": "p"}, "*.azurecr.io": {"auth": "YTpi"}}"#.to_vec(),
-            br#"{"auths": {"own.azurecr.io": {"auth": "MDA6", "identitytoken": "lasting"}}}"#.to_vec(),
+            br#"{"auths": {"own.azurecr.io": {"auth": "MDA6", "identitytoken": "refresh-token"}}}"#.to_vec(),
             br#"{"auths": {"ghcr.io/team": {"auth": "dGVhbTpwOnE"}, "https://ghcr.io/v2/": {"username": "all", "password": "p"}}}"#.to_vec(),
             b"nonsense".to_vec(),
         ]
@@ -112,7 +113,7 @@ mod tests {
             ("ghcr.io/other/x", &["all p", "second p"]),
             ("ghcr.io/team/web", &["web p", "team p:q", "all p", "second p"]),
             ("mine.azurecr.io/x", &["a b"]),
-            ("own.azurecr.io/x", &["a b", "lasting"]),
+            ("own.azurecr.io/x", &["a b", "refresh-token"]),
             ("a.b.azurecr.io/x", &[]),
         ] {
             let found = for_image(&files, &Reference::parse(image).expect("a name"));

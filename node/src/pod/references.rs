@@ -1,4 +1,4 @@
-//! Reads what a pod refers to: config maps, secrets, tokens, pull credentials.
+//! Reads what a pod refers to: ConfigMaps, Secrets, tokens, certificates, PVCs, its RuntimeClass and pull credentials.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -40,8 +40,8 @@ pub struct CachedCredentials {
     certificates: certificates::Certificates,
 }
 
-/// Fetches everything that the pod's volumes and containers refer to. A missing object is a result; an unreachable
-/// server is an error.
+/// Fetches everything that the pod's volumes and containers refer to. A missing object is recorded in the result;
+/// an unreachable server is an error.
 pub async fn sources(
     client: &Client,
     pod: &Pod,

@@ -128,7 +128,7 @@ fn larger(left: &Resources, right: &Resources) -> Resources {
     }
 }
 
-/// Returns an error if a new memory limit is below current usage, which would cause an OOM kill.
+/// Returns an error if a new memory limit is not above current usage, which would cause an OOM kill.
 pub fn memory_conflict(change: &PodResize, used: &[(String, Usage)]) -> Option<String> {
     let memory_conflict = |(container, limit): &(Option<String>, i64)| {
         let relevant = used.iter().filter(|(name, _)| container.as_ref().is_none_or(|container| container == name));
@@ -272,6 +272,7 @@ mod tests {
             )
         };
         let pod_limit = |limit: i64| (None, limit << 20);
+        // Expected: (containers resized in place, the pod's CPU quota, its memory limit in MiB, lowered memory limits).
         for (a, b, expected) in [
             (limits("1", "2Gi"), limits("1000m", "1024Mi"), ("a", 200_000, 3072, vec![])),
             (
@@ -279,7 +280,7 @@ mod tests {
                 limits("1", "1Gi"),
                 ("a", 200_000, 1536, vec![(Some("a".to_owned()), 512 << 20), pod_limit(1536)]),
             ),
-            // A CPU change restarts it; until then the pod's limits cover both sizes.
+            // A CPU change restarts `a`; until then the pod's limits cover both sizes.
             (limits("2", "1Gi"), limits("1", "1Gi"), ("", 300_000, 2048, vec![])),
         ] {
             let (names, quota, memory, lowered_memory) = expected;

@@ -15,7 +15,6 @@ use crate::runtime::{self, ContainerState, RunState};
 /// A pod's sandbox and containers in the runtime.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RuntimePod {
-    /// The sandbox is alive.
     pub is_sandbox_alive: bool,
     pub containers: Vec<ContainerState>,
 }
@@ -273,6 +272,7 @@ mod tests {
             "lastState": {"terminated": {"exitCode": 0}}});
         let mut pod = pod(status, "Running");
         pod.spec.as_mut().expect("a spec").restart_policy = Some("OnFailure".to_owned());
+        // (the attempt that has exited with 0, whether the pod is done). Only attempt 2 was reported in back-off.
         for (attempt, is_done) in [(2, false), (3, true)] {
             let runtime_pod =
                 RuntimePod { is_sandbox_alive: true, containers: vec![state(attempt, RunState::Exited(exit(0)))] };

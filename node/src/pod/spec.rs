@@ -216,6 +216,7 @@ mod tests {
         ] {
             let value = json!({"spec": {"containers": [{"name": "c", field: arguments}]}});
             let (pod, mut inputs): (Pod, _) = (serde_json::from_value(value).expect("a pod"), inputs());
+            // 100 KiB: two copies exceed the limit for one argument, and thirty the limit for all.
             inputs.env.set("V".to_owned(), "x".repeat(100 << 10));
             let main = &pod.spec.as_ref().expect("a spec").containers[0];
             let error = container(&pod, main, inputs).map(drop).expect_err(expected);

@@ -63,6 +63,7 @@ pub struct Failure {
 }
 
 impl Failure {
+    /// `tries` counts the attempts that failed before this one.
     pub fn new(reason: &str, message: String, tries: u32, now: Timestamp) -> Failure {
         Failure::with_backoff(reason, message, tries, now, [STEP_DELAY, STEP_DELAY_MAX])
     }
@@ -239,6 +240,7 @@ pub struct KillRequest {
     pub grace_seconds: Option<i64>,
 }
 
+/// The state of one container. An attempt is one run of it, numbered like `restartCount`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ContainerView {
     /// Number of the current attempt, or of the next one while nothing has been created.
@@ -259,7 +261,7 @@ pub struct ContainerView {
     pub kill: Option<KillRequest>,
     /// A liveness or startup probe failed for the current attempt.
     pub probe_failed: bool,
-    /// It is being stopped to apply a spec change, and restarts at once regardless of exit code.
+    /// It is being stopped for a new image, a resize or `RestartAllContainers`, and restarts regardless of exit code.
     pub replacing: bool,
     /// The resources applied to the current attempt.
     pub applied_resources: Option<ResourceRequirements>,
@@ -356,7 +358,7 @@ impl ContainerView {
 pub enum DesiredState {
     #[default]
     Run,
-    /// The object is being deleted, or is gone.
+    /// The object is being deleted or is gone, or the node is shutting down.
     Stop { since: Timestamp, grace_seconds: i64 },
 }
 
@@ -418,7 +420,7 @@ pub struct PodState {
     /// When to measure disk usage next; `None` while nothing runs or no limit applies.
     pub measure_at: Option<Timestamp>,
     pub measuring: bool,
-    /// The eviction message, if a storage limit was exceeded.
+    /// The eviction message, if a storage limit was exceeded or the pod was picked under disk pressure.
     pub eviction_message: Option<String>,
     /// Invariant: once set it stays, and nothing is started any more.
     pub terminal: Option<TerminalStatus>,
@@ -457,8 +459,8 @@ impl PodState {
         self.refresh_at.is_some() && !self.refreshed_at.is_some_and(fresh)
     }
 
-    /// Whether the pod's resources are released. DRA devices are reassigned as soon as the API shows a terminal phase,
-    /// so they must be unprepared first.
+    /// Whether the pod holds no DRA devices: it has no ResourceClaims, or is torn down. Such devices are reassigned as
+    /// soon as the API shows a terminal phase, so they must be unprepared first.
     pub fn is_released(&self, pod: &Pod) -> bool {
         let claims = pod.spec.as_ref().and_then(|spec| spec.resource_claims.as_deref()).unwrap_or_default();
         claims.is_empty() || self.teardown == Step::Done
@@ -611,7 +613,7 @@ pub fn restarts_all(pod_container: PodContainer<'_>, view: &ContainerView) -> bo
     rule.is_some_and(|rule| rule.action == RESTART_ALL)
 }
 
-/// Whether an init container no longer blocks later ones.
+/// Whether an init container no longer blocks later ones. Always true for other containers.
 pub fn init_done(pod_container: PodContainer<'_>, view: &ContainerView) -> bool {
     match pod_container.role {
         Role::Init => view.exit().is_some_and(|exit| exit.code == 0),

@@ -63,7 +63,7 @@ impl PodState {
         self.containers.retain(|name, _| containers.iter().any(|container| container.name() == name));
     }
 
-    /// Ends the back-off of a failed resize, because other resources have been allocated.
+    /// Ends the back-off of a failed resize, because the pod's allocated resources have changed.
     pub(super) fn apply_reallocation(&mut self) {
         if matches!(self.resize, Step::Failed(_)) {
             self.resize = Step::Idle;
@@ -177,7 +177,7 @@ impl PodState {
     pub(super) fn apply_observed(&mut self, observed: Vec<ObservedContainer>) {
         for ObservedContainer { state, message } in observed {
             let Some(view) = self.containers.get_mut(&state.id.name) else { continue };
-            // Ignore exited attempts and those not started by this worker.
+            // Ignore every attempt but the current one, and that one too once its exit is known.
             if state.id.attempt != view.attempt || view.exit().is_some() {
                 continue;
             }

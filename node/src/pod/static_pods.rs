@@ -140,7 +140,7 @@ impl StaticPods {
     }
 }
 
-/// Files with another extension are added to `other_files`.
+/// Returns the stamps of the manifests in `dir`. Files without a manifest extension are added to `other_files`.
 fn file_stamps(dir: &Path, other_files: &mut BTreeSet<PathBuf>) -> io::Result<FileStamps> {
     let mut found = FileStamps::new();
     for entry in fs::read_dir(dir)? {
@@ -310,6 +310,7 @@ mod tests {
         let text = "{apiVersion: v1, kind: Pod, metadata: {name: vip, uid: x, labels: {l: m}}, \
                     spec: {hostNetwork: true, containers: [{name: c, image: i}]}}";
         let created = pod(text, &node()).expect("a pod");
+        // The name gets the suffix `-a`, after the node.
         assert_eq!(
             (object::namespace(&created), object::name(&created), object::uid(&created)),
             ("default", "vip-a", "")
@@ -384,7 +385,7 @@ mod tests {
         let files = read_manifests(tmp.path());
         assert_eq!(planned_actions(&files, &[]), ["create one-a", "create two-a"]);
         let mut found: Vec<Arc<Pod>> = files.pods.values().cloned().map(Arc::new).collect();
-        // Other pods are ignored.
+        // A pod that is not a mirror pod is ignored.
         found.push(Arc::new(serde_json::from_value(json!({"metadata": {"name": "web"}})).expect("a pod")));
         assert_eq!(planned_actions(&files, &found), [""; 0]);
         write("one", "j");

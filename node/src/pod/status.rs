@@ -56,6 +56,7 @@ pub fn status(pod: &Pod, pod_state: &PodState, host_ips: &[String], previous: &P
         pod_state.terminal.is_some() && all_containers.iter().all(|m| never_started(&pod_state.view(m.name())));
     let terminal = pod_state.terminal.as_ref().filter(|_| matches!(phase, Phase::Failed | Phase::Succeeded));
     let allocated = pod.spec.as_ref().map(allocated).unwrap_or_default();
+    // During a resize, the allocated resources are not applied yet, so keep reporting the previous ones.
     let resources = if is_in_progress(pod, pod_state) { previous.resources.clone() } else { Some(allocated.clone()) };
     PodStatus {
         phase: Some(phase.name().to_owned()),
@@ -106,7 +107,8 @@ fn kept_ips(pod_state: &PodState, previous: &PodStatus) -> Vec<String> {
 }
 
 fn phase(pod: &Pod, pod_state: &PodState, all_containers: &[PodContainer<'_>], previous: &PodStatus) -> Phase {
-    // A terminal phase stays terminal while a restarted agent cleans up.
+    // A terminal phase is reported only once the pod's resource claims are released. If it was reported before, it
+    // stays while a restarted agent cleans up.
     let was_terminal = is_terminal(previous);
     let main_views = || all_containers.iter().filter(|m| m.role == Role::Main).map(|m| pod_state.view(m.name()));
     if !pod_state.any_container_alive() && (was_terminal || pod_state.is_released(pod)) {
@@ -119,6 +121,7 @@ fn phase(pod: &Pod, pod_state: &PodState, all_containers: &[PodContainer<'_>], p
         }
     }
     let never_ran = |view: &ContainerView| never_started(view) || starting(view);
+    // A sidecar that has run before and is restarting does not count as pending.
     let init_pending = all_containers.iter().filter(|m| m.role.is_init()).any(|m| {
         !init_done(*m, &pod_state.view(m.name()))
             && (m.role == Role::Init || pod_state.view(m.name()).previous_exit.is_none())
@@ -283,7 +286,7 @@ fn conditions(
             }
             // While a newer resize is pending, the one in progress belongs to an older generation, so its condition
             // keeps its `observedGeneration`.
-            let is_older = draft.kind == RESIZE_IN_PROGRESS && resize_pending_condition(pod).is_some();
+            let has_newer_resize = draft.kind == RESIZE_IN_PROGRESS && resize_pending_condition(pod).is_some();
             PodCondition {
                 type_: draft.kind.to_owned(),
                 status: status.to_owned(),
@@ -292,7 +295,7 @@ fn conditions(
                 last_transition_time: old.and_then(|c| c.last_transition_time.clone()).or(Some(Time(now))),
                 last_probe_time: None,
                 observed_generation: old
-                    .filter(|_| is_older)
+                    .filter(|_| has_newer_resize)
                     .map_or(pod.metadata.generation, |old| old.observed_generation),
             }
         })

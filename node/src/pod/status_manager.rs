@@ -48,7 +48,8 @@ pub async fn send(context: Arc<Context>, pod: Arc<Pod>, write: Write) -> Outcome
     })
 }
 
-/// Builds a patch of the kubelet-owned fields. Other conditions merge by type, and stale values are cleared.
+/// Builds a patch of the kubelet-owned fields. Conditions merge by type, so those of other writers are kept. Values
+/// that `status` no longer has are cleared.
 fn status_patch(pod: &Pod, status: &PodStatus) -> Result<Patch, serde_json::Error> {
     let mut value = object::to_value(status)?;
     if let Some(fields) = value.as_object_mut() {

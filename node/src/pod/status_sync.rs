@@ -31,7 +31,7 @@ const MAX_CACHE_LAG: SignedDuration = SignedDuration::from_secs(10);
 pub struct StatusSync {
     current: PodStatus,
     sent: PodStatus,
-    /// The server's version of `sent`.
+    /// `sent` as the API server stored it.
     stored: Option<StoredStatus>,
     /// The resource version of the cached pod when the last write began.
     base_revision: u64,
@@ -376,13 +376,13 @@ mod tests {
                 finished_at: now,
             };
             let backoff = Backoff { delay: SignedDuration::from_secs(delay), updated: Some(now), ..Backoff::default() };
-            let next = ContainerView { previous_exit: Some(exit.clone()), ..ContainerView::default() };
+            let recreating = ContainerView { previous_exit: Some(exit.clone()), ..ContainerView::default() };
             let exited =
                 ContainerView { run_state: ContainerRunState::Exited(exit), backoff, ..ContainerView::default() };
             let running = ContainerRunState::Running { id: "j".to_owned(), started_at: now };
             let mut state = PodState::default();
             *state.view_mut("a") = ContainerView { run_state: running, ..ContainerView::default() };
-            *state.view_mut("b") = next;
+            *state.view_mut("b") = recreating;
             assert!(is_restarting(&pod, &state, now), "the next attempt is being created");
             *state.view_mut("b") = exited;
             is_restarting(&pod, &state, now)

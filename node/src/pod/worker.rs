@@ -92,11 +92,11 @@ pub struct Signals {
     pub unconfirmed: AtomicBool,
     /// True once the pod is terminating; cancels waits that only startup needs.
     pub terminating: watch::Sender<bool>,
-    /// The node has disk pressure, so the pod is measured even without limits.
+    /// The node has disk pressure, so the pod's disk usage is measured even if it has no storage limits.
     pub disk_pressure: AtomicBool,
     /// The last measured disk usage in bytes; zero after teardown.
     pub disk_usage_bytes: AtomicU64,
-    /// The eviction message.
+    /// Setting this evicts the pod, with this message in its status.
     pub eviction_message: OnceLock<String>,
     /// The admission rejection, set before the worker starts.
     pub rejection: OnceLock<PodRejection>,
@@ -105,7 +105,7 @@ pub struct Signals {
 /// The initial state of a pod worker.
 pub struct WorkerSeed {
     pub pod: Arc<Pod>,
-    /// The spec that was last acted upon.
+    /// The pod as loaded from its checkpoint, or as last seen before a worker crash. `None` for a pod new to this node.
     pub started_from: Option<Pod>,
     /// The runtime's state. `None` after a worker crash: the new worker waits and queries it.
     pub runtime_pod: Option<RuntimePod>,
@@ -161,8 +161,8 @@ pub async fn run(
         worker.spawn(sandbox_check::network(Arc::clone(&worker.context), Arc::clone(&worker.pod)));
     }
     let mut shutdown = worker.context.shutdown.subscribe(&worker.pod);
-    // Only a pod with nothing left in the runtime waits for a permit. That wait is safe: the pod has no container to
-    // look after yet, and permits are held briefly.
+    // Startup permits limit how many pods start at once. Only a pod with nothing left in the runtime waits for one.
+    // That wait is safe: the pod has no container to look after yet, and permits are held briefly.
     let mut permit = match worker.leftovers {
         Leftovers::None => context.permits.pod_startups.acquire().await.ok(),
         Leftovers::Possible => None,
@@ -268,7 +268,7 @@ impl Worker {
         !self.tasks.is_empty() && self.state.containers.values().all(|view| view.run_state == ContainerRunState::Absent)
     }
 
-    /// Removes created but unstarted containers, which would block their own attempt.
+    /// Removes created but unstarted containers, whose IDs would be taken when the same attempt is created again.
     async fn remove_unstarted(&mut self) {
         if self.leftovers == Leftovers::None {
             return;
@@ -536,6 +536,7 @@ impl Worker {
             Some((name.to_owned(), prepared.path.clone()))
         });
         let container_paths = |pod_container: &PodContainer<'_>| {
+            // Any attempt number will do: only the parent directories are used.
             let log = self.context.paths.container_log(&self.pod, pod_container.name(), 0).ok();
             let log = log.and_then(|file| Some(file.parent()?.to_owned()));
             let termination_dir = self.context.paths.termination_log(uid(&self.pod), pod_container.name(), 0).ok();

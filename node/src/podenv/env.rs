@@ -29,7 +29,8 @@ use crate::{paths::KubeletDirs, podenv::env_file, util::pod_object::containers};
 /// again never makes the environment grow.
 const MAX_COPIED_BYTES: usize = 32 << 20;
 
-/// Everything that a pod's configuration can refer to, fetched beforehand. None: the object does not exist.
+/// Everything that a pod's configuration can refer to, fetched beforehand. A ConfigMap or Secret that does not
+/// exist is `None`.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     pub config_maps: HashMap<String, Option<Arc<ConfigMap>>>,
@@ -268,8 +269,8 @@ fn secret(sources: &Sources, name: &str, optional: Option<bool>) -> Result<Optio
     }
 }
 
-/// Replaces each invalid UTF-8 byte with U+FFFD, as happens between containerd and runc, so that keys derived from such
-/// values match.
+/// Replaces each invalid UTF-8 byte with U+FFFD, as happens between containerd and runc, so that an application that
+/// derives an encryption key from a binary Secret gets the same key as on Kubernetes.
 fn as_text(bytes: &[u8]) -> String {
     let chunks = bytes.utf8_chunks().map(|it| it.valid().to_owned() + &"\u{fffd}".repeat(it.invalid().len()));
     chunks.collect()
@@ -602,6 +603,7 @@ mod tests {
     #[test]
     fn rejects_an_environment_that_exec_would_refuse() {
         let list = |count: usize, item: &dyn Fn(usize) -> serde_json::Value| (0..count).map(item).collect::<Vec<_>>();
+        // `Vn` has 2^n bytes, so `V17` is the first to exceed 128 KiB with its name.
         let doubling = list(22, &|n| match n {
             0 => json!({"name": "V0", "value": "x"}),
             n => json!({"name": format!("V{n}"), "value": format!("$(V{0})$(V{0})", n - 1)}),

@@ -52,7 +52,7 @@ pub fn invalid_dns_fields(pod: &Pod) -> Vec<&'static str> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterDns {
     pub server: IpAddr,
-    /// `cluster.local`
+    /// The cluster domain, such as `cluster.local`.
     pub domain: String,
 }
 
@@ -68,7 +68,7 @@ pub fn hostname(pod: &Pod) -> String {
     short
 }
 
-/// The kernel's limit, which applies to an FQDN hostname.
+/// The kernel's limit on the length of a hostname, which applies to an FQDN hostname.
 pub const FQDN_MAX: usize = 64;
 
 /// Returns the hostname, as an FQDN if `setHostnameAsFQDN` is set.
@@ -195,7 +195,8 @@ impl Resolv {
     }
 }
 
-/// Appends without duplicates: the node may already search the cluster domains, and many resolvers read only six.
+/// Appends without duplicates: the node may already search the cluster domains, and many resolvers read only six
+/// search domains.
 fn append_unique<'a>(list: &mut Vec<String>, items: impl Iterator<Item = &'a str>) {
     let mut seen: HashSet<String> = list.iter().cloned().collect();
     list.extend(items.map(str::to_owned).filter(|item| seen.insert(item.clone())));
@@ -349,6 +350,7 @@ mod tests {
 
     #[test]
     fn search_line_has_the_kubelet_limits() {
+        // (length of each domain, domains kept): one row each for the count, line and domain limits.
         for (length, count) in [(3, 32), (200, 10), (254, 0)] {
             let searches: Vec<String> = (0..40).map(|n| format!("{n:0length$}")).collect();
             let pod = pod(json!({"containers": [], "dnsPolicy": "None", "dnsConfig": {"searches": searches}}));

@@ -32,7 +32,7 @@ pub async fn token(client: &Client, pod: &Pod, key: &TokenKey) -> Result<Option<
     match client.call::<TokenRequest>(http::Method::POST, url, Some(content)).await {
         Ok(response) => Ok(response.status.and_then(|status| status.token)),
         Err(error) if error.is_transient() => Err(error),
-        // The API has no such subresource, or the account is not there.
+        // Any permanent error, as when the API has no such subresource or the account does not exist.
         Err(_) => Ok(None),
     }
 }

@@ -28,7 +28,7 @@ use crate::{
 /// Bytes of output included in an event.
 const MAX_OUTPUT_BYTES: usize = 512;
 
-/// A health check response is seven bytes.
+/// Ample: a gRPC health check response is seven bytes.
 const MAX_GRPC_RESPONSE_BYTES: usize = 4 << 10;
 
 const MAX_REDIRECTS: usize = 10;
@@ -316,6 +316,7 @@ mod tests {
         let get = HTTPGetAction { port: IntOrString::Int(port.into()), ..HTTPGetAction::default() };
         let ip = Some(IpAddr::from([127, 0, 0, 1]));
         let failure = |code: u16| Err(ProbeError::Failed(format!("HTTP probe failed with statuscode: {code}")));
+        // The 302 leads to another host and is not followed. Each 301 is followed, and consumes the next response too.
         for expected in [Ok(()), Ok(()), failure(404), Ok(()), failure(503)] {
             assert_eq!(http_check(&get, &Container::default(), ip, Duration::from_secs(5)).await, expected);
         }

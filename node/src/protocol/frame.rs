@@ -79,6 +79,7 @@ impl FrameReader {
         let message = serde_json::from_slice(&self.bytes[4..4 + length]).map_err(io::Error::other);
         self.bytes.drain(..4 + length);
         if self.bytes.is_empty() {
+            // Free the buffer's memory.
             self.bytes = Vec::new();
         }
         message.map(Some)

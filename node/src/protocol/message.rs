@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::RunState;
 
-/// `container` is always the container's name within the pod, `<name>-<attempt>`.
+/// `container` is always `<name>-<attempt>`: the name in the pod spec and the restart count, such as `web-0`.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Request {
     /// Responds once the pod's namespaces are set up, or with the error.
@@ -36,7 +36,7 @@ pub enum Request {
         terminal: bool,
         on_hangup: OnHangup,
     },
-    /// The requested streams are attached in the order stdin, stdout, stderr.
+    /// The descriptors of the requested streams are passed in the order stdin, stdout, stderr.
     Attach {
         container: String,
         stdin: bool,

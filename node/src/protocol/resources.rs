@@ -12,7 +12,7 @@ pub enum Qos {
 }
 
 impl Qos {
-    /// The cgroup below the node's; Guaranteed pods stand directly in it.
+    /// The class's cgroup below the node's. Empty for Guaranteed, whose pods are directly below the node's cgroup.
     pub fn cgroup(self) -> &'static str {
         match self {
             Qos::Guaranteed => "",

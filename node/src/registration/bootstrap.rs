@@ -86,7 +86,7 @@ impl Token {
 pub struct Identity {
     /// The client certificate.
     pub certificate: String,
-    /// The serving certificate. `None` if an older server issued one certificate for both uses.
+    /// The serving certificate. `None` if a server of an earlier release issued one certificate for both uses.
     #[serde(rename = "servingCertificate")]
     pub serving: Option<String>,
     pub key: String,
@@ -124,7 +124,7 @@ pub struct Cluster {
     pub cluster_domain: String,
 }
 
-/// The domain of clusters whose servers, being older, report none.
+/// The domain to assume when a server of an earlier release reports none.
 fn default_cluster_domain() -> String {
     "cluster.local".to_owned()
 }
@@ -137,7 +137,7 @@ struct JoinResponse {
     ca: String,
     #[serde(flatten)]
     cluster: Cluster,
-    /// All servers, as `https://HOST:PORT`. Older servers omit it.
+    /// All servers, as `https://HOST:PORT`. Servers of earlier releases omit it.
     #[serde(default)]
     servers: Vec<String>,
 }
@@ -184,7 +184,8 @@ pub fn stored_node_name(data_dir: &Path) -> Result<Option<String>, Error> {
     Ok(joined.map(|(_, node)| agent_name_of(&node).to_owned()))
 }
 
-/// Maps a certificate's node name to `--node-name`; they differ for hollow nodes.
+/// Maps a certificate's node name to `--node-name`. They differ for hollow (simulated) nodes: the agent `a` joins as
+/// `hollow-0.a`.
 fn agent_name_of(node: &str) -> &str {
     hollow::agent_of_first_node(node).unwrap_or(node)
 }
@@ -196,7 +197,7 @@ pub fn servers(config: &Config, dir: &Path) -> Result<Vec<String>, Error> {
         Some(stored) if token.as_ref().is_none_or(|token| token.matches_ca(&stored.ca)) => server_list::load(dir)?,
         Some(_) | None => Vec::new(),
     };
-    // The local server first: stored ones may be unreachable after a move.
+    // The local server first: stored ones may be unreachable after this machine has moved to another network.
     let local: Vec<String> = config.local_server.iter().cloned().collect();
     let servers = server_list::merged(&local, &server_list::merged(&stored_servers, &config.servers()));
     if servers.is_empty() {
@@ -250,7 +251,7 @@ fn keep_cluster_settings(before: Option<Identity>, identity: Identity) -> Identi
     }
 }
 
-/// Whether a stored identity matches the node IP and the token's CA, and is not due for renewal.
+/// Whether a stored identity matches the node IP and the token's CA, and its validity period allows reusing it.
 fn is_usable(stored: &Identity, join_params: &JoinParams<'_>, token: Option<&Token>, now: Timestamp) -> bool {
     let Some(ca) = first_der(&stored.ca) else { return false };
     if token.is_some_and(|token| token.ca_hash != hex(&Sha256::digest(&ca))) {
@@ -258,13 +259,13 @@ fn is_usable(stored: &Identity, join_params: &JoinParams<'_>, token: Option<&Tok
     }
     let Some(der) = first_der(&stored.certificate) else { return false };
     let Ok((_, certificate)) = X509Certificate::from_der(&der) else { return false };
-    let bytes = match join_params.node_ip {
+    let ip_bytes = match join_params.node_ip {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
     };
     let Some(serving) = first_der(stored.serving()) else { return false };
     let has_node_ip = X509Certificate::from_der(&serving).is_ok_and(|(_, serving)| {
-        let node_ip_san = x509_parser::extensions::GeneralName::IPAddress(&bytes);
+        let node_ip_san = x509_parser::extensions::GeneralName::IPAddress(&ip_bytes);
         let alternatives = serving.subject_alternative_name().ok().flatten();
         alternatives.is_some_and(|names| names.value.general_names.contains(&node_ip_san))
     });
@@ -500,7 +501,7 @@ fn first_der(pem: &str) -> Option<Vec<u8>> {
 
 /// One file, so that certificates and key are replaced atomically.
 const IDENTITY_FILE: &str = "identity.json";
-/// The files of older versions.
+/// The files in which earlier releases stored the identity.
 const LEGACY_FILES: [&str; 4] = ["node.crt", "node.key", "ca.crt", "cluster.json"];
 const LEGACY_SERVING_FILE: &str = "serving.crt";
 /// Generated once per machine; servers use it to recognize the node.
@@ -539,7 +540,6 @@ pub fn save(dir: &Path, identity: &Identity) -> Result<(), Error> {
         .map_err(|error| Error::Internal(format!("encode the node's identity: {error}")))?;
     state_files::write(dir, IDENTITY_FILE, &text)?;
     for name in LEGACY_FILES.iter().chain([&LEGACY_SERVING_FILE]) {
-        // Remove the files of older versions.
         let _ = fs::remove_file(dir.join(name));
     }
     Ok(())

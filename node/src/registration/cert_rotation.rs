@@ -15,7 +15,7 @@ use crate::{
 
 /// Bounds a sleep, since the wall clock can jump and keeps running during suspend.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
-/// The delay after a failure, or after receiving an already aging certificate.
+/// The delay after every renewal attempt, since it may have failed or yielded a certificate that is already due.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The holders of the certificate, and the inputs for renewing it.
@@ -55,8 +55,8 @@ impl Renewal {
         }
     }
 
-    /// Retries until a renewal succeeds, and returns the delay before the next check. An older server still issues no
-    /// serving certificate.
+    /// Retries until a renewal succeeds, and returns the delay before the next check. Success does not imply a serving
+    /// certificate: a server of an earlier release issues none.
     async fn obtain_serving_certificate(&mut self) -> Duration {
         while let Err(error) = self.renew().await {
             tracing::debug!(error = with_causes(&error), "failed to get a serving certificate; retrying");

@@ -47,9 +47,9 @@ impl JoinedNode {
         let preferred = config.local_server.clone().or_else(|| server_list::preferred(&servers, &config.node_name));
         let https = HttpsConfig { preferred, servers, ca: identity.ca.clone().into_bytes(), identity: identity.pem() };
         let HttpsClient { client, credentials, servers } = Client::https(&https).map_err(Error::Client)?;
-        let server = watch::Sender::new(Arc::new(identity.tls()?));
+        let serving_config = watch::Sender::new(Arc::new(identity.tls()?));
         let node_name = node_name.to_owned();
-        let renewal = Renewal { client, credentials, serving_config: server, identity, node_name, node_ip, dir };
+        let renewal = Renewal { client, credentials, serving_config, identity, node_name, node_ip, dir };
         Ok(JoinedNode { renewal, servers, configured, stored })
     }
 

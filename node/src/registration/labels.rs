@@ -16,7 +16,7 @@ const FILE: &str = "flags.json";
 /// The label and taint flags of one start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFlags {
-    /// Keys.
+    /// The label keys, without values.
     pub labels: BTreeSet<String>,
     /// `key=value:Effect`
     pub taints: BTreeSet<String>,
@@ -99,7 +99,7 @@ pub fn parse_taint(text: &str) -> Result<Taint, Error> {
 
 /// Loads the flags of the previous start.
 pub fn load(dir: &Path) -> Result<Option<NodeFlags>, Error> {
-    // An unreadable file counts as absent, so no label is removed.
+    // A file that does not parse counts as absent, so no label is removed.
     Ok(state_files::read(dir, FILE)?.and_then(|text| serde_json::from_str(&text).ok()))
 }
 

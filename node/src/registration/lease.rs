@@ -36,7 +36,8 @@ impl LeaseTerms<'_> {
     }
 }
 
-/// Renews until dropped. Each renewal is a heartbeat for API server connectivity.
+/// Renews until dropped. Only a successful renewal beats `heartbeat`, so the watchdog notices when no API server is
+/// reachable.
 pub async fn run(client: Client, node: String, nodes: Arc<Cache<Node>>, heartbeat: Arc<Heartbeat>) {
     let mut exists = false;
     let mut backoff = BACKOFF_MIN;
@@ -65,7 +66,7 @@ pub async fn run(client: Client, node: String, nodes: Arc<Cache<Node>>, heartbea
     }
 }
 
-/// Resolves when the Node is re-created.
+/// Resolves when the Node is created or re-created, or on a resync, which may hide a re-creation.
 async fn node_recreated(changes: &mut Subscription<Node>, node: &str) {
     loop {
         match changes.next().await {

@@ -22,7 +22,8 @@ const ADDRESS_FILE: &str = "address";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeId {
     pub id: String,
-    /// The node's cgroup, `<node name>-<id>`. It survives a rename, so the pods are still found.
+    /// The node's cgroup, `<node name>-<id>`. It keeps the old name if the node is renamed, so that the pods are still
+    /// found.
     pub cgroup: String,
 }
 
@@ -104,7 +105,7 @@ mod tests {
         // An invalid stored ID is ignored.
         fs::write(tmp.path().join(FILE), "../..-1f2e3d4c").expect("written");
         assert_eq!(load_or_create(tmp.path(), &inputs).expect("an id"), first);
-        // A failed write still yields an ID.
+        // A failed write still yields an ID. A directory in place of the temporary file makes the write fail.
         let full = tmp.path().join("full");
         fs::create_dir_all(full.join("id.next")).expect("made");
         assert_eq!(load_or_create(&full, &inputs).expect("an id"), first);

@@ -122,7 +122,7 @@ impl PressureHistory {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegistrationState {
     Unregistered,
-    /// With the reason.
+    /// Registered but not ready, with the reason.
     NotReady(String),
     Ready,
 }
@@ -359,7 +359,7 @@ pub struct StatusLoop {
     pub client: Client,
     pub properties: NodeProperties,
     pub nodes: Arc<Cache<Node>>,
-    /// Whether pods can be connected.
+    /// Whether the pod network works, or why it does not.
     pub network: watch::Receiver<NetworkState>,
     pub devices: Arc<Devices>,
     pub runtime: Runtime,

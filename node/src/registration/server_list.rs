@@ -29,7 +29,8 @@ pub fn save(dir: &Path, servers: &[String]) -> Result<(), Error> {
     state_files::write(dir, FILE, &serde_json::to_string(servers).unwrap_or_default())
 }
 
-/// Merges stored and configured servers without duplicates. Configured ones may be stale, or load balancer names.
+/// Merges stored and configured servers without duplicates. Configured ones come last because they may be
+/// stale, but are kept because they may be load balancer names.
 pub fn merged(stored: &[String], configured: &[String]) -> Vec<String> {
     let mut servers: Vec<String> = Vec::new();
     for server in stored.iter().chain(configured).map(|server| server.trim_end_matches('/')) {
@@ -48,7 +49,7 @@ pub fn preferred(servers: &[String], node: &str) -> Option<String> {
     servers.get(usize::try_from(index).ok()?).cloned()
 }
 
-/// Returns the servers listed in the `kubernetes` EndpointSlice, or `None` if absent or invalid.
+/// Returns the servers listed in an annotation of the `kubernetes` EndpointSlice, or `None` if absent or invalid.
 fn servers_in_slice(slice: &EndpointSlice) -> Option<Vec<String>> {
     let text = slice.servers.as_deref()?;
     let servers: Vec<String> = text.split(',').map(str::to_owned).collect();

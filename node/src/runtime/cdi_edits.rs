@@ -24,7 +24,7 @@ pub struct Edits {
     pub gids: Vec<u32>,
     /// Annotations for hooks.
     pub annotations: BTreeMap<String, String>,
-    /// Network devices and Intel RDT are not supported.
+    /// Network devices and Intel RDT are not supported. They are read only so that [`Edits::apply`] can reject them.
     pub net_devices: Value,
     pub intel_rdt: Value,
 }

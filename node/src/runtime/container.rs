@@ -28,7 +28,7 @@ use crate::{
     protocol::{Create, Exit, Request, RunState, SandboxSpec, ShimResponse, read_exit},
 };
 
-/// Images declare a handful.
+/// The limit on the `VOLUME` paths taken from an image's config. Images declare a handful.
 const MAX_VOLUMES: usize = 64;
 /// The exit code of a container whose exit was not observed.
 const UNKNOWN_EXIT_CODE: i32 = 255;
@@ -65,8 +65,8 @@ impl Runtime {
         }
         // Join the target container's PID namespace only if containers have their own. In a shared one, its processes
         // are visible anyway.
-        let has_own_processes = !sandbox.host_pid && !sandbox.share_process_namespace;
-        let target_pid = match spec.target_container.as_deref().filter(|name| !name.is_empty() && has_own_processes) {
+        let has_own_pid_ns = !sandbox.host_pid && !sandbox.share_process_namespace;
+        let target_pid = match spec.target_container.as_deref().filter(|name| !name.is_empty() && has_own_pid_ns) {
             Some(name) => Some(self.target_pid_of(&id, name).await?),
             None => None,
         };
@@ -289,12 +289,12 @@ impl Runtime {
     }
 
     /// Returns images in use that have no lease, which garbage collection must spare. That happens when an agent adopts
-    /// an older version's containers on a full disk.
+    /// the containers of an earlier release, which wrote no leases, on a full disk.
     pub fn unleased_images(&self) -> BTreeSet<String> {
         lock(&self.inner.unleased_images).clone()
     }
 
-    /// Reconciles image leases with existing containers: older versions wrote none, and a killed agent may have left
+    /// Reconciles image leases with existing containers: earlier releases wrote none, and a killed agent may have left
     /// extra ones.
     pub(super) fn restore_leases(&self) -> Result<(), Error> {
         let images = &self.inner.images;
@@ -338,8 +338,8 @@ impl Runtime {
     }
 }
 
-/// Returns the image's declared volumes as directories in the container's writable layer, so they stay writable with a
-/// read-only rootfs and are removed with it. Pod volumes take precedence.
+/// Returns the image's `VOLUME` paths as (host path, container path). They are directories in the container's writable
+/// layer, so they stay writable with a read-only rootfs and are removed with it. Pod volumes take precedence.
 fn image_volumes(root: &Root, target: &Path, image: &Image, spec: &ContainerSpec) -> Vec<(PathBuf, PathBuf)> {
     let is_usable = |path: &&PathBuf| {
         let valid = path.is_absolute() && !path.components().any(|c| c == std::path::Component::ParentDir);
@@ -398,7 +398,7 @@ mod tests {
         fs::create_dir_all(&bundle).unwrap();
         let record = ContainerRecord { name: "main".into(), attempt: 0, image: id.clone(), cgroup: "/x".into() };
         write_json(&bundle.join(RECORD_FILE), &record).unwrap();
-        // Make the pod's lease directory unwritable.
+        // Make writing the lease fail: the pod's lease directory is a dangling symlink.
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
         let uses = data_dir.join("images/uses").join(boot.trim());
         fs::create_dir_all(&uses).unwrap();

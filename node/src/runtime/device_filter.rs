@@ -40,7 +40,8 @@ const BPF_CGROUP_DEVICE: u32 = 6;
 /// Runs in addition to programs on parent cgroups; the strictest wins.
 const BPF_F_ALLOW_MULTI: u32 = 2;
 
-/// One instruction: operation, registers (destination in the low half), jump, constant.
+/// Encodes one instruction. `registers` has the source in its high nibble and the destination in its low one: 0x12 is
+/// from r1 to r2. `jump` is the number of instructions to skip, or the byte offset of a load.
 fn instruction(code: u8, registers: u8, jump: i16, constant: u32) -> u64 {
     let bytes = [code, registers];
     u64::from(u16::from_ne_bytes(bytes)) | u64::from(jump as u16) << 16 | u64::from(constant) << 32
@@ -234,6 +235,7 @@ mod tests {
     #[test]
     fn allows_only_default_and_assigned_devices() {
         let (mknod, read, write, block, character) = (1, 2, 4, 1, 2);
+        // ((access, type, major, minor), 1 if allowed). Assigned are c 195:0 (rw) and b 7:1 (r).
         let table = [
             ((read, character, 1, 3), 1),
             ((read | write, character, 1, 9), 1),

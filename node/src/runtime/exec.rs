@@ -48,9 +48,9 @@ pub struct ExecSession {
     pub stdin: Option<Writer>,
     /// With a terminal, everything the process prints.
     pub stdout: Option<Reader>,
-    /// Never with a terminal.
+    /// `None` for an exec with a terminal, which merges it into `stdout`.
     pub stderr: Option<Reader>,
-    /// Only with a terminal.
+    /// Set for an exec with a terminal, and for every attach.
     pub resizer: Option<Resizer>,
     connection: ShimConnection,
     uid: String,

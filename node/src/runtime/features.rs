@@ -99,7 +99,7 @@ fn capability_set(status: &str, field: &str) -> BTreeSet<String> {
     capabilities::names_from_mask(bits.unwrap_or(0))
 }
 
-/// Every device under /dev.
+/// The devices under /dev, except for [`PRIVATE_DEV_ENTRIES`], up to [`MAX_DEVICES`].
 pub fn host_devices() -> Vec<HostDevice> {
     let mut out = Vec::new();
     let mut dirs = vec![PathBuf::from("/dev")];

@@ -93,7 +93,7 @@ pub struct OciInput<'a> {
     pub host_features: &'a HostFeatures,
     /// Empty unless the container is privileged.
     pub devices: &'a [HostDevice],
-    /// Image volumes that stay writable with a read-only rootfs, as (host path, container path).
+    /// The image's `VOLUME` paths, which stay writable with a read-only rootfs, as (host path, container path).
     pub volumes: &'a [(PathBuf, PathBuf)],
     /// The Localhost seccomp profile, if any.
     pub profile: Option<&'a LinuxSeccomp>,
@@ -214,8 +214,9 @@ pub fn exec_process(config: &Value, command: &[String], env: &[(String, String)]
     process["env"] = json!(merged);
     let no_new_privs = process["noNewPrivileges"] == json!(true);
     if config["linux"].get("seccomp").is_some() && !no_new_privs {
-        // Older shims install the seccomp filter after dropping to the process's capabilities, so they need two more.
-        // The final set goes in a separate field, which is all that current shims read.
+        // Shims of earlier releases, which keep running after an upgrade, install the seccomp filter after dropping to
+        // the process's capabilities, so they need two more. The final set goes in a separate field, which is all that
+        // current shims read.
         let final_capabilities = process["capabilities"]["bounding"].as_array().cloned().unwrap_or_default();
         let extended: BTreeSet<&str> =
             final_capabilities.iter().filter_map(Value::as_str).chain(["CAP_SYS_ADMIN", "CAP_SETPCAP"]).collect();
@@ -225,7 +226,8 @@ pub fn exec_process(config: &Value, command: &[String], env: &[(String, String)]
     process
 }
 
-/// The entrypoint rules: `command` replaces the image's entrypoint and with it its arguments.
+/// Returns the process's arguments. `command` replaces the image's ENTRYPOINT and discards its CMD; `args` replaces the
+/// CMD.
 pub fn arguments(spec: &ContainerSpec, image: &ImageConfig) -> Vec<String> {
     // `ENTRYPOINT [""]` clears the base image's entrypoint.
     let entrypoint = if image.entrypoint == [""] { &[] } else { image.entrypoint.as_slice() };
@@ -308,8 +310,8 @@ fn namespaces(input: &OciInput) -> Value {
     if !input.sandbox.host_pid {
         out.push(if input.sandbox.share_process_namespace {
             json!({"type": "pid", "path": input.pod_dir.join(NAMESPACES_DIR).join("pid")})
-        } else if let Some(process) = input.target_pid {
-            json!({"type": "pid", "path": format!("/proc/{process}/ns/pid")})
+        } else if let Some(pid) = input.target_pid {
+            json!({"type": "pid", "path": format!("/proc/{pid}/ns/pid")})
         } else {
             json!({"type": "pid"})
         });
@@ -528,7 +530,7 @@ mod tests {
             (&json!(7), &json!(["A=2"]), &json!(["ls"]))
         );
         assert_eq!(process["capabilities"], json!({"bounding": ["CAP_CHOWN"]}));
-        // With a seccomp filter, the spec gains the capabilities that older shims need to install it.
+        // With a seccomp filter, the spec gains the capabilities that shims of earlier releases need to install it.
         config["linux"] = json!({"seccomp": {}});
         let process = exec_process(&config, &["ls".to_owned()], &[], false);
         assert_eq!(process["minik8s-capabilities"], json!(["CAP_CHOWN"]));

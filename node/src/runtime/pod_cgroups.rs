@@ -75,7 +75,7 @@ impl Runtime {
             "" => format!("{node}/pod{}", spec.uid),
             class => format!("{node}/{class}/pod{}", spec.uid),
         };
-        // A pod that an older version started stays in its legacy cgroup.
+        // A pod that an earlier release started stays in its legacy cgroup.
         let legacy = cgroup_under(&self.inner.legacy_cgroup);
         if self.inner.host_features.cgroups.exists(&legacy) { legacy } else { cgroup_under(&self.inner.cgroup) }
     }

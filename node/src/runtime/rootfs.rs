@@ -130,6 +130,7 @@ mod tests {
     fn mounts_as_many_layers_as_overlayfs_stacks() {
         let tmp = tempfile::tempdir().expect("a directory");
         let tmp = tmp.path().canonicalize().expect("a canonical path");
+        // overlayfs stacks 500 layers, and `mount_read_only` adds one of its own.
         let layers: Vec<PathBuf> = (0..499).map(|n| tmp.join(n.to_string())).collect();
         for (n, layer) in layers.iter().enumerate() {
             fs::create_dir(layer).and_then(|()| fs::write(layer.join("top"), n.to_string())).expect("a layer");

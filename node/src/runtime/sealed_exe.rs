@@ -42,7 +42,8 @@ const FSCONFIG_CMD_CREATE: libc::c_uint = 6;
 const FSOPEN_CLOEXEC: libc::c_uint = 1;
 const FSMOUNT_CLOEXEC: libc::c_uint = 1;
 
-/// Opens the program through an overlay without an upper directory, mounted nowhere: it goes with its last descriptor.
+/// Opens the program through an overlay without an upper directory. The mount is detached, so it has no mount point and
+/// disappears when its last descriptor is closed.
 fn overlay(program: &Path) -> io::Result<OwnedFd> {
     let canonical = fs::canonicalize(program)?;
     let (Some(dir), Some(name)) = (canonical.parent(), canonical.file_name()) else {

@@ -91,7 +91,7 @@ pub async fn call_once(
     check_response(response, operation, subject)
 }
 
-/// Converts a connection error.
+/// Converts a connection error. Anything but a timeout means that the shim is gone.
 pub fn connection_error(error: io::Error, uid: &str, operation: &'static str, subject: &str) -> Error {
     match error.kind() {
         io::ErrorKind::TimedOut => {

@@ -3,7 +3,7 @@
 use crate::protocol::SandboxSpec;
 use api::validation::names::dotted_sysctl;
 
-/// Upstream's list of those that harm neither another pod nor the node.
+/// The kubelet's safe sysctls, which can harm neither another pod nor the node.
 const SAFE_SYSCTLS: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",

@@ -36,7 +36,7 @@ pub struct RuntimeConfig {
     pub sysctls: AllowedSysctls,
 }
 
-/// An image volume.
+/// A pod volume of type `image`.
 #[derive(Clone, Copy)]
 pub struct ImageMount<'a> {
     pub pod_uid: &'a str,
@@ -145,7 +145,7 @@ pub struct ContainerId {
 }
 
 impl ContainerId {
-    /// The part of a status's `containerID` behind `minik8s://`: 64 hexadecimal digits, the same for the same
+    /// The part of a status's `containerID` after `minik8s://`: 64 hexadecimal digits, the same for the same
     /// container.
     pub fn hex(&self) -> String {
         use sha2::{Digest, Sha256};

@@ -19,7 +19,7 @@ pub struct User {
     pub home: String,
 }
 
-/// An unknown user, or a `runAsNonRoot` violation.
+/// An unknown or out-of-range user or group (`Unknown`), or a `runAsNonRoot` violation (`Root`).
 #[derive(Debug, PartialEq, Eq)]
 pub enum UserError {
     Unknown(String),
@@ -187,6 +187,7 @@ mod tests {
     #[test]
     fn rejects_invalid_users() {
         let plain = UserSpec::default();
+        // Values of the image's `USER`: unknown names, IDs out of range, and names whose entries have invalid IDs.
         for image in [
             "ghost",
             "web:ghosts",

@@ -17,7 +17,7 @@ use tokio::{
     time::timeout,
 };
 
-/// Targets are local, so this is short.
+/// Targets are on this node or its pods, so this is short.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn handle(Path((address, port)): Path<(IpAddr, u16)>, mut request: Request) -> Response {
@@ -49,7 +49,7 @@ pub(super) async fn handle(Path((address, port)): Path<(IpAddr, u16)>, mut reque
             upstream.set_nodelay(true)?;
             let mut downstream = TokioIo::new(upgrade.await.map_err(std::io::Error::other)?);
             copy_bidirectional(&mut downstream, &mut upstream).await?;
-            // Send close_notify, or the server would see a broken connection.
+            // Send close_notify, or the API server would see a broken connection.
             downstream.shutdown().await
         };
         if let Err(error) = relay.await {

@@ -49,12 +49,12 @@ pub(super) async fn exec(state: State<KubeletState>, path: NamedPath, uri: Uri, 
     drop(target);
     let command = spec.command.clone();
     // With a TTY, stderr is merged into stdout.
-    let error_channel = if spec.tty { Channel::Stdout } else { Channel::Stderr };
+    let stderr_channel = if spec.tty { Channel::Stdout } else { Channel::Stderr };
     upgrade.accept(move |mut remote| async move {
         let session = match state.runtime.exec(&id, spec).await {
             // Like a shell: the error goes to stderr, with the matching exit code.
             Err(runtime::Error::Command { code, message }) => {
-                if remote.send(error_channel, format!("{message}\n").as_bytes()).await.is_ok() {
+                if remote.send(stderr_channel, format!("{message}\n").as_bytes()).await.is_ok() {
                     let outcome = Ok(ExitStatus { code });
                     remote.end(&final_status(&outcome, Some(&command)).to_string()).await;
                 }

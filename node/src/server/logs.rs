@@ -147,7 +147,7 @@ fn status_of<'a>(pod: &'a Pod, container: &str) -> Option<&'a ContainerStatus> {
     statuses.into_iter().flatten().flatten().find(|s| s.name == container)
 }
 
-/// Returns why a container has no log, worded as by the kubelet where possible.
+/// Returns why a container has no log if it is waiting or failed to start, worded as by the kubelet where possible.
 fn never_started(pod: &Pod, container: &str) -> Option<MissingLog> {
     let container_status = status_of(pod, container)?;
     let state = container_status.state.clone().unwrap_or_default();

@@ -201,7 +201,7 @@ async fn connect(
     mut input: mpsc::Receiver<Bytes>,
     sender: mpsc::Sender<Outgoing>,
 ) {
-    let Connection { port, data_stream: data, .. } = connection;
+    let Connection { port, data_stream, .. } = connection;
     let finish = |message: String| finish(&sender, connection, message);
     let (mut read, mut write) = match target.dial(port).await {
         Ok(stream) => stream.into_split(),
@@ -219,7 +219,7 @@ async fn connect(
         loop {
             let mut block = BytesMut::with_capacity(BLOCK_SIZE);
             match read.read_buf(&mut block).await {
-                Ok(1..) if sender.send(Outgoing::Data(data, block.freeze(), Fin::More)).await.is_ok() => {}
+                Ok(1..) if sender.send(Outgoing::Data(data_stream, block.freeze(), Fin::More)).await.is_ok() => {}
                 Ok(_) | Err(_) => return finish(String::new()).await,
             }
         }

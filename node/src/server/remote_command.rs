@@ -56,7 +56,7 @@ const PONG_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a client may take to close after the final status. Megabytes may still be in flight over a slow link or to
 /// a pager. A disconnect is noticed at once.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(600);
-/// The time allowed for the TLS shutdown after that.
+/// The time allowed for the TLS shutdown that ends a SPDY session.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The discriminants are the WebSocket channel bytes.
@@ -339,7 +339,7 @@ impl Remote {
         // Errors and timeouts no longer matter.
         let _ = timeout(CLOSE_TIMEOUT, end).await;
         if let Self::Spdy(streams) = &mut self {
-            // Send close_notify, or the tunnel would see a broken connection and drop buffered data.
+            // Send close_notify, or the relaying API server would see a broken connection and drop buffered data.
             let _ = timeout(SHUTDOWN_TIMEOUT, streams.io.shutdown()).await;
         }
     }

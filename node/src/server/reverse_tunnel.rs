@@ -1,7 +1,8 @@
 //! The reverse tunnel, for API servers that cannot dial this node behind NAT or a firewall.
 //!
-//! The node keeps a control request open at each server. For each number written there, it opens and upgrades a
-//! connection and hands it to the listener as if accepted. The peer must still present a certificate.
+//! The node keeps a control request open at each server. A server that needs a connection writes a callback ID to the
+//! response. The node then calls back: it opens and upgrades a connection, and hands it to the listener as if accepted.
+//! The peer must still present a certificate.
 
 use std::{mem, time::Duration};
 

@@ -41,7 +41,7 @@ pub(super) enum Fin {
     Last,
 }
 
-/// A client frame. SETTINGS, WINDOW_UPDATE and later HEADERS are skipped.
+/// A client frame. `Open` is SYN_STREAM. SETTINGS, WINDOW_UPDATE and HEADERS frames are skipped.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Frame {
     Open { stream: u32, headers: Vec<(String, String)> },

@@ -25,7 +25,7 @@ use crate::{
 /// Pods queried concurrently.
 const CONCURRENCY: usize = 16;
 
-/// The minimum window for the CPU rate, once a reading is that old.
+/// The minimum time between stored CPU readings. Once two exist, `usageNanoCores` is a mean over at least this long.
 const RATE_WINDOW: Duration = Duration::from_secs(10);
 
 /// A pod's resource usage.
@@ -214,7 +214,7 @@ struct Reading {
 pub struct Readings(Vec<Reading>);
 
 impl Readings {
-    /// Stores a reading if the last is [`RATE_WINDOW`] old, and returns the oldest.
+    /// Stores a reading unless the last is younger than [`RATE_WINDOW`]. Returns the oldest one kept.
     fn add(&mut self, at: Timestamp, host: &HostStats, pod_stats: &[PodStats]) -> &Reading {
         if self.0.last().is_none_or(|last| at.duration_since(last.at).unsigned_abs() >= RATE_WINDOW) {
             let mut cpu = BTreeMap::from([(Default::default(), host.usage.cpu)]);
@@ -359,7 +359,7 @@ mod tests {
             pod_stats[0].containers[0].1.cpu = Duration::from_secs(cpu);
             let summary = summary("x", &host, &pod_stats, &mut readings, Timestamp::constant(at, 0));
             let reported = summary["pods"][0]["containers"][0]["cpu"]["usageNanoCores"].as_u64();
-            assert_eq!(reported, expected.map(|thousandths| thousandths * 1_000_000), "at {at} s");
+            assert_eq!(reported, expected.map(|millicores| millicores * 1_000_000), "at {at} s");
         }
     }
 }

@@ -40,7 +40,8 @@ const MAX_EARLY_OUTPUT_BYTES: usize = 1 << 20;
 const EARLY_WINDOW: SignedDuration = SignedDuration::from_secs(60);
 /// A client that reads nothing for this long is disconnected, so the container does not block.
 const STUCK_CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A command that has not started within this time is blocked in a file system, and counts as started.
+/// How long to wait for the init process to exec its command or report a failure. After that it is assumed to be
+/// blocked on a slow file system, and the container is reported as running.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The exit code after SIGTERM.
 const SIGTERM_EXIT_CODE: i32 = 128 + 15;
@@ -104,7 +105,7 @@ impl Paths<'_> {
 impl Container {
     /// Runs libcontainer up to the point where the command would start.
     pub fn create(paths: &Paths, spec: Create) -> Result<Container, SpawnError> {
-        let close = open_descriptors().map_err(|e| SpawnError::new("list open descriptors", e))?;
+        let fds_to_close = open_descriptors().map_err(|e| SpawnError::new("list open descriptors", e))?;
         let log = LogFile::open(&spec.log_path)
             .map_err(|e| SpawnError::new(&format!("open log {}", spec.log_path.display()), e))?;
         let bundle = paths.bundle(&spec.container);
@@ -113,7 +114,7 @@ impl Container {
         let (report, writer) = pipe().map_err(|e| SpawnError::new("make a pipe", e))?;
         set_nonblocking(&report).map_err(|e| SpawnError::new("make a pipe", e))?;
         let builder = ContainerBuilder::new(spec.container.clone(), SyscallType::default())
-            .with_executor(InitExecutor { fds_to_close: close, report_fd: writer.as_raw_fd() })
+            .with_executor(InitExecutor { fds_to_close, report_fd: writer.as_raw_fd() })
             .with_root_path(paths.oci())
             .map_err(|e| SpawnError::other(describe(&e)))?;
         let mut container = Container {
@@ -524,7 +525,7 @@ fn user(bundle: &Path) -> Result<(u32, u32), String> {
     Ok(user.unwrap_or_default())
 }
 
-/// Whether the container has `CAP_SYS_PTRACE`. Assumes so if the config is unreadable.
+/// Whether the container's bounding set has `CAP_SYS_PTRACE`. Assumes so if the config is unreadable.
 pub fn may_trace(bundle: &Path) -> bool {
     let Ok(spec) = Spec::load(bundle.join("config.json")) else { return true };
     let bounding = spec.process().as_ref().and_then(|p| p.capabilities().as_ref()?.bounding().as_ref());

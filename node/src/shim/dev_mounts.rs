@@ -1,4 +1,4 @@
-//! The `createContainer` hook that mounts a pod's own `/dev`, or part of it.
+//! The OCI `createContainer` hook for volume mounts that cover a container's `/dev`, or device nodes in it.
 //!
 //! libcontainer creates symlinks and device nodes in `/dev` after its mounts. With the host's `/dev` mounted there, the
 //! start would fail or change host entries such as `/dev/ptmx`. Such mounts are therefore staged inside the container's
@@ -17,7 +17,7 @@ use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use crate::image::Root;
 
-/// Moves the staged mounts named in the hook's arguments into place.
+/// Moves the staged mounts into place. `args` is the container's root, then pairs of staged and target paths.
 pub fn move_staged(args: impl Iterator<Item = OsString>) -> io::Result<()> {
     let mut paths = args.map(PathBuf::from);
     let missing = || io::Error::new(io::ErrorKind::InvalidInput, "a path is missing");

@@ -36,7 +36,7 @@ impl ErrorCapture {
     }
 }
 
-/// Reads the log output of one operation.
+/// Reads the errors that were logged during one shim request.
 pub struct Tail {
     file: fs::File,
 }

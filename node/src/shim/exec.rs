@@ -37,7 +37,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_REPORT_BYTES: usize = 16 * 1024;
 /// The descriptor to which the children move the report pipe before closing all higher ones.
 const REPORT_FD: RawFd = 3;
-/// The namespaces to enter, in order. The mount namespace comes last, since the others are files on the host.
+/// The namespaces to enter, in order. The mount namespace comes last, since it hides the host's files.
 const NAMESPACES: [(&str, CloneFlags); 6] = [
     ("pid", CloneFlags::CLONE_NEWPID),
     ("ipc", CloneFlags::CLONE_NEWIPC),
@@ -67,7 +67,8 @@ pub struct StartedProcess {
 struct ProcessFile {
     #[serde(flatten)]
     process: Process,
-    /// The final capabilities, where the process's own `capabilities` are widened for older shims.
+    /// If present, replaces `process.capabilities`, to which the agent has then added CAP_SYS_ADMIN and CAP_SETPCAP:
+    /// shims of earlier releases, which keep running after an upgrade, need those to install a seccomp filter.
     #[serde(rename = "minik8s-capabilities")]
     capabilities: Option<Vec<String>>,
 }
@@ -93,7 +94,7 @@ struct Plan<'a> {
     namespaces: Vec<(OwnedFd, CloneFlags)>,
     streams: [OwnedFd; 3],
     terminal: bool,
-    /// The bounding set as a mask.
+    /// The process's bounding, permitted and effective sets, as a mask.
     capabilities: u64,
 }
 
@@ -348,7 +349,7 @@ fn enter_and_spawn(plan: &Plan, shared_pid: &SharedPid, report: &mut RawFd) -> R
     let program = CString::new(program.as_os_str().as_encoded_bytes())
         .map_err(|_| SpawnError::other("a path contains NUL".to_owned()))?;
     shared_pid.exclude_from_children().map_err(failed("protect the shared page"))?;
-    // SAFETY: as fork, but the child is the shim's; this process has one thread.
+    // SAFETY: like fork, except that CLONE_PARENT makes the shim the child's parent; this process has one thread.
     match Errno::result(unsafe { libc::syscall(libc::SYS_clone, libc::CLONE_PARENT | libc::SIGCHLD, 0, 0, 0, 0) }) {
         Ok(0) => {
             // Start the session here, not in the intermediate child, whose exit would hang up the terminal.
@@ -418,9 +419,11 @@ fn become_user(plan: &Plan) -> Result<(), SpawnError> {
     set_capabilities(plan.capabilities).map_err(failed("set capabilities"))
 }
 
-/// Effective and permitted; nothing inheritable, and so nothing ambient (CVE-2022-29162).
+/// Sets the effective and permitted sets to `mask`. Clears the inheritable set, and with it the ambient one
+/// (CVE-2022-29162).
 fn set_capabilities(mask: u64) -> nix::Result<()> {
-    // Version 3 of the header, this process; then three sets of 32 bits, and the upper halves of the three.
+    // `header` is the version and the PID (0: this process). `data` is the low 32 bits of the effective, permitted and
+    // inheritable sets, then their high 32 bits.
     let header: [u32; 2] = [CAPABILITY_VERSION, 0];
     let (low, high) = ((mask & 0xffff_ffff) as u32, (mask >> 32) as u32);
     let data = [low, low, 0, high, high, 0];
@@ -452,6 +455,7 @@ mod tests {
             "capabilities": {"bounding": ["CAP_CHOWN", "CAP_SYS_ADMIN"]}});
         let masked =
             |file: &serde_json::Value| capability_mask(&serde_json::from_str(&file.to_string()).expect("a process"));
+        // CAP_CHOWN is bit 0, and CAP_SYS_ADMIN is bit 21.
         assert_eq!(masked(&file), 1 | 1 << 21);
         file["minik8s-capabilities"] = json!(["CAP_CHOWN"]);
         assert_eq!(masked(&file), 1);

@@ -92,8 +92,8 @@ impl InitExecutor {
         unsafe { libc::write(self.report_fd, line.as_ptr().cast(), line.len()) };
     }
 
-    /// Closes what libcontainer leaves open until the command starts, including the log and an unmasked /proc. Its
-    /// sockets stay open, since they deliver the start signal.
+    /// Closes what libcontainer leaves open until the command starts, including the shim's log and an unmasked /proc.
+    /// libcontainer's own sockets stay open, since they deliver the start signal.
     fn close_all(&self) {
         let open = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
         let open: Vec<RawFd> = open.filter_map(|e| e.file_name().to_str()?.parse().ok()).collect();
@@ -149,7 +149,7 @@ impl Executor for InitExecutor {
 /// Checks that /proc is the kernel's. A symlink in the image may have redirected a mount there.
 fn check_proc(spec: &Spec) -> Result<(), SpawnError> {
     const MOUNTS: &str = "/proc/self/mountinfo";
-    // Only a privileged container may mount over /proc.
+    // A mount requested over /proc itself passes: the agent accepts one only for a privileged container.
     if requested_mounts(spec).any(|mount_point| mount_point == Path::new("/proc")) {
         return Ok(());
     }
@@ -167,7 +167,7 @@ fn requested_mounts(spec: &Spec) -> impl Iterator<Item = &Path> {
     mounts.map(|mount| mount.destination().as_path())
 }
 
-/// Finds a mount in /proc that is neither requested nor a mask.
+/// Finds a mount at or below /proc that is not procfs, not requested, and not one of the spec's `maskedPaths`.
 fn stray_mount(mountinfo: &str, spec: &Spec) -> Option<String> {
     let masks = spec.linux().iter().flat_map(|linux| linux.masked_paths().iter().flatten()).map(Path::new);
     let expected: Vec<&Path> = masks.chain(requested_mounts(spec)).collect();

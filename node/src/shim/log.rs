@@ -1,6 +1,7 @@
 //! Container output into the CRI's log format, with rotation.
 //!
-//! A line is `<RFC 3339 time> <stdout|stderr> <F|P> <text>`; `P` marks a part of a line too long for one.
+//! A line is `<RFC 3339 time> <stdout|stderr> <F|P> <text>`; `F` ends a line of output, and `P` marks a partial one:
+//! a piece of a long line, or final output without a newline.
 
 use std::fs;
 use std::io::{self, Write};
@@ -142,7 +143,7 @@ pub(crate) fn with_number(path: &Path, n: u32) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Components of a log's path that belong to the pod: its directory, its container's, and the file.
+/// The number of trailing components of a log's path that belong to the pod: `<pod>/<container>/<file>`.
 const POD_PATH_COMPONENTS: usize = 3;
 
 /// Opens the log root, and returns it with the log's relative path, which a pod may have tampered with.

@@ -141,8 +141,8 @@ impl Server {
         for (name, container) in &self.containers {
             // Poll no output while a slow attached client holds the container back. Otherwise iterate in reverse: a
             // stream is removed at EOF, which would shift the later indices.
-            let readable = if container.is_backpressured() { 0 } else { container.outputs.len() };
-            for (index, stream) in container.outputs.iter().enumerate().take(readable).rev() {
+            let polled_outputs = if container.is_backpressured() { 0 } else { container.outputs.len() };
+            for (index, stream) in container.outputs.iter().enumerate().take(polled_outputs).rev() {
                 sources.push(PollSource::Output(name.clone(), index));
                 poll_fds.push(poll_readable(stream.fd.as_fd()));
             }
@@ -161,7 +161,7 @@ impl Server {
                 }
             }
         }
-        // Poll with a timeout, so that stuck clients are dropped.
+        // While a client holds a container back, poll with a timeout, so that the client is dropped if it stays stuck.
         let is_backpressured = self.containers.values().any(Container::is_backpressured);
         match poll(&mut poll_fds, if is_backpressured { RECHECK_MILLIS.into() } else { PollTimeout::NONE }) {
             Ok(_) | Err(Errno::EINTR) => {}
@@ -318,12 +318,14 @@ impl Server {
     }
 
     /// Whether a create failed for lack of memory. libcontainer has removed the cgroup and its OOM count, so this is
-    /// inferred from a silently killed process or a failed cgroup join.
+    /// inferred from a silently killed process, a failed cgroup join, or a memory limit that could not be set.
     fn failed_from_oom(&mut self, log_offset: u64) -> bool {
-        let is_killed = self.reap();
+        let child_was_sigkilled = self.reap();
         let log = self.errors.since(log_offset);
         let cause = plain_cause(&log).unwrap_or_default();
-        is_killed && cause.contains(DIED_SILENTLY) || cause == CGROUP_JOIN_OOM || log.contains(MEMORY_LIMIT_TOO_LOW)
+        child_was_sigkilled && cause.contains(DIED_SILENTLY)
+            || cause == CGROUP_JOIN_OOM
+            || log.contains(MEMORY_LIMIT_TOO_LOW)
     }
 
     fn start(&mut self, name: &str) -> Result<(), SpawnError> {
@@ -338,7 +340,7 @@ impl Server {
     }
 
     /// Freezes containers with CAP_SYS_PTRACE while another is created. In a shared PID namespace they could reach the
-    /// host's files through the new process's `/proc/<pid>/root`.
+    /// host's files through the new process's `/proc/<pid>/root`. Returns the cgroups that the caller must thaw.
     fn freeze_tracers(&self) -> Result<Vec<String>, String> {
         let mut frozen = Vec::new();
         if !self.dir.join(NAMESPACES_DIR).join("pid").exists() {
@@ -458,14 +460,14 @@ impl Server {
 
     /// Reaps all exited children. Returns whether a child that belongs to no container yet was killed by SIGKILL.
     fn reap(&mut self) -> bool {
-        let mut is_killed = false;
+        let mut child_was_sigkilled = false;
         loop {
             let mut status = 0;
             // SAFETY: the kernel writes one integer to `status`. libc is called directly because nix's `waitpid` would
             // lose a child that was killed by a real-time signal.
             let pid = match Errno::result(unsafe { libc::waitpid(-1, &mut status, libc::WNOHANG) }) {
                 Err(Errno::EINTR) => continue,
-                Ok(0) | Err(_) => return is_killed,
+                Ok(0) | Err(_) => return child_was_sigkilled,
                 Ok(pid) => Pid::from_raw(pid),
             };
             let status = ExitStatus::from_raw(status);
@@ -479,7 +481,7 @@ impl Server {
             let name = self.containers.iter().find(|(_, c)| c.pid == Some(pid)).map(|(name, _)| name.clone());
             match name {
                 Some(name) => self.container_ended(&name, status),
-                None => is_killed |= status.signal() == Some(libc::SIGKILL),
+                None => child_was_sigkilled |= status.signal() == Some(libc::SIGKILL),
             }
         }
     }

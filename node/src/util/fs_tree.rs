@@ -24,7 +24,7 @@ struct WalkLimits {
     queued: usize,
 }
 
-/// More than any legitimate pod has.
+/// More files and directories than any legitimate pod has.
 const LIMITS: WalkLimits = WalkLimits { entries: 20_000_000, queued: 500_000 };
 
 /// Removes a file or a tree. A missing path is not an error.
@@ -190,7 +190,7 @@ fn walk(path: &Path, visitor: &mut impl DirVisitor) -> io::Result<bool> {
 }
 
 /// Applies `fsGroup`: gives the group read and write access to the tree, with setgid on directories. The root is
-/// changed last and marks completion.
+/// changed last, so that [`has_group_ownership`] on the root shows that the walk has finished.
 pub fn set_group_ownership(path: &Path, group: u32) -> io::Result<()> {
     let mut visitor = GroupOwnership { group: Gid::from_raw(group), root: None };
     walk(path, &mut visitor)?;

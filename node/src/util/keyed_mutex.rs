@@ -29,7 +29,8 @@ impl KeyedMutex {
     }
 }
 
-/// Runs `work` under a permit, releasing it after `max_hold` so that stuck work does not block others.
+/// Runs `work` under a permit. After `max_hold` the permit is released and `work` goes on without it, so that stuck
+/// work does not block others.
 pub async fn with_permit<T>(permits: &Semaphore, max_hold: Duration, mut work: impl Future<Output = T> + Unpin) -> T {
     let permit = permits.acquire().await;
     if let Ok(done) = timeout(max_hold, &mut work).await {

@@ -4,7 +4,7 @@ use api::validation::names::MIRROR_POD_ANNOTATION;
 use client::object;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus};
 
-/// All of a pod's containers, the main ones first.
+/// A pod's regular containers, then its init containers. Ephemeral containers are not included.
 pub fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     spec.containers.iter().chain(spec.init_containers.iter().flatten())
 }
@@ -18,7 +18,7 @@ pub fn is_ready(status: &PodStatus) -> bool {
     status.conditions.iter().flatten().any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-/// Whether the pod comes from a manifest file of this node.
+/// Whether the pod is a static pod or its mirror pod, going by the mirror pod annotation.
 pub fn is_static(pod: &Pod) -> bool {
     object::annotation(pod, MIRROR_POD_ANNOTATION).is_some()
 }

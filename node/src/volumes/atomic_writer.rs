@@ -21,7 +21,7 @@ const NEXT_DATA_LINK: &str = "..data_next";
 pub struct File {
     pub content: Vec<u8>,
     pub mode: u32,
-    /// Owner, where it is not root.
+    /// The owner; `None` leaves the file to root.
     pub uid: Option<u32>,
 }
 

@@ -61,7 +61,7 @@ pub struct Record {
 /// A volume's directory as it is found on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct VolumeDirectory {
-    /// Empty if the volume was deleted before any agent wrote records.
+    /// Empty if there is no record file, as when the volume was deleted under a release that wrote none.
     #[serde(flatten)]
     pub record: Record,
     /// Disk usage; none if it cannot be measured.
@@ -99,7 +99,7 @@ pub fn sync(storage: &Path, volume: &PersistentVolume) -> Result<bool, Error> {
 pub fn remove(storage: &Path, handle: &str) -> Result<(), Error> {
     let (dir, record) = (storage.join(component(handle)?), storage.join(record_name(handle)));
     project_quota::release(&dir).and_then(|()| fs_tree::remove(&dir)).map_err(io_error("remove", &dir))?;
-    // A handle may be too long to have a record.
+    // Check first: for a long handle the record's file name is too long, and removing it would fail.
     if record.exists() { fs::remove_file(&record).map_err(io_error("remove", &record)) } else { Ok(()) }
 }
 
@@ -261,7 +261,7 @@ mod tests {
             }
             let result = provide(&storage, &volume, &from_value(pod.clone()).expect("a pod"));
             assert_eq!((result.is_ok(), storage.join("h").exists()), (is_created, is_created), "{state:?} {pod}");
-            // In both cases the node now knows that the directory has existed.
+            // Whether the directory was created or found lost, the node now knows that the directory has existed.
             fs_tree::remove(&storage.join("h")).expect("removed");
             let result = provide(&storage, &volume, &Pod::default());
             assert!(matches!(result, Err(Error::Missing { .. })), "{state:?} {pod}: {result:?}");

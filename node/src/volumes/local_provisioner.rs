@@ -85,8 +85,9 @@ async fn sync(client: &Client, volume: &Arc<PersistentVolume>, paths: &Paths) ->
     Ok(())
 }
 
-/// Deletes the object before the data. The API server accepts that only if the volume is unchanged and its claim is
-/// gone, and the finalizer keeps the object until the directory is removed. Without a `handle`, the directory is kept.
+/// Requests deletion of the PersistentVolume before removing its data. The API server accepts the request only if the
+/// volume is unchanged and its claim is gone, and the finalizer keeps the object until the directory is removed.
+/// Without a `handle`, the directory is kept.
 async fn delete(client: &Client, volume: &PersistentVolume, handle: Option<&str>, paths: &Paths) -> Result<(), Error> {
     let name = object::name(volume);
     client.delete::<PersistentVolume>("", name, &DeleteOptions::unchanged(&volume.metadata)).await?;

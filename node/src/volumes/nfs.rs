@@ -76,7 +76,8 @@ pub fn provide(dir: &Path, source: &NFSVolumeSource, requested: &[String]) -> Re
     Err(format!("mount {remote}: {}", describe_failures(&failures)))
 }
 
-/// The kernel splits this at the first colon outside brackets.
+/// Returns the mount source, `host:path`. An IPv6 host needs brackets, since the kernel splits at the first colon
+/// outside them.
 fn device(host: &str, path: &str) -> String {
     if host.contains(':') { format!("[{host}]:{path}") } else { format!("{host}:{path}") }
 }

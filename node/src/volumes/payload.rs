@@ -127,6 +127,7 @@ impl PayloadBuilder<'_> {
             }
         }
         if let Some(source) = &part.cluster_trust_bundle {
+            // A bundle has no entry only if fetching stopped because the pod's bundles exceeded `MAX_EXTRA_BYTES`.
             let found = self.sources.bundles.get(&bundle_key(source)).ok_or_else(too_large)?.as_deref();
             let found = found.or((source.optional == Some(true)).then_some(""));
             let missing = || ConfigError(format!("no ClusterTrustBundle matches the projection for {:?}", source.path));
@@ -247,12 +248,12 @@ impl PayloadBuilder<'_> {
     }
 }
 
-/// Returns a projection's key in the sources.
+/// Returns the key under which [`Sources`] holds what was fetched for a projection.
 pub fn projection_key<T: serde::Serialize>(source: &T) -> String {
     serde_json::to_string(source).unwrap_or_default()
 }
 
-/// Returns a trust bundle's key in the sources. Projections that differ only in their path share a key.
+/// Returns a trust bundle's key in [`Sources::bundles`]. Projections that differ only in their path share a key.
 pub fn bundle_key(source: &ClusterTrustBundleProjection) -> String {
     projection_key(&(&source.name, &source.signer_name, &source.label_selector))
 }
@@ -376,7 +377,7 @@ mod tests {
         }
     }
 
-    /// Prepares the volumes of a pod that mounts all of them. `big` is a config map of 1 MiB.
+    /// Prepares the volumes of a pod that mounts all of them. `big` and `big0` to `big39` are ConfigMaps of 1 MiB.
     fn prepare(volumes: Vec<serde_json::Value>, check: impl FnOnce(Result<&std::path::Path, String>)) {
         let mounts: Vec<_> = volumes.iter().map(|volume| json!({"name": volume["name"], "mountPath": "/v"})).collect();
         let pod = json!({"metadata": {"annotations": {"a": "x".repeat(1 << 20)}}, "spec": {"volumes": volumes,
@@ -470,12 +471,14 @@ mod tests {
         let temp_dir = tempfile::tempdir().expect("a directory");
         std::fs::write(temp_dir.path().join("f"), "#".repeat(64 << 10)).expect("written");
         let prepared = [("v".to_owned(), PreparedVolume::new(temp_dir.path().to_owned(), Access::Write))].into();
+        // Each variable spells the path differently, so the one file is read once per variable.
         let variable = |n: usize| {
             let file = json!({"volumeName": "v", "path": "./".repeat(n) + "f", "key": "K"});
             json!({"name": "V", "valueFrom": {"fileKeyRef": file}})
         };
         let container = json!({"name": "c", "env": (0..200).map(variable).collect::<Vec<_>>()});
         let files = crate::volumes::read_env_files(&prepared, &serde_json::from_value(container).expect("a container"));
+        // 64 files of 64 KiB reach the total limit of 4 MiB.
         assert_eq!(files.values().filter(|file| file.is_ok()).count(), 64);
     }
 }

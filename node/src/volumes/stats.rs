@@ -36,7 +36,8 @@ use crate::{
 pub const WATCHDOG_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 /// The interval between measurements, as in the kubelet.
 const PERIOD: Duration = Duration::from_secs(60);
-/// The interval is also at least this multiple of the measuring time, so counting costs at most 0.5% of a core.
+/// For a local volume, the interval is also at least this multiple of the measuring time, so that walking its files
+/// costs at most 0.5% of a core.
 const PAUSE_FACTOR: u32 = 200;
 /// Caps the interval, since a stalled disk may have inflated the measuring time.
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
@@ -254,6 +255,7 @@ mod tests {
 
     #[test]
     fn available_is_bounded_by_size_and_disk() {
+        // Sizes are in MiB; `DISK` has 10 MiB available.
         for (size, used, available, warns) in [(5, 1, 4, false), (50, 1, 10, false), (5, 5, 0, false), (5, 7, 0, true)]
         {
             let stats = directory_stats(size << 20, used << 20, DISK);

@@ -92,7 +92,7 @@ impl Host {
         self.dir.join("logs").join(uid).join("0.log")
     }
 
-    /// Creates and starts.
+    /// Creates and starts a container.
     pub async fn run(&self, spec: &ContainerSpec) -> ContainerId {
         let id = self.runtime.create_container(spec).await.unwrap();
         self.runtime.start(&id).await.unwrap();

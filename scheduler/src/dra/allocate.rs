@@ -21,7 +21,7 @@ use super::{
     inventory::{DeviceEntry, Inventory},
 };
 
-/// The maximum number of device picks tried per pod and node. A more complex request fails with a timeout.
+/// The maximum number of device picks tried per pod and node. Beyond that, the node is rejected as "timed out".
 const MAX_TRIES: usize = 20_000;
 /// The API's limit on an allocation result.
 const MAX_DEVICES_PER_CLAIM: usize = 32;
@@ -48,7 +48,7 @@ pub struct Choice {
     pub class: Arc<DeviceClass>,
     /// Which devices match, allocated or not, by inventory index.
     pub matches: Vec<bool>,
-    /// Which matching devices are unusable: tainted, or unable to provide the requested capacity.
+    /// Which matching devices are unusable: tainted, or with a request policy that rules out the requested capacity.
     pub unusable: Vec<bool>,
     /// The first selector evaluation error.
     pub error: Option<String>,
@@ -123,7 +123,8 @@ struct Search<'a> {
     accessible: Vec<usize>,
     /// Whether any of them is shareable.
     has_shareable_device: bool,
-    // Invariant: `used` and `shares` hold all of `picked` except admin access.
+    // Invariant: each of `picked`, except those for admin access, is in `used` if it is exclusive and in `shares` if
+    // it is shareable. Both are keyed by inventory index.
     used: HashSet<usize>,
     shares: HashMap<usize, Vec<Share>>,
     picked: Vec<PickedDevice>,
@@ -141,7 +142,7 @@ impl Search<'_> {
         })
     }
 
-    /// Picks `count` more devices starting at `from`, then continues with the next request.
+    /// Picks `count` more devices from `accessible[from..]`, then continues with the next request.
     fn pick(&mut self, id: ChoiceId, count: usize, from: usize) -> bool {
         if count == 0 {
             return self.allocate_request(id.request + 1);
@@ -323,7 +324,7 @@ impl Search<'_> {
                 items[device_index].attribute(name).is_some()
                     && others.all(|entry| differ(entry, &items[device_index], name))
             }
-            // A constraint type from a newer API version.
+            // A constraint type from a newer API version cannot be checked, so no device satisfies it.
             (None, None) => false,
         }
     }

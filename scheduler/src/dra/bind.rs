@@ -66,7 +66,8 @@ async fn reserve_claim(
             return Ok(());
         }
         tries += 1;
-        // The decision is valid only while the claim's identity and allocation state are unchanged.
+        // The decision is valid only while the claim's identity and allocation state are unchanged. A claim with a new
+        // `allocation` was unallocated at the decision, and one without was allocated.
         if tries == MAX_ATTEMPTS || !is_same || is_allocated(&latest) == allocation.is_some() {
             return Err(error);
         }
@@ -74,7 +75,8 @@ async fn reserve_claim(
     }
 }
 
-/// Returns whether the claim is already reserved for the pod with the intended allocation.
+/// Returns whether the claim is already reserved for the pod, and allocated with the intended node selector. The
+/// devices are not compared.
 fn is_applied(claim: &ResourceClaim, pod_uid: &str, intended: Option<&AllocationResult>) -> bool {
     let current = claim.status.as_ref().and_then(|status| status.allocation.as_ref());
     let matches_intended =
@@ -150,13 +152,14 @@ mod tests {
             {"key": "metadata.name", "operator": "In", "values": [node]}]}]}})
         };
         let intended: AllocationResult = from_value(allocation_on("a")).expect("an allocation");
-        for (allocation, user_uid, expected) in [
+        // Columns: the claim's allocation, its consumer, and `is_applied` for pod `u` with and without `intended`.
+        for (allocation, consumer_uid, expected) in [
             (allocation_on("a"), "u", (true, true)),
             (allocation_on("b"), "u", (false, true)),
             (allocation_on("a"), "v", (false, false)),
             (Value::Null, "u", (false, false)),
         ] {
-            let status = json!({"allocation": allocation, "reservedFor": [pod_consumer("p", user_uid)]});
+            let status = json!({"allocation": allocation, "reservedFor": [pod_consumer("p", consumer_uid)]});
             let claim = from_value(json!({"metadata": {"name": "c"}, "spec": {}, "status": status})).expect("a claim");
             assert_eq!(
                 (is_applied(&claim, "u", Some(&intended)), is_applied(&claim, "u", None)),

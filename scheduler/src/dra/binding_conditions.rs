@@ -68,7 +68,8 @@ fn conditions(device: &DeviceRequestAllocationResult) -> impl Iterator<Item = &S
     device.binding_conditions.iter().flatten()
 }
 
-/// Returns the time left for a claim's devices, or `None` if they are ready.
+/// Returns the time left for a claim's devices to become ready, or `None` if they are. Fails if a failure condition is
+/// true, the time is up, or the claim is not allocated.
 pub(super) fn time_left(claim: &ResourceClaim, now: Timestamp) -> Result<Option<SignedDuration>, BindingFailure> {
     let name = object::name(claim);
     let status = claim.status.as_ref();

@@ -97,6 +97,7 @@ mod tests {
     #[test]
     fn share_ids_are_distinct() {
         let claim = "0f7c2f6e-1d0b-4f0e-9f43-5d1c2ab3ffff";
+        // The UID's last four digits, ffff, XOR the index plus one.
         assert_eq!([share_id(claim, 0), share_id(claim, 1)].map(|id| id[32..].to_owned()), ["fffe", "fffd"]);
         assert_eq!(share_id(claim, 70_000).len(), claim.len());
     }

@@ -137,7 +137,7 @@ impl DeviceEntry {
             .is_some_and(|device| device.binding_conditions.as_ref().is_some_and(|conditions| !conditions.is_empty()))
     }
 
-    /// Returns the nodes from which it is accessible, or `None` for all.
+    /// Returns its node selector. `None` means all nodes, unless it has a [`DeviceEntry::local_node`].
     fn nodes(&self) -> Option<&NodeSelector> {
         let device_selector = || self.device()?.node_selector.as_ref();
         self.slice.spec.node_selector.as_ref().or_else(device_selector)

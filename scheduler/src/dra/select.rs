@@ -22,7 +22,8 @@ use super::{
 
 /// The number of expressions whose results are cached. The cache is cleared when it is full.
 const MAX_EXPRESSIONS: usize = 1000;
-/// The CEL step budget for one claim over all devices: a second or two of work, spent once.
+/// The CEL step budget for one claim over all devices: a second or two of work. A claim that exhausts it gets no new
+/// budget until the inventory changes.
 const MAX_STEPS: u64 = 10_000_000;
 
 /// An expression's result for each device of a slice, in the slice's order.

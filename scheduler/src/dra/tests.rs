@@ -7,6 +7,7 @@ use serde_json::{Value, from_value, json};
 
 use super::*;
 
+/// A slice of driver `v.com`, in a pool named after its node. `pool` overrides fields of the pool.
 fn slice(name: &str, node: &str, pool: Value, devices: Value) -> Arc<ResourceSlice> {
     let mut spec = json!({"driver": "v.com", "nodeName": node, "devices": devices,
         "pool": {"name": node, "generation": 1, "resourceSliceCount": 1}});
@@ -34,7 +35,8 @@ fn inventory() -> Inventory {
     Inventory::new(vec![slice("a", "a", json!({}), devices)])
 }
 
-/// Returns a claim's allocation on node `a`, or the error.
+/// Returns a claim's allocation on node `a` as `request:device` pairs, or the error. `taken` names the devices that
+/// other claims hold.
 fn allocate_on_node(inventory: Inventory, taken: &[&str], devices: Value) -> String {
     let (inventory, claim, mut selector_cache) = (Arc::new(inventory), claim(devices), SelectorCache::default());
     selector_cache.start_claim(&claim, Timestamp::UNIX_EPOCH);
@@ -140,6 +142,7 @@ fn selector_cost_is_limited_per_claim() {
             .map(|alternative| selector_cache.choice(&inventory, &claim, alternative, Arc::default()).is_some())
             .collect::<Vec<_>>()
     };
+    // Rows are (claim, selector, within budget). Once claim `a` has exceeded its budget, even `true` fails for it.
     let costly = "lists.range(100000000).size() > 0";
     for (name, text, expected) in
         [("a", costly, false), ("a", "true", false), ("b", "true", true), ("b", costly, false), ("c", "true", true)]
@@ -158,8 +161,8 @@ fn skips_unavailable_devices() {
     tolerant["requests"][0]["exactly"]["tolerations"] = json!([{"key": "broken", "operator": "Exists"}]);
     let no_allocation = "cannot allocate all claims";
     let pool_slice = |pool: Value, device: &Value| slice("s", "a", pool, json!([device]));
-    let mut remote = gpu("0", "small", 0);
-    remote["bindingConditions"] = json!(["attached"]);
+    let mut needs_attaching = gpu("0", "small", 0);
+    needs_attaching["bindingConditions"] = json!(["attached"]);
     let with_second_gpu = |device: &Value| slice("s", "a", json!({}), json!([device, gpu("1", "small", 0)]));
     let old = pool_slice(json!({}), &gpu("old", "small", 0));
     let newer = slice("t", "a", json!({"generation": 2}), json!([gpu("new", "small", 0)]));
@@ -172,8 +175,8 @@ fn skips_unavailable_devices() {
         (vec![with_second_gpu(&tainted)], &one_device, "r:1"),
         (vec![with_second_gpu(&tainted)], &all, no_allocation),
         // Devices without binding conditions are preferred.
-        (vec![with_second_gpu(&remote)], &one_device, "r:1"),
-        (vec![pool_slice(json!({}), &remote)], &one_device, "r:0"),
+        (vec![with_second_gpu(&needs_attaching)], &one_device, "r:1"),
+        (vec![pool_slice(json!({}), &needs_attaching)], &one_device, "r:0"),
         (vec![pool_slice(json!({"resourceSliceCount": 2}), &gpu("0", "small", 0))], &one_device, no_allocation),
         (vec![pool_slice(json!({"resourceSliceCount": 2}), &gpu("0", "small", 0))], &all, incomplete_pool),
         (vec![newer, old], &all, "r:new"),
@@ -315,6 +318,7 @@ fn search_is_bounded() {
         };
         json!({"name": format!("r{index}"), "firstAvailable": (0..8).map(alternative).collect::<Vec<_>>()})
     };
+    // The last request needs two devices where only one is left, so the search would try all 8^7 combinations.
     let mut requests: Vec<Value> = (0..7).map(request).collect();
     requests.push(json!({"name": "last", "exactly": {"deviceClassName": "gpu", "count": 2}}));
     let inventory = Inventory::new(vec![slice("a", "a", json!({}), json!(devices))]);
@@ -328,6 +332,7 @@ fn only_released_devices_wake_other_pods() {
         Some(Arc::new(from_value(claim).expect("a claim")))
     };
     let (unallocated, allocated) = (|| claim(Value::Null), || claim(json!({"devices": {}})));
+    // Columns: the claim before and after, and whether the change wakes the pods of other claims.
     for (old, new, expected) in [
         (None, unallocated(), false),
         (unallocated(), allocated(), false),

@@ -66,9 +66,9 @@ impl Scheduler {
         let Some(removed) = self.snapshot.remove_pod(key) else { return };
         let Scheduler { snapshot, nominated, queue, .. } = self;
         let node = removed.node.as_deref().and_then(|node| snapshot.slot_of(node)).map(|slot| &snapshot.slots()[slot]);
-        // Wake every pod that is not nominated. A nominated pod already has its victims, so wake it only if this
-        // removal may help: constraints or claims are involved, a lower-priority nomination could be displaced, the
-        // node now has room for it, or it is nominated to that node.
+        // Of the pods parked with `Remedy::Pods`, wake every one that is not nominated. A nominated pod already has its
+        // victims, so wake it only if this removal may help: constraints or claims are involved, a lower-priority
+        // nomination could be displaced, the node now has room for it, or it is nominated to that node.
         queue.wake_on_pod_removed(|pod| {
             let has_constraints = |pod: &PodInfo| pod.constraints.is_some() || pod.has_claims();
             has_constraints(pod)

@@ -58,7 +58,7 @@ async fn pod_uses_its_named_profile() {
             json!({"metadata": {"name": name}, "status": {"allocatable": {"cpu": "2", "memory": "4Gi", "pods": "9"}}});
         scheduler.snapshot.set_node(NodeFacts::new(&serde_json::from_value(node).expect("a node")));
     }
-    let names = ["packed", "packed", "packed", "default-scheduler", "default-scheduler", "another"];
+    let names = ["packed", "packed", "packed", "default-scheduler", "default-scheduler", "other-scheduler"];
     let place = |(index, name): (usize, &str)| {
         let spec = json!({"schedulerName": name, "containers": [{"name": "c"}]});
         let pod = json!({"metadata": {"namespace": "d", "name": index.to_string()}, "spec": spec});
@@ -106,6 +106,8 @@ async fn removed_pod_wakes_pods_it_may_help() {
         scheduler.queue.upsert(pod_with_cpu(name, cpu, None));
     }
     scheduler.schedule_batch();
+    // `huge` fits on no node, so no removal wakes it. `nominated` wakes only for a removal on its own node, `a`, or
+    // once another node has room for it.
     for (removed_pod, expected) in
         [("b0", "plain"), ("a1", "nominated plain"), ("c0", "plain"), ("c1", "nominated plain")]
     {

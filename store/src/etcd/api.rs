@@ -11,7 +11,7 @@ use crate::{Revision, Store};
 /// The etcd version that is reported. Clients use it to detect features.
 pub const VERSION: &str = "3.6.5";
 
-/// Returns the storage version that this etcd version reports.
+/// Returns etcd's storage version: [`VERSION`] with a patch number of 0.
 pub fn storage_version() -> String {
     format!("{}.0", VERSION.rsplit_once('.').map_or(VERSION, |(minor, _)| minor))
 }
@@ -76,6 +76,7 @@ pub enum ClusterError {
     /// A member with that peer URL already exists.
     Exists,
     NotLearner,
+    /// The learner has not caught up with the leader, so it cannot be promoted yet.
     NotInSync,
     Unavailable,
     Other(String),

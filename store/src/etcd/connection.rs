@@ -37,7 +37,7 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// The response bytes buffered per call before it waits for the client.
 const SEND_BUFFER_BYTES: usize = 1 << 20;
-/// Concurrent calls per connection. Further calls wait on the client.
+/// Concurrent calls per connection. The client queues further calls.
 const MAX_STREAMS: u32 = 10_000;
 /// A client that has not acknowledged a ping by the next one is disconnected.
 const PING_INTERVAL: Duration = Duration::from_secs(30);

@@ -204,6 +204,7 @@ mod tests {
 
     #[test]
     fn recognizes_complete_pongs() {
+        // The other frame types are DATA (0), SETTINGS (4) and WINDOW_UPDATE (8).
         let pong = frame(PING, ACK, &[0; 8]);
         for (bytes, expected) in [
             (pong.clone(), true),
@@ -223,6 +224,7 @@ mod tests {
     async fn large_writes_are_not_held() {
         let (local, mut remote) = duplex(1 << 20);
         let mut stream = Stream::new(local);
+        // A pong is 17 bytes, so this is about twice the limit.
         let pongs = frame(PING, ACK, &[7; 8]).repeat(2 * MAX_HELD_BYTES / 17);
         stream.write_all(&pongs).await.expect("taken");
         let mut received = vec![0; pongs.len()];

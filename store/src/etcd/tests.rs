@@ -86,6 +86,7 @@ impl Client {
         }
         let trailers = body.trailers().await.unwrap().expect("trailers");
         assert_eq!(trailers["grpc-status"], "0");
+        // Skip the gRPC prefix.
         Ok(received.freeze().slice(5..))
     }
 
@@ -149,6 +150,7 @@ impl Streaming {
     }
 }
 
+/// Watches `start..end`, or the single key `start` if `end` is empty.
 fn prefix(start: &'static str, end: &'static str) -> WatchCreateRequest {
     WatchCreateRequest { key: start.into(), range_end: end.into(), ..Default::default() }
 }
@@ -168,6 +170,7 @@ async fn rejects_malformed_requests() {
     let mut huge = BytesMut::new();
     huge.put_u8(0);
     huge.put_u32(3 << 20);
+    // gRPC codes: 3 InvalidArgument, 8 ResourceExhausted, 9 FailedPrecondition, 12 Unimplemented, 13 Internal.
     for (path, body, code, message) in [
         ("/etcdserverpb.KV/Nothing", frame(&put), 12, "unknown method Nothing for service etcdserverpb.KV"),
         ("/", frame(&put), 12, "unknown service "),
@@ -211,6 +214,7 @@ async fn shutdown_does_not_wait_for_idle_clients() {
 async fn health() {
     let client = Client::new().await;
     let response = client.call("/grpc.health.v1.Health/Check", &HealthCheckRequest::default()).await;
+    // Status 1 is SERVING.
     assert_eq!(response, Ok(HealthCheckResponse { status: 1 }));
 }
 
@@ -273,6 +277,7 @@ async fn watches_share_a_stream() {
         ),
         (prefix("b", "a"), -1, "mvcc: watcher range is empty"),
         (WatchCreateRequest { start_revision: -1, ..prefix("b", "c") }, -1, COMPACTED),
+        // Filter 0 is NOPUT.
         (WatchCreateRequest { filters: vec![0], prev_kv: true, ..prefix("a/", "a0") }, 1, ""),
     ] {
         stream.create(create);
@@ -292,8 +297,9 @@ async fn watches_share_a_stream() {
     assert_eq!(responses[0].events[0].prev_kv, None);
     assert_eq!(summary(&responses[1]), (1, 4, vec![&b"a/1"[..]]), "this watch filters out puts");
     assert_eq!(responses[1].events[0].prev_kv.as_ref().map(|kv| kv.mod_revision), Some(2));
-    let last = responses[1].events[0].kv.as_ref().unwrap();
-    assert_eq!((responses[1].events[0].r#type, last.create_revision, &last.value[..]), (1, 0, &b""[..]));
+    // Type 1 is DELETE. Such an event has neither a create revision nor a value.
+    let deleted = responses[1].events[0].kv.as_ref().unwrap();
+    assert_eq!((responses[1].events[0].r#type, deleted.create_revision, &deleted.value[..]), (1, 0, &b""[..]));
 
     client.put("x", "v").await;
     stream.send(&WatchRequest {

@@ -14,7 +14,8 @@ use super::{
 };
 use crate::{self as store, Op, OpResult, Operand, Relation, Revision, Snapshot};
 
-/// etcd's limit on operations or comparisons per list. Nested transactions get what their parent leaves.
+/// etcd's limit on operations or comparisons per list. In a nested transaction, the limit is reduced by the length
+/// of its parent's longest list.
 const MAX_OPS: usize = 128;
 
 pub async fn txn(api: &Api, request: TxnRequest) -> Result<TxnResponse, Status> {
@@ -45,6 +46,7 @@ fn check(request: &TxnRequest, limit: usize) -> Result<(), Status> {
             Some(Request::RequestPut(put)) => kv::check_put(put)?,
             Some(Request::RequestDeleteRange(delete)) => kv::check_delete(delete)?,
             Some(Request::RequestTxn(txn)) => check(txn, limit - longest)?,
+            // etcd returns this error for an operation without a request.
             None => return Err(Status::KEY_NOT_FOUND),
         }
     }

@@ -112,7 +112,7 @@ impl Stream {
                     Err(error) => return Err(Status { code: Code::Unknown, message: error.to_string().into() }),
                 },
             };
-            let done = match request.map(|request| request.request_union) {
+            let sent = match request.map(|request| request.request_union) {
                 Some(Some(RequestUnion::CreateRequest(create))) => self.create(create).await,
                 Some(Some(RequestUnion::CancelRequest(cancel))) => self.cancel(cancel.watch_id).await,
                 Some(Some(RequestUnion::ProgressRequest(_))) => self.progress().await,
@@ -121,7 +121,7 @@ impl Stream {
                 // The client closed its side but still reads. The writer detects when it disconnects.
                 None => std::future::pending().await,
             };
-            if done.is_err() {
+            if sent.is_err() {
                 return Ok(());
             }
         }
@@ -198,10 +198,10 @@ impl Stream {
             Ok(watcher) => Ok(Some(watcher)),
             Err(error) => {
                 let is_compacted = matches!(error, Error::Compacted { .. });
-                let compacted = if is_compacted { store.oldest_revision() as i64 } else { 0 };
+                let compact_revision = if is_compacted { store.oldest_revision() as i64 } else { 0 };
                 // etcd leaves the revision unset here.
                 let header = self.api.header(0);
-                self.send(&WatchResponse { header, ..canceled(options.id, compacted) }).await?;
+                self.send(&WatchResponse { header, ..canceled(options.id, compact_revision) }).await?;
                 Ok(None)
             }
         }

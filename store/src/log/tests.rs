@@ -221,6 +221,7 @@ fn power_cuts_at_every_operation() {
                 "failed at op {fail_after}, seed {seed}"
             );
             let last = found.last().copied().unwrap_or(1);
+            // The batch in flight has at most 3 entries.
             assert!(
                 (acknowledged..=acknowledged + 3).contains(&last),
                 "failed at op {fail_after}, seed {seed}: {last} of {acknowledged}"

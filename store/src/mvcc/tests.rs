@@ -314,6 +314,7 @@ fn history_is_bounded_by_each_limit() {
     for (case, limits, kept) in [
         ("count", Limits { revisions: 10, ..NO_LIMITS }, 10),
         ("age", Limits { age_ms: 20, ..NO_LIMITS }, 21),
+        // A change counts 258 bytes (256 of overhead, key and value), so the eighth just does not fit.
         ("bytes", Limits { bytes: 257 * 8, ..NO_LIMITS }, 7),
         ("nothing", NO_LIMITS, 100),
     ] {

@@ -15,7 +15,7 @@ use crate::{
 };
 
 pub enum Job {
-    /// Rewrite the checkpoint, because the state was loaded from elsewhere.
+    /// Rewrite the checkpoint, because startup loaded the state from a snapshot instead.
     Replace(StateImage),
     /// Write the base as a snapshot, then compact the log.
     Snapshot {
@@ -167,7 +167,7 @@ impl Checkpointer {
     }
 
     /// Runs an operation on the checkpoint. On failure, disables the checkpoint until the next snapshot; nothing
-    /// depends on it.
+    /// depends on it. If disk space is short, skips the operation and marks the checkpoint stale.
     fn with_checkpoint(&mut self, operation: impl FnOnce(&mut Checkpoint) -> Result<(), String>) {
         let has_space = self.has_space();
         let Some(checkpoint) = &mut self.checkpoint else { return };

@@ -1,5 +1,7 @@
 //! Owns the Raft node: handles inputs and Readies (here), applies entries (`apply`) and changes membership (`members`).
 //! It is deterministic. The time and the seed are arguments, so the same code runs under `runner` and in the simulator.
+//!
+//! A Ready is raft-rs's numbered batch of pending work: entries to persist, messages to send and entries to apply.
 
 mod apply;
 mod members;
@@ -131,7 +133,7 @@ pub struct Driver {
     last_active: HashMap<u64, Duration>,
     /// When leadership was last transferred because of a slow disk.
     last_slow_transfer: Option<Duration>,
-    /// The numbers of the Readies being persisted, with their start times. The oldest shows how slow the disk is.
+    /// The numbers of the Readies being persisted, with their start times. The oldest one's age reveals a slow disk.
     writes_in_flight: VecDeque<(u64, Duration)>,
     /// Hard states being persisted, by Ready number, and the durable one.
     pending_hard_states: VecDeque<(u64, HardState)>,
@@ -255,6 +257,7 @@ impl Driver {
         log.applied + 1 < log.first_index()
     }
 
+    /// Whether a requested shutdown can complete now. If so, also queues the final log write.
     fn may_stop(&mut self) -> bool {
         let Some((stop_requested_at, _)) = &self.stop else { return false };
         let busy = !self.proposals.is_empty() || self.node.raft.lead_transferee.is_some();
@@ -328,10 +331,10 @@ impl Driver {
             }
         }
         self.propose(proposed);
-        if let Some(context) = self.readers.start_round(self.now()) {
+        if let Some(round) = self.readers.start_round(self.now()) {
             // The context is this member's ID followed by the round's number, eight bytes each.
             let mut request_context = self.node.raft.id.to_le_bytes().to_vec();
-            request_context.extend_from_slice(&context.to_le_bytes());
+            request_context.extend_from_slice(&round.to_le_bytes());
             self.node.read_index(request_context);
         }
         failed
@@ -474,6 +477,7 @@ impl Driver {
                 self.node.mut_store().hard_state = hard_state.clone();
             }
             let number = ready.number();
+            // Committed entries remain only if a membership change waits, usually for a durable commit index.
             if ready.must_sync() || !self.committed_entries.is_empty() {
                 batch.hard_state = Some(self.node.store().hard_state.clone());
                 self.pending_hard_states.push_back((number, self.node.store().hard_state.clone()));

@@ -60,6 +60,7 @@ pub struct RunnerState {
 /// The result of driving inline.
 #[derive(Default)]
 struct InlineOutcome {
+    /// Set if the next step is due before the runner's thread would wake.
     call_again_in: Option<Duration>,
     /// Whether this member is the leader, so that others wait for its messages.
     is_leader: bool,
@@ -78,7 +79,8 @@ impl Runner {
 
     /// Runs until shutdown or a fatal error, then fails all waiting requests.
     pub fn run(&self) {
-        // `next` is the delay until the next round, or `None` once the driver has stopped.
+        // `next` is the delay until the next round, or `None` once the driver has stopped. `is_busy` means that the log
+        // is written inline and the last round had enough proposals for group commit.
         let (mut next, mut is_busy) = (Some(Duration::ZERO), false);
         while let Some(wait) = next {
             self.inbox.wait(wait);
@@ -128,7 +130,8 @@ impl Runner {
         InlineOutcome { call_again_in, is_leader }
     }
 
-    /// Drives inline from a thread that cannot set a timer.
+    /// Drives inline from the log writer's thread, which cannot set a timer. If a step is due before the runner's
+    /// thread would wake, interrupts that thread's wait instead.
     fn drive_inline_once(&self) {
         if self.try_drive().call_again_in.is_some() {
             self.inbox.interrupt();

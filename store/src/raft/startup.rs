@@ -34,7 +34,7 @@ use crate::{
     snapshot,
 };
 
-/// The position at which a new cluster's log starts. Not 0, which raft-rs treats as an empty member.
+/// The position at which a new cluster's log starts. Not 0, which marks a joining member that has no state yet.
 const BOOTSTRAP_POSITION: Position = Position { index: 1, term: 1 };
 /// The inputs for starting a member.
 pub struct MemberParts {
@@ -56,7 +56,8 @@ pub struct MemberParts {
 }
 
 impl MemberParts {
-    /// Describes a single-member store on `disk`.
+    /// Describes a single-member store on an in-memory `disk`, with no checkpoint, lock or spare segments. For a real
+    /// disk, override the paths.
     pub fn on_disk(member_id: u64, limits: Limits, disk: Arc<dyn Disk>) -> MemberParts {
         MemberParts {
             member_id,
@@ -197,15 +198,15 @@ fn load(parts: &MemberParts) -> Result<Loaded, Error> {
             }
         }
     }
-    let newest = snapshot.as_ref().ok().and_then(Option::as_ref).map_or(0, |image| image.base.position.index);
+    let snapshot_index = snapshot.as_ref().ok().and_then(Option::as_ref).map_or(0, |image| image.base.position.index);
     match checkpoint {
-        Some((checkpoint, image)) if image.base.position.index > newest => {
+        Some((checkpoint, image)) if image.base.position.index > snapshot_index => {
             if let Err(error) = &snapshot {
                 tracing::warn!(%error, "the snapshot is damaged; using the checkpoint instead");
             }
             Ok(Loaded { image, origin: Origin::Checkpoint, checkpoint: Some(checkpoint) })
         }
-        older => {
+        unused_checkpoint => {
             let image = match snapshot? {
                 Some(image) => image,
                 None => bootstrap(parts)?,
@@ -213,7 +214,7 @@ fn load(parts: &MemberParts) -> Result<Loaded, Error> {
             // A checkpoint implies that a log existed, so a missing log is then data loss, not a new cluster.
             let is_bootstrap = image.base.position <= BOOTSTRAP_POSITION && path.is_none();
             let origin = if is_bootstrap { Origin::Bootstrap } else { Origin::Snapshot };
-            Ok(Loaded { image, origin, checkpoint: older.map(|(checkpoint, _)| checkpoint) })
+            Ok(Loaded { image, origin, checkpoint: unused_checkpoint.map(|(checkpoint, _)| checkpoint) })
         }
     }
 }
@@ -221,7 +222,7 @@ fn load(parts: &MemberParts) -> Result<Loaded, Error> {
 /// The state of a stopped member with its whole log applied.
 pub struct OfflineState {
     pub image: StateImage,
-    /// The number of entries beyond the known commit index.
+    /// The number of non-empty entries beyond the known commit index.
     pub unconfirmed_entries: u64,
 }
 

@@ -125,6 +125,7 @@ struct OrderedOperation<'a> {
 pub fn history(archive: &Archive, records: &[Record]) -> Result<(), String> {
     let mut writes: BTreeMap<Revision, Vec<(&Txn, &TxnResult)>> = BTreeMap::new();
     let mut reads: BTreeMap<Revision, Vec<&Record>> = BTreeMap::new();
+    // Transactions without a response, which may or may not have been applied.
     let mut unknown: Vec<(&Record, &Txn)> = Vec::new();
     let mut ordered = Vec::new();
     for record in records {
@@ -286,8 +287,8 @@ fn check_real_time_order(mut ordered: Vec<OrderedOperation<'_>>) -> Result<(), S
     ordered.sort_unstable_by_key(|p| p.started);
     let (mut ends, mut max_acknowledged) = (ends.into_iter().peekable(), 0);
     for OrderedOperation { operation, started, revision, is_write, .. } in ordered {
-        while let Some((_, ended)) = ends.next_if(|(moment, _)| *moment < started) {
-            max_acknowledged = max_acknowledged.max(ended);
+        while let Some((_, acknowledged)) = ends.next_if(|(moment, _)| *moment < started) {
+            max_acknowledged = max_acknowledged.max(acknowledged);
         }
         if revision < max_acknowledged || is_write && revision == max_acknowledged {
             return Err(format!(

@@ -117,6 +117,7 @@ impl Clients {
         let count = rng.usize(2..9);
         Clients {
             clients: (0..count).map(|_| Client { due: SECOND, ..Client::default() }).collect(),
+            // An empty store is at revision 1, so the first event has revision 2.
             watchers: (0..3).map(|_| WatcherState { next: 2, ..WatcherState::default() }).collect(),
             history: Vec::new(),
             logs: Vec::new(),
@@ -268,6 +269,7 @@ impl Simulation {
         self.wake(id);
     }
 
+    /// Picks a proposal. `choice` is random in 5..20: 5 and 6 are lease commands, 7 compacts, others are transactions.
     fn command(&mut self, index: usize, choice: u64) -> (Operation, Command) {
         let lease = self.clients.clients[index].lease;
         let command = match (choice, lease) {

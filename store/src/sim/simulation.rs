@@ -172,10 +172,11 @@ pub struct Simulation {
     digests: HashMap<u64, u64>,
     /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
-    /// The latest applied membership, with its log index.
+    /// The highest log index that any member has applied, and the membership at that index.
     pub members: (u64, Members),
-    /// IDs are never reused.
+    /// The highest member ID so far. IDs are never reused.
     pub newest_id: u64,
+    /// Every ID that has been a voter or a learner.
     ever_members: BTreeSet<u64>,
     pub clients: Clients,
     pub summary: Summary,
@@ -521,7 +522,7 @@ impl Simulation {
         self.ever_members.iter().filter(is_removed).copied().collect()
     }
 
-    /// Whether a quorum of voters has applied the latest membership change.
+    /// Whether a quorum of voters has reached the highest applied index, and so knows the latest membership.
     pub fn quorum_knows_membership(&self) -> bool {
         let (index, members) = &self.members;
         let has_applied = |id: &&u64| {

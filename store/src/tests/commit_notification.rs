@@ -174,6 +174,7 @@ fn commit_index_is_piggybacked_or_sent_soon() {
         assert!(matches!(receiver.try_recv(), Ok(Ok(_))), "it is committed at once");
         assert_eq!(cluster.revisions(&followers), before.iter().map(|revision| revision + n).collect::<Vec<_>>());
     }
+    // Five proposals, each sent to two followers.
     assert_eq!((cluster.count(MessageType::MsgAppend), cluster.count(MessageType::MsgAppendResponse)), (10, 10));
     // No append follows, so the commit index is sent separately.
     cluster.advance(LONG_STEP);
@@ -204,6 +205,7 @@ fn reads_are_batched_only_under_load() {
         cluster.advance(SHORT_STEP);
         assert_eq!(confirmed(&mut few), 3);
     }
+    // Each round of reads sends one heartbeat to each of the two followers.
     assert_eq!(cluster.count(MessageType::MsgHeartbeat), 6);
     let mut many = cluster.read(leader, 100);
     cluster.advance(SHORT_STEP);

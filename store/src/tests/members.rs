@@ -208,6 +208,7 @@ async fn cluster_replicates_and_survives_leader_partition() {
     assert!(read.is_err(), "a linearizable read fails without a quorum");
 
     // It rejoins far behind, gets a snapshot, drops its uncommitted entry, and can restart.
+    // Keep a watch on all keys open meanwhile: `prefix_end` of 0xff is empty, so the range is unbounded.
     let watched = cluster.stores[&leader].watch(crate::prefix_end(b"\xff"), crate::prefix_end(b"\xff"), 2);
     cluster.network.heal();
     cluster.wait_until_consistent().await;

@@ -32,6 +32,7 @@ async fn full_store_accepts_only_deletes_until_space_is_freed() {
     store.txn(delete("1")).await.unwrap();
     put_into(&store, "small", "1").await.unwrap();
     assert!(store.alarms().is_empty());
+    // Each key counts 64 bytes of overhead.
     assert_eq!(
         store.status().bytes,
         store.snapshot().map.values().map(|kv| 64 + kv.key.len() + kv.value.len()).sum::<usize>() as u64
@@ -49,6 +50,7 @@ async fn leases_count_against_quota() {
             Err(error) => break error,
         }
     };
+    // A lease counts 64 bytes, so 15 fit into 1000.
     assert!(matches!(refused, Error::NoSpace { .. }) && granted.len() == 15, "{refused} after {granted:?}");
     for &id in &granted[..5] {
         store.lease_revoke(id).await.unwrap();

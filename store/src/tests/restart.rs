@@ -65,6 +65,7 @@ async fn restart_keeps_keys_and_history() {
     // The history survives too: a watch resumes from three restarts ago.
     let store = Store::open(Config::new(dir.path())).await.unwrap();
     let mut watcher = store.watch(bytes("7"), bytes("8"), 10).unwrap();
+    // Key "7" is the eighth of each run's 20 puts.
     for run in 1..4u64 {
         let batch = with_deadline("an old event", watcher.next()).await.unwrap();
         assert_eq!((batch.revision, &batch.events[0].kv.value[..]), (1 + 20 * run + 8, run.to_string().as_bytes()));
@@ -145,6 +146,7 @@ async fn a_lost_or_damaged_checkpoint_loses_nothing() {
         // A valid database with wrong contents, as when sled restores an old page.
         ("a key missing", &|| {
             let db = open_sled(&checkpoint).unwrap();
+            // The store's key "007", with the checkpoint's prefix.
             assert!(db.remove(b"k007").unwrap().is_some());
             db.flush().unwrap();
         }),
@@ -196,6 +198,7 @@ async fn a_damaged_log_is_refused() {
     let mut files = fs::read_dir(dir.path().join("log")).unwrap().map(|entry| entry.unwrap().path());
     let log = files.find(|path| path.extension().is_some_and(|extension| extension == "log")).unwrap();
     let mut data = fs::read(&log).unwrap();
+    // A byte in an early batch. Damage to the last batch would count as a torn write.
     data[700] ^= 1;
     fs::write(&log, data).unwrap();
     let opened = Store::open(Config::new(dir.path())).await.map(|_| ());

@@ -33,7 +33,7 @@ pub enum Type<'s> {
     Metadata,
     /// A type name and its parameters, such as `int` or `list(string)`.
     Concrete(&'static str, Vec<Type<'s>>),
-    /// Named values that support field selection but no map operations.
+    /// A policy's `variables`: named values that support field selection but no map operations.
     Named(Arc<HashMap<String, Type<'s>>>),
     /// A type parameter of a signature.
     Param(&'static str),
@@ -41,7 +41,8 @@ pub enum Type<'s> {
     Any,
 }
 
-/// Identifiers that denote types.
+/// Identifiers that denote types. `google` and `google.protobuf` are listed because a qualified name resolves one field
+/// selection at a time.
 pub(super) const TYPES: [&str; 15] = [
     "bool",
     "bytes",
@@ -225,9 +226,9 @@ impl<'s> Type<'s> {
 pub type Scope<'a, 's> = &'a [(&'a str, Type<'s>)];
 type OwnedScope<'a, 's> = Vec<(&'a str, Type<'s>)>;
 
-/// Enables `cel.bind`, which only device selectors have.
+/// A scope that declares this name enables `cel.bind`. Only device selectors have it.
 pub(super) const BIND_NAMESPACE: &str = "cel";
-/// Enables the mutation types and `jsonpatch.escapeKey`.
+/// A scope that declares these names enables the mutation types and `jsonpatch.escapeKey`.
 pub(super) const MUTATION_NAMES: [&str; 3] = ["Object", JSON_PATCH, "jsonpatch"];
 
 fn lookup_variable<'a, 's>(name: &str, scope: Scope<'a, 's>) -> Result<&'a Type<'s>, String> {
@@ -357,6 +358,7 @@ fn macro_type<'s>(macro_call: &MacroCall<'_>, scope: Scope<'_, 's>) -> Result<Ty
     }
     let target_type = Type::infer(macro_call.target, scope)?;
     let (key, inner) = macro_scope(macro_call, &target_type, scope)?;
+    // Checks a condition as `condition ? bool : bool`, so that a non-bool fails with that operator's overload error.
     let check_condition =
         |body_type: Type<'s>| resolve_overload(CONDITIONAL, false, &[body_type, Type::BOOL, Type::BOOL]);
     if let Some(filter) = macro_call.filter {

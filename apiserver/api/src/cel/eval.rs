@@ -26,7 +26,7 @@ const MAX_TOTAL_COST: u64 = 10_000_000;
 const COST_LIMIT_EXCEEDED: &str = "operation cancelled: actual cost limit exceeded";
 /// Deeper than any API object; bounds recursion.
 const MAX_VALUE_DEPTH: usize = 250;
-/// The number of string bytes that cost one step.
+/// The number of string bytes that cost one step, which is the unit of all costs and budgets.
 const BYTES_PER_STEP: usize = 10;
 /// The cost of a number written by `format`: up to 309 digits, and 255 after the point.
 const FORMAT_NUMBER_COST: usize = 57;
@@ -200,6 +200,7 @@ impl Evaluator<'_> {
             Expr::Ident(name) => self.resolve(name, scope),
             Expr::Select(select) => {
                 let operand = self.eval(&select.operand, scope)?;
+                // `test` is set for `has(operand.field)`.
                 if !select.test {
                     return field(&operand, &select.field);
                 }
@@ -356,8 +357,8 @@ impl Evaluator<'_> {
             }
             ("replace" | "split", [Cel::String(text), Cel::String(part), rest @ ..]) => {
                 self.charge(text.len() / BYTES_PER_STEP)?;
-                let new = if let [Cel::String(new), ..] = rest { new.len() / BYTES_PER_STEP } else { 0 };
-                self.charge(text.matches(&**part).count().saturating_mul(new + 1))?;
+                let new_cost = if let [Cel::String(new), ..] = rest { new.len() / BYTES_PER_STEP } else { 0 };
+                self.charge(text.matches(&**part).count().saturating_mul(new_cost + 1))?;
             }
             _ => {
                 let sizes =
@@ -370,6 +371,7 @@ impl Evaluator<'_> {
                     }
                     ("join", [list, _], [_, separator_cost]) => length(list).saturating_mul(*separator_cost),
                     ("format", [_, values], _) => length(values).saturating_mul(FORMAT_NUMBER_COST),
+                    // One step per byte of the URL, since every few bytes may be a separate parameter.
                     ("getQuery", _, [url_cost]) => url_cost.saturating_mul(BYTES_PER_STEP),
                     ("check", [Cel::AuthzCheck(_), _], _) => AUTHZ_CHECK_COST,
                     _ => 0,

@@ -12,7 +12,7 @@ pub fn additional_properties(schema: &Value) -> Option<&Value> {
     schema.get("additionalProperties").filter(|rest| rest.is_object())
 }
 
-/// Escapes a property name. Reserved words may also be used unescaped.
+/// Escapes a property name: `a-b` becomes `a__dash__b`, and the reserved word `in` becomes `__in__`.
 pub fn escaped(name: &str) -> String {
     if is_reserved(name) {
         return format!("__{name}__");
@@ -24,7 +24,7 @@ pub fn is_reserved(name: &str) -> bool {
     names::CEL_RESERVED_WORDS.contains(&name)
 }
 
-/// Returns the schema of the property with this escaped name.
+/// Returns the schema of the property with this escaped name. A reserved word also matches unescaped.
 pub fn property_by_cel_name<'s>(schema: &'s Value, name: &str) -> Option<&'s Value> {
     let word = name.strip_prefix("__").and_then(|name| name.strip_suffix("__"));
     let field = match word.filter(|word| is_reserved(word)) {

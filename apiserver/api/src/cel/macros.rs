@@ -54,6 +54,9 @@ impl<'e> MacroCall<'e> {
     }
 }
 
+/// Recovers the macro from the loop step that the parser generated: `result || body` (`exists`), `result && body`
+/// (`all`), `result + [body]` (`map`), `filter ? result + [body] : result` (`filter`, and `map` with a filter) or
+/// `body ? result + 1 : result` (`exists_one`).
 fn expanded_macro<'e>(comprehension: &'e ComprehensionExpr) -> Option<MacroCall<'e>> {
     let as_call = |expression: &'e Expression| match &expression.expr {
         Expr::Call(call) => Some((&*call.func_name, &call.args[..])),

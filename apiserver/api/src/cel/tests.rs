@@ -6,7 +6,7 @@ use super::*;
 fn type_checks_admission_expressions() {
     let mut env = AdmissionEnv::request();
     env.add("containers", &Type::Any);
-    env.add("few", &Type::plain("int"));
+    env.add("count", &Type::plain("int"));
     let mutation_env = env.with_mutation_types();
     let (condition, message, variable): (&[_], &[_], &[_]) = (&[Type::BOOL], &[Type::STRING], &[]);
     let mutation: &[_] = &[Type::plain("Object"), Type::Concrete("list", vec![Type::plain("JSONPatch")])];
@@ -26,8 +26,8 @@ fn type_checks_admission_expressions() {
         (condition, "object.spec.all(k, v, k != 'a' || v == 1) && object.?a.optMap(a, a == 1).orValue(true)", 0),
         (condition, "object.?a.optMap(a, a == b).orValue(true)", 1),
         (condition, "variables.container == []", 1),
-        (condition, "variables.few == 'a' || variables.?few.orValue(1) == 1", 1),
-        (condition, "variables.few + 1 == 2 && has(variables.few) && variables != null", 0),
+        (condition, "variables.count == 'a' || variables.?count.orValue(1) == 1", 1),
+        (condition, "variables.count + 1 == 2 && has(variables.count) && variables != null", 0),
         (condition, "variables.size() == 2", 1),
         (condition, "params == null", 1),
         (condition, "a", 1),
@@ -306,6 +306,7 @@ fn repeated_nesting_hits_limits() {
 
 #[test]
 fn rejects_long_operator_chains() {
+    // 700 exceeds `MAX_OPERATORS`.
     let chain = "+a".repeat(700);
     for (text, expected) in [
         (format!("a{chain}"), false),
@@ -321,6 +322,7 @@ fn rejects_long_operator_chains() {
     ] {
         assert_eq!(is_within_operator_limit(&text), expected, "{text:.50}");
     }
+    // Binding `{a: a}` 30 times over must not double the size of the inferred type each time.
     let twice = |text: String, level: usize| format!("cel.bind(a{}, {{a{level}: a{level}}}, {text})", level + 1);
     let twice = (0..30).rev().fold("true".to_owned(), twice);
     assert!(program(&format!("cel.bind(a0, [1], {twice})"), DEVICE, &[Type::BOOL]).is_ok());

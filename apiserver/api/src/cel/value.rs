@@ -30,7 +30,8 @@ pub enum Cel {
     String(Arc<str>),
     Bytes(Arc<[u8]>),
     List(Arc<Vec<Cel>>),
-    /// An unordered list. Items are unique by these key fields, or by value if there are none.
+    /// A list whose `x-kubernetes-list-type` is `map` or `set`: its items and its key fields. Order does not matter.
+    /// Items are unique by the key fields, or by value if there are none.
     Set(Arc<Vec<Cel>>, Arc<[String]>),
     Map(Arc<Map>),
     Time(Timestamp),

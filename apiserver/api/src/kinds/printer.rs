@@ -86,7 +86,7 @@ pub fn text_or_none(value: &Value, key: &str) -> String {
     non_empty_str(value, key).unwrap_or(NONE).to_owned()
 }
 
-/// The text of a field, or `<unset>`.
+/// The text of a field, even if empty, or `<unset>` if the field is absent.
 pub fn text_or_unset<'v>(value: &'v Value, key: &str) -> &'v str {
     value.get(key).and_then(Value::as_str).unwrap_or(UNSET)
 }

@@ -5,7 +5,8 @@ use serde_json::{Map, Value};
 /// A field set, kept as its serialized tree. A node that is itself in the set is called a member. A leaf (`{}`) is
 /// always a member; a node with children is one only if it has a `.` child.
 ///
-/// Keys: `f:image` is a field or map entry, `k:{"name":"a"}` a list item by key, `v:"a"` a set value.
+/// Keys: `f:image` is a field or map entry, `k:{"name":"a"}` a list item by key, `v:"a"` a set value. The code
+/// calls such a key a step: one element of a field path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSet(pub(super) FieldNode);
 

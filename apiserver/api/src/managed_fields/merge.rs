@@ -66,7 +66,7 @@ fn compare_value(merge_type: MergeType<'_>, old: Option<&Value>, new: Option<&Va
     [changed, removed].map(|child_nodes| (!child_nodes.is_empty()).then(|| field_set::new_node(false, child_nodes)))
 }
 
-/// Pairs up the parts with the same path element.
+/// Pairs up the old and new children that have the same path element.
 fn pair_by_step<'s, 'v>(
     mut before: ChildValues<'s, 'v>,
     mut after: ChildValues<'s, 'v>,

@@ -140,7 +140,8 @@ impl<'s> MergeType<'s> {
         }
     }
 
-    /// Returns the key field names if the item has none of them and none is defaulted.
+    /// Returns the key field names, for an error message, if the item has none of them and the schema allows none to be
+    /// omitted.
     pub fn missing_keys(self, item: &Value) -> Option<String> {
         let MergeType::Items(Type::Message(message), keys) = self else { return None };
         let is_present = |key: &CowStr| {

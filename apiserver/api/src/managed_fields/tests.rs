@@ -16,7 +16,7 @@ fn manager(name: &str, operation: Operation) -> Manager {
     Manager { name: name.into(), operation, api_version: "apps/v1".into(), subresource: String::new() }
 }
 
-/// Returns a Deployment created by m1.
+/// Returns a Deployment created by the field manager `m1`.
 fn created() -> Value {
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {
         "containers": [{"name": "c", "image": "i", "ports": [{"containerPort": 80}], "env": [{"name": "A", "value": "1"}]}],
@@ -35,6 +35,7 @@ fn owned_fields<'o>(object: &'o Value, field_manager: &str) -> &'o Value {
     entries.into_iter().find(|entry| entry["manager"] == field_manager).map_or(&Value::Null, |entry| &entry["fieldsV1"])
 }
 
+/// Applies `config` to a Deployment as the field manager `ap`.
 fn applied(live: &Value, config: Value, force: Force) -> Result<Value, Vec<Conflict>> {
     apply(&deployments().schema, live, &config, &manager("ap", Operation::Apply), force, LATE)
 }
@@ -182,12 +183,12 @@ fn untracked_fields_belong_to_before_first_apply() {
     let live = json!({"metadata": {"name": "m"}, "data": {"a": "3"}});
     let config =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": {"a": "4", "f": "g"}});
-    let field_manager = Manager { api_version: "v1".into(), ..manager("b4", Operation::Apply) };
+    let field_manager = Manager { api_version: "v1".into(), ..manager("applier", Operation::Apply) };
     let conflicts = apply(&config_maps.schema, &live, &config, &field_manager, Force::No, LATE).unwrap_err();
     assert_eq!(conflicts[0].manager.to_string(), "\"before-first-apply\" using v1");
     let forced = apply(&config_maps.schema, &live, &config, &field_manager, Force::Yes, LATE).unwrap();
     assert_eq!(owned_fields(&forced, "before-first-apply"), &json!({"f:data": {}}));
-    assert_eq!(owned_fields(&forced, "b4"), &json!({"f:data": {"f:a": {}, "f:f": {}}}));
+    assert_eq!(owned_fields(&forced, "applier"), &json!({"f:data": {"f:a": {}, "f:f": {}}}));
 }
 
 #[test]
@@ -220,6 +221,7 @@ fn merge_preserves_item_order() {
         let items: Vec<Value> = names.chars().map(|name| json!({"name": name.to_string()})).collect();
         json!({"spec": {"template": {"spec": {"containers": items}}}})
     };
+    // Each letter is the name of one container.
     for (live, config, merged) in [
         ("abc", "b", "abc"),
         ("abc", "xb", "axbc"),

@@ -26,7 +26,7 @@ pub enum Cell {
     Count(CowStr),
     /// A CRD's JSONPath, converted to the column's type.
     JsonPath(JsonPath),
-    /// The next of [`crate::kind::Strategy::cells`].
+    /// Taken from [`crate::kind::Strategy::cells`], which returns one value per computed column, in order.
     Computed,
 }
 

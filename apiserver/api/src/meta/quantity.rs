@@ -51,12 +51,12 @@ impl Quantity {
         Self::from_units(bytes, Notation::Binary)
     }
 
-    /// Thousandths, rounded up.
+    /// Thousandths, rounded away from zero.
     pub fn milli(self) -> i64 {
         round_up(self.nanos, NANOS_PER_UNIT / 1000)
     }
 
-    /// Whole units, rounded up.
+    /// Whole units, rounded away from zero.
     pub fn units(self) -> i64 {
         round_up(self.nanos, NANOS_PER_UNIT)
     }
@@ -145,17 +145,17 @@ pub fn canonicalize(value: &mut Value) -> Result<(), ParseError> {
     Ok(())
 }
 
-/// Returns a typed quantity in milli-units, or zero if it is invalid, which validation rules out.
+/// Returns a `k8s-openapi` quantity in milli-units, or zero if it is invalid, which validation rules out.
 pub fn milli(quantity: &k8s_openapi::apimachinery::pkg::api::resource::Quantity) -> i64 {
     quantity.0.parse::<Quantity>().unwrap_or_default().milli()
 }
 
-/// Whole units (bytes) of a typed quantity; zero when it cannot be read.
+/// Whole units (bytes) of a `k8s-openapi` quantity; zero when it cannot be read.
 pub fn units(quantity: &k8s_openapi::apimachinery::pkg::api::resource::Quantity) -> i64 {
     quantity.0.parse::<Quantity>().unwrap_or_default().units()
 }
 
-/// Divides a typed quantity by `divisor`, rounding up. A non-positive divisor counts as one.
+/// Divides a `k8s-openapi` quantity by `divisor`, rounding up. A non-positive divisor counts as one.
 pub fn divided(
     quantity: &k8s_openapi::apimachinery::pkg::api::resource::Quantity,
     divisor: &k8s_openapi::apimachinery::pkg::api::resource::Quantity,
@@ -224,7 +224,8 @@ impl Scale {
         }
     }
 
-    /// Returns the amount in nano-units, at most [`MAX_NANOS`]. The digits have no leading or trailing zeros.
+    /// Returns the amount in nano-units, at most [`MAX_NANOS`]. `whole` has no leading zeros, and `fraction` no
+    /// trailing ones.
     fn nanos(&self, whole: &str, fraction: &str) -> i128 {
         // These limits keep the digits within an `i128`. Further fraction digits are dropped and count as one
         // nano-unit.

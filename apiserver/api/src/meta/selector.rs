@@ -126,7 +126,7 @@ impl Selector {
         requirements.map_or(Self::nothing(), |requirements| Self { requirements, matches_nothing: false })
     }
 
-    /// The same as [`Selector::from_map`], of pairs that are read from JSON.
+    /// Like [`Selector::from_map`], for `&str` pairs. An empty input matches nothing.
     pub fn from_pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let requirements: Vec<_> = pairs.into_iter().map(|(key, value)| equals(key, value)).collect();
         let matches_nothing = requirements.is_empty();

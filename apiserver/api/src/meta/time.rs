@@ -35,6 +35,7 @@ pub fn human_duration(seconds: i64) -> String {
     };
     match seconds {
         i64::MIN..=-2 => "<invalid>".to_owned(),
+        // Like kubectl, tolerates one second of clock skew.
         -1 => "0s".to_owned(),
         s if s < 2 * MINUTE => format!("{s}s"),
         s if s < 10 * MINUTE => two_units(s / MINUTE, "m", s % MINUTE, "s"),

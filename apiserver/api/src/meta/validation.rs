@@ -13,9 +13,9 @@ const STANDARD_FINALIZERS: &[&str] = &["orphan", "foregroundDeletion", "kubernet
 /// A kind's rule for finalizer names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FinalizerNames {
-    /// Must have a domain prefix, as in `example.com/disk`.
+    /// Must have a domain prefix, as in `example.com/disk`, or be one of `STANDARD_FINALIZERS`.
     Prefixed,
-    /// Any qualified name, as newer kinds allow.
+    /// Any qualified name, with or without a prefix, as PodDisruptionBudget and RuntimeClass allow.
     Unrestricted,
 }
 

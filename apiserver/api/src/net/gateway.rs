@@ -210,7 +210,8 @@ impl<'a> GatewayGraph<'a> {
         }
     }
 
-    /// Returns whether a reference is allowed: within the namespace, or by a ReferenceGrant.
+    /// Returns whether an object of `kind` in `namespace` may refer to `to`: within its own namespace, or by a
+    /// ReferenceGrant.
     pub fn permits(self, kind: &str, namespace: &str, to: &Reference<'_>) -> bool {
         let is_from = |from: &Value| is_kind(from, kind) && str_field(from, "namespace") == namespace;
         let is_to = |target: &Value| {
@@ -353,7 +354,7 @@ impl<'a> Listener<'a> {
         if protocol == Protocol::Https && self.gateway["spec"]["tls"]["frontend"].is_object() {
             return Some("UnsupportedValue");
         }
-        // The same setting in the experimental channel before version 1.4.
+        // Client certificate validation as the experimental channel configured it before Gateway API v1.4.
         if self.raw["tls"]["frontendValidation"].is_object() {
             return Some("UnsupportedValue");
         }
@@ -539,9 +540,9 @@ mod tests {
             Some("UnsupportedValue"),
             "client certificates would not be validated"
         );
-        let older =
+        let before_v1_4 =
             json!({"spec": {"listeners": [{"port": 443, "protocol": "HTTPS", "tls": {"frontendValidation": {}}}]}});
-        assert_eq!(listeners(&older)[0].rejection, Some("UnsupportedValue"));
+        assert_eq!(listeners(&before_v1_4)[0].rejection, Some("UnsupportedValue"));
     }
 
     #[test]

@@ -38,7 +38,7 @@ enum FieldEncoding {
     NamedEntries(&'static FieldEncoding),
     /// A wrapper message with no JSON counterpart, and the value's field number in it.
     Wrapped(u32, &'static FieldEncoding),
-    /// A parameter or a reference to one. The message type depends on its location.
+    /// A parameter or a reference to one. The message type depends on the parameter's `in`: body, path or query.
     Parameter,
     /// A parameter itself, as in the document's shared `parameters`, which references point to.
     SharedParameter,

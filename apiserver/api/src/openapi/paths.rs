@@ -53,7 +53,7 @@ const COLLECTION_ACTIONS: [&str; 4] = ["list", "post", "deletecollection", "watc
 /// List options that `deletecollection` does not take.
 const WATCH_OPTIONS: [&str; 2] = ["allowWatchBookmarks", "watch"];
 
-/// The methods of proxy subresources. Other connect subresources have only the first two.
+/// The methods of proxy subresources. `exec`, `attach` and `portforward` have only the first two.
 const METHODS: &[&str] = &["get", "post", "delete", "head", "options", "patch", "put"];
 
 /// Media types for built-in kinds. `OperationTarget::supported` filters out protobuf and strategic merge patch for
@@ -311,7 +311,7 @@ impl OperationTarget<'_> {
         query_parameters
     }
 
-    /// `CollectionNamespacedPod`, `PodListForAllNamespaces`
+    /// Returns the end of an operation ID, such as `CollectionNamespacedPod` or `PodListForAllNamespaces`.
     fn id_suffix(&self, action: &Action, path: &str) -> String {
         let (prefix, suffix) = match action.name {
             "deletecollection" => ("Collection", ""),

@@ -108,6 +108,7 @@ fn parameter(param: &mut Value, shared: &mut Object) {
     if !is_common {
         return;
     }
+    // Different parameters can have the same name. They are shared as `name`, `name-2` and so on.
     let mut names = (1..).map(|number| if number == 1 { name.clone() } else { format!("{name}-{number}") });
     let is_free_or_equal = |existing: &String| shared.get(existing).is_none_or(|existing| existing == param);
     if let Some(name) = names.find(is_free_or_equal) {

@@ -186,15 +186,15 @@ mod tests {
     #[test]
     fn reports_violations() {
         let pod_with = |requests: Value, limits: Value| json!({"spec": {"containers": [{"name": "a", "resources": {"requests": requests, "limits": limits}}]}});
-        let min = ranges(json!([{"type": "Container", "min": {"cpu": "100m"}, "max": {"cpu": "1"}}]));
+        let bounds = ranges(json!([{"type": "Container", "min": {"cpu": "100m"}, "max": {"cpu": "1"}}]));
         let ratio = ranges(json!([{"type": "Pod", "maxLimitRequestRatio": {"cpu": "2"}}]));
         let max = ranges(json!([{"type": "Pod", "max": {"cpu": "2"}}]));
         let mut with_overhead = pod_with(json!({"cpu": "2"}), json!({"cpu": "2"}));
         with_overhead["spec"]["overhead"] = json!({"cpu": "1"});
         for (ranges, pod, expected) in [
-            (&min, pod_with(json!({"cpu": "100m"}), json!({"cpu": "1"})), vec![]),
+            (&bounds, pod_with(json!({"cpu": "100m"}), json!({"cpu": "1"})), vec![]),
             (
-                &min,
+                &bounds,
                 pod_with(json!({"cpu": "50m"}), json!({"cpu": "2"})),
                 vec![
                     "minimum cpu usage per Container is 100m, but request is 50m",
@@ -202,7 +202,7 @@ mod tests {
                 ],
             ),
             (
-                &min,
+                &bounds,
                 pod_with(json!({}), json!({})),
                 vec![
                     "minimum cpu usage per Container is 100m.  No request is specified",
@@ -210,6 +210,7 @@ mod tests {
                 ],
             ),
             (&ratio, pod_with(json!({"cpu": "1"}), json!({"cpu": "2"})), vec![]),
+            // The pod's overhead does not count towards the maximum.
             (&max, with_overhead, vec![]),
             (
                 &ratio,

@@ -91,13 +91,13 @@ impl Standard {
             Mode::Audit => ("audit", "audit-version", defaults.audit),
         };
         let version = label_value(version).map(|version| minor(version).unwrap_or(LATEST));
-        let is_enforced = label_value("enforce").is_some_and(|name| level(name).is_some());
+        let has_enforce_label = label_value("enforce").is_some_and(|name| level(name).is_some());
         match label_value(label) {
             Some(name) => {
                 let level = level(name).unwrap_or(Level::Privileged);
                 Standard { level, minor: version.unwrap_or(defaults.minor) }
             }
-            None if mode == Mode::Warn && is_enforced && enforced.level > defaults.level => {
+            None if mode == Mode::Warn && has_enforce_label && enforced.level > defaults.level => {
                 Standard { minor: version.unwrap_or(enforced.minor), ..enforced }
             }
             None => Standard { minor: version.unwrap_or(defaults.minor), ..defaults },
@@ -249,8 +249,8 @@ impl<'v> PodUnderCheck<'v> {
 
     /// Reports the pod and containers whose security context is forbidden.
     fn check_pod_and_containers(&self, detail: &str, is_forbidden: impl Fn(&Value) -> bool) -> Option<String> {
-        let pod_context = is_forbidden(self.pod_context()).then_some("and");
-        describe(pod_context, &self.containers_matching(is_forbidden), detail)
+        let conjunction = is_forbidden(self.pod_context()).then_some("and");
+        describe(conjunction, &self.containers_matching(is_forbidden), detail)
     }
 
     /// Returns whether the exemptions for Windows pods apply, which the standards have since v1.25.
@@ -258,13 +258,15 @@ impl<'v> PodUnderCheck<'v> {
         self.standard.minor >= 25 && str_field(&self.spec["os"], "name") == "windows"
     }
 
-    /// Returns whether the pod has a user namespace, in which root is unprivileged on the host.
+    /// Returns whether the exemptions for pods with a user namespace apply, which the standards have since v1.35. Root
+    /// in such a pod is unprivileged on the host.
     fn has_user_namespace(&self) -> bool {
         self.standard.minor >= 35 && self.spec["hostUsers"] == false
     }
 }
 
-/// Formats `pod and containers "a", "b" must …`. `pod` is the conjunction, if the pod itself is included.
+/// Formats `pod and containers "a", "b" must …`. `pod` is the word after "pod" ("and" or "or"), or `None` if the
+/// message names only containers.
 fn describe(pod: Option<&str>, containers: &[&str], detail: &str) -> Option<String> {
     match (pod, containers) {
         (None, []) => None,
@@ -574,6 +576,7 @@ mod tests {
             "seccompProfile",
         ];
         assert_eq!(names(Level::Restricted, LATEST, &minimal), restricted_violations);
+        // The standard of v1.20 lacks "unrestricted capabilities", which came in v1.22.
         restricted_violations.remove(1);
         assert_eq!(names(Level::Restricted, 20, &minimal), restricted_violations);
         let baseline_violations = [NON_DEFAULT_CAPABILITIES, "host namespaces", HOST_PATHS, "hostPort", "privileged"];

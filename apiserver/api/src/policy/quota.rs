@@ -99,7 +99,7 @@ pub fn amounts(value: &Value, key: &str) -> Amounts {
     resource_names::amounts(value, key).map(|(name, amount)| (name.to_owned(), amount)).collect()
 }
 
-/// Returns a pod's total requests or limits. Pod-level resources override the containers'.
+/// Returns a pod's total for `section`, which is `requests` or `limits`. Pod-level resources override the containers'.
 pub fn pod_totals(spec: &Value, section: &str) -> Amounts {
     let mut totals = container_totals(spec, section);
     totals.extend(amounts(&spec["resources"], section));
@@ -115,6 +115,7 @@ pub fn effective_resources(pod: &Value, section: &str) -> Amounts {
         totals.raise_to(&amounts(status, "allocatedResources"));
     }
     let mut overhead = amounts(spec, "overhead");
+    // Overhead raises only the limits that are set: an unlimited resource stays unlimited.
     overhead.retain(|name, _| section == "requests" || totals.contains_key(name));
     totals.add(&overhead);
     totals
@@ -162,6 +163,7 @@ pub fn matches_scopes(spec: &Value, kind: &Kind, object: &Value) -> bool {
             "DoesNotExist" => name.is_empty(),
             _ => !name.is_empty(),
         };
+        // From here on, `spec` is the object's, not the quota's.
         let spec = &object["spec"];
         match (&*kind.plural, scope) {
             _ if !kind.group.is_empty() => false,
@@ -192,7 +194,8 @@ fn has_cross_namespace_affinity(spec: &Value) -> bool {
     })
 }
 
-/// Lists the containers that omit a limited compute resource: `cpu for: a,b; limits.memory for: a`.
+/// Lists the containers that omit a compute resource which a quota limits: `cpu for: a,b; limits.memory for: a`.
+/// `limited` holds the quota's resource names.
 pub fn missing_compute_resources<'n>(limited: impl Iterator<Item = &'n str>, pod: &Value) -> Option<String> {
     let spec = &pod["spec"];
     let missing = |resource: &str| {
@@ -231,6 +234,7 @@ mod tests {
             json!({"spec": {"containers": [container("500m"), container("1")], "initContainers": [container("2")]}});
         let mut ended = pod.clone();
         ended["status"] = json!({"phase": "Failed"});
+        // Still terminating after its grace period, as on a lost node.
         let mut lost = pod.clone();
         lost["metadata"] = json!({"deletionTimestamp": time::rfc3339(NOW - 10), "deletionGracePeriodSeconds": 9});
         // A downsize that the node has not applied yet.

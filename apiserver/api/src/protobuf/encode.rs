@@ -1,4 +1,6 @@
 //! Protobuf wire encoding. The functions are inline so that callers compiled for speed optimize them too.
+//!
+//! `number` is always the field number. The wire types are 0 for a varint, 1 for 64 bits and 2 for length-delimited.
 
 #[inline]
 pub fn varint(out: &mut Vec<u8>, number: u32, value: u64) {
@@ -19,7 +21,7 @@ pub fn bytes(out: &mut Vec<u8>, number: u32, value: &[u8]) {
     out.extend_from_slice(value);
 }
 
-/// A message whose only field is a string or bytes.
+/// A message whose only field, number 1, is a string or bytes.
 #[inline]
 pub fn wrapped(out: &mut Vec<u8>, number: u32, value: &[u8]) {
     let length_of_length = (value.len() | 1).ilog2() as usize / 7 + 1;
@@ -46,7 +48,7 @@ pub fn nested(out: &mut Vec<u8>, number: u32, fill: impl FnOnce(&mut Vec<u8>)) {
 #[inline]
 pub fn begin(out: &mut Vec<u8>, number: u32) -> usize {
     tag(out, number, 2);
-    // Most lengths have one byte.
+    // A placeholder for the length, which usually fits in one byte.
     out.push(0);
     out.len()
 }

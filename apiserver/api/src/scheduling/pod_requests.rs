@@ -36,7 +36,7 @@ pub struct ContainerAmounts<A> {
 }
 
 /// Returns a pod's peak usage plus overhead. Init containers run one at a time, alongside the sidecars started so far.
-/// `pod_level` is a lower bound.
+/// `pod_level` is a lower bound for the total before overhead, such as the pod's own `spec.resources`.
 pub fn pod_total<A: Amounts>(
     init: impl Iterator<Item = ContainerAmounts<A>>,
     containers: impl Iterator<Item = ContainerAmounts<A>>,

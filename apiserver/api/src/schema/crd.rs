@@ -73,7 +73,7 @@ fn kinds(stored: &Bytes, crd: &Value) -> Vec<Arc<Kind>> {
     let storage_version =
         versions.iter().find(|version| is_true(version, "storage")).map(|version| str_field(version, "name"));
     let converter = converter(&crd["spec"]["conversion"]).map(Arc::new);
-    // Deleting a CRD deletes its objects, which needs a served version.
+    // Deleting a CRD deletes its objects, which needs a served version. If there is none, serve the storage version.
     let is_terminating = meta::deletion_timestamp(crd).is_some();
     let none_served = !versions.iter().any(|version| is_true(version, "served"));
     let served = versions

@@ -126,7 +126,7 @@ fn data_source(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
     }
 }
 
-/// The size limit of opaque parameters, in bytes.
+/// The size limit of a DRA driver's opaque parameters or status data, in bytes.
 const MAX_PARAMETER_BYTES: usize = 10 * 1024;
 
 /// Rejects an empty label selector.
@@ -185,7 +185,7 @@ fn node_requirement(errors: &mut Errors, field_path: &Path<'_>, requirement: &Va
     }
 }
 
-/// Only `metadata.name` can be selected.
+/// Validates a `matchFields` requirement of a node selector. Only `metadata.name` can be selected.
 fn node_field(errors: &mut Errors, field_path: &Path<'_>, requirement: &Value) {
     if str_field(requirement, "key") != "metadata.name" {
         errors.invalid_str(&field_path.child("key"), str_field(requirement, "key"), "must be metadata.name");

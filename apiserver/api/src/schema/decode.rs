@@ -79,6 +79,7 @@ impl Decoder {
         let mut to_remove = Vec::new();
         for (name, value) in object.iter_mut() {
             let Some(field) = message.field(name) else {
+                // A custom resource's other fields are pruned below, by its structural schema.
                 if message.crd_schema.is_some() || message.is_kind && (name == "apiVersion" || name == "kind") {
                     continue;
                 }
@@ -226,7 +227,7 @@ impl PruneVisitor for Decoder {
     }
 }
 
-/// `2024-01-02T03:04:05Z`, or with exactly six digits after the second.
+/// Formats a time as `2024-01-02T03:04:05Z`, or a `MicroTime` with exactly six decimals.
 pub(crate) fn write_time(ty: &Type, time: Timestamp) -> String {
     let format = if matches!(ty, Type::MicroTime) { "%Y-%m-%dT%H:%M:%S.%6fZ" } else { "%Y-%m-%dT%H:%M:%SZ" };
     time.strftime(format).to_string()
@@ -309,7 +310,7 @@ fn decimal_places(time: &str) -> usize {
 pub fn depth(value: &Value, limit: usize) -> usize {
     let Some(limit) = limit.checked_sub(1) else { return 1 };
     let max_depth = |deepest: usize, inner: &Value| match inner {
-        // Fast path for `managedFields`.
+        // Fast path for `managedFields`, whose leaves are all empty objects.
         Value::Object(fields) if fields.is_empty() => deepest.max(1),
         Value::Array(_) | Value::Object(_) => deepest.max(depth(inner, limit)),
         _ => deepest,

@@ -1,5 +1,5 @@
 //! A hash index of a type's fields by name. Every key of every object is looked up, so the hash uses only the length
-//! and the first and last byte. The table's names are fixed, so clients cannot cause collisions.
+//! and the first and last byte. Only the schema's fixed names are inserted, so clients cannot cause collisions.
 
 use super::Field;
 

@@ -147,7 +147,7 @@ impl Rules {
         Some(())
     }
 
-    /// Returns whether any rule has an effect. Declared values alone do not.
+    /// Returns whether any rule has an effect. Enum values that are only listed (`v:`) have none.
     fn has_effect(&self) -> bool {
         let flags = self.required
             || self.non_empty

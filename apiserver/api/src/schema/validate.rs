@@ -134,7 +134,7 @@ fn check_immutable(errors: &mut Errors, field_path: &Path<'_>, field_rules: &Fie
     }
 }
 
-/// An empty value counts as unset unless the field is optional.
+/// An empty value counts as unset unless the field is a pointer in Go ([`Presence::Optional`]).
 fn is_unset(ty: &Type, presence: Presence, value: Option<&Value>) -> bool {
     // For an IntOrString, the empty string counts as set.
     let is_string = |value: &Value| matches!(ty, Type::IntOrString) && value.is_string();
@@ -166,6 +166,7 @@ fn check_field(errors: &mut Errors, field_path: &Path<'_>, field_rules: &FieldRu
         None if field_rules.presence == Presence::Always || rules.validate_if_unset => {
             check_value(errors, field_path, field_rules, &field_rules.ty, &zero(&field_rules.ty));
         }
+        // Go's `omitempty` does not omit a non-pointer struct, so its fields' rules apply even if it is absent.
         None if field_rules.presence == Presence::UnlessEmpty && matches!(field_rules.ty, Type::Message(_)) => {
             check_value(errors, field_path, field_rules, &field_rules.ty, &Value::Null);
         }
@@ -326,7 +327,8 @@ mod tests {
     fn each_mark_has_its_cause() {
         let container = |key: &str, value| json!({"spec": {"containers": [{"name": "c", "image": "i", key: value}]}});
         let taint = json!({"key": "a", "effect": "NoSchedule"});
-        let address: Vec<String> = (0..101).map(|last| format!("10.0.0.{last}")).collect();
+        // One more than an endpoint may have.
+        let addresses: Vec<String> = (0..101).map(|last| format!("10.0.0.{last}")).collect();
         let table = [
             (core("pods"), container("ports", json!([{}])), "Required spec.containers[0].ports[0].containerPort"),
             (
@@ -351,7 +353,7 @@ mod tests {
             (slices(), json!({"addressType": "IPv4", "ports": [{"port": 1}, {"port": 2}]}), "Duplicate ports[1].name"),
             (
                 slices(),
-                json!({"addressType": "IPv4", "endpoints": [{"addresses": address}]}),
+                json!({"addressType": "IPv4", "endpoints": [{"addresses": addresses}]}),
                 "TooMany endpoints[0].addresses",
             ),
         ];

@@ -33,7 +33,7 @@ impl Indexes {
         self.intersection_size(other) > 0
     }
 
-    /// Returns the range that holds an index, or the position to insert one.
+    /// Returns the position of the range that holds `index`, or as `Err` the position at which to insert such a range.
     fn find(&self, index: i64) -> Result<usize, usize> {
         let position = self.0.partition_point(|(_, last)| *last < index);
         if self.0.get(position).is_some_and(|(first, _)| *first <= index) { Ok(position) } else { Err(position) }

@@ -76,8 +76,8 @@ impl JsonPath {
 
     /// Returns the field names, if the path consists only of fields.
     pub fn fields(&self) -> Option<Vec<&str>> {
-        let name = |step: &'_ Step| matches!(step, Step::Field(_));
-        self.0.iter().all(name).then(|| {
+        let is_field = |step: &'_ Step| matches!(step, Step::Field(_));
+        self.0.iter().all(is_field).then(|| {
             let names =
                 self.0.iter().filter_map(|step| if let Step::Field(name) = step { Some(name.as_str()) } else { None });
             names.collect()

@@ -310,7 +310,7 @@ pub fn quoted(text: &str) -> String {
     Value::from(text).to_string()
 }
 
-/// Like [`Value::get`], with fewer calls.
+/// Like [`Value::get`] with a string key, but without the function calls of its generic `Index` dispatch.
 pub fn get<'v>(value: &'v Value, key: &str) -> Option<&'v Value> {
     value.as_object()?.get(key)
 }
@@ -400,7 +400,8 @@ pub fn push(value: &mut Value, key: &str, item: Value) {
     }
 }
 
-/// Syncs a singular field with the first item of its plural. If they differ, the singular wins.
+/// Syncs a singular field with the first item of its plural, such as `podCIDR` and `podCIDRs`. If both are set and
+/// differ, the singular replaces the whole list.
 pub fn sync_singular_field(object: &mut Value, single: &str, list: &str) {
     let first = items(object, list).first().and_then(Value::as_str).unwrap_or_default().to_owned();
     match non_empty_str(object, single).map(str::to_owned) {

@@ -264,6 +264,7 @@ mod tests {
             ("3 days", Some(72 * HOUR)),
             ("1 day 2 hours", Some(26 * HOUR)),
             ("2 w", Some(336 * HOUR)),
+            // As in Kubernetes, an unknown unit is skipped, and "1.5 days" is read as "5 days".
             ("1x 1d", Some(24 * HOUR)),
             ("1.5 days", Some(120 * HOUR)),
             ("1 month", None),

@@ -29,6 +29,7 @@ pub const PREVIOUS_UID_ANNOTATION: &str = "minik8s.io/previous-uid";
 /// The namespace and name of the ConfigMap with stub domains for cluster DNS, the same as in k3s.
 pub const CUSTOM_DNS: (&str, &str) = ("kube-system", "coredns-custom");
 
+/// The maximum bytes of a DNS label, a label value, and the name part of a label key.
 pub const LABEL_LIMIT: usize = 63;
 pub const SUBDOMAIN_LIMIT: usize = 253;
 /// The total size of an object's annotations.
@@ -102,7 +103,7 @@ fn lower_alphanumeric(byte: u8) -> bool {
     byte.is_ascii_lowercase() || byte.is_ascii_digit()
 }
 
-fn is_label(text: impl AsRef<[u8]>) -> bool {
+fn is_dns_label(text: impl AsRef<[u8]>) -> bool {
     let bytes = text.as_ref();
     let has_valid_chars = bytes.iter().all(|&b| lower_alphanumeric(b) || b == b'-');
     has_valid_chars && has_allowed_ends(bytes, lower_alphanumeric)
@@ -119,7 +120,7 @@ pub fn dns1123_label(text: &str) -> Vec<String> {
     if text.len() > LABEL_LIMIT {
         messages.push(too_long(LABEL_LIMIT));
     }
-    if !is_label(text) {
+    if !is_dns_label(text) {
         messages.push(
             "must be a DNS-1123 label: lower-case letters, digits and '-', a letter or digit at both ends (such as 'my-name')".to_owned(),
         );
@@ -133,7 +134,7 @@ pub fn dns1035_label(text: &str) -> Vec<String> {
     if text.len() > LABEL_LIMIT {
         messages.push(too_long(LABEL_LIMIT));
     }
-    if !is_label(text) || !text.starts_with(|first: char| first.is_ascii_lowercase()) {
+    if !is_dns_label(text) || !text.starts_with(|first: char| first.is_ascii_lowercase()) {
         messages.push(
             "must be a DNS-1035 label: lower-case letters, digits and '-', a letter first and no '-' last (such as 'v1beta1')"
                 .to_owned(),
@@ -151,7 +152,7 @@ pub fn dns_name(text: &str) -> Vec<String> {
     messages
 }
 
-/// A driver name: a DNS subdomain in any case.
+/// A driver name: a DNS subdomain in which upper-case letters are allowed.
 pub fn driver(text: &str) -> Vec<String> {
     dns1123_subdomain(&text.to_lowercase())
 }
@@ -162,7 +163,7 @@ pub fn dns1123_subdomain(text: &str) -> Vec<String> {
     if text.len() > SUBDOMAIN_LIMIT {
         messages.push(too_long(SUBDOMAIN_LIMIT));
     }
-    if !text.as_bytes().split(|byte| *byte == b'.').all(is_label) {
+    if !text.as_bytes().split(|byte| *byte == b'.').all(is_dns_label) {
         messages.push(
             "must be a DNS-1123 subdomain: labels of lower-case letters, digits and '-', a letter or digit at both ends of \
              each, joined by '.' (such as 'example.com')".to_owned(),
@@ -393,7 +394,7 @@ pub fn relative_path_without_backsteps(text: &str) -> Vec<String> {
     messages
 }
 
-/// A file path in a volume. Names starting with `..` are reserved for the volume's own entries.
+/// A file path in a volume. Names starting with `..` are reserved for the volume's own entries, such as `..data`.
 pub fn file_path(text: &str) -> Vec<String> {
     let mut messages = relative_path_without_backsteps(text);
     if text.starts_with("..") && !text.starts_with("../") && text != ".." {
@@ -500,7 +501,8 @@ pub fn extended_resource(text: &str) -> Vec<String> {
     messages
 }
 
-/// Converts a sysctl name to the dotted form. The first separator tells `net.ipv4.x` from `net/ipv4/x`.
+/// Converts a sysctl name to the dotted form. If the first separator is a slash, slashes and dots are swapped:
+/// `net/ipv4/conf/eth0.100/rp_filter` becomes `net.ipv4.conf.eth0/100.rp_filter`.
 pub fn dotted_sysctl(name: &str) -> String {
     match name.find(['.', '/']) {
         Some(index) if name[index..].starts_with('/') => name

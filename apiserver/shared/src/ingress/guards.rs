@@ -38,7 +38,7 @@ const CONTROLLER_KEYWORDS: &[&str] = &[
 ];
 
 /// Keywords of guards whose value lists clients or filters. These count as guards even if the value is `false`, `none`
-/// or `off`.
+/// or `off`. All keywords of guards are matched against the full name in lower case, without `-`, `_` and `.`.
 const LIST_KEYWORDS: &[&str] = &[
     "allowed",
     "allowlist",

@@ -22,7 +22,8 @@ const MAX_SIGNIN_VARIABLES: usize = 16;
 /// The limit in place of an invalid `proxy-body-size`: the default of ingress-nginx.
 const FALLBACK_BODY_SIZE: u64 = 1 << 20;
 
-/// These restrict access to a Service. If one is invalid, the Ingress fails closed.
+/// Annotations that keep requests from reaching the backend unchecked. If one is invalid, the Ingress fails closed: it
+/// refuses all requests. Other controllers' annotations of this sort are in [`guards`].
 const GUARDS: [&str; 9] = [
     "auth-response-headers",
     "auth-tls-secret",
@@ -328,6 +329,7 @@ impl AnnotationReader<'_> {
         let allowed = ALLOWLISTS.into_iter().find_map(|name| Some((name, *self.values.get(name)?)));
         // An invalid entry admits no client, and does not affect the valid entries.
         let allowed = allowed.map(|(name, text)| {
+            // Called only to record the annotation as invalid if any entry is.
             self.read(name, |text| list(text, source_range));
             items(text).filter_map(|item| source_range(item).ok()).collect()
         });
@@ -479,7 +481,8 @@ fn auth_url(text: &str) -> Parsed<AuthUrl> {
     let (name, port) = name_and_port(authority).ok_or(REASON)?;
     let (labels, port): (Vec<&str>, u16) = (name.split('.').collect(), port.unwrap_or(default_port));
     let server = match labels[..] {
-        // Under another cluster domain, the short form is needed: the long one could also be an Ingress host.
+        // Of the long names, only `cluster.local` is recognized. With another cluster domain, write
+        // `NAME.NAMESPACE.svc`, because the long name cannot be told from an Ingress host.
         [name, namespace, "svc"] | [name, namespace, "svc", "cluster", "local"] => {
             AuthServer::Service(Key::new(namespace, name), port)
         }
@@ -539,6 +542,7 @@ mod tests {
 
     #[test]
     fn invalid_values_are_reported_and_guards_fail_closed() {
+        // In each case, the first annotation is the invalid one.
         for (values, is_refused) in [
             ("proxy-body-size=8MB", false),
             ("proxy-body-size=99999999999999g", false),

@@ -33,7 +33,7 @@ pub struct Service {
     /// The load balancer's ingress addresses, except those with `ipMode: Proxy`. Empty if the source ranges admit no
     /// client.
     pub load_balancer_ips: Box<[IpAddr]>,
-    /// The load balancer addresses that were allocated from the pool.
+    /// The load balancer addresses that were allocated from the built-in load balancer's address pool.
     pub pool_ips: Box<[IpAddr]>,
     /// The load balancer's source ranges, sorted. Empty allows all clients.
     pub source_ranges: Box<[Cidr]>,
@@ -133,11 +133,13 @@ impl From<full::Service> for Service {
         let (kind, external_traffic) =
             (ServiceKind::of(spec), TrafficPolicy::of(spec.external_traffic_policy.as_deref()));
         let has_health_check = kind == ServiceKind::LoadBalancer && external_traffic == TrafficPolicy::Local;
+        // `clusterIP`, unless `clusterIPs` already lists it.
         let primary_ip =
             spec.cluster_ip.iter().filter(|ip| !spec.cluster_ips.iter().flatten().any(|other| other == *ip));
         let ingress = full.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
         let ingress = ingress.into_iter().flatten().filter(|it| it.ip_mode.as_deref() != Some("Proxy"));
         let ranges = SourceRanges::of(&full);
+        // A Service that would need too many routing rules gets no external or load balancer addresses.
         let is_within_limit = !load_balancer::exceeds_rule_limit(&full, &ranges);
         let ingress = ingress.filter(|_| is_within_limit && !ranges.admit_no_client());
         Service {

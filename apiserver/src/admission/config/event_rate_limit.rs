@@ -225,6 +225,7 @@ mod tests {
         assert_eq!(message(), None);
         let expected = "limit reached on type Namespace for key n";
         assert_eq!(message(), Some((429, format!("Too many requests: {expected}"))));
+        // The key joins the event's source component and its object's kind, namespace, name, UID and API version.
         let both = format!("Too many requests: [{expected}, limit reached on type SourceAndObject for key cPodnpuv1]");
         assert_eq!(message(), Some((429, both)));
     }

@@ -37,6 +37,7 @@ pub async fn evaluate<T>(
     Err(Status::internal(format!("policy still has unresolved authorizer checks after {MAX_ROUNDS} rounds")))
 }
 
+/// Authorizes a check for the requesting user, or for the service account (`NAMESPACE/NAME`) in its `account` field.
 async fn authorize(authz: &Authorization, user: &Identity, check: &Value) -> Result<bool, Status> {
     let account = str_field(check, "account").split_once('/');
     let account = account.map(|(namespace, name)| authn::service_account_identity(namespace, name));

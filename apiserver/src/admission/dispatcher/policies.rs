@@ -80,8 +80,8 @@ fn activation(objects: &AdmissionObjects, object: &Value, old: &Value, request: 
     Activation::new(variables.into_iter().chain([("namespaceObject", namespace)]))
 }
 
-/// Resolves a binding's params; a single null if it has none. The inner error means that required params are missing,
-/// and is subject to the failure policy; the outer one is a storage failure.
+/// Resolves a binding's params; a single null if it has none. The inner error means that the `paramKind` is not served
+/// or required params are missing, and is subject to the failure policy; the outer one is a storage failure.
 fn params(
     storage: &Storage,
     kinds: &ServedKinds,

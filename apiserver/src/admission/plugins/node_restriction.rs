@@ -252,6 +252,7 @@ mod tests {
                 "serviceAccountName": "default", "serviceAccountUID": account}})
         };
         let object = |uid: &str, node: &str| json!({"metadata": {"uid": uid}, "spec": {"nodeName": node, "serviceAccountName": "default"}});
+        // The UIDs of the Node, the pod and the ServiceAccount are "n", "p" and "s". The requesting node is "a".
         let (node_object, account) = (object("n", ""), object("s", ""));
         for (request, pod, is_allowed) in [
             (request("a", ["n", "p", "s"]), object("p", "a"), true),
@@ -328,8 +329,9 @@ mod tests {
             let message = outcome(check_create("a", kind, &object));
             assert!(message.contains(fragment), "{object}: {message}");
         }
-        let second = json!({"metadata": {"name": "hollow-1.a"}});
-        assert!([nodes, leases].iter().all(|kind| check_create("hollow-0.a", kind, &second).is_ok()));
+        // An agent's first hollow (simulated) node may act for its other hollow nodes.
+        let sibling = json!({"metadata": {"name": "hollow-1.a"}});
+        assert!([nodes, leases].iter().all(|kind| check_create("hollow-0.a", kind, &sibling).is_ok()));
     }
 
     #[test]

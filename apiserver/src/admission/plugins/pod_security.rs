@@ -78,6 +78,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     Ok(())
 }
 
+/// Whether two pod specs have the same containers and `hostNetwork`. Other fields are not compared.
 fn is_unchanged(new: &Value, old: &Value) -> bool {
     ["containers", "initContainers", "ephemeralContainers"].iter().all(|key| new.get(*key) == old.get(*key))
         && is_true(new, "hostNetwork") == is_true(old, "hostNetwork")

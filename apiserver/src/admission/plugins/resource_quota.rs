@@ -29,7 +29,7 @@ fn is_counted(change: &Change<'_>) -> bool {
         None => change.is_new() || GROWS_ON_UPDATE.contains(&kind.group_resource()),
         action => matches!(action, Some(SubresourceAction::Resize)),
     };
-    // Events are exempt, because they report an exhausted quota.
+    // Events are exempt, so that an exhausted quota can still be reported.
     let is_counted = kind.namespaced() && !kind.is_event();
     may_consume
         && is_counted

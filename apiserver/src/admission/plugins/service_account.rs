@@ -51,7 +51,7 @@ pub async fn admit(storage: &Storage, change: &mut Change<'_>) -> Result<(), Sta
 /// The name prefix of the projected token volume.
 const TOKEN_VOLUME_PREFIX: &str = "kube-api-access-";
 const TOKEN_MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// Clients recognize this value as a token that the kubelet refreshes.
+/// One hour and 7 seconds: the value by which Kubernetes marks the token that this plugin injects.
 const TOKEN_EXPIRATION_SECONDS: i64 = 3607;
 
 /// The volume without its name. Cloning costs half as much as building it.

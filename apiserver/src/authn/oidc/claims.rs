@@ -138,7 +138,8 @@ impl Mapping {
 }
 
 impl ClaimMappingsConfig {
-    /// Requires `email_verified` to be checked when the username derives from `email`.
+    /// Requires `email_verified` to be checked when the username expression uses `email`. For `claim: email`,
+    /// [`Mapping::identity`] checks it instead.
     fn check_email_verified(&self, rules: &[RuleConfig]) -> Result<(), String> {
         let mentions = |text: &str, claim: &str| {
             let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
@@ -188,12 +189,12 @@ fn check_rules(rules: &[(Program, String)], activation: &Activation) -> Result<(
 }
 
 impl SourceConfig {
-    fn read(&self, has_prefix: bool) -> Result<Source, String> {
+    fn read(&self, requires_prefix: bool) -> Result<Source, String> {
         match (self.claim.as_str(), self.expression.as_str(), &self.prefix) {
             ("", "", _) => Err("either claim or expression is required".to_owned()),
             ("", _, Some(_)) => Err("prefix can only be used with claim".to_owned()),
             ("", expression, None) => program(expression, "claims", &[]).map(Source::Expression),
-            (_, "", None) if has_prefix => Err("prefix is required with claim; it may be empty".to_owned()),
+            (_, "", None) if requires_prefix => Err("prefix is required with claim; it may be empty".to_owned()),
             (name, "", prefix) => {
                 Ok(Source::Claim { name: name.to_owned(), prefix: prefix.clone().unwrap_or_default() })
             }

@@ -115,7 +115,9 @@ fn default_objects() -> Vec<DefaultObject> {
         let words: Vec<&'static str> = line.split_ascii_whitespace().collect();
         match (words.as_slice(), defaults.last_mut()) {
             (["role", name, marks @ ..], _) => defaults.push(role(name, marks)),
+            // `to SUBJECTS [as NAME]` binds the preceding role.
             (["to", subjects, rest @ ..], Some(role)) => bindings.push(binding(role, subjects, rest.get(1))),
+            // `VERBS at URLS` is a rule for non-resource URLs.
             ([verbs, "at", urls], Some(role)) => {
                 push(&mut role.object, json!({"verbs": list(verbs), "nonResourceURLs": list(urls)}));
             }
@@ -154,7 +156,7 @@ fn role(name: &'static str, marks: &[&str]) -> DefaultObject {
     };
     let mut object = json!({"metadata": metadata(name), "rules": []});
     for mark in marks {
-        // `in:X` aggregates this role into X. `of:X` makes it the role that aggregates those.
+        // `in:X` aggregates this role into X. `of:X` makes this role aggregate all roles marked `in:X`.
         match mark.split_once(':') {
             Some(("in", target_role)) => {
                 object["metadata"]["labels"][format!("{AGGREGATE_TO_LABEL_PREFIX}{target_role}")] = "true".into()

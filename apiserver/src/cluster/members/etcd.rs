@@ -48,7 +48,7 @@ async fn latest_members(store: &EncryptedStore) -> Result<BTreeMap<u64, MemberIn
 }
 
 /// Returns the record of a member that has not been removed.
-fn active_record(mut members: BTreeMap<u64, MemberInfo>, id: u64) -> Result<MemberInfo, ClusterError> {
+fn unremoved_record(mut members: BTreeMap<u64, MemberInfo>, id: u64) -> Result<MemberInfo, ClusterError> {
     members.remove(&id).filter(|info| !info.removed).ok_or(ClusterError::NotFound)
 }
 
@@ -75,7 +75,7 @@ async fn add(cluster: &ClusterState, peer_urls: Vec<String>) -> Result<u64, Clus
 }
 
 async fn remove(cluster: &ClusterState, id: u64) -> Result<u64, ClusterError> {
-    active_record(latest_members(&cluster.store).await?, id)?;
+    unremoved_record(latest_members(&cluster.store).await?, id)?;
     let path = paths::server(&format!("{id:016x}"));
     if forward_to_leader(cluster, Method::DELETE, &path, Bytes::new()).await.map_err(to_cluster_error)?.is_none() {
         let _guard = cluster.membership_lock.lock().await;
@@ -100,7 +100,7 @@ pub fn with_peer_urls(
 ) -> Result<MemberInfo, ClusterError> {
     let taken = |url: &String| members.iter().any(|(&other, info)| other != id && has_peer_url(info, url));
     let taken = peer_urls.iter().any(taken);
-    let info = active_record(members, id)?;
+    let info = unremoved_record(members, id)?;
     match peer_urls {
         [_] if taken => Err(ClusterError::Exists),
         [url] => Ok(MemberInfo { peer_urls: vec![url.clone()], ..info }),
@@ -109,7 +109,7 @@ pub fn with_peer_urls(
 }
 
 async fn promote(cluster: &ClusterState, id: u64) -> Result<u64, ClusterError> {
-    active_record(latest_members(&cluster.store).await?, id)?;
+    unremoved_record(latest_members(&cluster.store).await?, id)?;
     if !cluster.store.raw().membership().borrow().learners.contains(&id) {
         return Err(ClusterError::NotLearner);
     }

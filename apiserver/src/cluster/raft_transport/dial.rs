@@ -46,7 +46,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A tenth of the election timeout.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Longer than a restart; after this, an unreachable peer is logged periodically.
+/// Longer than a peer takes to restart. After this, an unreachable peer is logged periodically.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 const LOG_INTERVAL: Duration = Duration::from_secs(300);
 /// Longer than a membership change may take.

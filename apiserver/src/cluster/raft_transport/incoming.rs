@@ -18,7 +18,7 @@ use crate::{
     server::lifecycle::Lifecycle,
 };
 
-/// Several times the largest append.
+/// Several times the largest Raft append message.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// More than a server should hold in memory.
 const MAX_SNAPSHOT_BYTES: usize = 4 << 30;

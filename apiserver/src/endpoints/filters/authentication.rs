@@ -34,6 +34,7 @@ pub async fn authenticate(
 ) -> Result<Arc<Identity>, Status> {
     websocket::extract_token(headers);
     match peer {
+        // No client certificate, on a route that requires one: ignore any bearer token.
         Peer::Tls(None) if target.route.as_ref().is_ok_and(requires_member_certificate) => {
             Ok(Arc::new(Identity::anonymous()))
         }

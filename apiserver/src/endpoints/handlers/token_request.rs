@@ -45,6 +45,7 @@ pub async fn create(mut context: RequestContext) -> Result<Response<Body>, Statu
         .storage
         .find(&context.target.kind, namespace, name)?
         .ok_or_else(|| Status::not_found(&context.target.kind, name))?;
+    // Default the spec so that admission sees it complete. It is checked again afterwards.
     request["spec"]["expirationSeconds"] = expiration_seconds(&context, &request["spec"]["expirationSeconds"])?.into();
     request["spec"]["audiences"] = json!(audiences(&request["spec"])?);
     let dry_run = options::dry_run(&context.query)?;

@@ -146,7 +146,7 @@ async fn stopping(app: Arc<App>, kind: Arc<Kind>) {
         let served = current.by_plural(&kind.group, &kind.version, &kind.plural);
         served.is_some_and(|served| Arc::ptr_eq(served, &kind))
     };
-    // A dropped sender also means shutdown.
+    // A dropped sender also means shutdown. Only custom resources have `stored_as`; built-in kinds never change.
     tokio::select! {
         _ = stop.wait_for(|stopping| *stopping) => {}
         _ = partitioned.wait_for(|partitioned| *partitioned) => {}
@@ -306,7 +306,8 @@ struct Encoder {
 }
 
 impl Encoder {
-    /// Whether identical watches get the same bytes. Not so for tables, whose first event differs.
+    /// Whether identical watches share encoded frames: only JSON that is sent as stored, and protobuf. Tables could
+    /// not, since their first event differs.
     fn is_shared(&self) -> bool {
         self.view.is_plain() || self.view.is_protobuf()
     }
@@ -324,8 +325,8 @@ impl Encoder {
         let app = self.app.clone();
         let mut out = Vec::new();
         for event in &batch.events {
-            if let Some((kind, kv)) = self.visible_event(event)? {
-                self.event(&mut out, kind, &app.storage.store.decrypt_cached(kv)?.value, event.kv.mod_revision);
+            if let Some((event_type, kv)) = self.visible_event(event)? {
+                self.event(&mut out, event_type, &app.storage.store.decrypt_cached(kv)?.value, event.kv.mod_revision);
             }
         }
         Ok(out.into())
@@ -353,11 +354,11 @@ impl Encoder {
         })
     }
 
-    fn event(&mut self, out: &mut Vec<u8>, kind: &str, value: &Bytes, revision: u64) {
+    fn event(&mut self, out: &mut Vec<u8>, event_type: &str, value: &Bytes, revision: u64) {
         if self.view.is_plain() {
             out.reserve(value.len() + storage::codec::MAX_SPLICE_BYTES + 64);
             out.extend_from_slice(b"{\"type\":\"");
-            out.extend_from_slice(kind.as_bytes());
+            out.extend_from_slice(event_type.as_bytes());
             out.extend_from_slice(b"\",\"object\":");
             storage::codec::splice(out, value, revision);
             out.extend_from_slice(b"}\n");
@@ -366,12 +367,12 @@ impl Encoder {
         if self.view.is_protobuf()
             && let Ok(object) = response::protobuf::object(&self.view.kind, value, revision)
         {
-            return response::protobuf::event(out, kind, &object);
+            return response::protobuf::event(out, event_type, &object);
         }
         let object = self.app.storage.parse_cache.get(value, revision);
         let rendered = self.view.shape(&object, self.header);
         self.header = Header::Omit;
-        line(out, &self.view, kind, &rendered);
+        line(out, &self.view, event_type, &rendered);
     }
 
     fn bookmark(&self, revision: u64, end: StateEnd) -> Bytes {
@@ -410,11 +411,14 @@ fn content_type(view: &View) -> &'static str {
     }
 }
 
-fn line(out: &mut Vec<u8>, view: &View, kind: &str, object: &Value) {
+/// Appends one event in the view's format: a JSON line or a protobuf frame.
+fn line(out: &mut Vec<u8>, view: &View, event_type: &str, object: &Value) {
     match view.form.format {
-        Format::Protobuf { .. } => response::protobuf::event(out, kind, &protobuf::encode(object).unwrap_or_default()),
+        Format::Protobuf { .. } => {
+            response::protobuf::event(out, event_type, &protobuf::encode(object).unwrap_or_default())
+        }
         Format::Json | Format::Yaml => {
-            out.extend_from_slice(json!({"type": kind, "object": object}).to_string().as_bytes());
+            out.extend_from_slice(json!({"type": event_type, "object": object}).to_string().as_bytes());
             out.push(b'\n');
         }
     }

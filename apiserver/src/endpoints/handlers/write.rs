@@ -82,16 +82,16 @@ fn success(form: Form) -> Response<Body> {
     response::success(StatusCode::CREATED, form)
 }
 
-/// Parses the request into a write, with any admission warnings so far.
+/// Parses the request into a write, with any admission warnings so far. A Binding or Eviction is admitted here.
 async fn parse_write(context: &mut RequestContext) -> Result<(Write, Vec<String>), Status> {
     let mut warnings = Vec::new();
     let (mut dry_run, validation) = (options::dry_run(&context.query)?, options::field_validation(&context.query)?);
     let content_type = header_text(&context.parts.headers, header::CONTENT_TYPE).to_owned();
     let is_apply = context.target.verb == Verb::Patch && negotiation::media_type(&content_type) == APPLY_MEDIA_TYPE;
     let operation = if is_apply { Operation::Apply } else { Operation::Update };
-    let name =
+    let manager_name =
         options::field_manager(&context.query, header_text(&context.parts.headers, header::USER_AGENT), operation)?;
-    let manager = write::manager(&name, operation, &context.target);
+    let manager = write::manager(&manager_name, operation, &context.target);
     let bytes = body::read(std::mem::take(&mut context.body)).await?;
     let op = match (context.target.verb, context.target.action()) {
         // A create of the `bindings` resource. Run admission on the Binding, then treat the request as a write to

@@ -32,7 +32,7 @@ const HISTORY_RETENTION: Duration = Duration::from_secs(15 * 60);
 
 /// What the rotation task waits for.
 enum Wait {
-    /// The next rotation request.
+    /// Nothing to do until the key record or the membership changes, or the primary key reaches its usage limit.
     NextRotation,
     Retry,
     /// Compaction up to this revision.
@@ -139,7 +139,7 @@ impl EncryptedStore {
         }
     }
 
-    /// Rewrites every value that is not in its target form.
+    /// Rewrites every value that is not yet encrypted with the primary key, or, outside `resources`, not yet plaintext.
     async fn rewrite(&self, ring: &Keyring, resources: &[String]) -> Result<(), Status> {
         let pending: Vec<Bytes> = outdated(&self.store.snapshot(), ring, resources).map(|kv| kv.key.clone()).collect();
         let mut failed = Vec::new();
@@ -185,6 +185,7 @@ impl EncryptedStore {
     }
 }
 
+/// Returns the raw values of all API objects.
 pub(super) fn registry(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<KeyValue>> {
     let range = keys::Range::prefix(keys::REGISTRY.into());
     snapshot.range(&range.start..&range.end)

@@ -41,7 +41,7 @@ impl EncryptedStore {
             "keys": ring.record.keys.iter().map(key).collect::<Vec<_>>(),
             "remaining": remaining,
             "lastError": last_error,
-            // The same values under their deprecated names.
+            // The same values under their deprecated names. `minik8s check` still reads `left`.
             "left": remaining,
             "trouble": last_error,
         }))

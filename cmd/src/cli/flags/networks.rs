@@ -55,7 +55,8 @@ const DEFAULT_SERVICE_CIDR: &str = "10.96.0.0/16";
 const DEFAULT_CLUSTER_DNS: &str = "10.96.0.10";
 
 impl Networks {
-    /// Formats the non-default network flags, which an additional server must be started with too.
+    /// Formats the non-default network flags, which an additional server must be started with too. Each has a
+    /// leading space.
     pub fn non_default_flags(&self) -> String {
         let mut defaults =
             Networks { cluster_dns: DEFAULT_CLUSTER_DNS.parse().unwrap_or(self.cluster_dns), ..self.clone() };

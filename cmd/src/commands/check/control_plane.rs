@@ -200,6 +200,7 @@ fn audit_retention(cluster: &Cluster) -> Verdict {
 
 fn audit_coverage(cluster: &Cluster) -> Verdict {
     let audit = &cluster.settings["audit"];
+    // `missed` lists the security-relevant requests that the audit policy does not log.
     let missed: Vec<String> = items(audit, "missed").iter().filter_map(Value::as_str).map(str::to_owned).collect();
     match (audit.is_null(), missed.is_empty()) {
         (true, _) => skip("audit logging is disabled"),
@@ -216,7 +217,7 @@ fn encryption(cluster: &Cluster) -> Verdict {
             "start all servers with --encrypt secrets, then run: minik8s encryption rotate",
         );
     }
-    // `left` is the deprecated name of `remaining`, which servers of every release send.
+    // Read `left`, the deprecated name of `remaining`, because servers of every release send it.
     match status["left"].as_u64() {
         Some(0) => pass("encrypted with AES-256-GCM"),
         remaining => fail(

@@ -240,7 +240,8 @@ fn drops(context: &Value, capability: &str) -> bool {
 }
 
 fn may_be_root(pod_spec: &Value) -> bool {
-    // `None` if this context does not decide it. A container's context takes precedence over the pod's.
+    // `None` if this context has neither `runAsNonRoot: true` nor `runAsUser`. Only then does a container's context
+    // fall back to the pod's.
     let runs_as_root = |security_context: &Value| match (
         security_context["runAsNonRoot"].as_bool(),
         security_context["runAsUser"].as_i64(),
@@ -254,6 +255,7 @@ fn may_be_root(pod_spec: &Value) -> bool {
     })
 }
 
+/// Host network pods do not count: check 5.2.5 reports them.
 fn uses_host_ports(pod_spec: &Value) -> bool {
     let has_host_port = |port: &Value| port["hostPort"].as_u64().is_some_and(|port| port != 0);
     !is_true(pod_spec, "hostNetwork")

@@ -55,7 +55,7 @@ impl PendingAllocation {
     }
 }
 
-/// Fills in the directories, ports and CIDRs that the user did not set.
+/// Fills in the directories, ports and CIDRs that the user did not set. Returns the values in effect, to be persisted.
 pub async fn apply_defaults(flags: &mut Dev, name: &str) -> Result<PendingAllocation> {
     ensure!(
         name.len() <= MAX_NAME_LEN && api::validation::names::dns1123_label(name).is_empty(),

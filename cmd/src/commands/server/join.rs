@@ -30,7 +30,8 @@ pub fn token_file(data_dir: &Path) -> String {
     "the file server-token in a server's --data-dir".to_owned()
 }
 
-/// The file that records the URL through which a superseded server must rejoin.
+/// The file that records the URL through which this server must rejoin, after the cluster was restored or recovered
+/// without it.
 fn rejoin_file(data_dir: &Path) -> PathBuf {
     data_dir.join("rejoin")
 }
@@ -108,7 +109,7 @@ pub async fn join(
                 Ok(response) => break 'joined response,
                 Err(JoinFailure::Fatal(error)) => bail!("join {server}: {error}"),
                 Err(JoinFailure::WrongCluster(reason)) => bail!("join {server}: {reason}"),
-                // Log each distinct error once.
+                // Log an error only if it differs from the previous one.
                 Err(JoinFailure::Retryable(reason) | JoinFailure::NameInUse(reason)) if reason != last_reported => {
                     tracing::warn!(server, reason, "failed to join the cluster; retrying");
                     last_reported = reason;

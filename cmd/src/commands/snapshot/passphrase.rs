@@ -53,7 +53,8 @@ impl Passphrase {
         Ok(passphrase)
     }
 
-    /// Accepts any length: a byte order mark may have counted towards the minimum when the snapshot was saved.
+    /// Like [`Self::read`], but accepts any non-empty passphrase: a byte order mark may have counted towards the
+    /// minimum length when the snapshot was saved.
     pub fn read_to_decrypt(file: &Path) -> Result<Passphrase> {
         let passphrase = Self::parse(&Self::content(file)?);
         ensure!(!passphrase.bytes.is_empty(), "the passphrase file {} is empty", file.display());

@@ -38,7 +38,8 @@ impl Controller for ServiceCounter {
     }
 }
 
-/// Returns an executor for a cluster with one namespace and one Service, in which Services cannot be listed.
+/// Returns an executor for a cluster with one namespace and one Service, in which Services cannot be listed until
+/// the test clears `undecodable_resource`.
 async fn cluster_with_unlistable_services() -> (FakeServer, Executor) {
     let fake = FakeServer::default();
     fake.state().undecodable_resource = "services";

@@ -1,5 +1,6 @@
 //! A typical kube-rs controller, and a client that exercises it. Each shop (a ConfigMap) owns a Deployment, and has a
-//! finalizer that holds its deletion until the controller has reported it. `KUBECONFIG` selects the cluster.
+//! finalizer that holds its deletion until the controller has recorded a `Closed` event. `KUBECONFIG` selects the
+//! cluster.
 
 use std::{sync::Arc, time::Duration};
 
@@ -121,10 +122,11 @@ async fn exercise_controller(client: Client, shops: Api<ConfigMap>, deployments:
     await_condition(deployments.clone(), "corner", conditions::is_deployment_completed()).await?;
     println!("opened again");
 
-    let [shop, deployment] = [shop.uid(), deployments.get("corner").await?.uid()].map(Option::unwrap_or_default);
+    let [shop_uid, deployment_uid] =
+        [shop.uid(), deployments.get("corner").await?.uid()].map(Option::unwrap_or_default);
     shops.delete("corner", &DeleteParams::default()).await?;
-    await_condition(shops, "corner", conditions::is_deleted(&shop)).await?;
-    await_condition(deployments.clone(), "corner", conditions::is_deleted(&deployment)).await?;
+    await_condition(shops, "corner", conditions::is_deleted(&shop_uid)).await?;
+    await_condition(deployments.clone(), "corner", conditions::is_deleted(&deployment_uid)).await?;
     let events: Api<EventObject> = Api::default_namespaced(client);
     let closed_events: Vec<EventObject> = events.list(&ListParams::default().fields("reason=Closed")).await?.items;
     ensure!(closed_events.len() == 1, "{closed_events:?}");

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use e2e::{Cluster, wait::seconds};
 use serde_json::{Value, json};
 
-/// Each Service targets one port of both pods, counting from 8000.
+/// Each Service targets one port of both pods, counting from 8000. `rest` is the default backend.
 const SERVICES: [&str; 7] = ["exact", "foo", "aaa", "aaa-bbb", "wild", "named", "rest"];
 
 /// Host, path, path type and Service.
@@ -52,12 +52,13 @@ const CASES: [(&str, Option<&str>); 22] = [
 ];
 
 /// A backend on port 9 that upgrades to a protocol in which it sends a greeting and then echoes.
+/// Its Service and host are named `switch`, for "101 Switching Protocols".
 const UPGRADE_BACKEND: &str = r"while read -r line && [ ${#line} -gt 1 ]; do :; done
     printf 'HTTP/1.1 101 Go\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\nhello\n'; cat";
 
 #[test]
 fn ingress_routing_is_conformant() -> Result<()> {
-    let cluster = Cluster::start("led", &["a"])?;
+    let cluster = Cluster::start("ingresses", &["a"])?;
     deploy(&cluster)?;
     let (node, ca) = (&cluster.workers[0].host.address, cluster.path("tls.crt"));
     let curl = |args: &str| {

@@ -103,7 +103,7 @@ impl Mesh {
         &self.cluster.workers[node].host
     }
 
-    /// Whether a node tunnels packets for another node's pod, per IP family.
+    /// Whether a node tunnels packets for another node's pod, per IP family. Nodes are indexes into [`NODES`].
     fn is_tunnelled(&self, from: usize, to: usize) -> Result<[bool; 2]> {
         let route = |ip: IpAddr| self.host(from).sh(&format!("ip route get {ip}"));
         let [v4, v6] = self.pods[to].ips.map(route);
@@ -202,7 +202,7 @@ fn rules_are_restored_after_flush() -> Result<()> {
 
 #[test]
 fn host_firewalls_pass_pod_traffic_and_keep_their_rules() -> Result<()> {
-    let mesh = Mesh::start("walls", |_, hosts| {
+    let mesh = Mesh::start("firewalls", |_, hosts| {
         hosts.iter().zip([STRICT, FIREWALLD, STRICT]).try_for_each(|(host, rules)| nft(host, rules))?;
         nft(&hosts[2], FIREWALLD)
     })?;
@@ -217,7 +217,7 @@ fn host_firewalls_pass_pod_traffic_and_keep_their_rules() -> Result<()> {
 
 #[test]
 fn pod_traffic_recovers_from_address_conflict() -> Result<()> {
-    let mesh = Mesh::start("twice", |_, _| Ok(()))?;
+    let mesh = Mesh::start("conflict", |_, _| Ok(()))?;
     let (client_host, [a, b, _]) = (&mesh.cluster.client_host, [0, 1, 2].map(|node| mesh.host(node)));
     let external = Netns::host("x", client_host)?;
     external.serve(8080)?;

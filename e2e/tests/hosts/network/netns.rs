@@ -34,7 +34,9 @@ pub struct Netns {
 pub enum Outcome {
     /// The name of the responder, and the client address that it saw.
     Responded(String, IpAddr),
+    /// The connection was refused, or ended without a valid greeting.
     Refused,
+    /// No reply in time, or any other error.
     TimedOut,
 }
 

@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 use super::netns::{Netns, Outcome, cluster_ips, pod, service};
 
 /// Source, destination and expected result. `a` and `b` are nodes, `a.pods` is a's address in its pod CIDR, and `x` and
-/// `m` are external hosts. The pods `client` and `near` run on `a`; `far` and `shy` run on `b`. [`POLICY`] isolates
-/// `shy`. The other names are defined in [`services`].
+/// `m` are external hosts. The pods `client` and `near` run on `a`; `far` and `isolated` run on `b`. [`POLICY`] selects
+/// `isolated`. `external` is an external IP of the Service `plain`. The other names are defined in [`services`].
 ///
 /// `far sees client` means that `far` responds and sees the source address of `client`. `silent` is a timeout.
 const CASES: [(&str, &str, &str); 37] = [
@@ -36,15 +36,15 @@ const CASES: [(&str, &str, &str); 37] = [
     ("client", "empty:80/udp", "refused"),
     ("client", "sticky:80", "far sees client"),
     ("client", "nearest:80", "near sees client"),
-    ("client", "leaving:80", "far sees client"),
-    ("client", "beyond:80", "x sees a"),
+    ("client", "terminating:80", "far sees client"),
+    ("client", "off-cluster:80", "x sees a"),
     // A cluster IP from a ServiceCIDR that was added later
-    ("client", "further:80", "far sees client"),
-    ("client", "further:81", "refused"),
-    ("a", "further:80", "far sees a"),
+    ("client", "extra-cidr:80", "far sees client"),
+    ("client", "extra-cidr:81", "refused"),
+    ("a", "extra-cidr:80", "far sees a"),
     // internalTrafficPolicy: Local
-    ("client", "inner:80", "silent"),
-    ("shy", "inner:80", "far sees shy"),
+    ("client", "internal-local:80", "silent"),
+    ("isolated", "internal-local:80", "far sees isolated"),
     // Node ports, and one with externalTrafficPolicy: Local
     ("x", "a:30080", "far sees a"),
     ("x", "a:30080/udp", "far sees a"),
@@ -60,19 +60,19 @@ const CASES: [(&str, &str, &str); 37] = [
     ("x", "a:8081", "near sees x"),
     ("far", "a:8081", "near sees b"),
     // A policy that allows ingress only from client over TCP, and egress only to far
-    ("client", "shy:8080", "shy sees client"),
-    ("client", "guarded:80", "shy sees client"),
+    ("client", "isolated:8080", "isolated sees client"),
+    ("client", "guarded:80", "isolated sees client"),
     ("client", "guarded:80/udp", "silent"),
     ("near", "guarded:80", "silent"),
-    ("shy", "near:8080", "silent"),
+    ("isolated", "near:8080", "silent"),
 ];
 
 const POLICY: &str = "
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata: {name: shy}
+metadata: {name: isolated}
 spec:
-  podSelector: {matchLabels: {app: shy}}
+  podSelector: {matchLabels: {app: isolated}}
   ingress: [{from: [{podSelector: {matchLabels: {app: client}}}], ports: [{port: 8080}]}]
   egress: [{to: [{podSelector: {matchLabels: {app: far}}}]}]
 ";
@@ -80,7 +80,7 @@ spec:
 const EXTRA_SERVICE_CIDR: &str = "---
 apiVersion: networking.k8s.io/v1
 kind: ServiceCIDR
-metadata: {name: further}
+metadata: {name: extra-cidr}
 spec: {cidrs: [10.201.0.0/24, 'fd00:201::/120']}
 ";
 
@@ -123,7 +123,7 @@ impl Fixture {
     fn new() -> Result<Fixture> {
         let cluster = Cluster::start_with("verdicts", &["a", "b"], IpFamilies::Both)?;
         let mut pods =
-            [("near", "a"), ("far", "b"), ("client", "a"), ("shy", "b")].map(|it| pod("default", it.0, it.1));
+            [("near", "a"), ("far", "b"), ("client", "a"), ("isolated", "b")].map(|it| pod("default", it.0, it.1));
         pods[0]["spec"]["containers"][0]["ports"] = json!([{"containerPort": 8080, "hostPort": 8081}]);
         pods[..2].iter_mut().for_each(|pod| pod["metadata"]["labels"]["is"] = "both".into());
         let mut namespaces = Netns::pods(&cluster, &pods)?;
@@ -223,13 +223,13 @@ fn services(addresses: &BTreeMap<String, [IpAddr; 2]>) -> Vec<Value> {
         ("empty", json!({"selector": {"app": "nobody"}})),
         ("sticky", json!({"sessionAffinity": "ClientIP"})),
         ("nearest", json!({"selector": {"is": "both"}, "trafficDistribution": "PreferSameNode"})),
-        ("leaving", json!({"selector": null})),
-        ("beyond", json!({"selector": null})),
-        ("further", json!({"clusterIP": "10.201.0.7", "clusterIPs": ["10.201.0.7", "fd00:201::7"]})),
-        ("inner", json!({"internalTrafficPolicy": "Local"})),
-        ("outer", json!({"type": "NodePort", "externalTrafficPolicy": "Local", "ports": [port(80, 30081)]})),
-        ("some", json!({"type": "LoadBalancer", "loadBalancerSourceRanges": only_x, "ports": [port(8000, 30082)]})),
-        ("guarded", json!({"selector": {"app": "shy"}})),
+        ("terminating", json!({"selector": null})),
+        ("off-cluster", json!({"selector": null})),
+        ("extra-cidr", json!({"clusterIP": "10.201.0.7", "clusterIPs": ["10.201.0.7", "fd00:201::7"]})),
+        ("internal-local", json!({"internalTrafficPolicy": "Local"})),
+        ("external-local", json!({"type": "NodePort", "externalTrafficPolicy": "Local", "ports": [port(80, 30081)]})),
+        ("ranges", json!({"type": "LoadBalancer", "loadBalancerSourceRanges": only_x, "ports": [port(8000, 30082)]})),
+        ("guarded", json!({"selector": {"app": "isolated"}})),
     ];
     let mut objects = Vec::from(specs.map(|(name, spec)| {
         let mut service = service(name, "far");
@@ -242,8 +242,8 @@ fn services(addresses: &BTreeMap<String, [IpAddr; 2]>) -> Vec<Value> {
         let terminating = json!({"ready": false, "serving": true, "terminating": true});
         let unready = json!({"ready": false, "serving": false});
         for (name, endpoints) in [
-            ("leaving", vec![endpoint("near", unready), endpoint("far", terminating)]),
-            ("beyond", vec![endpoint("x", json!({}))]),
+            ("terminating", vec![endpoint("near", unready), endpoint("far", terminating)]),
+            ("off-cluster", vec![endpoint("x", json!({}))]),
         ] {
             objects.push(json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": kind,
                 "metadata": {"name": format!("{name}-{family}"), "labels": {"kubernetes.io/service-name": name}},

@@ -10,8 +10,8 @@ fn zone() -> Zone {
     Zone { domain: "cluster.local".into(), networks, server: "10.96.0.10".parse().unwrap() }
 }
 
-/// `own`, `odd` and `unready` are headless Services, and `odd` has a different port number on each pod. `out`,
-/// `address` and `loop` are ExternalName Services.
+/// `headless`, `mixed` and `unready` are headless Services, and `mixed` has a different port number on each pod.
+/// `external`, `address` and `loop` are ExternalName Services.
 fn index() -> Index {
     let mut index = Index::default();
     for name in ["default", "empty"] {
@@ -23,27 +23,27 @@ fn index() -> Index {
     };
     let web = json!([{"name": "http", "port": 80}, {"name": "dns", "port": 53, "protocol": "UDP"}]);
     service("web", json!({"clusterIP": "10.96.1.1", "clusterIPs": ["10.96.1.1", "fd00::1"], "ports": web}));
-    service("own", json!({"clusterIP": "None", "ports": [{"name": "http", "port": 80, "targetPort": 8080}]}));
-    service("odd", json!({"clusterIP": "None", "ports": [{"name": "http", "port": 80, "targetPort": "web"}]}));
+    service("headless", json!({"clusterIP": "None", "ports": [{"name": "http", "port": 80, "targetPort": 8080}]}));
+    service("mixed", json!({"clusterIP": "None", "ports": [{"name": "http", "port": 80, "targetPort": "web"}]}));
     service("unready", json!({"clusterIP": "None"}));
-    service("out", json!({"type": "ExternalName", "externalName": "example.com"}));
+    service("external", json!({"type": "ExternalName", "externalName": "example.com"}));
     service("address", json!({"type": "ExternalName", "externalName": "192.0.2.1"}));
     service("loop", json!({"type": "ExternalName", "externalName": "web.default.svc.cluster.local"}));
     let mut serial = 0;
     let mut slice_at = |service: &str, port: u16, endpoints: Value| {
         serial += 1;
-        let name = if service == "odd" { format!("odd-{serial}") } else { format!("{service}-x") };
+        let name = if service == "mixed" { format!("mixed-{serial}") } else { format!("{service}-x") };
         let object = json!({"addressType": "IPv4", "ports": [{"name": "http", "port": port}],
                 "endpoints": endpoints, "metadata": {"name": name, "namespace": "default",
                     "labels": {"kubernetes.io/service-name": service}}});
         index.set_slice(None, Some(&Arc::new(serde_json::from_value(object).unwrap())));
     };
-    slice_at("odd", 8081, json!([{"addresses": ["10.244.1.7"], "hostname": "h1"}]));
-    slice_at("odd", 8082, json!([{"addresses": ["10.244.1.8"], "hostname": "h2"}]));
-    slice_at("odd", 8083, json!([{"addresses": ["10.244.1.9"], "conditions": {"ready": false}}]));
+    slice_at("mixed", 8081, json!([{"addresses": ["10.244.1.7"], "hostname": "h1"}]));
+    slice_at("mixed", 8082, json!([{"addresses": ["10.244.1.8"], "hostname": "h2"}]));
+    slice_at("mixed", 8083, json!([{"addresses": ["10.244.1.9"], "conditions": {"ready": false}}]));
     let mut slice = |service: &str, endpoints: Value| slice_at(service, 8080, endpoints);
     slice(
-        "own",
+        "headless",
         json!([
             {"addresses": ["10.244.1.2"], "hostname": "db-0", "conditions": {"ready": true}},
             {"addresses": ["10.244.1.3"], "conditions": {}},
@@ -54,8 +54,8 @@ fn index() -> Index {
     index
 }
 
-/// Formats a lookup result: sorted record data, with additionals after `+`. An empty string is NODATA, and `elsewhere`
-/// is a name outside the zone.
+/// Formats a lookup result: sorted record data, with additionals after `+`. An empty string is NODATA. SRV data reads
+/// `<priority> <weight> <port> <target>`.
 fn lookup(name: &str, kind: RecordType) -> String {
     let texts = |records: &[Record]| {
         let mut rendered: Vec<String> = records.iter().map(|record| record.data.to_string()).collect();
@@ -67,8 +67,8 @@ fn lookup(name: &str, kind: RecordType) -> String {
         Resolution::Records { answers, additionals } => format!("{} + {}", texts(&answers), texts(&additionals)),
         Resolution::Alias { target, .. } => format!("-> {target}"),
         Resolution::NxDomain => "no such name".into(),
-        Resolution::OutOfZone => "elsewhere".into(),
-        Resolution::NotSynced => "not yet".into(),
+        Resolution::OutOfZone => "out of zone".into(),
+        Resolution::NotSynced => "not synced".into(),
     }
 }
 
@@ -96,32 +96,32 @@ fn resolves_cluster_names() {
         ("10-244-1-7.web.default.svc.cluster.local.", A, "no such name"),
         ("web.empty.svc.cluster.local.", A, "no such name"),
         ("web.default.svc.cluster.local.default.svc.cluster.local.", A, "no such name"),
-        ("own.default.svc.cluster.local.", A, "10.244.1.2, 10.244.1.3"),
-        ("own.default.svc.cluster.local.", AAAA, ""),
-        ("db-0.own.default.svc.cluster.local.", A, "10.244.1.2"),
-        ("10-244-1-3.own.default.svc.cluster.local.", A, "10.244.1.3"),
-        ("db-2.own.default.svc.cluster.local.", A, "no such name"),
+        ("headless.default.svc.cluster.local.", A, "10.244.1.2, 10.244.1.3"),
+        ("headless.default.svc.cluster.local.", AAAA, ""),
+        ("db-0.headless.default.svc.cluster.local.", A, "10.244.1.2"),
+        ("10-244-1-3.headless.default.svc.cluster.local.", A, "10.244.1.3"),
+        ("db-2.headless.default.svc.cluster.local.", A, "no such name"),
         (
-            "_http._tcp.own.default.svc.cluster.local.",
+            "_http._tcp.headless.default.svc.cluster.local.",
             SRV,
-            "0 100 8080 10-244-1-3.own.default.svc.cluster.local., 0 100 8080 db-0.own.default.svc.cluster.local. + \
-                 10.244.1.2, 10.244.1.3",
+            "0 100 8080 10-244-1-3.headless.default.svc.cluster.local., \
+                 0 100 8080 db-0.headless.default.svc.cluster.local. + 10.244.1.2, 10.244.1.3",
         ),
         // Each pod's own number for the port, and none of a pod that is not ready.
         (
-            "_http._tcp.odd.default.svc.cluster.local.",
+            "_http._tcp.mixed.default.svc.cluster.local.",
             SRV,
-            "0 100 8081 h1.odd.default.svc.cluster.local., 0 100 8082 h2.odd.default.svc.cluster.local. + 10.244.1.7, \
-                 10.244.1.8",
+            "0 100 8081 h1.mixed.default.svc.cluster.local., 0 100 8082 h2.mixed.default.svc.cluster.local. + \
+                 10.244.1.7, 10.244.1.8",
         ),
         ("unready.default.svc.cluster.local.", A, "no such name"),
         ("kube-dns.kube-system.svc.cluster.local.", A, "10.96.0.10"),
         ("kube-dns.kube-system.svc.cluster.local.", AAAA, ""),
         ("kube-dns.default.svc.cluster.local.", A, "no such name"),
         ("a.kube-dns.kube-system.svc.cluster.local.", A, "no such name"),
-        ("out.default.svc.cluster.local.", A, "-> example.com."),
-        ("out.default.svc.cluster.local.", CNAME, "example.com."),
-        ("a.out.default.svc.cluster.local.", A, "no such name"),
+        ("external.default.svc.cluster.local.", A, "-> example.com."),
+        ("external.default.svc.cluster.local.", CNAME, "example.com."),
+        ("a.external.default.svc.cluster.local.", A, "no such name"),
         ("10-1-2-3.default.pod.cluster.local.", A, "10.1.2.3"),
         ("10-1-2-3.default.pod.cluster.local.", AAAA, ""),
         ("10-1-2.default.pod.cluster.local.", A, "no such name"),
@@ -132,8 +132,8 @@ fn resolves_cluster_names() {
             "web.default.svc.cluster.local.",
         ),
         ("1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.1.0.0.0.0.0.d.f.ip6.arpa.", PTR, "no such name"),
-        ("1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.2.0.0.0.0.0.d.f.ip6.arpa.", PTR, "elsewhere"),
-        ("0.0.d.f.ip6.arpa.", PTR, "elsewhere"),
+        ("1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.2.0.0.0.0.0.d.f.ip6.arpa.", PTR, "out of zone"),
+        ("0.0.d.f.ip6.arpa.", PTR, "out of zone"),
         ("10-1-2-3.nowhere.pod.cluster.local.", A, "no such name"),
         ("default.svc.cluster.local.", A, ""),
         ("empty.svc.cluster.local.", A, ""),
@@ -142,14 +142,14 @@ fn resolves_cluster_names() {
         ("cluster.local.", A, ""),
         ("other.cluster.local.", A, "no such name"),
         ("dns-version.cluster.local.", TXT, "1.1.0"),
-        ("notcluster.local.", A, "elsewhere"),
-        ("example.com.", A, "elsewhere"),
+        ("notcluster.local.", A, "out of zone"),
+        ("example.com.", A, "out of zone"),
         ("1.1.96.10.in-addr.arpa.", PTR, "web.default.svc.cluster.local."),
-        ("2.1.244.10.in-addr.arpa.", PTR, "db-0.own.default.svc.cluster.local."),
+        ("2.1.244.10.in-addr.arpa.", PTR, "db-0.headless.default.svc.cluster.local."),
         ("6.1.244.10.in-addr.arpa.", PTR, "no such name"),
         ("1.1.96.10.in-addr.arpa.", A, ""),
-        ("8.8.8.8.in-addr.arpa.", PTR, "elsewhere"),
-        ("96.10.in-addr.arpa.", SOA, "elsewhere"),
+        ("8.8.8.8.in-addr.arpa.", PTR, "out of zone"),
+        ("96.10.in-addr.arpa.", SOA, "out of zone"),
     ] {
         assert_eq!(lookup(name, kind), expected, "{name} {kind}");
     }
@@ -173,7 +173,7 @@ fn index_drops_removed_services_and_slices() {
     let mut index = index();
     let ip: IpAddr = "10.244.1.2".parse().unwrap();
     assert_eq!(index.by_endpoint_ip(ip).count(), 1);
-    let headless = Key::new("default", "own");
+    let headless = Key::new("default", "headless");
     let service = index.service(&headless).cloned();
     index.set_service(&headless, None);
     assert_eq!(index.by_endpoint_ip(ip).count(), 0, "without a service, endpoints have no names");
@@ -186,7 +186,7 @@ fn index_drops_removed_services_and_slices() {
     }
     index.set_service(&Key::new("default", "web"), None);
     assert_eq!(index.by_cluster_ip("10.96.1.1".parse().unwrap()), None);
-    assert!(index.slices(&Key::new("default", "own")).is_empty());
+    assert!(index.slices(&Key::new("default", "headless")).is_empty());
 }
 
 #[test]
@@ -194,10 +194,10 @@ fn srv_answer_is_bounded() {
     let endpoints: Vec<Value> = (0..250).map(|n| json!({"addresses": [format!("10.244.9.{n}")]})).collect();
     let ports: Vec<Value> = (1..=100).map(|port| json!({"name": format!("p{port}"), "port": port})).collect();
     let slice = json!({"addressType": "IPv4", "ports": ports, "endpoints": endpoints,
-        "metadata": {"name": "large", "namespace": "default", "labels": {"kubernetes.io/service-name": "own"}}});
+        "metadata": {"name": "large", "namespace": "default", "labels": {"kubernetes.io/service-name": "headless"}}});
     let mut index = index();
     index.set_slice(None, Some(&Arc::new(serde_json::from_value(slice).unwrap())));
-    let name = Name::from_ascii("own.default.svc.cluster.local.").unwrap();
+    let name = Name::from_ascii("headless.default.svc.cluster.local.").unwrap();
     let Resolution::Records { answers, .. } = zone().resolve(Some(&index), &name, RecordType::SRV) else { panic!() };
-    assert!((1..=4096).contains(&answers.len()), "{} records", answers.len());
+    assert!((1..=MAX_SRV_RECORDS).contains(&answers.len()), "{} records", answers.len());
 }

@@ -133,14 +133,14 @@ impl Attachment {
         if let Some(result) = result {
             call.input["prevResult"] = result.clone();
         }
-        let pod = format!(
+        let cni_args = format!(
             "IgnoreUnknown=1;K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name};K8S_POD_INFRA_CONTAINER_ID={uid};K8S_POD_UID={uid}"
         );
         call.environment = vec![
             ("CNI_CONTAINERID", uid.clone()),
             ("CNI_NETNS", self.netns.as_ref().map_or_else(String::new, |netns| netns.display().to_string())),
             ("CNI_IFNAME", POD_LINK.to_owned()),
-            ("CNI_ARGS", pod),
+            ("CNI_ARGS", cni_args),
         ];
         call
     }

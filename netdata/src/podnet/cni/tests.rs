@@ -70,6 +70,7 @@ fn runtime_config_follows_capabilities() {
     let first = json!({"name": "n", "cniVersion": "1.0.0", "type": "a", "mtu": 1400,
         "runtimeConfig": {"ipRanges": [[{"subnet": "10.244.1.0/24"}], [{"subnet": "fd00::/64"}]]}});
     assert_eq!(attachment.add(&attachment.network.plugins[0], None), call("a", first));
+    // The burst is the minimum of 66,000 bytes, in bits.
     let second = json!({"name": "n", "cniVersion": "1.0.0", "type": "b", "prevResult": prev_result, "runtimeConfig": {
         "portMappings": [{"hostPort": 5353, "containerPort": 53, "protocol": "udp", "hostIP": ""}],
         "bandwidth": {"egressRate": 1_000_000, "egressBurst": 528_000}}});

@@ -149,7 +149,7 @@ mod tests {
         netlink::encode(request.into_message(FAMILY_ID), 0)
     }
 
-    /// Prepends the netlink and generic netlink headers.
+    /// Prepends the netlink and generic netlink headers (20 bytes). `command` is 0 to get a device and 1 to set it.
     fn with_headers(command: u8, attributes: &[&[u8]]) -> Vec<u8> {
         let attributes = attributes.concat();
         let length = u32::try_from(20 + attributes.len()).unwrap().to_ne_bytes();
@@ -212,6 +212,7 @@ mod tests {
             pods: pods.iter().copied().collect(),
         };
         let requests = Request::set_peers("wg", &peers.iter().map(set).collect::<Vec<_>>());
+        // 1,000 peers of one entry each, and one peer of 1,000 entries, at 256 entries per message.
         assert_eq!(requests.len(), 8);
         let mut first = Request::set_key_and_port("wg", [1; 32], 7);
         first.0.attributes.push(WireguardAttribute::PublicKey([2; 32]));

@@ -86,6 +86,7 @@ pub enum Step {
 /// Nodes that publish the same key become one peer, so copying a key cannot displace its owner: the holder of the
 /// private key receives the packets for both, and its traffic updates the endpoint.
 pub fn plan<'a>(own_key: &Key, others: impl Iterator<Item = &'a Node>, family: Family) -> Plan {
+    // Hollow (simulated) nodes have no pod network.
     let mut others: Vec<&Node> = others.filter(|node| object::label(*node, HOLLOW_AGENT_LABEL).is_none()).collect();
     others.sort_by_key(|node| object::name(*node));
     let mut plan = Plan::default();
@@ -155,21 +156,22 @@ pub fn overhead(family: Family) -> u32 {
 /// Returns a transaction that replaces the encryption tables.
 ///
 /// Packets with a pod IP may use only the node's own interfaces. They are checked before DNAT and after SNAT, as they
-/// appear on the wire. A peer accepts only this node's podCIDRs as sources, so everything else is masqueraded.
+/// appear on the wire. A peer accepts only this node's podCIDRs as sources, so packets that enter the WireGuard
+/// interface with a source outside the cluster CIDR are masqueraded.
 pub fn rules(names: &Names, cluster_cidr: Dual<Cidr>) -> String {
     let Names { bridge, wireguard, .. } = names;
     // The chain `clear` drops cleartext pod packets. `arriving` and `leaving` are the inbound and outbound hooks.
     let allowed_links = format!("{{ \"lo\", \"{bridge}\", \"{wireguard}\" }}");
-    let family_rules = |pods: Cidr| {
-        let ip = keyword(pods.family());
+    let family_rules = |cidr: Cidr| {
+        let ip = keyword(cidr.family());
         let table = format!("{ip} {}", names.wireguard_table());
         format!(
             "add table {table}
 delete table {table}
 table {table} {{
   chain clear {{
-    {ip} saddr {pods} counter drop
-    {ip} daddr {pods} counter drop
+    {ip} saddr {cidr} counter drop
+    {ip} daddr {cidr} counter drop
   }}
   chain arriving {{
     type filter hook prerouting priority raw; policy accept;
@@ -177,7 +179,7 @@ table {table} {{
   }}
   chain postrouting {{
     type nat hook postrouting priority srcnat + 1; policy accept;
-    oifname \"{wireguard}\" {ip} saddr != {pods} masquerade fully-random
+    oifname \"{wireguard}\" {ip} saddr != {cidr} masquerade fully-random
   }}
   chain leaving {{
     type filter hook postrouting priority srcnat + 10; policy accept;
@@ -219,6 +221,7 @@ mod tests {
 
     #[test]
     fn invalid_annotation_affects_only_its_node() {
+        // Nodes n2 to n8, in the order of `values`. n3 publishes a copy of n2's key, and n6 this node's own key.
         let (good, copy, own, no_port) =
             (annotation_value(2, 51820), annotation_value(2, 7), annotation_value(1, 51820), annotation_value(7, 0));
         let values = [Some(&*good), Some(&copy), None, Some("AAAA:51820"), Some(&own), Some(&no_port), Some("")];
@@ -242,7 +245,7 @@ mod tests {
             ("the interface was re-created", vec![], Some(endpoint_addr), vec![set(Some(endpoint_addr))]),
             ("unchanged", vec![(key, 2)], Some(endpoint_addr), vec![]),
             ("moved", vec![(key, 2)], Some(socket_addr(9, 51820)), vec![set(Some(endpoint_addr))]),
-            ("other pods", vec![(key, 9)], Some(endpoint_addr), vec![set(None)]),
+            ("another podCIDR", vec![(key, 9)], Some(endpoint_addr), vec![set(None)]),
             ("another key", vec![([9; 32], 2)], None, vec![set(Some(endpoint_addr)), Step::Remove([9; 32])]),
         ] {
             let current = current.into_iter().map(|(key, number)| (key, pods(&[number]))).collect();

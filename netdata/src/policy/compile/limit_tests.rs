@@ -15,8 +15,8 @@ fn script(specs: &[Value]) -> String {
     };
     let policies: Vec<Arc<NetworkPolicy>> = specs.iter().enumerate().map(policy).collect();
     let pod = Arc::new(from_value(json!({"metadata": {"name": "p", "namespace": "n"}})).unwrap());
-    let member = LocalPod { ip: [10, 244, 1, 2].into(), pod };
-    compile(&Names::new("0000000a"), NetworkMode::Bridge, Family::V4, &[member], &policies, &[]).script
+    let local_pod = LocalPod { ip: [10, 244, 1, 2].into(), pod };
+    compile(&Names::new("0000000a"), NetworkMode::Bridge, Family::V4, &[local_pod], &policies, &[]).script
 }
 
 /// Addresses in 10.0.0.0/8 of which no two are adjacent.
@@ -53,6 +53,7 @@ fn many_excepts_fit_in_one_rule() {
 
 #[test]
 fn oversized_policy_allows_nothing() {
+    // 90,000 combinations exceed `MAX_PEERS_TIMES_PORTS` in `shared::network_policy`.
     let rule = json!({"from": blocks(&hosts(300)), "ports": ports(300)});
     assert!(script(&[json!({"ingress": [rule]})]).contains(DENY_ALL));
 }
@@ -60,8 +61,10 @@ fn oversized_policy_allows_nothing() {
 #[test]
 fn overlapping_peers_do_not_multiply() {
     let wide = json!({"from": [{"ipBlock": {"cidr": "10.0.0.0/8"}}], "ports": ports(600)});
+    // These sort first and take all `MAX_INLINE_PEERS` places, so the wide block and the hosts would share spans.
     let first = ["1.0.0.0/8", "2.0.0.0/8", "3.0.0.0/8"].map(str::to_owned);
     let narrow = json!({"from": blocks(&[first.to_vec(), hosts(600)].concat()), "ports": [{"port": 2}]});
     let script = script(&[json!({"ingress": [wide]}), json!({"ingress": [narrow]})]);
+    // 10.2.87.1 is the last of the 600 hosts.
     assert!(script.len() < 100_000 && script.contains("10.2.87.1"), "{} bytes", script.len());
 }

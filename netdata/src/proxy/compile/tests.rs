@@ -4,22 +4,23 @@ use shared::views::endpoint_slice::HEADLESS;
 
 use super::*;
 
-const SERVICE: &str = "10.96.1.1";
+const CLUSTER_IP: &str = "10.96.1.1";
 
 fn proxy_config() -> ProxyConfig {
-    let pods = "10.244.0.0/16".parse().unwrap();
     ProxyConfig {
         node_name: "a".into(),
-        cluster_cidr: pods,
+        cluster_cidr: "10.244.0.0/16".parse().unwrap(),
         service_cidr: "10.96.0.0/16".parse().unwrap(),
         cluster_dns: [10, 96, 0, 10].into(),
     }
 }
 
-/// Compiles a Service with one slice. Besides spec fields, `spec` may hold the Service's `metadata` and `status`, and
+/// Compiles a Service with one slice, for node `a` in zone `z`.
+///
+/// Besides spec fields, `spec` may hold the Service's `metadata` and `status`, and
 /// `sliceLabels` for the slice.
 fn rules(spec: Value, endpoints: Value) -> Rules {
-    let mut merged = json!({"clusterIP": SERVICE, "ports": [{"port": 80}]});
+    let mut merged = json!({"clusterIP": CLUSTER_IP, "ports": [{"port": 80}]});
     for (field, value) in spec.as_object().unwrap() {
         merged[field] = value.clone();
     }
@@ -83,10 +84,10 @@ fn selects_ready_or_terminating_endpoints() {
         ),
     ] {
         let rules = rules(json!({}), endpoints);
-        assert_eq!(rules.frontends.get(&vip(SERVICE, 80)), Some(&expected), "{name}");
+        assert_eq!(rules.frontends.get(&vip(CLUSTER_IP, 80)), Some(&expected), "{name}");
     }
     let headless = rules(json!({"sliceLabels": {(HEADLESS): ""}}), two_endpoints());
-    assert_eq!(headless.frontends[&vip(SERVICE, 80)], FrontendAction::Reject);
+    assert_eq!(headless.frontends[&vip(CLUSTER_IP, 80)], FrontendAction::Reject);
 }
 
 #[test]
@@ -129,7 +130,7 @@ fn follows_topology_hints() {
         let expected = balance(&expected.iter().map(String::as_str).collect::<Vec<_>>());
         let external = json!({"ports": [{"port": 80, "nodePort": 30080}]});
         let rules = rules(external, endpoints);
-        assert_eq!(rules.frontends.get(&vip(SERVICE, 80)), Some(&expected), "{name}");
+        assert_eq!(rules.frontends.get(&vip(CLUSTER_IP, 80)), Some(&expected), "{name}");
         assert_eq!(rules.frontends.get(&node(FrontendKind::NodePort, 30080)), Some(&expected), "{name}");
     }
     // A Local traffic policy ignores hints.
@@ -137,7 +138,7 @@ fn follows_topology_hints() {
     local_endpoint["nodeName"] = "a".into();
     let endpoints = json!([local_endpoint, hinted(2, &ready, &["z"], &["b"])]);
     let local = rules(json!({"internalTrafficPolicy": "Local"}), endpoints);
-    assert_eq!(local.frontends[&vip(SERVICE, 80)], balance(&["10.244.1.1:8080"]));
+    assert_eq!(local.frontends[&vip(CLUSTER_IP, 80)], balance(&["10.244.1.1:8080"]));
 }
 
 #[test]
@@ -146,11 +147,11 @@ fn udp_flows_to_terminating_endpoints_are_kept() {
     let endpoints = json!([endpoint("10.244.1.2", "a", terminating), endpoint("10.244.2.2", "b", json!({}))]);
     let ports = json!([{"port": 80}, {"name": "b", "port": 53, "protocol": "UDP"}]);
     let rules = rules(json!({"ports": ports}), endpoints);
-    let udp = Frontend { protocol: Protocol::Udp, ..vip(SERVICE, 53) };
+    let udp = Frontend { protocol: Protocol::Udp, ..vip(CLUSTER_IP, 53) };
     assert_eq!(rules.frontends[&udp], balance(&["10.244.2.2:9090"]), "new flows avoid terminating endpoints");
     let serving = ["10.244.1.2:9090", "10.244.2.2:9090"].map(|at| at.parse::<SocketAddr>().unwrap());
     assert_eq!(rules.serving_udp, BTreeSet::from(serving));
-    assert_eq!(rules.allocated_ips, BTreeSet::from([SERVICE.parse().unwrap()]));
+    assert_eq!(rules.allocated_ips, BTreeSet::from([CLUSTER_IP.parse().unwrap()]));
 }
 
 #[test]
@@ -162,7 +163,7 @@ fn applies_local_traffic_policies() {
     let external = json!({"externalTrafficPolicy": "Local", "ports": node_port, "externalIPs": ["192.0.2.1"]});
 
     let local = rules(external.clone(), two_endpoints()).frontends;
-    assert_eq!(local[&vip(SERVICE, 80)], cluster_wide);
+    assert_eq!(local[&vip(CLUSTER_IP, 80)], cluster_wide);
     assert_eq!(local[&vip("192.0.2.1", 80)], cluster_wide, "in-cluster clients ignore the external policy");
     assert_eq!(local[&Frontend { kind: FrontendKind::VipOutside, ..vip("192.0.2.1", 80) }], local_only);
     assert_eq!(local[&node(FrontendKind::NodePort, 30080)], cluster_wide);
@@ -177,9 +178,9 @@ fn applies_local_traffic_policies() {
 
     let internal = json!({"internalTrafficPolicy": "Local", "ports": node_port});
     let rules_of = |endpoints| rules(internal.clone(), endpoints).frontends;
-    assert_eq!(rules_of(two_endpoints())[&vip(SERVICE, 80)], local_only);
+    assert_eq!(rules_of(two_endpoints())[&vip(CLUSTER_IP, 80)], local_only);
     assert_eq!(rules_of(two_endpoints())[&node(FrontendKind::NodePort, 30080)], cluster_wide);
-    assert_eq!(rules_of(remote_only)[&vip(SERVICE, 80)], FrontendAction::Drop);
+    assert_eq!(rules_of(remote_only)[&vip(CLUSTER_IP, 80)], FrontendAction::Drop);
 }
 
 #[test]
@@ -202,6 +203,7 @@ fn skips_unproxied_services() {
         json!({"clusterIP": "None"}),
         json!({"clusterIP": ""}),
         json!({"type": "ExternalName"}),
+        // The cluster DNS address, which the node serves itself.
         json!({"clusterIP": "10.96.0.10"}),
         json!({"clusterIP": "fd00::1"}),
         json!({"metadata": {"labels": {"service.kubernetes.io/service-proxy-name": "other"}}}),
@@ -215,7 +217,7 @@ fn skips_unproxied_services() {
 #[test]
 fn addresses_ports_affinity_and_ranges() {
     let spec = json!({
-        "clusterIPs": [SERVICE, "fd00::1"],
+        "clusterIPs": [CLUSTER_IP, "fd00::1"],
         "ports": [{"port": 80}, {"name": "b", "port": 53, "protocol": "UDP"}, {"name": "missing", "port": 81}],
         "sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 60}},
         "loadBalancerSourceRanges": ["10.0.0.0/8", "10.1.0.0/16", "fd00::/8", " 192.0.2.0/24 "],
@@ -231,9 +233,9 @@ fn addresses_ports_affinity_and_ranges() {
     let ranges = ["10.0.0.0/8", "192.0.2.0/24"];
     let udp = |frontend: Frontend| Frontend { protocol: Protocol::Udp, ..frontend };
     let expected = [
-        (vip(SERVICE, 80), dedicated(8080, &[])),
-        (udp(vip(SERVICE, 53)), dedicated(9090, &[])),
-        (vip(SERVICE, 81), FrontendAction::Reject),
+        (vip(CLUSTER_IP, 80), dedicated(8080, &[])),
+        (udp(vip(CLUSTER_IP, 53)), dedicated(9090, &[])),
+        (vip(CLUSTER_IP, 81), FrontendAction::Reject),
         (vip("192.0.2.7", 80), dedicated(8080, &ranges)),
         (udp(vip("192.0.2.7", 53)), dedicated(9090, &ranges)),
         (vip("192.0.2.7", 81), FrontendAction::Reject),
@@ -244,7 +246,7 @@ fn addresses_ports_affinity_and_ranges() {
     let outside = rules(json!({}), json!([endpoint("192.0.2.9", "b", json!({}))]));
     assert_eq!(outside.external_endpoint_ips, BTreeSet::from([[192, 0, 2, 9].into()]));
     let default = rules(json!({"sessionAffinity": "ClientIP"}), two_endpoints());
-    let FrontendAction::Dedicated(dedicated) = &default.frontends[&vip(SERVICE, 80)] else { panic!("{default:?}") };
+    let FrontendAction::Dedicated(dedicated) = &default.frontends[&vip(CLUSTER_IP, 80)] else { panic!("{default:?}") };
     assert_eq!(dedicated.affinity_seconds, Some(3 * 60 * 60));
 }
 
@@ -264,8 +266,8 @@ fn compiles_each_ip_family_separately() {
         serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": {"loadBalancer": {"ingress": ingress}}}))
             .unwrap()
     };
-    let render = |local: &ProxyConfig, ips: Value| -> Vec<String> {
-        let rules = service(local, None, &object(ips), &slices.iter().collect::<Vec<_>>());
+    let render = |config: &ProxyConfig, ips: Value| -> Vec<String> {
+        let rules = service(config, None, &object(ips), &slices.iter().collect::<Vec<_>>());
         let show =
             |(frontend, action): (&Frontend, &FrontendAction)| format!("{} {}", frontend.ip, action.endpoints()[0]);
         rules.frontends.iter().map(show).collect()
@@ -329,5 +331,6 @@ fn frontends_times_endpoints_is_bounded() {
     let endpoints: Value = (0..1000).map(|n| endpoint(&address("10.244", n), "b", json!({}))).collect();
     let actual = rules(json!({"externalIPs": ips}), endpoints);
     let elements: usize = actual.frontends.values().map(|action| action.endpoints().len()).sum();
-    assert!(actual.frontends.len() == 2001 && (2001..=1_000_000).contains(&elements), "{elements}");
+    // 2,000 external IPs and the ClusterIP.
+    assert!(actual.frontends.len() == 2001 && (2001..=MAX_ENDPOINT_COPIES).contains(&elements), "{elements}");
 }

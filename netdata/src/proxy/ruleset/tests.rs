@@ -17,7 +17,7 @@ fn vip(n: u8) -> Frontend {
     Frontend { kind: FrontendKind::Vip, ip: [10, 96, 0, n].into(), protocol: Protocol::Udp, port: 80 }
 }
 
-fn key(name: &str) -> Owner {
+fn owner(name: &str) -> Owner {
     Owner::Service(Key::new("default", name))
 }
 
@@ -124,10 +124,10 @@ impl Kernel {
 #[test]
 fn endpoint_change_updates_few_elements() {
     let mut ruleset = Ruleset::default();
-    let many = (0..200).map(|n| (key(&format!("s{n}")), single_frontend(vip(n), balance(&[1, 2, 3]))));
-    ruleset.apply(many.chain([(key("four"), single_frontend(vip(250), balance(&[1, 2, 3, 4])))]));
+    let many = (0..200).map(|n| (owner(&format!("s{n}")), single_frontend(vip(n), balance(&[1, 2, 3]))));
+    ruleset.apply(many.chain([(owner("four"), single_frontend(vip(250), balance(&[1, 2, 3, 4])))]));
 
-    let swapped = ruleset.apply([(key("s7"), single_frontend(vip(7), balance(&[1, 9, 3])))]);
+    let swapped = ruleset.apply([(owner("s7"), single_frontend(vip(7), balance(&[1, 9, 3])))]);
     let flows = |n: u8, valid_endpoints: &[u8]| {
         let destination = SocketAddr::new(vip(n).ip, vip(n).port);
         Flows::from([((Protocol::Udp, destination), valid_endpoints.iter().map(|n| endpoint(*n)).collect())])
@@ -142,7 +142,7 @@ fn endpoint_change_updates_few_elements() {
     assert_eq!(swapped.flows, flows(7, &[1, 3, 9]));
 
     // When the first endpoint is removed, the last takes its index and nothing else moves.
-    let shrunk = ruleset.apply([(key("s7"), single_frontend(vip(7), balance(&[9, 3])))]);
+    let shrunk = ruleset.apply([(owner("s7"), single_frontend(vip(7), balance(&[9, 3])))]);
     assert_eq!(
         text::encode(TABLE, &shrunk.batch),
         "add chain ip t vip-of-2\n\
@@ -154,14 +154,15 @@ fn endpoint_change_updates_few_elements() {
              add element ip t vip-0 { 10.96.0.7 . udp . 80 : 10.244.1.3 . 8080 }\n"
     );
     assert_eq!(
-        ruleset.apply([(key("s7"), single_frontend(vip(7), balance(&[3, 9])))]).batch,
+        ruleset.apply([(owner("s7"), single_frontend(vip(7), balance(&[3, 9])))]).batch,
         Batch::default(),
         "reordering is a no-op"
     );
-    let grown = ruleset.apply([(key("s8"), single_frontend(vip(8), balance(&[1, 2, 3, 4])))]);
+    let grown = ruleset.apply([(owner("s8"), single_frontend(vip(8), balance(&[1, 2, 3, 4])))]);
+    // The verdict map entry is deleted and added again, and the fourth endpoint is added.
     assert_eq!(grown.batch.commands.len(), 3);
     assert_eq!(grown.flows, flows(8, &[1, 2, 3, 4]));
-    let removed = ruleset.apply([(key("four"), None), (key("s8"), None)]);
+    let removed = ruleset.apply([(owner("four"), None), (owner("s8"), None)]);
     assert!(text::encode(TABLE, &removed.batch).ends_with(
         "flush chain ip t vip-of-4\nflush chain ip t vip-pick-3\n\
              delete chain ip t vip-of-4\ndelete chain ip t vip-pick-3\ndelete map ip t vip-3\n"
@@ -171,13 +172,13 @@ fn endpoint_change_updates_few_elements() {
 #[test]
 fn conflicting_claims_resolve_by_name() {
     let mut ruleset = Ruleset::default();
-    ruleset.apply([(key("b"), single_frontend(vip(1), balance(&[1])))]);
-    ruleset.apply([(key("a"), single_frontend(vip(1), balance(&[2])))]);
+    ruleset.apply([(owner("b"), single_frontend(vip(1), balance(&[1])))]);
+    ruleset.apply([(owner("a"), single_frontend(vip(1), balance(&[2])))]);
     assert_eq!(ruleset.action(&vip(1)), Some(&balance(&[2])));
-    assert_eq!(ruleset.apply([(key("b"), single_frontend(vip(1), balance(&[3])))]).batch, Batch::default());
-    ruleset.apply([(key("a"), None)]);
+    assert_eq!(ruleset.apply([(owner("b"), single_frontend(vip(1), balance(&[3])))]).batch, Batch::default());
+    ruleset.apply([(owner("a"), None)]);
     assert_eq!(ruleset.action(&vip(1)), Some(&balance(&[3])));
-    ruleset.apply([(key("b"), None)]);
+    ruleset.apply([(owner("b"), None)]);
     assert_eq!(ruleset.action(&vip(1)), None);
     assert!(ruleset.is_empty());
 }
@@ -188,13 +189,13 @@ fn allocated_ip_beats_external_ip_claim() {
     let allocated = |action| {
         single_frontend(vip(1), action).map(|rules| Rules { allocated_ips: BTreeSet::from([vip(1).ip]), ..rules })
     };
-    ruleset.apply([(key("a"), single_frontend(vip(1), balance(&[2])))]);
-    ruleset.apply([(key("b"), allocated(balance(&[1])))]);
+    ruleset.apply([(owner("a"), single_frontend(vip(1), balance(&[2])))]);
+    ruleset.apply([(owner("b"), allocated(balance(&[1])))]);
     assert_eq!(ruleset.action(&vip(1)), Some(&balance(&[1])));
     // Even while the Service has no endpoints.
-    ruleset.apply([(key("b"), allocated(FrontendAction::Reject))]);
+    ruleset.apply([(owner("b"), allocated(FrontendAction::Reject))]);
     assert_eq!(ruleset.action(&vip(1)), Some(&FrontendAction::Reject));
-    ruleset.apply([(key("b"), None)]);
+    ruleset.apply([(owner("b"), None)]);
     assert_eq!(ruleset.action(&vip(1)), Some(&balance(&[2])));
 }
 
@@ -221,7 +222,7 @@ fn udp_flows_to_serving_endpoints_are_kept() {
         ("the Service is deleted", None, vec![]),
     ] {
         let tcp_flows: Flows = rules.iter().map(|_| ((Protocol::Tcp, destination), BTreeSet::new())).collect();
-        let change = ruleset.apply([(key("a"), rules)]);
+        let change = ruleset.apply([(owner("a"), rules)]);
         assert_eq!(ruleset.tcp_destinations(), tcp_flows, "{case}");
         assert_eq!(
             change.flows,
@@ -279,14 +280,14 @@ proptest! {
         let mut ruleset = Ruleset::default();
         let mut kernel = Kernel::new();
         for step in steps {
-            let step = step.into_iter().map(|(n, rules)| (key(&n.to_string()), rules));
+            let step = step.into_iter().map(|(n, rules)| (owner(&n.to_string()), rules));
             kernel.apply(&ruleset.apply(step).batch);
             let mut fresh = Kernel::new();
             ruleset.full().for_each(|batch| fresh.apply(&batch));
             prop_assert_eq!(&kernel, &fresh);
         }
         let owner_list: Vec<Owner> = ruleset.owners().cloned().collect();
-        kernel.apply(&ruleset.apply(owner_list.into_iter().map(|key| (key, None))).batch);
+        kernel.apply(&ruleset.apply(owner_list.into_iter().map(|owner| (owner, None))).batch);
         prop_assert_eq!(kernel, Kernel::new());
     }
 }

@@ -57,11 +57,13 @@ impl<'t> Rules<'t> {
         loop {
             let is_match = match next() {
                 "return" => return Some(true),
+                // Only the rule that drops has a counter.
                 "counter" => return Some(false),
                 "ip" | "ip6" => {
                     let ip = if next() == "saddr" { packet.from } else { packet.to };
                     match next() {
                         "!=" => !in_cidr(next(), ip),
+                        // `ADDRESS . PROTOCOL dport @SET`, where the protocol `th` (transport header) stands for any.
                         "." => {
                             let [protocol, _, set] = [next(), next(), next()];
                             let mut elements = self.elements[&set[1..]].iter().filter_map(|it| it.split_once(" . "));

@@ -112,10 +112,10 @@ fn http_body_frame(lines: String) -> http_body::Frame<Bytes> {
 }
 
 /// Builds a Node from comma-separated IPs and podCIDRs.
-pub fn node(name: &str, ips: &str, pods: &str) -> Value {
-    let pods: Vec<&str> = pods.split(',').collect();
+pub fn node(name: &str, ips: &str, pod_cidrs: &str) -> Value {
+    let pod_cidrs: Vec<&str> = pod_cidrs.split(',').collect();
     let addresses: Vec<Value> = ips.split(',').map(|ip| json!({"type": "InternalIP", "address": ip})).collect();
-    json!({"metadata": {"name": name}, "spec": {"podCIDR": pods[0], "podCIDRs": pods},
+    json!({"metadata": {"name": name}, "spec": {"podCIDR": pod_cidrs[0], "podCIDRs": pod_cidrs},
         "status": {"addresses": addresses}})
 }
 

@@ -86,7 +86,7 @@ fn copy_headers(names: &[HeaderName], from: &HeaderMap, to: &mut HeaderMap) {
     }
 }
 
-/// Expands the sign-in URL and adds the `rd` return parameter.
+/// Expands the sign-in URL and, unless it has one, adds `rd`: the URL to return to after signing in.
 fn signin_url(template: &str, context: &RequestContext<'_>) -> String {
     let uri = request_uri(context);
     let (host, escaped) =

@@ -33,6 +33,7 @@ pub fn app_root(annotations: &Annotations) -> Option<Filters> {
     Some(Filters::parse(&[redirect(&Redirect { to, keeps_path: false, code: 302 })], |_| None))
 }
 
+/// Builds the JSON of a `RequestRedirect` filter.
 fn redirect(Redirect { to, keeps_path, code }: &Redirect) -> Value {
     let path = to.path_and_query().filter(|_| !keeps_path).map(PathAndQuery::as_str);
     let path = path.map(|path| json!({"type": "ReplaceFullPath", "replaceFullPath": path}));

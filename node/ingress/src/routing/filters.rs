@@ -338,7 +338,7 @@ impl Cors {
         self.origins.iter().any(matches_origin)
     }
 
-    /// Adds the CORS response headers if the origin is allowed.
+    /// Adds the CORS response headers if the origin is allowed. Returns whether it is.
     fn allow_origin(&self, origin: Option<&HeaderValue>, response: &mut HeaderMap) -> bool {
         let origin = origin.filter(|value| value.to_str().is_ok_and(|origin| self.is_allowed(origin)));
         let Some(origin) = origin else { return false };

@@ -39,12 +39,12 @@ pub type GatewayServices = BTreeMap<String, Arc<Service>>;
 pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewayServices) {
     for gateway in graph.gateways() {
         for listener in listeners(gateway).iter().filter(|listener| listener.rejection.is_none()) {
-            let Some((listen_port, protocol)) = node_port(services, listener) else { continue };
+            let Some((listen_port, protocol)) = listen_port_and_protocol(services, listener) else { continue };
             // A listener claims its hostname even without routes.
-            let table = table.listener(listen_port, listener.host, listener.port, protocol);
+            let table_listener = table.listener(listen_port, listener.host, listener.port, protocol);
             let certificate = graph.certificates(listener).ok().and_then(|secrets| secrets.first().copied());
             if let Some(secret) = certificate.filter(|_| matches!(protocol, Protocol::Https | Protocol::TlsTerminate)) {
-                table.add_certificate("", (secret.namespace.to_owned(), secret.name.to_owned()));
+                table_listener.add_certificate("", (secret.namespace.to_owned(), secret.name.to_owned()));
             }
         }
     }
@@ -52,10 +52,10 @@ pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewaySe
         let compiled_routes: Vec<Route> = route.rules().iter().flat_map(|rule| routes(graph, route, rule)).collect();
         let attached = graph.parents(route).into_iter().filter_map(|parent| graph.attach(route, parent).ok());
         for listener in attached.flatten() {
-            let Some((listen_port, protocol)) = node_port(services, &listener) else { continue };
-            let table = table.listener(listen_port, listener.host, listener.port, protocol);
+            let Some((listen_port, protocol)) = listen_port_and_protocol(services, &listener) else { continue };
+            let table_listener = table.listener(listen_port, listener.host, listener.port, protocol);
             for host in route.hosts().into_iter().filter(|host| hostnames_intersect(host, listener.host)) {
-                compiled_routes.iter().for_each(|route| table.add(host, route.clone()));
+                compiled_routes.iter().for_each(|route| table_listener.add(host, route.clone()));
             }
         }
     }
@@ -68,8 +68,8 @@ pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewaySe
     }
 }
 
-/// Returns the node port for a listener: its own port, or the NodePort of the Gateway's Service.
-fn node_port(services: &GatewayServices, listener: &Listener<'_>) -> Option<(u16, Protocol)> {
+/// Returns the port that nodes open for a listener: its own port, or the NodePort of the Gateway's Service.
+fn listen_port_and_protocol(services: &GatewayServices, listener: &Listener<'_>) -> Option<(u16, Protocol)> {
     let service = services.get(meta::uid(listener.gateway))?;
     let port = service.ports.iter().find(|port| port.number == listener.port)?;
     let node_port = port.node_port.filter(|_| service.kind == ServiceKind::NodePort);
@@ -231,6 +231,7 @@ mod tests {
         let pattern = json!({"type": "RegularExpression", "value": "/[0-9]+"});
         let all = json!({
             "gatewayclasses": [{"metadata": {"name": "own"}, "spec": {"controllerName": CONTROLLER}}],
+            // In the tests, `first` listens on its own ports, `late` on a NodePort, and `new` has no Service yet.
             "gateways": [
                 gateway("first", &[listener("web", 80, "HTTP", json!({})), listener("tls", 443, "HTTPS", secure),
                     listener("through", 443, "TLS", passthrough)]),
@@ -344,8 +345,10 @@ mod tests {
         };
         let parent = json!({"name": "first"});
         assert_eq!(attempts(json!({"parentRefs": [parent], "rules": [{"retry": {"attempts": 1 << 30}}]})), Some(16));
+        // This pattern exceeds the compilation budget.
         let large = json!({"matches": [{"path": {"type": "RegularExpression", "value": r"/\pL{1,100}"}}]});
         assert_eq!(attempts(json!({"parentRefs": [parent], "rules": [large]})), None);
+        // 16 rules of 64 matches, times 32 parents and 4 hostnames, exceed `MAX_ROUTE_ENTRIES`.
         let rules = vec![json!({"matches": vec![json!({}); 64]}); 16];
         let spec = json!({"parentRefs": vec![parent; 32], "hostnames": vec!["a.org"; 4], "rules": rules});
         assert_eq!(attempts(spec), None);

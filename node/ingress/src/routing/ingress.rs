@@ -84,7 +84,7 @@ fn add_route(table: &mut RouteTable, host: &str, ports: Ports, matcher: RouteMat
 struct IngressHost<'i> {
     ingress: &'i Ingress,
     settings: &'i Annotations,
-    /// Empty for any.
+    /// The hostname; empty for any host.
     name: &'i str,
     redirects_to_https: bool,
 }
@@ -127,6 +127,7 @@ impl IngressHost<'_> {
                 Path::StringPrefix(literal_prefix(text).to_owned())
             }
             None => Path::Prefix(text.to_owned()),
+            // The path is a pattern, and it compiles.
             Some(Some(pattern)) => Path::Pattern(pattern),
             // An invalid pattern must not fall through to an unguarded route.
             Some(None) if rule.is_guarded() => {

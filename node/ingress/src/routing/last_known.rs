@@ -1,5 +1,5 @@
-//! The objects that the routing table was last built from, saved for a start without a server. Services, EndpointSlices
-//! and Namespaces are not among them: [`netdata::last_known`] preloads their shared caches.
+//! The objects that the routing table was last built from, saved for a start without an API server. Services,
+//! EndpointSlices and Namespaces are not among them: [`netdata::last_known`] preloads their shared caches.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -17,7 +17,7 @@ use crate::{listener::sni::KeyPair, routing::table::NamespacedName};
 pub struct State {
     pub ingresses: Vec<Arc<Ingress>>,
     pub classes: Vec<Arc<IngressClass>>,
-    /// By resource name.
+    /// By plural resource name, such as `httproutes`.
     pub gateway_objects: Option<BTreeMap<String, Vec<Arc<Value>>>>,
     /// By Secret.
     pub key_pairs: Vec<(NamespacedName, Arc<KeyPair>)>,
@@ -27,7 +27,7 @@ pub struct State {
 
 pub struct LastKnown {
     file: StateFile,
-    /// None until a server has answered.
+    /// `None` until an API server has answered.
     latest: watch::Sender<Option<Arc<State>>>,
 }
 

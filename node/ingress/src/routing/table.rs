@@ -27,7 +27,7 @@ const MAX_LINEAR_ROUTES: usize = 8;
 
 #[derive(Debug, Default)]
 pub struct RouteTable {
-    /// By node port.
+    /// By the port that the node listens on.
     pub ports: BTreeMap<u16, PortRoutes>,
     /// Backend TLS settings by Service and port name. An empty name applies to all ports.
     pub backend_tls: HashMap<Key, BTreeMap<String, Arc<BackendTls>>>,
@@ -119,7 +119,7 @@ pub struct Rule {
     pub sources: Sources,
     pub external_auth: Option<Box<ExternalAuth>>,
     pub limits: Limits,
-    /// For requests that have no backend.
+    /// Counts the requests that have no backend.
     pub meter: Meter,
     pub backends: Vec<Backend>,
     /// Until the response head, across all attempts.
@@ -152,7 +152,7 @@ pub struct ExternalAuth {
 #[derive(Debug)]
 pub enum AuthBackend {
     Service(Target),
-    /// The route of this host.
+    /// A route of the host that `auth-url` names, which is not the protected one.
     Host(String),
     /// A route of the protected host itself.
     SameHost(String),
@@ -206,6 +206,7 @@ pub struct BackendTls {
     pub ca_config_maps: Option<Vec<NamespacedName>>,
 }
 
+/// A subject alternative name in a backend's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Identity {
     Host(String),
@@ -213,12 +214,12 @@ pub enum Identity {
 }
 
 impl RouteTable {
-    /// Returns or creates the listener for a host on a node port. An Ingress and a Gateway may share it. `port` is
-    /// the port that clients see.
-    pub fn listener(&mut self, node_port: u16, host: &str, port: u16, protocol: Protocol) -> &mut Listener {
+    /// Returns or creates the listener for a host. An Ingress and a Gateway may share it. The node listens on
+    /// `listen_port`; `port` is the port that clients see, which differs for a Gateway behind a NodePort Service.
+    pub fn listener(&mut self, listen_port: u16, host: &str, port: u16, protocol: Protocol) -> &mut Listener {
         let (hosts, passthrough, certificates) = Default::default();
         let listener = || Listener { port, protocol, hosts, passthrough, certificates };
-        self.ports.entry(node_port).or_default().0.entry(host_key(host)).or_insert_with(listener)
+        self.ports.entry(listen_port).or_default().0.entry(host_key(host)).or_insert_with(listener)
     }
 
     /// Returns the BackendTLSPolicy of a Service port.
@@ -485,6 +486,7 @@ impl RouteMatch {
 
     /// Returns the sort key; more specific matches come first.
     fn rank(&self) -> impl Ord + use<> {
+        // `kind` is 0 for exact paths, 1 for Gateway API patterns, and 2 for prefixes and Ingress patterns.
         let (kind, length) = match &self.path {
             Path::Exact(path) => (0, path.len()),
             Path::Pattern(pattern) => self.ingress_path_len.map_or((1, pattern.as_str().len()), |length| (2, length)),
@@ -587,6 +589,7 @@ mod tests {
         let header = |name, value: &str| vec![(HeaderName::from_static(name), ValueMatch::Exact(value.to_owned()))];
         let pattern = Path::Pattern(Regex::new("^(?:/[0-9]+)$").expect("a pattern"));
         let query = vec![("animal".to_owned(), ValueMatch::Exact("whale".to_owned()))];
+        // (route name, host, match)
         let all = [
             ("any", "", prefix("/")),
             ("posted", "", RouteMatch { method: Some(Method::POST), ..prefix("/") }),
@@ -663,6 +666,7 @@ mod tests {
     #[test]
     fn most_specific_listener_owns_hostname() {
         let mut table = RouteTable::default();
+        // The port number only identifies the listener.
         for (port, host) in [(1, ""), (2, "*.example.com"), (3, "*.b.example.com"), (4, "a.b.example.com")] {
             table
                 .listener(443, host, port, Protocol::TlsPassthrough)

@@ -156,6 +156,7 @@ mod tests {
             metrics.write(&mut page);
             page.into_text()
         };
+        // A status above 599 counts as 5xx.
         for (name, status) in [("shop", 200), ("shop", 204), ("shop", 999), ("old", 404)] {
             metrics.counts_for(&meter(name)).count(status, Duration::from_millis(20), 10);
         }

@@ -111,13 +111,13 @@ impl BackendResolver {
             Port::Name(name) => *port.name == **name,
         };
         let port = service.ports.iter().find(is_match).ok_or(ProxyError::BackendNotFound)?;
-        let (name, is_http2) = (&*port.name, to.protocol.is_grpc || port.is_h2c);
+        let (port_name, is_http2) = (&*port.name, to.protocol.is_grpc || port.is_h2c);
         let uses_cluster_ip = !is_http2 && to.cookie.is_none() && needs_cluster_ip(&service);
         let address = match service.cluster_ips.first().filter(|_| uses_cluster_ip) {
             Some(ip) => Some(SocketAddr::new(*ip, port.number)),
             None => self.endpoint(&service, port, sticky_hash),
         };
-        let pool = match table.backend_tls_for(&to.service, name) {
+        let pool = match table.backend_tls_for(&to.service, port_name) {
             None if to.protocol.is_tls => Arc::clone(
                 self.unverified_tls_pool.get_or_init(|| Arc::new(ConnectionPool::new(Some(Tls::unverified())))),
             ),
@@ -136,7 +136,7 @@ impl BackendResolver {
         })
     }
 
-    /// Marks an endpoint as unreachable.
+    /// Marks an endpoint as unreachable, so that it is tried last until the next refresh by `prepare`.
     pub fn avoid(&self, address: SocketAddr) {
         write(&self.avoided).insert(address);
     }
@@ -191,8 +191,8 @@ impl BackendResolver {
         }
     }
 
-    /// Loads the CA bundles that a table needs. Known ones are refetched only if `refresh` is set. Returns the errors
-    /// by policy.
+    /// Loads the CA bundles that a table needs. Returns the errors by policy. With `refresh`, also refetches known
+    /// bundles, closes idle connections, and forgets which endpoints were unreachable.
     pub async fn prepare(&self, client: &Client, table: &RouteTable, refresh: bool) -> BTreeMap<String, String> {
         self.index_slices(table);
         let previous = read(&self.tls_pools).clone();

@@ -43,7 +43,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Per HTTP/2 connection. Many backends allow no more, and further requests would queue.
 const MAX_H2_STREAMS: usize = 100;
 const H2_PING_INTERVAL: Duration = Duration::from_secs(30);
-/// The read-ahead per message, and so the largest head.
+/// How many bytes of an HTTP message are buffered at most. This also limits the size of its headers.
 pub const READ_AHEAD_BYTES: usize = 64 << 10;
 const KEEPALIVE_IDLE_SECS: u32 = 60;
 /// A connection is closed if its peer is unresponsive or accepts no data for this long.
@@ -97,7 +97,7 @@ struct PoolKey {
 
 struct IdleHttp1 {
     connection: Connection,
-    /// Unused since the last idle sweep.
+    /// Unused since the last [`ConnectionPool::close_idle`]; the next call closes it.
     is_old: bool,
 }
 
@@ -105,7 +105,7 @@ struct Http2Connection {
     sender: http2::SendRequest<RequestBody>,
     /// Each in-flight request holds a clone, so the reference count tracks the streams.
     stream_slot: StreamSlot,
-    /// Unused since the last idle sweep.
+    /// Unused since the last [`ConnectionPool::close_idle`]; the next call closes it.
     is_old: bool,
 }
 
@@ -380,7 +380,7 @@ mod tests {
         let (to, connections) = (listener.local_addr().expect("an address"), Arc::new(AtomicUsize::new(0)));
         tokio::spawn(serve(listener, Arc::clone(&connections)));
         let pool = Arc::new(ConnectionPool::new(None));
-        for (method, has_response, count) in [
+        for (method, has_response, connections_opened) in [
             (Method::GET, true, 1),
             (Method::POST, true, 1),
             // Idempotent requests are retried.
@@ -394,7 +394,8 @@ mod tests {
                 Err(SendError::Broken(_)) => None,
                 Err(SendError::Unsent(error)) => panic!("{error}"),
             };
-            assert_eq!((response.is_some(), connections.load(Ordering::Relaxed)), (has_response, count), "{method}");
+            let actual = (response.is_some(), connections.load(Ordering::Relaxed));
+            assert_eq!(actual, (has_response, connections_opened), "{method}");
         }
         pool.close_idle();
         assert_eq!(lock(&pool.http1).len(), 1);

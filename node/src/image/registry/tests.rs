@@ -64,6 +64,7 @@ fn registry(host: &str) -> Registry {
     registry
 }
 
+/// Ends a response head.
 const CLOSE: &str = "connection: close\r\n\r\n";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -111,12 +112,12 @@ async fn exchanges_identity_token_for_access_token() {
     let host = listener.local_addr().unwrap().to_string();
     let realm = format!("www-authenticate: Bearer realm=\"http://{host}/t\",service=\"s\"\r\ncontent-length: 0");
     let requests = tokio::spawn(async move {
-        let token = "{\"access_token\":\"short\"}";
+        let token = "{\"access_token\":\"access\"}";
         let mut requests = Vec::new();
         // Each request's suffix, and its response.
         for (end, response) in [
             ("\r\n\r\n", format!("401 No\r\n{realm}\r\n{CLOSE}")),
-            ("refresh_token=lasting", format!("200 OK\r\ncontent-length: {}\r\n{CLOSE}{token}", token.len())),
+            ("refresh_token=refresh", format!("200 OK\r\ncontent-length: {}\r\n{CLOSE}{token}", token.len())),
             ("\r\n\r\n", format!("200 OK\r\ncontent-length: 2\r\n{CLOSE}{{}}")),
         ] {
             let (mut stream, _) = listener.accept().await.unwrap();
@@ -129,11 +130,11 @@ async fn exchanges_identity_token_for_access_token() {
         }
         requests
     });
-    let registry = Registry { auth: Some(Auth::Identity("lasting".to_owned())), ..registry(&host) };
+    let registry = Registry { auth: Some(Auth::Identity("refresh".to_owned())), ..registry(&host) };
     assert_eq!(registry.manifest("x").await.unwrap(), b"{}");
     let requests = requests.await.unwrap();
     assert!(requests[1].starts_with("POST /t HTTP") && requests[1].contains("service=s"), "{requests:?}");
-    assert!(requests[2].contains("Bearer short"), "{requests:?}");
+    assert!(requests[2].contains("Bearer access"), "{requests:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -292,11 +293,12 @@ async fn shows_error_body_only_from_the_registry() {
         move |_| (rate_limited.clone(), 0)
     })
     .await;
+    // The client compares host names, so `localhost` counts as another host.
     let other = other.replace("127.0.0.1", "localhost");
     let (host, _) = fake_registry(move |line| match line.split(' ').nth(1).unwrap() {
         "/v2/a/manifests/own" => (rate_limited.clone(), 0),
         "/v2/a/manifests/missing" => (format!("HTTP/1.1 404 No\r\ncontent-length: 0\r\n{CLOSE}"), 0),
-        "/v2/a/manifests/round" => (format!("HTTP/1.1 307 No\r\nlocation: round\r\ncontent-length: 0\r\n{CLOSE}"), 0),
+        "/v2/a/manifests/loop" => (format!("HTTP/1.1 307 No\r\nlocation: loop\r\ncontent-length: 0\r\n{CLOSE}"), 0),
         "/v2/a/manifests/file" => {
             (format!("HTTP/1.1 307 No\r\nlocation: file:///etc/shadow\r\ncontent-length: 0\r\n{CLOSE}"), 0)
         }
@@ -307,7 +309,7 @@ async fn shows_error_body_only_from_the_registry() {
     for (name, expected) in [
         ("own", "the registry returned 429 Too Many Requests: slow [31mdown"),
         ("missing", "not found"),
-        ("round", "too many redirects"),
+        ("loop", "too many redirects"),
         ("file", "the registry returned 307 Temporary Redirect"),
         ("elsewhere", "the registry returned 429 Too Many Requests"),
     ] {

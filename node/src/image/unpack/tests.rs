@@ -137,7 +137,7 @@ fn unpacks_regular_layer() {
     let zero = fs::symlink_metadata(path_in("dev/zero")).unwrap();
     assert!(zero.file_type().is_char_device() && zero.rdev() == makedev(1, 5));
     assert!(fs::symlink_metadata(path_in("run/pipe")).unwrap().file_type().is_fifo());
-    dest.assert_untouched("honest");
+    dest.assert_untouched("regular layer");
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn pax_size_overrides_header_size() {
     empty.set_size(0);
     empty.set_cksum();
     *header = *empty.as_bytes();
-    // A link with a size has no data.
+    // A hard link's header may carry its target's size, but no data follows it.
     let before = layer.0.len();
     layer = layer.add("link", b'1', "model", b"");
     let header: &mut [u8; 512] = (&mut layer.0[before..before + 512]).try_into().unwrap();
@@ -341,6 +341,8 @@ fn unpacks_sparse_files_in_every_format_of_gnu_tar() {
 
 #[test]
 fn rejects_sparse_maps_that_do_not_match_their_data() {
+    // Maps are `offset,length,..` for 4 bytes of data in a file of 100: no length, too little data, too much, past the
+    // end, out of order, an overflow, and not a number.
     for map in ["0", "0,3", "0,5", "98,4", "5,2,0,2", "18446744073709551615,4", "x,4"] {
         let records = [("GNU.sparse.size", &b"100"[..]), ("GNU.sparse.map", map.as_bytes())];
         let error = UnpackDir::new().unpack(&Tar::default().pax(&records).file("f", "data").end()).expect_err(map);

@@ -44,7 +44,7 @@ impl FakeDriver {
     }
 
     fn handle(&self, method: &str, body: Bytes) -> Vec<u8> {
-        self.calls.lock().expect("unbroken").push(method.to_owned());
+        self.calls.lock().expect("not poisoned").push(method.to_owned());
         let path = |well_known: &str| self.kubelet.resolve(Path::new(well_known));
         match method {
             "GetInfo" => {
@@ -53,7 +53,7 @@ impl FakeDriver {
                 PluginInfo { r#type, name, endpoint, supported_versions: Vec::new() }.encode_to_vec()
             }
             "NodeGetInfo" => {
-                NodeGetInfoResponse { node_id: "here".to_owned(), ..NodeGetInfoResponse::default() }.encode_to_vec()
+                NodeGetInfoResponse { node_id: "node".to_owned(), ..NodeGetInfoResponse::default() }.encode_to_vec()
             }
             "NotifyRegistrationStatus" => {
                 assert!(RegistrationStatus::decode(body).expect("a status").plugin_registered);
@@ -67,7 +67,7 @@ impl FakeDriver {
             "NodePublishVolume" => {
                 let publish = NodePublishVolumeRequest::decode(body).expect("a message");
                 assert_eq!((&*publish.volume_id, publish.volume_context["size"].as_str()), ("h", "small"));
-                assert_eq!(publish.publish_context["at"], "now");
+                assert_eq!(publish.publish_context["state"], "attached");
                 let target = path(&publish.target_path);
                 fs::create_dir_all(&target).expect("made");
                 mount(Some("tmpfs"), &target, Some("tmpfs"), MsFlags::empty(), None::<&str>).expect("mounted");
@@ -83,7 +83,7 @@ impl FakeDriver {
     }
 
     fn calls(&self) -> String {
-        std::mem::take(&mut *self.calls.lock().expect("unbroken")).join(" ")
+        std::mem::take(&mut *self.calls.lock().expect("not poisoned")).join(" ")
     }
 }
 
@@ -96,11 +96,11 @@ fn client(kubelet: &KubeletDirs) -> Client {
     };
     let attachment = move || {
         let (metadata, marker) = match polls.fetch_add(1, Ordering::Relaxed) {
-            0 => (json!({"deletionTimestamp": "2030-01-01T00:00:00Z"}), "before"),
-            _ => (json!({}), "now"),
+            0 => (json!({"deletionTimestamp": "2030-01-01T00:00:00Z"}), "detaching"),
+            _ => (json!({}), "attached"),
         };
         let attachment = json!({"metadata": metadata, "spec": {"attacher": "memory", "nodeName": "node", "source": {}},
-            "status": {"attached": true, "attachmentMetadata": {"at": marker}}});
+            "status": {"attached": true, "attachmentMetadata": {"state": marker}}});
         async move { attachment.to_string() }
     };
     let not_found = json!({"kind": "Status", "reason": "NotFound", "code": 404}).to_string();
@@ -160,7 +160,7 @@ async fn publishes_per_pod_and_unstages_after_last() {
     ] {
         assert_eq!((mount_pod(pod).await, fake_driver.calls().as_str()), (Ok(()), expected));
     }
-    assert!(mounts::is_mounted(&mount_point(&kubelet, &first, "v").expect("a place")));
+    assert!(mounts::is_mounted(&mount_point(&kubelet, &first, "v").expect("a mount point")));
     assert_eq!(volumes_in_use(&kubelet), ["kubernetes.io/csi/memory^h"]);
     for (pod, expected) in
         [("first", "NodeUnpublishVolume"), ("first", ""), ("second", "NodeUnpublishVolume NodeUnstageVolume")]
@@ -188,7 +188,7 @@ async fn fs_group_is_applied_once_per_mount() {
     let sources = Sources { bound_claims: [("c".to_owned(), Ok(claimed))].into(), ..Sources::default() };
     let mut pod = pod("p");
     pod.spec.get_or_insert_default().security_context = from_value(json!({"fsGroup": 999})).expect("a context");
-    let mount_dir = mount_point(&kubelet, &pod, "v").expect("a place");
+    let mount_dir = mount_point(&kubelet, &pod, "v").expect("a mount point");
     let (_stop, terminating) = watch::channel(false);
     // Each call starts with no state in memory, as a restarted agent does.
     let mount = async || {
@@ -203,12 +203,14 @@ async fn fs_group_is_applied_once_per_mount() {
     let first = mount().await;
     fs::set_permissions(&mount_dir, fs::Permissions::from_mode(0o700)).expect("changed");
     let refreshed = mount().await;
+    // A record written before `fsGroupPending` existed.
     let earlier_release = json!({"driverName": "memory", "volumeHandle": "h", "stagingPath": null});
     fs::write(mount_dir.with_file_name(RECORD_FILE), earlier_release.to_string()).expect("written");
     let upgraded = mount().await;
     mounts::unmount_below(&mount_dir).expect("unmounted");
     let rebooted = mount().await;
     mounts::unmount_below(&mount_dir).expect("unmounted");
+    // Each is (group, mode, whether NodePublishVolume was called). 0o3777 is tmpfs' 0o1777 plus the setgid bit.
     let (applied, untouched) = ((999, 0o3777, true), (999, 0o700, false));
     assert_eq!([first, refreshed, upgraded, rebooted], [applied, untouched, untouched, applied]);
 }

@@ -13,7 +13,7 @@ use crate::runtime::Edits;
 #[serde(rename_all = "camelCase", default)]
 pub struct DeviceAllocation {
     pub ids: Vec<String>,
-    /// The pod's own variables take precedence.
+    /// The container's own variables take precedence.
     pub env: BTreeMap<String, String>,
     pub edits: Edits,
     /// CDI device names.

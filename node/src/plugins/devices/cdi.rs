@@ -24,7 +24,7 @@ struct Spec {
     devices: Vec<Device>,
     /// Edits common to all its devices.
     container_edits: Edits,
-    /// The index of its directory.
+    /// The index of its directory in [`DIRS`]; the higher one wins.
     #[serde(skip)]
     rank: usize,
 }

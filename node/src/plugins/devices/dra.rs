@@ -38,7 +38,7 @@ use crate::{
 
 /// The checkpoint of prepared claims in a pod's directory.
 const CHECKPOINT_FILE: &str = "claims.json";
-/// Allows for reconfiguring a device.
+/// Bounds a call to a driver; long enough for it to reconfigure a device.
 const CALL_TIMEOUT: Duration = Duration::from_secs(45);
 /// A driver's ResourceSlices are deleted once it has been gone this long.
 const SLICE_CLEANUP_DELAY: Duration = Duration::from_secs(30);
@@ -127,7 +127,7 @@ impl Drivers {
         Drivers { paths, registered, missing_since, seeded: AtomicBool::default(), claim_locks: KeyedMutex::default() }
     }
 
-    /// Replaces the set of drivers, and deletes the ResourceSlices of those that stay away.
+    /// Replaces the set of drivers, and deletes the ResourceSlices of those missing for [`SLICE_CLEANUP_DELAY`].
     pub async fn set_drivers(&self, registered: Vec<Driver>, client: &Client, node: &str) {
         if !self.seeded.load(Ordering::Acquire) {
             match node_slices(client, node).await {
@@ -253,7 +253,7 @@ impl Drivers {
     /// Returns the CDI device names of a container's claims.
     pub fn cdi_names(&self, pod: &Pod, container: &Container) -> Result<BTreeSet<String>, String> {
         let by_claim = self.claim_devices(pod, container)?;
-        Ok(by_claim.into_iter().flat_map(|by_claim| by_claim.devices).flat_map(|device| device.names).collect())
+        Ok(by_claim.into_iter().flat_map(|claim| claim.devices).flat_map(|device| device.names).collect())
     }
 
     /// Returns a container's devices by claim.
@@ -265,7 +265,7 @@ impl Drivers {
         let prepared_claims = read_checkpoint(&self.paths.pod(object::uid(pod)).map_err(|error| error.to_string())?)?;
         let mut by_claim = Vec::new();
         for reference in references {
-            let claim = prepared_claims.iter().find(|prepared_claims| prepared_claims.claim == reference.name);
+            let claim = prepared_claims.iter().find(|prepared| prepared.claim == reference.name);
             let claim = claim.ok_or_else(|| format!("claim {} has not been prepared", reference.name))?;
             let is_requested = |device: &&Device| {
                 let matches_request = |request: &String| {

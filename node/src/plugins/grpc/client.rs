@@ -212,6 +212,7 @@ mod tests {
     #[tokio::test]
     async fn rejects_invalid_responses() {
         const OK: Headers = &[("grpc-status", "0")];
+        // Each message starts with a compression flag and a four-byte length, so five zeros are one empty message.
         call(&[], &[0; 5], OK).await.expect("one empty message");
         let cases: [(&[u8], &str); 4] = [
             (&[], "gRPC: empty response"),

@@ -45,6 +45,7 @@ const CONTINUATION: u8 = 9;
 /// SETTINGS identifiers.
 const HEADER_TABLE_SIZE: u16 = 1;
 const INITIAL_WINDOW_SIZE: u16 = 4;
+// Frame flags.
 /// Marks a `SETTINGS` or `PING` as an acknowledgement.
 const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
@@ -416,6 +417,7 @@ mod tests {
     #[test]
     fn respects_flow_control() {
         let mut responses = ResponseQueue::default();
+        // Sets INITIAL_WINDOW_SIZE (4) to 10 bytes. The message is 20 sevens, so counting sevens counts its bytes sent.
         responses.apply_settings(&[0, 4, 0, 0, 0, 10]);
         responses.add(1, Ok(vec![7; 20]));
         let sent = |responses: &mut ResponseQueue| responses.flush().iter().filter(|byte| **byte == 7).count();

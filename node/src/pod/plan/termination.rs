@@ -55,6 +55,7 @@ mod tests {
         let gone = || PodState { is_gone: true, ..running() };
         let shutdown = || PodState { node_shutdown: true, ..running() };
         let terminating = |state| PodState { desired: stop(90, 20), ..state };
+        // Now is second 100, and the spec's grace period is 45 seconds. `stop` takes (since, grace seconds).
         for (case, deletion_grace, state, expected) in [
             ("running", None, running(), DesiredState::Run),
             ("deleted", Some(60), running(), stop(100, 60)),
@@ -66,7 +67,7 @@ mod tests {
             ("second deletion shortens", Some(5), terminating(running()), stop(90, 5)),
             ("second deletion does not extend", Some(60), terminating(running()), stop(90, 20)),
             ("force-deleted while terminating", Some(20), terminating(gone()), stop(90, 2)),
-            ("deletion undone by a restore", None, terminating(running()), stop(90, 20)),
+            ("deletion undone by a snapshot restore", None, terminating(running()), stop(90, 20)),
         ] {
             let timestamp = deletion_grace.map(|_: i64| "2026-01-01T00:00:00Z");
             let metadata = json!({"deletionTimestamp": timestamp, "deletionGracePeriodSeconds": deletion_grace});

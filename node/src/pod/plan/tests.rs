@@ -97,6 +97,7 @@ impl Scenario {
     }
 }
 
+/// Abbreviates an action: `start c 1` is attempt 1 of container `c`, and `resize ` alone changes only the pod's cgroup.
 fn show(action: &Action) -> String {
     match action {
         Action::PrepareVolumes => "volumes".into(),
@@ -291,6 +292,7 @@ fn restart_backoff_grows_and_resets() {
     sim.runs("c").exits("c", 1).plan();
     assert_eq!(sim.wake(), Some(from + 300), "the delay has a limit");
     sim.at(from + 300).plan();
+    // A run of more than ten minutes resets the back-off, so the restart is at once.
     assert_eq!(sim.runs("c").at(from + 1000).exits("c", 1).plan().last().map(String::as_str), Some("start c 15"));
 }
 
@@ -330,6 +332,7 @@ fn failures_are_retried_when_due() {
     assert_eq!(sim.plan(), ["pull c"]);
     assert_eq!(pull_failures(&sim), None, "another image has not failed yet");
     sim.image("c").plan();
+    // After five earlier failures, the delay is 16 seconds.
     let failure = Failure::new("CreateContainerConfigError", "no such map".into(), 5, second(10));
     sim.state.view_mut("c").start = Step::Failed(failure);
     assert_eq!((sim.plan(), sim.wake()), (Vec::new(), Some(26)));

@@ -75,8 +75,8 @@ pub fn same_resources<'a>(left: Option<&'a ResourceRequirements>, right: Option<
     left == right || read(left) == read(right)
 }
 
-/// The pod's cgroup. Its weight is that of the requests that the scheduler reserves. It has a limit where the pod names
-/// one, or where every container does.
+/// The pod's cgroup. Its CPU shares follow from the requests that the scheduler reserves. It has a limit where the pod
+/// names one, or where every container does.
 pub fn pod_cgroup(spec: &PodSpec) -> Resources {
     let (pod_limits, summed_limits) = (limits(spec.resources.as_ref()), container_limits(spec));
     let overhead = Amounts::parse(spec.overhead.as_ref());
@@ -287,6 +287,7 @@ mod tests {
             ),
         ] {
             let pod: Pod = serde_json::from_value(json!({"spec": spec, "status": {"qosClass": qos}})).expect("a pod");
+            // The init container if there is one: `containers` lists those last.
             let last = pod.spec.iter().flat_map(crate::util::pod_object::containers).last().expect("a container");
             assert_eq!(oom_score(&pod, last, 1 << 30), expected, "{spec}");
         }

@@ -35,6 +35,7 @@ pub(super) fn security(spec: &PodSpec, container: &Container, paths: &Paths) -> 
         container_context.seccomp_profile.as_ref().or_else(|| pod_context.and_then(|s| s.seccomp_profile.as_ref()));
     let seccomp = match profile.map(|p| p.type_.as_str()) {
         _ if privileged => Seccomp::Unconfined,
+        // Without a profile, behave like a kubelet with `--seccomp-default`.
         None | Some("RuntimeDefault") => Seccomp::RuntimeDefault,
         Some("Unconfined") => Seccomp::Unconfined,
         Some("Localhost") => {

@@ -3,6 +3,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::pod::state::{Backoff, Failure, TerminalStatus};
 
+/// `n` seconds after 2026-01-01T00:00:00Z.
 fn second(n: i64) -> Timestamp {
     Timestamp::from_second(1_767_225_600 + n).expect("a time")
 }
@@ -49,7 +50,8 @@ fn status_json(pod: &Pod, pod_state: &PodState, now: i64) -> Value {
     serde_json::to_value(status(pod, pod_state, &hosts, &PodStatus::default(), second(now))).expect("JSON")
 }
 
-/// `Ready=False:ContainersNotReady` and so on.
+/// Formats the conditions, such as `Ready=False:ContainersNotReady`. The first five are always
+/// `PodReadyToStartContainers`, `Initialized`, `Ready`, `ContainersReady` and `PodScheduled`.
 fn conditions(status: &Value) -> Vec<String> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let show = |c: &Value| match c.get("reason") {
@@ -119,9 +121,9 @@ fn reports_applied_resources() {
         (Step::Failed(failure.clone()), false, vec!["PodResizeInProgress=True:Error"]),
         (Step::Failed(failure), true, vec!["PodResizePending=True:Deferred", "PodResizeInProgress=True:Error"]),
     ];
-    for (resize, is_waiting, expected) in table {
+    for (resize, is_pending, expected) in table {
         pod_state.resize = resize;
-        pod.status = is_waiting.then(|| serde_json::from_value(pending_status.clone()).expect("a status"));
+        pod.status = is_pending.then(|| serde_json::from_value(pending_status.clone()).expect("a status"));
         let status = status_json(&pod, &pod_state, 9);
         assert_eq!(conditions(&status)[5..], expected);
         let container = &status["containerStatuses"][0];
@@ -149,7 +151,7 @@ fn reports_waiting_reasons() {
         attempt: 4,
         ..exited(1)
     };
-    // (the container, seconds since, reason, message)
+    // (the container, the current time in seconds, reason, message). The failures happen at second 0.
     let table = [
         (ContainerView::default(), 1, "ContainerCreating", Value::Null),
         (image("ErrImagePull"), 1, "ErrImagePull", json!("why")),
@@ -306,6 +308,7 @@ fn termination_messages_share_twelve_kibibytes() {
     let status = status_json(&pod, &pod_state, 9);
     for state in ["state", "lastState"] {
         let message = status["containerStatuses"][6][state]["terminated"]["message"].as_str();
+        // 12 KiB over 7 containers is 1755 bytes, cut back to a whole two-byte character.
         assert_eq!(message.map(str::len), Some(1754), "{state}");
     }
 }

@@ -43,7 +43,8 @@ mod node_affinity;
 mod resize;
 mod secrets;
 
-/// The pod's resource version before the first status write.
+/// The pod's resource version before the first status write. Each write adds this much again, which leaves room for
+/// other writers' versions in between.
 const INITIAL_REVISION: u32 = 5;
 /// The node's initial pod CIDR.
 const INITIAL_CIDR: &str = "10.244.0.0/24";
@@ -57,7 +58,8 @@ struct FakeRuntimeState {
     containers: BTreeMap<(String, u32), RunState>,
     /// Remaining failures by operation.
     faults: HashMap<&'static str, u32>,
-    /// The operations that succeeded, each as `operation subject`.
+    /// The operations that succeeded, each as `operation subject`. In the tests, `u` is the pod's UID and `c` its
+    /// container: `signal c 15` is a SIGTERM.
     calls: Vec<String>,
     /// An error that the shim returns from create.
     create_error: Option<&'static str>,
@@ -190,7 +192,7 @@ impl ContainerRuntime for FakeRuntime {
     fn remove_sandbox<'a>(&'a self, pod_uid: &'a str) -> BackendFuture<'a, ()> {
         Box::pin(async move {
             {
-                let mut fake_state = self.step("unsandbox", pod_uid)?;
+                let mut fake_state = self.step("remove_sandbox", pod_uid)?;
                 fake_state.sandboxes.remove(pod_uid);
                 fake_state.containers.clear();
             }
@@ -490,7 +492,7 @@ async fn runs_and_deletes_pod() {
     fixture.delete(30);
     fixture.deleted().await;
     assert_eq!(fixture.runtime.count("signal c 15"), 1);
-    let (removed, listed) = (fixture.runtime.count("unsandbox u"), fixture.runtime.count("list sandboxes"));
+    let (removed, listed) = (fixture.runtime.count("remove_sandbox u"), fixture.runtime.count("list sandboxes"));
     assert_eq!((removed, listed), (1, 0), "teardown must not trigger a sandbox check");
     let last = fixture.api.0.status.lock().expect("unpoisoned").clone();
     assert_eq!(
@@ -593,7 +595,7 @@ async fn restarts_crashed_worker_of_deleted_pod() {
         (context.client.cache(), client::Watchdog::default().register("pods", manager::WATCHDOG_TIMEOUT));
     let node = OwnNode { nodes: context.client.cache(), registration: watch::channel(RegistrationState::Ready).1 };
     let manager_task = tokio::spawn(Manager::new(context, pods, node).run(heartbeat));
-    runtime.wait_for("unsandbox u", 1).await;
+    runtime.wait_for("remove_sandbox u", 1).await;
     assert_eq!(tmp.path().join("agent/log-links").read_dir().expect("links to its logs").count(), 1);
     manager_task.abort();
 }
@@ -607,7 +609,7 @@ async fn a_lost_shim_is_replaced() {
     fixture.runtime.wait_for("start c", 2).await;
     fixture.status("the restart", |s| s["containerStatuses"][0]["restartCount"] == 1).await;
     fixture.ready().await;
-    assert_eq!(fixture.runtime.count("unsandbox u"), 1, "the old sandbox is removed first");
+    assert_eq!(fixture.runtime.count("remove_sandbox u"), 1, "the old sandbox is removed first");
 }
 
 #[tokio::test]
@@ -618,7 +620,7 @@ async fn evicts_pod_on_signal() {
     fixture.handle.signals.wake.notify_one();
     let status = fixture.status("phase Failed", |s| s["phase"] == "Failed").await;
     assert_eq!((&status["reason"], &status["message"]), (&json!("Evicted"), &json!("the disk is full")));
-    fixture.runtime.wait_for("unsandbox u", 1).await;
+    fixture.runtime.wait_for("remove_sandbox u", 1).await;
 }
 
 #[tokio::test]
@@ -629,7 +631,7 @@ async fn node_shutdown_stops_pod_and_keeps_files() {
     let file = fixture.tmp.path().join("agent/pods/u/volumes/v/file");
     std::fs::write(&file, "kept").expect("written");
     timeout(DEADLINE, fixture.context.shutdown.terminate_pods()).await.expect("the pods terminate");
-    assert_eq!((fixture.runtime.count("signal c 15"), fixture.runtime.count("unsandbox u")), (1, 1));
+    assert_eq!((fixture.runtime.count("signal c 15"), fixture.runtime.count("remove_sandbox u")), (1, 1));
     assert!(file.exists() && fixture.tmp.path().join("agent/pods/u/pod.json").exists());
     let after = fixture.status("the shutdown status", |s| s["conditions"] != before["conditions"]).await;
     let ready =
@@ -656,7 +658,7 @@ async fn recreates_sandbox_after_pod_cidr_change() {
         .status("the restart", |s| s["podIP"] == "10.244.5.9" && s["containerStatuses"][0]["restartCount"] == 1)
         .await;
     fixture.ready().await;
-    assert_eq!(fixture.runtime.count("unsandbox u"), 1, "the sandbox with the old IP is removed");
+    assert_eq!(fixture.runtime.count("remove_sandbox u"), 1, "the sandbox with the old IP is removed");
 }
 
 #[tokio::test]
@@ -667,5 +669,5 @@ async fn a_job_ends_and_keeps_its_status() {
     fixture.runtime.exit_container("c", 0);
     let status = fixture.status("phase Succeeded", |s| s["phase"] == "Succeeded").await;
     assert_eq!(status["podIP"], "10.244.0.9");
-    fixture.runtime.wait_for("unsandbox u", 1).await;
+    fixture.runtime.wait_for("remove_sandbox u", 1).await;
 }

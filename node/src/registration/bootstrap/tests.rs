@@ -55,7 +55,7 @@ fn reuses_stored_certificate_while_usable() {
     let hash = hex(&Sha256::digest(first_der(&stored.ca).expect("a CA")));
     let matching = Token { text: String::new(), ca_hash: hash };
     let other = Token { text: String::new(), ca_hash: "00".repeat(32) };
-    // (name, address, token, now, good)
+    // (name, address, token, now, usable). The certificate is valid during 2026, and due for renewal from September.
     let table = [
         ("n1", "192.0.2.1", None, "2026-06-01T00:00:00Z", true),
         ("n1", "192.0.2.1", Some(&matching), "2026-06-01T00:00:00Z", true),
@@ -117,7 +117,7 @@ fn certificate_and_key_are_replaced_together() {
         fs::write(tmp.path().join(name), text).expect("written");
     }
     assert_eq!(key(), cert_and_key(&old), "an earlier version's files");
-    // Simulate a failed write at each file.
+    // Simulate a failed write at each file: a directory in place of its temporary file, `<name>.next`.
     let files = [IDENTITY_FILE, LEGACY_SERVING_FILE].into_iter().chain(LEGACY_FILES);
     let blocked: Vec<_> = files.map(|name| tmp.path().join(format!("{name}.next"))).collect();
     for path in &blocked {
@@ -201,9 +201,11 @@ async fn reports_join_outcomes() {
         save(dir.path(), &leaf(&ca, "system:node:n1")).expect("saved");
     }
     save(renamed.path(), &leaf(&ca, "system:node:host")).expect("saved");
+    // (identity directory, token, part of the outcome). "new" is the certificate that the server issues, and "there is
+    // a node" its refusal.
     for (dir, token, expected) in [
         (new.path(), Some(token(&ca)), "there is a node"),
-        // The token was not supplied again.
+        // The node's IP has changed and it has no token, so it authenticates with its certificate.
         (moved.path(), None, "new"),
         (new.path(), None, "give --token"),
         (renamed.path(), None, "start it with --node-name host"),

@@ -68,14 +68,14 @@ async fn ready(State(state): State<Arc<ServerState>>) -> Response {
 }
 
 async fn nodes(State(state): State<Arc<ServerState>>, uri: Uri) -> Response {
-    let watches = uri.query().is_some_and(|query| query.contains("watch="));
+    let is_watch = uri.query().is_some_and(|query| query.contains("watch="));
     if state.unavailable.load(Ordering::Acquire) {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     }
-    let count = if watches { &state.watches } else { &state.lists };
+    let count = if is_watch { &state.watches } else { &state.lists };
     count.fetch_add(1, Ordering::AcqRel);
     state.requested.notify_waiters();
-    if watches {
+    if is_watch {
         let silence = futures_util::stream::pending::<Result<bytes::Bytes, std::convert::Infallible>>();
         return Body::from_stream(silence).into_response();
     }
@@ -109,7 +109,7 @@ impl Server {
         let outer = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let (backend, url) = (inner.local_addr().expect("bound"), outer.local_addr().expect("bound"));
         let state = Arc::<ServerState>::default();
-        // A stalled component is no reason to fail over.
+        // `/readyz` always fails here, as with a stalled component. Only `/readyz/etcd` may cause a failover.
         let router = Router::new()
             .route("/readyz", get(|| async { StatusCode::SERVICE_UNAVAILABLE }))
             .route("/readyz/etcd", get(ready))
@@ -179,7 +179,7 @@ async fn fails_over_from_unusable_servers() {
     let ca = issuer();
     let (a, b, c) = (Server::start(&ca).await, Server::start(&ca).await, Server::start(&ca).await);
     let (certificate, key) = leaf(&ca);
-    // The last server is dead from the start, and costs only one probe.
+    // Server `c` is silent from the start, and must not delay the first request.
     c.link.send_replace(Link::Silent);
     let HttpsClient { client, servers, .. } = Client::https(&HttpsConfig {
         servers: vec![c.url.clone(), a.url.clone()],

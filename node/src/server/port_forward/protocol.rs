@@ -239,7 +239,7 @@ impl Writer {
                     }
                     out.clear();
                 }
-                // Send close_notify, or the tunnel would see a broken connection and drop buffered data.
+                // Send close_notify, or the relaying API server would see a broken connection and drop buffered data.
                 let _ = io.shutdown().await;
             }
             Writer::Channels { mut sink, open_connections: mut open } => {
@@ -251,7 +251,7 @@ impl Writer {
                             return;
                         }
                     }
-                    // Both channels of a connection get a FIN; count only the data channel.
+                    // Both channels of a connection get a FIN; count only the data channel, which is the even one.
                     if fin == Fin::Last && channel % 2 == 0 {
                         open -= 1;
                     }

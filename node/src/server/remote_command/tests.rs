@@ -46,7 +46,7 @@ struct Client {
 }
 
 impl Client {
-    /// Connects to a server that echoes stdin until it receives `end`.
+    /// Connects to a server that sends "hello", echoes stdin until it receives "end", then fails with the message "no".
     async fn connect_to_echo(protocol: &str) -> Client {
         let (mut io, server) = tokio::io::duplex(4096);
         let echo = |upgrade: Upgrade| async {
@@ -149,6 +149,7 @@ async fn accepts_large_stdin_message() {
     let mut client = Client::connect_to_echo("v4.channel.k8s.io").await;
     assert_eq!(client.receive().await, (BINARY, b"\x01hello".to_vec()));
     let mut file = vec![b'x'; 20 << 20];
+    // The first byte is the channel: sent on stdin (0), echoed on stdout (1).
     file[0] = 0;
     client.send(BINARY, &file).await;
     file[0] = 1;
@@ -158,6 +159,7 @@ async fn accepts_large_stdin_message() {
 #[tokio::test]
 async fn base64_protocol_uses_text_messages() {
     let mut client = Client::connect_to_echo("base64.channel.k8s.io").await;
+    // After the channel digit, the payloads decode to "hello", "ab", "end" and "no".
     assert_eq!(client.receive().await, (TEXT, b"1aGVsbG8=".to_vec()));
     client.send(TEXT, b"0YWI=").await;
     assert_eq!(client.receive().await, (TEXT, b"1YWI=".to_vec()));
@@ -193,6 +195,7 @@ async fn delays_output_until_client_is_ready() {
     // The delay began slightly before the client saw the upgrade.
     assert!(quick >= MIN_OUTPUT_DELAY - Duration::from_millis(2), "{quick:?}");
     let slow = time_to_first_output(Some(Duration::from_millis(60))).await;
+    // 60 ms plus `MAX_EXTRA_DELAY`, less the same 2 ms.
     assert!(slow >= Duration::from_millis(108), "{slow:?}");
     let without_pong = time_to_first_output(None).await;
     assert!(without_pong >= super::PONG_TIMEOUT - Duration::from_millis(50), "{without_pong:?}");

@@ -60,6 +60,7 @@ impl Inflater {
                 let mut stream = Decompress::new(false);
                 let dictionary = dictionary();
                 let length = (dictionary.len() as u16).to_le_bytes();
+                // A stored block begins with a zero byte, its length, and the complement of the length.
                 let mut stored = vec![0, length[0], length[1], !length[0], !length[1]];
                 stored.extend(dictionary);
                 inflate(&mut stream, &stored)?;
@@ -139,6 +140,7 @@ mod tests {
 
     #[test]
     fn rejects_malformed_blocks() {
+        // Wraps `plain` as a first block: the 6-byte zlib header, a stored (uncompressed) block, and a sync flush.
         let stored = |plain: &[u8]| {
             let length = (plain.len() as u16).to_le_bytes();
             let mut block = FIRST_EMPTY_BLOCK[..6].to_vec();

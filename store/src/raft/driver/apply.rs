@@ -21,16 +21,17 @@ use crate::{
 const COMPACTION_RATIO: u64 = 4;
 
 impl Driver {
-    /// Applies committed entries, stopping at a membership change whose commit index is not durable yet.
+    /// Applies committed entries, stopping at a membership change whose commit index is not durable yet, or
+    /// that [`Driver::must_delay_own_removal`] holds back.
     ///
-    /// If it were applied earlier and the member restarted, the member would vote by the old configuration. A former
-    /// single member would elect itself while the others continue without it.
+    /// If a change were applied before its commit index is durable and the member restarted, the member would vote by
+    /// the old configuration. A former single member would elect itself while the others continue without it.
     pub(super) fn apply_committed(&mut self) -> Result<(), Error> {
         let is_undurable_conf_change =
             |entry: &Entry| entry.entry_type != EntryType::EntryNormal && entry.index > self.durable_hard_state.commit;
         let must_wait = |entry: &Entry| is_undurable_conf_change(entry) || self.must_delay_own_removal(entry);
-        let ready = self.committed_entries.iter().position(must_wait).unwrap_or(self.committed_entries.len());
-        let entries = self.committed_entries.drain(..ready).collect();
+        let count = self.committed_entries.iter().position(must_wait).unwrap_or(self.committed_entries.len());
+        let entries = self.committed_entries.drain(..count).collect();
         self.apply(entries)
     }
 

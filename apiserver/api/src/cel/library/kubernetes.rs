@@ -165,6 +165,7 @@ fn is_link_local(ip: IpAddr) -> bool {
 }
 
 fn parse_cidr(text: &str) -> Result<IpNet, String> {
+    // `names::ip` returns an error for an IPv4-mapped IPv6 address.
     let parsed = cidr::parse_strict(text).filter(|network| names::ip(&network.addr().to_string()).is_empty());
     parsed.ok_or_else(|| format!("network address {text:?} parse error during conversion from string"))
 }
@@ -184,7 +185,7 @@ fn cidr_functions(name: &str, args: &[Cel]) -> CallResult {
     }))
 }
 
-/// The characters to percent-encode in a path.
+/// The characters to percent-encode in a path: all but alphanumerics, `%` and the punctuation listed here.
 const PATH_ESCAPES: &AsciiSet = &{
     let (mut set, mut chars): (_, &[u8]) = (NON_ALPHANUMERIC.remove(b'%'), b"-_.~$&+,/:;=@!'()*[]");
     while let [byte, rest @ ..] = chars {

@@ -324,7 +324,7 @@ fn flatten_into(mut result: Vec<Cel>, items: &[Cel], depth: u32) -> Vec<Cel> {
     result
 }
 
-/// Sorts items by their keys.
+/// Sorts `(key, item)` pairs by key and returns the list of items.
 pub fn sorted(mut keyed: Vec<(Cel, Cel)>) -> Result<Cel, String> {
     if !keyed.iter().all(|(key, _)| key.compare(&keyed[0].0).is_some()) {
         return Err("list elements must be comparable".to_owned());

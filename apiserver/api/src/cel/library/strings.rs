@@ -40,8 +40,8 @@ pub fn call(name: &str, args: &[Cel]) -> CallResult {
         ("findAll", [Cel::String(pattern), rest @ ..]) => {
             list(&mut regex_cache::compile(pattern)?.find_iter(text).take(limit_arg(rest)).map(|found| found.as_str()))
         }
-        ("charAt", [Cel::Int(offset)]) => {
-            Cel::string(&text[checked_offset(*offset)?..].chars().take(1).collect::<String>())
+        ("charAt", [Cel::Int(position)]) => {
+            Cel::string(&text[checked_offset(*position)?..].chars().take(1).collect::<String>())
         }
         ("indexOf", [Cel::String(part)]) => char_index(text.find(&**part)),
         ("indexOf", [Cel::String(part), Cel::Int(from)]) => {

@@ -147,7 +147,7 @@ fn require_resource_rules(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     }
 }
 
-/// Rejects DELETE, which cannot be mutated.
+/// Rejects rules that match DELETE, since such a request has no object to mutate.
 pub fn validate_mutable_operations(errors: &mut Errors, field_path: &Path<'_>, resources: &Value) {
     let (field_path, rules) = (field_path.child("resourceRules"), items(resources, "resourceRules").iter());
     for operation in rules.flat_map(|rule| items(rule, "operations")) {

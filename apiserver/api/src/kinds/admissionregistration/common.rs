@@ -27,7 +27,8 @@ pub fn rule(errors: &mut Errors, field_path: &Path<'_>, rule: &Value) {
     validate_resources(errors, &field_path.child("resources"), &rule["resources"]);
 }
 
-/// Validates `pods`, `pods/status`, `pods/*`, `*/status`, `*` (no subresources) and `*/*` (everything).
+/// Validates a rule's `resources`, and that no wildcard overlaps another entry. Entries have the forms `pods`,
+/// `pods/status`, `pods/*`, `*/status`, `*` (no subresources) and `*/*` (everything).
 fn validate_resources(errors: &mut Errors, list_path: &Path<'_>, resources: &Value) {
     let entries: Vec<&str> = resources.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let mut seen = Vec::new();
@@ -77,7 +78,7 @@ pub fn client(errors: &mut Errors, field_path: &Path<'_>, client: &Value) {
     }
 }
 
-/// Validates a webhook's `clientConfig`, whose service needs a name and a namespace.
+/// Validates an admission webhook's `clientConfig`, whose service needs a name and a namespace.
 pub fn webhook(errors: &mut Errors, field_path: &Path<'_>, client: &Value) {
     self::client(errors, field_path, client);
     if let Some(service) = client.get("service").filter(|_| client.get("url").is_none()) {
@@ -196,6 +197,7 @@ pub fn param_ref(errors: &mut Errors, field_path: &Path<'_>, reference: &Value) 
             for key in ["name", "selector"] {
                 errors.forbidden(&field_path.child(key), "name and selector are mutually exclusive");
             }
+            // A Forbidden error would otherwise suppress the errors inside the selector.
             errors.nested_errors(&field_path.child("selector"), NestedErrors::Report);
         }
         _ => {}

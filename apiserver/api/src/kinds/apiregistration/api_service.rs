@@ -74,6 +74,7 @@ impl Strategy for ApiServices {
     }
 
     fn validate_create(&self, errors: &mut Errors, object: &Value) {
+        // `names::path_segment` returns errors. A `generateName` that has any is already reported by the name rule.
         if let Some(base) = non_empty_str(&object["metadata"], "generateName")
             && names::path_segment(base).is_empty()
         {

@@ -36,7 +36,7 @@ pub fn kind() -> Kind {
     }
 }
 
-/// Counts template changes. It was a field in older API versions.
+/// The annotation that counts template changes. It was `spec.templateGeneration` in `extensions/v1beta1`.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 fn template_generation(object: &Value) -> i64 {
@@ -52,6 +52,7 @@ impl Strategy for DaemonSets {
         let is_rolling_update = str_field(strategy, "type") == "RollingUpdate";
         if is_rolling_update || strategy.get("rollingUpdate").is_some() {
             let update = object_mut(strategy, "rollingUpdate");
+            // 1 for RollingUpdate. Under any other type, `rollingUpdate` is unused and is filled with zeros.
             set_default(update, "maxUnavailable", i64::from(is_rolling_update));
             set_default(update, "maxSurge", 0);
         }

@@ -68,7 +68,7 @@ pub fn validate_template(errors: &mut Errors, field_path: &Path<'_>, template: &
     pod::validate::template(errors, field_path, template);
 }
 
-/// Reads an integer or percentage. Returns 0 if it is neither.
+/// Reads an integer, or the number in a percentage: 25 for `25%`. Returns 0 if it is neither.
 pub fn int_or_percent(value: &Value, key: &str) -> i64 {
     match value.get(key) {
         Some(Value::String(text)) => text.strip_suffix('%').unwrap_or(text).parse().unwrap_or_default(),

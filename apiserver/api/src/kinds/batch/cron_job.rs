@@ -105,6 +105,7 @@ impl Strategy for CronJobs {
             last.unwrap_or_else(|| printer::NONE.to_owned()).into(),
             containers.into(),
             images.into(),
+            // The Selector column: a job template may not have a selector.
             printer::NONE.into(),
         ]
     }

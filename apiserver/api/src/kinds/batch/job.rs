@@ -60,6 +60,7 @@ impl Strategy for Jobs {
         workload::default(object);
         let spec = object_mut(object, "spec");
         drop_scheduling(spec);
+        // With `parallelism` set, an unset `completions` is meaningful: the success of any pod completes the Job.
         if spec.get("parallelism").is_none() {
             set_default(spec, "completions", 1);
         }
@@ -176,6 +177,7 @@ fn generate_selector(job: &mut Value) {
     for (key, value) in &generated {
         set_default(labels, key, value.clone());
     }
+    // The selector uses only the first label, `batch.kubernetes.io/controller-uid`.
     let (key, uid) = &generated[0];
     set_default(object_mut(object_mut(spec, "selector"), "matchLabels"), key, uid.clone());
 }

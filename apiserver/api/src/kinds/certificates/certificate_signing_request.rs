@@ -269,6 +269,7 @@ mod tests {
     #[test]
     fn validates_requests() {
         let table = [
+            // Valid base64 (of `hi`), but not PEM.
             ("request", json!("aGk="), "spec.request"),
             ("signerName", json!("mine"), "spec.signerName"),
             ("signerName", json!("kubernetes.io/legacy-unknown"), "spec.signerName"),

@@ -7,7 +7,7 @@ use crate::validation::{
     names,
 };
 
-/// The length of `domain/namespace.name`.
+/// The maximum length of a signer name, sized for the form `<domain>/<namespace>.<name>`.
 const MAX_SIGNER_LEN: usize = names::SUBDOMAIN_LIMIT + 1 + names::LABEL_LIMIT + 1 + names::SUBDOMAIN_LIMIT;
 
 /// Returns whether the signer is under `kubernetes.io`.

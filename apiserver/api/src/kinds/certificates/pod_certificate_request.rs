@@ -217,6 +217,7 @@ fn validate_status(errors: &mut Errors, object: &Value, old: &Value) {
         }
         None => errors.invalid_str(&path, "", "status is immutable unless transitioning to Issued, Denied or Failed"),
         Some(ISSUED) => validate_issued(errors, &path, object),
+        // Denied or Failed, with any field besides `conditions`.
         Some(_) if fields(new).len() > 1 => errors.invalid_str(
             &path,
             "",

@@ -42,7 +42,7 @@ fn validate_data(errors: &mut Errors, object: &Value) {
     for field in ["data", "binaryData"] {
         let path = Path::root(field);
         for (key, value) in entries(object, field) {
-            // Base64 takes four bytes for three.
+            // `binaryData` is base64, which takes four bytes for three. Padding is counted as data.
             size += if field == "data" { value.len() } else { value.len() / 4 * 3 };
             if field == "data" && object.get("binaryData").is_some_and(|binary| binary.get(key).is_some()) {
                 errors.invalid_str(&path.key(key), key, "duplicate of key present in binaryData");

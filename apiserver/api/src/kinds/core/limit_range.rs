@@ -110,7 +110,7 @@ fn check_consistency(errors: &mut Errors, item_path: &Path<'_>, item: &Value, na
         errors.invalid(&item_path.key(name), &item[field][name], detail);
     };
     // Each row has the field to report, and two values of which the first may not exceed the second.
-    for (field, lower_field, upper_field) in [
+    for (field, lower_entry, upper_entry) in [
         ("min", &min, &max),
         ("defaultRequest", &min, &request),
         ("defaultRequest", &request, &max),
@@ -118,7 +118,7 @@ fn check_consistency(errors: &mut Errors, item_path: &Path<'_>, item: &Value, na
         ("default", &min, &limit),
         ("default", &limit, &max),
     ] {
-        if let (Some((lower_field, lower)), Some((upper_field, upper))) = (lower_field, upper_field)
+        if let (Some((lower_field, lower)), Some((upper_field, upper))) = (lower_entry, upper_entry)
             && lower > upper
         {
             reject(field, &format!("{lower_field} value {lower} is greater than {upper_field} value {upper}"));

@@ -227,7 +227,7 @@ fn validate_capacity(errors: &mut Errors, field_path: &Path<'_>, spec: &Value) {
     }
 }
 
-/// Validates the volume source, of which there must be exactly one.
+/// Validates the volume source, of which there must be exactly one. `name` is the volume's, whose length iSCSI limits.
 pub fn validate_source(errors: &mut Errors, path: &Path<'_>, spec: &Value, name: &str) {
     let Some((kind, source)) = SOURCES.find(errors, path, spec) else { return };
     let field_path = path.child(kind);

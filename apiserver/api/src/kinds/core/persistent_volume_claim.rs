@@ -122,7 +122,8 @@ pub fn warn_deprecated_annotations(out: &mut Warnings, object: &Value) {
     }
 }
 
-/// Keeps `dataSource` and `dataSourceRef` in sync. Older clients know only the former, which allows fewer kinds.
+/// Keeps `dataSource` and `dataSourceRef` in sync. Clients that predate `dataSourceRef` set only `dataSource`, which by
+/// itself may name only a PersistentVolumeClaim or a VolumeSnapshot. `old` is the previous spec, or null on create.
 fn sync_data_source(spec: &mut Value, old: &Value) {
     const SOURCE: &str = "dataSource";
     const REFERENCE: &str = "dataSourceRef";
@@ -188,8 +189,9 @@ fn validate_spec_update(errors: &mut Errors, new: &Value, old: &Value) {
         errors.forbidden(&field_path.child("storage"), "field can not be less than status.capacity");
     }
     errors.immutable(&Path::root("volumeMode"), new.get("volumeMode"), old.get("volumeMode"));
-    let has_class = status.get("currentVolumeAttributesClassName").is_some();
-    if has_class && new.get(ATTRIBUTES) != old.get(ATTRIBUTES) && str_field(new, ATTRIBUTES).is_empty() {
+    // A VolumeAttributesClass cannot be unset once one has been applied to the volume.
+    let is_applied = status.get("currentVolumeAttributesClassName").is_some();
+    if is_applied && new.get(ATTRIBUTES) != old.get(ATTRIBUTES) && str_field(new, ATTRIBUTES).is_empty() {
         errors.forbidden(&path.child(ATTRIBUTES), "may be changed, but not removed");
     }
 }

@@ -1,4 +1,4 @@
-//! ReplicationController: the older form of a replica set.
+//! ReplicationController: the predecessor of ReplicaSet.
 
 use serde_json::Value;
 
@@ -43,7 +43,7 @@ impl Strategy for ReplicationControllers {
 
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let labels: Vec<(&str, &str)> = entries(&object["spec"], "selector").collect();
-        // A missing selector is reported elsewhere.
+        // Without a selector there is nothing to match the template against. The schema rules report it as missing.
         let selector = if labels.is_empty() { Selector::everything() } else { Selector::from_pairs(labels) };
         workload::validate(errors, object, Some(selector));
     }

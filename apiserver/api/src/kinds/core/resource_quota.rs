@@ -89,7 +89,8 @@ fn named_scopes(spec: &Value) -> Vec<&str> {
     items(spec, "scopes").iter().filter_map(Value::as_str).collect()
 }
 
-/// Returns whether a scope applies to a resource, or `None` for an unknown scope.
+/// Returns whether a scope applies to a resource, or `None` for an unknown scope. Callers that only ask whether a
+/// scope is known pass "pods" as an arbitrary resource.
 fn scope_applies(scope: &str, resource: &str) -> Option<bool> {
     let compute = || matches!(resource.split('.').next_back(), Some("cpu" | "memory"));
     Some(match scope {
@@ -102,15 +103,15 @@ fn scope_applies(scope: &str, resource: &str) -> Option<bool> {
     })
 }
 
-/// Checks that the scopes apply to every resource and do not conflict.
+/// Checks that the scopes are known, do not conflict, and apply to every standard resource in `spec.hard`.
 fn validate_scopes(errors: &mut Errors, path: &Path<'_>, spec: &Value, scopes: &[&str]) {
     let mut reject = |detail| errors.invalid(path, &json!(scopes), detail);
     if scopes.iter().any(|scope| scope_applies(scope, "pods").is_none()) {
         reject("unsupported scope");
     }
-    let mut counted =
+    let mut standard_resources =
         amounts(spec, "hard").filter(|(resource, _)| is_quota_resource(resource) && !resource.contains('/'));
-    if counted.any(|(resource, _)| scopes.iter().any(|scope| scope_applies(scope, resource) == Some(false))) {
+    if standard_resources.any(|(name, _)| scopes.iter().any(|scope| scope_applies(scope, name) == Some(false))) {
         reject("unsupported scope applied to resource");
     }
     let excluded = [("BestEffort", "NotBestEffort"), ("Terminating", "NotTerminating")];
@@ -119,7 +120,7 @@ fn validate_scopes(errors: &mut Errors, path: &Path<'_>, spec: &Value, scopes: &
     }
 }
 
-/// Kubernetes reports the list's path here, not the item's.
+/// Like Kubernetes, reports errors at the field path of `matchExpressions`, without the item's index.
 fn validate_scope_selector(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let list = items(&spec["scopeSelector"], "matchExpressions");
     let scope_names: Vec<&str> = list.iter().map(|expression| str_field(expression, "scopeName")).collect();

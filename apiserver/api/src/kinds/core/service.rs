@@ -43,12 +43,12 @@ const EXTERNAL_NAME: &str = "ExternalName";
 /// The `clusterIP` of a headless service.
 const HEADLESS: &str = "None";
 
-/// Returns whether the service type uses a cluster IP.
+/// Returns whether the service type has a `clusterIP` field. True for headless services too.
 fn has_cluster_ip(spec: &Value) -> bool {
     str_field(spec, "type") != EXTERNAL_NAME
 }
 
-/// Such a service's endpoints are external and may be of any IP family.
+/// The endpoints of a headless service without a selector are managed manually and may be of any IP family.
 fn is_headless_without_selector(spec: &Value) -> bool {
     str_field(spec, "clusterIP") == HEADLESS && entries(spec, "selector").next().is_none()
 }

@@ -13,7 +13,7 @@ const HOST_PATH_TYPES: &[&str] =
 /// The allowed source types, in the order Kubernetes checks them.
 pub struct VolumeSourceTypes {
     pub kinds: &'static [&'static str],
-    /// The type that may accompany another.
+    /// The one type that is not reported as an extra source beside another: `flexVolume` in a PersistentVolume.
     pub may_coexist: Option<&'static str>,
 }
 
@@ -46,6 +46,7 @@ impl VolumeSourceTypes {
 pub fn check(errors: &mut Errors, volume_path: &Path<'_>, kind: &str, source: &Value) {
     let field_path = &volume_path.child(kind);
     match kind {
+        // Kubernetes reports this source as `persistentDisk`.
         "gcePersistentDisk" => gce_disk(errors, &volume_path.child("persistentDisk"), source),
         "azureDisk" => azure_disk(errors, &field_path.child("diskURI"), source),
         "fc" => fibre_channel(errors, field_path, source),

@@ -63,7 +63,7 @@ fn validate_address(errors: &mut Errors, list_path: &Path<'_>, index: usize, kin
             errors.invalid_each(&item_path, address, names::endpoint_ip(address));
             let is_ipv6 = address.contains(':');
             if names::ip(address).is_empty() && ((kind == "IPv4" && is_ipv6) || (kind == "IPv6" && !is_ipv6)) {
-                // Kubernetes reports the list's path.
+                // Kubernetes reports this error at `addresses`, without the index.
                 errors.invalid_str(list_path, address, &format!("must be an {kind} address"));
             }
         }

@@ -258,6 +258,7 @@ mod tests {
         };
         let table = [
             (json!({"subjects": [user], "nonResourceRules": [get]}), ""),
+            // Invalid: the loop below expects an error at the rule itself when it has neither kind of rules.
             (json!({"subjects": [user]}), ""),
             (
                 json!({"subjects": [{"kind": "Group", "user": {"name": "a"}}], "nonResourceRules": [get]}),

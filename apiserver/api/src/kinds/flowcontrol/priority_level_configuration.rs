@@ -54,7 +54,8 @@ pub fn defaults() -> Vec<Value> {
     [level("exempt", exempt), level("catch-all", catch_all())].into_iter().chain(limited).collect()
 }
 
-/// The entropy limit of the shuffle sharding hash.
+/// Shuffle sharding derives the queues of a flow (its hand) from at most 60 bits of hash, which limits the number of
+/// possible hands.
 const MAX_HANDS: i64 = 1 << 60;
 
 struct PriorityLevelConfigurations;
@@ -130,8 +131,10 @@ mod tests {
         let (limited, response) = ("spec.limited", "spec.limited.limitResponse");
         let hand_size = format!("{response}.queuing.handSize");
         let table = [
+            // Zeros are replaced by the defaults.
             ("a", queue(0, 0), String::new()),
             ("a", queue(4, 5), hand_size.clone()),
+            // About 70,000^4 hands, which is more than `MAX_HANDS`.
             ("a", queue(70_000, 4), hand_size),
             ("a", json!({"type": "Limited"}), limited.to_owned()),
             ("a", json!({"type": "Exempt"}), "spec.type".to_owned()),

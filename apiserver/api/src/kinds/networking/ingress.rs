@@ -107,7 +107,7 @@ impl Strategy for Ingresses {
     }
 }
 
-/// `a.example.com,b.example.com`
+/// Formats the Hosts column: `a.example.com,b.example.com`, or `*` if no rule names a host.
 fn format_hosts(rules: &[Value]) -> String {
     let mut displayed = Vec::new();
     for rule in rules {
@@ -119,7 +119,7 @@ fn format_hosts(rules: &[Value]) -> String {
     if displayed.is_empty() { "*".to_owned() } else { displayed.join(",") }
 }
 
-/// `example.com`, or `*.example.com`
+/// Validates a host such as `example.com` or `*.example.com`.
 fn host_errors(text: &str) -> Vec<String> {
     match text.strip_prefix('*').filter(|rest| rest.starts_with('.')) {
         // Substitute a label for the wildcard.

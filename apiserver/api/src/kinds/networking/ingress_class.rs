@@ -39,7 +39,8 @@ const BUILT_IN_CLASS: &str = "minik8s";
 /// The controller name of the built-in ingress.
 pub const CONTROLLER: &str = "minik8s.io/ingress";
 
-/// Returns whether the built-in ingress serves a class. `has_our_controller` decides for other class names.
+/// Returns whether the built-in ingress serves an Ingress, given its `ingressClassName` and `LEGACY_CLASS_ANNOTATION`.
+/// For a name other than `BUILT_IN_CLASS`, `has_our_controller` says whether that IngressClass names `CONTROLLER`.
 pub fn is_built_in_class(
     class: Option<&str>,
     annotation: Option<&str>,

@@ -31,7 +31,7 @@ pub fn kind() -> Kind {
     }
 }
 
-/// Returns whether a pod sets an overhead that its RuntimeClass does not define.
+/// Returns whether a pod sets an overhead although it has no RuntimeClass, or one without an overhead.
 pub fn has_unexpected_overhead(pod: &Value, class: Option<&Value>) -> bool {
     let has_overhead = pod["spec"]["overhead"].as_object().is_some_and(|overhead| !overhead.is_empty());
     has_overhead && !class.is_some_and(|class| class["overhead"]["podFixed"].is_object())
@@ -71,7 +71,7 @@ pub fn apply_to_pod(pod: &mut Value, class: Option<&Value>) -> Result<(), String
 struct RuntimeClasses;
 
 impl Strategy for RuntimeClasses {
-    /// Kubernetes reports the overhead under `limits`.
+    /// Like Kubernetes, reports errors in `overhead.podFixed` at `overhead.limits`.
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let limits = json!({"limits": object["overhead"]["podFixed"]});
         let (path, no_claims) = (Path::root("overhead"), HashSet::new());

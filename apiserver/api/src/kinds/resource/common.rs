@@ -12,7 +12,7 @@ use crate::{
 };
 
 const DOMAIN_LIMIT: usize = names::LABEL_LIMIT;
-/// The limit on a qualified name's identifier.
+/// The maximum length of a qualified name's identifier: `model` in `example.com/model`.
 const ID_LIMIT: usize = 32;
 
 pub fn driver(errors: &mut Errors, path: &Path<'_>, name: &Value) {
@@ -149,7 +149,7 @@ pub fn count(errors: &mut Errors, path: &Path<'_>, request: &Value) {
     }
 }
 
-/// Validates a device toleration, which unlike a pod's always has an operator.
+/// Validates the `value` of a device toleration against its `operator`.
 pub fn toleration(errors: &mut Errors, path: &Path<'_>, toleration: &Value) {
     if let Some(value) = non_empty_str(toleration, "value") {
         let path = path.child("value");
@@ -222,6 +222,7 @@ mod tests {
 
     #[test]
     fn validates_request_references() {
+        // Each case has a reference and its error count. A malformed name is also reported as not found.
         let requests = json!([{"name": "a"}, {"name": "b", "firstAvailable": [{"name": "c"}]}]);
         let requests = requests.as_array().expect("a list");
         for (name, expected) in

@@ -27,6 +27,7 @@ mod tests {
             (json!({"extendedResourceName": "gpu"}), "spec.extendedResourceName"),
             (opaque(json!({"a": 1})), ""),
             (opaque(json!([])), "spec.config[0].opaque.parameters"),
+            // Exceeds the 10 KiB limit on opaque parameters.
             (opaque(json!({"a": "b".repeat(10_240)})), "spec.config[0].opaque.parameters"),
             (json!({"config": [{}]}), "spec.config[0].opaque"),
         ];

@@ -41,9 +41,10 @@ pub const DEFAULT_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/is-defaul
 
 /// The built-in provisioner, whose volumes are directories on nodes.
 pub const LOCAL_PROVISIONER: &str = "local.minik8s.io";
-/// Labels such a volume with its node, so that each node watches only its own.
+/// Labels a volume of `LOCAL_PROVISIONER` with its node, so that each node watches only its own.
 pub const VOLUME_NODE_LABEL: &str = "minik8s.io/node";
-/// An annotation of such a volume: whether its node has created the directory. Volumes of earlier releases lack it.
+/// Annotates a volume of `LOCAL_PROVISIONER` with whether its node has created the directory. Volumes provisioned
+/// before this annotation was introduced lack it.
 pub const DIRECTORY_ANNOTATION: &str = "minik8s.io/directory";
 /// The value of `DIRECTORY_ANNOTATION` that the provisioner sets: the node may create the directory.
 pub const DIRECTORY_PENDING: &str = "pending";

@@ -43,7 +43,7 @@ enum OldSelf {
     Unused,
     /// A transition rule, which runs only if there is an old value.
     Required,
-    /// `optionalOldSelf`.
+    /// `optionalOldSelf`: the rule also runs without an old value, and `oldSelf` is a CEL optional.
     Optional,
 }
 

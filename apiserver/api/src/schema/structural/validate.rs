@@ -254,6 +254,7 @@ impl Constraints {
             subschema.check_value(&mut errors, field_path, value);
             errors.0
         };
+        // Only the errors of the alternative that came closest to matching are reported.
         let closest = |alternatives: Vec<Vec<Cause>>| alternatives.into_iter().min_by_key(Vec::len).unwrap_or_default();
         let mut report = |requirement: &str, causes: Vec<Cause>| {
             errors.invalid(

@@ -145,6 +145,7 @@ fn conflicting_allowlists_fail_closed() {
     assert_eq!(outcomes(&table_with_admin_route(annotations), "/admin"), ["500"; 2]);
 }
 
+/// The limit falls back to 1 MiB, the default of ingress-nginx.
 #[test]
 fn invalid_body_size_is_still_a_limit() {
     let table = table_with_admin_route(json!({"nginx.ingress.kubernetes.io/proxy-body-size": "8MB"}));
@@ -153,6 +154,7 @@ fn invalid_body_size_is_still_a_limit() {
     assert_eq!(route.rule.limits.body_size, Some(1 << 20));
 }
 
+/// An Ingress is refused if the size of its annotations times the number of its paths is too large.
 #[test]
 fn annotations_times_paths_is_bounded() {
     let paths: Vec<Value> = (0..200).map(|n| path(&format!("/{n}"), "Prefix", &format!("s{n}"))).collect();
@@ -160,6 +162,7 @@ fn annotations_times_paths_is_bounded() {
     assert_eq!(outcomes(&table(&[(annotations, paths)]), "/7"), ["500"; 2]);
 }
 
+/// The first pattern exceeds the compilation budget, so its path gets no route.
 #[test]
 fn compiled_patterns_are_bounded() {
     let annotations = json!({"nginx.ingress.kubernetes.io/use-regex": "true"});

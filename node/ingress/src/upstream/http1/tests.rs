@@ -157,6 +157,7 @@ async fn truncated_request_is_not_completed() {
         expect_text(&mut backend, "1|a|").await;
         send(&mut backend, response).await;
         expect_text(&mut client, if response.is_empty() { "" } else { "||o" }).await;
+        // An invalid chunk size cuts the request short.
         send(&mut client, "no length|").await;
         expect_eof(&mut backend).await;
     }

@@ -1,3 +1,5 @@
+//! Tests of `RestartAllContainers`, and of the volume refresh before a restart.
+
 use super::*;
 
 /// A running pod with an init container and a sidecar. Exit code 42 of `cause` restarts all containers.
@@ -32,7 +34,7 @@ fn rule_restarts_all_containers() {
         assert_eq!(sim.exits(cause, 42).plan(), kills);
         assert_eq!(sim.exits(others[0], 137).plan(), Vec::<String>::new(), "one of them still runs");
         sim.exits(others[1], 137);
-        // A restarted agent does not know why they exited.
+        // Simulate an agent restart, which forgets that they were killed to be restarted.
         sim.state.containers.values_mut().for_each(|view| view.replacing = false);
         assert_eq!(sim.plan(), ["restart all", "start i 1"]);
         assert_eq!(sim.runs("i").exits("i", 0).plan(), ["start s 1"]);

@@ -6,6 +6,7 @@ async fn startup_permit_is_awaited_and_expires() {
     let Permits { pod_startups: startups, container_starts: starts, .. } = &fixture.context.permits;
     let available = |permits: &tokio::sync::Semaphore| permits.available_permits() as u32;
     let (permits, startup_permits) = (available(startups), startups.try_acquire_many(available(startups)));
+    // Hold the container start permits too, so that the pod blocks after it has taken its startup permit.
     let start_permits = starts.try_acquire_many(available(starts));
     tokio::task::yield_now().await;
     assert!(!fixture.tmp.path().join("agent/pods/u").exists());

@@ -5,7 +5,7 @@ use netdata::podnet::cni::{NetworkMode, PodNetworkStatus};
 
 use super::*;
 
-/// A network whose pod CIDR can change.
+/// A network whose pod CIDR can change. Every pod gets address 9 of it, such as 10.244.0.9.
 pub struct FakeNetwork(pub watch::Sender<Option<Dual<Cidr>>>);
 
 impl PodNetwork for FakeNetwork {

@@ -18,5 +18,6 @@ async fn applies_resize_after_retry() {
     assert_eq!(status["containerStatuses"][0]["resources"]["limits"]["memory"], "1Gi");
     let is_resized = |s: &Value| s["containerStatuses"][0]["resources"]["limits"]["memory"] == "2Gi";
     fixture.status("the change", is_resized).await;
+    // The subject of a `resize` call is its number of containers.
     assert_eq!(fixture.runtime.count("resize 1"), 1);
 }

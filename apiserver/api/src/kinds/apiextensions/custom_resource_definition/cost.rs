@@ -169,12 +169,12 @@ fn macro_cost<'s>(macro_call: &MacroCall<'_>, scope: Scope<'_, 's>) -> Estimate<
         Some(second) => inner.extend([(macro_call.name, Estimate::computed(1, 1)), (second, item)]),
         None => inner.push((macro_call.name, item)),
     }
-    let part = estimate_expression(macro_call.body, &inner);
+    let body = estimate_expression(macro_call.body, &inner);
     if runs_once {
-        return Estimate { cost: target.cost.saturating_add(part.cost), ..part };
+        return Estimate { cost: target.cost.saturating_add(body.cost), ..body };
     }
     let filter = macro_call.filter.map_or(0, |filter| estimate_expression(filter, &inner).cost);
-    let step = ITERATION_COST.saturating_add(filter).saturating_add(part.cost);
+    let step = ITERATION_COST.saturating_add(filter).saturating_add(body.cost);
     let size = if matches!(macro_call.kind, MacroKind::Exists | MacroKind::All | MacroKind::ExistsOne) {
         1
     } else {

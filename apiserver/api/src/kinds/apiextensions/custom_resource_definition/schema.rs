@@ -39,7 +39,7 @@ struct NodeContext {
     default_forbidden_reason: Option<&'static str>,
     /// Within `allOf`, `anyOf`, `oneOf` or `not`, where rules are not compiled.
     in_junctor: bool,
-    /// Within a list without map keys, whose items have no old value.
+    /// Within a list without map keys, whose items cannot be matched to their old values for `oldSelf`.
     is_uncorrelatable: bool,
     /// The maximum number of such values in an object, if bounded.
     max_cardinality: Option<u64>,
@@ -74,6 +74,7 @@ pub fn check(errors: &mut Errors, path: &Path<'_>, version: &Value) {
     validator.visit(&path, schema, NodeContext { is_root: true, max_cardinality: Some(1), ..NodeContext::default() });
     validator.total.check(&mut validator.rule_errors, &path);
     validator.errors.extend(validator.rule_errors.0);
+    // `$schema` is the only case in `has_unsupported` for which `validate_keywords` reports no error.
     if validator.errors.0.is_empty() && !is_supported {
         validator.errors.invalid_str(&path, "", "'$schema' is not supported");
     }
@@ -259,8 +260,8 @@ fn validate_keywords(errors: &mut Errors, path: &Path<'_>, schema: &Value, conte
             "uniqueItems cannot be set to true since the runtime complexity becomes quadratic",
         );
     }
-    let is_closed = schema.get("additionalProperties").is_some_and(|additional| *additional != true);
-    if is_closed && fields(schema).next().is_some() {
+    let restricts_additional = schema.get("additionalProperties").is_some_and(|additional| *additional != true);
+    if restricts_additional && fields(schema).next().is_some() {
         errors.forbidden(
             &path.child("additionalProperties"),
             "additionalProperties and properties are mutually exclusive",

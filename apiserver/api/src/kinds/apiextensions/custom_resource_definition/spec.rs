@@ -197,6 +197,7 @@ fn validate_columns(errors: &mut Errors, list_path: &Path<'_>, version: &Value) 
                 errors.invalid_str(&field_path.child(key), value, &format!("must be one of {}", allowed.join(",")));
             }
         }
+        // Kubernetes reports errors in `jsonPath` under its internal field name, `JSONPath`.
         match non_empty_str(column, "jsonPath") {
             None => errors.required(&field_path.child("JSONPath"), ""),
             Some(path) if !path.starts_with('.') => {
@@ -247,6 +248,7 @@ fn validate_selectable_fields(errors: &mut Errors, list_path: &Path<'_>, version
 fn validate_conversion(errors: &mut Errors, field_path: &Path<'_>, conversion: &Value) {
     let webhook = &conversion["webhook"];
     let (client_config, versions) = (webhook.get("clientConfig"), items(webhook, "conversionReviewVersions"));
+    // Kubernetes reports errors under the paths of its internal type, which has no `webhook` level.
     let (client_path, versions_path) =
         (field_path.child("webhookClientConfig"), field_path.child("conversionReviewVersions"));
     if str_field(conversion, "strategy") != "Webhook" {

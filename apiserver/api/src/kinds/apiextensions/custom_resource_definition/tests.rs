@@ -130,6 +130,7 @@ fn update_rejects_invalid_ca_bundle() {
         let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": client});
         prepared(crd(&[("/spec/conversion", json!({"strategy": "Webhook", "webhook": webhook}))]))
     };
+    // `Cg==` is a single newline in base64, so it holds no certificate.
     let (mut old, new) = (object(""), object("Cg=="));
     assert_eq!(summarize(&kind().validate(&new)), "", "a create may have an invalid CA bundle");
     assert_eq!(summarize(&kind().validate_update(&new, &old, UpdateScope::Main)), "");
@@ -545,6 +546,7 @@ fn enforces_estimated_cost_limits() {
     let over_budget = vec![("", "more than 100x"), ("", "contributed to"), ("whole", "more than 100x")];
     let path = "spec.validation.openAPIV3Schema";
     let table = [
+        // A request holds 2^20 items of 3 bytes (`{},`). At a cost of 10 each, that is 1.048576 times the rule limit.
         (json!({"type": "array", "items": item}), vec![(".items", "1.048576x")]),
         (json!({"type": "array", "maxItems": 100, "items": item}), vec![]),
         (nested("self.all(a, a.all(s, s == 'b'))"), over_budget.clone()),

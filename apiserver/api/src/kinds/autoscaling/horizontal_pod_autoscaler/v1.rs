@@ -273,7 +273,7 @@ mod tests {
         object["status"] = json!({"currentReplicas": 1, "desiredReplicas": 2,
             "conditions": [{"type": "AbleToScale", "status": "True"}],
             "currentMetrics": [metric("Resource", "resource", json!({"name": "cpu", "current": {"averageUtilization": 30, "averageValue": "1"}}))]});
-        meta::set_annotation(&mut object, "mine", "too");
+        meta::set_annotation(&mut object, "example.com/unrelated", "kept");
         let (stored, v1) = (object.clone(), kind());
         v1.from_stored(&mut object);
         assert_eq!(object["spec"]["targetCPUUtilizationPercentage"], 70);
@@ -281,6 +281,7 @@ mod tests {
             object["status"],
             json!({"currentReplicas": 1, "desiredReplicas": 2, "currentCPUUtilizationPercentage": 30})
         );
+        // The four round-trip annotations and the unrelated one.
         assert_eq!(meta::annotations(&object).map(Map::len), Some(5));
         assert!(
             meta::annotation(&object, ROUND_TRIP_ANNOTATIONS[1].0)

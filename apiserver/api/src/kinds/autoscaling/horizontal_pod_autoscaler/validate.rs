@@ -116,6 +116,7 @@ fn validate_source(errors: &mut Errors, path: &Path<'_>, field: &str, source: &V
     }
 }
 
+/// Returns -1, 0 or 1 for a quantity, and 0 if it cannot be parsed.
 fn sign(amount: &Value) -> i64 {
     Quantity::from_value(amount)
         .map_or(0, |amount| if amount.is_negative() { -1 } else { i64::from(!amount.is_zero()) })

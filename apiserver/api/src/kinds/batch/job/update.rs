@@ -35,11 +35,12 @@ pub fn check(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-/// Returns whether the Job is suspended and has no active pods.
+/// Returns whether the Job is suspended and has no active pods. If it ever started, its controller must also have
+/// confirmed the suspension with the `Suspended` condition.
 fn is_fully_suspended(job: &Value) -> bool {
     let status = &job["status"];
-    let has_started = status.get("startTime").is_some() && !has_condition(job, "Suspended");
-    is_true(&job["spec"], "suspend") && !has_started && int(status, "active").unwrap_or_default() == 0
+    let is_unconfirmed = status.get("startTime").is_some() && !has_condition(job, "Suspended");
+    is_true(&job["spec"], "suspend") && !is_unconfirmed && int(status, "active").unwrap_or_default() == 0
 }
 
 /// Returns the part of a pod spec that is immutable even while suspended.

@@ -283,6 +283,7 @@ pub fn validate_resource_field_ref(errors: &mut Errors, field_path: &Path<'_>, r
     }
     let divisors: &[&str] = if resource.ends_with(".cpu") { &CPU_DIVISORS } else { &BYTE_DIVISORS };
     let Some(divisor) = non_empty_str(reference, "divisor") else { return };
+    // Go clients serialize an unset divisor as "0".
     if divisor != "0" && !divisors.contains(&divisor) {
         let detail = format!("only divisors {} are supported with {resource}", divisors.join(", "));
         errors.invalid_str(&field_path.child("divisor"), divisor, &detail);
@@ -296,7 +297,7 @@ fn field_values<'v>(container: &'v Value, list: &str, key: &str) -> HashSet<&'v 
 
 fn validate_mounts(errors: &mut Errors, field_path: &Path<'_>, container: &Value, volumes: &Volumes<'_>) {
     let list = field_path.child("volumeMounts");
-    let devices = ["name", "devicePath"].map(|key| field_values(container, "volumeDevices", key));
+    let [device_names, device_paths] = ["name", "devicePath"].map(|key| field_values(container, "volumeDevices", key));
     let mut paths = BTreeSet::new();
     for (index, mount) in items(container, "volumeMounts").iter().enumerate() {
         let field_path = list.index(index);
@@ -307,10 +308,10 @@ fn validate_mounts(errors: &mut Errors, field_path: &Path<'_>, container: &Value
         if !paths.insert(path) {
             errors.invalid_str(&field_path.child("mountPath"), path, "must be unique");
         }
-        if devices[0].contains(name) {
+        if device_names.contains(name) {
             errors.invalid_str(&field_path.child("name"), name, "must not already exist in volumeDevices");
         }
-        if devices[1].contains(path) {
+        if device_paths.contains(path) {
             errors.invalid_str(
                 &field_path.child("mountPath"),
                 path,
@@ -341,7 +342,7 @@ fn validate_devices(errors: &mut Errors, list_path: &Path<'_>, container: &Value
     if devices.is_empty() {
         return;
     }
-    let mounts = ["name", "mountPath"].map(|key| field_values(container, "volumeMounts", key));
+    let [mount_names, mount_paths] = ["name", "mountPath"].map(|key| field_values(container, "volumeMounts", key));
     let (mut names, mut paths) = (HashSet::new(), HashSet::new());
     for (index, device) in devices.iter().enumerate() {
         let field_path = list_path.index(index);
@@ -361,10 +362,10 @@ fn validate_devices(errors: &mut Errors, list_path: &Path<'_>, container: &Value
         if !paths.insert(path) {
             errors.invalid_str(&path_field, path, "must be unique");
         }
-        if mounts[0].contains(name) {
+        if mount_names.contains(name) {
             errors.invalid_str(&name_field, name, "must not already exist in volumeMounts");
         }
-        if mounts[1].contains(path) {
+        if mount_paths.contains(path) {
             errors.invalid_str(&path_field, path, "must not already exist as a path in volumeMounts");
         }
     }
@@ -433,7 +434,7 @@ fn validate_claims(errors: &mut Errors, list_path: &Path<'_>, resources: &Value,
         if !request.is_empty() {
             errors.invalid_each(&field_path.child("request"), request, names::dns1123_label(request));
         }
-        // Using a whole claim covers all its requests.
+        // An empty request name stands for the whole claim, which covers all its requests.
         let used_requests = used.entry(name).or_default();
         if used_requests.contains(request)
             || used_requests.contains("")

@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn merges_pod_labels_into_selectors() {
-        let term = json!({"labelSelector": {"matchLabels": {"app": "a"}}, "matchLabelKeys": ["version", "none"],
+        let term = json!({"labelSelector": {"matchLabels": {"app": "a"}}, "matchLabelKeys": ["version", "absent"],
             "mismatchLabelKeys": ["team"]});
         let without_selector = json!({"matchLabelKeys": ["version"]});
         let mut pod = json!({"metadata": {"labels": {"version": "2", "team": "x"}}, "spec": {

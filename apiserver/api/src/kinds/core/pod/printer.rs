@@ -188,7 +188,8 @@ impl<'v> PodView<'v> {
     }
 }
 
-/// Returns an init container's status, or `None` if it is done or a started sidecar.
+/// Returns the Status cell for init container `index` of `count`, such as `Init:0/2` or `Init:Error`. Returns `None` if
+/// it has succeeded or is a started sidecar.
 fn init_reason(status: &Value, sidecar: bool, index: usize, count: usize) -> Option<String> {
     let state = status.get("state").unwrap_or(&Value::Null);
     let terminated = &state["terminated"];
@@ -232,6 +233,7 @@ mod tests {
             "status": {"phase": phase, "containerStatuses": statuses, "initContainerStatuses": init_statuses}})
     }
 
+    /// Returns the Ready, Status and Restarts cells, 1000 seconds after the epoch.
     fn summary_cells(object: &Value) -> String {
         let row = table::cells(&kind(), object, 1000);
         let text = |index: usize| row[index].as_str().expect("text").to_owned();

@@ -93,7 +93,7 @@ pub fn validate_os_fields(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     }
 }
 
-/// Rejects host namespaces in a pod with its own user namespace.
+/// Rejects `hostNetwork`, `hostPID` and `hostIPC` in a pod with its own user namespace.
 pub fn validate_host_users(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     if spec["hostUsers"] != false {
         return;
@@ -170,8 +170,8 @@ fn validate_sysctls(errors: &mut Errors, list: &Path<'_>, context: &Value, spec:
 fn is_segment(text: &str) -> bool {
     let is_alphanumeric = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
     let bytes = text.as_bytes();
-    let inner = bytes.iter().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'_'));
-    inner && is_alphanumeric(bytes.first()) && is_alphanumeric(bytes.last())
+    let all_valid = bytes.iter().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'_'));
+    all_valid && is_alphanumeric(bytes.first()) && is_alphanumeric(bytes.last())
 }
 
 fn validate_profiles(errors: &mut Errors, field_path: &Path<'_>, context: &Value) {

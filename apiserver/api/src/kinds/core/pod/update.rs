@@ -84,7 +84,8 @@ pub fn validate_nomination(errors: &mut Errors, new: &Value, old: &Value) {
 const RESIZABLE_RESOURCES: [&str; 2] = ["cpu", "memory"];
 const CONTAINER_LISTS: [&str; 2] = ["containers", "initContainers"];
 
-/// Prepares a resize: takes container and pod-level resources from the request, and everything else from the old spec.
+/// Prepares a resize: takes container resources, resize policies and pod-level resources from the request, and
+/// everything else from the old spec.
 pub fn prepare_resize(new: &mut Value, old: &Value) {
     let mut spec = old["spec"].clone();
     for list in CONTAINER_LISTS {
@@ -266,6 +267,7 @@ fn validate_placement(errors: &mut Errors, path: &Path<'_>, new: &Value, old: &V
     }
     for (index, (before, after)) in before.iter().zip(&after).enumerate() {
         let only_appends = |key| items(after, key).starts_with(items(before, key));
+        // An empty term matches no node, so adding a requirement to it would widen the placement.
         let is_empty_term =
             |term: &Value| ["matchExpressions", "matchFields"].iter().all(|key| items(term, key).is_empty());
         if !only_appends("matchExpressions")
@@ -422,10 +424,11 @@ mod tests {
                 "status": {"qosClass": "Burstable"}})
         };
         let old = pod(["a", "b"], "i", cpu("4"), init("c", "NotRequired", cpu("1")));
-        // Each row has the resize request and the fields with errors. `image` is also the node name; a resize ignores
-        // both.
+        // Each row has the resize request and the fields with errors. `pod` uses its `image` argument as the node name
+        // too; a resize ignores changes to both.
         for (mut new, expected) in [
             (pod(["a", "b"], "other", cpu("3"), init("c", "NotRequired", cpu("2"))), vec![]),
+            // Two errors: `resizePolicy` changed, and a non-sidecar init container cannot be restarted to resize it.
             (
                 pod(["a", "b"], "i", Value::Null, init("c", "RestartContainer", cpu("2"))),
                 vec!["spec.initContainers[0]"; 2],
@@ -434,6 +437,7 @@ mod tests {
                 pod(["b", "a"], "i", cpu("4"), init("c", "NotRequired", cpu("1"))),
                 vec!["spec.containers[0].name", "spec.containers[1].name"],
             ),
+            // The omitted pod-level CPU request defaults to the containers' total, so it does not count as removed.
             (pod(["a", "b"], "i", json!({"requests": {"memory": "1Gi"}}), init("c", "NotRequired", cpu("1"))), vec![]),
             (
                 pod(

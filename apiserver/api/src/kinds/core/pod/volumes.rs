@@ -113,7 +113,7 @@ fn validate_secret_ref(errors: &mut Errors, field_path: &Path<'_>, secret: Optio
     }
 }
 
-/// Validates an item's path, which Kubernetes reports under the parent field.
+/// Validates an item's `path`. Like Kubernetes, reports errors at `<field_path>.path`, without the item's index.
 fn validate_item_path(errors: &mut Errors, field_path: &Path<'_>, item: &Value) {
     validate_file_path(errors, &field_path.child("path"), str_field(item, "path"));
 }
@@ -126,7 +126,7 @@ fn validate_mode(errors: &mut Errors, field_path: &Path<'_>, mode: Option<i64>) 
     }
 }
 
-/// Kubernetes reports the volume's path here, not the item's.
+/// Like Kubernetes, reports errors at the field path of the source, without `items[index]`.
 fn validate_downward_items(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
     for item in items(source, "items") {
         validate_item_path(errors, field_path, item);

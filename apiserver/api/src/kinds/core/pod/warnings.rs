@@ -363,7 +363,7 @@ fn environment(out: &mut Warnings, list_path: &Path<'_>, container: &Value) {
     }
 }
 
-/// A port's field path, host IP and host port.
+/// A container port's field path, `hostIP` and `hostPort`.
 type SeenPort<'a> = (String, &'a str, i64);
 
 /// Returns whether a host port on this IP works for all clients. The kernel drops replies for the IPv6 loopback

@@ -40,8 +40,8 @@ pub fn init_ip_families(service: &mut Value, old: Option<&Value>, service_cidrs:
     }
     // A headless service without a selector has manually managed endpoints, so it is not limited to the cluster's
     // families.
-    let is_external = is_headless_without_selector(spec);
-    set_default(spec, "ipFamilyPolicy", if is_external { REQUIRE_DUAL_STACK } else { SINGLE_STACK });
+    let allows_any_family = is_headless_without_selector(spec);
+    set_default(spec, "ipFamilyPolicy", if allows_any_family { REQUIRE_DUAL_STACK } else { SINGLE_STACK });
     let is_single = str_field(spec, "ipFamilyPolicy") == SINGLE_STACK;
     for field in ["ipFamilies", "clusterIPs"].iter().filter(|list| is_single && items(spec, list).len() > 1) {
         let detail = format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple `{field}` are specified");
@@ -61,7 +61,7 @@ pub fn init_ip_families(service: &mut Value, old: Option<&Value>, service_cidrs:
         return errors.0;
     }
     let is_dual_stack = service_cidrs.families().count() > 1;
-    if !is_external {
+    if !allows_any_family {
         if str_field(spec, "ipFamilyPolicy") == REQUIRE_DUAL_STACK && !is_dual_stack {
             let detail = "this cluster is not configured for dual-stack services";
             errors.invalid_str(&path.child("ipFamilyPolicy"), REQUIRE_DUAL_STACK, detail);
@@ -78,7 +78,7 @@ pub fn init_ip_families(service: &mut Value, old: Option<&Value>, service_cidrs:
         families.push(service_cidrs.families().next().unwrap_or(Family::V4));
     }
     if let ([single_family], true) =
-        (&families[..], str_field(spec, "ipFamilyPolicy") != SINGLE_STACK && (is_dual_stack || is_external))
+        (&families[..], str_field(spec, "ipFamilyPolicy") != SINGLE_STACK && (is_dual_stack || allows_any_family))
     {
         families.push(single_family.other());
     }
@@ -157,6 +157,7 @@ mod tests {
                 V4,
                 "spec.ipFamilyPolicy".into(),
             ),
+            // An ExternalName service gets neither a policy nor families.
             (json!({"type": "ExternalName"}), DUAL_STACK, " null".into()),
         ];
         for (spec, cluster, expected) in table {

@@ -165,7 +165,7 @@ pub fn has_health_check(spec: &Value) -> bool {
     str_field(spec, "type") == LOAD_BALANCER && str_field(spec, "externalTrafficPolicy") == "Local"
 }
 
-/// Validates `loadBalancerSourceRanges`. Kubernetes capitalizes the field path.
+/// Validates `loadBalancerSourceRanges`, which Kubernetes reports as `LoadBalancerSourceRanges`.
 fn validate_source_ranges(errors: &mut Errors, list: &Path<'_>, spec: &Value) {
     let ranges = items(spec, "loadBalancerSourceRanges");
     if !ranges.is_empty() && str_field(spec, "type") != LOAD_BALANCER {
