@@ -90,18 +90,21 @@ pub fn metrics(app: &App) -> Response<Body> {
     response::bytes(StatusCode::OK, CONTENT_TYPE, page.into_text())
 }
 
-/// Writes process metrics from proc_pid_stat(5).
+/// Writes process metrics from proc_pid_stat(5) and proc_pid_status(5).
 fn write_process_metrics(page: &mut MetricsPage) {
     const SECONDS_PER_TICK: f64 = 0.01;
-    const PAGE_BYTES: f64 = 4096.0;
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // Fields are numbered from 1: 14 is utime, 15 is stime and 24 is rss. Field 2 is the program's name in parentheses,
+    // Fields are numbered from 1: 14 is utime and 15 is stime. Field 2 is the program's name in parentheses,
     // which may contain spaces, so counting starts after it, at field 3.
     let field = |nth: usize| stat.rsplit_once(") ")?.1.split(' ').nth(nth - 3)?.parse::<f64>().ok();
-    let (Some(user), Some(system), Some(resident)) = (field(14), field(15), field(24)) else { return };
+    // `stat` counts memory in pages, whose size differs between kernels. `status` counts it in KiB.
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let resident_kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next());
+    let resident_kib = resident_kib.and_then(|number| number.parse::<f64>().ok());
+    let (Some(user), Some(system), Some(resident_kib)) = (field(14), field(15), resident_kib) else { return };
     for (name, metric_type, help, value) in [
         ("process_cpu_seconds_total", MetricType::Counter, "CPU time used.", (user + system) * SECONDS_PER_TICK),
-        ("process_resident_memory_bytes", MetricType::Gauge, "Resident memory.", resident * PAGE_BYTES),
+        ("process_resident_memory_bytes", MetricType::Gauge, "Resident memory.", resident_kib * 1024.0),
     ] {
         page.family(name, metric_type, help);
         page.sample(name, &[], value);
