@@ -240,18 +240,12 @@ fn drops(context: &Value, capability: &str) -> bool {
 }
 
 fn may_be_root(pod_spec: &Value) -> bool {
-    // `None` if this context has neither `runAsNonRoot: true` nor `runAsUser`. Only then does a container's context
-    // fall back to the pod's.
-    let runs_as_root = |security_context: &Value| match (
-        security_context["runAsNonRoot"].as_bool(),
-        security_context["runAsUser"].as_i64(),
-    ) {
-        (Some(true), _) => Some(false),
-        (_, Some(user)) => Some(user == 0),
-        _ => None,
-    };
+    let pod_context = &pod_spec["securityContext"];
     any_security_context(pod_spec, |context| {
-        runs_as_root(context).or_else(|| runs_as_root(&pod_spec["securityContext"])).unwrap_or(true)
+        // A container's context overrides the pod's field by field.
+        let non_root = context["runAsNonRoot"].as_bool().or(pod_context["runAsNonRoot"].as_bool());
+        let user = context["runAsUser"].as_i64().or(pod_context["runAsUser"].as_i64());
+        non_root != Some(true) && user.is_none_or(|user| user == 0)
     })
 }
 
