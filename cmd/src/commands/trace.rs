@@ -51,7 +51,11 @@ pub async fn run(server: RunningServer, from: TracePeer, to: TraceDestination) -
     if let Some(failure) = failure {
         return Err(failure);
     }
-    println!("nothing blocks this connection");
+    if hops.is_empty() {
+        println!("nothing blocks this connection");
+    } else {
+        println!("nothing blocks this connection on the paths above; {} more were not checked", hops.len());
+    }
     Ok(())
 }
 
