@@ -294,11 +294,12 @@ impl Server {
             return Ok(Some(self.node.clone()));
         }
         // Environment variables are ignored here: they may be meant for an agent.
-        let node_flags = "node_name node_ip kubelet_port node_label node_taint registries allowed_unsafe_sysctls \
-                       pod_manifest_path ingress_trusted_proxies ingress_access_log cni_conf wireguard";
-        match node_flags.split(' ').find(|id| self.explicit_flags.iter().any(|flag| flag == id)) {
-            Some(id) => {
-                let flag = id.replace('_', "-");
+        // `--run-dir` is harmless without a node, and existing server configurations contain it.
+        let node_flags = Node::augment_args(clap::Command::new("node"));
+        let mut node_flags = node_flags.get_arguments().filter(|flag| flag.get_id() != "run_dir");
+        match node_flags.find(|flag| self.explicit_flags.iter().any(|id| flag.get_id() == id.as_str())) {
+            Some(flag) => {
+                let flag = flag.get_long().unwrap_or_default();
                 Err(format!("--{flag} applies only to nodes: add --node to run a node on this server"))
             }
             None => Ok(None),
