@@ -63,7 +63,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     }
 }
 
-/// Deletes an object without live owners. If one remains, only removes the dangling references.
+/// Deletes an object without live owners. If a live owner remains, only removes the dangling references.
 fn collect_if_unowned(input: &Input<'_>) -> Plan {
     let any_owner = |state: OwnerState| input.owners.contains(&state);
     let warnings = warn_invalid_namespace(input);

@@ -437,7 +437,7 @@ impl Netdata {
             cleanup::remove_named_objects(&links, &config.names, config.cluster_cidr.families()).await,
             match claim.scope() {
                 ClaimScope::Everything => {
-                    cleanup::remove_addressed_objects(&links, &config.family_networks(), config.cluster_dns).await
+                    cleanup::remove_routes_and_dns_address(&links, &config.family_networks(), config.cluster_dns).await
                 }
                 ClaimScope::Names => Ok(()),
             },

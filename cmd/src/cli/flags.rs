@@ -241,8 +241,8 @@ pub struct Server {
     #[arg(long, env = "MINIK8S_JOIN", value_name = "URL", value_delimiter = ',', requires = "some_token")]
     pub join: Vec<String>,
     /// With --join: the server token, from the file server-token in an existing server's data directory. Without
-    /// --join: sets the permanent agent token in <data-dir>/token (its secret part or the full token), from which the
-    /// 24-hour tokens are derived, and disables `token rotate`.
+    /// --join: sets the permanent agent token in <data-dir>/token. Give a full token (m8s1.CA-HASH.SECRET) or only
+    /// the secret. The 24-hour tokens are derived from it, and `token rotate` is disabled.
     #[arg(long, env = "MINIK8S_TOKEN", value_name = "TOKEN", group = "some_token", hide_env_values = true)]
     pub token: Option<String>,
     #[command(flatten)]

@@ -207,7 +207,7 @@ mod tests {
 
     /// Plans at second 1000, so a `last_heartbeat` of 960 or earlier has used up `GRACE`.
     fn run(node: &Node, last_heartbeat: i64, eviction: EvictionDecision, pods: &[Arc<Pod>]) -> Plan {
-        plan(&Input { node, last_heartbeat: at(last_heartbeat), grace: GRACE, eviction: eviction, pods, now: at(1000) })
+        plan(&Input { node, last_heartbeat: at(last_heartbeat), grace: GRACE, eviction, pods, now: at(1000) })
     }
 
     /// Returns the subresource, object name and patch of each write.

@@ -59,9 +59,13 @@ pub async fn remove_wireguard(links: &Links, names: &Names, families: impl Itera
     results.into_iter().collect()
 }
 
-/// Removes the objects identified only by the cluster's addresses. They belong to whichever node holds those addresses
-/// now.
-pub async fn remove_addressed_objects(links: &Links, networks: &[FamilyNetwork], cluster_dns: IpAddr) -> Result<()> {
+/// Removes the cluster's routes and the cluster DNS address from the host. They carry no node ID, so call this only if
+/// no other node on this machine has taken over these CIDRs.
+pub async fn remove_routes_and_dns_address(
+    links: &Links,
+    networks: &[FamilyNetwork],
+    cluster_dns: IpAddr,
+) -> Result<()> {
     let mut results = vec![links.remove_host_address(cluster_dns).await];
     for network in networks {
         results.push(route_sync::remove_all_routes(links, network).await);

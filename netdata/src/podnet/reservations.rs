@@ -477,7 +477,7 @@ impl DirLock {
     /// Removes a dead node's kernel objects and claim.
     async fn remove_dead_node(&self, links: &Links, dead: &Claim) -> Result<()> {
         cleanup::remove_named_objects(links, &Names::new(&dead.id), dead.cluster_cidr.families()).await?;
-        cleanup::remove_addressed_objects(links, &dead.networks(), dead.cluster_dns).await?;
+        cleanup::remove_routes_and_dns_address(links, &dead.networks(), dead.cluster_dns).await?;
         let path = claim_file(&self.dir, &dead.id);
         fs::remove_file(&path).map_err(Error::file("remove", &path))
     }

@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn hostnames_are_cut_where_the_kernel_cuts() {
+    fn truncates_hostname_to_63_characters_without_trailing_hyphen() {
         let mut long = pod(json!({"containers": []}));
         long.metadata.name = Some(format!("{}-{}", "a".repeat(62), "b".repeat(9)));
         assert_eq!(hostname(&long), "a".repeat(62));
