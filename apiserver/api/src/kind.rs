@@ -117,8 +117,6 @@ pub struct Kind {
     pub garbage_collection: GarbageCollection,
     /// A delete responds with the object instead of a `Status`. Clients depend on which one.
     pub returns_deleted_object: bool,
-    /// Objects are stored, but no component acts on them yet.
-    pub unimplemented: bool,
     /// Set for review kinds, which are evaluated and not stored.
     pub review: Option<Review>,
     /// Objects are computed from server state on each request.
@@ -322,7 +320,6 @@ impl Kind {
             deprecation_warning: CowStr::default(),
             garbage_collection: GarbageCollection::DeleteDependents,
             returns_deleted_object: false,
-            unimplemented: false,
             review: None,
             is_computed: false,
         }
@@ -562,12 +559,7 @@ impl Kind {
 
     /// Returns warnings for an accepted create or update.
     pub fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
-        let mut warnings = self.strategy.warnings(object, old);
-        if self.unimplemented && old.is_none() {
-            warnings
-                .push(format!("{} are stored, but this version of minik8s does nothing with them yet", self.plural));
-        }
-        warnings
+        self.strategy.warnings(object, old)
     }
 
     /// Returns a stored object's value for a field selector: `Some("")` if unset, `None` if the field is not supported.

@@ -12,7 +12,7 @@ use crate::{
 
 pub fn validating() -> Kind {
     let kind = kind("ValidatingAdmissionPolicyBinding", "validatingadmissionpolicybindings");
-    Kind { strategy: &Validating, unimplemented: false, ..kind }
+    Kind { strategy: &Validating, ..kind }
 }
 
 pub fn mutating() -> Kind {

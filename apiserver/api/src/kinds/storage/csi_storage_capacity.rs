@@ -14,7 +14,6 @@ pub fn kind() -> Kind {
         columns: vec![Column::name(), Column::created()],
         generation_fields: &[],
         strategy: &CsiStorageCapacities,
-        unimplemented: true,
         requires_resource_version: true,
         ..Kind::built_in("storage.k8s.io", "CSIStorageCapacity", "csistoragecapacities")
     }
