@@ -13,8 +13,13 @@ pub use reference_model::allows;
 /// The default number of rounds with real connections.
 const ROUNDS: u64 = 8;
 
-/// Returns the seeds for the configured number of rounds times `multiplier`.
-pub fn seeds(multiplier: u64) -> Range<u64> {
+/// Returns one seed for each of the configured rounds.
+pub fn seeds() -> Range<u64> {
+    seeds_with_multiplier(1)
+}
+
+/// Returns `multiplier` seeds for each of the configured rounds.
+pub fn seeds_with_multiplier(multiplier: u64) -> Range<u64> {
     let env_number = |name: &str| env::var(name).ok()?.parse::<u64>().ok();
     let first = env_number("POLICY_SEED").unwrap_or(1);
     first..first + env_number("POLICY_ROUNDS").unwrap_or(ROUNDS) * multiplier

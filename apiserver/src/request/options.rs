@@ -36,7 +36,7 @@ pub struct ListOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchStart {
     /// Initial `ADDED` events, then changes. `end` says whether a bookmark separates them.
-    State { consistency: ReadConsistency, end: StateEnd },
+    InitialEvents { consistency: ReadConsistency, end: InitialEventsEnd },
     /// Changes after a revision.
     After(u64),
     /// Changes from now on.
@@ -45,9 +45,10 @@ pub enum WatchStart {
 
 /// Whether a bookmark marks the end of a watch's initial events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StateEnd {
-    Bookmark,
-    Silent,
+pub enum InitialEventsEnd {
+    /// A bookmark with the `k8s.io/initial-events-end` annotation follows them.
+    Marked,
+    Unmarked,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -215,15 +216,18 @@ pub fn watch(query: &Query) -> Result<WatchOptions, Status> {
             return Err(invalid("resourceVersionMatch", detail));
         }
         (Some(_), Some(Match::NotOlderThan)) if query.flag("sendInitialEvents") => {
-            let end = if bookmarks == Bookmarks::Send { StateEnd::Bookmark } else { StateEnd::Silent };
-            WatchStart::State { consistency: default_consistency(revision), end }
+            let end = if bookmarks == Bookmarks::Send { InitialEventsEnd::Marked } else { InitialEventsEnd::Unmarked };
+            WatchStart::InitialEvents { consistency: default_consistency(revision), end }
         }
         (Some(_), Some(Match::NotOlderThan)) => match revision {
             None | Some(0) => WatchStart::Now,
             Some(revision) => WatchStart::After(revision),
         },
         (None, None) => match revision {
-            None | Some(0) => WatchStart::State { consistency: default_consistency(revision), end: StateEnd::Silent },
+            None | Some(0) => WatchStart::InitialEvents {
+                consistency: default_consistency(revision),
+                end: InitialEventsEnd::Unmarked,
+            },
             Some(revision) => WatchStart::After(revision),
         },
     };
@@ -329,18 +333,21 @@ mod tests {
 
     #[test]
     fn watches() {
-        use WatchStart::{After, Now, State};
+        use WatchStart::{After, InitialEvents, Now};
         for (query, want) in [
-            ("", Ok(State { consistency: ReadConsistency::Latest, end: StateEnd::Silent })),
-            ("resourceVersion=0", Ok(State { consistency: ReadConsistency::Any, end: StateEnd::Silent })),
+            ("", Ok(InitialEvents { consistency: ReadConsistency::Latest, end: InitialEventsEnd::Unmarked })),
+            (
+                "resourceVersion=0",
+                Ok(InitialEvents { consistency: ReadConsistency::Any, end: InitialEventsEnd::Unmarked }),
+            ),
             ("resourceVersion=7", Ok(After(7))),
             (
                 "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true",
-                Ok(State { consistency: ReadConsistency::Latest, end: StateEnd::Bookmark }),
+                Ok(InitialEvents { consistency: ReadConsistency::Latest, end: InitialEventsEnd::Marked }),
             ),
             (
                 "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&resourceVersion=7",
-                Ok(State { consistency: ReadConsistency::NotOlderThan(7), end: StateEnd::Silent }),
+                Ok(InitialEvents { consistency: ReadConsistency::NotOlderThan(7), end: InitialEventsEnd::Unmarked }),
             ),
             ("sendInitialEvents=false&resourceVersionMatch=NotOlderThan", Ok(Now)),
             ("sendInitialEvents=true", Err(422)),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 pub type Labels = BTreeMap<String, String>;
 
-/// Each pod's namespace and name, and the numbers of its ports `web` (TCP) and `names` (UDP), where it has them.
+/// Each pod's namespace and name, and the numbers of its ports `web` (TCP) and `dns` (UDP), where it has them.
 pub const PODS: [(&str, &str, Option<u16>, Option<u16>); 6] = [
     ("x", "a", Some(80), Some(80)),
     ("y", "a", Some(81), None),
@@ -65,9 +65,9 @@ impl PolicyScenario {
     pub fn new(seed: u64, ips: &[[IpAddr; 2]]) -> PolicyScenario {
         let mut generator = Generator(Rng::with_seed(seed));
         let mut all_peers = Vec::new();
-        for ((namespace, name, web, names), ips) in PODS.into_iter().zip(ips) {
-            let (web, names) = (web.map(|port| ("web", "TCP", port)), names.map(|port| ("names", "UDP", port)));
-            let (labels, ports) = (generator.labels(), web.into_iter().chain(names).collect());
+        for ((namespace, name, web, dns), ips) in PODS.into_iter().zip(ips) {
+            let (web, dns) = (web.map(|port| ("web", "TCP", port)), dns.map(|port| ("dns", "UDP", port)));
+            let (labels, ports) = (generator.labels(), web.into_iter().chain(dns).collect());
             all_peers.push(PolicyPeer { namespace: Some(namespace), name, labels, ports, ips: *ips });
         }
         let (labels, ports) = (Labels::new(), Vec::new());
@@ -210,7 +210,7 @@ impl Generator {
             1 => json!({"port": port}),
             2 => json!({"protocol": protocol, "port": port}),
             3 => json!({"protocol": protocol, "port": port - 1, "endPort": port + self.pick(&[0, 9])}),
-            _ => json!({"protocol": protocol, "port": self.pick(&["web", "names"])}),
+            _ => json!({"protocol": protocol, "port": self.pick(&["web", "dns"])}),
         }
     }
 }

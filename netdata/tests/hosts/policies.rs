@@ -4,7 +4,7 @@ mod packet;
 
 use std::collections::BTreeMap;
 
-use e2e::policies::{PolicyPeer, PolicyScenario, allows, seeds};
+use e2e::policies::{PolicyPeer, PolicyScenario, allows, seeds_with_multiplier};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use netdata::policy::compile::{self, LocalPod};
 use packet::{Packet, Rules};
@@ -89,7 +89,7 @@ fn rules_match_network_policy_model() {
     let ips = [1, 2].into_iter().flat_map(pods_of).chain([["192.168.77.9", "fd77::9"].map(str::to_owned)]);
     let ips: Vec<[IpAddr; 2]> = ips.map(|ips| ips.map(|ip| ip.parse().unwrap())).collect();
     let names = Names::new("0000000a");
-    for seed in seeds(SIMULATED_ROUNDS) {
+    for seed in seeds_with_multiplier(SIMULATED_ROUNDS) {
         let scenario = PolicyScenario::new(seed, &ips);
         let (policies, slices, pods) = (typed(&scenario.policies), typed(&slices(&scenario)), typed(&pods(&scenario)));
         let scripts = [(0, Family::V4), (1, Family::V6)].map(|(family_index, family)| {

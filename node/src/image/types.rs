@@ -91,7 +91,8 @@ pub enum ImageError {
     InvalidName { name: String, message: String },
     /// The kubelet's `ErrImageNeverPull`.
     #[error(
-        "image \"{0}\" is not on this node, or only for pods with other pull secrets, and its pull policy is Never"
+        "image \"{0}\" is not on this node, or was pulled with credentials that this pod does not have; \
+         imagePullPolicy is Never"
     )]
     NeverPull(String),
     /// An endpoint denied access, or reported the image as missing, as some do for private ones. Other credentials

@@ -23,7 +23,7 @@ use crate::{
     error::store_failure,
     request::{
         negotiation::{Format, Shape},
-        options::{self, Bookmarks, ReadConsistency, StateEnd, WatchStart},
+        options::{self, Bookmarks, InitialEventsEnd, ReadConsistency, WatchStart},
     },
     request_context::RequestContext,
     response::{self, View, stream_sender::StreamSender},
@@ -48,7 +48,7 @@ pub async fn watch(context: RequestContext) -> Result<Response<Body>, Status> {
         return Err(no_leader());
     }
     let (backlog, end, start_revision) = match options.start {
-        WatchStart::State { consistency, end } => {
+        WatchStart::InitialEvents { consistency, end } => {
             let snapshot = app.storage.snapshot(consistency).await?;
             let items = snapshot.range(&filter.range.start, &filter.range.end);
             let initial_filter =
@@ -61,10 +61,10 @@ pub async fn watch(context: RequestContext) -> Result<Response<Body>, Status> {
         }
         WatchStart::After(revision) => {
             app.storage.snapshot(ReadConsistency::NotOlderThan(revision)).await?;
-            (Vec::new(), StateEnd::Silent, revision)
+            (Vec::new(), InitialEventsEnd::Unmarked, revision)
         }
         WatchStart::Now => {
-            (Vec::new(), StateEnd::Silent, app.storage.snapshot(ReadConsistency::Latest).await?.revision())
+            (Vec::new(), InitialEventsEnd::Unmarked, app.storage.snapshot(ReadConsistency::Latest).await?.revision())
         }
     };
     let backlog = match conversion_webhook::is_needed(&view) {
@@ -115,7 +115,7 @@ pub async fn watch(context: RequestContext) -> Result<Response<Body>, Status> {
 /// The initial events that remain to be sent.
 struct InitialEvents {
     items: std::vec::IntoIter<Arc<KeyValue>>,
-    end: StateEnd,
+    end: InitialEventsEnd,
     revision: u64,
 }
 
@@ -189,7 +189,7 @@ impl Stream {
                     self.ended = now >= self.deadline;
                     self.timer.as_mut().reset((now + BOOKMARK_INTERVAL).min(self.deadline));
                     if self.bookmarks == Bookmarks::Send {
-                        return Some(self.encoder.bookmark(self.watcher.progress(), StateEnd::Silent));
+                        return Some(self.encoder.bookmark(self.watcher.progress(), InitialEventsEnd::Unmarked));
                     }
                     if self.ended {
                         return None;
@@ -226,8 +226,8 @@ impl Stream {
                 return Some(out.into());
             }
         }
-        if initial_events.end == StateEnd::Bookmark {
-            out.extend_from_slice(&self.encoder.bookmark(initial_events.revision, StateEnd::Bookmark));
+        if initial_events.end == InitialEventsEnd::Marked {
+            out.extend_from_slice(&self.encoder.bookmark(initial_events.revision, InitialEventsEnd::Marked));
         }
         self.initial_events = None;
         (!out.is_empty()).then(|| out.into())
@@ -375,9 +375,9 @@ impl Encoder {
         line(out, &self.view, event_type, &rendered);
     }
 
-    fn bookmark(&self, revision: u64, end: StateEnd) -> Bytes {
+    fn bookmark(&self, revision: u64, end: InitialEventsEnd) -> Bytes {
         let mut metadata = json!({"resourceVersion": revision.to_string()});
-        if end == StateEnd::Bookmark {
+        if end == InitialEventsEnd::Marked {
             metadata["annotations"] = json!({INITIAL_EVENTS_END_ANNOTATION: "true"});
         }
         let object = match self.view.form.shape {

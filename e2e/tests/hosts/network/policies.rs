@@ -22,7 +22,7 @@ fn connections_match_the_network_policy_model() -> Result<()> {
     let endpoints = create_endpoints(&cluster)?;
     let ips: Vec<_> = endpoints.iter().map(|endpoint| endpoint.ips).collect();
     let (mut allowed, mut forbidden) = (0, 0);
-    for seed in seeds(1) {
+    for seed in seeds() {
         let scenario = PolicyScenario::new(seed, &ips);
         apply_round(&cluster, &scenario)?;
         let connections: Vec<(PolicyConnection, bool)> =
@@ -37,10 +37,7 @@ fn connections_match_the_network_policy_model() -> Result<()> {
         allowed += connections.iter().filter(|(_, is_allowed)| *is_allowed).count();
         forbidden += connections.iter().filter(|(_, is_allowed)| !*is_allowed).count();
     }
-    println!(
-        "{} rounds: {allowed} connections were allowed, {forbidden} forbidden, and none differs",
-        seeds(1).count()
-    );
+    println!("{} rounds: {allowed} connections were allowed, {forbidden} forbidden, and none differs", seeds().count());
     Ok(())
 }
 
@@ -51,9 +48,9 @@ fn create_endpoints(cluster: &Cluster) -> Result<Vec<Netns>> {
         cluster
             .wait("a service account", seconds(20), || cluster.get(&format!("-n {namespace} sa default")).map(Some))?;
     }
-    let pods = PODS.map(|(namespace, name, web_port, names_port)| {
+    let pods = PODS.map(|(namespace, name, web_port, dns_port)| {
         let port = |name, protocol, port| json!({"name": name, "protocol": protocol, "containerPort": port});
-        let ports = [web_port.map(|it| port("web", "TCP", it)), names_port.map(|it| port("names", "UDP", it))];
+        let ports = [web_port.map(|it| port("web", "TCP", it)), dns_port.map(|it| port("dns", "UDP", it))];
         let mut pod = pod(namespace, name, name);
         pod["spec"]["containers"][0]["ports"] = ports.into_iter().flatten().collect();
         pod["metadata"]["labels"].take();

@@ -155,9 +155,9 @@ pub fn overhead(family: Family) -> u32 {
 
 /// Returns a transaction that replaces the encryption tables.
 ///
-/// Packets with a pod IP may use only the node's own interfaces. They are checked before DNAT and after SNAT, as they
-/// appear on the wire. A peer accepts only this node's podCIDRs as sources, so packets that enter the WireGuard
-/// interface with a source outside the cluster CIDR are masqueraded.
+/// Packets with a pod IP may use only loopback, the pod bridge and the WireGuard interface. They are checked before
+/// DNAT and after SNAT, as they appear on the wire. A peer accepts only this node's podCIDRs as sources, so packets
+/// that enter the WireGuard interface with a source outside the cluster CIDR are masqueraded.
 pub fn rules(names: &Names, cluster_cidr: Dual<Cidr>) -> String {
     let Names { bridge, wireguard, .. } = names;
     // The chain `clear` drops cleartext pod packets. `arriving` and `leaving` are the inbound and outbound hooks.
