@@ -466,6 +466,18 @@ async fn applies_localhost_seccomp_profile() {
     assert!(matches!(missing, Err(Error::Io { operation: "read the seccomp profile", .. })), "{missing:?}");
     let (_, text) = host.output(&with_profile(&file)).await;
     assert!(text.contains("Operation not permitted") && text.contains("Seccomp:\t2"), "{text}");
+
+    // The rule denies signal 10. With mask and value swapped, it would deny signal 15 too.
+    let condition = r#"{"index": 1, "value": 15, "valueTwo": 10, "op": "SCMP_CMP_MASKED_EQ"}"#;
+    let rule = format!(r#"{{"names": ["kill"], "action": "SCMP_ACT_ERRNO", "errnoRet": 1, "args": [{condition}]}}"#);
+    fs::write(&file, format!(r#"{{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{rule}]}}"#)).unwrap();
+    let script = "trap '' 10 15; for signal in 10 15; do kill -$signal $$ 2>/dev/null && echo sent $signal; done";
+    let masked = ContainerSpec {
+        name: "masked".into(),
+        security: with_profile(&file).security,
+        ..host.container("filter", script)
+    };
+    assert_eq!(host.output(&masked).await.1.trim(), "sent 15");
     host.runtime.remove_sandbox("filter").await.unwrap();
     host.assert_gone("filter");
     host.runtime.remove_node_resources().unwrap();

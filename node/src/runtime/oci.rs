@@ -144,7 +144,7 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
         Seccomp::RuntimeDefault | Seccomp::Unconfined => None,
     };
     if let Some(filter) = filter.filter(|_| !security.privileged) {
-        linux["seccomp"] = filter;
+        linux["seccomp"] = seccomp::for_libcontainer(filter);
     }
     if !input.devices.is_empty() {
         linux["devices"] = input.devices.iter().map(device).collect();

@@ -105,6 +105,19 @@ pub fn default_profile(capabilities: &BTreeSet<String>) -> Value {
     })
 }
 
+/// Adapts a profile to libcontainer. In `SCMP_CMP_MASKED_EQ`, runc and the profiles written for it have the mask in
+/// `value`, while libcontainer reads it from `valueTwo`. Unadapted, the usual rule for `clone` would match every call.
+pub fn for_libcontainer(mut profile: Value) -> Value {
+    let rules = profile.get_mut("syscalls").and_then(Value::as_array_mut).into_iter().flatten();
+    let conditions = rules.filter_map(|rule| rule.get_mut("args")?.as_array_mut()).flatten();
+    for condition in conditions.filter(|condition| condition["op"] == "SCMP_CMP_MASKED_EQ") {
+        let (mask, expected) = (condition["value"].take(), condition["valueTwo"].as_u64().unwrap_or(0));
+        condition["value"] = json!(expected);
+        condition["valueTwo"] = mask;
+    }
+    profile
+}
+
 /// Allows the call `name` if its argument at `index` compares to `value` by `op`.
 fn rule(name: &str, index: usize, value: u64, op: &str) -> Value {
     json!({"names": [name], "action": "SCMP_ACT_ALLOW", "args": [{"index": index, "value": value, "valueTwo": 0, "op": op}]})
@@ -125,6 +138,14 @@ mod tests {
 
     fn allowed(profile: &Value) -> BTreeSet<&str> {
         profile["syscalls"][0]["names"].as_array().unwrap().iter().filter_map(Value::as_str).collect()
+    }
+
+    #[test]
+    fn libcontainer_gets_the_clone_mask_in_value_two() {
+        let profile = for_libcontainer(default_profile(&BTreeSet::new()));
+        let rule = profile["syscalls"].as_array().unwrap().iter().find(|rule| rule["names"] == json!(["clone"]));
+        let expected = json!([{"index": 0, "value": 0, "valueTwo": CLONE_NAMESPACES, "op": "SCMP_CMP_MASKED_EQ"}]);
+        assert_eq!(rule.unwrap()["args"], expected);
     }
 
     #[test]
