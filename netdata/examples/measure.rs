@@ -64,7 +64,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut times: BTreeMap<String, (Vec<Duration>, Vec<Duration>)> = BTreeMap::new();
     for round in 1..=ROUNDS {
         // Alternate the encodings so that background load affects both equally.
-        for encoding in [Encoding::Typed, Encoding::Text] {
+        for encoding in [Encoding::Json, Encoding::Text] {
             let version = u32::try_from(round)? * 2 + u32::from(encoding == Encoding::Text);
             // A prime stride spreads the changes over the Services.
             let n = u32::try_from(round)? * 97 % services;
@@ -94,14 +94,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Encoding {
     /// nft's JSON format.
-    Typed,
+    Json,
     Text,
 }
 
 impl Encoding {
     async fn apply(self, table: Table<'_>, batch: Batch) -> Result<(), Box<dyn Error>> {
         match self {
-            Encoding::Typed => {
+            Encoding::Json => {
                 let change = [(table, batch)];
                 nft::apply_json(&json::encode(&change).ok_or("the change declares a map")?).await?
             }

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use crate::{
-    filter::{self, Remedy},
+    filter::{self, RequeueOn},
     inter_pod::{Candidate, InterPodState},
     pod_info::PodInfo,
     score,
@@ -18,8 +18,8 @@ const MIN_FEASIBLE_NODES: usize = 100;
 pub enum Decision {
     Node(String),
     /// No node fits. Carries the message for the pod's condition and event, and what must change before a retry:
-    /// `Remedy::Pods` if a change to pods could help on any node.
-    Unschedulable(String, Remedy),
+    /// `RequeueOn::NodeOrPodChange` if a change to pods could help on any node.
+    Unschedulable(String, RequeueOn),
 }
 
 /// Where the next search starts, so that load spreads over equal nodes and no node is always last.
@@ -47,7 +47,7 @@ pub fn decide(snapshot: &Snapshot, pod: &PodInfo, cursor: &mut Cursor) -> Decisi
     let inter_pod = InterPodState::for_pod(pod, snapshot).with_preferences(pod, snapshot);
     let nominated = pod.node.as_deref().and_then(|node| snapshot.slot_of(node));
     let mut feasible: Vec<Candidate> = Vec::new();
-    let (mut reasons, mut remedy) = (BTreeMap::new(), Remedy::Nodes);
+    let (mut reasons, mut requeue_on) = (BTreeMap::new(), RequeueOn::NodeChange);
     for slot in Cursor(nominated.unwrap_or(cursor.0)).slots_from_here(slots.len()) {
         let node = &slots[slot];
         let Some(facts) = &node.facts else { continue };
@@ -60,7 +60,7 @@ pub fn decide(snapshot: &Snapshot, pod: &PodInfo, cursor: &mut Cursor) -> Decisi
                 }
             }
             Err(rejection) => {
-                remedy = remedy.max(rejection.remedy);
+                requeue_on = requeue_on.max(rejection.requeue_on);
                 *reasons.entry(rejection.message).or_default() += 1;
             }
         }
@@ -70,7 +70,7 @@ pub fn decide(snapshot: &Snapshot, pod: &PodInfo, cursor: &mut Cursor) -> Decisi
             cursor.advance_past(candidate.slot);
             Decision::Node(candidate.facts.name.clone())
         }
-        None => Decision::Unschedulable(unschedulable_message(snapshot.node_count(), reasons), remedy),
+        None => Decision::Unschedulable(unschedulable_message(snapshot.node_count(), reasons), requeue_on),
     }
 }
 
@@ -155,7 +155,7 @@ mod tests {
         ];
         for (nodes, spec, expected) in cases {
             let decision = decide(&cluster(nodes), &pod("p", spec), &mut Cursor::default());
-            assert_eq!(decision, Decision::Unschedulable(expected.to_owned(), Remedy::Nodes));
+            assert_eq!(decision, Decision::Unschedulable(expected.to_owned(), RequeueOn::NodeChange));
         }
     }
 
@@ -172,9 +172,9 @@ mod tests {
                     info.node = Some(name);
                     snapshot.set_pod(info);
                 }
-                Decision::Unschedulable(message, remedy) => {
+                Decision::Unschedulable(message, requeue_on) => {
                     assert_eq!((i, message.as_str()), (6, "0/2 nodes are available: 2 Too many pods."));
-                    assert_eq!(remedy, Remedy::Pods);
+                    assert_eq!(requeue_on, RequeueOn::NodeOrPodChange);
                 }
             }
         }

@@ -17,21 +17,21 @@ use crate::{
 pub struct Rejection {
     /// The text for the pod's condition.
     pub message: Cow<'static, str>,
-    pub remedy: Remedy,
+    pub requeue_on: RequeueOn,
 }
 
 /// What kind of cluster change could make a rejected node feasible, and so must happen before a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Remedy {
+pub enum RequeueOn {
     /// A node change. Removing pods does not help, so there is no preemption.
-    Nodes,
+    NodeChange,
     /// A change to nodes or to the pods on them.
-    Pods,
+    NodeOrPodChange,
 }
 
-impl Remedy {
+impl RequeueOn {
     fn reject(self, message: impl Into<Cow<'static, str>>) -> Rejection {
-        Rejection { message: message.into(), remedy: self }
+        Rejection { message: message.into(), requeue_on: self }
     }
 
     fn reject_unless(self, passes: bool, message: &'static str) -> Result<(), Rejection> {
@@ -77,7 +77,7 @@ fn node_name(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), R
         names.all(|field| field.values.iter().flatten().any(|name| *name == facts.name))
     };
     let passes = required.is_none_or(|required| required.node_selector_terms.iter().any(is_named));
-    Remedy::Nodes.reject_unless(passes, "node(s) didn't satisfy plugin(s) [NodeAffinity]")
+    RequeueOn::NodeChange.reject_unless(passes, "node(s) didn't satisfy plugin(s) [NodeAffinity]")
 }
 
 fn unschedulable(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
@@ -87,49 +87,54 @@ fn unschedulable(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(
         ..Taint::default()
     };
     let passes = !facts.unschedulable || pod.tolerations.iter().any(|t| tolerates(t, &cordon()));
-    Remedy::Nodes.reject_unless(passes, "node(s) were unschedulable")
+    RequeueOn::NodeChange.reject_unless(passes, "node(s) were unschedulable")
 }
 
 fn taints(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
-    Remedy::Nodes.reject_unless(untolerated(pod, facts).is_none(), "node(s) had untolerated taint(s)")
+    RequeueOn::NodeChange.reject_unless(untolerated(pod, facts).is_none(), "node(s) had untolerated taint(s)")
 }
 
 fn affinity(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
-    Remedy::Nodes.reject_unless(selects(pod, facts), "node(s) didn't match Pod's node affinity/selector")
+    RequeueOn::NodeChange.reject_unless(selects(pod, facts), "node(s) didn't match Pod's node affinity/selector")
 }
 
 fn ports(pod: &PodInfo, Candidate { node, .. }: &Candidate) -> Result<(), Rejection> {
     let has_conflict =
         pod.host_ports.iter().any(|requested| node.host_ports.iter().any(|used| used.conflicts(requested)));
-    Remedy::Pods.reject_unless(!has_conflict, "node(s) didn't have free ports for the requested pod ports")
+    RequeueOn::NodeOrPodChange
+        .reject_unless(!has_conflict, "node(s) didn't have free ports for the requested pod ports")
 }
 
 fn devices(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
     let checked = pod.devices.as_ref().map_or(Ok(()), |claim_state| claim_state.check(facts.as_affinity_node()));
-    checked.map_err(|message| Remedy::Pods.reject(message))
+    checked.map_err(|message| RequeueOn::NodeOrPodChange.reject(message))
 }
 
 fn volume_restrictions(_: &PodInfo, Candidate { inter_pod, .. }: &Candidate) -> Result<(), Rejection> {
     const IN_USE_MESSAGE: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already \
         in-use by another pod";
-    Remedy::Pods.reject_unless(!inter_pod.volume_in_use, IN_USE_MESSAGE)
+    RequeueOn::NodeOrPodChange.reject_unless(!inter_pod.volume_in_use, IN_USE_MESSAGE)
 }
 
 fn volume_limits(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
     pod.volumes
         .as_ref()
         .map_or(Ok(()), |volumes| volumes.csi_constraints.check(&facts.name))
-        .map_err(|message| Remedy::Pods.reject(message))
+        .map_err(|message| RequeueOn::NodeOrPodChange.reject(message))
 }
 
 fn volumes(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
-    pod.volumes.as_ref().map_or(Ok(()), |volumes| volumes.check(facts)).map_err(|message| Remedy::Pods.reject(message))
+    pod.volumes
+        .as_ref()
+        .map_or(Ok(()), |volumes| volumes.check(facts))
+        .map_err(|message| RequeueOn::NodeOrPodChange.reject(message))
 }
 
 fn fits(pod: &PodInfo, Candidate { node, facts, .. }: &Candidate) -> Result<(), Rejection> {
-    // `Remedy::Nodes` is the lesser and wins: if one request exceeds the node's allocatable, removing pods cannot help.
+    // `RequeueOn::NodeChange` is the lesser and wins: if one request exceeds the node's allocatable, removing pods
+    // cannot help.
     let merge = |first: Rejection, second: Rejection| {
-        first.remedy.min(second.remedy).reject(format!("{}, {}", first.message, second.message))
+        first.requeue_on.min(second.requeue_on).reject(format!("{}, {}", first.message, second.message))
     };
     insufficient_resources(pod, node, facts).reduce(merge).map_or(Ok(()), Err)
 }
@@ -148,9 +153,9 @@ fn insufficient_resources<'a>(
     // `None` if the request fits. Removing pods cannot help a request that exceeds the node's allocatable amount.
     let remedy_for = |[requested, used, allocatable]: [i64; 3]| {
         (requested > 0 && requested > allocatable.saturating_sub(used)).then_some(if requested > allocatable {
-            Remedy::Nodes
+            RequeueOn::NodeChange
         } else {
-            Remedy::Pods
+            RequeueOn::NodeOrPodChange
         })
     };
     let basic = [
@@ -168,20 +173,19 @@ fn insufficient_resources<'a>(
 
 fn spread(_: &PodInfo, Candidate { facts, inter_pod, .. }: &Candidate) -> Result<(), Rejection> {
     inter_pod.spread(facts).try_for_each(|within_skew| match within_skew {
-        Some(within_skew) => {
-            Remedy::Pods.reject_unless(within_skew, "node(s) didn't match pod topology spread constraints")
-        }
-        None => {
-            Err(Remedy::Nodes.reject("node(s) didn't match pod topology spread constraints (missing required label)"))
-        }
+        Some(within_skew) => RequeueOn::NodeOrPodChange
+            .reject_unless(within_skew, "node(s) didn't match pod topology spread constraints"),
+        None => Err(RequeueOn::NodeChange
+            .reject("node(s) didn't match pod topology spread constraints (missing required label)")),
     })
 }
 
 fn inter_pod_affinity(_: &PodInfo, Candidate { facts, inter_pod, .. }: &Candidate) -> Result<(), Rejection> {
-    Remedy::Pods.reject_unless(inter_pod.satisfies_affinity(facts), "node(s) didn't match pod affinity rules")?;
-    Remedy::Pods
+    RequeueOn::NodeOrPodChange
+        .reject_unless(inter_pod.satisfies_affinity(facts), "node(s) didn't match pod affinity rules")?;
+    RequeueOn::NodeOrPodChange
         .reject_unless(inter_pod.satisfies_anti_affinity(facts), "node(s) didn't match pod anti-affinity rules")?;
-    Remedy::Pods.reject_unless(
+    RequeueOn::NodeOrPodChange.reject_unless(
         !inter_pod.violates_existing_anti_affinity(facts),
         "node(s) didn't satisfy existing pods anti-affinity rules",
     )

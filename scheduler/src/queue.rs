@@ -9,7 +9,7 @@ use std::{
 
 use client::Key;
 
-use crate::{filter::Remedy, pod_info::PodInfo};
+use crate::{filter::RequeueOn, pod_info::PodInfo};
 
 /// The bounds of the backoff after a failed write.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
@@ -34,7 +34,7 @@ enum State {
     /// [`SchedulingQueue::forget`].
     InFlight,
     /// Unschedulable at the last attempt, or waiting for its claims. Stays here until a change wakes it.
-    Parked(Remedy),
+    Parked(RequeueOn),
     /// Backing off until this time after a failed write.
     Retrying(Instant),
 }
@@ -118,9 +118,9 @@ impl SchedulingQueue {
     }
 
     /// Marks a pod unschedulable until [`SchedulingQueue::wake`].
-    pub fn park(&mut self, key: &Key, remedy: Remedy) {
+    pub fn park(&mut self, key: &Key, requeue_on: RequeueOn) {
         if let Some(entry) = self.entries.get_mut(key).filter(|e| e.state == State::InFlight) {
-            entry.state = State::Parked(remedy);
+            entry.state = State::Parked(requeue_on);
             self.parked += 1;
             if entry.pod.constraints.is_some() {
                 self.parked_with_constraints.insert(key.clone());
@@ -145,7 +145,7 @@ impl SchedulingQueue {
 
     /// Activates pods after a pod left its node. Only those blocked by other pods can benefit.
     pub fn wake_on_pod_removed(&mut self, helps: impl Fn(&PodInfo) -> bool) {
-        self.wake_where(|pod, remedy| remedy == Remedy::Pods && helps(pod));
+        self.wake_where(|pod, requeue_on| requeue_on == RequeueOn::NodeOrPodChange && helps(pod));
     }
 
     /// Activates the pods with this PersistentVolumeClaim, or with any if `None`.
@@ -164,11 +164,12 @@ impl SchedulingQueue {
         });
     }
 
-    fn wake_where(&mut self, should_wake: impl Fn(&PodInfo, Remedy) -> bool) {
+    fn wake_where(&mut self, should_wake: impl Fn(&PodInfo, RequeueOn) -> bool) {
         if self.parked == 0 {
             return;
         }
-        let is_woken = |entry: &Entry| matches!(entry.state, State::Parked(remedy) if should_wake(&entry.pod, remedy));
+        let is_woken =
+            |entry: &Entry| matches!(entry.state, State::Parked(requeue_on) if should_wake(&entry.pod, requeue_on));
         for (key, entry) in self.entries.iter_mut().filter(|(_, entry)| is_woken(entry)) {
             entry.state = State::Ready;
             self.ready.insert(entry.position, key.clone());
@@ -243,7 +244,7 @@ mod tests {
         ["a", "b"].iter().for_each(|name| queue.upsert(pod(name, 0)));
         let popped_pod = queue.pop().expect("one").key;
         queue.retain(|key| *key == popped_pod);
-        queue.park(&popped_pod, Remedy::Pods);
+        queue.park(&popped_pod, RequeueOn::NodeOrPodChange);
         queue.wake();
         assert_eq!(popped(&mut queue), ["a"]);
     }
@@ -253,13 +254,13 @@ mod tests {
         let mut queue = SchedulingQueue::default();
         queue.upsert(pod("a", 0));
         let popped_pod = queue.pop().expect("one");
-        queue.park(&popped_pod.key, Remedy::Pods);
+        queue.park(&popped_pod.key, RequeueOn::NodeOrPodChange);
         assert_eq!(queue.counts(), PendingCounts { ready: 0, retrying: 0, parked: 1 });
         queue.upsert(pod("a", 0));
         assert!(!queue.has_ready(), "an unchanged pod stays parked");
         queue.wake();
         assert_eq!(popped(&mut queue), ["a"]);
-        queue.park(&popped_pod.key, Remedy::Pods);
+        queue.park(&popped_pod.key, RequeueOn::NodeOrPodChange);
         queue.upsert(PodInfo { node_selector: vec![("x".into(), "y".into())], ..pod("a", 0) });
         assert_eq!(popped(&mut queue), ["a"], "a changed pod is retried");
         assert_eq!(queue.counts(), PendingCounts { ready: 0, retrying: 0, parked: 0 });
@@ -274,11 +275,11 @@ mod tests {
         queue.upsert(pod("c", 0));
         for (claim, expected) in [(Some(Key::new("d", "x")), "a"), (Some(Key::new("e", "x")), ""), (None, "a b")] {
             for name in popped(&mut queue) {
-                queue.park(&Key::new("d", name), Remedy::Pods);
+                queue.park(&Key::new("d", name), RequeueOn::NodeOrPodChange);
             }
             queue.wake_on_resource_claim(claim.as_ref());
             assert_eq!(popped(&mut queue).join(" "), expected, "{claim:?}");
-            ["a", "b"].iter().for_each(|name| queue.park(&Key::new("d", *name), Remedy::Pods));
+            ["a", "b"].iter().for_each(|name| queue.park(&Key::new("d", *name), RequeueOn::NodeOrPodChange));
         }
     }
 
@@ -288,7 +289,7 @@ mod tests {
         queue.upsert(pod("a", 0));
         queue.upsert(PodInfo { constraints: Some(Arc::default()), ..pod("b", 0) });
         for name in popped(&mut queue) {
-            queue.park(&Key::new("d", name), Remedy::Pods);
+            queue.park(&Key::new("d", name), RequeueOn::NodeOrPodChange);
         }
         queue.wake_constrained(|_| false);
         assert_eq!(queue.counts(), PendingCounts { ready: 0, retrying: 0, parked: 2 });

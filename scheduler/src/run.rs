@@ -27,7 +27,7 @@ use crate::{
     cycle::{Cursor, Decision, decide},
     dra::{self, DraManager},
     events::Reporter,
-    filter::Remedy,
+    filter::RequeueOn,
     node_info::NodeFacts,
     nominated::Nominated,
     pod_info::{PodInfo, is_finished, needs_scheduling, scheduler_name},
@@ -286,7 +286,7 @@ impl Scheduler {
                     continue;
                 }
                 Err(PreFilterError::NotSynced(_) | PreFilterError::ClaimPending) => {
-                    self.queue.park(&pod.key, Remedy::Pods);
+                    self.queue.park(&pod.key, RequeueOn::NodeOrPodChange);
                     continue;
                 }
             }
@@ -300,10 +300,10 @@ impl Scheduler {
                     self.bind(pod, node);
                 }
                 Decision::Node(node) => self.select_node_for_claims(pod, node),
-                Decision::Unschedulable(message, remedy) => {
+                Decision::Unschedulable(message, requeue_on) => {
                     self.release_devices(&pod);
-                    let tried_preemption = self.preempt(&pod, remedy);
-                    self.unschedulable(pod, message, remedy);
+                    let tried_preemption = self.preempt(&pod, requeue_on);
+                    self.unschedulable(pod, message, requeue_on);
                     if tried_preemption {
                         // Preemption is slow with many pods, so handle pending changes first.
                         return;
@@ -387,7 +387,7 @@ impl Scheduler {
     /// Sets the selected node on a pod's unbound claims. Once they are bound, only that node is feasible.
     fn select_node_for_claims(&mut self, pod: PodInfo, node: String) {
         self.clear_nomination(&pod.key, Some(&node));
-        self.queue.park(&pod.key, Remedy::Pods);
+        self.queue.park(&pod.key, RequeueOn::NodeOrPodChange);
         let volumes = pod.volumes.iter().flat_map(|volumes| &volumes.claims);
         let unbound = pod.volume_claims.iter().zip(volumes).filter_map(|(claim, claim_state)| match claim_state {
             ClaimBinding::Unbound(unbound) => {
@@ -420,12 +420,12 @@ impl Scheduler {
     /// Marks a pod unschedulable for a reason that applies to all nodes.
     fn reject_everywhere(&mut self, pod: PodInfo, message: &str) {
         let nodes = self.caches.nodes.list().len();
-        self.unschedulable(pod, format!("0/{nodes} nodes are available: {message}."), Remedy::Pods);
+        self.unschedulable(pod, format!("0/{nodes} nodes are available: {message}."), RequeueOn::NodeOrPodChange);
     }
 
-    fn unschedulable(&mut self, pod: PodInfo, message: String, remedy: Remedy) {
+    fn unschedulable(&mut self, pod: PodInfo, message: String, requeue_on: RequeueOn) {
         tracing::debug!(%message, "unschedulable");
-        self.queue.park(&pod.key, remedy);
+        self.queue.park(&pod.key, requeue_on);
         if self.last_messages.get(&pod.key) != Some(&message) {
             self.last_messages.insert(pod.key.clone(), message.clone());
             self.reporter.unschedulable(pod, message);

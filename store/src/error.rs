@@ -74,8 +74,10 @@ pub enum WatchError {
     #[error("the watcher fell behind and lost the events after revision {delivered}")]
     Slow { delivered: Revision },
     /// A compaction removed undelivered revisions.
-    #[error("events up to revision {oldest} were compacted before the watcher received those after {delivered}")]
-    Compacted { delivered: Revision, oldest: Revision },
+    #[error(
+        "events up to revision {compacted_through} were compacted before the watcher received those after {delivered}"
+    )]
+    Compacted { delivered: Revision, compacted_through: Revision },
     #[error("the store has been closed")]
     Closed,
 }

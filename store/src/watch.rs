@@ -396,7 +396,7 @@ impl Watcher {
             let (delivered, oldest) = (self.cursor, state.oldest_event() - 1);
             return Err(match self.delivered > 0 {
                 true => WatchError::Slow { delivered },
-                false => WatchError::Compacted { delivered, oldest },
+                false => WatchError::Compacted { delivered, compacted_through: oldest },
             });
         }
         let found = state.batches_after(self.cursor).find_map(|batch| self.group.filter(batch));

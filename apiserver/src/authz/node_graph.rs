@@ -20,9 +20,9 @@ pub enum ReferenceKind {
     DeviceClaim,
 }
 
-/// An object that a pod references.
+/// An object that a pod or an Ingress references.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct PodReference {
+pub struct ReferencedObject {
     pub kind: ReferenceKind,
     pub namespace: String,
     pub name: String,
@@ -30,7 +30,7 @@ pub struct PodReference {
 
 /// Reference counts per node.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct NodeGraph(HashMap<String, HashMap<PodReference, u32>>);
+pub struct NodeGraph(HashMap<String, HashMap<ReferencedObject, u32>>);
 
 impl storage::index::Index for NodeGraph {
     fn ranges() -> Vec<keys::Range> {
@@ -52,7 +52,7 @@ impl storage::index::Index for NodeGraph {
 
 impl NodeGraph {
     /// Whether a pod bound to the node refers to the object.
-    pub fn has(&self, node: &str, reference: &PodReference) -> bool {
+    pub fn has(&self, node: &str, reference: &ReferencedObject) -> bool {
         self.0.get(node).is_some_and(|counts| counts.contains_key(reference))
     }
 
@@ -108,14 +108,14 @@ fn is_same(old: &KeyValue, new: &KeyValue) -> bool {
 }
 
 /// Returns a bound pod's node and its distinct references.
-fn node_and_references(pod: &[u8]) -> Option<(String, Vec<PodReference>)> {
+fn node_and_references(pod: &[u8]) -> Option<(String, Vec<ReferencedObject>)> {
     let pod: Value = serde_json::from_slice(pod).ok()?;
     let node = pod["spec"]["nodeName"].as_str().filter(|node| !node.is_empty())?;
     Some((node.to_owned(), references(&pod)))
 }
 
 /// Lists the objects that the kubelet must read to run a pod.
-pub fn references(pod: &Value) -> Vec<PodReference> {
+pub fn references(pod: &Value) -> Vec<ReferencedObject> {
     let spec = &pod["spec"];
     let mut collector = Collector { namespace: api::meta::namespace(pod), references: Vec::new() };
     collector.add_reference(ReferenceKind::ServiceAccount, spec["serviceAccountName"].as_str());
@@ -144,13 +144,13 @@ fn list(value: &Value) -> impl Iterator<Item = &Value> {
 
 struct Collector<'a> {
     namespace: &'a str,
-    references: Vec<PodReference>,
+    references: Vec<ReferencedObject>,
 }
 
 impl Collector<'_> {
     fn add_reference(&mut self, kind: ReferenceKind, name: Option<&str>) {
         let Some(name) = name.filter(|name| !name.is_empty()) else { return };
-        let reference = PodReference { kind, namespace: self.namespace.to_owned(), name: name.to_owned() };
+        let reference = ReferencedObject { kind, namespace: self.namespace.to_owned(), name: name.to_owned() };
         if !self.references.contains(&reference) {
             self.references.push(reference);
         }
@@ -191,8 +191,8 @@ mod tests {
 
     use super::*;
 
-    fn describe(references: &[PodReference]) -> String {
-        let name = |name: &PodReference| format!("{:?} {}/{}", name.kind, name.namespace, name.name);
+    fn describe(references: &[ReferencedObject]) -> String {
+        let name = |name: &ReferencedObject| format!("{:?} {}/{}", name.kind, name.namespace, name.name);
         references.iter().map(name).collect::<Vec<_>>().join(", ")
     }
 
@@ -228,7 +228,7 @@ mod tests {
             let spec = json!({"nodeName": node, "imagePullSecrets": [{"name": "s"}]});
             json!({"metadata": {"namespace": "n"}, "spec": spec}).to_string().into_bytes()
         };
-        let reference = PodReference { kind: ReferenceKind::Secret, namespace: "n".into(), name: "s".into() };
+        let reference = ReferencedObject { kind: ReferenceKind::Secret, namespace: "n".into(), name: "s".into() };
         let mut index = NodeGraph::default();
         index.add_pod(&pod(""));
         assert_eq!(index, NodeGraph::default(), "the pod is unbound");

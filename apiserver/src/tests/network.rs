@@ -364,7 +364,7 @@ async fn logs_and_exec_are_proxied_to_kubelet() {
         let mut request = exec("");
         *request.uri_mut() = format!("{PODS}/{path}").parse().unwrap();
         let rejected = client.send_request(request).await.unwrap();
-        assert_eq!(rejected.status(), 500, "no tunnel without the node's consent: {path}");
+        assert_eq!(rejected.status(), 500, "the upgrade fails unless the kubelet returns 101: {path}");
         rejected.into_body().collect().await.unwrap();
         client.ready().await.unwrap();
         let next = Request::get("/containerLogs/default/p/c").header("host", "h").body(Body::empty()).unwrap();

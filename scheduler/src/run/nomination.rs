@@ -11,7 +11,7 @@ use shared::views::pod::Pod;
 use super::Scheduler;
 use crate::{
     events::{self, ConditionUpdate, Reporter},
-    filter::{self, Remedy},
+    filter::{self, RequeueOn},
     pod_info::PodInfo,
     preemption::{DisruptionBudget, PreemptionCandidate, find_candidate},
     selected_node::RETRY_DELAY,
@@ -19,17 +19,17 @@ use crate::{
 
 impl Scheduler {
     /// Preempts lower-priority pods if that makes a pod fit. Returns whether it searched for victims.
-    pub(super) fn preempt(&mut self, pod: &PodInfo, remedy: Remedy) -> bool {
+    pub(super) fn preempt(&mut self, pod: &PodInfo, requeue_on: RequeueOn) -> bool {
         let nominated_slot = self.nominated.node(&self.snapshot, &pod.key).and_then(|node| self.snapshot.slot_of(node));
         let is_terminating = |other: &Arc<PodInfo>| other.terminating && other.priority < pod.priority;
         // Do not preempt again while earlier victims on the nominated node are still terminating.
-        if remedy == Remedy::Pods
+        if requeue_on == RequeueOn::NodeOrPodChange
             && nominated_slot.is_some_and(|slot| self.snapshot.pods_on(slot).iter().any(is_terminating))
         {
             return false;
         }
         self.clear_nomination(&pod.key, None);
-        let preempts = remedy == Remedy::Pods && pod.preempts && pod.profile().preempts;
+        let preempts = requeue_on == RequeueOn::NodeOrPodChange && pod.preempts && pod.profile().preempts;
         if !preempts || !self.snapshot.has_lower_priority(pod) {
             return false;
         }
@@ -66,9 +66,9 @@ impl Scheduler {
         let Some(removed) = self.snapshot.remove_pod(key) else { return };
         let Scheduler { snapshot, nominated, queue, .. } = self;
         let node = removed.node.as_deref().and_then(|node| snapshot.slot_of(node)).map(|slot| &snapshot.slots()[slot]);
-        // Of the pods parked with `Remedy::Pods`, wake every one that is not nominated. A nominated pod already has its
-        // victims, so wake it only if this removal may help: constraints or claims are involved, a lower-priority
-        // nomination could be displaced, the node now has room for it, or it is nominated to that node.
+        // Of the pods parked with `RequeueOn::NodeOrPodChange`, wake every one that is not nominated. A nominated pod
+        // already has its victims, so wake it only if this removal may help: constraints or claims are involved, a
+        // lower-priority nomination could be displaced, the node now has room for it, or it is nominated to that node.
         queue.wake_on_pod_removed(|pod| {
             let has_constraints = |pod: &PodInfo| pod.constraints.is_some() || pod.has_claims();
             has_constraints(pod)

@@ -72,7 +72,7 @@ async fn pod_uses_its_named_profile() {
 #[tokio::test]
 async fn device_failure_resets_last_message() {
     let (mut scheduler, pod) = (scheduler(), pod("a"));
-    scheduler.unschedulable(pod.clone(), "no room".to_owned(), Remedy::Pods);
+    scheduler.unschedulable(pod.clone(), "no room".to_owned(), RequeueOn::NodeOrPodChange);
     assert!(scheduler.last_messages.contains_key(&pod.key));
     let failure = dra::BindingFailure { message: "device is offline".to_owned(), devices: Vec::new() };
     let result = Err(BindError::DevicesNotReady(failure));
@@ -113,7 +113,7 @@ async fn removed_pod_wakes_pods_it_may_help() {
     {
         scheduler.remove_pod(&Key::new("d", removed_pod));
         let woken: Vec<Key> = std::iter::from_fn(|| scheduler.queue.pop()).map(|pod| pod.key).collect();
-        woken.iter().for_each(|key| scheduler.queue.park(key, Remedy::Pods));
+        woken.iter().for_each(|key| scheduler.queue.park(key, RequeueOn::NodeOrPodChange));
         assert_eq!(woken.iter().map(|key| &*key.name).collect::<Vec<_>>().join(" "), expected, "{removed_pod}");
     }
 }

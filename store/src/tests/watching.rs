@@ -101,7 +101,7 @@ async fn compacted_revisions_cannot_be_watched() {
     assert!(matches!(refused, Err(Error::Compacted { requested: 5, oldest: 6 })), "{refused:?}");
     assert_eq!(
         with_deadline("the watch ending", behind.next()).await,
-        Err(WatchError::Compacted { delivered: 2, oldest: 5 })
+        Err(WatchError::Compacted { delivered: 2, compacted_through: 5 })
     );
     let mut first = store.watch(start, end, 6).unwrap();
     assert_eq!(revisions(&mut first, 11).await, [6, 7, 8, 9, 10, 11]);
@@ -119,7 +119,7 @@ async fn slow_watcher_gets_error_and_can_resume() {
     let mut fast = store.watch(start.clone(), end.clone(), 0).unwrap();
     put_into(&store, "k", "first").await.unwrap();
     assert_eq!(with_deadline("the first event", slow.next()).await.unwrap().revision, 2);
-    // More than the ring and the history hold.
+    // More revisions than the watch ring buffer and the MVCC history retain.
     for n in 0..2000 {
         put_into(&store, "k", &n.to_string()).await.unwrap();
         assert!(fast.try_next().unwrap().is_some(), "a watcher that keeps up loses nothing");

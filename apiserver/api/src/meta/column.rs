@@ -23,7 +23,7 @@ pub enum Cell {
     /// The string at a JSON pointer.
     At(CowStr),
     /// The number at a JSON pointer, or zero.
-    Count(CowStr),
+    Integer(CowStr),
     /// A CRD's JSONPath, converted to the column's type.
     JsonPath(JsonPath),
     /// Taken from [`crate::kind::Strategy::cells`], which returns one value per computed column, in order.
@@ -75,8 +75,8 @@ impl Column {
 
     /// Reads the cells as numbers from a JSON pointer.
     #[must_use]
-    pub fn count(self, pointer: &'static str) -> Column {
-        Column { cell: Cell::Count(pointer.into()), ..self }
+    pub fn integer_at(self, pointer: &'static str) -> Column {
+        Column { cell: Cell::Integer(pointer.into()), ..self }
     }
 
     /// Shows the column only with `-o wide`.

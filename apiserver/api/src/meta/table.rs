@@ -20,7 +20,7 @@ pub fn cells(kind: &Kind, object: &Value, now: i64) -> Vec<Value> {
         Cell::Name => meta::name(object).into(),
         Cell::Age => time::age(meta::creation_timestamp(object), now).into(),
         Cell::At(pointer) => object.pointer(pointer).and_then(Value::as_str).unwrap_or_default().into(),
-        Cell::Count(pointer) => object.pointer(pointer).and_then(Value::as_i64).unwrap_or_default().into(),
+        Cell::Integer(pointer) => object.pointer(pointer).and_then(Value::as_i64).unwrap_or_default().into(),
         Cell::JsonPath(path) => column.json_path_cell(path, object, now),
         Cell::Computed => computed.next().unwrap_or_default(),
     };

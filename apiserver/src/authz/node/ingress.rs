@@ -13,12 +13,12 @@ use api::{
 use serde_json::Value;
 
 use crate::{
-    authz::node_graph::{PodReference, ReferenceKind},
+    authz::node_graph::{ReferenceKind, ReferencedObject},
     storage::{Storage, keys},
 };
 
 /// Whether an Ingress of the built-in controller uses the Secret for TLS. Every node then needs it.
-pub fn is_ingress_secret(storage: &Storage, secret: &PodReference) -> Result<bool, Status> {
+pub fn is_ingress_secret(storage: &Storage, secret: &ReferencedObject) -> Result<bool, Status> {
     let kind = |plural| built_in().by_plural("networking.k8s.io", "v1", plural).expect("both kinds are built in");
     let classes = list_stored(storage, kind("ingressclasses"), "")?;
     let is_built_in = |name: &str| {
@@ -46,7 +46,7 @@ pub fn is_ingress_secret(storage: &Storage, secret: &PodReference) -> Result<boo
 
 /// Whether a built-in Gateway uses the Secret (across namespaces only with a ReferenceGrant), or a BackendTLSPolicy the
 /// ConfigMap.
-pub fn is_gateway_reference(storage: &Storage, object: &PodReference) -> Result<bool, Status> {
+pub fn is_gateway_reference(storage: &Storage, object: &ReferencedObject) -> Result<bool, Status> {
     match object.kind {
         ReferenceKind::Secret => {
             let mut objects = Objects::new();

@@ -17,7 +17,7 @@ use crate::{
             Verdict, authorize,
             ingress::{is_gateway_reference, is_ingress_secret},
         },
-        node_graph::{PodReference, ReferenceKind},
+        node_graph::{ReferenceKind, ReferencedObject},
     },
     request::{
         info::{Route, Verb},
@@ -70,7 +70,7 @@ pub async fn denial_reason(
             (node, is_used)
         }
         (Verdict::IfReferenced { node, kind: reference_kind, name }, Route::Resource(target)) => {
-            let object = PodReference { kind: reference_kind, namespace: target.namespace.clone(), name };
+            let object = ReferencedObject { kind: reference_kind, namespace: target.namespace.clone(), name };
             let related = authz.node_graph.check(&authz.storage.store, |graph| graph.has(&node, &object)).await?
                 || reference_kind == ReferenceKind::Secret
                     && (is_ingress_secret(&authz.storage, &object)? || is_volume_secret(authz, &node, &object).await?)
@@ -90,10 +90,10 @@ pub async fn denial_reason(
     Ok((!related).then(|| format!("no relationship found between node '{node}' and this object")))
 }
 
-fn claim_of(volume: &Value) -> PodReference {
+fn claim_of(volume: &Value) -> ReferencedObject {
     let claim_ref = &volume["spec"]["claimRef"];
     let (namespace, name) = (str_field(claim_ref, "namespace").to_owned(), str_field(claim_ref, "name").to_owned());
-    PodReference { kind: ReferenceKind::Claim, namespace, name }
+    ReferencedObject { kind: ReferenceKind::Claim, namespace, name }
 }
 
 /// Whether a node may delete a volume and its data. The phase `Released` can be stale after an edit of the `claimRef`,
@@ -108,7 +108,7 @@ fn is_reclaimable(storage: &Storage, volume: &Value) -> Result<bool, Status> {
 }
 
 /// Whether a CSI volume used by one of the node's pods references the Secret.
-async fn is_volume_secret(authz: &Authorization, node: &str, secret: &PodReference) -> Result<bool, Status> {
+async fn is_volume_secret(authz: &Authorization, node: &str, secret: &ReferencedObject) -> Result<bool, Status> {
     const SECRET_REF_FIELDS: [&str; 3] = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
     let (range, state) = (keys::collection(core("persistentvolumes"), ""), authz.storage.store.snapshot());
     let mut claims = Vec::new();

@@ -17,12 +17,12 @@ pub fn kind() -> Kind {
         subresources: vec![Subresource::status()],
         columns: vec![
             Column::name(),
-            Column::integer("Desired", "Nodes that should run the pod.").count("/status/desiredNumberScheduled"),
-            Column::integer("Current", "Nodes that run the pod.").count("/status/currentNumberScheduled"),
-            Column::integer("Ready", "Nodes with a ready pod.").count("/status/numberReady"),
+            Column::integer("Desired", "Nodes that should run the pod.").integer_at("/status/desiredNumberScheduled"),
+            Column::integer("Current", "Nodes that run the pod.").integer_at("/status/currentNumberScheduled"),
+            Column::integer("Ready", "Nodes with a ready pod.").integer_at("/status/numberReady"),
             Column::integer("Up-to-date", "Nodes with a pod of the current template.")
-                .count("/status/updatedNumberScheduled"),
-            Column::integer("Available", "Nodes with an available pod.").count("/status/numberAvailable"),
+                .integer_at("/status/updatedNumberScheduled"),
+            Column::integer("Available", "Nodes with an available pod.").integer_at("/status/numberAvailable"),
             Column::string("Node Selector", "The node selector of the pod template."),
             Column::age(),
             Column::string("Containers", "Names of the containers.").wide(),

@@ -18,8 +18,8 @@ pub fn kind() -> Kind {
         columns: vec![
             Column::name(),
             Column::string("Ready", "Ready pods out of the desired number."),
-            Column::string("Up-to-date", "Pods of the current template.").count("/status/updatedReplicas"),
-            Column::string("Available", "Available pods.").count("/status/availableReplicas"),
+            Column::string("Up-to-date", "Pods of the current template.").integer_at("/status/updatedReplicas"),
+            Column::string("Available", "Available pods.").integer_at("/status/availableReplicas"),
             Column::age(),
             Column::string("Containers", "Names of the containers.").wide(),
             Column::string("Images", "Images of the containers.").wide(),

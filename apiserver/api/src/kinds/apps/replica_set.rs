@@ -28,9 +28,9 @@ pub fn kind() -> Kind {
 pub fn columns() -> Vec<Column> {
     vec![
         Column::name(),
-        Column::integer("Desired", "The desired number of pods.").count("/spec/replicas"),
-        Column::integer("Current", "Pods that exist.").count("/status/replicas"),
-        Column::integer("Ready", "Pods that are ready.").count("/status/readyReplicas"),
+        Column::integer("Desired", "The desired number of pods.").integer_at("/spec/replicas"),
+        Column::integer("Current", "Pods that exist.").integer_at("/status/replicas"),
+        Column::integer("Ready", "Pods that are ready.").integer_at("/status/readyReplicas"),
         Column::age(),
         Column::string("Containers", "Names of the containers.").wide(),
         Column::string("Images", "Images of the containers.").wide(),

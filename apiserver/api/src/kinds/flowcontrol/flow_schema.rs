@@ -22,7 +22,7 @@ pub fn kind() -> Kind {
             Column::string("PriorityLevel", "The priority level of matching requests.")
                 .at("/spec/priorityLevelConfiguration/name"),
             Column::string("MatchingPrecedence", "The matching schema with the lowest value wins.")
-                .count("/spec/matchingPrecedence"),
+                .integer_at("/spec/matchingPrecedence"),
             Column::string("DistinguisherMethod", "How requests are divided into flows."),
             Column::age(),
             Column::string("MissingPL", "Whether the priority level is missing."),

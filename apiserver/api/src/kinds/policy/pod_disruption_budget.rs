@@ -21,7 +21,7 @@ pub fn kind() -> Kind {
             Column::string("Min Available", "The minimum number of pods that must be available."),
             Column::string("Max Unavailable", "The maximum number of pods that may be unavailable."),
             Column::integer("Allowed Disruptions", "The number of pods that may be disrupted now.")
-                .count("/status/disruptionsAllowed"),
+                .integer_at("/status/disruptionsAllowed"),
             Column::age(),
         ],
         strategy: &PodDisruptionBudgets,

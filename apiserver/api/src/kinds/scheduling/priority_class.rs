@@ -14,7 +14,7 @@ pub fn kind() -> Kind {
         scope: Scope::Cluster,
         columns: vec![
             Column::name(),
-            Column::integer("Value", "The priority of pods in this class.").count("/value"),
+            Column::integer("Value", "The priority of pods in this class.").integer_at("/value"),
             Column::boolean("Global-Default", "Whether this is the default for pods without a class."),
             Column::age(),
             Column::string("PreemptionPolicy", "Whether pods preempt those with lower priority.")
