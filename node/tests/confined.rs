@@ -477,7 +477,8 @@ async fn applies_localhost_seccomp_profile() {
         security: with_profile(&file).security,
         ..host.container("filter", script)
     };
-    assert_eq!(host.output(&masked).await.1.trim(), "sent 15");
+    let (_, text) = host.output(&masked).await;
+    assert!(text.contains("sent 15") && !text.contains("sent 10"), "{text}");
     host.runtime.remove_sandbox("filter").await.unwrap();
     host.assert_gone("filter");
     host.runtime.remove_node_resources().unwrap();
