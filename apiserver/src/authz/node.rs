@@ -88,8 +88,8 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         }
         Route::Raft | Route::RaftSnapshot => return Verdict::deny(),
         // Reverse tunnel routes act on the calling node, so administrators are denied too.
-        Route::ControlStream | Route::Callback { .. } if identity.node().is_some() => return Verdict::Allow,
-        Route::ControlStream | Route::Callback { .. } => return Verdict::deny(),
+        Route::ControlStream | Route::TunnelConnection { .. } if identity.node().is_some() => return Verdict::Allow,
+        Route::ControlStream | Route::TunnelConnection { .. } => return Verdict::deny(),
         _ if identity.in_group(MASTERS) => return Verdict::Allow,
         _ => {}
     }
@@ -128,7 +128,7 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         | Route::RotateToken
         | Route::Token { .. }
         | Route::ControlStream
-        | Route::Callback { .. }
+        | Route::TunnelConnection { .. }
         | Route::Raft
         | Route::RaftSnapshot => Verdict::deny(),
         Route::Resource(target) => match identity.node() {

@@ -345,34 +345,36 @@ async fn connect(egress: &Egress, location: &KubeletAddress) -> Result<KubeletSt
         }
     });
     let mut deadline = pin!(sleep(CONNECT_TIMEOUT));
-    // The reverse tunnel: the agent is asked, over its control stream, to call back with a connection to its kubelet.
-    let mut callback = pin!(async { handshake(egress, node, *address, egress.tunnels.call(node).await?).await });
-    let (mut dial_error, mut callback_error, mut is_calling) = (None, None, false);
-    // Keep waiting while the direct dial may still succeed. Once it has failed, wait for the callback only if the agent
-    // has a control stream on which to receive the call.
-    while dial_error.is_none() || callback_error.is_none() && egress.tunnels.has_control_stream(node) {
+    // The reverse tunnel: the agent is asked, over its control stream, to open a tunnel connection to its kubelet.
+    let mut tunnel_dial = pin!(async { handshake(egress, node, *address, egress.tunnels.dial(node).await?).await });
+    let (mut dial_error, mut tunnel_error, mut is_tunneling) = (None, None, false);
+    // Keep waiting while the direct dial may still succeed. Once it has failed, wait for the tunnel only if the agent
+    // has a control stream on which to receive the dial ID.
+    while dial_error.is_none() || tunnel_error.is_none() && egress.tunnels.has_control_stream(node) {
         let attempt = tokio::select! {
             biased;
             attempt = &mut direct_dial, if dial_error.is_none() => Some((DialMethod::Direct, attempt)),
-            attempt = &mut callback, if is_calling && callback_error.is_none() => Some((DialMethod::ReverseTunnel, attempt)),
-            () = &mut head_start, if !is_calling => None,
+            attempt = &mut tunnel_dial, if is_tunneling && tunnel_error.is_none() => Some((DialMethod::ReverseTunnel, attempt)),
+            () = &mut head_start, if !is_tunneling => None,
             () = &mut deadline => break,
         };
-        is_calling = true;
+        is_tunneling = true;
         match attempt {
             Some((method, Ok(stream))) => {
                 egress.tunnels.remember(node, method);
                 return Ok(stream);
             }
             Some((DialMethod::Direct, Err(error))) => dial_error = Some(error),
-            Some((DialMethod::ReverseTunnel, Err(error))) => callback_error = Some(error),
+            Some((DialMethod::ReverseTunnel, Err(error))) => tunnel_error = Some(error),
             None => {}
         }
     }
     let dial_error = dial_error.map_or("connection timed out".to_owned(), |error| error.to_string());
-    Err(match callback_error {
-        Some(error) => format!("{dial_error}; and its agent's callback failed: {error}"),
-        None if egress.tunnels.has_control_stream(node) => format!("{dial_error}; and its agent does not call back"),
+    Err(match tunnel_error {
+        Some(error) => format!("{dial_error}; and its agent's tunnel connection failed: {error}"),
+        None if egress.tunnels.has_control_stream(node) => {
+            format!("{dial_error}; and its agent did not open a tunnel connection")
+        }
         None => format!(
             "{dial_error}; and its agent has no connection to this server, {}",
             egress.network.advertised.authority()

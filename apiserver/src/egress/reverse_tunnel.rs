@@ -1,10 +1,10 @@
 //! Reverse tunnels to nodes behind NAT or a firewall (the role of Konnectivity).
 //!
-//! Every agent keeps a control stream open to every server. To get a connection, the server writes a call number to it.
-//! The agent then sends an upgrade request with that number (the callback). The upgraded connection takes the place of
-//! a dialled one, and gets the same TLS handshake and checks.
+//! Every agent keeps a control stream open to every server. To get a connection, the server writes a dial ID to it.
+//! The agent then opens a tunnel connection: it sends an upgrade request with that ID. The tunnel connection takes the
+//! place of a direct one, and gets the same TLS handshake and checks.
 //!
-//! Invariant: the node of a control stream or callback comes from its authenticated identity only.
+//! Invariant: the node of a control stream or tunnel connection comes from its authenticated identity only.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -30,7 +30,7 @@ use crate::{
 /// they are detected. At the limit, the oldest is evicted.
 pub const MAX_CONTROL_STREAMS: usize = 8;
 /// Per node; equal to the kubelet's concurrency limit.
-const MAX_PENDING_CALLS: usize = 1_024;
+const MAX_PENDING_DIALS: usize = 1_024;
 
 /// Tunnel state by node name.
 #[derive(Default)]
@@ -38,12 +38,12 @@ pub struct ReverseTunnels(Mutex<HashMap<String, NodeTunnels>>);
 
 #[derive(Default)]
 struct NodeTunnels {
-    /// The control streams, oldest first. Each carries call numbers to the agent.
+    /// The control streams, oldest first. Each carries dial IDs to the agent.
     streams: VecDeque<mpsc::Sender<u64>>,
-    /// Pending calls by number.
+    /// Pending dials by ID.
     pending: Vec<(u64, oneshot::Sender<OnUpgrade>)>,
-    /// The number of the last call.
-    last_call: u64,
+    /// The ID of the last dial.
+    last_dial_id: u64,
     method: DialMethod,
 }
 
@@ -56,10 +56,10 @@ pub enum DialMethod {
 }
 
 impl NodeTunnels {
-    /// Drops closed streams and abandoned calls. Returns whether anything is left.
+    /// Drops closed streams and abandoned dials. Returns whether anything is left.
     fn prune(&mut self) -> bool {
         self.streams.retain(|control| !control.is_closed());
-        self.pending.retain(|(_, caller)| !caller.is_closed());
+        self.pending.retain(|(_, dialer)| !dialer.is_closed());
         !self.streams.is_empty() || !self.pending.is_empty()
     }
 }
@@ -72,25 +72,25 @@ impl ReverseTunnels {
         mut stop: watch::Receiver<bool>,
     ) -> Result<Response<Body>, Status> {
         let name = identity.node().ok_or_else(Status::unauthorized)?;
-        let (control, mut numbers) = mpsc::channel(MAX_PENDING_CALLS);
+        let (control, mut dial_ids) = mpsc::channel(MAX_PENDING_DIALS);
         let mut nodes = self.nodes();
         let node = entry(&mut nodes, name);
-        // Resend pending calls, which may have gone to a dead stream. The channel has room for all.
-        for (number, _) in &node.pending {
-            let _ = control.try_send(*number);
+        // Resend pending dials, which may have gone to a dead stream. The channel has room for all.
+        for (dial_id, _) in &node.pending {
+            let _ = control.try_send(*dial_id);
         }
         if node.streams.len() == MAX_CONTROL_STREAMS {
             node.streams.pop_front();
         }
         node.streams.push_back(control);
         let stopped = async move { drop(stop.wait_for(|stopping| *stopping).await) };
-        let numbers = stream::poll_fn(move |cx| numbers.poll_recv(cx)).take_until(stopped);
-        Ok(response::text(Body::from_stream(numbers.map(|number| Ok::<_, Infallible>(format!("{number}\n"))))))
+        let dial_ids = stream::poll_fn(move |cx| dial_ids.poll_recv(cx)).take_until(stopped);
+        Ok(response::text(Body::from_stream(dial_ids.map(|dial_id| Ok::<_, Infallible>(format!("{dial_id}\n"))))))
     }
 
-    /// Requests a callback and waits without a timeout, even if the node has no control stream yet.
-    pub async fn call(&self, name: &str) -> io::Result<Box<dyn Stream>> {
-        let upgrade = self.request_callback(name)?.await.map_err(io::Error::other)?;
+    /// Requests a tunnel connection and waits without a timeout, even if the node has no control stream yet.
+    pub async fn dial(&self, name: &str) -> io::Result<Box<dyn Stream>> {
+        let upgrade = self.request_connection(name)?.await.map_err(io::Error::other)?;
         match write_coalescing::tunnel(upgrade.await.map_err(io::Error::other)?) {
             // The TLS client (this server) speaks first, so nothing may be buffered yet. The write-coalescing wrapper
             // is removed, because tunnel traffic must be sent as soon as it is flushed.
@@ -99,39 +99,39 @@ impl ReverseTunnels {
         }
     }
 
-    fn request_callback(&self, name: &str) -> io::Result<oneshot::Receiver<OnUpgrade>> {
+    fn request_connection(&self, name: &str) -> io::Result<oneshot::Receiver<OnUpgrade>> {
         let mut nodes = self.nodes();
         let node = entry(&mut nodes, name);
-        if node.pending.len() == MAX_PENDING_CALLS {
-            return Err(io::Error::other(format!("{MAX_PENDING_CALLS} callbacks are already pending")));
+        if node.pending.len() == MAX_PENDING_DIALS {
+            return Err(io::Error::other(format!("{MAX_PENDING_DIALS} tunnel connections are already pending")));
         }
-        let (caller, receiver) = oneshot::channel();
-        node.last_call += 1;
-        node.pending.push((node.last_call, caller));
+        let (dialer, receiver) = oneshot::channel();
+        node.last_dial_id += 1;
+        node.pending.push((node.last_dial_id, dialer));
         // Any stream may be dead, so send to all. A full one is not being read.
         for control in &node.streams {
-            let _ = control.try_send(node.last_call);
+            let _ = control.try_send(node.last_dial_id);
         }
         Ok(receiver)
     }
 
-    /// Completes a pending call with the node's upgraded connection.
-    pub fn accept_callback(
+    /// Completes a pending dial with the node's upgraded connection.
+    pub fn accept_connection(
         &self,
         identity: &Identity,
-        number: u64,
+        dial_id: u64,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
         let name = identity.node().ok_or_else(Status::unauthorized)?;
         let Some(upgrade) = request.extensions_mut().remove::<OnUpgrade>() else {
             return Err(Status::bad_request("this request requires an HTTP/1.1 upgrade"));
         };
-        let caller = self.nodes().get_mut(name).and_then(|node| {
-            let index = node.pending.iter().position(|(pending_number, _)| *pending_number == number)?;
+        let dialer = self.nodes().get_mut(name).and_then(|node| {
+            let index = node.pending.iter().position(|(pending_id, _)| *pending_id == dial_id)?;
             Some(node.pending.remove(index).1)
         });
-        if caller.is_none_or(|caller| caller.send(upgrade).is_err()) {
-            return Err(Status::new(Reason::NotFound, format!("no call {number} is pending for node {name}")));
+        if dialer.is_none_or(|dialer| dialer.send(upgrade).is_err()) {
+            return Err(Status::new(Reason::NotFound, format!("no dial {dial_id} is pending for node {name}")));
         }
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -166,7 +166,7 @@ pub fn upgrade_to_tcp(headers: &mut http::HeaderMap) {
     headers.insert(header::UPGRADE, HeaderValue::from_static("tcp"));
 }
 
-/// Returns a node's pruned entry. Adding a node also drops the nodes that have no control stream or pending call.
+/// Returns a node's pruned entry. Adding a node also drops the nodes that have no control stream or pending dial.
 fn entry<'a>(nodes: &'a mut HashMap<String, NodeTunnels>, name: &str) -> &'a mut NodeTunnels {
     if !nodes.contains_key(name) {
         nodes.retain(|_, node| node.prune());
@@ -181,14 +181,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pending_calls_are_bounded_and_pruned() {
+    fn pending_dials_are_bounded_and_pruned() {
         let tunnels = ReverseTunnels::default();
-        let mut calls: Vec<_> = (0..MAX_PENDING_CALLS).map(|_| tunnels.request_callback("a").unwrap()).collect();
-        assert_eq!(tunnels.request_callback("a").unwrap_err().to_string(), "1024 callbacks are already pending");
-        calls.pop();
-        assert!(tunnels.request_callback("a").is_ok(), "an abandoned call frees its slot");
-        drop(calls);
-        let _call = tunnels.request_callback("b").unwrap();
+        let mut dials: Vec<_> = (0..MAX_PENDING_DIALS).map(|_| tunnels.request_connection("a").unwrap()).collect();
+        assert_eq!(
+            tunnels.request_connection("a").unwrap_err().to_string(),
+            "1024 tunnel connections are already pending"
+        );
+        dials.pop();
+        assert!(tunnels.request_connection("a").is_ok(), "an abandoned dial frees its slot");
+        drop(dials);
+        let _dial = tunnels.request_connection("b").unwrap();
         assert_eq!(tunnels.nodes().keys().collect::<Vec<_>>(), ["b"]);
     }
 }

@@ -67,7 +67,7 @@ pub async fn handle(
         Route::CaCerts => Ok(response::bytes(StatusCode::OK, "application/x-pem-file", app.pki.ca_pem.clone())),
         Route::Join => node_join::join(&app, &identity, request).await,
         Route::ControlStream => app.egress.tunnels.open_control_stream(&identity, app.lifecycle.stop.clone()),
-        Route::Callback { number } => app.egress.tunnels.accept_callback(&identity, number, request),
+        Route::TunnelConnection { dial_id } => app.egress.tunnels.accept_connection(&identity, dial_id, request),
         Route::Snapshot => snapshot::respond(&app.storage, &app.cluster).await,
         Route::Encryption => encryption::status(&app.storage, &app.cluster).await,
         Route::RotateEncryption => encryption::rotate(&app.storage, &app.cluster).await,

@@ -29,9 +29,9 @@ pub enum Route {
     Join,
     /// A node's reverse tunnel control stream.
     ControlStream,
-    /// A node's reverse tunnel connection for this call number.
-    Callback {
-        number: u64,
+    /// A node's reverse tunnel connection for this dial ID.
+    TunnelConnection {
+        dial_id: u64,
     },
     /// A cluster snapshot.
     Snapshot,
@@ -102,8 +102,8 @@ pub enum Route {
 impl Route {
     /// Whether the route is for joining, or for traffic among nodes and servers.
     pub fn is_cluster_internal(&self) -> bool {
-        use Route::{CaCerts, Callback, ControlStream, Join, Raft, RaftSnapshot, Servers};
-        matches!(self, Join | ControlStream | Callback { .. } | Servers | CaCerts | Raft | RaftSnapshot)
+        use Route::{CaCerts, ControlStream, Join, Raft, RaftSnapshot, Servers, TunnelConnection};
+        matches!(self, Join | ControlStream | TunnelConnection { .. } | Servers | CaCerts | Raft | RaftSnapshot)
     }
 }
 
@@ -255,7 +255,7 @@ pub fn parse(catalog: &Catalog, method: &Method, path: &str, query: &Query) -> R
     let allowed: &[Method] = match route {
         Route::Resource(_) | Route::Remote(_) => return Ok(route),
         Route::Join
-        | Route::Callback { .. }
+        | Route::TunnelConnection { .. }
         | Route::Review(_)
         | Route::RotateEncryption
         | Route::RotateSigning
@@ -296,7 +296,7 @@ fn health(endpoint: &'static str, check: &[&str]) -> Route {
 fn minik8s_route(path: &str) -> Option<Route> {
     Some(match path {
         paths::JOIN => Route::Join,
-        paths::CALLBACKS => Route::ControlStream,
+        paths::REVERSE_TUNNEL => Route::ControlStream,
         paths::SNAPSHOT => Route::Snapshot,
         paths::ENCRYPTION => Route::Encryption,
         paths::ROTATE_ENCRYPTION => Route::RotateEncryption,
@@ -311,8 +311,8 @@ fn minik8s_route(path: &str) -> Option<Route> {
         paths::RAFT_SNAPSHOT => Route::RaftSnapshot,
         _ => {
             let suffix_after = |prefix: &str| Some(decode(path.strip_prefix(prefix)?.strip_prefix('/')?).into_owned());
-            if let Some(number) = suffix_after(paths::CALLBACKS) {
-                return Some(Route::Callback { number: number.parse().ok()? });
+            if let Some(dial_id) = suffix_after(paths::REVERSE_TUNNEL) {
+                return Some(Route::TunnelConnection { dial_id: dial_id.parse().ok()? });
             }
             match (suffix_after(paths::TOKENS), suffix_after(paths::SIGNING)) {
                 (Some(id), _) => Route::Token { id },

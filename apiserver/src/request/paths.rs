@@ -3,7 +3,8 @@
 use crate::request::query::encode;
 
 pub const JOIN: &str = "/minik8s/v1/join";
-pub const CALLBACKS: &str = "/minik8s/v1/callbacks";
+/// A GET opens a reverse tunnel control stream. A POST to `/{dial ID}` below it opens a tunnel connection.
+pub const REVERSE_TUNNEL: &str = "/minik8s/v1/callbacks";
 pub const SNAPSHOT: &str = "/minik8s/v1/snapshot";
 pub const ENCRYPTION: &str = "/minik8s/v1/encryption";
 pub const ROTATE_ENCRYPTION: &str = "/minik8s/v1/encryption/rotate";

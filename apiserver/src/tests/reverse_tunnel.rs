@@ -1,5 +1,5 @@
-//! Reverse tunnels to nodes that the server cannot dial. The server writes a call number to the agent's control stream,
-//! and the agent calls back with an upgrade request that carries this number.
+//! Reverse tunnels to nodes that the server cannot dial. The server writes a dial ID to the agent's control stream,
+//! and the agent opens a tunnel connection with an upgrade request that carries this ID.
 
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -36,25 +36,25 @@ impl Agent {
         WatchLines { stream: Body::new(response.into_body()).into_data_stream(), buffer: Vec::new() }
     }
 
-    /// Calls back for this call number, and runs the fake kubelet on that connection with the `serving` certificate.
-    async fn serve_callback(&self, cluster: &Cluster, number: &Value, serving: &pki::Leaf) {
-        let response = call_back(cluster, Some(&self.client), number).await;
+    /// Opens the tunnel connection for this dial ID, and runs the fake kubelet on it with the `serving` certificate.
+    async fn serve_connection(&self, cluster: &Cluster, dial_id: &Value, serving: &pki::Leaf) {
+        let response = open_tunnel_connection(cluster, Some(&self.client), dial_id).await;
         assert_eq!(response.status(), 101);
         serve_over(&acceptor(serving), Box::new(TokioIo::new(hyper::upgrade::on(response).await.unwrap()))).await;
     }
 
-    async fn serve_next_callback(&self, cluster: &Cluster, stream: &mut WatchLines) {
-        self.serve_callback(cluster, &stream.next().await.unwrap(), &self.serving).await;
+    async fn serve_next_connection(&self, cluster: &Cluster, stream: &mut WatchLines) {
+        self.serve_connection(cluster, &stream.next().await.unwrap(), &self.serving).await;
     }
 }
 
 async fn open_control_stream(cluster: &Cluster, leaf: Option<&pki::Leaf>) -> Response<Incoming> {
-    let request = Request::get(paths::CALLBACKS).header("host", "h").body(Body::empty()).unwrap();
+    let request = Request::get(paths::REVERSE_TUNNEL).header("host", "h").body(Body::empty()).unwrap();
     https(cluster, leaf).await.send_request(request).await.unwrap()
 }
 
-async fn call_back(cluster: &Cluster, leaf: Option<&pki::Leaf>, number: &Value) -> Response<Incoming> {
-    let request = Request::post(format!("{}/{number}", paths::CALLBACKS)).header("host", "h");
+async fn open_tunnel_connection(cluster: &Cluster, leaf: Option<&pki::Leaf>, dial_id: &Value) -> Response<Incoming> {
+    let request = Request::post(format!("{}/{dial_id}", paths::REVERSE_TUNNEL)).header("host", "h");
     let request = request.header("connection", "Upgrade").header("upgrade", "tcp").body(Body::empty()).unwrap();
     https(cluster, leaf).await.send_request(request).await.unwrap()
 }
@@ -88,7 +88,7 @@ async fn unreachable_node_uses_tunnel_until_dial_works() {
     let wrong_node_port = serve_with(&Agent::new(&cluster, "other").serving).await;
     for port in [silent.local_addr().unwrap().port(), CLOSED_PORT, wrong_node_port] {
         cluster.move_node_to(port).await;
-        let (log, ()) = tokio::join!(cluster.get(LOG_URI, ""), agent.serve_next_callback(&cluster, &mut stream));
+        let (log, ()) = tokio::join!(cluster.get(LOG_URI, ""), agent.serve_next_connection(&cluster, &mut stream));
         assert_eq!(
             (&*log.bytes, tunnels.method("n")),
             (EXPECTED_LOG.as_bytes(), DialMethod::ReverseTunnel),
@@ -104,18 +104,18 @@ async fn unreachable_node_uses_tunnel_until_dial_works() {
 }
 
 #[tokio::test]
-async fn call_is_resent_on_new_control_stream() {
+async fn dial_id_is_resent_on_new_control_stream() {
     let (cluster, agent) = Cluster::with_node_at(CLOSED_PORT).await;
     let mut stale_stream = agent.control_stream(&cluster).await;
     let (log, ()) = tokio::join!(cluster.get(LOG_URI, ""), async {
         stale_stream.next().await.unwrap();
-        agent.serve_next_callback(&cluster, &mut agent.control_stream(&cluster).await).await;
+        agent.serve_next_connection(&cluster, &mut agent.control_stream(&cluster).await).await;
     });
     assert_eq!(log.bytes, EXPECTED_LOG);
 }
 
 #[tokio::test]
-async fn only_the_node_takes_its_calls() {
+async fn accepts_tunnel_connection_only_from_dialled_node() {
     let (cluster, agent) = Cluster::with_node_at(CLOSED_PORT).await;
     let (other, admin) = (Agent::new(&cluster, "other"), &cluster.server.app.pki.kubelet_client);
     let role = json!({"metadata": {"name": "all"}, "rules": [{"nonResourceURLs": ["*"], "verbs": ["*"]}]});
@@ -126,7 +126,7 @@ async fn only_the_node_takes_its_calls() {
         assert_eq!(created.code, 201, "{}", created.body);
     }
     let same_name_user = Identity { user: "system:node:n".into(), ..Identity::default() };
-    for (method, uri) in [("GET", paths::CALLBACKS.to_owned()), ("POST", format!("{}/1", paths::CALLBACKS))] {
+    for (method, uri) in [("GET", paths::REVERSE_TUNNEL.to_owned()), ("POST", format!("{}/1", paths::REVERSE_TUNNEL))] {
         assert_eq!(
             cluster.call_as(same_name_user.clone(), method, &uri, "", "").await.code,
             403,
@@ -138,21 +138,21 @@ async fn only_the_node_takes_its_calls() {
 
     let (mut stream, mut other_stream) = (agent.control_stream(&cluster).await, other.control_stream(&cluster).await);
     let (log, ()) = tokio::join!(cluster.get(LOG_URI, ""), async {
-        let number = stream.next().await.unwrap();
+        let dial_id = stream.next().await.unwrap();
         for (leaf, code) in [(Some(&other.client), 404), (Some(admin), 403), (None, 401)] {
-            assert_eq!(call_back(&cluster, leaf, &number).await.status(), code);
+            assert_eq!(open_tunnel_connection(&cluster, leaf, &dial_id).await.status(), code);
         }
-        agent.serve_callback(&cluster, &number, &agent.serving).await;
+        agent.serve_connection(&cluster, &dial_id, &agent.serving).await;
         assert_eq!(
-            call_back(&cluster, Some(&agent.client), &number).await.status(),
+            open_tunnel_connection(&cluster, Some(&agent.client), &dial_id).await.status(),
             404,
-            "a call number is single-use"
+            "a dial ID is single-use"
         );
     });
     assert_eq!(log.bytes, EXPECTED_LOG);
     let mut server = cluster.server;
     server.shutdown().await;
-    assert_eq!(other_stream.next().await, None, "the other node got no call, and its stream ends at shutdown");
+    assert_eq!(other_stream.next().await, None, "the other node got no dial ID, and its stream ends at shutdown");
 }
 
 #[tokio::test]
@@ -165,10 +165,10 @@ async fn error_describes_dial_and_tunnel() {
     assert_eq!(outcome(cluster.get(LOG_URI, "").await), (503, no_stream_error));
 
     let (mut stream, other) = (agent.control_stream(&cluster).await, Agent::new(&cluster, "other"));
-    let callback = async { agent.serve_callback(&cluster, &stream.next().await.unwrap(), &other.serving).await };
-    let (log, ()) = tokio::join!(cluster.get(LOG_URI, ""), callback);
+    let serving = async { agent.serve_connection(&cluster, &stream.next().await.unwrap(), &other.serving).await };
+    let (log, ()) = tokio::join!(cluster.get(LOG_URI, ""), serving);
     let wrong_cert_error =
-        format!("{dial_error}; and its agent's callback failed: the certificate does not belong to this node");
+        format!("{dial_error}; and its agent's tunnel connection failed: the certificate does not belong to this node");
     assert_eq!(outcome(log), (503, wrong_cert_error));
 }
 

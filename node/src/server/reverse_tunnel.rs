@@ -1,7 +1,7 @@
 //! The reverse tunnel, for API servers that cannot dial this node behind NAT or a firewall.
 //!
-//! The node keeps a control request open at each server. A server that needs a connection writes a callback ID to the
-//! response. The node then calls back: it opens and upgrades a connection, and hands it to the listener as if accepted.
+//! The node keeps a control stream open at each server. A server that needs a connection writes a dial ID to the
+//! stream. The node then opens a tunnel connection with that ID, and hands it to the listener as if accepted.
 //! The peer must still present a certificate.
 
 use std::{mem, time::Duration};
@@ -17,16 +17,16 @@ use tokio::{
 
 use super::listener::Io;
 
-const CALLBACKS_PATH: &str = "/minik8s/v1/callbacks";
-/// The response header timeout; a server abandons a callback after as long.
+const REVERSE_TUNNEL_PATH: &str = "/minik8s/v1/callbacks";
+/// The response header timeout; a server abandons a dial after as long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Backoff bounds for reopening the control stream. A server waits longer than the maximum for a node to reconnect.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
-/// The retry delay for a server too old to support callbacks.
+/// The retry delay for a server too old to support the reverse tunnel.
 const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// Concurrent callbacks per server, each a TLS handshake.
-const MAX_CONCURRENT_CALLBACKS: usize = 64;
+/// Tunnel connections being opened at once per server, each a TLS handshake.
+const MAX_CONCURRENT_DIALS: usize = 64;
 
 /// Hands connections to the listener.
 type ConnectionSender = mpsc::Sender<Box<dyn Io>>;
@@ -44,7 +44,7 @@ pub async fn run(servers: ApiServers, listener: ConnectionSender) {
         for server in &known {
             if !control_streams.iter().any(|(other, _)| other == server) {
                 let control_stream = ControlStream {
-                    url: format!("{server}{CALLBACKS_PATH}"),
+                    url: format!("{server}{REVERSE_TUNNEL_PATH}"),
                     servers: servers.clone(),
                     listener: listener.clone(),
                 };
@@ -84,7 +84,7 @@ impl ControlStream {
         }
     }
 
-    /// Serves callbacks until the stream ends. Returns the response status.
+    /// Opens a tunnel connection for each dial ID until the stream ends. Returns the response status.
     async fn listen(&self) -> Result<StatusCode, String> {
         let mut response = send(self.servers.dedicated().get(&self.url)).await?;
         if response.status() != StatusCode::OK {
@@ -92,29 +92,29 @@ impl ControlStream {
         }
         let (mut partial, mut opening) = (0, JoinSet::new());
         while let Some(chunk) = response.chunk().await.map_err(|error| failure_reason(&error))? {
-            for callback_id in parse_callback_ids(&mut partial, &chunk) {
-                if opening.len() == MAX_CONCURRENT_CALLBACKS {
+            for dial_id in parse_dial_ids(&mut partial, &chunk) {
+                if opening.len() == MAX_CONCURRENT_DIALS {
                     opening.join_next().await;
                 }
                 let control_stream = self.clone();
-                let call_back = async move {
-                    if let Err(cause) = control_stream.call_back(callback_id).await {
+                let open = async move {
+                    if let Err(cause) = control_stream.open_connection(dial_id).await {
                         tracing::debug!(
                             url = control_stream.url,
-                            callback_id,
+                            dial_id,
                             cause,
                             "failed to open reverse tunnel connection"
                         );
                     }
                 };
-                opening.spawn(call_back.boxed());
+                opening.spawn(open.boxed());
             }
         }
         Ok(StatusCode::OK)
     }
 
-    async fn call_back(&self, callback_id: u64) -> Result<(), String> {
-        let request = self.servers.dedicated().post(format!("{}/{callback_id}", self.url));
+    async fn open_connection(&self, dial_id: u64) -> Result<(), String> {
+        let request = self.servers.dedicated().post(format!("{}/{dial_id}", self.url));
         let response = send(request.header(header::CONNECTION, "Upgrade").header(header::UPGRADE, "tcp")).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Err(format!("the server returned {}", response.status()));
@@ -129,8 +129,8 @@ async fn send(request: reqwest::RequestBuilder) -> Result<reqwest::Response, Str
     response.map_err(|error| failure_reason(&error))
 }
 
-/// Parses the newline-terminated numbers in a chunk. `partial` carries an unfinished one. Pure.
-fn parse_callback_ids(partial: &mut u64, chunk: &[u8]) -> Vec<u64> {
+/// Parses the newline-terminated dial IDs in a chunk. `partial` carries an unfinished one. Pure.
+fn parse_dial_ids(partial: &mut u64, chunk: &[u8]) -> Vec<u64> {
     let mut complete = Vec::new();
     for byte in chunk {
         match byte {
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parses_numbers_across_chunks() {
+    fn parses_dial_ids_across_chunks() {
         for (chunks, expected) in [
             (&["1\n"][..], &[1][..]),
             (&["1\n2\n3"], &[1, 2]),
@@ -156,7 +156,7 @@ mod tests {
         ] {
             let mut partial = 0;
             let found: Vec<u64> =
-                chunks.iter().flat_map(|chunk| parse_callback_ids(&mut partial, chunk.as_bytes())).collect();
+                chunks.iter().flat_map(|chunk| parse_dial_ids(&mut partial, chunk.as_bytes())).collect();
             assert_eq!(found, expected, "{chunks:?}");
         }
     }
