@@ -15,7 +15,7 @@ use shared::views::pod::Pod;
 use tokio::sync::Notify;
 
 use crate::{
-    pod_info::{Labels, PodInfo},
+    pod_info::{CachedPod, PodInfo},
     profile,
 };
 
@@ -52,18 +52,18 @@ impl Reporter {
             if pending.bound.len() == MAX_BOUND_BACKLOG {
                 pending.bound.pop_front();
             }
-            pending.bound.push_back((without_labels(pod), node.to_owned()));
+            pending.bound.push_back((without_object(pod), node.to_owned()));
         });
     }
 
     pub(crate) fn unschedulable(&self, pod: PodInfo, message: String) {
         self.update_pending(|pending| {
-            drop(pending.unschedulable.insert(pod.key.clone(), (without_labels(pod), message)))
+            drop(pending.unschedulable.insert(pod.key.clone(), (without_object(pod), message)))
         });
     }
 
     pub(crate) fn record(&self, pod: PodInfo, note: EventNote) {
-        self.update_pending(|pending| pending.events.push((without_labels(pod), note)));
+        self.update_pending(|pending| pending.events.push((without_object(pod), note)));
     }
 
     fn update_pending(&self, change: impl FnOnce(&mut Pending)) {
@@ -116,10 +116,9 @@ impl Reporter {
     }
 }
 
-/// Drops the labels. They are a reference to the whole cached Pod, and would keep an old version of it in memory while
-/// the report waits.
-fn without_labels(pod: PodInfo) -> PodInfo {
-    PodInfo { labels: Labels::default(), ..pod }
+/// Drops the reference to the cached Pod, which would keep an old version of it in memory while the report waits.
+fn without_object(pod: PodInfo) -> PodInfo {
+    PodInfo { object: CachedPod::default(), ..pod }
 }
 
 pub(crate) struct ConditionUpdate<'a> {

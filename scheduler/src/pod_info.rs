@@ -23,7 +23,8 @@ pub struct PodInfo {
     pub key: Key,
     pub uid: String,
     pub generation: Option<i64>,
-    pub labels: Labels,
+    /// The Pod object, for its labels, images and ephemeral volumes.
+    pub object: CachedPod,
     /// The profile of a pending pod. `None` means the default.
     pub profile: Option<Arc<Profile>>,
     pub priority: i32,
@@ -54,39 +55,39 @@ pub struct PodInfo {
     pub node: Option<String>,
 }
 
-/// A pod's labels, held as a reference to the cached pod, from which its images and ephemeral volumes are also read.
-/// Copies would cost memory for every pod, and few are ever read.
+/// A reference to the cached Pod. Copies of its labels, images and ephemeral volumes would cost memory for every pod,
+/// and few are ever read. Equality compares only the labels, so that a status update does not count as a change.
 #[derive(Clone, Default)]
-pub struct Labels(Option<Arc<Pod>>);
+pub struct CachedPod(Option<Arc<Pod>>);
 
-impl Labels {
-    pub fn get(&self) -> Option<&selector::Labels> {
+impl CachedPod {
+    pub fn labels(&self) -> Option<&selector::Labels> {
         self.0.as_ref()?.metadata.labels.as_ref()
     }
 }
 
-impl PartialEq for Labels {
-    fn eq(&self, other: &Labels) -> bool {
-        self.get() == other.get()
+impl PartialEq for CachedPod {
+    fn eq(&self, other: &CachedPod) -> bool {
+        self.labels() == other.labels()
     }
 }
 
-impl fmt::Debug for Labels {
+impl fmt::Debug for CachedPod {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.get().fmt(f)
+        self.labels().fmt(f)
     }
 }
 
 impl PodInfo {
     pub fn new(pod: &Arc<Pod>) -> PodInfo {
-        let labels = Labels(Some(Arc::clone(pod)));
+        let cached_pod = CachedPod(Some(Arc::clone(pod)));
         let pod = &**pod;
         let spec = pod.spec.as_ref();
         PodInfo {
             key: Key::of(pod),
             uid: object::uid(pod).to_owned(),
             generation: pod.metadata.generation,
-            labels,
+            object: cached_pod,
             profile: None,
             priority: spec.and_then(|s| s.priority).unwrap_or(0),
             preempts: spec.and_then(|s| s.preemption_policy.as_deref()) != Some("Never"),
@@ -117,12 +118,12 @@ impl PodInfo {
 
     /// Returns whether the named claim belongs to one of this pod's ephemeral volumes.
     pub fn has_ephemeral_claim(&self, name: &str) -> bool {
-        self.labels.0.as_ref().is_some_and(|pod| pod.ephemeral_claims().any(|pod_claim| pod_claim == name))
+        self.object.0.as_ref().is_some_and(|pod| pod.ephemeral_claims().any(|pod_claim| pod_claim == name))
     }
 
     /// The images of its regular and init containers, with `:latest` added where there is no tag or digest.
     pub fn images(&self) -> impl Iterator<Item = String> {
-        let spec = self.labels.0.iter().filter_map(|pod| pod.spec.as_ref());
+        let spec = self.object.0.iter().filter_map(|pod| pod.spec.as_ref());
         let containers = spec.flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
         containers.map(|container| {
             let image = container.image.as_deref().unwrap_or_default();
@@ -149,7 +150,7 @@ impl PodInfo {
 
     /// Returns whether an affinity term matches this pod.
     pub fn matches_term(&self, term: &AffinityTerm, namespaces: &Namespaces) -> bool {
-        term.selects(&self.key.namespace, self.labels.get(), namespaces)
+        term.selects(&self.key.namespace, self.object.labels(), namespaces)
     }
 
     /// Returns whether `terms` is non-empty and all of them match this pod.
@@ -159,7 +160,7 @@ impl PodInfo {
 
     /// Returns whether this pod counts for a spread constraint in `namespace`. Terminating pods do not.
     pub fn is_counted(&self, rule: &SpreadConstraint, namespace: &str) -> bool {
-        !self.terminating && self.key.namespace == namespace && rule.pod_selector.matches(self.labels.get())
+        !self.terminating && self.key.namespace == namespace && rule.pod_selector.matches(self.object.labels())
     }
 
     /// Returns whether scheduling `other` may make this pod schedulable.

@@ -95,7 +95,7 @@ fn budget_violations(lower_priority_pods: &[Arc<PodInfo>], budgets: &[Disruption
     let mut violating = HashSet::new();
     for budget in budgets {
         let is_selected = |other: &&Arc<PodInfo>| {
-            budget.namespace == other.key.namespace && budget.pod_selector.matches(other.labels.get())
+            budget.namespace == other.key.namespace && budget.pod_selector.matches(other.object.labels())
         };
         let allowed = usize::try_from(budget.disruptions_allowed).unwrap_or(0);
         violating.extend(lower_priority_pods.iter().filter(is_selected).skip(allowed).map(|other| other.key.clone()));
@@ -120,9 +120,9 @@ mod tests {
 
     fn pod(name: &str, node: &str, priority: i32, milli_cpu: i64) -> PodInfo {
         let labelled = json!({"metadata": {"labels": {"name": name, "node": node}}});
-        let labels = PodInfo::new(&Arc::new(from_value(labelled).expect("a pod"))).labels;
+        let cached_pod = PodInfo::new(&Arc::new(from_value(labelled).expect("a pod"))).object;
         PodInfo {
-            labels,
+            object: cached_pod,
             key: Key::new("d", name),
             priority,
             requests: Resources { milli_cpu, ..Resources::default() },

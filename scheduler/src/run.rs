@@ -410,7 +410,7 @@ impl Scheduler {
             None => self.queue.wake_constrained(|waiting| waiting.is_helped_by(&pod, namespaces)),
             // A downward resize can help any pod.
             Some(before) if pod.requests.is_less_than(&before.requests) => self.queue.wake(),
-            Some(before) if (&before.labels, before.terminating) == (&pod.labels, pod.terminating) => {}
+            Some(before) if (before.object.labels(), before.terminating) == (pod.object.labels(), pod.terminating) => {}
             // Changed labels or termination can affect inter-pod constraints.
             Some(_) => self.queue.wake_constrained(|_| true),
         }
@@ -516,7 +516,7 @@ impl Scheduler {
         if info.node.is_some() {
             // Binding may have copied the node's topology labels to the pod. If so, treat it as a new pod, so that
             // `place` wakes only the pods that it may help.
-            if self.assumed.remove(&info.key).is_some_and(|assumed| assumed.labels != info.labels) {
+            if self.assumed.remove(&info.key).is_some_and(|assumed| assumed.object.labels() != info.object.labels()) {
                 self.snapshot.remove_pod(&info.key);
             }
             self.last_messages.remove(&info.key);

@@ -11,7 +11,7 @@ use crate::{
     node_affinity::{selects, untolerated},
     node_info::NodeFacts,
     pod_constraints::{AffinityTerm, Namespaces, PodConstraints, SpreadConstraint},
-    pod_info::{Labels, PodInfo},
+    pod_info::{CachedPod, PodInfo},
 };
 
 /// The score weight of an existing pod's required affinity (`hardPodAffinityWeight`).
@@ -151,7 +151,7 @@ impl ConstraintCounts {
         };
         ConstraintCounts {
             // Drop the fields that keep large, changing data alive.
-            subject: PodInfo { labels: Labels::default(), devices: None, volumes: None, ..pod.clone() },
+            subject: PodInfo { object: CachedPod::default(), devices: None, volumes: None, ..pod.clone() },
             affinity: counts(&rules.affinity),
             anti_affinity: counts(&rules.anti_affinity),
             preferred: rules.preferred.iter().map(|(_, term)| DomainCounts::new(&term.topology_key)).collect(),

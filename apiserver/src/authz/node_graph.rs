@@ -81,7 +81,7 @@ impl NodeGraph {
 
 /// The pod fields that can change its references: the node, ephemeral containers and generated claim names.
 #[derive(Default, PartialEq, Deserialize)]
-struct Outline {
+struct ReferenceFields {
     #[serde(default)]
     spec: Spec,
     #[serde(default)]
@@ -103,8 +103,8 @@ struct Spec {
 
 /// Whether an update leaves the references unchanged, as most status updates do.
 fn is_same(old: &KeyValue, new: &KeyValue) -> bool {
-    let outline = |kv: &KeyValue| serde_json::from_slice::<Outline>(&kv.value).unwrap_or_default();
-    outline(old) == outline(new)
+    let parse = |kv: &KeyValue| serde_json::from_slice::<ReferenceFields>(&kv.value).unwrap_or_default();
+    parse(old) == parse(new)
 }
 
 /// Returns a bound pod's node and its distinct references.

@@ -170,14 +170,14 @@ fn metadata<'a, T: Deserialize<'a> + Default>(value: &'a [u8]) -> T {
 }
 
 /// The maximum depth of built-in kinds' selectable fields, such as `spec.nodeName`.
-pub const OUTLINE_DEPTH: usize = 2;
+pub const SHALLOW_DEPTH: usize = 2;
 
 /// Parses an object down to a depth. Arrays and deeper objects become null.
-fn outline(text: &[u8], levels: usize) -> Value {
+fn parse_shallow(text: &[u8], levels: usize) -> Value {
     match text.first() {
         Some(b'{') if levels > 0 => {
             let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(text).unwrap_or_default();
-            fields.into_iter().map(|(name, value)| (name, outline(value.get().as_bytes(), levels - 1))).collect()
+            fields.into_iter().map(|(name, value)| (name, parse_shallow(value.get().as_bytes(), levels - 1))).collect()
         }
         Some(b'{' | b'[') => Value::Null,
         _ => serde_json::from_slice(text).unwrap_or_default(),
@@ -189,8 +189,8 @@ fn outline(text: &[u8], levels: usize) -> Value {
 pub struct ParseCache {
     /// Fully parsed objects.
     whole: Slots,
-    /// Objects parsed down to [`OUTLINE_DEPTH`].
-    outlines: Slots,
+    /// Objects parsed down to [`SHALLOW_DEPTH`].
+    shallow: Slots,
 }
 
 /// Direct-mapped by revision.
@@ -257,9 +257,9 @@ impl ParseCache {
         self.get(&kv.value, kv.mod_revision)
     }
 
-    /// Parses only the first [`OUTLINE_DEPTH`] levels, enough for field selectors.
-    pub fn outline(&self, value: &Bytes, revision: u64) -> Arc<Value> {
-        self.outlines.get(value, revision, || outline(value, OUTLINE_DEPTH))
+    /// Parses only the first [`SHALLOW_DEPTH`] levels, enough for field selectors.
+    pub fn get_shallow(&self, value: &Bytes, revision: u64) -> Arc<Value> {
+        self.shallow.get(value, revision, || parse_shallow(value, SHALLOW_DEPTH))
     }
 }
 
@@ -334,8 +334,8 @@ mod tests {
         assert_eq!(api::meta::name(&cache.get(&a, 3)), "a");
         assert_eq!(api::meta::name(&cache.get(&b, 3)), "b");
         assert_eq!(api::meta::name(&cache.get(&a, 3)), "a");
-        assert_eq!(api::meta::name(&cache.outline(&b, 3)), "b");
-        assert_eq!(api::meta::name(&cache.outline(&a, 3)), "a");
+        assert_eq!(api::meta::name(&cache.get_shallow(&b, 3)), "b");
+        assert_eq!(api::meta::name(&cache.get_shallow(&a, 3)), "a");
     }
 
     #[test]
@@ -351,12 +351,15 @@ mod tests {
     }
 
     #[test]
-    fn outline_keeps_top_levels() {
+    fn parse_shallow_keeps_top_levels() {
         let pod = json!({"kind": "Pod", "metadata": {"name": "a\"b", "labels": {"x": "y"}, "finalizers": ["f"]},
             "spec": {"priority": 7, "hostNetwork": true, "nodeName": "n", "containers": [{"name": "c"}]}, "x": ["y"]});
         let want = json!({"kind": "Pod", "metadata": {"name": "a\"b", "labels": null, "finalizers": null},
             "spec": {"priority": 7, "hostNetwork": true, "nodeName": "n", "containers": null}, "x": null});
-        assert_eq!(outline(&encode(&pod), OUTLINE_DEPTH), want);
-        assert_eq!([outline(b"{\"a\":", OUTLINE_DEPTH), outline(b"", OUTLINE_DEPTH)], [json!({}), Value::Null]);
+        assert_eq!(parse_shallow(&encode(&pod), SHALLOW_DEPTH), want);
+        assert_eq!(
+            [parse_shallow(b"{\"a\":", SHALLOW_DEPTH), parse_shallow(b"", SHALLOW_DEPTH)],
+            [json!({}), Value::Null]
+        );
     }
 }

@@ -91,7 +91,8 @@ impl Filter {
         }
         // Custom resources can have deeper selectable fields.
         let is_deep = self.kind.schema.crd_schema.is_some();
-        let object = || if is_deep { parse_cache.get(value, revision) } else { parse_cache.outline(value, revision) };
+        let object =
+            || if is_deep { parse_cache.get(value, revision) } else { parse_cache.get_shallow(value, revision) };
         self.fields.as_ref().is_none_or(|fields| fields.matches(&self.kind, &object()))
     }
 }
@@ -139,10 +140,10 @@ mod tests {
     }
 
     #[test]
-    fn built_in_selectable_fields_fit_outline_depth() {
+    fn built_in_selectable_fields_fit_shallow_depth() {
         for kind in built_in().iter() {
             let deepest = kind.selectable_fields.iter().map(|path| path.split('.').count()).max();
-            assert!(deepest.is_none_or(|levels| levels <= codec::OUTLINE_DEPTH), "{}", kind.resource());
+            assert!(deepest.is_none_or(|levels| levels <= codec::SHALLOW_DEPTH), "{}", kind.resource());
         }
     }
 

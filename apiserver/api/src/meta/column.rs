@@ -21,7 +21,7 @@ pub enum Cell {
     Name,
     Age,
     /// The string at a JSON pointer.
-    At(CowStr),
+    String(CowStr),
     /// The number at a JSON pointer, or zero.
     Integer(CowStr),
     /// A CRD's JSONPath, converted to the column's type.
@@ -44,7 +44,8 @@ impl Column {
 
     /// The creation time column of Kubernetes' default table.
     pub fn created() -> Column {
-        let column = Column::string("Created At", "When the object was created.").at("/metadata/creationTimestamp");
+        let column =
+            Column::string("Created At", "When the object was created.").string_at("/metadata/creationTimestamp");
         Column { kind: "date".into(), ..column }
     }
 
@@ -69,8 +70,8 @@ impl Column {
 
     /// Reads the cells as strings from a JSON pointer.
     #[must_use]
-    pub fn at(self, pointer: &'static str) -> Column {
-        Column { cell: Cell::At(pointer.into()), ..self }
+    pub fn string_at(self, pointer: &'static str) -> Column {
+        Column { cell: Cell::String(pointer.into()), ..self }
     }
 
     /// Reads the cells as numbers from a JSON pointer.

@@ -19,7 +19,7 @@ pub fn cells(kind: &Kind, object: &Value, now: i64) -> Vec<Value> {
     let cell = |column: &Column| match &column.cell {
         Cell::Name => meta::name(object).into(),
         Cell::Age => time::age(meta::creation_timestamp(object), now).into(),
-        Cell::At(pointer) => object.pointer(pointer).and_then(Value::as_str).unwrap_or_default().into(),
+        Cell::String(pointer) => object.pointer(pointer).and_then(Value::as_str).unwrap_or_default().into(),
         Cell::Integer(pointer) => object.pointer(pointer).and_then(Value::as_i64).unwrap_or_default().into(),
         Cell::JsonPath(path) => column.json_path_cell(path, object, now),
         Cell::Computed => computed.next().unwrap_or_default(),

@@ -42,7 +42,7 @@ pub async fn denial_reason(
             let snapshot = authz.storage.store.snapshot();
             // Allow the request if the pod does not exist, so that the node gets 404 instead of 403. Nodes often ask
             // about pods that are already gone.
-            let pod = snapshot.get(&key)?.map(|kv| authz.storage.parse_cache.outline(&kv.value, kv.mod_revision));
+            let pod = snapshot.get(&key)?.map(|kv| authz.storage.parse_cache.get_shallow(&kv.value, kv.mod_revision));
             let related = pod.is_none_or(|pod| hollow::may_act_for(&node, str_field(&pod["spec"], "nodeName")));
             (node, related)
         }

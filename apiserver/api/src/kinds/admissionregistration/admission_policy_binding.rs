@@ -25,7 +25,7 @@ fn kind(kind: &'static str, plural: &'static str) -> Kind {
         scope: Scope::Cluster,
         columns: vec![
             Column::name(),
-            Column::string("PolicyName", "The policy.").at("/spec/policyName"),
+            Column::string("PolicyName", "The policy.").string_at("/spec/policyName"),
             Column::string("ParamRef", "The parameter resources."),
             Column::age(),
         ],

@@ -22,7 +22,7 @@ pub fn kind() -> Kind {
         subresources: vec![Subresource::status()],
         columns: vec![
             Column::name(),
-            Column::string("Schedule", "The schedule in cron format.").at("/spec/schedule"),
+            Column::string("Schedule", "The schedule in cron format.").string_at("/spec/schedule"),
             Column::string("Timezone", "The time zone of the schedule."),
             Column::boolean("Suspend", "Whether new jobs are suspended."),
             Column::integer("Active", "The number of running jobs."),

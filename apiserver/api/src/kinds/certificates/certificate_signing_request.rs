@@ -28,8 +28,8 @@ pub fn kind() -> Kind {
         columns: vec![
             Column::name(),
             Column::age(),
-            Column::string("SignerName", "The requested signer.").at("/spec/signerName"),
-            Column::string("Requestor", "The user who created the request.").at("/spec/username"),
+            Column::string("SignerName", "The requested signer.").string_at("/spec/signerName"),
+            Column::string("Requestor", "The user who created the request.").string_at("/spec/username"),
             Column::string("RequestedDuration", "The requested certificate lifetime."),
             Column::string("Condition", "The approval and issuance state."),
         ],

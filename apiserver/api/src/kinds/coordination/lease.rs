@@ -9,7 +9,7 @@ pub fn kind() -> Kind {
     Kind {
         columns: vec![
             Column::name(),
-            Column::string("Holder", "The identity of the lease holder.").at("/spec/holderIdentity"),
+            Column::string("Holder", "The identity of the lease holder.").string_at("/spec/holderIdentity"),
             Column::age(),
         ],
         generation_fields: &[],

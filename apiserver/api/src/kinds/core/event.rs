@@ -46,10 +46,10 @@ pub fn kind() -> Kind {
 fn columns() -> Vec<Column> {
     vec![
         Column::string("Last Seen", "Time since it last happened."),
-        Column::string("Type", "Normal or Warning.").at("/type"),
-        Column::string("Reason", "A short, machine-readable reason.").at("/reason"),
+        Column::string("Type", "Normal or Warning.").string_at("/type"),
+        Column::string("Reason", "A short, machine-readable reason.").string_at("/reason"),
         Column::string("Object", "The object that the event is about."),
-        Column::string("Subobject", "The part of the object.").at("/involvedObject/fieldPath").wide(),
+        Column::string("Subobject", "The part of the object.").string_at("/involvedObject/fieldPath").wide(),
         Column::string("Source", "The reporting component.").wide(),
         Column::string("Message", "What happened."),
         Column::string("First Seen", "Time since it first happened.").wide(),

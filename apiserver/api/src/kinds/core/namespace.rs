@@ -22,7 +22,7 @@ pub fn kind() -> Kind {
         ],
         columns: vec![
             Column::name(),
-            Column::string("Status", "Active or Terminating.").at("/status/phase"),
+            Column::string("Status", "Active or Terminating.").string_at("/status/phase"),
             Column::age(),
         ],
         selectable_fields: cow_strs(&["status.phase"]),

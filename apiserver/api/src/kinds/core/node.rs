@@ -26,7 +26,7 @@ pub fn kind() -> Kind {
             Column::string("Status", "The status of the node."),
             Column::string("Roles", "The roles of the node."),
             Column::age(),
-            Column::string("Version", "The kubelet version.").at("/status/nodeInfo/kubeletVersion"),
+            Column::string("Version", "The kubelet version.").string_at("/status/nodeInfo/kubeletVersion"),
             Column::string("Internal-IP", "The internal IP of the node.").wide(),
             Column::string("External-IP", "The external IP of the node.").wide(),
             Column::string("OS-Image", "The OS image.").wide(),

@@ -20,7 +20,7 @@ pub fn kind() -> Kind {
         columns: vec![
             Column::name(),
             Column::string("Status", "The phase of the claim."),
-            Column::string("Volume", "The volume.").at("/spec/volumeName"),
+            Column::string("Volume", "The volume.").string_at("/spec/volumeName"),
             Column::string("Capacity", "The capacity of the bound volume."),
             Column::string("Access Modes", "The access modes of the bound volume."),
             Column::string("StorageClass", "The name of the StorageClass."),

@@ -20,7 +20,7 @@ pub fn kind() -> Kind {
     Kind {
         columns: vec![
             Column::name(),
-            Column::string("Type", "The type of the secret.").at("/type"),
+            Column::string("Type", "The type of the secret.").string_at("/type"),
             Column::string("Data", "Number of keys."),
             Column::age(),
         ],

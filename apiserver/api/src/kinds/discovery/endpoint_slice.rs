@@ -16,7 +16,7 @@ pub fn kind() -> Kind {
     Kind {
         columns: vec![
             Column::name(),
-            Column::string("AddressType", "IPv4, IPv6 or FQDN.").at("/addressType"),
+            Column::string("AddressType", "IPv4, IPv6 or FQDN.").string_at("/addressType"),
             Column::string("Ports", "The first ports."),
             Column::string("Endpoints", "The first addresses."),
             Column::age(),

@@ -20,7 +20,7 @@ pub fn kind() -> Kind {
         columns: vec![
             Column::name(),
             Column::string("PriorityLevel", "The priority level of matching requests.")
-                .at("/spec/priorityLevelConfiguration/name"),
+                .string_at("/spec/priorityLevelConfiguration/name"),
             Column::string("MatchingPrecedence", "The matching schema with the lowest value wins.")
                 .integer_at("/spec/matchingPrecedence"),
             Column::string("DistinguisherMethod", "How requests are divided into flows."),

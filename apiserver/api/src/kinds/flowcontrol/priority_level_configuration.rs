@@ -15,7 +15,7 @@ pub fn kind() -> Kind {
         subresources: vec![Subresource::status()],
         columns: vec![
             Column::name(),
-            Column::string("Type", "Limited or Exempt.").at("/spec/type"),
+            Column::string("Type", "Limited or Exempt.").string_at("/spec/type"),
             Column::string("NominalConcurrencyShares", "The level's share of the server's concurrency."),
             Column::string("Queues", "The number of queues."),
             Column::string("HandSize", "The number of queues that one flow can use."),

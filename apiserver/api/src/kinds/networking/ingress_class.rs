@@ -20,7 +20,7 @@ pub fn kind() -> Kind {
         scope: Scope::Cluster,
         columns: vec![
             Column { cell: Cell::Computed, ..Column::name() },
-            Column::string("Controller", "The controller that implements this class.").at("/spec/controller"),
+            Column::string("Controller", "The controller that implements this class.").string_at("/spec/controller"),
             Column::string("Parameters", "The controller's configuration resource."),
             Column::age(),
         ],

@@ -19,7 +19,7 @@ pub fn kind() -> Kind {
         scope: Scope::Cluster,
         columns: vec![
             Column::name(),
-            Column::string("Handler", "The CRI runtime handler.").at("/handler"),
+            Column::string("Handler", "The CRI runtime handler.").string_at("/handler"),
             Column::age(),
         ],
         generation_fields: &[],

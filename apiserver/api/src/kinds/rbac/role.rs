@@ -23,7 +23,7 @@ pub fn cluster_role() -> Kind {
 }
 
 fn role_kind(kind: Kind, scope: Scope, strategy: &'static Roles) -> Kind {
-    let created = Column::string("Created At", "When the object was created.").at("/metadata/creationTimestamp");
+    let created = Column::string("Created At", "When the object was created.").string_at("/metadata/creationTimestamp");
     Kind {
         scope,
         name_rule: names::path_segment,

@@ -15,9 +15,9 @@ pub fn kind() -> Kind {
         subresources: vec![Subresource::status()],
         columns: vec![
             Column::name(),
-            Column::string("Key", "The key of the taint.").at("/spec/taint/key"),
-            Column::string("Value", "The value of the taint.").at("/spec/taint/value"),
-            Column::string("Effect", "The effect of the taint.").at("/spec/taint/effect"),
+            Column::string("Key", "The key of the taint.").string_at("/spec/taint/key"),
+            Column::string("Value", "The value of the taint.").string_at("/spec/taint/value"),
+            Column::string("Effect", "The effect of the taint.").string_at("/spec/taint/effect"),
             Column::string("TimeAdded", "When the taint was added."),
             Column::age(),
         ],

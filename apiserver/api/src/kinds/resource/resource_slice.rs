@@ -14,9 +14,10 @@ pub fn kind() -> Kind {
         scope: Scope::Cluster,
         columns: vec![
             Column::name(),
-            Column::string("Node", "The node that provides the devices, if there is only one.").at("/spec/nodeName"),
-            Column::string("Driver", "The driver that provides the devices.").at("/spec/driver"),
-            Column::string("Pool", "The name of the resource pool.").at("/spec/pool/name"),
+            Column::string("Node", "The node that provides the devices, if there is only one.")
+                .string_at("/spec/nodeName"),
+            Column::string("Driver", "The driver that provides the devices.").string_at("/spec/driver"),
+            Column::string("Pool", "The name of the resource pool.").string_at("/spec/pool/name"),
             Column::age(),
         ],
         selectable_fields: cow_strs(&["spec.driver", "spec.nodeName"]),

@@ -18,7 +18,7 @@ pub fn kind() -> Kind {
             Column::boolean("Global-Default", "Whether this is the default for pods without a class."),
             Column::age(),
             Column::string("PreemptionPolicy", "Whether pods preempt those with lower priority.")
-                .at("/preemptionPolicy"),
+                .string_at("/preemptionPolicy"),
         ],
         generation_fields: &["value"],
         strategy: &PriorityClasses,

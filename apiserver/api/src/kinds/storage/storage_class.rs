@@ -23,9 +23,10 @@ pub fn kind() -> Kind {
         scope: Scope::Cluster,
         columns: vec![
             Column { cell: Cell::Computed, ..Column::name() },
-            Column::string("Provisioner", "The provisioner of the volumes.").at("/provisioner"),
-            Column::string("ReclaimPolicy", "The reclaim policy of provisioned volumes.").at("/reclaimPolicy"),
-            Column::string("VolumeBindingMode", "When volumes are provisioned and bound.").at("/volumeBindingMode"),
+            Column::string("Provisioner", "The provisioner of the volumes.").string_at("/provisioner"),
+            Column::string("ReclaimPolicy", "The reclaim policy of provisioned volumes.").string_at("/reclaimPolicy"),
+            Column::string("VolumeBindingMode", "When volumes are provisioned and bound.")
+                .string_at("/volumeBindingMode"),
             Column::string("AllowVolumeExpansion", "Whether volumes can be expanded."),
             Column::age(),
         ],

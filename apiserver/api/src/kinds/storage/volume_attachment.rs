@@ -13,15 +13,15 @@ use crate::{
 };
 
 pub fn kind() -> Kind {
-    let attacher = Column::string("Attacher", "The driver that attaches the volume.").at("/spec/attacher");
+    let attacher = Column::string("Attacher", "The driver that attaches the volume.").string_at("/spec/attacher");
     Kind {
         scope: Scope::Cluster,
         subresources: vec![Subresource::status()],
         columns: vec![
             Column::name(),
             Column { format: "name".into(), ..attacher },
-            Column::string("PV", "The volume.").at("/spec/source/persistentVolumeName"),
-            Column::string("Node", "The node.").at("/spec/nodeName"),
+            Column::string("PV", "The volume.").string_at("/spec/source/persistentVolumeName"),
+            Column::string("Node", "The node.").string_at("/spec/nodeName"),
             Column::boolean("Attached", "Whether the volume is attached."),
             Column::age(),
         ],

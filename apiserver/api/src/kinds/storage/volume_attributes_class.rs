@@ -18,7 +18,7 @@ pub fn kind() -> Kind {
         scope: Scope::Cluster,
         columns: vec![
             Column::name(),
-            Column::string("DriverName", "The name of the CSI driver.").at("/driverName"),
+            Column::string("DriverName", "The name of the CSI driver.").string_at("/driverName"),
             Column::age(),
         ],
         generation_fields: &[],

@@ -11,7 +11,7 @@ use crate::{
 pub fn columns() -> Vec<Column> {
     vec![
         Column::name(),
-        Column::string("Type", "How the service is reached.").at("/spec/type"),
+        Column::string("Type", "How the service is reached.").string_at("/spec/type"),
         Column::string("Cluster-IP", "The cluster IP."),
         Column::string("External-IP", "The external IPs."),
         Column::string("Port(s)", "The service ports and their node ports."),
