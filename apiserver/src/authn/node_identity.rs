@@ -21,7 +21,7 @@ pub const NOT_RESERVED: i64 = 0;
 /// The stored owner of a node name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// The digest of the machine's secret, in hexadecimal.
+    /// The digest of the node secret, in hexadecimal.
     pub secret: String,
     /// The kubelet address in its certificate.
     pub address: IpAddr,
@@ -151,7 +151,7 @@ fn digest(secret: &str) -> String {
 /// The error message for a name that is taken.
 pub fn name_taken_message(name: &str) -> String {
     format!(
-        "there is a node {name:?} already, and it is not known by this machine's secret: choose another name with \
+        "node {name:?} already exists, and this machine's node secret does not match it: choose another name with \
          --node-name, or, if this machine was reinstalled, first delete the node with `kubectl delete node {name}`"
     )
 }

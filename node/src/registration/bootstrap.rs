@@ -1,5 +1,5 @@
 //! Node TLS bootstrap: verifies the server against the CA hash in the join token, then requests certificates. While
-//! those are valid, the token is not needed. A per-machine secret, sent with the first join, binds the node name to
+//! those are valid, the token is not needed. A random node secret, sent with the first join, binds the node name to
 //! this machine.
 
 use std::{
@@ -390,7 +390,7 @@ async fn request_certificate(
     request: &serde_json::Value,
 ) -> Result<JoinResponse, JoinFailure> {
     let mut response = post_verified(None, server, token, JOIN_PATH, request).await;
-    // If the server refuses, try again with the client certificate: a node that joined before machine secrets existed
+    // If the server refuses, try again with the client certificate: a node that joined before node secrets existed
     // has no other proof. It is not sent at first, since an expired one would fail the TLS handshake.
     if let (Err(JoinFailure::Fatal(_)), Some(current_identity)) = (&response, current_identity) {
         match post_verified(Some(current_identity), server, token, JOIN_PATH, request).await {
@@ -507,7 +507,7 @@ const LEGACY_SERVING_FILE: &str = "serving.crt";
 /// Generated once per machine; servers use it to recognize the node.
 const SECRET_FILE: &str = "secret";
 
-/// Returns this machine's secret, generating it if needed.
+/// Returns this machine's node secret, generating it if needed.
 fn secret(dir: &Path) -> Result<String, Error> {
     let stored = state_files::read(dir, SECRET_FILE)?.map(|text| text.trim().to_owned());
     if let Some(stored) = stored.filter(|text| !text.is_empty()) {

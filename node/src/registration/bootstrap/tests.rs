@@ -174,7 +174,7 @@ async fn serve_requiring_client_cert(ca: &Issuer) -> String {
             let Ok(stream) = acceptor.accept(stream).await else { continue };
             let response = match stream.get_ref().1.peer_certificates() {
                 Some(_) => (http::StatusCode::OK, success_body.to_string()),
-                None => (http::StatusCode::FORBIDDEN, r#"{"message": "there is a node"}"#.to_owned()),
+                None => (http::StatusCode::FORBIDDEN, r#"{"message": "node already exists"}"#.to_owned()),
             };
             let ca = ca.clone();
             let router = axum::Router::new()
@@ -204,12 +204,12 @@ async fn reports_join_outcomes() {
     // (identity directory, token, part of the outcome). "new" is the certificate that the server issues, and "there is
     // a node" its refusal.
     for (dir, token, expected) in [
-        (new.path(), Some(token(&ca)), "there is a node"),
+        (new.path(), Some(token(&ca)), "node already exists"),
         // The node's IP has changed and it has no token, so it authenticates with its certificate.
         (moved.path(), None, "new"),
         (new.path(), None, "give --token"),
         (renamed.path(), None, "start it with --node-name host"),
-        // It joined before machine secrets existed, and its IP has changed.
+        // It joined before node secrets existed, and its IP has changed.
         (tmp.path(), Some(token(&ca)), "new"),
         (new.path(), Some(token(&other)), "belongs to a different cluster than the token"),
     ] {
@@ -228,7 +228,7 @@ async fn reports_join_outcomes() {
 }
 
 #[test]
-fn machine_secret_is_stable() {
+fn node_secret_is_stable() {
     let tmp = tempfile::tempdir().expect("a directory");
     let dir = tmp.path().join("agent");
     let first = secret(&dir).expect("a secret");
@@ -239,7 +239,7 @@ fn machine_secret_is_stable() {
 }
 
 #[tokio::test]
-async fn the_route_to_the_server_gives_the_address() {
+async fn source_address_uses_default_route_for_loopback_server() {
     let found = source_address(&["https://127.0.0.1:6443".to_owned()]).await.expect("an address");
     assert_eq!(found, default_route_source(Family::V4).unwrap_or(IpAddr::from([127, 0, 0, 1])));
     assert!(source_address(&["nonsense".to_owned()]).await.is_err());
