@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_bound_once() {
+    fn rejects_binding_when_pod_is_already_bound() {
         let bound = |old: &Value, node: &str| {
             let binding =
                 json!({"metadata": {"annotations": {"a": "b"}, "labels": {"zone": "z"}}, "target": {"name": node}});

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn one_runs_at_a_time() {
+    fn runs_one_migration_at_a_time() {
         let is_true = |kind: &str| json!([{"type": kind, "status": "True", "reason": "R", "message": "", "lastTransitionTime": time(1)}]);
         let next = |migrations: &[Migration]| {
             let migrations: Vec<Arc<Migration>> = migrations.iter().cloned().map(Arc::new).collect();

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_unused_image_goes_first() {
+    fn removes_oldest_unused_image_first() {
         let image = |id: &str, age: u64| {
             let image = Image {
                 id: id.to_owned(),

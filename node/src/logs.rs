@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_that_keeps_failing_leaves_two_logs() {
+    fn keeps_logs_of_last_two_attempts() {
         let tmp = tempfile::tempdir().expect("a directory");
         let dir = tmp.path().join("logs/pod/c");
         std::fs::create_dir_all(&dir).expect("made");
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_growing_file_wakes_its_watcher() {
+    async fn wakes_watcher_when_file_grows() {
         let tmp = tempfile::tempdir().expect("a directory");
         let path = tmp.path().join("3.log");
         std::fs::write(&path, "").expect("written");

@@ -131,7 +131,7 @@ async fn assert_limits_visible(host: &Host) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_reads_its_limits() {
+async fn container_can_read_own_limits() {
     assert_limits_visible(&host("limits").await).await;
 }
 

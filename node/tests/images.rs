@@ -151,7 +151,7 @@ fn assert_tmp_empty(dir: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_image_is_pulled_through_a_mirror_and_runs() {
+async fn pulls_image_through_mirror_and_runs_it() {
     let registry = Registry::start().await;
     let (base, top) = (busybox_layer(), small_layer("etc/message", "from the top layer"));
     let (manifest, length) =

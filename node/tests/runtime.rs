@@ -11,7 +11,7 @@ use node::runtime::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_runs_logs_and_leaves_nothing() {
+async fn container_runs_logs_and_is_cleaned_up() {
     let host = host("basic").await;
     let started = Instant::now();
     let sandbox = host.runtime.create_sandbox(&host.sandbox("u1")).await.unwrap();
@@ -111,7 +111,7 @@ async fn container_is_confined_by_default() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_exec_is_as_confined_as_its_container() {
+async fn exec_inherits_container_confinement() {
     let host = host("exec").await;
     host.runtime.create_sandbox(&host.sandbox("u3")).await.unwrap();
     let spec = ContainerSpec {

@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn siblings_go_to_other_zones_first() {
+    fn spreads_pods_of_same_owner_across_zones() {
         let owner =
             json!([{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "r", "controller": true}]);
         let mut snapshot = Snapshot::default();

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parked_pod_waits_for_a_change() {
+    fn requeues_parked_pod_only_on_change() {
         let mut queue = SchedulingQueue::default();
         queue.upsert(pod("a", 0));
         let popped_pod = queue.pop().expect("one");

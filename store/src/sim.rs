@@ -81,7 +81,7 @@ fn seeds_run_clean() {
 }
 
 #[test]
-fn a_seed_replays_exactly() {
+fn same_seed_replays_identically() {
     for seed in 1..4 {
         assert_eq!(run(seed, None), run(seed, None), "seed {seed}");
     }

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_object_gets_its_identity() {
+    fn init_sets_uid_and_creation_timestamp() {
         let mut object = json!({"metadata": {"name": "a", "uid": "mine", "resourceVersion": "5",
             "deletionTimestamp": "2020-01-01T00:00:00Z"}});
         init_new_object(&mut object, Identity { uid: "u", now: 0 });

@@ -424,7 +424,7 @@ mod tests {
     /// `testdata/protobuf/<name>.pb` was encoded by a Go client. `<name>.json` is the same client's JSON without nulls
     /// and empty non-pointer structs.
     #[test]
-    fn reads_what_go_clients_write() {
+    fn decodes_go_client_messages() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/protobuf");
         let mut count = 0;
         for entry in fs::read_dir(&dir).unwrap() {
@@ -502,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_as_go_prints_them() {
+    fn formats_durations_like_go() {
         let cases: [(i64, &str); 9] = [
             (0, "0s"),
             (1, "1ns"),

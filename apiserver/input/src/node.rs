@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn locates_the_field_that_a_message_names() {
+    fn locates_field_from_error_message() {
         let node = document("a: 1\na.b:\n  list:\n  - x: 1\n  - x: 2\n    z: 3\n").unwrap();
         for (message, line) in [
             ("a: bad", "line 1: "),

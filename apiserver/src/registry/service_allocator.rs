@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn each_family_has_an_address() {
+    fn allocates_one_cluster_ip_per_family() {
         let mut dual_stack = service("ClusterIP", "", json!([]));
         (dual_stack["spec"]["ipFamilies"], dual_stack["spec"]["ipFamilyPolicy"]) =
             (json!(["IPv6", "IPv4"]), "RequireDualStack".into());

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_as_narrow_as_the_selector_says() {
+    fn selector_narrows_key_range() {
         for (uri, start, matches_all) in [
             ("/api/v1/pods", "/registry/pods/", true),
             ("/api/v1/namespaces/n/pods", "/registry/pods/n/", true),

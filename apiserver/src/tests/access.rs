@@ -135,7 +135,7 @@ async fn discovery_version_and_self_reviews_follow_their_bindings() {
 }
 
 #[tokio::test]
-async fn no_user_name_skips_admission() {
+async fn admission_applies_to_loopback_user() {
     let cluster = Cluster::start().await;
     bind_policy(&cluster, "configmaps", "false").await;
     bind_policy(&cluster, "serviceaccounts/token", "false").await;

@@ -499,7 +499,7 @@ async fn start_fails_without_key_file() {
 }
 
 #[tokio::test]
-async fn unknown_resource_names_the_flag() {
+async fn unknown_resource_error_mentions_flag() {
     for name in ["secret", "secrets.apps", "nonsense", "deployments"] {
         let dir = tempfile::tempdir().unwrap();
         let config = Config { encrypt: vec!["secrets".into(), name.into()], ..config(&dir) };
@@ -509,7 +509,7 @@ async fn unknown_resource_names_the_flag() {
 }
 
 #[tokio::test]
-async fn the_key_file_is_in_snapshots() {
+async fn snapshot_includes_key_file() {
     let cluster = Cluster::start().await;
     let response = cluster.get("/minik8s/v1/snapshot", "").await;
     let snapshot = Snapshot::read(&response.bytes).unwrap();

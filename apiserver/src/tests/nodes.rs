@@ -258,7 +258,7 @@ async fn node_modifies_only_its_own_objects() {
 }
 
 #[tokio::test]
-async fn a_node_gets_tokens_for_its_pods_only() {
+async fn node_gets_tokens_only_for_own_pods() {
     let cluster = Cluster::with_two_nodes().await;
     let uid = |object: &Value| meta::uid(object).to_owned();
     let a = uid(&cluster.get(&format!("{PODS}/pod-a"), "").await.body);
@@ -538,7 +538,7 @@ async fn kubelet_certificate_must_match_node() {
 }
 
 #[tokio::test]
-async fn only_the_running_agent_gets_the_settings_of_its_deleted_node_back() {
+async fn restores_deleted_node_settings_only_for_running_agent() {
     const NODES: &str = "/api/v1/nodes";
     const ROLE: &str = "node-role.kubernetes.io/db";
     let cluster = Cluster::start().await;

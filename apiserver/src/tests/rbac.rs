@@ -269,7 +269,7 @@ async fn create_on_update_requires_create() {
 }
 
 #[tokio::test]
-async fn escalate_and_bind_are_the_exceptions() {
+async fn escalate_and_bind_verbs_allow_privilege_escalation() {
     let (cluster, robot, rbac) = (Cluster::start().await, account("robot"), "rbac.authorization.k8s.io");
     cluster.grant("create", rule("create", rbac, "*", &[])).await;
     let secrets = role("secrets", json!([rule("get", "", "secrets", &[])]));

@@ -197,7 +197,7 @@ async fn token_is_limited_by_audience_and_expiry() {
 }
 
 #[tokio::test]
-async fn a_bootstrap_token_ends_with_its_secret() {
+async fn rejects_bootstrap_token_when_secret_is_deleted() {
     let (cluster, secrets) = (Cluster::start().await, "/api/v1/namespaces/kube-system/secrets");
     let data =
         json!({"token-id": "abcdef", "token-secret": "0123456789abcdef", "usage-bootstrap-authentication": "true"});
@@ -328,7 +328,7 @@ async fn old_keys_wait_for_long_lived_tokens() {
 /// Releases without signing key rotation stored neither their key nor its tokens' lifetimes. Deleting the key record
 /// simulates a cluster from such a release.
 #[tokio::test]
-async fn an_upgraded_cluster_keeps_its_first_key() {
+async fn upgrade_keeps_original_signing_key() {
     let cluster = Cluster::start().await;
     let token = cluster.token(600).await;
     let (store, dir) = (cluster.server.app.storage.store.raw().clone(), peer_data_dir(&cluster));

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_watch_shows_every_change_once() {
+async fn watch_delivers_each_change_once() {
     let cluster = Cluster::start().await;
     cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await;
     let list = cluster.get(CONFIG_MAPS, "").await.body;

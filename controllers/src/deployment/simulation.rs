@@ -311,7 +311,7 @@ fn broken_template_stops_at_bounds_and_times_out() {
 }
 
 #[test]
-fn a_paused_deployment_scales_but_does_not_roll() {
+fn paused_deployment_scales_without_rollout() {
     let mut cluster = Cluster::new(deployment(2, quarter(), quarter()));
     cluster.settle();
     cluster.edit(|s| {

@@ -205,7 +205,7 @@ fn replication_controllers_share_the_plan() {
 }
 
 #[test]
-fn one_plan_is_bounded() {
+fn limits_creates_to_burst_replicas() {
     assert_eq!(run(&set(2000), &[], None).steps[0].writes.len(), BURST_REPLICAS);
 }
 

@@ -639,7 +639,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_service_links_name_the_remedy() {
+    fn service_link_overflow_error_suggests_fix() {
         let service = |n: usize| {
             let metadata = json!({"name": format!("{n}-{}", "s".repeat(55)), "namespace": "ns"});
             let value = json!({"metadata": metadata, "spec": {"clusterIP": "10.96.0.7", "ports": [{"port": 80}]}});

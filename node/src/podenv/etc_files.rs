@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_name_the_pod_and_its_aliases() {
+    fn hosts_file_lists_pod_and_host_aliases() {
         let plain = pod(json!({"containers": []}));
         assert!(hosts(&plain, &["10.244.0.2".to_owned()], "cluster.local").ends_with("\n10.244.0.2\tweb-0\n"));
         let full = pod(json!({"containers": [], "subdomain": "web", "hostAliases": [

@@ -248,7 +248,7 @@ mod tests {
     use crate::pod::FakeRuntime;
 
     #[tokio::test]
-    async fn a_followed_log_ends_when_its_files_are_gone() {
+    async fn follow_ends_when_log_files_are_removed() {
         for client_leaves in [false, true] {
             let tmp = tempfile::tempdir().expect("a directory");
             let file = tmp.path().join("pod/c/0.log");

@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_summary_adds_containers_up() {
+    fn summary_sums_container_usage_per_pod() {
         let (host, pod_stats) = example();
         let summary = summary("x", &host, &pod_stats, &mut Readings::default(), Timestamp::UNIX_EPOCH);
         let (node, pod) = (&summary["node"], &summary["pods"][0]);
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_summary_has_the_mean_cpu_usage_since_an_earlier_one() {
+    fn summary_averages_cpu_usage_since_previous_reading() {
         let (mut readings, (host, mut pod_stats)) = (Readings::default(), example());
         // (time in seconds, the container's CPU time in seconds, expected millicores)
         for (at, cpu, expected) in

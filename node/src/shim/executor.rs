@@ -271,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_are_found_as_a_shell_finds_them() {
+    fn looks_up_executable_in_path() {
         assert_eq!(find("sh", "/nowhere:/bin"), Ok(PathBuf::from("/bin/sh")));
         assert_eq!(find("/bin/sh", ""), Ok(PathBuf::from("/bin/sh")));
         for (program, code, want) in [

@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_is_cut_into_parts() {
+    fn splits_long_line_into_partial_records() {
         let (mut lines, mut out) = (LineBuffer::default(), Vec::new());
         let mut text = vec![b'x'; 2 * MAX_LINE_BYTES + 5];
         text.push(b'\n');

@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_of_any_depth_is_measured_and_removed() {
+    fn measures_and_removes_deeply_nested_tree() {
         // Use tmpfs: a disk may take milliseconds to remove each directory.
         let tmp = tempfile::tempdir_in("/dev/shm").expect("a directory");
         let tree = tmp.path().join("tree");

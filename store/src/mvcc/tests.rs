@@ -168,7 +168,7 @@ fn nested_transactions() {
 }
 
 #[test]
-fn updates_keep_what_they_do_not_set() {
+fn update_keeps_unset_value_and_lease() {
     let mut machine = Machine::new();
     machine.apply(Command::LeaseGrant { id: Some(LeaseId(7)), ttl: Duration::from_secs(9) });
     let update = |key: &str, value, lease| txn_of(vec![Op::Update { key: bytes(key), value, lease }]);

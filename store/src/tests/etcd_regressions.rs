@@ -79,7 +79,7 @@ async fn crash_during_compaction_keeps_revision() {
 
 /// 15271: a watch on a partitioned member that receives a snapshot does not go back in time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_does_not_go_back_after_a_partition() {
+async fn watch_revision_is_monotonic_after_partition() {
     let cluster = TestCluster::start().await;
     let leader = cluster.leader(&[1, 2, 3]).await;
     let isolated = (1..=3).find(|&id| id != leader).unwrap();

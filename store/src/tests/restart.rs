@@ -74,7 +74,7 @@ async fn restart_keeps_keys_and_history() {
 }
 
 #[tokio::test]
-async fn a_directory_in_use_is_refused() {
+async fn open_fails_when_directory_is_in_use() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Config::new(dir.path())).await.unwrap();
     assert!(matches!(Store::open(Config::new(dir.path())).await, Err(Error::InUse { .. })));
@@ -120,7 +120,7 @@ async fn copy_during_writes_has_acknowledged_keys() {
 }
 
 #[tokio::test]
-async fn a_lost_or_damaged_checkpoint_loses_nothing() {
+async fn recovers_all_data_when_checkpoint_is_missing_or_corrupt() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_short(dir.path()).await.unwrap();
     for n in 0..300 {
@@ -188,7 +188,7 @@ async fn checkpoint_tracks_history_base() {
 }
 
 #[tokio::test]
-async fn a_damaged_log_is_refused() {
+async fn open_fails_when_log_is_corrupt() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Config::new(dir.path())).await.unwrap();
     for n in 0..50 {
@@ -210,7 +210,7 @@ async fn a_damaged_log_is_refused() {
 
 /// Deleting the log must not silently produce an empty store.
 #[tokio::test]
-async fn a_removed_log_is_refused() {
+async fn open_fails_when_log_is_missing() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Config::new(dir.path())).await.unwrap();
     put_into(&store, "a", "v").await.unwrap();

@@ -59,7 +59,7 @@ async fn watchers_see_only_their_range() {
 }
 
 #[tokio::test]
-async fn one_transaction_is_one_batch_and_filtered() {
+async fn delivers_transaction_as_one_batch_filtered_by_range() {
     let store = store().await;
     let (start, end) = key_range("a/");
     let mut watcher = store.watch(start, end, 0).unwrap();
@@ -154,7 +154,7 @@ async fn history_expires_without_writes() {
 }
 
 #[tokio::test]
-async fn a_watch_of_a_closed_store_ends() {
+async fn watch_ends_when_store_closes() {
     let store = store().await;
     put_into(&store, "k", "v").await.unwrap();
     store.shutdown().await.unwrap();

@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quantity_is_divided_and_rounded_up() {
+    fn division_rounds_up() {
         use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Typed;
         let table = [("1500m", "1", 2), ("64Mi", "1Mi", 64), ("250m", "1m", 250), ("3", "0", 3), ("nonsense", "1", 0)];
         for (quantity, divisor, quotient) in table {

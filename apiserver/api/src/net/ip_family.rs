@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_or_one_of_each_family() {
+    fn parses_single_or_dual_stack_addresses() {
         for (text, families) in [
             ("10.0.0.1", Some(vec![Family::V4])),
             ("fd00::1, 10.0.0.1", Some(vec![Family::V6, Family::V4])),

@@ -41,7 +41,7 @@ mod tests {
     use crate::catalog::built_in;
 
     #[test]
-    fn wrong_types_name_the_field() {
+    fn type_error_includes_field_path() {
         let table = [
             (json!({"spec": {"replicas": "3"}}), "spec.replicas: expected int32, got string \"3\""),
             (

@@ -88,7 +88,7 @@ fn fills_slices_and_converges() {
 }
 
 #[test]
-fn one_pod_more_or_less_is_one_write() {
+fn adding_or_removing_pod_writes_one_slice() {
     let service = service();
     let mut pods: Vec<_> = (0..150).map(web_pod).collect();
     let mut slices = Vec::new();
@@ -142,7 +142,7 @@ fn conditions() {
 }
 
 #[test]
-fn an_empty_service_has_one_empty_slice() {
+fn creates_placeholder_slice_when_service_has_no_endpoints() {
     let service = service();
     let mut slices = Vec::new();
     assert_eq!(apply(&run(Some(&service), &[], &slices), &mut slices), 1);

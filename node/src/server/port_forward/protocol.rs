@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn two_streams_are_a_connection() {
+    fn pairs_data_and_error_streams_by_request_id() {
         let mut session = Session::default();
         assert_eq!(session.open(1, &headers("error", "80", "0")), Some(None));
         assert_eq!(session.open(3, &headers("error", "80", "1")), Some(None));

@@ -210,7 +210,7 @@ async fn delays_output_until_client_is_ready() {
 }
 
 #[test]
-fn streams_follow_from_the_query() {
+fn derives_channels_from_query() {
     use Channel::{Error, Resize, Stderr, Stdin, Stdout};
     for (requested, expected) in [
         (&["stdout", "stderr"][..], &[Stdout, Stderr, Error][..]),

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_show_the_limits() {
+    fn table_shows_limits() {
         let mut object = json!({"metadata": {"name": "a"}, "spec": {"type": "Limited", "limited": {"limitResponse":
             {"type": "Queue", "queuing": {"queues": 16}}}}});
         kind().default(&mut object);

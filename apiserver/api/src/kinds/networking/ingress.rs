@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_show_the_first_hosts() {
+    fn table_truncates_host_list() {
         let row = |hosts: &[&str]| {
             let rules: Vec<Value> = hosts.iter().map(|host| json!({"host": host})).collect();
             let object = json!({"metadata": {"name": "a"}, "spec": {"rules": rules, "tls": [{}]},

@@ -107,7 +107,7 @@ mod tests {
     use crate::meta::table;
 
     #[test]
-    fn classes_name_a_controller() {
+    fn validates_controller_and_parameters() {
         let with_parameters = |parameters: Value| json!({"controller": "a.b/c", "parameters": parameters});
         let table = [
             (json!({"controller": "a.b/c"}), ""),

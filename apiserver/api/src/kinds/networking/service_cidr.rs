@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn one_network_for_each_family() {
+    fn allows_at_most_one_cidr_per_family() {
         let table = [
             (json!(["10.0.0.0/24"]), ""),
             (json!(["10.0.0.0/24", "fd00::/64"]), ""),

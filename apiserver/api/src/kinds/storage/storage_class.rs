@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_show_the_default() {
+    fn table_marks_default_class() {
         let mut object =
             json!({"metadata": {"name": "a", "annotations": {DEFAULT_CLASS_ANNOTATION: "true"}}, "provisioner": "p"});
         kind().default(&mut object);
