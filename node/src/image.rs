@@ -1,7 +1,8 @@
 //! Container images: references, registries, pulling, unpacking and the on-disk store.
 //!
 //! - Basics: `types`, `reference`, `manifest` (decoded by `go_json`), `pull_authorization`.
-//! - Unpacking: `rooted_fs`, `tar_entries`, `sparse`, `unpack`, `size_limits`, `layer`, `implicit_dirs`.
+//! - Unpacking: `rooted_fs`, `tar_entries`, `sparse`, `overlay_xattrs`, `unpack`, `size_limits`, `layer`,
+//!   `implicit_dirs`.
 //! - Storage: `store`, `leases` (what is in use), `inflight` (running pulls).
 //! - Sources: `registry_config`, `resolver`, `registry`, `pull`, `import`, `preload`.
 //!
@@ -21,6 +22,7 @@ mod inflight;
 mod layer;
 mod leases;
 mod manifest;
+mod overlay_xattrs;
 mod preload;
 mod pull;
 mod registry;
@@ -33,6 +35,7 @@ mod unpack;
 
 pub use inflight::Progress;
 pub(crate) use leases::LeaseHolder;
+pub use overlay_xattrs::{is_in_user_namespace, uses_user_xattrs};
 pub use pull_authorization::{Access, PullSecret};
 pub use reference::{Reference, is_digest};
 pub use registry_config::{Endpoint, Registries, Tls};

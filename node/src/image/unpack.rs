@@ -22,7 +22,8 @@ use sha2::{Digest, Sha256};
 use tar::EntryType;
 
 use super::{
-    hex,
+    hex, is_in_user_namespace,
+    overlay_xattrs::opaque_attribute,
     rooted_fs::{Root, split},
     size_limits::{Budget, DiskGuard},
     sparse::SparseMap,
@@ -34,8 +35,6 @@ const MAX_HEADER_BYTES: u64 = 1 << 20;
 
 const WHITEOUT_PREFIX: &str = ".wh.";
 const OPAQUE_MARKER: &str = ".wh..wh..opq";
-/// overlayfs' marker for an opaque directory.
-const OPAQUE_ATTRIBUTE: &CStr = c"trusted.overlay.opaque";
 
 /// The result of unpacking a layer.
 #[derive(Debug)]
@@ -280,12 +279,14 @@ impl Unpacker {
             EntryType::Symlink => {
                 let to = tar_entry.link.as_ref().ok_or("symbolic link without a target")?;
                 symlinkat(to, parent, name).map_err(describe)?;
-                apply_metadata_at(parent, name, &tar_entry).map_err(describe)
+                apply_metadata_at(parent, name, &tar_entry)
             }
-            EntryType::Char | EntryType::Block | EntryType::Fifo => {
-                make_device_node(parent, name, &tar_entry).map_err(describe)?;
-                apply_metadata_at(parent, name, &tar_entry).map_err(describe)
-            }
+            EntryType::Char | EntryType::Block | EntryType::Fifo => match make_device_node(parent, name, &tar_entry) {
+                // Only whiteouts can be created in a user namespace. containerd leaves out other devices too.
+                Err(Errno::EPERM) if is_in_user_namespace() => Ok(()),
+                Err(error) => Err(describe(error)),
+                Ok(()) => apply_metadata_at(parent, name, &tar_entry),
+            },
             other => Err(format!("tar entry type {:?} is not supported", other.as_byte() as char)),
         }
     }
@@ -342,7 +343,7 @@ impl Unpacker {
     fn make_opaque(&mut self, dir: &Path) -> io::Result<()> {
         self.make_dirs(dir)?;
         let fd = self.root.open_at(dir, OFlag::O_DIRECTORY)?;
-        set_xattr(&fd, OPAQUE_ATTRIBUTE, b"y")
+        Ok(set_xattr(&fd, opaque_attribute(), b"y")?)
     }
 
     fn apply_root_metadata(&mut self, tar_entry: &TarEntry) -> Result<(), String> {
@@ -400,34 +401,46 @@ fn make_device_node(parent: &OwnedFd, name: &OsStr, tar_entry: &TarEntry) -> nix
 }
 
 /// Sets the owner and times of an entry that cannot be opened.
-fn apply_metadata_at(parent: &OwnedFd, name: &OsStr, tar_entry: &TarEntry) -> nix::Result<()> {
-    fchownat(parent, name, Some(tar_entry.uid), Some(tar_entry.gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+fn apply_metadata_at(parent: &OwnedFd, name: &OsStr, tar_entry: &TarEntry) -> Result<(), String> {
+    let describe = |e: Errno| e.desc().to_owned();
+    fchownat(parent, name, Some(tar_entry.uid), Some(tar_entry.gid), AtFlags::AT_SYMLINK_NOFOLLOW)
+        .map_err(|e| describe_chown_error(e, tar_entry))?;
     if tar_entry.kind != EntryType::Symlink {
         // Set the mode again, because changing the owner cleared the set-id bits.
-        fchmodat(parent, name, tar_entry.mode, FchmodatFlags::FollowSymlink)?;
+        fchmodat(parent, name, tar_entry.mode, FchmodatFlags::FollowSymlink).map_err(describe)?;
     }
-    utimensat(parent, name, &tar_entry.mtime, &tar_entry.mtime, UtimensatFlags::NoFollowSymlink)
+    utimensat(parent, name, &tar_entry.mtime, &tar_entry.mtime, UtimensatFlags::NoFollowSymlink).map_err(describe)
 }
 
 /// Sets owner, mode and xattrs, in an order in which none clears another.
 fn apply_metadata(fd: &OwnedFd, tar_entry: &TarEntry) -> Result<(), String> {
-    fchown(fd, Some(tar_entry.uid), Some(tar_entry.gid)).map_err(|e| e.desc().to_owned())?;
+    fchown(fd, Some(tar_entry.uid), Some(tar_entry.gid)).map_err(|e| describe_chown_error(e, tar_entry))?;
     fchmod(fd, tar_entry.mode).map_err(|e| e.desc().to_owned())?;
     for (name, value) in &tar_entry.xattrs {
-        set_xattr(fd, name, value).map_err(|e| format!("attribute {name:?}: {e}"))?;
+        match set_xattr(fd, name, value) {
+            // The filesystem lacks these xattrs; containers rarely need them.
+            Ok(()) | Err(Errno::EOPNOTSUPP) => {}
+            Err(e) => return Err(format!("attribute {name:?}: {}", e.desc())),
+        }
     }
     Ok(())
 }
 
-fn set_xattr(fd: &OwnedFd, name: &CStr, value: &[u8]) -> io::Result<()> {
+fn describe_chown_error(error: Errno, tar_entry: &TarEntry) -> String {
+    match error {
+        Errno::EINVAL if is_in_user_namespace() => format!(
+            "its owner {}:{} is not mapped in the node's user namespace; extend the namespace's UID and GID ranges",
+            tar_entry.uid, tar_entry.gid
+        ),
+        error => error.desc().to_owned(),
+    }
+}
+
+fn set_xattr(fd: &OwnedFd, name: &CStr, value: &[u8]) -> nix::Result<()> {
     // SAFETY: the name is terminated, value and length belong together, and the kernel copies both.
     let result =
         unsafe { nix::libc::fsetxattr(fd.as_fd().as_raw_fd(), name.as_ptr(), value.as_ptr().cast(), value.len(), 0) };
-    match Errno::result(result) {
-        // The filesystem lacks these xattrs; containers rarely need them.
-        Ok(_) | Err(Errno::EOPNOTSUPP) => Ok(()),
-        Err(e) => Err(e.into()),
-    }
+    Errno::result(result).map(drop)
 }
 
 /// Whether a directory of a layer hides what is below it.
@@ -436,7 +449,7 @@ pub(super) fn is_opaque(dir: &Path) -> bool {
     let mut value = [0u8; 1];
     // SAFETY: path and name are terminated, and the kernel writes no more than the buffer's length.
     let length = unsafe {
-        let (path, name) = (path.as_ptr(), OPAQUE_ATTRIBUTE.as_ptr());
+        let (path, name) = (path.as_ptr(), opaque_attribute().as_ptr());
         nix::libc::lgetxattr(path, name, value.as_mut_ptr().cast(), value.len())
     };
     length == 1 && value == *b"y"
