@@ -116,6 +116,7 @@ impl Agent {
             run_dir: config.run_dir.clone(),
             node_name: config.node_name.clone(),
             cgroup: node_identity.cgroup,
+cgroups: config.cgroups,
             registries,
             shim_exe: None,
             sysctls: sysctls.clone(),

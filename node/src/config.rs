@@ -8,7 +8,7 @@ use crate::{
     Error,
     image::Registries,
     registration::{labels, server_list},
-    runtime::sysctl::AllowedSysctls,
+    runtime::{CgroupSettings, sysctl::AllowedSysctls},
 };
 
 /// Settings of an agent.
@@ -36,6 +36,8 @@ pub struct Config {
     pub registries: Option<PathBuf>,
     /// Allowed unsafe sysctls: names, or prefixes ending in `*`.
     pub unsafe_sysctls: Vec<String>,
+    /// The PID limit and swap behaviour of pods.
+    pub cgroups: CgroupSettings,
     /// The static pod manifest directory. Defaults to one in the data directory.
     pub pod_manifests: Option<PathBuf>,
     /// Proxies in front of Ingresses and Gateways whose forwarded client addresses are trusted.
@@ -53,6 +55,7 @@ impl Config {
     pub fn validate(&self) -> Result<(), Error> {
         labels::parse_labels(&self.labels)?;
         self.taints.iter().try_for_each(|taint| labels::parse_taint(taint).map(drop))?;
+        self.cgroups.validate().map_err(Error::Refused)?;
         AllowedSysctls::parse(&self.unsafe_sysctls).map_err(Error::Refused)?;
         if let Some(path) = &self.registries {
             Registries::load(path).map_err(|error| Error::Refused(error.to_string()))?;

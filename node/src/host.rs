@@ -4,6 +4,7 @@ pub mod allocator;
 pub(crate) mod capabilities;
 pub(crate) mod cgroup;
 pub(crate) mod disk;
+pub mod hugepages;
 pub(crate) mod info;
 pub mod malloc_trim;
 pub(crate) mod mounts;

@@ -199,6 +199,7 @@ mod tests {
             run_dir: tmp.path().join("run"),
             node_name: "node".to_owned(),
             cgroup: "node-5a6b7c8d".to_owned(),
+cgroups: Default::default(),
             registries: Default::default(),
             shim_exe: Some("/bin/true".into()),
             sysctls: Default::default(),

@@ -2,7 +2,7 @@
 //!
 //! - API: `types`, `error`, `sandbox`, `container`, `exec`, `shim_client`
 //! - OCI config: `oci` (pure), `cdi_edits`, `seccomp`, `user`, `sysctl`, `mount_points`
-//! - Host: `rootfs`, `device_filter`, `features`, `sealed_exe`
+//! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `features`, `sealed_exe`
 //!
 //! Invariants: this process never calls libcontainer, which forks and changes directory; only the single-threaded shims
 //! do. A pod can be recovered from `<run-dir>/pods/<uid>` alone. Paths are built only from strings validated as single
@@ -38,6 +38,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, broadcast};
 pub use cdi_edits::{CdiMount, DeviceNode, Edits};
 pub use error::Error;
 pub use exec::{AttachSpec, ExecSession, MAX_EXEC_SYNC_OUTPUT_BYTES, Reader, Resizer, Writer};
+pub use pod_cgroups::{CgroupSettings, PodsCeiling, SwapBehavior};
 pub(crate) use rootfs::check_overlay_support;
 pub use security::*;
 pub use types::*;
@@ -47,15 +48,13 @@ pub use crate::protocol::{Exit, Qos, Resources, RunState, SandboxSpec};
 use crate::image::ImageStore;
 use crate::paths::{component, create_private_dir};
 use features::HostFeatures;
+use pod_cgroups::CgroupTree;
 use sealed_exe::SealedExe;
 
 /// The event queue's capacity. A receiver that gets `Lagged` rechecks every pod.
 const EVENT_CAPACITY: usize = 1024;
 /// Concurrent container operations. Each is a few milliseconds of kernel CPU time, so more only add latency.
 const MAX_CONCURRENT_OPS: usize = 8;
-
-/// The parent cgroup of all nodes on this host.
-const CGROUP_ROOT: &str = "/minik8s";
 
 /// The node's container runtime. Cheap to clone.
 #[derive(Clone)]
@@ -68,10 +67,7 @@ struct Inner {
     images: ImageStore,
     host_features: HostFeatures,
     shim: SealedExe,
-    /// `/minik8s/<node name>-<node ID>`: the parent cgroup of this node's pods and shims.
-    cgroup: String,
-    /// `/minik8s/<node name>`: the cgroup of pods started by earlier releases of minik8s.
-    legacy_cgroup: String,
+    cgroups: CgroupTree,
     events: broadcast::Sender<RuntimeEvent>,
     /// The UIDs of pods whose shim's notifications are being turned into events.
     watched_pods: Mutex<HashSet<String>>,
@@ -102,16 +98,15 @@ impl Runtime {
         let shim = SealedExe::of(&program).map_err(Error::io("seal", &program))?;
         let (events, _) = broadcast::channel(EVENT_CAPACITY);
         component(&config.cgroup).map_err(Error::invalid_name("cgroup"))?;
-        let cgroup = format!("{CGROUP_ROOT}/{}", config.cgroup);
-        let legacy_cgroup = format!("{CGROUP_ROOT}/{}", config.node_name);
+        let (host_cgroups, max_pids) = (host_features.cgroups.clone(), host_features.max_pids);
+        let cgroups = CgroupTree::new(host_cgroups, config.cgroups, &config.cgroup, &config.node_name, max_pids);
         let operation_permits = Semaphore::new(MAX_CONCURRENT_OPS);
         let inner = Inner {
             config,
             images,
             host_features,
             shim,
-            cgroup,
-            legacy_cgroup,
+            cgroups,
             events,
             watched_pods: Mutex::default(),
             warned_settings: Mutex::default(),
@@ -134,13 +129,7 @@ impl Runtime {
 
     /// Removes the node's cgroups and pod directory once no pod is left.
     pub fn remove_node_resources(&self) -> Result<(), Error> {
-        let cgroups = &self.inner.host_features.cgroups;
-        cgroups.remove(&self.inner.cgroup).map_err(Error::io("remove the cgroups of", &self.inner.cgroup))?;
-        // Remove the legacy cgroups only if they are empty, since another node may have pods in them.
-        for group in ["/shims", "/burstable", "/besteffort", ""] {
-            cgroups.remove_empty(&format!("{}{group}", self.inner.legacy_cgroup));
-        }
-        cgroups.remove_empty(CGROUP_ROOT);
+        self.inner.cgroups.remove_all().map_err(Error::io("remove the cgroups of", self.inner.cgroups.all_pods()))?;
         let pods = self.inner.config.run_dir.join("pods");
         match std::fs::remove_dir(&pods) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io("remove directory", &pods)(error)),

@@ -93,6 +93,7 @@ impl InstalledNode {
             run_dir: self.run_dir.clone(),
             node_name: node_name.clone(),
             cgroup: node_ids.cgroup.clone(),
+cgroups: Default::default(),
             registries: Registries::default(),
             shim_exe: None,
             sysctls: Default::default(),

@@ -110,10 +110,9 @@ async fn assert_limits_visible(host: &Host) {
         for f in memory.max memory/memory.limit_in_bytes cpu.max cpu/cpu.cfs_quota_us; do [ -e $f ] && echo $f $(cat $f); done; \
         for d in . *; do [ -e $d/cgroup.procs ] || continue; grep -qx $$ $d/cgroup.procs && echo own $d; \
             mkdir $d/x 2>/dev/null && echo writable $d; (echo 0 >$d/cgroup.procs) 2>/dev/null && echo writable $d; done; true";
-    let limited = ContainerSpec {
-        resources: Resources { memory_limit: Some(64 << 20), cpu_quota: Some(50_000), ..Default::default() },
-        ..host.container("limits", script)
-    };
+    let limits = Resources { memory_limit: Some(64 << 20), cpu_quota: Some(50_000), ..Default::default() };
+    let resources = if std::env::var_os(CGROUP_V2_ONLY_ENV).is_some() { Resources::default() } else { limits };
+    let limited = ContainerSpec { resources, ..host.container("limits", script) };
     let (_, text) = host.output(&limited).await;
     let has_line = |line: &str| text.lines().any(|l| l == line);
     if std::env::var_os(CGROUP_V2_ONLY_ENV).is_some() {

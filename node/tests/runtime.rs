@@ -650,3 +650,58 @@ async fn creates_and_removes_many_pods_concurrently() {
     }
     host.runtime.remove_node_resources().unwrap();
 }
+
+/// Reads a file of one of the node's v1 cgroups.
+fn read_cgroup(host: &common::Host, controller: &str, file: &str) -> String {
+    let path = format!("/sys/fs/cgroup/{controller}/minik8s/{}/{file}", host.name);
+    fs::read_to_string(&path).expect(&path).trim().to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn qos_weights_follow_the_pods() {
+    let host = host("qos").await;
+    let shares = |shares| Resources { cpu_shares: Some(shares), ..Default::default() };
+    for (uid, qos, amount) in [("a", Qos::Burstable, 100), ("b", Qos::Burstable, 200), ("c", Qos::BestEffort, 2)] {
+        host.runtime.create_sandbox(&SandboxSpec { qos, resources: shares(amount), ..host.sandbox(uid) }).await.unwrap();
+    }
+    let weights = || ["burstable", "besteffort"].map(|class| read_cgroup(&host, "cpu", &format!("{class}/cpu.shares")));
+    assert_eq!(weights(), ["300", "2"]);
+    host.runtime.resize("a", &[], &shares(500)).await.unwrap();
+    assert_eq!(weights(), ["700", "2"]);
+    host.runtime.remove_sandbox("b").await.unwrap();
+    assert_eq!(weights(), ["500", "2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn container_cgroup_is_named_by_its_id_and_resized() {
+    let host = host("named").await;
+    host.runtime.create_sandbox(&host.sandbox("u")).await.unwrap();
+    let limit = |mebibytes: i64| Resources { memory_limit: Some(mebibytes << 20), ..Default::default() };
+    let id = host.run(&ContainerSpec { resources: limit(32), ..host.container("u", "exec sleep 1000") }).await;
+    let read = |file: &str| read_cgroup(&host, "memory", &format!("besteffort/podu/{}/{file}", id.hex()));
+    let assert_limit = |mebibytes: i64| {
+        assert_eq!(read("memory.limit_in_bytes"), (mebibytes << 20).to_string());
+        assert_eq!(read("memory.memsw.limit_in_bytes"), (mebibytes << 20).to_string(), "no swap");
+    };
+    assert_limit(32);
+    for mebibytes in [64, 16] {
+        host.runtime.resize("u", &[(id.clone(), limit(mebibytes))], &Resources::default()).await.unwrap();
+        assert_limit(mebibytes);
+    }
+    assert!(host.runtime.usage("u").await.containers[0].1.usage_bytes > 0);
+    // The shim is not among the pods' processes.
+    assert_eq!(host.runtime.pods_usage().unwrap().pids, 1);
+    assert_eq!(host.runtime.pod_cgroup_usage("u").unwrap().pids, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ceiling_kills_container_without_limits() {
+    let host = host("ceiling").await;
+    let ceiling = PodsCeiling { memory_bytes: 64 << 20, milli_cpu: 2000, ..Default::default() };
+    host.runtime.set_pods_ceiling(&ceiling).unwrap();
+    // On cgroup v1, a container without a limit would swap if the host has swap.
+    fs::write(host.runtime.pods_memory_cgroup().unwrap().join("memory.swappiness"), "0").unwrap();
+    host.runtime.create_sandbox(&host.sandbox("u")).await.unwrap();
+    let (exit, text) = host.output(&host.container("u", "exec dd if=/dev/zero of=/dev/null bs=200M count=1")).await;
+    assert_eq!((exit.code, exit.oom_killed), (137, true), "{text}");
+}

@@ -1,6 +1,7 @@
 //! Subcommands and their flags. The doc comments on clap types are the `--help` text.
 
 mod agent;
+mod cgroups;
 mod networks;
 mod values;
 mod volume;
@@ -463,6 +464,8 @@ pub struct Node {
     /// Directory of static pod manifests. Defaults to <data-dir>/agent/pod-manifests.
     #[arg(long, env = "MINIK8S_POD_MANIFEST_PATH", value_name = "DIR")]
     pub pod_manifest_path: Option<PathBuf>,
+    #[command(flatten)]
+    pub cgroups: cgroups::Cgroups,
     #[command(flatten)]
     pub ingress: agent::Ingress,
     #[command(flatten)]

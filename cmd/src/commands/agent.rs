@@ -226,6 +226,7 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         taints: flags.node_taint,
         registries: flags.registries,
         unsafe_sysctls: flags.allowed_unsafe_sysctls,
+        cgroups: flags.cgroups.settings(),
         pod_manifests: flags.pod_manifest_path,
         trusted_proxies: flags.ingress.ingress_trusted_proxies,
         access_log_enabled: flags.ingress.ingress_access_log,

@@ -55,7 +55,7 @@ fn write_static_pod(cluster: &Cluster, pod: &Value) -> Result<()> {
 
 /// Kills the processes in the cgroups of the first node whose paths match `pattern`. Fails if there are none.
 fn kill(cluster: &Cluster, pattern: &str) -> Result<()> {
-    let path = format!("*/minik8s/{}/{pattern}", cluster.cgroup(0)?);
+    let path = format!("*/minik8s/{}{pattern}", cluster.cgroup(0)?);
     let list = format!("find /sys/fs/cgroup -path '{path}' -name cgroup.procs -exec cat {{}} + 2>/dev/null | sort -nu");
     sh(&format!("pids=$({list}); [ -n \"$pids\" ] && {{ kill -KILL $pids 2>/dev/null; true; }}"))
 }

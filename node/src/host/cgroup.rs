@@ -1,7 +1,13 @@
-//! cgroup v1, v2 and hybrid: joining, limits, killing leftover processes, and removal.
+//! cgroup v1, v2 and hybrid: the mounted hierarchies, their controllers, and the processes in a cgroup.
 //!
-//! libcontainer manages container cgroups. This module handles the pod and shim cgroups, and operations that must work
-//! without a shim.
+//! `create` makes cgroups and enables their controllers, `limits` writes limits, and `usage` reads statistics.
+//! libcontainer puts a container into its cgroup and sets that cgroup's first limits.
+
+mod create;
+#[cfg(test)]
+pub(crate) mod fake;
+mod limits;
+mod usage;
 
 use std::fs;
 use std::io;
@@ -11,31 +17,18 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::protocol::Resources;
+pub use limits::page_size_name;
+pub use usage::Usage;
 
+use super::hugepages;
+
+/// The controllers behind requests, limits and the ceiling on all pods.
+const REQUIRED_CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 /// Killed processes leave their group within this, or are stuck in the kernel.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Processes stop within this, or are stuck in the kernel.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The resource usage of a cgroup.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
-    /// Cumulative, across all CPUs.
-    pub cpu: Duration,
-    /// The working set in bytes, excluding inactive file pages.
-    pub working_set_bytes: u64,
-    /// Including inactive file pages.
-    pub usage_bytes: u64,
-    /// The anonymous and file-backed parts of `usage_bytes`.
-    pub rss_bytes: u64,
-    pub cache_bytes: u64,
-    /// CFS periods elapsed, periods throttled, and total time throttled.
-    pub periods: u64,
-    pub throttled_periods: u64,
-    pub throttled_time: Duration,
-}
 
 /// One mounted hierarchy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +57,8 @@ impl Hierarchy {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cgroups {
     hierarchies: Vec<Hierarchy>,
+    /// The kernel's huge page sizes in bytes. The hugetlb controller has one limit for each.
+    huge_page_sizes: Vec<u64>,
 }
 
 /// The freezer interface of one cgroup, which differs between v1 and v2.
@@ -79,7 +74,8 @@ struct Freezer {
 
 impl Cgroups {
     pub fn detect() -> io::Result<Cgroups> {
-        Ok(Self::parse(&fs::read_to_string("/proc/self/mountinfo")?))
+        let mounted = Self::parse(&fs::read_to_string("/proc/self/mountinfo")?);
+        Ok(Cgroups { huge_page_sizes: hugepages::pools().into_keys().collect(), ..mounted })
     }
 
     fn parse(mountinfo: &str) -> Cgroups {
@@ -102,7 +98,7 @@ impl Cgroups {
                 hierarchies.push(hierarchy);
             }
         }
-        Cgroups { hierarchies }
+        Cgroups { hierarchies, huge_page_sizes: Vec::new() }
     }
 
     /// Whether version 2 alone is in use, and containers get a cgroup namespace.
@@ -117,40 +113,22 @@ impl Cgroups {
 
     /// Whether limits of this kind can be set at all on this machine.
     pub fn supports(&self, controller: &str) -> bool {
-        let v2 = || {
-            let root = self.hierarchies.iter().find(|h| h.is_v2()).map(|h| h.mount.join("cgroup.controllers"));
-            let text = root.and_then(|f| fs::read_to_string(f).ok()).unwrap_or_default();
-            text.split_whitespace().any(|c| c == controller)
-        };
-        if self.is_unified() { v2() } else { self.hierarchies.iter().any(|h| h.has(controller)) }
+        self.hierarchy_of(controller).is_some_and(|h| !h.is_v2() || lists(&h.mount.join("cgroup.controllers"), controller))
     }
 
-    /// Applies limits, creating the cgroup where needed. Returns failures as warnings: an unsupported limit must not
-    /// keep a pod from running.
-    pub fn apply_limits(&self, path: &str, resources: &Resources) -> Vec<String> {
-        let mut warnings = Vec::new();
-        let unified = self.is_unified();
-        for hierarchy in &self.hierarchies {
-            let settings: Vec<(&str, String)> = if hierarchy.is_v2() {
-                if unified { v2_settings(resources) } else { Vec::new() }
-            } else {
-                v1_settings(hierarchy, resources)
-            };
-            if settings.is_empty() {
-                continue;
-            }
-            let dir = hierarchy.dir(path);
-            if let Err(e) = create(hierarchy, path) {
-                warnings.push(format!("create {}: {e}", dir.display()));
-                continue;
-            }
-            for (file, value) in settings {
-                if let Err(e) = fs::write(dir.join(file), &value) {
-                    warnings.push(format!("write {value} to {}: {e}", dir.join(file).display()));
-                }
-            }
-        }
-        warnings
+    /// Returns which of the controllers `cpu`, `memory` and `pids` this machine lacks.
+    pub fn missing_controllers(&self) -> Vec<&'static str> {
+        REQUIRED_CONTROLLERS.into_iter().filter(|controller| !self.supports(controller)).collect()
+    }
+
+    /// Returns the directory with a controller's files for the cgroup `path`, if the machine has that controller.
+    pub fn controller_dir(&self, controller: &str, path: &str) -> Option<PathBuf> {
+        self.hierarchy_of(controller).filter(|_| self.supports(controller)).map(|hierarchy| hierarchy.dir(path))
+    }
+
+    /// Returns the hierarchy in which a controller is used. The v2 hierarchy of a hybrid host is used for none.
+    fn hierarchy_of(&self, controller: &str) -> Option<&Hierarchy> {
+        if self.is_unified() { self.hierarchies.first() } else { self.hierarchies.iter().find(|h| h.has(controller)) }
     }
 
     /// Returns the directory of a v2 cgroup, creating it if needed.
@@ -160,25 +138,18 @@ impl Cgroups {
             .iter()
             .find(|hierarchy| hierarchy.is_v2())
             .ok_or_else(|| io::Error::other("cgroup v2 is not mounted"))?;
-        create(hierarchy, path)?;
+        self.create(hierarchy, path)?;
         Ok(hierarchy.dir(path))
-    }
-
-    /// Makes an OOM kill take the whole v2 cgroup, and disables swap if it has a memory limit. Errors are ignored,
-    /// since the kernel may lack either setting.
-    pub fn configure_oom(&self, path: &str, resources: &Resources) {
-        let Some(dir) = self.is_unified().then(|| self.unified_dir(path).ok()).flatten() else { return };
-        let swap = resources.memory_limit.map(|_| ("memory.swap.max", "0"));
-        for (file, value) in [("memory.oom.group", "1")].into_iter().chain(swap) {
-            let _ = fs::write(dir.join(file), value);
-        }
     }
 
     /// Moves this process into `path` in every hierarchy, as far as the machine allows.
     pub fn join(&self, path: &str) {
         for hierarchy in &self.hierarchies {
             // PID 0 stands for the writing process.
-            let _ = create(hierarchy, path).and_then(|()| fs::write(hierarchy.dir(path).join("cgroup.procs"), "0"));
+            let joined = self.create(hierarchy, path).and_then(|()| write(&hierarchy.dir(path), "cgroup.procs", "0"));
+            if let Err(error) = joined {
+                tracing::error!(%error, "failed to join cgroup");
+            }
         }
     }
 
@@ -282,65 +253,6 @@ impl Cgroups {
             let _ = fs::remove_dir(hierarchy.dir(path));
         }
     }
-
-    /// Returns the cgroup's usage, or `None` if it is not accounted.
-    pub fn usage(&self, path: &str) -> Option<Usage> {
-        let read = |controller: &str, file: &str| {
-            let has_controller = |h: &&Hierarchy| if self.is_unified() { h.is_v2() } else { h.has(controller) };
-            fs::read_to_string(self.hierarchies.iter().find(has_controller)?.dir(path).join(file)).ok()
-        };
-        let number = |text: Option<String>| text?.trim().parse::<u64>().ok();
-        let stat_value = |text: &str, name: &str| {
-            text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse::<u64>().ok())
-        };
-        let (cpu_stat, memory_stat) = (read("cpu", "cpu.stat").unwrap_or_default(), read("memory", "memory.stat")?);
-        let (cpu, throttled_time, usage_bytes, names) = match self.is_unified() {
-            true => (
-                Duration::from_micros(stat_value(&cpu_stat, "usage_usec")?),
-                stat_value(&cpu_stat, "throttled_usec").map(Duration::from_micros),
-                number(read("memory", "memory.current"))?,
-                ["inactive_file", "anon", "file"],
-            ),
-            false => (
-                Duration::from_nanos(number(read("cpuacct", "cpuacct.usage"))?),
-                stat_value(&cpu_stat, "throttled_time").map(Duration::from_nanos),
-                number(read("memory", "memory.usage_in_bytes"))?,
-                ["total_inactive_file", "total_rss", "total_cache"],
-            ),
-        };
-        let [inactive_file, rss_bytes, cache_bytes] = names.map(|name| stat_value(&memory_stat, name).unwrap_or(0));
-        let [periods, throttled_periods] =
-            ["nr_periods", "nr_throttled"].map(|name| stat_value(&cpu_stat, name).unwrap_or(0));
-        let (working_set_bytes, throttled_time) =
-            (usage_bytes.saturating_sub(inactive_file), throttled_time.unwrap_or_default());
-        Some(Usage {
-            cpu,
-            working_set_bytes,
-            usage_bytes,
-            rss_bytes,
-            cache_bytes,
-            periods,
-            throttled_periods,
-            throttled_time,
-        })
-    }
-
-    /// Returns the cgroup's OOM kill count.
-    pub fn oom_kills(&self, path: &str) -> u64 {
-        let count = |file: PathBuf| -> Option<u64> {
-            let text = fs::read_to_string(file).ok()?;
-            text.lines().find_map(|l| l.strip_prefix("oom_kill "))?.trim().parse().ok()
-        };
-        self.hierarchies
-            .iter()
-            .filter_map(|h| match h.is_v2() {
-                true => count(h.dir(path).join("memory.events")),
-                false if h.has("memory") => count(h.dir(path).join("memory.oom_control")),
-                false => None,
-            })
-            .max()
-            .unwrap_or(0)
-    }
 }
 
 fn is_mount_option(option: &str) -> bool {
@@ -348,60 +260,15 @@ fn is_mount_option(option: &str) -> bool {
         || option.starts_with("release_agent=")
 }
 
-fn v1_settings(hierarchy: &Hierarchy, resources: &Resources) -> Vec<(&'static str, String)> {
-    let mut out = Vec::new();
-    if hierarchy.has("cpu") {
-        out.extend(resources.cpu_shares.map(|v| ("cpu.shares", v.to_string())));
-        if let Some(quota) = resources.cpu_quota {
-            out.push(("cpu.cfs_period_us", resources.cpu_period.unwrap_or(100_000).to_string()));
-            out.push(("cpu.cfs_quota_us", quota.to_string()));
-        }
-    }
-    if hierarchy.has("memory") {
-        out.extend(resources.memory_limit.map(|v| ("memory.limit_in_bytes", v.to_string())));
-    }
-    if hierarchy.has("pids") {
-        out.extend(resources.pids_limit.map(|v| ("pids.max", v.to_string())));
-    }
-    out
+/// Whether a file of controller names has this one.
+fn lists(file: &Path, controller: &str) -> bool {
+    fs::read_to_string(file).is_ok_and(|text| text.split_whitespace().any(|name| name == controller))
 }
 
-fn v2_settings(resources: &Resources) -> Vec<(&'static str, String)> {
-    let mut out = Vec::new();
-    out.extend(resources.cpu_shares.map(|v| ("cpu.weight", cpu_weight(v).to_string())));
-    out.extend(resources.cpu_quota.map(|q| ("cpu.max", format!("{q} {}", resources.cpu_period.unwrap_or(100_000)))));
-    out.extend(resources.memory_limit.map(|v| ("memory.max", v.to_string())));
-    out.extend(resources.pids_limit.map(|v| ("pids.max", v.to_string())));
-    out
-}
-
-/// Maps v1 CPU shares (2..=262144) onto v2 weights (1..=10000), linearly, as OCI runtimes do.
-pub fn cpu_weight(shares: u64) -> u64 {
-    1 + (shares.clamp(2, 262_144) - 2) * 9999 / 262_142
-}
-
-/// Creates a usable cgroup: v1 cpusets start empty, and v2 controllers must be delegated level by level.
-fn create(hierarchy: &Hierarchy, path: &str) -> io::Result<()> {
-    let mut dir = hierarchy.mount.clone();
-    for part in path.split('/').filter(|p| !p.is_empty()) {
-        if hierarchy.is_v2() {
-            for controller in ["+cpu", "+memory", "+pids", "+cpuset", "+io"] {
-                let _ = fs::write(dir.join("cgroup.subtree_control"), controller);
-            }
-        }
-        let parent = dir.clone();
-        dir.push(part);
-        match fs::create_dir(&dir) {
-            Ok(()) if hierarchy.has("cpuset") => {
-                for file in ["cpuset.cpus", "cpuset.mems"] {
-                    fs::write(dir.join(file), fs::read(parent.join(file))?)?;
-                }
-            }
-            Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(e),
-            _ => {}
-        }
-    }
-    Ok(())
+/// Writes an interface file. The error names the file and the value.
+fn write(dir: &Path, file: &str, value: &str) -> io::Result<()> {
+    let path = dir.join(file);
+    fs::write(&path, value).map_err(|e| io::Error::new(e.kind(), format!("write {value:?} to {}: {e}", path.display())))
 }
 
 fn processes_below(dir: &Path) -> Vec<i32> {
@@ -463,27 +330,12 @@ mod tests {
     }
 
     #[test]
-    fn configures_oom_group_and_swap_on_v2() {
-        let tmp = tempfile::tempdir().unwrap();
-        let cgroups_with = |controllers: &[&str]| {
-            let controllers = controllers.iter().map(|c| (*c).to_owned()).collect();
-            Cgroups { hierarchies: vec![Hierarchy { mount: tmp.path().to_owned(), controllers }] }
-        };
-        let limited = Resources { memory_limit: Some(1 << 20), ..Resources::default() };
-        cgroups_with(&["memory"]).configure_oom("/v1", &limited);
-        cgroups_with(&[]).configure_oom("/unlimited", &Resources::default());
-        cgroups_with(&[]).configure_oom("/limited", &limited);
-        let read = |file: &str| fs::read_to_string(tmp.path().join(file)).ok();
-        let found = ["v1", "unlimited", "limited"]
-            .map(|group| [read(&format!("{group}/memory.oom.group")), read(&format!("{group}/memory.swap.max"))]);
-        let [one, zero] = ["1", "0"].map(|value| Some(value.to_owned()));
-        assert_eq!(found, [[None, None], [one.clone(), None], [one, zero]]);
-    }
-
-    #[test]
-    fn shares_become_weights() {
-        for (shares, weight) in [(2, 1), (1024, 39), (262_144, 10_000), (0, 1), (1 << 40, 10_000)] {
-            assert_eq!(cpu_weight(shares), weight, "{shares}");
-        }
+    fn lists_missing_controllers() {
+        let none: [&str; 0] = [];
+        assert_eq!(fake::Tree::v2("cpuset cpu io memory pids").cgroups.missing_controllers(), none);
+        assert_eq!(fake::Tree::v2("cpuset cpu io pids").cgroups.missing_controllers(), ["memory"]);
+        assert_eq!(fake::Tree::v2("cpuset").cgroups.missing_controllers(), ["cpu", "memory", "pids"]);
+        assert_eq!(fake::Tree::v1(&["cpu", "cpuacct", "pids"]).cgroups.missing_controllers(), ["memory"]);
+        assert_eq!(Cgroups::parse("").missing_controllers(), ["cpu", "memory", "pids"]);
     }
 }

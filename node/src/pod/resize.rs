@@ -58,7 +58,7 @@ pub fn next_change(pod: &Pod, state: &PodState) -> Option<PodResize> {
         } else if is_resized(pod, pod_container, &view) {
             let container = pod_container.name().to_owned();
             let (limits, resources) = (
-                spec::container_cgroup(pod_spec, pod_container.spec),
+                spec::container_cgroup(pod, pod_container.spec),
                 effective_resources(pod_spec, pod_container.spec),
             );
             let before = view

@@ -94,7 +94,7 @@ pub fn container(pod: &Pod, container: &Container, inputs: ContainerInputs) -> R
         edits: inputs.devices.edits,
         user: user(spec, container),
         security: security(spec, container, &inputs.paths)?,
-        resources: container_cgroup(spec, container),
+        resources: container_cgroup(pod, container),
         oom_score_adj: Some(oom_score(pod, container, inputs.node_memory_bytes)),
         tty: container.tty.unwrap_or(false),
         stdin: container.stdin.unwrap_or(false),

@@ -185,7 +185,7 @@ impl Runtime {
                 .and_then(|dir| attach_filter(&dir, &nodes))
                 .map_err(Error::io("attach the device filter for", id.to_string()))?;
         }
-        self.inner.host_features.cgroups.configure_oom(cgroup, &spec.resources);
+        self.prepare_container_cgroup(id, cgroup, &spec.resources)?;
         let volumes =
             if spec.security.read_only_rootfs { image_volumes(&root, &target, image, spec) } else { Vec::new() };
         let spec = &ContainerSpec {
@@ -386,6 +386,7 @@ mod tests {
             run_dir: run_dir.clone(),
             node_name: "node".to_owned(),
             cgroup: "node-1f2e3d4c".to_owned(),
+cgroups: Default::default(),
             registries: Registries::default(),
             shim_exe: Some("/bin/true".into()),
             sysctls: Default::default(),

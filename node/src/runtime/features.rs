@@ -59,12 +59,11 @@ impl HostFeatures {
             bounding_set,
             max_pids: max_pids(),
         };
-        let missing: Vec<&str> =
-            ["cpu", "memory", "pids"].into_iter().filter(|c| !features.cgroups.supports(c)).collect();
+        let missing = features.cgroups.missing_controllers();
         if !missing.is_empty() {
             tracing::warn!(
                 controllers = missing.join(","),
-                "cgroup controllers are missing: such limits are not enforced"
+                "cgroup controllers are missing: containers with such limits do not start"
             );
         }
         if !features.has_seccomp {

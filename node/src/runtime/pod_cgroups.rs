@@ -1,9 +1,64 @@
-//! The cgroups of pods and containers: their place in the hierarchy, their limits and their usage.
+//! The runtime's operations on the cgroups of pods: the ceiling on all of them, resizing, and usage.
+//!
+//! `tree` has the node's cgroups and their limits, and `settings` what the node's flags decide about them.
 
-use super::{ContainerId, Error, PodUsage, Resources, Runtime, SandboxSpec};
-use crate::host::net_stats;
+mod settings;
+mod tree;
+
+use std::{fs, io, path::PathBuf};
+
+pub use settings::{CgroupSettings, PodsCeiling, SwapBehavior};
+pub(super) use tree::CgroupTree;
+
+use super::{ContainerId, Error, PodUsage, Qos, Resources, Runtime, SandboxSpec};
+use crate::{
+    host::{cgroup::Usage, net_stats},
+    protocol::SANDBOX_FILE,
+};
 
 impl Runtime {
+    /// Limits all pods together, and sets the weights of the QoS classes. On cgroup v1 this fails while the pods use
+    /// more memory than the ceiling allows.
+    pub fn set_pods_ceiling(&self, ceiling: &PodsCeiling) -> io::Result<()> {
+        let limited = self.inner.cgroups.set_ceiling(ceiling);
+        limited.and(self.update_qos_weights())
+    }
+
+    /// Returns the usage of all pods together.
+    pub fn pods_usage(&self) -> Option<Usage> {
+        self.inner.host_features.cgroups.usage(self.inner.cgroups.all_pods())
+    }
+
+    /// Returns the PID limit of all pods together.
+    pub fn pods_pid_limit(&self) -> Option<u64> {
+        self.inner.cgroups.pid_limit()
+    }
+
+    /// Returns the directory of the memory cgroup of all pods, or `None` without the memory controller.
+    pub fn pods_memory_cgroup(&self) -> Option<PathBuf> {
+        self.inner.host_features.cgroups.controller_dir("memory", self.inner.cgroups.all_pods())
+    }
+
+    /// Returns the usage of a pod's cgroup, which includes what exited containers left in its memory-backed volumes.
+    pub fn pod_cgroup_usage(&self, pod_uid: &str) -> Option<Usage> {
+        self.inner.host_features.cgroups.usage(&self.inner.cgroups.pod(&self.read_spec(pod_uid)?))
+    }
+
+    /// Returns the usage of a pod's running containers.
+    pub async fn usage(&self, pod_uid: &str) -> PodUsage {
+        let (Some(sandbox), Ok(containers)) = (self.read_spec(pod_uid), self.status(pod_uid).await) else {
+            return PodUsage::default();
+        };
+        // Any running container will do, since all share the pod's network namespace.
+        let netns_pid = containers.iter().find_map(|container| container.pid).filter(|_| !sandbox.host_network);
+        let running = containers.into_iter().filter(|container| container.pid.is_some());
+        let usages = running.filter_map(|container| {
+            let usage = self.inner.host_features.cgroups.usage(&self.container_cgroup(&sandbox, &container.id))?;
+            Some((container.id.name, usage))
+        });
+        PodUsage { containers: usages.collect(), interfaces: netns_pid.map(net_stats::of_process).unwrap_or_default() }
+    }
+
     /// Updates the limits of running containers and of their pod.
     pub async fn resize(
         &self,
@@ -12,79 +67,53 @@ impl Runtime {
         pod: &Resources,
     ) -> Result<(), Error> {
         let sandbox = self.read_spec(pod_uid).ok_or_else(|| Error::NoSandbox { uid: pod_uid.to_owned() })?;
-        let (group, cgroups) = (self.pod_cgroup(&sandbox), &self.inner.host_features.cgroups);
-        // A child cgroup cannot exceed its parent, so set the pod's limits both before (for growth) and after (for
-        // shrinking).
-        let _ = cgroups.apply_limits(&group, pod);
-        let mut errors = Vec::new();
-        for (id, limits) in containers {
-            let container = format!("{group}/{}", id.local_name());
-            errors.extend(cgroups.apply_limits(&container, limits));
-            cgroups.configure_oom(&container, limits);
-        }
-        errors.extend(cgroups.apply_limits(&group, pod));
-        match errors.is_empty() {
-            true => Ok(()),
-            false => Err(Error::Invalid { subject: pod_uid.to_owned(), message: errors.join("; ") }),
-        }
+        let resize = || {
+            self.inner.cgroups.resize(&sandbox, containers, pod)?;
+            if sandbox.qos != Qos::Burstable || sandbox.resources.cpu_shares == pod.cpu_shares {
+                return Ok(());
+            }
+            // The weight of the class is computed from the recorded specs, also by later agents.
+            let resized = SandboxSpec { resources: pod.clone(), ..sandbox.clone() };
+            let file = self.pod_dir(pod_uid).join(SANDBOX_FILE);
+            fs::write(file.with_extension("tmp"), serde_json::to_vec(&resized)?)?;
+            fs::rename(file.with_extension("tmp"), file)?;
+            self.update_qos_weights()
+        };
+        resize().map_err(|error: io::Error| Error::Invalid { subject: pod_uid.to_owned(), message: error.to_string() })
     }
 
-    /// Returns the usage of a pod's running containers.
-    pub async fn usage(&self, pod_uid: &str) -> PodUsage {
-        let (Some(sandbox), Ok(containers)) = (self.read_spec(pod_uid), self.status(pod_uid).await) else {
-            return PodUsage::default();
-        };
-        let (group, cgroups) = (self.pod_cgroup(&sandbox), &self.inner.host_features.cgroups);
-        // Any running container will do, since all share the pod's network namespace.
-        let netns_pid = containers.iter().find_map(|container| container.pid).filter(|_| !sandbox.host_network);
-        let running = containers.into_iter().filter(|container| container.pid.is_some());
-        let usages = running.filter_map(|container| {
-            let usage = cgroups.usage(&format!("{group}/{}", container.id.local_name()))?;
-            Some((container.id.name, usage))
+    /// Creates the pod's cgroup and its parents, with their limits. The pod's spec must be recorded already.
+    pub(super) fn create_pod_cgroup(&self, spec: &SandboxSpec) -> Result<(), Error> {
+        // A ceiling that is below the pods' usage must not keep a pod from starting.
+        if let Err(error) = self.inner.cgroups.apply_ceiling() {
+            self.warn_once("the limit on all pods", &error.to_string());
+        }
+        let created = self.inner.cgroups.create_pod(spec).and_then(|()| match spec.qos {
+            Qos::Burstable => self.update_qos_weights(),
+            Qos::Guaranteed | Qos::BestEffort => Ok(()),
         });
-        PodUsage { containers: usages.collect(), interfaces: netns_pid.map(net_stats::of_process).unwrap_or_default() }
+        created.map_err(Error::io("create the cgroup of pod", &spec.uid))
     }
 
-    /// Creates the pod's cgroup and its parents, with their limits.
-    pub(super) fn create_pod_cgroup(&self, spec: &SandboxSpec) {
-        let host_features = &self.inner.host_features;
-        let all_pods = Resources { pids_limit: host_features.max_pids, ..Resources::default() };
-        for (group, limits) in [(&self.inner.cgroup, &all_pods), (&self.pod_cgroup(spec), &spec.resources)] {
-            for warning in host_features.cgroups.apply_limits(group, limits) {
-                self.warn_once("pod limits", &warning);
-            }
-        }
-    }
-
-    /// Kills the pod's processes and removes its cgroup.
-    pub(super) fn remove_pod_cgroup(&self, uid: &str) -> Result<(), Error> {
-        let cgroups = &self.inner.host_features.cgroups;
-        // Try the cgroup of every QoS class, since the pod's spec may be gone by now.
-        for node in [&self.inner.cgroup, &self.inner.legacy_cgroup] {
-            for qos in ["", "/burstable", "/besteffort"] {
-                let group = format!("{node}{qos}/pod{uid}");
-                cgroups.kill(&group);
-                cgroups.remove(&group).map_err(Error::io("remove the cgroup of pod", uid))?;
-            }
-        }
-        Ok(())
-    }
-
-    pub(super) fn pod_cgroup(&self, spec: &SandboxSpec) -> String {
-        let cgroup_under = |node: &str| match spec.qos.cgroup() {
-            "" => format!("{node}/pod{}", spec.uid),
-            class => format!("{node}/{class}/pod{}", spec.uid),
-        };
-        // A pod that an earlier release started stays in its legacy cgroup.
-        let legacy = cgroup_under(&self.inner.legacy_cgroup);
-        if self.inner.host_features.cgroups.exists(&legacy) { legacy } else { cgroup_under(&self.inner.cgroup) }
+    /// Sets the weights of the QoS classes from the recorded specs.
+    pub(super) fn update_qos_weights(&self) -> io::Result<()> {
+        self.inner.cgroups.set_qos_weights(|| {
+            let entries = fs::read_dir(self.inner.config.run_dir.join("pods")).into_iter().flatten().flatten();
+            entries.filter_map(|entry| self.read_spec(entry.file_name().to_str()?)).collect()
+        })
     }
 
     pub(super) fn container_cgroup(&self, sandbox: &SandboxSpec, id: &ContainerId) -> String {
-        format!("{}/{}", self.pod_cgroup(sandbox), id.local_name())
+        self.inner.cgroups.container(sandbox, id)
     }
 
-    pub(super) fn shim_cgroup(&self) -> String {
-        format!("{}/shims", self.inner.cgroup)
+    /// Refuses limits that the host cannot enforce, and applies the settings that the OCI config does not carry.
+    pub(super) fn prepare_container_cgroup(&self, id: &ContainerId, cgroup: &str, limits: &Resources) -> Result<(), Error> {
+        let cgroups = &self.inner.cgroups;
+        cgroups.check_limits(limits).map_err(|message| Error::Invalid { subject: id.to_string(), message })?;
+        if !limits.hugepages.is_empty() && !self.inner.host_features.cgroups.supports("hugetlb") {
+            self.warn_once("huge page limits", "the hugetlb cgroup controller is missing");
+        }
+        cgroups.prepare_container(cgroup, limits).map_err(Error::io("prepare the cgroup of", id.to_string()))
     }
 }

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     host::mounts,
     paths::component,
-    protocol::{LOG_FILE, NAMESPACES_DIR, PID_FILE, Request, SANDBOX_FILE, SandboxSpec, ShimResponse},
+    protocol::{LOG_FILE, NAMESPACES_DIR, PID_FILE, Qos, Request, SANDBOX_FILE, SandboxSpec, ShimResponse},
     util::fs_tree,
 };
 
@@ -63,7 +63,7 @@ impl Runtime {
         let bytes = serde_json::to_vec(spec).map_err(|e| Error::io("encode", &file)(e.into()))?;
         fs::write(&file, bytes).map_err(Error::io("write", &file))?;
         fs::create_dir_all(&spec.log_dir).map_err(Error::io("create directory", &spec.log_dir))?;
-        self.create_pod_cgroup(spec);
+        self.create_pod_cgroup(spec)?;
         let listener = shim_client::listen(dir).map_err(Error::io("listen in", dir))?;
         self.spawn_shim(dir, listener.into()).map_err(Error::io("start the shim of", dir))?;
         let subject = format!("pod {}/{}", spec.namespace, spec.name);
@@ -82,7 +82,7 @@ impl Runtime {
             .arg("--dir")
             .arg(dir)
             .arg("--cgroup")
-            .arg(self.shim_cgroup())
+            .arg(self.inner.cgroups.shims())
             .env_clear()
             .process_group(0)
             .stdin(Stdio::from(listener))
@@ -204,10 +204,14 @@ impl Runtime {
     fn clean_up(&self, uid: &str) -> Result<(), Error> {
         let dir = self.pod_dir(uid);
         kill_shim(&dir);
-        self.remove_pod_cgroup(uid)?;
+        let is_burstable = self.read_spec(uid).is_some_and(|spec| spec.qos == Qos::Burstable);
+        self.inner.cgroups.remove_pod(uid).map_err(Error::io("remove the cgroup of pod", uid))?;
         mounts::unmount_below(&dir).map_err(Error::io("unmount everything in", &dir))?;
         for tree in [self.upper_dir(uid), dir] {
             remove_dir(&tree)?;
+        }
+        if is_burstable && let Err(error) = self.update_qos_weights() {
+            self.warn_once("QoS weights", &error.to_string());
         }
         Ok(self.inner.images.release_pod_leases(uid)?)
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Security, UserSpec, cdi_edits::Edits, sysctl::AllowedSysctls};
+use super::{CgroupSettings, Security, UserSpec, cdi_edits::Edits, sysctl::AllowedSysctls};
 use crate::{
     host::{cgroup::Usage, net_stats::Interface},
     image::{Image, Registries},
@@ -29,6 +29,7 @@ pub struct RuntimeConfig {
     pub node_name: String,
     /// This node's cgroup under `/minik8s`. Not the node name, since nodes with the same name may share a kernel.
     pub cgroup: String,
+    pub cgroups: CgroupSettings,
     pub registries: Registries,
     /// The program started as `<program> shim --dir ..`; `None` is this process's own executable.
     pub shim_exe: Option<PathBuf>,
@@ -152,7 +153,7 @@ impl ContainerId {
         crate::image::hex(&Sha256::digest(self.to_string().as_bytes()))
     }
 
-    /// Its name within the pod's directories and cgroup.
+    /// Its name within the pod's directories.
     pub fn local_name(&self) -> String {
         format!("{}-{}", self.name, self.attempt)
     }

@@ -48,6 +48,7 @@ pub fn config(dir: &Path, name: &str) -> RuntimeConfig {
         run_dir: dir.join("run"),
         node_name: "node".to_owned(),
         cgroup: name.to_owned(),
+cgroups: Default::default(),
         registries: Registries::default(),
         shim_exe: Some(shim),
         sysctls: sysctl::AllowedSysctls::parse(&["kernel.msg*".to_owned()]).unwrap(),

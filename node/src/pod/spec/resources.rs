@@ -14,16 +14,16 @@ use k8s_openapi::{
 use shared::resources::{self, Resources as Amounts};
 
 use crate::{
+    host::{hugepages, shutdown::CRITICAL_PRIORITY},
     podenv::ephemeral_containers,
     runtime::{Qos, Resources},
+    util::pod_object::is_static,
 };
 
 /// Microseconds of one CPU accounting period.
 const CPU_PERIOD_MICROS: u64 = 100_000;
 /// The kernel refuses smaller quotas.
 const MIN_CPU_QUOTA_MICROS: i64 = 1_000;
-/// The PID limit per pod. A node may have as few as 32,000 PIDs, and a fork bomb must leave enough for the others.
-const POD_PIDS_LIMIT: i64 = 4_096;
 /// The priority class of pods that a node cannot work without.
 const NODE_CRITICAL: &str = "system-node-critical";
 /// The kubelet's OOM scores. Burstable containers lie between the two.
@@ -40,16 +40,33 @@ pub(super) fn qos_of(pod: &Pod) -> Qos {
 }
 
 /// Returns a container's cgroup limits. It inherits pod-level limits, because programs read only their own cgroup.
-pub fn container_cgroup(spec: &PodSpec, container: &Container) -> Resources {
-    let resources = container.resources.as_ref();
-    let limit = |name: &str| limit(resources, name).or_else(|| limit(spec.resources.as_ref(), name));
+pub fn container_cgroup(pod: &Pod, container: &Container) -> Resources {
+    let (resources, pod_level) = (container.resources.as_ref(), pod.spec.as_ref().and_then(|s| s.resources.as_ref()));
+    let limit = |name: &str| limit(resources, name).or_else(|| limit(pod_level, name));
     Resources {
-        cpu_shares: Some(cpu_shares_for(request(resources, "cpu").as_ref().map(quantity::milli).unwrap_or(0))),
+        cpu_shares: Some(Resources::cpu_shares_for(request(resources, "cpu").as_ref().map(quantity::milli).unwrap_or(0))),
         cpu_quota: limit("cpu").as_ref().map(quantity::milli).filter(|n| *n > 0).map(cpu_quota_for),
         cpu_period: Some(CPU_PERIOD_MICROS),
         memory_limit: limit("memory").as_ref().map(quantity::units).filter(|n| *n > 0),
         pids_limit: None,
+        hugepages: huge_pages(limits(pod_level)).chain(huge_pages(limits(resources))).collect(),
+        swappable_request: swappable_request(pod, container),
     }
+}
+
+/// Returns the memory request of a container that may swap: one in a Burstable pod that is not critical, whose request
+/// is not also its limit.
+fn swappable_request(pod: &Pod, container: &Container) -> Option<u64> {
+    let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
+    let is_critical = is_static(pod) || priority >= CRITICAL_PRIORITY;
+    let (request, limit) = (requests(container.resources.as_ref()).memory, limits(container.resources.as_ref()).memory);
+    let may_swap = qos_of(pod) == Qos::Burstable && !is_critical && request > 0 && request != limit;
+    u64::try_from(request).ok().filter(|_| may_swap)
+}
+
+/// Returns the huge pages among the amounts, as (page size, bytes).
+fn huge_pages(amounts: Amounts) -> impl Iterator<Item = (u64, u64)> {
+    amounts.extended.into_iter().filter_map(|(name, bytes)| hugepages::page_size(&name).zip(u64::try_from(bytes).ok()))
 }
 
 /// Returns a container's resources, including inherited pod-level limits.
@@ -86,12 +103,14 @@ pub fn pod_cgroup(spec: &PodSpec) -> Resources {
         let limit = [Some(amount(&pod_limits)), all_are_limited.then(|| amount(&summed_limits))];
         limit.into_iter().flatten().find(|limit| *limit > 0).map(|limit| limit.saturating_add(amount(&overhead)))
     };
+    let requested = Amounts::of_spec(spec, Amounts::default());
     Resources {
-        cpu_shares: Some(cpu_shares_for(Amounts::of_spec(spec, Amounts::default()).milli_cpu)),
+        cpu_shares: Some(Resources::cpu_shares_for(requested.milli_cpu)),
         cpu_quota: pod_limit(|amounts: &Amounts| amounts.milli_cpu).map(cpu_quota_for),
         cpu_period: Some(CPU_PERIOD_MICROS),
         memory_limit: pod_limit(|amounts: &Amounts| amounts.memory),
-        pids_limit: Some(POD_PIDS_LIMIT),
+        hugepages: huge_pages(requested).collect(),
+        ..Resources::default()
     }
 }
 
@@ -118,11 +137,6 @@ pub(super) fn oom_score(pod: &Pod, container: &Container, node_memory_bytes: i64
             i32::try_from(score.clamp(3, 999)).unwrap_or(999)
         }
     }
-}
-
-/// Converts millicores to CPU shares: 1024 per core, within the kernel's range.
-fn cpu_shares_for(millis: i64) -> u64 {
-    u64::try_from(millis.saturating_mul(1024) / 1000).unwrap_or(0).clamp(2, 262_144)
 }
 
 /// Converts millicores to microseconds per [`CPU_PERIOD_MICROS`].
@@ -196,12 +210,12 @@ mod tests {
             cpu_quota: Some(50_000),
             cpu_period: Some(100_000),
             memory_limit: Some(256 << 20),
-            pids_limit: None,
+            ..Resources::default()
         };
-        assert_eq!(container.resources, expected);
+        assert_eq!(container.resources, Resources { swappable_request: Some(128 << 20), ..expected.clone() });
         assert_eq!(
             sandbox.resources,
-            Resources { cpu_quota: Some(100_000), pids_limit: Some(POD_PIDS_LIMIT), ..expected }
+            Resources { cpu_quota: Some(100_000), ..expected }
         );
         assert_eq!((sandbox.qos, container.oom_score_adj), (Qos::Burstable, Some(875)));
     }
@@ -217,13 +231,48 @@ mod tests {
             cpu_quota: Some(100_000),
             cpu_period: Some(100_000),
             memory_limit: Some(512 << 20),
-            pids_limit: Some(POD_PIDS_LIMIT),
+            ..Resources::default()
         };
         assert_eq!(sandbox.resources, expected);
         let expected_container =
-            Resources { cpu_shares: Some(204), cpu_quota: Some(20_000), pids_limit: None, ..expected };
+            Resources { cpu_shares: Some(204), cpu_quota: Some(20_000), ..expected };
         assert_eq!(container.resources, expected_container);
         assert_eq!(container.oom_score_adj, Some(750), "half of the pod-level request");
+    }
+
+    #[test]
+    fn huge_pages_become_limits() {
+        let both = |amounts: serde_json::Value| json!({"requests": amounts, "limits": amounts});
+        let main = json!({"name": "c", "resources": both(json!({"hugepages-2Mi": "4Mi", "example.org/gpu": "1"}))});
+        let other = json!({"name": "d", "resources": both(json!({"hugepages-2Mi": "2Mi"}))});
+        let (sandbox, container) = build_specs(json!({"spec": {"containers": [main, other]}}));
+        assert_eq!(container.resources.hugepages, BTreeMap::from([(2 << 20, 4 << 20)]));
+        assert_eq!(sandbox.resources.hugepages, BTreeMap::from([(2 << 20, 6 << 20)]));
+
+        let pod_level = both(json!({"hugepages-2Mi": "8Mi", "hugepages-1Gi": "1Gi"}));
+        let (sandbox, container) = build_specs(json!({"spec": {"containers": [main], "resources": pod_level}}));
+        assert_eq!(container.resources.hugepages, BTreeMap::from([(2 << 20, 4 << 20), (1 << 30, 1 << 30)]));
+        assert_eq!(sandbox.resources.hugepages, BTreeMap::from([(2 << 20, 8 << 20), (1 << 30, 1 << 30)]));
+    }
+
+    #[test]
+    fn only_burstable_containers_with_headroom_may_swap() {
+        let request = json!({"requests": {"memory": "100"}});
+        let limited = |limit: &str| json!({"requests": {"memory": "100"}, "limits": {"memory": limit}});
+        let mirror = json!({"kubernetes.io/config.mirror": "hash"});
+        for (qos, resources, priority, annotations, expected) in [
+            ("Burstable", request.clone(), 0, json!({}), Some(100)),
+            ("Burstable", limited("200"), 0, json!({}), Some(100)),
+            ("Burstable", limited("100"), 0, json!({}), None),
+            ("Burstable", json!({"requests": {"cpu": "1"}}), 0, json!({}), None),
+            ("Burstable", request.clone(), CRITICAL_PRIORITY, json!({}), None),
+            ("Burstable", request.clone(), 0, mirror, None),
+            ("Guaranteed", request.clone(), 0, json!({}), None),
+        ] {
+            let pod = json!({"metadata": {"annotations": annotations}, "status": {"qosClass": qos},
+                "spec": {"priority": priority, "containers": [{"name": "c", "resources": resources}]}});
+            assert_eq!(build_specs(pod.clone()).1.resources.swappable_request, expected, "{pod}");
+        }
     }
 
     #[test]
@@ -258,7 +307,7 @@ mod tests {
         ] {
             spec["containers"] = json!([{"name": "c", "resources": resources("100m")}]);
             let cgroup = pod_cgroup(&serde_json::from_value(spec.clone()).expect("a spec"));
-            let expected = (Some(cpu_shares_for(millis)), Some(millis * 100), Some(memory));
+            let expected = (Some(Resources::cpu_shares_for(millis)), Some(millis * 100), Some(memory));
             assert_eq!((cgroup.cpu_shares, cgroup.cpu_quota, cgroup.memory_limit), expected, "{spec}");
         }
         let unlimited = json!({"containers": [{"name": "c"}], "overhead": {"cpu": "1", "memory": "20"}});

@@ -5,29 +5,40 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::OciInput;
+use crate::{host::cgroup::{Cgroups, page_size_name}, protocol::Resources};
 
 pub(super) fn resources(input: &OciInput) -> Value {
-    let limits = &input.spec.resources;
-    let mut out = json!({});
-    if let Some(limit) = limits.memory_limit.filter(|_| input.host_features.cgroups.supports("memory")) {
-        out["memory"] = json!({"limit": limit});
-    }
-    if input.host_features.cgroups.supports("cpu") && (limits.cpu_shares.is_some() || limits.cpu_quota.is_some()) {
-        let mut cpu = json!({});
-        if let Some(shares) = limits.cpu_shares {
-            cpu["shares"] = json!(shares);
-        }
-        if let Some(quota) = limits.cpu_quota {
-            cpu["quota"] = json!(quota);
-            cpu["period"] = json!(limits.cpu_period.unwrap_or(100_000));
-        }
-        out["cpu"] = cpu;
-    }
-    if let Some(limit) = limits.pids_limit.filter(|_| input.host_features.cgroups.supports("pids")) {
-        out["pids"] = json!({"limit": limit});
-    }
+    let mut out = limits(&input.host_features.cgroups, &input.spec.resources);
     if input.host_features.cgroups.supports("devices") {
         out["devices"] = json!([{"allow": input.spec.security.privileged, "access": "rwm"}]);
+    }
+    out
+}
+
+fn limits(cgroups: &Cgroups, limits: &Resources) -> Value {
+    let mut out = json!({});
+    if let Some(limit) = limits.memory_limit {
+        out["memory"]["limit"] = json!(limit);
+        // The limit on memory and swap together.
+        if cgroups.has_v1_swap_limit() {
+            out["memory"]["swap"] = json!(limit);
+        }
+    }
+    // On v2 the agent writes the weight, as in a resize: OCI runtimes differ in how they convert shares.
+    if let Some(shares) = limits.cpu_shares.filter(|_| !cgroups.is_unified() && cgroups.supports("cpu")) {
+        out["cpu"]["shares"] = json!(shares);
+    }
+    if let Some(quota) = limits.cpu_quota {
+        out["cpu"]["quota"] = json!(quota);
+        out["cpu"]["period"] = json!(limits.cpu_period.unwrap_or(100_000));
+    }
+    if let Some(limit) = limits.pids_limit.filter(|_| cgroups.supports("pids")) {
+        out["pids"]["limit"] = json!(limit);
+    }
+    let hugepages = cgroups.huge_page_limits(&limits.hugepages);
+    if !hugepages.is_empty() {
+        let limit = |(size, bytes): (u64, u64)| json!({"pageSize": page_size_name(size), "limit": bytes});
+        out["hugepageLimits"] = hugepages.into_iter().map(limit).collect();
     }
     out
 }
@@ -56,5 +67,29 @@ pub(super) fn cgroup_mounts(input: &OciInput, out: &mut Vec<Value>) {
         };
         out.push(json!({"destination": Path::new("/sys/fs/cgroup").join(name), "type": "bind",
             "source": hierarchy.dir(input.cgroup), "options": ["bind", "nosuid", "noexec", "nodev", access]}));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::cgroup::fake::Tree;
+
+    #[test]
+    fn limits_follow_the_cgroup_version() {
+        let resources = Resources {
+            cpu_shares: Some(512),
+            memory_limit: Some(4096),
+            hugepages: [(2 << 20, 2 << 20)].into(),
+            ..Resources::default()
+        };
+        let v1 = Tree::v1(&["cpu", "memory"]);
+        assert_eq!(limits(&v1.cgroups, &resources), json!({"cpu": {"shares": 512}, "memory": {"limit": 4096}}));
+        v1.write("memory/memory.memsw.limit_in_bytes", "-1");
+        assert_eq!(limits(&v1.cgroups, &resources)["memory"], json!({"limit": 4096, "swap": 4096}));
+
+        let hugepages = json!([{"pageSize": "2MB", "limit": 2_097_152}, {"pageSize": "1GB", "limit": 0}]);
+        let expected = json!({"memory": {"limit": 4096}, "hugepageLimits": hugepages});
+        assert_eq!(limits(&Tree::v2("cpu memory hugetlb").cgroups, &resources), expected);
     }
 }

@@ -1,0 +1,125 @@
+//! Reads the statistics of a cgroup.
+
+use std::fs;
+use std::time::Duration;
+
+use super::Cgroups;
+
+/// The resource usage of a cgroup. The figures of a controller that the machine lacks are 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Cumulative, across all CPUs.
+    pub cpu: Duration,
+    /// The working set in bytes, excluding inactive file pages.
+    pub working_set_bytes: u64,
+    /// The page cache within the working set.
+    pub active_file_bytes: u64,
+    /// Including inactive file pages.
+    pub usage_bytes: u64,
+    /// The anonymous and file-backed parts of `usage_bytes`.
+    pub rss_bytes: u64,
+    pub cache_bytes: u64,
+    /// CFS periods elapsed, periods throttled, and total time throttled.
+    pub periods: u64,
+    pub throttled_periods: u64,
+    pub throttled_time: Duration,
+    /// Processes and threads.
+    pub pids: u64,
+}
+
+impl Cgroups {
+    /// Returns the cgroup's usage, or `None` if neither its CPU time nor its memory is accounted.
+    pub fn usage(&self, path: &str) -> Option<Usage> {
+        let number = |file: &str| self.read(path, file).trim().parse::<u64>().ok();
+        let (cpu_stat, memory_stat) = (self.read(path, "cpu.stat"), self.read(path, "memory.stat"));
+        let (cpu, throttled_time, usage_bytes, names) = match self.is_unified() {
+            true => (
+                stat_value(&cpu_stat, "usage_usec").map(Duration::from_micros),
+                stat_value(&cpu_stat, "throttled_usec").map(Duration::from_micros),
+                number("memory.current"),
+                ["inactive_file", "active_file", "anon", "file"],
+            ),
+            false => (
+                number("cpuacct.usage").map(Duration::from_nanos),
+                stat_value(&cpu_stat, "throttled_time").map(Duration::from_nanos),
+                number("memory.usage_in_bytes"),
+                ["total_inactive_file", "total_active_file", "total_rss", "total_cache"],
+            ),
+        };
+        if cpu.is_none() && usage_bytes.is_none() {
+            return None;
+        }
+        let usage_bytes = usage_bytes.unwrap_or(0);
+        let [inactive_file_bytes, active_file_bytes, rss_bytes, cache_bytes] =
+            names.map(|name| stat_value(&memory_stat, name).unwrap_or(0));
+        Some(Usage {
+            cpu: cpu.unwrap_or_default(),
+            working_set_bytes: usage_bytes.saturating_sub(inactive_file_bytes),
+            active_file_bytes,
+            usage_bytes,
+            rss_bytes,
+            cache_bytes,
+            periods: stat_value(&cpu_stat, "nr_periods").unwrap_or(0),
+            throttled_periods: stat_value(&cpu_stat, "nr_throttled").unwrap_or(0),
+            throttled_time: throttled_time.unwrap_or_default(),
+            pids: number("pids.current").unwrap_or(0),
+        })
+    }
+
+    /// Returns the cgroup's OOM kill count.
+    pub fn oom_kills(&self, path: &str) -> u64 {
+        let file = if self.is_unified() { "memory.events" } else { "memory.oom_control" };
+        stat_value(&self.read(path, file), "oom_kill").unwrap_or(0)
+    }
+
+    /// Reads an interface file, whose name starts with its controller's. Empty if it is missing.
+    fn read(&self, path: &str, file: &str) -> String {
+        let hierarchy = file.split('.').next().and_then(|controller| self.hierarchy_of(controller));
+        hierarchy.and_then(|hierarchy| fs::read_to_string(hierarchy.dir(path).join(file)).ok()).unwrap_or_default()
+    }
+}
+
+/// Returns the value in the line `name value`.
+fn stat_value(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::cgroup::fake::Tree;
+
+    #[test]
+    fn reads_v2_usage() {
+        let tree = Tree::v2("cpu memory pids");
+        tree.write("a/cpu.stat", "usage_usec 2000\nnr_periods 5\nnr_throttled 3\nthrottled_usec 1000\n");
+        tree.write("a/memory.current", "100\n");
+        tree.write("a/memory.stat", "anon 60\nfile_mapped 1\nfile 40\ninactive_file 30\nactive_file 10\n");
+        tree.write("a/memory.events", "oom 4\noom_kill 2\n");
+        tree.write("a/pids.current", "7\n");
+        let expected = Usage {
+            cpu: Duration::from_millis(2),
+            working_set_bytes: 70,
+            active_file_bytes: 10,
+            usage_bytes: 100,
+            rss_bytes: 60,
+            cache_bytes: 40,
+            periods: 5,
+            throttled_periods: 3,
+            throttled_time: Duration::from_millis(1),
+            pids: 7,
+        };
+        assert_eq!((tree.cgroups.usage("/a"), tree.cgroups.oom_kills("/a")), (Some(expected), 2));
+        assert_eq!(tree.cgroups.usage("/missing"), None);
+    }
+
+    #[test]
+    fn reads_cpu_usage_without_memory_controller() {
+        let (v1, v2) = (Tree::v1(&["cpu", "cpuacct"]), Tree::v2("cpu"));
+        v1.write("cpuacct/a/cpuacct.usage", "2000000\n");
+        v2.write("a/cpu.stat", "usage_usec 2000\n");
+        for tree in [v1, v2] {
+            assert_eq!(tree.cgroups.usage("/a"), Some(Usage { cpu: Duration::from_millis(2), ..Usage::default() }));
+        }
+    }
+}
