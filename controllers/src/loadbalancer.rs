@@ -55,11 +55,28 @@ pub fn host_addresses(servers: Option<&EndpointSlice>, nodes: &[Arc<Node>]) -> B
     servers.chain(nodes.map(|item| &item.address)).filter_map(|address| address.parse().ok()).collect()
 }
 
-/// Returns the addresses of the eligible nodes, sorted.
+/// Returns the addresses at which the eligible nodes serve Services, external ones first. The internal ones stay
+/// listed: nodes build their rules from a Service's status, and behind NAT they receive packets for these.
+pub fn service_addresses(nodes: &[Arc<Node>]) -> Vec<String> {
+    let (mut external, internal) = (addresses_of_type(nodes, "ExternalIP"), addresses_of_type(nodes, "InternalIP"));
+    external.retain(|ip| !internal.contains(ip));
+    [external, internal].concat()
+}
+
+/// Returns the addresses to publish for Ingresses and Gateways: in each IP family the external addresses of the
+/// eligible nodes, or the internal ones if there is none.
 pub fn node_addresses(nodes: &[Arc<Node>]) -> Vec<String> {
+    let (external, mut internal) = (addresses_of_type(nodes, "ExternalIP"), addresses_of_type(nodes, "InternalIP"));
+    internal.retain(|ip| external.iter().all(|other| endpoints::family_of(other) != endpoints::family_of(ip)));
+    [external, internal].concat()
+}
+
+/// Returns the eligible nodes' IP addresses of one type, sorted.
+fn addresses_of_type(nodes: &[Arc<Node>], address_type: &str) -> Vec<String> {
     let usable = nodes.iter().filter(|node| is_eligible_node(node));
     let listed = usable.flat_map(|n| n.status.iter().flat_map(|s| s.addresses.iter().flatten()));
-    let mut addresses: Vec<String> = listed.filter(|a| a.type_ == "InternalIP").map(|a| a.address.clone()).collect();
+    let ips = listed.filter(|a| a.type_ == address_type && a.address.parse::<IpAddr>().is_ok());
+    let mut addresses: Vec<String> = ips.map(|a| a.address.clone()).collect();
     addresses.sort();
     addresses.dedup();
     addresses
@@ -387,6 +404,22 @@ mod tests {
         };
         let nodes = [node("b", "10.0.0.2", "True"), node("a", "10.0.0.1", "True"), node("c", "10.0.0.3", "Unknown")];
         assert_eq!(node_addresses(&nodes), ["10.0.0.1", "10.0.0.2"]);
+    }
+
+    #[test]
+    fn external_addresses_come_first() {
+        let node = |addresses: &[(&str, &str)]| -> Arc<Node> {
+            let addresses: Vec<Value> =
+                addresses.iter().map(|(kind, ip)| json!({"type": kind, "address": ip})).collect();
+            let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
+            Arc::new(serde_json::from_value(json!({"status": status})).expect("a node"))
+        };
+        let nodes = [
+            node(&[("InternalIP", "10.0.0.1"), ("InternalIP", "fd00::1"), ("ExternalIP", "198.51.100.1")]),
+            node(&[("InternalIP", "10.0.0.2"), ("ExternalIP", "not-an-ip")]),
+        ];
+        assert_eq!(node_addresses(&nodes), ["198.51.100.1", "fd00::1"]);
+        assert_eq!(service_addresses(&nodes), ["198.51.100.1", "10.0.0.1", "10.0.0.2", "fd00::1"]);
     }
 
     #[test]

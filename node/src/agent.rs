@@ -18,6 +18,7 @@ use crate::{
     Config, Error,
     context::{Context, Permits},
     events::Events,
+    eviction::{self, EvictionManager, HostStats, NodeResources},
     host::shutdown::{self, NodeShutdown},
     image, image_gc,
     network::{self, Network, NetworkState},
@@ -43,7 +44,7 @@ use crate::{
         node_status::{self, NodeProperties, RegistrationState},
         server_list,
     },
-    runtime::{Runtime, RuntimeConfig, sysctl::AllowedSysctls},
+    runtime::{PodsCeiling, Runtime, RuntimeConfig, sysctl::AllowedSysctls},
     server, uninstall,
     util::dir_lock::Locks,
     volumes::{
@@ -81,7 +82,7 @@ pub struct Agent {
 impl Agent {
     /// Joins the cluster if necessary and starts running pods. Returns shortly before the node becomes Ready.
     pub async fn start(config: Config) -> Result<Agent, Error> {
-        let Prepared { labels, taints, registries, sysctls, locks } = Prepared::prepare(&config).await?;
+        let Prepared { labels, taints, registries, sysctls, resources, locks } = Prepared::prepare(&config).await?;
         // Container users must be able to read the files created for them, whatever umask the agent inherited.
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
         let resolve = |path: &Path| paths::canonical(path).map_err(Error::io("find", path));
@@ -123,13 +124,18 @@ cgroups: config.cgroups,
         })
         .map_err(Error::Runtime)?;
         runtime.images().preload_archives(&paths.archives()).await;
-        let current_flags =
-            NodeFlags { labels: labels.keys().cloned().collect(), taints: config.taints.iter().cloned().collect() };
+        let current_flags = NodeFlags {
+            labels: labels.keys().cloned().collect(),
+            taints: config.taints.iter().cloned().collect(),
+            external_ips: config.external_ips.into_iter().flat_map(|ips| ips.iter()).collect(),
+        };
         let mut properties =
             NodeProperties::gather(&config.node_name, node_ips, &labels, taints, config.data_dir.clone());
         properties.port = config.port;
+        let NodeResources { capacity, allocatable, ceiling } = resources;
+        (properties.capacity, properties.allocatable) = (capacity, allocatable);
         properties.flags = labels::FlagChange { previous: labels::load(&paths.identity())?, current: current_flags };
-        let components = Components { config, joined, runtime, sysctls, paths, properties, settings, claim };
+        let components = Components { config, joined, runtime, sysctls, paths, properties, ceiling, settings, claim };
         Ok(components.run(listener, locks))
     }
 
@@ -246,6 +252,7 @@ struct Prepared {
     taints: Vec<Taint>,
     registries: image::Registries,
     sysctls: AllowedSysctls,
+    resources: NodeResources,
     locks: Locks,
 }
 
@@ -264,7 +271,9 @@ impl Prepared {
             None => image::Registries::default(),
         };
         let sysctls = AllowedSysctls::parse(&config.unsafe_sysctls).map_err(Error::Refused)?;
-        Ok(Prepared { labels, taints, registries, sysctls, locks })
+        let (capacity, has_server) = (eviction::capacity(&config.data_dir), config.local_server.is_some());
+        let resources = NodeResources::new(&config.eviction, &capacity, has_server).map_err(Error::Refused)?;
+        Ok(Prepared { labels, taints, registries, sysctls, resources, locks })
     }
 }
 
@@ -287,6 +296,7 @@ struct Components {
     sysctls: AllowedSysctls,
     paths: Paths,
     properties: NodeProperties,
+    ceiling: PodsCeiling,
     /// The configuration of the pod network.
     settings: netdata::Config,
     claim: Arc<HeldClaim>,
@@ -362,7 +372,17 @@ impl Components {
     /// Builds the context shared by all pod workers.
     fn context(&self, network: &Network, events: Events) -> Context {
         let (client, cluster) = (&self.joined.renewal.client, &self.joined.renewal.identity.cluster);
+        let stats = HostStats {
+            runtime: self.runtime.clone(),
+            data_dir: self.config.data_dir.clone(),
+            ceiling: self.ceiling.clone(),
+        };
         Context {
+            eviction: EvictionManager::new(
+                self.config.eviction.clone(),
+                self.config.node_name.clone(),
+                Box::new(stats),
+            ),
             client: client.clone(),
             runtime: Arc::new(self.runtime.clone()),
             network: Arc::new(network.clone()),
@@ -414,6 +434,7 @@ impl Components {
             network,
             devices: Arc::clone(devices),
             runtime: self.runtime.clone(),
+            pressure: context.eviction.pressure(),
             in_use_changed: drivers.in_use_changed.subscribe(),
             registration,
         };

@@ -5,7 +5,7 @@ use std::{net::IpAddr, path::PathBuf};
 use netdata::{Cidr, Dual, podnet::cni};
 
 use crate::{
-    Error,
+    Error, eviction,
     image::Registries,
     registration::{labels, server_list},
     runtime::{CgroupSettings, sysctl::AllowedSysctls},
@@ -26,6 +26,8 @@ pub struct Config {
     pub node_name: String,
     /// One IP, or one per family. Defaults to the source address of the route to the server.
     pub node_ips: Option<Dual<IpAddr>>,
+    /// The addresses at which clients outside the cluster reach the node.
+    pub external_ips: Option<Dual<IpAddr>>,
     /// The kubelet port: [`crate::server::PORT`], unless another node uses it on the same IP.
     pub port: u16,
     /// `key=value`
@@ -34,6 +36,8 @@ pub struct Config {
     pub taints: Vec<String>,
     /// The path of `registries.yaml`, which configures mirrors and credentials.
     pub registries: Option<PathBuf>,
+    /// Reservations and eviction thresholds.
+    pub eviction: eviction::Config,
     /// Allowed unsafe sysctls: names, or prefixes ending in `*`.
     pub unsafe_sysctls: Vec<String>,
     /// The PID limit and swap behaviour of pods.

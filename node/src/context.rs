@@ -9,6 +9,7 @@ use tokio::sync::Semaphore;
 use crate::{
     backend::{ContainerRuntime, PodNetwork},
     events::Events,
+    eviction::EvictionManager,
     host::{self, shutdown::NodeShutdown},
     paths::Paths,
     plugins::{csi::Drivers, devices::Devices},
@@ -23,6 +24,7 @@ pub struct Context {
     pub runtime: Arc<dyn ContainerRuntime>,
     pub network: Arc<dyn PodNetwork>,
     pub events: Events,
+    pub eviction: EvictionManager,
     pub paths: Paths,
     /// The CSI drivers registered on this node.
     pub drivers: Arc<Drivers>,

@@ -33,13 +33,14 @@ use tokio::{
 use crate::{
     Config, Error,
     agent::supervise,
+    eviction::Pressure,
     network,
     paths::Paths,
     registration::{
         bootstrap,
         credentials::JoinedNode,
         labels, lease,
-        node_status::{self, NodeProperties, Pressure},
+        node_status::{self, NodeProperties},
     },
     util::dir_lock,
 };
@@ -211,7 +212,7 @@ impl HollowNodes {
         if let Some(node) = cached.filter(|node| !is_ready(node)) {
             let old_status = node.status.clone().unwrap_or_default();
             let new_status = self.status(&self.properties_of(name), &old_status);
-            let revision = node_status::patch_status(&self.client, name, &new_status, &old_status).await?;
+            let revision = node_status::patch_status(&self.client, name, &new_status, &old_status, &[]).await?;
             // A stale cache would cause a duplicate write.
             let _ = timeout(CACHE_WAIT_TIMEOUT, self.nodes.wait_for(revision)).await;
             self.restore_pod_readiness(name).await?;
@@ -234,7 +235,7 @@ impl HollowNodes {
     }
 
     fn status(&self, properties: &NodeProperties, old_status: &NodeStatus) -> NodeStatus {
-        let mut status = node_status::status(properties, &Ok(()), Pressure::default(), old_status, Timestamp::now());
+        let mut status = node_status::status(properties, &Ok(()), &Pressure::default(), old_status, Timestamp::now());
         // Publish no address that the API server could dial.
         status.addresses.iter_mut().for_each(|addresses| addresses.retain(|address| address.type_ == "Hostname"));
         status.daemon_endpoints = None;

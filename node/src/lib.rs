@@ -4,6 +4,7 @@
 //!   up
 //! - [`registration`]: TLS bootstrap, certificate rotation, Node status and Lease
 //! - [`pod`]: pod workers, which observe, plan and act; [`probe`]: liveness, readiness and startup probes
+//! - [`eviction`]: reserved resources and node-pressure eviction
 //! - [`podenv`], [`volumes`]: environment variables, managed files and volumes
 //! - `plugins`: CSI drivers, device plugins and DRA drivers
 //! - [`server`], [`logs`], [`events`]: the kubelet API, container logs and Events
@@ -32,6 +33,7 @@ pub mod hollow;
 pub mod preflight;
 pub mod uninstall;
 
+pub mod eviction;
 pub mod pod;
 
 pub mod probe;

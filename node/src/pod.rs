@@ -3,7 +3,7 @@
 //! The pure core:
 //! - [`containers`]: container roles; [`state`]: the observed state; [`plan`]: the next actions
 //! - [`status`]: the reported PodStatus; [`spec`]: runtime specs; [`admission`]: kubelet admission
-//! - [`allocation`] and [`resize`]: in-place resize; [`ephemeral_storage`]: disk limits and eviction
+//! - [`allocation`] and [`resize`]: in-place resize; [`ephemeral_storage`]: disk usage and limits
 //! - [`restore`]: state after an agent restart; `state_update`: state after an action; `status_sync`: the next status
 //!   write; `pull_secrets`: registry credentials
 //!

@@ -3,6 +3,7 @@
 mod agent;
 mod cgroups;
 mod networks;
+mod node_resources;
 mod values;
 mod volume;
 
@@ -446,6 +447,10 @@ pub struct Node {
     /// with the cluster's primary family first. Detected automatically by default.
     #[arg(long, env = "MINIK8S_NODE_IP", value_name = "IP", value_parser = unicast_ips)]
     pub node_ip: Option<Dual<IpAddr>>,
+    /// IP address at which clients outside the cluster reach this node, such as a cloud machine's public address. For
+    /// dual-stack, give one of each family, comma-separated.
+    #[arg(long, env = "MINIK8S_NODE_EXTERNAL_IP", value_name = "IP", value_parser = unicast_ips)]
+    pub node_external_ip: Option<Dual<IpAddr>>,
     /// Port of the kubelet API, which servers use for logs and exec.
     #[arg(long, env = "MINIK8S_KUBELET_PORT", default_value_t = node::server::PORT, value_name = "PORT")]
     pub kubelet_port: u16,
@@ -466,6 +471,8 @@ pub struct Node {
     pub pod_manifest_path: Option<PathBuf>,
     #[command(flatten)]
     pub cgroups: cgroups::Cgroups,
+    #[command(flatten)]
+    pub resources: node_resources::NodeResources,
     #[command(flatten)]
     pub ingress: agent::Ingress,
     #[command(flatten)]

@@ -221,6 +221,8 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         run_dir: flags.run.run_dir,
         node_name,
         node_ips: flags.node_ip,
+        external_ips: flags.node_external_ip,
+        eviction: flags.resources.config()?,
         port: flags.kubelet_port,
         labels: flags.node_label,
         taints: flags.node_taint,

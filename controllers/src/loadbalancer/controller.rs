@@ -51,7 +51,9 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
 
 /// Returns whether a node's load balancer addresses changed.
 pub fn node_addresses_changed(change: &Change<Node>) -> bool {
-    let addresses_of = |node: &Option<Arc<Node>>| loadbalancer::node_addresses(node.as_slice());
+    let addresses_of = |node: &Option<Arc<Node>>| {
+        (loadbalancer::service_addresses(node.as_slice()), loadbalancer::node_addresses(node.as_slice()))
+    };
     addresses_of(&change.old) != addresses_of(&change.new)
 }
 
@@ -95,7 +97,7 @@ impl Controller for LoadBalancerController {
                 slices.iter().flat_map(|slice| loadbalancer::ready_endpoint_nodes(slice)).collect();
             nodes.retain(|node| hosts.contains(object::name(&**node)));
         }
-        Ok(loadbalancer::plan(&Input { addresses: &loadbalancer::node_addresses(&nodes), ..input }))
+        Ok(loadbalancer::plan(&Input { addresses: &loadbalancer::service_addresses(&nodes), ..input }))
     }
 }
 

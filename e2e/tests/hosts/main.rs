@@ -11,6 +11,7 @@ mod containers;
 mod disk_full;
 mod dual_stack;
 mod encryption;
+mod eviction;
 mod faults;
 mod golden;
 mod helm;

@@ -1,4 +1,4 @@
-//! Host information from the kernel: CPUs, memory and exec limits.
+//! Host information from the kernel: CPUs, memory, PIDs and exec limits.
 
 use std::time::Duration;
 
@@ -26,6 +26,17 @@ pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
+/// Returns the number of processes and threads on the host.
+pub fn tasks() -> Option<u64> {
+    // The fourth field is `runnable/existing`.
+    read("/proc/loadavg").split_whitespace().nth(3)?.split_once('/')?.1.parse().ok()
+}
+
+/// Returns how many processes and threads the kernel allows.
+pub fn max_tasks() -> Option<u64> {
+    ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"].iter().filter_map(|it| read(it).parse().ok()).min()
+}
+
 /// Returns the execve(2) size limits in containers, which inherit this process's stack limit.
 pub fn exec_limits() -> ExecLimits {
     let page_size = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().and_then(|size| usize::try_from(size).ok());
@@ -45,4 +56,15 @@ pub fn usage() -> Usage {
     let [total, available, free, rss_bytes] = ["MemTotal", "MemAvailable", "MemFree", "AnonPages"].map(meminfo);
     let (working_set_bytes, usage_bytes) = (total.saturating_sub(available), total.saturating_sub(free));
     Usage { cpu: Duration::from_millis(busy * 10), working_set_bytes, usage_bytes, rss_bytes, ..Usage::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_tasks() {
+        let (tasks, max_tasks) = (tasks().expect("a count"), max_tasks().expect("a limit"));
+        assert!((2..=max_tasks).contains(&tasks), "{tasks} of {max_tasks}");
+    }
 }

@@ -40,6 +40,10 @@ fn rejected((reason, message): PodRejection) -> PodRejection {
     (reason, format!("Pod was rejected: {message}"))
 }
 
+/// The rejection reasons for the huge page sizes of x86-64, and of arm64 with 4 KiB pages.
+const OUT_OF_HUGE_PAGES: [&str; 4] =
+    ["OutOfhugepages-64Ki", "OutOfhugepages-2Mi", "OutOfhugepages-32Mi", "OutOfhugepages-1Gi"];
+
 /// The node's allocatable and requested resources. Repeats the scheduler's check, which pods created with a `nodeName`
 /// bypass.
 #[derive(Debug)]
@@ -97,8 +101,15 @@ impl NodeCapacity {
                 self.allocatable.ephemeral_storage,
             ),
         ];
-        let insufficient =
-            rows.into_iter().find(|(_, _, requested, used, capacity)| *requested > 0 && *requested > capacity - used);
+        let huge_pages = OUT_OF_HUGE_PAGES.map(|reason| {
+            let name = reason.trim_start_matches("OutOf");
+            let amount = |resources: &Resources| resources.extended.get(name).copied().unwrap_or(0);
+            (reason, name, amount(&requests), amount(&self.used), amount(&self.allocatable))
+        });
+        let insufficient = rows
+            .into_iter()
+            .chain(huge_pages)
+            .find(|(_, _, requested, used, capacity)| *requested > 0 && *requested > capacity - used);
         insufficient.map(|(reason, resource, requested, used, capacity)| {
             let message =
                 format!("Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}");
@@ -169,6 +180,7 @@ mod tests {
         assert_eq!(check(json!({"cpu": "501m", "memory": "1Gi"})), Some(("OutOfcpu", cpu.to_owned())));
         assert_eq!(check(json!({"memory": "513Mi"})).map(|(reason, _)| reason), Some("OutOfmemory"));
         assert_eq!(check(json!({"ephemeral-storage": "2Gi"})).map(|(r, _)| r), Some("OutOfephemeral-storage"));
+        assert_eq!(check(json!({"hugepages-2Mi": "2Mi"})).map(|(reason, _)| reason), Some("OutOfhugepages-2Mi"));
         assert_eq!(capacity.rejection(&pod(json!({"cpu": "9"}), "Failed")), None, "a terminal pod requests nothing");
         let with_port = |port: i32| -> Pod {
             let containers = json!([{"name": "c", "ports": [{"containerPort": 1, "hostPort": port}]}]);

@@ -1,9 +1,9 @@
-//! Local ephemeral storage limits and eviction. Pure, except for [`measure`].
+//! Local ephemeral storage usage and limits. Pure, except for [`measure`].
 //!
 //! As in the kubelet, a pod is `Evicted` if an emptyDir exceeds its `sizeLimit`, a container its `ephemeral-storage`
-//! limit, or the pod the sum of those limits; or if it ranks first under disk pressure.
+//! limit, or the pod the sum of those limits.
 
-use std::{cmp::Reverse, collections::BTreeMap, path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, path::PathBuf};
 
 use api::meta::quantity;
 use k8s_openapi::{
@@ -13,7 +13,7 @@ use k8s_openapi::{
 use shared::resources::Resources;
 
 use super::spec::container_limits;
-use crate::{host::shutdown::CRITICAL_PRIORITY, util::fs_tree};
+use crate::util::fs_tree::{self, TreeUsage};
 
 const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 
@@ -26,6 +26,8 @@ pub struct Usage {
     pub containers: BTreeMap<String, u64>,
     /// Shared files such as `/etc/hosts`.
     pub files: u64,
+    /// The number of files and directories in all of these.
+    pub inodes: u64,
 }
 
 /// The paths to measure.
@@ -109,35 +111,20 @@ fn exceeded(pod: &Pod, usage: &Usage) -> Option<String> {
     Some(format!("Container {} exceeded its local ephemeral storage limit {:?}. ", container.name, limit.0))
 }
 
-/// Picks the pod to evict to free `bytes_to_free`: over its request first, then lowest priority, then largest. `pods`
-/// pairs each pod with the bytes that it uses. System-critical pods are never picked.
-///
-/// Returns `None` if evicting all pods would not free enough. Something else fills the disk then, as is common on
-/// laptops.
-pub fn eviction_candidate(pods: &[(Arc<Pod>, u64)], bytes_to_free: u64) -> Option<&(Arc<Pod>, u64)> {
-    let priority = |pod: &Pod| pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
-    let requested = |pod: &Pod| Resources::of_full_pod(pod).ephemeral_storage;
-    let rank = |(pod, bytes): &&(Arc<Pod>, u64)| {
-        (i64::try_from(*bytes).unwrap_or(i64::MAX) > requested(pod), Reverse(priority(pod)), *bytes)
-    };
-    let evictable = || pods.iter().filter(|(pod, bytes)| priority(pod) < CRITICAL_PRIORITY && *bytes > 0);
-    let enough = evictable().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add) >= bytes_to_free;
-    if enough { evictable().max_by_key(rank) } else { None }
-}
-
 /// Measures usage, blocking. Missing paths count as zero.
-pub fn measure(paths_to_measure: &StoragePaths) -> Usage {
-    let bytes = |path: &PathBuf| fs_tree::usage(path).map_or(0, |bytes| bytes.unwrap_or(UNCOUNTED));
-    let total_bytes = |paths: &[PathBuf]| paths.iter().map(bytes).fold(0, u64::saturating_add);
-    Usage {
-        volumes: paths_to_measure.volumes.iter().map(|(name, path)| (name.clone(), bytes(path))).collect(),
-        containers: paths_to_measure
-            .containers
-            .iter()
-            .map(|(name, paths)| (name.clone(), total_bytes(paths)))
-            .collect(),
-        files: total_bytes(&paths_to_measure.files),
-    }
+pub fn measure(paths: &StoragePaths) -> Usage {
+    let mut inodes = 0u64;
+    let mut bytes = |path: &PathBuf| {
+        let uncounted = TreeUsage { bytes: UNCOUNTED, inodes: UNCOUNTED };
+        let usage = fs_tree::measure(path).map(|usage| usage.unwrap_or(uncounted)).unwrap_or_default();
+        inodes = inodes.saturating_add(usage.inodes);
+        usage.bytes
+    };
+    let volumes = paths.volumes.iter().map(|(name, path)| (name.clone(), bytes(path))).collect();
+    let mut total_bytes = |paths: &[PathBuf]| paths.iter().map(&mut bytes).fold(0, u64::saturating_add);
+    let containers = paths.containers.iter().map(|(name, paths)| (name.clone(), total_bytes(paths))).collect();
+    let files = total_bytes(&paths.files);
+    Usage { volumes, containers, files, inodes }
 }
 
 #[cfg(test)]
@@ -164,7 +151,7 @@ mod tests {
         // Sizes are in KiB.
         let usage = |volumes: &[(&str, u64)], containers: &[(&str, u64)]| {
             let to_bytes = |list: &[(&str, u64)]| list.iter().map(|(name, n)| ((*name).to_owned(), n << 10)).collect();
-            Usage { volumes: to_bytes(volumes), containers: to_bytes(containers), files: 0 }
+            Usage { volumes: to_bytes(volumes), containers: to_bytes(containers), ..Usage::default() }
         };
         let uncounted = Usage { containers: [("a".to_owned(), UNCOUNTED)].into(), ..Usage::default() };
         let table = [
@@ -200,33 +187,6 @@ mod tests {
     }
 
     #[test]
-    fn ranks_pods_for_eviction() {
-        let pod = |name: &str, priority: i32, requested: &str| {
-            let containers = json!([{"name": "c", "resources": {"requests": {"ephemeral-storage": requested}}}]);
-            let spec = json!({"priority": priority, "containers": containers});
-            Arc::new(serde_json::from_value::<Pod>(json!({"metadata": {"name": name}, "spec": spec})).expect("a pod"))
-        };
-        let (requested, small, large) = (pod("within-request", 0, "1Gi"), pod("small", 0, "0"), pod("large", 0, "0"));
-        let (high_priority, system) = (pod("high-priority", 5, "0"), pod("system", CRITICAL_PRIORITY, "0"));
-        let table = [
-            (
-                vec![(&requested, 900), (&small, 100), (&large, 200), (&high_priority, 500), (&system, 9000)],
-                1000,
-                Some("large"),
-            ),
-            (vec![(&requested, 900), (&high_priority, 500)], 1000, Some("high-priority")),
-            (vec![(&requested, 900)], 900, Some("within-request")),
-            (vec![(&small, 100), (&large, 200), (&system, 9000)], 301, None),
-            (vec![(&small, 0)], 0, None),
-        ];
-        for (pods, bytes_to_free, first) in table {
-            let pods: Vec<_> = pods.into_iter().map(|(pod, bytes)| (Arc::clone(pod), bytes)).collect();
-            let found = eviction_candidate(&pods, bytes_to_free).and_then(|(pod, _)| pod.metadata.name.as_deref());
-            assert_eq!(found, first, "{bytes_to_free}");
-        }
-    }
-
-    #[test]
     fn measures_disk_usage() {
         let tmp = tempfile::tempdir().expect("a directory");
         std::fs::write(tmp.path().join("file"), vec![1u8; 2 << 20]).expect("written");
@@ -237,6 +197,7 @@ mod tests {
         };
         let usage = measure(&paths_to_measure);
         assert!(usage.volumes["v"] >= 2 << 20 && usage.containers["a"] == 0 && usage.files >= 2 << 20, "{usage:?}");
+        assert_eq!(usage.inodes, 3, "the volume, and the file under both of its paths");
         assert!(eviction_message(&pod(), &usage).is_some());
     }
 
@@ -247,9 +208,5 @@ mod tests {
         let spec = json!({"containers": container("c"), "initContainers": container("i")});
         let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "over"}, "spec": spec})).expect("a pod");
         assert!(exceeded(&pod, &Usage { files: 150, ..Usage::default() }).is_some());
-        let within = json!({"containers": [{"name": "c", "resources": {"requests": {"ephemeral-storage": "200"}}}]});
-        let within = serde_json::from_value(json!({"spec": within})).expect("a pod");
-        let pods = [(Arc::new(pod), 150), (Arc::new(within), 190)];
-        assert_eq!(eviction_candidate(&pods, 1).map(|(_, bytes)| *bytes), Some(150));
     }
 }

@@ -2,7 +2,7 @@
 //! unreachable, and cleans up orphans. After a reboot, a checkpointed pod starts only once an API server has listed it,
 //! unless it is a static pod.
 //!
-//! Workers see pods with their allocated resources ([`allocation`]).
+//! Workers see pods with their allocated resources ([`allocation`]). The manager also drives [`crate::eviction`].
 //!
 //! Invariant: one worker per UID. A pod re-created under the same name has two workers for a while; the new one waits
 //! for the old.
@@ -16,31 +16,31 @@ use std::{
     time::Duration,
 };
 
-use client::{Cache, Heartbeat, Object, watchdog, with_causes};
+use client::{Cache, Heartbeat, Object, lock, with_causes};
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{Cidr, Dual};
 use tokio::{
     sync::{broadcast, watch},
     task::{Id, JoinSet},
+    time::Instant,
 };
 
 use super::{
     actions,
     admission::{NodeCapacity, PodRejection},
     allocation::{self, PodAllocation},
-    checkpoint, ephemeral_storage,
+    checkpoint,
     node_affinity::OwnNode,
     restore::RuntimePod,
-    worker::{self, DesiredPod, Handle, Signals, WorkerSeed},
+    worker::{self, DesiredPod, Footprint, Handle, Signals, WorkerSeed},
 };
 use crate::{
     context::Context,
-    host::disk::Disk,
+    eviction::{self, ActivePod, PodUsage},
     logs::symlinks,
     plugins::csi,
     podenv::ephemeral_containers,
-    registration::node_status,
     runtime::{RuntimeChange, RuntimeEvent, SandboxState},
 };
 
@@ -80,17 +80,21 @@ impl Manager {
     /// Runs until dropped. Workers stop with it, but pods keep running and are restored on the next run.
     pub async fn run(mut self, heartbeat: Arc<Heartbeat>) {
         let mut events = self.context.runtime.events();
+        // Sets the ceiling and the pressure conditions before any pod starts.
+        let mut checked_at = Instant::now();
+        let mut next_check = checked_at + self.check_pressure();
         let orphans = self.restore().await;
         let pods = Arc::clone(&self.pods);
         let mut changes = pods.subscribe();
         let mut pod_cidrs = self.context.network.pod_cidrs();
         let mut initial_sync = std::pin::pin!(pods.synced());
-        let mut disk_check = tokio::time::interval(node_status::PRESSURE_INTERVAL);
-        disk_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             heartbeat.beat();
             tokio::select! {
-                () = tokio::time::sleep(watchdog::HEARTBEAT_INTERVAL) => {}
+                () = tokio::time::sleep_until(next_check) => {
+                    checked_at = Instant::now();
+                    next_check = checked_at + self.check_pressure();
+                }
                 () = &mut initial_sync, if !self.synced => {
                     self.synced = true;
                     self.reconcile();
@@ -102,13 +106,18 @@ impl Manager {
                     None => return,
                 },
                 event = events.recv() => match event {
-                    Ok(event) => self.forward_event(&event),
+                    Ok(event) => {
+                        self.forward_event(&event);
+                        // An OOM kill frees no memory that a pod holds in tmpfs volumes, so other pods would be next.
+                        if matches!(event.change, RuntimeChange::Exited { .. }) {
+                            next_check = next_check.min(checked_at + eviction::MIN_CHECK_INTERVAL);
+                        }
+                    }
                     Err(broadcast::error::RecvError::Lagged(_)) => {
                         self.workers.values().for_each(|handle| handle.signals.wake.notify_one());
                     }
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
-                _ = disk_check.tick() => self.evict_on_disk_pressure(),
                 // The node's pod CIDR changed, so existing pod IPs may be unroutable.
                 Ok(()) = pod_cidrs.changed() => self.on_pod_cidr_change(*pod_cidrs.borrow_and_update()),
                 Some(joined) = self.tasks.join_next_with_id() => self.on_worker_exit(joined),
@@ -154,7 +163,7 @@ impl Manager {
         orphans
     }
 
-    /// Starts workers for new pods, rejecting those that do not fit.
+    /// Starts workers for new pods, rejecting those that do not fit or that the node's pressure keeps out.
     fn start_new(&mut self, mut new_pods: Vec<(String, Arc<Pod>)>, allocations: &mut Vec<PodAllocation>) {
         if new_pods.is_empty() {
             return;
@@ -163,8 +172,9 @@ impl Manager {
         new_pods.sort_by_key(|(uid, pod)| (pod.meta().creation_timestamp.as_ref().map(|at| at.0), uid.clone()));
         let mut capacity = NodeCapacity::new(&self.context.node.allocatable);
         allocations.iter().for_each(|allocation| capacity.add_pod(&allocation.allocated));
+        let pressure = self.context.eviction.pressure().borrow().clone();
         for (uid, pod) in new_pods {
-            let rejection = capacity.rejection(&pod);
+            let rejection = pressure.rejection(&pod).or_else(|| capacity.rejection(&pod));
             if rejection.is_none() {
                 capacity.add_pod(&pod);
                 allocations.push(PodAllocation { desired: Arc::clone(&pod), allocated: Arc::clone(&pod) });
@@ -291,32 +301,33 @@ impl Manager {
         }
     }
 
-    /// Evicts a pod under disk pressure. Image garbage collection starts well before this.
-    fn evict_on_disk_pressure(&self) {
-        let shortfall = Disk::of(&self.context.paths.pods()).ok().and_then(Disk::shortfall);
-        let (mut pods, mut bytes_being_freed) = (Vec::new(), 0u64);
-        for Handle { desired, signals } in self.workers.values() {
-            if signals.disk_pressure.swap(shortfall.is_some(), Ordering::AcqRel) != shortfall.is_some() {
+    /// Runs the eviction manager's check and carries out its plan. Returns the time until the next check.
+    fn check_pressure(&self) -> Duration {
+        let Context { eviction, events, .. } = &*self.context;
+        let active_pod = |Handle { desired, signals }: &Handle| {
+            let Footprint { disk, is_measuring, stopped_at, is_torn_down } = *lock(&signals.footprint);
+            (!is_torn_down).then(|| ActivePod {
+                pod: Arc::clone(&desired.borrow().pod),
+                usage: PodUsage { disk_bytes: disk.bytes, inodes: disk.inodes, ..PodUsage::default() },
+                is_evicted: signals.eviction.get().is_some(),
+                is_measuring,
+                stopped_at,
+            })
+        };
+        let plan = eviction.check(self.workers.values().filter_map(active_pod).collect(), Instant::now().into_std());
+        for Handle { signals, .. } in self.workers.values() {
+            if signals.disk_pressure.swap(plan.measure_disk_usage, Ordering::AcqRel) != plan.measure_disk_usage {
                 signals.wake.notify_one();
             }
-            let used_bytes = signals.disk_usage_bytes.load(Ordering::Acquire);
-            if signals.eviction_message.get().is_some() {
-                bytes_being_freed = bytes_being_freed.saturating_add(used_bytes);
-                continue;
-            }
-            pods.push((Arc::clone(&desired.borrow().pod), used_bytes));
         }
-        let shortfall = shortfall.map_or(0, |shortfall| shortfall.saturating_sub(bytes_being_freed));
-        let Some((pod, used_bytes)) = ephemeral_storage::eviction_candidate(&pods, shortfall).filter(|_| shortfall > 0)
-        else {
-            return;
-        };
-        let message =
-            format!("The node was low on resource: ephemeral-storage. The pod was using {}Ki. ", used_bytes / 1024);
-        if let Some(handle) = pod.metadata.uid.as_ref().and_then(|uid| self.workers.get(uid)) {
-            let _ = handle.signals.eviction_message.set(message);
-            handle.signals.wake.notify_one();
+        if let Some((uid, request)) = plan.evict
+            && let Some(Handle { signals, .. }) = self.workers.get(&uid)
+        {
+            let _ = signals.eviction.set(request);
+            signals.wake.notify_one();
         }
+        plan.events.into_iter().for_each(|note| events.node(eviction.node_name(), note));
+        plan.next_check
     }
 
     fn forward_event(&self, event: &RuntimeEvent) {

@@ -23,7 +23,7 @@ use super::{
         init_done, restarts_all, started,
     },
 };
-use crate::probe::ProbeKind;
+use crate::{eviction::EVICTED, probe::ProbeKind};
 
 /// SIGKILL is sent again if the container still runs after this time. Signals go through the pod's shim process, and
 /// can be lost if it dies.
@@ -32,8 +32,6 @@ pub const KILL_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(5);
 const MIN_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(2);
 /// How long `ErrImagePull` is shown before it turns into `ImagePullBackOff`.
 pub const PULL_ERROR_DISPLAY_TIME: SignedDuration = SignedDuration::from_secs(3);
-/// The status reason of an evicted pod.
-const EVICTED: &str = "Evicted";
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
@@ -129,16 +127,14 @@ pub fn plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     match (&state.desired, &state.terminal) {
         (DesiredState::Stop { since, grace_seconds }, _) => {
-            let grace =
-                if state.eviction_message.is_some() { SignedDuration::ZERO } else { grace_duration(*grace_seconds) };
-            stop_all(pod, state, now, *since + grace, &mut plan);
+            stop_all(pod, state, now, *since + capped_by_eviction(grace_duration(*grace_seconds), state), &mut plan);
         }
         (DesiredState::Run, Some(terminal)) => {
-            stop_all(pod, state, now, now + terminal_grace(pod, terminal), &mut plan)
+            stop_all(pod, state, now, now + terminal_grace(pod, state, terminal), &mut plan)
         }
         (DesiredState::Run, None) => match terminal_state(pod, state, now, &mut plan) {
             Some(terminal) => {
-                let deadline = now + terminal_grace(pod, &terminal);
+                let deadline = now + terminal_grace(pod, state, &terminal);
                 plan.actions.push(Action::Finish(terminal));
                 stop_all(pod, state, now, deadline, &mut plan);
             }
@@ -200,9 +196,14 @@ pub fn probes<'a>(pod: &'a Pod, state: &PodState) -> Vec<ActiveProbe<'a>> {
     out
 }
 
-/// Returns the grace period of a terminal pod. Evicted pods get none, since they keep filling the disk.
-fn terminal_grace(pod: &Pod, terminal: &TerminalStatus) -> SignedDuration {
-    if terminal.reason.as_deref() == Some(EVICTED) { SignedDuration::ZERO } else { grace_period(pod) }
+/// Returns the grace period of a terminal pod. One that an earlier agent has evicted gets none.
+fn terminal_grace(pod: &Pod, state: &PodState, terminal: &TerminalStatus) -> SignedDuration {
+    let was_evicted = terminal.reason.as_deref() == Some(EVICTED) && state.eviction.is_none();
+    if was_evicted { SignedDuration::ZERO } else { capped_by_eviction(grace_period(pod), state) }
+}
+
+fn capped_by_eviction(grace: SignedDuration, state: &PodState) -> SignedDuration {
+    state.eviction.as_ref().map_or(grace, |eviction| grace.min(grace_duration(eviction.grace_seconds)))
 }
 
 /// Fails a rejected or evicted pod, with an event.
@@ -210,9 +211,9 @@ fn reject_or_evict(pod: &Pod, state: &PodState, plan: &mut Plan) -> Option<Termi
     // A pod that is already running is not re-admitted.
     let find_rejection = || admission::rejection(pod, &state.sysctls).or_else(|| state.rejection.clone());
     let rejection = if state.sandbox == Step::Done { None } else { find_rejection() };
-    let (reason, message) = match (rejection, &state.eviction_message) {
+    let (reason, message) = match (rejection, &state.eviction) {
         (Some(rejection), _) => rejection,
-        (None, Some(message)) => (EVICTED, message.clone()),
+        (None, Some(eviction)) => (EVICTED, eviction.message.clone()),
         (None, None) => return None,
     };
     let terminal =

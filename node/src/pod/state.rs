@@ -15,7 +15,10 @@ use super::{
     plan::Action,
     spec,
 };
-use crate::runtime::{Resources, sysctl::AllowedSysctls};
+use crate::{
+    eviction::Eviction,
+    runtime::{Resources, sysctl::AllowedSysctls},
+};
 
 /// First delay between two starts of a container that exits.
 pub const RESTART_DELAY: SignedDuration = SignedDuration::from_secs(10);
@@ -420,8 +423,8 @@ pub struct PodState {
     /// When to measure disk usage next; `None` while nothing runs or no limit applies.
     pub measure_at: Option<Timestamp>,
     pub measuring: bool,
-    /// The eviction message, if a storage limit was exceeded or the pod was picked under disk pressure.
-    pub eviction_message: Option<String>,
+    /// Set once a storage limit was exceeded, or the pod was picked under node pressure.
+    pub eviction: Option<Eviction>,
     /// Invariant: once set it stays, and nothing is started any more.
     pub terminal: Option<TerminalStatus>,
     /// The node is shutting down; the pod restarts with it.

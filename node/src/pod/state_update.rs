@@ -16,6 +16,7 @@ use super::{
     status::ERR_IMAGE_PULL,
 };
 use crate::{
+    eviction::Eviction,
     image::{Image, ImageError},
     podenv::env::Sources,
     probe::{ProbeKind, Report, state::Verdict},
@@ -171,7 +172,7 @@ impl PodState {
     /// Applies a measurement that took `elapsed`.
     pub(super) fn apply_disk_usage(&mut self, pod: &Pod, usage: &Usage, elapsed: Duration, now: Timestamp) {
         (self.measuring, self.measure_at) = (false, Some(now + disk_usage::pause_after(elapsed)));
-        self.eviction_message = eviction_message(pod, usage);
+        self.eviction = eviction_message(pod, usage).map(Eviction::immediate).or(self.eviction.take());
     }
 
     pub(super) fn apply_observed(&mut self, observed: Vec<ObservedContainer>) {

@@ -19,7 +19,7 @@ use super::{
         ready, started,
     },
 };
-use crate::{events::truncated, image::Reference, util::pod_object::is_terminal};
+use crate::{events::truncated, eviction::NODE_LOW_MESSAGE, image::Reference, util::pod_object::is_terminal};
 
 /// Prefix of container and image ids in status.
 pub const ID_SCHEME: &str = "minik8s://";
@@ -373,6 +373,15 @@ fn drafts(pod: &Pod, pod_state: &PodState, all_containers: &[PodContainer<'_>], 
             is_true.then(|| "a container exited with a code that matches a RestartAllContainers rule".to_owned());
         DraftCondition { kind: "AllContainersRestarting", is_true, reason, message }
     });
+    // Derived from the message, which survives an agent restart. A pod that exceeded its own limits is no target.
+    let terminal_message = pod_state.terminal.as_ref().and_then(|terminal| terminal.message.as_ref());
+    let disruption = terminal_message.filter(|it| phase == Phase::Failed && it.starts_with(NODE_LOW_MESSAGE));
+    let disruption = disruption.map(|message| DraftCondition {
+        kind: "DisruptionTarget",
+        is_true: true,
+        reason: Some("TerminationByKubelet"),
+        message: Some(message.clone()),
+    });
     let init_message = format!("containers with incomplete status: [{}]", uninitialized.join(" "));
     let standard_conditions = vec![
         DraftCondition {
@@ -404,6 +413,7 @@ fn drafts(pod: &Pod, pod_state: &PodState, all_containers: &[PodContainer<'_>], 
     standard_conditions
         .into_iter()
         .chain(restarting_all)
+        .chain(disruption)
         .chain(resize_pending.into_iter().chain(resizing).filter(|_| terminal_reason.is_none()))
         .collect()
 }

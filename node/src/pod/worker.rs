@@ -5,13 +5,13 @@
 use std::{
     pin::pin,
     sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use client::events::EventNote;
+use client::{events::EventNote, lock};
 use futures_util::FutureExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -42,9 +42,10 @@ use super::{
 };
 use crate::{
     context::{Context, STARTUP_PERMIT_TIMEOUT},
+    eviction::Eviction,
     probe::{ProbeSpec, Report},
     runtime::{ContainerId, RunState, SandboxState},
-    util::pod_object::is_static,
+    util::{fs_tree::TreeUsage, pod_object::is_static},
 };
 
 /// More consecutive plans than this indicate a planner bug.
@@ -94,12 +95,22 @@ pub struct Signals {
     pub terminating: watch::Sender<bool>,
     /// The node has disk pressure, so the pod's disk usage is measured even if it has no storage limits.
     pub disk_pressure: AtomicBool,
-    /// The last measured disk usage in bytes; zero after teardown.
-    pub disk_usage_bytes: AtomicU64,
-    /// Setting this evicts the pod, with this message in its status.
-    pub eviction_message: OnceLock<String>,
+    pub footprint: Mutex<Footprint>,
+    /// Setting this evicts the pod.
+    pub eviction: OnceLock<Eviction>,
     /// The admission rejection, set before the worker starts.
     pub rejection: OnceLock<PodRejection>,
+}
+
+/// What a worker reports for node-pressure eviction.
+#[derive(Clone, Copy, Default)]
+pub struct Footprint {
+    /// The last measured disk usage.
+    pub disk: TreeUsage,
+    pub is_measuring: bool,
+    /// When no container was left, and none would start any more.
+    pub stopped_at: Option<Instant>,
+    pub is_torn_down: bool,
 }
 
 /// The initial state of a pod worker.
@@ -310,8 +321,8 @@ impl Worker {
                 self.state.ips.clone(),
             ));
         }
-        if let Some(message) = self.signals.eviction_message.get() {
-            self.state.eviction_message = Some(message.clone());
+        if self.state.eviction.is_none() {
+            self.state.eviction = self.signals.eviction.get().cloned();
         }
         self.state.disk_pressure = self.signals.disk_pressure.load(Ordering::Acquire);
     }
@@ -367,7 +378,7 @@ impl Worker {
             }
             Outcome::Measured { usage, elapsed } => {
                 self.state.apply_disk_usage(&self.pod, &usage, elapsed, now);
-                self.signals.disk_usage_bytes.store(usage.total(), Ordering::Release);
+                lock(&self.signals.footprint).disk = TreeUsage { bytes: usage.total(), inodes: usage.inodes };
             }
             Outcome::StatusWritten(result) => self.status_sync.apply_result(result, now),
         }
@@ -396,10 +407,10 @@ impl Worker {
             let now = Timestamp::now();
             self.apply_signals();
             let plan = plan(&self.pod, &self.state, now);
-            if plan.clean {
-                self.signals.disk_usage_bytes.store(0, Ordering::Release);
-            }
             if plan.actions.is_empty() {
+                let mut footprint = lock(&self.signals.footprint);
+                (footprint.is_measuring, footprint.is_torn_down) = (self.state.measuring, plan.clean);
+                footprint.stopped_at = footprint.stopped_at.or_else(|| plan.stopped.then(Instant::now));
                 return plan;
             }
             for action in plan.actions {

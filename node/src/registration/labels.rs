@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     path::Path,
 };
 
@@ -13,13 +14,15 @@ use crate::{Error, util::state_files};
 
 const FILE: &str = "flags.json";
 
-/// The label and taint flags of one start.
+/// The label, taint and external IP flags of one start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFlags {
     /// The label keys, without values.
     pub labels: BTreeSet<String>,
     /// `key=value:Effect`
     pub taints: BTreeSet<String>,
+    #[serde(default)]
+    pub external_ips: Vec<IpAddr>,
 }
 
 /// The flags of the previous start, if any, and of this one.
@@ -113,7 +116,7 @@ mod tests {
 
     fn flags(labels: &[&str], taints: &[&str]) -> NodeFlags {
         let set = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
-        NodeFlags { labels: set(labels), taints: set(taints) }
+        NodeFlags { labels: set(labels), taints: set(taints), ..NodeFlags::default() }
     }
 
     #[test]

@@ -19,10 +19,8 @@ use netdata::Dual;
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
-    host::{
-        disk::Disk,
-        info::{meminfo, read},
-    },
+    eviction::{Condition, Pressure},
+    host::info::{meminfo, read},
     image::Image,
     network::NetworkState,
     paths::Paths,
@@ -40,17 +38,12 @@ const STATUS_REPORT_INTERVAL: Duration = Duration::from_secs(300);
 /// The minimum time before undoing another writer's change, so that two nodes with the same name do not fight in a hot
 /// loop.
 const REPAIR_DELAY: Duration = Duration::from_secs(10);
-/// The interval of memory and disk checks.
-pub const PRESSURE_INTERVAL: Duration = Duration::from_secs(10);
-/// Pressure conditions persist this long, or returning pods would bring the pressure straight back.
-const PRESSURE_TRANSITION_PERIOD: Duration = Duration::from_secs(300);
+/// How often the status is compared with the images on the node, which change without notice.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-const MAX_PODS: &str = "110";
 /// Images reported in the status, for image locality scoring.
 const MAX_IMAGES: usize = 50;
-/// Less available memory than this is pressure.
-const MEMORY_PRESSURE_THRESHOLD_BYTES: u64 = 100 << 20;
 
 /// Node properties that are fixed while the agent runs.
 #[derive(Clone, Debug)]
@@ -65,7 +58,7 @@ pub struct NodeProperties {
     pub allocatable: BTreeMap<String, Quantity>,
     pub memory_bytes: i64,
     pub info: NodeSystemInfo,
-    /// The label and taint flags.
+    /// The label, taint and external IP flags.
     pub flags: labels::FlagChange,
     /// The UID of the Node that this agent saw last. If that Node is deleted, its replacement is annotated with it.
     pub previous_uid: Option<String>,
@@ -89,35 +82,6 @@ impl NotReady {
     }
 }
 
-/// The node's pressure conditions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Pressure {
-    pub memory: bool,
-    pub disk: bool,
-}
-
-/// When pressure was last observed.
-#[derive(Clone, Copy, Debug, Default)]
-struct PressureHistory {
-    memory: Option<Instant>,
-    disk: Option<Instant>,
-}
-
-impl PressureHistory {
-    /// Returns the conditions to report, applying the transition period.
-    fn reported(&mut self, pressure: Pressure, now: Instant) -> Pressure {
-        let persists = |last: &mut Option<Instant>, is_true: bool| {
-            *last = if is_true {
-                Some(now)
-            } else {
-                last.filter(|last| now.duration_since(*last) < PRESSURE_TRANSITION_PERIOD)
-            };
-            last.is_some()
-        };
-        Pressure { memory: persists(&mut self.memory, pressure.memory), disk: persists(&mut self.disk, pressure.disk) }
-    }
-}
-
 /// The node's registration and readiness, as last reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegistrationState {
@@ -128,6 +92,7 @@ pub enum RegistrationState {
 }
 
 impl NodeProperties {
+    /// Inspects the host. The caller sets `capacity` and `allocatable`.
     pub fn gather(
         name: &str,
         ips: Dual<IpAddr>,
@@ -147,18 +112,6 @@ impl NodeProperties {
         }
         labels.insert("kubernetes.io/hostname".to_owned(), name.to_owned());
         labels.extend(extra_labels.iter().map(|(key, value)| (key.clone(), value.clone())));
-        let memory = meminfo("MemTotal");
-        let cpus = crate::host::info::cores();
-        let disk = Disk::of(&data_dir).unwrap_or(Disk { used: 0, total: 0 });
-        let quantities = |memory: u64, disk: u64| -> BTreeMap<String, Quantity> {
-            let pairs = [
-                ("cpu", cpus.to_string()),
-                ("memory", format!("{}Ki", memory / 1024)),
-                ("ephemeral-storage", format!("{}Ki", disk / 1024)),
-                ("pods", MAX_PODS.to_owned()),
-            ];
-            pairs.into_iter().map(|(name, value)| (name.to_owned(), Quantity(value))).collect()
-        };
         let release = read("/etc/os-release");
         let pretty = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
         NodeProperties {
@@ -168,9 +121,9 @@ impl NodeProperties {
             labels,
             taints,
             data_dir,
-            capacity: quantities(memory, disk.total),
-            allocatable: quantities(memory.saturating_sub(MEMORY_PRESSURE_THRESHOLD_BYTES), disk.allocatable()),
-            memory_bytes: i64::try_from(memory).unwrap_or(i64::MAX),
+            capacity: BTreeMap::new(),
+            allocatable: BTreeMap::new(),
+            memory_bytes: i64::try_from(meminfo("MemTotal")).unwrap_or(i64::MAX),
             flags: labels::FlagChange::default(),
             previous_uid: None,
             info: NodeSystemInfo {
@@ -188,21 +141,13 @@ impl NodeProperties {
             },
         }
     }
-
-    fn pressure(&self) -> Pressure {
-        let available = meminfo("MemAvailable");
-        Pressure {
-            memory: available > 0 && available < MEMORY_PRESSURE_THRESHOLD_BYTES,
-            disk: Disk::of(&self.data_dir).is_ok_and(|disk| disk.shortfall().is_some()),
-        }
-    }
 }
 
 /// The status as of now. `previous` gives the times of conditions that have not changed. Pure.
 pub fn status(
     properties: &NodeProperties,
     ready: &Result<(), NotReady>,
-    pressure: Pressure,
+    pressure: &Pressure,
     previous: &NodeStatus,
     now: Timestamp,
 ) -> NodeStatus {
@@ -218,14 +163,11 @@ pub fn status(
             last_transition_time: old.and_then(|c| c.last_transition_time.clone()).or(Some(Time(now))),
         }
     };
-    let pressure_condition = |is_true: bool, resource: &str, kind: &str, ok_reason: &str, pressure_reason: &str| {
-        let (reason, message) = if is_true {
-            (pressure_reason, format!("the node has {resource} pressure"))
-        } else {
-            (ok_reason, format!("the node has no {resource} pressure"))
-        };
-        condition(kind, is_true, reason, message)
-    };
+    let pressure_conditions = Condition::ALL.map(|kind| {
+        let is_true = pressure.has(kind);
+        let (reason, _) = kind.reasons(is_true);
+        condition(kind.name(), is_true, reason, kind.message(is_true))
+    });
     let (reason, message) = match ready {
         Ok(()) => ("KubeletReady", "the node is ready for pods".to_owned()),
         Err(cause) => (cause.reason(), cause.to_string()),
@@ -236,35 +178,32 @@ pub fn status(
     };
     let address = |kind: &str, address: String| NodeAddress { type_: kind.to_owned(), address };
     let internal = properties.ips.iter().map(|ip| address("InternalIP", ip.to_string()));
+    let external = properties.flags.current.external_ips.iter().copied().map(external_address);
+    let other_conditions = [
+        condition("NetworkUnavailable", unavailable, network_reason, network_message),
+        condition("Ready", ready.is_ok(), reason, message),
+    ];
     NodeStatus {
-        addresses: Some(internal.chain([address("Hostname", properties.name.clone())]).collect()),
+        addresses: Some(internal.chain(external).chain([address("Hostname", properties.name.clone())]).collect()),
         capacity: Some(properties.capacity.clone()),
         allocatable: Some(properties.allocatable.clone()),
-        conditions: Some(vec![
-            pressure_condition(
-                pressure.memory,
-                "memory",
-                "MemoryPressure",
-                "KubeletHasSufficientMemory",
-                "KubeletHasInsufficientMemory",
-            ),
-            pressure_condition(
-                pressure.disk,
-                "disk",
-                "DiskPressure",
-                "KubeletHasNoDiskPressure",
-                "KubeletHasDiskPressure",
-            ),
-            pressure_condition(false, "PID", "PIDPressure", "KubeletHasSufficientPID", "KubeletHasInsufficientPID"),
-            condition("NetworkUnavailable", unavailable, network_reason, network_message),
-            condition("Ready", ready.is_ok(), reason, message),
-        ]),
+        conditions: Some(pressure_conditions.into_iter().chain(other_conditions).collect()),
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(properties.port) }),
         }),
         node_info: Some(properties.info.clone()),
         ..NodeStatus::default()
     }
+}
+
+fn external_address(ip: IpAddr) -> NodeAddress {
+    NodeAddress { type_: "ExternalIP".to_owned(), address: ip.to_string() }
+}
+
+/// Returns the addresses that `--node-external-ip` had at the previous start, and no longer has.
+fn stale_addresses(flags: &labels::FlagChange) -> Vec<NodeAddress> {
+    let previous = flags.previous.iter().flat_map(|previous| &previous.external_ips);
+    previous.filter(|ip| !flags.current.external_ips.contains(ip)).copied().map(external_address).collect()
 }
 
 /// Whether two statuses are equal, ignoring heartbeat times.
@@ -363,6 +302,7 @@ pub struct StatusLoop {
     pub network: watch::Receiver<NetworkState>,
     pub devices: Arc<Devices>,
     pub runtime: Runtime,
+    pub pressure: watch::Receiver<Pressure>,
     /// Signals a change in `volumesInUse`.
     pub in_use_changed: watch::Receiver<()>,
     /// Publishes what was last reported.
@@ -391,15 +331,25 @@ fn images(mut node_images: Vec<Image>) -> Vec<ContainerImage> {
 
 /// Syncs the Node until dropped.
 pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
-    let StatusLoop { client, mut properties, nodes, mut network, devices, runtime, mut in_use_changed, registration } =
-        status_loop;
+    let StatusLoop {
+        client,
+        mut properties,
+        nodes,
+        mut network,
+        devices,
+        runtime,
+        mut pressure,
+        mut in_use_changed,
+        registration,
+    } = status_loop;
     let mut device_changes = devices.changes();
     let mut changes = nodes.subscribe();
     let mut backoff = BACKOFF_MIN;
     // The status that was last written, and when.
     let mut sent: Option<(NodeStatus, Instant)> = None;
-    let (mut registered, mut history) = (false, PressureHistory::default());
-    let mut pressure_ticks = tokio::time::interval(PRESSURE_INTERVAL);
+    let mut registered = false;
+    let mut removed_addresses = stale_addresses(&properties.flags);
+    let mut resync_ticks = tokio::time::interval(RESYNC_INTERVAL);
     loop {
         heartbeat.beat();
         let observed = nodes.get("", &properties.name);
@@ -418,8 +368,11 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
             Some((status, _)) if observed.is_none() || !conditions_differ(&observed_status, status) => status,
             Some(_) | None => &observed_status,
         };
-        let reported = history.reported(properties.pressure(), Instant::now());
-        let mut current = status(&properties, &ready, reported, before, Timestamp::now());
+        if let Some(addresses) = &observed_status.addresses {
+            removed_addresses.retain(|address| addresses.contains(address));
+        }
+        let reported = pressure.borrow_and_update().clone();
+        let mut current = status(&properties, &ready, &reported, before, Timestamp::now());
         add_devices(&devices.resource_counts(), &mut current);
         let task_runtime = runtime.clone();
         let listed = tokio::task::spawn_blocking(move || task_runtime.images().list().map(images).ok()).await;
@@ -434,6 +387,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
                 !is_equivalent(status, &current)
                     || elapsed >= STATUS_REPORT_INTERVAL
                     || conditions_differ(&observed_status, &current)
+                    || elapsed >= REPAIR_DELAY && !removed_addresses.is_empty()
                     || elapsed >= REPAIR_DELAY && is_overwritten(&observed_status, &current)
             }
         };
@@ -443,7 +397,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
                     register(&client, &properties, &current).await?;
                     save_flags(&mut properties);
                 }
-                patch_status(&client, &properties.name, &current, &observed_status).await
+                patch_status(&client, &properties.name, &current, &observed_status, &removed_addresses).await
             };
             match work.await {
                 Ok(revision) => {
@@ -477,7 +431,8 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
             changed = network.changed() => if changed.is_err() { return },
             Ok(()) = device_changes.changed() => {}
             Ok(()) = in_use_changed.changed() => {}
-            _ = pressure_ticks.tick() => {}
+            Ok(()) = pressure.changed() => {}
+            _ = resync_ticks.tick() => {}
         }
     }
 }
@@ -488,21 +443,25 @@ pub async fn patch_status(
     name: &str,
     status: &NodeStatus,
     observed: &NodeStatus,
+    removed_addresses: &[NodeAddress],
 ) -> Result<u64, client::Error> {
-    let patch = Patch::Strategic(serde_json::json!({"status": status_patch(status, observed)}));
+    let patch = Patch::Strategic(serde_json::json!({"status": status_patch(status, observed, removed_addresses)}));
     let written = client.patch_status::<Node>("", name, &patch).await?;
     Ok(client::object::revision(&written))
 }
 
 /// Builds the status patch, preserving what others added, such as an ExternalIP. Pure.
-fn status_patch(status: &NodeStatus, observed: &NodeStatus) -> serde_json::Value {
+fn status_patch(status: &NodeStatus, observed: &NodeStatus, removed_addresses: &[NodeAddress]) -> serde_json::Value {
     let mut change = serde_json::json!(status);
     let [desired, observed] = [status, observed].map(|status| status.addresses.as_deref().unwrap_or_default());
-    // Addresses merge by type, so several of one type require replacing the whole list.
-    let has_multiple_internal_ips =
-        |all: &[NodeAddress]| all.iter().filter(|address| address.type_ == "InternalIP").count() > 1;
-    if has_multiple_internal_ips(desired) || has_multiple_internal_ips(observed) {
-        let others = observed.iter().filter(|other| desired.iter().all(|address| address.type_ != other.type_));
+    // Addresses merge by type, so several of one type require replacing the whole list, as does removing one.
+    let has_repeated_type = |all: &[NodeAddress]| {
+        desired.iter().any(|own| all.iter().filter(|address| address.type_ == own.type_).count() > 1)
+    };
+    let is_removed = |address: &NodeAddress| removed_addresses.contains(address);
+    if has_repeated_type(desired) || has_repeated_type(observed) || observed.iter().any(is_removed) {
+        let is_foreign = |other: &&NodeAddress| desired.iter().all(|address| address.type_ != other.type_);
+        let others = observed.iter().filter(is_foreign).filter(|other| !is_removed(other));
         let all = desired.iter().chain(others).map(|address| serde_json::json!(address));
         change["addresses"] = all.chain([serde_json::json!({"$patch": "replace"})]).collect();
     }
@@ -515,7 +474,10 @@ mod tests {
 
     fn properties() -> NodeProperties {
         let extra_labels = [("disk".to_owned(), "ssd".to_owned())].into();
-        NodeProperties::gather("n1", IpAddr::from([192, 0, 2, 1]).into(), &extra_labels, Vec::new(), "/".into())
+        let host =
+            NodeProperties::gather("n1", IpAddr::from([192, 0, 2, 1]).into(), &extra_labels, Vec::new(), "/".into());
+        let capacity = BTreeMap::from(["cpu", "pods"].map(|name| (name.to_owned(), Quantity("2".to_owned()))));
+        NodeProperties { allocatable: capacity.clone(), capacity, ..host }
     }
 
     fn at(second: i64) -> Timestamp {
@@ -528,12 +490,13 @@ mod tests {
         let first = status(
             &properties,
             &Err(NotReady::Network("no nft".to_owned())),
-            Pressure::default(),
+            &Pressure::default(),
             &NodeStatus::default(),
             at(1),
         );
-        let second = status(&properties, &Ok(()), Pressure { memory: true, disk: false }, &first, at(2));
-        let third = status(&properties, &Ok(()), Pressure { memory: true, disk: false }, &second, at(3));
+        let pressure = Pressure([Condition::Memory, Condition::Pid].into());
+        let second = status(&properties, &Ok(()), &pressure, &first, at(2));
+        let third = status(&properties, &Ok(()), &pressure, &second, at(3));
         let show = |status: &NodeStatus| -> Vec<(String, String, i64)> {
             let second = |c: &NodeCondition| c.last_transition_time.as_ref().map_or(0, |t| t.0.as_second());
             status.conditions.iter().flatten().map(|c| (c.type_.clone(), c.status.clone(), second(c))).collect()
@@ -546,7 +509,7 @@ mod tests {
         let expected = [
             row("MemoryPressure", "True", 2),
             row("DiskPressure", "False", 1),
-            row("PIDPressure", "False", 1),
+            row("PIDPressure", "True", 2),
             row("NetworkUnavailable", "False", 2),
             row("Ready", "True", 2),
         ];
@@ -556,26 +519,38 @@ mod tests {
     }
 
     #[test]
-    fn pressure_persists_for_transition_period() {
-        let (mut history, start) = (PressureHistory::default(), Instant::now());
-        // (seconds elapsed, pressure observed, pressure reported)
-        for (second, memory, reported) in [
-            (0, false, false),
-            (10, true, true),
-            (20, false, true),
-            (300, true, true),
-            (599, false, true),
-            (600, false, false),
-            (610, false, false),
+    fn external_ips_follow_the_flag() {
+        let status_with = |previous: &[&str], current: &[&str]| {
+            let flags = |ips: &[&str]| labels::NodeFlags {
+                external_ips: ips.iter().map(|ip| ip.parse().expect("an IP")).collect(),
+                ..labels::NodeFlags::default()
+            };
+            let flags = labels::FlagChange { previous: Some(flags(previous)), current: flags(current) };
+            let properties = NodeProperties { flags, ..properties() };
+            let status = status(&properties, &Ok(()), &Pressure::default(), &NodeStatus::default(), at(1));
+            (status, stale_addresses(&properties.flags))
+        };
+        let (v4, v6) = ("198.51.100.1", "2001:db8::1");
+        // (previous flag, current flag, sent)
+        for (previous, current, sent) in [
+            (&[][..], &[v4][..], "192.0.2.1 198.51.100.1 n1"),
+            (&[v4], &[v4, v6], "192.0.2.1 198.51.100.1 2001:db8::1 n1 replace"),
+            (&[v4, v6], &[v4], "192.0.2.1 198.51.100.1 n1 replace"),
+            (&[v4], &[], "192.0.2.1 n1 replace"),
         ] {
-            let found = history.reported(Pressure { memory, disk: false }, start + Duration::from_secs(second));
-            assert_eq!(found, Pressure { memory: reported, disk: false }, "after {second} s");
+            let ((observed, _), (desired, removed)) = (status_with(&[], previous), status_with(previous, current));
+            assert_eq!(sent_addresses(&status_patch(&desired, &observed, &removed)), sent, "{previous:?} {current:?}");
         }
+    }
+
+    fn sent_addresses(patch: &serde_json::Value) -> String {
+        let entries = patch["addresses"].as_array().expect("addresses").iter();
+        entries.filter_map(|it| it.get("address").or(it.get("$patch"))?.as_str()).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
     fn detects_overwritten_fields() {
-        let desired = status(&properties(), &Ok(()), Pressure::default(), &NodeStatus::default(), at(1));
+        let desired = status(&properties(), &Ok(()), &Pressure::default(), &NodeStatus::default(), at(1));
         assert!(!is_overwritten(&desired, &desired));
         let other = NodeAddress { type_: "ExternalIP".into(), address: "198.51.100.1".into() };
         type Change<'a> = &'a dyn Fn(&mut NodeStatus);
@@ -612,11 +587,8 @@ mod tests {
             // One address was removed.
             (&[v4], &[v4, v6, other], "192.0.2.1 198.51.100.1 replace"),
         ] {
-            let change = status_patch(&status(desired), &status(observed));
-            let entries = change["addresses"].as_array().expect("addresses").iter();
-            let entries: Vec<&str> =
-                entries.filter_map(|it| it.get("address").or(it.get("$patch"))?.as_str()).collect();
-            assert_eq!(entries.join(" "), sent, "{desired:?} {observed:?}");
+            let patch = status_patch(&status(desired), &status(observed), &[]);
+            assert_eq!(sent_addresses(&patch), sent, "{desired:?} {observed:?}");
         }
     }
 
@@ -642,6 +614,5 @@ mod tests {
         assert_eq!(properties.labels["disk"], "ssd");
         assert_eq!(properties.labels["kubernetes.io/hostname"], "n1");
         assert!(properties.memory_bytes > 0);
-        assert!(api::meta::quantity::milli(&properties.allocatable["cpu"]) >= 1000);
     }
 }

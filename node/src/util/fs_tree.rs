@@ -139,15 +139,26 @@ fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
 /// Returns a tree's disk usage in bytes, on one filesystem and counting hard links once; `None` if it exceeds the
 /// limits. Concurrent moves may cause undercounting.
 pub fn usage(path: &Path) -> io::Result<Option<u64>> {
+    Ok(measure(path)?.map(|usage| usage.bytes))
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TreeUsage {
+    pub bytes: u64,
+    pub inodes: u64,
+}
+
+/// Like [`usage`], and also counts inodes.
+pub fn measure(path: &Path) -> io::Result<Option<TreeUsage>> {
     usage_within_limits(path, LIMITS)
 }
 
-fn usage_within_limits(path: &Path, remaining: WalkLimits) -> io::Result<Option<u64>> {
+fn usage_within_limits(path: &Path, remaining: WalkLimits) -> io::Result<Option<TreeUsage>> {
     let meta = fs::symlink_metadata(path)?;
-    let mut counter =
-        UsageCounter { device: meta.dev(), bytes: meta.blocks() * 512, remaining, linked: HashSet::new() };
+    let usage = TreeUsage { bytes: meta.blocks() * 512, inodes: 1 };
+    let mut counter = UsageCounter { device: meta.dev(), usage, remaining, linked: HashSet::new() };
     let is_complete = !meta.is_dir() || walk(path, &mut counter)?;
-    Ok(is_complete.then_some(counter.bytes))
+    Ok(is_complete.then_some(counter.usage))
 }
 
 /// A directory visitor.
@@ -254,7 +265,7 @@ impl DirVisitor for GroupOwnership {
 
 struct UsageCounter {
     device: dev_t,
-    bytes: u64,
+    usage: TreeUsage,
     remaining: WalkLimits,
     /// Inodes of hard-linked files already counted.
     linked: HashSet<u64>,
@@ -278,7 +289,8 @@ impl DirVisitor for UsageCounter {
             if meta.dev() != self.device || (meta.nlink() > 1 && !meta.is_dir() && !self.linked.insert(meta.ino())) {
                 continue;
             }
-            self.bytes += meta.blocks() * 512;
+            self.usage.bytes += meta.blocks() * 512;
+            self.usage.inodes += 1;
             if meta.is_dir() {
                 let Some(queued) = self.remaining.queued.checked_sub(1) else { return Ok(None) };
                 self.remaining.queued = queued;

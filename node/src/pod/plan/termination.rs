@@ -32,7 +32,7 @@ pub fn desired(pod: &Pod, state: &PodState, now: Timestamp) -> DesiredState {
 }
 
 /// The grace period in the pod's spec.
-pub(super) fn grace_period(pod: &Pod) -> SignedDuration {
+pub fn grace_period(pod: &Pod) -> SignedDuration {
     let seconds = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
     grace_duration(seconds.unwrap_or(DEFAULT_GRACE_SECONDS))
 }

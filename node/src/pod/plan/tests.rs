@@ -3,7 +3,10 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::pod::state::{Exit, Failure, KillRequest};
+use crate::{
+    eviction::Eviction,
+    pod::state::{Exit, Failure, KillRequest},
+};
 
 mod order;
 mod restart;
@@ -613,7 +616,7 @@ fn evicted_pod_is_killed_immediately() {
     sim.plan();
     sim.image("a").ready().plan();
     assert_eq!(sim.runs("a").plan(), Vec::<String>::new());
-    sim.state.eviction_message = Some("too much".into());
+    sim.state.eviction = Some(Eviction::immediate("too much".into()));
     assert_eq!(sim.plan(), ["event Evicted", "finish Failed", "event Killing", "kill a"]);
     assert_eq!(sim.exits("a", 137).plan(), ["teardown"]);
     let terminal = sim.state.terminal.clone().expect("a terminal state");
@@ -624,8 +627,19 @@ fn evicted_pod_is_killed_immediately() {
     sim.plan();
     sim.image("a").ready().plan();
     assert_eq!(sim.runs("a").stop(9999).plan(), ["event Killing", "term a"]);
-    sim.state.eviction_message = Some("too much".into());
+    sim.state.eviction = Some(Eviction::immediate("too much".into()));
     assert_eq!(sim.at(1).plan(), ["kill a"]);
+}
+
+#[test]
+fn soft_eviction_grants_its_grace_period() {
+    let mut sim = Scenario::new(json!({"containers": [{"name": "a", "image": "x"}]}));
+    sim.plan();
+    sim.image("a").ready().plan();
+    sim.runs("a").state.eviction = Some(Eviction { message: "too much".into(), grace_seconds: 7 });
+    assert_eq!(sim.plan(), ["event Evicted", "finish Failed", "event Killing", "term a"]);
+    assert_eq!((sim.at(6).plan(), sim.wake()), (Vec::new(), Some(7)));
+    assert_eq!(sim.at(7).plan(), ["kill a"]);
 }
 
 #[test]

@@ -312,3 +312,20 @@ fn termination_messages_share_twelve_kibibytes() {
         assert_eq!(message.map(str::len), Some(1754), "{state}");
     }
 }
+
+#[test]
+fn only_node_pressure_makes_a_disruption_target() {
+    let pod = pod(json!({"containers": [{"name": "c", "image": "x"}]}));
+    let node_low = format!("{NODE_LOW_MESSAGE}memory. ");
+    for (message, view, expected) in [
+        (node_low.as_str(), exited(137), true),
+        (node_low.as_str(), running(), false),
+        ("Container c exceeded its local ephemeral storage limit", exited(137), false),
+    ] {
+        let (reason, message) = (Some("Evicted".to_owned()), Some(message.to_owned()));
+        let terminal = Some(TerminalStatus { phase: Phase::Failed, reason, message });
+        let state = PodState { terminal, containers: [("c".to_owned(), view)].into(), ..pod_state() };
+        let found = conditions(&status_json(&pod, &state, 9));
+        assert_eq!(found.iter().any(|it| it == "DisruptionTarget=True:TerminationByKubelet"), expected, "{found:?}");
+    }
+}

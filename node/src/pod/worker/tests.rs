@@ -394,6 +394,7 @@ fn context(
     let (recorder, recording) = Recorder::new(client.clone(), Some("n1".to_owned()));
     tokio::spawn(recording);
     Arc::new(Context {
+        eviction: crate::eviction::EvictionManager::idle(),
         volume_stats: Arc::default(),
         drivers: Arc::default(),
         devices: Arc::new(Devices::new(Paths::new(tmp))),
@@ -616,7 +617,7 @@ async fn a_lost_shim_is_replaced() {
 async fn evicts_pod_on_signal() {
     let fixture = Fixture::new(basic_spec(), |_, _| {});
     fixture.ready().await;
-    fixture.handle.signals.eviction_message.set("the disk is full".to_owned()).expect("set once");
+    fixture.handle.signals.eviction.set(Eviction::immediate("the disk is full".to_owned())).expect("set once");
     fixture.handle.signals.wake.notify_one();
     let status = fixture.status("phase Failed", |s| s["phase"] == "Failed").await;
     assert_eq!((&status["reason"], &status["message"]), (&json!("Evicted"), &json!("the disk is full")));

@@ -1,0 +1,26 @@
+//! Node-pressure eviction, and the resources that a node keeps from its pods.
+//!
+//! The pure core:
+//! - `config`: the flags; `allocatable`: capacity, reservations and the ceiling on all pods
+//! - `pressure`: which thresholds are met, and the node conditions; `victim`: which pod to evict
+//!
+//! The shell:
+//! - `stats`: reads the host; `manager`: observes, plans and reports, whenever the pod manager calls it
+//!
+//! Invariant: nothing here needs an API server or a new thread, since neither may be available under pressure.
+
+mod allocatable;
+mod config;
+mod manager;
+mod pressure;
+mod stats;
+mod victim;
+
+pub use allocatable::{Capacity, NodeResources};
+pub use config::{
+    Amount, Config, DEFAULT_MAX_PODS, Resource, Signal, SoftThreshold, parse_reservation, parse_threshold,
+};
+pub use manager::{EvictionManager, MIN_CHECK_INTERVAL, Plan};
+pub use pressure::{Condition, Observation, Pressure, Scope};
+pub use stats::{HostStats, Stats, capacity};
+pub use victim::{ActivePod, EVICTED, Eviction, NODE_LOW_MESSAGE, PodUsage, is_critical};
