@@ -1,15 +1,18 @@
 //! The host's cgroups, mounts, disks and other kernel interfaces.
 
 pub mod allocator;
+pub mod apparmor;
 pub(crate) mod capabilities;
 pub(crate) mod cgroup;
 pub(crate) mod disk;
 pub mod hugepages;
 pub(crate) mod info;
+pub mod lsm;
 pub mod malloc_trim;
 pub(crate) mod mounts;
 pub(crate) mod net_stats;
 pub mod oom;
 pub(crate) mod project_quota;
 pub(crate) mod pty;
+pub mod selinux;
 pub(crate) mod shutdown;

@@ -22,6 +22,8 @@ pub use state::{Exit, RunState, read_exit, write_exit};
 pub const SANDBOX_FILE: &str = "sandbox.json";
 pub const SOCKET: &str = "shim.sock";
 pub const PID_FILE: &str = "shim.pid";
+/// An empty file from a shim that gives exec'd processes their AppArmor profile. Shims of earlier releases do not.
+pub const APPARMOR_MARKER_FILE: &str = "shim.apparmor";
 /// The log of the shim and libcontainer.
 pub const LOG_FILE: &str = "shim.log";
 /// An annotation in `config.json`: the program name for error messages. The real one may hold a Secret's value.

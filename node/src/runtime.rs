@@ -1,13 +1,14 @@
 //! The container runtime inside the agent: the image store, and one shim process per pod.
 //!
 //! - API: `types`, `error`, `sandbox`, `container`, `exec`, `shim_client`
-//! - OCI config: `oci` (pure), `cdi_edits`, `seccomp`, `user`, `sysctl`, `mount_points`
+//! - OCI config: `oci` (pure), `cdi_edits`, `apparmor`, `seccomp`, `user`, `sysctl`, `mount_points`
 //! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `features`, `sealed_exe`
 //!
 //! Invariants: this process never calls libcontainer, which forks and changes directory; only the single-threaded shims
 //! do. A pod can be recovered from `<run-dir>/pods/<uid>` alone. Paths are built only from strings validated as single
 //! components.
 
+mod apparmor;
 mod cdi_edits;
 mod container;
 mod device_filter;
@@ -66,6 +67,7 @@ struct Inner {
     config: RuntimeConfig,
     images: ImageStore,
     host_features: HostFeatures,
+    apparmor: apparmor::Profiles,
     shim: SealedExe,
     cgroups: CgroupTree,
     events: broadcast::Sender<RuntimeEvent>,
@@ -105,6 +107,7 @@ impl Runtime {
             config,
             images,
             host_features,
+            apparmor: apparmor::Profiles::detect(),
             shim,
             cgroups,
             events,

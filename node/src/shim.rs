@@ -31,7 +31,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 
 use crate::{
     host::cgroup::Cgroups,
-    protocol::{DEV_MOUNTS_FLAG, LOG_FILE, PID_FILE, SANDBOX_FILE, SandboxSpec},
+    protocol::{APPARMOR_MARKER_FILE, DEV_MOUNTS_FLAG, LOG_FILE, PID_FILE, SANDBOX_FILE, SandboxSpec},
 };
 
 /// A shim is small and its pod dies with it, so the OOM killer should pick something else.
@@ -62,6 +62,7 @@ fn run(args: impl Iterator<Item = OsString>) -> io::Result<()> {
     let cgroups = Cgroups::detect()?;
     cgroups.join(&cgroup);
     fs::write(dir.join(PID_FILE), std::process::id().to_string())?;
+    fs::write(dir.join(APPARMOR_MARKER_FILE), "")?;
     // Success or failure is reported in the response to `Ready`.
     let ready = namespaces::set_up(&dir, &spec).map_err(|e| format!("make the pod's namespaces: {e}"));
     server::Server::new(dir, cgroups, errors, ready)?.serve(listener)

@@ -11,6 +11,10 @@ use node::{image::Image, runtime::*, volumes::atomic_writer};
 
 /// Set in the process that `rerun_on_cgroup_v2` starts.
 const CGROUP_V2_ONLY_ENV: &str = "MINIK8S_TEST_CGROUP2_ALONE";
+/// Set in the process that `rerun_with_shared_mounts` starts.
+const SHARED_MOUNTS_ENV: &str = "MINIK8S_TEST_SHARED_MOUNTS";
+/// Set when this test binary runs as a container's command.
+const IN_CONTAINER_ENV: &str = "MINIK8S_TEST_IN_CONTAINER";
 
 fn strings(list: &[&str]) -> Vec<String> {
     list.iter().map(|s| (*s).to_owned()).collect()
@@ -72,6 +76,19 @@ async fn assert_devices_unusable(host: &Host) {
         assert!(!text.contains("opened"), "uid {uid}: {text}");
         assert_eq!(text.matches("usable").count(), 3, "uid {uid}: {text}");
     }
+    // VPNs either create /dev/net/tun or mount the host's.
+    let tun = bind("/dev/net/tun".as_ref(), "/dev/net/tun", Access::Write);
+    for (name, mounts, setup) in
+        [("made", vec![], "mkdir /dev/net; mknod /dev/net/tun c 10 200;"), ("mounted", vec![tun], "")]
+    {
+        let spec = ContainerSpec {
+            name: name.into(),
+            mounts,
+            log_path: host.dir.join(format!("logs/nodes-1/{name}.log")),
+            ..host.container("nodes-1", &format!("{setup} exec 3<>/dev/net/tun && echo opened"))
+        };
+        assert_eq!(host.output(&spec).await.1, "opened", "{name}");
+    }
     host.runtime.remove_sandbox("nodes-1").await.unwrap();
     host.assert_gone("nodes-1");
     host.runtime.remove_node_resources().unwrap();
@@ -84,14 +101,26 @@ async fn device_nodes_are_unusable() {
 
 /// Re-executes a test with only cgroup v2 mounted, as on current distributions. Returns whether this is that run.
 fn rerun_on_cgroup_v2(test: &str) -> bool {
-    if std::env::var_os(CGROUP_V2_ONLY_ENV).is_some() {
+    // The options of a cgroup2 mount apply to the whole machine, so repeat the current ones.
+    let setup = "options=$(findmnt -nf -t cgroup2 -o FS-OPTIONS); umount -R /sys/fs/cgroup/* 2>/dev/null; \
+                 mount -t cgroup2 -o \"${options:-rw}\" cgroup2 /sys/fs/cgroup";
+    rerun_in_mount_namespace(test, CGROUP_V2_ONLY_ENV, setup)
+}
+
+/// Re-executes a test with all mounts shared, as under systemd, but not with the machine's. Returns whether this is
+/// that run.
+fn rerun_with_shared_mounts(test: &str) -> bool {
+    rerun_in_mount_namespace(test, SHARED_MOUNTS_ENV, "mount --make-rshared /")
+}
+
+fn rerun_in_mount_namespace(test: &str, variable: &str, setup: &str) -> bool {
+    if std::env::var_os(variable).is_some() {
         return true;
     }
-    let script = "umount -R /sys/fs/cgroup/* 2>/dev/null; mount -t cgroup2 cgroup2 /sys/fs/cgroup && \
-                  exec \"$0\" --exact \"$1\" --nocapture";
+    let script = &format!("{setup} && exec \"$0\" --exact \"$1\" --nocapture");
     let mut run = Command::new("unshare");
     run.args(["-m", "--propagation", "private", "sh", "-c", script]).arg(std::env::current_exe().unwrap()).arg(test);
-    let status = run.env(CGROUP_V2_ONLY_ENV, "1").status().unwrap();
+    let status = run.env(variable, "1").status().unwrap();
     assert!(status.success(), "{status}");
     false
 }
@@ -598,4 +627,199 @@ async fn delivers_and_reports_realtime_signals() {
     assert_eq!((exit.code, exit.signal), (128 + 37, Some(37)));
     host.runtime.remove_sandbox("signals").await.unwrap();
     host.assert_gone("signals");
+}
+
+/// Returns the lines of the mount table for /dev, /sys and the test's directory. Mounts of other tests come and go.
+fn mount_table(host: &Host) -> Vec<String> {
+    let is_watched = |line: &&str| {
+        let point = std::path::Path::new(line.split(' ').nth(4).unwrap());
+        point.starts_with("/dev") || point.starts_with("/sys") || point.starts_with(&host.dir)
+    };
+    fs::read_to_string("/proc/self/mountinfo").unwrap().lines().filter(is_watched).map(str::to_owned).collect()
+}
+
+fn mount_tmpfs(dir: &std::path::Path) {
+    fs::create_dir_all(dir).unwrap();
+    nix::mount::mount(Some("tmpfs"), dir, Some("tmpfs"), nix::mount::MsFlags::empty(), None::<&str>).unwrap();
+}
+
+fn privileged() -> Security {
+    Security { privileged: true, ..Default::default() }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn storage_driver_restarts_without_leaking_mounts() {
+    use Propagation::{Bidirectional, HostToContainer};
+    use nix::sys::stat::{Mode, SFlag, makedev, mknod};
+    if !rerun_with_shared_mounts("storage_driver_restarts_without_leaking_mounts") {
+        return;
+    }
+    let host = host("driver").await;
+    // `dev` stands in for the host's /dev, in which the runtime would create the termination log's mount point.
+    let [dev, pods, termination_log] = ["dev", "pods", "termination-log"].map(|name| host.dir.join(name));
+    mount_tmpfs(&dev);
+    mknod(&dev.join("null"), SFlag::S_IFCHR, Mode::from_bits_truncate(0o666), makedev(1, 3)).unwrap();
+    fs::create_dir_all(pods.join("volume")).unwrap();
+    let pods_mount = Mount { propagation: Bidirectional, ..bind(&pods, "/pods", Access::Write) };
+    let before = mount_table(&host);
+    // The first start and five restarts, by the propagation of /dev and /sys.
+    let starts = [Propagation::None, HostToContainer, Bidirectional].repeat(2);
+    for (start, propagation) in starts.into_iter().enumerate() {
+        let uid = format!("driver-{start}");
+        host.runtime.create_sandbox(&SandboxSpec { host_ipc: true, ..host.sandbox(&uid) }).await.unwrap();
+        fs::write(&termination_log, "").unwrap();
+        let driver = ContainerSpec {
+            security: privileged(),
+            mounts: vec![
+                pods_mount.clone(),
+                Mount { propagation, ..bind(&dev, "/dev", Access::Write) },
+                Mount { propagation, ..bind("/sys".as_ref(), "/sys", Access::Write) },
+                bind(&termination_log, "/dev/termination-log", Access::Write),
+            ],
+            ..host.container(&uid, "mount -t tmpfs volume /pods/volume && touch /pods/volume/data")
+        };
+        // Its mounts on the runtime's own bind mounts stay in the container.
+        let sidecar = ContainerSpec {
+            name: "sidecar".into(),
+            security: privileged(),
+            mounts: vec![pods_mount.clone()],
+            ..host.container(&uid, "mount -t tmpfs cache /dev/shm")
+        };
+        for spec in [driver, sidecar] {
+            let (exit, text) = host.output(&spec).await;
+            assert_eq!(exit.code, 0, "{text}");
+        }
+        assert!(pods.join("volume/data").exists(), "the driver's volume reaches the host");
+        nix::mount::umount(&pods.join("volume")).unwrap();
+        host.runtime.remove_sandbox(&uid).await.unwrap();
+        fs::remove_file(&termination_log).unwrap();
+        assert_eq!(mount_table(&host), before, "{propagation:?}");
+    }
+    nix::mount::umount(&dev).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refuses_bidirectional_mount_of_private_host_mount() {
+    if !rerun_with_shared_mounts("refuses_bidirectional_mount_of_private_host_mount") {
+        return;
+    }
+    let host = host("private").await;
+    host.runtime.create_sandbox(&host.sandbox("private")).await.unwrap();
+    let (disk, link, none) = (host.dir.join("a disk"), host.dir.join("link"), None::<&str>);
+    mount_tmpfs(&disk);
+    nix::mount::mount(none, &disk, none, nix::mount::MsFlags::MS_PRIVATE, none).unwrap();
+    fs::create_dir(disk.join("pods")).unwrap();
+    std::os::unix::fs::symlink(disk.join("pods"), &link).unwrap();
+    let spec = ContainerSpec {
+        security: privileged(),
+        mounts: vec![Mount { propagation: Propagation::Bidirectional, ..bind(&link, "/pods", Access::Write) }],
+        ..host.container("private", "true")
+    };
+    let result = host.runtime.create_container(&spec).await;
+    nix::mount::umount(&disk).unwrap();
+    let Err(Error::Io { source, .. }) = result else { panic!("{result:?}") };
+    let expected = format!("mounted on {}, which is not a shared mount", disk.display());
+    assert!(source.to_string().contains(&expected), "{source}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn privileged_container_gets_the_hosts_cgroup2_mount() {
+    if !rerun_on_cgroup_v2("privileged_container_gets_the_hosts_cgroup2_mount") {
+        return;
+    }
+    let host = host("nsdelegate").await;
+    host.runtime.create_sandbox(&host.sandbox("nsdelegate")).await.unwrap();
+    let spec = ContainerSpec { security: privileged(), ..host.container("nsdelegate", "cat /proc/self/mountinfo") };
+    // The type, source and options. The source tells a bind mount from a new one, even on a host without options.
+    let filesystem = |table: &str| {
+        let line = table.lines().rfind(|line| line.contains(" /sys/fs/cgroup ")).unwrap();
+        line.split_once(" - ").unwrap().1.to_owned()
+    };
+    let before = filesystem(&fs::read_to_string("/proc/self/mountinfo").unwrap());
+    assert_eq!(filesystem(&host.output(&spec).await.1), before);
+}
+
+/// Makes system calls whose invalid arguments keep them from having an effect, and checks which the filter refuses.
+fn assert_default_filter_errors() {
+    use nix::{errno::Errno, libc};
+    let (alg, vsock) = (i64::from(libc::AF_ALG), i64::from(libc::AF_VSOCK));
+    for (name, number, first_argument, expected) in [
+        ("a future call", 600, 0, Errno::ENOSYS),
+        ("clone3", libc::SYS_clone3, 0, Errno::ENOSYS),
+        ("keyctl", libc::SYS_keyctl, -1, Errno::EPERM),
+        ("setns", libc::SYS_setns, -1, Errno::EPERM),
+        ("vmsplice", libc::SYS_vmsplice, -1, Errno::EINVAL),
+        ("AF_INET", libc::SYS_socket, i64::from(libc::AF_INET), Errno::EINVAL),
+        ("AF_XDP", libc::SYS_socket, i64::from(libc::AF_XDP), Errno::EINVAL),
+        ("AF_ALG", libc::SYS_socket, alg, Errno::EPERM),
+        ("AF_ALG with high bits", libc::SYS_socket, (1 << 32) | alg, Errno::EPERM),
+        ("AF_VSOCK", libc::SYS_socket, vsock, Errno::EPERM),
+        ("clone", libc::SYS_clone, i64::from(libc::CLONE_THREAD), Errno::EINVAL),
+        ("clone of a namespace", libc::SYS_clone, i64::from(libc::CLONE_THREAD | libc::CLONE_NEWUSER), Errno::EPERM),
+    ] {
+        // SAFETY: the kernel rejects each call for its arguments, none of which is a valid pointer.
+        let result = unsafe { libc::syscall(number, first_argument, -1i64, 0i64, -1i64, 0i64) };
+        assert_eq!(Errno::result(result), Err(expected), "{name}");
+    }
+}
+
+#[test]
+fn default_seccomp_filter_tells_denied_calls_from_unknown_ones() {
+    if std::env::var_os(IN_CONTAINER_ENV).is_some() {
+        return assert_default_filter_errors();
+    }
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let host = host("syscalls").await;
+        host.runtime.create_sandbox(&host.sandbox("syscalls")).await.unwrap();
+        // This binary is static, so it runs in any image.
+        let script = "/test --exact default_seccomp_filter_tells_denied_calls_from_unknown_ones";
+        let spec = ContainerSpec {
+            env: vec![(IN_CONTAINER_ENV.to_owned(), "1".to_owned())],
+            mounts: vec![bind(&std::env::current_exe().unwrap(), "/test", Access::Read)],
+            ..host.container("syscalls", script)
+        };
+        let (_, text) = host.output(&spec).await;
+        assert!(text.contains("ok. 1 passed"), "{text}");
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn masks_the_power_meters() {
+    let host = host("powercap").await;
+    host.runtime.create_sandbox(&host.sandbox("powercap")).await.unwrap();
+    // Stands in for the meters, which virtual machines lack.
+    let devices = host.dir.join("devices");
+    for name in ["powercap", "thermal"] {
+        fs::create_dir_all(devices.join(name))
+            .and_then(|()| fs::write(devices.join(name).join("value"), name))
+            .unwrap();
+    }
+    let spec = ContainerSpec {
+        mounts: vec![bind(&devices, "/sys/devices/virtual", Access::Read)],
+        ..host.container("powercap", "cat /sys/devices/virtual/*/value 2>/dev/null")
+    };
+    assert_eq!(host.output(&spec).await.1, "thermal");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_process_starts_without_its_apparmor_profile() {
+    let host = host("apparmor").await;
+    host.runtime.create_sandbox(&host.sandbox("apparmor")).await.unwrap();
+    let plain = host.container("apparmor", "exec sleep 1000");
+    let security = Security { apparmor: AppArmor::Localhost("not-loaded".to_owned()), ..Default::default() };
+    let confined = ContainerSpec { name: "confined".into(), security, ..plain.clone() };
+    let result = host.runtime.create_container(&confined).await;
+    assert!(matches!(result, Err(Error::Io { operation: "apply the AppArmor profile of", .. })), "{result:?}");
+    // An exec'd process takes the profile from its container's config.
+    let id = host.run(&plain).await;
+    let pod_dir = host.dir.join("run/pods/apparmor");
+    let config_file = pod_dir.join("containers").join(id.local_name()).join("config.json");
+    let mut config: serde_json::Value = serde_json::from_slice(&fs::read(&config_file).unwrap()).unwrap();
+    config["process"]["apparmorProfile"] = "not-loaded".into();
+    fs::write(&config_file, config.to_string()).unwrap();
+    let error = host.runtime.exec_sync(&id, &strings(&["true"]), DEADLINE).await.unwrap_err();
+    assert!(error.to_string().contains("apply the AppArmor profile \"not-loaded\""), "{error}");
+    // Under a shim of an earlier release, containers start as they did then.
+    fs::remove_file(pod_dir.join("shim.apparmor")).unwrap();
+    host.run(&confined).await;
 }

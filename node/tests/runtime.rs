@@ -478,7 +478,7 @@ async fn mounts_honor_access_modes() {
             mount(&shared, "/ro", Access::Read, Propagation::HostToContainer),
             mount(&shared, "/all", Access::RecursiveRead, Propagation::None),
             mount(&config, "/etc/passwd", Access::Read, Propagation::None),
-            mount(&config, "/new/file", Access::Write, Propagation::Bidirectional),
+            mount(&config, "/new/file", Access::Write, Propagation::None),
         ],
         ..host.container("u11", "echo x > /made/on/the/way/a; cat /ro/a; (echo y > /ro/b) 2>/dev/null || echo read-only; \
              cat /etc/passwd; echo; echo changed > /new/file; (echo z > /etc/passwd) 2>/dev/null || echo read-only-file; \
@@ -516,7 +516,7 @@ async fn mounting_host_dev_does_not_modify_it() {
     let spec = ContainerSpec {
         mounts: vec![
             mount(&termination_log, "/dev/termination-log", Propagation::None),
-            mount(&dev, "/dev", Propagation::Bidirectional),
+            mount(&dev, "/dev", Propagation::HostToContainer),
         ],
         ..host.container("u14", "ls /dev; echo x >/dev/null; echo new >/dev/sda; echo last >/dev/termination-log")
     };

@@ -3,7 +3,10 @@
 use std::{
     ffi::OsString,
     fs, io,
-    os::{fd::OwnedFd, unix::ffi::OsStringExt},
+    os::{
+        fd::{AsRawFd, OwnedFd},
+        unix::ffi::OsStringExt,
+    },
     path::{Path, PathBuf},
 };
 
@@ -41,6 +44,23 @@ fn open_no_xdev(point: &Path) -> nix::Result<OwnedFd> {
     let (dir, name) = point.parent().zip(point.file_name()).ok_or(Errno::EINVAL)?;
     let dir = openat2(AT_FDCWD, dir, open_options(ResolveFlag::RESOLVE_NO_SYMLINKS))?;
     openat2(dir, name, open_options(ResolveFlag::RESOLVE_NO_XDEV))
+}
+
+/// Returns the mount point of the mount that holds `path`, unless that mount is shared. Only a shared mount passes new
+/// mounts on to its copies in other namespaces, and receives theirs.
+pub fn unshared_mount_of(path: &Path) -> io::Result<Option<PathBuf>> {
+    let file = openat2(AT_FDCWD, path, OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC))?;
+    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
+    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:")).unwrap_or_default().trim();
+    let table = fs::read("/proc/self/mountinfo")?;
+    let mut rows = table.split(|b| *b == b'\n').map(|line| line.split(|b| *b == b' ').collect::<Vec<_>>());
+    match rows.find(|fields| fields[0] == id.as_bytes()).as_deref() {
+        Some([_, _, _, _, point, _, rest @ ..]) => {
+            let mut tags = rest.iter().take_while(|field| **field != b"-");
+            Ok((!tags.any(|tag| tag.starts_with(b"shared:"))).then(|| unescape(point)))
+        }
+        _ => Err(io::Error::other("its mount is not in /proc/self/mountinfo")),
+    }
 }
 
 /// Unmounts everything at or below `dir`, newest first.

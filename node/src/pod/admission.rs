@@ -10,7 +10,9 @@ use k8s_openapi::{
 };
 use shared::resources::{self, Resources};
 
+use super::spec::{needs_selinux_label, requires_apparmor};
 use crate::{
+    host::lsm::SecurityModules,
     runtime::sysctl::{self, AllowedSysctls, HostNamespaces},
     util::pod_object::{containers, is_terminal},
 };
@@ -19,9 +21,13 @@ use crate::{
 pub type PodRejection = (&'static str, String);
 
 /// Rejects pods with settings that would otherwise be silently ignored.
-pub fn rejection(pod: &Pod, allowed: &AllowedSysctls) -> Option<PodRejection> {
+pub fn rejection(pod: &Pod, allowed: &AllowedSysctls, modules: SecurityModules) -> Option<PodRejection> {
     let spec = pod.spec.as_ref()?;
-    check_os(spec).or_else(|| check_sysctls(spec, allowed)).or_else(|| check_app_armor(spec)).map(rejected)
+    check_os(spec)
+        .or_else(|| check_sysctls(spec, allowed))
+        .or_else(|| check_apparmor(pod, modules))
+        .or_else(|| check_selinux(pod, modules))
+        .map(rejected)
 }
 
 /// Rejects a pod whose node selector or affinity does not match. Started pods are not rechecked.
@@ -144,15 +150,16 @@ fn check_sysctls(spec: &PodSpec, allowed: &AllowedSysctls) -> Option<PodRejectio
         .map(|message| ("SysctlForbidden", message))
 }
 
-/// Rejects `Localhost` AppArmor profiles; `RuntimeDefault` is accepted and applies none. A container's profile
-/// overrides the pod's.
-fn check_app_armor(spec: &PodSpec) -> Option<PodRejection> {
-    let pod_profile = spec.security_context.as_ref().and_then(|s| s.app_armor_profile.as_ref());
-    let confined = containers(spec).any(|container| {
-        let container_profile = container.security_context.as_ref().and_then(|s| s.app_armor_profile.as_ref());
-        container_profile.or(pod_profile).is_some_and(|profile| profile.type_ == "Localhost")
-    });
-    confined.then(|| ("AppArmor", "Cannot enforce AppArmor: this node has no profiles".to_owned()))
+/// As in the kubelet, a profile that is not loaded yet is no reason to reject: the container waits for it.
+fn check_apparmor(pod: &Pod, modules: SecurityModules) -> Option<PodRejection> {
+    let reason = modules.apparmor.unavailable_reason().filter(|_| requires_apparmor(pod))?;
+    Some(("AppArmor", format!("Cannot enforce AppArmor: {reason}")))
+}
+
+fn check_selinux(pod: &Pod, modules: SecurityModules) -> Option<PodRejection> {
+    let reason = modules.selinux.label_refusal()?;
+    let container = containers(pod.spec.as_ref()?).find(|container| needs_selinux_label(pod, container))?;
+    Some(("SELinux", format!("Cannot enforce seLinuxOptions of container {}: {reason}", container.name)))
 }
 
 #[cfg(test)]
@@ -160,6 +167,32 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::host::{apparmor::Status, selinux::Mode};
+
+    #[test]
+    fn rejects_confinement_that_the_host_cannot_enforce() {
+        let profile = |kind: &str| json!({"appArmorProfile": {"type": kind}});
+        let label = || json!({"seLinuxOptions": {"level": "s0:c1,c2"}});
+        for (context, apparmor, selinux, expected) in [
+            (json!({}), Status::Disabled, Mode::Enforcing, None),
+            (profile("Unconfined"), Status::Disabled, Mode::Disabled, None),
+            (profile("RuntimeDefault"), Status::Disabled, Mode::Disabled, Some("AppArmor")),
+            (profile("RuntimeDefault"), Status::ParserMissing, Mode::Disabled, Some("AppArmor")),
+            (profile("Localhost"), Status::Disabled, Mode::Disabled, Some("AppArmor")),
+            (profile("Localhost"), Status::Enabled, Mode::Disabled, None),
+            (label(), Status::Disabled, Mode::Disabled, None),
+            (label(), Status::Disabled, Mode::Permissive, None),
+            (label(), Status::Disabled, Mode::Enforcing, Some("SELinux")),
+        ] {
+            let on_pod = json!({"securityContext": context, "containers": [{"name": "c"}]});
+            let on_init = json!({"containers": [], "initContainers": [{"name": "i", "securityContext": context}]});
+            for spec in [on_pod, on_init] {
+                let pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+                let rejected = rejection(&pod, &AllowedSysctls::default(), SecurityModules { apparmor, selinux });
+                assert_eq!(rejected.map(|(reason, _)| reason), expected, "{spec} {apparmor:?} {selinux:?}");
+            }
+        }
+    }
 
     #[test]
     fn rejects_pod_that_does_not_fit() {

@@ -209,7 +209,8 @@ fn capped_by_eviction(grace: SignedDuration, state: &PodState) -> SignedDuration
 /// Fails a rejected or evicted pod, with an event.
 fn reject_or_evict(pod: &Pod, state: &PodState, plan: &mut Plan) -> Option<TerminalStatus> {
     // A pod that is already running is not re-admitted.
-    let find_rejection = || admission::rejection(pod, &state.sysctls).or_else(|| state.rejection.clone());
+    let find_rejection =
+        || admission::rejection(pod, &state.sysctls, state.security_modules).or_else(|| state.rejection.clone());
     let rejection = if state.sandbox == Step::Done { None } else { find_rejection() };
     let (reason, message) = match (rejection, &state.eviction) {
         (Some(rejection), _) => rejection,

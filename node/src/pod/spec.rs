@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use nix::sys::signal::Signal;
 pub use resources::{container_cgroup, container_limits, effective_resources, pod_cgroup, same_resources};
 use resources::{oom_score, qos_of};
+pub(super) use security::{needs_selinux_label, requires_apparmor};
 use security::{security, user};
 
 use crate::{
@@ -93,7 +94,7 @@ pub fn container(pod: &Pod, container: &Container, inputs: ContainerInputs) -> R
         mounts: inputs.mounts,
         edits: inputs.devices.edits,
         user: user(spec, container),
-        security: security(spec, container, &inputs.paths)?,
+        security: security(pod, container, &inputs.paths)?,
         resources: container_cgroup(pod, container),
         oom_score_adj: Some(oom_score(pod, container, inputs.node_memory_bytes)),
         tty: container.tty.unwrap_or(false),

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     eviction::Eviction,
+    host::lsm::SecurityModules,
     runtime::{Resources, sysctl::AllowedSysctls},
 };
 
@@ -410,6 +411,7 @@ pub struct PodState {
     pub ips: Vec<IpAddr>,
     /// Allowed unsafe sysctls.
     pub sysctls: AllowedSysctls,
+    pub security_modules: SecurityModules,
     pub teardown: Step,
     /// The limits applied to the pod's cgroup.
     pub cgroup: Option<Resources>,

@@ -43,6 +43,7 @@ use super::{
 use crate::{
     context::{Context, STARTUP_PERMIT_TIMEOUT},
     eviction::Eviction,
+    host::lsm::SecurityModules,
     probe::{ProbeSpec, Report},
     runtime::{ContainerId, RunState, SandboxState},
     util::{fs_tree::TreeUsage, pod_object::is_static},
@@ -250,6 +251,7 @@ impl Worker {
         state.started_at.get_or_insert(now);
         state.rejection = signals.rejection.get().cloned();
         state.sysctls.clone_from(&context.sysctls);
+        state.security_modules = SecurityModules::detect();
         let has_leftovers = seed.runtime_pod.is_none()
             || runtime_pod.is_sandbox_alive
             || !runtime_pod.containers.is_empty()

@@ -220,6 +220,12 @@ impl CdiMount {
         if kind == "bind" && !options.iter().any(is_bind_option) {
             options.push("rbind".to_owned());
         }
+        let is_propagation =
+            |option: &String| matches!(option.trim_start_matches('r'), "private" | "slave" | "shared" | "unbindable");
+        // Beside a Bidirectional mount, a bind mount would otherwise stay shared with the host.
+        if kind == "bind" && !options.iter().any(is_propagation) {
+            options.push("rprivate".to_owned());
+        }
         json!({"destination": self.container_path, "type": kind, "source": self.host_path, "options": options})
     }
 }
@@ -263,7 +269,8 @@ mod tests {
         let expected = json!({
             "process": {"env": ["PATH=/bin", "GPU=0"], "user": {"uid": 0, "additionalGids": [7, 44]}},
             "mounts": [{"destination": "/proc"},
-                {"destination": "/lib/gpu.so", "type": "bind", "source": "/usr/lib/gpu.so", "options": ["ro", "rbind"]}],
+                {"destination": "/lib/gpu.so", "type": "bind", "source": "/usr/lib/gpu.so",
+                    "options": ["ro", "rbind", "rprivate"]}],
             "linux": {
                 "devices": [{"path": "/dev/gpu0", "type": "c", "major": 195, "minor": 3, "fileMode": 0o640, "uid": 0, "gid": 44}],
                 "resources": {"devices": [{"allow": false, "access": "rwm"},

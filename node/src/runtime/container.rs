@@ -12,7 +12,7 @@ use nix::mount::MsFlags;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Error, Runtime, Seccomp,
+    Error, Runtime, Seccomp, Security,
     device_filter::{DeviceGuard, attach_filter},
     features::host_devices,
     mount_points, oci, rootfs,
@@ -22,10 +22,10 @@ use super::{
     user,
 };
 use crate::{
-    host::{self, mounts},
+    host::{self, mounts, selinux},
     image::{Image, LeaseHolder, Root},
     paths::component,
-    protocol::{Create, Exit, Request, RunState, SandboxSpec, ShimResponse, read_exit},
+    protocol::{APPARMOR_MARKER_FILE, Create, Exit, Request, RunState, SandboxSpec, ShimResponse, read_exit},
 };
 
 /// The limit on the `VOLUME` paths taken from an image's config. Images declare a handful.
@@ -141,8 +141,13 @@ impl Runtime {
         let invalid = |message: String| Error::Invalid { subject: id.to_string(), message };
         let profile = match &spec.security.seccomp {
             Seccomp::Profile(path) => Some(seccomp::read(path).map_err(Error::io("read the seccomp profile", path))?),
-            Seccomp::RuntimeDefault | Seccomp::Unconfined => None,
+            Seccomp::Unspecified | Seccomp::RuntimeDefault | Seccomp::Unconfined => None,
         };
+        let apparmor_profile = self.apply_security_modules(id, &spec.security)?;
+        for mount in &spec.mounts {
+            let checked = mount_points::check_propagation(mount);
+            checked.map_err(Error::io("set mountPropagation: Bidirectional for", &mount.host_path))?;
+        }
         let bundle = self.bundle(id);
         let target = bundle.join("rootfs");
         fs::create_dir_all(&target).map_err(Error::io("create directory", &target))?;
@@ -207,11 +212,31 @@ impl Runtime {
             devices: &devices,
             volumes: &volumes,
             profile: profile.as_ref(),
+            apparmor_profile: apparmor_profile.as_deref(),
             target_pid,
         })
         .map_err(invalid)?;
         spec.edits.apply(&nodes, &mut config).map_err(invalid)?;
         write_json(&bundle.join("config.json"), &config)
+    }
+
+    /// Returns the container's AppArmor profile, or fails if the host cannot confine the container as it asks. Admission
+    /// does not see ephemeral containers that are added to a running pod.
+    fn apply_security_modules(&self, id: &ContainerId, security: &Security) -> Result<Option<String>, Error> {
+        // A pod that an earlier release admitted and started keeps restarting its containers as it did then.
+        if !self.pod_dir(&id.pod_uid).join(APPARMOR_MARKER_FILE).exists() {
+            if security.apparmor.is_required() || security.needs_selinux_label {
+                tracing::warn!(container = %id, "the pod's shim is of an earlier release; recreate the pod to apply appArmorProfile and seLinuxOptions");
+            }
+            return Ok(None);
+        }
+        if security.needs_selinux_label
+            && let Some(reason) = selinux::mode().label_refusal()
+        {
+            let message = format!("cannot apply seLinuxOptions: {reason}");
+            return Err(Error::Invalid { subject: id.to_string(), message });
+        }
+        self.inner.apparmor.prepare(security).map_err(Error::io("apply the AppArmor profile of", &id.name))
     }
 
     pub async fn start(&self, id: &ContainerId) -> Result<(), Error> {

@@ -22,15 +22,16 @@ pub enum DeviceGuard {
 }
 
 /// Character devices that every container has, by major and minor number; without a minor, all of them.
-const DEFAULT_DEVICES: [(u32, Option<u32>); 8] = [
-    (1, Some(3)), // null
-    (1, Some(5)), // zero
-    (1, Some(7)), // full
-    (1, Some(8)), // random
-    (1, Some(9)), // urandom
-    (5, Some(0)), // tty
-    (5, Some(2)), // ptmx
-    (136, None),  // pts/*
+const DEFAULT_DEVICES: [(u32, Option<u32>); 9] = [
+    (1, Some(3)),    // null
+    (1, Some(5)),    // zero
+    (1, Some(7)),    // full
+    (1, Some(8)),    // random
+    (1, Some(9)),    // urandom
+    (5, Some(0)),    // tty
+    (5, Some(2)),    // ptmx
+    (10, Some(200)), // net/tun, for VPNs; creating an interface needs CAP_NET_ADMIN
+    (136, None),     // pts/*
 ];
 
 const BPF_PROG_LOAD: libc::c_int = 5;
@@ -243,7 +244,8 @@ mod tests {
             ((write, character, 5, 2), 1),
             ((read, character, 1, 1), 0),
             ((read, character, 1, 11), 0),
-            ((read, character, 10, 200), 0),
+            ((read | write, character, 10, 200), 1),
+            ((read, character, 10, 229), 0),
             ((read, block, 1, 3), 0),
             ((read, block, 7, 0), 0),
             ((read | write, character, 195, 0), 1),

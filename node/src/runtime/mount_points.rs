@@ -13,8 +13,11 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, readlinkat};
 
 use super::oci::normalize_path;
-use super::types::{Access, Mount};
-use crate::{host::mounts::MOUNT_POINT_MARK, image::Root};
+use super::types::{Access, Mount, Propagation};
+use crate::{
+    host::mounts::{MOUNT_POINT_MARK, unshared_mount_of},
+    image::Root,
+};
 
 /// Bounds path resolution, and thus symlink loops.
 const MAX_RESOLVE_STEPS: usize = 255;
@@ -53,6 +56,18 @@ pub fn resolve_mounts(root: &Root, mounts: &[Mount]) -> Result<Vec<Mount>, Strin
         }
     }
     Ok(resolved_mounts)
+}
+
+/// Fails for a Bidirectional mount that would pass nothing on to the host.
+pub fn check_propagation(mount: &Mount) -> io::Result<()> {
+    if mount.propagation != Propagation::Bidirectional {
+        return Ok(());
+    }
+    let Some(point) = unshared_mount_of(&mount.host_path)? else { return Ok(()) };
+    let point = point.display();
+    Err(io::Error::other(format!(
+        "it is mounted on {point}, which is not a shared mount; run `mount --make-rshared {point}` on the node"
+    )))
 }
 
 /// Creates a working directory inside a writable volume. Start reports any failure.
@@ -128,7 +143,7 @@ mod tests {
         let image = tempfile::tempdir().expect("a directory");
         let root = Root::open(image.path()).expect("a root");
         std::os::unix::fs::symlink("/", image.path().join("top")).expect("a link");
-        let (host_path, propagation) = (image.path().to_owned(), super::super::types::Propagation::None);
+        let (host_path, propagation) = (image.path().to_owned(), Propagation::None);
         let mount = Mount { host_path, container_path: "/top".into(), access: Access::Write, propagation };
         assert_eq!(resolve_mounts(&root, &[mount]).map(drop), Err("a volume cannot be mounted at /".to_owned()));
         std::os::unix::fs::symlink("/etc", image.path().join("dev")).expect("a link");
@@ -140,7 +155,7 @@ mod tests {
         for (access, is_created) in [(Access::Write, true), (Access::Read, false)] {
             let volume = tempfile::tempdir().expect("a directory");
             let (host_path, container_path) = (volume.path().to_owned(), "/work".into());
-            let propagation = super::super::types::Propagation::None;
+            let propagation = Propagation::None;
             make_working_dir(&[Mount { host_path, container_path, access, propagation }], Path::new("/work/a/b"));
             assert_eq!(volume.path().join("a/b").is_dir(), is_created);
         }

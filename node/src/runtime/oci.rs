@@ -1,6 +1,7 @@
 //! Builds a container's OCI runtime config without I/O.
 
 mod cgroups;
+mod mounts;
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Component, Path, PathBuf};
@@ -13,13 +14,13 @@ use super::{
     features::{HostDevice, HostFeatures},
     seccomp,
     security::{Seccomp, Security},
-    types::{Access, ContainerSpec, Propagation},
+    types::{ContainerSpec, Propagation},
     user::User,
 };
 use crate::{
     host::capabilities,
     image::ImageConfig,
-    protocol::{DEV_MOUNTS_FLAG, NAMESPACES_DIR, PROGRAM_NAME_ANNOTATION, SHM_DIR, SandboxSpec, private_namespaces},
+    protocol::{DEV_MOUNTS_FLAG, NAMESPACES_DIR, PROGRAM_NAME_ANNOTATION, SandboxSpec, private_namespaces},
 };
 
 /// The default capabilities of common container runtimes.
@@ -40,7 +41,7 @@ const DEFAULT_CAPABILITIES: [&str; 14] = [
     "CAP_SYS_CHROOT",
 ];
 
-const MASKED_PATHS: [&str; 11] = [
+const MASKED_PATHS: [&str; 12] = [
     "/proc/acpi",
     "/proc/asound",
     "/proc/interrupts",
@@ -51,30 +52,10 @@ const MASKED_PATHS: [&str; 11] = [
     "/proc/scsi",
     "/proc/timer_list",
     "/proc/timer_stats",
+    "/sys/devices/virtual/powercap",
     "/sys/firmware",
 ];
 const READ_ONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
-
-/// The files in /proc that runc lets be replaced.
-const REPLACEABLE_PROC_FILES: [&str; 11] = [
-    "/proc/cpuinfo",
-    "/proc/diskstats",
-    "/proc/loadavg",
-    "/proc/meminfo",
-    "/proc/net/dev",
-    "/proc/slabinfo",
-    "/proc/stat",
-    "/proc/swaps",
-    "/proc/sys/crypto/fips_enabled",
-    "/proc/sys/kernel/ns_last_pid",
-    "/proc/uptime",
-];
-
-/// The device nodes that libcontainer makes for every container.
-const DEFAULT_DEVICES: [&str; 6] = ["/dev/full", "/dev/null", "/dev/random", "/dev/tty", "/dev/urandom", "/dev/zero"];
-
-/// The staging directory for pod mounts that cover device nodes.
-const STAGING_DIR: &str = "/dev/.waiting";
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -97,6 +78,8 @@ pub struct OciInput<'a> {
     pub volumes: &'a [(PathBuf, PathBuf)],
     /// The Localhost seccomp profile, if any.
     pub profile: Option<&'a LinuxSeccomp>,
+    /// The name of a loaded AppArmor profile, if any.
+    pub apparmor_profile: Option<&'a str>,
     /// A process whose PID namespace the container joins.
     pub target_pid: Option<i32>,
 }
@@ -127,6 +110,9 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
         // Set only when true: for seccomp, libcontainer treats its presence as true.
         process["noNewPrivileges"] = json!(true);
     }
+    if let Some(name) = input.apparmor_profile {
+        process["apparmorProfile"] = json!(name);
+    }
     let mut linux = json!({
         "namespaces": namespaces(input),
         "cgroupsPath": input.cgroup,
@@ -137,13 +123,7 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
         linux["maskedPaths"] = json!(MASKED_PATHS);
         linux["readonlyPaths"] = json!(READ_ONLY_PATHS);
     }
-    let filter = match &security.seccomp {
-        Seccomp::RuntimeDefault if input.host_features.has_seccomp => Some(seccomp::default_profile(&capabilities)),
-        Seccomp::Profile(_) if input.host_features.has_seccomp => Some(json!(input.profile)),
-        Seccomp::Profile(_) => return Err("the node's kernel has no seccomp".to_owned()),
-        Seccomp::RuntimeDefault | Seccomp::Unconfined => None,
-    };
-    if let Some(filter) = filter.filter(|_| !security.privileged) {
+    if let Some(filter) = seccomp_filter(security, input.profile, &capabilities, input.host_features.has_seccomp)? {
         linux["seccomp"] = seccomp::for_libcontainer(filter);
     }
     if !input.devices.is_empty() {
@@ -153,7 +133,7 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
         "ociVersion": "1.0.2",
         "root": {"path": input.rootfs, "readonly": security.read_only_rootfs},
         "process": process,
-        "mounts": mounts(input)?,
+        "mounts": mounts::mounts(input)?,
         "linux": linux,
     });
     // Pass on the unexpanded program name only if the program comes from the pod spec. If `args` is longer than the
@@ -161,10 +141,11 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
     if let Some(name) = spec.program_name.as_ref().filter(|_| args.len() == spec.command.len() + spec.args.len()) {
         config["annotations"][PROGRAM_NAME_ANNOTATION] = json!(name);
     }
-    let staged_mounts = staged_mounts(spec, input.devices);
+    let staged_mounts = mounts::staged_mounts(spec, input.devices);
     if !staged_mounts.is_empty() {
-        let paths =
-            staged_mounts.iter().flat_map(|(index, destination)| [json!(staging_path(*index)), json!(destination)]);
+        let paths = staged_mounts
+            .iter()
+            .flat_map(|(index, destination)| [json!(mounts::staging_path(*index)), json!(destination)]);
         let args =
             [json!("minik8s"), json!("shim"), json!(DEV_MOUNTS_FLAG), json!(input.rootfs)].into_iter().chain(paths);
         // The shim runs the hook, so `/proc/self/exe` is the shim's binary.
@@ -173,29 +154,21 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
     Ok(config)
 }
 
-/// Returns the indexes and paths of mounts that cover device nodes or lie within such mounts, outermost first. The
-/// shim's hook moves them into place after libcontainer has created its nodes.
-fn staged_mounts(spec: &ContainerSpec, devices: &[HostDevice]) -> Vec<(usize, PathBuf)> {
-    let destinations = || spec.mounts.iter().map(|mount| normalize_path(&mount.container_path));
-    let covering: Vec<PathBuf> =
-        destinations().filter(|destination| covers_devices(destination, spec, devices)).collect();
-    let mut found: Vec<_> = destinations()
-        .enumerate()
-        .filter(|(_, destination)| covering.iter().any(|it| destination.starts_with(it)))
-        .collect();
-    found.sort_by_key(|(_, destination)| destination.components().count());
-    found
-}
-
-/// Whether libcontainer makes a device node at a path or below it.
-fn covers_devices(destination: &Path, spec: &ContainerSpec, devices: &[HostDevice]) -> bool {
-    let assigned = devices.iter().map(|it| &it.path).chain(spec.edits.device_nodes.iter().map(|it| &it.path));
-    let mut device_paths = assigned.map(Path::new).chain(DEFAULT_DEVICES.map(Path::new));
-    destination.starts_with("/dev") && device_paths.any(|node| node.starts_with(destination))
-}
-
-fn staging_path(index: usize) -> PathBuf {
-    Path::new(STAGING_DIR).join(index.to_string())
+/// Selects the seccomp profile. As in Kubernetes, a privileged container has none.
+fn seccomp_filter(
+    security: &Security,
+    localhost_profile: Option<&LinuxSeccomp>,
+    capabilities: &BTreeSet<String>,
+    has_seccomp: bool,
+) -> Result<Option<Value>, String> {
+    match &security.seccomp {
+        _ if security.privileged => Ok(None),
+        Seccomp::Unconfined => Ok(None),
+        Seccomp::Unspecified if !has_seccomp => Ok(None),
+        _ if !has_seccomp => Err("cannot apply seccompProfile: the node's kernel has no seccomp".to_owned()),
+        Seccomp::Unspecified | Seccomp::RuntimeDefault => Ok(Some(seccomp::default_profile(capabilities))),
+        Seccomp::Profile(_) => Ok(Some(json!(localhost_profile))),
+    }
 }
 
 /// The OCI process of something exec'd in a container with this configuration.
@@ -322,58 +295,6 @@ fn namespaces(input: &OciInput) -> Value {
     Value::Array(out)
 }
 
-fn mounts(input: &OciInput) -> Result<Value, String> {
-    let privileged = input.spec.security.privileged;
-    let sys =
-        if privileged { json!(["nosuid", "noexec", "nodev"]) } else { json!(["nosuid", "noexec", "nodev", "ro"]) };
-    let shm = if input.sandbox.host_ipc { PathBuf::from("/dev/shm") } else { input.pod_dir.join(SHM_DIR) };
-    let mut out = vec![
-        json!({"destination": "/proc", "type": "proc", "source": "proc", "options": ["nosuid", "noexec", "nodev"]}),
-        json!({"destination": "/dev", "type": "tmpfs", "source": "tmpfs", "options": ["nosuid", "strictatime", "mode=755", "size=65536k"]}),
-        json!({"destination": "/dev/pts", "type": "devpts", "source": "devpts",
-            "options": ["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"]}),
-        json!({"destination": "/dev/mqueue", "type": "mqueue", "source": "mqueue", "options": ["nosuid", "noexec", "nodev"]}),
-        json!({"destination": "/sys", "type": "sysfs", "source": "sysfs", "options": sys}),
-        json!({"destination": "/dev/shm", "type": "bind", "source": shm, "options": ["rbind", "rw", "nosuid", "nodev", "noexec"]}),
-    ];
-    cgroups::cgroup_mounts(input, &mut out);
-    for (source, destination) in input.volumes {
-        out.push(json!({"destination": destination, "type": "bind", "source": source,
-            "options": ["rbind", "rprivate", "rw", "nodev"]}));
-    }
-    let staged_mounts = staged_mounts(input.spec, input.devices);
-    for (index, mount) in input.spec.mounts.iter().enumerate() {
-        let mount_path = normalize_path(&mount.container_path);
-        if hides_proc(&mount_path) && !privileged {
-            return Err(format!("mount path {} lies in /proc, which cannot be mounted over", mount_path.display()));
-        }
-        let propagation = match mount.propagation {
-            Propagation::None => "rprivate",
-            Propagation::HostToContainer => "rslave",
-            Propagation::Bidirectional => "rshared",
-        };
-        let mut options = vec!["rbind", propagation];
-        options.extend(match mount.access {
-            Access::Write => ["rw"].as_slice(),
-            Access::Read => &["ro"],
-            Access::RecursiveRead | Access::Projected => &["ro", "rro"],
-        });
-        // A mount that covers nodes such as /dev/null has to provide them, so it does not get `rnodev`. That is safe
-        // only if the cgroup restricts device access.
-        let needs_device_nodes = covers_devices(&mount_path, input.spec, input.devices)
-            && input.host_features.device_guard != DeviceGuard::Unavailable;
-        if !privileged && !needs_device_nodes {
-            // Device nodes in volumes must not be usable.
-            options.push("rnodev");
-        }
-        let at = if staged_mounts.iter().any(|(other, _)| *other == index) { staging_path(index) } else { mount_path };
-        out.push(json!({"destination": at, "type": "bind", "source": mount.host_path, "options": options}));
-    }
-    // Mount parents first, whatever the order in the spec, because a mount hides the mounts below it.
-    out.sort_by_key(|mount| Path::new(mount["destination"].as_str().unwrap_or_default()).components().count());
-    Ok(Value::Array(out))
-}
-
 /// Normalizes a mount path lexically, ignoring symlinks, as Kubernetes does.
 pub fn normalize_path(path: &Path) -> PathBuf {
     path.components().fold(PathBuf::from("/"), |mut out, part| {
@@ -386,18 +307,12 @@ pub fn normalize_path(path: &Path) -> PathBuf {
     })
 }
 
-/// Whether a mount would cover /proc or its masks. A few files may be replaced, as by lxcfs.
-fn hides_proc(path: &Path) -> bool {
-    path.starts_with("/proc") && !REPLACEABLE_PROC_FILES.iter().any(|file| path == Path::new(file))
-}
-
 fn device(d: &HostDevice) -> Value {
     json!({"path": d.path, "type": d.kind.to_string(), "major": d.major, "minor": d.minor, "fileMode": d.mode & 0o777, "uid": d.owner.0, "gid": d.owner.1})
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::types::Mount;
     use super::*;
 
     fn all_capabilities() -> BTreeSet<String> {
@@ -430,38 +345,6 @@ mod tests {
         ] {
             assert_eq!(normalize_path(Path::new(path)), Path::new(expected), "{path}");
         }
-    }
-
-    #[test]
-    fn stages_mounts_that_cover_devices() {
-        let staged = |paths: &[&str]| {
-            let mount = |path: &&str| Mount {
-                host_path: "/x".into(),
-                container_path: path.into(),
-                access: Access::Write,
-                propagation: Propagation::None,
-            };
-            let spec = ContainerSpec { mounts: paths.iter().map(mount).collect(), ..Default::default() };
-            let tun = HostDevice {
-                path: "/dev/net/tun".into(),
-                kind: 'c',
-                major: 10,
-                minor: 200,
-                mode: 0o666,
-                owner: (0, 0),
-            };
-            let found = staged_mounts(&spec, &[tun]);
-            found
-                .into_iter()
-                .map(|(index, destination)| format!("{index} {}", destination.display()))
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(staged(&["/dev/termination-log", "/data", "/dev/"]), ["2 /dev", "0 /dev/termination-log"]);
-        assert_eq!(
-            staged(&["/dev/net/x", "/dev/random", "/dev/shm", "/dev/net"]),
-            ["1 /dev/random", "3 /dev/net", "0 /dev/net/x"]
-        );
-        assert!(staged(&["/dev/termination-log", "/host/dev", "/device", "/"]).is_empty());
     }
 
     #[test]
@@ -541,5 +424,18 @@ mod tests {
             (&process["capabilities"], process.get("minik8s-capabilities")),
             (&json!({"bounding": ["CAP_CHOWN"]}), None)
         );
+    }
+
+    #[test]
+    fn requested_seccomp_profile_needs_kernel_support() {
+        for (seccomp, is_refused) in [
+            (Seccomp::Unspecified, false),
+            (Seccomp::Unconfined, false),
+            (Seccomp::RuntimeDefault, true),
+            (Seccomp::Profile("/p".into()), true),
+        ] {
+            let security = Security { seccomp, ..Default::default() };
+            assert_eq!(seccomp_filter(&security, None, &BTreeSet::new(), false).is_err(), is_refused, "{security:?}");
+        }
     }
 }

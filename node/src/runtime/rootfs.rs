@@ -10,7 +10,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::Mode;
 
-use crate::{host::mounts, util::fs_tree};
+use crate::{host::mounts, image, util::fs_tree};
 
 /// mount(2) reads one page of options, and silently drops the rest.
 const MAX_OPTIONS_BYTES: usize = 4095;
@@ -74,12 +74,17 @@ impl Lower {
         Ok(Lower(layers.iter().map(|layer| directory(layer)).collect::<nix::Result<_>>()?))
     }
 
+    /// Returns the options that name the layers, and the attributes that mark their opaque directories.
+    fn options(&self, has_user_xattrs: bool) -> String {
+        let layers: Vec<String> = self.0.iter().rev().map(|fd| fd.as_raw_fd().to_string()).collect();
+        format!("lowerdir={}{}", layers.join(":"), if has_user_xattrs { ",userxattr" } else { "" })
+    }
+
     /// Mounts the overlay. `more_options` is empty or begins with a comma.
     fn mount(&self, target: &Path, flags: MsFlags, more_options: &str) -> io::Result<()> {
-        let layers: Vec<String> = self.0.iter().rev().map(|fd| fd.as_raw_fd().to_string()).collect();
-        let options = format!("lowerdir={}{more_options}", layers.join(":"));
+        let options = self.options(image::uses_user_xattrs()) + more_options;
         if options.len() > MAX_OPTIONS_BYTES {
-            return Err(io::Error::other(format!("{} layers do not fit into the mount options", layers.len())));
+            return Err(io::Error::other(format!("{} layers do not fit into the mount options", self.0.len())));
         }
         let target = std::path::absolute(target)?;
         // The descriptor numbers are paths relative to `/proc/self/fd`. Mount from a separate thread, which can unshare
@@ -143,5 +148,13 @@ mod tests {
         mounted.expect("mounted");
         assert_eq!(tops, ["498", "498"]);
         assert_eq!(std::env::current_dir().ok(), cwd);
+    }
+
+    #[test]
+    fn reads_user_xattrs_if_the_layers_have_them() {
+        let lower = Lower::open(&[PathBuf::from("/")]).expect("opened");
+        let fd = lower.0[0].as_raw_fd();
+        assert_eq!(lower.options(false), format!("lowerdir={fd}"));
+        assert_eq!(lower.options(true), format!("lowerdir={fd},userxattr"));
     }
 }

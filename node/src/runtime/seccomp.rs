@@ -1,7 +1,8 @@
 //! Seccomp profiles: RuntimeDefault, and Localhost profiles from files.
 //!
-//! The default is an allowlist; other calls fail with EPERM. Calls that need a capability are allowed to containers
-//! that have it. The result is the OCI `linux.seccomp`.
+//! The default is an allowlist. Calls that need a capability are allowed to containers that have it. Calls that the
+//! profile denies by name fail with EPERM. All others, such as those newer than the profile or libseccomp, fail with
+//! ENOSYS, on which C libraries fall back to older calls. The result is the OCI `linux.seccomp`.
 
 use std::{
     collections::BTreeSet,
@@ -16,6 +17,9 @@ use serde_json::{Value, json};
 /// Always allowed. Names unknown to libseccomp are skipped.
 const ALWAYS_ALLOWED: &str = include_str!("seccomp_names.txt");
 
+/// Never allowed.
+const ALWAYS_DENIED: &str = include_str!("seccomp_denied_names.txt");
+
 /// The calls that each capability allows.
 const BY_CAPABILITY: &[(&str, &[&str])] = &[
     ("CAP_DAC_READ_SEARCH", &["open_by_handle_at"]),
@@ -23,8 +27,6 @@ const BY_CAPABILITY: &[(&str, &[&str])] = &[
         "CAP_SYS_ADMIN",
         &[
             "bpf",
-            "clone",
-            "clone3",
             "fanotify_init",
             "fsconfig",
             "fsmount",
@@ -64,7 +66,13 @@ const BY_CAPABILITY: &[(&str, &[&str])] = &[
 
 /// The CLONE_NEW* bits: a process without CAP_SYS_ADMIN may fork and make threads, but no namespaces.
 const CLONE_NAMESPACES: u64 = 0x7E02_0000;
-const AF_VSOCK: u64 = 40;
+/// AF_ALG exposes the kernel's crypto code. AF_VSOCK reaches a virtual machine's host past the network namespace.
+const DENIED_FAMILIES: [u64; 2] = [38, 40];
+/// Address families from this number on fail with ENOSYS. The kernel has 46.
+const FAMILY_LIMIT: u64 = 48;
+/// The bits of a register that the kernel reads for an `int` argument.
+const INT_BITS: u64 = 0xFFFF_FFFF;
+const EPERM: u32 = 1;
 const ENOSYS: u32 = 38;
 /// PER_LINUX and PER_LINUX32, each also with UNAME26, and the query value.
 const PERSONALITIES: [u64; 5] = [0, 8, 0x0002_0000, 0x0002_0008, 0xFFFF_FFFF];
@@ -81,25 +89,32 @@ pub fn read(path: &Path) -> io::Result<LinuxSeccomp> {
 
 /// The profile for a container with these capabilities.
 pub fn default_profile(capabilities: &BTreeSet<String>) -> Value {
-    let mut names: BTreeSet<&str> = ALWAYS_ALLOWED.split_whitespace().collect();
-    for (_, syscalls) in BY_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(*capability)) {
-        names.extend(*syscalls);
+    let mut allowed: BTreeSet<&str> = ALWAYS_ALLOWED.split_whitespace().collect();
+    let mut denied: BTreeSet<&str> = ALWAYS_DENIED.split_whitespace().collect();
+    for (capability, syscalls) in BY_CAPABILITY {
+        let set = if capabilities.contains(*capability) { &mut allowed } else { &mut denied };
+        set.extend(*syscalls);
     }
-    let mut rules = vec![json!({"names": names, "action": "SCMP_ACT_ALLOW"})];
-    for value in PERSONALITIES {
-        rules.push(rule("personality", 0, value, "SCMP_CMP_EQ"));
+    denied.retain(|name| !allowed.contains(name));
+    let mut rules = vec![allow(json!(allowed), None), deny(json!(denied), None)];
+    rules.extend(PERSONALITIES.map(|value| allow(json!(["personality"]), first_argument(INT_BITS, value))));
+    // One rule covers the families below 32.
+    rules.push(allow(json!(["socket"]), first_argument(INT_BITS & !31, 0)));
+    for family in 32..FAMILY_LIMIT {
+        let rule = if DENIED_FAMILIES.contains(&family) { deny } else { allow };
+        rules.push(rule(json!(["socket"]), first_argument(INT_BITS, family)));
     }
-    // Every address family but vsock, which reaches a virtual machine's host past the network namespace.
-    rules.push(rule("socket", 0, AF_VSOCK, "SCMP_CMP_NE"));
-    if !capabilities.contains("CAP_SYS_ADMIN") {
-        rules.push(json!({"names": ["clone"], "action": "SCMP_ACT_ALLOW", "args": [
-            {"index": 0, "value": CLONE_NAMESPACES, "valueTwo": 0, "op": "SCMP_CMP_MASKED_EQ"}]}));
-        // A filter cannot inspect clone3's flags, which are in memory. Libraries fall back to clone on ENOSYS.
-        rules.push(json!({"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS}));
+    if capabilities.contains("CAP_SYS_ADMIN") {
+        rules.push(allow(json!(["clone", "clone3"]), None));
+    } else {
+        // A filter cannot inspect clone3's flags, which are in memory. It gets ENOSYS, and libraries then use clone.
+        rules.push(allow(json!(["clone"]), first_argument(CLONE_NAMESPACES, 0)));
+        let flags = (0..u64::BITS).map(|bit| 1u64 << bit).filter(|flag| CLONE_NAMESPACES & flag != 0);
+        rules.extend(flags.map(|flag| deny(json!(["clone"]), first_argument(flag, flag))));
     }
     json!({
         "defaultAction": "SCMP_ACT_ERRNO",
-        "defaultErrnoRet": 1,
+        "defaultErrnoRet": ENOSYS,
         "architectures": architectures(),
         "syscalls": rules,
     })
@@ -118,9 +133,17 @@ pub fn for_libcontainer(mut profile: Value) -> Value {
     profile
 }
 
-/// Allows the call `name` if its argument at `index` compares to `value` by `op`.
-fn rule(name: &str, index: usize, value: u64, op: &str) -> Value {
-    json!({"names": [name], "action": "SCMP_ACT_ALLOW", "args": [{"index": index, "value": value, "valueTwo": 0, "op": op}]})
+fn allow(names: Value, conditions: Option<Value>) -> Value {
+    json!({"names": names, "action": "SCMP_ACT_ALLOW", "args": conditions})
+}
+
+fn deny(names: Value, conditions: Option<Value>) -> Value {
+    json!({"names": names, "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM, "args": conditions})
+}
+
+/// The condition that the bits `mask` of a call's first argument equal `expected`.
+fn first_argument(mask: u64, expected: u64) -> Option<Value> {
+    Some(json!([{"index": 0, "value": mask, "valueTwo": expected, "op": "SCMP_CMP_MASKED_EQ"}]))
 }
 
 /// This machine's architecture and the 32-bit one it also runs.
@@ -169,6 +192,34 @@ mod tests {
         }
         let admin = default_profile(&BTreeSet::from(["CAP_SYS_ADMIN".to_owned()]));
         assert!(allowed(&admin).contains("mount"));
-        assert!(none["syscalls"].as_array().unwrap().iter().any(|r| r["names"][0] == "clone3" && r["errnoRet"] == 38));
+    }
+
+    #[test]
+    fn no_call_is_both_allowed_and_denied() {
+        for (capability, _) in BY_CAPABILITY {
+            let profile = default_profile(&BTreeSet::from([(*capability).to_owned()]));
+            let (allowed, denied) = (allowed(&profile), profile["syscalls"][1]["names"].as_array().unwrap());
+            assert!(denied.iter().all(|name| !allowed.contains(name.as_str().unwrap())), "{capability}");
+        }
+    }
+
+    #[test]
+    fn allows_the_calls_of_32_bit_arm() {
+        let profile = default_profile(&BTreeSet::new());
+        let arm =
+            ["arm_fadvise64_64", "arm_sync_file_range", "breakpoint", "cacheflush", "set_tls", "sync_file_range2"];
+        assert!(allowed(&profile).is_superset(&BTreeSet::from(arm)));
+    }
+
+    #[test]
+    fn swaps_only_the_operands_of_masked_comparisons() {
+        let profile = |masked: Value| {
+            let equal = json!({"index": 1, "value": 3, "op": "SCMP_CMP_EQ"});
+            json!({"syscalls": [{"names": ["read"]}, {"names": ["clone"], "args": [masked, equal]}]})
+        };
+        assert_eq!(
+            for_libcontainer(profile(json!({"index": 0, "value": 6, "op": "SCMP_CMP_MASKED_EQ"}))),
+            profile(json!({"index": 0, "value": 0, "valueTwo": 6, "op": "SCMP_CMP_MASKED_EQ"}))
+        );
     }
 }

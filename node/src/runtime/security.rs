@@ -24,11 +24,31 @@ pub struct UserSpec {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Seccomp {
+    /// The default profile if the kernel has seccomp, as under a kubelet with `--seccomp-default`.
     #[default]
+    Unspecified,
     RuntimeDefault,
     Unconfined,
     /// A file of the node's, in the form of the OCI runtime specification's `linux.seccomp`.
     Profile(PathBuf),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum AppArmor {
+    /// The default profile if the host has AppArmor.
+    #[default]
+    Unspecified,
+    RuntimeDefault,
+    Unconfined,
+    /// The name of a profile that is loaded on the node.
+    Localhost(String),
+}
+
+impl AppArmor {
+    /// Whether the container must not run on a host without AppArmor.
+    pub fn is_required(&self) -> bool {
+        matches!(self, AppArmor::RuntimeDefault | AppArmor::Localhost(_))
+    }
 }
 
 /// The security context, as far as the runtime enforces it.
@@ -42,6 +62,9 @@ pub struct Security {
     /// `allowPrivilegeEscalation: false`.
     pub no_new_privs: bool,
     pub seccomp: Seccomp,
+    pub apparmor: AppArmor,
+    /// `seLinuxOptions` ask for a label that confines the container.
+    pub needs_selinux_label: bool,
     /// Show /proc without masked and read-only paths (`procMount: Unmasked`).
     pub unmasked_proc: bool,
 }

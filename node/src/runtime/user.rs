@@ -4,10 +4,10 @@ use crate::image::Root;
 
 use super::{GroupsPolicy, UserSpec};
 
-/// Longer passwd and group files are truncated.
-const MAX_FILE_BYTES: u64 = 1 << 20;
-/// Bounds the supplementary groups, so that an image's group file cannot make `setgroups` fail.
-const MAX_GROUPS: usize = 1024;
+/// The size limit of the passwd and group files, enough for a hundred thousand entries.
+const MAX_FILE_BYTES: u64 = 10 << 20;
+/// The kernel's `NGROUPS_MAX`.
+const MAX_GROUPS: usize = 65536;
 /// The API's own bound. Larger IDs wrap or are rejected by other layers (CVE-2024-40635).
 const MAX_ID: i64 = i32::MAX as i64;
 
@@ -44,8 +44,14 @@ impl From<String> for UserError {
 
 /// Looks the user up inside a mounted root file system.
 pub fn resolve(root: &Root, image_user: &str, spec: &UserSpec) -> Result<User, UserError> {
-    let read = |path| String::from_utf8_lossy(&root.read(path, MAX_FILE_BYTES).unwrap_or_default()).into_owned();
-    resolve_in(&read("etc/passwd"), &read("etc/group"), image_user, spec)
+    let read = |path: &str| {
+        let bytes = root.read(path, MAX_FILE_BYTES + 1).unwrap_or_default();
+        if bytes.len() as u64 > MAX_FILE_BYTES {
+            return Err(format!("the image's /{path} is larger than {} MiB", MAX_FILE_BYTES >> 20));
+        }
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    };
+    resolve_in(&read("etc/passwd")?, &read("etc/group")?, image_user, spec)
 }
 
 fn resolve_in(passwd: &str, group: &str, image_user: &str, spec: &UserSpec) -> Result<User, UserError> {
@@ -99,7 +105,11 @@ fn resolve_in(passwd: &str, group: &str, image_user: &str, spec: &UserSpec) -> R
     additional_gids.push(gid);
     additional_gids.sort_unstable();
     additional_gids.dedup();
-    additional_gids.truncate(MAX_GROUPS);
+    if additional_gids.len() > MAX_GROUPS {
+        let count = additional_gids.len();
+        let sources = "supplementalGroups, fsGroup and the image's /etc/group";
+        return Err(format!("{sources} give the user {count} groups; the kernel allows {MAX_GROUPS}").into());
+    }
     let home = entry.map(|e| e.home).filter(|home| home.starts_with('/')).unwrap_or_else(|| "/".to_owned());
     Ok(User { uid, gid, additional_gids, home })
 }
@@ -237,5 +247,24 @@ mod tests {
             assert_eq!((resolved.additional_gids, resolved.home.as_str()), (expected, "/srv"), "{groups:?}");
         }
         assert_eq!(resolve_in(PASSWD, GROUP, "5555", &UserSpec::default()).unwrap().home, "/");
+    }
+
+    #[test]
+    fn keeps_all_groups_or_fails() {
+        let group_count = |count: u32| {
+            let spec = UserSpec { supplemental_groups: (0..count).collect(), ..Default::default() };
+            resolve_in(PASSWD, GROUP, "", &spec).map(|user| user.additional_gids.len())
+        };
+        assert_eq!(group_count(65536), Ok(65536));
+        assert!(group_count(65537).unwrap_err().message("").contains("65537 groups"));
+    }
+
+    #[test]
+    fn rejects_an_oversized_group_file() {
+        let image = tempfile::tempdir().unwrap();
+        std::fs::create_dir(image.path().join("etc")).unwrap();
+        std::fs::File::create(image.path().join("etc/group")).unwrap().set_len(MAX_FILE_BYTES + 1).unwrap();
+        let error = resolve(&Root::open(image.path()).unwrap(), "", &UserSpec::default()).unwrap_err();
+        assert_eq!(error.message(""), "the image's /etc/group is larger than 10 MiB");
     }
 }

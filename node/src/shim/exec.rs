@@ -324,6 +324,11 @@ fn enter_and_spawn(plan: &Plan, shared_pid: &SharedPid, report: &mut RawFd) -> R
         .cgroups
         .join_existing(plan.container.cgroup)
         .map_err(|e| SpawnError::new("join the container's cgroup", e))?;
+    if let Some(profile) = plan.process.apparmor_profile() {
+        // Requested while /proc is still the host's. The child inherits the request, which takes effect at `execve`.
+        libcontainer::apparmor::apply_profile(profile)
+            .map_err(|e| SpawnError::other(format!("apply the AppArmor profile {profile:?}: {e}")))?;
+    }
     for (namespace, flag) in &plan.namespaces {
         setns(namespace, *flag).map_err(failed("enter the container's namespaces"))?;
     }

@@ -589,11 +589,13 @@ fn rejected_pod_never_starts() {
         ),
         (
             json!({"containers": containers, "securityContext": profile("Localhost")}),
-            Some(("AppArmor", "Cannot enforce AppArmor: this node has no profiles")),
+            Some(("AppArmor", "Cannot enforce AppArmor: AppArmor is not enabled on the host")),
         ),
-        (json!({"containers": confined}), Some(("AppArmor", "Cannot enforce AppArmor: this node has no profiles"))),
-        (json!({"containers": unconfined, "os": {"name": "linux"}, "securityContext": profile("Localhost")}), None),
-        (json!({"containers": containers, "securityContext": profile("RuntimeDefault")}), None),
+        (
+            json!({"containers": confined}),
+            Some(("AppArmor", "Cannot enforce AppArmor: AppArmor is not enabled on the host")),
+        ),
+        (json!({"containers": unconfined, "os": {"name": "linux"}}), None),
     ] {
         let mut sim = Scenario::new(spec);
         let Some((reason, message)) = rejection else {
