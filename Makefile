@@ -8,7 +8,7 @@ export PATH := $(CURDIR)/target/tools/bin:$(PATH)
 
 # To link, and to route; then, what the tests' hosts, images and clients are made of.
 BUILD_PACKAGES := build-essential libseccomp-dev nftables
-TEST_PACKAGES := iproute2 util-linux e2fsprogs procps curl docker-registry skopeo busybox-static nginx-light dnsutils python3-venv
+TEST_PACKAGES := iproute2 util-linux e2fsprogs procps curl openssl docker-registry skopeo busybox-static nginx-light dnsutils python3-venv
 TEST_PACKAGES += containernetworking-plugins iptables
 # Virtual machines, their box, and their images.
 VAGRANT_PACKAGES := vagrant vagrant-libvirt libvirt-daemon-system qemu-system-x86 qemu-utils dnsmasq-base iproute2

@@ -386,6 +386,7 @@ impl Components {
             client: client.clone(),
             runtime: Arc::new(self.runtime.clone()),
             network: Arc::new(network.clone()),
+            credential_providers: Arc::clone(&self.config.images.credential_providers),
             events,
             paths: self.paths.clone(),
             drivers: Arc::new(csi::Drivers::new(self.paths.kubelet())),
@@ -500,13 +501,13 @@ impl Components {
             Arc::new(stats_loop),
             VolumeStatsLoop::run,
         ));
-        let images = (self.runtime.clone(), Arc::clone(pods));
+        let images = (self.runtime.clone(), Arc::clone(pods), self.config.images.gc);
         tasks.spawn(supervise(
             client,
             "loop/images",
             image_gc::WATCHDOG_TIMEOUT,
             images,
-            |(runtime, pods), heartbeat| image_gc::run(runtime, pods, heartbeat),
+            |(runtime, pods, policy), heartbeat| image_gc::run(runtime, pods, policy, heartbeat),
         ));
         let workers = (Arc::clone(context), Arc::clone(pods), node);
         tasks.spawn(supervise(

@@ -38,6 +38,7 @@ pub struct Config {
     pub registries: Option<PathBuf>,
     /// Reservations and eviction thresholds.
     pub eviction: eviction::Config,
+    pub images: crate::image::Settings,
     /// Allowed unsafe sysctls: names, or prefixes ending in `*`.
     pub unsafe_sysctls: Vec<String>,
     /// The PID limit and swap behaviour of pods.

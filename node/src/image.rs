@@ -1,6 +1,7 @@
 //! Container images: references, registries, pulling, unpacking and the on-disk store.
 //!
-//! - Basics: `types`, `reference`, `manifest` (decoded by `go_json`), `pull_authorization`.
+//! - Basics: `types`, `reference`, `manifest` (decoded by `go_json`).
+//! - Credentials: `pattern`, `credential_provider`, `pull_authorization`.
 //! - Unpacking: `rooted_fs`, `tar_entries`, `sparse`, `overlay_xattrs`, `unpack`, `size_limits`, `layer`,
 //!   `implicit_dirs`.
 //! - Storage: `store`, `leases` (what is in use), `inflight` (running pulls).
@@ -9,12 +10,14 @@
 //! Invariant: a directory under `layers/` is complete. It was unpacked elsewhere from digest-verified bytes and renamed
 //! into place. Nothing else is ever mounted.
 
+mod pattern;
 mod pull_authorization;
 mod reference;
 mod registry_config;
 mod rooted_fs;
 mod types;
 
+mod credential_provider;
 mod go_json;
 mod implicit_dirs;
 mod import;
@@ -31,17 +34,29 @@ mod size_limits;
 mod sparse;
 mod store;
 mod tar_entries;
+#[cfg(test)]
+mod testing;
 mod unpack;
 
+pub use credential_provider::CredentialProviders;
 pub use inflight::Progress;
 pub(crate) use leases::LeaseHolder;
 pub use overlay_xattrs::{is_in_user_namespace, uses_user_xattrs};
+pub(crate) use pattern::match_length;
+pub(crate) use pull::combine_errors;
 pub use pull_authorization::{Access, PullSecret};
 pub use reference::{Reference, is_digest};
 pub use registry_config::{Endpoint, Registries, Tls};
 pub(crate) use rooted_fs::Root;
 pub use store::ImageStore;
 pub use types::{Auth, GcOutcome, GcScope, Image, ImageConfig, ImageError, PullPolicy};
+
+/// The node's settings for images.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    pub credential_providers: std::sync::Arc<CredentialProviders>,
+    pub gc: crate::image_gc::Policy,
+}
 
 /// Lower-case hexadecimal.
 pub(crate) fn hex(bytes: &[u8]) -> String {

@@ -13,23 +13,35 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::{
     host::disk::Disk,
     image::{GcScope, Image, ImageError, ImageStore},
-    registration::node_status::PRESSURE_INTERVAL,
     runtime::Runtime,
     util::pod_object::containers,
 };
 
-/// Disk usage above which images are collected.
-const HIGH_THRESHOLD_PERCENT: u64 = 85;
-/// Disk usage at which collection stops.
-const LOW_THRESHOLD_PERCENT: u64 = 80;
-/// Gives a freshly pulled or imported image time to be used.
-const MIN_AGE: Duration = Duration::from_secs(120);
+/// How often disk usage is checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the loop may go without a heartbeat. A disk full of images takes minutes to clean.
 pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(1800);
 
+/// When images are removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Policy {
+    /// Disk usage above which images are collected.
+    pub high_threshold_percent: u8,
+    /// Disk usage at which collection stops.
+    pub low_threshold_percent: u8,
+    /// Gives a freshly pulled or imported image time to be used.
+    pub min_age: Duration,
+}
+
+impl Default for Policy {
+    fn default() -> Policy {
+        Policy { high_threshold_percent: 85, low_threshold_percent: 80, min_age: Duration::from_secs(120) }
+    }
+}
+
 /// Picks the oldest unused image past the minimum age. `images` pairs each image with its age. Pure.
-fn next_victim<'a>(images: &'a [(Image, Duration)], in_use: &BTreeSet<String>) -> Option<&'a str> {
-    let is_removable = |(image, age): &&(Image, Duration)| !in_use.contains(&image.id) && *age >= MIN_AGE;
+fn next_victim<'a>(images: &'a [(Image, Duration)], in_use: &BTreeSet<String>, min_age: Duration) -> Option<&'a str> {
+    let is_removable = |(image, age): &&(Image, Duration)| !in_use.contains(&image.id) && *age >= min_age;
     images.iter().filter(is_removable).max_by_key(|(_, age)| *age).map(|(image, _)| image.id.as_str())
 }
 
@@ -52,10 +64,10 @@ pub fn required_image_ids(images: &ImageStore, data_dir: &Path) -> std::io::Resu
 }
 
 /// Checks disk usage periodically until dropped. Always removes unreferenced content at startup.
-pub async fn run(runtime: Runtime, pods: Arc<Cache<Pod>>, heartbeat: Arc<Heartbeat>) {
+pub async fn run(runtime: Runtime, pods: Arc<Cache<Pod>>, policy: Policy, heartbeat: Arc<Heartbeat>) {
     heartbeat.while_waiting(pods.synced()).await;
     let mut first = true;
-    let mut ticks = tokio::time::interval(PRESSURE_INTERVAL);
+    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
@@ -68,7 +80,7 @@ pub async fn run(runtime: Runtime, pods: Arc<Cache<Pod>>, heartbeat: Arc<Heartbe
                 let protected = runtime.unleased_images().into_iter().chain(images.preloaded_ids()).collect();
                 images.gc(&protected, GcScope::Unreferenced)?;
             }
-            free_space(&runtime, &pods)
+            free_space(&runtime, &pods, policy)
         };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(work).await {
             // The next tick tries again.
@@ -78,10 +90,10 @@ pub async fn run(runtime: Runtime, pods: Arc<Cache<Pod>>, heartbeat: Arc<Heartbe
 }
 
 /// If disk usage is above the high threshold, removes images until it is down to the low one.
-fn free_space(runtime: &Runtime, pods: &Cache<Pod>) -> Result<(), ImageError> {
+fn free_space(runtime: &Runtime, pods: &Cache<Pod>, policy: Policy) -> Result<(), ImageError> {
     let images = runtime.images();
     let disk_usage = || Disk::of(images.root()).map_err(ImageError::io("get disk usage of", images.root()));
-    if !disk_usage()?.is_above_percent(HIGH_THRESHOLD_PERCENT) {
+    if !disk_usage()?.is_above_percent(policy.high_threshold_percent.into()) {
         return Ok(());
     }
     let assigned = pods.list();
@@ -91,14 +103,14 @@ fn free_space(runtime: &Runtime, pods: &Cache<Pod>) -> Result<(), ImageError> {
     // One round per image is enough: every round but the last removes an image or adds one to `protected`.
     for _ in 0..=images.list()?.len() {
         let disk = disk_usage()?;
-        if !disk.is_above_percent(LOW_THRESHOLD_PERCENT) {
+        if !disk.is_above_percent(policy.low_threshold_percent.into()) {
             break;
         }
         let now = SystemTime::now();
         let all: Vec<(Image, Duration)> =
             images.list()?.into_iter().map(|i| (i.clone(), images.age(&i, now))).collect();
         protected.append(&mut images.in_use()?);
-        let Some(id) = next_victim(&all, &protected) else {
+        let Some(id) = next_victim(&all, &protected, policy.min_age) else {
             tracing::debug!(?disk, "the disk is nearly full, and every image is in use");
             break;
         };
@@ -140,7 +152,8 @@ mod tests {
             [(&[], Some("a")), (&["a"], Some("b")), (&["a", "b"], Some("c")), (&["a", "b", "c"], None)];
         for (in_use, expected) in table {
             let in_use = in_use.iter().map(|id| (*id).to_owned()).collect();
-            assert_eq!(next_victim(&images, &in_use), expected, "{in_use:?}");
+            assert_eq!(next_victim(&images, &in_use, Policy::default().min_age), expected, "{in_use:?}");
         }
+        assert_eq!(next_victim(&images, &BTreeSet::new(), Duration::from_secs(901)), None);
     }
 }

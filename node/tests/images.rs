@@ -21,6 +21,7 @@ const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 struct Registry {
     child: Child,
     dir: tempfile::TempDir,
+    scheme: &'static str,
     host: String,
     http: reqwest::Client,
 }
@@ -34,21 +35,33 @@ impl Drop for Registry {
 
 impl Registry {
     async fn start() -> Registry {
+        Registry::start_with(None).await
+    }
+
+    /// Serves HTTPS if `tls_dir` is set, with its `server.crt` and `server.key`.
+    async fn start_with(tls_dir: Option<&Path>) -> Registry {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let dir = tempfile::tempdir().unwrap();
         // If another process takes the port first, the registry fails to start and the test reports it.
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let root = dir.path().join("store");
         let file = dir.path().join("config.yml");
+        let tls = tls_dir
+            .map(|dir| format!(", tls: {{certificate: {0}/server.crt, key: {0}/server.key}}", dir.display()))
+            .unwrap_or_default();
         let text = format!(
-            "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '127.0.0.1:{port}'}}\n",
+            "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '127.0.0.1:{port}'{tls}}}\n",
             root.display()
         );
         fs::write(&file, text).unwrap();
         let child =
             Command::new("docker-registry").arg("serve").arg(&file).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let child = child.expect("the Debian package docker-registry");
-        let registry = Registry { child, dir, host: format!("127.0.0.1:{port}"), http: reqwest::Client::new() };
+        let (host, scheme) = (format!("127.0.0.1:{port}"), if tls_dir.is_some() { "https" } else { "http" });
+        let mut tls = tls_verify::Verifier::insecure().into_config().with_no_client_auth();
+        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+        let http = reqwest::Client::builder().tls_backend_preconfigured(tls).build().unwrap();
+        let registry = Registry { child, dir, scheme, host, http };
         let deadline = Instant::now() + DEADLINE;
         while registry.http.get(registry.url("")).send().await.is_err() {
             assert!(Instant::now() < deadline, "the registry did not start");
@@ -58,7 +71,7 @@ impl Registry {
     }
 
     fn url(&self, path: &str) -> String {
-        format!("http://{}/v2/{path}", self.host)
+        format!("{}://{}/v2/{path}", self.scheme, self.host)
     }
 
     /// Returns a configuration with two mirrors of docker.io: an unreachable one, then this registry.
@@ -285,6 +298,54 @@ async fn failed_pull_reports_cause_and_keeps_nothing() {
     assert_tmp_empty(direct_dir.path());
 }
 
+/// Creates `NAME.crt` and `NAME.key` for 127.0.0.1. Without further `arguments`, OpenSSL marks the certificate as a CA.
+fn openssl_certificate(dir: &Path, name: &str, curve: &str, arguments: &str) {
+    let line = format!(
+        "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:{curve} -keyout {name}.key -out {name}.crt \
+         -subj /CN={name} -addext subjectAltName=IP:127.0.0.1 {arguments}"
+    );
+    let output = Command::new("openssl").args(line.split_whitespace()).current_dir(dir).output().expect("openssl");
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trusts_self_signed_and_p521_certificates_from_ca_file() {
+    let issued = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE";
+    for (curve, arguments, trusted) in [("P-256", "", "server"), ("P-521", "", "server"), ("P-521", issued, "ca")] {
+        let certificates = tempfile::tempdir().unwrap();
+        let certificates = certificates.path();
+        openssl_certificate(certificates, "ca", "P-521", "");
+        openssl_certificate(certificates, "server", curve, arguments);
+        // An authority with the same name and another key.
+        fs::create_dir(certificates.join("other")).unwrap();
+        openssl_certificate(&certificates.join("other"), trusted, curve, "");
+        let registry = Registry::start_with(Some(certificates)).await;
+        registry.push("web", "v1", &[(small_layer("a", "b"), small_layer("a", "b"))]).await;
+        let pull = async |ca_file: String| {
+            let (host, ca_file) = (&registry.host, certificates.join(ca_file));
+            let text = format!("configs: {{'{host}': {{tls: {{ca_file: '{}'}}}}}}", ca_file.display());
+            let dir = tempfile::tempdir().unwrap();
+            let images = store(dir.path(), Registries::parse(&text).unwrap());
+            images.pull(&format!("{host}/web:v1"), None, PullPolicy::Always).await
+        };
+        pull(format!("{trusted}.crt")).await.expect(curve);
+        let error = pull(format!("other/{trusted}.crt")).await.unwrap_err().to_string();
+        assert!(error.contains("certificate"), "{curve} {trusted}: {error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn loopback_registry_without_tls_works_despite_tls_settings() {
+    let registry = Registry::start().await;
+    registry.push("web", "v1", &[(small_layer("a", "b"), small_layer("a", "b"))]).await;
+    let (dir, host) = (tempfile::tempdir().unwrap(), &registry.host);
+    let text = format!("configs: {{'{host}': {{tls: {{insecure_skip_verify: true}}}}}}");
+    let images = store(dir.path(), Registries::parse(&text).unwrap());
+    images.pull(&format!("{host}/web:v1"), None, PullPolicy::Always).await.unwrap();
+    let error = images.pull(&format!("{host}/web:v2"), None, PullPolicy::Always).await.unwrap_err().to_string();
+    assert_eq!(error, format!("pull image \"{host}/web:v2\": {host}: not found"));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn pulls_oci_artifact_files() {
     let registry = Registry::start().await;
@@ -317,7 +378,7 @@ async fn pull_authorization_persists() {
     registry.push("own", "v1", &[(layer.clone(), gzip(&layer))]).await;
     let name = format!("{}/own:v1", registry.host);
     let dir = tempfile::tempdir().unwrap();
-    let secret = |uid: &str| PullSecret { uid: uid.to_owned(), auth: Auth::Bearer(uid.to_owned()) };
+    let secret = |uid: &str| PullSecret { uid: Some(uid.to_owned()), auth: Auth::Bearer(uid.to_owned()) };
     // Each row pulls with a Secret, or anonymously, and says which of the Secrets a, b and c may then use the image
     // without a pull of their own.
     for (pulled_by, admitted) in

@@ -1,7 +1,10 @@
-//! Verifies the TLS certificates of servers that users configure: webhooks, APIServices and ingress backends.
+//! Verifies the TLS certificates of servers that users configure: webhooks, APIServices, ingress backends and
+//! image registries.
 //!
 //! rustls' default verifier is not enough. Users expect what Go accepts, such as a self-signed CA certificate as the
-//! server's own, and a BackendTLSPolicy names other identities than the server name.
+//! server's own or a P-521 key, and a BackendTLSPolicy names other identities than the server name.
+
+mod ecdsa_p521;
 
 use std::sync::Arc;
 
@@ -12,7 +15,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
-    crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature},
+    crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
     pki_types::{
         CertificateDer, ServerName, UnixTime,
         pem::{self, PemObject},
@@ -36,6 +39,13 @@ impl CaBundle {
     /// Loads the host's root certificates.
     pub fn system() -> CaBundle {
         CaBundle::new(rustls_native_certs::load_native_certs().certs)
+    }
+
+    /// Also trusts the certificates of `other`.
+    pub fn merge(mut self, other: CaBundle) -> CaBundle {
+        self.certificates.extend(other.certificates);
+        self.roots.roots.extend(other.roots.roots);
+        self
     }
 
     fn new(certificates: Vec<CertificateDer<'static>>) -> CaBundle {
@@ -79,7 +89,7 @@ impl Verifier {
 
     /// Accepts any certificate, as `insecureSkipTLSVerify` does.
     pub fn insecure() -> Verifier {
-        Verifier { bundle: None, names: None, algorithms: ring::default_provider().signature_verification_algorithms }
+        Verifier { bundle: None, names: None, algorithms: *ecdsa_p521::ALGORITHMS }
     }
 
     /// Starts a client configuration that uses this verifier.
@@ -150,9 +160,7 @@ impl ServerCertVerifier for Verifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        // ring cannot verify P-521, so it is offered only when nothing is verified.
-        let unverified_scheme = self.bundle.is_none().then_some(SignatureScheme::ECDSA_NISTP521_SHA512);
-        self.algorithms.supported_schemes().into_iter().chain(unverified_scheme).collect()
+        self.algorithms.supported_schemes()
     }
 }
 

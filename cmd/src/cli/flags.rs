@@ -2,6 +2,7 @@
 
 mod agent;
 mod cgroups;
+mod images;
 mod networks;
 mod node_resources;
 mod values;
@@ -463,6 +464,8 @@ pub struct Node {
     /// File with image registry mirrors and credentials, in the format of k3s' registries.yaml.
     #[arg(long, env = "MINIK8S_REGISTRIES", value_name = "FILE")]
     pub registries: Option<PathBuf>,
+    #[command(flatten)]
+    pub images: images::Images,
     /// Unsafe sysctls or patterns that pods may set, such as net.core.somaxconn or net.*
     #[arg(long, env = "MINIK8S_ALLOWED_UNSAFE_SYSCTLS", value_name = "NAME", value_delimiter = ',', value_parser = sysctl)]
     pub allowed_unsafe_sysctls: Vec<String>,

@@ -227,6 +227,7 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         labels: flags.node_label,
         taints: flags.node_taint,
         registries: flags.registries,
+        images: flags.images.settings()?,
         unsafe_sysctls: flags.allowed_unsafe_sysctls,
         cgroups: flags.cgroups.settings(),
         pod_manifests: flags.pod_manifest_path,

@@ -1,5 +1,7 @@
 //! Pulling from registries: mirrors in order, digests checked before anything is used.
 
+mod errors;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,11 +14,12 @@ use tokio::io::AsyncWriteExt;
 use super::{
     Access, Auth, Endpoint, Image, ImageConfig, ImageError, ImageStore, PullPolicy, PullSecret, Reference, hex,
     inflight::{Progress, ProgressCounter},
-    manifest::{self, ConfigFile, Descriptor, Layer, MAX_INDEX_DEPTH, Manifest},
-    registry::{MAX_DOCUMENT_BYTES, Registry, RegistryError},
+    manifest::{self, ConfigFile, Content, Descriptor, Layer, MAX_INDEX_DEPTH, Manifest},
+    registry::{MAX_DOCUMENT_BYTES, NOT_TLS, Registry, RegistryError},
     size_limits::Budget,
     store::{TempEntry, run_blocking},
 };
+pub(crate) use errors::combine_errors;
 
 /// Layers fetched concurrently per image. More is no faster on a local network, and each unpacks on its own thread.
 const CONCURRENT_LAYERS: usize = 3;
@@ -55,39 +58,32 @@ async fn pull(
     secret: Option<&PullSecret>,
     counter: &ProgressCounter,
 ) -> Result<Image, ImageError> {
-    let endpoints = store.inner.registries.endpoints(reference);
-    let registry_host = reference.registry_host();
-    let mut failures = Vec::new();
-    let mut corruption = None;
-    let mut is_denied = false;
+    let endpoints = store.inner.registries.current().endpoints(reference);
+    let mut errors = Vec::new();
     for endpoint in &endpoints {
         // Send a pull secret only to its own registry, never to a mirror.
-        let secret = secret.filter(|_| endpoint.host == registry_host);
+        let secret = secret.filter(|_| endpoint.host == reference.registry_host());
         let auth = secret.map(|secret| &secret.auth).or(endpoint.auth.as_ref());
-        let source = EndpointPull::new(store, reference, endpoint, auth, counter)?;
-        match source.pull_image(Access::pulled_with(secret)).await {
-            Ok(image) => return Ok(image),
-            // Report corruption in preference to a later unreachable endpoint.
-            Err(e @ (ImageError::Corrupt { .. } | ImageError::Unpack { .. })) => corruption = Some(e),
-            Err(ImageError::Pull { message, .. }) => failures.push(format!("{}: {message}", endpoint.host)),
-            Err(ImageError::Denied { message, .. }) => {
-                is_denied = true;
-                failures.push(format!("{}: {message}", endpoint.host));
-            }
-            Err(other) => return Err(other),
+        let result = match EndpointPull::new(store, reference, endpoint, auth, counter) {
+            Ok(source) => source.pull_image(Access::pulled_with(secret)).await,
+            Err(error) => Err(error),
+        };
+        let is_also_plain = endpoints.iter().any(|other| other.host == endpoint.host && other.plain_http);
+        match result {
+            // The attempt without TLS has the real cause.
+            Err(ImageError::Pull { message, .. })
+                if !endpoint.plain_http && is_also_plain && message.ends_with(NOT_TLS) => {}
+            Ok(_) | Err(ImageError::Store { .. }) => return result,
+            Err(error) => errors.push(error),
         }
     }
-    let (image, message) = (reference.to_string(), failures.join("; "));
-    Err(match corruption {
-        Some(error) => error,
-        None if is_denied => ImageError::Denied { image, message },
-        None => ImageError::Pull { image, message },
-    })
+    Err(combine_errors(errors))
 }
 
 /// A pull of one image from one endpoint.
 struct EndpointPull<'a> {
     store: &'a ImageStore,
+    host: &'a str,
     registry: Registry,
     /// `reference` as text.
     name: String,
@@ -99,15 +95,49 @@ impl<'a> EndpointPull<'a> {
     fn new(
         store: &'a ImageStore,
         reference: &'a Reference,
-        endpoint: &Endpoint,
+        endpoint: &'a Endpoint,
         auth: Option<&Auth>,
         counter: &'a ProgressCounter,
     ) -> Result<EndpointPull<'a>, ImageError> {
-        let registry = Registry::new(endpoint, auth)?;
-        Ok(EndpointPull { store, registry, name: reference.to_string(), reference, counter })
+        let (name, host) = (reference.to_string(), endpoint.host.as_str());
+        match Registry::new(endpoint, auth) {
+            Ok(registry) => Ok(EndpointPull { store, host, registry, name, reference, counter }),
+            Err(reason) => Err(ImageError::Pull { image: name, message: format!("{host}: {reason}") }),
+        }
+    }
+
+    /// Returns a stored image if a HEAD request shows that the name still refers to it. Only images of the same
+    /// repository count, because the registry's word is no proof that it has the image.
+    async fn reuse_stored(&self, access: &Access) -> Result<Option<Image>, ImageError> {
+        let (store, repository) = (self.store, self.reference.name());
+        let mut stored = store.list()?;
+        stored.retain(|image| {
+            Reference::parse(&image.reference).is_ok_and(|other| other.name() == repository)
+                && self.reference.digest.as_ref().is_none_or(|digest| *digest == image.digest)
+        });
+        if stored.is_empty() {
+            return Ok(None);
+        }
+        let digest = match self.registry.manifest_digest(self.reference.tag_or_digest()).await {
+            Ok(digest) => digest,
+            Err(error @ (RegistryError::Throttled(_) | RegistryError::Other(_))) => {
+                return Err(self.request_failed(&error, ""));
+            }
+            // Not every registry supports HEAD, and only the response to a GET explains an error.
+            Err(_) => None,
+        };
+        let Some(image) = stored.into_iter().find(|image| Some(&image.digest) == digest.as_ref()) else {
+            return Ok(None);
+        };
+        let image = Image { reference: self.name.clone(), access: access.clone(), ..image };
+        let store = store.clone();
+        run_blocking(move || record_if_intact(&store, image)).await
     }
 
     async fn pull_image(&self, access: Access) -> Result<Image, ImageError> {
+        if let Some(image) = self.reuse_stored(&access).await? {
+            return Ok(image);
+        }
         let store = self.store;
         let (manifest, mut documents) = self.resolve_manifest().await?;
         // The image's digest is the top-level one: the index's, for a multi-platform image.
@@ -268,17 +298,35 @@ impl<'a> EndpointPull<'a> {
     }
 
     fn request_failed(&self, error: &RegistryError, prefix: &str) -> ImageError {
-        let message = format!("{prefix}{error}");
-        if error.other_credentials_may_succeed() {
-            ImageError::Denied { image: self.name.clone(), message }
-        } else {
-            self.pull_error(message)
+        let (image, message) = (self.name.clone(), format!("{}: {prefix}{error}", self.host));
+        match error {
+            RegistryError::CredentialsRequired | RegistryError::CredentialsRejected => {
+                ImageError::Unauthorized { image, message }
+            }
+            _ if error.other_credentials_may_succeed() => ImageError::Denied { image, message },
+            _ => ImageError::Pull { image, message },
         }
     }
 
-    fn pull_error(&self, message: String) -> ImageError {
+    fn pull_error(&self, mut message: String) -> ImageError {
+        message.insert_str(0, &format!("{}: ", self.host));
         ImageError::Pull { image: self.name.clone(), message }
     }
+}
+
+/// Records a stored image under its new name and access. Returns `None` if a part of it must be fetched again.
+fn record_if_intact(store: &ImageStore, image: Image) -> Result<Option<Image>, ImageError> {
+    let mut pin = store.pin()?;
+    pin.add_layers(store, image.layers.clone())?;
+    let layer = |digest: &String| Layer { digest: digest.clone(), size: 0, diff_id: None, content: Content::Archive };
+    let layers: Vec<Layer> = image.layers.iter().map(layer).collect();
+    if !store.is_complete(&image) || !store.ambiguous_layers(&layers)?.is_empty() {
+        return Ok(None);
+    }
+    let document = |digest: &String| Some((digest.clone(), store.read_blob(digest)?));
+    let (Some(manifest), Some(config)) = (document(&image.digest), document(&image.id)) else { return Ok(None) };
+    store.record_with_documents(&[manifest, config], image.clone())?;
+    Ok(Some(image))
 }
 
 /// Compressed bytes.
@@ -290,3 +338,6 @@ fn total_size<'a>(layers: impl Iterator<Item = &'a Layer>) -> u64 {
 pub(super) fn fd_path(file: &std::fs::File) -> std::path::PathBuf {
     format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(file)).into()
 }
+
+#[cfg(test)]
+mod tests;

@@ -13,10 +13,11 @@ use super::{Auth, hex};
 /// Secrets recorded per image. An evicted secret must pull again.
 const MAX_SECRETS: usize = 256;
 
-/// The credentials in a pod's pull secret that match an image.
+/// Credentials that match an image.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PullSecret {
-    pub uid: String,
+    /// The UID of the pod's Secret. `None` for the node's credentials, from a credential provider.
+    pub uid: Option<String>,
     pub auth: Auth,
 }
 
@@ -45,15 +46,16 @@ pub enum Access {
 impl Access {
     /// Returns the access for an image pulled with `secret`.
     pub fn pulled_with(secret: Option<&PullSecret>) -> Access {
-        let Some(secret) = secret else { return Access::Public };
-        Access::Secrets(BTreeMap::from([(secret.uid.clone(), secret.digest())]))
+        let Some(secret @ PullSecret { uid: Some(uid), .. }) = secret else { return Access::Public };
+        Access::Secrets(BTreeMap::from([(uid.clone(), secret.digest())]))
     }
 
     pub fn allows(&self, secrets: &[PullSecret]) -> bool {
         let Access::Secrets(authorized) = self else { return true };
         // A secret stays authorized after its password is rotated.
         secrets.iter().any(|secret| {
-            authorized.contains_key(&secret.uid) || authorized.values().any(|digest| *digest == secret.digest())
+            secret.uid.as_ref().is_some_and(|uid| authorized.contains_key(uid))
+                || authorized.values().any(|digest| *digest == secret.digest())
         })
     }
 
@@ -72,7 +74,7 @@ mod tests {
 
     fn secret(uid: &str, password: &str) -> PullSecret {
         let auth = Auth::Basic { username: "u".to_owned(), password: password.to_owned() };
-        PullSecret { uid: uid.to_owned(), auth }
+        PullSecret { uid: Some(uid.to_owned()), auth }
     }
 
     #[test]
@@ -92,6 +94,11 @@ mod tests {
             assert_eq!(access.allows(&secrets), admitted, "{access:?} {secrets:?}");
         }
         assert_eq!(both.merge(Access::Public), Access::Public);
+    }
+
+    #[test]
+    fn image_pulled_with_node_credentials_is_public() {
+        assert_eq!(Access::pulled_with(Some(&PullSecret { uid: None, ..secret("1", "p") })), Access::Public);
     }
 
     #[test]

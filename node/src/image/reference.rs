@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::ImageError;
+use super::{ImageError, pattern::split_port};
 
 /// The registry of unqualified names.
 const DEFAULT_REGISTRY: &str = "docker.io";
@@ -64,6 +64,11 @@ impl Reference {
         if self.registry == DEFAULT_REGISTRY { "registry-1.docker.io" } else { &self.registry }
     }
 
+    /// Returns the name without tag or digest: `docker.io/library/nginx`.
+    pub fn name(&self) -> String {
+        format!("{}/{}", self.registry, self.repository)
+    }
+
     /// Returns the tag or digest to request.
     pub fn tag_or_digest(&self) -> &str {
         self.digest.as_deref().or(self.tag.as_deref()).unwrap_or("latest")
@@ -99,10 +104,7 @@ fn is_tag(tag: &str) -> bool {
 }
 
 fn is_registry(host: &str) -> bool {
-    let (name, port) = match host.rsplit_once(':') {
-        Some((name, port)) if !port.contains(']') => (name, Some(port)),
-        _ => (host, None),
-    };
+    let (name, port) = split_port(host);
     let name_ok = match name.strip_prefix('[').and_then(|n| n.strip_suffix(']')) {
         Some(v6) => v6.parse::<std::net::Ipv6Addr>().is_ok(),
         None => {

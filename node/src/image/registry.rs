@@ -3,17 +3,22 @@
 //! Registries are untrusted. Every response, including errors, is bounded in size and time. Redirects never downgrade
 //! from HTTPS to HTTP, and an error body is not shown if a redirect led to another host.
 
+mod retry;
+mod tls;
+
 use std::sync::Mutex;
 use std::time::Duration;
 
 use base64::Engine;
 use client::lock;
+use jiff::Timestamp;
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, RANGE, WWW_AUTHENTICATE};
-use reqwest::{Certificate, Identity, Response, StatusCode, Url, redirect};
+use reqwest::{Method, Response, StatusCode, Url, redirect};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
-use super::{Auth, Endpoint, ImageError, resolver::RegistryResolver};
+use super::{Auth, Endpoint, resolver::RegistryResolver};
+pub(super) use tls::NOT_TLS;
 
 /// Legitimate manifests and configs are kilobytes.
 pub(super) const MAX_DOCUMENT_BYTES: u64 = 4 << 20;
@@ -22,8 +27,6 @@ const MAX_TOKEN_BYTES: u64 = 256 << 10;
 /// Only the first message of an error body is shown.
 const MAX_ERROR_BYTES: u64 = 8 << 10;
 const MAX_MESSAGE_CHARS: usize = 200;
-/// Includes DNS. Short, because a pod is waiting and another mirror may work.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// CDNs need one or two redirects.
 const MAX_REDIRECTS: usize = 5;
 /// Bytes that must arrive per [`Timeouts::progress`]. The slowest usable link delivers ten times as much.
@@ -34,18 +37,24 @@ const RESUME_BACKOFF_MAX: Duration = Duration::from_secs(32);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timeouts {
+    /// Includes DNS. Short, because a pod is waiting and another mirror may work.
+    connect: Duration,
     /// Until the response headers arrive.
     response: Duration,
     /// For a whole document, token or error body.
     document: Duration,
     /// For the next [`MIN_PROGRESS_BYTES`] of a blob.
     progress: Duration,
+    /// The pause before the first retry of a request.
+    backoff: Duration,
 }
 
 const TIMEOUTS: Timeouts = Timeouts {
+    connect: Duration::from_secs(10),
     response: Duration::from_secs(30),
     document: Duration::from_secs(60),
     progress: Duration::from_secs(60),
+    backoff: Duration::from_millis(250),
 };
 
 const MEDIA_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
@@ -62,7 +71,10 @@ pub(super) enum RegistryError {
     CredentialsRequired,
     #[error("pull access denied: it does not exist, or the credentials do not grant access to it")]
     CredentialsRejected,
-    /// Any other error status. Some registries deny access with a 400 or 500, and rate limits depend on the account.
+    /// A 429 or a `Retry-After` that retries did not get past. Rate limits depend on the account.
+    #[error("{0}")]
+    Throttled(String),
+    /// Any other error status. Some registries deny access with a 400 or 500.
     #[error("{0}")]
     Status(String),
     #[error("{0}")]
@@ -76,12 +88,24 @@ impl RegistryError {
     }
 }
 
+/// Why a whole body could not be read.
+#[derive(Debug, thiserror::Error)]
+enum BodyError {
+    #[error("was interrupted: {0}")]
+    Interrupted(String),
+    #[error("is longer than {0} bytes")]
+    TooLong(u64),
+    #[error("did not arrive within {0:?}")]
+    TimedOut(Duration),
+}
+
 /// A client for one repository at one endpoint.
 pub(super) struct Registry {
     http: reqwest::Client,
     base: Url,
     plain_http: bool,
     repository: String,
+    namespace: Option<String>,
     auth: Option<Auth>,
     timeouts: Timeouts,
     /// The Authorization header for the last challenge.
@@ -89,67 +113,77 @@ pub(super) struct Registry {
 }
 
 impl Registry {
-    pub fn new(endpoint: &Endpoint, auth: Option<&Auth>) -> Result<Registry, ImageError> {
-        let invalid_config = |message: String| ImageError::Store {
-            operation: "use registry",
-            path: endpoint.host.clone(),
-            message: format!("invalid registry configuration: {message}"),
-        };
-        let read = |path: &std::path::Path| input::read_bytes(path).map_err(ImageError::io("read", path));
-        let tls = &endpoint.tls;
-        let mut http = reqwest::Client::builder()
+    /// Fails if the endpoint's settings cannot be used.
+    pub fn new(endpoint: &Endpoint, auth: Option<&Auth>) -> Result<Registry, String> {
+        Registry::with_timeouts(endpoint, auth, TIMEOUTS)
+    }
+
+    fn with_timeouts(endpoint: &Endpoint, auth: Option<&Auth>, timeouts: Timeouts) -> Result<Registry, String> {
+        let http = reqwest::Client::builder()
             .user_agent(concat!("minik8s/", env!("CARGO_PKG_VERSION")))
-            .connect_timeout(CONNECT_TIMEOUT)
+            .connect_timeout(timeouts.connect)
             .dns_resolver(RegistryResolver)
             .redirect(redirects())
-            .tls_danger_accept_invalid_certs(tls.insecure_skip_verify);
-        if let Some(file) = &tls.ca_file {
-            let certificates =
-                Certificate::from_pem_bundle(&read(file)?).map_err(|e| invalid_config(root_cause(&e)))?;
-            http = http.tls_certs_merge(certificates);
-        }
-        if let (Some(certificate), Some(key)) = (&tls.cert_file, &tls.key_file) {
-            let pem = [read(certificate)?, read(key)?].join(&b'\n');
-            http = http.identity(Identity::from_pem(&pem).map_err(|e| invalid_config(root_cause(&e)))?);
-        }
-        let scheme = if endpoint.plain_http { "http" } else { "https" };
-        let base = format!("{scheme}://{}/v2/{}/", endpoint.host, endpoint.repository);
+            .tls_backend_preconfigured(tls::client_config(&endpoint.tls)?);
+        let base = endpoint.url();
         let authorization = match auth {
             Some(Auth::Bearer(token)) => Some(format!("Bearer {token}")),
             Some(Auth::Basic { .. } | Auth::Identity(_)) | None => None,
         };
         Ok(Registry {
-            http: http.build().map_err(|e| invalid_config(root_cause(&e)))?,
-            base: base.parse().map_err(|e| invalid_config(format!("{base}: {e}")))?,
+            http: http.build().map_err(|e| root_cause(&e))?,
+            base: base.parse().map_err(|e| format!("{base} is not a URL: {e}"))?,
             plain_http: endpoint.plain_http,
             repository: endpoint.repository.clone(),
+            namespace: endpoint.namespace.clone(),
             auth: auth.cloned(),
-            timeouts: TIMEOUTS,
+            timeouts,
             authorization: Mutex::new(authorization),
         })
     }
 
+    /// Returns the digest that the registry reports for a manifest, if any. Docker Hub does not count this as a pull.
+    pub async fn manifest_digest(&self, selector: &str) -> Result<Option<String>, RegistryError> {
+        let response =
+            self.request(Method::HEAD, &format!("manifests/{selector}"), Some((ACCEPT, MEDIA_TYPES))).await?;
+        Ok(response.headers().get("docker-content-digest").and_then(|value| value.to_str().ok()).map(str::to_owned))
+    }
+
     /// A manifest or an index, by tag or digest.
     pub async fn manifest(&self, selector: &str) -> Result<Vec<u8>, RegistryError> {
-        let response = self.get(&format!("manifests/{selector}"), Some((ACCEPT, MEDIA_TYPES))).await?;
-        self.read_bounded(response, MAX_DOCUMENT_BYTES)
-            .await
-            .map_err(|e| RegistryError::Other(format!("its manifest {e}")))
+        let (path, mut retries) = (format!("manifests/{selector}"), 0);
+        loop {
+            let response = self.request(Method::GET, &path, Some((ACCEPT, MEDIA_TYPES))).await?;
+            let body = self.read_bounded(response, MAX_DOCUMENT_BYTES).await;
+            match (body, retry::pause(retries, self.timeouts.backoff, None)) {
+                (Err(BodyError::Interrupted(_)), Some(pause)) => tokio::time::sleep(pause).await,
+                (body, _) => return body.map_err(|e| RegistryError::Other(format!("its manifest {e}"))),
+            }
+            retries += 1;
+        }
     }
 
     pub async fn blob(&self, digest: &str, size: u64) -> Result<Blob<'_>, RegistryError> {
         let path = format!("blobs/{digest}");
-        let response = self.get(&path, None).await?;
+        let response = self.request(Method::GET, &path, None).await?;
         let stall = StallDetector::new(self.timeouts.progress, Instant::now());
-        Ok(Blob { registry: self, path, response, stall, size, received: 0, resumed_at: 0, skip: 0 })
+        Ok(Blob { registry: self, path, response, stall, size, received: 0, resumed_at: 0, retries: 0, skip: 0 })
     }
 
-    /// Sends a GET, retrying once with credentials if challenged.
-    async fn get(&self, path: &str, header: Option<(HeaderName, &str)>) -> Result<Response, RegistryError> {
-        let url = self.base.join(path).map_err(|e| RegistryError::Other(e.to_string()))?;
+    /// Sends a request, and again with credentials if challenged.
+    async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        header: Option<(HeaderName, &str)>,
+    ) -> Result<Response, RegistryError> {
+        let mut url = self.base.join(path).map_err(|e| RegistryError::Other(e.to_string()))?;
+        if let Some(namespace) = &self.namespace {
+            url.query_pairs_mut().append_pair("ns", namespace);
+        }
         let mut challenged = false;
         loop {
-            let mut request = self.http.get(url.clone());
+            let mut request = self.http.request(method.clone(), url.clone());
             if let Some((name, value)) = &header {
                 request = request.header(name, *value);
             }
@@ -236,25 +270,41 @@ impl Registry {
         token.map(|t| format!("Bearer {t}")).ok_or_else(|| failed("returned no token".to_owned()))
     }
 
-    async fn send(&self, request: reqwest::RequestBuilder) -> Result<Response, String> {
-        match timeout(self.timeouts.response, request.send()).await {
-            Ok(Ok(response)) => Ok(response),
-            Ok(Err(error)) if error.is_connect() && error.is_timeout() => {
-                Err(format!("cannot be reached: no connection in {CONNECT_TIMEOUT:?}"))
-            }
-            Ok(Err(error)) if error.is_connect() => Err(format!("cannot be reached: {}", root_cause(&error))),
-            Ok(Err(error)) => Err(root_cause(&error)),
-            Err(_) => Err(format!("did not respond within {:?}", self.timeouts.response)),
+    /// Sends a request, and repeats it after a transient error status or a dropped connection.
+    async fn send(&self, mut request: reqwest::RequestBuilder) -> Result<Response, String> {
+        let Timeouts { connect, response: limit, backoff, .. } = self.timeouts;
+        let mut retries = 0;
+        loop {
+            let copy = request.try_clone();
+            let result =
+                timeout(limit, request.send()).await.map_err(|_| format!("did not respond within {limit:?}"))?;
+            let pause = match &result {
+                Ok(response) if retry::is_transient(response.status()) => {
+                    retry::pause(retries, backoff, retry::retry_after(response.headers(), Timestamp::now()))
+                }
+                Err(error) if retry::is_dropped_connection(error) => retry::pause(retries, backoff, None),
+                Ok(_) | Err(_) => None,
+            };
+            let Some((pause, copy)) = pause.zip(copy) else {
+                return result.map_err(|error| match (error.is_connect(), error.is_timeout()) {
+                    (true, true) => format!("cannot be reached: no connection in {connect:?}"),
+                    (true, false) => format!("cannot be reached: {}", root_cause(&error)),
+                    (false, _) => root_cause(&error),
+                });
+            };
+            drop(result);
+            tokio::time::sleep(pause).await;
+            (request, retries) = (copy, retries + 1);
         }
     }
 
     /// Reads a whole body within size and time limits.
-    async fn read_bounded(&self, response: Response, limit: u64) -> Result<Vec<u8>, String> {
+    async fn read_bounded(&self, response: Response, limit: u64) -> Result<Vec<u8>, BodyError> {
         match timeout(self.timeouts.document, read(response, limit)).await {
-            Ok((_, Err(error))) => Err(format!("was interrupted: {error}")),
-            Ok((bytes, Ok(()))) if bytes.len() as u64 > limit => Err(format!("is longer than {limit} bytes")),
+            Ok((_, Err(error))) => Err(BodyError::Interrupted(error)),
+            Ok((bytes, Ok(()))) if bytes.len() as u64 > limit => Err(BodyError::TooLong(limit)),
             Ok((bytes, Ok(()))) => Ok(bytes),
-            Err(_) => Err(format!("did not arrive within {:?}", self.timeouts.document)),
+            Err(_) => Err(BodyError::TimedOut(self.timeouts.document)),
         }
     }
 
@@ -280,16 +330,23 @@ impl Registry {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return self.denied(),
             _ => {}
         }
-        let summary = format!("the registry returned {status}");
+        let retry_after = retry::retry_after(response.headers(), Timestamp::now());
+        let is_throttled = retry_after.is_some() || status == StatusCode::TOO_MANY_REQUESTS;
+        let error: fn(String) -> RegistryError =
+            if is_throttled { RegistryError::Throttled } else { RegistryError::Status };
+        let summary = match retry_after {
+            Some(pause) => format!("the registry returned {status} (retry after {}s)", pause.as_secs()),
+            None => format!("the registry returned {status}"),
+        };
         // A redirect may lead to any host that the node can reach, so show only the registry's own error body.
         if response.url().host_str() != self.base.host_str() {
-            return RegistryError::Status(summary);
+            return error(summary);
         }
         let text = timeout(self.timeouts.document, read_prefix(response, MAX_ERROR_BYTES)).await.unwrap_or_default();
         let entries = super::go_json::from_slice::<Errors>(&text).unwrap_or_default().errors;
         match entries.first().map(|entry| printable(&entry.message)).filter(|m| !m.is_empty()) {
-            Some(message) => RegistryError::Status(format!("{summary}: {message}")),
-            None => RegistryError::Status(summary),
+            Some(message) => error(format!("{summary}: {message}")),
+            None => error(summary),
         }
     }
 }
@@ -304,16 +361,19 @@ pub(super) struct Blob<'a> {
     received: u64,
     /// Bytes received before the current connection.
     resumed_at: u64,
+    /// Connections that broke without progress.
+    retries: u32,
     /// Bytes that the current connection resends, to be skipped.
     skip: u64,
 }
 
 impl Blob<'_> {
-    /// Returns the next chunk, or `None` at the end. Resumes after a broken connection that made progress, so large
-    /// blobs survive a bad link.
+    /// Returns the next chunk, or `None` at the end. Resumes after every broken connection that made progress, so
+    /// large blobs survive a bad link, and a few times after one that made none.
     pub async fn next(&mut self) -> Result<Option<bytes::Bytes>, RegistryError> {
         loop {
             let progress = format!("after {} of {} bytes", self.received, self.size);
+            let mut retry_pause = None;
             let outcome = match tokio::time::timeout_at(self.stall.deadline(), self.response.chunk()).await {
                 Ok(Ok(Some(mut chunk))) => {
                     self.stall.record(chunk.len() as u64, Instant::now());
@@ -329,30 +389,43 @@ impl Blob<'_> {
                 // Once all bytes have arrived, it does not matter how the connection ends.
                 Ok(Ok(None) | Err(_)) if self.received >= self.size => return Ok(None),
                 Ok(Ok(None)) => Ok(None),
-                Ok(Err(error)) => Err(format!("the download was interrupted {progress}: {}", root_cause(&error))),
+                Ok(Err(error)) => {
+                    retry_pause = retry::pause(self.retries, self.registry.timeouts.backoff, None);
+                    Err(format!("the download was interrupted {progress}: {}", root_cause(&error)))
+                }
                 Err(_) => {
                     let (received, window) = (self.stall.bytes, self.stall.window);
                     Err(format!("the download stalled {progress}: {received} bytes in the last {window:?}"))
                 }
             };
-            if self.received - self.resumed_at < MIN_PROGRESS_BYTES {
+            if self.received - self.resumed_at >= MIN_PROGRESS_BYTES {
+                self.resume_with_backoff().await?;
+            } else if let Some(pause) = retry_pause {
+                self.retries += 1;
+                tokio::time::sleep(pause).await;
+                self.resume().await?;
+            } else {
                 return outcome.map_err(RegistryError::Other);
             }
-            self.resume().await?;
+        }
+    }
+
+    /// Outlasts a short outage of the link or the registry.
+    async fn resume_with_backoff(&mut self) -> Result<(), RegistryError> {
+        let mut pause = RESUME_BACKOFF_MIN;
+        loop {
+            match self.resume().await {
+                Err(error) if pause <= RESUME_BACKOFF_MAX && !matches!(error, RegistryError::Throttled(_)) => {}
+                result => return result,
+            }
+            tokio::time::sleep(pause).await;
+            pause *= 2;
         }
     }
 
     async fn resume(&mut self) -> Result<(), RegistryError> {
         let range = format!("bytes={}-", self.received);
-        let mut pause = RESUME_BACKOFF_MIN;
-        self.response = loop {
-            match self.registry.get(&self.path, Some((RANGE, range.as_str()))).await {
-                Ok(response) => break response,
-                Err(error) if pause > RESUME_BACKOFF_MAX => return Err(error),
-                Err(_) => tokio::time::sleep(pause).await,
-            }
-            pause *= 2;
-        };
+        self.response = self.registry.request(Method::GET, &self.path, Some((RANGE, range.as_str()))).await?;
         self.resumed_at = self.received;
         // A server without range support resends everything.
         self.skip = if self.response.status() == StatusCode::PARTIAL_CONTENT { 0 } else { self.received };
@@ -473,15 +546,10 @@ async fn read(mut response: Response, limit: u64) -> (Vec<u8>, Result<(), String
     (bytes, Ok(()))
 }
 
-/// Returns the innermost cause; outer errors only say that the request failed. Explains a response that is not TLS.
+/// Returns the innermost cause; outer errors only say that the request failed.
 fn root_cause(error: &reqwest::Error) -> String {
     let innermost = std::iter::successors(std::error::Error::source(error), |e| e.source()).last();
-    let reason = innermost.map_or_else(|| error.to_string(), ToString::to_string);
-    // rustls reports `InvalidContentType` for a response that is not TLS, which usually means plain HTTP.
-    match reason.contains("InvalidContentType") {
-        true => "the registry does not use TLS; configure an http:// endpoint in registries.yaml".to_owned(),
-        false => reason,
-    }
+    tls::explain(innermost.map_or_else(|| error.to_string(), ToString::to_string))
 }
 
 /// Truncates untrusted text and strips control characters.

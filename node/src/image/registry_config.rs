@@ -11,14 +11,17 @@
 //!     tls: {ca_file: /etc/ca.crt, insecure_skip_verify: false}
 //! ```
 
+mod reload;
+
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use regex::Regex;
 use serde::Deserialize;
 
-use super::{Auth, ImageError, Reference};
+use super::{Auth, ImageError, Reference, pattern::split_port};
+pub(super) use reload::RegistriesFile;
 
 /// The whole file; the default is no mirrors, every registry at its own name, by HTTPS unless it is on this machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -28,6 +31,9 @@ pub struct Registries {
     configs: BTreeMap<String, RegistryConfig>,
     /// The deprecated form of `configs.<host>.auth`. `configs` takes precedence.
     auths: BTreeMap<String, AuthConfig>,
+    /// The file, if it can be read again. A pipe cannot.
+    #[serde(skip)]
+    path: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -72,25 +78,38 @@ pub struct Tls {
 }
 
 /// A registry or mirror to pull from.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Endpoint {
     /// `host` or `host:port`.
     pub host: String,
     pub plain_http: bool,
-    /// The repository there, after an endpoint's path and rewrites.
+    /// The path that precedes repositories, usually `/v2`.
+    pub api_root: String,
+    /// The repository there, after rewrites.
     pub repository: String,
+    /// The registry that a mirror stands in for, sent as the query parameter `ns`.
+    pub namespace: Option<String>,
     pub auth: Option<Auth>,
     pub tls: Tls,
+}
+
+impl Endpoint {
+    /// Returns the repository's URL, with a trailing slash.
+    pub fn url(&self) -> String {
+        let scheme = if self.plain_http { "http" } else { "https" };
+        format!("{scheme}://{}{}/{}/", self.host, self.api_root, self.repository)
+    }
 }
 
 impl Registries {
     pub fn load(path: &Path) -> Result<Registries, ImageError> {
         let text = input::read(path).map_err(ImageError::io("read registries file", path))?;
-        Self::parse(&text).map_err(|message| ImageError::Store {
+        let registries = Self::parse(&text).map_err(|message| ImageError::Store {
             operation: "parse registries file",
             path: path.display().to_string(),
             message,
-        })
+        })?;
+        Ok(Registries { path: path.is_file().then(|| path.to_owned()), ..registries })
     }
 
     pub fn parse(text: &str) -> Result<Registries, String> {
@@ -106,43 +125,100 @@ impl Registries {
                 return Err(document.locate(&format!("mirrors.{name}.rewrite.{pattern}: not a regular expression")));
             }
         }
-        Ok(Registries { mirrors: by_host(file.mirrors), configs: by_host(file.configs), auths: by_host(file.auths) })
+        Ok(Registries {
+            mirrors: by_host(file.mirrors),
+            configs: by_host(file.configs),
+            auths: by_host(file.auths),
+            path: None,
+        })
     }
 
     /// Returns the endpoints for an image: its mirrors in order (or those of `*`), then the registry itself.
     pub fn endpoints(&self, image: &Reference) -> Vec<Endpoint> {
-        let mut out = Vec::new();
+        let mut out: Vec<Endpoint> = Vec::new();
         if let Some(mirror) = self.mirrors.get(&image.registry).or_else(|| self.mirrors.get(WILDCARD)) {
             let repository = mirror.rewritten(&image.repository);
-            for endpoint in &mirror.endpoint {
-                let Ok(MirrorUrl { plain_http, host, path }) = split_endpoint(endpoint) else { continue };
-                let repository = if path.is_empty() { repository.clone() } else { format!("{path}/{repository}") };
-                // `*` settings apply only to configured mirrors, not to arbitrary registries.
-                let mut endpoint = self.endpoint(host, plain_http, repository, &[&image.registry, WILDCARD]);
-                endpoint.auth = endpoint.auth.or_else(|| self.auth(WILDCARD));
-                out.push(endpoint);
+            let urls = mirror.endpoint.iter().filter_map(|endpoint| split_endpoint(endpoint).ok());
+            for endpoint in urls.flat_map(|url| self.mirror_endpoints(&url, image, &repository)) {
+                if !out.contains(&endpoint) {
+                    out.push(endpoint);
+                }
             }
         }
-        let host = image.registry_host();
-        if !out.iter().any(|e| e.host == host && e.repository == image.repository) {
-            let mut endpoint =
-                self.endpoint(host.to_owned(), is_loopback(host), image.repository.clone(), &[&image.registry]);
-            endpoint.auth = endpoint.auth.or_else(|| self.auth(&image.registry));
-            out.push(endpoint);
+        let is_registry = |e: &Endpoint| {
+            e.host == image.registry_host() && e.api_root == API_ROOT && e.repository == image.repository
+        };
+        if !out.iter().any(is_registry) {
+            out.extend(self.default_endpoints(image));
         }
         out
     }
 
-    /// Builds an endpoint with the TLS settings of its host, or else of the first of `others` that is in `configs`.
-    fn endpoint(&self, host: String, plain_http: bool, repository: String, others: &[&str]) -> Endpoint {
-        let mut names = std::iter::once(host.as_str()).chain(others.iter().copied());
-        let tls = names.find_map(|name| Some(self.configs.get(name)?.tls.clone())).unwrap_or_default();
-        Endpoint { plain_http, repository, auth: self.auth(&host), tls, host }
+    /// Returns each way to read a mirror's URL: k3s' first, then that of earlier minik8s releases if it differs.
+    fn mirror_endpoints(&self, url: &MirrorUrl, image: &Reference, repository: &str) -> Vec<Endpoint> {
+        let tls = [url.host.as_str(), image.registry.as_str(), WILDCARD].into_iter().find_map(|host| self.tls(host));
+        let tls = tls.unwrap_or_default();
+        let schemes = match url.plain_http {
+            Some(plain_http) => vec![plain_http],
+            None if !is_loopback(&url.host) || matches!(split_port(&url.host).1, None | Some("443")) => vec![false],
+            None if tls == Tls::default() => vec![true, false],
+            None => vec![false, true],
+        };
+        let behind_v2 = |prefix: &str| (API_ROOT.to_owned(), format!("{prefix}/{repository}"));
+        let paths = match url.path.split_once('/') {
+            _ if matches!(url.path.as_str(), "" | "v2") => vec![(API_ROOT.to_owned(), repository.to_owned())],
+            Some(("v2", prefix)) => vec![behind_v2(prefix)],
+            _ => vec![(format!("/{}", url.path), repository.to_owned()), behind_v2(&url.path)],
+        };
+        let template = Endpoint {
+            host: url.host.clone(),
+            namespace: (url.host != image.registry_host()).then(|| image.registry.clone()),
+            auth: self.auth(&url.host).or_else(|| self.auth(WILDCARD)),
+            tls,
+            ..Endpoint::default()
+        };
+        let mut out = Vec::new();
+        for plain_http in schemes {
+            for (api_root, repository) in paths.clone() {
+                out.push(Endpoint { plain_http, api_root, repository, ..template.clone() });
+            }
+        }
+        out
+    }
+
+    /// Returns the registry itself. It never gets the credentials of `*`, since any pod can name any host.
+    fn default_endpoints(&self, image: &Reference) -> Vec<Endpoint> {
+        let host = image.registry_host();
+        let wildcard_tls = || self.tls(WILDCARD).filter(|_| !self.mirrors.contains_key(&image.registry));
+        let tls = self.tls(host).or_else(wildcard_tls).unwrap_or_default();
+        // A loopback registry may use either scheme, as in containerd.
+        let schemes = match split_port(host) {
+            _ if !is_loopback(host) => vec![false],
+            (_, port) if tls != Tls::default() || port == Some("443") => vec![false, true],
+            // Earlier minik8s releases used HTTPS for this address.
+            ("[::1]", _) => vec![true, false],
+            _ => vec![true],
+        };
+        let template = Endpoint {
+            host: host.to_owned(),
+            api_root: API_ROOT.to_owned(),
+            repository: image.repository.clone(),
+            auth: self.auth(host),
+            tls,
+            ..Endpoint::default()
+        };
+        schemes.into_iter().map(|plain_http| Endpoint { plain_http, ..template.clone() }).collect()
+    }
+
+    /// Returns `None` only if `configs` has no entry for the host.
+    fn tls(&self, host: &str) -> Option<Tls> {
+        names(host).find_map(|name| self.configs.get(name)).map(|config| config.tls.clone())
     }
 
     fn auth(&self, host: &str) -> Option<Auth> {
         use base64::Engine;
-        let auth = self.configs.get(host).and_then(|config| config.auth.as_ref()).or_else(|| self.auths.get(host))?;
+        let configured = |name: &str| self.configs.get(name)?.auth.as_ref();
+        let auth = names(host).find_map(configured).or_else(|| names(host).find_map(|name| self.auths.get(name)))?;
         if !auth.identity_token.is_empty() {
             return Some(Auth::Identity(auth.identity_token.clone()));
         }
@@ -169,6 +245,15 @@ impl Mirror {
 
 /// The wildcard registry name.
 const WILDCARD: &str = "*";
+const API_ROOT: &str = "/v2";
+/// Docker Hub's name in images, and the host of its API.
+const DOCKER_HUB: &str = "docker.io";
+const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
+
+/// Returns the keys under which a host may be configured, in order of precedence.
+fn names(host: &str) -> impl Iterator<Item = &str> {
+    std::iter::once(host).chain((host == DOCKER_HUB_HOST).then_some(DOCKER_HUB))
+}
 
 /// Normalizes keys to `host:port`; some files use URLs.
 fn by_host<T>(named: BTreeMap<String, T>) -> BTreeMap<String, T> {
@@ -179,33 +264,33 @@ fn by_host<T>(named: BTreeMap<String, T>) -> BTreeMap<String, T> {
     named.into_iter().map(|(name, value)| (host(name), value)).collect()
 }
 
-/// Loopback registries use plain HTTP, as in containerd.
 fn is_loopback(host: &str) -> bool {
-    let name = host.split_once(':').map_or(host, |(name, _)| name);
-    name == "localhost" || name.parse().is_ok_and(|ip: Ipv4Addr| ip.is_loopback())
+    let (name, _) = split_port(host);
+    name == "localhost" || name.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 struct MirrorUrl {
-    plain_http: bool,
+    /// `None` without a scheme.
+    plain_http: Option<bool>,
     /// With the port, if any.
     host: String,
+    /// Without leading or trailing slashes.
     path: String,
 }
 
-/// Parses `http://host:port/path`; a trailing `/v2` is what k3s users often write.
+/// Parses `[scheme://]host[:port][/path]`.
 fn split_endpoint(endpoint: &str) -> Result<MirrorUrl, &'static str> {
     let (plain_http, rest) = match endpoint.split_once("://") {
-        Some(("http", rest)) => (true, rest),
-        Some(("https", rest)) => (false, rest),
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (Some(true), rest),
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (Some(false), rest),
         Some(_) => return Err("the scheme is neither http nor https"),
-        None => (false, endpoint),
+        None => (None, endpoint),
     };
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     if host.is_empty() || host.contains(['@', '?', '#', ' ']) {
         return Err("the host name is missing or invalid");
     }
-    let path = path.trim_matches('/');
-    let path = path.strip_prefix("v2").filter(|p| p.is_empty() || p.starts_with('/')).unwrap_or(path);
+    let host = if host == DOCKER_HUB { DOCKER_HUB_HOST } else { host };
     Ok(MirrorUrl { plain_http, host: host.to_owned(), path: path.trim_matches('/').to_owned() })
 }
 
@@ -271,12 +356,71 @@ configs:
         let endpoints = Registries::parse(text).unwrap().endpoints(&image("quay.io/a/b"));
         assert_eq!((endpoints[0].auth.clone(), endpoints[0].tls.insecure_skip_verify), (basic("a"), true));
         let rest = (endpoints[1].auth.clone(), endpoints[1].tls.insecure_skip_verify);
-        assert_eq!(rest, (None, false), "quay.io gets no wildcard credentials and is verified");
+        assert_eq!(rest, (None, true), "quay.io gets the wildcard's TLS settings, but not its credentials");
         let text = "{mirrors: {'https://r:5000': {endpoint: ['https://m/v2']}}, configs: {'https://r:5000/': {auth: {username: u, password: p}, tls: {insecure_skip_verify: true}}}}";
         let endpoints = Registries::parse(text).unwrap().endpoints(&image("r:5000/a"));
         assert_eq!(endpoints.iter().map(|it| it.host.as_str()).collect::<Vec<_>>(), ["m", "r:5000"]);
         assert!(endpoints.iter().all(|it| it.tls.insecure_skip_verify));
         assert_eq!((endpoints[0].auth.clone(), endpoints[1].auth.clone()), (None, basic("u")));
+    }
+
+    #[test]
+    fn mirror_urls_are_read_as_in_k3s_and_then_as_in_earlier_releases() {
+        for (endpoints, expected) in [
+            ("m.io", &["https://m.io/v2/a/"][..]),
+            ("'HTTP://m.io/v2/', 'http://m.io'", &["http://m.io/v2/a/"]),
+            ("m.io/v2/hub", &["https://m.io/v2/hub/a/"]),
+            ("m.io/api/hub/v2", &["https://m.io/api/hub/v2/a/", "https://m.io/v2/api/hub/v2/a/"]),
+            ("'localhost:5000'", &["http://localhost:5000/v2/a/", "https://localhost:5000/v2/a/"]),
+            ("'localhost:5443'", &["https://localhost:5443/v2/a/", "http://localhost:5443/v2/a/"]),
+            ("'https://localhost:5443'", &["https://localhost:5443/v2/a/"]),
+            ("localhost, 'localhost:443'", &["https://localhost/v2/a/", "https://localhost:443/v2/a/"]),
+            ("docker.io", &["https://registry-1.docker.io/v2/a/"]),
+        ] {
+            let text = format!(
+                "mirrors: {{r.io: {{endpoint: [{endpoints}]}}}}\nconfigs: {{'localhost:5443': {{tls: {{ca_file: /ca}}}}}}"
+            );
+            let mut found = Registries::parse(&text).unwrap().endpoints(&image("r.io/a"));
+            let last = found.pop().unwrap();
+            assert_eq!((last.url().as_str(), last.namespace), ("https://r.io/v2/a/", None));
+            assert_eq!(found.iter().map(Endpoint::url).collect::<Vec<_>>(), expected);
+            assert!(found.iter().all(|mirror| mirror.namespace.as_deref() == Some("r.io")));
+        }
+    }
+
+    #[test]
+    fn loopback_registry_with_tls_settings_is_tried_by_https_first() {
+        let file = Registries::parse("configs: {'localhost:5443': {tls: {ca_file: /ca}}}").unwrap();
+        for (host, expected) in [
+            ("localhost:5443", &[false, true][..]),
+            ("localhost:443", &[false, true]),
+            ("localhost:5000", &[true]),
+            ("[::1]:5000", &[true, false]),
+        ] {
+            let endpoints = file.endpoints(&image(&format!("{host}/a")));
+            assert_eq!(endpoints.iter().map(|it| it.plain_http).collect::<Vec<_>>(), expected, "{host}");
+        }
+    }
+
+    #[test]
+    fn wildcard_tls_applies_to_registries_without_an_entry() {
+        let text = "mirrors: {b.io: {endpoint: [m.io]}}\n\
+                    configs:\n  docker.io:\n  '*': {tls: {insecure_skip_verify: true}}";
+        let file = Registries::parse(text).unwrap();
+        for (name, expected) in [("a.io/x", true), ("b.io/x", false), ("nginx", false)] {
+            assert_eq!(file.endpoints(&image(name)).pop().unwrap().tls.insecure_skip_verify, expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn docker_hub_is_configured_under_either_name() {
+        for name in ["docker.io", "registry-1.docker.io"] {
+            for mirrors in ["{}", "{docker.io: {endpoint: ['https://docker.io']}}"] {
+                let text = format!("mirrors: {mirrors}\nconfigs: {{{name}: {{auth: {{username: u}}}}}}");
+                let endpoints = Registries::parse(&text).unwrap().endpoints(&image("nginx"));
+                assert!(matches!(&endpoints[..], [Endpoint { auth: Some(_), namespace: None, .. }]), "{text}");
+            }
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Resolves registry hosts through `/etc/hosts` and the host's DNS servers, with short timeouts.
+//! Resolves registry hosts through `/etc/hosts` and the host's DNS servers.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -10,10 +10,10 @@ use hickory_resolver::lookup_ip::LookupIp;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::{ResolverBuilder, TokioResolver};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
-/// A slower recursive resolver will have the name cached when the pull is retried.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The C library waits five seconds for a name server before it asks again. This also leaves time for that answer.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(7);
 /// Some servers never respond for one IP family. After this, one family's addresses suffice.
 const DUAL_STACK_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -25,9 +25,9 @@ impl Resolve for RegistryResolver {
         Box::pin(async move {
             // First try `/etc/hosts` and `localhost` alone (the default config has no name servers): the host's DNS
             // servers may be absent or unresponsive.
-            let found = match lookup(resolver_builder(ResolverConfig::default()), name.as_str()).await {
+            let found = match lookup(resolver_builder(ResolverConfig::default()), name.as_str(), LOOKUP_TIMEOUT).await {
                 Ok(found) => found,
-                Err(_) => lookup(TokioResolver::builder_tokio()?, name.as_str()).await?,
+                Err(_) => lookup(TokioResolver::builder_tokio()?, name.as_str(), LOOKUP_TIMEOUT).await?,
             };
             Ok(Box::new(found.into_iter()) as Addrs)
         })
@@ -38,14 +38,21 @@ fn resolver_builder(config: ResolverConfig) -> ResolverBuilder<TokioRuntimeProvi
     TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
 }
 
-async fn lookup(mut builder: ResolverBuilder<TokioRuntimeProvider>, name: &str) -> Result<Vec<SocketAddr>, String> {
+async fn lookup(
+    mut builder: ResolverBuilder<TokioRuntimeProvider>,
+    name: &str,
+    limit: Duration,
+) -> Result<Vec<SocketAddr>, String> {
     // Keep results cached for the whole lookup, whatever their TTL.
-    builder.options_mut().positive_min_ttl = Some(LOOKUP_TIMEOUT);
+    builder.options_mut().positive_min_ttl = Some(limit);
     let resolver = builder.build().map_err(|error| error.to_string())?;
     let mut dual_stack_lookup = pin!(resolver.lookup_ip(name));
     // After each wait, settle for one family if its answer has arrived.
-    for wait in [DUAL_STACK_TIMEOUT, LOOKUP_TIMEOUT - DUAL_STACK_TIMEOUT] {
-        let found = match timeout(wait, dual_stack_lookup.as_mut()).await {
+    let start = Instant::now();
+    let doubling = std::iter::successors(Some(DUAL_STACK_TIMEOUT), |wait| Some(*wait * 2));
+    let waits: Vec<Duration> = doubling.take_while(|wait| *wait < limit).chain([limit]).collect();
+    for wait in waits {
+        let found = match timeout_at(start + wait, dual_stack_lookup.as_mut()).await {
             Ok(found) => found,
             Err(_) => match cached(&resolver, name) {
                 Some(found) => Ok(found),
@@ -58,7 +65,7 @@ async fn lookup(mut builder: ResolverBuilder<TokioRuntimeProvider>, name: &str) 
             Err(error) => Err(format!("DNS lookup failed: {error}")),
         };
     }
-    Err(format!("DNS lookup timed out after {LOOKUP_TIMEOUT:?}"))
+    Err(format!("DNS lookup timed out after {limit:?}"))
 }
 
 /// Returns one family's addresses if they are already cached.
@@ -115,7 +122,7 @@ mod tests {
                 IpAddr::V6(ip) => ip.octets().to_vec(),
             };
             let found = tokio::select! {
-                found = lookup(resolver_builder(config), "registry.example.com") => found,
+                found = lookup(resolver_builder(config), "registry.example.com", LOOKUP_TIMEOUT) => found,
                 () = serve(&socket, record_type, &octets) => unreachable!("the fake DNS server never returns"),
             };
             assert_eq!(found, Ok(vec![SocketAddr::new(address, 0)]));
@@ -123,19 +130,36 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn waits_for_slow_name_server() {
+        let (socket, config) = name_server().await;
+        let slow_server = async {
+            tokio::time::sleep(Duration::from_millis(2500)).await;
+            serve(&socket, 1, &[192, 0, 2, 1]).await;
+        };
+        let found = tokio::select! {
+            found = lookup(resolver_builder(config), "registry.example.com", LOOKUP_TIMEOUT) => found,
+            () = slow_server => unreachable!("the fake DNS server never returns"),
+        };
+        assert_eq!(found, Ok(vec![SocketAddr::from(([192, 0, 2, 1], 0))]));
+    }
+
+    #[tokio::test]
     async fn unresolvable_name_fails_fast() {
         let (_silent, config) = name_server().await;
         for (name, expected) in
-            [("registry.invalid", "no such host"), ("registry.example.com", "DNS lookup timed out after 2s")]
+            [("registry.invalid", "no such host"), ("registry.example.com", "DNS lookup timed out after 600ms")]
         {
-            assert_eq!(lookup(resolver_builder(config.clone()), name).await, Err(expected.to_owned()));
+            let found = lookup(resolver_builder(config.clone()), name, Duration::from_millis(600)).await;
+            assert_eq!(found, Err(expected.to_owned()));
         }
     }
 
     #[tokio::test]
     async fn resolves_localhost_without_dns_servers() {
-        let found = lookup(resolver_builder(ResolverConfig::default()), "localhost").await.unwrap();
+        let found = lookup(resolver_builder(ResolverConfig::default()), "localhost", LOOKUP_TIMEOUT).await.unwrap();
         assert!(!found.is_empty() && found.iter().all(|address| address.ip().is_loopback()), "{found:?}");
-        assert!(lookup(resolver_builder(ResolverConfig::default()), "registry.example.com").await.is_err());
+        assert!(
+            lookup(resolver_builder(ResolverConfig::default()), "registry.example.com", LOOKUP_TIMEOUT).await.is_err()
+        );
     }
 }

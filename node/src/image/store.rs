@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     GcOutcome, GcScope, Image, ImageConfig, ImageError, Reference, Registries, inflight::Pulls, manifest::ConfigFile,
+    registry_config::RegistriesFile,
 };
 use crate::util::{fs_tree, keyed_mutex::KeyedMutex};
 
@@ -36,7 +37,7 @@ pub struct ImageStore {
 
 pub(super) struct Inner {
     pub(super) root: PathBuf,
-    pub(super) registries: Registries,
+    pub(super) registries: RegistriesFile,
     pub(super) pulls: Pulls,
     /// Per-layer locks, so that images with a common base fetch it once.
     pub(super) layer_locks: KeyedMutex,
@@ -70,7 +71,7 @@ impl ImageStore {
         let store = ImageStore {
             inner: Arc::new(Inner {
                 root,
-                registries,
+                registries: RegistriesFile::new(registries),
                 pulls: Pulls::default(),
                 layer_locks: KeyedMutex::default(),
                 tmp_serial: AtomicU64::new(0),
@@ -254,6 +255,11 @@ impl ImageStore {
         self.record(image)
     }
 
+    /// Returns a stored manifest or config.
+    pub(super) fn read_blob(&self, digest: &str) -> Option<Vec<u8>> {
+        fs::read(self.inner.root.join("blobs/sha256").join(digest.strip_prefix("sha256:")?)).ok()
+    }
+
     /// Stores a blob whose digest the caller has verified.
     fn write_blob(&self, digest: &str, bytes: &[u8]) -> Result<(), ImageError> {
         let Some(hex) = digest.strip_prefix("sha256:") else { return Ok(()) };
@@ -334,9 +340,7 @@ impl ImageStore {
         let mut index = self.read_stored_index()?;
         if index.config_version < CONFIG_VERSION {
             for image in &mut index.images {
-                let hex = image.id.strip_prefix("sha256:").unwrap_or_default();
-                let blob = fs::read(self.inner.root.join("blobs/sha256").join(hex));
-                if let Some(file) = blob.ok().and_then(|bytes| ConfigFile::parse(&bytes).ok()) {
+                if let Some(file) = self.read_blob(&image.id).and_then(|bytes| ConfigFile::parse(&bytes).ok()) {
                     image.config = ImageConfig { artifact: image.config.artifact, ..file.config() };
                 }
             }

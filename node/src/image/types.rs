@@ -61,7 +61,7 @@ pub enum PullPolicy {
     Never,
 }
 
-/// Credentials for one registry, from a pull secret or the registries file.
+/// Credentials for one registry, from a pull secret, a credential provider or the registries file.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub enum Auth {
     Basic {
@@ -95,8 +95,10 @@ pub enum ImageError {
          imagePullPolicy is Never"
     )]
     NeverPull(String),
-    /// An endpoint denied access, or reported the image as missing, as some do for private ones. Other credentials
-    /// might succeed.
+    /// An endpoint asked for credentials, or rejected them.
+    #[error("pull image \"{image}\": {message}")]
+    Unauthorized { image: String, message: String },
+    /// An endpoint returned another error status. Some report a private image as missing.
     #[error("pull image \"{image}\": {message}")]
     Denied { image: String, message: String },
     /// No endpoint delivered a usable image, for reasons other than access.
@@ -127,6 +129,10 @@ fn format_pod_list(names: &[String]) -> String {
 }
 
 impl ImageError {
+    pub(crate) fn other_credentials_may_succeed(&self) -> bool {
+        matches!(self, ImageError::Unauthorized { .. } | ImageError::Denied { .. })
+    }
+
     pub(crate) fn io(
         operation: &'static str,
         path: impl AsRef<std::path::Path>,

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use crate::{
     context::Context,
     host::mounts,
-    image::{Access, Image, ImageError, Progress, PullPolicy, PullSecret},
+    image::{Access, Image, ImageError, Progress, PullPolicy, PullSecret, Reference, combine_errors},
     pod::references,
     runtime::ImageMount,
     volumes::{self, VolumeError},
@@ -49,7 +49,7 @@ async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Resul
     let found = if policy == PullPolicy::Always { None } else { context.runtime.image(image) };
     let needs_no_credentials =
         found.as_ref().is_some_and(|found| found.access == Access::Public || has_run(pod, container, found));
-    let (secrets, missing) = if needs_no_credentials || found.is_none() && policy == PullPolicy::Never {
+    let (mut secrets, missing) = if needs_no_credentials || found.is_none() && policy == PullPolicy::Never {
         Default::default()
     } else {
         references::pull_secrets(&context.client, pod, image).await
@@ -75,6 +75,15 @@ async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Resul
         event(EventNote::warning("FailedToRetrieveImagePullSecret", message));
     }
     let started = tokio::time::Instant::now();
+    // As in the kubelet, the pod's credentials come before the node's.
+    if let Ok(reference) = Reference::parse(image) {
+        let (provided, failures) = context.credential_providers.credentials(&reference).await;
+        secrets.extend(provided);
+        for failure in failures {
+            let message = format!("Unable to retrieve credentials for image {image:?}: {failure}");
+            event(EventNote::warning("FailedToRetrieveImagePullSecret", message));
+        }
+    }
     let result = try_secrets(secrets, |secret| pull_with_progress(context, pod, request, secret)).await;
     match &result {
         Ok(found) => {
@@ -119,15 +128,18 @@ async fn try_secrets<T, F>(secrets: Vec<PullSecret>, attempt: impl Fn(Option<Pul
 where
     F: Future<Output = Result<T, ImageError>>,
 {
-    let mut secrets = secrets.into_iter();
-    let mut result = attempt(secrets.next()).await;
-    for secret in secrets {
-        if !matches!(result, Err(ImageError::Denied { .. })) {
-            break;
+    let (mut secrets, mut errors) = (secrets.into_iter(), Vec::new());
+    loop {
+        let error = match attempt(secrets.next()).await {
+            Ok(found) => return Ok(found),
+            Err(error) => error,
+        };
+        let is_last = secrets.as_slice().is_empty() || !error.other_credentials_may_succeed();
+        errors.push(error);
+        if is_last {
+            return Err(combine_errors(errors));
         }
-        result = attempt(Some(secret)).await;
     }
-    result
 }
 
 /// Pulls with periodic progress events.
@@ -222,7 +234,7 @@ mod tests {
             (3, vec![unreachable.clone()], 1),
             (2, vec![denied.clone(), denied], 2),
         ] {
-            let secret = |n: u32| PullSecret { uid: n.to_string(), auth: Auth::Bearer(n.to_string()) };
+            let secret = |n: u32| PullSecret { uid: Some(n.to_string()), auth: Auth::Bearer(n.to_string()) };
             let secrets: Vec<PullSecret> = (0..secrets).map(secret).collect();
             let seen = std::cell::RefCell::new(Vec::new());
             let result = try_secrets(secrets.clone(), |secret| {
@@ -233,6 +245,20 @@ mod tests {
             let seen = seen.into_inner();
             assert_eq!((seen.len(), seen.first()), (attempts, Some(&secrets.first().cloned())));
         }
+    }
+
+    #[tokio::test]
+    async fn rejected_secret_is_not_hidden_by_a_later_failure() {
+        let secrets = ["a", "b"].map(|token| PullSecret { uid: None, auth: Auth::Bearer(token.to_owned()) });
+        let result = try_secrets(secrets.to_vec(), |secret| {
+            let image = "x".to_owned();
+            std::future::ready(Err::<(), _>(if secret.as_ref() == secrets.first() {
+                ImageError::Unauthorized { image, message: "denied".to_owned() }
+            } else {
+                ImageError::Pull { image, message: "timed out".to_owned() }
+            }))
+        });
+        assert_eq!(result.await.unwrap_err().to_string(), "pull image \"x\": denied; timed out");
     }
 
     #[test]

@@ -6,14 +6,16 @@ use std::cmp::Reverse;
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
 use serde_json::Value;
 
-use crate::image::{Auth, PullSecret, Reference};
+use crate::image::{Auth, PullSecret, Reference, match_length};
 
 /// Returns the matching credentials from Docker config files, given with their Secret UIDs, most specific first. One
 /// registry may have several entries for different paths.
 pub fn for_image(files: &[(String, Vec<u8>)], image: &Reference) -> Vec<PullSecret> {
     let matching_secrets = |(uid, file): &(String, Vec<u8>)| {
         let uid = uid.clone();
-        entries(file, image).into_iter().map(move |(length, auth)| (length, PullSecret { uid: uid.clone(), auth }))
+        entries(file, image)
+            .into_iter()
+            .map(move |(length, auth)| (length, PullSecret { uid: Some(uid.clone()), auth }))
     };
     let mut found: Vec<(usize, PullSecret)> = files.iter().flat_map(matching_secrets).collect();
     found.sort_by_key(|(length, _)| Reverse(*length));
@@ -32,27 +34,6 @@ fn entries(file: &[u8], image: &Reference) -> Vec<(usize, Auth)> {
     let auths = file.as_object().into_iter().flatten().find(|(key, _)| key.eq_ignore_ascii_case("auths"));
     let registries = auths.map_or(&file, |(_, auths)| auths).as_object().into_iter().flatten();
     registries.filter_map(|(key, entry)| Some((match_length(key, image)?, auth(entry)?))).collect()
-}
-
-/// Returns the length of the repository prefix that a key matches, or `None` if it does not match.
-fn match_length(key: &str, image: &Reference) -> Option<usize> {
-    let bare = key.trim_start_matches("https://").trim_start_matches("http://");
-    let (host, path) = bare.split_once('/').unwrap_or((bare, ""));
-    // Normalize Docker Hub's aliases, and strip the API version.
-    let host = if matches!(host, "index.docker.io" | "registry-1.docker.io") { "docker.io" } else { host };
-    let mut parts = path.split('/').filter(|part| !part.is_empty()).peekable();
-    parts.next_if(|part| matches!(*part, "v1" | "v2"));
-    let path = parts.collect::<Vec<_>>().join("/");
-    (host_matches(host, &image.registry) && image.repository.starts_with(&path)).then_some(path.len())
-}
-
-/// Matches a host against a pattern such as `*.azurecr.io`.
-fn host_matches(pattern: &str, host: &str) -> bool {
-    let label_matches = |(pattern, part): (&str, &str)| match pattern.split_once('*') {
-        Some((start, end)) => part.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)),
-        None => pattern == part,
-    };
-    pattern.split('.').count() == host.split('.').count() && pattern.split('.').zip(host.split('.')).all(label_matches)
 }
 
 fn auth(entry: &Value) -> Option<Auth> {

@@ -262,7 +262,8 @@ fn waiting_reason(error: &ImageError) -> &'static str {
     match error {
         ImageError::InvalidName { .. } => "InvalidImageName",
         ImageError::NeverPull(_) => "ErrImageNeverPull",
-        ImageError::Denied { .. }
+        ImageError::Unauthorized { .. }
+        | ImageError::Denied { .. }
         | ImageError::Pull { .. }
         | ImageError::Corrupt { .. }
         | ImageError::Unpack { .. }

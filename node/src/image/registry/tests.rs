@@ -1,79 +1,119 @@
 //! Tests against misbehaving registries.
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
+
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::*;
+use crate::image::testing::{CLOSE, closed_port, fake_registry, response};
 
 /// Exceeds every read limit, but lets a failing test finish.
 const ENDLESS_BODY_BYTES: usize = 64 << 20;
 
-/// Starts a fake registry. `respond` returns the response head and a number of filler bytes to send after it. The
-/// channel reports how many were sent.
-async fn fake_registry(
-    respond: impl Fn(&str) -> (String, usize) + Send + Sync + 'static,
-) -> (String, tokio::sync::mpsc::UnboundedReceiver<usize>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let host = listener.local_addr().unwrap().to_string();
-    let (sent, receiver) = tokio::sync::mpsc::unbounded_channel();
-    let handler = std::sync::Arc::new(respond);
-    tokio::spawn(async move {
-        loop {
-            let Ok((mut stream, _)) = listener.accept().await else { return };
-            let (handler, sent) = (std::sync::Arc::clone(&handler), sent.clone());
-            tokio::spawn(async move {
-                let mut request = Vec::new();
-                while !request.ends_with(b"\r\n\r\n") {
-                    match stream.read_u8().await {
-                        Ok(byte) => request.push(byte),
-                        Err(_) => return,
-                    }
-                }
-                let text = String::from_utf8(request).unwrap();
-                let (head, filler_bytes) = handler(text.lines().next().unwrap());
-                if stream.write_all(head.as_bytes()).await.is_err() {
-                    return;
-                }
-                let mut count = 0;
-                let block = vec![b'a'; 64 << 10];
-                while count < filler_bytes && stream.write_all(&block).await.is_ok() {
-                    count += block.len();
-                }
-                let _ = sent.send(count);
-            });
-        }
-    });
-    (host, receiver)
+const TEST_TIMEOUTS: Timeouts = Timeouts {
+    connect: Duration::from_secs(10),
+    response: Duration::from_secs(10),
+    document: Duration::from_secs(10),
+    progress: Duration::from_millis(200),
+    backoff: Duration::from_millis(1),
+};
+
+fn endpoint(host: &str) -> Endpoint {
+    let (host, repository) = (host.to_owned(), "a".to_owned());
+    Endpoint { host, plain_http: true, api_root: "/v2".to_owned(), repository, ..Endpoint::default() }
 }
 
 fn registry(host: &str) -> Registry {
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let endpoint = Endpoint {
-        host: host.to_owned(),
-        plain_http: true,
-        repository: "a".to_owned(),
-        auth: None,
-        tls: super::super::Tls::default(),
-    };
-    let mut registry = Registry::new(&endpoint, None).unwrap();
-    registry.timeouts = Timeouts {
-        response: Duration::from_secs(10),
-        document: Duration::from_secs(10),
-        progress: Duration::from_millis(200),
-    };
-    registry
+    Registry::with_timeouts(&endpoint(host), None, TEST_TIMEOUTS).unwrap()
 }
 
-/// Ends a response head.
-const CLOSE: &str = "connection: close\r\n\r\n";
+/// Starts a registry that sends these responses in turn, and then the last one. Also returns its count of requests.
+async fn scripted(responses: Vec<String>) -> (String, Arc<AtomicUsize>) {
+    let count = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&count);
+    let next = move |_: &str| (responses[counter.fetch_add(1, Ordering::SeqCst).min(responses.len() - 1)].clone(), 0);
+    (fake_registry(next).await.0, count)
+}
+
+#[tokio::test]
+async fn retries_transient_failures() {
+    let cut_off = "HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\n".to_owned();
+    for failure in [response(429, "", ""), response(503, "", ""), String::new(), cut_off] {
+        let ok = response(200, "", "abc");
+        let (host, _) = scripted(vec![failure.clone(), ok.clone(), failure.clone(), failure.clone(), ok]).await;
+        let registry = registry(&host);
+        assert_eq!(registry.manifest("x").await.expect(&failure), b"abc");
+        let mut blob = registry.blob("sha256:x", 3).await.expect(&failure);
+        assert_eq!(blob.next().await.expect(&failure).unwrap(), "abc");
+    }
+}
+
+#[tokio::test]
+async fn retries_token_request() {
+    let (token_host, requests) = scripted(vec![response(503, "", ""), response(200, "", r#"{"token": "t"}"#)]).await;
+    let challenge = format!("www-authenticate: Bearer realm=\"http://{token_host}/t\"\r\n");
+    let (host, _) = scripted(vec![response(401, &challenge, ""), response(200, "", "abc")]).await;
+    assert_eq!(registry(&host).manifest("x").await.unwrap(), b"abc");
+    assert_eq!(requests.load(Ordering::SeqCst), 2);
+}
+
+#[tokio::test]
+async fn retries_connection_dropped_during_tls_handshake() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = Endpoint { plain_http: false, ..endpoint(&listener.local_addr().unwrap().to_string()) };
+    let registry = Registry::with_timeouts(&endpoint, None, TEST_TIMEOUTS).unwrap();
+    let mut connections = 0;
+    let drop_connections = async {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            connections += 1;
+            stream.read_u8().await.unwrap();
+        }
+    };
+    tokio::select! {
+        result = registry.manifest("x") => assert!(result.is_err()),
+        () = drop_connections => panic!("the listener failed"),
+    }
+    assert_eq!(connections, 1 + retry::MAX_RETRIES);
+}
+
+#[tokio::test]
+async fn waits_as_long_as_retry_after_asks() {
+    let (host, _) = scripted(vec![response(429, "retry-after: 1\r\n", ""), response(200, "", "abc")]).await;
+    let registry = registry(&host);
+    let start = Instant::now();
+    registry.manifest("x").await.unwrap();
+    assert!(start.elapsed() >= Duration::from_secs(1));
+}
+
+#[tokio::test]
+async fn gives_up_on_lasting_failures() {
+    for (failure, expected_requests, expected) in [
+        (response(503, "", ""), 4, "the registry returned 503 Service Unavailable"),
+        (response(400, "", ""), 1, "the registry returned 400 Bad Request"),
+        (
+            response(429, "retry-after: 3600\r\n", ""),
+            1,
+            "the registry returned 429 Too Many Requests (retry after 3600s)",
+        ),
+    ] {
+        let (host, requests) = scripted(vec![failure]).await;
+        assert_eq!(registry(&host).manifest("x").await.unwrap_err().to_string(), expected);
+        assert_eq!(requests.load(Ordering::SeqCst), expected_requests, "{expected}");
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bounds_response_sizes() {
-    let (host, mut sent) = fake_registry(|line| match line.split(' ').nth(1).unwrap() {
-        "/v2/a/manifests/error" => (format!("HTTP/1.1 500 No\r\n{CLOSE}"), ENDLESS_BODY_BYTES),
+    let (_socket, down) = closed_port();
+    let (host, mut sent) = fake_registry(move |line| match line.split(' ').nth(1).unwrap() {
+        "/v2/a/manifests/error" => (format!("HTTP/1.1 400 No\r\n{CLOSE}"), ENDLESS_BODY_BYTES),
         "/v2/a/manifests/long" => (format!("HTTP/1.1 200 OK\r\n{CLOSE}"), ENDLESS_BODY_BYTES),
         "/v2/a/manifests/token" => {
-            let realm = format!("HTTP/1.1 401 No\r\nwww-authenticate: Bearer realm=\"http://127.0.0.1:1/\"\r\n{CLOSE}");
+            let realm = format!("HTTP/1.1 401 No\r\nwww-authenticate: Bearer realm=\"http://{down}/\"\r\n{CLOSE}");
             (realm, ENDLESS_BODY_BYTES)
         }
         other => panic!("{other}"),
@@ -81,7 +121,7 @@ async fn bounds_response_sizes() {
     .await;
     let registry = registry(&host);
     for (name, expected, limit) in [
-        ("error", "the registry returned 500", MAX_ERROR_BYTES),
+        ("error", "the registry returned 400", MAX_ERROR_BYTES),
         ("long", "its manifest is longer than 4194304 bytes", MAX_DOCUMENT_BYTES),
         ("token", "the token server 127.0.0.1 cannot be reached: ", 0),
     ] {
@@ -159,8 +199,10 @@ async fn connect_times_out() {
     let address = full.local_addr().unwrap();
     // Fills the accept queue.
     let _first = tokio::net::TcpStream::connect(address).await.unwrap();
-    let error = registry(&address.to_string()).manifest("x").await.unwrap_err().to_string();
-    assert!(error.contains("no connection in 5s"), "{error}");
+    let timeouts = Timeouts { connect: Duration::from_millis(300), ..TEST_TIMEOUTS };
+    let registry = Registry::with_timeouts(&endpoint(&address.to_string()), None, timeouts).unwrap();
+    let error = registry.manifest("x").await.unwrap_err().to_string();
+    assert!(error.contains("no connection in 300ms"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -328,6 +370,7 @@ async fn any_error_status_lets_the_next_pull_secret_be_tried() {
         let error = registry(&host).manifest(status).await.unwrap_err();
         assert!(error.other_credentials_may_succeed(), "{status}: {error}");
     }
-    let unreachable = registry("127.0.0.1:1").manifest("x").await.unwrap_err();
+    let (_socket, down) = closed_port();
+    let unreachable = registry(&down).manifest("x").await.unwrap_err();
     assert!(!unreachable.other_credentials_may_succeed(), "{unreachable}");
 }

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 
 use super::*;
+use crate::image::testing::is_rerun_under;
 
 /// A tar written by hand, because libraries refuse to write what attackers send.
 #[derive(Default)]
@@ -196,6 +197,32 @@ fn whiteouts_become_overlayfs_ones() {
         nix::libc::getxattr(path.as_ptr(), c"trusted.overlay.opaque".as_ptr(), value.as_mut_ptr().cast(), value.len())
     };
     assert_eq!((n, value[0]), (1, b'y'));
+}
+
+#[test]
+fn layers_unpacked_in_a_user_namespace_stack_with_userxattr() {
+    use nix::mount::{MsFlags, mount, umount};
+    if !is_rerun_under(&["unshare", "--user", "--map-root-user", "--mount"]) {
+        return;
+    }
+    assert!(crate::image::uses_user_xattrs());
+    let (lower, upper, merged) = (UnpackDir::new(), UnpackDir::new(), UnpackDir::new());
+    let mut base = Tar::default().file("etc/gone", "").file("etc/kept", "").file("var/old", "");
+    base.member("etc/null", b'3', "", b"", 0o666, (1, 3));
+    lower.unpack(&base.end()).unwrap();
+    let top = Tar::default().file("etc/.wh.gone", "").file("var/.wh..wh..opq", "").file("var/new", "");
+    upper.unpack(&top.end()).unwrap();
+    assert!(is_opaque(&upper.inside().join("var")));
+    let options = format!("lowerdir={}:{},userxattr", upper.inside().display(), lower.inside().display());
+    mount(Some("overlay"), &merged.inside(), Some("overlay"), MsFlags::MS_RDONLY, Some(options.as_str())).unwrap();
+    let visible =
+        ["etc/gone", "etc/kept", "etc/null", "var/old", "var/new"].map(|path| merged.inside().join(path).exists());
+    umount(&merged.inside()).unwrap();
+    assert_eq!(visible, [false, true, false, false, true]);
+
+    let unmapped = Tar::default().pax(&[("uid", b"70000")]).file("x", "").end();
+    let error = UnpackDir::new().unpack(&unmapped).unwrap_err();
+    assert!(error.contains("its owner 70000:0 is not mapped"), "{error}");
 }
 
 #[test]

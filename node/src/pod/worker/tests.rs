@@ -397,6 +397,7 @@ fn context(
         eviction: crate::eviction::EvictionManager::idle(),
         volume_stats: Arc::default(),
         drivers: Arc::default(),
+        credential_providers: Arc::default(),
         devices: Arc::new(Devices::new(Paths::new(tmp))),
         services: client.cache(),
         client,

@@ -4,7 +4,7 @@ use crate::image::Auth;
 #[tokio::test]
 async fn repulls_private_image_for_pod_without_secret() {
     let auth = Auth::Bearer("t".to_owned());
-    let private_access = Access::pulled_with(Some(&PullSecret { uid: "s".to_owned(), auth }));
+    let private_access = Access::pulled_with(Some(&PullSecret { uid: Some("s".to_owned()), auth }));
     for (access, pulls) in [(Access::Public, 0), (private_access.clone(), 1)] {
         let fixture = Fixture::new(basic_spec(), |fake_state, _| fake_state.image = Some(image_of(access)));
         fixture.ready().await;

@@ -1,0 +1,95 @@
+//! Node flags for credential providers and image garbage collection.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use anyhow::{Result, ensure};
+use clap::{Args, value_parser};
+use node::{
+    image::{CredentialProviders, Settings},
+    image_gc::Policy,
+};
+
+use super::values::duration;
+
+#[derive(Args, Clone, Debug)]
+pub struct Images {
+    /// CredentialProviderConfig file, or a directory of them, with the plugins that issue registry credentials.
+    #[arg(long, env = "MINIK8S_IMAGE_CREDENTIAL_PROVIDER_CONFIG", value_name = "PATH")]
+    #[arg(requires = "image_credential_provider_bin_dir")]
+    pub image_credential_provider_config: Option<PathBuf>,
+    /// Directory of the credential provider plugins.
+    #[arg(long, env = "MINIK8S_IMAGE_CREDENTIAL_PROVIDER_BIN_DIR", value_name = "DIR")]
+    pub image_credential_provider_bin_dir: Option<PathBuf>,
+    /// Disk usage above which unused images are removed. 100 turns this off.
+    #[arg(long, env = "MINIK8S_IMAGE_GC_HIGH_THRESHOLD", value_name = "PERCENT")]
+    #[arg(default_value_t = Policy::default().high_threshold_percent, value_parser = value_parser!(u8).range(..=100))]
+    pub image_gc_high_threshold: u8,
+    /// Disk usage at which the removal of unused images stops.
+    #[arg(long, env = "MINIK8S_IMAGE_GC_LOW_THRESHOLD", value_name = "PERCENT")]
+    #[arg(default_value_t = Policy::default().low_threshold_percent, value_parser = value_parser!(u8).range(..=100))]
+    pub image_gc_low_threshold: u8,
+    /// Minimum age of an unused image before it is removed.
+    #[arg(long, env = "MINIK8S_MINIMUM_IMAGE_TTL_DURATION", value_name = "DURATION")]
+    #[arg(default_value = "2m", value_parser = duration)]
+    pub minimum_image_ttl_duration: Duration,
+}
+
+impl Images {
+    /// Validates the flags, and reads the credential provider configuration.
+    pub fn settings(&self) -> Result<Settings> {
+        let (high, low) = (self.image_gc_high_threshold, self.image_gc_low_threshold);
+        ensure!(low < high, "--image-gc-low-threshold ({low}) must be less than --image-gc-high-threshold ({high})");
+        let providers = match (&self.image_credential_provider_config, &self.image_credential_provider_bin_dir) {
+            (Some(config), Some(bin_dir)) => CredentialProviders::load(config, bin_dir).map_err(anyhow::Error::msg)?,
+            _ => CredentialProviders::default(),
+        };
+        let min_age = self.minimum_image_ttl_duration;
+        Ok(Settings {
+            credential_providers: Arc::new(providers),
+            gc: Policy { high_threshold_percent: high, low_threshold_percent: low, min_age },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        images: Images,
+    }
+
+    fn settings(line: &str) -> Result<Settings> {
+        Command::try_parse_from(["minik8s"].into_iter().chain(line.split_whitespace()))?.images.settings()
+    }
+
+    #[test]
+    fn flags_set_the_gc_policy() {
+        assert_eq!(settings("").unwrap().gc, Policy::default());
+        let line = "--image-gc-high-threshold=100 --image-gc-low-threshold=0 --minimum-image-ttl-duration=1h0m0s";
+        let min_age = Duration::from_secs(3600);
+        let expected = Policy { high_threshold_percent: 100, low_threshold_percent: 0, min_age };
+        assert_eq!(settings(line).unwrap().gc, expected);
+    }
+
+    #[test]
+    fn invalid_flags_are_named() {
+        for (line, expected) in [
+            ("--image-gc-high-threshold=101", "--image-gc-high-threshold"),
+            ("--image-gc-high-threshold=80", "--image-gc-low-threshold (80) must be less"),
+            ("--minimum-image-ttl-duration=2", "--minimum-image-ttl-duration"),
+            ("--image-credential-provider-config=/nonexistent", "--image-credential-provider-bin-dir"),
+            (
+                "--image-credential-provider-config=/nonexistent --image-credential-provider-bin-dir=/nonexistent",
+                "--image-credential-provider-config /nonexistent: ",
+            ),
+        ] {
+            let error = settings(line).unwrap_err().to_string();
+            assert!(error.contains(expected), "{line}: {error}");
+        }
+    }
+}

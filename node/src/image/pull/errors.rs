@@ -1,0 +1,74 @@
+//! Combines the errors of several attempts to pull one image. Pure.
+
+use crate::image::ImageError;
+
+/// Returns one error for all endpoints or credentials. The most useful cause comes first, because long messages are
+/// truncated, and a denial is kept whatever else failed, so that the next credentials are tried.
+pub(crate) fn combine_errors(mut errors: Vec<ImageError>) -> ImageError {
+    errors.sort_by_key(rank);
+    let is_denied = errors.iter().any(ImageError::other_credentials_may_succeed);
+    let mut messages = Vec::new();
+    for message in errors.iter().map(message) {
+        if !messages.contains(&message) {
+            messages.push(message);
+        }
+    }
+    let message = messages.join("; ");
+    match errors.into_iter().next() {
+        Some(ImageError::Unauthorized { image, .. }) => ImageError::Unauthorized { image, message },
+        Some(ImageError::Denied { image, .. }) => ImageError::Denied { image, message },
+        Some(ImageError::Corrupt { image, .. } | ImageError::Unpack { image, .. }) if is_denied => {
+            ImageError::Denied { image, message }
+        }
+        Some(ImageError::Pull { image, .. }) => ImageError::Pull { image, message },
+        Some(other) => other,
+        None => ImageError::Pull { image: String::new(), message: "no endpoint was tried".to_owned() },
+    }
+}
+
+/// Lowest first.
+fn rank(error: &ImageError) -> u8 {
+    match error {
+        // No other endpoint or credential can repair these.
+        ImageError::InvalidName { .. } | ImageError::NeverPull(_) | ImageError::InUse { .. } => 0,
+        ImageError::Store { .. } => 0,
+        ImageError::Unauthorized { .. } => 1,
+        ImageError::Corrupt { .. } | ImageError::Unpack { .. } => 2,
+        ImageError::Denied { .. } => 3,
+        ImageError::Pull { .. } => 4,
+    }
+}
+
+fn message(error: &ImageError) -> String {
+    match error {
+        ImageError::Unauthorized { message, .. }
+        | ImageError::Denied { message, .. }
+        | ImageError::Pull { message, .. } => message.clone(),
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn most_useful_error_comes_first() {
+        let image = || "x".to_owned();
+        let unauthorized = |message: &str| ImageError::Unauthorized { image: image(), message: message.to_owned() };
+        let denied = |message: &str| ImageError::Denied { image: image(), message: message.to_owned() };
+        let failed = |message: &str| ImageError::Pull { image: image(), message: message.to_owned() };
+        let corrupt = ImageError::corrupt("x", "layer", "a", "b");
+        let store = ImageError::Store { operation: "write", path: "file".to_owned(), message: "full".to_owned() };
+        for (errors, expected) in [
+            (vec![failed("down"), denied("404"), unauthorized("401")], unauthorized("401; 404; down")),
+            (vec![corrupt.clone(), unauthorized("401")], unauthorized(&format!("401; {corrupt}"))),
+            (vec![denied("404"), corrupt.clone()], denied(&format!("{corrupt}; 404"))),
+            (vec![failed("down"), corrupt.clone()], corrupt.clone()),
+            (vec![failed("a"), failed("b"), failed("a")], failed("a; b")),
+            (vec![unauthorized("401"), store.clone()], store.clone()),
+        ] {
+            assert_eq!(combine_errors(errors), expected);
+        }
+    }
+}
