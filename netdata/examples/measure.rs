@@ -25,8 +25,7 @@ use netdata::{
         self,
         batch::{Batch, Table},
         frontend::{Frontend, FrontendKind, Protocol},
-        json::{self, NfFamily},
-        text,
+        json, text,
     },
     podnet::{
         ipam::{self, Allocator},
@@ -86,7 +85,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         report(&format!("{label}, until nft exited"), until_exit);
     }
     attach().await?;
-    nft::apply_json(&json::delete_table(NfFamily::IP, &names().table)).await?;
+    nft::delete_table(nft::netlink::AddressFamily::Ip(base.table().family), &names().table).await?;
     Ok(())
 }
 

@@ -7,9 +7,14 @@ mod cache;
 mod corefile;
 mod forward;
 mod metrics;
+pub mod redirect;
 pub mod resolve;
 mod server;
 
+/// The port that clients query.
 const PORT: u16 = 53;
+
+/// The port that the server listens on; see [`redirect`].
+pub const LISTEN_PORT: u16 = 10053;
 
 pub use server::{Server, SharedIndex};

@@ -1,8 +1,9 @@
 //! Errors of the node network. Each names the operation and its subject.
 
-use std::{io, net::IpAddr, path::PathBuf, sync::Arc};
+use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use api::net::cidr::Cidr;
+use nix::sys::signal::Signal;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -17,6 +18,10 @@ pub enum Error {
     NftEncode { source: Arc<serde_json::Error> },
     #[error("nft rejected the rules: {message}")]
     Nft { message: String },
+    #[error("nft was killed by {signal}")]
+    NftSignal { signal: Signal },
+    #[error("{program} failed: {message}")]
+    Iptables { program: String, message: String },
     #[error("{operation} {subject}")]
     Netlink { operation: &'static str, subject: String, source: Arc<io::Error> },
     #[error("{operation} {subject}")]
@@ -29,8 +34,8 @@ pub enum Error {
     NoAddress { cidr: Cidr, used: usize },
     #[error("the node has no pod network yet: its podCIDR was not assigned within {seconds} s")]
     NoPodCidr { seconds: u64 },
-    #[error("cluster DNS cannot listen on {address}, port 53 ({protocol}): is another DNS server using it?")]
-    DnsListen { address: IpAddr, protocol: &'static str, source: Arc<io::Error> },
+    #[error("cluster DNS cannot listen on {address} ({protocol}): is another program using that port?")]
+    DnsListen { address: SocketAddr, protocol: &'static str, source: Arc<io::Error> },
     #[error("the pod's network policies are not enforced yet")]
     PoliciesNotEnforced,
     #[error("invalid annotation {annotation} value {value:?}: must be bits per second from 1k to 1P, such as 10M")]

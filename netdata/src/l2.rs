@@ -129,8 +129,8 @@ impl Announcer {
         let onward = NextHop { node: node.to_owned(), from, to: SocketAddr::new(ip, query.port) };
         Some(TraceResult {
             lines: vec![format!("node {node} announces {ip}")],
-            failure: None,
             next_nodes: vec![onward],
+            ..TraceResult::default()
         })
     }
 

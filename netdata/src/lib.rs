@@ -85,7 +85,7 @@ use crate::{
         tc, wireguard,
     },
     policy::{PolicyController, PolicyGate},
-    proxy::{base_chains::BaseChains, compile::ProxyConfig},
+    proxy::{base_chains::BaseChains, compile::ProxyConfig, conntrack, host_firewall},
     status::NetworkHealth,
     sync::{FamilyConfig, ServiceProxy},
     trace::{Host, Listeners, Packet, TraceRequest, TraceResult},
@@ -105,6 +105,8 @@ pub struct Config {
     pub cluster_dns: IpAddr,
     /// The DNS suffix of Services, such as `cluster.local`.
     pub cluster_domain: String,
+    /// The file that lists the upstream servers of cluster DNS.
+    pub resolv_conf: PathBuf,
     /// Contains `network/`, which survives a reboot.
     pub data_dir: PathBuf,
     /// Contains `network/`, which does not survive a reboot.
@@ -113,6 +115,8 @@ pub struct Config {
     pub cni: Option<cni::Dirs>,
     /// If set, pod traffic between nodes is encrypted with WireGuard on this port.
     pub wireguard_port: Option<u16>,
+    /// Whether nodes on the same link are reached by VXLAN too, even if direct routes work.
+    pub force_vxlan: bool,
 }
 
 impl Config {
@@ -226,12 +230,15 @@ impl Netdata {
             networks: config.service_cidr.iter().chain(config.cluster_cidr.iter()).collect(),
             server: config.cluster_dns,
         };
-        let dns = dns::Server::start(config.cluster_dns, zone, Arc::clone(&index)).await?;
+        let dns = dns::Server::start(config.cluster_dns, zone, Arc::clone(&index), config.resolv_conf.clone()).await?;
+        // The Service table has these rules too, but it is replaced only once the caches have synced.
+        nft::apply_text(&dns::redirect::rules(&config.names.table, config.cluster_dns)).await?;
 
         let addresses = Arc::new(Addresses { records: IpamStore::open(&config.run_dir)?, allocator: Mutex::new(None) });
         let restored = if cni.is_none() { restore(&config, &links, &addresses).await? } else { None };
         let (network_sender, network) = watch::channel(restored);
         let mut loops = JoinSet::new();
+        loops.spawn(conntrack::delete_stale_in_background(dns::redirect::flows(config.cluster_dns)).boxed());
         let health = NetworkHealth::default();
         let settings = sync::ProxySettings {
             node_name: config.node_name.clone(),
@@ -299,12 +306,17 @@ impl Netdata {
         &self.health
     }
 
-    /// Probes pod connectivity to other nodes and records events until dropped. Returns immediately with CNI plugins,
-    /// whose routes are unknown.
+    /// Probes pod connectivity to other nodes until dropped, records events, and falls back to VXLAN where a direct
+    /// route fails. Returns immediately with CNI plugins, whose routes are unknown.
     pub async fn self_test(&self, client: &Client, record_event: &(dyn Fn(EventNote) + Sync)) {
         if self.cni.is_none() {
-            let probes =
-                Prober { node_name: &self.config.node_name, nodes: &self.nodes, links: &self.links, record_event };
+            let probes = Prober {
+                client,
+                node_name: &self.config.node_name,
+                nodes: &self.nodes,
+                links: &self.links,
+                record_event,
+            };
             let heartbeat = client.watchdog().register("loop/self-test", watchdog::CONTROLLER_STALL_TIMEOUT);
             client::supervise(&heartbeat, || probes.run(&heartbeat)).await;
         }
@@ -463,12 +475,17 @@ impl Netdata {
         };
         let own_addresses = self.links.addresses().await?.into_iter().map(|address| address.ip).collect();
         let local_networks = RouteSyncer::local_networks(&self.links).await?;
-        let host = Host { host_ips: own_addresses, local_networks, node_ips: self.config.node_ips, pods };
+        let firewalls = host_firewall::survey::filter_chains().await;
+        let host = Host { host_ips: own_addresses, local_networks, node_ips: self.config.node_ips, pods, firewalls };
         let (services, policies) = (Arc::clone(&self.services), Arc::clone(&self.policies));
-        let addresses = Arc::clone(&self.addresses);
+        let (addresses, cluster_dns) = (Arc::clone(&self.addresses), self.config.cluster_dns);
         let run_trace = move || {
             let evaluate_policy = |direction: Direction, packet: &Packet| policies.evaluate(direction, packet);
-            services.trace(&query, host, &evaluate_policy, &|packet| addresses.find_listeners(pods, packet))
+            let find_listeners = |packet: &Packet| {
+                let to = dns::redirect::destination(cluster_dns, packet.to);
+                addresses.find_listeners(pods, &Packet { to, ..*packet })
+            };
+            services.trace(&query, host, &evaluate_policy, &find_listeners)
         };
         spawn_blocking(run_trace).await.map_err(|_| Error::Thread { task: "traces a connection" })
     }

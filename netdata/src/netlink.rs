@@ -48,6 +48,13 @@ impl Socket {
         self.receive(on_message)
     }
 
+    /// Sends a request between the two messages that delimit an nfnetlink transaction, and waits for its result.
+    pub fn transaction<T: NetlinkSerializable>(&self, begin: T, request: T, end: T) -> io::Result<()> {
+        let datagram = [encode(begin, 0), encode(request, NLM_F_ACK), encode(end, 0)].concat();
+        self.0.send_to(&datagram, &sys::SocketAddr::new(0, 0), 0)?;
+        self.receive(|_| {})
+    }
+
     /// Sends requests and ignores their results. Consumes the socket, since an unread error would be mistaken for the
     /// response to a later request.
     pub fn send_and_close(self, requests: impl IntoIterator<Item = impl NetlinkSerializable>) -> io::Result<()> {

@@ -8,26 +8,39 @@ pub mod counters;
 pub mod frontend;
 pub mod json;
 pub mod netlink;
+mod scope;
 pub mod text;
 
 use std::{
     env,
-    fs::File,
-    io::{Seek, Write},
-    os::unix::fs::PermissionsExt,
+    fs::{self, File},
+    io::{self, Seek, Write},
+    os::unix::{
+        fs::{MetadataExt, PermissionsExt},
+        process::ExitStatusExt,
+    },
     path::PathBuf,
-    process::Stdio,
+    process::{ExitStatus, Stdio},
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
 use nftables::schema::Nftables;
-use nix::sys::memfd::{MFdFlags, memfd_create};
+use nix::sys::{
+    memfd::{MFdFlags, memfd_create},
+    signal::Signal,
+};
 use tokio::{
     process::{Child, Command},
+    task::spawn_blocking,
     time::timeout,
 };
 
-use self::batch::{Batch, Table};
+use self::{
+    batch::{Batch, Table},
+    netlink::AddressFamily,
+    scope::Scoped,
+};
 use crate::error::{Error, Result};
 
 /// Far above the time for the largest table (1 s for 100,000 elements).
@@ -39,13 +52,24 @@ const SBIN_DIRS: [&str; 3] = ["/usr/sbin", "/sbin", "/usr/local/sbin"];
 /// nft's errors repeat the whole failing command, so they are truncated.
 const MAX_ERROR_CHARS: usize = 400;
 
-/// Applies the batches atomically, as JSON if possible and otherwise as text.
+/// Applies the batches atomically. If nft crashes on another program's table, each batch is its own transaction.
 pub async fn apply(changes: &[(Table<'_>, Batch)]) -> Result<()> {
+    if let Some(result) = try_unscoped(apply_together(changes)).await {
+        return result;
+    }
+    for (table, batch) in changes {
+        Script::of(text::encode(*table, batch).as_bytes())?.apply_scoped().await?;
+    }
+    Ok(())
+}
+
+/// Applies the batches in one transaction, as JSON if possible and otherwise as text.
+async fn apply_together(changes: &[(Table<'_>, Batch)]) -> Result<()> {
     match json::encode(changes) {
         Some(transaction) => apply_json(&transaction).await,
         None => {
-            let texts = changes.iter().map(|(table, batch)| text::encode(*table, batch));
-            apply_text(&texts.collect::<String>()).await
+            let text: String = changes.iter().map(|(table, batch)| text::encode(*table, batch)).collect();
+            Script::of(text.as_bytes())?.apply_unscoped().await
         }
     }
 }
@@ -53,7 +77,7 @@ pub async fn apply(changes: &[(Table<'_>, Batch)]) -> Result<()> {
 /// Applies a JSON transaction atomically.
 pub async fn apply_json(transaction: &Nftables<'_>) -> Result<()> {
     let bytes = serde_json::to_vec(transaction).map_err(|e| Error::NftEncode { source: e.into() })?;
-    run(&["-j", "-f", "-"], Script::of(&bytes)?.input()?).await.map(drop)
+    run(&["-j", "-f", "-"], Script::of(&bytes)?.rewound()?.into()).await.map(drop)
 }
 
 /// Applies a script atomically.
@@ -78,13 +102,66 @@ impl Script {
 
     /// Applies the script atomically.
     pub async fn apply(self) -> Result<()> {
-        run(&["-f", "-"], self.input()?).await.map(drop)
+        match try_unscoped(self.apply_unscoped()).await {
+            Some(result) => result,
+            None => self.apply_scoped().await,
+        }
     }
 
-    fn input(mut self) -> Result<Stdio> {
-        self.0.rewind().map_err(Error::nft_start)?;
-        Ok(self.0.into())
+    async fn apply_unscoped(&self) -> Result<()> {
+        run(&["-f", "-"], self.rewound()?.into()).await.map(drop)
     }
+
+    async fn apply_scoped(mut self) -> Result<()> {
+        let text = io::read_to_string(self.rewound()?).map_err(Error::nft_start)?;
+        match scope::plan(&text) {
+            Scoped::Append(command) => {
+                self.add(command.as_bytes())?;
+                run(&["--terse", "-f", "-"], self.rewound()?.into()).await.map(drop)
+            }
+            Scoped::Delete(tables) => {
+                for (family, name) in tables {
+                    delete_table(family, name).await?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns the file at its start. It shares its position with this script.
+    pub(crate) fn rewound(&self) -> Result<File> {
+        let mut file = self.0.try_clone().map_err(Error::nft_start)?;
+        file.rewind().map_err(Error::nft_start)?;
+        Ok(file)
+    }
+}
+
+/// Runs a transaction that lets nft load all tables. Returns `None` if nft crashes, or has crashed before, on another
+/// program's table (see `scope`). It does so before it changes anything, so the caller can try again.
+async fn try_unscoped(transaction: impl Future<Output = Result<()>>) -> Option<Result<()>> {
+    /// The inode of the network namespace in which nft has crashed, or 0. This avoids a core dump per change.
+    static CRASHED_IN: AtomicU64 = AtomicU64::new(0);
+    let namespace = || fs::metadata("/proc/thread-self/ns/net").map_or(0, |namespace| namespace.ino());
+    let crashed_in = CRASHED_IN.load(Ordering::Relaxed);
+    if crashed_in != 0 && crashed_in == namespace() {
+        return None;
+    }
+    match transaction.await {
+        Err(error @ Error::NftSignal { signal: Signal::SIGSEGV | Signal::SIGABRT }) => {
+            tracing::warn!(%error, "nft may be too old for another program's table; reading one table per run");
+            CRASHED_IN.store(namespace(), Ordering::Relaxed);
+            None
+        }
+        result => Some(result),
+    }
+}
+
+/// Deletes a table, if it exists.
+pub async fn delete_table(family: AddressFamily, name: &str) -> Result<()> {
+    let table = name.to_owned();
+    let deleted = spawn_blocking(move || netlink::delete_table(family, table)).await;
+    let deleted = deleted.map_err(|_| Error::Thread { task: "deletes an nftables table" })?;
+    deleted.map_err(Error::system("delete the nftables table", name))
 }
 
 /// Lists the tables, as `ip minik8s-1f2e3d4c`, without reading any rules.
@@ -106,10 +183,10 @@ pub async fn chains() -> Result<String> {
     Ok(String::from_utf8_lossy(&chains).into_owned())
 }
 
-/// Lists a table's sets and their elements.
-pub async fn sets(table: Table<'_>) -> Result<String> {
+/// Lists a table with its elements. Unlike `list sets`, this loads no other table.
+pub async fn list_table(table: Table<'_>) -> Result<String> {
     let name = table.to_string();
-    let args: Vec<&str> = ["list", "sets", "table"].into_iter().chain(name.split(' ')).collect();
+    let args: Vec<&str> = ["list", "table"].into_iter().chain(name.split(' ')).collect();
     Ok(String::from_utf8_lossy(&run(&args, Stdio::null()).await?).into_owned())
 }
 
@@ -146,14 +223,22 @@ async fn run(arguments: &[&str], input: Stdio) -> Result<Vec<u8>> {
     if output.status.success() {
         return Ok(output.stdout);
     }
-    Err(Error::Nft { message: summarize_error(&String::from_utf8_lossy(&output.stderr)) })
+    Err(failure(output.status, &output.stderr))
+}
+
+fn failure(status: ExitStatus, stderr: &[u8]) -> Error {
+    match status.signal().and_then(|number| Signal::try_from(number).ok()) {
+        Some(signal) => Error::NftSignal { signal },
+        None if stderr.is_empty() => Error::Nft { message: status.to_string() },
+        None => Error::Nft { message: summarize_error(&String::from_utf8_lossy(stderr)) },
+    }
 }
 
 /// Resets the OOM score adjustment that a child inherits from the agent.
 pub(crate) fn reset_oom_score(child: &Child) {
     if let Some(pid) = child.id() {
         // The child may have exited, and a host may refuse a score below the agent's.
-        let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
+        let _ = fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
     }
 }
 
@@ -172,16 +257,28 @@ mod tests {
         let root = env::temp_dir().join(format!("minik8s-nft-{}", std::process::id()));
         let [missing, not_executable, executable] = ["none", "text", "good"].map(|name| root.join(name));
         for (dir, mode) in [(&not_executable, 0o644), (&executable, 0o755)] {
-            std::fs::create_dir_all(dir).expect("made");
-            std::fs::write(dir.join("nft"), "").expect("written");
-            std::fs::set_permissions(dir.join("nft"), PermissionsExt::from_mode(mode)).expect("set");
+            fs::create_dir_all(dir).expect("made");
+            fs::write(dir.join("nft"), "").expect("written");
+            fs::set_permissions(dir.join("nft"), PermissionsExt::from_mode(mode)).expect("set");
         }
         assert_eq!(find_executable([missing.clone(), not_executable.clone()].into_iter(), "nft"), None);
         assert_eq!(
             find_executable([missing, not_executable, executable.clone()].into_iter(), "nft"),
             Some(executable.join("nft"))
         );
-        std::fs::remove_dir_all(root).expect("removed");
+        fs::remove_dir_all(root).expect("removed");
+    }
+
+    #[test]
+    fn failure_names_signal_or_exit_status() {
+        for (wait_status, stderr, expected) in [
+            (11, "", "nft was killed by SIGSEGV"),
+            (9, "partial", "nft was killed by SIGKILL"),
+            (1 << 8, "Error: no table\n", "nft rejected the rules: Error: no table"),
+            (3 << 8, "", "nft rejected the rules: exit status: 3"),
+        ] {
+            assert_eq!(failure(ExitStatus::from_raw(wait_status), stderr.as_bytes()).to_string(), expected);
+        }
     }
 
     #[test]

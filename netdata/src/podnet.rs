@@ -13,6 +13,7 @@ pub mod reservations;
 pub mod route_sync;
 pub mod routes;
 pub mod tc;
+pub mod vxlan;
 pub mod wireguard;
 
 use std::{
@@ -54,10 +55,7 @@ use crate::{
     host::{monitor, sysctl},
     last_known::SERVER_GRACE,
     names::{LEGACY_NAMES, LINK_PREFIX, Names},
-    nft::{
-        self,
-        json::{self, NfFamily},
-    },
+    nft,
     status::{NetworkComponent, NetworkHealth},
 };
 
@@ -210,15 +208,25 @@ impl PodNetworkController {
         let mut results = Vec::new();
         if scope == SyncScope::Full {
             results.push(self.sync_mtu(network).await);
+            results.push(self.restore_dns_address().await);
         }
+        let local_node = self.nodes.get("", &self.config.node_name);
         for syncer in route_syncers {
             let node_ip = syncer.network().node_ip;
             let family = Family::of(node_ip);
             let Some(gateway) = network.gateways().get(family) else { continue };
             let peers: Vec<Peer> = other_nodes.clone().filter_map(|node| routes::peer(node, family)).collect();
             // With WireGuard, all pod traffic between nodes takes its interface, so there are no other routes.
-            let desired = if interface.is_some() { Routes::default() } else { routes::plan(&peers, node_ip, &subnets) };
+            let mut desired =
+                if interface.is_some() { Routes::default() } else { routes::plan(&peers, node_ip, &subnets) };
+            if let Some(local_node) = &local_node {
+                vxlan::reroute(&mut desired, local_node, other_nodes.clone().map(Arc::as_ref));
+            }
             results.push(self.sync_routes(syncer, &desired, network.bridge_index, gateway, scope).await);
+        }
+        if let Some(local_node) = &local_node {
+            let mode = vxlan::mode(self.config.force_vxlan, local_node, other_nodes.clone().map(Arc::as_ref));
+            results.push(self.annotate(vxlan::MODE_ANNOTATION, mode.filter(|_| interface.is_none())).await);
         }
         results.push(self.sync_wireguard(interface, other_nodes).await);
         // A failure in one IP family does not block the other.
@@ -231,7 +239,7 @@ impl PodNetworkController {
         interface: Option<&mut Interface>,
         other_nodes: impl Iterator<Item = &Arc<Node>>,
     ) -> Result<()> {
-        let (name, network) = (&self.config.node_name, *self.network.borrow());
+        let network = *self.network.borrow();
         let identity = match interface.zip(network) {
             Some((interface, network)) => {
                 let link = wireguard::LinkConfig { gateways: network.gateways(), mtu: network.mtu };
@@ -239,12 +247,21 @@ impl PodNetworkController {
             }
             None => None,
         };
-        if self.nodes.get("", name).is_none_or(|node| object::annotation(&*node, ANNOTATION) == identity.as_deref()) {
+        self.annotate(ANNOTATION, identity.as_deref()).await
+    }
+
+    async fn annotate(&self, annotation: &'static str, value: Option<&str>) -> Result<()> {
+        let Some(node) = self.nodes.get("", &self.config.node_name) else { return Ok(()) };
+        self.heartbeat.while_waiting(annotate(&self.client, &node, annotation, value)).await
+    }
+
+    /// Adds the cluster DNS address again if a network manager has removed it from the loopback interface.
+    async fn restore_dns_address(&self) -> Result<()> {
+        // Adding an existing address would cause an event, and so another sync.
+        if self.links.addresses().await?.iter().any(|address| address.ip == self.config.cluster_dns) {
             return Ok(());
         }
-        let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: identity}}}));
-        let patched = self.heartbeat.while_waiting(self.client.patch::<Node>("", name, &patch)).await;
-        patched.map(drop).map_err(|error| Error::Annotate { annotation: ANNOTATION, source: Arc::new(error) })
+        self.links.ensure_host_address(self.config.cluster_dns).await
     }
 
     /// Matches the bridge and pod MTUs to the uplink. Does nothing while the node IP is not assigned.
@@ -312,8 +329,25 @@ enum SyncScope {
     Full,
 }
 
-fn routing_fields(node: &Node) -> (Option<Dual<Cidr>>, [Option<Peer>; 2], Option<Identity>) {
-    (routes::pod_cidrs(node), [Family::V4, Family::V6].map(|family| routes::peer(node, family)), Identity::of(node))
+/// Returns the parts of a Node that routes depend on.
+pub(crate) fn routing_fields(node: &Node) -> impl PartialEq {
+    let peers = [Family::V4, Family::V6].map(|family| routes::peer(node, family));
+    (routes::pod_cidrs(node), peers, Identity::of(node), vxlan::annotations(node))
+}
+
+/// Sets or removes an annotation of this node's Node, unless it has that value.
+pub(crate) async fn annotate(
+    client: &Client,
+    node: &Node,
+    annotation: &'static str,
+    value: Option<&str>,
+) -> Result<()> {
+    if object::annotation(node, annotation) == value {
+        return Ok(());
+    }
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {annotation: value}}}));
+    let patched = client.patch::<Node>("", object::name(node), &patch).await;
+    patched.map(drop).map_err(|error| Error::Annotate { annotation, source: Arc::new(error) })
 }
 
 async fn table_deleted(deletions: Option<&mut mpsc::Receiver<()>>) -> Option<()> {
@@ -429,7 +463,7 @@ pub async fn adopt_legacy_bridge(config: &Config, links: &Links, pods: Dual<Cidr
 pub async fn remove_legacy(config: &Config, links: &Links) -> Result<()> {
     let Some(pods) = saved_pod_cidrs(config) else { return Ok(()) };
     if !config.migration_marker().exists() {
-        nft::apply_json(&json::delete_table(NfFamily::IP, LEGACY_NAMES.table)).await?;
+        nft::delete_table(nft::netlink::AddressFamily::Ip(Family::V4), LEGACY_NAMES.table).await?;
     }
     adopt_legacy_bridge(config, links, pods).await
 }

@@ -1,6 +1,8 @@
 //! Checks that the kernel supports the pod network, by creating its interfaces and rules in a temporary network
 //! namespace. A successful result is cached in the claims directory until the next boot.
 
+mod host;
+
 use std::{
     fs,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -15,6 +17,7 @@ use api::net::{
 use nix::sched::{CloneFlags, unshare};
 use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkVeth, LinkVxlan};
 
+pub use self::host::{HostFirewall, host_firewalls, port_conflicts};
 use crate::{
     error::{Error, Result},
     names::{self, Names},

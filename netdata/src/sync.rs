@@ -30,7 +30,7 @@ use tokio::{
 };
 
 use crate::{
-    dns::SharedIndex,
+    dns::{self, SharedIndex},
     error::Result,
     host::{monitor, sysctl},
     last_known::SERVER_GRACE,
@@ -44,7 +44,7 @@ use crate::{
         cni::Attachments,
         host_ports,
         routes::{self, Peer},
-        wireguard,
+        vxlan, wireguard,
     },
     policy::compile::PolicyVerdict,
     proxy::{
@@ -285,11 +285,13 @@ impl ServiceProxy {
         let node_ip = host.node_ips.get(pod_cidr.family()).unwrap_or(pod_cidr.base());
         let mut routes = routes::plan(&peers, node_ip, &host.local_networks);
         if let Some(local_node) = self.nodes.get("", &self.settings.node_name) {
+            vxlan::reroute(&mut routes, &local_node, nodes.iter().map(Arc::as_ref));
             wireguard::plan::reroute(&mut routes, &local_node, nodes.iter().map(Arc::as_ref));
         }
         let network = NodeNetwork { base: &config.base, host_ips: host.host_ips, node_ip, pods: pod_cidr, routes };
         let nodes: BTreeMap<IpAddr, String> = peers.iter().map(|peer| peer.ip).zip(names).collect();
-        Tracer { network, ruleset, index, nodes: &nodes, evaluate, find_listeners }.trace(query)
+        Tracer { network, ruleset, index, nodes: &nodes, firewalls: &host.firewalls, evaluate, find_listeners }
+            .trace(query)
     }
 
     fn subscribe(&self) -> Changes {
@@ -472,7 +474,12 @@ impl ServiceProxy {
     async fn apply(&self, state: &mut SyncState) -> Result<()> {
         let changes = self.plan(state);
         match state.table_state {
-            TableState::Unknown => self.replace().await?,
+            TableState::Unknown => {
+                self.replace().await?;
+                if let Some(config) = self.settings.configs.first() {
+                    state.flows.extend(dns::redirect::flows(config.base.cluster_dns));
+                }
+            }
             TableState::Known if changes.is_empty() => {}
             TableState::Known => nft::apply(&changes).await?,
         }
@@ -543,7 +550,7 @@ impl ServiceProxy {
         for config in self.settings.configs.iter().filter(|_| !sets.is_empty()) {
             let table = config.base.table();
             // The table may not exist yet.
-            if let Ok(listing) = nft::sets(table).await {
+            if let Ok(listing) = nft::list_table(table).await {
                 commands += &affinity::carry_over(table, sets, &listing);
             }
         }

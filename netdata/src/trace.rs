@@ -26,6 +26,10 @@ use crate::{
     proxy::{
         base_chains::BaseChains,
         compile,
+        host_firewall::{
+            Hook,
+            survey::{BlocksBy, FilterChain},
+        },
         index::Index,
         ruleset::{Dedicated, FrontendAction, Owner, Ruleset},
     },
@@ -244,6 +248,9 @@ pub struct TraceResult {
     /// The nodes where the trace continues.
     #[serde(rename = "onward")]
     pub next_nodes: Vec<NextHop>,
+    /// The host firewall chains on the path that block by default. Their own rules are not evaluated.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub firewalls: BTreeSet<String>,
 }
 
 /// A node where the trace continues, and the packet as it arrives there.
@@ -273,6 +280,7 @@ pub struct Host {
     pub node_ips: Dual<IpAddr>,
     /// The node's podCIDRs.
     pub pods: Dual<Cidr>,
+    pub firewalls: Vec<FilterChain>,
 }
 
 /// Traces connections through one node in one IP family.
@@ -282,6 +290,7 @@ pub struct Tracer<'a> {
     pub index: &'a Index,
     /// The other nodes by their addresses.
     pub nodes: &'a BTreeMap<IpAddr, String>,
+    pub firewalls: &'a [FilterChain],
     /// Evaluates the NetworkPolicies for a packet.
     pub evaluate: &'a dyn Fn(Direction, &Packet) -> PolicyVerdict,
     pub find_listeners: &'a dyn Fn(&Packet) -> Listeners,
@@ -425,11 +434,28 @@ impl Tracer<'_> {
             .unwrap_or_default()
     }
 
-    /// Traces a packet after DNAT: policies, routing and masquerading.
+    /// Records the host firewall chains that a packet passes. Returns why one of them drops it, if one does.
+    fn trace_firewalls(&self, result: &mut TraceResult, packet: &Packet, exit: RouteTarget) -> Option<String> {
+        if self.network.is_host_address(packet.from) {
+            return None;
+        }
+        let hook = if exit == RouteTarget::Host { Hook::Input } else { Hook::Forward };
+        let is_on_path = |chain: &&FilterChain| chain.hook == hook && chain.family.is_none_or(|it| it == self.family());
+        let mut chains = self.firewalls.iter().filter(is_on_path);
+        result.firewalls.extend(chains.clone().map(|chain| chain.name.clone()));
+        let closed = chains.find(|chain| {
+            hook == Hook::Forward
+                && chain.blocks_by == BlocksBy::Policy
+                && !chain.is_opened_by(&self.network.base.names)
+        })?;
+        Some(format!("the firewall chain {} has a drop policy, and this node has not opened it for pods", closed.name))
+    }
+
+    /// Traces a packet after DNAT: host firewalls, policies, routing and masquerading.
     fn trace_routing(&self, result: &mut TraceResult, packet: &Packet, is_dnat: bool) {
         let Packet { to, protocol, .. } = *packet;
         let (exit, source) = (self.network.route_target(to.ip()), self.network.source(packet, is_dnat));
-        let (mut steps, mut failure_reason) = (Vec::new(), None);
+        let (mut steps, mut failure_reason) = (Vec::new(), self.trace_firewalls(result, packet, exit));
         // Policies do not apply to host traffic or to a pod's traffic to itself.
         let policies_apply =
             exit != RouteTarget::Host && !self.network.is_host_address(packet.from) && packet.from != to.ip();

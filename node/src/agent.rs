@@ -401,7 +401,11 @@ impl Components {
                 exec_limits: crate::host::info::exec_limits(),
             },
             node_memory_bytes: self.properties.memory_bytes,
-            dns: ClusterDns { server: cluster.cluster_dns, domain: cluster.cluster_domain.clone() },
+            dns: ClusterDns {
+                server: cluster.cluster_dns,
+                domain: cluster.cluster_domain.clone(),
+                resolv_conf: self.config.network.resolv_conf(),
+            },
             permits: Permits::default(),
             shutdown: NodeShutdown::default(),
             sysctls: self.sysctls.clone(),

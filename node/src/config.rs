@@ -53,12 +53,14 @@ pub struct Config {
     pub cni: Option<cni::Dirs>,
     /// If set, pod traffic between nodes uses WireGuard on this port.
     pub wireguard_port: Option<u16>,
+    pub network: crate::network::Settings,
 }
 
 impl Config {
     /// Validates the flags, and the files that they name. Writes nothing.
     pub fn validate(&self) -> Result<(), Error> {
         labels::parse_labels(&self.labels)?;
+        self.network.validate()?;
         self.taints.iter().try_for_each(|taint| labels::parse_taint(taint).map(drop))?;
         self.cgroups.validate().map_err(Error::Refused)?;
         AllowedSysctls::parse(&self.unsafe_sysctls).map_err(Error::Refused)?;

@@ -37,6 +37,31 @@ const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
+/// The host's resolver configuration.
+const DEFAULT_RESOLV_CONF: &str = "/etc/resolv.conf";
+
+/// The flags for DNS and for routes between nodes.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// Replaces the host's `/etc/resolv.conf`. An empty path stands for an empty file, as it does for the kubelet.
+    pub resolv_conf: Option<PathBuf>,
+    /// Whether nodes on the same link are reached by VXLAN too.
+    pub force_vxlan: bool,
+}
+
+impl Settings {
+    /// Returns the file that pods' DNS settings and the upstream servers of cluster DNS come from.
+    pub fn resolv_conf(&self) -> PathBuf {
+        self.resolv_conf.clone().unwrap_or_else(|| DEFAULT_RESOLV_CONF.into())
+    }
+
+    pub fn validate(&self) -> Result<(), Error> {
+        let Some(path) = self.resolv_conf.as_ref().filter(|path| !path.as_os_str().is_empty()) else { return Ok(()) };
+        let unreadable = |error| Error::Refused(format!("--resolv-conf: cannot read {}: {error}", path.display()));
+        std::fs::read_to_string(path).map(drop).map_err(unreadable)
+    }
+}
+
 /// A network that may not be up yet.
 #[derive(Clone)]
 pub struct Network {
@@ -156,10 +181,12 @@ pub fn settings(
         service_cidr: parse_cidrs(&cluster.service_cidr)?,
         cluster_dns: cluster.cluster_dns,
         cluster_domain: cluster.cluster_domain.clone(),
+        resolv_conf: config.network.resolv_conf(),
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
         cni: config.cni.clone(),
         wireguard_port: config.wireguard_port,
+        force_vxlan: config.network.force_vxlan,
     })
 }
 
@@ -259,4 +286,23 @@ pub async fn bring_up(
         publish_pod_cidrs,
         network.self_test(&client, &record_event)
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resolv_conf_must_be_readable_or_empty() {
+        let settings = |path: &str| Settings { resolv_conf: Some(path.into()), ..Settings::default() };
+        assert_eq!(Settings::default().resolv_conf(), Path::new("/etc/resolv.conf"));
+        for path in ["", "/dev/null"] {
+            assert!(settings(path).validate().is_ok(), "{path}");
+            assert_eq!(settings(path).resolv_conf(), Path::new(path));
+        }
+        for path in ["/", "/no/such/file"] {
+            let error = settings(path).validate().expect_err(path).to_string();
+            assert!(error.contains(&format!("--resolv-conf: cannot read {path}: ")), "{error}");
+        }
+    }
 }

@@ -5,6 +5,7 @@ mod cgroups;
 mod images;
 mod networks;
 mod node_resources;
+mod pod_network;
 mod values;
 mod volume;
 
@@ -480,6 +481,8 @@ pub struct Node {
     pub ingress: agent::Ingress,
     #[command(flatten)]
     pub cni: agent::Cni,
+    #[command(flatten)]
+    pub pod_network: pod_network::PodNetwork,
     #[command(flatten)]
     pub encryption: agent::Encryption,
 }

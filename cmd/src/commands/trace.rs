@@ -1,7 +1,10 @@
 //! `minik8s trace`: explains the path of a connection. Each node on the path is queried through the API server's node
 //! proxy.
 
-use std::{collections::VecDeque, net::IpAddr};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    net::IpAddr,
+};
 
 use anyhow::{Context, Result, bail};
 use client::Key;
@@ -24,6 +27,7 @@ pub async fn run(server: RunningServer, from: TracePeer, to: TraceDestination) -
     let cluster = Cluster::find(server).await?;
     let mut hops = VecDeque::from([cluster.first_hop(from, &to).await?]);
     let (mut failure, mut current_node) = (None, String::new());
+    let mut firewalls = BTreeSet::new();
     for _ in 0..MAX_NODE_QUERIES {
         let Some((node, query)) = hops.pop_front() else { break };
         if current_node != node {
@@ -42,6 +46,7 @@ pub async fn run(server: RunningServer, from: TracePeer, to: TraceDestination) -
             }
         };
         report.lines.iter().for_each(|line| println!("  {}", sanitize(line)));
+        firewalls.extend(report.firewalls.iter().map(|chain| format!("{} on node {node}", sanitize(chain))));
         failure = failure.or(report.failure.map(|reason| anyhow::Error::msg(sanitize(&reason))));
         hops.extend(report.next_nodes.into_iter().map(|next| {
             let (to, port) = (Target::Address(next.to.ip()), next.to.port());
@@ -51,12 +56,20 @@ pub async fn run(server: RunningServer, from: TracePeer, to: TraceDestination) -
     if let Some(failure) = failure {
         return Err(failure);
     }
-    if hops.is_empty() {
-        println!("nothing blocks this connection");
-    } else {
-        println!("nothing blocks this connection on the paths above; {} more were not checked", hops.len());
-    }
+    println!("{}", conclusion(hops.len(), firewalls));
     Ok(())
+}
+
+/// Returns the last line of a trace that found no failure.
+fn conclusion(unchecked_paths: usize, firewalls: BTreeSet<String>) -> String {
+    let mut line = "nothing blocks this connection".to_owned();
+    if unchecked_paths > 0 {
+        line += &format!(" on the paths above; {unchecked_paths} more were not checked");
+    }
+    if firewalls.is_empty() {
+        return line;
+    }
+    format!("unless a rule of a host firewall does ({}), {line}", Vec::from_iter(firewalls).join(", "))
 }
 
 /// A client for the cluster, with its list of nodes.
@@ -254,5 +267,14 @@ mod tests {
         }
         assert!(address_origin(&nodes[..1], ip("192.0.2.1"), None).is_err());
         assert_eq!(not_ready_reason(&nodes[0]).as_deref(), Some("no heartbeat"));
+    }
+
+    #[test]
+    fn conclusion_names_firewalls_whose_rules_were_not_evaluated() {
+        assert_eq!(conclusion(0, BTreeSet::new()), "nothing blocks this connection");
+        assert_eq!(
+            conclusion(0, ["ip filter FORWARD on node a".to_owned()].into()),
+            "unless a rule of a host firewall does (ip filter FORWARD on node a), nothing blocks this connection"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Pod connectivity self-test: selects the nodes to probe and turns results into events. Pure.
+//! Pod connectivity self-test: selects the nodes to probe, and turns results into events and route changes. Pure.
 
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::Node;
 use crate::podnet::{
     ipam, route_sync,
     routes::{self, Peer, RouteKind},
-    wireguard,
+    vxlan, wireguard,
 };
 
 /// Each node probes a different subset of this size, so each is probed about equally often.
@@ -34,6 +34,18 @@ const FAILURE_THRESHOLD: u32 = 4;
 /// The threshold for a peer whose agent does not respond either. After this many failures (2 min), a peer that is
 /// merely down would be NotReady and no longer probed, so it causes no event.
 const UNRESPONSIVE_PEER_THRESHOLD: u32 = 8;
+
+/// Each time that VXLAN has failed too, the next attempt waits for this many times more failures. An attempt interrupts
+/// a direct route that works and only loses the probes.
+const FALLBACK_RETRY_FACTOR: u32 = 3;
+
+/// A change to the peers for which this node asks for VXLAN.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fallback {
+    Request,
+    /// The tunnel does not work either.
+    Withdraw,
+}
 
 /// Another node's pod CIDR in one IP family, and the route to it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,11 +90,18 @@ pub fn targets<'a>(local_node: &Node, nodes: impl Iterator<Item = &'a Node>, loc
         }
         let (local, peer) = (routes::peer(local_node, family)?, routes::peer(node, family)?);
         let (_, route) = *routes::plan(std::slice::from_ref(&peer), local.ip, local_networks).to.get(&peer.pods)?;
+        let route = if vxlan::is_agreed(local_node, node, family) { RouteKind::Vxlan } else { route };
         Some(Target { node: object::name(node).to_owned(), peer, route: wireguard_route.unwrap_or(route), local })
     };
-    let candidates =
-        peers.into_iter().take(MAX_PEERS).flat_map(|node| [Family::V4, Family::V6].map(|family| target(node, family)));
-    candidates.flatten().collect()
+    // Once a direct route has failed anywhere in the cluster, others are likely to, so all of them are probed.
+    let is_fallback_in_use = object::annotation(local_node, vxlan::MODE_ANNOTATION).is_some();
+    let may_need_fallback = |it: &Target| it.route == RouteKind::Direct || vxlan::has_requested(local_node, it.peer.ip);
+    let mut targets = Vec::new();
+    for (rank, node) in peers.into_iter().take(if is_fallback_in_use { usize::MAX } else { MAX_PEERS }).enumerate() {
+        let candidates = [Family::V4, Family::V6].into_iter().filter_map(|family| target(node, family));
+        targets.extend(candidates.filter(|it| rank < MAX_PEERS || may_need_fallback(it)));
+    }
+    targets
 }
 
 /// Returns the delay before the next probe after `failures` consecutive failures.
@@ -111,7 +130,8 @@ impl Target {
             RouteKind::WireGuard { port } => format!("UDP port {port} {between} is blocked"),
             RouteKind::Unreachable => "only one of the two nodes has --wireguard".to_owned(),
             RouteKind::Direct => format!(
-                "packets from {} to {} or back are dropped {between}, by a firewall or a source/destination check",
+                "packets from {} to {} or back are dropped {between}, by a firewall or a source/destination check; \
+                 trying VXLAN, which needs UDP port {port}",
                 local.pods, peer.pods
             ),
         };
@@ -134,6 +154,24 @@ impl Target {
             ),
         };
         (result != reported && failures >= threshold).then_some(note)
+    }
+
+    /// Decides on VXLAN after `failures` consecutive failed probes of this route. `withdrawals` is how often VXLAN to
+    /// this peer has failed too.
+    pub fn fallback(&self, result: ProbeResult, failures: u32, withdrawals: u32) -> Option<Fallback> {
+        let threshold = match result {
+            ProbeResult::Reached | ProbeResult::TooLarge(_) => return None,
+            ProbeResult::Blocked => FAILURE_THRESHOLD,
+            ProbeResult::Unresponsive => UNRESPONSIVE_PEER_THRESHOLD,
+        };
+        match self.route {
+            RouteKind::Direct => {
+                let threshold = threshold.saturating_mul(FALLBACK_RETRY_FACTOR.saturating_pow(withdrawals));
+                (failures >= threshold).then_some(Fallback::Request)
+            }
+            RouteKind::Vxlan => (failures >= threshold).then_some(Fallback::Withdraw),
+            RouteKind::WireGuard { .. } | RouteKind::Unreachable => None,
+        }
     }
 
     /// Returns the peer's gateway address in its pod CIDR.
@@ -214,12 +252,44 @@ mod tests {
     }
 
     #[test]
+    fn all_direct_routes_are_probed_once_one_has_failed() {
+        let mut nodes: Vec<Node> =
+            (0..40).map(|n| node(&format!("node-{n}"), &format!("10.0.0.{n}"), "True")).collect();
+        let subnets = ["10.0.0.0/24".parse().unwrap()];
+        assert_eq!(targets(&nodes[0], nodes.iter(), &subnets).len(), MAX_PEERS);
+        nodes[0].metadata.annotations = Some([(vxlan::MODE_ANNOTATION.to_owned(), "auto".to_owned())].into());
+        assert_eq!(targets(&nodes[0], nodes.iter(), &subnets).len(), 39);
+        assert_eq!(targets(&nodes[0], nodes.iter(), &[]).len(), MAX_PEERS);
+    }
+
+    #[test]
+    fn blocked_direct_route_falls_back_with_backoff() {
+        let [direct, tunneled] = &targets_of_a()[..] else { panic!("two targets") };
+        for (target, result, failures, withdrawals, expected) in [
+            (direct, ProbeResult::Blocked, 3, 0, None),
+            (direct, ProbeResult::Blocked, 4, 0, Some(Fallback::Request)),
+            (direct, ProbeResult::Unresponsive, 7, 0, None),
+            (direct, ProbeResult::Unresponsive, 8, 0, Some(Fallback::Request)),
+            (direct, ProbeResult::TooLarge(1500), 9, 0, None),
+            (direct, ProbeResult::Blocked, 11, 1, None),
+            (direct, ProbeResult::Blocked, 12, 1, Some(Fallback::Request)),
+            (direct, ProbeResult::Blocked, 1000, u32::MAX, None),
+            (tunneled, ProbeResult::Reached, 0, 0, None),
+            (tunneled, ProbeResult::Blocked, 3, 0, None),
+            (tunneled, ProbeResult::Blocked, 4, 2, Some(Fallback::Withdraw)),
+        ] {
+            assert_eq!(target.fallback(result, failures, withdrawals), expected, "{result:?} {failures} {withdrawals}");
+        }
+    }
+
+    #[test]
     fn persistent_result_is_reported_once() {
         let [direct, tunneled] = &targets_of_a()[..] else { panic!("two targets") };
         let port = "UDP port 8472 between 10.0.0.2 and 10.0.1.4 is blocked";
         let warning = |text: String| Some(EventNote::warning("PodNetworkUnreachable", format!("pods on node {text}")));
         let dropped = "b (10.0.0.3) are unreachable: packets from 10.244.2.0/24 to 10.244.3.0/24 or back are dropped between \
-            10.0.0.2 and 10.0.0.3, by a firewall or a source/destination check";
+            10.0.0.2 and 10.0.0.3, by a firewall or a source/destination check; trying VXLAN, which needs \
+            UDP port 8472";
         let large = "c (10.0.1.4) are unreachable for packets of 1450 bytes: set the MTU of both nodes' interfaces to that of \
             the path between 10.0.0.2 and 10.0.1.4";
         let recovered = EventNote::normal("PodNetworkReachable", "pods on node c (10.0.1.4) are reachable again");

@@ -4,7 +4,7 @@
 //! changes.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
@@ -12,7 +12,7 @@ use std::{
 };
 
 use api::net::ip_family::Family;
-use client::{Cache, CacheUpdate, Heartbeat, Subscription, events::EventNote};
+use client::{Cache, CacheUpdate, Client, Heartbeat, Subscription, events::EventNote, with_causes};
 use futures_util::{TryFutureExt, future::join_all};
 use k8s_openapi::api::core::v1::Node;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
@@ -22,12 +22,12 @@ use tokio::{
 };
 
 use crate::{
-    connectivity::plan::{self, ProbeResult, Target},
+    connectivity::plan::{self, Fallback, ProbeResult, Target},
     podnet::{
+        self,
         links::{DEFAULT_MTU, Links},
         route_sync::RouteSyncer,
-        routes,
-        wireguard::plan::Identity,
+        routes, vxlan,
     },
 };
 
@@ -37,7 +37,11 @@ const PING_INTERVAL: Duration = Duration::from_millis(300);
 /// A packet size that fits every link.
 const SMALL_PACKET_BYTES: u32 = 64;
 
+/// Each probe needs up to two sockets at a time.
+const MAX_CONCURRENT_PROBES: usize = 64;
+
 pub struct Prober<'a> {
+    pub client: &'a Client,
     pub node_name: &'a str,
     pub nodes: &'a Cache<Node>,
     pub links: &'a Links,
@@ -63,6 +67,8 @@ impl Prober<'_> {
         let mut targets: BTreeMap<Target, ProbeState> = BTreeMap::new();
         // The last reported result per peer. Retained while the peer is NotReady.
         let mut reported: BTreeMap<(String, Family), ProbeResult> = BTreeMap::new();
+        // By node IP, how often VXLAN has failed as a fallback since the peer was last reached.
+        let mut withdrawals: BTreeMap<IpAddr, u32> = BTreeMap::new();
         loop {
             heartbeat.beat();
             changes.skip();
@@ -70,12 +76,21 @@ impl Prober<'_> {
             let with_state = |target: Target| (target.clone(), targets.get(&target).copied().unwrap_or(initial));
             targets = self.targets().await.into_iter().map(with_state).collect();
             reported.retain(|(node, _), _| self.nodes.get("", node).is_some());
+            withdrawals.retain(|ip, _| targets.keys().any(|target| target.peer.ip == *ip));
+            let mut fallbacks = Vec::new();
             // `initial.due` is the time at which this pass began.
             let due = targets.iter_mut().filter(|(_, state)| state.due.is_some_and(|due| Some(due) <= initial.due));
+            let due = due.take(MAX_CONCURRENT_PROBES);
             let probes = due.map(|(target, state)| async move { (self.probe(target).await, target, state) });
             for (result, target, state) in join_all(probes).await {
                 let failures = if result == ProbeResult::Reached { 0 } else { state.failures.saturating_add(1) };
                 *state = ProbeState { failures, due: (failures > 0).then(|| Instant::now() + plan::backoff(failures)) };
+                let ip = target.peer.ip;
+                if result == ProbeResult::Reached {
+                    withdrawals.remove(&ip);
+                }
+                let fallback = target.fallback(result, failures, withdrawals.get(&ip).copied().unwrap_or_default());
+                fallbacks.extend(fallback.map(|fallback| (ip, fallback)));
                 let last_reported =
                     reported.entry((target.node.clone(), Family::of(target.peer.ip))).or_insert(ProbeResult::Reached);
                 if let Some(note) = target.event(result, failures, *last_reported) {
@@ -83,6 +98,9 @@ impl Prober<'_> {
                     tracing::warn!("{}", note.message);
                     (self.record_event)(note);
                 }
+            }
+            for ip in heartbeat.while_waiting(self.publish(fallbacks)).await {
+                *withdrawals.entry(ip).or_default() += 1;
             }
             let next = targets.values().filter_map(|state| state.due).min();
             let is_due = async {
@@ -96,6 +114,34 @@ impl Prober<'_> {
                 is_open = changed(&mut changes, heartbeat) => if !is_open { return },
             }
         }
+    }
+
+    /// Updates the peers for which this node asks for VXLAN, and returns those that it has withdrawn. After an error,
+    /// the next failed probe leads here again.
+    async fn publish(&self, fallbacks: Vec<(IpAddr, Fallback)>) -> Vec<IpAddr> {
+        let Some(local_node) = self.nodes.get("", self.node_name).filter(|_| !fallbacks.is_empty()) else {
+            return Vec::new();
+        };
+        let mut node_ips = BTreeSet::new();
+        for node in self.nodes.list() {
+            node_ips.extend([Family::V4, Family::V6].into_iter().filter_map(|it| Some(routes::peer(&node, it)?.ip)));
+        }
+        let mut peers: BTreeSet<IpAddr> =
+            vxlan::requested_peers(&local_node).filter(|ip| node_ips.contains(ip)).collect();
+        let mut withdrawn = Vec::new();
+        for (ip, fallback) in fallbacks {
+            match fallback {
+                Fallback::Request => _ = peers.insert(ip),
+                Fallback::Withdraw => withdrawn.extend(peers.take(&ip)),
+            }
+        }
+        let value = vxlan::format_peers(&peers);
+        if let Err(error) = podnet::annotate(self.client, &local_node, vxlan::PEERS_ANNOTATION, value.as_deref()).await
+        {
+            tracing::warn!(error = with_causes(&error), "failed to switch between direct routes and VXLAN; retrying");
+            return Vec::new();
+        }
+        withdrawn
     }
 
     async fn targets(&self) -> Vec<Target> {
@@ -139,10 +185,9 @@ impl Prober<'_> {
 
 /// Waits for a relevant node change. Returns false when the cache is dropped.
 async fn changed(changes: &mut Subscription<Node>, heartbeat: &Heartbeat) -> bool {
-    let relevant = |node: &Option<Arc<Node>>| {
-        let node = node.as_deref().filter(|node| plan::is_eligible(node))?;
-        Some(([Family::V4, Family::V6].map(|family| routes::peer(node, family)), Identity::of(node)))
-    };
+    fn relevant(node: &Option<Arc<Node>>) -> Option<impl PartialEq> {
+        node.as_deref().filter(|node| plan::is_eligible(node)).map(podnet::routing_fields)
+    }
     loop {
         heartbeat.beat();
         match heartbeat.while_waiting(changes.next()).await {

@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     hash::{BuildHasher, RandomState},
     net::{IpAddr, SocketAddr, SocketAddrV6},
+    path::PathBuf,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -35,8 +36,6 @@ use super::{
     corefile::StubConfig,
     metrics::DnsMetrics,
 };
-
-const RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// Pod resolvers time out after five seconds by default, which leaves time to try two upstreams.
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -74,6 +73,8 @@ pub enum Transport {
 pub struct Forwarder {
     /// This server's address; excluded from the upstreams to avoid a loop.
     own_ip: IpAddr,
+    /// The file that lists the upstream servers.
+    resolv_conf: PathBuf,
     /// One permit per upstream query in flight.
     permits: Semaphore,
     /// One permit per client that waits for an upstream response.
@@ -106,9 +107,10 @@ impl Drop for InFlightGuard {
 }
 
 impl Forwarder {
-    pub fn new(own_ip: IpAddr) -> Forwarder {
+    pub fn new(own_ip: IpAddr, resolv_conf: PathBuf) -> Forwarder {
         Forwarder {
             own_ip,
+            resolv_conf,
             permits: Semaphore::new(MAX_IN_FLIGHT),
             waiters: Semaphore::new(MAX_WAITERS),
             stubs: Mutex::default(),
@@ -229,7 +231,7 @@ impl Forwarder {
         let servers = match stub_upstreams {
             Some(servers) => servers,
             // Read on every query: the file is small, and DHCP may change it at any time.
-            None => parse_resolv_conf(&tokio::fs::read_to_string(RESOLV_CONF).await.ok()?, self.own_ip),
+            None => parse_resolv_conf(&tokio::fs::read_to_string(&self.resolv_conf).await.ok()?, self.own_ip),
         };
         let servers = order_upstreams(servers, &mut lock(&self.unresponsive), now());
         let mut error_response = None;
@@ -394,7 +396,7 @@ mod tests {
                 socket.send_to(&response.to_vec().unwrap(), from).await.unwrap();
             }
         });
-        let forwarder = Arc::new(Forwarder::new([10, 96, 0, 10].into()));
+        let forwarder = Arc::new(Forwarder::new([10, 96, 0, 10].into(), PathBuf::new()));
         *lock(&forwarder.stubs) = StubConfig::parse([("a.server", &*format!("example {{\nforward . {upstream}\n}}"))]);
         let lookup = async |kind| {
             let mut question = Message::query();
@@ -419,7 +421,7 @@ mod tests {
 
     #[tokio::test]
     async fn serves_stale_when_waiters_are_at_limit() {
-        let forwarder = Arc::new(Forwarder::new([10, 96, 0, 10].into()));
+        let forwarder = Arc::new(Forwarder::new([10, 96, 0, 10].into(), PathBuf::new()));
         let (question, mut response) = (Message::query().to_vec().unwrap(), Message::query());
         response.add_answer(Record::from_rdata(Name::root(), 60, RData::A(A::new(192, 0, 2, 1))));
         let cached_at = now() - Duration::from_secs(61);

@@ -3,6 +3,7 @@
 use std::{
     io::ErrorKind,
     net::{IpAddr, SocketAddr},
+    path::PathBuf,
     sync::{Arc, PoisonError, RwLock},
     time::Duration,
 };
@@ -29,7 +30,7 @@ use tokio::{
 };
 
 use super::{
-    PORT,
+    LISTEN_PORT,
     forward::{Forwarder, Transport, now, random_u64},
     resolve::{Resolution, Zone},
 };
@@ -67,14 +68,15 @@ const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Server {
-    /// Listens on `address`, which must be assigned to this host.
-    pub async fn start(address: IpAddr, zone: Zone, index: SharedIndex) -> Result<Server> {
-        let bind_address = SocketAddr::from((address, PORT));
-        let listen_error = |protocol| move |source| Error::DnsListen { address, protocol, source: Arc::new(source) };
+    /// Listens on `address`, which must be assigned to this host. `resolv_conf` lists the upstream servers.
+    pub async fn start(address: IpAddr, zone: Zone, index: SharedIndex, resolv_conf: PathBuf) -> Result<Server> {
+        let bind_address = SocketAddr::from((address, LISTEN_PORT));
+        let listen_error =
+            |protocol| move |source| Error::DnsListen { address: bind_address, protocol, source: Arc::new(source) };
         let udp = bind_with_retry(|| UdpSocket::bind(bind_address)).await.map_err(listen_error("UDP"))?;
         drop_responses(&udp).map_err(listen_error("UDP"))?;
         let tcp = bind_with_retry(|| TcpListener::bind(bind_address)).await.map_err(listen_error("TCP"))?;
-        let forwarder = Arc::new(Forwarder::new(address));
+        let forwarder = Arc::new(Forwarder::new(address, resolv_conf));
         let mut server = Hickory::new(Handler { zone, index, forwarder: Arc::clone(&forwarder) });
         let worker = RuntimeThread::start("dns").map_err(listen_error("UDP"))?;
         // Re-register the sockets with the worker's runtime, so that queries are served on its thread.

@@ -19,7 +19,7 @@ use shared::{
     },
 };
 
-use crate::podnet::wireguard::plan::ANNOTATION as WIREGUARD_ANNOTATION;
+use crate::podnet::{vxlan, wireguard};
 
 /// The annotation written for a Service with `has_ingress_guard`, that is, with an access-restricting annotation of
 /// another ingress controller. The cache does not keep which annotation it was, and any of them decodes to the same
@@ -153,8 +153,9 @@ impl Encode for Node {
     fn encode(&self) -> Value {
         let spec = self.spec.as_ref().map(|spec| json!({"podCIDR": spec.pod_cidr, "podCIDRs": spec.pod_cidrs}));
         let status = self.status.as_ref().map(|status| json!({"addresses": status.addresses}));
-        let metadata = json!({"name": self.metadata.name, "labels": self.metadata.labels,
-            "annotations": {WIREGUARD_ANNOTATION: object::annotation(self, WIREGUARD_ANNOTATION)}});
+        let annotations = [wireguard::plan::ANNOTATION, vxlan::MODE_ANNOTATION, vxlan::PEERS_ANNOTATION];
+        let annotations: Value = annotations.into_iter().map(|name| (name, object::annotation(self, name))).collect();
+        let metadata = json!({"name": self.metadata.name, "labels": self.metadata.labels, "annotations": annotations});
         json!({"metadata": metadata, "spec": spec, "status": status})
     }
 }

@@ -8,14 +8,13 @@ use nftables::{
     batch::Batch as Transaction,
     expr::{Elem, Expression, Map as Mapping, Meta, MetaKey, NamedExpression, NgMode, Numgen, Payload, PayloadField},
     expr::{Prefix, SetItem, Verdict},
+    schema::SetTypeValue,
     schema::{Chain, Element, FlushObject, Map, NfCmd, NfListObject, Nftables, Rule as RuleOf, Set, SetFlag, SetType},
-    schema::{SetTypeValue, Table as TableOf},
     stmt::{self, JumpTarget, Match, NAT, Operator, SetOp, Statement, VerdictMap},
+    types::NfFamily,
 };
 
 use std::net::{IpAddr, SocketAddr};
-
-pub use nftables::types::NfFamily;
 
 use api::net::{cidr::Cidr, ip_family::Family};
 
@@ -35,7 +34,7 @@ pub fn encode<'a>(changes: &'a [(Table<'a>, Batch)]) -> Option<Nftables<'a>> {
     Some(transaction.to_nftables())
 }
 
-pub fn nf_family(family: Family) -> NfFamily {
+fn nf_family(family: Family) -> NfFamily {
     match family {
         Family::V4 => NfFamily::IP,
         Family::V6 => NfFamily::IP6,
@@ -47,15 +46,6 @@ fn address_type(family: Family) -> SetType {
         Family::V4 => SetType::Ipv4Addr,
         Family::V6 => SetType::Ipv6Addr,
     }
-}
-
-/// Deletes a table. It is added first, because deleting a missing table is an error.
-pub fn delete_table(family: NfFamily, name: &str) -> Nftables<'_> {
-    let table = || NfListObject::Table(TableOf { family, name: name.into(), handle: None });
-    let mut transaction = Transaction::new();
-    transaction.add(table());
-    transaction.delete(table());
-    transaction.to_nftables()
 }
 
 fn command<'a>(table: Table<'a>, group: &'a [Command]) -> Option<NfCmd<'a>> {

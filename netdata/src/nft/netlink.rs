@@ -1,16 +1,17 @@
-//! Builds nfnetlink requests (linux/netfilter/nfnetlink.h), and watches for nftables table deletions.
+//! Builds nfnetlink requests (linux/netfilter/nfnetlink.h), deletes nftables tables, and watches for
+//! their deletion.
 
 use std::io;
 
 use api::net::ip_family::Family;
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily, NetfilterSubsystem,
-    nftables::{NfTablesMessage, NfTablesMessageType, TableAttribute},
+    nftables::{NfTablesMessage, NfTablesMessageType, TableAttribute, TableMessage},
 };
 use nix::libc;
 use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket, protocols::NETLINK_NETFILTER};
 
-use crate::netlink::{self, Message, RECV_BUFFER_BYTES};
+use crate::netlink::{self, Message, RECV_BUFFER_BYTES, Socket};
 
 /// A netfilter address family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +28,22 @@ pub(crate) fn request(family: AddressFamily, body: impl Into<NetfilterMessageInn
         AddressFamily::Bridge => NetfilterProtoFamily::Bridge,
     };
     NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), body)
+}
+
+/// Deletes a table, if it exists. Blocks until the kernel has freed it.
+pub(crate) fn delete_table(family: AddressFamily, name: String) -> io::Result<()> {
+    let delimiter = |message_type: libc::c_int| {
+        let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, libc::NFNL_SUBSYS_NFTABLES as u16);
+        let (subsys, message_type) = (NetfilterSubsystem::None, message_type as u8);
+        NetfilterMessage::new(header, NetfilterMessageInner::Other { subsys, message_type, attributes: Vec::new() })
+    };
+    let table = TableMessage { attributes: vec![TableAttribute::Name(name)] };
+    let (begin, end) = (delimiter(libc::NFNL_MSG_BATCH_BEGIN), delimiter(libc::NFNL_MSG_BATCH_END));
+    match Socket::open(NETLINK_NETFILTER)?.transaction(begin, request(family, NfTablesMessage::DeleteTable(table)), end)
+    {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }
 
 /// Watches for nftables table deletions by any process.

@@ -7,10 +7,7 @@ use api::net::ip_family::Family;
 use crate::{
     error::Result,
     names::Names,
-    nft::{
-        self,
-        json::{self, NfFamily},
-    },
+    nft::{self, netlink::AddressFamily},
     podnet::{
         links::Links,
         route_sync::{self, FamilyNetwork},
@@ -24,9 +21,8 @@ pub async fn remove_named_objects(links: &Links, names: &Names, families: impl I
     let families: Vec<Family> = families.collect();
     let mut results = vec![host_firewall::remove_rules(names).await];
     for &family in &families {
-        let nf_family = json::nf_family(family);
-        results.push(nft::apply_json(&json::delete_table(nf_family, &names.table)).await);
-        results.push(nft::apply_json(&json::delete_table(nf_family, &names.policy_table())).await);
+        results.push(nft::delete_table(AddressFamily::Ip(family), &names.table).await);
+        results.push(nft::delete_table(AddressFamily::Ip(family), &names.policy_table()).await);
     }
     results.push(remove_bridge(links, names).await);
     results.push(remove_wireguard(links, names, families.into_iter()).await);
@@ -37,7 +33,7 @@ pub async fn remove_named_objects(links: &Links, names: &Names, families: impl I
 pub async fn remove_bridge(links: &Links, names: &Names) -> Result<()> {
     let Names { table, bridge, .. } = names;
     // The table does not exist on kernels without bridge rules.
-    let _ = nft::apply_json(&json::delete_table(NfFamily::Bridge, table)).await;
+    let _ = nft::delete_table(AddressFamily::Bridge, table).await;
     let mut results = vec![remove_tunnels(links, names).await];
     results.push(links.delete_ports_of(bridge).await);
     results.push(tc::remove(links, names).await);
@@ -54,7 +50,7 @@ pub async fn remove_tunnels(links: &Links, names: &Names) -> Result<()> {
 pub async fn remove_wireguard(links: &Links, names: &Names, families: impl Iterator<Item = Family>) -> Result<()> {
     let mut results = vec![links.delete(&names.wireguard).await];
     for family in families {
-        results.push(nft::apply_json(&json::delete_table(json::nf_family(family), &names.wireguard_table())).await);
+        results.push(nft::delete_table(AddressFamily::Ip(family), &names.wireguard_table()).await);
     }
     results.into_iter().collect()
 }

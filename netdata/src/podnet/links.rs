@@ -198,8 +198,15 @@ impl Links {
 
     /// Whether a bridge has this address.
     pub async fn is_bridged(&self, ip: IpAddr) -> Result<bool> {
-        let is_bridge = |attribute: &LinkAttribute| matches!(attribute, LinkAttribute::LinkInfo(entries) if entries.contains(&LinkInfo::Kind(InfoKind::Bridge)));
-        Ok(self.link_with_address(ip).await?.is_some_and(|link| link.attributes.iter().any(is_bridge)))
+        Ok(self.link_with_address(ip).await?.is_some_and(|link| has_kind(&link, InfoKind::Bridge)))
+    }
+
+    /// Whether the host has a VXLAN device, of any program.
+    pub async fn has_vxlan_device(&self) -> Result<bool> {
+        let _guard = self.dump_lock.lock().await;
+        let links: Vec<LinkMessage> =
+            self.handle.link().get().execute().try_collect().await.map_err(Error::netlink("list", "interfaces"))?;
+        Ok(links.iter().any(|link| has_kind(link, InfoKind::Vxlan)))
     }
 
     async fn link_with_address(&self, ip: IpAddr) -> Result<Option<LinkMessage>> {
@@ -462,6 +469,11 @@ impl Drop for Links {
     fn drop(&mut self) {
         self.connection.abort();
     }
+}
+
+fn has_kind(link: &LinkMessage, kind: InfoKind) -> bool {
+    let kind = LinkInfo::Kind(kind);
+    link.attributes.iter().any(|a| matches!(a, LinkAttribute::LinkInfo(entries) if entries.contains(&kind)))
 }
 
 fn mtu_in(link: &LinkMessage) -> Option<u32> {

@@ -381,7 +381,8 @@ fn disable_tx_checksum_offload(interface: &str) -> Result<()> {
     // SAFETY: an all-zero ifreq is a valid value of that plain C struct.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
     for (to, from) in request.ifr_name.iter_mut().zip(interface.bytes()) {
-        *to = from.cast_signed();
+        // `c_char` is signed on x86-64 and unsigned on arm64.
+        *to = libc::c_char::from_ne_bytes([from]);
     }
     request.ifr_ifru.ifru_data = (&raw mut value).cast();
     // SAFETY: the request names the interface, ends its name by a zero (names are shorter than the field), and points

@@ -1,4 +1,5 @@
-//! Plans routes to other nodes' pods, per IP family: direct (host-gw) on a shared subnet, and VXLAN otherwise. Pure.
+//! Plans routes to other nodes' pods, per IP family: direct (host-gw) on a shared subnet, and VXLAN otherwise.
+//! `vxlan::reroute` makes the exceptions. Pure.
 
 use api::net::{
     cidr::Cidr,
@@ -55,8 +56,7 @@ impl Routes {
         self.to.values().filter(|(_, kind)| *kind == RouteKind::Vxlan).map(|(node, _)| *node).collect()
     }
 
-    /// Returns the steps from `old` to `new`. A changed route is replaced before the old one is removed (then a no-op),
-    /// so it is never missing.
+    /// Returns the steps from `old` to `new`. A changed route is replaced, so it is never missing.
     pub fn diff(old: &Routes, new: &Routes) -> Vec<Step> {
         let changed = |a: &Routes, b: &Routes| -> Vec<(Cidr, (IpAddr, RouteKind))> {
             a.to.iter().filter(|(pods, to)| b.to.get(pods) != Some(to)).map(|(pods, to)| (*pods, *to)).collect()
@@ -64,7 +64,8 @@ impl Routes {
         let (old_tunnels, new_tunnels) = (old.tunnels(), new.tunnels());
         let mut steps: Vec<Step> = new_tunnels.difference(&old_tunnels).copied().map(Step::AddTunnel).collect();
         steps.extend(changed(new, old).into_iter().map(|(pods, (node, kind))| Step::AddRoute { pods, node, kind }));
-        steps.extend(changed(old, new).into_iter().map(|(pods, (node, kind))| Step::RemoveRoute { pods, node, kind }));
+        let removed = changed(old, new).into_iter().filter(|(pods, _)| !new.to.contains_key(pods));
+        steps.extend(removed.map(|(pods, (node, kind))| Step::RemoveRoute { pods, node, kind }));
         steps.extend(old_tunnels.difference(&new_tunnels).copied().map(Step::RemoveTunnel));
         steps
     }
@@ -144,10 +145,7 @@ mod tests {
         );
         assert_eq!(Routes::diff(&old, &old), []);
         let (pods, kind) = (cidr("10.244.1.0/24"), RouteKind::Direct);
-        let steps = [
-            Step::AddRoute { pods, node: [192, 168, 1, 3].into(), kind },
-            Step::RemoveRoute { pods, node: [192, 168, 1, 2].into(), kind },
-        ];
+        let steps = [Step::AddRoute { pods, node: [192, 168, 1, 3].into(), kind }];
         assert_eq!(Routes::diff(&old, &new), steps);
         let (pods, kind, node) = (cidr("10.244.2.0/24"), RouteKind::Vxlan, [10, 9, 9, 9].into());
         let remaining = Routes { to: BTreeMap::from([(cidr("10.244.1.0/24"), old.to[&cidr("10.244.1.0/24")])]) };

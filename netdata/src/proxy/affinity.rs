@@ -6,14 +6,15 @@ use std::collections::BTreeSet;
 use crate::nft::batch::Table;
 
 /// Returns commands that copy affinity entries into the sets that `script` declares. `previous` is nft's listing of the
-/// old sets.
+/// old table.
 pub fn carry_over(table: Table<'_>, script: &str, previous: &str) -> String {
     let set_prefix = format!("add set {table} ");
     let sets = script.lines().filter_map(|line| line.strip_prefix(&*set_prefix)?.split(' ').next());
     let sets: BTreeSet<&str> = sets.collect();
     let previous_sets = previous.split("\tset ").skip(1).filter_map(|set| {
         let (name, rest) = set.split_once(" {")?;
-        let (_, elements) = rest.split_once("elements = {")?;
+        let (body, _) = rest.split_once("\n\t}")?;
+        let (_, elements) = body.split_once("elements = {")?;
         Some((name, elements.split_once('}')?.0))
     });
     let carried_over = previous_sets.filter(|(name, _)| sets.contains(name));
@@ -49,6 +50,9 @@ table ip t {
 	set seen-60-b {
 		type ipv4_addr
 		timeout 1m
+	}
+	map vip {
+		elements = { 10.96.0.1 . tcp . 443 : goto c }
 	}
 	set seen-60-gone {
 		elements = { 10.0.0.3 expires 1s }

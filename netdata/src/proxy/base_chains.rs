@@ -11,6 +11,7 @@ use api::net::{
 };
 
 use crate::{
+    dns,
     names::{LEGACY_NAMES, Names},
     nft::{
         batch::{
@@ -60,7 +61,9 @@ pub fn replace(base: &BaseChains, legacy: LegacyTable, ruleset: &Ruleset) -> imp
         // The legacy table was IPv4 only.
         (LegacyTable::Absent, _) | (_, Family::V6) => String::new(),
     };
-    let begin = format!("{delete_legacy}{}{}", delete(table), declare(base));
+    let serves_dns = Family::of(base.cluster_dns) == table.family;
+    let dns_rules = if serves_dns { dns::redirect::rules(table.name, base.cluster_dns) } else { String::new() };
+    let begin = format!("{delete_legacy}{}{}{dns_rules}", delete(table), declare(base));
     iter::once(begin).chain(ruleset.full().map(move |batch| text::encode(table, &batch)))
 }
 

@@ -5,16 +5,18 @@
 //!
 //! The jump and chain are iptables-compatible and identified by name: iptables shares these tables, and comments are
 //! invisible to nft after iptables-save and iptables-restore.
+//!
+//! This module handles nftables, which includes iptables-nft, and `legacy` handles iptables-legacy.
 
-use api::net::ip_family::Family;
+mod legacy;
+pub mod survey;
+
+use api::net::{cidr::Cidr, ip_family::Family};
 
 use crate::{
     error::Result,
     names::Names,
-    nft::{
-        self,
-        batch::{Table, keyword},
-    },
+    nft::{self, batch::keyword},
     proxy::base_chains::BaseChains,
 };
 
@@ -23,9 +25,42 @@ const ANY_NODE_JUMP: &str = "jump minik8s-";
 
 /// A netfilter hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Hook {
+pub enum Hook {
     Forward,
     Input,
+}
+
+impl Hook {
+    /// Returns the name of a node's accept chain for this hook.
+    pub fn accept_chain(self, names: &Names) -> String {
+        let hook = if self == Hook::Forward { "forward" } else { "input" };
+        format!("{}-{hook}", names.table)
+    }
+}
+
+/// Packets that a node's chain accepts.
+#[derive(Clone, Copy, Debug)]
+struct Accepted {
+    source: Option<Cidr>,
+    destination: Option<Cidr>,
+    only_icmp: bool,
+}
+
+/// Returns the packets to accept in one IP family.
+fn accepted(hook: Hook, config: &BaseChains) -> Vec<Accepted> {
+    let (pods, family) = (Some(config.cluster_cidr), config.table().family);
+    let from_pods = Accepted { source: pods, destination: None, only_icmp: false };
+    match hook {
+        Hook::Forward => vec![from_pods, Accepted { source: None, destination: pods, ..from_pods }],
+        // Only cluster DNS and the pings of the self-test, which would otherwise take a working route for a blocked
+        // one. Other access to the host is up to the host's firewall.
+        Hook::Input => {
+            let dns = Cidr::containing(config.cluster_dns, family.bits());
+            let dns = dns.filter(|_| Family::of(config.cluster_dns) == family);
+            let dns = dns.map(|dns| Accepted { destination: Some(dns), ..from_pods });
+            dns.into_iter().chain([Accepted { destination: pods, only_icmp: true, ..from_pods }]).collect()
+        }
+    }
 }
 
 /// A filter base chain.
@@ -54,12 +89,11 @@ impl BaseChain<'_> {
 
     /// Returns the name of this node's accept chain in the same table.
     fn accept_chain(&self, names: &Names) -> String {
-        let hook = if self.hook == Hook::Forward { "forward" } else { "input" };
-        format!("{}-{hook}", names.table)
+        self.hook.accept_chain(names)
     }
 }
 
-/// Lets pod traffic through each drop-policy chain in nft's `chains` listing.
+/// Lets pod traffic through each drop-policy chain in nft's `chains` listing, and in iptables-legacy.
 pub async fn allow_pod_traffic<'a>(
     chains: &str,
     configs: impl Iterator<Item = &'a BaseChains>,
@@ -68,6 +102,9 @@ pub async fn allow_pod_traffic<'a>(
     let (configs, mut results): (Vec<&BaseChains>, _) = (configs.collect(), Vec::new());
     for base in parse_base_chains(chains).iter().filter(|base| base.drops_by_default) {
         results.push(patch_chain(base, &configs, pass).await);
+    }
+    for config in configs {
+        results.push(legacy::allow_pod_traffic(config, pass).await);
     }
     results.into_iter().collect()
 }
@@ -87,10 +124,17 @@ async fn patch_chain(base: &BaseChain<'_>, configs: &[&BaseChains], pass: SyncPa
 /// Removes this node's jumps and accept chains.
 pub async fn remove_rules(names: &Names) -> Result<()> {
     let (chains, mut results) = (nft::chains().await?, Vec::new());
+    let own_chains = own_chains(&chains, names);
     for base in parse_base_chains(&chains) {
-        results.push(unpatch_chain(&base, names).await);
+        // Other tables are not listed, because nft may crash on them.
+        if own_chains.contains(&format!("{} {} {}", base.family, base.table, base.accept_chain(names))) {
+            results.push(unpatch_chain(&base, names).await);
+        }
     }
-    for chain in own_chains(&chains, names) {
+    for family in [Family::V4, Family::V6] {
+        results.push(legacy::remove_rules(family, names).await);
+    }
+    for chain in own_chains {
         results.push(nft::apply_text(&format!("flush chain {chain}\ndelete chain {chain}\n")).await);
     }
     results.into_iter().collect()
@@ -139,17 +183,20 @@ fn own_chains(chains: &str, names: &Names) -> Vec<String> {
 
 /// Returns the matches to accept for one IP family.
 fn accept_matches(base: &BaseChain<'_>, config: &BaseChains) -> Vec<String> {
-    let Table { family, .. } = config.table();
-    let (ip, cluster_cidr) = (keyword(family), config.cluster_cidr);
-    match base.hook {
-        _ if ![ip, "inet"].contains(&base.family) => Vec::new(),
-        Hook::Forward => vec![format!("{ip} saddr {cluster_cidr}"), format!("{ip} daddr {cluster_cidr}")],
-        // Only cluster DNS is accepted; other access to the host is up to the host's firewall.
-        Hook::Input if Family::of(config.cluster_dns) == family => {
-            vec![format!("{ip} saddr {cluster_cidr} {ip} daddr {}", config.cluster_dns)]
-        }
-        Hook::Input => Vec::new(),
+    let family = config.table().family;
+    let ip = keyword(family);
+    if ![ip, "inet"].contains(&base.family) {
+        return Vec::new();
     }
+    // Spelled as iptables-nft writes them.
+    let icmp = if family == Family::V4 { "ip protocol icmp" } else { "meta l4proto ipv6-icmp" };
+    let render = |packets: Accepted| {
+        let source = packets.source.map(|source| format!("{ip} saddr {source}"));
+        let destination = packets.destination.map(|destination| format!("{ip} daddr {destination}"));
+        let parts = [source, destination, packets.only_icmp.then(|| icmp.to_owned())];
+        parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
+    };
+    accepted(base.hook, config).into_iter().map(render).collect()
 }
 
 /// Returns the commands that put our jump at the end of a chain, if needed. Rules added since must precede it, or they
@@ -226,7 +273,7 @@ table bridge filter {
 }
 ";
 
-    fn config(cluster_cidr: &str, service_cidr: &str) -> BaseChains {
+    pub fn config(cluster_cidr: &str, service_cidr: &str) -> BaseChains {
         BaseChains {
             names: Names::new("0000000a"),
             cluster_cidr: cluster_cidr.parse().unwrap(),
@@ -250,7 +297,8 @@ add rule ip filter minik8s-0000000a-forward ip daddr 10.244.0.0/16 accept
 add rule ip filter FORWARD jump minik8s-0000000a-forward
 add chain ip filter minik8s-0000000a-input
 flush chain ip filter minik8s-0000000a-input
-add rule ip filter minik8s-0000000a-input ip saddr 10.244.0.0/16 ip daddr 10.96.0.10 accept
+add rule ip filter minik8s-0000000a-input ip saddr 10.244.0.0/16 ip daddr 10.96.0.10/32 accept
+add rule ip filter minik8s-0000000a-input ip saddr 10.244.0.0/16 ip daddr 10.244.0.0/16 ip protocol icmp accept
 add rule ip filter INPUT jump minik8s-0000000a-input
 add chain inet own minik8s-0000000a-forward
 flush chain inet own minik8s-0000000a-forward

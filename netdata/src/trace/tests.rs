@@ -106,6 +106,7 @@ impl Fixture {
             ruleset,
             index,
             nodes: &self.nodes,
+            firewalls: &[],
             evaluate: &evaluate,
             find_listeners: &find_listeners,
         };

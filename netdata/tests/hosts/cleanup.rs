@@ -8,12 +8,6 @@ use std::{
 use super::*;
 
 impl Node {
-    /// Stops the agent, leaving its kernel objects and its claim on the address ranges.
-    fn stop_agent(&mut self) {
-        self.with_netdata(|netdata| async move { netdata.stop().await });
-        self.netdata = None;
-    }
-
     /// As `minik8s uninstall` does.
     fn uninstall(&self) -> Result<(), String> {
         let (config, claims) = (self.config(), self.claims.clone());

@@ -73,37 +73,30 @@ fn resolves_and_forwards_names() {
     let missing = dig(&pod.netns, "nothing.default.svc.cluster.local");
     assert!(missing.contains("status: NXDOMAIN") && missing.contains("SOA"), "{missing}");
 
-    // Other names are forwarded: first with no reachable upstream, then with one. The second part needs a nameserver in
-    // the machine's resolv.conf.
+    // Other names are forwarded: first with no reachable upstream, then with the one in `--resolv-conf`.
     let host = &lan.b.host.netns;
     let failed = dig(host, "example.com");
     assert!(failed.contains("status: SERVFAIL"), "{failed}");
-    let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    let nameserver = text.lines().find_map(|line| line.strip_prefix("nameserver ")?.trim().parse::<Ipv4Addr>().ok());
-    if let Some(server) = nameserver {
-        if !server.is_loopback() {
-            host.ip(&format!("addr add {server}/32 dev lo"));
-        }
-        name_server(host, server);
-        assert_eq!(dig(host, "+short example.com"), "192.0.2.33\n");
-        lan.api.put(SERVICES, service("out", json!({"type": "ExternalName", "externalName": "example.com"})));
-        eventually("an alias is followed", || match dig(host, "+short out.default.svc.cluster.local") {
-            text if text == "example.com.\n192.0.2.33\n" => Ok(()),
-            text => Err(text),
-        });
-        // CNAME chains are followed, and a loop ends after 8 records (`MAX_CNAME_CHAIN`).
-        let name =
-            |name: &str| json!({"type": "ExternalName", "externalName": format!("{name}.default.svc.cluster.local")});
-        for (alias, target) in [("outer", "out"), ("loop-a", "loop-b"), ("loop-b", "loop-a")] {
-            lan.api.put(SERVICES, service(alias, name(target)));
-        }
-        eventually("aliases are followed", || match dig(host, "+short outer.default.svc.cluster.local") {
-            text if text == "out.default.svc.cluster.local.\nexample.com.\n192.0.2.33\n" => Ok(()),
-            text => Err(text),
-        });
-        let loop_response = dig(host, "loop-a.default.svc.cluster.local");
-        assert!(loop_response.contains("status: NOERROR") && loop_response.contains("ANSWER: 8,"), "{loop_response}");
+    name_server(host, Ipv4Addr::new(127, 0, 0, 53));
+    std::fs::write(lan.b.config().resolv_conf, "nameserver 127.0.0.53\n").unwrap();
+    assert_eq!(dig(host, "+short example.com"), "192.0.2.33\n");
+    lan.api.put(SERVICES, service("out", json!({"type": "ExternalName", "externalName": "example.com"})));
+    eventually("an alias is followed", || match dig(host, "+short out.default.svc.cluster.local") {
+        text if text == "example.com.\n192.0.2.33\n" => Ok(()),
+        text => Err(text),
+    });
+    // CNAME chains are followed, and a loop ends after 8 records (`MAX_CNAME_CHAIN`).
+    let name =
+        |name: &str| json!({"type": "ExternalName", "externalName": format!("{name}.default.svc.cluster.local")});
+    for (alias, target) in [("outer", "out"), ("loop-a", "loop-b"), ("loop-b", "loop-a")] {
+        lan.api.put(SERVICES, service(alias, name(target)));
     }
+    eventually("aliases are followed", || match dig(host, "+short outer.default.svc.cluster.local") {
+        text if text == "out.default.svc.cluster.local.\nexample.com.\n192.0.2.33\n" => Ok(()),
+        text => Err(text),
+    });
+    let loop_response = dig(host, "loop-a.default.svc.cluster.local");
+    assert!(loop_response.contains("status: NOERROR") && loop_response.contains("ANSWER: 8,"), "{loop_response}");
     let no_data = dig(&pod.netns, "web.default.svc.cluster.local AAAA");
     assert!(no_data.contains("status: NOERROR") && no_data.contains("SOA") && no_data.contains("aa"), "{no_data}");
 }

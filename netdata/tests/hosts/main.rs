@@ -9,6 +9,7 @@ mod dns;
 mod dual_stack;
 mod links;
 mod netlink;
+mod other_programs;
 mod policies;
 mod pool;
 mod probes;
@@ -16,6 +17,7 @@ mod ruleset_flush;
 mod rulesets;
 mod support;
 mod trace;
+mod vxlan;
 mod wireguard;
 
 use std::{
@@ -54,6 +56,7 @@ struct Node {
     dir: PathBuf,
     /// The directory in which the nodes of one host claim their address ranges, so that overlaps are detected.
     claims: PathBuf,
+    force_vxlan: bool,
     /// `None` while the agent is stopped.
     netdata: Option<Arc<Netdata>>,
 }
@@ -87,6 +90,7 @@ impl Node {
             ranges: RANGES.into_owned(),
             dir,
             claims,
+            force_vxlan: false,
             netdata: None,
         }
     }
@@ -101,6 +105,7 @@ impl Node {
             ranges: ranges.into_owned(),
             dir: other.dir.join(id),
             claims: other.claims.clone(),
+            force_vxlan: false,
             netdata: None,
         }
     }
@@ -115,10 +120,12 @@ impl Node {
             service_cidr,
             cluster_dns: service_cidr.first().nth(10).unwrap(),
             cluster_domain: "cluster.local".to_owned(),
+            resolv_conf: self.dir.join("resolv.conf"),
             data_dir: self.dir.join("data"),
             run_dir: self.dir.join("run"),
             cni: None,
             wireguard_port: None,
+            force_vxlan: self.force_vxlan,
         }
     }
 
@@ -136,6 +143,12 @@ impl Node {
 
     fn start(&mut self, api: &Api) {
         self.try_start(api).unwrap();
+    }
+
+    /// Stops the agent, leaving its kernel objects and its claim on the address ranges.
+    fn stop_agent(&mut self) {
+        self.with_netdata(|netdata| async move { netdata.stop().await });
+        self.netdata = None;
     }
 
     fn pod(&self, name: &str) -> Pod {

@@ -5,14 +5,14 @@ use client::events::EventNote;
 use super::{links::behind_router, *};
 
 /// Sets a Node's Ready condition, with the kubelet on port 8080.
-fn set_ready_condition(api: &Api, node: &Node, number: u8, ready: &str) {
+pub fn set_ready_condition(api: &Api, node: &Node, number: u8, ready: &str) {
     let mut object = api::node(&node.name, &node.ip, &format!("10.244.{number}.0/24,fd00:10:244:{number}::/64"));
     object["status"]["conditions"] = json!([{"type": "Ready", "status": ready}]);
     object["status"]["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": 8080}});
     api.put(NODES, object);
 }
 
-fn nft(netns: &Netns, args: &str) {
+pub fn nft(netns: &Netns, args: &str) {
     let Output { success, text } = netns.exec("nft", args);
     assert!(success, "{text}");
 }

@@ -79,8 +79,8 @@ fn unwritable_marker_does_not_cause_table_replacement() {
     api.put(NODES, api::node("node-a", "192.168.77.1", "10.244.1.0/24"));
     node.start(&api);
     let pod = node.pod("pod-a");
-    let table = eventually("there are rules", || match tables(&node) {
-        text if text.contains("\"ip\"") => Ok(text),
+    let table = eventually("there are rules", || match node.host.netns.exec("nft", "list chains").text {
+        text if text.contains("chain services") => Ok(tables(&node)),
         text => Err(text),
     });
     api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));

@@ -150,7 +150,7 @@ fn assert_matches_full_table(family: Family, base: &BaseChains) {
     let error = incremental.block_on(async move { nft::apply(&change).await }).unwrap_err().to_string();
     assert!(error.contains("No such file or directory"), "{error}");
 
-    let delete_table = async move { nft::apply_json(&json::delete_table(json::nf_family(family), table.name)).await };
+    let delete_table = async move { nft::delete_table(nft::netlink::AddressFamily::Ip(family), table.name).await };
     incremental.block_on(delete_table).unwrap();
     assert_eq!(incremental.netns.exec("nft", "list ruleset"), Output { success: true, text: String::new() });
 }

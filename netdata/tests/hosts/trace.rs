@@ -8,7 +8,7 @@ use netdata::{
 
 use super::*;
 
-fn trace(node: &Node, from: Ipv4Addr, to: Target, port: u16) -> TraceResult {
+pub fn trace(node: &Node, from: Ipv4Addr, to: Target, port: u16) -> TraceResult {
     let request = TraceRequest { from: Some(IpAddr::from(from).into()), to, port, protocol: Protocol::Tcp };
     node.with_netdata(|netdata| async move { netdata.trace(request).await.unwrap() })
 }

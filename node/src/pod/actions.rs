@@ -483,7 +483,7 @@ fn write_files(
     } else {
         etc_files::hosts(pod, ips, &dns.domain)
     };
-    let resolv = etc_files::resolv_conf(pod, dns, &read_host_file("/etc/resolv.conf"));
+    let resolv = etc_files::resolv_conf(pod, dns, &std::fs::read_to_string(&dns.resolv_conf).unwrap_or_default());
     let name = if host_network {
         read_host_file("/etc/hostname")
     } else {

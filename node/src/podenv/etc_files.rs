@@ -3,7 +3,7 @@
 //! Invariant: one entry of a pod's spec is one word in these files. Earlier releases stored entries with blanks and
 //! line breaks, and Kubernetes accepts them in DNS options; such entries are left out.
 
-use std::{collections::HashSet, net::IpAddr};
+use std::{collections::HashSet, net::IpAddr, path::PathBuf};
 
 use k8s_openapi::api::core::v1::{Pod, PodDNSConfig, PodDNSConfigOption};
 
@@ -54,6 +54,8 @@ pub struct ClusterDns {
     pub server: IpAddr,
     /// The cluster domain, such as `cluster.local`.
     pub domain: String,
+    /// The node's resolver configuration (`--resolv-conf`).
+    pub resolv_conf: PathBuf,
 }
 
 /// The name that a pod's processes see as their host's.
@@ -243,7 +245,11 @@ mod tests {
     }
 
     fn dns() -> ClusterDns {
-        ClusterDns { server: "10.96.0.10".parse().expect("an address"), domain: "cluster.local".to_owned() }
+        ClusterDns {
+            server: "10.96.0.10".parse().expect("an address"),
+            domain: "cluster.local".to_owned(),
+            resolv_conf: PathBuf::new(),
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Just enough of an API server for caches: list and watch over a map.
+//! Just enough of an API server for caches: list and watch over a map, and patches of Node annotations.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +12,7 @@ use client::{
     transport::{BoxError, ResponseFuture},
 };
 use futures_util::stream;
-use http::{Request, Response};
+use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full, StreamBody};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -21,6 +21,8 @@ use tokio::sync::watch;
 pub struct Api {
     state: Arc<Mutex<State>>,
     revision: watch::Sender<usize>,
+    /// Held during a patch, which reads and then writes.
+    patching: Arc<Mutex<()>>,
 }
 
 #[derive(Default)]
@@ -63,6 +65,19 @@ impl Api {
         self.revision.send_replace(revision);
     }
 
+    /// Applies the annotations of a merge patch, and returns the Node.
+    fn annotate_node(&self, name: &str, patch: &Value) -> Value {
+        let _guard = self.patching.lock().unwrap();
+        let key = (NODES.to_owned(), format!("null/\"{name}\""));
+        let mut node = self.state.lock().unwrap().objects[&key].clone();
+        let mut annotations = node["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
+        annotations.extend(patch["metadata"]["annotations"].as_object().cloned().unwrap());
+        annotations.retain(|_, value| !value.is_null());
+        node["metadata"]["annotations"] = annotations.into();
+        self.put(NODES, node.clone());
+        node
+    }
+
     fn list(&self, collection: &str) -> Value {
         let state = self.state.lock().unwrap();
         let items: Vec<&Value> = state.objects.iter().filter(|((c, _), _)| c == collection).map(|(_, o)| o).collect();
@@ -99,7 +114,13 @@ impl Transport for Api {
                 });
                 StreamBody::new(lines).boxed_unsync()
             } else {
-                let bytes = api.list(&collection).to_string();
+                let response = if request.method() == Method::PATCH {
+                    let name = collection.rsplit('/').next().unwrap();
+                    api.annotate_node(name, &serde_json::from_slice(request.body()).unwrap())
+                } else {
+                    api.list(&collection)
+                };
+                let bytes = response.to_string();
                 Full::new(Bytes::from(bytes)).map_err(|never: Infallible| match never {}).boxed_unsync()
             };
             Ok(Response::new(body))

@@ -407,7 +407,11 @@ fn context(
         paths: Paths::new(tmp),
         node: crate::podenv::env::NodeView { ips: vec!["192.0.2.1".to_owned()], ..Default::default() },
         node_memory_bytes: 1 << 30,
-        dns: ClusterDns { server: IpAddr::from([10, 96, 0, 10]), domain: "cluster.local".to_owned() },
+        dns: ClusterDns {
+            server: IpAddr::from([10, 96, 0, 10]),
+            domain: "cluster.local".to_owned(),
+            resolv_conf: Default::default(),
+        },
         permits: Permits::default(),
         shutdown: NodeShutdown::default(),
         sysctls: Default::default(),

@@ -1,0 +1,24 @@
+//! Flags for DNS and for routes between nodes.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+#[derive(Args, Clone, Debug)]
+pub struct PodNetwork {
+    /// Resolver configuration to use instead of /etc/resolv.conf, for pods' DNS settings and for the upstream servers
+    /// of cluster DNS. With an empty value, nothing is inherited from the host.
+    // A `String`, because clap rejects an empty path.
+    #[arg(long, env = "MINIK8S_RESOLV_CONF", value_name = "FILE")]
+    pub resolv_conf: Option<String>,
+    /// Send pod traffic through VXLAN to nodes on the same link too. By default, a node does so only after the direct
+    /// route has failed.
+    #[arg(long, env = "MINIK8S_VXLAN", conflicts_with_all = ["cni_conf", "wireguard"])]
+    pub vxlan: bool,
+}
+
+impl From<PodNetwork> for node::network::Settings {
+    fn from(flags: PodNetwork) -> node::network::Settings {
+        node::network::Settings { resolv_conf: flags.resolv_conf.map(PathBuf::from), force_vxlan: flags.vxlan }
+    }
+}
