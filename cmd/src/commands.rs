@@ -7,6 +7,7 @@ pub mod encryption;
 pub mod image;
 pub mod info;
 pub mod kubeconfig;
+pub mod pods;
 pub mod server;
 pub mod signing;
 pub mod snapshot;

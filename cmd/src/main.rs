@@ -87,6 +87,8 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Token(flags::Token { cluster, action: None }) => info::token(&cluster.data_dir()),
         Command::Token(flags::Token { action: Some(action), .. }) => with_runtime(token::run(action)),
         Command::Image(flags) => with_runtime(image::run(flags)),
+        Command::Ps(flags) => with_runtime(commands::pods::ps(flags)),
+        Command::Logs(flags) => with_runtime(commands::pods::logs(flags)),
         Command::Volume(action) => volume::run(action),
         Command::Snapshot { action } => with_runtime(snapshot::run(action)),
         Command::Encryption { action } => with_runtime(encryption::run(action)),

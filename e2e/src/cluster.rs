@@ -398,6 +398,10 @@ fn remove_node(cgroup: &str, dir: &Path) {
     let cgroup = if cgroup.is_empty() { "no-group" } else { cgroup };
     let id = cgroup.rsplit('-').next().unwrap_or_default();
     let _ = fs::remove_file(format!("/run/minik8s-claims/{id}.json"));
+    // A pod that mounts the kubelet directory makes its node link to it from the host.
+    if fs::canonicalize("/var/lib/kubelet").is_ok_and(|target| target.starts_with(dir)) {
+        let _ = fs::remove_file("/var/lib/kubelet");
+    }
     // The kernel removes a cgroup only after its last process has exited, which takes a moment.
     let script = format!(
         "for d in $(find /sys/fs/cgroup -depth -type d -path '*/minik8s/{cgroup}*' 2>/dev/null); do

@@ -50,6 +50,7 @@ use crate::{
     volumes::{
         local_provisioner,
         stats::{self, VolumeStatsLoop},
+        storage_path,
     },
 };
 
@@ -88,7 +89,7 @@ impl Agent {
         let resolve = |path: &Path| paths::canonical(path).map_err(Error::io("find", path));
         let (data_dir, run_dir) = (resolve(&config.data_dir)?, resolve(&config.run_dir)?);
         let config = Config { data_dir, run_dir, ..config };
-        let paths = Paths::new(&config.data_dir);
+        let paths = Paths::of_agent(&config);
         uninstall::check_run_dir(&config.data_dir, &config.run_dir)?;
         if let Err(error) = uninstall::record_run_dir(&paths, &config.run_dir) {
             // Retried on the next start. A full disk must not keep existing pods from running.
@@ -96,9 +97,10 @@ impl Agent {
         }
         let servers = bootstrap::servers(&config, &paths.identity())?;
         // Pods may write setuid binaries to their volumes, so host users get no access.
-        for dir in [paths.pods(), paths.storage()] {
+        for dir in [paths.pods(), paths.storage().default_dir] {
             paths::create_private_dir(&dir).map_err(Error::io("protect", &dir))?;
         }
+        storage_path::prepare(&config)?;
         let (node_ip, listener) = listen(&config, &servers).await?;
         if let Err(error) = node_id::record_address(&paths.identity(), SocketAddr::new(node_ip, config.port)) {
             tracing::warn!(error = with_causes(&error), "failed to record the agent's address for `minik8s check`");
@@ -116,6 +118,7 @@ impl Agent {
             data_dir: config.data_dir.clone(),
             run_dir: config.run_dir.clone(),
             node_name: config.node_name.clone(),
+            log_rotation: config.log_rotation,
             cgroup: node_identity.cgroup,
 cgroups: config.cgroups,
             registries,
@@ -263,6 +266,7 @@ impl Prepared {
         paths::component(&config.node_name)
             .map_err(|_| Error::Refused(format!("{:?} is not a valid node name: use --node-name", config.node_name)))?;
         preflight::check().await?;
+        preflight::check_cgroup_controllers(&config.data_dir)?;
         network::check_wireguard(config).await?;
         let locks = Locks::take(&config.data_dir, &config.run_dir)?;
         preflight::check_disk(&config.data_dir).await?;

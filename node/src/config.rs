@@ -45,6 +45,9 @@ pub struct Config {
     pub cgroups: CgroupSettings,
     /// The static pod manifest directory. Defaults to one in the data directory.
     pub pod_manifests: Option<PathBuf>,
+    /// The directory for new local volumes. Defaults to one in the data directory.
+    pub local_storage_path: Option<PathBuf>,
+    pub log_rotation: crate::runtime::LogRotation,
     /// Proxies in front of Ingresses and Gateways whose forwarded client addresses are trusted.
     pub trusted_proxies: Vec<Cidr>,
     /// Whether Ingress and Gateway requests are logged to stdout.
@@ -59,6 +62,7 @@ pub struct Config {
 impl Config {
     /// Validates the flags, and the files that they name. Writes nothing.
     pub fn validate(&self) -> Result<(), Error> {
+        crate::volumes::storage_path::validate(self)?;
         labels::parse_labels(&self.labels)?;
         self.network.validate()?;
         self.taints.iter().try_for_each(|taint| labels::parse_taint(taint).map(drop))?;

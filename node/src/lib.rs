@@ -12,6 +12,7 @@
 //! - [`image`], [`image_gc`]: pulling, storing and collecting images
 //! - [`runtime`], [`shim`], `protocol`: containers, the per-pod process that outlives the agent, and their protocol
 //! - [`host`], [`paths`], [`util`]: kernel interfaces, the directory layout and helpers
+//! - [`inspect`]: pods and logs for `minik8s ps` and `minik8s logs`
 //! - [`hollow`]: simulated nodes for scale tests
 //!
 //! Invariant: pods outlive the agent. A running container needs nothing that [`Agent::stop`] stops.
@@ -30,6 +31,7 @@ pub mod registration;
 pub mod util;
 
 pub mod hollow;
+pub mod inspect;
 pub mod preflight;
 pub mod uninstall;
 

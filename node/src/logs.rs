@@ -19,7 +19,10 @@ use tokio::{
     io::{AsyncReadExt, AsyncSeekExt, unix::AsyncFd},
 };
 
-use crate::shim::log::{MAX_FILES, open_beneath, remove, with_number};
+use crate::{
+    protocol::LogRotation,
+    shim::log::{open_beneath, remove, with_number},
+};
 
 /// The read size in bytes.
 const BLOCK_SIZE: usize = 64 * 1024;
@@ -145,7 +148,7 @@ impl Reader {
         let current_inode = self.file.metadata().await?.ino();
         // The inode is stable while the file is open, but names can change during the scan.
         for _ in 0..MAX_ROTATION_RETRIES {
-            let inodes: Vec<Option<u64>> = (0..MAX_FILES).map(|n| inode_of(&self.path, n)).collect();
+            let inodes = inodes(&self.path);
             let next = match inodes.iter().position(|number| *number == Some(current_inode)) {
                 Some(0) => return Ok(NextFile::StillCurrent),
                 // The file was rotated, but may have grown since the last read.
@@ -207,8 +210,16 @@ fn rotated_path(path: &Path, times: u32) -> PathBuf {
     if times == 0 { path.to_owned() } else { with_number(path, times) }
 }
 
-fn inode_of(path: &Path, times: u32) -> Option<u64> {
-    Some(std::fs::symlink_metadata(rotated_path(path, times)).ok()?.ino())
+/// Returns the inodes of a log's files, the newest first. A rotation leaves one gap at a time, so two end the series.
+fn inodes(path: &Path) -> Vec<Option<u64>> {
+    let mut inodes = Vec::new();
+    for times in 0..LogRotation::MAX_FILES {
+        inodes.push(std::fs::symlink_metadata(rotated_path(path, times)).ok().map(|meta| meta.ino()));
+        if inodes.ends_with(&[None, None]) {
+            break;
+        }
+    }
+    inodes
 }
 
 /// Where the last `lines` lines begin, each of which may have several records.
@@ -468,8 +479,8 @@ mod tests {
         use crate::shim::log::LogFile;
         let tmp = tempfile::tempdir().expect("a directory");
         let path = tmp.path().join("0.log");
-        let mut log = LogFile::open(&path).expect("opened");
-        let filler = "x".repeat(16 << 10);
+        let mut log = LogFile::open(&path, LogRotation { max_bytes: 30_000, max_files: 12 }).expect("opened");
+        let filler = "x".repeat(64);
         let mut write = |from: u32, to: u32| {
             for n in from..to {
                 log.write(format!("2026-01-01T00:00:01Z stdout F {n} {filler}\n").as_bytes()).expect("written");
@@ -478,9 +489,9 @@ mod tests {
         write(0, 1);
         let mut reader = Reader::open(&path, &Options::default()).await.expect("opened");
         let (mut out, mut numbers) = (Vec::new(), Vec::new());
-        // A log file holds about 640 of these lines, and five files are kept.
+        // A log file holds about 300 of these lines, and twelve files are kept.
         // Within a file, across one rotation, across several, and across more than are kept.
-        for (from, to) in [(1, 300), (300, 800), (800, 2900), (2900, 7500)] {
+        for (from, to) in [(1, 200), (200, 500), (500, 2900), (2900, 7500)] {
             write(from, to);
             // As if all this was written between the last read and the advance.
             assert_eq!(

@@ -1,15 +1,18 @@
 //! The node's directory layout. Only this module joins names from a pod spec to paths.
 
+mod kubelet_link;
+
 use std::{
     fs, io,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
+    sync::Once,
 };
 
 use k8s_openapi::api::core::v1::Pod;
 use nix::mount::{MsFlags, mount};
 
-use crate::host::mounts;
+use crate::{Config, host::mounts};
 
 /// Longest name that the API allows, and that a file system takes.
 const MAX_COMPONENT_LEN: usize = 253;
@@ -55,21 +58,26 @@ const PATH_MAP: [(&str, &str); 3] = [(KUBELET_DIR, "kubelet"), (POD_LOGS, "logs"
 /// Maps well-known kubelet paths to directories under the agent's own, since several nodes may share a host. If that
 /// directory is not absolute, as in `KubeletDirs::default()`, paths map to themselves.
 #[derive(Clone, Debug, Default)]
-pub struct KubeletDirs(PathBuf);
+pub struct KubeletDirs {
+    agent_dir: PathBuf,
+    /// Where the host gets a symlink to the node's kubelet directory. Only a running agent makes one.
+    host_link: Option<PathBuf>,
+}
 
 impl KubeletDirs {
     /// Returns the real location of a well-known path.
     pub fn resolve(&self, well_known: &Path) -> PathBuf {
         let node_dir = PATH_MAP
             .iter()
-            .find_map(|(path, node_dir)| Some(self.0.join(node_dir).join(well_known.strip_prefix(path).ok()?)));
-        node_dir.filter(|_| self.0.is_absolute()).unwrap_or_else(|| well_known.to_owned())
+            .find_map(|(path, node_dir)| Some(self.agent_dir.join(node_dir).join(well_known.strip_prefix(path).ok()?)));
+        node_dir.filter(|_| self.agent_dir.is_absolute()).unwrap_or_else(|| well_known.to_owned())
     }
 
     /// If `well_known` is in the kubelet directory or a log directory, creates this node's version of that directory.
     /// The kubelet directory becomes a shared mount, so that mounts propagate between the node and plugins.
+    /// The host gets a link to it, unless its own `/var/lib/kubelet` is taken.
     pub fn share(&self, well_known: &Path) -> io::Result<()> {
-        if !self.0.is_absolute() {
+        if !self.agent_dir.is_absolute() {
             return Ok(());
         }
         if let Some(logs) = [POD_LOGS, LOG_LINKS].iter().find(|logs| well_known.starts_with(logs)) {
@@ -85,24 +93,56 @@ impl KubeletDirs {
             mount(Some(&node_dir), &node_dir, none, MsFlags::MS_BIND, none)?;
             mount(none, &node_dir, none, MsFlags::MS_SHARED, none)?;
         }
+        if let Some(Err(reason)) = self.host_link.as_ref().map(|link| kubelet_link::create(link, &node_dir)) {
+            // Most plugins work without the link, and this runs at every volume refresh.
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| tracing::warn!("{reason}"));
+        }
         Ok(())
     }
 
-    /// Unmounts everything in the kubelet directory.
-    pub fn unmount_all(&self) -> io::Result<()> {
-        mounts::unmount_below(&self.resolve(Path::new(KUBELET_DIR)))
+    /// Fails if the host's `/var/lib/kubelet` cannot lead to this node's directory.
+    pub fn check_host_link(&self) -> Result<(), String> {
+        kubelet_link::check(Path::new(KUBELET_DIR), &self.resolve(Path::new(KUBELET_DIR)))
     }
+
+    /// Undoes [`KubeletDirs::share`]: unmounts everything in the kubelet directory, and removes the host's link to it.
+    pub fn unshare(&self) -> io::Result<()> {
+        let node_dir = self.resolve(Path::new(KUBELET_DIR));
+        mounts::unmount_below(&node_dir)?;
+        kubelet_link::remove(self.host_link.as_deref().unwrap_or(Path::new(KUBELET_DIR)), &node_dir)
+    }
+}
+
+/// Where local PersistentVolumes are. Each is a directory, kept until the volume is released.
+#[derive(Clone, Debug, Default)]
+pub struct StorageDirs {
+    /// Holds the records of all volumes, and the volumes that were created without a configured directory.
+    pub default_dir: PathBuf,
+    /// `--default-local-storage-path`
+    pub configured_dir: Option<PathBuf>,
 }
 
 /// The directories under `--data-dir`.
 #[derive(Clone, Debug)]
 pub struct Paths {
     agent_dir: PathBuf,
+    local_storage_path: Option<PathBuf>,
+    kubelet_link: Option<PathBuf>,
 }
 
 impl Paths {
     pub fn new(data_dir: &Path) -> Paths {
-        Paths { agent_dir: data_dir.join("agent") }
+        Paths { agent_dir: data_dir.join("agent"), local_storage_path: None, kubelet_link: None }
+    }
+
+    /// The paths of a running agent, which also creates files outside its data directory.
+    pub fn of_agent(config: &Config) -> Paths {
+        Paths {
+            local_storage_path: config.local_storage_path.clone(),
+            kubelet_link: Some(KUBELET_DIR.into()),
+            ..Paths::new(&config.data_dir)
+        }
     }
 
     /// Returns the directory for hollow nodes, separate from a real node's.
@@ -125,7 +165,7 @@ impl Paths {
     }
 
     pub fn kubelet(&self) -> KubeletDirs {
-        KubeletDirs(self.agent_dir.clone())
+        KubeletDirs { agent_dir: self.agent_dir.clone(), host_link: self.kubelet_link.clone() }
     }
 
     /// The default static pod manifest directory.
@@ -139,9 +179,8 @@ impl Paths {
         name.split('/').try_fold(profiles_dir, |path, part| Ok(path.join(component(part)?)))
     }
 
-    /// One directory per local PersistentVolume, kept until it is released.
-    pub fn storage(&self) -> PathBuf {
-        self.agent_dir.join("storage")
+    pub fn storage(&self) -> StorageDirs {
+        StorageDirs { default_dir: self.agent_dir.join("storage"), configured_dir: self.local_storage_path.clone() }
     }
 
     /// The optional directory of image archives to preload.
@@ -206,5 +245,24 @@ mod tests {
         for bad in ["", ".", "..", "a/b", "/etc", "../x", "a\0b", ".hidden", "ä", &"a".repeat(254)] {
             assert_eq!(component(bad), Err(UnsafeName(bad.to_owned())));
         }
+    }
+
+    /// A driver in the host's mount namespace mounts at the well-known path. Its container is a bind mount here.
+    #[test]
+    fn mount_at_the_hosts_kubelet_path_reaches_the_driver() {
+        let tmp = tempfile::tempdir().expect("a directory");
+        let root = tmp.path().canonicalize().expect("canonical path");
+        let (on_host, in_driver, none) = (root.join("kubelet"), root.join("driver"), None::<&str>);
+        let kubelet = KubeletDirs { agent_dir: root.join("data/agent"), host_link: Some(on_host.clone()) };
+        kubelet.share(Path::new(KUBELET_DIR)).expect("shared");
+        fs::create_dir(&in_driver).expect("created");
+        let node_dir = kubelet.resolve(Path::new(KUBELET_DIR));
+        mount(Some(&node_dir), &in_driver, none, MsFlags::MS_BIND, none).expect("mounted");
+        let mounted = mount(Some("tmpfs"), &on_host.join("plugins"), Some("tmpfs"), MsFlags::empty(), none);
+        let seen = [&node_dir, &in_driver].map(|dir| mounts::is_mounted(&dir.join("plugins")));
+        mounts::unmount_below(&in_driver).expect("unmounted");
+        kubelet.unshare().expect("undone");
+        assert_eq!((mounted, seen), (Ok(()), [true; 2]));
+        assert!(!on_host.is_symlink() && !mounts::is_mounted(&node_dir));
     }
 }

@@ -1,5 +1,14 @@
 //! Preflight checks of the host. They run before anything is changed, and each failure comes with a remedy; `minik8s
 //! check` prints them all.
+//!
+//! - `syscalls`, `cgroups`, `nft_version`, `ports`: one kind of check each
+//! - `report`: what `minik8s check` adds to the checks of a start
+
+mod cgroups;
+mod nft_version;
+mod ports;
+mod report;
+mod syscalls;
 
 use std::{fs, path::Path, sync::OnceLock};
 
@@ -9,7 +18,9 @@ use netdata::{
     preflight::{self as network, KernelFeature},
 };
 
-use crate::{Error, host::cgroup::Cgroups, runtime};
+pub use report::report;
+
+use crate::{Error, registration::bootstrap, runtime};
 
 /// Whether a requirement is mandatory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +69,23 @@ pub async fn check_disk(data_dir: &Path) -> Result<(), Error> {
     })
 }
 
+/// Fails for a new node without the memory cgroup. Logs any other missing controller.
+pub fn check_cgroup_controllers(data_dir: &Path) -> Result<(), Error> {
+    let requirements = cgroups::check_controllers(has_joined(data_dir));
+    ensure(&requirements)?;
+    for Requirement { name, state, .. } in requirements {
+        if let Err(reason) = state {
+            tracing::warn!("this machine has no {name}, so {reason}");
+        }
+    }
+    Ok(())
+}
+
+/// A node whose identity cannot be read may have joined.
+fn has_joined(data_dir: &Path) -> bool {
+    !matches!(bootstrap::stored_node_name(data_dir), Ok(None))
+}
+
 fn check_ipv6() -> Vec<Requirement> {
     let state = check_ipv6_sysctls();
     let skip_probes = state.is_err() || network::is_known_good(Family::V6);
@@ -90,14 +118,14 @@ fn ensure(requirements: &[Requirement]) -> Result<(), Error> {
     }
 }
 
-/// Runs all checks, in the order in which to fix them. Blocks for about 30 ms.
-pub fn run_checks() -> Vec<Requirement> {
+/// Runs the checks that need no data directory, in the order in which to fix them. Blocks for about 30 ms.
+fn run_checks() -> Vec<Requirement> {
     let mut requirements = quick_checks();
     // Skip the kernel probes unless both root and nft are available, since they would all fail for that one reason.
     if requirements.iter().all(|r| r.state.is_ok() || !PROBE_PREREQUISITES.contains(&r.name)) {
-        requirements.extend(
-            network::check_kernel(Family::V4).into_iter().map(|(feature, result)| kernel_requirement(feature, result)),
-        );
+        let probes = network::check_kernel(Family::V4).into_iter();
+        let probes = probes.map(|(feature, result)| kernel_requirement(feature, result)).collect();
+        requirements.extend(nft_version::explain(&nft_version::read(), probes));
     }
     requirements
 }
@@ -110,9 +138,10 @@ fn quick_checks() -> Vec<Requirement> {
     let must = |name, state| Requirement { name, necessity: Necessity::Required, state };
     vec![
         must("root", check_root()),
+        must("kernel version", syscalls::check()),
         must("nft", check_nft()),
         must("overlayfs", check_filesystem("overlay")),
-        must("cgroups", check_cgroups()),
+        must("cgroups", cgroups::check_mounted()),
         must("IP forwarding", check_forwarding("/proc/sys/net/ipv4/ip_forward")),
     ]
 }
@@ -151,18 +180,6 @@ fn check_filesystem(name: &str) -> Result<(), String> {
     Err(format!("this kernel has no {name}, which container images need: use one that has it, such as Debian's own"))
 }
 
-fn check_cgroups() -> Result<(), String> {
-    match Cgroups::detect() {
-        Ok(cgroups) if cgroups.supports("memory") || cgroups.supports("pids") || cgroups.supports("cpu") => Ok(()),
-        Ok(_) => Err(
-            "no control groups are mounted at /sys/fs/cgroup: mount them, by `mount -t cgroup2 none /sys/fs/cgroup`, \
-            or run in a container with the host's"
-                .to_owned(),
-        ),
-        Err(error) => Err(format!("/proc/self/mountinfo cannot be read: {error}")),
-    }
-}
-
 fn check_ipv6_sysctls() -> Result<(), String> {
     if !Path::new("/proc/sys/net/ipv6/conf").exists() {
         return Err("the cluster uses IPv6, but it is disabled in this kernel: boot without ipv6.disable=1".to_owned());
@@ -189,7 +206,7 @@ fn kernel_requirement(feature: KernelFeature, result: netdata::Result<()>) -> Re
             ("bridge and veth", Necessity::Required, "the kernel needs CONFIG_BRIDGE and CONFIG_VETH, as Debian's has")
         }
         KernelFeature::Rules => (
-            "nftables",
+            nft_version::RULES,
             Necessity::Required,
             "the kernel needs CONFIG_NF_TABLES_IPV4, NFT_NAT, NFT_MASQ, NFT_FIB_IPV4, NFT_REJECT_IPV4, \
                 NFT_NUMGEN and NFT_CT, as Debian's has; for a cluster of IPv6 also those that end in IPV6",

@@ -198,6 +198,7 @@ mod tests {
             data_dir: tmp.path().join("data"),
             run_dir: tmp.path().join("run"),
             node_name: "node".to_owned(),
+            log_rotation: Default::default(),
             cgroup: "node-5a6b7c8d".to_owned(),
 cgroups: Default::default(),
             registries: Default::default(),

@@ -7,12 +7,14 @@
 //! releases must stay readable.
 
 mod frame;
+mod log_rotation;
 mod message;
 mod resources;
 mod spec;
 mod state;
 
 pub use frame::{FrameReader, send};
+pub use log_rotation::LogRotation;
 pub use message::{Create, OnHangup, Request, ShimContainer, ShimResponse};
 pub use resources::{Qos, Resources};
 pub use spec::{SandboxSpec, private_namespaces};

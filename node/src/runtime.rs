@@ -15,6 +15,7 @@ mod device_filter;
 mod error;
 mod exec;
 mod features;
+pub(crate) mod inspect;
 mod mount_points;
 mod oci;
 mod pod_cgroups;
@@ -44,7 +45,7 @@ pub(crate) use rootfs::check_overlay_support;
 pub use security::*;
 pub use types::*;
 
-pub use crate::protocol::{Exit, Qos, Resources, RunState, SandboxSpec};
+pub use crate::protocol::{Exit, LogRotation, Qos, Resources, RunState, SandboxSpec};
 
 use crate::image::ImageStore;
 use crate::paths::{component, create_private_dir};

@@ -92,6 +92,7 @@ impl InstalledNode {
             data_dir: self.data_dir.clone(),
             run_dir: self.run_dir.clone(),
             node_name: node_name.clone(),
+            log_rotation: Default::default(),
             cgroup: node_ids.cgroup.clone(),
 cgroups: Default::default(),
             registries: Registries::default(),
@@ -146,7 +147,7 @@ pub async fn remove_node_state(
     );
     let (pods, kubelet) = (paths.pods(), paths.kubelet());
     if let Ok(Err(error)) =
-        tokio::task::spawn_blocking(move || kubelet.unmount_all().and_then(|()| volumes::remove(&pods))).await
+        tokio::task::spawn_blocking(move || kubelet.unshare().and_then(|()| volumes::remove(&pods))).await
     {
         failures.push(format!("failed to remove volumes: {error}"));
     }
@@ -169,7 +170,10 @@ pub async fn remove_node_state(
 
 /// Removes the files of a stopped node's data directory, whose path must be canonical. A disk mounted at one of
 /// `MOUNTABLE_DIRS` is emptied and unmounted. A disk mounted at `data_dir` itself is emptied and stays mounted.
+/// Local volumes are removed wherever they are.
 pub fn remove_files(data_dir: &Path) -> io::Result<()> {
+    // First, because only the records in the data directory lead to them.
+    volumes::local::remove_external(&Paths::new(data_dir).storage()).map_err(io::Error::other)?;
     let parts = MOUNTABLE_DIRS.map(|part| data_dir.join(part));
     let disks: Vec<PathBuf> =
         parts.into_iter().chain([data_dir.to_owned()]).filter(|dir| mounts::is_mounted(dir)).collect();

@@ -3,19 +3,22 @@
 //! - [`payload`]: the files of ConfigMap, Secret, downward API and projected volumes (pure)
 //! - [`atomic_writer`]: updates those files atomically
 //! - [`subpath`]: resolves paths inside a volume safely
-//! - [`local`], `local_provisioner`: local PersistentVolumes
+//! - `empty_dir`: emptyDir volumes
+//! - [`local`], `local_provisioner`, `storage_path`: local PersistentVolumes
 //! - `nfs`, `mount_options`: NFS mounts and `mountOptions`
 //! - `stats`: volume usage
 //!
 //! Invariant: every path from a pod spec is a single validated name or is opened beneath a root.
 
 pub mod atomic_writer;
+mod empty_dir;
 pub mod local;
 pub(crate) mod local_provisioner;
 mod mount_options;
 mod nfs;
 pub mod payload;
 pub(crate) mod stats;
+pub(crate) mod storage_path;
 pub mod subpath;
 
 use std::{
@@ -25,11 +28,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::{kinds::core::pod::SUPPORTED_VOLUME_TYPES, meta::quantity};
+use api::kinds::core::pod::SUPPORTED_VOLUME_TYPES;
 use client::object;
 use k8s_openapi::api::core::v1::{
-    Container, EmptyDirVolumeSource, FileKeySelector, HostPathVolumeSource, PersistentVolume, Pod, Volume,
-    VolumeDevice, VolumeMount,
+    Container, FileKeySelector, HostPathVolumeSource, PersistentVolume, Pod, Volume, VolumeDevice, VolumeMount,
 };
 use nix::mount::{MsFlags, mount};
 use shared::storage::{LOCAL_PROVISIONER, capacity_bytes, claim_of, is_block};
@@ -130,13 +132,13 @@ fn prepare_one(
         let (files, secrecy) = files.map_err(|error| VolumeError::set_up(&volume.name, error))?;
         fs::create_dir_all(dir).map_err(failed)?;
         if secrecy == Secrecy::Secret && !mounts::is_mounted(dir) {
-            mount_tmpfs(dir, "mode=0755").map_err(failed)?;
+            mount_filesystem("tmpfs", dir, "mode=0755").map_err(failed)?;
         }
         atomic_writer::write(dir, &files, fs_group(pod)).map_err(failed)?;
         return Ok(PreparedVolume::new(dir.to_owned(), Access::Projected));
     }
     if let Some(source) = &volume.empty_dir {
-        empty_dir(dir, source, sources.memory_limit_bytes, fs_group(pod)).map_err(failed)?;
+        empty_dir::provide(dir, source, pod, sources.memory_limit_bytes).map_err(failed)?;
         return Ok(PreparedVolume::new(dir.to_owned(), Access::Write));
     }
     if let Some(source) = &volume.host_path {
@@ -261,36 +263,9 @@ fn source_type(volume: &Volume) -> String {
     }
 }
 
-fn mount_tmpfs(dir: &Path, options: &str) -> io::Result<()> {
+fn mount_filesystem(kind: &str, dir: &Path, options: &str) -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    Ok(mount(Some("tmpfs"), dir, Some("tmpfs"), flags, Some(options))?)
-}
-
-/// Returns the size of a memory-backed emptyDir, capped at the pod's memory limit, since ENOSPC is better than an OOM
-/// kill.
-fn tmpfs_size(source: &EmptyDirVolumeSource, memory: Option<i64>) -> Option<i64> {
-    let size = source.size_limit.as_ref().map(quantity::units).filter(|size| *size > 0);
-    size.into_iter().chain(memory).min()
-}
-
-fn empty_dir(dir: &Path, source: &EmptyDirVolumeSource, memory: Option<i64>, group: Option<u32>) -> io::Result<()> {
-    let is_new = !dir.exists();
-    fs::create_dir_all(dir)?;
-    if source.medium.as_deref() == Some("Memory") && !mounts::is_mounted(dir) {
-        let options =
-            tmpfs_size(source, memory).map_or_else(|| "mode=0777".to_owned(), |size| format!("mode=0777,size={size}"));
-        mount_tmpfs(dir, &options)?;
-    } else if !is_new {
-        return Ok(());
-    }
-    // Files that containers create belong to the pod's group.
-    let mode = if group.is_some() { 0o2777 } else { 0o777 };
-    // Sticky, like any tmpfs: some programs reject a /tmp without it.
-    let mode = if source.medium.as_deref() == Some("Memory") { mode | 0o1000 } else { mode };
-    if group.is_some() {
-        std::os::unix::fs::chown(dir, None, group)?;
-    }
-    fs::set_permissions(dir, fs::Permissions::from_mode(mode))
+    Ok(mount(Some(kind), dir, Some(kind), flags, Some(options))?)
 }
 
 /// The size limit of one env file: a file in a volume that a variable's `fileKeyRef` names.
@@ -485,7 +460,6 @@ pub fn remove(pod_dir: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
     use serde_json::json;
 
     use super::*;
@@ -550,23 +524,6 @@ mod tests {
     }
 
     #[test]
-    fn memory_empty_dir_is_capped_at_pod_limit() {
-        let limit = |size: Option<&str>| EmptyDirVolumeSource {
-            size_limit: size.map(|size| Quantity(size.to_owned())),
-            ..EmptyDirVolumeSource::default()
-        };
-        for (size, memory, expected) in [
-            (None, None, None),
-            (None, Some(64 << 20), Some(64 << 20)),
-            (Some("1Mi"), Some(64 << 20), Some(1 << 20)),
-            (Some("1Gi"), Some(64 << 20), Some(64 << 20)),
-            (Some("0"), None, None),
-        ] {
-            assert_eq!(tmpfs_size(&limit(size), memory), expected, "{size:?} {memory:?}");
-        }
-    }
-
-    #[test]
     fn applies_fs_group_to_local_volume_once_per_pod() {
         use std::os::unix::fs::MetadataExt;
         let temp_dir = tempfile::tempdir().expect("a directory");
@@ -604,7 +561,7 @@ mod tests {
         let temp_dir = temp_dir.path().canonicalize().expect("canonical path");
         let (disk, pod_dir) = (temp_dir.join("disk"), temp_dir.join("pod"));
         fs::create_dir(&disk).expect("made");
-        mount_tmpfs(&disk, "mode=0755").expect("mounted");
+        mount_filesystem("tmpfs", &disk, "mode=0755").expect("mounted");
         fs::write(disk.join("file"), "x").expect("written");
         let volume = json!({"spec": {"local": {"path": disk}, "mountOptions": ["noexec,ro", "noatime", "discard"]}});
         let volume: PersistentVolume = serde_json::from_value(volume).expect("a volume");

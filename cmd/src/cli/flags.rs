@@ -6,6 +6,8 @@ mod images;
 mod networks;
 mod node_resources;
 mod pod_network;
+mod pods;
+mod storage;
 mod values;
 mod volume;
 
@@ -20,6 +22,7 @@ use anyhow::Context;
 use clap::{Args, Parser, Subcommand};
 use netdata::Dual;
 pub use networks::Networks;
+pub use pods::{Logs, Ps};
 use scheduler::profile::Profiles;
 pub use values::{EtcdListen, TraceDestination, TracePeer, node_name};
 use values::{
@@ -79,6 +82,10 @@ pub enum Command {
     Kubeconfig(Kubeconfig),
     /// Print an agent join token that is valid for 24 hours, or manage join tokens.
     Token(Token),
+    /// List this node's pods and containers. Works while the servers and the agent are down.
+    Ps(Ps),
+    /// Print the log of a container on this node. Works while the servers and the agent are down.
+    Logs(Logs),
     /// Manage container images on this node.
     Image(Image),
     /// List local persistent volumes on this node.
@@ -477,6 +484,8 @@ pub struct Node {
     pub cgroups: cgroups::Cgroups,
     #[command(flatten)]
     pub resources: node_resources::NodeResources,
+    #[command(flatten)]
+    pub storage: storage::Storage,
     #[command(flatten)]
     pub ingress: agent::Ingress,
     #[command(flatten)]

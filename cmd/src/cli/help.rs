@@ -44,6 +44,8 @@ const ORDER: &[(&str, &str)] = &[
     ),
     ("encryption", ""),
     ("signing", ""),
+    ("ps", "  minik8s ps -n shop\n  minik8s ps -a -o json"),
+    ("logs", "  minik8s logs -n shop web-0 -c nginx --tail 20 -f\n  minik8s logs shop/web-0 --previous"),
     (
         "image",
         "  minik8s image ls\n  \

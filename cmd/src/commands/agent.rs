@@ -231,6 +231,8 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         unsafe_sysctls: flags.allowed_unsafe_sysctls,
         cgroups: flags.cgroups.settings(),
         pod_manifests: flags.pod_manifest_path,
+        log_rotation: flags.storage.log_rotation(),
+        local_storage_path: flags.storage.default_local_storage_path,
         trusted_proxies: flags.ingress.ingress_trusted_proxies,
         access_log_enabled: flags.ingress.ingress_access_log,
         network: flags.pod_network.into(),

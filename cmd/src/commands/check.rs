@@ -22,7 +22,8 @@ use facts::{Check, Evaluator, Facts, Verdict, warn};
 const BENCHMARK: &str = "CIS Kubernetes Benchmark v1.12";
 
 pub async fn run(flags: flags::Check) -> Result<()> {
-    let preflight = tokio::task::spawn_blocking(node::preflight::run_checks);
+    let data_dir = flags.server.cluster.data_dir();
+    let preflight = tokio::task::spawn_blocking(move || node::preflight::report(&data_dir));
     let is_remote = flags.server.kubeconfig.is_some();
     let all_facts = collect::collect_facts(flags.server).await;
     let requirements = preflight.await.context("run the preflight checks")?;

@@ -20,6 +20,7 @@ mod ingress;
 mod input_files;
 mod kube_rs;
 mod kubectl;
+mod local_tools;
 mod network;
 mod node_credentials;
 mod node_recovery;

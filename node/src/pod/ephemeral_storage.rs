@@ -54,7 +54,7 @@ fn empty_dirs(pod: &Pod) -> impl Iterator<Item = (&str, Option<&Quantity>)> {
     let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());
     volumes.filter_map(|v| {
         let source = v.empty_dir.as_ref()?;
-        (source.medium.as_deref() != Some("Memory")).then_some((v.name.as_str(), source.size_limit.as_ref()))
+        source.medium.as_deref().unwrap_or_default().is_empty().then_some((v.name.as_str(), source.size_limit.as_ref()))
     })
 }
 

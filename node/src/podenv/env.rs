@@ -5,7 +5,6 @@ pub mod expansion;
 use std::{
     collections::{BTreeMap, HashMap, HashSet, hash_map::Entry},
     net::SocketAddr,
-    path::PathBuf,
     sync::Arc,
 };
 
@@ -23,7 +22,11 @@ use client::Key;
 use shared::views::service::Service;
 
 use self::expansion::{ExecLimits, TooLong, exec_size, expand};
-use crate::{paths::KubeletDirs, podenv::env_file, util::pod_object::containers};
+use crate::{
+    paths::{KubeletDirs, StorageDirs},
+    podenv::env_file,
+    util::pod_object::containers,
+};
 
 /// Bounds the time spent on one environment. The size limit alone does not, because a variable that is set again and
 /// again never makes the environment grow.
@@ -78,8 +81,7 @@ pub struct IssuedCertificate {
 #[derive(Clone, Debug, Default)]
 pub struct NodeView {
     pub ips: Vec<String>,
-    /// The directory of local PersistentVolumes.
-    pub storage: PathBuf,
+    pub storage: StorageDirs,
     pub kubelet: KubeletDirs,
     /// The downward API's default for a missing limit.
     pub allocatable: BTreeMap<String, Quantity>,
@@ -498,7 +500,7 @@ mod tests {
                 service("kubernetes", "default", "10.96.0.1"),
             ],
             node: NodeView {
-                storage: PathBuf::new(),
+                storage: StorageDirs::default(),
                 kubelet: KubeletDirs::default(),
                 exec_limits: ExecLimits::default(),
                 ips: vec!["192.0.2.1".to_owned()],

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::RunState;
+use super::{LogRotation, RunState};
 
 /// `container` is always `<name>-<attempt>`: the name in the pod spec and the restart count, such as `web-0`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -61,6 +61,9 @@ pub struct Create {
     pub attempt: u32,
     pub cgroup: String,
     pub log_path: PathBuf,
+    /// Agents of earlier releases do not send it, and their shims ignore it.
+    #[serde(default)]
+    pub log_rotation: LogRotation,
     pub terminal: bool,
     pub stdin: bool,
     pub stdin_once: bool,

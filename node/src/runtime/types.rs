@@ -27,6 +27,7 @@ pub struct RuntimeConfig {
     pub data_dir: PathBuf,
     pub run_dir: PathBuf,
     pub node_name: String,
+    pub log_rotation: super::LogRotation,
     /// This node's cgroup under `/minik8s`. Not the node name, since nodes with the same name may share a kernel.
     pub cgroup: String,
     pub cgroups: CgroupSettings,

@@ -106,7 +106,7 @@ impl Container {
     /// Runs libcontainer up to the point where the command would start.
     pub fn create(paths: &Paths, spec: Create) -> Result<Container, SpawnError> {
         let fds_to_close = open_descriptors().map_err(|e| SpawnError::new("list open descriptors", e))?;
-        let log = LogFile::open(&spec.log_path)
+        let log = LogFile::open(&spec.log_path, spec.log_rotation)
             .map_err(|e| SpawnError::new(&format!("open log {}", spec.log_path.display()), e))?;
         let bundle = paths.bundle(&spec.container);
         fs::create_dir_all(paths.oci())

@@ -14,11 +14,10 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2, renameat};
 use nix::sys::stat::{Mode, mkdirat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
+use crate::protocol::LogRotation;
+
 /// Longer lines are cut into parts, as the kubelet's readers expect.
 const MAX_LINE_BYTES: usize = 16 * 1024;
-/// The size limit of one log file, and the number of files, including the current one.
-const MAX_FILE_BYTES: u64 = 10 << 20;
-pub(crate) const MAX_FILES: u32 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
@@ -84,18 +83,19 @@ pub struct LogFile {
     path: PathBuf,
     file: fs::File,
     size: u64,
+    rotation: LogRotation,
 }
 
 impl LogFile {
-    pub fn open(path: &Path) -> io::Result<LogFile> {
+    pub fn open(path: &Path, rotation: LogRotation) -> io::Result<LogFile> {
         let file = open(path)?;
         let size = file.metadata()?.len();
-        Ok(LogFile { path: path.to_owned(), file, size })
+        Ok(LogFile { path: path.to_owned(), file, size, rotation })
     }
 
     /// Appends whole lines. A full disk loses them: the container must not stop for its log.
     pub fn write(&mut self, lines: &[u8]) -> io::Result<()> {
-        if self.size > 0 && self.size + lines.len() as u64 > MAX_FILE_BYTES {
+        if self.size > 0 && self.size + lines.len() as u64 > self.rotation.max_bytes {
             self.rotate()?;
         }
         self.file.write_all(lines)?;
@@ -105,7 +105,7 @@ impl LogFile {
 
     fn rotate(&mut self) -> io::Result<()> {
         let dir = open_parent_dir(&self.path)?;
-        for n in (0..MAX_FILES - 1).rev() {
+        for n in (0..self.rotation.max_files.saturating_sub(1)).rev() {
             match renameat(&dir, &rotated_name(&self.path, n), &dir, &rotated_name(&self.path, n + 1)) {
                 Ok(()) | Err(Errno::ENOENT) => {}
                 Err(e) => return Err(e.into()),
@@ -120,8 +120,9 @@ impl LogFile {
 /// Removes a log with all its files.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     let dir = open_parent_dir(path)?;
-    // Remove the current file last, since the others are found through it.
-    for n in (0..MAX_FILES).rev() {
+    // Remove the current file last, since the others are found through it. The log may have been written with any
+    // number of files.
+    for n in (0..LogRotation::MAX_FILES).rev() {
         match unlinkat(&dir, &rotated_name(path, n), UnlinkatFlags::NoRemoveDir) {
             Ok(()) | Err(Errno::ENOENT) => {}
             Err(e) => return Err(e.into()),
@@ -240,7 +241,7 @@ mod tests {
         fs::create_dir(pod.join("pipe")).unwrap();
         nix::unistd::mkfifo(&pod.join("pipe/0.log"), Mode::S_IRWXU).unwrap();
         for name in ["link", "dir", "pipe"] {
-            assert!(LogFile::open(&pod.join(name).join("0.log")).is_err(), "{name}");
+            assert!(LogFile::open(&pod.join(name).join("0.log"), LogRotation::default()).is_err(), "{name}");
         }
         std::os::unix::fs::symlink(&outside, root.path().join("logs/gone")).unwrap();
         assert!(make_directory(&root.path().join("logs/gone/c/0.log")).is_err());
@@ -248,29 +249,38 @@ mod tests {
 
         // The directory is replaced by a symlink between rotations.
         make_directory(&pod.join("c/0.log")).unwrap();
-        let mut log = LogFile::open(&pod.join("c/0.log")).unwrap();
+        let mut log = LogFile::open(&pod.join("c/0.log"), LogRotation::default()).unwrap();
         fs::rename(pod.join("c"), pod.join("d")).unwrap();
         std::os::unix::fs::symlink(&outside, pod.join("c")).unwrap();
         fs::write(outside.join("0.log"), "host file").unwrap();
-        log.size = MAX_FILE_BYTES;
+        log.size = log.rotation.max_bytes;
         assert!(log.write(b"x").is_err());
         assert_eq!(fs::read_to_string(outside.join("0.log")).unwrap(), "host file");
     }
 
     #[test]
     fn rotation_deletes_oldest_file() {
-        let dir = std::env::temp_dir().join(format!("minik8s-log-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
-        let path = dir.join("0.log");
-        let mut log = LogFile::open(&path).unwrap();
-        let block = vec![b'a'; (MAX_FILE_BYTES / 2 + 1) as usize];
-        for _ in 0..MAX_FILES + 2 {
-            log.write(&block).unwrap();
+        for max_files in [2, 12] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("0.log");
+            let mut log = LogFile::open(&path, LogRotation { max_bytes: 4, max_files }).unwrap();
+            for n in 0..40 {
+                log.write(format!("{n:02}").as_bytes()).unwrap();
+            }
+            let oldest = 40 - 2 * max_files;
+            let text = fs::read_to_string(with_number(&path, max_files - 1)).unwrap();
+            assert_eq!(text, format!("{oldest}{}", oldest + 1));
+            assert_eq!(fs::read_dir(&dir).unwrap().count(), max_files as usize);
+            remove(&path).unwrap();
+            assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
         }
-        let mut names: Vec<String> =
-            fs::read_dir(&dir).unwrap().flatten().map(|e| e.file_name().into_string().unwrap()).collect();
-        names.sort();
-        fs::remove_dir_all(&dir).unwrap();
-        assert_eq!(names, ["0.log", "0.log.1", "0.log.2", "0.log.3", "0.log.4"]);
+    }
+
+    #[test]
+    fn request_of_an_earlier_agent_gets_the_default_rotation() {
+        let request = r#"{"container": "c-0", "name": "c", "attempt": 0, "cgroup": "/c", "log_path": "/0.log",
+            "terminal": false, "stdin": false, "stdin_once": false, "oom_score_adj": 0}"#;
+        let create: crate::protocol::Create = serde_json::from_str(request).unwrap();
+        assert_eq!(create.log_rotation, LogRotation { max_bytes: 10 << 20, max_files: 5 });
     }
 }

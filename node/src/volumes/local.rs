@@ -1,11 +1,14 @@
 //! Directories of the local provisioner's volumes. Everything here blocks.
 //!
 //! The storage directory holds `HANDLE/` for each volume, and beside it `.HANDLE.json`, which names the volume and its
-//! claim. No pod can write that record, and no handle begins with a dot.
+//! claim. No pod can write that record, and no handle begins with a dot. With `--default-local-storage-path`, a new
+//! volume's directory is there instead. Its record stays in the storage directory and holds the path, so the volume
+//! is found after the flag has changed, and other files in that directory are never taken for volumes.
 //!
 //! Invariant: a directory that is known to have existed is never created again.
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
@@ -20,11 +23,13 @@ use shared::storage::{
 };
 
 use crate::{
-    host::project_quota,
-    paths::{UnsafeName, component},
+    host::{mounts, project_quota},
+    paths::{StorageDirs, UnsafeName, component},
     registration::node_id,
     util::{fs_tree, state_files},
 };
+
+const RECORD_SUFFIX: &str = ".json";
 
 /// Pod workers and the storage loop both create directories and write records.
 static WRITE_LOCK: Mutex<()> = Mutex::new(());
@@ -58,6 +63,16 @@ pub struct Record {
     pub volume_uid: Option<String>,
 }
 
+/// The content of a record file.
+#[derive(Default, Serialize, Deserialize)]
+struct RecordFile {
+    #[serde(flatten)]
+    record: Record,
+    /// The volume's directory, if it is not next to this file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    directory: Option<PathBuf>,
+}
+
 /// A volume's directory as it is found on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct VolumeDirectory {
@@ -81,47 +96,87 @@ pub fn handle(volume: &PersistentVolume) -> Option<&str> {
 }
 
 /// Returns the directory for a pod to mount, and creates it if it has never existed.
-pub fn provide(storage: &Path, volume: &PersistentVolume, pod: &Pod) -> Result<PathBuf, Error> {
-    let path = storage.join(component(handle(volume).unwrap_or_default())?);
+pub fn provide(storage: &StorageDirs, volume: &PersistentVolume, pod: &Pod) -> Result<PathBuf, Error> {
     match ensure(storage, volume, Some(pod))? {
-        State::Present => Ok(path),
-        State::Lost | State::NotCreated => Err(Error::Missing { volume: object::name(volume).to_owned(), path }),
+        (State::Present, path) => Ok(path),
+        (State::Lost | State::NotCreated, path) => {
+            Err(Error::Missing { volume: object::name(volume).to_owned(), path })
+        }
     }
 }
 
 /// Creates the directory of a newly provisioned volume, and updates the record. Returns whether the directory exists or
 /// has existed.
-pub fn sync(storage: &Path, volume: &PersistentVolume) -> Result<bool, Error> {
-    Ok(ensure(storage, volume, None)? != State::NotCreated)
+pub fn sync(storage: &StorageDirs, volume: &PersistentVolume) -> Result<bool, Error> {
+    Ok(ensure(storage, volume, None)?.0 != State::NotCreated)
 }
 
 /// Deletes a volume's data, and then its record.
-pub fn remove(storage: &Path, handle: &str) -> Result<(), Error> {
-    let (dir, record) = (storage.join(component(handle)?), storage.join(record_name(handle)));
+pub fn remove(storage: &StorageDirs, handle: &str) -> Result<(), Error> {
+    let (dir, record) = (locate(storage, component(handle)?), storage.default_dir.join(record_name(handle)));
     project_quota::release(&dir).and_then(|()| fs_tree::remove(&dir)).map_err(io_error("remove", &dir))?;
     // Check first: for a long handle the record's file name is too long, and removing it would fail.
     if record.exists() { fs::remove_file(&record).map_err(io_error("remove", &record)) } else { Ok(()) }
 }
 
+/// Deletes the volumes whose directories are outside the storage directory.
+pub fn remove_external(storage: &StorageDirs) -> Result<(), Error> {
+    for handle in handles(storage)? {
+        let dir = locate(storage, &handle);
+        if !dir.starts_with(&storage.default_dir) {
+            // What is mounted in a volume is not part of it.
+            dir.canonicalize().map_or(Ok(()), |dir| mounts::unmount_below(&dir)).map_err(io_error("unmount", &dir))?;
+            remove(storage, &handle)?;
+        }
+    }
+    Ok(())
+}
+
 /// Lists and measures all volume directories, ordered by claim.
-pub fn list(storage: &Path) -> Result<Vec<VolumeDirectory>, Error> {
-    let entries = match fs::read_dir(storage) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(io_error("list", storage))?,
-    };
+pub fn list(storage: &StorageDirs) -> Result<Vec<VolumeDirectory>, Error> {
     let mut volumes = Vec::new();
-    for entry in entries {
-        let entry = entry.map_err(io_error("list", storage))?;
-        let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
-        if component(&name).is_ok() && path.is_dir() {
+    for handle in handles(storage)? {
+        let path = locate(storage, &handle);
+        if path.is_dir() {
             let bytes = project_quota::used_bytes(&path).or_else(|| fs_tree::usage(&path.canonicalize().ok()?).ok()?);
-            volumes.push(VolumeDirectory { record: read_record(storage, &name).unwrap_or_default(), bytes, path });
+            volumes.push(VolumeDirectory {
+                record: read_record(storage, &handle).unwrap_or_default().record,
+                bytes,
+                path,
+            });
         }
     }
     volumes.sort_by_cached_key(|listed| {
         (listed.record.namespace.clone(), listed.record.claim.clone(), listed.path.clone())
     });
     Ok(volumes)
+}
+
+/// Returns the handles that have a directory or a record in the storage directory.
+fn handles(storage: &StorageDirs) -> Result<BTreeSet<String>, Error> {
+    let dir = &storage.default_dir;
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
+        entries => entries.map_err(io_error("list", dir))?,
+    };
+    let mut handles = BTreeSet::new();
+    for entry in entries {
+        let name = entry.map_err(io_error("list", dir))?.file_name().to_string_lossy().into_owned();
+        let handle = name.strip_prefix('.').and_then(|name| name.strip_suffix(RECORD_SUFFIX)).unwrap_or(&name);
+        handles.extend(component(handle).ok().map(str::to_owned));
+    }
+    Ok(handles)
+}
+
+/// Returns where a volume's directory is. If it is missing, returns where it was, or else where it is to be created.
+fn locate(storage: &StorageDirs, handle: &str) -> PathBuf {
+    let default = storage.default_dir.join(handle);
+    let recorded = read_record(storage, handle).map(|file| file.directory.unwrap_or_else(|| default.clone()));
+    let configured = storage.configured_dir.as_ref().map(|dir| dir.join(handle));
+    // A directory that cannot be read may still exist.
+    let may_exist = |dir: &&PathBuf| dir.try_exists().unwrap_or(true);
+    let found = recorded.iter().chain([&default]).chain(&configured).find(may_exist).cloned();
+    found.or(recorded).or(configured).unwrap_or(default)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -171,26 +226,27 @@ fn has_run(pod: &Pod) -> bool {
     lists.flatten().flatten().any(has_started)
 }
 
-fn ensure(storage: &Path, volume: &PersistentVolume, pod: Option<&Pod>) -> Result<State, Error> {
+/// Returns the state of a volume's directory, and its path.
+fn ensure(storage: &StorageDirs, volume: &PersistentVolume, pod: Option<&Pod>) -> Result<(State, PathBuf), Error> {
     let handle = component(handle(volume).unwrap_or_default())?;
-    let dir = storage.join(handle);
     let _writer = lock(&WRITE_LOCK);
-    let old = read_record(storage, handle);
+    let dir = locate(storage, handle);
+    let old = read_record(storage, handle).map(|file| file.record);
     let mut state = State::Present;
     if !dir.try_exists().map_err(io_error("read", &dir))? {
         let evidence = Evidence {
             has_record: old.as_ref().is_some_and(|old| old.volume_uid == volume.metadata.uid),
             pod_has_run: pod.is_some_and(has_run),
-            installed_at: fs::metadata(storage.with_file_name(node_id::FILE)).ok().map(|meta| meta.mtime()),
+            installed_at: fs::metadata(storage.default_dir.with_file_name(node_id::FILE)).ok().map(|meta| meta.mtime()),
         };
         if has_existed(volume, evidence) {
             state = State::Lost;
         } else if pod.is_some() || object::annotation(volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING) {
-            create(storage, &dir).map_err(io_error("create", &dir))?;
+            create(&dir).map_err(io_error("create", &dir))?;
         } else {
             // Do not create it yet. Wait for a pod to mount the volume, since that pod's status may show that the
             // directory has existed.
-            return Ok(State::NotCreated);
+            return Ok((State::NotCreated, dir));
         }
     }
     let mut record = old.unwrap_or_default();
@@ -198,28 +254,29 @@ fn ensure(storage: &Path, volume: &PersistentVolume, pod: Option<&Pod>) -> Resul
     if let Some(claim) = claim_ref(volume) {
         (record.namespace, record.claim) = (Some(claim.namespace), Some(claim.name));
     }
-    let text = serde_json::to_string(&record).unwrap_or_default() + "\n";
-    if let Err(error) = state_files::write(storage, &record_name(handle), &text) {
+    let directory = (dir != storage.default_dir.join(handle)).then(|| dir.clone());
+    let text = serde_json::to_string(&RecordFile { record, directory }).unwrap_or_default() + "\n";
+    if let Err(error) = state_files::write(&storage.default_dir, &record_name(handle), &text) {
         // A full disk must not keep pods from mounting their data.
         tracing::warn!(volume = object::name(volume), %error, "failed to record the claim of a volume");
     }
-    Ok(state)
+    Ok((state, dir))
 }
 
 /// Syncs the directory to disk before it is recorded as created.
-fn create(storage: &Path, dir: &Path) -> io::Result<()> {
+fn create(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     fs::set_permissions(dir, fs::Permissions::from_mode(0o777))?;
     fs::File::open(dir)?.sync_all()?;
-    fs::File::open(storage)?.sync_all()
+    fs::File::open(dir.parent().unwrap_or(dir))?.sync_all()
 }
 
 fn record_name(handle: &str) -> String {
-    format!(".{handle}.json")
+    format!(".{handle}{RECORD_SUFFIX}")
 }
 
-fn read_record(storage: &Path, handle: &str) -> Option<Record> {
-    serde_json::from_slice(&fs::read(storage.join(record_name(handle))).ok()?).ok()
+fn read_record(storage: &StorageDirs, handle: &str) -> Option<RecordFile> {
+    serde_json::from_slice(&fs::read(storage.default_dir.join(record_name(handle))).ok()?).ok()
 }
 
 #[cfg(test)]
@@ -227,6 +284,10 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     use super::*;
+
+    fn dirs(default_dir: &Path, configured_dir: Option<&Path>) -> StorageDirs {
+        StorageDirs { default_dir: default_dir.to_owned(), configured_dir: configured_dir.map(Path::to_owned) }
+    }
 
     /// Provisioned in the year 2000.
     fn volume(state: Option<&str>, claim: Value) -> PersistentVolume {
@@ -259,11 +320,11 @@ mod tests {
             if is_node_newer {
                 fs::write(temp_dir.path().join(node_id::FILE), "id").expect("written");
             }
-            let result = provide(&storage, &volume, &from_value(pod.clone()).expect("a pod"));
+            let result = provide(&dirs(&storage, None), &volume, &from_value(pod.clone()).expect("a pod"));
             assert_eq!((result.is_ok(), storage.join("h").exists()), (is_created, is_created), "{state:?} {pod}");
             // Whether the directory was created or found lost, the node now knows that the directory has existed.
             fs_tree::remove(&storage.join("h")).expect("removed");
-            let result = provide(&storage, &volume, &Pod::default());
+            let result = provide(&dirs(&storage, None), &volume, &Pod::default());
             assert!(matches!(result, Err(Error::Missing { .. })), "{state:?} {pod}: {result:?}");
         }
     }
@@ -271,10 +332,10 @@ mod tests {
     #[test]
     fn existing_directory_gets_a_record_that_outlives_its_claim() {
         let temp_dir = tempfile::tempdir().expect("a directory");
-        let (storage, bound) = (temp_dir.path(), volume(None, json!({"namespace": "n", "name": "c"})));
+        let (storage, bound) = (&dirs(temp_dir.path(), None), volume(None, json!({"namespace": "n", "name": "c"})));
         assert!(!sync(storage, &bound).expect("synced") && list(storage).expect("listed").is_empty());
         for dir in ["h", "lost+found"] {
-            fs::create_dir(storage.join(dir)).expect("created");
+            fs::create_dir(temp_dir.path().join(dir)).expect("created");
         }
         let owners = || -> Vec<_> {
             list(storage)
@@ -289,6 +350,39 @@ mod tests {
             assert_eq!(owners(), [(Some("c".to_owned()), Some("v".to_owned()))]);
         }
         remove(storage, "h").expect("removed");
-        assert_eq!(fs::read_dir(storage).expect("listed").count(), 1);
+        assert_eq!(fs::read_dir(&temp_dir).expect("listed").count(), 1);
+    }
+
+    #[test]
+    fn volume_stays_where_it_was_created() {
+        for (first, later) in [(None, Some("b")), (Some("a"), Some("b")), (Some("a"), None)] {
+            let temp_dir = tempfile::tempdir().expect("a directory");
+            let path = |name: &str| temp_dir.path().join(name);
+            let storage = |configured: Option<&str>| dirs(&path("storage"), configured.map(path).as_deref());
+            let volume = volume(Some("pending"), Value::Null);
+            let provide = |configured| provide(&storage(configured), &volume, &Pod::default());
+            let expected = path(first.unwrap_or("storage")).join("h");
+            assert_eq!([first, later].map(|it| provide(it).expect("provided")), [expected.clone(), expected.clone()]);
+            assert_eq!(list(&storage(None)).expect("listed")[0].path, expected);
+
+            // As when its disk is not mounted.
+            fs::rename(&expected, path("away")).expect("moved");
+            assert!(matches!(provide(later), Err(Error::Missing { path, .. }) if path == expected));
+            fs::rename(path("away"), &expected).expect("moved");
+            remove(&storage(later), "h").expect("removed");
+            assert!(!expected.exists() && !path("b").exists());
+        }
+    }
+
+    #[test]
+    fn uninstall_removes_only_this_nodes_volumes_from_the_configured_directory() {
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let (data_dir, disk) = (temp_dir.path().join("data"), temp_dir.path().join("disk"));
+        let storage = dirs(&data_dir.join("agent/storage"), Some(&disk));
+        fs::create_dir_all(disk.join("of-another-node")).expect("created");
+        assert!(sync(&storage, &volume(Some("pending"), Value::Null)).expect("synced") && disk.join("h").exists());
+        assert_eq!(list(&storage).expect("listed").len(), 1);
+        crate::uninstall::remove_files(&data_dir).expect("removed");
+        assert!(!disk.join("h").exists() && disk.join("of-another-node").exists());
     }
 }

@@ -47,6 +47,7 @@ pub fn config(dir: &Path, name: &str) -> RuntimeConfig {
         data_dir: dir.join("data"),
         run_dir: dir.join("run"),
         node_name: "node".to_owned(),
+        log_rotation: Default::default(),
         cgroup: name.to_owned(),
 cgroups: Default::default(),
         registries: Registries::default(),

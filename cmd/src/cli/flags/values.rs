@@ -150,7 +150,7 @@ pub fn mebibytes(text: &str) -> Result<u32, String> {
 }
 
 /// A Kubernetes quantity of whole bytes. Binary units may end in `B`.
-fn bytes(text: &str) -> Result<usize, String> {
+pub fn bytes(text: &str) -> Result<usize, String> {
     let quantity = text.strip_suffix('B').filter(|rest| rest.ends_with('i')).unwrap_or(text);
     // Reject fractional suffixes: `100m` is a tenth of a byte, and probably a typo for `100M`. Also reject `i64::MAX`,
     // which is what a quantity that overflows parses to.

@@ -1,0 +1,82 @@
+//! The report of `minik8s check`: the checks of a node's start, and what limits a node or fails later. It changes
+//! nothing in the data directory.
+
+use std::path::Path;
+
+use nix::sys::statfs::{FsType, MSDOS_SUPER_MAGIC, NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC, statfs};
+use tls_verify::CaBundle;
+
+use super::{Necessity, Requirement, cgroups, has_joined, is_root, ports, run_checks};
+use crate::{paths::Paths, registration::node_id};
+
+/// File systems that cannot hold the writable layer of an overlay.
+const UNFIT_FILESYSTEMS: [(FsType, &str); 3] =
+    [(OVERLAYFS_SUPER_MAGIC, "overlayfs"), (NFS_SUPER_MAGIC, "NFS"), (MSDOS_SUPER_MAGIC, "FAT")];
+
+/// Checks this machine for the node in `data_dir`, which need not exist. Blocks.
+pub fn report(data_dir: &Path) -> Vec<Requirement> {
+    let must = |name, state| Requirement { name, necessity: Necessity::Required, state };
+    let may = |name, state| Requirement { name, necessity: Necessity::Optional, state };
+    let paths = Paths::new(data_dir);
+    let mut rows = run_checks();
+    rows.push(must("writable cgroups", cgroups::check_writable()));
+    rows.extend(cgroups::check_controllers(has_joined(data_dir)));
+    rows.push(must("data directory", check_filesystem_of(&paths.identity())));
+    rows.push(may("CA certificates", check_ca_certificates(&CaBundle::system())));
+    // Other users can see neither the firewall nor who owns a socket or a link.
+    if is_root() {
+        rows.extend(ports::check(node_id::address(data_dir)));
+        rows.push(may("/var/lib/kubelet", paths.kubelet().check_host_link()));
+    }
+    rows
+}
+
+/// Checks the file system on which `dir` is, or would be created.
+fn check_filesystem_of(dir: &Path) -> Result<(), String> {
+    let dir = std::path::absolute(dir).map_err(|error| format!("cannot resolve {}: {error}", dir.display()))?;
+    let found = dir.ancestors().find_map(|dir| statfs(dir).ok()).map(|found| found.filesystem_type());
+    UNFIT_FILESYSTEMS.iter().find(|(kind, _)| Some(*kind) == found).map_or(Ok(()), |(_, name)| {
+        Err(format!(
+            "{} is on {name}, which cannot hold the file systems of containers: set --data-dir to a disk with ext4, \
+             XFS or btrfs; in Docker, use a volume",
+            dir.display()
+        ))
+    })
+}
+
+fn check_ca_certificates(roots: &CaBundle) -> Result<(), String> {
+    if !roots.is_empty() {
+        return Ok(());
+    }
+    Err("this machine has none, so images cannot be pulled from public registries: install them, on Debian and Ubuntu \
+         with `apt install ca-certificates`"
+        .to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::mount::{MsFlags, mount, umount};
+
+    use super::*;
+
+    #[test]
+    fn empty_trust_store_names_the_package() {
+        let roots = CaBundle::from_pem(b"").expect("no certificates");
+        assert!(check_ca_certificates(&roots).is_err_and(|reason| reason.contains("ca-certificates")));
+    }
+
+    #[test]
+    fn data_directory_cannot_be_on_overlayfs() {
+        let tmp = tempfile::tempdir().expect("a directory");
+        let [a, b, merged] = ["a", "b", "merged"].map(|name| tmp.path().join(name));
+        for dir in [&a, &b, &merged] {
+            std::fs::create_dir(dir).expect("created");
+        }
+        let options = format!("lowerdir={}:{}", a.display(), b.display());
+        mount(Some("overlay"), &merged, Some("overlay"), MsFlags::empty(), Some(options.as_str())).expect("mounted");
+        let result = check_filesystem_of(&merged.join("new/agent"));
+        umount(&merged).expect("unmounted");
+        assert!(result.is_err_and(|reason| reason.contains("is on overlayfs")));
+        assert_eq!(check_filesystem_of(&merged.join("new/agent")), Ok(()));
+    }
+}
