@@ -120,7 +120,7 @@ impl Agent {
             node_name: config.node_name.clone(),
             log_rotation: config.log_rotation,
             cgroup: node_identity.cgroup,
-cgroups: config.cgroups,
+            cgroups: config.cgroups,
             registries,
             shim_exe: None,
             sysctls: sysctls.clone(),

@@ -200,7 +200,7 @@ mod tests {
             node_name: "node".to_owned(),
             log_rotation: Default::default(),
             cgroup: "node-5a6b7c8d".to_owned(),
-cgroups: Default::default(),
+            cgroups: Default::default(),
             registries: Default::default(),
             shim_exe: Some("/bin/true".into()),
             sysctls: Default::default(),

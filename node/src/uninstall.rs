@@ -94,7 +94,7 @@ impl InstalledNode {
             node_name: node_name.clone(),
             log_rotation: Default::default(),
             cgroup: node_ids.cgroup.clone(),
-cgroups: Default::default(),
+            cgroups: Default::default(),
             registries: Registries::default(),
             shim_exe: None,
             sysctls: Default::default(),

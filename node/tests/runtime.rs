@@ -662,7 +662,10 @@ async fn qos_weights_follow_the_pods() {
     let host = host("qos").await;
     let shares = |shares| Resources { cpu_shares: Some(shares), ..Default::default() };
     for (uid, qos, amount) in [("a", Qos::Burstable, 100), ("b", Qos::Burstable, 200), ("c", Qos::BestEffort, 2)] {
-        host.runtime.create_sandbox(&SandboxSpec { qos, resources: shares(amount), ..host.sandbox(uid) }).await.unwrap();
+        host.runtime
+            .create_sandbox(&SandboxSpec { qos, resources: shares(amount), ..host.sandbox(uid) })
+            .await
+            .unwrap();
     }
     let weights = || ["burstable", "besteffort"].map(|class| read_cgroup(&host, "cpu", &format!("{class}/cpu.shares")));
     assert_eq!(weights(), ["300", "2"]);

@@ -113,7 +113,8 @@ impl Cgroups {
 
     /// Whether limits of this kind can be set at all on this machine.
     pub fn supports(&self, controller: &str) -> bool {
-        self.hierarchy_of(controller).is_some_and(|h| !h.is_v2() || lists(&h.mount.join("cgroup.controllers"), controller))
+        self.hierarchy_of(controller)
+            .is_some_and(|h| !h.is_v2() || lists(&h.mount.join("cgroup.controllers"), controller))
     }
 
     /// Returns which of the controllers `cpu`, `memory` and `pids` this machine lacks.

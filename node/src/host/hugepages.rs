@@ -24,7 +24,8 @@ pub fn page_size(resource_name: &str) -> Option<u64> {
 
 fn read_pools(dir: &Path) -> BTreeMap<u64, u64> {
     let read_pool = |entry: fs::DirEntry| {
-        let kibibytes: u64 = entry.file_name().to_str()?.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
+        let kibibytes: u64 =
+            entry.file_name().to_str()?.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
         let pages: u64 = fs::read_to_string(entry.path().join("nr_hugepages")).ok()?.trim().parse().ok()?;
         Some((kibibytes * 1024, kibibytes * 1024 * pages))
     };

@@ -57,10 +57,8 @@ pub fn next_change(pod: &Pod, state: &PodState) -> Option<PodResize> {
             change.pod = larger(current_cgroup, &change.pod);
         } else if is_resized(pod, pod_container, &view) {
             let container = pod_container.name().to_owned();
-            let (limits, resources) = (
-                spec::container_cgroup(pod, pod_container.spec),
-                effective_resources(pod_spec, pod_container.spec),
-            );
+            let (limits, resources) =
+                (spec::container_cgroup(pod, pod_container.spec), effective_resources(pod_spec, pod_container.spec));
             let before = view
                 .applied_resources
                 .as_ref()

@@ -413,7 +413,7 @@ mod tests {
             node_name: "node".to_owned(),
             log_rotation: Default::default(),
             cgroup: "node-1f2e3d4c".to_owned(),
-cgroups: Default::default(),
+            cgroups: Default::default(),
             registries: Registries::default(),
             shim_exe: Some("/bin/true".into()),
             sysctls: Default::default(),

@@ -108,7 +108,12 @@ impl Runtime {
     }
 
     /// Refuses limits that the host cannot enforce, and applies the settings that the OCI config does not carry.
-    pub(super) fn prepare_container_cgroup(&self, id: &ContainerId, cgroup: &str, limits: &Resources) -> Result<(), Error> {
+    pub(super) fn prepare_container_cgroup(
+        &self,
+        id: &ContainerId,
+        cgroup: &str,
+        limits: &Resources,
+    ) -> Result<(), Error> {
         let cgroups = &self.inner.cgroups;
         cgroups.check_limits(limits).map_err(|message| Error::Invalid { subject: id.to_string(), message })?;
         if !limits.hugepages.is_empty() && !self.inner.host_features.cgroups.supports("hugetlb") {

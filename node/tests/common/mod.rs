@@ -49,7 +49,7 @@ pub fn config(dir: &Path, name: &str) -> RuntimeConfig {
         node_name: "node".to_owned(),
         log_rotation: Default::default(),
         cgroup: name.to_owned(),
-cgroups: Default::default(),
+        cgroups: Default::default(),
         registries: Registries::default(),
         shim_exe: Some(shim),
         sysctls: sysctl::AllowedSysctls::parse(&["kernel.msg*".to_owned()]).unwrap(),

@@ -58,7 +58,9 @@ mod tests {
         }
         let expected = CgroupSettings { pod_max_pids: Some(100), swap_behavior: SwapBehavior::LimitedSwap };
         assert_eq!(parse("--pod-max-pids 100 --swap-behavior LimitedSwap"), Ok(expected));
-        for (flag, value) in [("--pod-max-pids", "-2"), ("--pod-max-pids", "4194305"), ("--swap-behavior", "UnlimitedSwap")] {
+        for (flag, value) in
+            [("--pod-max-pids", "-2"), ("--pod-max-pids", "4194305"), ("--swap-behavior", "UnlimitedSwap")]
+        {
             assert!(parse(&format!("{flag} {value}")).is_err_and(|error| error.contains(flag)), "{flag} {value}");
         }
     }

@@ -71,7 +71,8 @@ fn vacate(root: &Path) -> io::Result<()> {
         }
         create_dir(&init)?;
         let failed = |e: io::Error| io::Error::new(e.kind(), format!("move processes to {}: {e}", init.display()));
-        let mut procs = fs::File::options().create(true).append(true).open(init.join("cgroup.procs")).map_err(failed)?;
+        let mut procs =
+            fs::File::options().create(true).append(true).open(init.join("cgroup.procs")).map_err(failed)?;
         for pid in pids {
             match procs.write_all(format!("{pid}\n").as_bytes()) {
                 Err(e) if e.raw_os_error() != Some(ESRCH) => return Err(failed(e)),

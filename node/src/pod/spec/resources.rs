@@ -44,7 +44,9 @@ pub fn container_cgroup(pod: &Pod, container: &Container) -> Resources {
     let (resources, pod_level) = (container.resources.as_ref(), pod.spec.as_ref().and_then(|s| s.resources.as_ref()));
     let limit = |name: &str| limit(resources, name).or_else(|| limit(pod_level, name));
     Resources {
-        cpu_shares: Some(Resources::cpu_shares_for(request(resources, "cpu").as_ref().map(quantity::milli).unwrap_or(0))),
+        cpu_shares: Some(Resources::cpu_shares_for(
+            request(resources, "cpu").as_ref().map(quantity::milli).unwrap_or(0),
+        )),
         cpu_quota: limit("cpu").as_ref().map(quantity::milli).filter(|n| *n > 0).map(cpu_quota_for),
         cpu_period: Some(CPU_PERIOD_MICROS),
         memory_limit: limit("memory").as_ref().map(quantity::units).filter(|n| *n > 0),
@@ -213,10 +215,7 @@ mod tests {
             ..Resources::default()
         };
         assert_eq!(container.resources, Resources { swappable_request: Some(128 << 20), ..expected.clone() });
-        assert_eq!(
-            sandbox.resources,
-            Resources { cpu_quota: Some(100_000), ..expected }
-        );
+        assert_eq!(sandbox.resources, Resources { cpu_quota: Some(100_000), ..expected });
         assert_eq!((sandbox.qos, container.oom_score_adj), (Qos::Burstable, Some(875)));
     }
 
@@ -234,8 +233,7 @@ mod tests {
             ..Resources::default()
         };
         assert_eq!(sandbox.resources, expected);
-        let expected_container =
-            Resources { cpu_shares: Some(204), cpu_quota: Some(20_000), ..expected };
+        let expected_container = Resources { cpu_shares: Some(204), cpu_quota: Some(20_000), ..expected };
         assert_eq!(container.resources, expected_container);
         assert_eq!(container.oom_score_adj, Some(750), "half of the pod-level request");
     }

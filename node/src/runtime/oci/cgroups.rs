@@ -5,7 +5,10 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::OciInput;
-use crate::{host::cgroup::{Cgroups, page_size_name}, protocol::Resources};
+use crate::{
+    host::cgroup::{Cgroups, page_size_name},
+    protocol::Resources,
+};
 
 pub(super) fn resources(input: &OciInput) -> Value {
     let mut out = limits(&input.host_features.cgroups, &input.spec.resources);

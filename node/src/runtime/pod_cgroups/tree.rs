@@ -159,7 +159,12 @@ impl CgroupTree {
     }
 
     /// Updates the limits of running containers and of their pod.
-    pub fn resize(&self, sandbox: &SandboxSpec, containers: &[(ContainerId, Resources)], pod: &Resources) -> io::Result<()> {
+    pub fn resize(
+        &self,
+        sandbox: &SandboxSpec,
+        containers: &[(ContainerId, Resources)],
+        pod: &Resources,
+    ) -> io::Result<()> {
         containers.iter().try_for_each(|(_, limits)| self.check_limits(limits)).map_err(io::Error::other)?;
         let pod_cgroup = self.pod(sandbox);
         // A child cgroup cannot exceed its parent, so set the pod's limits both before (for growth) and after (for
