@@ -3,11 +3,16 @@
 
 use std::path::Path;
 
+use netdata::preflight::{host_firewalls, port_conflicts};
 use nix::sys::statfs::{FsType, MSDOS_SUPER_MAGIC, NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC, statfs};
 use tls_verify::CaBundle;
 
 use super::{Necessity, Requirement, cgroups, has_joined, is_root, ports, run_checks};
-use crate::{paths::Paths, registration::node_id};
+use crate::{
+    host::{apparmor, selinux},
+    paths::Paths,
+    registration::node_id,
+};
 
 /// File systems that cannot hold the writable layer of an overlay.
 const UNFIT_FILESYSTEMS: [(FsType, &str); 3] =
@@ -23,9 +28,13 @@ pub fn report(data_dir: &Path) -> Vec<Requirement> {
     rows.extend(cgroups::check_controllers(has_joined(data_dir)));
     rows.push(must("data directory", check_filesystem_of(&paths.identity())));
     rows.push(may("CA certificates", check_ca_certificates(&CaBundle::system())));
-    // Other users can see neither the firewall nor who owns a socket or a link.
+    rows.push(may("SELinux", check_selinux(selinux::mode())));
+    // Other users cannot see the firewall, the AppArmor profiles, or who owns a socket or a link.
     if is_root() {
+        rows.push(may("AppArmor", check_apparmor(apparmor::status())));
         rows.extend(ports::check(node_id::address(data_dir)));
+        rows.push(may("pod network ports", join_problems(port_conflicts())));
+        rows.push(may("firewall", join_problems(host_firewalls().into_iter().filter_map(|it| it.advice).collect())));
         rows.push(may("/var/lib/kubelet", paths.kubelet().check_host_link()));
     }
     rows
@@ -53,6 +62,20 @@ fn check_ca_certificates(roots: &CaBundle) -> Result<(), String> {
         .to_owned())
 }
 
+fn check_apparmor(status: apparmor::Status) -> Result<(), String> {
+    status.unavailable_reason().map_or(Ok(()), |reason| {
+        Err(format!("{reason}, so containers get no default profile, and pods that name a profile are rejected"))
+    })
+}
+
+fn check_selinux(mode: selinux::Mode) -> Result<(), String> {
+    mode.label_refusal().map_or(Ok(()), |reason| Err(format!("{reason}, so pods with seLinuxOptions are rejected")))
+}
+
+fn join_problems(problems: Vec<String>) -> Result<(), String> {
+    if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
+}
+
 #[cfg(test)]
 mod tests {
     use nix::mount::{MsFlags, mount, umount};
@@ -63,6 +86,14 @@ mod tests {
     fn empty_trust_store_names_the_package() {
         let roots = CaBundle::from_pem(b"").expect("no certificates");
         assert!(check_ca_certificates(&roots).is_err_and(|reason| reason.contains("ca-certificates")));
+    }
+
+    #[test]
+    fn reports_security_modules_that_cannot_be_honoured() {
+        assert_eq!(check_apparmor(apparmor::Status::Enabled), Ok(()));
+        assert!(check_apparmor(apparmor::Status::ParserMissing).is_err_and(|it| it.contains("apparmor_parser")));
+        assert_eq!(check_selinux(selinux::Mode::Permissive), Ok(()));
+        assert!(check_selinux(selinux::Mode::Enforcing).is_err_and(|it| it.contains("seLinuxOptions")));
     }
 
     #[test]
