@@ -24,7 +24,13 @@ pub struct Profiles {
 
 impl Profiles {
     pub fn detect() -> Profiles {
-        Profiles::new(AppArmorHost::new(Path::new("/")), apparmor::status())
+        let status = apparmor::status();
+        if status == Status::ParserMissing {
+            tracing::warn!(
+                "AppArmor is enabled, but apparmor_parser is not installed, so containers run unconfined; install it and restart minik8s"
+            );
+        }
+        Profiles::new(AppArmorHost::new(Path::new("/")), status)
     }
 
     fn new(host: AppArmorHost, status: Status) -> Profiles {

@@ -12,7 +12,7 @@ use nix::mount::MsFlags;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Error, Runtime, Seccomp, Security,
+    AppArmor, Error, Runtime, Seccomp,
     device_filter::{DeviceGuard, attach_filter},
     features::host_devices,
     mount_points, oci, rootfs,
@@ -144,11 +144,8 @@ impl Runtime {
             Seccomp::Profile(path) => Some(seccomp::read(path).map_err(Error::io("read the seccomp profile", path))?),
             Seccomp::Unspecified | Seccomp::RuntimeDefault | Seccomp::Unconfined => None,
         };
-        let apparmor_profile = self.apply_security_modules(id, &spec.security)?;
-        for mount in &spec.mounts {
-            let checked = mount_points::check_propagation(mount);
-            checked.map_err(Error::io("set mountPropagation: Bidirectional for", &mount.host_path))?;
-        }
+        let apparmor_profile = self.apply_security_modules(id, spec)?;
+        self.check_mount_propagation(id, spec)?;
         let bundle = self.bundle(id);
         let target = bundle.join("rootfs");
         fs::create_dir_all(&target).map_err(Error::io("create directory", &target))?;
@@ -223,9 +220,12 @@ impl Runtime {
 
     /// Returns the container's AppArmor profile, or fails if the host cannot confine the container as it asks. Admission
     /// does not see ephemeral containers that are added to a running pod.
-    fn apply_security_modules(&self, id: &ContainerId, security: &Security) -> Result<Option<String>, Error> {
-        // A pod that an earlier release admitted and started keeps restarting its containers as it did then.
-        if !self.pod_dir(&id.pod_uid).join(APPARMOR_MARKER_FILE).exists() {
+    fn apply_security_modules(&self, id: &ContainerId, spec: &ContainerSpec) -> Result<Option<String>, Error> {
+        let security = &spec.security;
+        if self.has_old_shim(id) {
+            if let Some(message) = old_shim_refusal(spec) {
+                return Err(Error::Invalid { subject: id.to_string(), message });
+            }
             if security.apparmor.is_required() || security.needs_selinux_label {
                 tracing::warn!(container = %id, "the pod's shim is of an earlier release; recreate the pod to apply appArmorProfile and seLinuxOptions");
             }
@@ -238,6 +238,23 @@ impl Runtime {
             return Err(Error::Invalid { subject: id.to_string(), message });
         }
         self.inner.apparmor.prepare(security).map_err(Error::io("apply the AppArmor profile of", &id.name))
+    }
+
+    /// Fails for a Bidirectional mount that cannot propagate to the host, unless an earlier release accepted it.
+    fn check_mount_propagation(&self, id: &ContainerId, spec: &ContainerSpec) -> Result<(), Error> {
+        for mount in &spec.mounts {
+            let Err(error) = mount_points::check_propagation(mount) else { continue };
+            if spec.is_ephemeral || !self.has_old_shim(id) {
+                return Err(Error::io("set mountPropagation: Bidirectional for", &mount.host_path)(error));
+            }
+            tracing::warn!(container = %id, path = %mount.host_path.display(), %error, "a Bidirectional mount does not propagate to the host; the container starts only because the pod's shim is of an earlier release");
+        }
+        Ok(())
+    }
+
+    /// Whether an earlier release admitted and started the pod. Such a pod keeps restarting its containers as it did then.
+    fn has_old_shim(&self, id: &ContainerId) -> bool {
+        !self.pod_dir(&id.pod_uid).join(APPARMOR_MARKER_FILE).exists()
     }
 
     pub async fn start(&self, id: &ContainerId) -> Result<(), Error> {
@@ -364,6 +381,15 @@ impl Runtime {
     }
 }
 
+/// Returns why a shim of an earlier release, which cannot enforce AppArmor, must not run the container. Ephemeral
+/// containers never restart, so refusing one stops nothing that has run before.
+fn old_shim_refusal(spec: &ContainerSpec) -> Option<String> {
+    let AppArmor::Localhost(name) = &spec.security.apparmor else { return None };
+    spec.is_ephemeral.then(|| {
+        format!("cannot apply the AppArmor profile {name:?}: an earlier release started the pod; recreate the pod")
+    })
+}
+
 /// Returns the image's `VOLUME` paths as (host path, container path). They are directories in the container's writable
 /// layer, so they stay writable with a read-only rootfs and are removed with it. Pod volumes take precedence.
 fn image_volumes(root: &Root, target: &Path, image: &Image, spec: &ContainerSpec) -> Vec<(PathBuf, PathBuf)> {
@@ -399,9 +425,23 @@ fn write_json(path: &Path, value: &impl Serialize) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::RuntimeConfig;
+    use super::super::{RuntimeConfig, Security};
     use super::*;
     use crate::image::Registries;
+
+    #[test]
+    fn old_shim_refuses_only_ephemeral_container_with_localhost_profile() {
+        for (is_ephemeral, apparmor, is_refused) in [
+            (true, AppArmor::Localhost("web".to_owned()), true),
+            (false, AppArmor::Localhost("web".to_owned()), false),
+            (true, AppArmor::RuntimeDefault, false),
+            (true, AppArmor::Unspecified, false),
+        ] {
+            let security = Security { apparmor, ..Default::default() };
+            let spec = ContainerSpec { is_ephemeral, security, ..Default::default() };
+            assert_eq!(old_shim_refusal(&spec).is_some(), is_refused, "{is_ephemeral} {:?}", spec.security);
+        }
+    }
 
     #[test]
     fn spares_image_whose_lease_cannot_be_written() {

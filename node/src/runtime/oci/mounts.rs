@@ -89,11 +89,21 @@ fn runtime_mounts(input: &OciInput) -> Vec<Value> {
             options.push(json!("rprivate"));
         }
     }
-    // A volume in /sys replaces the mounts at and below its path, which would otherwise be made on top of it.
-    for (_, path) in pod_mounts(input.spec).iter().filter(|(_, path)| path.starts_with("/sys")) {
-        out.retain(|mount| !destination(mount).starts_with(path));
+    for path in replaced_sys_paths(input.spec) {
+        out.retain(|mount| !destination(mount).starts_with(&path));
     }
     out
+}
+
+/// Returns the paths of the volumes in /sys that replace the runtime's mounts at and below them, because a mount on top
+/// of the volume could propagate to the host.
+///
+/// Other containers keep the read-only cgroup mounts, which hide the host's: those stay writable below a read-only
+/// volume. Their volumes are private or slaves, so the host sees nothing that is mounted on them.
+fn replaced_sys_paths(spec: &ContainerSpec) -> Vec<PathBuf> {
+    let may_propagate = |mount: &Mount| spec.security.privileged || mount.propagation == Propagation::Bidirectional;
+    let mounts = pod_mounts(spec).into_iter();
+    mounts.filter(|(mount, path)| path.starts_with("/sys") && may_propagate(mount)).map(|(_, path)| path).collect()
 }
 
 /// Returns the pod's mounts with their normalized paths.
@@ -167,6 +177,24 @@ fn destination(mount: &Value) -> &Path {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sys_volume_replaces_cgroup_mounts_only_where_they_could_propagate() {
+        for (path, privileged, propagation, replaces) in [
+            ("/sys", false, Propagation::None, false),
+            ("/sys", false, Propagation::HostToContainer, false),
+            ("/sys", false, Propagation::Bidirectional, true),
+            ("/sys", true, Propagation::None, true),
+            ("/host/sys", true, Propagation::Bidirectional, false),
+        ] {
+            let mount =
+                Mount { host_path: "/sys".into(), container_path: path.into(), access: Access::Read, propagation };
+            let mut spec = ContainerSpec { mounts: vec![mount], ..Default::default() };
+            spec.security.privileged = privileged;
+            let expected = if replaces { vec![PathBuf::from(path)] } else { Vec::new() };
+            assert_eq!(replaced_sys_paths(&spec), expected, "{path} {privileged} {propagation:?}");
+        }
+    }
 
     #[test]
     fn stages_mounts_that_cover_devices() {
