@@ -276,7 +276,10 @@ impl Prepared {
         };
         let sysctls = AllowedSysctls::parse(&config.unsafe_sysctls).map_err(Error::Refused)?;
         let (capacity, has_server) = (eviction::capacity(&config.data_dir), config.local_server.is_some());
-        let resources = NodeResources::new(&config.eviction, &capacity, has_server).map_err(Error::Refused)?;
+        let defaults =
+            eviction::default_reservations(&config.data_dir, preflight::has_joined(&config.data_dir), has_server)
+                .map_err(Error::io("record the default reservations in", &config.data_dir))?;
+        let resources = NodeResources::new(&config.eviction, &capacity, defaults).map_err(Error::Refused)?;
         Ok(Prepared { labels, taints, registries, sysctls, resources, locks })
     }
 }

@@ -16,11 +16,11 @@ mod pressure;
 mod stats;
 mod victim;
 
-pub use allocatable::{Capacity, NodeResources};
+pub use allocatable::{Capacity, DefaultReservations, NodeResources};
 pub use config::{
     Amount, Config, DEFAULT_MAX_PODS, Resource, Signal, SoftThreshold, parse_reservation, parse_threshold,
 };
 pub use manager::{EvictionManager, MIN_CHECK_INTERVAL, Plan};
 pub use pressure::{Condition, Observation, Pressure, Scope};
-pub use stats::{HostStats, Stats, capacity};
+pub use stats::{HostStats, Stats, capacity, default_reservations};
 pub use victim::{ActivePod, EVICTED, Eviction, NODE_LOW_MESSAGE, PodUsage, is_critical};

@@ -82,7 +82,7 @@ pub fn check_cgroup_controllers(data_dir: &Path) -> Result<(), Error> {
 }
 
 /// A node whose identity cannot be read may have joined.
-fn has_joined(data_dir: &Path) -> bool {
+pub(crate) fn has_joined(data_dir: &Path) -> bool {
     !matches!(bootstrap::stored_node_name(data_dir), Ok(None))
 }
 

@@ -24,6 +24,16 @@ const AGENT_MEMORY: DefaultReservation = DefaultReservation { divisor: 16, max_b
 /// For these and a server in the same process, whose store is held in memory.
 const SERVER_MEMORY: DefaultReservation = DefaultReservation { divisor: 5, max_bytes: 512 << 20 };
 
+/// Which default memory reservations a node has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DefaultReservations {
+    /// The node joined under a release without reservations, so its pods may use all of its memory.
+    Disabled,
+    Agent,
+    /// A server runs in the same process.
+    Server,
+}
+
 /// What the host has.
 #[derive(Clone, Debug, Default)]
 pub struct Capacity {
@@ -45,16 +55,17 @@ pub struct NodeResources {
 }
 
 impl NodeResources {
-    /// Fails if the settings leave nothing of a resource to pods. `has_server`: a server runs in this process.
-    pub fn new(config: &Config, capacity: &Capacity, has_server: bool) -> Result<NodeResources, String> {
+    /// Fails if the settings leave nothing of a resource to pods.
+    pub fn new(config: &Config, capacity: &Capacity, defaults: DefaultReservations) -> Result<NodeResources, String> {
         let reserved = |resource: Resource| {
             let amount = |flag: &BTreeMap<Resource, u64>, default: DefaultReservation| match flag.get(&resource) {
                 Some(amount) => *amount,
-                None if resource == Resource::Memory => {
+                None if resource == Resource::Memory && defaults != DefaultReservations::Disabled => {
                     (capacity.memory_bytes / default.divisor).min(default.max_bytes)
                 }
                 None => 0,
             };
+            let has_server = defaults == DefaultReservations::Server;
             let kube = amount(&config.kube_reserved, if has_server { SERVER_MEMORY } else { AGENT_MEMORY });
             amount(&config.system_reserved, SYSTEM_MEMORY).saturating_add(kube)
         };
@@ -114,7 +125,11 @@ pub(super) fn quantity(resource: Resource, amount: u64) -> Quantity {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::parse_reservation, *};
+    use super::{
+        super::parse_reservation,
+        DefaultReservations::{Agent, Disabled, Server},
+        *,
+    };
 
     const MIB: u64 = 1 << 20;
 
@@ -134,14 +149,26 @@ mod tests {
 
     #[test]
     fn default_reservations_grow_with_memory_and_with_a_server() {
-        // (memory, has a server, ceiling), in MiB
-        for (memory, has_server, ceiling) in
-            [(240, true, 162), (960, false, 780), (960, true, 648), (65_536, false, 65_152), (65_536, true, 64_768)]
-        {
-            let resources = NodeResources::new(&Config::default(), &host(memory), has_server).expect("fits");
+        // (memory, defaults, ceiling), in MiB
+        for (memory, defaults, ceiling) in [
+            (240, Server, 162),
+            (960, Agent, 780),
+            (960, Server, 648),
+            (65_536, Agent, 65_152),
+            (65_536, Server, 64_768),
+        ] {
+            let resources = NodeResources::new(&Config::default(), &host(memory), defaults).expect("fits");
             assert_eq!((resources.ceiling.memory_bytes, resources.ceiling.pids), (ceiling * MIB, None), "{memory}");
             let expected = format!("cpu=2 ephemeral-storage=19Gi memory={}Mi pods=110", ceiling - 100);
             assert_eq!(show(&resources.allocatable), expected);
+        }
+    }
+
+    #[test]
+    fn upgraded_node_reserves_only_what_flags_name() {
+        for (config, expected) in [(config(&[], &[]), "860Mi"), (config(&["memory=60Mi"], &[]), "800Mi")] {
+            let resources = NodeResources::new(&config, &host(960), Disabled).expect("fits");
+            assert_eq!(resources.allocatable["memory"].0, expected);
         }
     }
 
@@ -151,7 +178,7 @@ mod tests {
             config(&["cpu=200m", "memory=300Mi", "pid=768"], &["cpu=50m", "memory=0", "ephemeral-storage=2Gi"]);
         let capacity = Capacity { hugepages: [(2 * MIB, 96 * MIB), (1 << 30, 0)].into(), ..host(4096) };
         let NodeResources { capacity, allocatable, ceiling } =
-            NodeResources::new(&Config { max_pods: 20, ..reserved }, &capacity, true).expect("fits");
+            NodeResources::new(&Config { max_pods: 20, ..reserved }, &capacity, Server).expect("fits");
         let pools = "hugepages-1Gi=0 hugepages-2Mi=96Mi";
         assert_eq!(show(&capacity), format!("cpu=2 ephemeral-storage=20Gi {pools} memory=4Gi pods=20"));
         assert_eq!(show(&allocatable), format!("cpu=1750m ephemeral-storage=17Gi {pools} memory=3600Mi pods=20"));
@@ -167,7 +194,7 @@ mod tests {
             ("ephemeral-storage=19Gi", "20Gi of ephemeral-storage"),
             ("pid=40k", "40000 of pid"),
         ] {
-            let error = NodeResources::new(&config(&[reservation], &[]), &host(960), false).expect_err(reservation);
+            let error = NodeResources::new(&config(&[reservation], &[]), &host(960), Agent).expect_err(reservation);
             assert!(error.contains("--system-reserved") && error.contains(cause), "{error}");
         }
     }

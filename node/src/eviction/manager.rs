@@ -101,7 +101,7 @@ impl EvictionManager {
         plan
     }
 
-    /// cgroup v1 refuses a memory limit below the current usage. Eviction lowers that, so a later attempt succeeds.
+    /// The memory ceiling is not set below the current usage. Eviction lowers that, so a later attempt succeeds.
     fn ensure_ceiling(&self, state: &mut State) {
         if state.ceiling == Some(Ok(())) {
             return;

@@ -1,17 +1,21 @@
 //! Reads the host's capacity, the eviction signals and the usage of pods.
 
 use std::{
-    io,
+    fs, io,
     path::{Path, PathBuf},
 };
 
 use nix::sys::statvfs::statvfs;
 
-use super::{Capacity, Observation, PodUsage, Scope, Signal};
+use super::{Capacity, DefaultReservations, Observation, PodUsage, Scope, Signal};
 use crate::{
-    host::{cgroup::Usage, disk::Disk, hugepages, info},
+    host::{disk::Disk, hugepages, info},
+    paths::Paths,
     runtime::{PodsCeiling, Runtime},
 };
+
+/// Exists in the agent's directory if the node has default reservations.
+const DEFAULT_RESERVATIONS_FILE: &str = "default-reservations";
 
 /// The host, as the eviction manager sees it. Every method reads only a few kernel files.
 pub trait Stats: Send + Sync {
@@ -39,6 +43,22 @@ pub fn capacity(data_dir: &Path) -> Capacity {
     }
 }
 
+/// Returns the node's default reservations, and records that a new node has them. A node that joined under a release
+/// without reservations gets none, since they would evict its running pods.
+pub fn default_reservations(data_dir: &Path, has_joined: bool, has_server: bool) -> io::Result<DefaultReservations> {
+    let dir = Paths::new(data_dir).identity();
+    let marker = dir.join(DEFAULT_RESERVATIONS_FILE);
+    if !has_joined {
+        fs::create_dir_all(&dir)?;
+        fs::write(&marker, "")?;
+    }
+    Ok(match (marker.exists(), has_server) {
+        (false, _) => DefaultReservations::Disabled,
+        (true, false) => DefaultReservations::Agent,
+        (true, true) => DefaultReservations::Server,
+    })
+}
+
 impl Stats for HostStats {
     fn observe(&self) -> Vec<Observation> {
         let mut observations = Vec::new();
@@ -48,13 +68,14 @@ impl Stats for HostStats {
                 observations.push(Observation { signal, scope, available: capacity.saturating_sub(used), capacity });
             }
         };
-        let memory = info::meminfo("MemTotal");
-        add(Signal::MemoryAvailable, Scope::Node, memory.saturating_sub(info::meminfo("MemAvailable")), memory);
+        if let Some((used, total)) = used_and_total_memory(&info::read("/proc/meminfo")) {
+            add(Signal::MemoryAvailable, Scope::Node, used, total);
+        }
         if let Some((tasks, max_tasks)) = info::tasks().zip(info::max_tasks()) {
             add(Signal::PidAvailable, Scope::Node, tasks, max_tasks);
         }
         if let Some(pods) = self.runtime.pods_usage() {
-            add(Signal::MemoryAvailable, Scope::Pods, unreclaimable_bytes(&pods), self.ceiling.memory_bytes);
+            add(Signal::MemoryAvailable, Scope::Pods, pods.unreclaimable_bytes(), self.ceiling.memory_bytes);
             add(Signal::PidAvailable, Scope::Pods, pods.pids, self.runtime.pods_pid_limit().unwrap_or(0));
         }
         if let Ok(file_system) = statvfs(&self.data_dir) {
@@ -71,7 +92,7 @@ impl Stats for HostStats {
 
     fn pod_usage(&self, uid: &str) -> PodUsage {
         let usage = self.runtime.pod_cgroup_usage(uid).unwrap_or_default();
-        PodUsage { memory_bytes: unreclaimable_bytes(&usage), pids: usage.pids, ..PodUsage::default() }
+        PodUsage { memory_bytes: usage.unreclaimable_bytes(), pids: usage.pids, ..PodUsage::default() }
     }
 
     fn set_ceiling(&self) -> io::Result<()> {
@@ -79,8 +100,34 @@ impl Stats for HostStats {
     }
 }
 
-/// The memory that the kernel cannot free by dropping page cache. The kubelet's working set includes active page
-/// cache, so a pod that only reads files can cause evictions there.
-fn unreclaimable_bytes(usage: &Usage) -> u64 {
-    usage.working_set_bytes.saturating_sub(usage.active_file_bytes)
+/// Parses `/proc/meminfo` into bytes. A failed read must give no observation, since 0 available bytes would evict pods.
+fn used_and_total_memory(meminfo: &str) -> Option<(u64, u64)> {
+    let bytes = |key: &str| -> Option<u64> {
+        let value = meminfo.lines().find_map(|line| line.strip_prefix(key))?;
+        Some(value.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
+    };
+    let total = bytes("MemTotal:")?;
+    Some((total.saturating_sub(bytes("MemAvailable:")?), total))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn incomplete_meminfo_gives_no_observation() {
+        assert_eq!(used_and_total_memory("MemTotal:  4 kB\nMemFree: 1 kB\nMemAvailable:  3 kB"), Some((1024, 4096)));
+        assert_eq!(used_and_total_memory("MemTotal:  4 kB"), None);
+        assert_eq!(used_and_total_memory(""), None);
+    }
+
+    #[test]
+    fn only_new_nodes_get_default_reservations() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let start =
+            |has_joined, has_server| default_reservations(dir.path(), has_joined, has_server).expect("writable");
+        assert_eq!(start(true, true), DefaultReservations::Disabled);
+        assert_eq!(start(false, false), DefaultReservations::Agent);
+        assert_eq!(start(true, true), DefaultReservations::Server);
+    }
 }

@@ -42,7 +42,7 @@ pub struct ActivePod {
     pub pod: Arc<Pod>,
     pub usage: PodUsage,
     pub is_evicted: bool,
-    /// Its disk usage is being measured.
+    /// Its disk usage is being measured, or is not known yet.
     pub is_measuring: bool,
     /// When its last container had exited, and its teardown began.
     pub stopped_at: Option<Instant>,
@@ -78,15 +78,19 @@ pub fn is_critical(pod: &Pod) -> bool {
 /// over its request.
 pub fn select<'a>(met: &MetThreshold, pods: &'a [ActivePod]) -> Option<&'a ActivePod> {
     let signal = met.signal;
-    let candidates = pods.iter().filter(|it| !it.is_evicted && !is_critical(&it.pod) && it.used(signal) > 0);
-    if Condition::of(signal) == Condition::Disk {
+    let evictable = pods.iter().filter(|it| !it.is_evicted && !is_critical(&it.pod));
+    if Condition::of(signal) == Condition::Disk && evictable.clone().any(|pod| pod.is_measuring) {
+        return None;
+    }
+    let candidates = evictable.filter(|it| it.used(signal) > 0);
+    if signal != Signal::MemoryAvailable {
         let add = |sum: u64, pod: &ActivePod| sum.saturating_add(pod.used(signal));
         // Removing many files takes long.
         let being_freed = pods.iter().filter(|pod| pod.is_evicted).fold(0, add);
         let shortfall = met.threshold.saturating_sub(met.available).saturating_sub(being_freed);
-        // If all pods together use less, something else fills the disk, as is common on laptops.
+        // If all pods together use less, something else on the host fills the disk or takes the PIDs.
         let can_reclaim = shortfall > 0 && candidates.clone().fold(0, add) >= shortfall;
-        if !can_reclaim || candidates.clone().any(|pod| pod.is_measuring) {
+        if !can_reclaim {
             return None;
         }
     }
@@ -190,10 +194,18 @@ pub(super) mod tests {
             ("being freed", [small(), evicted()], 200, None),
             ("partly being freed", [small(), evicted()], 201, Some("small")),
             ("being measured", [small(), ActivePod { is_measuring: true, ..large() }], 1, None),
+            ("not measured yet", [small(), ActivePod { is_measuring: true, ..pod("new", 0, 0, 0) }], 1, None),
         ] {
             assert_eq!(selected(&met(Signal::NodeFsAvailable, shortfall), &pods).as_deref(), expected, "{case}");
         }
         assert!(select(&met(Signal::MemoryAvailable, 301), &[small(), large()]).is_some());
+    }
+
+    #[test]
+    fn evicts_for_pids_only_if_that_helps() {
+        let pods = [pod("small", 0, 0, 100), ActivePod { is_measuring: true, ..pod("large", 0, 0, 200) }];
+        assert_eq!(selected(&met(Signal::PidAvailable, 300), &pods).as_deref(), Some("large"));
+        assert_eq!(selected(&met(Signal::PidAvailable, 301), &pods), None);
     }
 
     #[test]

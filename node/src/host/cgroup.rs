@@ -147,7 +147,7 @@ impl Cgroups {
     pub fn join(&self, path: &str) {
         for hierarchy in &self.hierarchies {
             // PID 0 stands for the writing process.
-            let joined = self.create(hierarchy, path).and_then(|()| write(&hierarchy.dir(path), "cgroup.procs", "0"));
+            let joined = self.create(hierarchy, path).and_then(|_| write(&hierarchy.dir(path), "cgroup.procs", "0"));
             if let Err(error) = joined {
                 tracing::error!(%error, "failed to join cgroup");
             }

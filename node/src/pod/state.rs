@@ -425,6 +425,8 @@ pub struct PodState {
     /// When to measure disk usage next; `None` while nothing runs or no limit applies.
     pub measure_at: Option<Timestamp>,
     pub measuring: bool,
+    /// A measurement has finished since measurements were last scheduled to start or stop.
+    pub measured: bool,
     /// Set once a storage limit was exceeded, or the pod was picked under node pressure.
     pub eviction: Option<Eviction>,
     /// Invariant: once set it stays, and nothing is started any more.
@@ -554,7 +556,7 @@ impl PodState {
             }
             Action::Resize(_) => self.resize.begin(),
             Action::Teardown | Action::Suspend => self.teardown.begin(),
-            Action::ScheduleMeasurement(at) => self.measure_at = *at,
+            Action::ScheduleMeasurement(at) => (self.measure_at, self.measured) = (*at, false),
             Action::MeasureDiskUsage => self.measuring = true,
             Action::Finish(terminal) => self.terminal = Some(terminal.clone()),
             Action::RecordEvent { .. } => {}

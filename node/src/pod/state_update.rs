@@ -171,6 +171,7 @@ impl PodState {
 
     /// Applies a measurement that took `elapsed`.
     pub(super) fn apply_disk_usage(&mut self, pod: &Pod, usage: &Usage, elapsed: Duration, now: Timestamp) {
+        self.measured = true;
         (self.measuring, self.measure_at) = (false, Some(now + disk_usage::pause_after(elapsed)));
         self.eviction = eviction_message(pod, usage).map(Eviction::immediate).or(self.eviction.take());
     }

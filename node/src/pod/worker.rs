@@ -30,7 +30,7 @@ use super::{
     containers::{PodContainer, pod_containers},
     ephemeral_storage::{self, StoragePaths},
     inputs::{self, Inputs},
-    plan::{Action, ActiveProbe, Plan, plan, probes, termination},
+    plan::{Action, ActiveProbe, Plan, disk_usage, plan, probes, termination},
     probers::Probers,
     restore::{RuntimePod, restore_state},
     sandbox_check,
@@ -411,7 +411,7 @@ impl Worker {
             let plan = plan(&self.pod, &self.state, now);
             if plan.actions.is_empty() {
                 let mut footprint = lock(&self.signals.footprint);
-                (footprint.is_measuring, footprint.is_torn_down) = (self.state.measuring, plan.clean);
+                (footprint.is_measuring, footprint.is_torn_down) = (disk_usage::is_pending(&self.state), plan.clean);
                 footprint.stopped_at = footprint.stopped_at.or_else(|| plan.stopped.then(Instant::now));
                 return plan;
             }

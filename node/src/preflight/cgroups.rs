@@ -51,8 +51,8 @@ fn requirements(is_present: impl Fn(&str) -> bool, boot: &Boot, has_joined: bool
     // Earlier releases ran without the memory controller, and an upgrade must not stop such a node.
     let memory = if has_joined { Necessity::Optional } else { Necessity::Required };
     [
-        ("memory cgroup", "memory", memory, "containers with a memory limit cannot start, and memory is not measured"),
-        ("cpu cgroup", "cpu", Necessity::Optional, "containers with a CPU limit cannot start"),
+        ("memory cgroup", "memory", memory, "memory limits are not enforced, and memory is not measured"),
+        ("cpu cgroup", "cpu", Necessity::Optional, "CPU limits are not enforced"),
         ("pids cgroup", "pids", Necessity::Optional, "the number of a pod's processes cannot be limited"),
     ]
     .map(|(name, controller, necessity, effect)| {

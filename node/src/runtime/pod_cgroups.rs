@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Runtime {
-    /// Limits all pods together, and sets the weights of the QoS classes. On cgroup v1 this fails while the pods use
+    /// Limits all pods together, and sets the weights of the QoS classes. This fails while the pods use
     /// more memory than the ceiling allows.
     pub fn set_pods_ceiling(&self, ceiling: &PodsCeiling) -> io::Result<()> {
         let limited = self.inner.cgroups.set_ceiling(ceiling);
@@ -107,7 +107,7 @@ impl Runtime {
         self.inner.cgroups.container(sandbox, id)
     }
 
-    /// Refuses limits that the host cannot enforce, and applies the settings that the OCI config does not carry.
+    /// Warns of limits that the host cannot enforce, and applies the settings that the OCI config does not carry.
     pub(super) fn prepare_container_cgroup(
         &self,
         id: &ContainerId,
@@ -115,7 +115,10 @@ impl Runtime {
         limits: &Resources,
     ) -> Result<(), Error> {
         let cgroups = &self.inner.cgroups;
-        cgroups.check_limits(limits).map_err(|message| Error::Invalid { subject: id.to_string(), message })?;
+        // Earlier releases ran such containers, and an upgrade must not keep them from restarting.
+        if let Err(message) = cgroups.check_limits(limits) {
+            self.warn_once("container limits", &message);
+        }
         if !limits.hugepages.is_empty() && !self.inner.host_features.cgroups.supports("hugetlb") {
             self.warn_once("huge page limits", "the hugetlb cgroup controller is missing");
         }

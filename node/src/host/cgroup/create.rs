@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
+use std::sync::Once;
 
 use nix::libc::ESRCH;
 
 use super::{Cgroups, Hierarchy, lists, write};
 
-/// The v2 controllers that pods' limits use.
-const CONTROLLERS: [&str; 4] = ["cpu", "memory", "pids", "hugetlb"];
+/// The v2 controllers for pods' limits, and for containers that run containers. `memory` is first because it fails on a
+/// cgroup that has processes, which `cpu` would turn into a threaded one, whose children accept no process.
+const CONTROLLERS: [&str; 6] = ["memory", "cpu", "cpuset", "io", "pids", "hugetlb"];
 /// The cgroup that takes the processes of a cgroup namespace's root. k3s and Docker-in-Docker use the same name.
 const INIT_CGROUP: &str = "init";
 /// A process can fork while it is being moved, so the root is read again. Only a fork bomb outlasts this many rounds.
@@ -19,9 +21,10 @@ const MAX_MOVE_ROUNDS: usize = 100;
 const MAX_CREATE_ATTEMPTS: usize = 3;
 
 impl Cgroups {
-    /// Creates a cgroup and its parents, so that it accepts limits and processes.
-    pub(super) fn create(&self, hierarchy: &Hierarchy, path: &str) -> io::Result<()> {
-        let controllers: Vec<&str> =
+    /// Creates a cgroup and its parents, so that it accepts limits and processes. Returns the controllers that the
+    /// kernel refused to enable.
+    pub(super) fn create(&self, hierarchy: &Hierarchy, path: &str) -> io::Result<Vec<&'static str>> {
+        let controllers: Vec<&'static str> =
             CONTROLLERS.into_iter().filter(|controller| self.is_unified() && self.supports(controller)).collect();
         let mut attempts = 1;
         loop {
@@ -33,18 +36,18 @@ impl Cgroups {
     }
 }
 
-fn create_levels(hierarchy: &Hierarchy, path: &str, controllers: &[&str]) -> io::Result<()> {
+fn create_levels(hierarchy: &Hierarchy, path: &str, controllers: &[&'static str]) -> io::Result<Vec<&'static str>> {
     let mut dir = hierarchy.mount.clone();
+    let mut refused: Vec<&'static str> = Vec::new();
     for part in path.split('/').filter(|part| !part.is_empty()) {
-        if !controllers.iter().all(|controller| lists(&dir.join("cgroup.subtree_control"), controller)) {
+        let mut missing = controllers.to_vec();
+        missing.retain(|name| !refused.contains(name) && !lists(&dir.join("cgroup.subtree_control"), name));
+        if !missing.is_empty() {
             // Only the kernel's root cgroup lacks `cgroup.type`, and only it may have both processes and controllers.
             if dir == hierarchy.mount && dir.join("cgroup.type").exists() {
                 vacate(&dir)?;
             }
-            // One write, which the kernel applies in full or not at all. `+cpu` alone would turn a cgroup that has
-            // processes into a threaded one, whose children accept no process.
-            let changes: Vec<String> = controllers.iter().map(|controller| format!("+{controller}")).collect();
-            write(&dir, "cgroup.subtree_control", &changes.join(" "))?;
+            refused.extend(enable(&missing, |name| write(&dir, "cgroup.subtree_control", &format!("+{name}")))?);
         }
         let parent = dir.clone();
         dir.push(part);
@@ -55,7 +58,26 @@ fn create_levels(hierarchy: &Hierarchy, path: &str, controllers: &[&str]) -> io:
             }
         }
     }
-    Ok(())
+    Ok(refused)
+}
+
+/// Enables controllers one by one, and returns those that the kernel refuses, as it does `cpu` while there are
+/// real-time processes under `CONFIG_RT_GROUP_SCHED`. Fails for `memory`, and if the cgroup is gone.
+fn enable(
+    controllers: &[&'static str],
+    mut enable_one: impl FnMut(&str) -> io::Result<()>,
+) -> io::Result<Vec<&'static str>> {
+    static WARNING: Once = Once::new();
+    let mut refused = Vec::new();
+    for &controller in controllers {
+        let Err(error) = enable_one(controller) else { continue };
+        if controller == "memory" || error.kind() == io::ErrorKind::NotFound {
+            return Err(error);
+        }
+        WARNING.call_once(|| tracing::warn!(%error, "failed to enable a cgroup controller; continuing without it"));
+        refused.push(controller);
+    }
+    Ok(refused)
 }
 
 /// Moves the processes of a cgroup namespace's root, where a container's processes start, into a child.
@@ -94,18 +116,40 @@ fn create_dir(dir: &Path) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::host::cgroup::fake::Tree;
+
+    #[test]
+    fn refused_controller_does_not_stop_the_others() {
+        let mut written = Vec::new();
+        let refused = enable(&CONTROLLERS, |name| {
+            written.push(name.to_owned());
+            if name == "cpu" { Err(io::ErrorKind::InvalidInput.into()) } else { Ok(()) }
+        });
+        assert_eq!(refused.unwrap(), ["cpu"]);
+        assert_eq!(written.join(" "), "memory cpu cpuset io pids hugetlb");
+    }
+
+    #[test]
+    fn skips_limits_of_refused_controllers() {
+        let tree = Tree::v2("cpu");
+        tree.break_file("cgroup.subtree_control");
+        let limits = crate::protocol::Resources { cpu_shares: Some(1024), ..Default::default() };
+        tree.cgroups.apply_limits("/a/b", &limits).unwrap();
+        tree.assert_files(&[("a/cgroup.subtree_control", ""), ("a/b/cpu.weight", "")]);
+    }
 
     #[test]
     fn enables_available_controllers_in_every_parent() {
         let tree = Tree::v2("cpuset cpu io pids");
         tree.write("cgroup.procs", "1\n");
-        tree.write("a/cgroup.subtree_control", "cpuset cpu pids");
+        tree.write("a/cgroup.subtree_control", "cpuset cpu io pids");
         tree.cgroups.unified_dir("/a/b/c").unwrap();
         tree.assert_files(&[
-            ("cgroup.subtree_control", "+cpu +pids"),
-            ("a/cgroup.subtree_control", "cpuset cpu pids"),
-            ("a/b/cgroup.subtree_control", "+cpu +pids"),
+            // The fake keeps only the last write.
+            ("cgroup.subtree_control", "+pids"),
+            ("a/cgroup.subtree_control", "cpuset cpu io pids"),
+            ("a/b/cgroup.subtree_control", "+pids"),
             ("a/b/c/cgroup.subtree_control", ""),
             // The processes of the kernel's root cgroup stay.
             ("init/cgroup.procs", ""),
@@ -122,7 +166,7 @@ mod tests {
         };
         let tree = in_container();
         tree.cgroups.unified_dir("/a").unwrap();
-        tree.assert_files(&[("init/cgroup.procs", "1\n27\n"), ("cgroup.subtree_control", "+cpu +memory +pids")]);
+        tree.assert_files(&[("init/cgroup.procs", "1\n27\n"), ("cgroup.subtree_control", "+pids")]);
 
         let tree = in_container();
         tree.break_file("init/cgroup.procs");
@@ -136,6 +180,6 @@ mod tests {
         let tree = Tree::v2("cpu memory");
         tree.break_file("a/cgroup.subtree_control");
         let error = tree.cgroups.unified_dir("/a/b").unwrap_err().to_string();
-        assert!(error.contains("\"+cpu +memory\"") && error.contains("a/cgroup.subtree_control"), "{error}");
+        assert!(error.contains("\"+memory\"") && error.contains("a/cgroup.subtree_control"), "{error}");
     }
 }

@@ -67,11 +67,14 @@ impl Cgroups {
     }
 
     fn apply(&self, path: &str, settings: &[Setting]) -> io::Result<()> {
-        let (mut result, mut created) = (Ok(()), None);
+        let (mut result, mut created, mut refused) = (Ok(()), None, Vec::new());
         for setting in settings.iter().filter(|setting| self.supports(setting.controller)) {
             let Some(hierarchy) = self.hierarchy_of(setting.controller) else { continue };
             if created.replace(hierarchy) != Some(hierarchy) {
-                self.create(hierarchy, path)?;
+                refused = self.create(hierarchy, path)?;
+            }
+            if refused.contains(&setting.controller) {
+                continue;
             }
             let dir = hierarchy.dir(path);
             if !setting.is_optional || dir.join(&setting.file).exists() {

@@ -14,6 +14,8 @@ pub struct Usage {
     pub working_set_bytes: u64,
     /// The page cache within the working set.
     pub active_file_bytes: u64,
+    /// The kernel's caches of inodes and directory entries within the working set. Only cgroup v2 reports them.
+    pub reclaimable_slab_bytes: u64,
     /// Including inactive file pages.
     pub usage_bytes: u64,
     /// The anonymous and file-backed parts of `usage_bytes`.
@@ -25,6 +27,14 @@ pub struct Usage {
     pub throttled_time: Duration,
     /// Processes and threads.
     pub pids: u64,
+}
+
+impl Usage {
+    /// The memory that the kernel cannot free by dropping caches. The kubelet's working set includes active page
+    /// cache, so a pod that only reads files can cause evictions there.
+    pub fn unreclaimable_bytes(&self) -> u64 {
+        self.working_set_bytes.saturating_sub(self.active_file_bytes).saturating_sub(self.reclaimable_slab_bytes)
+    }
 }
 
 impl Cgroups {
@@ -56,6 +66,7 @@ impl Cgroups {
             cpu: cpu.unwrap_or_default(),
             working_set_bytes: usage_bytes.saturating_sub(inactive_file_bytes),
             active_file_bytes,
+            reclaimable_slab_bytes: stat_value(&memory_stat, "slab_reclaimable").unwrap_or(0),
             usage_bytes,
             rss_bytes,
             cache_bytes,
@@ -94,13 +105,17 @@ mod tests {
         let tree = Tree::v2("cpu memory pids");
         tree.write("a/cpu.stat", "usage_usec 2000\nnr_periods 5\nnr_throttled 3\nthrottled_usec 1000\n");
         tree.write("a/memory.current", "100\n");
-        tree.write("a/memory.stat", "anon 60\nfile_mapped 1\nfile 40\ninactive_file 30\nactive_file 10\n");
+        tree.write(
+            "a/memory.stat",
+            "anon 60\nfile_mapped 1\nfile 40\ninactive_file 30\nactive_file 10\nslab_reclaimable 5\n",
+        );
         tree.write("a/memory.events", "oom 4\noom_kill 2\n");
         tree.write("a/pids.current", "7\n");
         let expected = Usage {
             cpu: Duration::from_millis(2),
             working_set_bytes: 70,
             active_file_bytes: 10,
+            reclaimable_slab_bytes: 5,
             usage_bytes: 100,
             rss_bytes: 60,
             cache_bytes: 40,
@@ -110,6 +125,7 @@ mod tests {
             pids: 7,
         };
         assert_eq!((tree.cgroups.usage("/a"), tree.cgroups.oom_kills("/a")), (Some(expected), 2));
+        assert_eq!(expected.unreclaimable_bytes(), 55);
         assert_eq!(tree.cgroups.usage("/missing"), None);
     }
 

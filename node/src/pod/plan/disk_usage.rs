@@ -20,17 +20,26 @@ const PAUSE_FACTOR: i32 = 20;
 /// Measures a pod while its containers run, if it has a limit or the node has disk pressure. That includes a
 /// terminating pod, since its grace period may be long.
 pub(super) fn schedule(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
-    let is_monitored = (state.disk_pressure || ephemeral_storage::has_limits(pod))
-        && state.terminal.is_none()
-        && state.containers.values().any(ContainerView::running);
+    let is_monitored = (state.disk_pressure || ephemeral_storage::has_limits(pod)) && is_running(state);
     match (is_monitored, state.measure_at) {
         (false, None) => {}
         (false, Some(_)) => plan.actions.push(Action::ScheduleMeasurement(None)),
+        // Eviction waits for this measurement.
+        (true, None) if state.disk_pressure => plan.actions.push(Action::ScheduleMeasurement(Some(now))),
         (true, None) => plan.actions.push(Action::ScheduleMeasurement(Some(now + INTERVAL))),
         (true, Some(_)) if state.measuring => {}
         (true, Some(at)) if at > now => plan.wake_at(at),
         (true, Some(_)) => plan.actions.push(Action::MeasureDiskUsage),
     }
+}
+
+/// Whether eviction for disk pressure must wait for a measurement of the pod.
+pub fn is_pending(state: &PodState) -> bool {
+    state.measuring || (!state.measured && is_running(state))
+}
+
+fn is_running(state: &PodState) -> bool {
+    state.terminal.is_none() && state.containers.values().any(ContainerView::running)
 }
 
 /// Returns the pause after a measurement that took `elapsed`.
@@ -65,7 +74,7 @@ mod tests {
             ("no limit", &unlimited, running(None), Plan::default()),
             ("not started", &limited, PodState::default(), Plan::default()),
             ("started", &limited, running(None), reschedule(Some(110))),
-            ("disk pressure", &unlimited, PodState { disk_pressure: true, ..running(None) }, reschedule(Some(110))),
+            ("disk pressure", &unlimited, PodState { disk_pressure: true, ..running(None) }, reschedule(Some(100))),
             ("disk pressure ended", &unlimited, due(), reschedule(None)),
             ("not due", &limited, running(Some(105)), Plan { wake_time: Some(at(105)), ..Plan::default() }),
             ("due", &limited, due(), act(Action::MeasureDiskUsage)),
@@ -77,6 +86,17 @@ mod tests {
             schedule(pod, &state, at(100), &mut plan);
             assert_eq!(plan, expected, "{case}");
         }
+    }
+
+    #[test]
+    fn running_pod_is_pending_until_measured() {
+        let mut state = PodState::default();
+        assert!(!is_pending(&state));
+        let started_at = Timestamp::UNIX_EPOCH;
+        state.view_mut("c").run_state = ContainerRunState::Running { id: "id".to_owned(), started_at };
+        assert!(is_pending(&state));
+        state.measured = true;
+        assert!(!is_pending(&state));
     }
 
     #[test]

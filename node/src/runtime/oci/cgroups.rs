@@ -20,7 +20,7 @@ pub(super) fn resources(input: &OciInput) -> Value {
 
 fn limits(cgroups: &Cgroups, limits: &Resources) -> Value {
     let mut out = json!({});
-    if let Some(limit) = limits.memory_limit {
+    if let Some(limit) = limits.memory_limit.filter(|_| cgroups.supports("memory")) {
         out["memory"]["limit"] = json!(limit);
         // The limit on memory and swap together.
         if cgroups.has_v1_swap_limit() {
@@ -31,7 +31,7 @@ fn limits(cgroups: &Cgroups, limits: &Resources) -> Value {
     if let Some(shares) = limits.cpu_shares.filter(|_| !cgroups.is_unified() && cgroups.supports("cpu")) {
         out["cpu"]["shares"] = json!(shares);
     }
-    if let Some(quota) = limits.cpu_quota {
+    if let Some(quota) = limits.cpu_quota.filter(|_| cgroups.supports("cpu")) {
         out["cpu"]["quota"] = json!(quota);
         out["cpu"]["period"] = json!(limits.cpu_period.unwrap_or(100_000));
     }

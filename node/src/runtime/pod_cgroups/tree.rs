@@ -95,7 +95,14 @@ impl CgroupTree {
     /// Writes the ceiling. Repeated for each pod, because on cgroup v1 systemd may remove cgroups while they are empty.
     pub fn apply_ceiling(&self) -> io::Result<()> {
         let ceiling = lock(&self.ceiling);
-        let limited = self.cgroups.apply_limits(&self.node, &ceiling);
+        let used = self.cgroups.usage(&self.node).map_or(0, |usage| usage.unreclaimable_bytes());
+        let limited = if ceiling.memory_limit.is_some_and(|limit| used > limit.unsigned_abs()) {
+            // cgroup v2 would kill containers to meet the limit. Eviction lowers the usage, in order of priority.
+            let others = self.cgroups.apply_limits(&self.node, &Resources { memory_limit: None, ..ceiling.clone() });
+            others.and(Err(io::Error::other("the pods use more memory than the reservations leave")))
+        } else {
+            self.cgroups.apply_limits(&self.node, &ceiling)
+        };
         // Weights count only among siblings, and it is the root that competes with the host's services.
         limited.and(self.cgroups.apply_limits(ROOT, &weight(ceiling.cpu_shares)))
     }
@@ -135,8 +142,8 @@ impl CgroupTree {
         for (name, is_set) in [("memory", limits.memory_limit.is_some()), ("cpu", limits.cpu_quota.is_some())] {
             if is_set && !self.cgroups.supports(name) {
                 return Err(format!(
-                    "resources.limits.{name} cannot be enforced, because the node lacks the {name} cgroup controller: \
-                     run `minik8s check` on the node, or remove the limit"
+                    "resources.limits.{name} is not enforced, because the node lacks the {name} cgroup controller: \
+                     run `minik8s check` on the node"
                 ));
             }
         }
@@ -165,7 +172,6 @@ impl CgroupTree {
         containers: &[(ContainerId, Resources)],
         pod: &Resources,
     ) -> io::Result<()> {
-        containers.iter().try_for_each(|(_, limits)| self.check_limits(limits)).map_err(io::Error::other)?;
         let pod_cgroup = self.pod(sandbox);
         // A child cgroup cannot exceed its parent, so set the pod's limits both before (for growth) and after (for
         // shrinking).
@@ -254,8 +260,9 @@ mod tests {
             ("minik8s/n-1/pids.max", "3000"),
             ("minik8s/n-1/hugetlb.2MB.max", "8388608"),
             ("minik8s/n-1/hugetlb.1GB.max", "0"),
-            // While this cgroup has them enabled, the kernel refuses to disable them in the root.
-            ("minik8s/cgroup.subtree_control", "+cpu +memory +pids +hugetlb"),
+            // While this cgroup has them enabled, the kernel refuses to disable them in the root. The fake keeps
+            // only the last write.
+            ("minik8s/cgroup.subtree_control", "+hugetlb"),
         ];
         node.set_ceiling(&ceiling).unwrap();
         host.assert_files(&expected);
@@ -266,6 +273,19 @@ mod tests {
         node.set_ceiling(&PodsCeiling { pids: Some(3900), ..ceiling }).unwrap();
         host.assert_files(&[("minik8s/n-1/pids.max", "3900")]);
         assert_eq!(node.pid_limit(), Some(3900));
+    }
+
+    #[test]
+    fn memory_ceiling_waits_until_usage_is_below_it() {
+        let host = Tree::v2("memory pids");
+        let node = node(&host, CgroupSettings::default());
+        let ceiling = PodsCeiling { memory_bytes: 4096, milli_cpu: 2000, pids: None, hugepages: Default::default() };
+        host.write("minik8s/n-1/memory.current", "8192");
+        assert!(node.set_ceiling(&ceiling).is_err());
+        host.assert_files(&[("minik8s/n-1/memory.max", ""), ("minik8s/n-1/pids.max", "3000")]);
+        host.write("minik8s/n-1/memory.stat", "inactive_file 4096");
+        node.set_ceiling(&ceiling).unwrap();
+        host.assert_files(&[("minik8s/n-1/memory.max", "4096")]);
     }
 
     #[test]
@@ -328,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_limit_without_its_controller() {
+    fn reports_and_skips_limit_without_its_controller() {
         let memory = Resources { memory_limit: Some(16 << 20), ..Resources::default() };
         let cpu = Resources { cpu_quota: Some(50_000), ..Resources::default() };
         for (controllers, refused, accepted, field) in
@@ -339,7 +359,7 @@ mod tests {
             assert!(node.check_limits(refused).is_err_and(|error| error.starts_with(field)), "{field}");
             assert_eq!((node.check_limits(accepted), node.check_limits(&weight(Some(2)))), (Ok(()), Ok(())));
             let resized = node.resize(&pod("u", Qos::Burstable, 2), &[(container_id(), refused.clone())], refused);
-            assert!(resized.is_err_and(|error| error.to_string().starts_with(field)), "{field}");
+            assert!(resized.is_ok(), "{field}");
         }
     }
 }
