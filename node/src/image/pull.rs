@@ -60,7 +60,11 @@ async fn pull(
 ) -> Result<Image, ImageError> {
     let endpoints = store.inner.registries.current().endpoints(reference);
     let mut errors = Vec::new();
+    let mut hosts_without_tls: Vec<&str> = Vec::new();
     for endpoint in &endpoints {
+        if !endpoint.is_allowed(&hosts_without_tls) {
+            continue;
+        }
         // Send a pull secret only to its own registry, never to a mirror.
         let secret = secret.filter(|_| endpoint.host == reference.registry_host());
         let auth = secret.map(|secret| &secret.auth).or(endpoint.auth.as_ref());
@@ -72,7 +76,10 @@ async fn pull(
         match result {
             // The attempt without TLS has the real cause.
             Err(ImageError::Pull { message, .. })
-                if !endpoint.plain_http && is_also_plain && message.ends_with(NOT_TLS) => {}
+                if !endpoint.plain_http && is_also_plain && message.ends_with(NOT_TLS) =>
+            {
+                hosts_without_tls.push(&endpoint.host);
+            }
             Ok(_) | Err(ImageError::Store { .. }) => return result,
             Err(error) => errors.push(error),
         }

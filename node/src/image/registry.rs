@@ -170,7 +170,7 @@ impl Registry {
         Ok(Blob { registry: self, path, response, stall, size, received: 0, resumed_at: 0, retries: 0, skip: 0 })
     }
 
-    /// Sends a request, and again with credentials if challenged.
+    /// Sends a request, and again if challenged. Only the registry's own challenge is answered with credentials.
     async fn request(
         &self,
         method: Method,
@@ -182,20 +182,26 @@ impl Registry {
             url.query_pairs_mut().append_pair("ns", namespace);
         }
         let mut challenged = false;
+        let mut authorization = lock(&self.authorization).clone();
         loop {
             let mut request = self.http.request(method.clone(), url.clone());
             if let Some((name, value)) = &header {
                 request = request.header(name, *value);
             }
-            let authorization = lock(&self.authorization).clone();
-            if let Some(authorization) = authorization {
-                request = request.header(AUTHORIZATION, authorization);
+            if let Some(authorization) = &authorization {
+                request = request.header(AUTHORIZATION, authorization.as_str());
             }
             let response = self.send(request).await.map_err(RegistryError::Other)?;
             if response.status() == StatusCode::UNAUTHORIZED && !challenged {
                 challenged = true;
-                let token = self.authorize(response.headers()).await?;
-                *lock(&self.authorization) = token;
+                if response.url().origin() == self.base.origin() {
+                    authorization = self.authorize(response.headers(), self.auth.as_ref()).await?;
+                    lock(&self.authorization).clone_from(&authorization);
+                } else {
+                    authorization = self.authorize(response.headers(), None).await?;
+                    // A redirect to another origin drops the Authorization header, so go there directly.
+                    url = response.url().clone();
+                }
                 continue;
             }
             return if response.status().is_success() { Ok(response) } else { Err(self.error(response).await) };
@@ -203,9 +209,9 @@ impl Registry {
     }
 
     /// Returns the Authorization header for a challenge, or `None` without suitable credentials.
-    async fn authorize(&self, headers: &HeaderMap) -> Result<Option<String>, RegistryError> {
+    async fn authorize(&self, headers: &HeaderMap, auth: Option<&Auth>) -> Result<Option<String>, RegistryError> {
         let challenges = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|v| v.to_str().ok());
-        let basic = match &self.auth {
+        let basic = match auth {
             Some(Auth::Basic { username, password }) => Some((username, password)),
             Some(Auth::Bearer(_) | Auth::Identity(_)) | None => None,
         };
@@ -221,7 +227,7 @@ impl Registry {
                 if let Some(service) = service {
                     url.query_pairs_mut().append_pair("service", &service);
                 }
-                if let Some(Auth::Identity(token)) = &self.auth {
+                if let Some(Auth::Identity(token)) = auth {
                     return self.token(self.exchange(&url, token), &url).await.map(Some);
                 }
                 let mut request = self.http.get(url.clone());

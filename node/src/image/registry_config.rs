@@ -83,6 +83,8 @@ pub struct Endpoint {
     /// `host` or `host:port`.
     pub host: String,
     pub plain_http: bool,
+    /// Whether this is the HTTP fallback of an HTTPS endpoint.
+    pub is_http_fallback: bool,
     /// The path that precedes repositories, usually `/v2`.
     pub api_root: String,
     /// The repository there, after rewrites.
@@ -98,6 +100,12 @@ impl Endpoint {
     pub fn url(&self) -> String {
         let scheme = if self.plain_http { "http" } else { "https" };
         format!("{scheme}://{}{}/{}/", self.host, self.api_root, self.repository)
+    }
+
+    /// Returns whether to try this endpoint, given the hosts that have answered a TLS handshake in plain HTTP. After
+    /// any other failure, such as a bad certificate, a fallback would expose the credentials.
+    pub fn is_allowed(&self, hosts_without_tls: &[&str]) -> bool {
+        !self.is_http_fallback || hosts_without_tls.contains(&self.host.as_str())
     }
 }
 
@@ -178,19 +186,20 @@ impl Registries {
             ..Endpoint::default()
         };
         let mut out = Vec::new();
-        for plain_http in schemes {
+        for &plain_http in &schemes {
+            let is_http_fallback = plain_http && !schemes[0];
             for (api_root, repository) in paths.clone() {
-                out.push(Endpoint { plain_http, api_root, repository, ..template.clone() });
+                out.push(Endpoint { plain_http, is_http_fallback, api_root, repository, ..template.clone() });
             }
         }
         out
     }
 
-    /// Returns the registry itself. It never gets the credentials of `*`, since any pod can name any host.
+    /// Returns the registry itself. It gets only the `ca_file` of `*`, since any pod can name any host.
     fn default_endpoints(&self, image: &Reference) -> Vec<Endpoint> {
         let host = image.registry_host();
-        let wildcard_tls = || self.tls(WILDCARD).filter(|_| !self.mirrors.contains_key(&image.registry));
-        let tls = self.tls(host).or_else(wildcard_tls).unwrap_or_default();
+        let wildcard = self.tls(WILDCARD).filter(|_| !self.mirrors.contains_key(&image.registry));
+        let tls = self.tls(host).unwrap_or(Tls { ca_file: wildcard.and_then(|tls| tls.ca_file), ..Tls::default() });
         // A loopback registry may use either scheme, as in containerd.
         let schemes = match split_port(host) {
             _ if !is_loopback(host) => vec![false],
@@ -207,7 +216,12 @@ impl Registries {
             tls,
             ..Endpoint::default()
         };
-        schemes.into_iter().map(|plain_http| Endpoint { plain_http, ..template.clone() }).collect()
+        let with_scheme = |&plain_http: &bool| Endpoint {
+            plain_http,
+            is_http_fallback: plain_http && !schemes[0],
+            ..template.clone()
+        };
+        schemes.iter().map(with_scheme).collect()
     }
 
     /// Returns `None` only if `configs` has no entry for the host.
@@ -356,7 +370,7 @@ configs:
         let endpoints = Registries::parse(text).unwrap().endpoints(&image("quay.io/a/b"));
         assert_eq!((endpoints[0].auth.clone(), endpoints[0].tls.insecure_skip_verify), (basic("a"), true));
         let rest = (endpoints[1].auth.clone(), endpoints[1].tls.insecure_skip_verify);
-        assert_eq!(rest, (None, true), "quay.io gets the wildcard's TLS settings, but not its credentials");
+        assert_eq!(rest, (None, false), "quay.io is verified, and does not get the wildcard's credentials");
         let text = "{mirrors: {'https://r:5000': {endpoint: ['https://m/v2']}}, configs: {'https://r:5000/': {auth: {username: u, password: p}, tls: {insecure_skip_verify: true}}}}";
         let endpoints = Registries::parse(text).unwrap().endpoints(&image("r:5000/a"));
         assert_eq!(endpoints.iter().map(|it| it.host.as_str()).collect::<Vec<_>>(), ["m", "r:5000"]);
@@ -403,12 +417,33 @@ configs:
     }
 
     #[test]
-    fn wildcard_tls_applies_to_registries_without_an_entry() {
+    fn http_fallback_is_allowed_only_for_a_host_without_tls() {
+        for (endpoints, name, expected) in [
+            ("", "localhost:5443/a", &[true, false][..]),
+            ("", "localhost:5000/a", &[true]),
+            ("'localhost:5443'", "r.io/a", &[true, false, true]),
+            ("'localhost:5000'", "r.io/a", &[true, true, true]),
+            ("'https://localhost:5443', 'http://localhost:5443'", "r.io/a", &[true, true, true]),
+        ] {
+            let text = format!(
+                "mirrors: {{r.io: {{endpoint: [{endpoints}]}}}}\nconfigs: {{'localhost:5443': {{tls: {{ca_file: /ca}}}}}}"
+            );
+            let found = Registries::parse(&text).unwrap().endpoints(&image(name));
+            let allowed: Vec<bool> = found.iter().map(|it| it.is_allowed(&["localhost:1"])).collect();
+            assert_eq!(allowed, expected, "{endpoints} {name}");
+            assert!(found.iter().all(|it| it.is_allowed(&["localhost:5443"])), "{endpoints} {name}");
+        }
+    }
+
+    #[test]
+    fn registries_without_an_entry_get_only_the_wildcard_ca_file() {
         let text = "mirrors: {b.io: {endpoint: [m.io]}}\n\
-                    configs:\n  docker.io:\n  '*': {tls: {insecure_skip_verify: true}}";
+                    configs:\n  docker.io:\n  \
+                    '*': {tls: {ca_file: /ca, cert_file: /crt, key_file: /key, insecure_skip_verify: true}}";
         let file = Registries::parse(text).unwrap();
-        for (name, expected) in [("a.io/x", true), ("b.io/x", false), ("nginx", false)] {
-            assert_eq!(file.endpoints(&image(name)).pop().unwrap().tls.insecure_skip_verify, expected, "{name}");
+        for (name, ca_file) in [("a.io/x", Some("/ca")), ("b.io/x", None), ("nginx", None)] {
+            let expected = Tls { ca_file: ca_file.map(PathBuf::from), ..Tls::default() };
+            assert_eq!(file.endpoints(&image(name)).pop().unwrap().tls, expected, "{name}");
         }
     }
 

@@ -178,6 +178,21 @@ async fn exchanges_identity_token_for_access_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn challenge_from_another_origin_gets_an_anonymous_token() {
+    // An identity token would be exchanged with a POST.
+    let (token_host, _) =
+        fake_registry(|line| (response(if line.starts_with("GET ") { 200 } else { 403 }, "", r#"{"token": "t"}"#), 0))
+            .await;
+    let challenge = format!("www-authenticate: Bearer realm=\"http://{token_host}/t\"\r\n");
+    let (other, _) = scripted(vec![response(401, &challenge, ""), response(200, "", "abc")]).await;
+    let (host, requests) = scripted(vec![response(307, &format!("location: http://{other}/\r\n"), "")]).await;
+    let registry = Registry { auth: Some(Auth::Identity("refresh".to_owned())), ..registry(&host) };
+    assert_eq!(registry.manifest("x").await.unwrap(), b"abc");
+    assert_eq!(requests.load(Ordering::SeqCst), 1);
+    assert!(lock(&registry.authorization).is_none(), "the token is not for the registry");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn denial_mentions_credentials() {
     let challenge = "HTTP/1.1 401 No\r\nwww-authenticate: Basic realm=\"r\"\r\ncontent-length: 0\r\n";
     let (host, _) = fake_registry(move |_| (format!("{challenge}{CLOSE}"), 0)).await;
