@@ -27,7 +27,7 @@ const MAX_PEERS: usize = 16;
 
 /// Exponential backoff after a failed probe.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
+pub const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 /// After this many consecutive failures (11 s or more), a running peer has had time to install its return route.
 const FAILURE_THRESHOLD: u32 = 4;
@@ -45,6 +45,8 @@ pub enum Fallback {
     Request,
     /// The tunnel does not work either.
     Withdraw,
+    /// The direct route works, so a pending request is obsolete. A peer of an earlier release never accepts one.
+    Cancel,
 }
 
 /// Another node's pod CIDR in one IP family, and the route to it.
@@ -160,7 +162,8 @@ impl Target {
     /// this peer has failed too.
     pub fn fallback(&self, result: ProbeResult, failures: u32, withdrawals: u32) -> Option<Fallback> {
         let threshold = match result {
-            ProbeResult::Reached | ProbeResult::TooLarge(_) => return None,
+            ProbeResult::Reached => return (self.route == RouteKind::Direct).then_some(Fallback::Cancel),
+            ProbeResult::TooLarge(_) => return None,
             ProbeResult::Blocked => FAILURE_THRESHOLD,
             ProbeResult::Unresponsive => UNRESPONSIVE_PEER_THRESHOLD,
         };
@@ -266,6 +269,7 @@ mod tests {
     fn blocked_direct_route_falls_back_with_backoff() {
         let [direct, tunneled] = &targets_of_a()[..] else { panic!("two targets") };
         for (target, result, failures, withdrawals, expected) in [
+            (direct, ProbeResult::Reached, 0, 0, Some(Fallback::Cancel)),
             (direct, ProbeResult::Blocked, 3, 0, None),
             (direct, ProbeResult::Blocked, 4, 0, Some(Fallback::Request)),
             (direct, ProbeResult::Unresponsive, 7, 0, None),

@@ -90,6 +90,11 @@ impl Prober<'_> {
                     withdrawals.remove(&ip);
                 }
                 let fallback = target.fallback(result, failures, withdrawals.get(&ip).copied().unwrap_or_default());
+                let fallback = fallback.filter(|it| *it != Fallback::Cancel || self.is_request_pending(target));
+                if fallback == Some(Fallback::Cancel) {
+                    // Probe again, in case the update fails.
+                    state.due = Some(Instant::now() + plan::MAX_BACKOFF);
+                }
                 fallbacks.extend(fallback.map(|fallback| (ip, fallback)));
                 let last_reported =
                     reported.entry((target.node.clone(), Family::of(target.peer.ip))).or_insert(ProbeResult::Reached);
@@ -116,8 +121,19 @@ impl Prober<'_> {
         }
     }
 
+    /// Returns whether this node has asked for VXLAN to the peer, without agreement so far. A tunnel that was agreed
+    /// during a probe of the direct route may have carried that probe.
+    fn is_request_pending(&self, target: &Target) -> bool {
+        let (Some(local_node), Some(node)) = (self.nodes.get("", self.node_name), self.nodes.get("", &target.node))
+        else {
+            return false;
+        };
+        let ip = target.peer.ip;
+        vxlan::has_requested(&local_node, ip) && !vxlan::is_agreed(&local_node, &node, Family::of(ip))
+    }
+
     /// Updates the peers for which this node asks for VXLAN, and returns those that it has withdrawn. After an error,
-    /// the next failed probe leads here again.
+    /// the next probe leads here again.
     async fn publish(&self, fallbacks: Vec<(IpAddr, Fallback)>) -> Vec<IpAddr> {
         let Some(local_node) = self.nodes.get("", self.node_name).filter(|_| !fallbacks.is_empty()) else {
             return Vec::new();
@@ -133,6 +149,7 @@ impl Prober<'_> {
             match fallback {
                 Fallback::Request => _ = peers.insert(ip),
                 Fallback::Withdraw => withdrawn.extend(peers.take(&ip)),
+                Fallback::Cancel => _ = peers.remove(&ip),
             }
         }
         let value = vxlan::format_peers(&peers);
