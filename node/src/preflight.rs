@@ -194,14 +194,17 @@ fn check_forwarding(path: &str) -> Result<(), String> {
         Ok(_) => Ok(()),
         Err(_) if is_enabled => Ok(()),
         Err(error) => Err(format!(
-            "{path} is 0 and cannot be written ({error}): set it to 1 outside, or run a container --privileged"
+            "{path} is 0 and cannot be written ({error}): set it to 1 outside, or run minik8s in a privileged \
+             container"
         )),
     }
 }
 
 fn kernel_requirement(feature: KernelFeature, result: netdata::Result<()>) -> Requirement {
     let (name, necessity, help) = match feature {
-        KernelFeature::Namespace => ("network namespaces", Necessity::Required, "in a container, run it --privileged"),
+        KernelFeature::Namespace => {
+            ("network namespaces", Necessity::Required, "run minik8s in a privileged container")
+        }
         KernelFeature::Interfaces => {
             ("bridge and veth", Necessity::Required, "the kernel needs CONFIG_BRIDGE and CONFIG_VETH, as Debian's has")
         }

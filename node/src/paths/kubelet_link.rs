@@ -17,7 +17,7 @@ const TARGET_SUFFIX: &str = "agent/kubelet";
 /// What is at the link's path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Owner {
-    Nobody,
+    Absent,
     ThisNode,
     /// A link to a data directory that has been deleted.
     RemovedNode,
@@ -27,7 +27,7 @@ enum Owner {
 
 fn owner(link: &Path, node_dir: &Path) -> Owner {
     match (fs::read_link(link), link.canonicalize()) {
-        (Err(error), _) if error.kind() == io::ErrorKind::NotFound => Owner::Nobody,
+        (Err(error), _) if error.kind() == io::ErrorKind::NotFound => Owner::Absent,
         (Ok(_), Ok(target)) if node_dir.canonicalize().is_ok_and(|dir| dir == target) => Owner::ThisNode,
         (Ok(target), Err(error)) if error.kind() == io::ErrorKind::NotFound && target.ends_with(TARGET_SUFFIX) => {
             Owner::RemovedNode
@@ -55,7 +55,7 @@ pub fn create(link: &Path, node_dir: &Path) -> Result<(), String> {
         symlink(relative_path(&parent, &node_dir.canonicalize()?), link)
     };
     let result = match owner(link, node_dir) {
-        Owner::Nobody => make(),
+        Owner::Absent => make(),
         Owner::RemovedNode => fs::remove_file(link).and_then(|()| make()),
         Owner::ThisNode | Owner::Other => Ok(()),
     };

@@ -36,7 +36,8 @@ pub fn check_writable() -> Result<(), String> {
         None => !is_read_only(Path::new("/sys/fs/cgroup")),
     });
     is_writable.then_some(()).ok_or_else(|| {
-        "/sys/fs/cgroup is mounted read-only, so no container can start: run a container --privileged".to_owned()
+        "/sys/fs/cgroup is mounted read-only, so no container can start: run minik8s in a privileged container"
+            .to_owned()
     })
 }
 

@@ -46,19 +46,16 @@ fn requirements(listeners: &[Listener], kubelet_address: Option<SocketAddr>) -> 
         })
     };
     let kubelet_port = kubelet_address.map_or(server::PORT, |address| address.port());
-    let row = |name, necessity, state| Requirement { name, necessity, state };
+    // All are optional: `check` does not know the flags of the next start, and a listener may be minik8s itself under
+    // another name.
+    let row = |name, state| Requirement { name, necessity: Necessity::Optional, state };
     vec![
-        row("kubelet port", Necessity::Required, state(&[kubelet_port], false, "stop it, or set --kubelet-port")),
+        row("kubelet port", state(&[kubelet_port], false, "stop it, or set --kubelet-port")),
         row(
             "API server port",
-            Necessity::Optional,
             state(&[API_ADDRESS.port()], true, "to run a server on this machine, stop it or set --bind"),
         ),
-        row(
-            "ingress ports",
-            Necessity::Optional,
-            state(&INGRESS_PORTS, false, "this node serves no Ingress on that port until it is stopped"),
-        ),
+        row("ingress ports", state(&INGRESS_PORTS, false, "stop that program to serve Ingresses on this node")),
     ]
 }
 
@@ -127,6 +124,7 @@ mod tests {
             let listener =
                 Listener { address: address.parse().expect("an address"), program: Some(program.to_owned()) };
             let rows = requirements(&[listener], kubelet.map(|it: &str| it.parse().expect("an address")));
+            assert!(rows.iter().all(|row| matches!(row.necessity, Necessity::Optional)));
             let found = rows.into_iter().find_map(|row| Some(format!("{}: {}", row.name, row.state.err()?)));
             assert_eq!(found.is_some(), expected.is_some(), "{address}: {found:?}");
             assert!(found.unwrap_or_default().starts_with(expected.unwrap_or_default()), "{address}");
