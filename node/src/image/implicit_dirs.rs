@@ -24,8 +24,9 @@ struct StackedLayer {
 }
 
 impl ImageStore {
-    /// Returns the layer digests plus that of the potential fix-up layer.
-    pub(super) fn digests_with_fixup(&self, layers: &[Layer]) -> Vec<String> {
+    /// Returns the digests that a pull or import must protect from garbage collection: those of `layers`, and that of
+    /// the fix-up layer, which [`Self::layers_to_mount`] may create.
+    pub(super) fn digests_to_pin(&self, layers: &[Layer]) -> Vec<String> {
         layers.iter().map(|l| l.digest.clone()).chain([fixup_digest(layers)]).collect()
     }
 
@@ -65,7 +66,7 @@ impl ImageStore {
     /// Returns the layers that must be fetched again to learn their implicit directories. An earlier minik8s
     /// release unpacked them without recording those, and one of their directories looks implicit and shadows a lower
     /// one.
-    pub(super) fn ambiguous_layers(&self, layers: &[Layer]) -> Result<Vec<Layer>, ImageError> {
+    pub(super) fn layers_to_refetch(&self, layers: &[Layer]) -> Result<Vec<Layer>, ImageError> {
         let (mut stack, mut lacks_record) = (Vec::new(), Vec::new());
         for layer in layers {
             let (dir, implicit_dirs) = (self.layer_dir(&layer.digest), self.read_implicit_dirs(&layer.digest)?);
@@ -73,10 +74,10 @@ impl ImageStore {
             let implicit_dirs = implicit_dirs.unwrap_or_else(|| dirs_with_default_metadata(&dir));
             stack.push(StackedLayer { implicit_dirs, dir });
         }
-        let is_ambiguous = |index: &usize| {
+        let needs_refetch = |index: &usize| {
             lacks_record[*index] && stack[*index].implicit_dirs.iter().any(|path| shadows(&stack, path))
         };
-        Ok((0..layers.len()).filter(is_ambiguous).map(|index| layers[index].clone()).collect())
+        Ok((0..layers.len()).filter(needs_refetch).map(|index| layers[index].clone()).collect())
     }
 
     /// Records a layer's implicit directories. Call before the layer is renamed into place.
@@ -248,7 +249,7 @@ mod tests {
         );
         let layers = [base, middle, top];
         let mounted = store.layers_to_mount("x", &layers).unwrap();
-        assert_eq!(mounted, store.digests_with_fixup(&layers));
+        assert_eq!(mounted, store.digests_to_pin(&layers));
         assert_eq!(store.layers_to_mount("x", &layers).unwrap(), mounted, "the fix-up layer is reused");
         let fixup_dir = store.layer_dir(&mounted[3]);
         let metadata =
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn refetches_only_ambiguous_legacy_layers() {
+    fn refetches_only_unrecorded_layers_that_may_shadow_a_directory() {
         let tmp = tempfile::tempdir().unwrap();
         let store = ImageStore::open(tmp.path(), Registries::default()).unwrap();
         let make = || {
@@ -275,14 +276,14 @@ mod tests {
         };
         let layers = make();
         let names = |layers: Vec<Layer>| layers.into_iter().map(|l| l.digest).collect::<Vec<_>>();
-        assert_eq!(names(store.ambiguous_layers(&layers).unwrap()), [""; 0]);
+        assert_eq!(names(store.layers_to_refetch(&layers).unwrap()), [""; 0]);
         // Delete the records of implicit directories, as if an earlier release had unpacked the layers.
         fs::remove_dir_all(store.root().join("implied")).unwrap();
-        assert_eq!(names(store.ambiguous_layers(&layers).unwrap()), [layers[2].digest.as_str()]);
+        assert_eq!(names(store.layers_to_refetch(&layers).unwrap()), [layers[2].digest.as_str()]);
         assert_eq!(store.layers_to_mount("x", &layers).unwrap().len(), 3, "no fix-up layer without a record");
         // Installing the layers again writes the records.
         make();
-        assert_eq!(names(store.ambiguous_layers(&layers).unwrap()), [""; 0]);
+        assert_eq!(names(store.layers_to_refetch(&layers).unwrap()), [""; 0]);
         assert_eq!(store.layers_to_mount("x", &layers).unwrap().len(), 4);
     }
 }

@@ -146,7 +146,10 @@ impl Import<'_> {
     /// Unpacks the image of an OCI descriptor, following nested indexes.
     fn stage_oci_image(&self, descriptor: &Descriptor, depth: usize) -> Result<StagedImage, ImageError> {
         if depth > MAX_INDEX_DEPTH {
-            return Err(import_error(self.name, "its indexes are nested too deeply".to_owned()));
+            return Err(import_error(
+                self.name,
+                format!("its indexes are nested more than {MAX_INDEX_DEPTH} levels deep"),
+            ));
         }
         let bytes = self.blob(descriptor)?;
         let manifest = Manifest::parse(&bytes).map_err(|m| import_error(self.name, m))?;
@@ -177,7 +180,7 @@ impl Import<'_> {
 
     fn pin(&self, layers: &[Layer]) -> Result<LayerPin, ImageError> {
         let mut pin = self.store.pin()?;
-        pin.add_layers(self.store, self.store.digests_with_fixup(layers))?;
+        pin.add_layers(self.store, self.store.digests_to_pin(layers))?;
         Ok(pin)
     }
 

@@ -166,7 +166,7 @@ impl<'a> EndpointPull<'a> {
         };
         let layers = layers.map_err(|m| self.pull_error(m))?;
         let mut pin = store.pin()?;
-        pin.add_layers(store, store.digests_with_fixup(&layers))?;
+        pin.add_layers(store, store.digests_to_pin(&layers))?;
         let size = total_size(layers.iter());
         self.counter.total.store(size, Ordering::Relaxed);
         let budget = Arc::new(Budget::of_image(size, store.root()));
@@ -178,15 +178,17 @@ impl<'a> EndpointPull<'a> {
         let budget = &budget;
         let fetches = layers.clone().into_iter().map(|layer| async move { self.ensure_layer(&layer, budget).await });
         stream::iter(fetches).buffer_unordered(CONCURRENT_LAYERS).try_collect::<Vec<()>>().await?;
-        let ambiguous = {
+        // A layer's archive may omit a parent directory, whose owner and mode must then come from a lower layer (see
+        // `implicit_dirs`). Only the archive shows which directories it omits, and it is not kept. So a layer that was
+        // installed without a record of them is fetched again if one may hide a lower layer's directory.
+        let layers_to_refetch = {
             let (store, layers) = (store.clone(), layers.clone());
-            run_blocking(move || store.ambiguous_layers(&layers)).await?
+            run_blocking(move || store.layers_to_refetch(&layers)).await?
         };
-        for layer in ambiguous {
+        for layer in layers_to_refetch {
             let tmp = TempEntry(store.tmp_path("blob"));
             if let Err(error) = self.fetch(&layer, &tmp.0, budget).await {
-                // Not fatal: the layer is already installed, and was fetched again only to record its implicit
-                // directories.
+                // Not fatal: the layer is already installed.
                 tracing::warn!(%error, "modes of some of the image's directories may be wrong");
             }
         }
@@ -216,7 +218,7 @@ impl<'a> EndpointPull<'a> {
         let mut documents = vec![(digest, bytes)];
         while manifest.config.is_none() {
             if documents.len() > MAX_INDEX_DEPTH {
-                return Err(self.pull_error("its indexes are nested too deeply".to_owned()));
+                return Err(self.pull_error(format!("its indexes are nested more than {MAX_INDEX_DEPTH} levels deep")));
             }
             let chosen = manifest.select_for_host().map_err(|m| self.pull_error(m))?.digest.clone();
             let (bytes, _) = self.fetch_manifest(&chosen, Some(&chosen)).await?;
@@ -238,7 +240,9 @@ impl<'a> EndpointPull<'a> {
 
     async fn fetch_document(&self, descriptor: &Descriptor) -> Result<Vec<u8>, ImageError> {
         if descriptor.size > MAX_DOCUMENT_BYTES {
-            return Err(self.pull_error(format!("its configuration is {} bytes long", descriptor.size)));
+            let size = descriptor.size;
+            let message = format!("its configuration is {size} bytes long; the limit is {MAX_DOCUMENT_BYTES} bytes");
+            return Err(self.pull_error(message));
         }
         let mut bytes = Vec::new();
         let actual_digest = self.download_blob(&descriptor.digest, descriptor.size, &mut bytes, |_| Ok(())).await?;
