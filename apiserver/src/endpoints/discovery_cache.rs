@@ -48,10 +48,10 @@ impl Document {
     pub fn respond(&self, content_type: &'static str, headers: &HeaderMap) -> Result<Response<Body>, Status> {
         let header_contains =
             |name, expected: &str| header_text(headers, name).split(',').any(|value| value.trim() == expected);
-        let is_gzipped = self.encoding == BodyEncoding::Gzipped && header_contains(header::ACCEPT_ENCODING, "gzip");
+        let send_gzipped = self.encoding == BodyEncoding::Gzipped && header_contains(header::ACCEPT_ENCODING, "gzip");
         let (code, body) = match self.encoding {
             _ if header_contains(header::IF_NONE_MATCH, &self.etag) => (StatusCode::NOT_MODIFIED, Bytes::new()),
-            BodyEncoding::Gzipped if !is_gzipped => {
+            BodyEncoding::Gzipped if !send_gzipped => {
                 let unpacked = openapi::gunzip(&self.body).map_err(Status::internal)?;
                 (StatusCode::OK, unpacked.into())
             }
@@ -63,7 +63,7 @@ impl Document {
             response_headers.insert(header::ETAG, etag);
         }
         response_headers.insert(header::VARY, HeaderValue::from_static("Accept, Accept-Encoding"));
-        if is_gzipped && code == StatusCode::OK {
+        if send_gzipped && code == StatusCode::OK {
             response_headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         }
         Ok(response)

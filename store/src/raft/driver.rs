@@ -431,7 +431,7 @@ impl Driver {
             }
             sent_snapshot = true;
             // Raft pauses replication to the member until the snapshot's outcome is reported.
-            match self.node.store().offered(message.get_snapshot().get_metadata().index) {
+            match self.node.store().outgoing_snapshot(message.get_snapshot().get_metadata().index) {
                 Some(image) => {
                     self.transport.send_snapshot(OutgoingSnapshot::new(message, image, self.inbox.clone()));
                 }
@@ -439,7 +439,7 @@ impl Driver {
             }
         }
         if sent_snapshot {
-            self.node.mut_store().clear_offered();
+            self.node.mut_store().clear_outgoing_snapshots();
         }
     }
 

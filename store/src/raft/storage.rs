@@ -18,8 +18,8 @@ use crate::{
     shared::Shared,
 };
 
-/// Limits the images held for outgoing snapshots. Raft sends a snapshot right after requesting it.
-const MAX_OFFERED_SNAPSHOTS: usize = 2;
+/// Limits the outgoing snapshots whose data is held. Raft sends a snapshot right after requesting it.
+const MAX_OUTGOING_SNAPSHOTS: usize = 2;
 
 pub struct RaftStorage {
     pub hard_state: HardState,
@@ -31,8 +31,8 @@ pub struct RaftStorage {
     /// The size of `entries`.
     bytes: usize,
     shared: Arc<Shared>,
-    /// The images of outgoing snapshots, by index. Raft itself holds only their metadata.
-    offered: RefCell<BTreeMap<u64, StateImage>>,
+    /// The data of snapshots that are about to be sent to followers, by log index. Raft holds only their metadata.
+    outgoing_snapshots: RefCell<BTreeMap<u64, StateImage>>,
 }
 
 impl RaftStorage {
@@ -41,9 +41,9 @@ impl RaftStorage {
             let state = shared.state();
             (state.position(), ConfState::from(state.members()))
         };
-        let offered = RefCell::default();
+        let outgoing_snapshots = RefCell::default();
         let bytes = entries.iter().map(size_of_entry).sum();
-        RaftStorage { hard_state, conf_state, compacted, entries: entries.into(), bytes, shared, offered }
+        RaftStorage { hard_state, conf_state, compacted, entries: entries.into(), bytes, shared, outgoing_snapshots }
     }
 
     pub fn append(&mut self, new: &[Entry]) {
@@ -73,14 +73,14 @@ impl RaftStorage {
         }
     }
 
-    /// Drops the images once all snapshots are handed to the transport.
-    pub fn clear_offered(&mut self) {
-        self.offered.get_mut().clear();
+    /// Drops the data of outgoing snapshots once they are all handed to the transport.
+    pub fn clear_outgoing_snapshots(&mut self) {
+        self.outgoing_snapshots.get_mut().clear();
     }
 
-    /// Returns the image of an outgoing snapshot, or `None` if newer ones have replaced it.
-    pub fn offered(&self, index: u64) -> Option<StateImage> {
-        self.offered.borrow().get(&index).cloned()
+    /// Returns the data of an outgoing snapshot, or `None` if newer ones have replaced it.
+    pub fn outgoing_snapshot(&self, index: u64) -> Option<StateImage> {
+        self.outgoing_snapshots.borrow().get(&index).cloned()
     }
 
     fn last(&self) -> u64 {
@@ -135,22 +135,22 @@ impl Storage for RaftStorage {
         Ok(self.last())
     }
 
-    /// Returns the metadata of the applied state. Its data is in [`RaftStorage::offered`].
+    /// Returns the metadata of the applied state. Its data is in [`RaftStorage::outgoing_snapshot`].
     fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        let image = self.shared.state().image();
-        let Position { index, term } = image.base.position;
+        let data = self.shared.state().image();
+        let Position { index, term } = data.base.position;
         if index < request_index {
             return Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
         let mut metadata = SnapshotMetadata { index, term, ..SnapshotMetadata::default() };
-        metadata.set_conf_state(ConfState::from(&image.base.members));
+        metadata.set_conf_state(ConfState::from(&data.base.members));
         let mut snapshot = Snapshot::default();
         snapshot.set_metadata(metadata);
-        let mut offered = self.offered.borrow_mut();
-        offered.insert(index, image);
-        // An old image pins memory while it is held.
-        while offered.len() > MAX_OFFERED_SNAPSHOTS {
-            offered.pop_first();
+        let mut outgoing_snapshots = self.outgoing_snapshots.borrow_mut();
+        outgoing_snapshots.insert(index, data);
+        // An old snapshot's data keeps overwritten values in memory.
+        while outgoing_snapshots.len() > MAX_OUTGOING_SNAPSHOTS {
+            outgoing_snapshots.pop_first();
         }
         Ok(snapshot)
     }
