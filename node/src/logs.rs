@@ -40,12 +40,14 @@ pub struct Options {
     pub since: Option<Timestamp>,
     pub timestamps: bool,
     pub limit_bytes: Option<u64>,
+    /// Whether the client keeps reading what the container writes later.
+    pub follow: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
     More,
-    /// The byte limit is reached.
+    /// The byte or line limit is reached.
     LimitReached,
 }
 
@@ -55,6 +57,8 @@ pub struct Filter {
     since: Option<Timestamp>,
     timestamps: bool,
     bytes_left: Option<u64>,
+    /// Limits a tail that is not followed: the container may write more lines after the tail's start has been found.
+    lines_left: Option<u64>,
     /// The last record was a partial line.
     in_partial_line: bool,
 }
@@ -65,12 +69,16 @@ impl Filter {
             since: options.since,
             timestamps: options.timestamps,
             bytes_left: options.limit_bytes,
+            lines_left: options.tail_lines.filter(|_| !options.follow),
             in_partial_line: false,
         }
     }
 
     /// Takes one raw line without its newline.
     pub fn push_record(&mut self, raw: &[u8], out: &mut Vec<u8>) -> Flow {
+        if self.lines_left == Some(0) {
+            return Flow::LimitReached;
+        }
         let mut parts = raw.splitn(4, |b| *b == b' ');
         let (Some(time), Some(_stream), Some(tag), Some(text)) =
             (parts.next(), parts.next(), parts.next(), parts.next())
@@ -93,6 +101,7 @@ impl Filter {
         self.in_partial_line = tag.starts_with(b"P");
         if !self.in_partial_line {
             out.push(b'\n');
+            self.lines_left = self.lines_left.map(|lines| lines - 1);
         }
         if let Some(bytes_left) = &mut self.bytes_left {
             let remaining = usize::try_from(*bytes_left).unwrap_or(usize::MAX);
@@ -199,7 +208,7 @@ impl Reader {
         Ok(out)
     }
 
-    /// Whether the byte limit is reached.
+    /// Whether the byte or line limit is reached.
     pub fn is_done(&self) -> bool {
         self.done
     }
@@ -367,6 +376,19 @@ mod tests {
         ];
         for (options, expected) in table {
             assert_eq!(read(options.clone()).await, expected, "{options:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn tail_of_growing_log_exceeds_its_limit_only_when_followed() {
+        let tmp = tempfile::tempdir().expect("a directory");
+        let path = tmp.path().join("0.log");
+        for (lines, follow, expected) in [(1, false, "four\n"), (0, false, ""), (1, true, "four\nfive\n")] {
+            std::fs::write(&path, LOG).expect("written");
+            let options = Options { tail_lines: Some(lines), follow, ..Options::default() };
+            let mut reader = Reader::open(&path, &options).await.expect("opened");
+            std::fs::write(&path, format!("{LOG}2026-01-01T00:00:05Z stdout F five\n")).expect("written");
+            assert_eq!(reader.next().await.expect("read"), expected.as_bytes(), "{options:?}");
         }
     }
 

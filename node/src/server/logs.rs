@@ -47,7 +47,7 @@ pub(super) async fn handle(state: State<KubeletState>, path: NamedPath, uri: Uri
         Err(error) => return (StatusCode::INTERNAL_SERVER_ERROR, format!("read the log: {error}")).into_response(),
     };
     let (chunks, receiver) = mpsc::channel::<Bytes>(CHUNK_CAPACITY);
-    let follow = (query_flag(&query, "follow") && !previous).then(|| FollowState {
+    let follow = options.follow.then(|| FollowState {
         file,
         events: state.runtime.events(),
         runtime: Arc::clone(&state.runtime),
@@ -89,6 +89,8 @@ fn parse_options(query: &[(String, String)], now: Timestamp) -> Result<Options, 
         since: since_time.or(since_seconds.and_then(ago)),
         timestamps: query_flag(query, "timestamps"),
         limit_bytes: number("limitBytes", 1)?,
+        // A previous container writes no more.
+        follow: query_flag(query, "follow") && !query_flag(query, "previous"),
     })
 }
 
@@ -299,7 +301,10 @@ mod tests {
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
         let parsed = parse_options(&pairs(&[("tailLines", "3"), ("timestamps", "true"), ("limitBytes", "10")]), now)
             .expect("options");
-        assert_eq!(parsed, Options { tail_lines: Some(3), timestamps: true, limit_bytes: Some(10), since: None });
+        assert_eq!(
+            parsed,
+            Options { tail_lines: Some(3), timestamps: true, limit_bytes: Some(10), ..Options::default() }
+        );
         assert_eq!(parse_options(&pairs(&[("tailLines", "-1")]), now).expect("options").tail_lines, None);
         let a_minute = Some("2025-12-31T23:59:00Z".parse().expect("a time"));
         for (since, expected) in [("60", a_minute), ("9223372036854775807", None), ("1000000000000", None)] {
