@@ -42,7 +42,7 @@ pub struct Config {
     pub load_balancer_pool: String,
     /// The Raft transport that the store was opened with.
     pub peers: Arc<Peers>,
-    /// The `--join` URLs. They are told this server's address until a peer contacts it.
+    /// The `--join` URLs. This server announces its address to them until a peer connects to it.
     pub join: Vec<String>,
     /// The etcd API's client URLs, for the member list.
     pub etcd_urls: Vec<String>,

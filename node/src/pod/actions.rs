@@ -53,7 +53,7 @@ const MAX_LOG_FALLBACK_LINES: u64 = 80;
 /// The API gives postStart hooks no timeout; one that takes this long is stuck.
 const POST_START_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How many containers of one pod are created at a time. Each holds its sources and its environment in memory until it
+/// How many containers of one pod are created at a time. Each holds its ConfigMaps, Secrets and variables until it
 /// is created.
 const MAX_PARALLEL_LAUNCHES: usize = 4;
 
@@ -94,7 +94,7 @@ pub enum Outcome {
     StatusWritten(WriteResult),
 }
 
-/// Prepared volumes, and the API objects behind them and the environments.
+/// A pod's prepared volumes, and the API objects that its volumes and environment variables refer to.
 #[derive(Default)]
 pub struct ReadyVolumes {
     pub prepared: PreparedVolumes,

@@ -34,7 +34,7 @@ pub enum Count {
     All,
 }
 
-/// One alternative for satisfying a request.
+/// One alternative for satisfying a request: the request itself, or one of its `firstAvailable` subrequests.
 #[derive(Debug)]
 pub struct Choice {
     /// `request`, or `request/alternative`.
