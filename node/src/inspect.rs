@@ -46,7 +46,6 @@ pub struct LocalNode {
 pub struct LogRequest {
     pub options: Options,
     pub previous: bool,
-    pub follow: bool,
 }
 
 impl LocalNode {
@@ -57,7 +56,7 @@ impl LocalNode {
     /// Returns the node's pods, ordered by namespace, name and age.
     pub async fn pods(&self) -> Result<Vec<PodSummary>, Error> {
         let checkpoints = checkpoint::load_all(&self.paths.pods()).map_err(Error::io("list", self.paths.pods()))?;
-        // A checkpoint replaces what the log directory tells.
+        // A pod's checkpoint takes precedence over what its log directory's name gives.
         let known =
             pods_with_logs(&self.paths.logs()).into_iter().chain(checkpoints.into_iter().filter_map(|(_, pod)| pod));
         let by_uid: BTreeMap<String, Pod> = known.map(|pod| (object::uid(&pod).to_owned(), pod)).collect();
@@ -89,7 +88,7 @@ impl LocalNode {
                     Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
                     result => result.map_err(Error::io("write to", "standard output"))?,
                 }
-            } else if !request.follow || request.previous {
+            } else if !request.options.follow || request.previous {
                 return Ok(());
             } else if reader.advance().await.map_err(read_error())? != NextFile::More {
                 if has_exited {
@@ -161,7 +160,8 @@ mod tests {
         let [pod] = pods.as_slice() else { panic!("{pods:?}") };
         assert_eq!((pod.namespace.as_str(), pod.name.as_str()), ("shop", "web"));
         for (previous, expected) in [(false, "run 10\n"), (true, "run 9\n")] {
-            let (request, mut out) = (LogRequest { options: Options::default(), previous, follow: true }, Vec::new());
+            let (request, mut out) =
+                (LogRequest { options: Options { follow: true, ..Options::default() }, previous }, Vec::new());
             node.write_log(pod, &pod.containers[0], &request, &mut out).await.expect("read");
             assert_eq!(out, expected.as_bytes());
         }

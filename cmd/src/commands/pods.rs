@@ -54,8 +54,9 @@ pub async fn logs(flags: flags::Logs) -> Result<()> {
         since: flags.since.filter(|since| !since.is_zero()).and_then(|since| Timestamp::now().checked_sub(since).ok()),
         timestamps: flags.timestamps,
         limit_bytes: None,
+        follow: flags.follow && !flags.previous,
     };
-    let request = LogRequest { options, previous: flags.previous, follow: flags.follow };
+    let request = LogRequest { options, previous: flags.previous };
     Ok(node.write_log(pod, container, &request, &mut std::io::stdout()).await?)
 }
 
