@@ -22,7 +22,7 @@ use serde_json::Value;
 use self::{
     bootstrap_token::BootstrapToken,
     jwt::Jwt,
-    oidc::{Issuers, TokenWebhook},
+    oidc::{AuthenticationConfig, TokenWebhook},
     signing_keys::{KeyRing, SigningKeys},
 };
 use crate::{
@@ -43,7 +43,7 @@ pub struct Authentication {
     storage: Arc<Storage>,
     /// For service account tokens.
     pub signing_keys: Arc<SigningKeys>,
-    pub oidc_issuers: Reloadable<Issuers>,
+    pub config_file: Reloadable<AuthenticationConfig>,
     pub token_webhook: Reloadable<TokenWebhook>,
 }
 
@@ -52,13 +52,13 @@ impl Authentication {
         Ok(Authentication {
             signing_keys: Arc::new(SigningKeys::new(storage.store.clone(), pki.service_account_key.clone())),
             storage,
-            oidc_issuers: Reloadable::load(access.authentication.clone())?,
+            config_file: Reloadable::load(access.authentication.clone())?,
             token_webhook: Reloadable::load(access.token_webhook.clone())?,
         })
     }
 
     pub async fn watch_config(&self) {
-        tokio::join!(self.oidc_issuers.watch_for_changes(), self.token_webhook.watch_for_changes());
+        tokio::join!(self.config_file.watch_for_changes(), self.token_webhook.watch_for_changes());
     }
 }
 
@@ -141,7 +141,7 @@ pub async fn authenticate_token(
     {
         return Ok(token.identity(&secret, clock::seconds()).map(|user| (user, vec![ISSUER.to_owned()])));
     }
-    let user = match authn.oidc_issuers.current().authenticate(token).await {
+    let user = match authn.config_file.current().authenticate(token).await {
         Some(user) => Some(user),
         None => authn.token_webhook.current().authenticate(token).await,
     };

@@ -406,9 +406,9 @@ impl State {
     }
 
     /// Captures what is needed to rebuild the base image. This is cheap: the rebuilding happens later, in
-    /// [`Undo::undo`].
-    pub fn undo_to_base(&self) -> Undo {
-        Undo {
+    /// [`DeferredImage::build`].
+    pub fn deferred_base_image(&self) -> DeferredImage {
+        DeferredImage {
             base: self.base.clone(),
             map: self.map.clone(),
             batches: self.history.iter().filter_map(|change| change.batch.clone()).collect(),
@@ -427,9 +427,9 @@ impl State {
     }
 
     /// Captures what is needed to rebuild the map at `revision`.
-    pub fn undo_to(&self, revision: Revision) -> Result<Undo, ApplyError> {
+    pub fn deferred_image_at(&self, revision: Revision) -> Result<DeferredImage, ApplyError> {
         self.check_readable(revision)?;
-        Ok(Undo {
+        Ok(DeferredImage {
             base: Base { revision, ..Base::default() },
             map: self.map.clone(),
             batches: self.batches_after(revision).cloned().collect(),
@@ -439,15 +439,15 @@ impl State {
 
 /// The inputs for rebuilding an older map. It holds only pointers, so it is captured under the lock and evaluated
 /// outside.
-pub struct Undo {
+pub struct DeferredImage {
     base: Base,
     map: Map,
     batches: Vec<Arc<Batch>>,
 }
 
-impl Undo {
-    pub fn undo(self) -> StateImage {
-        let Undo { base, mut map, batches } = self;
+impl DeferredImage {
+    pub fn build(self) -> StateImage {
+        let DeferredImage { base, mut map, batches } = self;
         for event in batches.iter().rev().flat_map(|batch| batch.events.iter().rev()) {
             match &event.previous {
                 Some(previous) => map.insert(previous.clone()),

@@ -176,8 +176,8 @@ impl Store {
 
     /// Returns the state at `revision`.
     pub fn snapshot_at(&self, revision: Revision) -> Result<Snapshot, Error> {
-        let undo = self.shared.state().undo_to(revision).map_err(Error::from)?;
-        Ok(Snapshot { map: undo.undo().map, revision })
+        let image = self.shared.state().deferred_image_at(revision).map_err(Error::from)?;
+        Ok(Snapshot { map: image.build().map, revision })
     }
 
     /// Whether this member is the only one and the leader, and so has applied every acknowledged write.

@@ -72,7 +72,7 @@ struct Condition {
 
 /// The loaded AuthenticationConfiguration: the OIDC issuers, and the paths open to anonymous requests.
 #[derive(Default)]
-pub struct Issuers {
+pub struct AuthenticationConfig {
     issuers: Vec<Issuer>,
     /// `None` allows anonymous requests on every path, subject to authorization.
     anonymous: Option<AnonymousConfig>,
@@ -85,7 +85,7 @@ struct Issuer {
     keys: Keys,
 }
 
-impl ConfigFile for Issuers {
+impl ConfigFile for AuthenticationConfig {
     const FLAG: &'static str = "authentication-config";
 
     fn read(text: &str) -> Result<Self, String> {
@@ -106,7 +106,7 @@ impl ConfigFile for Issuers {
             }
             issuers.push(issuer);
         }
-        Ok(Issuers { issuers, anonymous: config.anonymous })
+        Ok(AuthenticationConfig { issuers, anonymous: config.anonymous })
     }
 }
 
@@ -143,7 +143,7 @@ impl Issuer {
     }
 }
 
-impl Issuers {
+impl AuthenticationConfig {
     /// Authenticates a token from one of the issuers.
     pub async fn authenticate(&self, token: &str) -> Option<Identity> {
         let token = Jwt::read(token)?;
@@ -167,7 +167,7 @@ impl Issuers {
         identity.map_err(|error| tracing::info!(issuer = issuer.url, error, "rejected OIDC token")).ok()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub fn has_no_issuers(&self) -> bool {
         self.issuers.is_empty()
     }
 
@@ -281,9 +281,9 @@ async fn review_token(endpoint: &Endpoint, token: &str) -> Result<Option<Identit
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<Issuers, String> {
+    fn read(text: &str) -> Result<AuthenticationConfig, String> {
         let group = reloadable_file::GROUP;
-        Issuers::read(&format!("apiVersion: {group}/v1\nkind: AuthenticationConfiguration\n{text}"))
+        AuthenticationConfig::read(&format!("apiVersion: {group}/v1\nkind: AuthenticationConfiguration\n{text}"))
     }
 
     #[test]
@@ -309,7 +309,8 @@ mod tests {
             assert!(error.contains(want), "{text}: {error}");
         }
         assert!(
-            Issuers::read("apiVersion: v1\nkind: Pod\n").is_err_and(|error| error.starts_with("line 2: wrong kind"))
+            AuthenticationConfig::read("apiVersion: v1\nkind: Pod\n")
+                .is_err_and(|error| error.starts_with("line 2: wrong kind"))
         );
     }
 

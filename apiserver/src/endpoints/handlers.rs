@@ -170,7 +170,7 @@ fn settings(app: &App) -> serde_json::Value {
     let plugins = app.admission.plugin_config.current();
     let has_event_rate_limit = !plugins.event_rate_limits.is_empty();
     let has_user_authenticator =
-        !app.authn.oidc_issuers.current().is_empty() || app.authn.token_webhook.current().is_configured();
+        !app.authn.config_file.current().has_no_issuers() || app.authn.token_webhook.current().is_configured();
     json!({
         "userAuthentication": has_user_authenticator,
         "eventRateLimit": has_event_rate_limit,

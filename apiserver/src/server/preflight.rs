@@ -3,7 +3,7 @@
 use crate::{
     admission::config::Plugins,
     audit::Audit,
-    authn::oidc::{Issuers, TokenWebhook},
+    authn::oidc::{AuthenticationConfig, TokenWebhook},
     authz::config::Authorizers,
     config::{self, Config},
     error::Error,
@@ -27,7 +27,7 @@ impl Config {
             pki::check_token(&self.data_dir, token)?;
         }
         let access = &self.access;
-        Reloadable::<Issuers>::load(access.authentication.clone())?;
+        Reloadable::<AuthenticationConfig>::load(access.authentication.clone())?;
         Reloadable::<TokenWebhook>::load(access.token_webhook.clone())?;
         Reloadable::<Authorizers>::load(access.authorization.clone())?;
         Reloadable::<Plugins>::load(access.admission.clone())?;

@@ -141,7 +141,7 @@ async fn authenticates_oidc_tokens() {
     );
 
     write("new:");
-    assert_eq!(cluster.server.app.authn.oidc_issuers.reload(), Ok(true));
+    assert_eq!(cluster.server.app.authn.config_file.reload(), Ok(true));
     let denied = get_with_token(&cluster, &ada, "/api/v1/nodes").await;
     assert!(denied.body.to_string().contains("new:ada"), "{}", denied.body);
 }

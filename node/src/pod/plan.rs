@@ -78,7 +78,7 @@ pub enum Action {
     ScheduleMeasurement(Option<Timestamp>),
     MeasureDiskUsage,
     /// Remember that the `BackOff` event has been recorded, so that it is not repeated.
-    AnnounceBackoff {
+    MarkBackoffEventRecorded {
         container: String,
     },
     /// An event about the pod, or about one of its containers.
@@ -138,6 +138,7 @@ pub fn plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
                 plan.actions.push(Action::Finish(terminal));
                 stop_all(pod, state, now, deadline, &mut plan);
             }
+            // Restored from its checkpoint: start nothing until the API server confirms that the pod still exists.
             None if state.unconfirmed => {}
             None => run(pod, state, now, &mut plan),
         },
@@ -340,7 +341,7 @@ fn backs_off(
     plan.wake_at(until);
     if !view.backoff.announced {
         let container = pod_container.name().to_owned();
-        plan.actions.push(Action::AnnounceBackoff { container: container.clone() });
+        plan.actions.push(Action::MarkBackoffEventRecorded { container: container.clone() });
         let message = format!("Back-off restarting failed container {container} in pod {}", format_pod(pod));
         plan.actions
             .push(Action::RecordEvent { container: Some(container), note: EventNote::warning("BackOff", message) });

@@ -561,7 +561,7 @@ impl PodState {
             Action::Finish(terminal) => self.terminal = Some(terminal.clone()),
             Action::RecordEvent { .. } => {}
             Action::RestartAll => self.restart_all(pod, now),
-            Action::AnnounceBackoff { container } => self.view_mut(container).backoff.announced = true,
+            Action::MarkBackoffEventRecorded { container } => self.view_mut(container).backoff.announced = true,
             Action::PullImage { container } => {
                 let name = image_of(pod, container);
                 let view = self.view_mut(container);

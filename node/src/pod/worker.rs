@@ -520,7 +520,7 @@ impl Worker {
             // Cancel pending volume mounts.
             Action::Finish(_) => drop(self.signals.terminating.send_replace(true)),
             // These only change the state. Exited containers are removed when their next attempts start.
-            Action::RestartAll | Action::AnnounceBackoff { .. } | Action::ScheduleMeasurement(_) => {}
+            Action::RestartAll | Action::MarkBackoffEventRecorded { .. } | Action::ScheduleMeasurement(_) => {}
         }
     }
 

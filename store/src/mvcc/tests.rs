@@ -327,8 +327,8 @@ fn history_is_bounded_by_each_limit() {
         assert_eq!(trimmed.len(), 100 - kept, "{case}");
         let oldest = machine.state.oldest();
         assert_eq!(oldest, 101 - kept as u64, "{case}");
-        assert!(machine.state.undo_to(oldest).is_ok(), "{case}");
-        let rejected = machine.state.undo_to(oldest - 1).err();
+        assert!(machine.state.deferred_image_at(oldest).is_ok(), "{case}");
+        let rejected = machine.state.deferred_image_at(oldest - 1).err();
         let expected = (kept < 100).then_some(ApplyError::Compacted { requested: oldest - 1, oldest });
         assert_eq!(rejected.filter(|_| kept < 100), expected, "{case}");
     }
@@ -344,7 +344,7 @@ fn compaction() {
     assert_eq!(compact(&mut machine, 12), Err(ApplyError::Future { requested: 12, current: 11 }));
     assert_eq!(compact(&mut machine, 5), Ok(CommandOutput::Done));
     assert_eq!(
-        machine.state.undo_to(4).err(),
+        machine.state.deferred_image_at(4).err(),
         Some(ApplyError::Compacted { requested: 4, oldest: 5 }),
         "compaction takes effect immediately"
     );
@@ -449,7 +449,7 @@ proptest! {
         let state = &machine.state;
         prop_assert_eq!(state.revision(), *model.states.last_key_value().unwrap().0);
         for (&revision, expected) in model.states.range(state.oldest()..) {
-            let image = state.undo_to(revision).map_err(|error| TestCaseError::fail(format!("{error:?}")))?.undo();
+            let image = state.deferred_image_at(revision).map_err(|error| TestCaseError::fail(format!("{error:?}")))?.build();
             let found: BTreeMap<Bytes, KeyValue> = image.map.values().map(|kv| (kv.key.clone(), (**kv).clone())).collect();
             prop_assert_eq!(&found, expected, "at revision {}", revision);
         }
@@ -470,7 +470,7 @@ proptest! {
             prop_assert_eq!(&map, model.states.last_key_value().unwrap().1);
         }
         // Simulate a restart: encode and decode the base image, then replay the log.
-        let image = snapshot::decode(snapshot::encode(&state.undo_to_base().undo()).into()).unwrap();
+        let image = snapshot::decode(snapshot::encode(&state.deferred_base_image().build()).into()).unwrap();
         prop_assert_eq!(&image.base, state.base());
         let mut restarted = State::new(image);
         for (position, command) in log.iter().filter(|(position, _)| *position > state.base().position) {

@@ -9,7 +9,7 @@ use crate::{
     checkpoint::{self, Checkpoint, DirtyKeys},
     disk::Disk,
     input::Input,
-    mvcc::{Base, Change, StateImage, Undo},
+    mvcc::{Base, Change, DeferredImage, StateImage},
     queue::Queue,
     snapshot,
 };
@@ -17,9 +17,9 @@ use crate::{
 pub enum Job {
     /// Rewrite the checkpoint, because startup loaded the state from a snapshot instead.
     Replace(StateImage),
-    /// Write the base as a snapshot, then compact the log.
+    /// Write the state at the compaction revision (the base) as a snapshot, then compact the log.
     Snapshot {
-        base: Undo,
+        base: DeferredImage,
         /// The keys changed since the last job.
         dirty: DirtyKeys,
         /// The time of the latest change.
@@ -51,7 +51,7 @@ impl Handle {
         self.jobs.push(Job::Invalidate);
     }
 
-    pub fn snapshot(&mut self, base: Undo, log_time: u64) {
+    pub fn snapshot(&mut self, base: DeferredImage, log_time: u64) {
         let dirty = std::mem::take(&mut self.dirty);
         self.jobs.push(Job::Snapshot { base, dirty, log_time });
     }
@@ -122,7 +122,7 @@ impl Checkpointer {
         match job {
             Job::Replace(image) => self.replace(&image),
             Job::Snapshot { base, dirty, log_time } => {
-                let image = base.undo();
+                let image = base.build();
                 if self.checkpoint.is_none() {
                     self.replace(&image);
                 } else {

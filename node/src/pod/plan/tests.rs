@@ -123,7 +123,7 @@ fn show(action: &Action) -> String {
         Action::ScheduleMeasurement(_) => "schedule measurement".into(),
         Action::MeasureDiskUsage => "measure".into(),
         Action::RestartAll => "restart all".into(),
-        Action::AnnounceBackoff { container } => format!("announce {container}"),
+        Action::MarkBackoffEventRecorded { container } => format!("announce {container}"),
         Action::RecordEvent { note, .. } => format!("event {}", note.reason),
     }
 }

@@ -12,7 +12,7 @@ use super::{Driver, members::conf_change_v2};
 use crate::{
     Batch, Error, Revision,
     command::{self, Command, Proposal},
-    mvcc::{Applied, ApplyError, Change, CommandOutput, Members, Position, State, Undo},
+    mvcc::{Applied, ApplyError, Change, CommandOutput, DeferredImage, Members, Position, State},
 };
 
 /// The log is compacted only after it has grown by this multiple of the last snapshot's size, because compaction writes
@@ -154,14 +154,14 @@ impl Driver {
             let may_start = !self.snapshot_in_progress && self.now() >= self.next_snapshot;
             let due =
                 may_start && log_growth > self.sizes.compact_after_bytes.max(COMPACTION_RATIO * self.snapshot_bytes);
-            trimmed.base = due.then(|| state.undo_to_base());
+            trimmed.base = due.then(|| state.deferred_base_image());
         }
         trimmed.expired_revision = state.oldest_event() - 1;
         trimmed
     }
 
     /// Passes trimmed changes to the checkpointer, and starts a snapshot if one is due.
-    fn checkpoint(&mut self, changes: &[Change], base: Option<Undo>) {
+    fn checkpoint(&mut self, changes: &[Change], base: Option<DeferredImage>) {
         self.checkpointer.record_trimmed(changes);
         if let Some(base) = base {
             self.snapshot_in_progress = true;
@@ -182,7 +182,7 @@ struct Trimmed {
     changes: Vec<Change>,
     expired_revision: Revision,
     /// The base to snapshot, if a snapshot is due.
-    base: Option<Undo>,
+    base: Option<DeferredImage>,
 }
 
 struct Decoded {
