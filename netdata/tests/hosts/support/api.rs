@@ -114,7 +114,7 @@ impl Transport for Api {
                 });
                 StreamBody::new(lines).boxed_unsync()
             } else {
-                let response = if request.method() == Method::PATCH {
+                let response = if request.method() == Method::PATCH && collection.starts_with(NODES) {
                     let name = collection.rsplit('/').next().unwrap();
                     api.annotate_node(name, &serde_json::from_slice(request.body()).unwrap())
                 } else {
