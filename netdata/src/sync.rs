@@ -56,7 +56,7 @@ use crate::{
         host_firewall::{self, SyncPass},
         index::{Exists, Index},
         metrics::{Counts, SyncMetrics},
-        ruleset::{CHUNK_SIZE, Flows, Owner, Rules, Ruleset},
+        ruleset::{CHUNK_SIZE, EndpointsByFrontend, Owner, Rules, Ruleset},
     },
     status::{NetworkComponent, NetworkHealth},
     trace::{Host, Listeners, NodeNetwork, Packet, TraceRequest, TraceResult, Tracer},
@@ -133,7 +133,7 @@ struct SyncState {
     next_table_check: Option<Instant>,
     /// Conntrack cleanup pending since the last successful sync. It accumulates because a rejected change is not
     /// planned again. Bounded by the number of frontends.
-    flows: Flows,
+    flows: EndpointsByFrontend,
     /// This node's topology zone, as last seen.
     zone: Option<String>,
     health: HealthCheckServer,
@@ -149,7 +149,7 @@ impl SyncState {
             retry_delay: INITIAL_BACKOFF,
             retry_at: None,
             next_table_check: None,
-            flows: Flows::new(),
+            flows: EndpointsByFrontend::new(),
             zone: None,
             // Listen on the IPv6 wildcard address if the cluster has IPv6 (`V6` sorts after `V4`), since it serves both
             // families.

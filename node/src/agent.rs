@@ -95,22 +95,22 @@ impl Agent {
             // Retried on the next start. A full disk must not keep existing pods from running.
             tracing::warn!(error = with_causes(&error), "failed to record the run directory for `minik8s uninstall`");
         }
-        let servers = bootstrap::servers(&config, &paths.identity())?;
+        let servers = bootstrap::servers(&config, &paths.agent_dir())?;
         // Pods may write setuid binaries to their volumes, so host users get no access.
         for dir in [paths.pods(), paths.storage().default_dir] {
             paths::create_private_dir(&dir).map_err(Error::io("protect", &dir))?;
         }
         storage_path::prepare(&config)?;
         let (node_ip, listener) = listen(&config, &servers).await?;
-        if let Err(error) = node_id::record_address(&paths.identity(), SocketAddr::new(node_ip, config.port)) {
+        if let Err(error) = node_id::record_address(&paths.agent_dir(), SocketAddr::new(node_ip, config.port)) {
             tracing::warn!(error = with_causes(&error), "failed to record the agent's address for `minik8s check`");
         }
-        let joined = JoinedNode::join(&config, &servers, &config.node_name, node_ip, paths.identity()).await?;
+        let joined = JoinedNode::join(&config, &servers, &config.node_name, node_ip, paths.agent_dir()).await?;
         let identity = &joined.renewal.identity;
         preflight::check_families(network::families(&identity.cluster)?).await?;
         let id_inputs =
             node_id::IdInputs { ca: &identity.ca, node_name: &config.node_name, data_dir: &config.data_dir };
-        let node_identity = node_id::load_or_create(&paths.identity(), &id_inputs)?;
+        let node_identity = node_id::load_or_create(&paths.agent_dir(), &id_inputs)?;
         let node_ips = network::node_ips(&config, node_ip, &identity.cluster)?;
         let settings = network::settings(&config, Some(node_ips), &identity.cluster, &node_identity.id)?;
         let claim = Arc::new(network::claim(&settings, settings.prior_state()).await?);
@@ -137,7 +137,7 @@ impl Agent {
         properties.port = config.port;
         let NodeResources { capacity, allocatable, ceiling } = resources;
         (properties.capacity, properties.allocatable) = (capacity, allocatable);
-        properties.flags = labels::FlagChange { previous: labels::load(&paths.identity())?, current: current_flags };
+        properties.flags = labels::FlagChange { previous: labels::load(&paths.agent_dir())?, current: current_flags };
         let components = Components { config, joined, runtime, sysctls, paths, properties, ceiling, settings, claim };
         Ok(components.run(listener, locks))
     }
@@ -168,7 +168,7 @@ impl Agent {
         if self.config.node_ips.is_some() {
             return std::future::pending().await;
         }
-        let (dir, configured) = (self.paths.identity(), self.config.servers());
+        let (dir, configured) = (self.paths.agent_dir(), self.config.servers());
         let servers = || server_list::merged(&configured, &server_list::load(&dir).unwrap_or_default());
         let find_node_ip = async || bootstrap::source_address(&servers()).await.ok();
         // Watches the secondary IP. Never completes in a single-stack cluster.
@@ -333,7 +333,7 @@ impl Components {
             client: client.clone(),
             record_event: Box::new(move |note| events.node(&name, note)),
             node_ips: self.properties.ips,
-            dir: self.paths.identity(),
+            dir: self.paths.agent_dir(),
             trusted_proxies: self.config.trusted_proxies.clone(),
             has_access_log: self.config.access_log_enabled,
             metrics: Arc::clone(&kubelet_state.ingress),

@@ -206,7 +206,7 @@ pub async fn check_wireguard(config: &Config) -> Result<(), Error> {
 
 /// Empty before the node's first start.
 fn stored_node_id(config: &Config) -> String {
-    node_id::load(&Paths::new(&config.data_dir).identity()).map_or_else(String::new, |identity| identity.id)
+    node_id::load(&Paths::new(&config.data_dir).agent_dir()).map_or_else(String::new, |identity| identity.id)
 }
 
 fn conflict_error(error: netdata::Error) -> Error {

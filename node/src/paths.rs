@@ -151,7 +151,7 @@ impl Paths {
     }
 
     /// The directory of the node's certificate, key and other small state files.
-    pub fn identity(&self) -> PathBuf {
+    pub fn agent_dir(&self) -> PathBuf {
         self.agent_dir.clone()
     }
 

@@ -40,12 +40,12 @@ const CONCURRENT_REMOVALS: usize = 8;
 /// Records the run directory of a data directory.
 pub fn record_run_dir(paths: &Paths, run_dir: &Path) -> Result<(), Error> {
     let run_dir = std::path::absolute(run_dir).map_err(Error::io("resolve", run_dir))?;
-    state_files::write(&paths.identity(), RUN_DIR_FILE, &run_dir.to_string_lossy())
+    state_files::write(&paths.agent_dir(), RUN_DIR_FILE, &run_dir.to_string_lossy())
 }
 
 /// Returns the recorded run directory, or `None` if there is no node.
 pub fn run_dir(data_dir: &Path) -> Result<Option<PathBuf>, Error> {
-    Ok(state_files::read(&Paths::new(data_dir).identity(), RUN_DIR_FILE)?.map(PathBuf::from))
+    Ok(state_files::read(&Paths::new(data_dir).agent_dir(), RUN_DIR_FILE)?.map(PathBuf::from))
 }
 
 /// Rejects a different run directory while pods exist in the old one: they would be orphaned and run twice.
@@ -82,12 +82,12 @@ impl InstalledNode {
     /// Removes the node's pods, mounts, cgroups and network. Returns its node name, if it ever joined.
     pub async fn remove(self) -> Result<Option<String>, Error> {
         let paths = Paths::new(&self.data_dir);
-        let Some((identity, node_name)) = bootstrap::stored_identity(&paths.identity())? else {
+        let Some((identity, node_name)) = bootstrap::stored_identity(&paths.agent_dir())? else {
             // It never joined, so there is nothing that it could run.
             return Ok(None);
         };
         let inputs = node_id::IdInputs { ca: &identity.ca, node_name: &node_name, data_dir: &self.data_dir };
-        let node_ids = node_id::load_or_create(&paths.identity(), &inputs)?;
+        let node_ids = node_id::load_or_create(&paths.agent_dir(), &inputs)?;
         let runtime = Runtime::open(RuntimeConfig {
             data_dir: self.data_dir.clone(),
             run_dir: self.run_dir.clone(),
@@ -201,7 +201,7 @@ mod tests {
         let (data_dir, old_dir, new_dir) = (tmp.join("data"), tmp.join("run"), tmp.join("next"));
         check_run_dir(&data_dir, &new_dir).expect("a new node");
         let paths = Paths::new(&data_dir);
-        fs::create_dir_all(paths.identity()).expect("made");
+        fs::create_dir_all(paths.agent_dir()).expect("made");
         record_run_dir(&paths, &old_dir).expect("written");
         fs::create_dir_all(old_dir.join("pods")).expect("made");
         check_run_dir(&data_dir, &new_dir).expect("no pod runs");

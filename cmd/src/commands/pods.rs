@@ -63,7 +63,7 @@ pub async fn logs(flags: flags::Logs) -> Result<()> {
 fn open(cluster: &LocalCluster) -> Result<LocalNode> {
     let data_dir = cluster.data_dir();
     let display_path = data_dir.display();
-    let has_node = Paths::new(&data_dir).identity().try_exists().with_context(|| format!("read {display_path}"))?;
+    let has_node = Paths::new(&data_dir).agent_dir().try_exists().with_context(|| format!("read {display_path}"))?;
     ensure!(
         has_node,
         "{display_path} has no node: run this on the node that has the pods, or set --data-dir or --name"

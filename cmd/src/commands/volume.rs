@@ -17,7 +17,7 @@ pub fn run(action: VolumeAction) -> Result<()> {
     let VolumeAction::Ls { cluster, output } = action;
     let data_dir = std::path::absolute(cluster.data_dir()).context("resolve --data-dir")?;
     let display_path = data_dir.display();
-    let has_node = Paths::new(&data_dir).identity().try_exists().with_context(|| format!("read {display_path}"))?;
+    let has_node = Paths::new(&data_dir).agent_dir().try_exists().with_context(|| format!("read {display_path}"))?;
     ensure!(
         has_node,
         "{display_path} has no node: run this on the node that has the volumes, or set --data-dir or --name"

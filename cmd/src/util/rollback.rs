@@ -61,7 +61,7 @@ impl Rollback {
 
     /// Tracks a node's files, unless it has already joined a cluster.
     pub fn track_node(&mut self, config: &node::Config) -> Result<()> {
-        let (data_dir, agent_dir) = (&config.data_dir, node::paths::Paths::new(&config.data_dir).identity());
+        let (data_dir, agent_dir) = (&config.data_dir, node::paths::Paths::new(&config.data_dir).agent_dir());
         if !self.lock_if(&agent_dir, || !has_joined(data_dir))? {
             return Ok(());
         }

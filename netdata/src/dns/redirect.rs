@@ -16,7 +16,7 @@ use crate::{
         batch::{Table, keyword},
         frontend::Protocol,
     },
-    proxy::ruleset::Flows,
+    proxy::ruleset::EndpointsByFrontend,
 };
 
 /// Just before `dstnat`, so that a container that publishes port 53 on all addresses does not get the queries.
@@ -39,9 +39,9 @@ add rule {table} dns-{hook} {ip} daddr {cluster_dns} meta l4proto {{ tcp, udp }}
 
 /// Describes the valid flows to cluster DNS. A client that began without the redirection and keeps its socket has a
 /// stale one.
-pub fn flows(cluster_dns: IpAddr) -> Flows {
+pub fn flows(cluster_dns: IpAddr) -> EndpointsByFrontend {
     let (address, listener) = (SocketAddr::new(cluster_dns, PORT), SocketAddr::new(cluster_dns, LISTEN_PORT));
-    Flows::from([Protocol::Udp, Protocol::Tcp].map(|protocol| ((protocol, address), [listener].into())))
+    EndpointsByFrontend::from([Protocol::Udp, Protocol::Tcp].map(|protocol| ((protocol, address), [listener].into())))
 }
 
 /// Returns where a packet to `to` arrives.

@@ -23,21 +23,22 @@ use crate::{
         frontend::Protocol,
         netlink::{AddressFamily, request},
     },
-    proxy::ruleset::Flows,
+    proxy::ruleset::EndpointsByFrontend,
 };
 
-/// Deletes the stale flows and returns their number. Blocks while it dumps the whole table.
-pub fn delete_stale(flows: &Flows) -> Result<usize> {
-    let families: BTreeSet<Family> = flows.keys().map(|(_, destination)| Family::of(destination.ip())).collect();
-    let counts = families.into_iter().map(|family| delete_stale_in(AddressFamily::Ip(family), flows));
+/// Deletes the flows that lead to no valid endpoint, and returns their number. Blocks while it dumps the whole table.
+pub fn delete_stale(valid_endpoints: &EndpointsByFrontend) -> Result<usize> {
+    let families: BTreeSet<Family> =
+        valid_endpoints.keys().map(|(_, destination)| Family::of(destination.ip())).collect();
+    let counts = families.into_iter().map(|family| delete_stale_in(AddressFamily::Ip(family), valid_endpoints));
     counts.sum::<io::Result<usize>>().map_err(Error::system("read", "the connection tracking table"))
 }
 
-fn delete_stale_in(family: AddressFamily, flows: &Flows) -> io::Result<usize> {
+fn delete_stale_in(family: AddressFamily, valid_endpoints: &EndpointsByFrontend) -> io::Result<usize> {
     let socket = Socket::open(NETLINK_NETFILTER)?;
     let mut deletions = Vec::new();
     let list = request(family, ConntrackMessage::Get(Vec::new()));
-    socket.dump(list, |entry| deletions.extend(deletion_if_stale(&entry, flows)))?;
+    socket.dump(list, |entry| deletions.extend(deletion_if_stale(&entry, valid_endpoints)))?;
     let count = deletions.len();
     // Errors are ignored: a flow may already have expired.
     socket.send_and_close(deletions.into_iter().map(|deletion| request(family, deletion)))?;
@@ -45,7 +46,7 @@ fn delete_stale_in(family: AddressFamily, flows: &Flows) -> io::Result<usize> {
 }
 
 /// Returns the request that deletes an entry, if it is stale. Skips unparsable entries and those without ports.
-fn deletion_if_stale(entry: &Message<'_>, flows: &Flows) -> Option<ConntrackMessage> {
+fn deletion_if_stale(entry: &Message<'_>, valid_endpoints: &EndpointsByFrontend) -> Option<ConntrackMessage> {
     let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = entry.parse::<NetfilterMessage>()?.inner
     else {
         return None;
@@ -60,25 +61,30 @@ fn deletion_if_stale(entry: &Message<'_>, flows: &Flows) -> Option<ConntrackMess
     }
     // A deletion without a tuple would flush the whole table.
     let (original, reply) = (original?, reply?);
-    is_stale(&Flow::parse(&original)?, &Flow::parse(&reply)?, flows)
+    is_stale(&Flow::parse(&original)?, &Flow::parse(&reply)?, valid_endpoints)
         .then(|| ConntrackMessage::Delete(vec![ConntrackAttribute::CtaTupleOrig(original)]))
 }
 
 /// A UDP flow is stale if its replies come from an address that is not a valid endpoint. A TCP flow is stale if it was
 /// never DNATed.
-fn is_stale(original: &Flow, reply: &Flow, flows: &Flows) -> bool {
+fn is_stale(original: &Flow, reply: &Flow, valid_endpoints: &EndpointsByFrontend) -> bool {
     let destination = original.destination;
     match original.protocol {
         conntrack::Protocol::Udp => {
             let wildcard = SocketAddr::new(destination.ip().family().unspecified(), destination.port());
             // A NodePort applies only to this host's addresses. Binding a socket tests whether the destination is one
             // of them.
-            let node_port =
-                || flows.get(&(Protocol::Udp, wildcard)).filter(|_| UdpSocket::bind((destination.ip(), 0)).is_ok());
-            let endpoints = flows.get(&(Protocol::Udp, destination)).or_else(node_port);
+            let node_port = || {
+                valid_endpoints
+                    .get(&(Protocol::Udp, wildcard))
+                    .filter(|_| UdpSocket::bind((destination.ip(), 0)).is_ok())
+            };
+            let endpoints = valid_endpoints.get(&(Protocol::Udp, destination)).or_else(node_port);
             endpoints.is_some_and(|endpoints| !endpoints.contains(&reply.source))
         }
-        conntrack::Protocol::Tcp => flows.contains_key(&(Protocol::Tcp, destination)) && reply.source == destination,
+        conntrack::Protocol::Tcp => {
+            valid_endpoints.contains_key(&(Protocol::Tcp, destination)) && reply.source == destination
+        }
         _ => false,
     }
 }
@@ -119,8 +125,8 @@ impl Flow {
 }
 
 /// Deletes stale flows on a blocking thread. Failures are only logged, since the entries expire within minutes.
-pub async fn delete_stale_in_background(flows: Flows) {
-    let result = tokio::task::spawn_blocking(move || delete_stale(&flows)).await;
+pub async fn delete_stale_in_background(valid_endpoints: EndpointsByFrontend) {
+    let result = tokio::task::spawn_blocking(move || delete_stale(&valid_endpoints)).await;
     match result {
         Ok(Ok(0)) | Err(_) => {}
         Ok(Ok(count)) => tracing::debug!(count, "deleted stale conntrack entries"),
@@ -164,7 +170,8 @@ mod tests {
             ["[fd00::9]:4000", "[fd96::2]:53", "[fd00::2]:53", "[fd00::3]:53"],
         ] {
             let [client, service, endpoint, removed] = addresses.map(|text| text.parse::<SocketAddr>().unwrap());
-            let flows = [Protocol::Tcp, Protocol::Udp].map(|protocol| ((protocol, service), [endpoint].into())).into();
+            let valid_endpoints =
+                [Protocol::Tcp, Protocol::Udp].map(|protocol| ((protocol, service), [endpoint].into())).into();
             for (protocol, replier, is_stale) in [
                 (udp, endpoint, false),
                 (udp, removed, true),
@@ -178,13 +185,14 @@ mod tests {
                 let reply = attribute(CTA_TUPLE_REPLY, &tuple(protocol, replier, client));
                 // The nfnetlink header, both tuples, and an attribute of an unknown type.
                 let entry = [&[0; 4][..], &original, &reply, &attribute(99, &[1])].concat();
-                let deletion = deletion_if_stale(&message(IPCTNL_MSG_CT_NEW, &entry), &flows).map(|deletion| {
-                    let mut bytes = vec![0; deletion.buffer_len()];
-                    deletion.emit(&mut bytes);
-                    bytes
-                });
+                let deletion =
+                    deletion_if_stale(&message(IPCTNL_MSG_CT_NEW, &entry), &valid_endpoints).map(|deletion| {
+                        let mut bytes = vec![0; deletion.buffer_len()];
+                        deletion.emit(&mut bytes);
+                        bytes
+                    });
                 assert_eq!(deletion, is_stale.then_some(original), "{protocol} {replier}");
-                assert!(deletion_if_stale(&message(IPCTNL_MSG_CT_NEW, &entry[..20]), &flows).is_none());
+                assert!(deletion_if_stale(&message(IPCTNL_MSG_CT_NEW, &entry[..20]), &valid_endpoints).is_none());
             }
         }
     }

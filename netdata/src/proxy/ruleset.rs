@@ -107,13 +107,13 @@ type Member = (&'static str, ElementKey);
 ///
 /// Tracked UDP flows bypass the rules and would keep going to a removed endpoint, or to the host itself. For TCP, only
 /// flows that were never DNATed are stale.
-pub type Flows = BTreeMap<(Protocol, SocketAddr), BTreeSet<SocketAddr>>;
+pub type EndpointsByFrontend = BTreeMap<(Protocol, SocketAddr), BTreeSet<SocketAddr>>;
 
 /// The kernel updates for a ruleset change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Change {
     pub batch: Batch,
-    pub flows: Flows,
+    pub flows: EndpointsByFrontend,
 }
 
 /// The precedence of an owner's claim to a frontend.
@@ -195,7 +195,7 @@ impl Ruleset {
         }
 
         let (mut old, mut new) = (Items::default(), Items::default());
-        let mut flows = Flows::new();
+        let mut flows = EndpointsByFrontend::new();
         for (frontend, old_action) in &previous.actions {
             self.keep_endpoint_order(frontend, old_action.as_ref());
             if frontend.protocol == Protocol::Udp {
@@ -240,7 +240,7 @@ impl Ruleset {
     }
 
     /// Returns the TCP destinations where connections may have started while there were no rules.
-    pub fn tcp_destinations(&self) -> Flows {
+    pub fn tcp_destinations(&self) -> EndpointsByFrontend {
         let frontends = self.claims.keys().filter(|frontend| frontend.protocol == Protocol::Tcp);
         frontends
             .map(|tcp_frontend| {

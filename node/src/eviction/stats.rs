@@ -46,7 +46,7 @@ pub fn capacity(data_dir: &Path) -> Capacity {
 /// Returns the node's default reservations, and records that a new node has them. A node that joined under a release
 /// without reservations gets none, since they would evict its running pods.
 pub fn default_reservations(data_dir: &Path, has_joined: bool, has_server: bool) -> io::Result<DefaultReservations> {
-    let dir = Paths::new(data_dir).identity();
+    let dir = Paths::new(data_dir).agent_dir();
     let marker = dir.join(DEFAULT_RESERVATIONS_FILE);
     if !has_joined {
         fs::create_dir_all(&dir)?;

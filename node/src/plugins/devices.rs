@@ -71,7 +71,7 @@ const ALLOCATE_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The allocation checkpoint in a pod's directory.
 const CHECKPOINT_FILE: &str = "devices.json";
-/// Lists the resources that plugins have registered, including disconnected ones. Stored in [`Paths::identity`].
+/// Lists the resources that plugins have registered, including disconnected ones. Stored in [`Paths::agent_dir`].
 const RESOURCES_FILE: &str = "device-plugins.json";
 
 /// A device plugin for one resource.
@@ -139,7 +139,7 @@ pub struct Devices {
 
 impl Devices {
     pub fn new(paths: Paths) -> Devices {
-        let resources = state_files::read(&paths.identity(), RESOURCES_FILE).ok().flatten();
+        let resources = state_files::read(&paths.agent_dir(), RESOURCES_FILE).ok().flatten();
         let resources: Vec<String> = resources.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
         let plugins = resources.into_iter().map(|resource| (resource, Plugin::default())).collect();
         Devices {
@@ -262,7 +262,7 @@ impl Devices {
     fn persist_resources(&self) {
         let resources: Vec<String> = self.plugins.borrow().keys().cloned().collect();
         let written =
-            state_files::write(&self.paths.identity(), RESOURCES_FILE, &serde_json::json!(resources).to_string());
+            state_files::write(&self.paths.agent_dir(), RESOURCES_FILE, &serde_json::json!(resources).to_string());
         if let Err(error) = written {
             tracing::warn!(error = with_causes(&error), "failed to persist device plugin resources");
         }

@@ -26,7 +26,7 @@ pub fn report(data_dir: &Path) -> Vec<Requirement> {
     let mut rows = run_checks();
     rows.push(must("writable cgroups", cgroups::check_writable()));
     rows.extend(cgroups::check_controllers(has_joined(data_dir)));
-    rows.push(must("data directory", check_filesystem_of(&paths.identity())));
+    rows.push(must("data directory", check_filesystem_of(&paths.agent_dir())));
     rows.push(may("CA certificates", check_ca_certificates(&CaBundle::system())));
     rows.push(may("SELinux", check_selinux(selinux::mode())));
     // Other users cannot see the firewall, the AppArmor profiles, or who owns a socket or a link.

@@ -177,7 +177,7 @@ pub fn stored_identity(dir: &Path) -> Result<Option<(Identity, String)>, Error> 
 
 /// Returns the name that this data directory joined under, if any. The hostname may have changed since.
 pub fn stored_node_name(data_dir: &Path) -> Result<Option<String>, Error> {
-    let joined = match stored_identity(&Paths::new(data_dir).identity())? {
+    let joined = match stored_identity(&Paths::new(data_dir).agent_dir())? {
         None => stored_identity(&Paths::hollow(data_dir))?,
         real => real,
     };

@@ -59,7 +59,7 @@ pub fn record_address(dir: &Path, address: SocketAddr) -> Result<(), Error> {
 
 /// Returns the last recorded listen address.
 pub fn address(data_dir: &Path) -> Option<SocketAddr> {
-    state_files::read(&paths::Paths::new(data_dir).identity(), ADDRESS_FILE).ok()??.parse().ok()
+    state_files::read(&paths::Paths::new(data_dir).agent_dir(), ADDRESS_FILE).ok()??.parse().ok()
 }
 
 fn derive(IdInputs { ca, node_name, data_dir }: &IdInputs<'_>) -> NodeId {

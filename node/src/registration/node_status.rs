@@ -283,7 +283,7 @@ fn save_flags(properties: &mut NodeProperties) {
     if flags.previous.as_ref() == Some(&flags.current) {
         return;
     }
-    if let Err(error) = labels::save(&Paths::new(&properties.data_dir).identity(), &flags.current) {
+    if let Err(error) = labels::save(&Paths::new(&properties.data_dir).agent_dir(), &flags.current) {
         tracing::warn!(%error, "failed to persist the node's label flags");
     }
     flags.previous = Some(flags.current.clone());

@@ -37,7 +37,7 @@ fn problem(dir: &Path, config: &Config) -> Option<String> {
     }
     let paths = Paths::new(&config.data_dir);
     let is_in = |parent: &Path| std::path::absolute(parent).is_ok_and(|parent| dir.starts_with(parent));
-    if is_in(&config.run_dir) || is_in(&paths.identity()) && dir != paths.storage().default_dir {
+    if is_in(&config.run_dir) || is_in(&paths.agent_dir()) && dir != paths.storage().default_dir {
         return Some("the node manages this directory itself; choose one outside --run-dir and --data-dir".to_owned());
     }
     let mut entries = match fs::read_dir(dir) {

@@ -130,7 +130,10 @@ fn endpoint_change_updates_few_elements() {
     let swapped = ruleset.apply([(owner("s7"), single_frontend(vip(7), balance(&[1, 9, 3])))]);
     let flows = |n: u8, valid_endpoints: &[u8]| {
         let destination = SocketAddr::new(vip(n).ip, vip(n).port);
-        Flows::from([((Protocol::Udp, destination), valid_endpoints.iter().map(|n| endpoint(*n)).collect())])
+        EndpointsByFrontend::from([(
+            (Protocol::Udp, destination),
+            valid_endpoints.iter().map(|n| endpoint(*n)).collect(),
+        )])
     };
     let (set_name, element_key, value) =
         ("vip-1".to_owned(), ElementKey::Frontend(vip(7)), Some(MapValue::Endpoint(endpoint(9))));
@@ -221,12 +224,16 @@ fn udp_flows_to_serving_endpoints_are_kept() {
         ("all endpoints are removed", rules(&[], &[], &[]), vec![]),
         ("the Service is deleted", None, vec![]),
     ] {
-        let tcp_flows: Flows = rules.iter().map(|_| ((Protocol::Tcp, destination), BTreeSet::new())).collect();
+        let tcp_flows: EndpointsByFrontend =
+            rules.iter().map(|_| ((Protocol::Tcp, destination), BTreeSet::new())).collect();
         let change = ruleset.apply([(owner("a"), rules)]);
         assert_eq!(ruleset.tcp_destinations(), tcp_flows, "{case}");
         assert_eq!(
             change.flows,
-            Flows::from([((Protocol::Udp, destination), valid_endpoints.into_iter().map(endpoint).collect())]),
+            EndpointsByFrontend::from([(
+                (Protocol::Udp, destination),
+                valid_endpoints.into_iter().map(endpoint).collect()
+            )]),
             "{case}"
         );
     }

@@ -86,7 +86,7 @@ fn remembers_joined_node_name() {
     let tmp = tempfile::tempdir().expect("a directory");
     let tmp = tmp.path();
     assert_eq!(stored_node_name(tmp).expect("readable"), None);
-    let (hollow, real) = (Paths::hollow(tmp), Paths::new(tmp).identity());
+    let (hollow, real) = (Paths::hollow(tmp), Paths::new(tmp).agent_dir());
     for (dir, joined, name) in [(hollow, "hollow-0.many", "many"), (real, "n1", "n1")] {
         save(&dir, &issued(joined, "192.0.2.1")).expect("saved");
         assert_eq!(stored_node_name(tmp).expect("readable").as_deref(), Some(name));
