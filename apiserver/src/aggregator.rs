@@ -44,11 +44,12 @@ use crate::{
     write::{Payload, Write, WriteOp},
 };
 
-/// Discovery runs this often, and at the retry interval while a server is unavailable.
+/// How often extension servers are polled for discovery. While any is unavailable, `RETRY_INTERVAL` applies instead.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time to the response headers, except for long-running requests. Equal to the local request timeout.
+/// The time limit for an extension server's response headers, except for watches and upgrades. Equal to the local
+/// request timeout.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_DISCOVERY_BYTES: usize = 4 << 20;
 
@@ -144,7 +145,8 @@ async fn wait_for_change(storage: &Storage, watcher: &mut Watcher) -> bool {
     }
 }
 
-/// Marks a server unavailable but keeps its resources, so that clients do not treat them as removed.
+/// Builds the catalog entry for an APIService whose extension server is unavailable. It keeps the resources discovered
+/// earlier, so that clients do not treat them as removed.
 fn unavailable_remote(kinds: &ServedKinds, spec: &Value) -> AggregatedApi {
     let (group, version) = (str_field(spec, "group").to_owned(), str_field(spec, "version").to_owned());
     let catalog = kinds.catalog.borrow();

@@ -158,7 +158,8 @@ impl Audit {
         tokio::join!(self.policy.watch_for_changes(), self.webhook_config.watch_for_changes());
     }
 
-    /// Describes log retention and the sensitive requests that the policy never logs. Null if auditing is off.
+    /// Describes log retention, and under `missed` the sensitive requests that the policy never logs. Null if auditing
+    /// is off.
     pub fn describe(&self) -> Value {
         let Some(options) = &self.options else { return Value::Null };
         let missed = self.policy.current().unaudited_requests();

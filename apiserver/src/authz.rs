@@ -64,7 +64,8 @@ pub async fn denial_reason(
     }
 }
 
-/// Checks a permission that has no route of its own, using RBAC and webhooks.
+/// Checks a permission other than that for the request's own URL, such as `impersonate` or `escalate`. Only RBAC and
+/// webhooks are consulted.
 pub async fn is_allowed(
     authz: &Authorization,
     identity: &Identity,

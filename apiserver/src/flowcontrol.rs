@@ -48,7 +48,7 @@ const MAX_QUEUE_WAIT: Duration = Duration::from_secs(10);
 pub struct FlowControl {
     connections: Arc<ConnectionLimiter>,
     clients: Arc<ClientLimiter>,
-    /// The clients that the throttle yields to.
+    /// The clients with recent, occasional requests. The throttle pauses busy clients in their favor.
     recent_clients: RecentClients,
     flow_schemas: WatchedIndex<FlowSchemas>,
     seats: Arc<SeatDispatcher>,

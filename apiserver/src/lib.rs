@@ -346,12 +346,13 @@ impl Service {
         self.app.kinds.catalog.subscribe()
     }
 
-    /// Starts a controller term, fencing off the previous leader's controllers. Retries while polled.
+    /// Starts a [`Term`], the period in which this server's controllers may write. From then on, the writes of the
+    /// previous leader's controllers fail. Retries while polled.
     pub async fn begin_term(&self) -> Term {
         Term::begin(&self.app.storage.store).await
     }
 
-    /// Returns the same client, with writes fenced to `term`.
+    /// Returns the same client, except that its writes fail once `term` has ended.
     pub fn fenced_to(&self, term: &Term) -> Service {
         let identity = Identity { term: Some(term.number), ..Identity::clone(&self.identity) };
         Service { app: self.app.clone(), identity: Arc::new(identity) }

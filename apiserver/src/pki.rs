@@ -324,7 +324,7 @@ impl Pki {
         })
     }
 
-    /// Derives the join token for the token rotation with this ID.
+    /// Derives the permanent join token from the stored nonce of a token rotation.
     pub fn rotated(&self, rotation: &str) -> JoinToken {
         JoinToken { ca_hash: self.join_token.ca_hash.clone(), secret: self.derived.token_secret(rotation) }
     }

@@ -54,7 +54,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(100);
 const KEEP_ALIVE_IDLE_SECONDS: u32 = 30;
 const KEEP_ALIVE_INTERVAL_SECONDS: u32 = 10;
 const KEEP_ALIVE_COUNT: u32 = 3;
-/// `TCP_USER_TIMEOUT` in milliseconds, for clients that stop reading. Tunnels are exempt.
+/// `TCP_USER_TIMEOUT` in milliseconds, for clients that stop reading. Tunnelled connections, such as exec and
+/// port-forward, are exempt.
 const SEND_TIMEOUT_MILLIS: u32 = 60_000;
 /// The desired open file limit, for clients, kubelets and the store. The hard limit may be lower.
 const MAX_OPEN_FILES: u64 = 32_768;

@@ -112,6 +112,8 @@ impl Informer {
         self.shared.read().by_index(index, index_key)
     }
 
+    /// Fills the cache with objects saved earlier, so that they can be read before a server responds. Does nothing once
+    /// the cache has been listed or preloaded.
     pub(crate) fn preload(&self, items: Vec<AnyObject>) {
         self.shared.preload(items);
     }

@@ -22,7 +22,7 @@ use crate::mutex::lock;
 const FORMAT: &str = "minik8s-state-v1";
 /// Enough for 50,000 Services with ten endpoints each.
 const MAX_BYTES: usize = 64 << 20;
-/// The average write rate under constant change, low enough for an SD card.
+/// The average write rate while the cluster state changes constantly, low enough for an SD card.
 const BYTES_PER_SECOND: usize = 16 << 10;
 /// The changes of a rollout within this time share one write.
 const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(2);

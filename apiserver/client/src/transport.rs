@@ -118,7 +118,7 @@ fn build_pools(ca: &[u8], identity: &[u8]) -> Result<Pools> {
         .tcp_keepalive(TCP_KEEPALIVE_IDLE)
         .tcp_keepalive_interval(TCP_KEEPALIVE_INTERVAL)
         .tcp_keepalive_retries(TCP_KEEPALIVE_RETRIES)
-        // A user timeout would close a tunnel with a slow reader.
+        // `TCP_USER_TIMEOUT` would close an upgraded connection whose reader is slow.
         .tcp_user_timeout(None);
     let build = |builder: reqwest::ClientBuilder| builder.build().map_err(|e| invalid("set up TLS", e.into()));
     Ok(Pools { shared: build(shared)?, dedicated: build(dedicated)? })

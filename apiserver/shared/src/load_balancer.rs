@@ -19,7 +19,7 @@ const MAX_SOURCE_RANGE_COPIES: usize = 1 << 21;
 
 /// The clients that may connect to a load balancer. All may if both lists are empty.
 pub struct SourceRanges<'s> {
-    /// The field or annotation that has them.
+    /// The name of the field or annotation that the ranges were read from.
     pub origin: &'static str,
     pub valid: BTreeSet<Cidr>,
     /// Entries that are not CIDRs. They admit no client.

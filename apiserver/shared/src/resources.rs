@@ -92,7 +92,7 @@ impl Resources {
         pod_total(init, spec.containers.iter().map(amounts_of), &minimum, &Resources::parse(spec.overhead.as_ref()))
     }
 
-    /// Like `of_pod`, for the full Pod type.
+    /// Like `of_pod`, for the API's Pod type instead of the compact one in [`crate::views`].
     pub fn of_full_pod(pod: &full::Pod) -> Resources {
         let mut minimum = Resources::default();
         if let Some(status) = &pod.status {

@@ -49,6 +49,7 @@ pub fn applies(change: &Change<'_>) -> bool {
         && request(change.write, false, "", &Value::Null).is_interceptable()
 }
 
+/// Builds the admission request for a write. `is_new` means that the write creates the object.
 fn request<'a>(write: &'a Write, is_new: bool, name: &'a str, options: &'a Value) -> AdmissionRequest<'a> {
     let operation = match (&write.op, write.target.action()) {
         (WriteOp::Delete(_), _) => "DELETE",

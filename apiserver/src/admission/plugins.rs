@@ -28,8 +28,8 @@ pub fn is_new_pod(change: &Change<'_>) -> bool {
     change.is_new() && change.kind.is(PODS)
 }
 
-/// Runs the plugins that resolve a new pod's references. They share one stage, because they run again together after a
-/// webhook or policy has changed the pod.
+/// Runs the ServiceAccount, Priority and RuntimeClass plugins on a new pod. They share one stage of the write, because
+/// they run again together after a webhook or policy has changed the pod.
 pub fn admit_new_pod<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         service_account::admit(&app.storage, change).await?;

@@ -39,7 +39,7 @@ pub enum Credentials {
     Certificate,
     /// A join token and a certificate for the requested name.
     Both,
-    /// A server's token, for its embedded node.
+    /// The private token with which a server's embedded node joins. It is not the token with which servers join.
     Server,
 }
 

@@ -197,7 +197,7 @@ pub struct TokenWebhook {
     endpoint: Option<Endpoint>,
     /// Results by token digest; `None` is an invalid token.
     cache: TtlCache<[u8; 32], Option<Arc<Identity>>>,
-    /// Bounds reviews, which any unauthenticated client can trigger.
+    /// Bounds concurrent TokenReview calls, which any unauthenticated client can trigger.
     permits: Semaphore,
 }
 

@@ -51,7 +51,8 @@ pub struct SigningKeys {
     cached: RwLock<Arc<KeyRing>>,
 }
 
-/// The keys at a revision. Revision 0 has only the file key.
+/// The signing keys at a store revision. Revision 0 means that no record is stored yet, so the only key is the
+/// cluster's first, from its file.
 pub struct KeyRing {
     revision: Revision,
     record: Record,

@@ -127,6 +127,7 @@ async fn ensure_required(app: &App, advertised: AdvertisedAddress) -> Result<(),
     ensure(app, "", "services", "default", service(&app.cluster, advertised)).await
 }
 
+/// Creates the remaining bootstrap objects. A failure here does not keep the server from starting.
 async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
     // Create each system namespace's default ServiceAccount here, so that system pods need not wait for the controller.
     let accounts = core("namespaces").protected_names.iter();
@@ -150,7 +151,8 @@ async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(),
     if !advertised.is_routable() {
         return Ok(());
     }
-    // Only the leader writes the endpoints of the `kubernetes` Service, because only it knows which peers are active.
+    // Only the leader writes the endpoints of the `kubernetes` Service, because only it knows which peers are active,
+    // that is, have responded to it recently.
     if !app.storage.store.raw().membership().borrow().is_leader() {
         return Ok(());
     }
@@ -344,6 +346,7 @@ fn fail(kind: &Kind, object: &Value, status: Status) -> Error {
     Error::Bootstrap { object: format!("{} {}", kind.resource(), api::meta::name(object)), problem: status.message }
 }
 
+/// Creates an object unless one of that name exists.
 async fn ensure(app: &App, group: &str, plural: &str, namespace: &str, value: Value) -> Result<(), Error> {
     let kind = kind_of(group, plural);
     let found = app.storage.find(kind, namespace, api::meta::name(&value));

@@ -27,7 +27,7 @@ use crate::{
     util::{self, clock, hex},
 };
 
-/// Stops a runaway script.
+/// The limit on stored expiring tokens. It stops a runaway script from filling the store.
 const MAX_TOKENS: usize = 1000;
 const MAX_TTL_SECONDS: i64 = 365 * 24 * 3600;
 /// An expired token stays listed for at least this long. After that, creating another token deletes it.

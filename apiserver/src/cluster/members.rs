@@ -58,7 +58,7 @@ pub mod reconcile;
 
 /// Long enough to span an election.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Shorter than the status client's own timeout.
+/// How long a follower waits for the leader's status. Shorter than the timeout of the client that asked the follower.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Between retries, and between checks of a learner.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -516,7 +516,7 @@ async fn add_member(cluster: &ClusterState, join_request: ServerJoinRequest) -> 
     Ok(id)
 }
 
-/// Removes a member and leaves a tombstone.
+/// Removes a member from Raft. Its record stays, marked as removed, so that it cannot return.
 async fn remove_member(store: &EncryptedStore, id: u64) -> Result<(), Status> {
     change(store, MemberChange::Remove(id), |membership| !membership.contains(id)).await?;
     let info = store.raw().snapshot().members().remove(&id).unwrap_or_default();

@@ -37,8 +37,8 @@ use crate::{
 
 /// Concurrent requests for one name settle within a few rounds.
 const MAX_ATTEMPTS: usize = 8;
-/// From this many records of node name ownership (about a megabyte) on, those without a Node are pruned, one
-/// transaction-sized batch at a time.
+/// Once the store has this many records of who owns a node name (about a megabyte), each join deletes up to
+/// `PRUNE_BATCH` of those whose Node does not exist.
 const MAX_NAME_RECORDS: usize = 10_000;
 const PRUNE_BATCH: usize = 100;
 
@@ -146,7 +146,8 @@ async fn claim_name(app: &App, name: &str, request: &NameRequest<'_>) -> Result<
         let equals = claim.as_ref().map_or(0, |kv| kv.mod_revision);
         txn.compare.push(Compare::ModRevision { key: claim_key.clone(), equals });
         if node.is_none() {
-            // An existing Node changes constantly, so only its absence is guarded.
+            // Require the Node to be still absent at commit. An existing Node gets no such condition, because it
+            // changes constantly.
             txn.compare.push(Compare::ModRevision { key: node_key.clone(), equals: 0 });
         }
         let liveness = match request.credentials {

@@ -39,7 +39,7 @@ pub fn is_from_peer(headers: &HeaderMap) -> bool {
 /// useful.
 const MAX_QUEUED_BYTES: usize = 32 << 20;
 
-/// The store's Raft transport, and the links behind it.
+/// The store's Raft transport: one outgoing [`Link`] per peer, and what is known about the peers.
 #[derive(Default)]
 pub struct Peers {
     /// By member ID.

@@ -25,7 +25,7 @@ use crate::{
 /// As in kube-apiserver.
 const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Whether a view needs webhook conversion.
+/// Whether a response in this form needs webhook conversion. One with metadata only does not.
 pub fn is_needed(view: &View) -> bool {
     view.kind.converter.is_some() && matches!(view.form.shape, Shape::Object | Shape::Table(_))
 }

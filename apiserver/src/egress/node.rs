@@ -122,6 +122,7 @@ pub async fn log(mut context: RequestContext) -> Result<Response<Body>, Status> 
     Ok(response::text(Body::new(body)))
 }
 
+/// Serves exec, attach and port-forward: passes the client's upgrade on to the kubelet, then copies bytes both ways.
 pub async fn tunnel(mut context: RequestContext) -> Result<Response<Body>, Status> {
     let pod = find_pod(&context)?;
     let location = location(&context.app.egress, node_of(&pod)?)?;
@@ -194,6 +195,7 @@ fn node_of(pod: &Value) -> Result<&str, Status> {
     name.ok_or_else(|| Status::bad_request(format!("pod {} does not have a host assigned", meta::name(pod))))
 }
 
+/// Returns the kubelet address in a Node's status, after checking that the node may have it.
 fn location(egress: &Egress, name: &str) -> Result<KubeletAddress, Status> {
     let nodes = core("nodes");
     let node = egress.storage.find(nodes, "", name)?.ok_or_else(|| Status::not_found(nodes, name))?;

@@ -28,7 +28,7 @@ use crate::{
 
 mod rewrite;
 
-/// Headers for this server, never forwarded.
+/// Request headers that are meant for the API server itself, and never forwarded to a backend.
 const PRIVATE_HEADERS: &[&str] = &["authorization", "host", "impersonate-user", "impersonate-group", "impersonate-uid"];
 /// Hop-by-hop headers.
 const HOP_BY_HOP_HEADERS: &[&str] =

@@ -1,7 +1,7 @@
 //! Per-client and global limits on requests in flight, long-running requests and buffered bytes.
 //!
-//! A connection buffers unread response chunks indefinitely. Each chunk therefore holds its request's slot, and a
-//! client that does not read runs out of slots.
+//! A connection buffers unread response chunks indefinitely. Each chunk therefore holds its request's slot (its place
+//! in the client's limit on requests in flight), and a client that does not read runs out of slots.
 
 use std::{
     any::Any,

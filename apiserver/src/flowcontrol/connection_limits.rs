@@ -176,7 +176,8 @@ impl ConnectionSlot {
         self.close.notify_one();
     }
 
-    /// Resolves when the connection must close: evicted, idle while unauthenticated, or not reading.
+    /// Resolves when the connection must close: it was evicted, it has been idle for too long while unauthenticated, or
+    /// its client has stopped reading a response.
     pub async fn disconnected(&self) {
         let forced = self.close.notified();
         let overdue = async {

@@ -108,6 +108,7 @@ struct ResourceRule {
 
 /// A request's classification.
 pub struct Flow {
+    /// The division of seats among the priority levels when the request was classified.
     pub plan: Arc<Plan>,
     pub level: Arc<Level>,
     /// The flow distinguisher, for fair queuing. `None` if the schema has none.

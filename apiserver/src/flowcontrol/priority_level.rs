@@ -285,7 +285,7 @@ impl SeatDispatcher {
         Arc::new(SeatDispatcher { state: Mutex::default(), max_wait })
     }
 
-    /// Nothing panics under the lock.
+    /// Nothing panics under the lock, so poisoning can be ignored.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -84,11 +84,12 @@ pub struct Change<'a> {
     pub old: Value,
     /// `old` was decoded without `managedFields`, which deletes rarely need.
     lacks_managed_fields: bool,
-    /// The stored form is outdated because the CRD changed.
+    /// The stored form is outdated because the CRD changed, so even a write that changes nothing stores the object
+    /// again.
     pub is_stale: bool,
     /// The client's body; after [`super::prepare`], the complete new object.
     pub new: Value,
-    /// The storage version of `new`, if a webhook converted it.
+    /// `new` as converted to the CRD's storage version, if that takes a conversion webhook.
     pub stored: Option<Value>,
     pub outcome: WriteOutcome,
     /// The name came from `generateName`, so a collision can be retried.
@@ -97,7 +98,8 @@ pub struct Change<'a> {
     pub namespace_kv: Option<Arc<KeyValue>>,
     /// The namespace's LimitRanges, loaded on first use.
     pub limit_ranges: Option<Vec<Value>>,
-    /// Extra conditions and operations for this write's transaction.
+    /// Extra conditions and operations for this write's transaction, such as allocating a ClusterIP or charging a
+    /// quota.
     pub claims: Claims,
     pub warnings: Vec<String>,
 }

@@ -53,7 +53,7 @@ pub fn create(
     Ok(object)
 }
 
-/// Checks a create-on-update body and gives it the URL's name.
+/// Checks the body of an update or apply that creates the object, and gives it the URL's name.
 pub fn check_and_set_name(kind: &Kind, object: &mut Value, name: &str) -> Result<(), Status> {
     // A placeholder for both sides of the check. The object does not exist yet, so the body's resourceVersion is
     // ignored.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use store::{Batch, KeyValue};
 use tokio::{task::JoinHandle, time::sleep};
 
-/// Encoded watch batches by selector, direct-mapped by revision.
+/// The encoded watch events of recent store batches. A batch's revision selects its one slot.
 pub struct FrameCache {
     slots: Vec<Mutex<Option<Frame>>>,
 }
@@ -18,6 +18,7 @@ pub struct FrameCache {
 struct Frame {
     /// Held so that its address stays a unique identity.
     batch: Arc<Batch>,
+    /// The watch's selectors and, for protobuf, its format. Equal for watches that get identical bytes.
     selectors: Arc<str>,
     /// The encoded events of the batch that match `selectors`.
     lines: Bytes,

@@ -18,7 +18,7 @@ use crate::{
     util::clock,
 };
 
-/// In wall-clock seconds. Certificates are renewed months before they expire.
+/// How often certificates are checked for renewal, by the wall clock. They are renewed months before they expire.
 const RENEWAL_CHECK_SECONDS: i64 = 12 * 3600;
 /// Container networks can add hundreds of irrelevant addresses.
 const MAX_LOCAL_ADDRESSES: usize = 32;

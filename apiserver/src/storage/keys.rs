@@ -12,19 +12,19 @@ pub const REGISTRY: &str = "/registry/";
 /// The encryption key record. Not an API object.
 pub const ENCRYPTION: &str = "/minik8s/encryption/keys";
 
-/// Node name records.
+/// The prefix of the records of which machine owns a node name. Not the Node objects.
 pub const NODES: &str = "/minik8s/nodes/";
 
 /// Expiring join tokens.
 pub const TOKENS: &str = "/minik8s/tokens/";
 
-/// The permanent join token's latest rotation.
+/// The nonce of the latest rotation of the permanent join token, from which servers derive its secret.
 pub const JOIN_TOKEN_ROTATION: &str = "/minik8s/join-token";
 
 /// The service account signing key record.
 pub const TOKEN_KEYS: &str = "/minik8s/token-keys";
 
-/// The controller term, written by each new leader.
+/// Written by each new leader, so that the writes of the previous leader's controllers fail: see `leader_fence`.
 pub const TERM: &str = "/minik8s/term";
 
 /// A half-open range of keys.

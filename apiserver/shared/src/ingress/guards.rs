@@ -125,7 +125,7 @@ const SUPPORTED_NGINX_ANNOTATIONS: &[&str] = &[
 
 const RATE_LIMIT_KEYWORDS: &[&str] = &["limitconnections", "limitreq", "limitrpm", "limitrps", "ratelimit"];
 
-/// The annotations of an object, by their full names.
+/// The annotations of an object that are neither empty nor ignored, by their full names.
 pub(super) type EffectiveAnnotations<'i> = BTreeMap<&'i str, &'i str>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -207,6 +207,7 @@ impl Guards {
         }
     }
 
+    /// Records an annotation as an unenforced guard or as a rate limit, if its keywords make it one.
     fn classify(&mut self, annotation: &str, value: &str) {
         let (prefix, name) = annotation.split_once('/').unwrap_or((annotation, annotation));
         let is_handled =

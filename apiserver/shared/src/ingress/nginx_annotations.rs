@@ -68,6 +68,7 @@ pub struct Annotations {
     pub auth: Option<Auth>,
     pub cookie: Option<Cookie>,
     pub invalid: Vec<InvalidAnnotation>,
+    /// What the access restrictions of other ingress controllers imply for this Ingress.
     pub guards: Guards,
     /// How many paths the Ingress has.
     path_count: usize,
@@ -217,7 +218,7 @@ impl Annotations {
         }
     }
 
-    /// The limits for compiling each [`pattern`](Annotations::pattern).
+    /// The limits for compiling each [`pattern`](Annotations::pattern): all paths of the Ingress share one budget.
     pub fn pattern_budget(&self) -> Budget {
         Budget::shared_by(self.path_count)
     }

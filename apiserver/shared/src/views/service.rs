@@ -15,7 +15,7 @@ use crate::{
     load_balancer::{self, SourceRanges},
 };
 
-/// Assigns a Service to another service proxy.
+/// The label that assigns a Service to a service proxy other than the built-in one.
 pub const OTHER_PROXY_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 /// Kubernetes' default of `sessionAffinityConfig.clientIP.timeoutSeconds`: three hours.
 const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;

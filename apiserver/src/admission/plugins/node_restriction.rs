@@ -63,6 +63,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
 fn check_create(node: &str, kind: &Kind, object: &Value) -> Result<(), Status> {
     let reject = |reason: String| Err(Status::forbidden(kind, meta::name(object), &reason));
     match kind.group_resource() {
+        // A node may act for itself. The first of an agent's hollow (simulated) nodes may also act for the others.
         LEASES if !may_act_for(node, meta::name(object)) => {
             reject("can only access node lease with the same name as the requesting node".to_owned())
         }
@@ -157,8 +158,8 @@ pub fn is_released_for_deletion(volume: &Value) -> bool {
         && str_field(&volume["status"], "phase") == "Released"
 }
 
-/// A node may only mark a volume's directory as created, and change the finalizers of a volume that is released for
-/// deletion.
+/// A node may only set the annotation which says that it has created a local volume's directory, and change the
+/// finalizers of a volume that is released for deletion.
 fn may_change_volume(old: &Value, new: &Value) -> bool {
     let mut expected = without_finalizers(old);
     if meta::annotation(new, DIRECTORY_ANNOTATION) == Some(DIRECTORY_CREATED) {

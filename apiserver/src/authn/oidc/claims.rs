@@ -55,6 +55,7 @@ pub struct Mapping {
     user_rules: Vec<(Program, String)>,
 }
 
+/// Where a user attribute (user name, groups or UID) comes from.
 enum Source {
     Claim { name: String, prefix: String },
     Expression(Program),

@@ -149,6 +149,8 @@ fn metadata(name: &str) -> Value {
     json!({"name": name, "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"}, "annotations": {AUTO_UPDATE_ANNOTATION: "true"}})
 }
 
+/// Builds a role from a `role NAME MARKS...` line of the table. `NAMESPACE/NAME` gives a Role, a bare name a
+/// ClusterRole. The marks set up role aggregation.
 fn role(name: &'static str, marks: &[&str]) -> DefaultObject {
     let (plural, namespace, name) = match name.split_once('/') {
         Some((namespace, name)) => ("roles", namespace, name),

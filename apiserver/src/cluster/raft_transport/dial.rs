@@ -51,7 +51,7 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 const LOG_INTERVAL: Duration = Duration::from_secs(300);
 /// Longer than a membership change may take.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Allows gigabytes over a slow link. The peer gets nothing else meanwhile.
+/// Allows gigabytes over a slow link. Raft sends the peer no log entries meanwhile.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Messages are batched up to about this size.
 const BATCH_BYTES: usize = 64 << 10;

@@ -122,9 +122,10 @@ struct InitialEvents {
 struct Stream {
     encoder: Encoder,
     watcher: Watcher,
-    /// `None` if its frames cannot be shared.
+    /// This watch's membership in a group of identical watches, to which one task fans events out. `None` if its frames
+    /// cannot be shared.
     subscriber: Option<WatchSubscriber>,
-    /// A frame that did not fit into the previous chunk.
+    /// A frame (the encoded events of one store batch) that did not fit into the previous chunk of the response.
     pending_frame: Option<Bytes>,
     initial_events: Option<InitialEvents>,
     bookmarks: Bookmarks,

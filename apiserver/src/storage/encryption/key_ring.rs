@@ -34,6 +34,7 @@ pub struct DataKey {
 /// The progress of a rotation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
+    /// No rotation is in progress, and the primary is the only key.
     #[default]
     Settled,
     /// Values of `resources` are being re-encrypted with the primary key, and all others decrypted.

@@ -37,7 +37,7 @@ impl<'a> PlainSnapshot<'a> {
         self.snapshot.get(key).map(|kv| self.store.decrypt(kv)).transpose()
     }
 
-    /// Returns the raw value, possibly encrypted.
+    /// Returns the entry as it is stored, without decrypting it. It may also be plaintext.
     pub fn sealed(&self, key: &[u8]) -> Option<&Arc<KeyValue>> {
         self.snapshot.get(key)
     }
