@@ -62,6 +62,7 @@ fn run(args: impl Iterator<Item = OsString>) -> io::Result<()> {
     let cgroups = Cgroups::detect()?;
     cgroups.join(&cgroup);
     fs::write(dir.join(PID_FILE), std::process::id().to_string())?;
+    // Tells the agent that this shim applies AppArmor profiles, unlike those of earlier releases.
     fs::write(dir.join(APPARMOR_MARKER_FILE), "")?;
     // Success or failure is reported in the response to `Ready`.
     let ready = namespaces::set_up(&dir, &spec).map_err(|e| format!("make the pod's namespaces: {e}"));

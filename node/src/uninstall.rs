@@ -108,6 +108,7 @@ impl InstalledNode {
         };
         // Node IPs do not matter for cleanup.
         let settings = network::settings(&config, None, &identity.cluster, &node_ids.id)?;
+        // Hold the node's reservation of network resources on this host while its network is removed.
         let claim = network::claim(&settings, PriorState::Removing).await?;
         let failures =
             remove_node_state(&runtime, &self.data_dir, &self.run_dir, Netdata::remove(&settings, &claim)).await;

@@ -97,7 +97,8 @@ fn fs_group(pod: &Pod) -> Option<u32> {
     pod.spec.as_ref()?.security_context.as_ref()?.fs_group.and_then(|g| u32::try_from(g).ok())
 }
 
-/// Prepares all of a pod's volumes. Idempotent; repeated calls refresh file contents.
+/// Prepares all of a pod's volumes. `sources` holds what was fetched for the pod beforehand, such as its ConfigMaps,
+/// Secrets, tokens and bound claims. Idempotent; repeated calls refresh file contents.
 pub fn prepare(pod_dir: &Path, pod: &Pod, sources: &Sources) -> Result<PreparedVolumes, VolumeError> {
     let (mut out, mut budget) = (PreparedVolumes::new(), Budget::new(sources));
     for volume in pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()) {
@@ -304,6 +305,8 @@ fn host_path(source: &HostPathVolumeSource, kubelet: &KubeletDirs) -> Result<Pat
     if !requested_path.is_absolute() || requested_path.components().any(|c| c == std::path::Component::ParentDir) {
         return Err(VolumeError::Other(format!("hostPath {:?} is not an absolute path without \"..\"", source.path)));
     }
+    // A path in the kubelet directory or a log directory stands for this node's own version of that directory:
+    // `share` creates it, and `resolve` maps the path into it.
     let shared = kubelet.share(requested_path);
     shared.map_err(|error| VolumeError::Other(format!("hostPath {} cannot be created: {error}", source.path)))?;
     let path = &kubelet.resolve(requested_path);
@@ -332,7 +335,7 @@ fn host_path(source: &HostPathVolumeSource, kubelet: &KubeletDirs) -> Result<Pat
     Err(VolumeError::Other(format!("hostPath type check failed: {} is not a {expected_type}", source.path)))
 }
 
-/// The mounts of one container, subPaths resolved and pinned.
+/// Returns the mounts of one container. Each subPath is resolved and bind-mounted first (see [`pin_sub_path`]).
 pub fn mounts(
     pod_dir: &Path,
     prepared: &PreparedVolumes,

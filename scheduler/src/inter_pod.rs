@@ -24,7 +24,7 @@ pub struct Candidate<'a> {
 }
 
 /// What one scheduling cycle needs to know beyond the candidate node: pod counts for affinity and topology spread,
-/// `ReadWriteOncePod` claims in use, the pod's siblings, and which nodes have its images.
+/// `ReadWriteOncePod` claims in use, the pod's siblings (pods of the same controller), and which nodes have its images.
 #[derive(Debug, Default)]
 pub struct InterPodState<'a> {
     /// The counts for the pod's own constraints.

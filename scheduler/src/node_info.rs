@@ -62,6 +62,7 @@ impl NodeFacts {
     }
 }
 
+/// A node's properties, and the totals of what the pods on it use.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeInfo {
     /// `None` while only the node's pods are known. Nothing can be scheduled there.

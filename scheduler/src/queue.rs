@@ -73,8 +73,8 @@ impl SchedulingQueue {
         let key = pod.key.clone();
         if let Some(entry) = self.entries.get_mut(&key) {
             if entry.pod == pod {
-                // The pod is unchanged, but store the new copy: the old one's `labels` would keep the previous Pod
-                // object in memory.
+                // The pod is unchanged, but store the new copy: the old one's `object` would keep the previous
+                // version of the Pod in memory.
                 entry.pod = pod;
                 return;
             }

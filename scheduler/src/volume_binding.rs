@@ -226,7 +226,7 @@ impl VolumeCaches {
                 (None, None) => unbound(),
             };
         }
-        // A local volume always waits for its pod, regardless of the binding mode.
+        // The built-in local provisioner always acts as `WaitForFirstConsumer`, whatever the class's binding mode.
         let waits_for_consumer = |class: &StorageClass| {
             class.provisioner == LOCAL_PROVISIONER
                 || class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")

@@ -56,7 +56,8 @@ pub struct Checkpoint {
     digest_sum: u64,
     /// Whether the database matches the base as of the last update.
     is_valid: bool,
-    /// The log time of the last full rewrite, or of the first request for one.
+    /// When the last full rewrite happened, or the first was requested. This is log time: the Unix milliseconds at
+    /// which the newest applied entry was proposed.
     last_rewrite: Option<u64>,
 }
 

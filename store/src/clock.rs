@@ -1,4 +1,4 @@
-//! The wall clock, for the I/O shell only.
+//! The wall clock, only for code that does I/O. The driver and the state machine get the time as an argument.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

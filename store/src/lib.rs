@@ -1,8 +1,9 @@
 //! A replicated MVCC key-value store with one global revision (etcd's role).
 //!
 //! A write goes through the Raft log. It is acknowledged once a quorum has it on disk and it is applied to the
-//! in-memory state, which serves all reads and watches. The checkpoint and the snapshots trail that state by the length
-//! of the history, and allow the log to be compacted.
+//! in-memory state, which serves all reads and watches. That state includes the history: the recent revisions, which
+//! can still be read and watched. Snapshot files and the checkpoint (a copy in sled that speeds up startup) hold the
+//! state just before the history, and allow the log to be compacted.
 //!
 //! - Public API: `store`, `store_thread`, `config`, `types`, `error`, `watch`
 //! - State machine: `mvcc`, `map`, `lease`, `command` (log entry encoding), `txn_validation`

@@ -13,6 +13,7 @@ use crate::{Error, Membership, mvcc::State, watch::WatchHub};
 pub struct Shared {
     /// Written only by the driver. Readers hold the lock just long enough to copy pointers.
     state: RwLock<State>,
+    /// Dispatches events to watchers.
     pub hub: WatchHub,
     pub gauges: Gauges,
     /// The membership, published by the driver on each change.

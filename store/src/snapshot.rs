@@ -1,5 +1,8 @@
 //! The snapshot format, for files and for transfers between members: `[magic][base][keys][crc u32]`.
 //!
+//! A snapshot encodes a [`StateImage`], the state at one log position. Its [`Base`] is everything but the keys: the
+//! position, revision, members and leases.
+//!
 //! The log is compacted up to a snapshot file, so the file is written atomically: to a temporary name, synced, then
 //! renamed.
 

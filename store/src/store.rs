@@ -272,8 +272,9 @@ impl Store {
         }
     }
 
-    /// Returns the remaining reserve while a full disk restricts writes. Only a sole voter restricts them: in a larger
-    /// cluster, rejecting one server's clients would stop controllers and heartbeats for which the others have space.
+    /// Returns what is left of the log's reserve (its preallocated spare segments) while a full disk restricts writes.
+    /// Only a sole voter restricts them: in a larger cluster, rejecting one server's clients would stop controllers
+    /// and heartbeats for which the other servers have space.
     fn reserve(&self) -> Option<ReserveSpace> {
         let remaining = self.shared.gauges.reserve_remaining()?;
         let in_flight = ((TOTAL_PERMITS - self.permits.available_permits()) * PERMIT_BYTES) as u64;

@@ -240,7 +240,8 @@ impl Runtime {
         self.inner.apparmor.prepare(security).map_err(Error::io("apply the AppArmor profile of", &id.name))
     }
 
-    /// Fails for a Bidirectional mount that cannot propagate to the host, unless an earlier release accepted it.
+    /// Fails for a Bidirectional mount that cannot propagate to the host. In a pod that an earlier release started,
+    /// which did not check this, only an ephemeral container fails; the others start with a warning.
     fn check_mount_propagation(&self, id: &ContainerId, spec: &ContainerSpec) -> Result<(), Error> {
         for mount in &spec.mounts {
             let Err(error) = mount_points::check_propagation(mount) else { continue };
@@ -254,6 +255,7 @@ impl Runtime {
 
     /// Whether an earlier release admitted and started the pod. Such a pod keeps restarting its containers as it did then.
     fn has_old_shim(&self, id: &ContainerId) -> bool {
+        // Current shims create this file when they start, and shims of earlier releases do not.
         !self.pod_dir(&id.pod_uid).join(APPARMOR_MARKER_FILE).exists()
     }
 

@@ -72,7 +72,8 @@ impl Runtime {
             if sandbox.qos != Qos::Burstable || sandbox.resources.cpu_shares == pod.cpu_shares {
                 return Ok(());
             }
-            // The weight of the class is computed from the recorded specs, also by later agents.
+            // Save the new CPU shares: the Burstable cgroup's weight is the sum over the pods' sandbox files, which a
+            // restarted agent reads too.
             let resized = SandboxSpec { resources: pod.clone(), ..sandbox.clone() };
             let file = self.pod_dir(pod_uid).join(SANDBOX_FILE);
             fs::write(file.with_extension("tmp"), serde_json::to_vec(&resized)?)?;
@@ -82,7 +83,7 @@ impl Runtime {
         resize().map_err(|error: io::Error| Error::Invalid { subject: pod_uid.to_owned(), message: error.to_string() })
     }
 
-    /// Creates the pod's cgroup and its parents, with their limits. The pod's spec must be recorded already.
+    /// Creates the pod's cgroup and its parents, with their limits. The pod's sandbox file must be written already.
     pub(super) fn create_pod_cgroup(&self, spec: &SandboxSpec) -> Result<(), Error> {
         // A ceiling that is below the pods' usage must not keep a pod from starting.
         if let Err(error) = self.inner.cgroups.apply_ceiling() {
@@ -95,7 +96,7 @@ impl Runtime {
         created.map_err(Error::io("create the cgroup of pod", &spec.uid))
     }
 
-    /// Sets the weights of the QoS classes from the recorded specs.
+    /// Sets the CPU weights of the QoS classes' cgroups from the sandbox files of all pods.
     pub(super) fn update_qos_weights(&self) -> io::Result<()> {
         self.inner.cgroups.set_qos_weights(|| {
             let entries = fs::read_dir(self.inner.config.run_dir.join("pods")).into_iter().flatten().flatten();

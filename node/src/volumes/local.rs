@@ -31,7 +31,7 @@ use crate::{
 
 const RECORD_SUFFIX: &str = ".json";
 
-/// Pod workers and the storage loop both create directories and write records.
+/// Pod workers and the `local_provisioner` loop both create directories and write records.
 static WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +84,7 @@ pub struct VolumeDirectory {
     pub path: PathBuf,
 }
 
-/// The name of a volume's directory; none for a volume of another kind.
+/// Returns the CSI `volumeHandle`, which is the name of the volume's directory; `None` for a volume of another driver.
 pub fn handle(volume: &PersistentVolume) -> Option<&str> {
     volume
         .spec

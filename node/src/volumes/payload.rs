@@ -17,7 +17,7 @@ const DEFAULT_MODE: u32 = 0o644;
 pub const DEFAULT_TOKEN_EXPIRATION_SECONDS: i64 = 3600;
 
 /// How much a pod's volumes may hold beyond two copies of its ConfigMaps and Secrets. The agent builds the files in
-/// memory, and a small spec can reference a large source thousands of times.
+/// memory, and a small pod spec can reference one large ConfigMap or Secret thousands of times.
 pub const MAX_EXTRA_BYTES: usize = 32 << 20;
 /// The minimum size of a file or directory, on disk or in tmpfs.
 const BLOCK_BYTES: usize = 4096;

@@ -135,7 +135,7 @@ pub struct VolumeStatsLoop {
     pub scan_permits: Arc<Semaphore>,
 }
 
-/// A volume, with its size if it is local.
+/// A volume, with its declared capacity in bytes if the local provisioner made it.
 type MeasureTarget = (MountedClaim, Option<u64>);
 
 impl VolumeStatsLoop {

@@ -54,7 +54,7 @@ fn round_up(requested: Quantity, policy: &CapacityRequestPolicy) -> Option<Quant
     }
 }
 
-/// Returns a share ID: the claim's UID with the last digits varied by index.
+/// Returns the `shareID` of the claim's allocation result at `index`: the claim's UID with its last digits varied.
 pub fn share_id(claim_uid: &str, index: usize) -> String {
     let (head, tail) = claim_uid.split_at_checked(claim_uid.len().saturating_sub(4)).unwrap_or((claim_uid, ""));
     let tail = u16::from_str_radix(tail, 16).unwrap_or_default();

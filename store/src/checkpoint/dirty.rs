@@ -1,4 +1,5 @@
-//! Tracks the keys that have changed in the base state since the last checkpoint.
+//! Tracks the keys that have changed since the last checkpoint in the base, the state just before the history of
+//! recent revisions (see `mvcc`).
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -17,12 +17,12 @@ use crate::{
 pub enum Job {
     /// Rewrite the checkpoint, because startup loaded the state from a snapshot instead.
     Replace(StateImage),
-    /// Write the state at the compaction revision (the base) as a snapshot, then compact the log.
+    /// Write the base (the state just before the history; see `mvcc`) as a snapshot, then compact the log.
     Snapshot {
         base: DeferredImage,
         /// The keys changed since the last job.
         dirty: DirtyKeys,
-        /// The time of the latest change.
+        /// When the newest applied entry was proposed, in Unix milliseconds.
         log_time: u64,
     },
     /// Invalidate the checkpoint, because a snapshot has replaced the state.

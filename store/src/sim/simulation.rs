@@ -167,6 +167,7 @@ pub struct Simulation {
     pub loss_percent: u64,
     pub duplicate_percent: u64,
     pub max_delay: Time,
+    /// The events of every revision that any member has applied, against which members and clients are checked.
     pub archive: Archive,
     /// The state's digest by log index, from the first member that reached it.
     digests: HashMap<u64, u64>,

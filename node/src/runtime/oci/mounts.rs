@@ -98,8 +98,9 @@ fn runtime_mounts(input: &OciInput) -> Vec<Value> {
 /// Returns the paths of the volumes in /sys that replace the runtime's mounts at and below them, because a mount on top
 /// of the volume could propagate to the host.
 ///
-/// Other containers keep the read-only cgroup mounts, which hide the host's: those stay writable below a read-only
-/// volume. Their volumes are private or slaves, so the host sees nothing that is mounted on them.
+/// That applies only to privileged containers and Bidirectional volumes. Any other container keeps the runtime's
+/// read-only cgroup mounts on top of the volume. They hide the host's cgroup mounts, which would stay writable even
+/// below a read-only volume. Its volumes are `rprivate` or `rslave`, so nothing mounted on them reaches the host.
 fn replaced_sys_paths(spec: &ContainerSpec) -> Vec<PathBuf> {
     let may_propagate = |mount: &Mount| spec.security.privileged || mount.propagation == Propagation::Bidirectional;
     let mounts = pod_mounts(spec).into_iter();
@@ -133,8 +134,8 @@ fn bind_options(input: &OciInput, mount: &Mount, mount_path: &Path) -> Vec<&'sta
     // Device nodes in volumes must not be usable, unless the mount exists to provide them: it comes from the host's
     // /dev, as /dev/net/tun does, or covers nodes such as /dev/null. That is safe only if the cgroup restricts access.
     let provides_devices = mount.host_path.starts_with("/dev") || covers_devices(mount_path, input.spec, input.devices);
-    let is_guarded = input.host_features.device_guard != DeviceGuard::Unavailable;
-    if !(input.spec.security.privileged || provides_devices && is_guarded) {
+    let restricts_devices = input.host_features.device_guard != DeviceGuard::Unavailable;
+    if !(input.spec.security.privileged || provides_devices && restricts_devices) {
         options.push("rnodev");
     }
     options

@@ -260,8 +260,8 @@ mod tests {
             ("minik8s/n-1/pids.max", "3000"),
             ("minik8s/n-1/hugetlb.2MB.max", "8388608"),
             ("minik8s/n-1/hugetlb.1GB.max", "0"),
-            // While this cgroup has them enabled, the kernel refuses to disable them in the root. The fake keeps
-            // only the last write.
+            // While `/minik8s` has controllers enabled, the kernel refuses to disable them in the host's root cgroup.
+            // Each is enabled by a write of its own, and the fake cgroup file keeps only the last write.
             ("minik8s/cgroup.subtree_control", "+hugetlb"),
         ];
         node.set_ceiling(&ceiling).unwrap();

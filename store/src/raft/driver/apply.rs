@@ -69,7 +69,7 @@ impl Driver {
         self.shared.gauges.set_usage(&state);
         drop(state);
         self.applied_index = last;
-        self.checkpoint(&trimmed.changes, trimmed.base);
+        self.notify_checkpointer(&trimmed.changes, trimmed.base);
         let wakeups = self.shared.hub.dispatch(&batches);
         for (id, result) in replies {
             self.proposals.complete(id, result.map_err(Error::from));
@@ -141,7 +141,7 @@ impl Driver {
         let trimmed = self.trim(&mut state, log_time);
         self.shared.gauges.set_usage(&state);
         drop(state);
-        self.checkpoint(&trimmed.changes, trimmed.base);
+        self.notify_checkpointer(&trimmed.changes, trimmed.base);
         self.expire_events(trimmed.expired_revision);
     }
 
@@ -161,7 +161,7 @@ impl Driver {
     }
 
     /// Passes trimmed changes to the checkpointer, and starts a snapshot if one is due.
-    fn checkpoint(&mut self, changes: &[Change], base: Option<DeferredImage>) {
+    fn notify_checkpointer(&mut self, changes: &[Change], base: Option<DeferredImage>) {
         self.checkpointer.record_trimmed(changes);
         if let Some(base) = base {
             self.snapshot_in_progress = true;
@@ -181,7 +181,7 @@ impl Driver {
 struct Trimmed {
     changes: Vec<Change>,
     expired_revision: Revision,
-    /// The base to snapshot, if a snapshot is due.
+    /// The state just before the remaining history, if a snapshot of it is due.
     base: Option<DeferredImage>,
 }
 
