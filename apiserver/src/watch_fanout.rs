@@ -18,7 +18,8 @@ use tokio::{sync::oneshot, task::coop};
 
 use crate::{flowcontrol::client_limits::lock, response::stream_sender::StreamSender, storage::keys};
 
-/// Event bytes per chunk. Bounds the cost of an unread watch, whose stream buffers one chunk beyond its window.
+/// Event bytes per chunk. Bounds the memory of a watch whose client does not read: its stream buffers one chunk beyond
+/// the HTTP/2 flow control window.
 pub const CHUNK_BYTES: usize = 16 << 10;
 /// The most store batches (one per revision) that are merged into a chunk.
 pub const MAX_BATCHES: usize = 64;
@@ -76,7 +77,8 @@ impl WatchGroups {
 #[derive(Default)]
 struct WatchGroup {
     members: Mutex<Members>,
-    /// Elects the reader. It guards no data and is held across awaits; only its queue matters.
+    /// Its holder is the reader: the one parked member that reads the store for the group. The lock guards no data and
+    /// is held across awaits; the other members queue on it to take over.
     reader_lock: tokio::sync::Mutex<()>,
 }
 

@@ -191,6 +191,8 @@ impl Change<'_> {
         }
         let is_new = self.is_new();
         let read_revision = self.current.as_ref().map_or(0, |kv| kv.mod_revision);
+        // An equal object does not count as unchanged if its CRD has changed since it was stored (`is_stale`), or if a
+        // webhook has converted it to the storage version (`stored`).
         let unchanged =
             self.outcome == WriteOutcome::Present && self.new == self.old && !self.is_stale && self.stored.is_none();
         // A deleted object is returned in its last state. For a custom resource (`stored_as`) that is `old`, which
@@ -225,10 +227,13 @@ impl Change<'_> {
         }
         let mut txn = Txn::default();
         txn.compare.push(Compare::ModRevision { key: self.key.clone(), equals: read_revision });
+        // `claims` holds the conditions and operations on other keys that stages have added to this transaction.
         txn.compare.extend(self.claims.compare);
         txn.compare.extend(leader_fence::fence(&storage.store, &self.write.identity)?);
         match self.outcome {
             WriteOutcome::Present => {
+                // Encrypts the value if its resource is encrypted at rest. `guard` then fails the transaction if the
+                // encryption keys have changed in the meantime.
                 let sealed = self.state.seal(&self.key, &value)?;
                 txn.compare.extend(sealed.guard);
                 let lease = storage.lease(ttl).await?;

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use k8s_openapi::{
     ClusterResourceScope, Metadata, Resource,
     apiextensions_apiserver::pkg::apis::apiextensions::v1::{
-        CustomResourceDefinition as Whole, CustomResourceDefinitionCondition as Condition,
+        CustomResourceDefinition as FullCrd, CustomResourceDefinitionCondition as Condition,
         CustomResourceDefinitionNames as Names, CustomResourceDefinitionStatus as Status,
     },
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
@@ -59,11 +59,11 @@ fn deserialize_trimmed_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> R
 }
 
 impl Resource for Crd {
-    const API_VERSION: &'static str = Whole::API_VERSION;
-    const GROUP: &'static str = Whole::GROUP;
-    const KIND: &'static str = Whole::KIND;
-    const VERSION: &'static str = Whole::VERSION;
-    const URL_PATH_SEGMENT: &'static str = Whole::URL_PATH_SEGMENT;
+    const API_VERSION: &'static str = FullCrd::API_VERSION;
+    const GROUP: &'static str = FullCrd::GROUP;
+    const KIND: &'static str = FullCrd::KIND;
+    const VERSION: &'static str = FullCrd::VERSION;
+    const URL_PATH_SEGMENT: &'static str = FullCrd::URL_PATH_SEGMENT;
     type Scope = ClusterResourceScope;
 }
 
@@ -153,7 +153,7 @@ mod tests {
             (&serialized["spec"]["versions"], &serialized["status"]),
             (&json!([{"name": "v1", "storage": true}]), &full_json["status"])
         );
-        let full_crd: Whole = serde_json::from_value(full_json).expect("a full CRD");
+        let full_crd: FullCrd = serde_json::from_value(full_json).expect("a full CRD");
         let round_tripped: Crd = serde_json::from_value(serde_json::to_value(full_crd).expect("JSON")).expect("a CRD");
         assert_eq!(crd, round_tripped, "a field is missing from the full API type");
     }

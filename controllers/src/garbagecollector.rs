@@ -27,7 +27,7 @@ pub enum OwnerState {
     Unknown,
 }
 
-/// An object's location and metadata.
+/// An object's location and metadata. Despite the name, the controller also fetches owners in this form.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Dependent {
     pub target: ObjectRef,

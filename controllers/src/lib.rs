@@ -12,6 +12,9 @@
 //! - API machinery: [`crd`], `storagemigration`, [`clusterroleaggregation`], `flowschema`, `admissionpolicy`
 //! - `manager` starts the controllers; `sim` and `testing` are test support
 //!
+//! `Pod` is `shared::views::pod::Pod`, which has only some of the fields and is what the caches hold. The full API type
+//! is imported as `WholePod`.
+//!
 //! Invariants:
 //!
 //! - A plan reads no clock, draws no random number and never waits.

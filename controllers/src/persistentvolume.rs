@@ -253,7 +253,7 @@ fn bind_or_provision(input: &ClaimInput<'_>) -> Plan {
     }
     match (input.class, node) {
         (Some(class), Some(node)) if is_local => match data_source(claim) {
-            // The populator fills the volume of its own claim, then rebinds it to this one.
+            // A volume populator fills the volume of a temporary claim that it creates, then rebinds it to this claim.
             Some((group, kind)) => inform("Provisioning", &format!("waiting for the populator of {kind}.{group}")),
             None => provision_local(claim, class, node),
         },
@@ -464,6 +464,8 @@ pub fn plan_volume(input: &VolumeInput<'_>) -> Plan {
         let node = object::label(volume, VOLUME_NODE_LABEL);
         // A hollow (simulated) node has no directory to clear.
         let has_directories = |node: &Arc<Node>| object::label(&**node, HOLLOW_AGENT_LABEL).is_none();
+        // A reclaimable local volume is left to its node, which removes the directory and then deletes the volume. This
+        // controller deletes it only if that node is gone or hollow.
         let node_can_clear = node
             .is_some_and(|name| input.nodes.iter().any(|item| object::name(&**item) == name && has_directories(item)));
         return match (phase, object::is_deleting(volume)) {

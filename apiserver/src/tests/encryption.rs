@@ -18,8 +18,8 @@ fn secret(name: &str, text: &str) -> Value {
     json!({"metadata": {"name": name, "labels": {"l": text}}, "type": "Opaque", "stringData": {"k": text}})
 }
 
-/// Starts a server on an existing store. All servers on one store lead, so each advertises loopback; otherwise they
-/// would overwrite each other's `kubernetes` endpoints forever.
+/// Starts a server on an existing store. Servers that share one store all act as the leader, so all advertise the
+/// loopback address; otherwise they would overwrite each other's `kubernetes` endpoints forever.
 pub(super) async fn start(dir: TempDir, store: Store, encrypt: &[&str]) -> Cluster {
     let encrypt = encrypt.iter().map(|name| (*name).to_owned()).collect();
     let advertise_address = Some(Ipv4Addr::LOCALHOST.into());
@@ -487,7 +487,7 @@ async fn start_fails_without_key_file() {
     std::fs::write(&file, original_key).unwrap();
     assert!(Server::start(config(&dir), store.clone()).await.is_ok());
 
-    // Nor does it start if the key record is gone.
+    // Nor does it start if the key record, the store entry that holds the data encryption keys, is gone.
     let delete = Op::Delete { start: Bytes::from_static(keys::ENCRYPTION.as_bytes()), end: None };
     store.txn(Txn { then: vec![delete], ..Txn::default() }).await.unwrap();
     let error = Server::start(config(&dir), store.clone()).await.err().expect("it does not start").to_string();

@@ -61,6 +61,7 @@ async fn write_response_is_never_rejected() {
     let cluster = Cluster::start().await;
     let writer = Identity::master("writer");
     let large = json!({"metadata": {"name": "a"}, "data": {"x": "y".repeat(100 << 10)}}).to_string();
+    // Use up the writer's byte limit, except for the size of one request body.
     let mut flood = cluster.server.app.flow_control.clients().enter("writer").unwrap();
     flood.hold(client_limits::DEFAULT_LIMITS.bytes.0 - large.len()).unwrap();
     let post = || {

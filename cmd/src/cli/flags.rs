@@ -26,7 +26,7 @@ pub use pods::{Logs, Ps};
 use scheduler::profile::Profiles;
 pub use values::{EtcdListen, TraceDestination, TracePeer, node_name};
 use values::{
-    duration, etcd_listen, mebibytes, node_label, node_taint, size, sysctl, tls_san_value, trace_destination,
+    duration, etcd_listen, mebibytes, node_label, node_taint, quota_size, sysctl, tls_san_value, trace_destination,
     trace_peer, unicast_ip, unicast_ips,
 };
 pub use volume::VolumeAction;
@@ -267,7 +267,7 @@ pub struct Server {
     #[arg(long, env = "MINIK8S_ETCD_LISTEN", value_name = "URL", value_parser = etcd_listen)]
     pub etcd_listen: Option<EtcdListen>,
     /// Maximum size of the store, such as 2Gi or 512Mi (at least 16MiB). A full store accepts no writes except deletes.
-    #[arg(long, env = "MINIK8S_STORE_QUOTA", default_value = "2GiB", value_name = "SIZE", value_parser = size)]
+    #[arg(long, env = "MINIK8S_STORE_QUOTA", default_value = "2GiB", value_name = "SIZE", value_parser = quota_size)]
     pub store_quota: usize,
     /// Interval between automatic snapshots in <data-dir>/snapshots, such as 12h or 1h30m. 0 disables them.
     #[arg(long, env = "MINIK8S_SNAPSHOT_INTERVAL", default_value = "12h", value_name = "TIME", value_parser = duration)]

@@ -18,6 +18,7 @@ use crate::{
 pub async fn run(mut flags: flags::Dev) -> Result<()> {
     // The slow preflight checks run while the server starts.
     node::preflight::begin()?;
+    // The ports and CIDRs of a named cluster. They are saved below, once the configuration has been validated.
     let allocation = match flags.name.clone() {
         Some(name) => Some(instance::apply_defaults(&mut flags, &name).await?),
         None => None,

@@ -517,7 +517,8 @@ async fn run_as_leader(
             term = controllers.begin_term() => term,
             wait_result = membership.wait_for(|membership| !membership.is_leader()) => if wait_result.is_err() { return "the store" } else { continue },
         };
-        // The informer caches sync after this point, so they include all writes of the previous leader.
+        // `fenced_to` makes the API server reject these clients' writes once another leader has begun its term. The
+        // informer caches sync after this point, so they include all writes of the previous leader.
         let (controllers, scheduler) = (controllers.fenced_to(&term), scheduler.fenced_to(&term));
         let mut components = JoinSet::new();
         let manager =

@@ -78,6 +78,7 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
         SnapshotAction::Restore { in_place, cluster, secret, file } => {
             let data_dir = cluster.data_dir();
             let (snapshot, _) = read(&file, passphrase_to_decrypt(&secret)?.as_ref())?;
+            // `image` is the serialized store, not a container image. Summarizing it also verifies it.
             let verified = SnapshotSummary::of(snapshot.image.clone()).map_err(anyhow::Error::msg);
             verified.with_context(|| format!("the store in {}", file.display()))?;
             let target = if in_place { Target::InPlace } else { Target::EmptyDirectory };

@@ -94,6 +94,7 @@ pub async fn run(options: Uninstall) -> Result<()> {
 
 /// The cluster membership of the server in a data directory.
 enum Membership {
+    /// The only server of its cluster, so uninstalling it removes the cluster.
     Alone,
     /// Already removed from a cluster that still exists.
     Removed,

@@ -11,7 +11,9 @@ use super::{Input, PlannedSet, Rollout, is_recreate, replicas, revision, saturat
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub desired: i32,
+    /// `maxSurge`, with a percentage resolved.
     pub surge: i32,
+    /// `maxUnavailable`, with a percentage resolved.
     pub unavailable: i32,
 }
 

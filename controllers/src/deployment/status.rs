@@ -183,6 +183,7 @@ fn time_left(rollout: &Rollout<'_>, conditions: &[DeploymentCondition], now: Tim
     remaining(since, deadline_of(rollout)?, now)
 }
 
+/// Returns whether the progress deadline counts down. It stops once the rollout completes, times out or is paused.
 fn is_deadline_running(conditions: &[DeploymentCondition]) -> bool {
     progressing_condition(conditions)
         .is_some_and(|c| !matches!(c.reason.as_deref(), Some(NEW_SET_AVAILABLE | TIMED_OUT | PAUSED)))

@@ -267,6 +267,7 @@ impl Write {
         Some(Write::merge(ObjectRef::of(object), Subresource::Status, patch))
     }
 
+    /// Makes the write fail as stale unless `target` still has this UID and is not terminating.
     pub fn guard(mut self, target: ObjectRef, uid: &str) -> Write {
         self.guard = Some(Guard { target, uid: uid.to_owned() });
         self

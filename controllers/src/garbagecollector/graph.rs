@@ -18,7 +18,7 @@ pub const ORPHAN: &str = "orphan";
 /// How many deleted custom resources without known dependents are remembered, because a dependent may be seen late.
 const MAX_DELETED: usize = 1024;
 
-/// An object that has owners or a garbage collector finalizer.
+/// A node of the graph, not a Kubernetes Node: an object that has owners or a garbage collector finalizer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
     pub resource: Resource,

@@ -25,6 +25,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let triggers = Triggers::new()
         .on(&caches.ingresses, "the ingress changed", |change| vec![change.key.clone()])
         .try_on(&caches.services, "a load balancer or an auth-protected service changed", move |change| {
+            // A Service's "guards" are its annotations that restrict access, as read by other ingress controllers.
             let mut services = change.old.iter().chain(&change.new);
             Ok(if services.any(|service| is_managed(service) || !service_guards(service).is_empty()) {
                 all_keys(&for_services.ingresses)?

@@ -91,6 +91,7 @@ impl Controller for LoadBalancerController {
             let reserved = loadbalancer::reserved_ports(servers.as_deref(), &nodes);
             input.port_conflict = loadbalancer::port_conflict(&service, &services, &reserved, &self.pool);
         }
+        // With `externalTrafficPolicy: Local`, publish only the nodes that have a ready endpoint.
         if is_local(&service) {
             let slices = self.caches.slices_of(&item.key)?;
             let hosts: BTreeSet<&str> =

@@ -16,7 +16,7 @@ use crate::framework::pod_util::remaining;
 const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval in a large unhealthy zone. In a small one, evictions stop.
 const SECONDARY_EVICTION_INTERVAL: Duration = Duration::from_secs(100);
-/// A zone with more nodes is large.
+/// A zone with more nodes than this counts as large, and gets [`SECONDARY_EVICTION_INTERVAL`] while it is unhealthy.
 const MAX_SMALL_ZONE_NODES: usize = 50;
 /// A zone is unhealthy if at least this percentage of its nodes is down, and more than `MAX_DOWN_IN_HEALTHY_ZONE`.
 const UNHEALTHY_ZONE_PERCENT: usize = 55;

@@ -80,7 +80,7 @@ impl Checker {
         let from = std::mem::replace(&mut self.events_seen, server.log.len());
         for event in &server.log[from..] {
             match event.id.0.as_str() {
-                "deployments" => self.check_deployment(event),
+                "deployments" => self.widen_bounds_for(event),
                 "jobs" => check_job(server, event)?,
                 "persistentvolumes" => check_volume(server, event)?,
                 "pods" => self.check_pod(server, event, origin)?,
@@ -91,7 +91,8 @@ impl Checker {
         Ok(())
     }
 
-    fn check_deployment(&mut self, Event { object, is_deleted: is_gone, .. }: &Event) {
+    /// Widens the allowed range of pod counts to cover a Deployment's new spec.
+    fn widen_bounds_for(&mut self, Event { object, is_deleted: is_gone, .. }: &Event) {
         let replicas = int_at(object, "/spec/replicas");
         let rolling = &object["spec"]["strategy"]["rollingUpdate"];
         let max = replicas + rolling["maxSurge"].as_i64().unwrap_or(0);

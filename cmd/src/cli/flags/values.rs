@@ -132,7 +132,7 @@ pub fn trace_destination(text: &str) -> Result<TraceDestination, String> {
 }
 
 /// Parses a store quota, such as `2Gi` or `512MiB`.
-pub fn size(text: &str) -> Result<usize, String> {
+pub fn quota_size(text: &str) -> Result<usize, String> {
     // A smaller store cannot hold an empty cluster.
     const MIN_QUOTA_BYTES: usize = 16 << 20;
     match bytes(text)? {
@@ -203,10 +203,10 @@ mod tests {
             ("500M", Some(500_000_000)),
             ("2147483648", Some(2 << 30)),
         ] {
-            assert_eq!(size(text).ok(), bytes, "{text}");
+            assert_eq!(quota_size(text).ok(), bytes, "{text}");
         }
         for text in ["", "2", "2GB", "-1GiB", "Gi", "99999999999999GiB", "1MiB"] {
-            assert!(size(text).is_err(), "{text}");
+            assert!(quota_size(text).is_err(), "{text}");
         }
         for (text, count) in
             [("100", Some(100)), ("2Gi", Some(2048)), ("1M", Some(1)), ("0", None), ("100m", None), ("1.5", None)]

@@ -129,6 +129,7 @@ fn kubeconfig(server: &Server) -> Verdict {
     owner_only(server.files.iter().filter(|file| file.name == "kubeconfig.yaml"))
 }
 
+/// Checks the permissions of certificates, keys, snapshots and join tokens.
 fn keys(server: &Server) -> Verdict {
     let is_key = |name: &str| name.starts_with("tls") || name.starts_with("snapshots/") || name.ends_with("token");
     owner_only(server.files.iter().filter(|file| is_key(&file.name)))

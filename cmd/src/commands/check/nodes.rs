@@ -61,6 +61,7 @@ pub const ALL: &[Check] = &[
     ),
 ];
 
+/// Checks the permissions of the agent's directory and of the node's credentials in it.
 fn identity(node: &Node) -> Verdict {
     owner_only(
         node.files.iter().filter(|file| ["agent", "agent/identity.json", "agent/secret"].contains(&file.name.as_str())),
