@@ -1,5 +1,6 @@
 //! Differential testing: sends the same requests to minik8s and to Kubernetes, and reports where the responses differ.
-//! Run it through `run.sh`, which starts both clusters. The seed selects the requests:
+//! Run it through `run.sh`, which starts both clusters. ORACLE is the script that starts Kubernetes,
+//! `e2e/reference/cluster.sh`. The seed selects the requests:
 //!
 //! ```sh
 //! SEEDS="7 8" e2e/differential/run.sh target/release/minik8s ORACLE --kind Service

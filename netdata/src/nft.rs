@@ -108,10 +108,12 @@ impl Script {
         }
     }
 
+    /// Runs nft on the script as it is. nft then loads the sets of all tables, including those of other programs.
     async fn apply_unscoped(&self) -> Result<()> {
         run(&["-f", "-"], self.rewound()?.into()).await.map(drop)
     }
 
+    /// Applies the script so that nft loads no table of another program (see `scope`).
     async fn apply_scoped(mut self) -> Result<()> {
         let text = io::read_to_string(self.rewound()?).map_err(Error::nft_start)?;
         match scope::plan(&text) {

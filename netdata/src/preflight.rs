@@ -1,5 +1,5 @@
 //! Checks that the kernel supports the pod network, by creating its interfaces and rules in a temporary network
-//! namespace. A successful result is cached in the claims directory until the next boot.
+//! namespace. A successful result is cached in [`reservations::DIR`] until the next boot.
 
 mod host;
 

@@ -120,7 +120,7 @@ pub struct ServiceProxy {
 
 /// The loop's state between syncs.
 struct SyncState {
-    /// Owners that changed since the last sync.
+    /// The Services, and local pods with host ports, whose rules must be recompiled at the next sync.
     dirty: HashSet<Owner>,
     /// By slice, the last-change trigger time of its oldest change not yet applied. Only metrics use it.
     trigger_times: HashMap<Key, Timestamp>,

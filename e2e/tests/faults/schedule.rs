@@ -56,8 +56,8 @@ pub struct Fault {
     pub second: Option<SecondFault>,
 }
 
-/// How often each fault occurs per deck. Deaths are more frequent, because their recovery times are reported as
-/// percentiles.
+/// How often each fault occurs per deck. `Kill` and `Stop` are more frequent, because their recovery times are reported
+/// as percentiles.
 const DECK: &[(FaultKind, Role, usize)] = &[
     (FaultKind::Kill, Role::Leader, 3),
     (FaultKind::Kill, Role::Follower, 2),

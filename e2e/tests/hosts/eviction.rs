@@ -6,7 +6,8 @@ use anyhow::{Context, Result, ensure};
 use e2e::{Cluster, cluster::condition, wait::seconds};
 use serde_json::{Value, json};
 
-/// All other memory is reserved, so the test does not depend on what else runs on the machine.
+/// The memory limit of all pods together. All other memory is reserved, so the test does not depend on what else runs
+/// on the machine.
 const CEILING_MIB: u64 = 300;
 
 fn pod(name: &str, command: &str, resources: Value) -> Value {

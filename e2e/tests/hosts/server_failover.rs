@@ -400,6 +400,7 @@ fn deleted_node_keeps_its_pod_cidr() -> Result<()> {
     let range = |cluster: &Cluster, node: &str| -> Result<String> {
         Ok(string_at(&cluster.get(&format!("node {node}"))?[0], "/spec/podCIDR").to_owned())
     };
+    // `lower` and `upper` are the nodes with the lower and the higher pod CIDR.
     let mut ranges = [("a", range(&cluster, "a")?), ("b", range(&cluster, "b")?)];
     ranges.sort_by_key(|(_, range)| range.clone());
     let [(lower, _), (upper, original_cidr)] = ranges;

@@ -35,15 +35,16 @@ const FAILURE_THRESHOLD: u32 = 4;
 /// merely down would be NotReady and no longer probed, so it causes no event.
 const UNRESPONSIVE_PEER_THRESHOLD: u32 = 8;
 
-/// Each time that VXLAN has failed too, the next attempt waits for this many times more failures. An attempt interrupts
-/// a direct route that works and only loses the probes.
+/// Each time that VXLAN has failed too, the number of failed probes before the next switch to VXLAN is multiplied by
+/// this. The direct route may carry pod traffic and drop only the probes, and then each switch interrupts it.
 const FALLBACK_RETRY_FACTOR: u32 = 3;
 
 /// A change to the peers for which this node asks for VXLAN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fallback {
+    /// The direct route is blocked, so ask the peer for a tunnel.
     Request,
-    /// The tunnel does not work either.
+    /// The tunnel does not work either, so return to the direct route.
     Withdraw,
     /// The direct route works, so a pending request is obsolete. A peer of an earlier release never accepts one.
     Cancel,

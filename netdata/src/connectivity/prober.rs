@@ -132,8 +132,8 @@ impl Prober<'_> {
         vxlan::has_requested(&local_node, ip) && !vxlan::is_agreed(&local_node, &node, Family::of(ip))
     }
 
-    /// Updates the peers for which this node asks for VXLAN, and returns those that it has withdrawn. After an error,
-    /// the next probe leads here again.
+    /// Updates the Node annotation that lists the peers for which this node asks for VXLAN. Returns the peers whose
+    /// request was withdrawn. A failed update is not retried here, because the next probe yields the same `Fallback`.
     async fn publish(&self, fallbacks: Vec<(IpAddr, Fallback)>) -> Vec<IpAddr> {
         let Some(local_node) = self.nodes.get("", self.node_name).filter(|_| !fallbacks.is_empty()) else {
             return Vec::new();

@@ -37,8 +37,8 @@ add rule {table} dns-{hook} {ip} daddr {cluster_dns} meta l4proto {{ tcp, udp }}
     format!("add table {table}\n{}{}", chain("prerouting"), chain("output"))
 }
 
-/// Describes the valid flows to cluster DNS. A client that began without the redirection and keeps its socket has a
-/// stale one.
+/// Returns the only valid endpoint of cluster DNS, its listener, for the deletion of stale conntrack entries. A client
+/// that sent a query before the redirection existed, and keeps its socket, has an entry that bypasses it.
 pub fn flows(cluster_dns: IpAddr) -> EndpointsByFrontend {
     let (address, listener) = (SocketAddr::new(cluster_dns, PORT), SocketAddr::new(cluster_dns, LISTEN_PORT));
     EndpointsByFrontend::from([Protocol::Udp, Protocol::Tcp].map(|protocol| ((protocol, address), [listener].into())))

@@ -51,6 +51,7 @@ pub fn replace(names: &Names, pods: Dual<Cidr>) -> String {
     }
     let (prefix, bridge_mac) = (names.pod_link_prefix(), mac(ipam::gateways(pods).first()));
     // Frames sent directly to a neighbor's MAC would bypass the host's rules. Multicast is allowed, since ARP needs it.
+    // The counter `other_sender` counts frames dropped for a spoofed source.
     // Link-local traffic that the kernel sends on a new link is not counted as spoofing.
     format!(
         "add table bridge {table}

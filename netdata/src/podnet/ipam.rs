@@ -64,6 +64,7 @@ impl Allocator {
         Allocator { pod_cidrs, used: BTreeMap::new(), holders: HashMap::new(), next_offset: 2 }
     }
 
+    /// Returns the node's podCIDRs.
     pub fn pods(&self) -> Dual<Cidr> {
         self.pod_cidrs
     }

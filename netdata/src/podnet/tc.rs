@@ -90,7 +90,8 @@ fn tbf_qdisc(interface: u32, rate: Rate) -> RouteNetlinkMessage {
     const TC_LINKLAYER_ETHERNET: u8 = 1;
     let (bytes, burst) = (rate.bytes_per_second(), rate.burst_bytes().to_ne_bytes());
     let rate32 = u32::try_from(bytes).unwrap_or(u32::MAX).to_ne_bytes();
-    // `tc_tbf_qopt`: the rate, no peak rate, the queue's length, and two times that follow from the burst.
+    // The fields of `tc_tbf_qopt`: `rate`, `peakrate` (none), `limit` (the queue's size in bytes), and `buffer` and
+    // `mtu`, left at zero because `TCA_TBF_BURST` gives the bucket size.
     let parms = [&[0, TC_LINKLAYER_ETHERNET, 0, 0, 0, 0, 0, 0][..], &rate32, &[0; 12], &burst, &[0; 8]].concat();
     let option = |kind, value: &[u8]| TcOption::Other(DefaultNla::new(kind, value.to_vec()));
     let options = vec![

@@ -18,7 +18,7 @@ pub const MODE_ANNOTATION: &str = "minik8s.io/vxlan";
 const ALWAYS: &str = "always";
 const AUTO: &str = "auto";
 
-/// The comma-separated node IPs to which the self-test has found the direct route blocked.
+/// The comma-separated node IPs to which this node's probes (see `connectivity`) have found the direct route blocked.
 pub const PEERS_ANNOTATION: &str = "minik8s.io/vxlan-peers";
 
 /// Returns the two annotations of a Node.

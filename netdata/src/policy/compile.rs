@@ -173,11 +173,13 @@ fn chain_name(direction: Direction, number: usize) -> String {
     format!("{}-{number}", direction_names(direction).0)
 }
 
-/// The EndpointSlices of each policy peer, one per combination of named ports.
+/// The EndpointSlices of each policy peer, one per combination of named ports. Nodes do not watch each other's pods: a
+/// controller resolves each peer's selectors and publishes the matching pod IPs as slices that the policy owns.
 type PeerSlices<'s> = HashMap<(Owner<'s>, &'s str), Vec<&'s EndpointSlice>>;
 /// A policy's namespace and UID. Slices in other namespaces cannot add peers to it.
 type Owner<'s> = (&'s str, &'s str);
 
+/// Collects the sets and chains of one family's table, one local pod at a time.
 struct Rules<'s> {
     family: Family,
     /// By policy and peer name.

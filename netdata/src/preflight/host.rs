@@ -34,7 +34,7 @@ pub fn port_conflicts() -> Vec<String> {
         }
     }
     let is_taken = listening_addresses(None, Protocol::Udp, VXLAN_PORT).is_some_and(|ips| !ips.is_empty());
-    // The kernel's socket is listed too, and VXLAN devices share it.
+    // If the host has a VXLAN device, the listener is probably the kernel's own socket, which all VXLAN devices share.
     if is_taken && block_on(|| async { Links::open().ok()?.has_vxlan_device().await.ok() }).flatten() == Some(false) {
         conflicts.push(format!("another program listens on port {VXLAN_PORT}/udp, which VXLAN between nodes needs"));
     }

@@ -28,8 +28,9 @@ use crate::{
     },
 };
 
-/// Each address and port of a Service has its own copy of the endpoints. Beyond this total, each uses only the first
-/// endpoints. It allows 5,000 endpoints on 100 ports, with one ClusterIP and the node port.
+/// The rules hold a copy of the endpoints for each combination of a Service's addresses and ports. If all copies
+/// together would exceed this number, each is truncated. It allows 5,000 endpoints on 100 ports, with one ClusterIP and
+/// the node port.
 const MAX_ENDPOINT_COPIES: usize = 1_000_000;
 
 /// This node's proxy configuration for one IP family.

@@ -52,8 +52,8 @@ fn accepted(hook: Hook, config: &BaseChains) -> Vec<Accepted> {
     let from_pods = Accepted { source: pods, destination: None, only_icmp: false };
     match hook {
         Hook::Forward => vec![from_pods, Accepted { source: None, destination: pods, ..from_pods }],
-        // Only cluster DNS and the pings of the self-test, which would otherwise take a working route for a blocked
-        // one. Other access to the host is up to the host's firewall.
+        // Only cluster DNS, and the pings with which nodes test their routes (see `connectivity`): a dropped ping makes
+        // a working route look blocked. Other access to the host is up to the host's firewall.
         Hook::Input => {
             let dns = Cidr::containing(config.cluster_dns, family.bits());
             let dns = dns.filter(|_| Family::of(config.cluster_dns) == family);

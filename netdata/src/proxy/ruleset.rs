@@ -99,7 +99,7 @@ impl Rules {
     }
 }
 
-/// A set, and an element of it.
+/// The name of a set that all owners share, such as `HAIRPIN_SET`, and an element of it.
 type Member = (&'static str, ElementKey);
 
 /// Destinations whose conntrack entries may be stale, each with its valid endpoints. A destination with an unspecified
@@ -113,6 +113,8 @@ pub type EndpointsByFrontend = BTreeMap<(Protocol, SocketAddr), BTreeSet<SocketA
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Change {
     pub batch: Batch,
+    /// The valid endpoints of each UDP frontend that the change touches. Conntrack entries that lead elsewhere must be
+    /// deleted.
     pub flows: EndpointsByFrontend,
 }
 
@@ -429,6 +431,7 @@ fn expand(frontend: &Frontend, action: &FrontendAction, items: &mut Items) {
 /// Adds a frontend's dedicated chain and returns its name.
 fn expand_dedicated(frontend: &Frontend, dedicated: &Dedicated, items: &mut Items) -> String {
     let protocol = frontend.protocol;
+    // Kernel-side names: `own-...` is a frontend's dedicated chain, and `seen-...` an endpoint's affinity set.
     let chain = frontend.object_name("own");
     let mut rules = Vec::new();
     if !dedicated.sources.is_empty() {

@@ -72,8 +72,8 @@ fn unwritable_marker_does_not_cause_table_replacement() {
     let mut node = Node::new("node-a", "192.168.77.1");
     let network = node.dir.join("data/network");
     std::fs::create_dir_all(&network).unwrap();
-    // The marker file `renamed` records that no kernel object still has a name from an earlier release
-    // (`names::LEGACY_NAMES`). A dangling symlink makes writing it fail.
+    // The marker file `renamed` records that the nftables table of an earlier release (`names::LEGACY_NAMES`) has been
+    // deleted. A dangling symlink makes writing it fail.
     std::os::unix::fs::symlink("/nowhere/at/all", network.join("renamed")).unwrap();
     let api = Api::default();
     api.put(NODES, api::node("node-a", "192.168.77.1", "10.244.1.0/24"));

@@ -82,6 +82,7 @@ fn forced_vxlan_is_used_once_the_peer_agrees() {
     assert_connected_through(&lan, "uplink");
 
     lan.b.start(&lan.api);
+    // The names of both VXLAN devices start with `mk8s`.
     assert_connected_through(&lan, "mk8s");
 
     lan.a.stop_agent();

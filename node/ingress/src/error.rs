@@ -45,6 +45,7 @@ pub enum ProxyError {
     BackendNotFound,
     #[error("ExternalName backends are not supported: give the Service an EndpointSlice instead")]
     ExternalName,
+    /// A guard is another ingress controller's annotation that restricts access.
     #[error("an annotation of the Service restricts access, and cannot be enforced")]
     UnenforceableGuard,
     #[error("no backend endpoint is available")]

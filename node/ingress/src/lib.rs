@@ -70,7 +70,7 @@ pub struct Settings {
     pub record_event: Box<dyn Fn(EventNote) + Send + Sync>,
     /// The addresses to listen on.
     pub node_ips: Dual<IpAddr>,
-    /// Holds the state for the next start.
+    /// The directory in which the last known routes and the listening addresses are saved for the next start.
     pub dir: PathBuf,
     /// Proxies whose forwarded headers and PROXY protocol headers are trusted.
     pub trusted_proxies: Vec<Cidr>,
@@ -219,6 +219,7 @@ async fn serve_last_known(
     pending().await
 }
 
+/// Returns the Services that Gateways own, by the Gateway's UID.
 fn gateway_services(services: &Cache<Service>) -> gateway::GatewayServices {
     services.list().into_iter().filter_map(|service| Some((service.gateway.as_deref()?.to_owned(), service))).collect()
 }

@@ -99,6 +99,7 @@ struct Fixture {
 #[test]
 fn trace_predicts_real_packets() -> Result<()> {
     let fixture = Fixture::new()?;
+    // `family` indexes a pair of addresses: 0 is IPv4 and 1 is IPv6.
     for (family, (from, to, expected)) in CASES.into_iter().flat_map(|row| [(0, row), (1, row)]) {
         let (name, port) = to.split_once(':').context("a port")?;
         let (port, protocol) = port.strip_suffix("/udp").map_or((port, "TCP"), |port| (port, "UDP"));

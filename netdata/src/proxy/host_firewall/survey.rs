@@ -26,7 +26,7 @@ pub struct FilterChain {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlocksBy {
-    /// A node opens such a chain for pod traffic.
+    /// The chain's policy is drop. A node opens such a chain for pod traffic by appending a jump to its accept chain.
     Policy,
     /// The last rule rejects or drops everything. A node overrides no rule, so this is up to the administrator.
     FinalRule,
