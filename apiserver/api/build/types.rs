@@ -33,8 +33,8 @@ use schemars::{JsonSchema, SchemaGenerator};
 /// Types that every OpenAPI document needs, including those for CRDs.
 pub const COMMON: &[fn(&mut SchemaGenerator)] = &[
     add::<autoscaling::Scale>,
-    // Supplies `apiVersion`, `kind` and `metadata` for every object.
     add::<core::ComponentStatus>,
+    // ConfigMap's schema supplies those of `apiVersion`, `kind` and `metadata` for every object.
     add::<core::ConfigMap>,
     add::<meta::APIResourceList>,
     add::<meta::DeleteOptions>,

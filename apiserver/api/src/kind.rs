@@ -169,7 +169,8 @@ pub struct ConversionWebhook {
     pub review_version: &'static str,
 }
 
-/// A resource that only one object in the cluster can hold.
+/// Something that the API server allocates to at most one object in the cluster. Unrelated to PersistentVolumeClaims
+/// and ResourceClaims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
     /// Cluster IPs and node ports.
@@ -182,8 +183,8 @@ pub const ALL_VERBS: &[&str] = &["create", "delete", "deletecollection", "get", 
 
 /// Per-kind behaviour that neither [`Kind`] nor the [`schema`] rules express. The defaults suit a plain object.
 pub trait Strategy: Send + Sync {
-    /// Applies defaults after those of the schema rules. Runs on every decoded object before validation; must be
-    /// idempotent.
+    /// Applies defaults after those declared in `data/*.txt`. Runs on every decoded object before validation; must
+    /// be idempotent.
     fn default(&self, _object: &mut Value) {}
 
     /// Last changes before a new object is validated. The caller has already reset `status`, and set the UID, the
@@ -390,7 +391,8 @@ impl Kind {
         self.is(group_resource::CORE_EVENTS) || self.is(group_resource::EVENTS)
     }
 
-    /// Decodes a body as a typed server would: drops nulls and unknown fields, and canonicalizes times and quantities.
+    /// Decodes a body as kube-apiserver does into its Go structs: drops nulls and unknown fields, and canonicalizes
+    /// times and quantities.
     /// Returns the unknown fields, such as `spec.foo`, for strict field validation or warnings.
     pub fn decode(&self, object: &mut Value) -> Result<Vec<String>, DecodeError> {
         Ok(schema::decode(&self.schema, object)?)

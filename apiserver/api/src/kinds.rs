@@ -1,4 +1,7 @@
 //! The built-in kinds, one file each, listed in [`ALL`]. `docs/contributing/extending.md` says how to add one.
+//!
+//! These files hold only the defaults and validation that need code. The rest, the "schema rules", is declared per
+//! field in `data/fields.txt` and `data/rules.txt`; see [`crate::schema`].
 
 pub(crate) mod admissionregistration;
 pub(crate) mod apiextensions;

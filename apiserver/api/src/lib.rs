@@ -7,7 +7,7 @@
 //! - [`kind`]: the descriptor and strategy that drive all generic code
 //! - [`catalog`]: the kinds being served; [`kinds`]: the built-in ones, a folder per API group
 //! - [`schema`]: the field table, strict decoding, declarative rules and CRD structural schemas
-//! - [`validation`]: field paths, error lists, and name and format rules
+//! - [`validation`]: JSON accessors, field paths, error lists, and name and format rules
 //! - [`meta`]: object metadata, `Status`, selectors, quantities, times and tables
 //! - [`cel`]: the CEL type checker, interpreter and Kubernetes libraries
 //! - [`managed_fields`]: field ownership and server-side apply
@@ -17,7 +17,7 @@
 //! - [`scheduling`]: taints, node affinity, host ports and pod requests
 //! - [`net`]: IP families, CIDRs, URLs and Gateway API types
 //! - [`metrics`]: Prometheus metrics types
-//! - [`util`]: JSON accessors, JSONPath, cron schedules and other helpers
+//! - [`util`]: JSONPath, cron schedules and other helpers
 //!
 //! Invariant: nothing here reads the time or draws a random number; both are arguments.
 

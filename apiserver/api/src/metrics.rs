@@ -4,7 +4,7 @@ pub mod histogram;
 
 use std::{fmt::Write, time::Duration};
 
-/// The heartbeat state of a component.
+/// The heartbeat state of a component: a long-running task, such as an informer, that the watchdog tracks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ComponentHealth {
     /// The component's name, such as `cache/services`.

@@ -169,7 +169,7 @@ mod tests {
         }
     }
 
-    /// The two sources agree: each type has the same fields in `k8s-openapi` and in our table.
+    /// Each type has the same fields in `k8s-openapi` and in `data/fields.txt`.
     #[test]
     fn schemas_and_table_have_the_same_fields() {
         let mut compared = 0;

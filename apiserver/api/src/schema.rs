@@ -13,7 +13,7 @@
 //! Fields also carry the rules that Kubernetes declares on its types. `data/rules.txt` adds, with the same marks, those
 //! that exist only in its code. There `= core.PodSpec` starts a type, `restartPolicy required enum` gives the rules of
 //! a field (possibly of an inline type), and `#` starts a comment. On a list, the values, range, length and format
-//! apply to each item.
+//! apply to each item. A mark is one of these words after a field:
 //!
 //! - `required`: must be present and non-empty
 //! - `nonempty`: optional, but not empty
@@ -91,12 +91,12 @@ struct Package {
     messages: HashMap<&'static str, Arc<Message>>,
 }
 
-/// A struct type from the table or a CRD.
+/// A struct type from `data/fields.txt` or a CRD. Named after the protobuf term.
 #[derive(Debug)]
 pub struct Message {
     package: CowStr,
     api_version: CowStr,
-    /// Its package's alias in the table.
+    /// Its package's alias in `data/fields.txt`, such as `core`.
     alias: &'static str,
     /// The name without its package: `PodSpec`.
     pub short_name: CowStr,
@@ -121,9 +121,9 @@ pub struct Message {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     Object,
-    /// Serialized as its only field, a list.
+    /// Serialized as its only field, a list, like `ExtraValue`.
     List,
-    /// Serialized as `schema` if that is set, otherwise as the other field.
+    /// A type of two fields, like `JSONSchemaPropsOrBool`: serialized as `schema` if that is set, else as the other.
     Union,
 }
 

@@ -106,7 +106,8 @@ impl<K: Cached> Cache<K> {
         self.informer.revision()
     }
 
-    /// Fills the cache with objects from an earlier run, unless a list has arrived. They must have no resource version.
+    /// Fills the cache with objects that an earlier process saved to disk, unless the API server has already answered
+    /// a list request. They must have no resource version.
     /// The first list replaces them. The cache does not count as synced, and subscribers are not notified.
     pub fn preload(&self, objects: Vec<K>) {
         self.informer.preload(objects.into_iter().map(|object| Arc::new(object) as AnyObject).collect());

@@ -197,6 +197,7 @@ impl Client {
         self.exchange(ACCEPT_JSON, Method::GET, url, None).await
     }
 
+    /// Sends a request and reads the whole response body, all within `REQUEST_TIMEOUT`.
     pub(crate) async fn exchange(
         &self,
         accept: &'static str,

@@ -27,7 +27,8 @@ pub struct Undecodable {
     pub reason: String,
 }
 
-/// Identifies one version of an object. Available even for malformed objects and for compact cached forms.
+/// Identifies one version of an object. Available even for malformed objects and for `Cached` types that keep only
+/// some of an object's fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObjectIdentity {
     pub key: Key,

@@ -29,7 +29,7 @@ pub enum Type<'s> {
     Object(&'s Value),
     /// An object that also has `apiVersion`, `kind` and `metadata`.
     Resource(&'s Value),
-    /// A resource's metadata, of which rules see only the name fields.
+    /// A resource's metadata, of which CRD validation rules see only `name` and `generateName`.
     Metadata,
     /// A type name and its parameters, such as `int` or `list(string)`.
     Concrete(&'static str, Vec<Type<'s>>),

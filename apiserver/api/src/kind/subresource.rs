@@ -101,6 +101,7 @@ impl Subresource {
         Arc::new(Subresource { name: name.into(), body, verbs, action })
     }
 
+    /// Whether the verbs are exactly `get`, `patch` and `update`.
     pub fn is_read_write(&self) -> bool {
         self.verbs == READ_WRITE
     }

@@ -142,7 +142,7 @@ fn list_schema(kind: &Kind, openapi_version: OpenApiVersion, meta_schemas: &Meta
     list
 }
 
-/// Adds the extensions and defaults from the field table.
+/// Adds the extensions and defaults from the field table of [`crate::schema`].
 fn annotate(message: &Message, schema: &mut Map<String, Value>, kinds: &[&Arc<Kind>], openapi_version: OpenApiVersion) {
     if message.is_kind || TYPES_IN_ALL_GROUPS.contains(&&*message.short_name) {
         schema.insert("x-kubernetes-group-version-kind".to_owned(), group_version_kinds(message, kinds));

@@ -1,4 +1,4 @@
-//! Cross-field validation checks, which the rule tables refer to by name.
+//! Cross-field validation checks, which `data/rules.txt` refers to as `check:NAME`.
 
 use serde_json::Value;
 

@@ -65,7 +65,7 @@ pub struct Rules {
     pub immutable: bool,
     /// The rules of its type do not apply.
     pub skip_type_rules: bool,
-    /// Exactly one of the fields with this mark is set.
+    /// Exactly one of the type's fields that are marked `one` in `data/rules.txt` is set.
     pub exactly_one: bool,
     /// Published in OpenAPI, but not enforced.
     pub union_role: Option<UnionRole>,

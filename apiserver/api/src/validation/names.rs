@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use crate::net::cidr;
 
-/// An annotation of the EndpointSlice `default/kubernetes`: all servers as comma-separated `https://HOST:PORT`,
+/// An annotation of the EndpointSlice `default/kubernetes`: all API servers as comma-separated `https://HOST:PORT`,
 /// including those that are not ready or use another port.
 pub const SERVERS_ANNOTATION: &str = "minik8s.io/servers";
 
@@ -23,7 +23,7 @@ pub const LAST_CHANGE_ANNOTATION: &str = "endpoints.kubernetes.io/last-change-tr
 /// Marks the mirror pod of a static pod. Mirror pods have no service account.
 pub const MIRROR_POD_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
-/// Set on a Node that its running agent re-created after a deletion. The value is the UID of the deleted Node.
+/// Set on a Node that its running kubelet re-created after a deletion. The value is the UID of the deleted Node.
 pub const PREVIOUS_UID_ANNOTATION: &str = "minik8s.io/previous-uid";
 
 /// The namespace and name of the ConfigMap with stub domains for cluster DNS, the same as in k3s.

@@ -49,7 +49,7 @@ fn validate_subsets(errors: &mut Errors, object: &Value) {
             let list_path = item_path.child(key);
             for (index, address) in items(subset, key).iter().enumerate() {
                 let (item_path, ip) = (list_path.index(index), str_field(address, "ip"));
-                // Kubernetes reports an unparsable address twice. The schema rules report the other error.
+                // Kubernetes reports an unparsable address twice. The other error comes from `data/rules.txt`.
                 if ip.parse::<IpAddr>().is_err() {
                     errors.invalid_str(&item_path.child("ip"), ip, "must be a valid IP address");
                 }

@@ -1,4 +1,4 @@
-//! Volume source validation shared by pods and PersistentVolumes, beyond the schema rules.
+//! Volume source validation shared by pods and PersistentVolumes, beyond the per-field rules in `data/*.txt`.
 
 use serde_json::Value;
 

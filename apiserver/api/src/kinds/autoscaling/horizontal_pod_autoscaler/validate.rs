@@ -1,4 +1,4 @@
-//! HPA validation beyond the schema rules.
+//! HPA validation beyond the per-field rules in `data/*.txt`.
 
 use serde_json::Value;
 

@@ -9,7 +9,7 @@ use crate::{
     validation::field::{Errors, Path, int, items, str_field},
 };
 
-/// Validates `podFailurePolicy` beyond the schema rules.
+/// Validates `podFailurePolicy` beyond the per-field rules in `data/*.txt`.
 pub fn validate_failure_policy(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let (pod, rules_path) = (&spec["template"]["spec"], path.child("rules"));
     let is_container = |name: &str| {

@@ -17,7 +17,7 @@ const MAX_INDEXED: i64 = 100_000;
 /// The lower limit when completions exceed `MAX_INDEXED` and `backoffLimitPerIndex` is set.
 const MAX_INDEXED_HIGH_COMPLETIONS: i64 = 10_000;
 
-/// Validates what the schema rules do not. `selector` must match the template.
+/// Validates what the per-field rules in `data/*.txt` do not. `selector` must match the template.
 pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value, selector: Option<Selector>) {
     validate_managed_by(errors, &path.child("managedBy"), spec);
     if spec.get("maxFailedIndexes").is_some() && spec.get("backoffLimitPerIndex").is_none() {

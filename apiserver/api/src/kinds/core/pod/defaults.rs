@@ -39,7 +39,7 @@ pub fn pod(object: &mut Value) {
     }
 }
 
-/// Applies the template defaults that the schema rules do not cover. [`pod`] adds those that only pods get.
+/// Applies the template defaults that are not declared in `data/*.txt`. [`pod`] adds those that only pods get.
 pub fn template(spec: &mut Value) {
     sync_service_account(spec);
     for key in ["initContainers", "containers", "ephemeralContainers"] {
