@@ -110,16 +110,16 @@ impl Agent {
         preflight::check_families(network::families(&identity.cluster)?).await?;
         let id_inputs =
             node_id::IdInputs { ca: &identity.ca, node_name: &config.node_name, data_dir: &config.data_dir };
-        let node_identity = node_id::load_or_create(&paths.agent_dir(), &id_inputs)?;
+        let stored_node_id = node_id::load_or_create(&paths.agent_dir(), &id_inputs)?;
         let node_ips = network::node_ips(&config, node_ip, &identity.cluster)?;
-        let settings = network::settings(&config, Some(node_ips), &identity.cluster, &node_identity.id)?;
+        let settings = network::settings(&config, Some(node_ips), &identity.cluster, &stored_node_id.id)?;
         let claim = Arc::new(network::claim(&settings, settings.prior_state()).await?);
         let runtime = Runtime::open(RuntimeConfig {
             data_dir: config.data_dir.clone(),
             run_dir: config.run_dir.clone(),
             node_name: config.node_name.clone(),
             log_rotation: config.log_rotation,
-            cgroup: node_identity.cgroup,
+            cgroup: stored_node_id.cgroup,
             cgroups: config.cgroups,
             registries,
             shim_exe: None,
@@ -295,7 +295,7 @@ async fn listen(config: &Config, servers: &[String]) -> Result<(IpAddr, TcpListe
     Ok((node_ip, listener))
 }
 
-/// An agent about to run.
+/// What [`Agent::start`] has set up after joining, and from which `run` spawns the tasks of the agent.
 struct Components {
     config: Config,
     joined: JoinedNode,
@@ -303,6 +303,7 @@ struct Components {
     sysctls: AllowedSysctls,
     paths: Paths,
     properties: NodeProperties,
+    /// The limits of the cgroup that holds all pods.
     ceiling: PodsCeiling,
     /// The configuration of the pod network.
     settings: netdata::Config,
@@ -482,6 +483,7 @@ impl Components {
             PluginWatcher::run,
         ));
         tasks.spawn(supervise(client, "loop/devices", devices::WATCHDOG_TIMEOUT, Arc::clone(devices), Devices::run));
+        // The watchdog entry is called `link/servers` because Lease renewals show whether an API server is reachable.
         let lease = (client.clone(), name.clone(), nodes);
         tasks.spawn(supervise(
             client,

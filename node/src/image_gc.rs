@@ -77,6 +77,8 @@ pub async fn run(runtime: Runtime, pods: Arc<Cache<Pod>>, policy: Policy, heartb
         let work = move || {
             if is_startup {
                 let images = runtime.images();
+                // `gc` spares images that have a lease, the record of a container using them. Also spare those in use
+                // whose lease could not be written, and those preloaded from archives.
                 let protected = runtime.unleased_images().into_iter().chain(images.preloaded_ids()).collect();
                 images.gc(&protected, GcScope::Unreferenced)?;
             }

@@ -44,6 +44,7 @@ pub struct Options {
     pub follow: bool,
 }
 
+/// Whether a [`Filter`] accepts further records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
     More,

@@ -28,7 +28,8 @@ pub const PID_FILE: &str = "shim.pid";
 pub const APPARMOR_MARKER_FILE: &str = "shim.apparmor";
 /// The log of the shim and libcontainer.
 pub const LOG_FILE: &str = "shim.log";
-/// An annotation in `config.json`: the program name for error messages. The real one may hold a Secret's value.
+/// An annotation in the OCI `config.json`: the program name as the pod spec writes it, for error messages. After
+/// `$(VAR)` expansion the name may hold a Secret's value.
 pub const PROGRAM_NAME_ANNOTATION: &str = "minik8s.io/program-name";
 /// Where the pod's namespaces are pinned.
 pub const NAMESPACES_DIR: &str = "ns";

@@ -21,7 +21,7 @@ struct DefaultReservation {
 const SYSTEM_MEMORY: DefaultReservation = DefaultReservation { divisor: 8, max_bytes: 256 << 20 };
 /// For the agent and the shims.
 const AGENT_MEMORY: DefaultReservation = DefaultReservation { divisor: 16, max_bytes: 128 << 20 };
-/// For these and a server in the same process, whose store is held in memory.
+/// For the agent, the shims and a server in the agent's process, whose store is held in memory.
 const SERVER_MEMORY: DefaultReservation = DefaultReservation { divisor: 5, max_bytes: 512 << 20 };
 
 /// Which default memory reservations a node has.

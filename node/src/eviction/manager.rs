@@ -35,7 +35,7 @@ pub struct EvictionManager {
 #[derive(Default)]
 struct State {
     history: History,
-    /// The result of the last attempt to set the ceiling.
+    /// The result of the last attempt to set the ceiling: the limits of the cgroup that holds all pods.
     ceiling: Option<Result<(), String>>,
     /// The UID of the last victim, and until when its teardown is awaited.
     last_victim: Option<(String, Instant)>,
@@ -67,7 +67,8 @@ impl EvictionManager {
         self.pressure.subscribe()
     }
 
-    /// Checks the thresholds. The `pods` come with their disk usage; the rest is read only if a pod must be evicted.
+    /// Checks the thresholds. The caller fills in the disk usage of `pods`; their memory and PID usage is read here,
+    /// and only if a pod must be evicted.
     pub fn check(&self, mut pods: Vec<ActivePod>, now: Instant) -> Plan {
         let mut state = lock(&self.state);
         self.ensure_ceiling(&mut state);

@@ -97,7 +97,8 @@ impl Pressure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     Node,
-    /// The cgroup of all pods, whose capacity is the ceiling. As in the kubelet, only hard thresholds apply to it.
+    /// The cgroup of all pods, whose capacity is the node's minus the reservations. As in the kubelet, only hard
+    /// thresholds apply to it.
     Pods,
 }
 

@@ -23,7 +23,7 @@ pub trait Stats: Send + Sync {
     fn observe(&self) -> Vec<Observation>;
     /// Returns a pod's memory and PIDs. Its worker measures the disk usage.
     fn pod_usage(&self, uid: &str) -> PodUsage;
-    /// Sets the ceiling on all pods. It is called until it succeeds.
+    /// Sets the ceiling: the limits of the cgroup that holds all pods. It is called until it succeeds.
     fn set_ceiling(&self) -> io::Result<()>;
 }
 

@@ -85,7 +85,7 @@ pub fn select<'a>(met: &MetThreshold, pods: &'a [ActivePod]) -> Option<&'a Activ
     let candidates = evictable.filter(|it| it.used(signal) > 0);
     if signal != Signal::MemoryAvailable {
         let add = |sum: u64, pod: &ActivePod| sum.saturating_add(pod.used(signal));
-        // Removing many files takes long.
+        // Count what evicted pods still hold as freed already: removing many files takes long.
         let being_freed = pods.iter().filter(|pod| pod.is_evicted).fold(0, add);
         let shortfall = met.threshold.saturating_sub(met.available).saturating_sub(being_freed);
         // If all pods together use less, something else on the host fills the disk or takes the PIDs.

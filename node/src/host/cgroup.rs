@@ -22,7 +22,7 @@ pub use usage::Usage;
 
 use super::hugepages;
 
-/// The controllers behind requests, limits and the ceiling on all pods.
+/// The controllers that enforce pods' requests and limits, and the limits on all pods together.
 const REQUIRED_CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 /// Killed processes leave their group within this, or are stuck in the kernel.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);

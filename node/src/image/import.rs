@@ -19,7 +19,7 @@ use super::{
     unpack,
 };
 
-/// Documents in an archive are kilobytes.
+/// Limits each JSON document in an archive: an index, a manifest or a config. Real ones are kilobytes.
 const MAX_DOCUMENT_BYTES: u64 = 4 << 20;
 /// OCI annotations that hold an image's name, the fully qualified one first.
 const NAME_ANNOTATIONS: [&str; 2] = ["io.containerd.image.name", "org.opencontainers.image.ref.name"];
@@ -92,7 +92,7 @@ struct Import<'a> {
     budget: Budget,
 }
 
-/// An unpacked image and its documents, not yet recorded in the index.
+/// An unpacked image with its manifest and config, not yet recorded in the store's `index.json`.
 struct StagedImage {
     /// One entry per name of the image.
     images: Vec<Image>,

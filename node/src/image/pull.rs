@@ -325,13 +325,14 @@ impl<'a> EndpointPull<'a> {
     }
 }
 
-/// Records a stored image under its new name and access. Returns `None` if a part of it must be fetched again.
+/// Records a stored image under the name and the pull authorization in `image`. Returns `None` if a part of it must be
+/// fetched again.
 fn record_if_intact(store: &ImageStore, image: Image) -> Result<Option<Image>, ImageError> {
     let mut pin = store.pin()?;
     pin.add_layers(store, image.layers.clone())?;
     let layer = |digest: &String| Layer { digest: digest.clone(), size: 0, diff_id: None, content: Content::Archive };
     let layers: Vec<Layer> = image.layers.iter().map(layer).collect();
-    if !store.is_complete(&image) || !store.ambiguous_layers(&layers)?.is_empty() {
+    if !store.is_complete(&image) || !store.layers_to_refetch(&layers)?.is_empty() {
         return Ok(None);
     }
     let document = |digest: &String| Some((digest.clone(), store.read_blob(digest)?));

@@ -254,7 +254,7 @@ pub struct StartParams {
     pub attempt: u32,
     pub image: String,
     pub prepared: PreparedVolumes,
-    /// The last known sources, used while the API server is unreachable.
+    /// The ConfigMaps, Secrets and Services as last fetched, used while the API server is unreachable.
     pub cached_sources: Arc<Sources>,
     pub ips: Vec<IpAddr>,
     /// The previous, exited attempt to remove first.

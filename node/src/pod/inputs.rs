@@ -1,8 +1,8 @@
 //! Saves what a pod's containers are started from, so that a restarted agent can restart them without an API server.
 //!
-//! The file holds the Secrets that environments refer to. So it is kept in the sandbox's run directory, beside the
-//! containers' own environments, and is removed with the sandbox. A static pod refers to no Secret and starts after a
-//! reboot: its file is in the data directory.
+//! The file holds the Secrets that `env` and `envFrom` refer to. So it is kept in the sandbox's run directory, which
+//! already holds the containers' environment variables, and is removed with the sandbox. A static pod refers to no
+//! Secret and must start after a reboot, so its file is in the data directory.
 
 use std::{
     collections::BTreeMap,
@@ -33,7 +33,7 @@ const FILE: &str = "inputs.json";
 #[serde(rename_all = "camelCase")]
 pub struct Inputs {
     volumes: BTreeMap<String, Volume>,
-    /// Only those that environments refer to. None: the object does not exist.
+    /// Only those that `env` and `envFrom` refer to. None: the object does not exist.
     config_maps: BTreeMap<String, Option<ConfigMap>>,
     secrets: BTreeMap<String, Option<Secret>>,
     /// Service objects, reduced to the fields that service variables show.

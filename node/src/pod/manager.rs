@@ -80,7 +80,7 @@ impl Manager {
     /// Runs until dropped. Workers stop with it, but pods keep running and are restored on the next run.
     pub async fn run(mut self, heartbeat: Arc<Heartbeat>) {
         let mut events = self.context.runtime.events();
-        // Sets the ceiling and the pressure conditions before any pod starts.
+        // The first check limits the cgroup of all pods and sets the pressure conditions, before any pod starts.
         let mut checked_at = Instant::now();
         let mut next_check = checked_at + self.check_pressure();
         let orphans = self.restore().await;
@@ -108,7 +108,8 @@ impl Manager {
                 event = events.recv() => match event {
                     Ok(event) => {
                         self.forward_event(&event);
-                        // An OOM kill frees no memory that a pod holds in tmpfs volumes, so other pods would be next.
+                        // Check for pressure soon after an exit, which may be an OOM kill. That frees none of the pod's
+                        // tmpfs volumes, so without an eviction the OOM killer would take other pods next.
                         if matches!(event.change, RuntimeChange::Exited { .. }) {
                             next_check = next_check.min(checked_at + eviction::MIN_CHECK_INTERVAL);
                         }

@@ -373,7 +373,8 @@ fn drafts(pod: &Pod, pod_state: &PodState, all_containers: &[PodContainer<'_>], 
             is_true.then(|| "a container exited with a code that matches a RestartAllContainers rule".to_owned());
         DraftCondition { kind: "AllContainersRestarting", is_true, reason, message }
     });
-    // Derived from the message, which survives an agent restart. A pod that exceeded its own limits is no target.
+    // `DisruptionTarget` is derived from the status message, which survives an agent restart. A pod evicted for
+    // exceeding its own limits does not get the condition.
     let terminal_message = pod_state.terminal.as_ref().and_then(|terminal| terminal.message.as_ref());
     let disruption = terminal_message.filter(|it| phase == Phase::Failed && it.starts_with(NODE_LOW_MESSAGE));
     let disruption = disruption.map(|message| DraftCondition {

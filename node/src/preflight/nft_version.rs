@@ -15,8 +15,9 @@ pub fn read() -> String {
     output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
 }
 
-/// Puts the version's requirement before the results of the kernel probes. The probes decide whether a node can run. If
-/// an old `nft` has rejected the rules, they say nothing about the kernel, and the version takes the blame.
+/// Puts the `nft version` requirement before the results of the kernel probes. The probes decide whether a node can
+/// run. If `nft` is old and has rejected the rules, the failed nftables probes say nothing about the kernel, so they
+/// report the old version as their cause.
 pub fn explain(version_text: &str, mut probes: Vec<Requirement>) -> Vec<Requirement> {
     let Some(version) = parse(version_text) else { return probes };
     let mut requirement = Requirement { name: "nft version", necessity: Necessity::Optional, state: Ok(()) };

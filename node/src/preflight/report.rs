@@ -1,5 +1,5 @@
-//! The report of `minik8s check`: the checks of a node's start, and what limits a node or fails later. It changes
-//! nothing in the data directory.
+//! The report of `minik8s check`: the preflight checks that a starting node runs, plus checks for problems that would
+//! disable a feature or cause a failure later. It changes nothing in the data directory.
 
 use std::path::Path;
 

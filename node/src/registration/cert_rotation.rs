@@ -18,7 +18,8 @@ const MAX_SLEEP: Duration = Duration::from_secs(3600);
 /// The delay after every renewal attempt, since it may have failed or yielded a certificate that is already due.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// The holders of the certificate, and the inputs for renewing it.
+/// The API client and the kubelet server's TLS configuration, which use the node's certificates, and the inputs for
+/// renewing those.
 pub struct Renewal {
     pub client: Client,
     pub credentials: Credentials,

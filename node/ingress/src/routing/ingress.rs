@@ -1,4 +1,7 @@
 //! Compiles Ingresses into the route table. Pure.
+//!
+//! A guard is an access restriction, such as external auth or source ranges. An Ingress with a guard that cannot be
+//! enforced is refused: it keeps its routes, but every request to them fails.
 
 use std::sync::Arc;
 

@@ -51,6 +51,7 @@ impl LastKnown {
         while updates.changed().await.is_ok() {
             let state = updates.borrow_and_update().clone();
             if let Some(state) = state {
+                // `save` returns how long to wait before the next write.
                 sleep(self.file.save(state).await).await;
             }
         }

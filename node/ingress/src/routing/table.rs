@@ -57,7 +57,7 @@ struct Routes {
     ordered: Vec<Route>,
     /// Built only for hosts with many routes.
     index: Option<Index>,
-    /// Whether any route restricts access.
+    /// Whether any route has a guard: an access restriction, as defined by [`Rule::is_guarded`].
     has_guard: bool,
 }
 
@@ -116,6 +116,7 @@ pub struct Rule {
     pub filters: CompactFilters,
     /// Whether plain HTTP requests are redirected to HTTPS.
     pub redirects_to_https: bool,
+    /// The client address ranges that are allowed and denied.
     pub sources: Sources,
     pub external_auth: Option<Box<ExternalAuth>>,
     pub limits: Limits,

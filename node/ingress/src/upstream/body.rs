@@ -64,7 +64,7 @@ pub struct UploadWatch(Weak<()>);
 enum Stage {
     /// Waiting for the client's next chunk.
     WaitingForClient,
-    /// Waiting for the backend to accept the last chunk.
+    /// Waiting for the backend to accept the most recent chunk.
     WaitingForBackend,
     TooLarge,
 }

@@ -103,6 +103,7 @@ impl BackendResolver {
         if let ServiceKind::ExternalName(_) = service.kind {
             return Err(ProxyError::ExternalName);
         }
+        // The Service has an annotation that restricts access (a guard), which this proxy cannot enforce.
         if to.is_ingress_backend && service.has_ingress_guard {
             return Err(ProxyError::UnenforceableGuard);
         }

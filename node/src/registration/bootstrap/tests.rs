@@ -201,8 +201,8 @@ async fn reports_join_outcomes() {
         save(dir.path(), &leaf(&ca, "system:node:n1")).expect("saved");
     }
     save(renamed.path(), &leaf(&ca, "system:node:host")).expect("saved");
-    // (identity directory, token, part of the outcome). "new" is the certificate that the server issues, and "there is
-    // a node" its refusal.
+    // (identity directory, token, part of the outcome). "new" is the certificate that the server issues, and "node
+    // already exists" its refusal.
     for (dir, token, expected) in [
         (new.path(), Some(token(&ca)), "node already exists"),
         // The node's IP has changed and it has no token, so it authenticates with its certificate.
