@@ -302,7 +302,7 @@ impl Netdata {
     }
 
     /// Returns the current network failures.
-    pub fn problems(&self) -> &NetworkHealth {
+    pub fn health(&self) -> &NetworkHealth {
         &self.health
     }
 

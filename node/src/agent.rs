@@ -44,7 +44,7 @@ use crate::{
         node_status::{self, NodeProperties, RegistrationState},
         server_list,
     },
-    runtime::{PodsCeiling, Runtime, RuntimeConfig, sysctl::AllowedSysctls},
+    runtime::{AllocatableLimits, Runtime, RuntimeConfig, sysctl::AllowedSysctls},
     server, uninstall,
     util::dir_lock::Locks,
     volumes::{
@@ -304,7 +304,7 @@ struct Components {
     paths: Paths,
     properties: NodeProperties,
     /// The limits of the cgroup that holds all pods.
-    ceiling: PodsCeiling,
+    ceiling: AllocatableLimits,
     /// The configuration of the pod network.
     settings: netdata::Config,
     claim: Arc<HeldClaim>,

@@ -281,11 +281,7 @@ pub async fn bring_up(
         }
     };
     let record_event = |note| events.node(&settings.node_name, note);
-    tokio::join!(
-        network.problems().forward(publish_state),
-        publish_pod_cidrs,
-        network.self_test(&client, &record_event)
-    );
+    tokio::join!(network.health().forward(publish_state), publish_pod_cidrs, network.self_test(&client, &record_event));
 }
 
 #[cfg(test)]

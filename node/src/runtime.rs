@@ -40,7 +40,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, broadcast};
 pub use cdi_edits::{CdiMount, DeviceNode, Edits};
 pub use error::Error;
 pub use exec::{AttachSpec, ExecSession, MAX_EXEC_SYNC_OUTPUT_BYTES, Reader, Resizer, Writer};
-pub use pod_cgroups::{CgroupSettings, PodsCeiling, SwapBehavior};
+pub use pod_cgroups::{AllocatableLimits, CgroupSettings, SwapBehavior};
 pub(crate) use rootfs::check_overlay_support;
 pub use security::*;
 pub use types::*;

@@ -700,7 +700,7 @@ async fn container_cgroup_is_named_by_its_id_and_resized() {
 #[tokio::test(flavor = "multi_thread")]
 async fn ceiling_kills_container_without_limits() {
     let host = host("ceiling").await;
-    let ceiling = PodsCeiling { memory_bytes: 64 << 20, milli_cpu: 2000, ..Default::default() };
+    let ceiling = AllocatableLimits { memory_bytes: 64 << 20, milli_cpu: 2000, ..Default::default() };
     host.runtime.set_pods_ceiling(&ceiling).unwrap();
     // On cgroup v1, a container without a limit would swap if the host has swap.
     fs::write(host.runtime.pods_memory_cgroup().unwrap().join("memory.swappiness"), "0").unwrap();

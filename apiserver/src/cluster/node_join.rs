@@ -248,7 +248,7 @@ fn rejection_status(cluster: &ClusterState, nodes: &Arc<Kind>, name: &str, rejec
 
 /// Returns deletes for name records without a Node, once there are too many.
 fn prune_records(snapshot: &PlainSnapshot<'_>, nodes: &Arc<Kind>, except: &[u8]) -> Result<Vec<Op>, Status> {
-    let range = keys::Range::prefix(keys::NODES.to_owned());
+    let range = keys::Range::prefix(keys::NODE_RECORDS.to_owned());
     if snapshot.count(&range.start, &range.end) < MAX_NAME_RECORDS {
         return Ok(Vec::new());
     }

@@ -13,7 +13,7 @@ pub const REGISTRY: &str = "/registry/";
 pub const ENCRYPTION: &str = "/minik8s/encryption/keys";
 
 /// The prefix of the records of which machine owns a node name. Not the Node objects.
-pub const NODES: &str = "/minik8s/nodes/";
+pub const NODE_RECORDS: &str = "/minik8s/nodes/";
 
 /// Expiring join tokens.
 pub const TOKENS: &str = "/minik8s/tokens/";
@@ -84,7 +84,7 @@ pub fn cluster_ip(ip: std::net::IpAddr) -> Bytes {
 
 /// The record of a node name's owner.
 pub fn node_claim(name: &str) -> Bytes {
-    format!("{NODES}{name}").into()
+    format!("{NODE_RECORDS}{name}").into()
 }
 
 pub fn token(id: &str) -> Bytes {

@@ -21,7 +21,7 @@ use shared::{
 
 use crate::podnet::{vxlan, wireguard};
 
-/// The annotation written for a Service with `has_ingress_guard`, that is, with an access-restricting annotation of
+/// The annotation written for a Service with `has_access_restriction`, that is, with an access-restricting annotation of
 /// another ingress controller. The cache does not keep which annotation it was, and any of them decodes to the same
 /// flag.
 const ANY_INGRESS_GUARD: &str = "traefik.ingress.kubernetes.io/service.middlewares";
@@ -91,7 +91,7 @@ impl Encode for Service {
         let affinity = self.affinity_seconds.map(|seconds| json!({"clientIP": {"timeoutSeconds": seconds}}));
         let metadata = json!({"namespace": self.identity.key.namespace, "name": self.identity.key.name, "ownerReferences": owner,
             "labels": {OTHER_PROXY_LABEL: self.has_other_proxy.then_some("")},
-            "annotations": {ANY_INGRESS_GUARD: self.has_ingress_guard.then_some("unenforced")}});
+            "annotations": {ANY_INGRESS_GUARD: self.has_access_restriction.then_some("unenforced")}});
         let spec = json!({
             "type": kind,
             "externalName": external_name,

@@ -47,7 +47,7 @@ pub enum ProxyError {
     ExternalName,
     /// A guard is another ingress controller's annotation that restricts access.
     #[error("an annotation of the Service restricts access, and cannot be enforced")]
-    UnenforceableGuard,
+    UnenforceableRestriction,
     #[error("no backend endpoint is available")]
     BackendUnavailable,
 }
@@ -68,7 +68,7 @@ impl ProxyError {
             | Self::AuthUnreachable
             | Self::AuthBadStatus
             | Self::BackendNotFound
-            | Self::UnenforceableGuard => StatusCode::INTERNAL_SERVER_ERROR,
+            | Self::UnenforceableRestriction => StatusCode::INTERNAL_SERVER_ERROR,
             Self::BackendTimeout => StatusCode::GATEWAY_TIMEOUT,
             Self::RequestTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::BadResponse | Self::UnexpectedUpgrade => StatusCode::BAD_GATEWAY,

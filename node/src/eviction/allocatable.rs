@@ -9,7 +9,7 @@ use api::meta::quantity::Quantity as Amount;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::{Config, Resource, Signal};
-use crate::{host::hugepages, runtime::PodsCeiling};
+use crate::{host::hugepages, runtime::AllocatableLimits};
 
 /// A default memory reservation. It is a share of the memory, so that a small machine has some left for pods.
 struct DefaultReservation {
@@ -51,7 +51,7 @@ pub struct Capacity {
 pub struct NodeResources {
     pub capacity: BTreeMap<String, Quantity>,
     pub allocatable: BTreeMap<String, Quantity>,
-    pub ceiling: PodsCeiling,
+    pub ceiling: AllocatableLimits,
 }
 
 impl NodeResources {
@@ -103,7 +103,7 @@ impl NodeResources {
         Ok(NodeResources {
             capacity: list([capacity.milli_cpu, capacity.memory_bytes, capacity.disk_bytes]),
             allocatable: list([milli_cpu, memory, disk]),
-            ceiling: PodsCeiling {
+            ceiling: AllocatableLimits {
                 memory_bytes: memory + memory_threshold,
                 milli_cpu,
                 pids: (pids < capacity.pids).then_some(pids),

@@ -11,7 +11,7 @@ use super::{Capacity, DefaultReservations, Observation, PodUsage, Scope, Signal}
 use crate::{
     host::{disk::Disk, hugepages, info},
     paths::Paths,
-    runtime::{PodsCeiling, Runtime},
+    runtime::{AllocatableLimits, Runtime},
 };
 
 /// Exists in the agent's directory if the node has default reservations.
@@ -30,7 +30,7 @@ pub trait Stats: Send + Sync {
 pub struct HostStats {
     pub runtime: Runtime,
     pub data_dir: PathBuf,
-    pub ceiling: PodsCeiling,
+    pub ceiling: AllocatableLimits,
 }
 
 pub fn capacity(data_dir: &Path) -> Capacity {

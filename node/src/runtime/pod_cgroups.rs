@@ -7,7 +7,7 @@ mod tree;
 
 use std::{fs, io, path::PathBuf};
 
-pub use settings::{CgroupSettings, PodsCeiling, SwapBehavior};
+pub use settings::{AllocatableLimits, CgroupSettings, SwapBehavior};
 pub(super) use tree::CgroupTree;
 
 use super::{ContainerId, Error, PodUsage, Qos, Resources, Runtime, SandboxSpec};
@@ -19,7 +19,7 @@ use crate::{
 impl Runtime {
     /// Limits all pods together, and sets the weights of the QoS classes. This fails while the pods use
     /// more memory than the ceiling allows.
-    pub fn set_pods_ceiling(&self, ceiling: &PodsCeiling) -> io::Result<()> {
+    pub fn set_pods_ceiling(&self, ceiling: &AllocatableLimits) -> io::Result<()> {
         let limited = self.inner.cgroups.set_ceiling(ceiling);
         limited.and(self.update_qos_weights())
     }

@@ -100,9 +100,4 @@ impl Subresource {
     ) -> Arc<Subresource> {
         Arc::new(Subresource { name: name.into(), body, verbs, action })
     }
-
-    /// Whether the verbs are exactly `get`, `patch` and `update`.
-    pub fn is_read_write(&self) -> bool {
-        self.verbs == READ_WRITE
-    }
 }

@@ -48,7 +48,7 @@ pub struct Service {
     /// Whether a label assigns it to another service proxy.
     pub has_other_proxy: bool,
     /// Whether it has an annotation that restricts access through Ingresses, which nodes cannot enforce.
-    pub has_ingress_guard: bool,
+    pub has_access_restriction: bool,
     /// The UID of the Gateway that owns this Service.
     pub gateway: Option<Box<str>>,
 }
@@ -157,7 +157,7 @@ impl From<full::Service> for Service {
             affinity_seconds: session_affinity_seconds(spec),
             has_traffic_distribution: spec.traffic_distribution.is_some(),
             has_other_proxy: object::label(&full, OTHER_PROXY_LABEL).is_some(),
-            has_ingress_guard: !service_guards(&full).is_empty(),
+            has_access_restriction: !service_guards(&full).is_empty(),
             gateway: gateway::owner_uid(&full).map(Box::from),
         }
     }

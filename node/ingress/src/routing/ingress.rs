@@ -133,7 +133,7 @@ impl IngressHost<'_> {
             // The path is a pattern, and it compiles.
             Some(Some(pattern)) => Path::Pattern(pattern),
             // An invalid pattern must not fall through to an unguarded route.
-            Some(None) if rule.is_guarded() => {
+            Some(None) if rule.has_access_restriction() => {
                 rule = Arc::new(Rule { filters: Filters::unsupported().into(), ..self.rule() });
                 Path::Prefix(literal_segments(text).to_owned())
             }
@@ -147,7 +147,7 @@ impl IngressHost<'_> {
     fn backend_rule(self, path: &str, spec: &IngressBackend) -> Option<Arc<Rule>> {
         self.service_rule(path, spec).or_else(|| {
             let rule = self.rule();
-            rule.is_guarded().then(|| Arc::new(Rule { filters: Filters::unsupported().into(), ..rule }))
+            rule.has_access_restriction().then(|| Arc::new(Rule { filters: Filters::unsupported().into(), ..rule }))
         })
     }
 

@@ -57,7 +57,7 @@ struct Routes {
     ordered: Vec<Route>,
     /// Built only for hosts with many routes.
     index: Option<Index>,
-    /// Whether any route has a guard: an access restriction, as defined by [`Rule::is_guarded`].
+    /// Whether any route has a guard: an access restriction, as defined by [`Rule::has_access_restriction`].
     has_guard: bool,
 }
 
@@ -336,7 +336,7 @@ impl Listener {
         let mut normalized_request = request.clone();
         normalized_request.uri = uri;
         self.find(host, &normalized_request).is_some_and(|normalized_route| {
-            normalized_route.rule.is_guarded() && !Arc::ptr_eq(&normalized_route.rule, &route.rule)
+            normalized_route.rule.has_access_restriction() && !Arc::ptr_eq(&normalized_route.rule, &route.rule)
         })
     }
 
@@ -358,7 +358,7 @@ impl Listener {
 impl Routes {
     fn sort(&mut self) {
         self.ordered.sort_by_key(|route| (route.matcher.rank(), route.rule.availability));
-        self.has_guard = self.ordered.iter().any(|route| route.rule.is_guarded());
+        self.has_guard = self.ordered.iter().any(|route| route.rule.has_access_restriction());
         self.index = (self.ordered.len() > MAX_LINEAR_ROUTES).then(|| Index::of(&self.ordered));
     }
 
@@ -400,7 +400,7 @@ impl Index {
 impl Rule {
     /// Returns whether the rule may deny requests: by external auth, source ranges, an unsupported filter, or because
     /// it is not served here. Such a restriction is called a guard.
-    pub fn is_guarded(&self) -> bool {
+    pub fn has_access_restriction(&self) -> bool {
         let is_served = self.availability == Availability::Served;
         self.external_auth.is_some() || self.sources != Sources::default() || self.filters.is_unsupported || !is_served
     }

@@ -104,8 +104,8 @@ impl BackendResolver {
             return Err(ProxyError::ExternalName);
         }
         // The Service has an annotation that restricts access (a guard), which this proxy cannot enforce.
-        if to.is_ingress_backend && service.has_ingress_guard {
-            return Err(ProxyError::UnenforceableGuard);
+        if to.is_ingress_backend && service.has_access_restriction {
+            return Err(ProxyError::UnenforceableRestriction);
         }
         let is_match = |port: &&service::Port| match &to.port {
             Port::Number(number) => i32::from(port.number) == *number,

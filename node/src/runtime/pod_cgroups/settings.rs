@@ -23,7 +23,7 @@ pub enum SwapBehavior {
 
 /// The limits on all pods together: the node's capacity minus what is reserved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PodsCeiling {
+pub struct AllocatableLimits {
     pub memory_bytes: u64,
     /// A weight against the host's other processes, not a limit.
     pub milli_cpu: u64,

@@ -13,7 +13,7 @@ use std::{io, sync::Mutex};
 
 use client::lock;
 
-use super::settings::{CgroupSettings, PodsCeiling, SwapBehavior, limited_swap_bytes};
+use super::settings::{AllocatableLimits, CgroupSettings, SwapBehavior, limited_swap_bytes};
 use crate::{
     host::{cgroup::Cgroups, info::meminfo},
     runtime::{ContainerId, Qos, Resources, SandboxSpec},
@@ -80,7 +80,7 @@ impl CgroupTree {
         if self.cgroups.exists(&legacy) { legacy } else { format!("{pod}/{}", id.hex()) }
     }
 
-    pub fn set_ceiling(&self, ceiling: &PodsCeiling) -> io::Result<()> {
+    pub fn set_ceiling(&self, ceiling: &AllocatableLimits) -> io::Result<()> {
         let signed = |amount: u64| i64::try_from(amount).unwrap_or(i64::MAX);
         *lock(&self.ceiling) = Resources {
             cpu_shares: Some(Resources::cpu_shares_for(signed(ceiling.milli_cpu))),
@@ -250,7 +250,7 @@ mod tests {
         let host = Tree::v2("cpu memory pids hugetlb");
         let node = node(&host, CgroupSettings::default());
         let hugepages = [(2 << 20, 8 << 20)].into();
-        let ceiling = PodsCeiling { memory_bytes: 1 << 30, milli_cpu: 2000, pids: None, hugepages };
+        let ceiling = AllocatableLimits { memory_bytes: 1 << 30, milli_cpu: 2000, pids: None, hugepages };
         let expected = [
             ("minik8s/cpu.weight", "79"),
             ("minik8s/memory.max", ""),
@@ -270,7 +270,7 @@ mod tests {
         node.apply_ceiling().unwrap();
         host.assert_files(&expected);
 
-        node.set_ceiling(&PodsCeiling { pids: Some(3900), ..ceiling }).unwrap();
+        node.set_ceiling(&AllocatableLimits { pids: Some(3900), ..ceiling }).unwrap();
         host.assert_files(&[("minik8s/n-1/pids.max", "3900")]);
         assert_eq!(node.pid_limit(), Some(3900));
     }
@@ -279,7 +279,8 @@ mod tests {
     fn memory_ceiling_waits_until_usage_is_below_it() {
         let host = Tree::v2("memory pids");
         let node = node(&host, CgroupSettings::default());
-        let ceiling = PodsCeiling { memory_bytes: 4096, milli_cpu: 2000, pids: None, hugepages: Default::default() };
+        let ceiling =
+            AllocatableLimits { memory_bytes: 4096, milli_cpu: 2000, pids: None, hugepages: Default::default() };
         host.write("minik8s/n-1/memory.current", "8192");
         assert!(node.set_ceiling(&ceiling).is_err());
         host.assert_files(&[("minik8s/n-1/memory.max", ""), ("minik8s/n-1/pids.max", "3000")]);
