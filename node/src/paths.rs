@@ -76,7 +76,7 @@ impl KubeletDirs {
     /// If `well_known` is in the kubelet directory or a log directory, creates this node's version of that directory.
     /// The kubelet directory becomes a shared mount, so that mounts propagate between the node and plugins.
     /// The host gets a link to it, unless its own `/var/lib/kubelet` is taken.
-    pub fn share(&self, well_known: &Path) -> io::Result<()> {
+    pub fn ensure_node_dir(&self, well_known: &Path) -> io::Result<()> {
         if !self.agent_dir.is_absolute() {
             return Ok(());
         }
@@ -106,7 +106,7 @@ impl KubeletDirs {
         kubelet_link::check(Path::new(KUBELET_DIR), &self.resolve(Path::new(KUBELET_DIR)))
     }
 
-    /// Undoes [`KubeletDirs::share`]: unmounts everything in the kubelet directory, and removes the host's link to it.
+    /// Unmounts everything in the kubelet directory, and removes the host's link to it.
     pub fn unshare(&self) -> io::Result<()> {
         let node_dir = self.resolve(Path::new(KUBELET_DIR));
         mounts::unmount_below(&node_dir)?;
@@ -254,7 +254,7 @@ mod tests {
         let root = tmp.path().canonicalize().expect("canonical path");
         let (on_host, in_driver, none) = (root.join("kubelet"), root.join("driver"), None::<&str>);
         let kubelet = KubeletDirs { agent_dir: root.join("data/agent"), host_link: Some(on_host.clone()) };
-        kubelet.share(Path::new(KUBELET_DIR)).expect("shared");
+        kubelet.ensure_node_dir(Path::new(KUBELET_DIR)).expect("shared");
         fs::create_dir(&in_driver).expect("created");
         let node_dir = kubelet.resolve(Path::new(KUBELET_DIR));
         mount(Some(&node_dir), &in_driver, none, MsFlags::MS_BIND, none).expect("mounted");

@@ -305,10 +305,10 @@ fn host_path(source: &HostPathVolumeSource, kubelet: &KubeletDirs) -> Result<Pat
     if !requested_path.is_absolute() || requested_path.components().any(|c| c == std::path::Component::ParentDir) {
         return Err(VolumeError::Other(format!("hostPath {:?} is not an absolute path without \"..\"", source.path)));
     }
-    // A path in the kubelet directory or a log directory stands for this node's own version of that directory:
-    // `share` creates it, and `resolve` maps the path into it.
-    let shared = kubelet.share(requested_path);
-    shared.map_err(|error| VolumeError::Other(format!("hostPath {} cannot be created: {error}", source.path)))?;
+    // Several nodes may share a host, so `/var/lib/kubelet` and the pod log directories map to directories in this
+    // node's data directory.
+    let created = kubelet.ensure_node_dir(requested_path);
+    created.map_err(|error| VolumeError::Other(format!("hostPath {} cannot be created: {error}", source.path)))?;
     let path = &kubelet.resolve(requested_path);
     let kind = source.type_.as_deref().unwrap_or_default();
     let check_created = |created: io::Result<()>| {

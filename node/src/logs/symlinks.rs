@@ -67,7 +67,7 @@ pub fn extra_mounts(paths: &Paths, mounts: &[Mount]) -> Vec<Mount> {
     let mut out = Vec::new();
     for MountTarget { parent, well_known_path, container_path } in mount_targets(mounts) {
         // Create the mount point. If the host directory is read-only, the pod gets only the mount it requested.
-        if fs::create_dir_all(well_known_path).and_then(|()| kubelet.share(well_known_path)).is_ok() {
+        if fs::create_dir_all(well_known_path).and_then(|()| kubelet.ensure_node_dir(well_known_path)).is_ok() {
             out.push(Mount {
                 host_path: kubelet.resolve(well_known_path),
                 container_path,

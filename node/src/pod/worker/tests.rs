@@ -668,7 +668,7 @@ async fn recreates_sandbox_after_pod_cidr_change() {
 }
 
 #[tokio::test]
-async fn a_job_ends_and_keeps_its_status() {
+async fn completed_pod_keeps_its_status() {
     let spec = json!({"containers": [{"name": "c", "image": "x:1"}], "restartPolicy": "Never"});
     let fixture = Fixture::new(spec, |_, _| {});
     fixture.runtime.wait_for("start c", 1).await;

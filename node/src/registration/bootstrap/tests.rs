@@ -87,7 +87,8 @@ fn remembers_joined_node_name() {
     let tmp = tmp.path();
     assert_eq!(stored_node_name(tmp).expect("readable"), None);
     let (hollow, real) = (Paths::hollow(tmp), Paths::new(tmp).agent_dir());
-    for (dir, joined, name) in [(hollow, "hollow-0.many", "many"), (real, "n1", "n1")] {
+    // The agent `a` joins its first hollow node as `hollow-0.a`.
+    for (dir, joined, name) in [(hollow, "hollow-0.a", "a"), (real, "n1", "n1")] {
         save(&dir, &issued(joined, "192.0.2.1")).expect("saved");
         assert_eq!(stored_node_name(tmp).expect("readable").as_deref(), Some(name));
     }
