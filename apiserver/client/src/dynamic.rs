@@ -179,7 +179,7 @@ impl Client {
                 let list = self.list_kind(kind, "").await;
                 // Report a list that got no response or could not be decoded as failed, just like one that the server
                 // keeps rejecting.
-                if list.as_ref().is_err_and(|error| error.status().is_none() || error.is_persistent()) {
+                if list.as_ref().is_err_and(|error| error.status().is_none() || error.needs_operator()) {
                     let _ = sender.send((kind.clone(), DynamicEvent::ListFailed)).await;
                 }
                 let list = list?;

@@ -60,7 +60,7 @@ impl Error {
 
     /// The server is up but rejects the request until an operator intervenes, for example because it cannot decrypt an
     /// object or a permission is missing.
-    pub fn is_persistent(&self) -> bool {
+    pub fn needs_operator(&self) -> bool {
         let code = self.status().and_then(|s| s.code);
         // Expired, throttled, unavailable and timed out: these pass without intervention.
         code.is_some_and(|code| !matches!(code, 410 | 429 | 503 | 504)) && !self.is_revision_too_large()

@@ -63,7 +63,7 @@ impl WatchBackoff {
 
 /// Logs a failed list or watch. Warns once about errors that need an operator; other interruptions are normal.
 pub(crate) fn log_failure(kind: &str, error: &Error, heartbeat: &Heartbeat) {
-    if error.is_persistent() && heartbeat.should_report() {
+    if error.needs_operator() && heartbeat.should_report() {
         tracing::warn!(kind, %error, "failed to list or watch objects");
     } else {
         tracing::debug!(kind, %error, "watch interrupted");

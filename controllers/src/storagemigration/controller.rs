@@ -110,7 +110,7 @@ impl StorageMigrationController {
                 Some(Ok(Ok(()))) => {}
                 // A concurrent write already migrated it, or it was deleted.
                 Some(Ok(Err(error))) if error.is_conflict() || error.is_not_found() => {}
-                Some(Ok(Err(error))) if error.is_persistent() && !error.is_transient() => {
+                Some(Ok(Err(error))) if error.needs_operator() && !error.is_transient() => {
                     return failed(error.to_string());
                 }
                 Some(Ok(Err(error))) => return Err(error),

@@ -26,7 +26,8 @@ const EXIT_NOT_FOUND: i32 = 127;
 /// Why a process could not be started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SpawnError {
-    /// The exit code to report. Set if the command or its limits are at fault; `message` is then complete.
+    /// The exit code to report. Set if the command or its resource limits caused the failure. If `None`, `message` may be generic, and the shim
+    /// looks for the cause in libcontainer's log.
     pub code: Option<i32>,
     pub message: String,
 }

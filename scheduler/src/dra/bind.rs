@@ -54,7 +54,7 @@ async fn reserve_claim(
             Ok(Err((error, latest))) => (error, *latest),
             // Retry until the outcome is known: the write may have succeeded, so the devices cannot be freed yet. If it
             // did succeed, the retry conflicts and `is_applied` below detects that.
-            Err(error) if error.is_transient() && !error.is_persistent() => {
+            Err(error) if error.is_transient() && !error.needs_operator() => {
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
@@ -66,8 +66,8 @@ async fn reserve_claim(
             return Ok(());
         }
         tries += 1;
-        // The decision is valid only while the claim's identity and allocation state are unchanged. A claim with a new
-        // `allocation` was unallocated at the decision, and one without was allocated.
+        // The decision is valid only while the claim's identity and allocation state are unchanged. The argument
+        // `allocation` is `Some` only if the claim was unallocated when the pod was scheduled.
         if tries == MAX_ATTEMPTS || !is_same || is_allocated(&latest) == allocation.is_some() {
             return Err(error);
         }

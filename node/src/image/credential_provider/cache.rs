@@ -5,7 +5,7 @@ use std::{collections::HashMap, time::Instant};
 use super::exec::{CacheKeyType, Credentials, Response};
 use crate::image::Reference;
 
-/// More than a node has repositories. While the cache is full, the plugin runs for each pull of a further one.
+/// Exceeds the number of repositories that a node uses. While the cache is full, every uncached pull runs the plugin.
 const MAX_ENTRIES: usize = 1024;
 
 /// Credentials and their expiry.
