@@ -398,7 +398,7 @@ fn remove_node(cgroup: &str, dir: &Path) {
     let cgroup = if cgroup.is_empty() { "no-group" } else { cgroup };
     let id = cgroup.rsplit('-').next().unwrap_or_default();
     let _ = fs::remove_file(format!("/run/minik8s-claims/{id}.json"));
-    // A pod that mounts the kubelet directory makes its node link to it from the host.
+    // When a pod mounts /var/lib/kubelet, the agent symlinks that host path into its own directory. Remove the link.
     if fs::canonicalize("/var/lib/kubelet").is_ok_and(|target| target.starts_with(dir)) {
         let _ = fs::remove_file("/var/lib/kubelet");
     }

@@ -72,7 +72,7 @@ impl Names {
     }
 
     /// Returns whether this interface holds addresses from the node's podCIDRs.
-    pub fn has_pods_address(&self, link: &str) -> bool {
+    pub fn is_own_interface(&self, link: &str) -> bool {
         [&self.bridge, &self.vxlan, &self.vxlan6, &self.wireguard].into_iter().any(|name| name == link)
     }
 

@@ -410,7 +410,7 @@ async fn migrate_from_cni(config: &Config, links: &Links) -> Result<()> {
         tracing::warn!(%error, "failed to detach some pods from the previous CNI plugins");
     }
     let is_leftover = |LinkAddress { link, ip, .. }: &&LinkAddress| {
-        !config.names.has_pods_address(link) && config.cluster_cidr.iter().any(|cidr| cidr.contains(*ip))
+        !config.names.is_own_interface(link) && config.cluster_cidr.iter().any(|cidr| cidr.contains(*ip))
     };
     if let Some(LinkAddress { link, ip, .. }) =
         KernelState::read(links, std::iter::empty()).await?.addresses.iter().find(is_leftover)

@@ -43,13 +43,13 @@ fn failure(error: store::Error, leader: Leader, server_count: usize) -> Status {
         // The next leader may still commit it.
         (store::Error::Timeout { .. }, Leader::Missing) => {
             let status = no_leader();
-            Status { message: format!("{}; the outcome of this write is unknown until then", status.message), ..status }
+            Status { message: format!("{}; the next leader may still commit this write", status.message), ..status }
         }
         // The request failed at once rather than after a timeout, so let the client retry: an election takes only a
         // second or two.
         (store::Error::Unavailable, Leader::Missing) => no_leader().retry_after(1),
         (store::Error::Timeout { operation: "read", waited }, Leader::Present) => {
-            let message = format!("the servers did not agree on the newest state within {} s", waited.as_secs());
+            let message = format!("linearizable read timed out after {} s waiting for a quorum", waited.as_secs());
             Status::timeout(message, 1)
         }
         (other, _) => store_failure(other),
@@ -155,8 +155,8 @@ mod tests {
                 None,
                 "the cluster has no leader: more than half of its 3 servers",
             ),
-            (timed_out("txn"), Leader::Missing, 503, None, "the outcome of this write is unknown until then"),
-            (timed_out("read"), Leader::Present, 504, Some(1), "did not agree on the newest state within 5 s"),
+            (timed_out("txn"), Leader::Missing, 503, None, "the next leader may still commit this write"),
+            (timed_out("read"), Leader::Present, 504, Some(1), "linearizable read timed out after 5 s"),
             (timed_out("txn"), Leader::Present, 504, Some(1), "its outcome is unknown"),
             (store::Error::Unavailable, Leader::Missing, 503, Some(1), "the cluster has no leader"),
             (store::Error::Unavailable, Leader::Present, 503, Some(1), "nothing was written"),

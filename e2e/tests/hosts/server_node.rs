@@ -215,7 +215,7 @@ fn worker_can_become_a_server() -> Result<()> {
         Machine::start(&cluster, host.clone(), "agent", "w", &["--join", &join, "--token", agent_token.trim()])?;
     let joining = ["--node", "--join", &join, "--token", server_token.trim()];
     // It conflicts with the running agent even with a separate data directory.
-    for (data, message) in [("w", "in use by another agent"), ("w-other", "are those of the node w")] {
+    for (data, message) in [("w", "in use by another agent"), ("w-other", "are in use by node w")] {
         let mut run = minik8s(&cluster, &host, "server", data)?;
         run.arg("--run-dir").arg(cluster.path("w-run"));
         let refused = run.args(["--node-name", "w"]).args(joining).output()?;

@@ -294,50 +294,43 @@ fn conflict(ours: &Claim, others: &[Claim], kernel: &KernelState, prior: PriorSt
             format!(", such as --cluster-cidr {pods} --service-cidr {services} --cluster-dns {dns}")
         });
         format!(
-            "{reason}. Clusters in one network need different addresses: start this cluster's servers with a different --cluster-cidr, \
+            "{reason}. The CIDRs must not overlap: start this cluster's servers with a different --cluster-cidr, \
              --service-cidr and --cluster-dns{free}; `minik8s dev --name NAME` makes a new cluster with free ones"
         )
     })
 }
 
 fn claim_conflict(ours: &Claim, other: &Claim) -> Option<String> {
-    let owner = || format!("of the node {} with the data directory {}", other.node_name, other.data_dir.display());
+    let owner = || format!("node {} (data directory {})", other.node_name, other.data_dir.display());
     if other.cluster_cidr == ours.cluster_cidr && other.service_cidr == ours.service_cidr {
         let (pods, services) = (ours.cluster_cidr, ours.service_cidr);
-        return Some(format!("the addresses of pods and services, {pods} and {services}, are those {}", owner()));
+        return Some(format!("pod CIDR {pods} and service CIDR {services} are in use by {}", owner()));
     }
-    for (range_kind, range) in [("pods", ours.cluster_cidr), ("services", ours.service_cidr)] {
-        for (other_kind, theirs) in [("pods", other.cluster_cidr), ("services", other.service_cidr)] {
+    for (range_kind, range) in [("pod", ours.cluster_cidr), ("service", ours.service_cidr)] {
+        for (other_kind, theirs) in [("pod", other.cluster_cidr), ("service", other.service_cidr)] {
             let pairs = range.iter().flat_map(|range| theirs.iter().map(move |theirs| (range, theirs)));
             if let Some((range, theirs)) = pairs.into_iter().find(|(range, theirs)| range.overlaps(*theirs)) {
-                return Some(format!(
-                    "the addresses of {range_kind}, {range}, overlap with those of {other_kind}, {theirs}, {}",
-                    owner()
-                ));
+                return Some(format!("{range_kind} CIDR {range} overlaps {other_kind} CIDR {theirs} of {}", owner()));
             }
         }
     }
     (ours.cluster_dns == other.cluster_dns)
-        .then(|| format!("the address of cluster DNS, {}, is that {}", ours.cluster_dns, owner()))
+        .then(|| format!("cluster DNS IP {} is in use by {}", ours.cluster_dns, owner()))
 }
 
 fn kernel_conflict(ours: &Claim, kernel: &KernelState) -> Option<String> {
     let names = Names::new(&ours.id);
-    let pods = ours.cluster_cidr.iter().map(|range| ("pods", range));
-    for (range_kind, range) in pods.chain(ours.service_cidr.iter().map(|range| ("services", range))) {
+    let pods = ours.cluster_cidr.iter().map(|range| ("pod", range));
+    for (range_kind, range) in pods.chain(ours.service_cidr.iter().map(|range| ("service", range))) {
         let overlapping_address = kernel
             .addresses
             .iter()
-            .find(|LinkAddress { link, ip, .. }| !names.has_pods_address(link) && range.contains(*ip));
+            .find(|LinkAddress { link, ip, .. }| !names.is_own_interface(link) && range.contains(*ip));
         if let Some(LinkAddress { link, ip, .. }) = overlapping_address {
-            return Some(format!(
-                "the addresses of {range_kind}, {range}, contain {ip}, which {link} of this machine has"
-            ));
+            return Some(format!("{range_kind} CIDR {range} contains {ip}, which is assigned to interface {link}"));
         }
         if let Some(route) = kernel.routes.iter().find(|route| route.overlaps(range)) {
-            return Some(format!(
-                "the addresses of {range_kind}, {range}, overlap with the route of another cluster to {route}"
-            ));
+            return Some(format!("{range_kind} CIDR {range} overlaps another cluster's route to {route}"));
         }
     }
     None
@@ -390,7 +383,7 @@ impl KernelState {
         for node in nodes {
             let (names, networks) = (Names::new(&node.id), node.networks());
             let belongs_to_node =
-                |link: &str, ip| names.has_pods_address(link) || link == "lo" && ip == node.cluster_dns;
+                |link: &str, ip| names.is_own_interface(link) || link == "lo" && ip == node.cluster_dns;
             self.addresses.retain(|address| !belongs_to_node(&address.link, address.ip));
             self.routes.retain(|to| !networks.iter().any(|network| network.owns(*to)));
         }
@@ -534,19 +527,11 @@ mod tests {
         let ours = claim("00000001", "10.244.0.0/16", "10.96.0.0/16");
         for (pods, services, expected) in [
             ("10.245.0.0/16", "10.97.0.0/16", None),
-            ("10.244.0.0/16", "10.96.0.0/16", Some("the addresses of pods and services, 10.244.0.0/16 and")),
-            (
-                "10.244.7.0/24",
-                "10.97.0.0/16",
-                Some("of pods, 10.244.0.0/16, overlap with those of pods, 10.244.7.0/24"),
-            ),
-            ("10.0.0.0/9", "10.244.3.0/24", Some("of pods, 10.244.0.0/16, overlap with those of services")),
-            ("10.245.0.0/16", "10.0.0.0/9", Some("of services, 10.96.0.0/16, overlap with those of services")),
-            (
-                "fd00:2::/56,10.244.7.0/24",
-                "fd00:3::/112,10.97.0.0/16",
-                Some("overlap with those of pods, 10.244.7.0/24"),
-            ),
+            ("10.244.0.0/16", "10.96.0.0/16", Some("pod CIDR 10.244.0.0/16 and service CIDR")),
+            ("10.244.7.0/24", "10.97.0.0/16", Some("pod CIDR 10.244.0.0/16 overlaps pod CIDR 10.244.7.0/24")),
+            ("10.0.0.0/9", "10.244.3.0/24", Some("pod CIDR 10.244.0.0/16 overlaps service CIDR")),
+            ("10.245.0.0/16", "10.0.0.0/9", Some("service CIDR 10.96.0.0/16 overlaps service CIDR")),
+            ("fd00:2::/56,10.244.7.0/24", "fd00:3::/112,10.97.0.0/16", Some("overlaps pod CIDR 10.244.7.0/24")),
             ("fd00:2::/56", "fd00:3::/112", None),
         ] {
             let other = claim("00000002", pods, services);

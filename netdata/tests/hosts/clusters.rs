@@ -28,17 +28,11 @@ fn clusters_on_one_host_are_isolated() {
     let second_api = Api::default();
     second_api.put(NAMESPACES, api::namespace("default"));
     for (ranges, expected) in [
-        (
-            Ranges { pods: "10.244.0.0/16", services: "10.97.0.0/16" },
-            "the addresses of pods, 10.244.0.0/16, overlap with those of pods",
-        ),
-        (
-            Ranges { pods: "10.245.0.0/16", services: "10.96.0.0/16" },
-            "the addresses of services, 10.96.0.0/16, overlap with those of services",
-        ),
+        (Ranges { pods: "10.244.0.0/16", services: "10.97.0.0/16" }, "pod CIDR 10.244.0.0/16 overlaps pod CIDR"),
+        (Ranges { pods: "10.245.0.0/16", services: "10.96.0.0/16" }, "service CIDR 10.96.0.0/16 overlaps service CIDR"),
         (
             Ranges { pods: "192.168.0.0/16", services: "10.97.0.0/16" },
-            "contain 192.168.77.1, which uplink of this machine has",
+            "contains 192.168.77.1, which is assigned to interface uplink",
         ),
     ] {
         let error = Node::on_same_host(&lan.a, "0000000b", ranges).try_start(&second_api).unwrap_err();
