@@ -151,10 +151,10 @@ fn watch_commits() -> Result<mpsc::Receiver<Instant>, Box<dyn Error>> {
 
 async fn attach() -> Result<(), Box<dyn Error>> {
     let links = Links::open()?;
-    let pods: Dual<Cidr> = "10.244.1.0/24".parse()?;
+    let pod_cidrs: Dual<Cidr> = "10.244.1.0/24".parse()?;
     let names = names();
-    let bridge = links.ensure_bridge(&BridgeSpec { name: &names.bridge, pods, mtu: 1500 }).await?;
-    let mut allocator = Allocator::new(pods);
+    let bridge = links.ensure_bridge(&BridgeSpec { name: &names.bridge, pod_cidrs, mtu: 1500 }).await?;
+    let mut allocator = Allocator::new(pod_cidrs);
     let mut times = Vec::new();
     for round in 0..ROUNDS {
         let name = format!("measure-{}-{round}", std::process::id());
@@ -162,7 +162,7 @@ async fn attach() -> Result<(), Box<dyn Error>> {
         let netns = PathBuf::from("/var/run/netns").join(&name);
         let started = Instant::now();
         let ip = allocator.allocate(&name)?;
-        let (name_of_link, gateways) = (names.pod_link(pods.first(), ip), ipam::gateways(pods));
+        let (name_of_link, gateways) = (names.pod_link(pod_cidrs.first(), ip), ipam::gateways(pod_cidrs));
         let link =
             PodLink { netns: &netns, name: name_of_link, ips: ip.into(), gateways, mtu: 1500, bridge_index: bridge };
         let connected = links.connect_pod(&link).await;

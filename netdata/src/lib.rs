@@ -349,10 +349,10 @@ impl Netdata {
     async fn connect(&self, netns: &Path, pod: &Pod) -> Result<Dual<IpAddr>> {
         let bandwidth = Bandwidth::of(pod)?;
         let network = self.wait_for_network().await?;
-        let ip = self.addresses.allocate(network.pods, netns, object::uid(pod))?;
+        let ip = self.addresses.allocate(network.pod_cidrs, netns, object::uid(pod))?;
         let link = network.pod_link(&self.config.names, ip, netns);
         self.links.connect_pod(&link).await?;
-        let ifb = self.config.names.pod_ifb(network.pods.first(), ip);
+        let ifb = self.config.names.pod_ifb(network.pod_cidrs.first(), ip);
         tc::limit(&self.links, &link.name, &ifb, bandwidth).await?;
         Ok(link.ips)
     }
@@ -364,7 +364,7 @@ impl Netdata {
         }
         let network = self.network.clone().wait_for(Option::is_some).await.ok().and_then(|network| *network);
         // If the records cannot be read, assume that the pod is connected so that it is not restarted.
-        let is_loaded = network.is_some_and(|network| self.addresses.load(network.pods).is_ok());
+        let is_loaded = network.is_some_and(|network| self.addresses.load(network.pod_cidrs).is_ok());
         let has_no_ip = self.addresses.lock().as_ref().is_some_and(|allocator| allocator.get(pod_uid).is_none());
         if is_loaded && has_no_ip { PodNetworkStatus::NotAttached } else { PodNetworkStatus::Connected }
     }
@@ -380,11 +380,11 @@ impl Netdata {
         // Load the records even before the first attach: a previous agent may have allocated the IP.
         let network = *self.network.borrow();
         if let Some(network) = network {
-            self.addresses.load(network.pods)?;
+            self.addresses.load(network.pod_cidrs)?;
         }
         let ip = self.addresses.lock().as_mut().and_then(|allocator| allocator.release(pod_uid));
         let allocation = network.zip(ip);
-        let link_name = allocation.map(|(network, ip)| self.config.names.pod_link(network.pods.first(), ip));
+        let link_name = allocation.map(|(network, ip)| self.config.names.pod_link(network.pod_cidrs.first(), ip));
         let mut link = None;
         for name in link_name.into_iter().chain([legacy_pod_link(pod_uid)]) {
             if let Some(index) = self.links.index(&name).await? {
@@ -396,7 +396,7 @@ impl Netdata {
             return Ok(());
         }
         let (links, addresses) = (Arc::clone(&self.links), Arc::clone(&self.addresses));
-        let ifb = allocation.map(|(network, ip)| self.config.names.pod_ifb(network.pods.first(), ip));
+        let ifb = allocation.map(|(network, ip)| self.config.names.pod_ifb(network.pod_cidrs.first(), ip));
         let mut deletions = lock(&self.deletions);
         while deletions.try_join_next().is_some() {}
         deletions.spawn(async move {
@@ -406,10 +406,9 @@ impl Netdata {
                 None => Ok(()),
             };
             let cleaned_up = match allocation.zip(ifb) {
-                Some(((network, ip), ifb)) => links
-                    .delete(&ifb)
-                    .await
-                    .and(links.remove_static_neighbor(network.bridge_index, ipam::pod_ips(network.pods, ip)).await),
+                Some(((network, ip), ifb)) => links.delete(&ifb).await.and(
+                    links.remove_static_neighbor(network.bridge_index, ipam::pod_ips(network.pod_cidrs, ip)).await,
+                ),
                 None => Ok(()),
             };
             let freed = deleted.and(cleaned_up).and_then(|()| ip.map_or(Ok(()), |ip| addresses.free(ip)));
@@ -466,7 +465,7 @@ impl Netdata {
             return Ok(result);
         }
         let network = *self.network.borrow();
-        let Some(Network { pods, .. }) = network else {
+        let Some(Network { pod_cidrs, .. }) = network else {
             let reason = match self.config.network_mode() {
                 NetworkMode::Bridge => "this node has no pod network yet",
                 NetworkMode::Plugins => "this node's pods are connected by CNI plugins, whose routes cannot be traced",
@@ -476,14 +475,15 @@ impl Netdata {
         let own_addresses = self.links.addresses().await?.into_iter().map(|address| address.ip).collect();
         let local_networks = RouteSyncer::local_networks(&self.links).await?;
         let firewalls = host_firewall::survey::filter_chains().await;
-        let host = Host { host_ips: own_addresses, local_networks, node_ips: self.config.node_ips, pods, firewalls };
+        let host =
+            Host { host_ips: own_addresses, local_networks, node_ips: self.config.node_ips, pod_cidrs, firewalls };
         let (services, policies) = (Arc::clone(&self.services), Arc::clone(&self.policies));
         let (addresses, cluster_dns) = (Arc::clone(&self.addresses), self.config.cluster_dns);
         let run_trace = move || {
             let evaluate_policy = |direction: Direction, packet: &Packet| policies.evaluate(direction, packet);
             let find_listeners = |packet: &Packet| {
                 let to = dns::redirect::destination(cluster_dns, packet.to);
-                addresses.find_listeners(pods, &Packet { to, ..*packet })
+                addresses.find_listeners(pod_cidrs, &Packet { to, ..*packet })
             };
             services.trace(&query, host, &evaluate_policy, &find_listeners)
         };
@@ -528,7 +528,7 @@ impl Addresses {
     /// Loads the records on first use and after a podCIDR change.
     fn load(&self, pod_cidrs: Dual<Cidr>) -> Result<()> {
         let mut allocator = self.lock();
-        if allocator.as_ref().is_none_or(|allocator| allocator.pods() != pod_cidrs) {
+        if allocator.as_ref().is_none_or(|allocator| allocator.pod_cidrs() != pod_cidrs) {
             *allocator = Some(self.records.restore(pod_cidrs)?);
         }
         Ok(())

@@ -68,7 +68,7 @@ const DEBOUNCE: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
     /// The node's podCIDRs.
-    pub pods: Dual<Cidr>,
+    pub pod_cidrs: Dual<Cidr>,
     pub bridge_index: u32,
     pub mtu: u32,
     pub anti_spoofing: AntiSpoofing,
@@ -77,15 +77,15 @@ pub struct Network {
 impl Network {
     /// The bridge's addresses.
     pub fn gateways(&self) -> Dual<IpAddr> {
-        ipam::gateways(self.pods)
+        ipam::gateways(self.pod_cidrs)
     }
 
     /// Describes the link of the pod with this primary IP.
     pub fn pod_link<'a>(&self, names: &Names, ip: IpAddr, netns: &'a Path) -> PodLink<'a> {
         PodLink {
             netns,
-            name: names.pod_link(self.pods.first(), ip),
-            ips: ipam::pod_ips(self.pods, ip),
+            name: names.pod_link(self.pod_cidrs.first(), ip),
+            ips: ipam::pod_ips(self.pod_cidrs, ip),
             gateways: self.gateways(),
             mtu: self.mtu,
             bridge_index: self.bridge_index,
@@ -93,7 +93,7 @@ impl Network {
     }
 }
 
-/// Whether the anti-spoofing rules are in place.
+/// Whether to maintain the anti-spoofing rules. `Required` does not imply that they are installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AntiSpoofing {
     /// The rules are restored if they disappear.
@@ -198,8 +198,8 @@ impl PodNetworkController {
             wireguard::install_rules(&self.config).await?;
         }
         // If the Node is missing, keep the current network: pods are running and the Node will be re-registered.
-        if let Some(pods) = assigned_pod_cidrs(&self.config, &self.nodes) {
-            self.ensure_network(pods).await?;
+        if let Some(pod_cidrs) = assigned_pod_cidrs(&self.config, &self.nodes) {
+            self.ensure_network(pod_cidrs).await?;
         }
         let Some(network) = *self.network.borrow() else { return Ok(()) };
         let nodes = self.nodes.list();
@@ -274,10 +274,10 @@ impl PodNetworkController {
             self.network.send_replace(Some(network));
             tracing::info!(mtu, "uplink MTU changed; updated the pod network MTU");
         }
-        let (records, pod_cidr) = (IpamStore::open(&self.config.run_dir)?, network.pods.first());
+        let (records, pod_cidr) = (IpamStore::open(&self.config.run_dir)?, network.pod_cidrs.first());
         let mut results = Vec::new();
         for port in self.links.ports_with_other_mtu(network.bridge_index, mtu).await? {
-            let mut pod_ips = ipam::offsets(network.pods).filter_map(|offset| pod_cidr.nth(offset));
+            let mut pod_ips = ipam::offsets(network.pod_cidrs).filter_map(|offset| pod_cidr.nth(offset));
             let ip = pod_ips.find(|ip| names.pod_link(pod_cidr, *ip) == port);
             // A pod without a record is being deleted.
             if let Some((ip, record)) = ip.and_then(|ip| Some((ip, records.get(ip)?))) {
@@ -309,14 +309,14 @@ impl PodNetworkController {
         Ok(())
     }
 
-    async fn ensure_network(&self, pods: Dual<Cidr>) -> Result<()> {
-        if self.network.borrow().is_some_and(|network| network.pods == pods) {
+    async fn ensure_network(&self, pod_cidrs: Dual<Cidr>) -> Result<()> {
+        if self.network.borrow().is_some_and(|network| network.pod_cidrs == pod_cidrs) {
             return Ok(());
         }
-        let network = set_up(&self.config, &self.links, pods).await?;
-        save_pod_cidrs(&self.config, pods)?;
+        let network = set_up(&self.config, &self.links, pod_cidrs).await?;
+        save_pod_cidrs(&self.config, pod_cidrs)?;
         self.network.send_replace(Some(network));
-        tracing::info!(%pods, gateway = %network.gateways(), "the pod network is up");
+        tracing::info!(pods = %pod_cidrs, gateway = %network.gateways(), "the pod network is up");
         Ok(())
     }
 }
@@ -366,15 +366,15 @@ fn pod_mtu(config: &Config, uplink_mtu: u32) -> u32 {
 
 /// Returns the podCIDRs from this node's Node object.
 fn assigned_pod_cidrs(config: &Config, nodes: &Cache<Node>) -> Option<Dual<Cidr>> {
-    let pods = routes::pod_cidrs(&*nodes.get("", &config.node_name)?)?;
+    let pod_cidrs = routes::pod_cidrs(&*nodes.get("", &config.node_name)?)?;
     // A node that joined before the cluster became dual-stack has no configuration for the second family.
-    Dual::from_values(pods.iter().filter(|cidr| config.cluster_cidr.get(cidr.family()).is_some()))
+    Dual::from_values(pod_cidrs.iter().filter(|cidr| config.cluster_cidr.get(cidr.family()).is_some()))
 }
 
 /// Returns the podCIDRs for CNI plugins, falling back to the saved ones.
 pub fn cni_pod_cidrs(config: &Config, nodes: &Cache<Node>) -> Result<Option<Dual<Cidr>>> {
     match assigned_pod_cidrs(config, nodes) {
-        Some(pods) => save_pod_cidrs(config, pods).map(|()| Some(pods)),
+        Some(pod_cidrs) => save_pod_cidrs(config, pod_cidrs).map(|()| Some(pod_cidrs)),
         None => Ok(saved_pod_cidrs(config)),
     }
 }
@@ -425,22 +425,24 @@ async fn migrate_from_cni(config: &Config, links: &Links) -> Result<()> {
 }
 
 /// Creates the bridge and its anti-spoofing rules.
-pub async fn set_up(config: &Config, links: &Links, pods: Dual<Cidr>) -> Result<Network> {
+pub async fn set_up(config: &Config, links: &Links, pod_cidrs: Dual<Cidr>) -> Result<Network> {
     let mtu = pod_mtu(config, links.mtu_of(config.node_ips.first()).await?.unwrap_or(DEFAULT_MTU));
-    let bridge = links.ensure_bridge(&BridgeSpec { name: &config.names.bridge, pods, mtu }).await?;
-    for gateway in ipam::gateways(pods).iter() {
-        if let Some(services) = config.service_cidr.get(Family::of(gateway)) {
-            route_sync::ensure_service_route(links, services, bridge, gateway).await?;
+    let bridge = links.ensure_bridge(&BridgeSpec { name: &config.names.bridge, pod_cidrs, mtu }).await?;
+    for gateway in ipam::gateways(pod_cidrs).iter() {
+        if let Some(service_cidr) = config.service_cidr.get(Family::of(gateway)) {
+            route_sync::ensure_service_route(links, service_cidr, bridge, gateway).await?;
         }
     }
-    tc::sweep(links, &config.names, pods, &IpamStore::open(&config.run_dir)?).await?;
-    let anti_spoofing = apply_anti_spoofing(&config.names, pods).await;
-    Ok(Network { pods, bridge_index: bridge, mtu, anti_spoofing })
+    tc::sweep(links, &config.names, pod_cidrs, &IpamStore::open(&config.run_dir)?).await?;
+    let anti_spoofing = apply_anti_spoofing(&config.names, pod_cidrs).await;
+    Ok(Network { pod_cidrs, bridge_index: bridge, mtu, anti_spoofing })
 }
 
 /// Installs the anti-spoofing rules. The network still works on kernels without bridge rules.
-pub async fn apply_anti_spoofing(names: &Names, pods: Dual<Cidr>) -> AntiSpoofing {
-    let Err(error) = nft::apply_text(&antispoof::replace(names, pods)).await else { return AntiSpoofing::Required };
+pub async fn apply_anti_spoofing(names: &Names, pod_cidrs: Dual<Cidr>) -> AntiSpoofing {
+    let Err(error) = nft::apply_text(&antispoof::replace(names, pod_cidrs)).await else {
+        return AntiSpoofing::Required;
+    };
     tracing::warn!(%error, "failed to install anti-spoofing rules; pods on this node can use each other's IPs");
     // Only a rejection by nft shows that the kernel lacks support. After other errors, report `Required`, so that the
     // missing rules are restored later.
@@ -449,9 +451,9 @@ pub async fn apply_anti_spoofing(names: &Names, pods: Dual<Cidr>) -> AntiSpoofin
 
 /// Renames the bridge of an earlier release ([`LEGACY_NAMES`]) if it has this node's gateway address, keeping its
 /// ports. The legacy VXLAN device is deleted and re-created later, because only one can use the same VNI and port.
-pub async fn adopt_legacy_bridge(config: &Config, links: &Links, pods: Dual<Cidr>) -> Result<()> {
+pub async fn adopt_legacy_bridge(config: &Config, links: &Links, pod_cidrs: Dual<Cidr>) -> Result<()> {
     let Some(index) = links.index(LEGACY_NAMES.bridge).await? else { return Ok(()) };
-    let gateway = ipam::gateways(pods).first();
+    let gateway = ipam::gateways(pod_cidrs).first();
     if !links.addresses().await?.iter().any(|address| address.index == index && address.ip == gateway) {
         return Ok(());
     }
@@ -461,11 +463,11 @@ pub async fn adopt_legacy_bridge(config: &Config, links: &Links, pods: Dual<Cidr
 
 /// Removes objects with legacy names. The bridge is renamed here and removed with the node's other links.
 pub async fn remove_legacy(config: &Config, links: &Links) -> Result<()> {
-    let Some(pods) = saved_pod_cidrs(config) else { return Ok(()) };
+    let Some(pod_cidrs) = saved_pod_cidrs(config) else { return Ok(()) };
     if !config.migration_marker().exists() {
         nft::delete_table(nft::netlink::AddressFamily::Ip(Family::V4), LEGACY_NAMES.table).await?;
     }
-    adopt_legacy_bridge(config, links, pods).await
+    adopt_legacy_bridge(config, links, pod_cidrs).await
 }
 
 /// Returns the saved podCIDRs, which let pods start while the API server is unreachable.
@@ -473,12 +475,12 @@ pub fn saved_pod_cidrs(config: &Config) -> Option<Dual<Cidr>> {
     fs::read_to_string(pod_cidr_file(config)).ok()?.trim().parse().ok()
 }
 
-fn save_pod_cidrs(config: &Config, pods: Dual<Cidr>) -> Result<()> {
+fn save_pod_cidrs(config: &Config, pod_cidrs: Dual<Cidr>) -> Result<()> {
     let path = pod_cidr_file(config);
-    if saved_pod_cidrs(config) == Some(pods) {
+    if saved_pod_cidrs(config) == Some(pod_cidrs) {
         return Ok(());
     }
-    fs::write(&path, format!("{pods}\n")).map_err(Error::file("write", &path))
+    fs::write(&path, format!("{pod_cidrs}\n")).map_err(Error::file("write", &path))
 }
 
 fn pod_cidr_file(config: &Config) -> PathBuf {

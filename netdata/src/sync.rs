@@ -271,7 +271,7 @@ impl ServiceProxy {
         let mut configs = self.settings.configs.iter().zip(&rulesets);
         let family = query.family(index, configs.clone().map(|(config, _)| config.proxy.cluster_cidr.family()));
         let config = configs.find(|(config, _)| Some(config.proxy.cluster_cidr.family()) == family);
-        let (Some((config, ruleset)), Some(pod_cidr)) = (config, family.and_then(|family| host.pods.get(family)))
+        let (Some((config, ruleset)), Some(pod_cidr)) = (config, family.and_then(|family| host.pod_cidrs.get(family)))
         else {
             return TraceResult::failure(
                 "the source and destination have no IP family in common on this node".to_owned(),
@@ -288,7 +288,7 @@ impl ServiceProxy {
             vxlan::reroute(&mut routes, &local_node, nodes.iter().map(Arc::as_ref));
             wireguard::plan::reroute(&mut routes, &local_node, nodes.iter().map(Arc::as_ref));
         }
-        let network = NodeNetwork { base: &config.base, host_ips: host.host_ips, node_ip, pods: pod_cidr, routes };
+        let network = NodeNetwork { base: &config.base, host_ips: host.host_ips, node_ip, pod_cidr, routes };
         let nodes: BTreeMap<IpAddr, String> = peers.iter().map(|peer| peer.ip).zip(names).collect();
         Tracer { network, ruleset, index, nodes: &nodes, firewalls: &host.firewalls, evaluate, find_listeners }
             .trace(query)
@@ -382,8 +382,8 @@ impl ServiceProxy {
             tracing::warn!("the Service rules table was deleted by another process; restoring it");
             self.invalidate(state);
         }
-        if let (true, Some(Network { pods, .. })) = (missing.anti_spoofing, network) {
-            podnet::apply_anti_spoofing(names, pods).await;
+        if let (true, Some(Network { pod_cidrs, .. })) = (missing.anti_spoofing, network) {
+            podnet::apply_anti_spoofing(names, pod_cidrs).await;
         }
     }
 

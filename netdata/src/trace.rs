@@ -54,7 +54,7 @@ pub struct NodeNetwork<'a> {
     pub host_ips: BTreeSet<IpAddr>,
     pub node_ip: IpAddr,
     /// The podCIDR. Its second address is the gateway.
-    pub pods: Cidr,
+    pub pod_cidr: Cidr,
     /// Routes to other nodes' pods.
     pub routes: Routes,
 }
@@ -113,7 +113,7 @@ impl NodeNetwork<'_> {
         let node = || self.routes.to.iter().find(|(pod_cidr, _)| pod_cidr.contains(to));
         if self.is_host_address(to) {
             RouteTarget::Host
-        } else if self.pods.contains(to) {
+        } else if self.pod_cidr.contains(to) {
             RouteTarget::Pod
         } else if let Some((_, (node, route_kind))) = node() {
             RouteTarget::Node(*node, *route_kind)
@@ -165,7 +165,7 @@ impl NodeNetwork<'_> {
     }
 
     fn gateway(&self) -> IpAddr {
-        self.pods.nth(1).unwrap_or(self.node_ip)
+        self.pod_cidr.nth(1).unwrap_or(self.node_ip)
     }
 
     fn is_host_address(&self, ip: IpAddr) -> bool {
@@ -279,7 +279,7 @@ pub struct Host {
     pub local_networks: Vec<Cidr>,
     pub node_ips: Dual<IpAddr>,
     /// The node's podCIDRs.
-    pub pods: Dual<Cidr>,
+    pub pod_cidrs: Dual<Cidr>,
     pub firewalls: Vec<FilterChain>,
 }
 

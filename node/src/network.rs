@@ -272,7 +272,7 @@ pub async fn bring_up(
     };
     let publish_pod_cidrs = async {
         loop {
-            let pod_cidrs = networks.borrow_and_update().map(|network| network.pods);
+            let pod_cidrs = networks.borrow_and_update().map(|network| network.pod_cidrs);
             publisher.pod_cidrs.send_if_modified(|published| std::mem::replace(published, pod_cidrs) != pod_cidrs);
             if networks.changed().await.is_err() {
                 // Keep the senders alive, so that receivers do not see a closed channel.

@@ -92,7 +92,7 @@ pub fn targets<'a>(local_node: &Node, nodes: impl Iterator<Item = &'a Node>, loc
             return None;
         }
         let (local, peer) = (routes::peer(local_node, family)?, routes::peer(node, family)?);
-        let (_, route) = *routes::plan(std::slice::from_ref(&peer), local.ip, local_networks).to.get(&peer.pods)?;
+        let (_, route) = *routes::plan(std::slice::from_ref(&peer), local.ip, local_networks).to.get(&peer.pod_cidr)?;
         let route = if vxlan::is_agreed(local_node, node, family) { RouteKind::Vxlan } else { route };
         Some(Target { node: object::name(node).to_owned(), peer, route: wireguard_route.unwrap_or(route), local })
     };
@@ -135,7 +135,7 @@ impl Target {
             RouteKind::Direct => format!(
                 "packets from {} to {} or back are dropped {between}, by a firewall or a source/destination check; \
                  trying VXLAN, which needs UDP port {port}",
-                local.pods, peer.pods
+                local.pod_cidr, peer.pod_cidr
             ),
         };
         let unreachable =
@@ -180,7 +180,7 @@ impl Target {
 
     /// Returns the peer's gateway address in its pod CIDR.
     pub fn gateway(&self) -> IpAddr {
-        ipam::gateways(self.peer.pods.into()).first()
+        ipam::gateways(self.peer.pod_cidr.into()).first()
     }
 }
 
@@ -191,9 +191,9 @@ mod tests {
     use super::*;
 
     fn node(name: &str, ip: &str, ready: &str) -> Node {
-        let pods = format!("10.244.{}.0/24", ip.rsplit('.').next().unwrap());
+        let pod_cidr = format!("10.244.{}.0/24", ip.rsplit('.').next().unwrap());
         let status = json!({"addresses": [{"type": "InternalIP", "address": ip}], "conditions": [{"type": "Ready", "status": ready}]});
-        serde_json::from_value(json!({"metadata": {"name": name}, "spec": {"podCIDR": pods}, "status": status}))
+        serde_json::from_value(json!({"metadata": {"name": name}, "spec": {"podCIDR": pod_cidr}, "status": status}))
             .unwrap()
     }
 

@@ -18,16 +18,17 @@ use crate::{
 };
 
 /// Returns a transaction that replaces the `bridge` table of these rules.
-pub fn replace(names: &Names, pods: Dual<Cidr>) -> String {
+pub fn replace(names: &Names, pod_cidrs: Dual<Cidr>) -> String {
     let Names { table, .. } = names;
     let (mut sets, mut accept_rules) = (String::new(), String::new());
-    for family in pods.families() {
+    for family in pod_cidrs.families() {
         let mut elements = String::new();
-        for pod_ips in ipam::offsets(pods).map(|offset| ipam::ips_at_offset(pods, offset)) {
+        for pod_ips in ipam::offsets(pod_cidrs).map(|offset| ipam::ips_at_offset(pod_cidrs, offset)) {
             let (first, Some(ip)) = (pod_ips.first(), pod_ips.get(family)) else { continue };
             let separator = if elements.is_empty() { "" } else { ", " };
             // Writing to a string cannot fail.
-            let _ = write!(elements, "{separator}\"{}\" . {} . {ip}", names.pod_link(pods.first(), first), mac(first));
+            let _ =
+                write!(elements, "{separator}\"{}\" . {} . {ip}", names.pod_link(pod_cidrs.first(), first), mac(first));
         }
         let set = if family == Family::V4 { "pods" } else { "pods6" };
         let address = address_type(family);
@@ -49,7 +50,7 @@ pub fn replace(names: &Names, pods: Dual<Cidr>) -> String {
             Family::V6 => "    ether type ip6 iifname . ether saddr . ip6 saddr @pods6 accept\n",
         };
     }
-    let (prefix, bridge_mac) = (names.pod_link_prefix(), mac(ipam::gateways(pods).first()));
+    let (prefix, bridge_mac) = (names.pod_link_prefix(), mac(ipam::gateways(pod_cidrs).first()));
     // Frames sent directly to a neighbor's MAC would bypass the host's rules. Multicast is allowed, since ARP needs it.
     // The counter `other_sender` counts frames dropped for a spoofed source.
     // Link-local traffic that the kernel sends on a new link is not counted as spoofing.
@@ -81,8 +82,8 @@ mod tests {
 
     #[test]
     fn binds_each_pod_ip_to_its_link_and_mac() {
-        let pods = "10.244.1.0/29".parse().unwrap();
-        let text = replace(&Names::new("1f2e3d4c"), pods);
+        let pod_cidrs = "10.244.1.0/29".parse().unwrap();
+        let text = replace(&Names::new("1f2e3d4c"), pod_cidrs);
         assert!(text.contains("elements = { \"mk81f2e3d4c0002\" . 02:6d:0a:f4:01:02 . 10.244.1.2, \"mk81"), "{text}");
         // One element per pod address and family. A /29 has five pod addresses.
         assert_eq!(text.matches(" . 02:6d:").count(), 5, "{text}");

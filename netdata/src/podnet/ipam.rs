@@ -65,7 +65,7 @@ impl Allocator {
     }
 
     /// Returns the node's podCIDRs.
-    pub fn pods(&self) -> Dual<Cidr> {
+    pub fn pod_cidrs(&self) -> Dual<Cidr> {
         self.pod_cidrs
     }
 

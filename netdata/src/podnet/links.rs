@@ -81,7 +81,7 @@ pub struct Address {
 pub struct BridgeSpec<'a> {
     pub name: &'a str,
     /// The node's podCIDRs.
-    pub pods: Dual<Cidr>,
+    pub pod_cidrs: Dual<Cidr>,
     pub mtu: u32,
 }
 
@@ -249,8 +249,8 @@ impl Links {
 
     /// Creates or updates the bridge, with the gateway address of each podCIDR.
     pub async fn ensure_bridge(&self, spec: &BridgeSpec<'_>) -> Result<u32> {
-        let BridgeSpec { name, pods, mtu } = *spec;
-        let gateways = ipam::gateways(pods);
+        let BridgeSpec { name, pod_cidrs, mtu } = *spec;
+        let gateways = ipam::gateways(pod_cidrs);
         // Without a fixed MAC, a bridge borrows one from its ports, and it would change under the pods.
         let mac = mac_of(gateways.first());
         let bridge = LinkBridge::new(name).address(mac.to_vec()).mtu(mtu).up().build();
@@ -260,10 +260,10 @@ impl Links {
         }
         let index = self.require_index(name).await?;
         // Do this early, before a pod can send a router advertisement.
-        sysctl::prepare_bridge(name, pods.families())?;
+        sysctl::prepare_bridge(name, pod_cidrs.families())?;
         let change = LinkMessageBuilder::<LinkUnspec>::new().index(index).address(mac.to_vec()).mtu(mtu).up().build();
         self.handle.link().change(change).execute().await.map_err(Error::netlink("set up bridge", name))?;
-        for (gateway, pod_cidr) in gateways.iter().zip(pods.iter()) {
+        for (gateway, pod_cidr) in gateways.iter().zip(pod_cidrs.iter()) {
             self.set_only_address(index, gateway, pod_cidr.prefix()).await?;
         }
         Ok(index)
@@ -533,8 +533,8 @@ mod tests {
     #[test]
     fn mac_is_derived_from_ip() {
         assert_eq!(mac_of([10, 0, 0, 7].into()), [2, 0x6d, 10, 0, 0, 7]);
-        let pods = "fd00:10:244:1::/64".parse::<Cidr>().unwrap();
-        let macs = (0..256).filter_map(|n| pods.nth(n)).map(mac_of).collect::<std::collections::BTreeSet<_>>();
+        let pod_cidr = "fd00:10:244:1::/64".parse::<Cidr>().unwrap();
+        let macs = (0..256).filter_map(|n| pod_cidr.nth(n)).map(mac_of).collect::<std::collections::BTreeSet<_>>();
         assert_eq!(macs.len(), 256);
     }
 }

@@ -275,9 +275,9 @@ pub async fn free_ranges(dir: &Path, taken: &[Cidr]) -> Result<Ranges> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ranges {
     /// The cluster CIDR.
-    pub pods: Cidr,
+    pub pod_cidr: Cidr,
     /// The service CIDR.
-    pub services: Cidr,
+    pub service_cidr: Cidr,
     pub dns: IpAddr,
 }
 
@@ -290,8 +290,8 @@ fn conflict(ours: &Claim, others: &[Claim], kernel: &KernelState, prior: PriorSt
     }
     reason.map(|reason| {
         let free = choose_free_ranges(others, kernel).map_or_else(String::new, |free| {
-            let Ranges { pods, services, dns } = free;
-            format!(", such as --cluster-cidr {pods} --service-cidr {services} --cluster-dns {dns}")
+            let Ranges { pod_cidr, service_cidr, dns } = free;
+            format!(", such as --cluster-cidr {pod_cidr} --service-cidr {service_cidr} --cluster-dns {dns}")
         });
         format!(
             "{reason}. The CIDRs must not overlap: start this cluster's servers with a different --cluster-cidr, \
@@ -303,8 +303,8 @@ fn conflict(ours: &Claim, others: &[Claim], kernel: &KernelState, prior: PriorSt
 fn claim_conflict(ours: &Claim, other: &Claim) -> Option<String> {
     let owner = || format!("node {} (data directory {})", other.node_name, other.data_dir.display());
     if other.cluster_cidr == ours.cluster_cidr && other.service_cidr == ours.service_cidr {
-        let (pods, services) = (ours.cluster_cidr, ours.service_cidr);
-        return Some(format!("pod CIDR {pods} and service CIDR {services} are in use by {}", owner()));
+        let (pod_cidrs, service_cidr) = (ours.cluster_cidr, ours.service_cidr);
+        return Some(format!("pod CIDR {pod_cidrs} and service CIDR {service_cidr} are in use by {}", owner()));
     }
     for (range_kind, range) in [("pod", ours.cluster_cidr), ("service", ours.service_cidr)] {
         for (other_kind, theirs) in [("pod", other.cluster_cidr), ("service", other.service_cidr)] {
@@ -320,8 +320,8 @@ fn claim_conflict(ours: &Claim, other: &Claim) -> Option<String> {
 
 fn kernel_conflict(ours: &Claim, kernel: &KernelState) -> Option<String> {
     let names = Names::new(&ours.id);
-    let pods = ours.cluster_cidr.iter().map(|range| ("pod", range));
-    for (range_kind, range) in pods.chain(ours.service_cidr.iter().map(|range| ("service", range))) {
+    let pod_cidrs = ours.cluster_cidr.iter().map(|range| ("pod", range));
+    for (range_kind, range) in pod_cidrs.chain(ours.service_cidr.iter().map(|range| ("service", range))) {
         let overlapping_address = kernel
             .addresses
             .iter()
@@ -355,8 +355,8 @@ fn choose_free_ranges(others: &[Claim], kernel: &KernelState) -> Option<Ranges> 
     /// Offset of the cluster DNS address in the service CIDR.
     const DNS_OFFSET: u32 = 10;
     // The numbers are the second octet of 10.N.0.0/16. The defaults are 244 for pods and 96 for Services.
-    let (pods, services) = (free(245..255).or_else(|| free(128..244))?, free(97..128)?);
-    Some(Ranges { pods, services, dns: services.nth(DNS_OFFSET)? })
+    let (pod_cidr, service_cidr) = (free(245..255).or_else(|| free(128..244))?, free(97..128)?);
+    Some(Ranges { pod_cidr, service_cidr, dns: service_cidr.nth(DNS_OFFSET)? })
 }
 
 impl KernelState {
@@ -510,22 +510,22 @@ mod tests {
 
     use super::*;
 
-    fn claim(id: &str, pods: &str, services: &str) -> Claim {
-        let services: Dual<Cidr> = services.parse().unwrap();
+    fn claim(id: &str, pod_cidr: &str, service_cidr: &str) -> Claim {
+        let service_cidr: Dual<Cidr> = service_cidr.parse().unwrap();
         Claim {
             id: id.to_owned(),
             node_name: id.to_owned(),
             data_dir: "/d".into(),
-            cluster_cidr: pods.parse().unwrap(),
-            service_cidr: services,
-            cluster_dns: services.first().nth(10).unwrap(),
+            cluster_cidr: pod_cidr.parse().unwrap(),
+            service_cidr,
+            cluster_dns: service_cidr.first().nth(10).unwrap(),
         }
     }
 
     #[test]
     fn conflict_message_suggests_flags() {
         let ours = claim("00000001", "10.244.0.0/16", "10.96.0.0/16");
-        for (pods, services, expected) in [
+        for (pod_cidr, service_cidr, expected) in [
             ("10.245.0.0/16", "10.97.0.0/16", None),
             ("10.244.0.0/16", "10.96.0.0/16", Some("pod CIDR 10.244.0.0/16 and service CIDR")),
             ("10.244.7.0/24", "10.97.0.0/16", Some("pod CIDR 10.244.0.0/16 overlaps pod CIDR 10.244.7.0/24")),
@@ -534,14 +534,14 @@ mod tests {
             ("fd00:2::/56,10.244.7.0/24", "fd00:3::/112,10.97.0.0/16", Some("overlaps pod CIDR 10.244.7.0/24")),
             ("fd00:2::/56", "fd00:3::/112", None),
         ] {
-            let other = claim("00000002", pods, services);
+            let other = claim("00000002", pod_cidr, service_cidr);
             let actual = conflict(&ours, &[other], &KernelState::default(), PriorState::New);
             match (actual, expected) {
                 (None, None) => {}
                 (Some(actual), Some(part)) => {
                     assert!(actual.contains(part) && actual.contains("--cluster-cidr"), "{actual}")
                 }
-                other => panic!("{pods} {services}: {other:?}"),
+                other => panic!("{pod_cidr} {service_cidr}: {other:?}"),
             }
         }
     }
@@ -659,9 +659,9 @@ mod tests {
             routes: vec!["10.246.1.0/24".parse().unwrap()],
             bridges: Vec::new(),
         };
-        let ranges = |pods: &str, services: &str| {
-            let services: Cidr = services.parse().unwrap();
-            Some(Ranges { pods: pods.parse().unwrap(), services, dns: services.nth(10).unwrap() })
+        let ranges = |pod_cidr: &str, service_cidr: &str| {
+            let service_cidr: Cidr = service_cidr.parse().unwrap();
+            Some(Ranges { pod_cidr: pod_cidr.parse().unwrap(), service_cidr, dns: service_cidr.nth(10).unwrap() })
         };
         assert_eq!(choose_free_ranges(&[], &KernelState::default()), ranges("10.245.0.0/16", "10.97.0.0/16"));
         assert_eq!(choose_free_ranges(&[first, second], &kernel), ranges("10.247.0.0/16", "10.99.0.0/16"));

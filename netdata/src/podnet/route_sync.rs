@@ -168,8 +168,8 @@ impl RouteSyncer {
     async fn apply_step(&self, links: &Links, step: &Step, gateway: IpAddr) -> Result<()> {
         match step {
             Step::AddTunnel(node) => add_tunnel(links, self.vxlan_index, *node).await,
-            Step::AddRoute { pods, node, kind } => {
-                let mut route = self.route(*pods, *node, *kind);
+            Step::AddRoute { pod_cidr, node, kind } => {
+                let mut route = self.route(*pod_cidr, *node, *kind);
                 // A fixed source lets NetworkPolicies identify the host on any route.
                 route.attributes.push(RouteAttribute::PrefSource(gateway.into()));
                 // The VXLAN device's MTU was raised to the IPv6 minimum, which is more than the tunnel carries, so set
@@ -178,15 +178,17 @@ impl RouteSyncer {
                     route.attributes.push(RouteAttribute::Metrics(vec![RouteMetric::Mtu(self.mtu)]));
                 }
                 let added = links.handle.route().add(route).replace().execute().await;
-                added.map_err(Error::netlink("add the route to", pods.to_string()))
+                added.map_err(Error::netlink("add the route to", pod_cidr.to_string()))
             }
-            Step::RemoveRoute { pods, node, kind } => delete_route(links, self.route(*pods, *node, *kind), *pods).await,
+            Step::RemoveRoute { pod_cidr, node, kind } => {
+                delete_route(links, self.route(*pod_cidr, *node, *kind), *pod_cidr).await
+            }
             Step::RemoveTunnel(node) => remove_tunnel(links, self.vxlan_index, *node).await,
         }
     }
 
-    fn route(&self, pods: Cidr, node: IpAddr, kind: RouteKind) -> RouteMessage {
-        let mut route = route_to(pods).protocol(ROUTE_PROTOCOL);
+    fn route(&self, pod_cidr: Cidr, node: IpAddr, kind: RouteKind) -> RouteMessage {
+        let mut route = route_to(pod_cidr).protocol(ROUTE_PROTOCOL);
         let next = if kind == RouteKind::Vxlan { next_hop(node) } else { node };
         route.get_mut().attributes.push(RouteAttribute::Gateway(next.into()));
         match (kind, self.vxlan_index) {
@@ -211,12 +213,12 @@ fn next_hop(node: IpAddr) -> IpAddr {
 
 /// Routes the service CIDR for host processes. Packets are DNATed before they leave; the route only admits them on
 /// hosts without a default route, and selects a source that every node can route back to.
-pub async fn ensure_service_route(links: &Links, services: Cidr, bridge: u32, gateway: IpAddr) -> Result<()> {
-    let route = route_to(services).output_interface(bridge).scope(RouteScope::Link).protocol(ROUTE_PROTOCOL);
+pub async fn ensure_service_route(links: &Links, service_cidr: Cidr, bridge: u32, gateway: IpAddr) -> Result<()> {
+    let route = route_to(service_cidr).output_interface(bridge).scope(RouteScope::Link).protocol(ROUTE_PROTOCOL);
     let mut route = route.build();
     route.attributes.push(RouteAttribute::PrefSource(gateway.into()));
     let added = links.handle.route().add(route).replace().execute().await;
-    added.map_err(Error::netlink("add the route to services", services.to_string()))
+    added.map_err(Error::netlink("add the route to services", service_cidr.to_string()))
 }
 
 /// Removes all routes of this network.

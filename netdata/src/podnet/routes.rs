@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::Node;
 pub struct Peer {
     pub ip: IpAddr,
     /// The podCIDR.
-    pub pods: Cidr,
+    pub pod_cidr: Cidr,
 }
 
 /// How packets get to a node.
@@ -45,8 +45,8 @@ pub struct Routes {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     AddTunnel(IpAddr),
-    AddRoute { pods: Cidr, node: IpAddr, kind: RouteKind },
-    RemoveRoute { pods: Cidr, node: IpAddr, kind: RouteKind },
+    AddRoute { pod_cidr: Cidr, node: IpAddr, kind: RouteKind },
+    RemoveRoute { pod_cidr: Cidr, node: IpAddr, kind: RouteKind },
     RemoveTunnel(IpAddr),
 }
 
@@ -59,13 +59,20 @@ impl Routes {
     /// Returns the steps from `old` to `new`. A changed route is replaced, so it is never missing.
     pub fn diff(old: &Routes, new: &Routes) -> Vec<Step> {
         let changed = |a: &Routes, b: &Routes| -> Vec<(Cidr, (IpAddr, RouteKind))> {
-            a.to.iter().filter(|(pods, to)| b.to.get(pods) != Some(to)).map(|(pods, to)| (*pods, *to)).collect()
+            a.to.iter()
+                .filter(|(pod_cidr, to)| b.to.get(pod_cidr) != Some(to))
+                .map(|(pod_cidr, to)| (*pod_cidr, *to))
+                .collect()
         };
         let (old_tunnels, new_tunnels) = (old.tunnels(), new.tunnels());
         let mut steps: Vec<Step> = new_tunnels.difference(&old_tunnels).copied().map(Step::AddTunnel).collect();
-        steps.extend(changed(new, old).into_iter().map(|(pods, (node, kind))| Step::AddRoute { pods, node, kind }));
-        let removed = changed(old, new).into_iter().filter(|(pods, _)| !new.to.contains_key(pods));
-        steps.extend(removed.map(|(pods, (node, kind))| Step::RemoveRoute { pods, node, kind }));
+        steps.extend(changed(new, old).into_iter().map(|(pod_cidr, (node, kind))| Step::AddRoute {
+            pod_cidr,
+            node,
+            kind,
+        }));
+        let removed = changed(old, new).into_iter().filter(|(pod_cidr, _)| !new.to.contains_key(pod_cidr));
+        steps.extend(removed.map(|(pod_cidr, (node, kind))| Step::RemoveRoute { pod_cidr, node, kind }));
         steps.extend(old_tunnels.difference(&new_tunnels).copied().map(Step::RemoveTunnel));
         steps
     }
@@ -77,14 +84,14 @@ pub fn plan(peers: &[Peer], node_ip: IpAddr, local_networks: &[Cidr]) -> Routes 
     // A peer with this node's IP is this node, possibly under an old name.
     for peer in peers.iter().filter(|peer| peer.ip != node_ip) {
         let on_link = local_networks.iter().any(|subnet| subnet.contains(peer.ip));
-        routes.to.insert(peer.pods, (peer.ip, if on_link { RouteKind::Direct } else { RouteKind::Vxlan }));
+        routes.to.insert(peer.pod_cidr, (peer.ip, if on_link { RouteKind::Direct } else { RouteKind::Vxlan }));
     }
     routes
 }
 
 /// Returns a Node's IP and podCIDR in `family`, once it has both.
 pub fn peer(node: &Node, family: Family) -> Option<Peer> {
-    Some(Peer { ip: internal_ip(node, family)?, pods: pod_cidrs(node)?.get(family)? })
+    Some(Peer { ip: internal_ip(node, family)?, pod_cidr: pod_cidrs(node)?.get(family)? })
 }
 
 pub fn pod_cidrs(node: &Node) -> Option<Dual<Cidr>> {
@@ -107,8 +114,8 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn peer_at(ip: [u8; 4], pods: &str) -> Peer {
-        Peer { ip: ip.into(), pods: cidr(pods) }
+    fn peer_at(ip: [u8; 4], pod_cidr: &str) -> Peer {
+        Peer { ip: ip.into(), pod_cidr: cidr(pod_cidr) }
     }
 
     #[test]
@@ -144,14 +151,14 @@ mod tests {
             &subnets,
         );
         assert_eq!(Routes::diff(&old, &old), []);
-        let (pods, kind) = (cidr("10.244.1.0/24"), RouteKind::Direct);
-        let steps = [Step::AddRoute { pods, node: [192, 168, 1, 3].into(), kind }];
+        let (pod_cidr, kind) = (cidr("10.244.1.0/24"), RouteKind::Direct);
+        let steps = [Step::AddRoute { pod_cidr, node: [192, 168, 1, 3].into(), kind }];
         assert_eq!(Routes::diff(&old, &new), steps);
-        let (pods, kind, node) = (cidr("10.244.2.0/24"), RouteKind::Vxlan, [10, 9, 9, 9].into());
+        let (pod_cidr, kind, node) = (cidr("10.244.2.0/24"), RouteKind::Vxlan, [10, 9, 9, 9].into());
         let remaining = Routes { to: BTreeMap::from([(cidr("10.244.1.0/24"), old.to[&cidr("10.244.1.0/24")])]) };
-        let removal_steps = [Step::RemoveRoute { pods, node, kind }, Step::RemoveTunnel(node)];
+        let removal_steps = [Step::RemoveRoute { pod_cidr, node, kind }, Step::RemoveTunnel(node)];
         assert_eq!(Routes::diff(&old, &remaining), removal_steps);
-        assert_eq!(Routes::diff(&remaining, &old), [Step::AddTunnel(node), Step::AddRoute { pods, node, kind }]);
+        assert_eq!(Routes::diff(&remaining, &old), [Step::AddTunnel(node), Step::AddRoute { pod_cidr, node, kind }]);
     }
 
     #[test]
@@ -170,7 +177,7 @@ mod tests {
             {"type": "InternalIP", "address": "fd00::2"}]});
         let dual_stack = node(serde_json::json!({"spec": spec, "status": status}));
         assert_eq!(peer(&dual_stack, Family::V4), Some(peer_at([192, 168, 1, 2], "10.244.1.0/24")));
-        let expected = Peer { ip: "fd00::2".parse().unwrap(), pods: cidr("fd00:1::/64") };
+        let expected = Peer { ip: "fd00::2".parse().unwrap(), pod_cidr: cidr("fd00:1::/64") };
         assert_eq!(peer(&dual_stack, Family::V6), Some(expected));
     }
 }

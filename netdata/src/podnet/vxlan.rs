@@ -48,7 +48,7 @@ pub fn is_agreed(a: &Node, b: &Node, family: Family) -> bool {
 pub fn reroute<'a>(routes: &mut Routes, local_node: &Node, others: impl Iterator<Item = &'a Node>) {
     for node in others {
         for family in [Family::V4, Family::V6].into_iter().filter(|family| is_agreed(local_node, node, *family)) {
-            if let Some((_, kind)) = routes::peer(node, family).and_then(|peer| routes.to.get_mut(&peer.pods)) {
+            if let Some((_, kind)) = routes::peer(node, family).and_then(|peer| routes.to.get_mut(&peer.pod_cidr)) {
                 *kind = RouteKind::Vxlan;
             }
         }

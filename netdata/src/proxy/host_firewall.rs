@@ -48,17 +48,17 @@ struct Accepted {
 
 /// Returns the packets to accept in one IP family.
 fn accepted(hook: Hook, config: &BaseChains) -> Vec<Accepted> {
-    let (pods, family) = (Some(config.cluster_cidr), config.table().family);
-    let from_pods = Accepted { source: pods, destination: None, only_icmp: false };
+    let (pod_cidr, family) = (Some(config.cluster_cidr), config.table().family);
+    let from_pods = Accepted { source: pod_cidr, destination: None, only_icmp: false };
     match hook {
-        Hook::Forward => vec![from_pods, Accepted { source: None, destination: pods, ..from_pods }],
+        Hook::Forward => vec![from_pods, Accepted { source: None, destination: pod_cidr, ..from_pods }],
         // Only cluster DNS, and the pings with which nodes test their routes (see `connectivity`): a dropped ping makes
         // a working route look blocked. Other access to the host is up to the host's firewall.
         Hook::Input => {
             let dns = Cidr::containing(config.cluster_dns, family.bits());
             let dns = dns.filter(|_| Family::of(config.cluster_dns) == family);
             let dns = dns.map(|dns| Accepted { destination: Some(dns), ..from_pods });
-            dns.into_iter().chain([Accepted { destination: pods, only_icmp: true, ..from_pods }]).collect()
+            dns.into_iter().chain([Accepted { destination: pod_cidr, only_icmp: true, ..from_pods }]).collect()
         }
     }
 }

@@ -76,12 +76,12 @@ impl Fixture {
     }
 
     fn network(&self) -> NodeNetwork<'_> {
-        let peer = |(address, pod_cidr)| Peer { ip: ip(address), pods: cidr(pod_cidr) };
+        let peer = |(address, pod_cidr)| Peer { ip: ip(address), pod_cidr: cidr(pod_cidr) };
         let peers = [("192.168.1.2", "10.244.2.0/24"), ("192.168.9.3", "10.244.3.0/24")].map(peer);
         let node_ip = ip("192.168.1.1");
         let host_ips = ["192.168.1.1", "10.244.1.1", "10.96.0.10"].map(ip).into();
         let routes = routes::plan(&peers, node_ip, &[cidr("192.168.1.0/24")]);
-        NodeNetwork { base: &self.base, host_ips, node_ip, pods: cidr("10.244.1.0/24"), routes }
+        NodeNetwork { base: &self.base, host_ips, node_ip, pod_cidr: cidr("10.244.1.0/24"), routes }
     }
 
     /// Traces with a policy `n/one-client` that allows only 10.244.1.9 to reach 10.244.1.2.

@@ -107,7 +107,8 @@ async fn allocate(data_dir: &Path) -> Result<Allocation> {
         .filter_map(|range| range.parse::<netdata::Dual<netdata::Cidr>>().ok())
         .flat_map(netdata::Dual::iter)
         .collect();
-    let Ranges { pods, services, dns } = reservations::free_ranges(Path::new(reservations::DIR), &taken).await?;
+    let Ranges { pod_cidr, service_cidr, dns } =
+        reservations::free_ranges(Path::new(reservations::DIR), &taken).await?;
     let find_free_port = |default_port: u16, port_field: fn(&Allocation) -> u16| {
         let mut ports = (default_port + 1)..(default_port + PORT_SEARCH_RANGE);
         let found =
@@ -118,8 +119,8 @@ async fn allocate(data_dir: &Path) -> Result<Allocation> {
         api: find_free_port(6443, |allocation| allocation.api).context("choose the API server's port: set --bind")?,
         kubelet: find_free_port(node::server::PORT, |allocation| allocation.kubelet)
             .context("choose --kubelet-port")?,
-        cluster_cidr: pods.to_string(),
-        service_cidr: services.to_string(),
+        cluster_cidr: pod_cidr.to_string(),
+        service_cidr: service_cidr.to_string(),
         cluster_dns: dns,
     })
 }

@@ -58,7 +58,7 @@ pub struct Peer {
     /// The address from its Node. The kernel learns the actual one if the peer is behind NAT.
     pub endpoint: SocketAddr,
     /// Its allowed IPs.
-    pub pods: BTreeSet<Cidr>,
+    pub pod_cidrs: BTreeSet<Cidr>,
 }
 
 /// The desired peers.
@@ -76,7 +76,7 @@ pub enum Step {
     Set {
         key: Key,
         endpoint: Option<SocketAddr>,
-        pods: Vec<Cidr>,
+        pod_cidrs: Vec<Cidr>,
     },
     Remove(Key),
 }
@@ -91,13 +91,13 @@ pub fn plan<'a>(own_key: &Key, others: impl Iterator<Item = &'a Node>, family: F
     others.sort_by_key(|node| object::name(*node));
     let mut plan = Plan::default();
     for node in others {
-        let (Some(peer), Some(pods)) = (routes::peer(node, family), routes::pod_cidrs(node)) else { continue };
+        let (Some(peer), Some(pod_cidrs)) = (routes::peer(node, family), routes::pod_cidrs(node)) else { continue };
         let Some(Identity { key, port }) = Identity::of(node).filter(|identity| identity.key != *own_key) else {
             plan.keyless_nodes.insert(object::name(node).to_owned());
             continue;
         };
-        let new = Peer { endpoint: SocketAddr::new(peer.ip, port), pods: BTreeSet::new() };
-        plan.peers.entry(key).or_insert(new).pods.extend(pods.iter());
+        let new = Peer { endpoint: SocketAddr::new(peer.ip, port), pod_cidrs: BTreeSet::new() };
+        plan.peers.entry(key).or_insert(new).pod_cidrs.extend(pod_cidrs.iter());
     }
     plan
 }
@@ -114,12 +114,12 @@ impl Plan {
         let configured: BTreeSet<&(Key, SocketAddr)> = configured.iter().collect();
         let set = self.peers.iter().filter_map(|(key, peer)| {
             let endpoint_unchanged = current.contains_key(key) && configured.contains(&(*key, peer.endpoint));
-            let (endpoint, pods) =
-                ((!endpoint_unchanged).then_some(peer.endpoint), peer.pods.iter().copied().collect());
-            (!endpoint_unchanged || current.get(key) != Some(&peer.pods)).then_some(Step::Set {
+            let (endpoint, pod_cidrs) =
+                ((!endpoint_unchanged).then_some(peer.endpoint), peer.pod_cidrs.iter().copied().collect());
+            (!endpoint_unchanged || current.get(key) != Some(&peer.pod_cidrs)).then_some(Step::Set {
                 key: *key,
                 endpoint,
-                pods,
+                pod_cidrs,
             })
         });
         let removed = current.keys().filter(|key| !self.peers.contains_key(*key));
@@ -139,8 +139,8 @@ pub fn route_kind(local_node: &Node, other: &Node) -> Option<RouteKind> {
 /// Overrides planned routes where WireGuard applies.
 pub fn reroute<'a>(routes: &mut Routes, local_node: &Node, others: impl Iterator<Item = &'a Node>) {
     for (node, new) in others.filter_map(|node| Some((node, route_kind(local_node, node)?))) {
-        for pods in routes::pod_cidrs(node).into_iter().flat_map(Dual::iter) {
-            routes.to.entry(pods).and_modify(|(_, kind)| *kind = new);
+        for pod_cidr in routes::pod_cidrs(node).into_iter().flat_map(Dual::iter) {
+            routes.to.entry(pod_cidr).and_modify(|(_, kind)| *kind = new);
         }
     }
 }
@@ -205,12 +205,12 @@ mod tests {
     fn node(number: u8, annotation: Option<&str>) -> Node {
         let annotations = annotation.map(|value| json!({ANNOTATION: value}));
         let node = json!({"metadata": {"name": format!("n{number}"), "annotations": annotations},
-            "spec": {"podCIDRs": pods::<Vec<_>>(&[number])},
+            "spec": {"podCIDRs": pod_cidrs::<Vec<_>>(&[number])},
             "status": {"addresses": [{"type": "InternalIP", "address": socket_addr(number, 0).ip()}]}});
         serde_json::from_value(node).unwrap()
     }
 
-    fn pods<T: FromIterator<Cidr>>(numbers: &[u8]) -> T {
+    fn pod_cidrs<T: FromIterator<Cidr>>(numbers: &[u8]) -> T {
         let cidrs_of = |n: &u8| [format!("10.244.{n}.0/24"), format!("fd00:{n}::/64")];
         numbers.iter().flat_map(cidrs_of).map(|text| text.parse().unwrap()).collect()
     }
@@ -227,7 +227,7 @@ mod tests {
         let values = [Some(&*good), Some(&copy), None, Some("AAAA:51820"), Some(&own), Some(&no_port), Some("")];
         let nodes: Vec<Node> = (2..).zip(values).map(|(number, values)| node(number, values)).collect();
         let expected = Plan {
-            peers: [([2; 32], Peer { endpoint: socket_addr(2, 51820), pods: pods(&[2, 3]) })].into(),
+            peers: [([2; 32], Peer { endpoint: socket_addr(2, 51820), pod_cidrs: pod_cidrs(&[2, 3]) })].into(),
             keyless_nodes: ["n4", "n5", "n6", "n7", "n8"].map(str::to_owned).into(),
         };
         assert_eq!(plan(&[1; 32], nodes.iter().rev(), Family::V4), expected);
@@ -239,7 +239,7 @@ mod tests {
         let (key, endpoint_addr) = ([2; 32], socket_addr(2, 51820));
         let desired = plan(&[1; 32], [node(2, Some(&annotation_value(2, 51820)))].iter(), Family::V4);
         assert_eq!(desired.endpoints(), [(key, endpoint_addr)]);
-        let set = |endpoint| Step::Set { key, endpoint, pods: pods(&[2]) };
+        let set = |endpoint| Step::Set { key, endpoint, pod_cidrs: pod_cidrs(&[2]) };
         for (case, current, configured, steps) in [
             ("new", vec![], None, vec![set(Some(endpoint_addr))]),
             ("the interface was re-created", vec![], Some(endpoint_addr), vec![set(Some(endpoint_addr))]),
@@ -248,7 +248,7 @@ mod tests {
             ("another podCIDR", vec![(key, 9)], Some(endpoint_addr), vec![set(None)]),
             ("another key", vec![([9; 32], 2)], None, vec![set(Some(endpoint_addr)), Step::Remove([9; 32])]),
         ] {
-            let current = current.into_iter().map(|(key, number)| (key, pods(&[number]))).collect();
+            let current = current.into_iter().map(|(key, number)| (key, pod_cidrs(&[number]))).collect();
             assert_eq!(
                 desired.steps(&current, configured.map(|configured| (key, configured)).as_slice()),
                 steps,
