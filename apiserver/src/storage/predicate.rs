@@ -97,7 +97,8 @@ impl Filter {
     }
 }
 
-/// Quoted, so that different selectors or added suffixes cannot collide.
+/// Builds the key that groups identical watches. Both selectors are quoted, so that the key stays unambiguous when the
+/// watch handler appends the encoding.
 fn selector_key(labels: &str, fields: &str) -> Arc<str> {
     format!("{labels:?} {fields:?}").into()
 }

@@ -314,7 +314,7 @@ impl<'a> EndpointPull<'a> {
             RegistryError::CredentialsRequired | RegistryError::CredentialsRejected => {
                 ImageError::Unauthorized { image, message }
             }
-            _ if error.other_credentials_may_succeed() => ImageError::Denied { image, message },
+            _ if error.other_credentials_may_succeed() => ImageError::HttpStatus { image, message },
             _ => ImageError::Pull { image, message },
         }
     }

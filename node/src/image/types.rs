@@ -100,7 +100,7 @@ pub enum ImageError {
     Unauthorized { image: String, message: String },
     /// An endpoint returned another error status. Some report a private image as missing.
     #[error("pull image \"{image}\": {message}")]
-    Denied { image: String, message: String },
+    HttpStatus { image: String, message: String },
     /// No endpoint delivered a usable image, for reasons other than access.
     #[error("pull image \"{image}\": {message}")]
     Pull { image: String, message: String },
@@ -130,7 +130,7 @@ fn format_pod_list(names: &[String]) -> String {
 
 impl ImageError {
     pub(crate) fn other_credentials_may_succeed(&self) -> bool {
-        matches!(self, ImageError::Unauthorized { .. } | ImageError::Denied { .. })
+        matches!(self, ImageError::Unauthorized { .. } | ImageError::HttpStatus { .. })
     }
 
     pub(crate) fn io(

@@ -225,7 +225,7 @@ mod tests {
 
     #[tokio::test]
     async fn tries_next_secret_when_denied() {
-        let denied = Err(ImageError::Denied { image: "x".to_owned(), message: "not found".to_owned() });
+        let denied = Err(ImageError::HttpStatus { image: "x".to_owned(), message: "not found".to_owned() });
         let unreachable = Err(ImageError::Pull { image: "x".to_owned(), message: "cannot be reached".to_owned() });
         for (secrets, results, attempts) in [
             (0, vec![denied.clone()], 1),

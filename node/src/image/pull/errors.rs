@@ -3,10 +3,10 @@
 use crate::image::ImageError;
 
 /// Returns one error for all endpoints or credentials. The most useful cause comes first, because long messages are
-/// truncated, and a denial is kept whatever else failed, so that the next credentials are tried.
+/// truncated. If any endpoint returned an HTTP error status, the result says so, so that the next credentials are tried.
 pub(crate) fn combine_errors(mut errors: Vec<ImageError>) -> ImageError {
     errors.sort_by_key(rank);
-    let is_denied = errors.iter().any(ImageError::other_credentials_may_succeed);
+    let try_next_credentials = errors.iter().any(ImageError::other_credentials_may_succeed);
     let mut messages = Vec::new();
     for message in errors.iter().map(message) {
         if !messages.contains(&message) {
@@ -16,9 +16,9 @@ pub(crate) fn combine_errors(mut errors: Vec<ImageError>) -> ImageError {
     let message = messages.join("; ");
     match errors.into_iter().next() {
         Some(ImageError::Unauthorized { image, .. }) => ImageError::Unauthorized { image, message },
-        Some(ImageError::Denied { image, .. }) => ImageError::Denied { image, message },
-        Some(ImageError::Corrupt { image, .. } | ImageError::Unpack { image, .. }) if is_denied => {
-            ImageError::Denied { image, message }
+        Some(ImageError::HttpStatus { image, .. }) => ImageError::HttpStatus { image, message },
+        Some(ImageError::Corrupt { image, .. } | ImageError::Unpack { image, .. }) if try_next_credentials => {
+            ImageError::HttpStatus { image, message }
         }
         Some(ImageError::Pull { image, .. }) => ImageError::Pull { image, message },
         Some(other) => other,
@@ -34,7 +34,7 @@ fn rank(error: &ImageError) -> u8 {
         ImageError::Store { .. } => 0,
         ImageError::Unauthorized { .. } => 1,
         ImageError::Corrupt { .. } | ImageError::Unpack { .. } => 2,
-        ImageError::Denied { .. } => 3,
+        ImageError::HttpStatus { .. } => 3,
         ImageError::Pull { .. } => 4,
     }
 }
@@ -42,7 +42,7 @@ fn rank(error: &ImageError) -> u8 {
 fn message(error: &ImageError) -> String {
     match error {
         ImageError::Unauthorized { message, .. }
-        | ImageError::Denied { message, .. }
+        | ImageError::HttpStatus { message, .. }
         | ImageError::Pull { message, .. } => message.clone(),
         other => other.to_string(),
     }
@@ -56,14 +56,14 @@ mod tests {
     fn most_useful_error_comes_first() {
         let image = || "x".to_owned();
         let unauthorized = |message: &str| ImageError::Unauthorized { image: image(), message: message.to_owned() };
-        let denied = |message: &str| ImageError::Denied { image: image(), message: message.to_owned() };
+        let http_status = |message: &str| ImageError::HttpStatus { image: image(), message: message.to_owned() };
         let failed = |message: &str| ImageError::Pull { image: image(), message: message.to_owned() };
         let corrupt = ImageError::corrupt("x", "layer", "a", "b");
         let store = ImageError::Store { operation: "write", path: "file".to_owned(), message: "full".to_owned() };
         for (errors, expected) in [
-            (vec![failed("down"), denied("404"), unauthorized("401")], unauthorized("401; 404; down")),
+            (vec![failed("down"), http_status("404"), unauthorized("401")], unauthorized("401; 404; down")),
             (vec![corrupt.clone(), unauthorized("401")], unauthorized(&format!("401; {corrupt}"))),
-            (vec![denied("404"), corrupt.clone()], denied(&format!("{corrupt}; 404"))),
+            (vec![http_status("404"), corrupt.clone()], http_status(&format!("{corrupt}; 404"))),
             (vec![failed("down"), corrupt.clone()], corrupt.clone()),
             (vec![failed("a"), failed("b"), failed("a")], failed("a; b")),
             (vec![unauthorized("401"), store.clone()], store.clone()),
