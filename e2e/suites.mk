@@ -1,7 +1,7 @@
 # The suites that are too slow for `make test`; see README.md beside this file. Each target installs and builds what it needs.
 #   BINARY=PATH  tests this binary instead of building a release
 #   ARGS=...     is passed to the suite's script
-.PHONY: conformance gateway-conformance differential scenarios bench reference suite-setup
+.PHONY: conformance gateway-conformance differential hosts scenarios bench reference suite-setup
 
 E2E := $(CURDIR)/target/e2e
 SUITE_BINARY = $(abspath $(or $(BINARY),target/$(HOST)/release/minik8s))
@@ -90,6 +90,16 @@ gateway-conformance: $(SUITE_RELEASE) $(addprefix $(E2E)/bin/,gateway.test kubec
 
 differential: $(SUITE_RELEASE) $(E2E)/bin/kubectl $(REFERENCE_CONTROL_PLANE)
 	$(WITH_KUBECTL) e2e/differential/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
+
+# The host matrix. ARGS selects scenarios by name.
+
+$(E2E)/hosts/root.img: e2e/hosts/rootfs.sh | suite-setup
+	@.ci/packages mmdebstrap e2fsprogs
+	e2e/hosts/rootfs.sh $(@D)
+
+hosts: $(SUITE_RELEASE) $(E2E)/bin/kubectl $(E2E)/hosts/root.img
+	@.ci/packages qemu-system-x86 e2fsprogs
+	$(WITH_KUBECTL) e2e/hosts/run.sh $(SUITE_BINARY) $(E2E)/hosts $(E2E)/results/$@ $(ARGS)
 
 # Scenarios and benchmarks run one at a time, and the rest still run after one has failed. SCENARIOS and BENCHMARKS select
 # some by name. The target script-NAME runs SCRIPT, by default e2e/bench/NAME.sh, with the binary and SCRIPT_ARGS.

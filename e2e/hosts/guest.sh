@@ -1,0 +1,17 @@
+#!/bin/bash
+# Runs inside the virtual machine: configures its network, and runs the scenario that the kernel's command line names.
+set -uo pipefail
+export PATH=/e2e/bin:$PATH HOME=/root KUBECONFIG=/var/lib/minik8s/kubeconfig.yaml
+cd /e2e || exit
+# shellcheck source=lib.sh
+. ./lib.sh
+
+echo
+must 'eth0 exists' ip link set eth0 up
+ip addr add "$NODE_IP/24" dev eth0
+ip route add default via "$GATEWAY"
+ln -s /e2e/bin/minik8s /usr/local/bin/minik8s
+
+# shellcheck source=/dev/null
+. "scenarios/$(grep -oP '\bscenario=\K\S+' /proc/cmdline).sh" || failures=$((failures + 1))
+finish

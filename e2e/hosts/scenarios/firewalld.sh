@@ -1,0 +1,10 @@
+# shellcheck shell=bash
+# The web app with firewalld, configured as docs/networking/firewalls.md says.
+
+must 'firewalld starts' systemctl start firewalld
+must 'the pod CIDR is trusted' firewall-cmd --permanent --zone=trusted --add-source=10.244.0.0/16
+must 'firewalld reloads' firewall-cmd --reload
+start_minik8s
+deploy_web_app
+must 'firewalld reloads under the node' firewall-cmd --reload
+check_web_app
