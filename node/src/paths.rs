@@ -74,7 +74,7 @@ impl KubeletDirs {
     }
 
     /// If `well_known` is in the kubelet directory or a log directory, creates this node's version of that directory.
-    /// The kubelet directory becomes a shared mount, so that mounts propagate between the node and plugins.
+    /// The kubelet directory ends up on a shared mount, so that mounts propagate between the node and plugins.
     /// The host gets a link to it, unless its own `/var/lib/kubelet` is taken.
     pub fn ensure_node_dir(&self, well_known: &Path) -> io::Result<()> {
         if !self.agent_dir.is_absolute() {
@@ -88,7 +88,8 @@ impl KubeletDirs {
         }
         let node_dir = self.resolve(Path::new(KUBELET_DIR));
         KUBELET_SUBDIRS.iter().try_for_each(|part| fs::create_dir_all(node_dir.join(part)))?;
-        if !mounts::is_mounted(&node_dir) {
+        // On a shared mount, a bind mount would be a peer of it, and every driver's mount would appear twice.
+        if !mounts::is_mounted(&node_dir) && mounts::unshared_mount_of(&node_dir)?.is_some() {
             let none = None::<&str>;
             mount(Some(&node_dir), &node_dir, none, MsFlags::MS_BIND, none)?;
             mount(none, &node_dir, none, MsFlags::MS_SHARED, none)?;
@@ -245,6 +246,19 @@ mod tests {
         for bad in ["", ".", "..", "a/b", "/etc", "../x", "a\0b", ".hidden", "ä", &"a".repeat(254)] {
             assert_eq!(component(bad), Err(UnsafeName(bad.to_owned())));
         }
+    }
+
+    #[test]
+    fn kubelet_directory_on_shared_mount_gets_no_mount_of_its_own() {
+        let tmp = tempfile::tempdir().expect("a directory");
+        let (root, none) = (tmp.path().canonicalize().expect("canonical path"), None::<&str>);
+        mount(Some("tmpfs"), &root, Some("tmpfs"), MsFlags::empty(), none).expect("mounted");
+        mount(none, &root, none, MsFlags::MS_SHARED, none).expect("shared");
+        let kubelet = KubeletDirs { agent_dir: root.join("agent"), host_link: None };
+        let created = kubelet.ensure_node_dir(Path::new(KUBELET_DIR));
+        let is_mounted = mounts::is_mounted(&kubelet.resolve(Path::new(KUBELET_DIR)));
+        mounts::unmount_below(&root).expect("unmounted");
+        assert!(created.is_ok() && !is_mounted, "{created:?}");
     }
 
     /// A driver in the host's mount namespace mounts at the well-known path. Its container is a bind mount here.
