@@ -1,8 +1,8 @@
 //! Fans events out to identical watches from a single task.
 //!
-//! Waking a watch costs more than sending it an event, because its task has gone cold. So a watch that has caught up
-//! parks in its group. One parked member reads the store for all and writes directly into their streams. A member whose
-//! stream is full is woken and continues at its client's pace until it has caught up again.
+//! Waking a watch costs more than sending it an event, because its task's state has left the CPU cache. So a watch
+//! that has caught up parks in its group. One parked member reads the store for all and writes directly into their
+//! streams. A member whose stream is full is woken and continues at its client's pace until it has caught up again.
 //!
 //! Invariant: a parked member that has not been woken was sent everything up to `max(Member::after,
 //! Members::delivered)`.
@@ -140,7 +140,7 @@ pub struct WatchSubscriber {
 
 impl WatchSubscriber {
     /// Returns the next batch that the watch must send itself. Meanwhile, batches rendered by `encode` go directly to
-    /// its stream. Cancel-safe: `watcher` is left after what was sent.
+    /// its stream. Cancel-safe: on cancellation, `watcher`'s cursor is at the last revision sent.
     pub async fn next(
         &self,
         watcher: &mut Watcher,

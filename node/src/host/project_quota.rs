@@ -126,7 +126,7 @@ mod tests {
 
     /// `e2e/vm/quotas.sh` covers filesystems with quotas.
     #[test]
-    fn a_file_system_without_quotas_is_no_error() {
+    fn accepts_file_system_without_quotas() {
         let dir = tempfile::tempdir_in("/dev/shm").expect("a directory");
         set_limit(dir.path(), 1).expect("no limit");
         fs::write(dir.path().join("file"), [0; 8192]).expect("room");

@@ -490,7 +490,7 @@ configs:
     }
 
     #[test]
-    fn an_encoded_auth_is_read() {
+    fn reads_base64_auth() {
         // `dTpw` is `u:p` in base64.
         let file = Registries::parse("configs: {quay.io: {auth: {auth: dTpw}}}").unwrap();
         let expected = Some(Auth::Basic { username: "u".into(), password: "p".into() });

@@ -264,7 +264,7 @@ fn waiting_reason(error: &ImageError) -> &'static str {
         ImageError::InvalidName { .. } => "InvalidImageName",
         ImageError::NeverPull(_) => "ErrImageNeverPull",
         ImageError::Unauthorized { .. }
-        | ImageError::Denied { .. }
+        | ImageError::HttpStatus { .. }
         | ImageError::Pull { .. }
         | ImageError::Corrupt { .. }
         | ImageError::Unpack { .. }

@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_entrypoint_is_none() {
+    fn ignores_empty_entrypoint() {
         let image = ImageConfig { entrypoint: vec![String::new()], cmd: vec!["sh".to_owned()], ..Default::default() };
         assert_eq!(arguments(&ContainerSpec::default(), &image), ["sh"]);
     }

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_program_runs_and_cannot_be_written() {
+    fn sealed_executable_runs_and_is_read_only() {
         let echo = Path::new("/bin/echo");
         check(&SealedExe { fd: copy(echo).unwrap() });
         let before = fs::read(echo).unwrap();

@@ -230,7 +230,7 @@ async fn added_pods_get_del_after_failure_or_config_change() {
 }
 
 #[tokio::test]
-async fn a_plugin_is_bounded_in_time_and_output() {
+async fn limits_plugin_time_and_output() {
     let dir = TestDir::new("bounds");
     let call = Call { verb: Verb::Add, program: "p".to_owned(), environment: Vec::new(), input: json!({}) };
     let bin = [dir.0.clone()];

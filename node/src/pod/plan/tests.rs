@@ -261,7 +261,7 @@ fn init_containers_go_one_by_one_and_sidecars_stay() {
 }
 
 #[test]
-fn a_failed_init_container_follows_the_policy() {
+fn failed_init_container_follows_restart_policy() {
     let spec = |policy: &str| json!({"initContainers": [{"name": "i", "image": "x"}], "containers": [{"name": "c", "image": "x"}], "restartPolicy": policy});
     let mut sim = Scenario::new(spec("Never"));
     sim.plan();
@@ -365,7 +365,7 @@ fn deletion_terminates_then_kills() {
 }
 
 #[test]
-fn a_second_delete_shortens_the_grace() {
+fn second_delete_shortens_grace_period() {
     let mut sim = Scenario::new(json!({"containers": [{"name": "c", "image": "x"}]}));
     sim.plan();
     sim.ready().image("c").plan();

@@ -62,7 +62,7 @@ fn conditions(status: &Value) -> Vec<String> {
 }
 
 #[test]
-fn a_running_pod_is_ready() {
+fn running_pod_is_ready() {
     let pod = pod(json!({"containers": [{"name": "c", "image": "x"}]}));
     let mut pod_state = pod_state();
     pod_state.containers.insert("c".into(), running());

@@ -607,7 +607,7 @@ async fn restarts_crashed_worker_of_deleted_pod() {
 }
 
 #[tokio::test]
-async fn a_lost_shim_is_replaced() {
+async fn replaces_lost_shim() {
     let fixture = Fixture::new(basic_spec(), |_, _| {});
     fixture.ready().await;
     let lost = RuntimeEvent { pod_uid: "u".to_owned(), change: RuntimeChange::ShimLost };

@@ -17,7 +17,7 @@ fn sidecar_pre_stop_runs_early_and_signal_waits() {
 }
 
 #[test]
-fn a_container_waits_for_the_post_start_hook_of_the_one_before() {
+fn container_waits_for_previous_post_start_hook() {
     let proxy = json!({"name": "proxy", "image": "x", "lifecycle": {"postStart": {"sleep": {"seconds": 1}}}});
     let spec = json!({"containers": [proxy, {"name": "app", "image": "y"}]});
     let mut sim = Scenario::new(spec.clone());

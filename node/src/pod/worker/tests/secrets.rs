@@ -19,7 +19,7 @@ async fn repulls_private_image_for_pod_without_secret() {
 }
 
 #[tokio::test]
-async fn a_missing_config_map_is_named() {
+async fn missing_config_map_causes_create_container_config_error() {
     let env = json!([{"name": "V", "valueFrom": {"configMapKeyRef": {"name": "no", "key": "k"}}}]);
     let fixture = Fixture::new(json!({"containers": [{"name": "c", "image": "x:1", "env": env}]}), |_, _| {});
     let waiting_state = |s: &Value| s["containerStatuses"][0]["state"]["waiting"].clone();
