@@ -9,7 +9,7 @@ export PATH := $(CURDIR)/target/tools/bin:$(PATH)
 # To link, and to route; then, what the tests' hosts, images and clients are made of.
 BUILD_PACKAGES := build-essential libseccomp-dev nftables
 TEST_PACKAGES := iproute2 util-linux e2fsprogs procps curl openssl docker-registry skopeo busybox-static nginx-light dnsutils python3-venv
-TEST_PACKAGES += containernetworking-plugins iptables
+TEST_PACKAGES += containernetworking-plugins iptables crun
 # Virtual machines, their box, and their images.
 VAGRANT_PACKAGES := vagrant vagrant-libvirt libvirt-daemon-system qemu-system-x86 qemu-utils dnsmasq-base iproute2
 VAGRANT_PACKAGES += mmdebstrap fdisk mtools syslinux syslinux-common e2fsprogs busybox-static nginx-light curl
@@ -71,6 +71,7 @@ release:
 
 tools:
 	@.ci/packages $(BUILD_PACKAGES) $(TEST_PACKAGES) git
+	@command -v runc >/dev/null || .ci/packages runc
 	@.ci/tools go helm kubectl linters
 
 lint: lint-rust lint-scripts

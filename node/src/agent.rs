@@ -44,7 +44,7 @@ use crate::{
         node_status::{self, NodeProperties, RegistrationState},
         server_list,
     },
-    runtime::{AllocatableLimits, Runtime, RuntimeConfig, sysctl::AllowedSysctls},
+    runtime::{AllocatableLimits, Handlers, Runtime, RuntimeConfig, sysctl::AllowedSysctls},
     server, uninstall,
     util::dir_lock::Locks,
     volumes::{
@@ -123,6 +123,7 @@ impl Agent {
             cgroups: config.cgroups,
             registries,
             shim_exe: None,
+            handlers: Handlers::parse(&config.runtime_handlers).map_err(Error::Refused)?,
             sysctls: sysctls.clone(),
         })
         .map_err(Error::Runtime)?;
@@ -325,6 +326,7 @@ impl Components {
             watchdog: client.watchdog().clone(),
             tokens: Arc::new(server::auth::TokenAuth::new(client.clone(), name.clone())),
             network: network.clone(),
+            start_metrics: Arc::clone(&context.start_metrics),
             volumes: Arc::clone(&context.volume_stats),
             ingress: Arc::default(),
             readings: Arc::default(),
@@ -399,6 +401,7 @@ impl Components {
             paths: self.paths.clone(),
             drivers: Arc::new(csi::Drivers::new(self.paths.kubelet())),
             devices: Arc::new(Devices::new(self.paths.clone())),
+            start_metrics: Arc::default(),
             volume_stats: Arc::default(),
             services: client.cache(),
             node: NodeView {

@@ -8,7 +8,7 @@ use crate::{
     Error, eviction,
     image::Registries,
     registration::{labels, server_list},
-    runtime::{CgroupSettings, sysctl::AllowedSysctls},
+    runtime::{CgroupSettings, Handlers, sysctl::AllowedSysctls},
 };
 
 /// Settings of an agent.
@@ -41,6 +41,8 @@ pub struct Config {
     pub images: crate::image::Settings,
     /// Allowed unsafe sysctls: names, or prefixes ending in `*`.
     pub unsafe_sysctls: Vec<String>,
+    /// OCI runtimes for RuntimeClasses, as `NAME=PATH`.
+    pub runtime_handlers: Vec<String>,
     /// The PID limit and swap behaviour of pods.
     pub cgroups: CgroupSettings,
     /// The static pod manifest directory. Defaults to one in the data directory.
@@ -68,6 +70,7 @@ impl Config {
         self.taints.iter().try_for_each(|taint| labels::parse_taint(taint).map(drop))?;
         self.cgroups.validate().map_err(Error::Refused)?;
         AllowedSysctls::parse(&self.unsafe_sysctls).map_err(Error::Refused)?;
+        Handlers::parse(&self.runtime_handlers).map_err(Error::Refused)?;
         if let Some(path) = &self.registries {
             Registries::load(path).map_err(|error| Error::Refused(error.to_string()))?;
         }

@@ -4,6 +4,7 @@ pub mod allocator;
 pub mod apparmor;
 pub(crate) mod capabilities;
 pub(crate) mod cgroup;
+pub(crate) mod detached_mount;
 pub(crate) mod disk;
 pub mod hugepages;
 pub(crate) mod info;

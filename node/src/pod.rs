@@ -12,7 +12,7 @@
 //! - `worker`: observes, plans and acts through `actions`, `references`, `certificates`, `pull`, `sandbox_check`,
 //!   `probers` and `status_manager`
 //! - `checkpoint` and `inputs`: state kept on disk for starting without an API server; `clock`: detects wall clock
-//!   steps
+//!   steps; [`metrics`]: counts of pod starts
 
 pub mod admission;
 pub mod allocation;
@@ -32,6 +32,7 @@ pub(crate) mod checkpoint;
 mod clock;
 mod inputs;
 pub mod manager;
+pub mod metrics;
 pub mod node_affinity;
 mod probers;
 mod pull;

@@ -203,6 +203,7 @@ mod tests {
             cgroups: Default::default(),
             registries: Default::default(),
             shim_exe: Some("/bin/true".into()),
+            handlers: Default::default(),
             sysctls: Default::default(),
         };
         let runtime = Arc::new(Runtime::open(config).expect("a runtime"));

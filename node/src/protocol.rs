@@ -12,6 +12,9 @@ mod message;
 mod resources;
 mod spec;
 mod state;
+mod user_namespace;
+
+use std::path::{Path, PathBuf};
 
 pub use frame::{FrameReader, send};
 pub use log_rotation::LogRotation;
@@ -19,6 +22,7 @@ pub use message::{Create, OnHangup, Request, ShimContainer, ShimResponse};
 pub use resources::{Qos, Resources};
 pub use spec::{SandboxSpec, private_namespaces};
 pub use state::{Exit, RunState, read_exit, write_exit};
+pub use user_namespace::{BindSource, IdRange};
 
 /// The pod's [`SandboxSpec`].
 pub const SANDBOX_FILE: &str = "sandbox.json";
@@ -38,3 +42,12 @@ pub const SHM_DIR: &str = "shm";
 /// The first argument when the shim binary runs as a hook for a container that mounts its own `/dev`. It is followed by
 /// the container's root and pairs of (staged, target) paths, outermost first.
 pub const DEV_MOUNTS_FLAG: &str = "--cover";
+/// The [`BindSource`]s, in the bundle of a container with a user namespace.
+pub const BIND_SOURCES_FILE: &str = "bind-sources.json";
+/// The PATH of OCI runtime programs, and of containers whose image sets none.
+pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Where the pod's user namespace is pinned, if it has one.
+pub fn user_namespace_path(pod_dir: &Path) -> PathBuf {
+    pod_dir.join(NAMESPACES_DIR).join("user")
+}

@@ -1,8 +1,9 @@
 //! The container runtime inside the agent: the image store, and one shim process per pod.
 //!
 //! - API: `types`, `error`, `sandbox`, `container`, `exec`, `shim_client`
-//! - OCI config: `oci` (pure), `cdi_edits`, `apparmor`, `seccomp`, `user`, `sysctl`, `mount_points`
-//! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `features`, `sealed_exe`
+//! - OCI config: `oci` (pure), `cdi_specs`, `cdi_edits`, `apparmor`, `seccomp`, `user`, `sysctl`, `mount_points`
+//! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `features`, `id_pool`, `sealed_exe`
+//! - RuntimeClasses: `handlers`, `nvidia`
 //!
 //! Invariants: this process never calls libcontainer, which forks and changes directory; only the single-threaded shims
 //! do. A pod can be recovered from `<run-dir>/pods/<uid>` alone. Paths are built only from strings validated as single
@@ -10,13 +11,17 @@
 
 mod apparmor;
 mod cdi_edits;
+pub(crate) mod cdi_specs;
 mod container;
 mod device_filter;
 mod error;
 mod exec;
 mod features;
+mod handlers;
+mod id_pool;
 pub(crate) mod inspect;
 mod mount_points;
+mod nvidia;
 mod oci;
 mod pod_cgroups;
 mod rootfs;
@@ -40,6 +45,8 @@ use tokio::sync::{Semaphore, SemaphorePermit, broadcast};
 pub use cdi_edits::{CdiMount, DeviceNode, Edits};
 pub use error::Error;
 pub use exec::{AttachSpec, ExecSession, MAX_EXEC_SYNC_OUTPUT_BYTES, Reader, Resizer, Writer};
+pub use handlers::Handlers;
+pub(crate) use id_pool::IdPool;
 pub use pod_cgroups::{AllocatableLimits, CgroupSettings, SwapBehavior};
 pub(crate) use rootfs::check_overlay_support;
 pub use security::*;
@@ -80,6 +87,8 @@ struct Inner {
     /// collection, could not be written.
     unleased_images: Mutex<BTreeSet<String>>,
     operation_permits: Semaphore,
+    /// Held from the choice of a free ID range until the sandbox file records it.
+    id_allocation: Mutex<()>,
 }
 
 impl Runtime {
@@ -116,6 +125,7 @@ impl Runtime {
             warned_settings: Mutex::default(),
             unleased_images: Mutex::default(),
             operation_permits,
+            id_allocation: Mutex::default(),
         };
         let runtime = Runtime { inner: Arc::new(inner) };
         runtime.restore_leases()?;
@@ -124,6 +134,10 @@ impl Runtime {
 
     pub fn images(&self) -> &ImageStore {
         &self.inner.images
+    }
+
+    pub fn handlers(&self) -> &Handlers {
+        &self.inner.config.handlers
     }
 
     /// Exits of containers and losses of shims, pushed as they happen.

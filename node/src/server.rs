@@ -62,6 +62,7 @@ use crate::{
     host,
     network::Network,
     paths::Paths,
+    pod::metrics::StartMetrics,
     podenv::ephemeral_containers,
     util::{pod_object::containers, tls},
     volumes::{self, stats::VolumeStats},
@@ -80,6 +81,7 @@ pub struct KubeletState {
     pub tokens: Arc<TokenAuth>,
     pub network: Network,
     pub volumes: Arc<VolumeStats>,
+    pub start_metrics: Arc<StartMetrics>,
     pub ingress: Arc<ingress::IngressMetrics>,
     /// Earlier usage readings, from which `/stats/summary` computes rates.
     pub readings: Arc<Mutex<Readings>>,
@@ -183,6 +185,7 @@ async fn metrics(State(kubelet): State<KubeletState>) -> Response {
     let pods = kubelet.pods.list();
     stats::node(&mut page, kubelet.tokens.node(), &pods);
     stats::volumes(&mut page, &kubelet.volumes.claims(&pods));
+    kubelet.start_metrics.write(&mut page);
     kubelet.ingress.write(&mut page);
     let network_metrics = match kubelet.network.current() {
         Some(network) => network.metrics().await,

@@ -2,22 +2,27 @@
 //! `minik8s shim --dir <run-dir>/pods/<uid> --cgroup <path>`.
 //!
 //! - `server`: the event loop
-//! - `namespaces`: the pod's namespaces
+//! - `namespaces`: the pod's namespaces; `user_namespace`, `bind_sources`: what `hostUsers: false` adds
 //! - `container`: libcontainer, streams and exits; `dev_mounts`: mounts over `/dev`
+//! - `external_runtime`: another OCI runtime in place of libcontainer; `streams`: pipes and terminals
 //! - `exec`: processes in running containers; `executor`: the last steps before `execve`
 //! - `log`: container logs; `error_capture`: libcontainer's errors
 //!
 //! Invariants: always single-threaded, because libcontainer forks and changes directory. Nothing grows without bound.
 //! Every exit is on disk before it is reported. An agent recovers missed events with `Status`.
 
+mod bind_sources;
 mod container;
 mod dev_mounts;
 mod error_capture;
 mod exec;
 mod executor;
+mod external_runtime;
 pub(crate) mod log;
 mod namespaces;
 mod server;
+mod streams;
+mod user_namespace;
 
 use std::ffi::OsString;
 use std::fs;
@@ -29,6 +34,7 @@ use std::process::ExitCode;
 
 use nix::fcntl::{FcntlArg, fcntl};
 
+use self::executor::SpawnError;
 use crate::{
     host::cgroup::Cgroups,
     protocol::{APPARMOR_MARKER_FILE, DEV_MOUNTS_FLAG, LOG_FILE, PID_FILE, SANDBOX_FILE, SandboxSpec},
@@ -66,7 +72,7 @@ fn run(args: impl Iterator<Item = OsString>) -> io::Result<()> {
     fs::write(dir.join(APPARMOR_MARKER_FILE), "")?;
     // Success or failure is reported in the response to `Ready`.
     let ready = namespaces::set_up(&dir, &spec).map_err(|e| format!("make the pod's namespaces: {e}"));
-    server::Server::new(dir, cgroups, errors, ready)?.serve(listener)
+    server::Server::new(dir, spec, cgroups, errors, ready)?.serve(listener)
 }
 
 fn parse(mut args: impl Iterator<Item = OsString>) -> io::Result<(PathBuf, String)> {
@@ -81,6 +87,11 @@ fn parse(mut args: impl Iterator<Item = OsString>) -> io::Result<(PathBuf, Strin
         }
     }
     dir.filter(|d| d.is_absolute()).zip(cgroup).ok_or_else(usage)
+}
+
+fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T, SpawnError> {
+    let read = || -> io::Result<T> { Ok(serde_json::from_slice(&fs::read(path)?)?) };
+    read().map_err(|e| SpawnError::new(&format!("read {}", path.display()), e))
 }
 
 /// Moves the socket away from standard input, which children would inherit.

@@ -97,6 +97,7 @@ impl InstalledNode {
             cgroups: Default::default(),
             registries: Registries::default(),
             shim_exe: None,
+            handlers: Default::default(),
             sysctls: Default::default(),
         })
         .map_err(Error::Runtime)?;

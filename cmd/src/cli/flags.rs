@@ -477,6 +477,9 @@ pub struct Node {
     /// Unsafe sysctls or patterns that pods may set, such as net.core.somaxconn or net.*
     #[arg(long, env = "MINIK8S_ALLOWED_UNSAFE_SYSCTLS", value_name = "NAME", value_delimiter = ',', value_parser = sysctl)]
     pub allowed_unsafe_sysctls: Vec<String>,
+    /// OCI runtime for a RuntimeClass handler, such as runc=/usr/sbin/runc. crun is found without this flag.
+    #[arg(long, env = "MINIK8S_RUNTIME_HANDLER", value_name = "NAME=PATH", value_delimiter = ',')]
+    pub runtime_handler: Vec<String>,
     /// Directory of static pod manifests. Defaults to <data-dir>/agent/pod-manifests.
     #[arg(long, env = "MINIK8S_POD_MANIFEST_PATH", value_name = "DIR")]
     pub pod_manifest_path: Option<PathBuf>,

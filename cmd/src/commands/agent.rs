@@ -229,6 +229,7 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         registries: flags.registries,
         images: flags.images.settings()?,
         unsafe_sysctls: flags.allowed_unsafe_sysctls,
+        runtime_handlers: flags.runtime_handler,
         cgroups: flags.cgroups.settings(),
         pod_manifests: flags.pod_manifest_path,
         log_rotation: flags.storage.log_rotation(),

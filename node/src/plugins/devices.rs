@@ -3,14 +3,12 @@
 //!
 //! - `checkpoint`: per-pod allocation records
 //! - `allocate`, pure: device selection
-//! - `cdi`: Container Device Interface specs
 //! - [`dra`]: Dynamic Resource Allocation
 //!
 //! Invariant: an allocation is checkpointed in the pod's directory before the container is created. The checkpoints
 //! alone determine which devices are free.
 
 mod allocate;
-mod cdi;
 mod checkpoint;
 pub mod dra;
 
@@ -48,7 +46,7 @@ use crate::{
             pod_resources::{self, ContainerDevices},
         },
     },
-    runtime::{CdiMount, DeviceNode, Edits},
+    runtime::{CdiMount, DeviceNode, Edits, cdi_specs},
     util::{keyed_mutex::KeyedMutex, state_files},
 };
 use allocate::{DeviceAllocation, PodAllocations, choose, find_candidates};
@@ -287,7 +285,7 @@ impl Devices {
             device_edits.edits.extend(allocation.edits);
             cdi_names.extend(allocation.cdi_names);
         }
-        device_edits.edits.extend(cdi::edits(&cdi_names)?);
+        device_edits.edits.extend(cdi_specs::edits(&cdi_names)?);
         Ok(device_edits)
     }
 

@@ -37,7 +37,7 @@ use crate::{
         etc_files,
     },
     probe::check,
-    runtime::{self, ContainerId, ContainerState, RunState},
+    runtime::{self, ContainerId, ContainerState, RunState, SandboxSpec},
     util::{
         keyed_mutex::with_permit,
         pod_object::{containers, is_static},
@@ -156,10 +156,11 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
         if leftovers == Leftovers::Possible {
             remove_sandbox_and_network(&context, uid).await?;
         }
-        references::check_runtime(&context.client, &pod).await?;
+        let dir = context.paths.pod(uid).map_err(|error| error.to_string())?;
+        let runtime_handler = references::runtime_handler(&context.client, &pod, &dir).await?;
         context.devices.dra_drivers.prepare(&context.client, &pod).await?;
         let log_dir = context.paths.pod_logs(&pod).map_err(|error| error.to_string())?;
-        let spec = spec::sandbox(&pod, log_dir, &context.dns.domain)?;
+        let spec = SandboxSpec { runtime_handler, ..spec::sandbox(&pod, log_dir, &context.dns.domain)? };
         for field in etc_files::invalid_dns_fields(&pod) {
             let message = format!("Entries of {field} that are not a single word are left out of resolv.conf");
             context.events.pod(&pod, None, EventNote::warning("DNSConfigForming", message));
@@ -185,6 +186,7 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
         }
     };
     let result: Result<Vec<IpAddr>, String> = work.await;
+    context.start_metrics.record_sandbox(&pod, result.is_err());
     if let Err(error) = &result {
         let message = format!("Failed to create pod sandbox: {error}");
         context.events.pod(&pod, None, EventNote::warning("FailedCreatePodSandBox", message));
@@ -304,6 +306,9 @@ fn start_outcome(
     match &result {
         Ok(()) | Err(StartFailure::NoSandbox | StartFailure::NoImage) => {}
         Err(StartFailure::Retry { message, .. } | StartFailure::StartError(message)) => {
+            if attempt == 0 {
+                context.start_metrics.record_container_error(pod);
+            }
             event(EventNote::warning("Failed", format!("Error: {message}")));
         }
         Err(StartFailure::Hook(message)) => {

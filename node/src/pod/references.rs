@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
+    path::Path,
     sync::Arc,
     time::Duration,
 };
@@ -149,24 +150,23 @@ async fn get_all<K: Object>(
     Ok(try_join_all(lookups).await?.into_iter().collect())
 }
 
-/// RuntimeClass handlers that map to the built-in runtime.
-const SUPPORTED_HANDLERS: &[&str] = &["runc", "youki"];
-
-/// Fails if the pod's RuntimeClass needs another handler, whose isolation it may rely on.
-pub async fn check_runtime(client: &Client, pod: &Pod) -> Result<(), String> {
-    let Some(class) = pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_deref()) else { return Ok(()) };
-    let RuntimeClass { handler, .. } = match client.get("", class).await {
-        Ok(found) => found,
-        // The API server is unavailable, but a pod with an IP has passed this check before. Accept it, since a
-        // RuntimeClass's handler is immutable.
-        Err(error) if error.is_transient() && pod.status.as_ref().is_some_and(|it| it.pod_ip.is_some()) => {
-            return Ok(());
+/// Returns the handler of the pod's RuntimeClass, or an empty string if it has none. A copy in `pod_dir` lets the pod
+/// get a new sandbox while the API server is unavailable.
+pub async fn runtime_handler(client: &Client, pod: &Pod, pod_dir: &Path) -> Result<String, String> {
+    let class = pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_deref());
+    let Some(class) = class.filter(|name| !name.is_empty()) else { return Ok(String::new()) };
+    let file = pod_dir.join("runtime-handler");
+    match client.get("", class).await {
+        Ok(RuntimeClass { handler, .. }) => {
+            if let Err(error) = tokio::fs::write(&file, &handler).await {
+                tracing::debug!(path = %file.display(), %error, "failed to save the runtime handler");
+            }
+            Ok(handler)
         }
-        Err(error) => return Err(with_causes(&error)),
-    };
-    match SUPPORTED_HANDLERS.contains(&&*handler) {
-        true => Ok(()),
-        false => Err(format!("no runtime for {handler:?} is configured")),
+        Err(error) => match tokio::fs::read_to_string(&file).await {
+            Ok(handler) if error.is_transient() && !handler.is_empty() => Ok(handler),
+            _ => Err(with_causes(&error)),
+        },
     }
 }
 

@@ -29,16 +29,12 @@ pub const TERMINATION_LOG: &str = "/dev/termination-log";
 const SIGRTMIN: i32 = 34;
 const SIGRTMAX: i32 = 64;
 
-/// Builds the sandbox spec, or fails for unsupported settings.
+/// Builds the sandbox spec, except for its runtime handler.
 pub fn sandbox(pod: &Pod, log_dir: PathBuf, domain: &str) -> Result<SandboxSpec, String> {
     let meta = &pod.metadata;
     let spec = pod.spec.clone().unwrap_or_default();
     let security = spec.security_context.as_ref();
     let sysctls = security.and_then(|s| s.sysctls.as_ref()).into_iter().flatten();
-    if spec.host_users == Some(false) {
-        // The kubelet's message. Otherwise the pod would silently run with host users.
-        return Err("the default runtime handler does not support user namespaces (hostUsers: false)".to_owned());
-    }
     let hostname = etc_files::kernel_hostname(pod, domain);
     if hostname.len() > etc_files::FQDN_MAX {
         let (max, length) = (etc_files::FQDN_MAX, hostname.len());
@@ -60,6 +56,8 @@ pub fn sandbox(pod: &Pod, log_dir: PathBuf, domain: &str) -> Result<SandboxSpec,
         log_dir,
         qos: qos_of(pod),
         resources: pod_cgroup(&spec),
+        user_namespace: spec.host_users == Some(false),
+        ..SandboxSpec::default()
     })
 }
 
@@ -176,10 +174,11 @@ mod tests {
     }
 
     #[test]
-    fn rejects_host_users_false() {
-        let pod = serde_json::from_value(json!({"spec": {"hostUsers": false, "containers": []}})).expect("a pod");
-        let error = sandbox(&pod, "/logs".into(), "cluster.local").expect_err("hostUsers: false is rejected");
-        assert!(error.contains("does not support user namespaces"), "{error}");
+    fn only_host_users_false_asks_for_a_user_namespace() {
+        for (host_users, expected) in [(None, false), (Some(true), false), (Some(false), true)] {
+            let (sandbox, _) = build_specs(json!({"spec": {"hostUsers": host_users, "containers": [{"name": "c"}]}}));
+            assert_eq!(sandbox.user_namespace, expected, "{host_users:?}");
+        }
     }
 
     #[test]

@@ -9,9 +9,10 @@ use tls_verify::CaBundle;
 
 use super::{Necessity, Requirement, cgroups, has_joined, is_root, ports, run_checks};
 use crate::{
-    host::{apparmor, selinux},
+    host::{apparmor, info, selinux},
     paths::Paths,
     registration::node_id,
+    runtime::IdPool,
 };
 
 /// File systems that cannot hold the writable layer of an overlay.
@@ -29,6 +30,8 @@ pub fn report(data_dir: &Path) -> Vec<Requirement> {
     rows.push(must("data directory", check_filesystem_of(&paths.agent_dir())));
     rows.push(may("CA certificates", check_ca_certificates(&CaBundle::system())));
     rows.push(may("SELinux", check_selinux(selinux::mode())));
+    let id_mapping = check_id_mapped_tmpfs(&info::read("/proc/sys/kernel/osrelease"));
+    rows.push(may("user namespaces", IdPool::of_host().and(id_mapping)));
     // Other users cannot see the firewall, the AppArmor profiles, or who owns a socket or a link.
     if is_root() {
         rows.push(may("AppArmor", check_apparmor(apparmor::status())));
@@ -62,6 +65,14 @@ fn check_ca_certificates(roots: &CaBundle) -> Result<(), String> {
         .to_owned())
 }
 
+/// Nearly every pod has a tmpfs volume: its ServiceAccount token.
+fn check_id_mapped_tmpfs(kernel_release: &str) -> Result<(), String> {
+    if kernel_release.split(['.', '-']).map_while(|part| part.parse::<u32>().ok()).ge([6, 3]) {
+        return Ok(());
+    }
+    Err(format!("pods with hostUsers: false need the ID-mapped mounts of Linux 6.3, and this is {kernel_release}"))
+}
+
 fn check_apparmor(status: apparmor::Status) -> Result<(), String> {
     status.unavailable_reason().map_or(Ok(()), |reason| {
         Err(format!("{reason}, so containers get no default profile, and pods that name a profile are rejected"))
@@ -81,6 +92,14 @@ mod tests {
     use nix::mount::{MsFlags, mount, umount};
 
     use super::*;
+
+    #[test]
+    fn user_namespaces_need_linux_6_3() {
+        for (release, expected) in [("5.15.0", false), ("6.1.0-37-amd64", false), ("6.3.0", true), ("6.12.9+bpo", true)]
+        {
+            assert_eq!(check_id_mapped_tmpfs(release).is_ok(), expected, "{release}");
+        }
+    }
 
     #[test]
     fn empty_trust_store_names_the_package() {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use nix::sched::CloneFlags;
 use serde::{Deserialize, Serialize};
 
-use super::{Qos, Resources};
+use super::{IdRange, Qos, Resources};
 
 /// The pod sandbox: settings that all of a pod's containers share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +26,16 @@ pub struct SandboxSpec {
     pub qos: Qos,
     /// The whole pod's limits, set on the pod's cgroup.
     pub resources: Resources,
+    /// `hostUsers: false`.
+    #[serde(default)]
+    pub user_namespace: bool,
+    /// Allocated when a sandbox with `user_namespace` is created.
+    pub id_range: Option<IdRange>,
+    /// The handler of the pod's RuntimeClass; empty without one.
+    #[serde(default)]
+    pub runtime_handler: String,
+    /// The handler's program, resolved when the sandbox is created. `None` is the built-in libcontainer.
+    pub external_runtime: Option<PathBuf>,
 }
 
 /// Returns the pod's private namespaces, with their file names.

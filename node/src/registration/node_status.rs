@@ -7,8 +7,8 @@ use client::{Cache, Client, Heartbeat, Patch};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
-        ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeSpec, NodeStatus,
-        NodeSystemInfo, Taint,
+        ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeRuntimeHandler,
+        NodeRuntimeHandlerFeatures, NodeSpec, NodeStatus, NodeSystemInfo, Taint,
     },
     apimachinery::pkg::{
         api::resource::Quantity,
@@ -318,6 +318,11 @@ fn add_devices(devices: &ResourceCounts, status: &mut NodeStatus) {
     }
 }
 
+fn runtime_handler(name: &str) -> NodeRuntimeHandler {
+    let features = NodeRuntimeHandlerFeatures { recursive_read_only_mounts: Some(true), user_namespaces: Some(true) };
+    NodeRuntimeHandler { name: Some(name.to_owned()), features: Some(features) }
+}
+
 /// The images that a node has, the largest first.
 fn images(mut node_images: Vec<Image>) -> Vec<ContainerImage> {
     node_images.retain(|image| !image.reference.is_empty());
@@ -374,6 +379,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
         let reported = pressure.borrow_and_update().clone();
         let mut current = status(&properties, &ready, &reported, before, Timestamp::now());
         add_devices(&devices.resource_counts(), &mut current);
+        current.runtime_handlers = Some(runtime.handlers().available().into_iter().map(runtime_handler).collect());
         let task_runtime = runtime.clone();
         let listed = tokio::task::spawn_blocking(move || task_runtime.images().list().map(images).ok()).await;
         current.images = listed.ok().flatten();

@@ -12,10 +12,10 @@ use nix::mount::MsFlags;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AppArmor, Error, Runtime, Seccomp,
+    AppArmor, Edits, Error, Runtime, Seccomp, cdi_specs,
     device_filter::{DeviceGuard, attach_filter},
     features::host_devices,
-    mount_points, oci, rootfs,
+    mount_points, nvidia, oci, rootfs,
     sandbox::remove_dir,
     seccomp, shim_client,
     types::{ContainerId, ContainerSpec, ContainerState, ImageMount},
@@ -25,7 +25,10 @@ use crate::{
     host::{self, mounts, selinux},
     image::{Image, LeaseHolder, Root},
     paths::component,
-    protocol::{APPARMOR_MARKER_FILE, Create, Exit, Request, RunState, SandboxSpec, ShimResponse, read_exit},
+    protocol::{
+        APPARMOR_MARKER_FILE, BIND_SOURCES_FILE, Create, Exit, IdRange, Request, RunState, SandboxSpec, ShimResponse,
+        read_exit, user_namespace_path,
+    },
 };
 
 /// The limit on the `VOLUME` paths taken from an image's config. Images declare a handful.
@@ -165,34 +168,42 @@ impl Runtime {
             cgroup: cgroup.to_owned(),
         };
         write_json(&bundle.join(RECORD_FILE), &record)?;
-        let scratch_dir = self.upper_dir(&id.pod_uid).join(id.local_name());
-        let layers = images.layer_dirs(image);
         let privileged = spec.security.privileged;
-        // Device nodes in an image must not be usable.
-        let flags = if privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
-        rootfs::mount_overlay(&layers, &scratch_dir, &target, flags)
+        self.mount_rootfs(sandbox, id, image, privileged, &target)
             .map_err(Error::io("mount the root file system", &target))?;
         let root = Root::open(&target).map_err(Error::io("open", &target))?;
         let container_description =
             format!("(pod: \"{}_{}({})\", container: {})", sandbox.name, sandbox.namespace, sandbox.uid, spec.name);
         let user = user::resolve(&root, &image.config.user, &spec.user)
             .map_err(|error| invalid(error.message(&container_description)))?;
+        if sandbox.user_namespace {
+            oci::user_namespace::check(spec, &user).map_err(invalid)?;
+        }
         let cwd = oci::working_dir(spec, &image.config);
         // Create a missing working directory, as other runtimes do. Start reports any failure.
-        let _ = root.make_dirs(cwd.strip_prefix("/").unwrap_or(&cwd));
+        let _ = rootfs::make_dirs(&root, &cwd, sandbox.id_range);
         let devices = if privileged { host_devices() } else { Vec::new() };
-        let nodes = spec.edits.nodes().map_err(invalid)?;
-        if self.inner.host_features.device_guard == DeviceGuard::Filter && !privileged {
+        let edits = device_edits(sandbox, spec, image).map_err(invalid)?;
+        let nodes = edits.nodes().map_err(invalid)?;
+        // An external runtime attaches its own filter.
+        if self.inner.host_features.device_guard == DeviceGuard::Filter
+            && !privileged
+            && sandbox.external_runtime.is_none()
+        {
             let group = self.inner.host_features.cgroups.unified_dir(cgroup);
             group
                 .and_then(|dir| attach_filter(&dir, &nodes))
                 .map_err(Error::io("attach the device filter for", id.to_string()))?;
         }
         self.prepare_container_cgroup(id, cgroup, &spec.resources)?;
-        let volumes =
-            if spec.security.read_only_rootfs { image_volumes(&root, &target, image, spec) } else { Vec::new() };
+        let volumes = if spec.security.read_only_rootfs {
+            image_volumes(&root, &target, image, spec, sandbox.id_range)
+        } else {
+            Vec::new()
+        };
         let spec = &ContainerSpec {
             mounts: mount_points::resolve_mounts(&root, &spec.mounts).map_err(invalid)?,
+            edits,
             ..spec.clone()
         };
         mount_points::make_working_dir(&spec.mounts, &cwd);
@@ -215,7 +226,29 @@ impl Runtime {
         })
         .map_err(invalid)?;
         spec.edits.apply(&nodes, &mut config).map_err(invalid)?;
+        if let Some(ids) = sandbox.id_range {
+            write_json(&bundle.join(BIND_SOURCES_FILE), &oci::user_namespace::apply(&mut config, ids, spec, &bundle))?;
+        }
         write_json(&bundle.join("config.json"), &config)
+    }
+
+    fn mount_rootfs(
+        &self,
+        sandbox: &SandboxSpec,
+        id: &ContainerId,
+        image: &Image,
+        privileged: bool,
+        target: &Path,
+    ) -> io::Result<()> {
+        let scratch_dir = self.upper_dir(&id.pod_uid).join(id.local_name());
+        let layers = self.inner.images.layer_dirs(image);
+        if let Some(ids) = sandbox.id_range {
+            let namespace = user_namespace_path(&self.pod_dir(&id.pod_uid));
+            return rootfs::mount_id_mapped_overlay(&layers, &scratch_dir, target, &namespace, ids);
+        }
+        // Device nodes in an image must not be usable.
+        let flags = if privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
+        rootfs::mount_overlay(&layers, &scratch_dir, target, flags)
     }
 
     /// Returns the container's AppArmor profile, or fails if the host cannot confine the container as it asks. Admission
@@ -254,7 +287,7 @@ impl Runtime {
     }
 
     /// Whether an earlier release admitted and started the pod. Such a pod keeps restarting its containers as it did then.
-    fn has_old_shim(&self, id: &ContainerId) -> bool {
+    pub(super) fn has_old_shim(&self, id: &ContainerId) -> bool {
         // Current shims create this file when they start, and shims of earlier releases do not.
         !self.pod_dir(&id.pod_uid).join(APPARMOR_MARKER_FILE).exists()
     }
@@ -392,9 +425,27 @@ fn old_shim_refusal(spec: &ContainerSpec) -> Option<String> {
     })
 }
 
+/// Returns the CDI edits for the container's allocated devices, and for those that the `nvidia` handler adds.
+fn device_edits(sandbox: &SandboxSpec, spec: &ContainerSpec, image: &Image) -> Result<Edits, String> {
+    let mut edits = spec.edits.clone();
+    if sandbox.runtime_handler == nvidia::HANDLER && sandbox.external_runtime.is_none() {
+        let gpus = cdi_specs::edits(&nvidia::requested_devices(spec, &image.config)?);
+        edits.extend(gpus.map_err(|error| {
+            format!("{error}: check NVIDIA_VISIBLE_DEVICES, and run `nvidia-ctk cdi generate` on the node")
+        })?);
+    }
+    Ok(edits)
+}
+
 /// Returns the image's `VOLUME` paths as (host path, container path). They are directories in the container's writable
 /// layer, so they stay writable with a read-only rootfs and are removed with it. Pod volumes take precedence.
-fn image_volumes(root: &Root, target: &Path, image: &Image, spec: &ContainerSpec) -> Vec<(PathBuf, PathBuf)> {
+fn image_volumes(
+    root: &Root,
+    target: &Path,
+    image: &Image,
+    spec: &ContainerSpec,
+    id_range: Option<IdRange>,
+) -> Vec<(PathBuf, PathBuf)> {
     let is_usable = |path: &&PathBuf| {
         let valid = path.is_absolute() && !path.components().any(|c| c == std::path::Component::ParentDir);
         valid
@@ -404,7 +455,7 @@ fn image_volumes(root: &Root, target: &Path, image: &Image, spec: &ContainerSpec
     let paths: Vec<PathBuf> = image.config.volumes.iter().flatten().take(MAX_VOLUMES).map(PathBuf::from).collect();
     let create_volume_dir = |path: &PathBuf| {
         // The kernel resolves the path inside the root; read back where it ended up.
-        let dir = root.make_dirs(path.strip_prefix("/").unwrap_or(path)).ok()?;
+        let dir = rootfs::make_dirs(root, path, id_range).ok()?;
         let resolved = fs::read_link(format!("/proc/self/fd/{}", dir.as_raw_fd())).ok()?;
         (resolved.starts_with(target) && resolved != target).then(|| (resolved, path.clone()))
     };
@@ -420,7 +471,7 @@ fn read_record(bundle: &Path) -> Option<ContainerRecord> {
     serde_json::from_slice(&fs::read(bundle.join(RECORD_FILE)).ok()?).ok()
 }
 
-fn write_json(path: &Path, value: &impl Serialize) -> Result<(), Error> {
+pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), Error> {
     let bytes = serde_json::to_vec(value).map_err(|e| Error::io("encode", path)(e.into()))?;
     fs::write(path, bytes).map_err(Error::io("write", path))
 }
@@ -458,6 +509,7 @@ mod tests {
             cgroups: Default::default(),
             registries: Registries::default(),
             shim_exe: Some("/bin/true".into()),
+            handlers: Default::default(),
             sysctls: Default::default(),
         };
         drop(Runtime::open(config.clone()).unwrap());

@@ -198,6 +198,7 @@ impl Runtime {
         let config: serde_json::Value =
             serde_json::from_slice(&bytes).map_err(|e| Error::io("parse", &config)(e.into()))?;
         let process = oci::exec_process(&config, &spec.command, &spec.env, spec.tty);
+        let process = if self.has_old_shim(id) { oci::adapt_to_old_shims(&config, process) } else { process };
         // Include the PID, so that successive agents do not reuse a name.
         let name = format!("exec-{}-{}.json", std::process::id(), SERIAL.fetch_add(1, Ordering::Relaxed));
         let file = bundle.join(&name);

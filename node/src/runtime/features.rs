@@ -10,7 +10,7 @@ use super::device_filter::{self, DeviceGuard};
 use crate::host::{capabilities, cgroup::Cgroups};
 
 /// Entries of `/dev` that are private to each container.
-const PRIVATE_DEV_ENTRIES: [&str; 5] = ["pts", "shm", "mqueue", "fd", "console"];
+const PRIVATE_DEV_ENTRIES: [&str; 6] = ["pts", "ptmx", "shm", "mqueue", "fd", "console"];
 /// More devices than this are not handed to one container.
 const MAX_DEVICES: usize = 4096;
 

@@ -2,6 +2,7 @@
 
 mod cgroups;
 mod mounts;
+pub(super) mod user_namespace;
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Component, Path, PathBuf};
@@ -20,7 +21,10 @@ use super::{
 use crate::{
     host::capabilities,
     image::ImageConfig,
-    protocol::{DEV_MOUNTS_FLAG, NAMESPACES_DIR, PROGRAM_NAME_ANNOTATION, SandboxSpec, private_namespaces},
+    protocol::{
+        DEFAULT_PATH, DEV_MOUNTS_FLAG, NAMESPACES_DIR, PROGRAM_NAME_ANNOTATION, SandboxSpec, private_namespaces,
+        user_namespace_path,
+    },
 };
 
 /// The default capabilities of common container runtimes.
@@ -57,8 +61,6 @@ const MASKED_PATHS: [&str; 12] = [
 ];
 const READ_ONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-
 /// The inputs of an OCI config.
 pub struct OciInput<'a> {
     pub sandbox: &'a SandboxSpec,
@@ -82,6 +84,12 @@ pub struct OciInput<'a> {
     pub apparmor_profile: Option<&'a str>,
     /// A process whose PID namespace the container joins.
     pub target_pid: Option<i32>,
+}
+
+impl OciInput<'_> {
+    fn uses_libcontainer(&self) -> bool {
+        self.sandbox.external_runtime.is_none()
+    }
 }
 
 /// Builds the container's `config.json`.
@@ -113,18 +121,26 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
     if let Some(name) = input.apparmor_profile {
         process["apparmorProfile"] = json!(name);
     }
+    let is_bidirectional = spec.mounts.iter().any(|m| m.propagation == Propagation::Bidirectional);
+    // libcontainer applies either form recursively to the host's mounts, and other runtimes only the form with `r`.
+    let root_propagation = match (is_bidirectional, input.uses_libcontainer()) {
+        (true, true) => "shared",
+        (true, false) => "rshared",
+        (false, true) => "slave",
+        (false, false) => "rslave",
+    };
     let mut linux = json!({
         "namespaces": namespaces(input),
         "cgroupsPath": input.cgroup,
         "resources": cgroups::resources(input),
-        "rootfsPropagation": if spec.mounts.iter().any(|m| m.propagation == Propagation::Bidirectional) { "shared" } else { "slave" },
+        "rootfsPropagation": root_propagation,
     });
     if !security.privileged && !security.unmasked_proc {
         linux["maskedPaths"] = json!(MASKED_PATHS);
         linux["readonlyPaths"] = json!(READ_ONLY_PATHS);
     }
     if let Some(filter) = seccomp_filter(security, input.profile, &capabilities, input.host_features.has_seccomp)? {
-        linux["seccomp"] = seccomp::for_libcontainer(filter);
+        linux["seccomp"] = if input.uses_libcontainer() { seccomp::for_libcontainer(filter) } else { filter };
     }
     if !input.devices.is_empty() {
         linux["devices"] = input.devices.iter().map(device).collect();
@@ -141,7 +157,7 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
     if let Some(name) = spec.program_name.as_ref().filter(|_| args.len() == spec.command.len() + spec.args.len()) {
         config["annotations"][PROGRAM_NAME_ANNOTATION] = json!(name);
     }
-    let staged_mounts = mounts::staged_mounts(spec, input.devices);
+    let staged_mounts = mounts::staged_mounts(input);
     if !staged_mounts.is_empty() {
         let paths = staged_mounts
             .iter()
@@ -185,11 +201,15 @@ pub fn exec_process(config: &Value, command: &[String], env: &[(String, String)]
         set_env(&mut merged, name, value);
     }
     process["env"] = json!(merged);
+    process
+}
+
+/// Adapts an exec'd process to shims of earlier releases, which keep running after an upgrade.
+pub fn adapt_to_old_shims(config: &Value, mut process: Value) -> Value {
     let no_new_privs = process["noNewPrivileges"] == json!(true);
     if config["linux"].get("seccomp").is_some() && !no_new_privs {
-        // Shims of earlier releases, which keep running after an upgrade, install the seccomp filter after dropping to
-        // the process's capabilities, so they need two more. The final set goes in a separate field, which is all that
-        // current shims read.
+        // They install the seccomp filter after dropping to the process's capabilities, so they need two more. The
+        // final set goes in a separate field, which is all that later shims read.
         let final_capabilities = process["capabilities"]["bounding"].as_array().cloned().unwrap_or_default();
         let extended: BTreeSet<&str> =
             final_capabilities.iter().filter_map(Value::as_str).chain(["CAP_SYS_ADMIN", "CAP_SETPCAP"]).collect();
@@ -276,6 +296,9 @@ fn capabilities(security: &Security, device_guard: DeviceGuard, bounding: &BTree
 
 fn namespaces(input: &OciInput) -> Value {
     let mut out = vec![json!({"type": "mount"})];
+    if input.sandbox.user_namespace {
+        out.push(json!({"type": "user", "path": user_namespace_path(input.pod_dir)}));
+    }
     for (file, _) in private_namespaces(input.sandbox) {
         let kind = if file == "net" { "network" } else { file };
         out.push(json!({"type": kind, "path": input.pod_dir.join(NAMESPACES_DIR).join(file)}));
@@ -415,11 +438,11 @@ mod tests {
         assert_eq!(process["capabilities"], json!({"bounding": ["CAP_CHOWN"]}));
         // With a seccomp filter, the spec gains the capabilities that shims of earlier releases need to install it.
         config["linux"] = json!({"seccomp": {}});
-        let process = exec_process(&config, &["ls".to_owned()], &[], false);
+        let process = adapt_to_old_shims(&config, exec_process(&config, &["ls".to_owned()], &[], false));
         assert_eq!(process["minik8s-capabilities"], json!(["CAP_CHOWN"]));
         assert_eq!(process["capabilities"]["effective"], json!(["CAP_CHOWN", "CAP_SETPCAP", "CAP_SYS_ADMIN"]));
         config["process"]["noNewPrivileges"] = json!(true);
-        let process = exec_process(&config, &["ls".to_owned()], &[], false);
+        let process = adapt_to_old_shims(&config, exec_process(&config, &["ls".to_owned()], &[], false));
         assert_eq!(
             (&process["capabilities"], process.get("minik8s-capabilities")),
             (&json!({"bounding": ["CAP_CHOWN"]}), None)

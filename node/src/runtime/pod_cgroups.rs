@@ -98,10 +98,7 @@ impl Runtime {
 
     /// Sets the CPU weights of the QoS classes' cgroups from the sandbox files of all pods.
     pub(super) fn update_qos_weights(&self) -> io::Result<()> {
-        self.inner.cgroups.set_qos_weights(|| {
-            let entries = fs::read_dir(self.inner.config.run_dir.join("pods")).into_iter().flatten().flatten();
-            entries.filter_map(|entry| self.read_spec(entry.file_name().to_str()?)).collect()
-        })
+        self.inner.cgroups.set_qos_weights(|| self.read_all_specs())
     }
 
     pub(super) fn container_cgroup(&self, sandbox: &SandboxSpec, id: &ContainerId) -> String {

@@ -2,15 +2,22 @@
 
 use std::fs;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{OFlag, open};
-use nix::mount::{MsFlags, mount};
+use nix::fcntl::{AtFlags, OFlag, open};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
-use nix::sys::stat::Mode;
+use nix::sys::stat::{Mode, fstat};
+use nix::unistd::fchownat;
 
-use crate::{host::mounts, image, util::fs_tree};
+use crate::{
+    host::{detached_mount::DetachedMount, mounts},
+    image::{self, Root},
+    protocol::IdRange,
+    util::fs_tree,
+};
 
 /// mount(2) reads one page of options, and silently drops the rest.
 const MAX_OPTIONS_BYTES: usize = 4095;
@@ -54,6 +61,51 @@ pub fn mount_overlay(layers: &[PathBuf], scratch_dir: &Path, target: &Path, flag
     // the container.
     let none = None::<&str>;
     Ok(mount(none, target, none, MsFlags::MS_PRIVATE, none)?)
+}
+
+/// Like [`mount_overlay`], but the image's files have their owners inside `user_namespace`, which maps to `ids`.
+pub fn mount_id_mapped_overlay(
+    layers: &[PathBuf],
+    scratch_dir: &Path,
+    target: &Path,
+    user_namespace: &Path,
+    ids: IdRange,
+) -> io::Result<()> {
+    // An overlay cannot be ID-mapped, but its layers can. They need a mount point only while the overlay is mounted.
+    let mut parents = layers.first().into_iter().flat_map(|layer| layer.ancestors());
+    let store = parents.find(|dir| layers.iter().all(|layer| layer.starts_with(dir)));
+    let store = store.ok_or_else(|| io::Error::other("the image has no layers"))?;
+    let (mount, mapped_store) = (DetachedMount::of(store)?, target.with_file_name("layers"));
+    mount.map_ids(fs::File::open(user_namespace)?.as_fd())?;
+    mount.make_read_only()?;
+    fs::create_dir_all(&mapped_store)?;
+    mount.attach(&mapped_store)?;
+    let relative_paths = layers.iter().filter_map(|layer| layer.strip_prefix(store).ok());
+    let mapped_layers: Vec<PathBuf> = relative_paths.map(|path| mapped_store.join(path)).collect();
+    let mounted = mount_overlay(&mapped_layers, scratch_dir, target, MsFlags::MS_NODEV);
+    umount2(&mapped_store, MntFlags::MNT_DETACH)?;
+    mounted.map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidInput => {
+            io::Error::other("overlayfs refuses ID-mapped layers: hostUsers: false needs Linux 6.3")
+        }
+        _ => error,
+    })?;
+    chown(target, Some(ids.first), Some(ids.first))
+}
+
+/// Creates a directory and its missing parents in a rootfs, owned by the container's root.
+pub fn make_dirs(root: &Root, path: &Path, id_range: Option<IdRange>) -> nix::Result<OwnedFd> {
+    let path = path.strip_prefix("/").unwrap_or(path);
+    let created = root.make_dirs(path)?;
+    let Some(IdRange { first }) = id_range else { return Ok(created) };
+    for dir in path.ancestors() {
+        let dir = root.open_at(dir, OFlag::O_PATH)?;
+        // The image's own directories are ID-mapped, so only new ones belong to the host's root.
+        if fstat(&dir)?.st_uid == 0 {
+            fchownat(&dir, "", Some(first.into()), Some(first.into()), AtFlags::AT_EMPTY_PATH)?;
+        }
+    }
+    Ok(created)
 }
 
 /// Mounts `layers` (lowest first) read-only at `target`.
@@ -111,8 +163,6 @@ fn fd_path(fd: &OwnedFd) -> String {
 
 #[cfg(test)]
 mod tests {
-    use nix::mount::{MntFlags, umount2};
-
     use super::*;
 
     /// Inside Docker everything is on an overlay, where pods would be created but never start.

@@ -8,7 +8,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use super::{
-    Error, Runtime,
+    Error, IdPool, Runtime,
+    container::write_json,
     shim_client::{self, ShimConnection, check_response, connection_error},
     sysctl,
     types::{RuntimeChange, RuntimeEvent, Sandbox, SandboxState},
@@ -16,7 +17,7 @@ use super::{
 use crate::{
     host::mounts,
     paths::component,
-    protocol::{LOG_FILE, NAMESPACES_DIR, PID_FILE, Qos, Request, SANDBOX_FILE, SandboxSpec, ShimResponse},
+    protocol::{IdRange, LOG_FILE, NAMESPACES_DIR, PID_FILE, Qos, Request, SANDBOX_FILE, SandboxSpec, ShimResponse},
     util::fs_tree,
 };
 
@@ -48,7 +49,7 @@ impl Runtime {
             result => result.map_err(Error::io("create directory", &dir))?,
         }
         match self.bring_up(&dir, spec).await {
-            Ok(()) => Ok(self.sandbox(spec.clone(), SandboxState::Ready)),
+            Ok(sandbox) => Ok(sandbox),
             Err(e) => {
                 if let Err(cleanup_error) = self.remove_sandbox(&spec.uid).await {
                     tracing::warn!(pod = %spec.uid, error = %cleanup_error, "failed to clean up a partially created sandbox");
@@ -58,12 +59,27 @@ impl Runtime {
         }
     }
 
-    async fn bring_up(&self, dir: &Path, spec: &SandboxSpec) -> Result<(), Error> {
-        let file = dir.join(SANDBOX_FILE);
-        let bytes = serde_json::to_vec(spec).map_err(|e| Error::io("encode", &file)(e.into()))?;
-        fs::write(&file, bytes).map_err(Error::io("write", &file))?;
+    /// Resolves the runtime handler, allocates the ID range, and writes the completed spec to the sandbox file.
+    fn write_spec(&self, dir: &Path, spec: &SandboxSpec) -> Result<SandboxSpec, Error> {
+        let invalid = |message| Error::Invalid { subject: format!("pod {}/{}", spec.namespace, spec.name), message };
+        let external_runtime = self.handlers().program(&spec.runtime_handler).map_err(invalid)?;
+        let _allocation = spec.user_namespace.then(|| client::lock(&self.inner.id_allocation));
+        let id_range = spec.user_namespace.then(|| self.free_id_range(&spec.uid)).transpose();
+        let id_range = id_range.map_err(|cause| invalid(format!("cannot apply hostUsers: false: {cause}")))?;
+        let spec = SandboxSpec { external_runtime, id_range, ..spec.clone() };
+        write_json(&dir.join(SANDBOX_FILE), &spec)?;
+        Ok(spec)
+    }
+
+    fn free_id_range(&self, pod_uid: &str) -> Result<IdRange, String> {
+        let used: Vec<IdRange> = self.read_all_specs().iter().filter_map(|spec| spec.id_range).collect();
+        IdPool::of_host()?.allocate(pod_uid, &used)
+    }
+
+    async fn bring_up(&self, dir: &Path, spec: &SandboxSpec) -> Result<Sandbox, Error> {
+        let spec = self.write_spec(dir, spec)?;
         fs::create_dir_all(&spec.log_dir).map_err(Error::io("create directory", &spec.log_dir))?;
-        self.create_pod_cgroup(spec)?;
+        self.create_pod_cgroup(&spec)?;
         let listener = shim_client::listen(dir).map_err(Error::io("listen in", dir))?;
         self.spawn_shim(dir, listener.into()).map_err(Error::io("start the shim of", dir))?;
         let subject = format!("pod {}/{}", spec.namespace, spec.name);
@@ -71,7 +87,8 @@ impl Runtime {
         let (response, _) =
             connection.call(&Request::Ready, &[]).await.map_err(|e| self.shim_died(e, dir, &subject))?;
         check_response(response, "start", &subject)?;
-        self.watch(&spec.uid, connection).await
+        self.watch(&spec.uid, connection).await?;
+        Ok(self.sandbox(spec, SandboxState::Ready))
     }
 
     fn spawn_shim(&self, dir: &Path, listener: std::os::fd::OwnedFd) -> io::Result<()> {
@@ -175,6 +192,11 @@ impl Runtime {
     pub(super) fn read_spec(&self, uid: &str) -> Option<SandboxSpec> {
         let bytes = fs::read(self.pod_dir(uid).join(SANDBOX_FILE)).ok()?;
         serde_json::from_slice(&bytes).ok().filter(|s: &SandboxSpec| s.uid == uid)
+    }
+
+    pub(super) fn read_all_specs(&self) -> Vec<SandboxSpec> {
+        let entries = fs::read_dir(self.inner.config.run_dir.join("pods")).into_iter().flatten().flatten();
+        entries.filter_map(|entry| self.read_spec(entry.file_name().to_str()?)).collect()
     }
 
     /// Kills what is left of the pod, stops its shim, unpins its namespaces, removes mounts, cgroups and

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{CgroupSettings, Security, UserSpec, cdi_edits::Edits, sysctl::AllowedSysctls};
+use super::{CgroupSettings, Handlers, Security, UserSpec, cdi_edits::Edits, sysctl::AllowedSysctls};
 use crate::{
     host::{cgroup::Usage, net_stats::Interface},
     image::{Image, Registries},
@@ -36,6 +36,7 @@ pub struct RuntimeConfig {
     pub shim_exe: Option<PathBuf>,
     /// Allowed unsafe sysctls.
     pub sysctls: AllowedSysctls,
+    pub handlers: Handlers,
 }
 
 /// A pod volume of type `image`.

@@ -1,9 +1,8 @@
-//! A container inside its shim: libcontainer calls, streams, log and exit.
+//! A container inside its shim: OCI runtime calls, streams, log and exit.
 
 use std::fs;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
-use std::os::unix::net::UnixListener;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
@@ -19,12 +18,14 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::Pid;
 
-use super::exec;
+use super::bind_sources;
 use super::executor::{InitExecutor, SpawnError};
+use super::external_runtime::ExternalRuntime;
 use super::log::{LineBuffer, LogFile, Stream};
+use super::streams::{self, CONSOLE_SOCKET, Console, Streams};
 use crate::{
     host::{cgroup::Cgroups, pty},
-    protocol::{Create, Exit, FrameReader, RunState, write_exit},
+    protocol::{Create, Exit, IdRange, RunState, SandboxSpec, write_exit},
 };
 
 /// The buffer size for one read of a container's output.
@@ -70,6 +71,8 @@ pub struct AttachedClient {
 
 pub struct Container {
     pub spec: Create,
+    /// `None` if libcontainer runs the container.
+    pub external_runtime: Option<ExternalRuntime>,
     /// The init process; `None` once it has exited.
     pub pid: Option<Pid>,
     pub state: RunState,
@@ -96,28 +99,26 @@ impl Paths<'_> {
         self.pod.join("containers").join(container)
     }
 
-    /// libcontainer's own state.
+    /// The OCI runtime's own state.
     pub fn oci(&self) -> PathBuf {
         self.pod.join("oci")
     }
 }
 
 impl Container {
-    /// Runs libcontainer up to the point where the command would start.
-    pub fn create(paths: &Paths, spec: Create) -> Result<Container, SpawnError> {
+    /// Runs the pod's OCI runtime up to the point where the command would start.
+    pub fn create(paths: &Paths, sandbox: &SandboxSpec, spec: Create) -> Result<Container, SpawnError> {
         let fds_to_close = open_descriptors().map_err(|e| SpawnError::new("list open descriptors", e))?;
         let log = LogFile::open(&spec.log_path, spec.log_rotation)
             .map_err(|e| SpawnError::new(&format!("open log {}", spec.log_path.display()), e))?;
         let bundle = paths.bundle(&spec.container);
         fs::create_dir_all(paths.oci())
             .map_err(|e| SpawnError::new(&format!("create {}", paths.oci().display()), e))?;
-        let (report, writer) = pipe().map_err(|e| SpawnError::new("make a pipe", e))?;
-        set_nonblocking(&report).map_err(|e| SpawnError::new("make a pipe", e))?;
-        let builder = ContainerBuilder::new(spec.container.clone(), SyscallType::default())
-            .with_executor(InitExecutor { fds_to_close, report_fd: writer.as_raw_fd() })
-            .with_root_path(paths.oci())
-            .map_err(|e| SpawnError::other(describe(&e)))?;
         let mut container = Container {
+            external_runtime: sandbox
+                .external_runtime
+                .clone()
+                .map(|program| ExternalRuntime::new(program, paths, &spec)),
             pid: None,
             state: RunState::Created,
             outputs: Vec::new(),
@@ -126,40 +127,72 @@ impl Container {
             input: None,
             pending_input: Vec::new(),
             log: Some(log),
-            report_pipe: Some(report),
+            report_pipe: None,
             spec,
         };
-        match container.build(builder, &bundle) {
-            Ok(pid) => container.pid = pid,
-            Err(e) => {
-                drop(writer);
-                container.remove_empty_log();
-                return Err(container.read_start_failure().unwrap_or(SpawnError::other(e)));
-            }
-        }
-        if let Some(pid) = container.pid {
-            set_oom_score(pid, container.spec.oom_score_adj);
-        }
+        let create_init = || container.create_init(paths, sandbox.id_range, fds_to_close);
+        let created = match sandbox.id_range {
+            Some(ids) => bind_sources::with_sources(paths.pod, &bundle, ids, create_init),
+            None => create_init(),
+        };
+        let pid = created.inspect_err(|_| container.remove_empty_log())?;
+        set_oom_score(pid, container.spec.oom_score_adj);
+        container.pid = Some(pid);
         Ok(container)
     }
 
-    fn build(&mut self, builder: ContainerBuilder, bundle: &Path) -> Result<Option<Pid>, String> {
-        let (uid, gid) = user(bundle)?;
-        // The second value is a terminal, which libcontainer returns only without a console socket.
-        let (built, _) = if self.spec.terminal {
-            let console = Console::open(bundle)?;
-            let built =
-                builder.with_console_socket(Some(console.path.clone())).as_init(bundle).with_systemd(false).build();
-            let built = built.map_err(|e| describe(&e))?;
-            let master = console.receive()?;
-            pty::open_peer_for(master.as_fd(), uid, gid).map_err(|e| format!("chown the terminal: {e}"))?;
-            self.use_terminal(master)?;
-            built
-        } else {
-            let builder = self.with_pipes(builder, uid, gid).map_err(|e| format!("make pipes: {e}"))?;
-            builder.as_init(bundle).with_systemd(false).build().map_err(|e| describe(&e))?
+    /// Creates the init process and connects its streams.
+    fn create_init(
+        &mut self,
+        paths: &Paths,
+        ids: Option<IdRange>,
+        fds_to_close: Vec<RawFd>,
+    ) -> Result<Pid, SpawnError> {
+        let bundle = paths.bundle(&self.spec.container);
+        let config: Spec = super::read_json(&bundle.join("config.json"))?;
+        let (uid, gid) = config.process().as_ref().map(|process| streams::owner(process, ids)).unwrap_or_default();
+        let console = self.spec.terminal.then(|| Console::open(&bundle)).transpose()?;
+        let streams = match console {
+            Some(_) => Streams::Terminal,
+            None => self.open_pipes(uid, gid).map_err(|e| SpawnError::new("make pipes", e))?,
         };
-        Ok(built.pid().map(|p| Pid::from_raw(p.as_raw())))
+        let pid = match &self.external_runtime {
+            Some(runtime) => runtime.create(streams)?,
+            None => self.create_with_libcontainer(paths, streams, fds_to_close)?,
+        };
+        if let Some(console) = console {
+            self.use_terminal(console.receive()?, uid, gid).map_err(|e| SpawnError::new("use the terminal", e))?;
+        }
+        Ok(pid)
+    }
+
+    fn create_with_libcontainer(
+        &mut self,
+        paths: &Paths,
+        streams: Streams,
+        fds_to_close: Vec<RawFd>,
+    ) -> Result<Pid, SpawnError> {
+        let bundle = paths.bundle(&self.spec.container);
+        let (report, writer) = pipe().map_err(|e| SpawnError::new("make a pipe", e))?;
+        set_nonblocking(&report).map_err(|e| SpawnError::new("make a pipe", e))?;
+        self.report_pipe = Some(report);
+        let builder = ContainerBuilder::new(self.spec.container.clone(), SyscallType::default())
+            .with_executor(InitExecutor { fds_to_close, report_fd: writer.as_raw_fd() })
+            .with_root_path(paths.oci())
+            .map_err(|e| SpawnError::other(describe(&e)))?;
+        let builder = match streams {
+            Streams::Terminal => builder.with_console_socket(Some(bundle.join(CONSOLE_SOCKET))),
+            Streams::Pipes { stdin: None, stdout, stderr } => builder.with_stdout(stdout).with_stderr(stderr),
+            Streams::Pipes { stdin: Some(stdin), stdout, stderr } => {
+                builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr)
+            }
+        };
+        let built = builder.as_init(bundle).with_systemd(false).build();
+        // The second value is a terminal, which libcontainer returns only without a console socket.
+        let (built, _) =
+            built.map_err(|e| self.read_start_failure().unwrap_or_else(|| SpawnError::other(describe(&e))))?;
+        let pid = built.pid().ok_or_else(|| SpawnError::other("the container has no init process".to_owned()))?;
+        Ok(Pid::from_raw(pid.as_raw()))
     }
 
     /// Removes the empty log of a container that never ran, so that a log request gets the reason instead.
@@ -177,34 +210,26 @@ impl Container {
         SpawnError::parse(&String::from_utf8_lossy(&buffer[..length]))
     }
 
-    fn with_pipes(&mut self, builder: ContainerBuilder, uid: u32, gid: u32) -> io::Result<ContainerBuilder> {
+    fn open_pipes(&mut self, uid: u32, gid: u32) -> io::Result<Streams> {
         let (stdout, stdout_end) = pipe()?;
         let (stderr, stderr_end) = pipe()?;
-        exec::chown_pipe(&stdout_end, uid, gid)?;
-        exec::chown_pipe(&stderr_end, uid, gid)?;
-        let mut builder = builder.with_stdout(stdout_end).with_stderr(stderr_end);
-        if self.spec.stdin {
-            let (stdin_end, stdin) = pipe()?;
-            exec::chown_pipe(&stdin_end, uid, gid)?;
-            set_nonblocking(&stdin)?;
-            self.input = Some(stdin);
-            builder = builder.with_stdin(stdin_end);
+        let (stdin_end, stdin) = self.spec.stdin.then(pipe).transpose()?.unzip();
+        for fd in [&stdout, &stderr].into_iter().chain(&stdin) {
+            streams::chown_pipe(fd, uid, gid)?;
+            set_nonblocking(fd)?;
         }
+        self.input = stdin;
         for (fd, stream) in [(stdout, Stream::Stdout), (stderr, Stream::Stderr)] {
-            set_nonblocking(&fd)?;
             self.outputs.push(Output { fd, stream, lines: LineBuffer::default() });
         }
-        Ok(builder)
+        Ok(Streams::Pipes { stdin: stdin_end, stdout: stdout_end, stderr: stderr_end })
     }
 
-    fn use_terminal(&mut self, master: OwnedFd) -> Result<(), String> {
-        let split_terminal = || -> io::Result<(OwnedFd, OwnedFd)> {
-            set_nonblocking(&master)?;
-            Ok((master.try_clone()?, master))
-        };
-        let (output, input) = split_terminal().map_err(|e| format!("use the terminal: {e}"))?;
-        self.outputs.push(Output { fd: output, stream: Stream::Stdout, lines: LineBuffer::default() });
-        self.input = Some(input);
+    fn use_terminal(&mut self, master: OwnedFd, uid: u32, gid: u32) -> io::Result<()> {
+        pty::open_peer_for(master.as_fd(), uid, gid)?;
+        set_nonblocking(&master)?;
+        self.outputs.push(Output { fd: master.try_clone()?, stream: Stream::Stdout, lines: LineBuffer::default() });
+        self.input = Some(master);
         Ok(())
     }
 
@@ -212,9 +237,12 @@ impl Container {
         if self.state != RunState::Created {
             return Err(SpawnError::other("it is not in the created state".to_owned()));
         }
-        let failed = |e: LibcontainerError| SpawnError::other(describe(&e));
-        let mut oci = OciContainer::load(paths.oci().join(&self.spec.container)).map_err(failed)?;
-        oci.start().map_err(failed)?;
+        match &self.external_runtime {
+            Some(runtime) => runtime.start()?,
+            None => OciContainer::load(paths.oci().join(&self.spec.container))
+                .and_then(|mut container| container.start())
+                .map_err(|e| SpawnError::other(describe(&e)))?,
+        }
         if let Some(error) = self.await_start() {
             self.remove_empty_log();
             return Err(error);
@@ -469,43 +497,6 @@ impl AttachedClient {
     }
 }
 
-/// The socket on which libcontainer hands over a terminal's master side.
-struct Console {
-    listener: UnixListener,
-    path: PathBuf,
-}
-
-impl Console {
-    fn open(bundle: &Path) -> Result<Console, String> {
-        let path = bundle.join("console.sock");
-        let open = || -> io::Result<UnixListener> {
-            let _ = fs::remove_file(&path);
-            // Relative to the bundle: a socket's path may hold 107 bytes, a bundle's own is longer. The shim is
-            // single-threaded, so its working directory is its own to change.
-            std::env::set_current_dir(bundle)?;
-            let listener = UnixListener::bind("console.sock");
-            std::env::set_current_dir("/")?;
-            listener
-        };
-        let listener = open().map_err(|e| format!("listen on {}: {e}", path.display()))?;
-        Ok(Console { listener, path })
-    }
-
-    /// libcontainer has sent the descriptor before it reports success.
-    fn receive(self) -> Result<OwnedFd, String> {
-        let receive = || -> io::Result<OwnedFd> {
-            self.listener.set_nonblocking(true)?;
-            let (socket, _) = self.listener.accept()?;
-            let mut frames = FrameReader::default();
-            frames.fill(socket.as_fd())?;
-            frames.fds.pop().ok_or_else(|| io::Error::other("no file descriptor was received"))
-        };
-        let master = receive().map_err(|e| format!("receive the terminal: {e}"));
-        let _ = fs::remove_file(&self.path);
-        master
-    }
-}
-
 /// The shim's own descriptors beyond the three streams.
 fn open_descriptors() -> io::Result<Vec<RawFd>> {
     let entries = fs::read_dir("/proc/self/fd")?.flatten();
@@ -515,14 +506,6 @@ fn open_descriptors() -> io::Result<Vec<RawFd>> {
     // SAFETY: F_GETFD of any number is harmless.
     fds.retain(|fd| unsafe { nix::libc::fcntl(*fd, nix::libc::F_GETFD) } >= 0);
     Ok(fds)
-}
-
-/// Returns the container's UID and GID.
-fn user(bundle: &Path) -> Result<(u32, u32), String> {
-    let path = bundle.join("config.json");
-    let spec = Spec::load(&path).map_err(|e| format!("read {}: {e}", path.display()))?;
-    let user = spec.process().as_ref().map(|p| (p.user().uid(), p.user().gid()));
-    Ok(user.unwrap_or_default())
 }
 
 /// Whether the container's bounding set has `CAP_SYS_PTRACE`. Assumes so if the config is unreadable.

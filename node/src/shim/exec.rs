@@ -25,11 +25,15 @@ use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::{Mode, SFlag, fstat, major, minor, umask};
 use nix::sys::wait::waitpid;
-use nix::unistd::{ForkResult, Gid, Pid, Uid, chdir, dup2_stderr, dup2_stdin, dup2_stdout, fchown, fork, setsid};
+use nix::unistd::{ForkResult, Gid, Pid, Uid, chdir, dup2_stderr, dup2_stdin, dup2_stdout, fork, setsid};
 use serde::Deserialize;
 
 use super::executor::{self, SpawnError};
+use super::external_runtime::ExternalRuntime;
+use super::read_json;
+use super::streams::{self, Console, Streams};
 use crate::host::{capabilities, cgroup::Cgroups, pty};
+use crate::protocol::IdRange;
 
 /// A slower start means that the container's rootfs hangs.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,6 +58,9 @@ pub struct RunningContainer<'a> {
     pub cgroups: &'a Cgroups,
     pub cgroup: &'a str,
     pub oom_score_adj: i32,
+    /// Set if the pod has a user namespace.
+    pub id_range: Option<IdRange>,
+    pub external_runtime: Option<&'a ExternalRuntime>,
 }
 
 /// A process that was started in a container.
@@ -98,28 +105,28 @@ struct Plan<'a> {
     capabilities: u64,
 }
 
-/// Starts `process` (a file in the bundle, which is removed) with stdin, stdout and stderr, or a terminal of its own.
+/// Starts `process_file` (a file in the bundle) with stdin, stdout and stderr, or a terminal of its own.
 pub fn exec(
     container: &RunningContainer,
-    process: &str,
+    process_file: &str,
     streams: Option<[OwnedFd; 3]>,
 ) -> Result<StartedProcess, SpawnError> {
-    let file = container.bundle.join(process);
-    let request = read_json::<ProcessFile>(&file);
-    let _ = fs::remove_file(&file);
-    let request = request?;
+    let request: ProcessFile = read_json(&container.bundle.join(process_file))?;
+    let (uid, gid) = streams::owner(&request.process, container.id_range);
+    for fd in streams.iter().flatten() {
+        streams::chown_pipe(fd, uid, gid).map_err(SpawnError::from_errno("chown the streams"))?;
+    }
+    if let Some(runtime) = container.external_runtime {
+        let console = streams.is_none().then(|| Console::open(container.bundle)).transpose()?;
+        let pipes = streams.map(|[stdin, stdout, stderr]| Streams::Pipes { stdin: Some(stdin), stdout, stderr });
+        let pid = runtime.exec(process_file, pipes.unwrap_or(Streams::Terminal))?;
+        return Ok(StartedProcess { pid, terminal: console.map(Console::receive).transpose()? });
+    }
     let capabilities = capability_mask(&request);
     let process = request.process;
     let config: Config = read_json(&container.bundle.join("config.json"))?;
-    let (uid, gid) = (process.user().uid(), process.user().gid());
     let (streams, terminal) = match streams {
-        Some(streams) => {
-            streams
-                .iter()
-                .try_for_each(|fd| chown_pipe(fd, uid, gid))
-                .map_err(|e| SpawnError::new("chown the streams", e))?;
-            (streams, None)
-        }
+        Some(streams) => (streams, None),
         None => {
             let (master, slave) =
                 open_terminal(container.init, uid, gid).map_err(|e| SpawnError::new("open a terminal", e))?;
@@ -131,7 +138,7 @@ pub fn exec(
         argv: c_strings(process.args().as_deref().unwrap_or_default())?,
         env: c_strings(process.env().as_deref().unwrap_or_default())?,
         seccomp: config.linux.seccomp,
-        namespaces: namespaces(container.init).map_err(|e| SpawnError::new("find the container's namespaces", e))?,
+        namespaces: namespaces(container).map_err(|e| SpawnError::new("find the container's namespaces", e))?,
         streams,
         terminal: terminal.is_some(),
         capabilities,
@@ -142,21 +149,18 @@ pub fn exec(
     Ok(StartedProcess { pid, terminal })
 }
 
-fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T, SpawnError> {
-    let read = || -> io::Result<T> { Ok(serde_json::from_slice(&fs::read(path)?)?) };
-    read().map_err(|e| SpawnError::new(&format!("read {}", path.display()), e))
-}
-
 fn c_strings(list: &[String]) -> Result<Vec<CString>, SpawnError> {
     let text =
         |s: &String| CString::new(s.as_bytes()).map_err(|_| SpawnError::other("an argument contains NUL".to_owned()));
     list.iter().map(text).collect()
 }
 
-fn namespaces(init: Pid) -> io::Result<Vec<(OwnedFd, CloneFlags)>> {
+fn namespaces(container: &RunningContainer) -> io::Result<Vec<(OwnedFd, CloneFlags)>> {
     let mut out = Vec::with_capacity(NAMESPACES.len());
-    for (name, flag) in NAMESPACES {
-        match fs::File::open(format!("/proc/{init}/ns/{name}")) {
+    // Entering the user namespace drops the host's capabilities, which entering the others may need.
+    let user = container.id_range.map(|_| ("user", CloneFlags::CLONE_NEWUSER));
+    for (name, flag) in NAMESPACES.into_iter().chain(user) {
+        match fs::File::open(format!("/proc/{}/ns/{name}", container.init)) {
             Ok(file) => out.push((file.into(), flag)),
             // A kernel without cgroup namespaces has none to enter.
             Err(e) if e.kind() == io::ErrorKind::NotFound && name == "cgroup" => {}
@@ -171,16 +175,6 @@ fn capability_mask(request: &ProcessFile) -> u64 {
     let names = || bounding.into_iter().flatten().map(|c| format!("CAP_{c}")).collect();
     let names: Vec<String> = request.capabilities.clone().unwrap_or_else(names);
     capabilities::mask(&names)
-}
-
-/// Chowns a pipe to the container's user, since opening `/dev/stdout` reopens it with a permission check. Leaves other
-/// files, such as `/dev/null`, alone.
-pub fn chown_pipe(fd: &impl AsFd, uid: u32, gid: u32) -> nix::Result<()> {
-    let kind = SFlag::from_bits_truncate(fstat(fd)?.st_mode) & SFlag::S_IFMT;
-    if kind != SFlag::S_IFIFO {
-        return Ok(());
-    }
-    fchown(fd, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))
 }
 
 /// Opens a terminal in the container's devpts, without following symlinks. Returns the master and slave ends.

@@ -20,8 +20,8 @@ use crate::protocol::PROGRAM_NAME_ANNOTATION;
 
 const LAST_SIGNAL: i32 = 64;
 /// A shell's exit codes for a command that is not executable, and one that is not found.
-const EXIT_NOT_EXECUTABLE: i32 = 126;
-const EXIT_NOT_FOUND: i32 = 127;
+pub const EXIT_NOT_EXECUTABLE: i32 = 126;
+pub const EXIT_NOT_FOUND: i32 = 127;
 
 /// Why a process could not be started.
 #[derive(Clone, Debug, PartialEq, Eq)]

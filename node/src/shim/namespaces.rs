@@ -11,52 +11,80 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
 use nix::unistd::{ForkResult, Pid, fork, pivot_root};
 
-use crate::protocol::{NAMESPACES_DIR, SHM_DIR, SandboxSpec, private_namespaces};
-
-/// Default sysctls for a pod network namespace, as in other runtimes: any user may bind low ports and ping.
-const DEFAULT_SYSCTLS: [(&str, &str); 2] =
-    [("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"), ("/proc/sys/net/ipv4/ping_group_range", "0 2147483647")];
+use super::user_namespace;
+use crate::protocol::{IdRange, NAMESPACES_DIR, SHM_DIR, SandboxSpec, private_namespaces, user_namespace_path};
 
 /// Makes and pins everything the pod's containers share. `Some` is the process that holds a shared pid namespace.
 pub fn set_up(dir: &Path, spec: &SandboxSpec) -> io::Result<Option<Pid>> {
     fs::create_dir_all(dir.join(NAMESPACES_DIR))?;
-    let namespaces = private_namespaces(spec);
-    let host_namespaces: Vec<fs::File> =
-        namespaces.iter().map(|(name, _)| fs::File::open(proc_ns(name))).collect::<io::Result<_>>()?;
-    unshare(namespaces.iter().fold(CloneFlags::empty(), |flags, (_, flag)| flags | *flag))?;
-    let result = configure_and_pin(dir, spec, &namespaces);
-    // Always return to the shim's original namespaces.
-    for (file, (_, flag)) in host_namespaces.iter().zip(&namespaces) {
-        setns(file, *flag)?;
-    }
-    result?;
     if !spec.host_ipc {
-        make_shm(&dir.join(SHM_DIR))?;
+        make_shm(&dir.join(SHM_DIR), spec.id_range.map_or(0, |ids| ids.first))?;
     }
-    if spec.share_process_namespace && !spec.host_pid { spawn_pid_holder(dir).map(Some) } else { Ok(None) }
+    let pid_holder = match spec.id_range {
+        Some(ids) => set_up_in_user_namespace(dir, spec, ids)?,
+        None => set_up_with_host_users(dir, spec)?,
+    };
+    if let Some(pid) = pid_holder {
+        pin(dir, pid, "pid")?;
+    }
+    Ok(pid_holder)
 }
 
-fn configure_and_pin(dir: &Path, spec: &SandboxSpec, namespaces: &[(&'static str, CloneFlags)]) -> io::Result<()> {
+fn set_up_with_host_users(dir: &Path, spec: &SandboxSpec) -> io::Result<Option<Pid>> {
+    let pid_namespace = shares_pid_namespace(spec).then_some(("pid", CloneFlags::CLONE_NEWPID));
+    let mut host_namespaces = Vec::new();
+    for (name, flag) in private_namespaces(spec).into_iter().chain(pid_namespace) {
+        host_namespaces.push((fs::File::open(format!("/proc/self/ns/{name}"))?, flag));
+    }
+    let result = create(spec).and_then(|pid_holder| pin_private(dir, spec, Pid::this()).map(|()| pid_holder));
+    // Always return to the shim's original namespaces.
+    for (file, flag) in host_namespaces {
+        setns(file, flag)?;
+    }
+    result
+}
+
+/// The user namespace must own the others, or the pod's capabilities would not apply to them.
+fn set_up_in_user_namespace(dir: &Path, spec: &SandboxSpec, ids: IdRange) -> io::Result<Option<Pid>> {
+    pin(dir, user_namespace::create(ids)?.pid, "user")?;
+    let (child, pid_holder) =
+        user_namespace::run_as_root(&user_namespace_path(dir), || Ok(create(spec)?.map(Pid::as_raw)))?;
+    pin_private(dir, spec, child.pid)?;
+    Ok(pid_holder.map(Pid::from_raw))
+}
+
+/// Moves this process into new namespaces, and configures them. Returns the holder of a shared pid namespace.
+fn create(spec: &SandboxSpec) -> io::Result<Option<Pid>> {
+    unshare(private_namespaces(spec).into_iter().map(|(_, flag)| flag).collect())?;
     if !spec.host_network {
         loopback_up()?;
-        fs::write("/proc/sys/kernel/hostname", &spec.hostname)?;
-        // Best effort: a host that is itself a container may not map so many groups.
-        DEFAULT_SYSCTLS.iter().for_each(|(path, value)| drop(fs::write(path, value)));
+        rustix::system::sethostname(spec.hostname.as_bytes())?;
+        // As in other runtimes, any user may bind low ports and ping. Best effort: a host that is itself a container
+        // may not map so many groups.
+        let last_gid = if spec.id_range.is_some() { IdRange::SIZE - 1 } else { i32::MAX.unsigned_abs() };
+        let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
+        let _ = fs::write("/proc/sys/net/ipv4/ping_group_range", format!("0 {last_gid}"));
     }
     for (name, value) in &spec.sysctls {
         let path = Path::new("/proc/sys").join(sysctl_path(name)?);
         fs::write(&path, value).map_err(|e| io::Error::new(e.kind(), format!("sysctl {name}={value}: {e}")))?;
     }
-    for (name, _) in namespaces {
-        let pin = dir.join(NAMESPACES_DIR).join(name);
-        fs::File::create(&pin)?;
-        mount(Some(proc_ns(name).as_str()), &pin, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
-    }
-    Ok(())
+    shares_pid_namespace(spec).then(spawn_pid_holder).transpose()
 }
 
-fn proc_ns(name: &str) -> String {
-    format!("/proc/self/ns/{name}")
+fn shares_pid_namespace(spec: &SandboxSpec) -> bool {
+    spec.share_process_namespace && !spec.host_pid
+}
+
+fn pin_private(dir: &Path, spec: &SandboxSpec, process: Pid) -> io::Result<()> {
+    private_namespaces(spec).into_iter().try_for_each(|(name, _)| pin(dir, process, name))
+}
+
+/// Keeps a namespace of `process` alive with a bind mount in the pod's directory.
+fn pin(dir: &Path, process: Pid, name: &str) -> io::Result<()> {
+    let (source, target) = (format!("/proc/{process}/ns/{name}"), dir.join(NAMESPACES_DIR).join(name));
+    fs::File::create(&target)?;
+    Ok(mount(Some(source.as_str()), &target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
 }
 
 /// Converts a sysctl name (`net.ipv4.ip_forward` or `net/ipv4/conf/eth0.1/x`) to a path that cannot escape /proc/sys.
@@ -86,40 +114,36 @@ fn loopback_up() -> io::Result<()> {
 }
 
 /// Mounts the pod's shared `/dev/shm`: a 64 MiB tmpfs, as in other runtimes.
-fn make_shm(path: &Path) -> io::Result<()> {
+fn make_shm(path: &Path, owner: u32) -> io::Result<()> {
     fs::create_dir_all(path)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    Ok(mount(Some("shm"), path, Some("tmpfs"), flags, Some("mode=1777,size=67108864"))?)
+    let options = format!("mode=1777,size=67108864,uid={owner},gid={owner}");
+    Ok(mount(Some("shm"), path, Some("tmpfs"), flags, Some(options.as_str()))?)
 }
 
 /// Forks the first process of a shared pid namespace: it adopts and reaps orphans, and does nothing else.
-fn spawn_pid_holder(dir: &Path) -> io::Result<Pid> {
-    let host_pid_namespace = fs::File::open(proc_ns("pid"))?;
-    let jail = dir.join("jail");
-    fs::create_dir_all(&jail)?;
+fn spawn_pid_holder() -> io::Result<Pid> {
     unshare(CloneFlags::CLONE_NEWPID)?;
     // The child signals on this pipe once it is confined; no container may see it earlier.
     let (reader, writer) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
     // SAFETY: the shim has one thread, so the child may go on running any code.
     let child = match unsafe { fork() }? {
-        ForkResult::Child => run_pid_holder(&jail, writer),
+        ForkResult::Child => run_pid_holder(writer),
         ForkResult::Parent { child } => child,
     };
-    setns(&host_pid_namespace, CloneFlags::CLONE_NEWPID)?;
     drop(writer);
     let mut ready_byte = [0u8; 1];
     if nix::unistd::read(&reader, &mut ready_byte)? == 0 {
         return Err(io::Error::other("the holder of the shared pid namespace failed to confine itself"));
     }
-    let pin = dir.join(NAMESPACES_DIR).join("pid");
-    fs::File::create(&pin)?;
-    mount(Some(format!("/proc/{child}/ns/pid").as_str()), &pin, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
     Ok(child)
 }
 
 /// The body of the holder process. A container with CAP_SYS_PTRACE can inspect `/proc/1`, so it keeps no descriptors,
 /// capabilities or host root.
-fn run_pid_holder(jail: &Path, ready: std::os::fd::OwnedFd) -> ! {
+fn run_pid_holder(ready: std::os::fd::OwnedFd) -> ! {
+    // The mount point of its empty root. Any directory will do that the root of a user namespace can reach.
+    let jail = "/proc";
     let confine = || -> nix::Result<()> {
         unshare(CloneFlags::CLONE_NEWNS)?;
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;

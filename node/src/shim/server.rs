@@ -27,7 +27,10 @@ use super::{
 };
 use crate::{
     host::{cgroup::Cgroups, malloc_trim, pty},
-    protocol::{Create, FrameReader, NAMESPACES_DIR, OnHangup, Request, RunState, ShimContainer, ShimResponse, send},
+    protocol::{
+        Create, FrameReader, NAMESPACES_DIR, OnHangup, Request, RunState, SandboxSpec, ShimContainer, ShimResponse,
+        send,
+    },
 };
 
 /// The agent keeps one connection, and one for each running exec and attach.
@@ -72,6 +75,7 @@ struct ExecRequest {
 
 pub struct Server {
     dir: PathBuf,
+    sandbox: SandboxSpec,
     cgroups: Cgroups,
     errors: Tail,
     /// The outcome of the namespace setup: the holder of a shared PID namespace, if any, or the error.
@@ -98,13 +102,20 @@ enum PollSource {
 }
 
 impl Server {
-    pub fn new(dir: PathBuf, cgroups: Cgroups, errors: Tail, ready: Result<Option<Pid>, String>) -> io::Result<Server> {
+    pub fn new(
+        dir: PathBuf,
+        sandbox: SandboxSpec,
+        cgroups: Cgroups,
+        errors: Tail,
+        ready: Result<Option<Pid>, String>,
+    ) -> io::Result<Server> {
         let mut mask = SigSet::empty();
         mask.add(Signal::SIGCHLD);
         mask.thread_block()?;
         let sigchld = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
         Ok(Server {
             dir,
+            sandbox,
             cgroups,
             errors,
             ready,
@@ -299,7 +310,7 @@ impl Server {
         let name = spec.container.clone();
         let cgroup = spec.cgroup.clone();
         let frozen = self.freeze_tracers().map_err(SpawnError::other)?;
-        let created = Container::create(&Paths { pod: &self.dir }, spec);
+        let created = Container::create(&Paths { pod: &self.dir }, &self.sandbox, spec);
         for tracer in frozen {
             self.cgroups.thaw(&tracer);
         }
@@ -374,7 +385,11 @@ impl Server {
         let Some(container) = self.containers.get(name) else { return Ok(()) };
         let cgroup = container.spec.cgroup.clone();
         self.stop(name, &cgroup)?;
-        self.containers.remove(name);
+        if let Some(runtime) = self.containers.remove(name).and_then(|container| container.external_runtime)
+            && let Err(e) = runtime.delete()
+        {
+            tracing::error!(container = name, error = %e, "failed to delete container");
+        }
         self.clean_up(name, &cgroup);
         Ok(())
     }
@@ -422,6 +437,7 @@ impl Server {
             return Err(SpawnError::other(format!("container {} is not running", exec_request.container)));
         };
         let (cgroup, oom_score_adj) = (container.spec.cgroup.clone(), container.spec.oom_score_adj);
+        let external_runtime = container.external_runtime.clone();
         let streams = match exec_request.streams {
             None => None,
             Some(fds) => Some(
@@ -430,9 +446,18 @@ impl Server {
             ),
         };
         let bundle = Paths { pod: &dir }.bundle(&exec_request.container);
-        let running =
-            RunningContainer { init, bundle: &bundle, cgroups: &self.cgroups, cgroup: &cgroup, oom_score_adj };
-        let started = exec::exec(&running, &exec_request.process, streams)?;
+        let running = RunningContainer {
+            init,
+            bundle: &bundle,
+            cgroups: &self.cgroups,
+            cgroup: &cgroup,
+            oom_score_adj,
+            id_range: self.sandbox.id_range,
+            external_runtime: external_runtime.as_ref(),
+        };
+        let started = exec::exec(&running, &exec_request.process, streams);
+        let _ = std::fs::remove_file(bundle.join(&exec_request.process));
+        let started = started?;
         self.execs.insert(started.pid, Exec { connection: exec_request.connection, on_hangup: exec_request.on_hangup });
         Ok(started.terminal)
     }

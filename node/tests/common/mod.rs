@@ -52,6 +52,7 @@ pub fn config(dir: &Path, name: &str) -> RuntimeConfig {
         cgroups: Default::default(),
         registries: Registries::default(),
         shim_exe: Some(shim),
+        handlers: Default::default(),
         sysctls: sysctl::AllowedSysctls::parse(&["kernel.msg*".to_owned()]).unwrap(),
     }
 }

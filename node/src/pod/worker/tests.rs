@@ -395,6 +395,7 @@ fn context(
     tokio::spawn(recording);
     Arc::new(Context {
         eviction: crate::eviction::EvictionManager::idle(),
+        start_metrics: Arc::default(),
         volume_stats: Arc::default(),
         drivers: Arc::default(),
         credential_providers: Arc::default(),

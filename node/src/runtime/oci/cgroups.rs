@@ -12,8 +12,13 @@ use crate::{
 
 pub(super) fn resources(input: &OciInput) -> Value {
     let mut out = limits(&input.host_features.cgroups, &input.spec.resources);
-    if input.host_features.cgroups.supports("devices") {
-        out["devices"] = json!([{"allow": input.spec.security.privileged, "access": "rwm"}]);
+    let all_devices = json!({"allow": input.spec.security.privileged, "access": "rwm"});
+    if !input.uses_libcontainer() {
+        // Runtimes differ in whether their default devices include /dev/net/tun.
+        let tun = json!({"allow": true, "type": "c", "major": 10, "minor": 200, "access": "rwm"});
+        out["devices"] = json!([all_devices, tun]);
+    } else if input.host_features.cgroups.supports("devices") {
+        out["devices"] = json!([all_devices]);
     }
     out
 }

@@ -48,7 +48,7 @@ pub(super) fn mounts(input: &OciInput) -> Result<Value, String> {
         out.push(json!({"destination": destination, "type": "bind", "source": source,
             "options": ["rbind", "rprivate", "rw", "nodev"]}));
     }
-    let staged_mounts = staged_mounts(input.spec, input.devices);
+    let staged_mounts = staged_mounts(input);
     for (index, (mount, mount_path)) in pod_mounts(input.spec).into_iter().enumerate() {
         if hides_proc(&mount_path) && !input.spec.security.privileged {
             return Err(format!("mount path {} lies in /proc, which cannot be mounted over", mount_path.display()));
@@ -141,9 +141,15 @@ fn bind_options(input: &OciInput, mount: &Mount, mount_path: &Path) -> Vec<&'sta
     options
 }
 
+/// Returns the mounts that the shim's hook moves into place after libcontainer has created its device nodes. Other
+/// runtimes need no such step.
+pub(super) fn staged_mounts(input: &OciInput) -> Vec<(usize, PathBuf)> {
+    if input.uses_libcontainer() { mounts_over_devices(input.spec, input.devices) } else { Vec::new() }
+}
+
 /// Returns the indexes in [`pod_mounts`] and paths of mounts that cover device nodes or lie within such mounts,
-/// outermost first. The shim's hook moves them into place after libcontainer has created its nodes.
-pub(super) fn staged_mounts(spec: &ContainerSpec, devices: &[HostDevice]) -> Vec<(usize, PathBuf)> {
+/// outermost first.
+fn mounts_over_devices(spec: &ContainerSpec, devices: &[HostDevice]) -> Vec<(usize, PathBuf)> {
     let destinations = || pod_mounts(spec).into_iter().map(|(_, path)| path);
     let covering: Vec<PathBuf> =
         destinations().filter(|destination| covers_devices(destination, spec, devices)).collect();
@@ -215,7 +221,7 @@ mod tests {
                 mode: 0o666,
                 owner: (0, 0),
             };
-            let found = staged_mounts(&spec, &[tun]);
+            let found = mounts_over_devices(&spec, &[tun]);
             found
                 .into_iter()
                 .map(|(index, destination)| format!("{index} {}", destination.display()))

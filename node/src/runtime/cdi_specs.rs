@@ -9,7 +9,7 @@ use std::{
 
 use serde::Deserialize;
 
-use crate::runtime::Edits;
+use super::Edits;
 
 /// Spec directories; later ones take precedence.
 const DIRS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];

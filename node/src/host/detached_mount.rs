@@ -1,0 +1,55 @@
+//! Bind mounts whose attributes are set before they are attached, as ID-mapped mounts require.
+
+use std::{
+    io,
+    os::fd::{AsRawFd, BorrowedFd, OwnedFd},
+    path::Path,
+};
+
+use nix::{errno::Errno, libc};
+use rustix::{
+    fs::CWD,
+    mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree},
+};
+
+/// A recursive bind mount that has no mount point yet. Dropping it unmounts it.
+pub struct DetachedMount(OwnedFd);
+
+impl DetachedMount {
+    pub fn of(source: &Path) -> io::Result<DetachedMount> {
+        let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
+        Ok(DetachedMount(open_tree(CWD, source, flags)?))
+    }
+
+    /// Gives files the same owners inside `user_namespace` as they have on disk. Submounts are not affected.
+    pub fn map_ids(&self, user_namespace: BorrowedFd) -> io::Result<()> {
+        self.set_attribute(libc::MOUNT_ATTR_IDMAP, 0, Some(user_namespace)).map_err(|errno| match errno {
+            Errno::EINVAL => io::Error::other(
+                "its file system has no ID-mapped mounts, which hostUsers: false needs (tmpfs has them since Linux 6.3)",
+            ),
+            errno => errno.into(),
+        })
+    }
+
+    pub fn make_read_only(&self) -> io::Result<()> {
+        Ok(self.set_attribute(libc::MOUNT_ATTR_RDONLY, 0, None)?)
+    }
+
+    pub fn make_recursively_read_only(&self) -> io::Result<()> {
+        Ok(self.set_attribute(libc::MOUNT_ATTR_RDONLY, libc::AT_RECURSIVE, None)?)
+    }
+
+    pub fn attach(self, target: &Path) -> io::Result<()> {
+        Ok(move_mount(&self.0, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
+    }
+
+    fn set_attribute(&self, attr_set: u64, flags: libc::c_int, user_namespace: Option<BorrowedFd>) -> nix::Result<()> {
+        let userns_fd = user_namespace.map_or(0, |fd| fd.as_raw_fd() as u64);
+        let attr = libc::mount_attr { attr_set, attr_clr: 0, propagation: 0, userns_fd };
+        let (fd, flags) = (self.0.as_raw_fd(), flags | libc::AT_EMPTY_PATH);
+        // SAFETY: the kernel only reads the terminated path and `attr`, whose size is passed.
+        let result =
+            unsafe { libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, &attr, size_of_val(&attr)) };
+        Errno::result(result).map(drop)
+    }
+}

@@ -1,0 +1,105 @@
+//! The handlers that a RuntimeClass can name.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+};
+
+use api::validation::names;
+
+use super::nvidia;
+use crate::protocol::DEFAULT_PATH;
+
+/// Handlers of the built-in runtime. A pod without a RuntimeClass has the empty one, and containerd calls its default
+/// `runc`.
+const BUILT_IN: [&str; 4] = ["", "runc", "youki", nvidia::HANDLER];
+
+/// OCI runtimes that are looked up in the PATH. Other names are not: a RuntimeClass could then run any host program.
+const DETECTED: [&str; 1] = ["crun"];
+
+/// The node's runtime handlers.
+#[derive(Clone, Debug, Default)]
+pub struct Handlers {
+    /// The programs of `--runtime-handler`, by handler. They take precedence.
+    configured: BTreeMap<String, PathBuf>,
+}
+
+impl Handlers {
+    /// Parses the values of `--runtime-handler`, and checks that their programs exist.
+    pub fn parse(values: &[String]) -> Result<Handlers, String> {
+        let mut configured = BTreeMap::new();
+        for value in values {
+            let invalid = |problem: &str| format!("--runtime-handler {value:?}: {problem}");
+            let (name, program) = value.split_once('=').ok_or_else(|| invalid("expected NAME=PATH"))?;
+            let program = PathBuf::from(program);
+            if !names::dns1123_label(name).is_empty() {
+                return Err(invalid("the name must be a DNS label, of lower-case letters, digits and '-'"));
+            }
+            if !program.is_absolute() || !is_executable(&program) {
+                return Err(invalid("expected the absolute path of an executable file"));
+            }
+            if configured.insert(name.to_owned(), program).is_some() {
+                return Err(invalid("the name is given twice"));
+            }
+        }
+        Ok(Handlers { configured })
+    }
+
+    /// Returns the handler's OCI runtime program, or `None` for the built-in runtime.
+    pub fn program(&self, handler: &str) -> Result<Option<PathBuf>, String> {
+        let missing = |remedy: &str| format!("no runtime for {handler:?} is configured: {remedy}");
+        match self.configured.get(handler) {
+            Some(program) => Ok(Some(program.clone())),
+            None if BUILT_IN.contains(&handler) => Ok(None),
+            None if DETECTED.contains(&handler) => {
+                find(handler).map(Some).ok_or_else(|| missing("install it on the node"))
+            }
+            None => Err(missing(&format!("start the node with --runtime-handler {handler}=PATH"))),
+        }
+    }
+
+    /// Returns the handlers that pods can use now.
+    pub fn available(&self) -> BTreeSet<&str> {
+        let names = self.configured.keys().map(String::as_str).chain(BUILT_IN).chain(DETECTED);
+        names.filter(|name| self.program(name).is_ok()).collect()
+    }
+}
+
+fn find(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let dirs = std::env::split_paths(&path).chain(std::env::split_paths(DEFAULT_PATH));
+    dirs.map(|dir| dir.join(name)).find(|program| program.is_absolute() && is_executable(program))
+}
+
+fn is_executable(path: &Path) -> bool {
+    path.metadata().is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resolves_only_known_and_configured_handlers() {
+        let handlers = Handlers::parse(&["youki=/bin/true".to_owned()]).unwrap();
+        assert_eq!(handlers.program("youki"), Ok(Some("/bin/true".into())));
+        assert_eq!(handlers.program("runc"), Ok(None));
+        assert!(handlers.program("sh").unwrap_err().contains("--runtime-handler sh=PATH"));
+    }
+
+    #[test]
+    fn rejects_invalid_flags() {
+        for (values, expected) in [
+            ("crun", "expected NAME=PATH"),
+            ("=/bin/true", "DNS label"),
+            ("Crun=/bin/true", "DNS label"),
+            ("a=true", "absolute path"),
+            ("a=/etc/passwd", "executable file"),
+            ("a=/bin/true a=/bin/false", "given twice"),
+        ] {
+            let error = Handlers::parse(&values.split(' ').map(str::to_owned).collect::<Vec<_>>()).unwrap_err();
+            assert!(error.starts_with("--runtime-handler") && error.contains(expected), "{error}");
+        }
+    }
+}
