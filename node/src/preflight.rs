@@ -18,7 +18,7 @@ use netdata::{
     preflight::{self as network, KernelFeature},
 };
 
-pub use report::report;
+pub use report::{check_user_namespaces, report};
 
 use crate::{Error, registration::bootstrap, runtime};
 

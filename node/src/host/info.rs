@@ -16,9 +16,13 @@ pub fn read(path: &str) -> String {
 
 /// A value of `/proc/meminfo` in bytes.
 pub fn meminfo(name: &str) -> u64 {
-    let text = read("/proc/meminfo");
-    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    line.and_then(|l| l.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) * 1024
+    parse_meminfo(&read("/proc/meminfo"), name).unwrap_or(0)
+}
+
+/// Finds a value in the text of `/proc/meminfo`, and returns it in bytes.
+pub fn parse_meminfo(text: &str, name: &str) -> Option<u64> {
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    Some(value.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
 }
 
 /// Returns the number of CPUs available to this process.
@@ -56,6 +60,11 @@ pub fn usage() -> Usage {
     let [total, available, free, rss_bytes] = ["MemTotal", "MemAvailable", "MemFree", "AnonPages"].map(meminfo);
     let (working_set_bytes, usage_bytes) = (total.saturating_sub(available), total.saturating_sub(free));
     Usage { cpu: Duration::from_millis(busy * 10), working_set_bytes, usage_bytes, rss_bytes, ..Usage::default() }
+}
+
+/// Compares a version such as `6.1.0-37-amd64` with a major and minor number.
+pub fn is_version_at_least(version: &str, min: [u32; 2]) -> bool {
+    version.split(|c: char| !c.is_ascii_digit()).map_while(|part| part.parse::<u32>().ok()).ge(min)
 }
 
 #[cfg(test)]

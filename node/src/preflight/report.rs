@@ -30,8 +30,7 @@ pub fn report(data_dir: &Path) -> Vec<Requirement> {
     rows.push(must("data directory", check_filesystem_of(&paths.agent_dir())));
     rows.push(may("CA certificates", check_ca_certificates(&CaBundle::system())));
     rows.push(may("SELinux", check_selinux(selinux::mode())));
-    let id_mapping = check_id_mapped_tmpfs(&info::read("/proc/sys/kernel/osrelease"));
-    rows.push(may("user namespaces", IdPool::of_host().and(id_mapping)));
+    rows.push(may("user namespaces", check_user_namespaces()));
     // Other users cannot see the firewall, the AppArmor profiles, or who owns a socket or a link.
     if is_root() {
         rows.push(may("AppArmor", check_apparmor(apparmor::status())));
@@ -65,9 +64,14 @@ fn check_ca_certificates(roots: &CaBundle) -> Result<(), String> {
         .to_owned())
 }
 
+/// Checks that pods with `hostUsers: false` can run.
+pub fn check_user_namespaces() -> Result<(), String> {
+    IdPool::of_host().and(check_id_mapped_tmpfs(&info::read("/proc/sys/kernel/osrelease")))
+}
+
 /// Nearly every pod has a tmpfs volume: its ServiceAccount token.
 fn check_id_mapped_tmpfs(kernel_release: &str) -> Result<(), String> {
-    if kernel_release.split(['.', '-']).map_while(|part| part.parse::<u32>().ok()).ge([6, 3]) {
+    if info::is_version_at_least(kernel_release, [6, 3]) {
         return Ok(());
     }
     Err(format!("pods with hostUsers: false need the ID-mapped mounts of Linux 6.3, and this is {kernel_release}"))

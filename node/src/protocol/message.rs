@@ -69,6 +69,9 @@ pub struct Create {
     pub stdin_once: bool,
     /// Set on the container's processes; libcontainer would set it permanently on the shim.
     pub oom_score_adj: i32,
+    /// Whether the OCI config is for an external runtime. Agents of earlier releases write it only for libcontainer.
+    #[serde(default)]
+    pub for_external_runtime: bool,
 }
 
 /// What happens to an exec'd process when its client disconnects.

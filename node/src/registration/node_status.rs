@@ -28,6 +28,7 @@ use crate::{
         csi,
         devices::{Devices, ResourceCounts},
     },
+    preflight,
     registration::labels,
     runtime::Runtime,
     server,
@@ -318,9 +319,11 @@ fn add_devices(devices: &ResourceCounts, status: &mut NodeStatus) {
     }
 }
 
-fn runtime_handler(name: &str) -> NodeRuntimeHandler {
-    let features = NodeRuntimeHandlerFeatures { recursive_read_only_mounts: Some(true), user_namespaces: Some(true) };
-    NodeRuntimeHandler { name: Some(name.to_owned()), features: Some(features) }
+fn runtime_handlers(runtime: &Runtime) -> Vec<NodeRuntimeHandler> {
+    let user_namespaces = Some(preflight::check_user_namespaces().is_ok());
+    let features = NodeRuntimeHandlerFeatures { recursive_read_only_mounts: Some(true), user_namespaces };
+    let handler = |name: &str| NodeRuntimeHandler { name: Some(name.to_owned()), features: Some(features.clone()) };
+    runtime.handlers().available().into_iter().map(handler).collect()
 }
 
 /// The images that a node has, the largest first.
@@ -379,7 +382,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
         let reported = pressure.borrow_and_update().clone();
         let mut current = status(&properties, &ready, &reported, before, Timestamp::now());
         add_devices(&devices.resource_counts(), &mut current);
-        current.runtime_handlers = Some(runtime.handlers().available().into_iter().map(runtime_handler).collect());
+        current.runtime_handlers = Some(runtime_handlers(&runtime));
         let task_runtime = runtime.clone();
         let listed = tokio::task::spawn_blocking(move || task_runtime.images().list().map(images).ok()).await;
         current.images = listed.ok().flatten();

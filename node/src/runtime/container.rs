@@ -85,6 +85,7 @@ impl Runtime {
             stdin: spec.stdin,
             stdin_once: spec.stdin_once,
             oom_score_adj: spec.oom_score_adj.unwrap_or(0),
+            for_external_runtime: sandbox.external_runtime.is_some(),
         };
         let result = async {
             let (runtime, spec, id) = (self.clone(), spec.clone(), id.clone());
@@ -176,9 +177,6 @@ impl Runtime {
             format!("(pod: \"{}_{}({})\", container: {})", sandbox.name, sandbox.namespace, sandbox.uid, spec.name);
         let user = user::resolve(&root, &image.config.user, &spec.user)
             .map_err(|error| invalid(error.message(&container_description)))?;
-        if sandbox.user_namespace {
-            oci::user_namespace::check(spec, &user).map_err(invalid)?;
-        }
         let cwd = oci::working_dir(spec, &image.config);
         // Create a missing working directory, as other runtimes do. Start reports any failure.
         let _ = rootfs::make_dirs(&root, &cwd, sandbox.id_range);
@@ -206,6 +204,9 @@ impl Runtime {
             edits,
             ..spec.clone()
         };
+        if sandbox.user_namespace {
+            oci::user_namespace::check(spec, &user).map_err(invalid)?;
+        }
         mount_points::make_working_dir(&spec.mounts, &cwd);
         let host_hostname = sandbox.host_network.then(|| host::info::read("/proc/sys/kernel/hostname"));
         let mut config = oci::config(&oci::OciInput {

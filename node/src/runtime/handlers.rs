@@ -4,12 +4,14 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
 };
 
 use api::validation::names;
 
 use super::nvidia;
-use crate::protocol::DEFAULT_PATH;
+use crate::{host::info::is_version_at_least, protocol::DEFAULT_PATH};
 
 /// Handlers of the built-in runtime. A pod without a RuntimeClass has the empty one, and containerd calls its default
 /// `runc`.
@@ -17,6 +19,11 @@ const BUILT_IN: [&str; 4] = ["", "runc", "youki", nvidia::HANDLER];
 
 /// OCI runtimes that are looked up in the PATH. Other names are not: a RuntimeClass could then run any host program.
 const DETECTED: [&str; 1] = ["crun"];
+
+/// Earlier versions ignore the mount options `rro` and `rnodev`, which would leave volumes writable.
+const MIN_VERSIONS: [(&str, [u32; 2]); 2] = [("crun", [1, 4]), ("runc", [1, 1])];
+/// `--version` takes milliseconds.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The node's runtime handlers.
 #[derive(Clone, Debug, Default)]
@@ -66,6 +73,27 @@ impl Handlers {
     }
 }
 
+/// Fails for an OCI runtime that is known to be too old.
+pub async fn check_version(program: &Path) -> Result<(), String> {
+    let output =
+        tokio::process::Command::new(program).arg("--version").stdin(Stdio::null()).kill_on_drop(true).output();
+    let output = tokio::time::timeout(VERSION_TIMEOUT, output).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    let output = output.map_err(|error| format!("cannot run {} --version: {error}", program.display()))?;
+    check_version_text(&String::from_utf8_lossy(&output.stdout))
+}
+
+fn check_version_text(text: &str) -> Result<(), String> {
+    let Some((name, version)) = text.lines().next().and_then(|line| line.split_once(" version ")) else {
+        return Ok(());
+    };
+    match MIN_VERSIONS.iter().find(|(known, min)| *known == name && !is_version_at_least(version, *min)) {
+        Some((_, [major, minor])) => {
+            Err(format!("{name} {version} is too old: install {major}.{minor} or later on the node"))
+        }
+        None => Ok(()),
+    }
+}
+
 fn find(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let dirs = std::env::split_paths(&path).chain(std::env::split_paths(DEFAULT_PATH));
@@ -79,6 +107,19 @@ fn is_executable(path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refuses_runtimes_without_recursive_mount_options() {
+        for (text, is_accepted) in [
+            ("crun version 0.17\ncommit: 0e9229ae", false),
+            ("crun version 1.14.1\n", true),
+            ("runc version 1.0.0~rc93+ds1", false),
+            ("runc version 1.1.5+ds1", true),
+            ("youki version 0.5.0", true),
+        ] {
+            assert_eq!(check_version_text(text).is_ok(), is_accepted, "{text}");
+        }
+    }
 
     #[test]
     fn resolves_only_known_and_configured_handlers() {

@@ -98,7 +98,7 @@ impl Runtime {
 
     /// Sets the CPU weights of the QoS classes' cgroups from the sandbox files of all pods.
     pub(super) fn update_qos_weights(&self) -> io::Result<()> {
-        self.inner.cgroups.set_qos_weights(|| self.read_all_specs())
+        self.inner.cgroups.set_qos_weights(|| self.read_all_specs().unwrap_or_default())
     }
 
     pub(super) fn container_cgroup(&self, sandbox: &SandboxSpec, id: &ContainerId) -> String {

@@ -71,7 +71,7 @@ pub fn mount_id_mapped_overlay(
     user_namespace: &Path,
     ids: IdRange,
 ) -> io::Result<()> {
-    // An overlay cannot be ID-mapped, but its layers can. They need a mount point only while the overlay is mounted.
+    // An overlay cannot be ID-mapped, but its layers can. They need a mount point only during the mount call.
     let mut parents = layers.first().into_iter().flat_map(|layer| layer.ancestors());
     let store = parents.find(|dir| layers.iter().all(|layer| layer.starts_with(dir)));
     let store = store.ok_or_else(|| io::Error::other("the image has no layers"))?;

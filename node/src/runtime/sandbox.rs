@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::{
     Error, IdPool, Runtime,
     container::write_json,
+    handlers,
     shim_client::{self, ShimConnection, check_response, connection_error},
     sysctl,
     types::{RuntimeChange, RuntimeEvent, Sandbox, SandboxState},
@@ -72,17 +73,23 @@ impl Runtime {
     }
 
     fn free_id_range(&self, pod_uid: &str) -> Result<IdRange, String> {
-        let used: Vec<IdRange> = self.read_all_specs().iter().filter_map(|spec| spec.id_range).collect();
+        let specs = self.read_all_specs().map_err(|e| format!("cannot read the ID ranges of other pods: {e}"))?;
+        let used: Vec<IdRange> = specs.iter().filter_map(|spec| spec.id_range).collect();
         IdPool::of_host()?.allocate(pod_uid, &used)
     }
 
     async fn bring_up(&self, dir: &Path, spec: &SandboxSpec) -> Result<Sandbox, Error> {
         let spec = self.write_spec(dir, spec)?;
+        let subject = format!("pod {}/{}", spec.namespace, spec.name);
+        if let Some(program) = &spec.external_runtime {
+            handlers::check_version(program)
+                .await
+                .map_err(|message| Error::Invalid { subject: subject.clone(), message })?;
+        }
         fs::create_dir_all(&spec.log_dir).map_err(Error::io("create directory", &spec.log_dir))?;
         self.create_pod_cgroup(&spec)?;
         let listener = shim_client::listen(dir).map_err(Error::io("listen in", dir))?;
         self.spawn_shim(dir, listener.into()).map_err(Error::io("start the shim of", dir))?;
-        let subject = format!("pod {}/{}", spec.namespace, spec.name);
         let mut connection = ShimConnection::connect(dir).map_err(Error::io("connect to the shim in", dir))?;
         let (response, _) =
             connection.call(&Request::Ready, &[]).await.map_err(|e| self.shim_died(e, dir, &subject))?;
@@ -194,9 +201,17 @@ impl Runtime {
         serde_json::from_slice(&bytes).ok().filter(|s: &SandboxSpec| s.uid == uid)
     }
 
-    pub(super) fn read_all_specs(&self) -> Vec<SandboxSpec> {
-        let entries = fs::read_dir(self.inner.config.run_dir.join("pods")).into_iter().flatten().flatten();
-        entries.filter_map(|entry| self.read_spec(entry.file_name().to_str()?)).collect()
+    /// Returns the specs of all sandboxes, except those that are being created or removed.
+    pub(super) fn read_all_specs(&self) -> io::Result<Vec<SandboxSpec>> {
+        let mut specs = Vec::new();
+        for entry in fs::read_dir(self.inner.config.run_dir.join("pods"))? {
+            match fs::read(entry?.path().join(SANDBOX_FILE)) {
+                Ok(bytes) => specs.extend(serde_json::from_slice::<SandboxSpec>(&bytes).ok()),
+                Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
+                Err(e) => return Err(e),
+            }
+        }
+        Ok(specs)
     }
 
     /// Kills what is left of the pod, stops its shim, unpins its namespaces, removes mounts, cgroups and

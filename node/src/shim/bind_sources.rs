@@ -1,6 +1,6 @@
 //! Makes a container's bundle and volumes reachable for the root of its user namespace.
 //!
-//! An OCI runtime resolves these paths after it has become that user, to whom the node's directories are closed, and
+//! An OCI runtime resolves these paths after it has become that user, who cannot search the node's directories, and
 //! libcontainer cannot make ID-mapped mounts. The shim therefore creates the container from a temporary mount
 //! namespace, in which it has mounted every source inside the bundle. The host sees none of these mounts.
 
@@ -75,12 +75,13 @@ fn expose_bundle(pod_dir: &Path, bundle: &Path, ids: IdRange) -> io::Result<()> 
         chown(dir, None, Some(ids.first))?;
         fs::set_permissions(dir, fs::Permissions::from_mode(0o710))?;
     }
-    // Directories above the pod's keep their modes. A tmpfs that holds only the pod's covers the outermost closed one.
+    // The directories above keep their modes. The outermost one that other users cannot search is covered with a tmpfs
+    // that holds only the pod's directory.
     let pod_dir = pod_dir.canonicalize()?;
-    let is_closed = |dir: &&Path| dir.metadata().is_ok_and(|meta| meta.permissions().mode() & 0o001 == 0);
-    let Some(closed) = pod_dir.ancestors().skip(1).filter(is_closed).last() else { return Ok(()) };
+    let is_private = |dir: &&Path| dir.metadata().is_ok_and(|meta| meta.permissions().mode() & 0o001 == 0);
+    let Some(private_dir) = pod_dir.ancestors().skip(1).filter(is_private).last() else { return Ok(()) };
     let pod_mount = DetachedMount::of(&pod_dir)?;
-    mount(Some("tmpfs"), closed, Some("tmpfs"), MsFlags::empty(), Some("mode=755"))?;
+    mount(Some("tmpfs"), private_dir, Some("tmpfs"), MsFlags::empty(), Some("mode=755"))?;
     fs::create_dir_all(&pod_dir)?;
     pod_mount.attach(&pod_dir)
 }

@@ -20,7 +20,7 @@ use nix::unistd::Pid;
 
 use super::bind_sources;
 use super::executor::{InitExecutor, SpawnError};
-use super::external_runtime::ExternalRuntime;
+use super::external_runtime::{self, ExternalRuntime};
 use super::log::{LineBuffer, LogFile, Stream};
 use super::streams::{self, CONSOLE_SOCKET, Console, Streams};
 use crate::{
@@ -157,6 +157,7 @@ impl Container {
             None => self.open_pipes(uid, gid).map_err(|e| SpawnError::new("make pipes", e))?,
         };
         let pid = match &self.external_runtime {
+            Some(_) if !self.spec.for_external_runtime => return Err(external_runtime::old_agent_error()),
             Some(runtime) => runtime.create(streams)?,
             None => self.create_with_libcontainer(paths, streams, fds_to_close)?,
         };

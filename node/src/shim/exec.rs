@@ -29,7 +29,7 @@ use nix::unistd::{ForkResult, Gid, Pid, Uid, chdir, dup2_stderr, dup2_stdin, dup
 use serde::Deserialize;
 
 use super::executor::{self, SpawnError};
-use super::external_runtime::ExternalRuntime;
+use super::external_runtime::{self, ExternalRuntime};
 use super::read_json;
 use super::streams::{self, Console, Streams};
 use crate::host::{capabilities, cgroup::Cgroups, pty};
@@ -41,7 +41,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_REPORT_BYTES: usize = 16 * 1024;
 /// The descriptor to which the children move the report pipe before closing all higher ones.
 const REPORT_FD: RawFd = 3;
-/// The namespaces to enter, in order. The mount namespace comes last, since it hides the host's files.
+/// The namespaces that every exec enters, in order. The mount namespace hides the host's files.
 const NAMESPACES: [(&str, CloneFlags); 6] = [
     ("pid", CloneFlags::CLONE_NEWPID),
     ("ipc", CloneFlags::CLONE_NEWIPC),
@@ -117,10 +117,18 @@ pub fn exec(
         streams::chown_pipe(fd, uid, gid).map_err(SpawnError::from_errno("chown the streams"))?;
     }
     if let Some(runtime) = container.external_runtime {
+        // The runtime would grant the capabilities that an earlier agent adds for its own shims.
+        if request.capabilities.is_some() {
+            return Err(external_runtime::old_agent_error());
+        }
         let console = streams.is_none().then(|| Console::open(container.bundle)).transpose()?;
         let pipes = streams.map(|[stdin, stdout, stderr]| Streams::Pipes { stdin: Some(stdin), stdout, stderr });
         let pid = runtime.exec(process_file, pipes.unwrap_or(Streams::Terminal))?;
-        return Ok(StartedProcess { pid, terminal: console.map(Console::receive).transpose()? });
+        let terminal = console.map(Console::receive).transpose();
+        if terminal.is_err() {
+            let _ = kill(pid, Signal::SIGKILL);
+        }
+        return Ok(StartedProcess { pid, terminal: terminal? });
     }
     let capabilities = capability_mask(&request);
     let process = request.process;

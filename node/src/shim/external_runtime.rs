@@ -21,8 +21,8 @@ use super::executor::{self, EXIT_NOT_EXECUTABLE, EXIT_NOT_FOUND, SpawnError};
 use super::streams::{CONSOLE_SOCKET, Streams};
 use crate::protocol::{Create, DEFAULT_PATH, PROGRAM_NAME_ANNOTATION};
 
-/// Shorter than the agent's timeout for a request to the shim.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
+/// A failed `create` and its `delete` together take less than the agent's timeout for a request to the shim.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(12);
 /// A command takes a few milliseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -55,7 +55,11 @@ impl ExternalRuntime {
     pub fn create(&self, streams: Streams) -> Result<Pid, SpawnError> {
         let mut command = self.command(&["create", "--bundle"]);
         command.arg(&self.bundle);
-        self.spawn_process(command, streams).map_err(|error| self.hide_expanded_program(error))
+        self.spawn_process(command, streams).map_err(|error| {
+            // A runtime that timed out has not cleaned up.
+            let _ = self.delete();
+            self.hide_expanded_program(error)
+        })
     }
 
     pub fn start(&self) -> Result<(), SpawnError> {
@@ -129,6 +133,11 @@ impl ExternalRuntime {
             None => error,
         }
     }
+}
+
+/// The error for a request from an agent that was rolled back to a release without runtime handlers.
+pub fn old_agent_error() -> SpawnError {
+    SpawnError::other("this release of the agent does not support the pod's runtime handler; delete the pod".to_owned())
 }
 
 /// crun refuses a hybrid host whose cgroup v2 hierarchy has a controller. The node sets no limits there, so this

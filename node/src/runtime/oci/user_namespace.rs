@@ -11,7 +11,7 @@ use crate::{
 
 /// Fails for a container that cannot run in a user namespace.
 pub fn check(spec: &ContainerSpec, user: &User) -> Result<(), String> {
-    let groups = user.additional_gids.iter().map(|gid| ("fsGroup or supplemental group", *gid));
+    let groups = user.additional_gids.iter().chain(&spec.edits.gids).map(|gid| ("fsGroup or supplemental group", *gid));
     let mut ids = [("runAsUser", user.uid), ("runAsGroup", user.gid)].into_iter().chain(groups);
     if let Some((field, id)) = ids.find(|(_, id)| *id >= IdRange::SIZE) {
         return Err(format!(
