@@ -48,6 +48,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         cluster_cidr: "10.244.0.0/16".parse()?,
         service_cidr: "10.96.0.0/16".parse()?,
         cluster_dns: [10, 96, 0, 10].into(),
+        dns_redirect: netdata::dns::RedirectMode::Stateless,
         network_mode: netdata::podnet::cni::NetworkMode::Bridge,
     };
     let mut ruleset = Ruleset::default();

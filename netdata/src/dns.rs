@@ -11,10 +11,33 @@ pub mod redirect;
 pub mod resolve;
 mod server;
 
+use std::net::IpAddr;
+
+pub use redirect::RedirectMode;
+pub use server::{Server, SharedIndex};
+
+use crate::{
+    error::{Error, Result},
+    nft,
+};
+
 /// The port that clients query.
 const PORT: u16 = 53;
 
 /// The port that the server listens on; see [`redirect`].
 pub const LISTEN_PORT: u16 = 10053;
 
-pub use server::{Server, SharedIndex};
+/// Applies the redirection to the table of this name, in the best mode that the kernel allows.
+pub(crate) async fn apply_redirect(table_name: &str, cluster_dns: IpAddr) -> Result<RedirectMode> {
+    let apply =
+        |mode| async move { nft::apply_text(&redirect::rules(table_name, cluster_dns, mode)).await.map(|()| mode) };
+    match apply(RedirectMode::Stateless).await {
+        Err(error @ Error::Nft { .. }) => {
+            tracing::debug!(%error, "failed to apply stateless NAT for cluster DNS");
+            let mode = apply(RedirectMode::Dnat).await?;
+            tracing::warn!("the kernel rejects stateless NAT; firewalls see cluster DNS queries at port {LISTEN_PORT}");
+            Ok(mode)
+        }
+        result => result,
+    }
+}

@@ -52,7 +52,14 @@ impl FamilyState {
         let cluster_cidr = cluster_cidr.parse().expect("a range");
         let service_cidr = service_cidr.parse().expect("a range");
         let (names, cluster_dns) = (Names::new("0000000a"), [10, 96, 0, 10].into());
-        let base = BaseChains { names, cluster_cidr, service_cidr, cluster_dns, network_mode: NetworkMode::Bridge };
+        let base = BaseChains {
+            names,
+            cluster_cidr,
+            service_cidr,
+            cluster_dns,
+            dns_redirect: crate::dns::RedirectMode::Stateless,
+            network_mode: NetworkMode::Bridge,
+        };
         let proxy_config = ProxyConfig { node_name: "a".to_owned(), cluster_cidr, service_cidr, cluster_dns };
         FamilyState { proxy_config, base, ruleset: None, policies: String::new() }
     }

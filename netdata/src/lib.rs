@@ -157,7 +157,7 @@ impl Config {
     }
 
     /// Returns the Service proxy configuration for each IP family.
-    fn family_configs(&self) -> Vec<FamilyConfig> {
+    fn family_configs(&self, dns_redirect: dns::RedirectMode) -> Vec<FamilyConfig> {
         let family_config = |(cluster_cidr, service_cidr)| FamilyConfig {
             proxy: ProxyConfig {
                 node_name: self.node_name.clone(),
@@ -170,6 +170,7 @@ impl Config {
                 cluster_cidr,
                 service_cidr,
                 cluster_dns: self.cluster_dns,
+                dns_redirect,
                 network_mode: self.network_mode(),
             },
         };
@@ -232,18 +233,19 @@ impl Netdata {
         };
         let dns = dns::Server::start(config.cluster_dns, zone, Arc::clone(&index), config.resolv_conf.clone()).await?;
         // The Service table has these rules too, but it is replaced only once the caches have synced.
-        nft::apply_text(&dns::redirect::rules(&config.names.table, config.cluster_dns)).await?;
+        let dns_redirect = dns::apply_redirect(&config.names.table, config.cluster_dns).await?;
 
         let addresses = Arc::new(Addresses { records: IpamStore::open(&config.run_dir)?, allocator: Mutex::new(None) });
         let restored = if cni.is_none() { restore(&config, &links, &addresses).await? } else { None };
         let (network_sender, network) = watch::channel(restored);
         let mut loops = JoinSet::new();
-        loops.spawn(conntrack::delete_stale_in_background(dns::redirect::flows(config.cluster_dns)).boxed());
+        let dns_flows = dns::redirect::flows(config.cluster_dns, dns_redirect);
+        loops.spawn(conntrack::delete_stale_in_background(dns_flows).boxed());
         let health = NetworkHealth::default();
         let settings = sync::ProxySettings {
             node_name: config.node_name.clone(),
             names: config.names.clone(),
-            configs: config.family_configs(),
+            configs: config.family_configs(dns_redirect),
             migration_marker: config.migration_marker(),
             index,
             network: network.clone(),

@@ -19,6 +19,7 @@ use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkVeth, LinkVxlan};
 
 pub use self::host::{HostFirewall, host_firewalls, port_conflicts};
 use crate::{
+    dns::RedirectMode,
     error::{Error, Result},
     names::{self, Names},
     nft,
@@ -114,6 +115,8 @@ impl ProbeObjects {
             cluster_cidr: range(cluster, family.node_prefix_len() - 8),
             service_cidr,
             cluster_dns: service_cidr.nth(10).unwrap_or(services),
+            // The fallback, which is all that a node requires.
+            dns_redirect: RedirectMode::Dnat,
             network_mode: NetworkMode::Bridge,
         };
         // A minimal podCIDR suffices to test the rule types.

@@ -477,7 +477,7 @@ impl ServiceProxy {
             TableState::Unknown => {
                 self.replace().await?;
                 if let Some(config) = self.settings.configs.first() {
-                    state.flows.extend(dns::redirect::flows(config.base.cluster_dns));
+                    state.flows.extend(dns::redirect::flows(config.base.cluster_dns, config.base.dns_redirect));
                 }
             }
             TableState::Known if changes.is_empty() => {}
@@ -656,6 +656,7 @@ mod tests {
                     cluster_cidr,
                     service_cidr: cidr("10.96.0.0/16"),
                     cluster_dns,
+                    dns_redirect: dns::RedirectMode::Stateless,
                     network_mode: crate::podnet::cni::NetworkMode::Bridge,
                 },
             }],

@@ -33,6 +33,7 @@ pub struct BaseChains {
     pub service_cidr: Cidr,
     /// May belong to either family.
     pub cluster_dns: IpAddr,
+    pub dns_redirect: dns::RedirectMode,
     pub network_mode: NetworkMode,
 }
 
@@ -62,7 +63,8 @@ pub fn replace(base: &BaseChains, legacy: LegacyTable, ruleset: &Ruleset) -> imp
         (LegacyTable::Absent, _) | (_, Family::V6) => String::new(),
     };
     let serves_dns = Family::of(base.cluster_dns) == table.family;
-    let dns_rules = if serves_dns { dns::redirect::rules(table.name, base.cluster_dns) } else { String::new() };
+    let dns_rules =
+        if serves_dns { dns::redirect::rules(table.name, base.cluster_dns, base.dns_redirect) } else { String::new() };
     let begin = format!("{delete_legacy}{}{}{dns_rules}", delete(table), declare(base));
     iter::once(begin).chain(ruleset.full().map(move |batch| text::encode(table, &batch)))
 }
@@ -76,7 +78,7 @@ fn delete(table: Table<'_>) -> String {
 /// Kernel-side names: the chain `unanswered` rejects a connection, and `nobody` counts and rejects one to an address
 /// and port that no Service has. The counter `not_led` counts packets to a Service address that were not DNATed.
 fn declare(base: &BaseChains) -> String {
-    let BaseChains { names, cluster_cidr, service_cidr, cluster_dns, network_mode } = base;
+    let BaseChains { names, cluster_cidr, service_cidr, cluster_dns, network_mode, .. } = base;
     let (table, bridge) = (base.table(), &names.bridge);
     let (ip, address, vxlan) = (keyword(table.family), address_type(table.family), names.vxlan(table.family));
     let (loopback, multicast, icmp) = match table.family {

@@ -279,6 +279,7 @@ table bridge filter {
             cluster_cidr: cluster_cidr.parse().unwrap(),
             service_cidr: service_cidr.parse().unwrap(),
             cluster_dns: "10.96.0.10".parse().unwrap(),
+            dns_redirect: crate::dns::RedirectMode::Stateless,
             network_mode: crate::podnet::cni::NetworkMode::Bridge,
         }
     }

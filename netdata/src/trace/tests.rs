@@ -33,6 +33,7 @@ impl Fixture {
             cluster_cidr: cidr("10.244.0.0/16"),
             service_cidr: cidr("10.96.0.0/16"),
             cluster_dns: ip("10.96.0.10"),
+            dns_redirect: crate::dns::RedirectMode::Stateless,
             network_mode: crate::podnet::cni::NetworkMode::Bridge,
         };
         let nodes = [("192.168.1.2", "b"), ("192.168.9.3", "c")];

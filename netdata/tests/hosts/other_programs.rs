@@ -3,6 +3,7 @@
 use std::net::TcpListener;
 
 use netdata::{
+    dns::{RedirectMode, redirect},
     preflight::{self, HostFirewall},
     trace::Target,
 };
@@ -49,13 +50,21 @@ fn add_set_of_newer_nft(netns: &Netns) {
 }
 
 fn wait_for_cluster_dns(netns: &Netns) {
+    wait_for_dns_at(netns, DNS);
+}
+
+fn wait_for_dns_at(netns: &Netns, address: &str) {
     for transport in ["+notcp", "+tcp"] {
-        let query = format!("@{DNS} {transport} +time=2 +tries=1 +short dns-version.cluster.local TXT");
-        eventually("cluster DNS responds", || match netns.exec("dig", &query).text {
-            text if text.contains("1.1.0") => Ok(()),
-            text => Err(text),
-        });
+        wait_for_dns_response(netns, &format!("@{address} {transport}"));
     }
+}
+
+fn wait_for_dns_response(netns: &Netns, dig_args: &str) {
+    let query = format!("{dig_args} +time=2 +tries=1 +short dns-version.cluster.local TXT");
+    eventually("cluster DNS responds", || match netns.exec("dig", &query).text {
+        text if text.contains("1.1.0") => Ok(()),
+        text => Err(text),
+    });
 }
 
 #[test]
@@ -106,6 +115,66 @@ fn cluster_dns_runs_beside_a_name_server_on_all_addresses() {
 
     host.netns.ip(&format!("addr del {DNS}/32 dev lo"));
     wait_for_cluster_dns(&pod.netns);
+}
+
+#[test]
+fn firewall_sees_cluster_dns_at_port_53() {
+    for (families, address) in [(&[Family::V4][..], DNS), (&[Family::V6], "fd00:10:96::a")] {
+        let lan = Lan::of(families);
+        let (pod, host) = (Netns::new("pod-a"), &lan.a.host.netns);
+        lan.a.attach_all(&pod, "pod-a");
+        host.serve("host-dns", 53);
+        for command in [
+            "add table inet other",
+            "add chain inet other input { type filter hook input priority 10 ; }",
+            "add rule inet other input th sport 53 ct state established accept",
+            "add rule inet other input meta l4proto { tcp, udp } th dport != 53 drop",
+            "add chain inet other output { type filter hook output priority 10 ; }",
+            "add rule inet other output th sport 53 ct state established accept",
+            "add rule inet other output meta l4proto { tcp, udp } th dport != 53 drop",
+            // Like a container that publishes port 53 on all addresses.
+            "add chain inet other published { type nat hook prerouting priority -100 ; }",
+            "add rule inet other published meta l4proto { tcp, udp } th dport 53 redirect to :5353",
+        ] {
+            nft(host, command);
+        }
+        wait_for_dns_at(&pod, address);
+        wait_for_dns_at(host, address);
+    }
+}
+
+#[test]
+fn cluster_dns_answers_query_without_checksum() {
+    let lan = Lan::new();
+    let pod = lan.a.pod("pod-a");
+    wait_for_cluster_dns(&pod.netns);
+    let query = || {
+        let client = UdpSocket::bind("0.0.0.0:4000").unwrap();
+        client.set_read_timeout(Some(support::TEST_TIMEOUT)).unwrap();
+        let message = b"\0\x07\0\0\0\x01\0\0\0\0\0\0\x07cluster\x05local\0\0\x06\0\x01";
+        // The ports, the length and the checksum.
+        let header = [4000, 53, 8 + message.len() as u16, 0].map(u16::to_be_bytes).concat();
+        let raw = Socket::new(Domain::IPV4, Type::RAW, Some(socket2::Protocol::UDP)).unwrap();
+        raw.send_to(&[&header[..], message].concat(), &socket_addr(&format!("{DNS}:0")).into()).unwrap();
+        client.recv_from(&mut [0; 512]).unwrap().1
+    };
+    assert_eq!(pod.netns.spawn_inside(query).join().unwrap().port(), 53);
+}
+
+#[test]
+fn dns_client_keeps_its_port_when_dnat_is_replaced() {
+    let mut lan = Lan::new();
+    let pod = lan.a.pod("pod-a");
+    wait_for_cluster_dns(&pod.netns);
+    let script = redirect::rules(&lan.a.names.table, DNS.parse().unwrap(), RedirectMode::Dnat);
+    lan.a.host.block_on(async move { netdata::nft::apply_text(&script).await }).unwrap();
+    wait_for_cluster_dns(&pod.netns);
+
+    let from_fixed_port = format!("@{DNS} -b {}#4000", pod.ip);
+    wait_for_dns_response(&pod.netns, &from_fixed_port);
+    lan.a.stop_agent();
+    lan.a.start(&lan.api);
+    wait_for_dns_response(&pod.netns, &from_fixed_port);
 }
 
 #[test]

@@ -113,6 +113,7 @@ fn json_updates_match_full_text_table() {
             cluster_cidr: cluster_cidr.parse().unwrap(),
             service_cidr: services,
             cluster_dns: services.nth(10).unwrap(),
+            dns_redirect: netdata::dns::RedirectMode::Stateless,
             network_mode: netdata::podnet::cni::NetworkMode::Bridge,
         };
         assert_matches_full_table(family, &base);
