@@ -85,3 +85,4 @@ lint-scripts: tools
 	.ci/lint-scripts
 
 include e2e/suites.mk
+include e2e/cni/suite.mk
