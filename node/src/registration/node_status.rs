@@ -247,14 +247,19 @@ fn is_overwritten(observed: &NodeStatus, desired: &NodeStatus) -> bool {
         || desired.images.is_some() && images(observed) != images(desired)
 }
 
+/// The kubelet always sets this, so clients assume that a Node has annotations. Flannel panics if it has none.
+const ATTACH_DETACH_ANNOTATION: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
+
 /// Creates the Node, or syncs an existing one's labels with the flags. Taints are set only on creation; afterwards they
 /// belong to the administrator.
 pub async fn register(client: &Client, properties: &NodeProperties, status: &NodeStatus) -> Result<(), client::Error> {
+    let annotations = BTreeMap::from([(ATTACH_DETACH_ANNOTATION.to_owned(), "true".to_owned())]);
+    let previous_uid = properties.previous_uid.clone().map(|uid| (PREVIOUS_UID_ANNOTATION.to_owned(), uid));
     let node = Node {
         metadata: ObjectMeta {
             name: Some(properties.name.clone()),
             labels: Some(properties.labels.clone()),
-            annotations: properties.previous_uid.clone().map(|uid| [(PREVIOUS_UID_ANNOTATION.to_owned(), uid)].into()),
+            annotations: Some(annotations.clone().into_iter().chain(previous_uid).collect()),
             ..ObjectMeta::default()
         },
         spec: Some(NodeSpec {
@@ -271,7 +276,7 @@ pub async fn register(client: &Client, properties: &NodeProperties, status: &Nod
             for stale in properties.flags.stale_labels() {
                 labels[stale] = serde_json::Value::Null;
             }
-            let patch = Patch::Merge(serde_json::json!({"metadata": {"labels": labels}}));
+            let patch = Patch::Merge(serde_json::json!({"metadata": {"labels": labels, "annotations": annotations}}));
             client.patch::<Node>("", &properties.name, &patch).await.map(drop)
         }
         Err(error) => Err(error),
