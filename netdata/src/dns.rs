@@ -33,9 +33,8 @@ pub(crate) async fn apply_redirect(table_name: &str, cluster_dns: IpAddr) -> Res
         |mode| async move { nft::apply_text(&redirect::rules(table_name, cluster_dns, mode)).await.map(|()| mode) };
     match apply(RedirectMode::Stateless).await {
         Err(error @ Error::Nft { .. }) => {
-            tracing::debug!(%error, "failed to apply stateless NAT for cluster DNS");
             let mode = apply(RedirectMode::Dnat).await?;
-            tracing::warn!("the kernel rejects stateless NAT; firewalls see cluster DNS queries at port {LISTEN_PORT}");
+            tracing::warn!(%error, "stateless NAT failed; firewalls see cluster DNS queries at port {LISTEN_PORT}");
             Ok(mode)
         }
         result => result,

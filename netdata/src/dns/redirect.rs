@@ -39,7 +39,7 @@ const QUERY_PRIORITY: i32 = 1000;
 /// Before `raw` (-300) and conntrack (-200).
 const RESPONSE_PRIORITY: i32 = -350;
 
-/// Returns the commands that add the redirection to the table of this name, in place of that of any mode. They leave
+/// Returns the commands that add the redirection to the table of this name, replacing an existing one. They leave
 /// its other contents alone.
 pub fn rules(table_name: &str, cluster_dns: IpAddr, mode: RedirectMode) -> String {
     let table = Table { family: Family::of(cluster_dns), name: table_name };
