@@ -517,13 +517,15 @@ impl Components {
             Arc::new(stats_loop),
             VolumeStatsLoop::run,
         ));
-        let images = (self.runtime.clone(), Arc::clone(pods), self.config.images.gc);
+        let images = (self.runtime.clone(), Arc::clone(pods), self.config.images.gc, Arc::clone(context));
         tasks.spawn(supervise(
             client,
             "loop/images",
             image_gc::WATCHDOG_TIMEOUT,
             images,
-            |(runtime, pods, policy), heartbeat| image_gc::run(runtime, pods, policy, heartbeat),
+            |(runtime, pods, policy, context), heartbeat| async move {
+                image_gc::run(runtime, pods, policy, &context.eviction, heartbeat).await;
+            },
         ));
         let workers = (Arc::clone(context), Arc::clone(pods), node);
         tasks.spawn(supervise(

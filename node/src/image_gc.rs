@@ -11,6 +11,7 @@ use client::{Cache, Heartbeat};
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
+    eviction::EvictionManager,
     host::disk::Disk,
     image::{GcScope, Image, ImageError, ImageStore},
     runtime::Runtime,
@@ -25,7 +26,7 @@ pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(1800);
 /// When images are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Disk usage above which images are collected.
+    /// Disk usage above which images are collected. At 100 they never are, not even under disk pressure.
     pub high_threshold_percent: u8,
     /// Disk usage at which collection stops.
     pub low_threshold_percent: u8,
@@ -36,6 +37,16 @@ pub struct Policy {
 impl Default for Policy {
     fn default() -> Policy {
         Policy { high_threshold_percent: 85, low_threshold_percent: 80, min_age: Duration::from_secs(120) }
+    }
+}
+
+impl Policy {
+    /// As in the kubelet, all unused images are removed before a pod is evicted.
+    fn under_disk_pressure(self) -> Policy {
+        match self.high_threshold_percent {
+            100 => self,
+            _ => Policy { high_threshold_percent: 0, low_threshold_percent: 0, ..self },
+        }
     }
 }
 
@@ -64,13 +75,24 @@ pub fn required_image_ids(images: &ImageStore, data_dir: &Path) -> std::io::Resu
 }
 
 /// Checks disk usage periodically until dropped. Always removes unreferenced content at startup.
-pub async fn run(runtime: Runtime, pods: Arc<Cache<Pod>>, policy: Policy, heartbeat: Arc<Heartbeat>) {
+pub async fn run(
+    runtime: Runtime,
+    pods: Arc<Cache<Pod>>,
+    policy: Policy,
+    eviction: &EvictionManager,
+    heartbeat: Arc<Heartbeat>,
+) {
     heartbeat.while_waiting(pods.synced()).await;
     let mut first = true;
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        ticks.tick().await;
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = eviction.image_gc_requested() => {}
+        }
+        let is_disk_low = eviction.is_disk_low();
+        let policy = if is_disk_low { policy.under_disk_pressure() } else { policy };
         heartbeat.beat();
         let (runtime, pods) = (runtime.clone(), Arc::clone(&pods));
         let is_startup = std::mem::take(&mut first);
@@ -87,6 +109,9 @@ pub async fn run(runtime: Runtime, pods: Arc<Cache<Pod>>, policy: Policy, heartb
         if let Ok(Err(error)) = tokio::task::spawn_blocking(work).await {
             // The next tick tries again.
             tracing::warn!(%error, "failed to garbage collect images");
+        }
+        if is_disk_low {
+            eviction.finish_image_gc(tokio::time::Instant::now().into_std());
         }
     }
 }
@@ -134,6 +159,12 @@ fn free_space(runtime: &Runtime, pods: &Cache<Pod>, policy: Policy) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn disk_pressure_does_not_turn_collection_on() {
+        let off = Policy { high_threshold_percent: 100, ..Policy::default() };
+        assert_eq!(off.under_disk_pressure(), off);
+    }
 
     #[test]
     fn removes_oldest_unused_image_first() {

@@ -23,6 +23,7 @@ mod kubectl;
 mod local_tools;
 mod network;
 mod node_credentials;
+mod node_flags;
 mod node_recovery;
 mod offline_network;
 mod python;

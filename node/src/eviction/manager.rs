@@ -6,7 +6,7 @@ use std::{
 };
 
 use client::{events::EventNote, lock, object};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::{
     ActivePod, Condition, Config, Eviction, PodUsage, Pressure, Stats,
@@ -23,6 +23,9 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long eviction waits for the teardown of any other pod. Its cgroup is removed before its tmpfs volumes, so for a
 /// moment it holds memory that no pod is seen to use.
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long eviction for disk space or inodes waits for unused images to be removed, which needs the list of pods from
+/// an API server.
+const IMAGE_GC_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct EvictionManager {
     config: Config,
@@ -30,6 +33,7 @@ pub struct EvictionManager {
     stats: Box<dyn Stats>,
     state: Mutex<State>,
     pressure: watch::Sender<Pressure>,
+    image_gc_request: Notify,
 }
 
 #[derive(Default)]
@@ -39,6 +43,8 @@ struct State {
     ceiling: Option<Result<(), String>>,
     /// The UID of the last victim, and until when its teardown is awaited.
     last_victim: Option<(String, Instant)>,
+    /// Until when the removal of unused images is awaited. Set for as long as a disk threshold is met.
+    image_gc_deadline: Option<Instant>,
 }
 
 /// What the pod manager does after a check.
@@ -55,7 +61,14 @@ pub struct Plan {
 
 impl EvictionManager {
     pub fn new(config: Config, node_name: String, stats: Box<dyn Stats>) -> EvictionManager {
-        EvictionManager { config, node_name, stats, state: Mutex::default(), pressure: watch::Sender::default() }
+        EvictionManager {
+            config,
+            node_name,
+            stats,
+            state: Mutex::default(),
+            pressure: watch::Sender::default(),
+            image_gc_request: Notify::new(),
+        }
     }
 
     pub fn node_name(&self) -> &str {
@@ -65,6 +78,23 @@ impl EvictionManager {
     /// Watches the pressure conditions.
     pub fn pressure(&self) -> watch::Receiver<Pressure> {
         self.pressure.subscribe()
+    }
+
+    /// Whether a threshold for disk space or inodes was met at the last check.
+    pub fn is_disk_low(&self) -> bool {
+        lock(&self.state).image_gc_deadline.is_some()
+    }
+
+    /// Waits until the disk becomes low.
+    pub async fn image_gc_requested(&self) {
+        self.image_gc_request.notified().await;
+    }
+
+    /// Reports that no more images can be removed, so that pods are evicted if the disk is still low.
+    pub fn finish_image_gc(&self, now: Instant) {
+        if let Some(deadline) = &mut lock(&self.state).image_gc_deadline {
+            *deadline = now.min(*deadline);
+        }
     }
 
     /// Checks the thresholds. The caller fills in the disk usage of `pods`; their memory and PID usage is read here,
@@ -87,7 +117,13 @@ impl EvictionManager {
         }
         let Assessment { pressure, due, is_disk_low, is_near_threshold } = assessment;
         let mut plan = Plan { measure_disk_usage: is_disk_low, events: self.publish(pressure), ..Plan::default() };
-        let mut due = due.iter().filter(|_| may_evict);
+        if is_disk_low && state.image_gc_deadline.is_none() {
+            self.image_gc_request.notify_one();
+        }
+        state.image_gc_deadline = is_disk_low.then(|| state.image_gc_deadline.unwrap_or(now + IMAGE_GC_TIMEOUT));
+        let awaits_image_gc = state.image_gc_deadline.is_some_and(|deadline| now < deadline);
+        let mut due =
+            due.iter().filter(|met| may_evict && !(awaits_image_gc && Condition::of(met.signal) == Condition::Disk));
         if let Some((met, victim)) = due.find_map(|met| Some((met, victim::select(met, &pods)?))) {
             let (uid, eviction) = (object::uid(&*victim.pod).to_owned(), victim::eviction(&self.config, met, victim));
             tracing::warn!(pod = %client::Key::of(&*victim.pod), cause = eviction.message.trim_end(), "evicting pod");
@@ -97,7 +133,8 @@ impl EvictionManager {
             state.last_victim = Some((uid.clone(), now + grace_period + CLEANUP_TIMEOUT));
             plan.evict = Some((uid, eviction));
         }
-        let is_waiting = state.last_victim.is_some() || is_disk_low && pods.iter().any(|pod| pod.is_measuring);
+        let is_waiting =
+            state.last_victim.is_some() || awaits_image_gc || is_disk_low && pods.iter().any(|pod| pod.is_measuring);
         plan.next_check = if is_near_threshold || is_waiting { MIN_CHECK_INTERVAL } else { IDLE_CHECK_INTERVAL };
         plan
     }
@@ -150,6 +187,8 @@ mod tests {
     struct FakeHost {
         /// The available memory in successive observations. The last value stays.
         available_mib: Vec<u64>,
+        /// Of 1000. If it is set, memory is not observed.
+        free_inodes: Option<u64>,
         /// How many attempts to set the ceiling fail, and how many were made.
         ceiling_faults: u32,
         ceiling_attempts: u32,
@@ -157,6 +196,14 @@ mod tests {
 
     impl Stats for FakeStats {
         fn observe(&self) -> Vec<Observation> {
+            if let Some(available) = lock(&self.0).free_inodes {
+                return vec![Observation {
+                    signal: Signal::NodeFsInodesFree,
+                    scope: Scope::Node,
+                    available,
+                    capacity: 1000,
+                }];
+            }
             let values = &mut lock(&self.0).available_mib;
             let mib = if values.len() > 1 { Some(values.remove(0)) } else { values.first().copied() };
             let (signal, scope, capacity) = (Signal::MemoryAvailable, Scope::Pods, 1000 * MIB);
@@ -231,6 +278,31 @@ mod tests {
         let pods = vec![pod("bystander", 0, 0, 0), ActivePod { stopped_at: Some(start), ..pod("done", 0, 0, 0) }];
         assert_eq!(manager.check(pods.clone(), start).evict, None);
         assert!(manager.check(pods, start + TEARDOWN_TIMEOUT).evict.is_some());
+    }
+
+    #[test]
+    fn disk_eviction_waits_for_image_gc() {
+        let ((manager, stats), start) = (manager(FakeHost::default()), Instant::now());
+        // (seconds elapsed, whether image GC has just finished, free inodes, whether a pod is evicted)
+        for (second, has_finished, free_inodes, evicts) in [
+            (0, false, 10, false),
+            (1, true, 500, false),
+            (10, false, 10, false),
+            (11, true, 10, true),
+            (12, false, 500, false),
+            // Image GC hangs.
+            (20, false, 10, false),
+            (49, false, 10, false),
+            (50, false, 10, true),
+        ] {
+            let now = start + Duration::from_secs(second);
+            lock(&stats.0).free_inodes = Some(free_inodes);
+            if has_finished {
+                manager.finish_image_gc(now);
+            }
+            let plan = manager.check(vec![pod("p", 0, 0, 100)], now);
+            assert_eq!((plan.evict.is_some(), manager.is_disk_low()), (evicts, free_inodes == 10), "at {second} s");
+        }
     }
 
     #[test]
