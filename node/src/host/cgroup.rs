@@ -22,8 +22,6 @@ pub use usage::Usage;
 
 use super::hugepages;
 
-/// The controllers that enforce pods' requests and limits, and the limits on all pods together.
-const REQUIRED_CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 /// Killed processes leave their group within this, or are stuck in the kernel.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -113,13 +111,14 @@ impl Cgroups {
 
     /// Whether limits of this kind can be set at all on this machine.
     pub fn supports(&self, controller: &str) -> bool {
-        self.hierarchy_of(controller)
-            .is_some_and(|h| !h.is_v2() || lists(&h.mount.join("cgroup.controllers"), controller))
+        self.is_enabled(controller, "/")
     }
 
-    /// Returns which of the controllers `cpu`, `memory` and `pids` this machine lacks.
-    pub fn missing_controllers(&self) -> Vec<&'static str> {
-        REQUIRED_CONTROLLERS.into_iter().filter(|controller| !self.supports(controller)).collect()
+    /// Whether the existing cgroup `path` has a controller. On cgroup v2 the kernel may have refused to enable one that
+    /// the machine supports.
+    pub fn is_enabled(&self, controller: &str, path: &str) -> bool {
+        self.hierarchy_of(controller)
+            .is_some_and(|h| !h.is_v2() || lists(&h.dir(path).join("cgroup.controllers"), controller))
     }
 
     /// Returns the directory with a controller's files for the cgroup `path`, if the machine has that controller.
@@ -328,15 +327,5 @@ mod tests {
         }
         assert!(!actual.is_unified());
         assert!(Cgroups::parse("41 31 0:38 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate").is_unified());
-    }
-
-    #[test]
-    fn lists_missing_controllers() {
-        let none: [&str; 0] = [];
-        assert_eq!(fake::Tree::v2("cpuset cpu io memory pids").cgroups.missing_controllers(), none);
-        assert_eq!(fake::Tree::v2("cpuset cpu io pids").cgroups.missing_controllers(), ["memory"]);
-        assert_eq!(fake::Tree::v2("cpuset").cgroups.missing_controllers(), ["cpu", "memory", "pids"]);
-        assert_eq!(fake::Tree::v1(&["cpu", "cpuacct", "pids"]).cgroups.missing_controllers(), ["memory"]);
-        assert_eq!(Cgroups::parse("").missing_controllers(), ["cpu", "memory", "pids"]);
     }
 }

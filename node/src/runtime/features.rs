@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use super::device_filter::{self, DeviceGuard};
-use crate::host::{capabilities, cgroup::Cgroups};
+use crate::host::{capabilities, cgroup::Cgroups, info};
 
 /// Entries of `/dev` that are private to each container.
 const PRIVATE_DEV_ENTRIES: [&str; 6] = ["pts", "ptmx", "shm", "mqueue", "fd", "console"];
@@ -41,9 +41,7 @@ pub struct HostFeatures {
 
 /// Returns 75% of the kernel's PID limit, leaving room for an administrator to log in.
 fn max_pids() -> Option<i64> {
-    let read = |file: &str| fs::read_to_string(Path::new("/proc/sys/kernel").join(file)).ok()?.trim().parse().ok();
-    let bounds: [Option<i64>; 2] = ["pid_max", "threads-max"].map(read);
-    bounds.into_iter().flatten().min().map(|max| max / 4 * 3)
+    i64::try_from(info::max_tasks()? / 4 * 3).ok()
 }
 
 impl HostFeatures {
@@ -59,13 +57,6 @@ impl HostFeatures {
             bounding_set,
             max_pids: max_pids(),
         };
-        let missing = features.cgroups.missing_controllers();
-        if !missing.is_empty() {
-            tracing::warn!(
-                controllers = missing.join(","),
-                "cgroup controllers are missing: containers with such limits do not start"
-            );
-        }
         if !features.has_seccomp {
             tracing::warn!("the kernel has no seccomp: containers run without a system-call filter");
         }

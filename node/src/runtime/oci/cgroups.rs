@@ -11,7 +11,7 @@ use crate::{
 };
 
 pub(super) fn resources(input: &OciInput) -> Value {
-    let mut out = limits(&input.host_features.cgroups, &input.spec.resources);
+    let mut out = limits(&input.host_features.cgroups, input.cgroup, &input.spec.resources);
     let all_devices = json!({"allow": input.spec.security.privileged, "access": "rwm"});
     if !input.uses_libcontainer() {
         // Runtimes differ in whether their default devices include /dev/net/tun.
@@ -23,9 +23,10 @@ pub(super) fn resources(input: &OciInput) -> Value {
     out
 }
 
-fn limits(cgroups: &Cgroups, limits: &Resources) -> Value {
+/// Omits the limits of controllers that `cgroup` lacks, since they would keep the container from starting.
+fn limits(cgroups: &Cgroups, cgroup: &str, limits: &Resources) -> Value {
     let mut out = json!({});
-    if let Some(limit) = limits.memory_limit.filter(|_| cgroups.supports("memory")) {
+    if let Some(limit) = limits.memory_limit.filter(|_| cgroups.is_enabled("memory", cgroup)) {
         out["memory"]["limit"] = json!(limit);
         // The limit on memory and swap together.
         if cgroups.has_v1_swap_limit() {
@@ -33,18 +34,18 @@ fn limits(cgroups: &Cgroups, limits: &Resources) -> Value {
         }
     }
     // On v2 the agent writes the weight, as in a resize: OCI runtimes differ in how they convert shares.
-    if let Some(shares) = limits.cpu_shares.filter(|_| !cgroups.is_unified() && cgroups.supports("cpu")) {
+    if let Some(shares) = limits.cpu_shares.filter(|_| !cgroups.is_unified() && cgroups.is_enabled("cpu", cgroup)) {
         out["cpu"]["shares"] = json!(shares);
     }
-    if let Some(quota) = limits.cpu_quota.filter(|_| cgroups.supports("cpu")) {
+    if let Some(quota) = limits.cpu_quota.filter(|_| cgroups.is_enabled("cpu", cgroup)) {
         out["cpu"]["quota"] = json!(quota);
         out["cpu"]["period"] = json!(limits.cpu_period.unwrap_or(100_000));
     }
-    if let Some(limit) = limits.pids_limit.filter(|_| cgroups.supports("pids")) {
+    if let Some(limit) = limits.pids_limit.filter(|_| cgroups.is_enabled("pids", cgroup)) {
         out["pids"]["limit"] = json!(limit);
     }
     let hugepages = cgroups.huge_page_limits(&limits.hugepages);
-    if !hugepages.is_empty() {
+    if !hugepages.is_empty() && cgroups.is_enabled("hugetlb", cgroup) {
         let limit = |(size, bytes): (u64, u64)| json!({"pageSize": page_size_name(size), "limit": bytes});
         out["hugepageLimits"] = hugepages.into_iter().map(limit).collect();
     }
@@ -92,12 +93,22 @@ mod tests {
             ..Resources::default()
         };
         let v1 = Tree::v1(&["cpu", "memory"]);
-        assert_eq!(limits(&v1.cgroups, &resources), json!({"cpu": {"shares": 512}, "memory": {"limit": 4096}}));
+        assert_eq!(limits(&v1.cgroups, "/c", &resources), json!({"cpu": {"shares": 512}, "memory": {"limit": 4096}}));
         v1.write("memory/memory.memsw.limit_in_bytes", "-1");
-        assert_eq!(limits(&v1.cgroups, &resources)["memory"], json!({"limit": 4096, "swap": 4096}));
+        assert_eq!(limits(&v1.cgroups, "/c", &resources)["memory"], json!({"limit": 4096, "swap": 4096}));
 
         let hugepages = json!([{"pageSize": "2MB", "limit": 2_097_152}, {"pageSize": "1GB", "limit": 0}]);
         let expected = json!({"memory": {"limit": 4096}, "hugepageLimits": hugepages});
-        assert_eq!(limits(&Tree::v2("cpu memory hugetlb").cgroups, &resources), expected);
+        let v2 = Tree::v2("cpu memory hugetlb");
+        v2.write("c/cgroup.controllers", "cpu memory hugetlb");
+        assert_eq!(limits(&v2.cgroups, "/c", &resources), expected);
+    }
+
+    #[test]
+    fn omits_limits_of_refused_controllers() {
+        let resources = Resources { cpu_quota: Some(50_000), memory_limit: Some(4096), ..Resources::default() };
+        let v2 = Tree::v2("cpu memory hugetlb");
+        v2.write("c/cgroup.controllers", "memory");
+        assert_eq!(limits(&v2.cgroups, "/c", &resources), json!({"memory": {"limit": 4096}}));
     }
 }

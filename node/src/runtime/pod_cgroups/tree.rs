@@ -150,7 +150,7 @@ impl CgroupTree {
         Ok(())
     }
 
-    /// Applies the v2 settings that the OCI config does not carry.
+    /// Creates a v2 cgroup, whose controllers decide the limits in the OCI config, and applies the other settings.
     pub fn prepare_container(&self, cgroup: &str, limits: &Resources) -> io::Result<()> {
         if !self.cgroups.is_unified() {
             return Ok(());
@@ -161,6 +161,7 @@ impl CgroupTree {
             }
             (SwapBehavior::LimitedSwap, None) | (SwapBehavior::NoSwap, _) => 0,
         };
+        self.cgroups.unified_dir(cgroup)?;
         self.cgroups.apply_limits(cgroup, &weight(limits.cpu_shares))?;
         self.cgroups.configure_v2_container(cgroup, swap_bytes)
     }
