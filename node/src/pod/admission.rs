@@ -8,6 +8,7 @@ use k8s_openapi::{
     api::core::v1::{Node, Pod, PodSpec},
     apimachinery::pkg::api::resource::Quantity,
 };
+use netdata::podnet::host_ports;
 use shared::resources::{self, Resources};
 
 use super::spec::{needs_selinux_label, requires_apparmor};
@@ -125,10 +126,7 @@ impl NodeCapacity {
 }
 
 fn ports(spec: &PodSpec) -> impl Iterator<Item = HostPort> {
-    spec.containers
-        .iter()
-        .flat_map(|container| container.ports.iter().flatten())
-        .filter_map(HostPort::from_container_port)
+    host_ports::ports(spec).filter_map(HostPort::from_container_port)
 }
 
 /// Returns the spec of a non-terminal pod; terminal pods need no resources.
@@ -226,6 +224,17 @@ mod tests {
         capacity.add_pod(&pod(json!({}), "Running"));
         let pods = "Pod was rejected: Node didn't have enough resource: pods, requested: 1, used: 3, capacity: 3";
         assert_eq!(capacity.rejection(&pod(json!({}), "Pending")), Some(("OutOfpods", pods.to_owned())));
+    }
+
+    #[test]
+    fn only_sidecars_among_init_containers_hold_host_ports() {
+        for (policy, expected) in [(Some("Always"), Some("NodePorts")), (None, None)] {
+            let init = json!({"name": "i", "restartPolicy": policy, "ports": [{"containerPort": 1, "hostPort": 80}]});
+            let pod = serde_json::from_value(json!({"spec": {"containers": [], "initContainers": [init]}})).unwrap();
+            let mut capacity = NodeCapacity::new(&BTreeMap::new());
+            capacity.add_pod(&pod);
+            assert_eq!(capacity.rejection(&pod).map(|(reason, _)| reason), expected);
+        }
     }
 
     #[test]
