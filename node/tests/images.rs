@@ -14,6 +14,7 @@ use common::{DEADLINE, busybox_layer, config, digest, docker_archive};
 use node::image::*;
 use node::runtime::*;
 use serde_json::json;
+use tokio::net::TcpSocket;
 
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -24,6 +25,9 @@ struct Registry {
     scheme: &'static str,
     host: String,
     http: reqwest::Client,
+    /// The registry that this one mirrors. A pull falls back to it, so it must not be a real one.
+    upstream: TcpSocket,
+    unreachable_mirror: TcpSocket,
 }
 
 impl Drop for Registry {
@@ -61,7 +65,8 @@ impl Registry {
         let mut tls = tls_verify::Verifier::insecure().into_config().with_no_client_auth();
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let http = reqwest::Client::builder().tls_backend_preconfigured(tls).build().unwrap();
-        let registry = Registry { child, dir, scheme, host, http };
+        let registry =
+            Registry { child, dir, scheme, host, http, upstream: closed_port(), unreachable_mirror: closed_port() };
         let deadline = Instant::now() + DEADLINE;
         while registry.http.get(registry.url("")).send().await.is_err() {
             assert!(Instant::now() < deadline, "the registry did not start");
@@ -74,13 +79,16 @@ impl Registry {
         format!("{}://{}/v2/{path}", self.scheme, self.host)
     }
 
-    /// Returns a configuration with two mirrors of docker.io: an unreachable one, then this registry.
+    /// Returns the name of an image in the registry that this one mirrors.
+    fn mirrored(&self, repository: &str) -> String {
+        format!("{}/{repository}", self.upstream.local_addr().unwrap())
+    }
+
+    /// Returns a configuration with two mirrors: an unreachable one, then this registry.
     fn registries(&self) -> Registries {
-        Registries::parse(&format!(
-            "mirrors: {{docker.io: {{endpoint: ['http://127.0.0.1:1', 'http://{}']}}}}",
-            self.host
-        ))
-        .unwrap()
+        let [upstream, unreachable] = [&self.upstream, &self.unreachable_mirror].map(|it| it.local_addr().unwrap());
+        let endpoints = format!("['http://{unreachable}', 'http://{}']", self.host);
+        Registries::parse(&format!("mirrors: {{'{upstream}': {{endpoint: {endpoints}}}}}")).unwrap()
     }
 
     async fn push_blob(&self, repository: &str, bytes: &[u8]) -> String {
@@ -126,6 +134,13 @@ impl Registry {
         let hex = name.strip_prefix("sha256:").unwrap();
         self.dir.path().join("store/docker/registry/v2/blobs/sha256").join(&hex[..2]).join(hex).join("data")
     }
+}
+
+/// Returns a socket that refuses connections.
+fn closed_port() -> TcpSocket {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    socket
 }
 
 fn gzip(uncompressed: &[u8]) -> Vec<u8> {
@@ -182,22 +197,23 @@ async fn pulls_image_through_mirror_and_runs_it() {
     let name = format!("test-pull-{}", std::process::id());
     let runtime =
         Runtime::open(RuntimeConfig { registries: registry.registries(), ..config(dir.path(), &name) }).unwrap();
+    let web = registry.mirrored("library/web");
     // Concurrent pulls are shared.
     let pulls = (0..10).map(|_| {
-        let images = runtime.images().clone();
-        tokio::spawn(async move { images.pull("web", None, PullPolicy::IfNotPresent).await })
+        let (images, web) = (runtime.images().clone(), web.clone());
+        tokio::spawn(async move { images.pull(&web, None, PullPolicy::IfNotPresent).await })
     });
     let mut images = BTreeSet::new();
     for pull in pulls.collect::<Vec<_>>() {
         images.insert(pull.await.unwrap().unwrap().id);
     }
     assert_eq!(images.len(), 1);
-    let image = runtime.images().get("docker.io/library/web:latest").unwrap();
+    let image = runtime.images().get(&format!("{web}:latest")).unwrap();
     assert_eq!((image.digest.as_str(), image.layers.len()), (index.as_str(), 2));
-    assert_eq!(image.repo_digest(), format!("docker.io/library/web@{index}"));
-    assert_eq!(runtime.images().get(&format!("web@{index}")).unwrap().id, image.id);
+    assert_eq!(image.repo_digest(), format!("{web}@{index}"));
+    assert_eq!(runtime.images().get(&format!("{web}@{index}")).unwrap().id, image.id);
     assert_tmp_empty(&dir.path().join("data"));
-    let by_digest = runtime.images().pull(&format!("web@{manifest}"), None, PullPolicy::Always).await.unwrap();
+    let by_digest = runtime.images().pull(&format!("{web}@{manifest}"), None, PullPolicy::Always).await.unwrap();
     assert_eq!(by_digest.id, image.id);
     // The pulled image runs as its configured user.
     let uid = "pulled";
@@ -251,8 +267,12 @@ async fn failed_pull_reports_cause_and_keeps_nothing() {
     let direct_dir = tempfile::tempdir().unwrap();
     let direct = store(direct_dir.path(), plain_http);
 
-    assert_eq!(images.pull("web", None, PullPolicy::Never).await, Err(ImageError::NeverPull("web".into())));
-    assert!(matches!(images.pull("WEB", None, PullPolicy::Always).await, Err(ImageError::InvalidName { .. })));
+    let web = registry.mirrored("web");
+    assert_eq!(images.pull(&web, None, PullPolicy::Never).await, Err(ImageError::NeverPull(web.clone())));
+    assert!(matches!(
+        images.pull(&registry.mirrored("WEB"), None, PullPolicy::Always).await,
+        Err(ImageError::InvalidName { .. })
+    ));
     let missing = direct.pull(&image_name("no/such:v1"), None, PullPolicy::IfNotPresent).await.unwrap_err().to_string();
     assert!(missing.contains("not found") && missing.contains("no/such:v1"), "{missing}");
 
@@ -401,10 +421,11 @@ async fn pull_always_follows_moved_tag() {
     registry.push("library/app", "latest", &[(old.clone(), gzip(&old))]).await;
     let dir = tempfile::tempdir().unwrap();
     let images = store(dir.path(), registry.registries());
-    let first = images.pull("app", None, PullPolicy::Always).await.unwrap();
+    let app = registry.mirrored("library/app");
+    let first = images.pull(&app, None, PullPolicy::Always).await.unwrap();
     registry.push("library/app", "latest", &[(new.clone(), gzip(&new))]).await;
-    assert_eq!(images.pull("app", None, PullPolicy::IfNotPresent).await.unwrap().id, first.id);
-    let second = images.pull("app", None, PullPolicy::Always).await.unwrap();
+    assert_eq!(images.pull(&app, None, PullPolicy::IfNotPresent).await.unwrap().id, first.id);
+    let second = images.pull(&app, None, PullPolicy::Always).await.unwrap();
     assert_ne!(second.id, first.id);
     // The old image loses its tag but stays while in use.
     assert_eq!(images.get(&first.id).unwrap().reference, "");
@@ -416,12 +437,12 @@ async fn pull_always_follows_moved_tag() {
     // A deleted layer is fetched again.
     let layer = fs::read_dir(dir.path().join("images/layers")).unwrap().next().unwrap().unwrap().path();
     fs::remove_dir_all(&layer).unwrap();
-    assert_eq!(images.pull("app", None, PullPolicy::IfNotPresent).await.unwrap().id, second.id);
+    assert_eq!(images.pull(&app, None, PullPolicy::IfNotPresent).await.unwrap().id, second.id);
     assert!(layer.join("v").exists());
     // Changes that another process makes to the directory are visible.
     let other = store(dir.path(), Registries::default());
-    assert!(other.remove("app").unwrap() && !other.remove("app").unwrap());
-    assert!(images.get("app").is_none());
+    assert!(other.remove(&app).unwrap() && !other.remove(&app).unwrap());
+    assert!(images.get(&app).is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
