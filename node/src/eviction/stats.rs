@@ -102,12 +102,8 @@ impl Stats for HostStats {
 
 /// Parses `/proc/meminfo` into bytes. A failed read must give no observation, since 0 available bytes would evict pods.
 fn used_and_total_memory(meminfo: &str) -> Option<(u64, u64)> {
-    let bytes = |key: &str| -> Option<u64> {
-        let value = meminfo.lines().find_map(|line| line.strip_prefix(key))?;
-        Some(value.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
-    };
-    let total = bytes("MemTotal:")?;
-    Some((total.saturating_sub(bytes("MemAvailable:")?), total))
+    let total = info::parse_meminfo(meminfo, "MemTotal")?;
+    Some((total.saturating_sub(info::parse_meminfo(meminfo, "MemAvailable")?), total))
 }
 
 #[cfg(test)]

@@ -14,10 +14,10 @@ use k8s_openapi::{
 use shared::resources::{self, Resources as Amounts};
 
 use crate::{
-    host::{hugepages, shutdown::CRITICAL_PRIORITY},
+    eviction::is_critical,
+    host::hugepages,
     podenv::ephemeral_containers,
     runtime::{Qos, Resources},
-    util::pod_object::is_static,
 };
 
 /// Microseconds of one CPU accounting period.
@@ -59,10 +59,8 @@ pub fn container_cgroup(pod: &Pod, container: &Container) -> Resources {
 /// Returns the memory request of a container that may swap: one in a Burstable pod that is not critical, whose request
 /// is not also its limit.
 fn swappable_request(pod: &Pod, container: &Container) -> Option<u64> {
-    let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
-    let is_critical = is_static(pod) || priority >= CRITICAL_PRIORITY;
     let (request, limit) = (requests(container.resources.as_ref()).memory, limits(container.resources.as_ref()).memory);
-    let may_swap = qos_of(pod) == Qos::Burstable && !is_critical && request > 0 && request != limit;
+    let may_swap = qos_of(pod) == Qos::Burstable && !is_critical(pod) && request > 0 && request != limit;
     u64::try_from(request).ok().filter(|_| may_swap)
 }
 
@@ -196,7 +194,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::pod::spec::tests::build_specs;
+    use crate::{host::shutdown::CRITICAL_PRIORITY, pod::spec::tests::build_specs};
 
     #[test]
     fn resources_become_cgroup_values() {
