@@ -149,14 +149,16 @@ impl Manager {
                 orphans.insert(uid);
                 continue;
             };
-            let containers = self.context.runtime.status(&uid).await.unwrap_or_default();
+            let containers = self.context.runtime.status(&uid).await;
+            let is_sandbox_alive = alive.get(&uid) == Some(&true) && containers.is_ok();
+            let containers = containers.unwrap_or_default();
             for container in &containers {
                 // Containers created by an earlier minik8s release may lack their `/var/log/containers` symlink.
                 if let Err(error) = symlinks::link(&self.context.paths, &pod, &container.id) {
                     tracing::warn!(container = %container.id, %error, "failed to create the container log symlink");
                 }
             }
-            let found = Some(RuntimePod { is_sandbox_alive: alive.get(&uid) == Some(&true), containers });
+            let found = Some(RuntimePod { is_sandbox_alive, containers });
             orphans.remove(&uid);
             let seed = WorkerSeed { pod: Arc::new(pod.clone()), started_from: Some(pod), runtime_pod: found };
             self.start(uid, seed, None);

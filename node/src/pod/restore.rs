@@ -116,6 +116,10 @@ fn view(
     let mut states = states.into_iter();
     let Some(current) = states.next() else {
         view.run_state = reported.map(|s| state_from_status(s, attempt, now)).unwrap_or_default();
+        if runtime_pod.is_sandbox_alive {
+            // If the status says that it runs, the previous agent removed it and died before it saved the exit.
+            view.assume_lost("The container could not be located when the node agent restarted", now);
+        }
         return view;
     };
     if let Some((RunState::Exited(exit), state)) = states.next().map(|s| (&s.state, s)) {
@@ -264,6 +268,14 @@ mod tests {
         let plan = crate::pod::plan::plan(&pod, &pod_state, second(10));
         let actions = plan.actions;
         assert_eq!(actions, [crate::pod::plan::Action::PrepareVolumes], "nothing that runs is touched");
+    }
+
+    #[test]
+    fn running_container_that_the_shim_lacks_has_exited() {
+        let (pod, runtime_pod) =
+            (pod(running_status(0), "Running"), RuntimePod { is_sandbox_alive: true, containers: vec![] });
+        let view = restore_state(&pod, Some(&pod), &runtime_pod, second(10)).view("c");
+        assert_eq!(view.exit().map(|exit| (exit.code, exit.reason.as_str())), Some((137, "ContainerStatusUnknown")));
     }
 
     #[test]

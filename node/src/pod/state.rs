@@ -299,20 +299,9 @@ impl ContainerView {
     /// Handles the loss of the sandbox. The next attempt counts as a restart if this one ran; a run-once container
     /// stays exited.
     pub fn apply_sandbox_loss(&mut self, pod: &Pod, pod_container: PodContainer<'_>, now: Timestamp) {
-        let exit = match std::mem::take(&mut self.run_state) {
-            ContainerRunState::Absent => None,
-            ContainerRunState::Running { id, started_at } => Some(Exit {
-                id,
-                attempt: self.attempt,
-                code: KILLED_EXIT_CODE,
-                signal: None,
-                reason: "ContainerStatusUnknown".to_owned(),
-                message: Some("The container could not be located when the pod's sandbox was lost".to_owned()),
-                started_at: Some(started_at),
-                finished_at: now,
-            }),
-            ContainerRunState::Exited(exit) => Some(exit),
-        };
+        self.assume_lost("The container could not be located when the pod's sandbox was lost", now);
+        let exit = self.exit().cloned();
+        self.run_state = ContainerRunState::Absent;
         let is_final = |exit: &Exit| match pod_container.role {
             Role::Main => !self.restarts(pod, pod_container, exit),
             // Successful init containers run again in the new sandbox.
@@ -325,6 +314,21 @@ impl ContainerView {
             None => {}
         }
         self.reset_attempt();
+    }
+
+    /// Counts a running container as exited for an unknown reason.
+    pub fn assume_lost(&mut self, message: &str, now: Timestamp) {
+        let ContainerRunState::Running { id, started_at } = &self.run_state else { return };
+        self.run_state = ContainerRunState::Exited(Exit {
+            id: id.clone(),
+            attempt: self.attempt,
+            code: KILLED_EXIT_CODE,
+            signal: None,
+            reason: "ContainerStatusUnknown".to_owned(),
+            message: Some(message.to_owned()),
+            started_at: Some(*started_at),
+            finished_at: now,
+        });
     }
 
     /// Counts a running container as killed.

@@ -227,7 +227,8 @@ pub async fn run(
 async fn query_runtime(context: &Context, pod: &Pod) -> RuntimePod {
     let sandboxes = context.runtime.sandboxes().await.unwrap_or_default();
     let sandbox = sandboxes.iter().any(|s| s.uid == uid(pod) && s.state == SandboxState::Ready);
-    RuntimePod { is_sandbox_alive: sandbox, containers: context.runtime.status(uid(pod)).await.unwrap_or_default() }
+    let containers = context.runtime.status(uid(pod)).await;
+    RuntimePod { is_sandbox_alive: sandbox && containers.is_ok(), containers: containers.unwrap_or_default() }
 }
 
 /// Sleeps until a wall clock time, or forever for `None`.
