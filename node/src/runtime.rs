@@ -3,7 +3,7 @@
 //! - API: `types`, `error`, `sandbox`, `container`, `exec`, `shim_client`
 //! - OCI config: `oci` (pure), `cdi_specs`, `cdi_edits`, `apparmor`, `seccomp`, `user`, `sysctl`, `mount_points`
 //! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `features`, `id_pool`, `sealed_exe`
-//! - RuntimeClasses: `handlers`, `nvidia`
+//! - RuntimeClasses: `handlers`, `external_mounts`, `nvidia`
 //!
 //! Invariants: this process never calls libcontainer, which forks and changes directory; only the single-threaded shims
 //! do. A pod can be recovered from `<run-dir>/pods/<uid>` alone. Paths are built only from strings validated as single
@@ -16,6 +16,7 @@ mod container;
 mod device_filter;
 mod error;
 mod exec;
+mod external_mounts;
 mod features;
 mod handlers;
 mod id_pool;

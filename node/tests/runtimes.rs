@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use common::{DEADLINE, Host};
+use nix::mount::{MsFlags, mount};
 use node::runtime::*;
 use tokio::io::AsyncReadExt;
 
@@ -25,6 +26,16 @@ fn volume(host: &Host, name: &str, access: Access) -> Mount {
     let host_path = host.dir.join(name);
     fs::create_dir_all(&host_path).unwrap();
     Mount { host_path, container_path: Path::new("/").join(name), access, propagation: Propagation::None }
+}
+
+/// Mounts like those of a Secret, of its `subPath`, and of /etc/hosts.
+fn managed_mounts(host: &Host) -> [Mount; 3] {
+    let secret = Mount { container_path: "/secret".into(), ..volume(host, "run/pods/pod/secret", Access::Projected) };
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    mount(Some("tmpfs"), &secret.host_path, Some("tmpfs"), flags, None::<&str>).unwrap();
+    let file = Mount { host_path: secret.host_path.join("key"), container_path: "/key".into(), ..secret.clone() };
+    fs::write(&file.host_path, "value\n").unwrap();
+    [Mount { container_path: "/etc/hosts".into(), access: Access::Write, ..file.clone() }, file, secret]
 }
 
 fn sh(script: &str) -> Vec<String> {
@@ -53,6 +64,7 @@ async fn check_lifecycle(handler: &str, user_namespace: bool) {
     spec.resources.memory_limit = Some(64 << 20);
     spec.oom_score_adj = Some(900);
     spec.mounts = vec![volume(&host, "rw", Access::Write), volume(&host, "ro", Access::Read)];
+    spec.mounts.extend(managed_mounts(&host));
     let id = host.run(&spec).await;
     common::wait_until("the container logs", || host.log_text(&spec.log_path) == "pod-host").await;
 
@@ -65,6 +77,7 @@ async fn check_lifecycle(handler: &str, user_namespace: bool) {
             "grep -E 'SigBlk|CapBnd|Seccomp:' /proc/self/status",
             "SigBlk: 0000000000000000 CapBnd: 00000000a80425fb Seccomp: 2",
         ),
+        ("cat - /secret/key; touch /etc/hosts /key", "value touch: /key: Read-only file system"),
         ("touch /etc/passwd /new /rw/file /ro/file", "touch: /ro/file: Read-only file system"),
         ("mknod /dev/kmsg2 c 1 11 2>/dev/null; (: </dev/kmsg2) 2>/dev/null || echo denied", "denied"),
     ] {
@@ -104,6 +117,7 @@ async fn check_lifecycle(handler: &str, user_namespace: bool) {
     host.runtime.remove_node_resources().unwrap();
     assert_eq!(common::find_cgroups(&host.name), Vec::<PathBuf>::new());
     assert!(host.dir.join("rw/file").exists());
+    assert_eq!(fs::metadata("/dev/null").unwrap().uid(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

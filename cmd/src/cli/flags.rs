@@ -26,8 +26,8 @@ pub use pods::{Logs, Ps};
 use scheduler::profile::Profiles;
 pub use values::{EtcdListen, TraceDestination, TracePeer, node_name};
 use values::{
-    duration, etcd_listen, mebibytes, node_label, node_taint, quota_size, sysctl, tls_san_value, trace_destination,
-    trace_peer, unicast_ip, unicast_ips,
+    duration, etcd_listen, mebibytes, node_label, node_taint, quota_size, runtime_handler, sysctl, tls_san_value,
+    trace_destination, trace_peer, unicast_ip, unicast_ips,
 };
 pub use volume::VolumeAction;
 
@@ -478,7 +478,7 @@ pub struct Node {
     #[arg(long, env = "MINIK8S_ALLOWED_UNSAFE_SYSCTLS", value_name = "NAME", value_delimiter = ',', value_parser = sysctl)]
     pub allowed_unsafe_sysctls: Vec<String>,
     /// OCI runtime for a RuntimeClass handler, such as runc=/usr/sbin/runc. crun is found without this flag.
-    #[arg(long, env = "MINIK8S_RUNTIME_HANDLER", value_name = "NAME=PATH", value_delimiter = ',')]
+    #[arg(long, env = "MINIK8S_RUNTIME_HANDLER", value_name = "NAME=PATH", value_delimiter = ',', value_parser = runtime_handler)]
     pub runtime_handler: Vec<String>,
     /// Directory of static pod manifests. Defaults to <data-dir>/agent/pod-manifests.
     #[arg(long, env = "MINIK8S_POD_MANIFEST_PATH", value_name = "DIR")]

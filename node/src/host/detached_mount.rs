@@ -25,7 +25,7 @@ impl DetachedMount {
     pub fn map_ids(&self, user_namespace: BorrowedFd) -> io::Result<()> {
         self.set_attribute(libc::MOUNT_ATTR_IDMAP, 0, Some(user_namespace)).map_err(|errno| match errno {
             Errno::EINVAL => io::Error::other(
-                "its file system has no ID-mapped mounts, which hostUsers: false needs (tmpfs has them since Linux 6.3)",
+                "its file system has no ID-mapped mounts on this kernel; hostUsers: false needs them for every volume",
             ),
             errno => errno.into(),
         })

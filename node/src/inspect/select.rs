@@ -72,7 +72,8 @@ pub(super) fn log_file(
     let subject = format!("container {:?} in pod {:?}", container.name, pod.name);
     if !previous {
         let reason = container.reason.as_deref().unwrap_or("it has not started");
-        return attempts.pop().ok_or_else(|| format!("{subject} has no log: {reason}"));
+        let cause = container.message.as_ref().map(|message| format!(": {message:?}")).unwrap_or_default();
+        return attempts.pop().ok_or_else(|| format!("{subject} has no log: {reason}{cause}"));
     }
     if container.state == State::Waiting && container.exit_code.is_some() {
         // It waits to restart, so the run that has exited is the previous one.

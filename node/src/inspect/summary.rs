@@ -146,7 +146,9 @@ fn from_status(status: &ContainerStatus) -> ContainerSummary {
         (None, Some(exit)) => (State::Terminated, exit.reason, exit.message),
         (None, None) => (State::Unknown, None, None),
     };
-    ContainerSummary { state, reason, message, exit_code, started_at: started_at.flatten().map(|time| time.0), ..base }
+    // A container that failed to start has the epoch as its start time.
+    let started_at = started_at.flatten().map(|time| time.0).filter(|time| *time != Timestamp::UNIX_EPOCH);
+    ContainerSummary { state, reason, message, exit_code, started_at, ..base }
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     AppArmor, Edits, Error, Runtime, Seccomp, cdi_specs,
     device_filter::{DeviceGuard, attach_filter},
+    external_mounts,
     features::host_devices,
     mount_points, nvidia, oci, rootfs,
     sandbox::remove_dir,
@@ -227,6 +228,9 @@ impl Runtime {
         })
         .map_err(invalid)?;
         spec.edits.apply(&nodes, &mut config).map_err(invalid)?;
+        if sandbox.external_runtime.is_some() {
+            external_mounts::adapt(&mut config);
+        }
         if let Some(ids) = sandbox.id_range {
             write_json(&bundle.join(BIND_SOURCES_FILE), &oci::user_namespace::apply(&mut config, ids, spec, &bundle))?;
         }

@@ -226,7 +226,9 @@ impl Runtime {
         let (mut streams, process_fds) = if spec.tty {
             (Streams::default(), None)
         } else {
-            let (agent_streams, process_fds) = Streams::pipes(spec).map_err(Error::io("make pipes for", &subject))?;
+            let is_external = self.read_spec(&id.pod_uid).is_none_or(|pod| pod.external_runtime.is_some());
+            let opened = if is_external { Streams::only_pipes(spec) } else { Streams::pipes(spec) };
+            let (agent_streams, process_fds) = opened.map_err(Error::io("make pipes for", &subject))?;
             (agent_streams, Some(process_fds))
         };
         let raw_fds: Vec<RawFd> = process_fds.iter().flatten().map(|fd| fd.as_raw_fd()).collect();
@@ -273,6 +275,18 @@ struct Streams {
 }
 
 impl Streams {
+    /// Like [`Streams::pipes`], but without the host's /dev/null: crun chowns the streams to the container's user.
+    fn only_pipes(spec: &ExecSpec) -> io::Result<(Streams, [OwnedFd; 3])> {
+        let (mut streams, fds) =
+            Streams::pipes(&ExecSpec { stdin: true, stdout: true, stderr: true, ..Default::default() })?;
+        streams.stdin.take_if(|_| !spec.stdin);
+        let unwanted = [streams.stdout.take_if(|_| !spec.stdout), streams.stderr.take_if(|_| !spec.stderr)];
+        for mut output in unwanted.into_iter().flatten() {
+            tokio::spawn(async move { tokio::io::copy(&mut output, &mut tokio::io::sink()).await });
+        }
+        Ok((streams, fds))
+    }
+
     /// Opens pipes for the requested streams and /dev/null for the rest. The array holds the process's ends, in order.
     fn pipes(spec: &ExecSpec) -> io::Result<(Streams, [OwnedFd; 3])> {
         let null = || fs::OpenOptions::new().read(true).write(true).open("/dev/null").map(OwnedFd::from);

@@ -38,19 +38,26 @@ impl Handlers {
         let mut configured = BTreeMap::new();
         for value in values {
             let invalid = |problem: &str| format!("--runtime-handler {value:?}: {problem}");
-            let (name, program) = value.split_once('=').ok_or_else(|| invalid("expected NAME=PATH"))?;
-            let program = PathBuf::from(program);
-            if !names::dns1123_label(name).is_empty() {
-                return Err(invalid("the name must be a DNS label, of lower-case letters, digits and '-'"));
-            }
-            if !program.is_absolute() || !is_executable(&program) {
-                return Err(invalid("expected the absolute path of an executable file"));
+            let (name, program) = Handlers::parse_entry(value).map_err(invalid)?;
+            if !is_executable(&program) {
+                return Err(invalid(if program.exists() { "not an executable file" } else { "no such file" }));
             }
             if configured.insert(name.to_owned(), program).is_some() {
                 return Err(invalid("the name is given twice"));
             }
         }
         Ok(Handlers { configured })
+    }
+
+    /// Parses `NAME=PATH`, without looking at the file.
+    pub fn parse_entry(value: &str) -> Result<(&str, PathBuf), &'static str> {
+        match value.split_once('=') {
+            Some((name, _)) if !names::dns1123_label(name).is_empty() => {
+                Err("the name must be a DNS label, of lower-case letters, digits and '-'")
+            }
+            Some((name, program)) if program.starts_with('/') => Ok((name, program.into())),
+            _ => Err("expected NAME=PATH with an absolute path, such as runc=/usr/sbin/runc"),
+        }
     }
 
     /// Returns the handler's OCI runtime program, or `None` for the built-in runtime.

@@ -53,8 +53,7 @@ impl IdPool {
         let indexes = (start..self.ranges).chain(0..start);
         let mut ranges = indexes.map(|index| IdRange { first: self.first + index * IdRange::SIZE });
         ranges.find(|range| !used.contains(range)).ok_or_else(|| {
-            let count = self.ranges;
-            format!("all {count} ID ranges are in use: give {SUBORDINATE_USER} more in /etc/subuid and /etc/subgid")
+            format!("all ID ranges are in use: give {SUBORDINATE_USER} more in /etc/subuid and /etc/subgid")
         })
     }
 
@@ -127,7 +126,7 @@ mod tests {
         for _ in 0..3 {
             used.push(pool.allocate("uid", &used).unwrap());
         }
-        assert!(pool.allocate("other", &used).unwrap_err().contains("all 3 ID ranges are in use"));
+        assert!(pool.allocate("other", &used).unwrap_err().contains("all ID ranges are in use"));
         used.sort_by_key(|range| range.first);
         assert_eq!(used, [65_536, 131_072, 196_608].map(|first| IdRange { first }));
     }

@@ -84,7 +84,8 @@ impl ExternalRuntime {
         let mut command = Command::new(&self.program);
         command.arg("--root").arg(&self.state_dir).arg("--log").arg(self.bundle.join(LOG_FILE));
         command.args(["--log-format", "json"]).args(args).current_dir(&self.bundle).env("PATH", DEFAULT_PATH);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        // Never the host's /dev/null: crun chowns its streams to the container's user. These pipes close when it exits.
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let oom_score_adj = self.oom_score_adj;
         let prepare = move || {
             hide_hybrid_v2_controllers()?;
@@ -102,7 +103,7 @@ impl ExternalRuntime {
         match streams {
             Streams::Terminal => command.args(["--console-socket", CONSOLE_SOCKET]),
             Streams::Pipes { stdin, stdout, stderr } => {
-                command.stdin(stdin.map_or_else(Stdio::null, Stdio::from)).stdout(stdout).stderr(stderr)
+                command.stdin(stdin.map_or_else(Stdio::piped, Stdio::from)).stdout(stdout).stderr(stderr)
             }
         };
         let pid_file = self.bundle.join(PID_FILE);

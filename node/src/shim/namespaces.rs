@@ -67,7 +67,9 @@ fn create(spec: &SandboxSpec) -> io::Result<Option<Pid>> {
     }
     for (name, value) in &spec.sysctls {
         let path = Path::new("/proc/sys").join(sysctl_path(name)?);
-        fs::write(&path, value).map_err(|e| io::Error::new(e.kind(), format!("sysctl {name}={value}: {e}")))?;
+        let has_mapped_ids = spec.user_namespace && name.ends_with("ping_group_range");
+        let hint = if has_mapped_ids { "; with hostUsers: false, IDs must be below 65536" } else { "" };
+        fs::write(&path, value).map_err(|e| io::Error::new(e.kind(), format!("sysctl {name}={value}: {e}{hint}")))?;
     }
     shares_pid_namespace(spec).then(spawn_pid_holder).transpose()
 }

@@ -8,7 +8,7 @@ use std::{
 use api::{meta::quantity::Quantity, validation::names};
 use client::Key;
 use netdata::{Dual, nft::frontend::Protocol};
-use node::runtime::sysctl::AllowedSysctls;
+use node::runtime::{Handlers, sysctl::AllowedSysctls};
 
 /// Where and how the etcd API is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +80,10 @@ pub fn node_taint(text: &str) -> Result<String, String> {
 /// Validates a sysctl name or pattern that a node can allow, such as `net.*`.
 pub fn sysctl(text: &str) -> Result<String, String> {
     validated(text, AllowedSysctls::parse(&[text.to_owned()]))
+}
+
+pub fn runtime_handler(text: &str) -> Result<String, String> {
+    validated(text, Handlers::parse_entry(text))
 }
 
 /// Returns `text` unchanged if the node's own parser accepted it.
