@@ -145,6 +145,7 @@ impl Agent {
 
     /// Runs the preflight checks for joining `cluster`, without joining it or keeping any lock or port.
     pub async fn check(config: &Config, cluster: &bootstrap::Cluster) -> Result<(), Error> {
+        config.network.validate()?;
         preflight::check().await?;
         preflight::check_families(network::families(cluster)?).await?;
         network::check_conflicts(config, cluster).await?;

@@ -43,7 +43,7 @@ struct State {
     ceiling: Option<Result<(), String>>,
     /// The UID of the last victim, and until when its teardown is awaited.
     last_victim: Option<(String, Instant)>,
-    /// Until when the removal of unused images is awaited. Set for as long as a disk threshold is met.
+    /// Until when the removal of unused images is awaited. Set for as long as a disk eviction is due.
     image_gc_deadline: Option<Instant>,
 }
 
@@ -80,7 +80,7 @@ impl EvictionManager {
         self.pressure.subscribe()
     }
 
-    /// Whether a threshold for disk space or inodes was met at the last check.
+    /// Whether a threshold for disk space or inodes was met, and past its grace period, at the last check.
     pub fn is_disk_low(&self) -> bool {
         lock(&self.state).image_gc_deadline.is_some()
     }
@@ -117,10 +117,11 @@ impl EvictionManager {
         }
         let Assessment { pressure, due, is_disk_low, is_near_threshold } = assessment;
         let mut plan = Plan { measure_disk_usage: is_disk_low, events: self.publish(pressure), ..Plan::default() };
-        if is_disk_low && state.image_gc_deadline.is_none() {
+        let is_disk_due = due.iter().any(|met| Condition::of(met.signal) == Condition::Disk);
+        if is_disk_due && state.image_gc_deadline.is_none() {
             self.image_gc_request.notify_one();
         }
-        state.image_gc_deadline = is_disk_low.then(|| state.image_gc_deadline.unwrap_or(now + IMAGE_GC_TIMEOUT));
+        state.image_gc_deadline = is_disk_due.then(|| state.image_gc_deadline.unwrap_or(now + IMAGE_GC_TIMEOUT));
         let awaits_image_gc = state.image_gc_deadline.is_some_and(|deadline| now < deadline);
         let mut due =
             due.iter().filter(|met| may_evict && !(awaits_image_gc && Condition::of(met.signal) == Condition::Disk));
