@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use super::device_filter::{self, DeviceGuard};
 use crate::host::{capabilities, cgroup::Cgroups, info};
 
-/// Entries of `/dev` that are private to each container.
-const PRIVATE_DEV_ENTRIES: [&str; 6] = ["pts", "ptmx", "shm", "mqueue", "fd", "console"];
+/// Entries of `/dev` that are private to each container. In `.lxc`, LXC mounts a whole `/proc` and `/sys`.
+const PRIVATE_DEV_ENTRIES: [&str; 7] = ["pts", "ptmx", "shm", "mqueue", "fd", "console", ".lxc"];
 /// More devices than this are not handed to one container.
 const MAX_DEVICES: usize = 4096;
 
