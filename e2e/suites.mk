@@ -1,7 +1,7 @@
 # The suites that are too slow for `make test`; see README.md beside this file. Each target installs and builds what it needs.
 #   BINARY=PATH  tests this binary instead of building a release
 #   ARGS=...     is passed to the suite's script
-.PHONY: conformance gateway-conformance differential hosts scenarios bench reference suite-setup
+.PHONY: conformance gateway-conformance differential hosts hosts-conformance scenarios bench reference suite-setup
 
 E2E := $(CURDIR)/target/e2e
 SUITE_BINARY = $(abspath $(or $(BINARY),target/$(HOST)/release/minik8s))
@@ -28,6 +28,7 @@ go-test = CGO_ENABLED=0 go -C $1 test -c -vet=off $(GO_BUILD_FLAGS) -o $@ . && t
 # The programs of e2e/conformance/go.mod, each named after the last element of its package.
 IMAGE_GO_PACKAGES := $(addprefix k8s.io/kubernetes/test/images/,agnhost nonewprivs regression-issue-74839 resource-consumer)
 IMAGE_GO_PACKAGES += k8s.io/kubernetes/test/images/resource-consumer/consume-cpu k8s.io/sample-apiserver
+IMAGE_GO_PACKAGES += k8s.io/kubernetes/test/images/apparmor-loader
 CONFORMANCE_GO_PACKAGES := $(IMAGE_GO_PACKAGES) github.com/onsi/ginkgo/v2/ginkgo k8s.io/kubernetes/cmd/kubectl
 
 $(addprefix $(E2E)/bin/,$(notdir $(CONFORMANCE_GO_PACKAGES))): e2e/conformance/go.mod | suite-setup
@@ -91,7 +92,7 @@ gateway-conformance: $(SUITE_RELEASE) $(addprefix $(E2E)/bin/,gateway.test kubec
 differential: $(SUITE_RELEASE) $(E2E)/bin/kubectl $(REFERENCE_CONTROL_PLANE)
 	$(WITH_KUBECTL) e2e/differential/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
 
-# The host matrix. ARGS selects scenarios by name.
+# The host matrix. ARGS selects scenarios by name. Without ARGS, `hosts` runs all, and then `hosts-conformance`.
 
 $(E2E)/hosts/root.img: e2e/hosts/rootfs.sh | suite-setup
 	@.ci/packages mmdebstrap e2fsprogs
@@ -100,6 +101,17 @@ $(E2E)/hosts/root.img: e2e/hosts/rootfs.sh | suite-setup
 hosts: $(SUITE_RELEASE) $(E2E)/bin/kubectl $(E2E)/hosts/root.img
 	@.ci/packages qemu-system-x86 e2fsprogs
 	$(WITH_KUBECTL) e2e/hosts/run.sh $(SUITE_BINARY) $(E2E)/hosts $(E2E)/results/$@ $(ARGS)
+	$(if $(ARGS),,$(MAKE) --no-print-directory BINARY=$(SUITE_BINARY) hosts-conformance)
+
+# The conformance area `node`, AppArmor and user namespaces. The AppArmor tests skip unless the node is said to be Ubuntu.
+HOST_TESTS := --set 'sig-node || sig-storage' --focus '\[Conformance\]|\] AppArmor |\[Feature:UserNamespacesSupport\]'
+
+hosts-conformance: $(SUITE_RELEASE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kubectl) \
+		$(E2E)/images/conformance/index.json $(E2E)/hosts/root.img
+	@.ci/packages qemu-system-x86 e2fsprogs uidmap
+	$(WITH_KUBECTL) VM_ROOTFS=$(E2E)/hosts \
+		e2e/conformance/cluster.sh $(SUITE_BINARY) $(E2E)/images/conformance $(E2E)/results/$@ \
+		e2e/conformance/run.sh --out $(E2E)/results/$@ --no-skips $(HOST_TESTS) $(ARGS) -- -node-os-distro=ubuntu
 
 # Scenarios and benchmarks run one at a time, and the rest still run after one has failed. SCENARIOS and BENCHMARKS select
 # some by name. The target script-NAME runs SCRIPT, by default e2e/bench/NAME.sh, with the binary and SCRIPT_ARGS.

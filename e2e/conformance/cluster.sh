@@ -5,13 +5,18 @@
 # usage: cluster.sh MINIK8S IMAGES LOGS COMMAND...
 #   IMAGES  an OCI layout from mkimage.py; the registry serves it as a mirror of registry.k8s.io and docker.io
 #   LOGS    a directory for the logs of the registry, the server and the agents
+#
+# VM_ROOTFS names a directory from ../hosts/rootfs.sh. With it, the only node is a virtual machine, and the command runs
+# on the server's host.
 set -euo pipefail
-[ $# -ge 4 ] || { sed -n '2,7s/^# \?//p' "$0" >&2; exit 2; }
+[ $# -ge 4 ] || { sed -n '2,10s/^# \?//p' "$0" >&2; exit 2; }
 [ -x "$1" ] || { echo "$1 is not an executable: run 'make release'" >&2; exit 2; }
 binary=$(realpath "$1") images=$(realpath "$2") logs=$(realpath -m "$3")
 
 readonly REGISTRY=10.77.0.9 SERVER=10.77.0.1 ROUTER=10.77.0.254
-declare -rA NODES=([node-1]=10.77.0.11 [node-2]=10.77.0.12)
+declare -rA NODES=([node-1]=10.77.0.11 [node-2]=10.77.0.12 [vm]=10.77.0.13)
+# The host IDs for the user namespaces of the virtual machine's 110 pods.
+readonly SUBORDINATE_IDS=kubelet:$((1000 * 65536)):$((110 * 65536))
 # Far more than an idle machine needs, so that a busy one does not fail the run.
 readonly START_TIMEOUT_SECONDS=300
 # The kernel releases a cgroup shortly after its last process has exited. Attempts are 0.1 s apart.
@@ -110,6 +115,22 @@ start_node() { # NAME
   wait_for "$1" on server kubectl wait --for=condition=Ready "node/$1"
 }
 
+start_vm_node() {
+  local hosts
+  hosts=$(dirname "$0")/../hosts
+  ip tuntap add vm mode tap
+  ip link set vm up master switch
+  echo "ADDRESS=${NODES[vm]} ROUTER=$ROUTER SERVER_URL=https://$SERVER:6443" >"$CLUSTER_DIR/cluster.env"
+  # A test of user namespaces looks up the node's range on the host where the test itself runs.
+  echo "$SUBORDINATE_IDS" >"$CLUSTER_DIR/subids"
+  mount --bind "$CLUSTER_DIR/subids" /etc/subuid
+  mount --bind "$CLUSTER_DIR/subids" /etc/subgid
+  TAP=vm "$hosts/boot.sh" "$binary" "$VM_ROOTFS" "$hosts/agent.sh" \
+    "$CLUSTER_DIR"/{cluster.env,subids,registries.yaml,server/token} >"$logs/vm.log" 2>&1 &
+  wait_for vm on server kubectl wait --for=create node/vm
+  wait_for vm on server kubectl wait --for=condition=Ready node/vm
+}
+
 export KUBECONFIG=$CLUSTER_DIR/server/kubeconfig.yaml KUBECACHEDIR=$CLUSTER_DIR/kubectl-cache
 unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
 mkdir -p "$logs"
@@ -124,6 +145,11 @@ ip addr add $ROUTER/24 dev switch
 
 start_registry
 start_server
-start_node node-1
-start_node node-2
-on node-1 "$@"
+if [ -n "${VM_ROOTFS:-}" ]; then
+  start_vm_node
+  on server "$@"
+else
+  start_node node-1
+  start_node node-2
+  on node-1 "$@"
+fi

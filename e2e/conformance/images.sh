@@ -29,6 +29,11 @@ add_commands() { # LAYER COMMAND...
   done
 }
 
+unpack_package() { # NAME, into NAME-package
+  apt-get -qq download "$1" 2>/dev/null || { apt-get -qq update && apt-get -qq download "$1"; }
+  dpkg -x "$1"_*.deb "$1-package"
+}
+
 base_layer() {
   local applet
   mkdir -p base/{bin,dev,etc,home,proc,root,sys,tmp,var}
@@ -38,8 +43,7 @@ base_layer() {
 
   # The shell of busybox-static prefers its own applets (nc, ip) to the PATH. The dynamic build does not, but its package
   # conflicts with busybox-static, so it is only unpacked.
-  apt-get -qq download busybox 2>/dev/null || { apt-get -qq update && apt-get -qq download busybox; }
-  dpkg -x busybox_*.deb busybox-package
+  unpack_package busybox
   install "$(find busybox-package -type f -path '*/bin/busybox')" base/bin/busybox
   add_libraries base base/bin/busybox
   for applet in $(base/bin/busybox --list | grep -vx -e busybox -e sh); do ln -s busybox "base/bin/$applet"; done
@@ -138,6 +142,13 @@ image e2e-test-images/resource-consumer:1.14 --layers base consumer --entrypoint
 
 add_commands conntrack conntrack
 image build-image/distroless-iptables:v0.9.9 --layers base conntrack --cmd sh
+
+# Installing the package would load its profiles on this machine, so it is only unpacked.
+unpack_package apparmor
+install -D -t apparmor/sbin "$(find apparmor-package -type f -name apparmor_parser)"
+add_libraries apparmor apparmor/sbin/apparmor_parser
+install -D "$programs/apparmor-loader" apparmor/usr/bin/loader
+image e2e-test-images/apparmor-loader:1.4 --layers base apparmor --entrypoint /usr/bin/loader --cmd /profiles
 
 # The Aggregator test runs these two in one pod.
 install -D -t sample-apiserver "$programs/sample-apiserver"

@@ -10,6 +10,7 @@
 #   --skip REGEX   no tests whose names match; may be repeated
 #   --only FILE    only the tests named in the first column, such as the failures in an earlier results.tsv
 #   --procs N      parallel processes (default 8)
+#   --no-skips     count a test that skips itself as failed, as the conformance set always does
 #   --list         print the selected tests instead of running them
 #
 # SPEC_TIMEOUT (default 10m) limits each test, and SUITE_TIMEOUT (default 3h) the run.
@@ -27,13 +28,14 @@ fail() {
   exit 2
 }
 
-set=conformance out='' only='' procs=8 list='' focus=() skip=() flags=()
+set=conformance out='' only='' procs=8 list='' no_skips='' focus=() skip=() flags=()
 while [ $# -gt 0 ]; do
   case $1 in
     --list) list=1; shift; continue ;;
+    --no-skips) no_skips=1; shift; continue ;;
     --) flags=("${@:2}"); break ;;
     --out | --set | --area | --focus | --skip | --only | --procs) [ $# -ge 2 ] || fail "$1 needs a value" ;;
-    *) fail "unknown argument $1"$'\n'"$(sed -n '4,13s/^# //p' "$0")" ;;
+    *) fail "unknown argument $1"$'\n'"$(sed -n '4,14s/^# //p' "$0")" ;;
   esac
   case $1 in
     --out) out=$(realpath -m "$2") ;;
@@ -53,7 +55,7 @@ while [ $# -gt 0 ]; do
 done
 [ -n "$out" ] || fail "--out is required"
 case $set in
-  conformance) labels=Conformance ;;
+  conformance) labels=Conformance no_skips=1 ;;
   extended)
     labels='!Conformance && Feature: isEmpty && !Slow && !Disruptive && !Flaky && !Serial'
     mapfile -t -O ${#skip[@]} skip < <(grep -v '^#' "$here/not-applicable.txt" | cut -f1)
@@ -107,10 +109,10 @@ summarize() {
   awk -F'\t' -v OFS='\t' 'FILENAME == ARGV[1] { result[$1] = $0; next }
     { print (($1 in result) ? result[$1] : $1 OFS "notrun" OFS 0 OFS "see log.txt") }' "$results" "$selected" >"$results.new"
   mv "$results.new" "$results"
-  awk -F'\t' -v set="$set" '
+  awk -F'\t' -v no_skips="$no_skips" '
     $2 == "passed" { passed++; next }
     $2 == "notrun" { notrun++; next }
-    $2 == "skipped" { skipped++; if (set != "conformance") next }
+    $2 == "skipped" { skipped++; if (!no_skips) next }
     { failures++; if ($2 != "skipped") failed++; print toupper($2) " " $1 ": " $4 }
     END { printf "%d of %d passed, %d failed, %d skipped, %d not run\n", passed, NR, failed, skipped, notrun
           exit (failures + notrun > 0) }' "$results"

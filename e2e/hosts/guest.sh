@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs inside the virtual machine: configures its network, and runs the scenario that the kernel's command line names.
+# Runs inside the virtual machine: configures its network, and runs the script that was given to boot.sh.
 set -uo pipefail
 export PATH=/e2e/bin:$PATH HOME=/root KUBECONFIG=/var/lib/minik8s/kubeconfig.yaml
 cd /e2e || exit
@@ -13,5 +13,5 @@ ip route add default via "$GATEWAY"
 ln -s /e2e/bin/minik8s /usr/local/bin/minik8s
 
 # shellcheck source=/dev/null
-. "scenarios/$(grep -oP '\bscenario=\K\S+' /proc/cmdline).sh" || failures=$((failures + 1))
+. ./script.sh || failures=$((failures + 1))
 finish

@@ -2,9 +2,9 @@
 # Assertions and shared steps of the scenarios. API requests go through one `kubectl proxy`, because kubectl takes seconds
 # to start under emulation.
 
-# QEMU's user network.
+# QEMU's user network. A scenario whose node has another address changes NODE_IP.
 # shellcheck disable=SC2034
-readonly NODE_IP=10.0.2.15 GATEWAY=10.0.2.2
+NODE_IP=10.0.2.15 GATEWAY=10.0.2.2
 readonly API=http://127.0.0.1:8001 PODS=/api/v1/namespaces/default/pods
 readonly TIMEOUT_SECONDS=300
 failures=0
@@ -50,7 +50,7 @@ finish() {
   else
     get $PODS '.items[] | [.metadata.name, .status.phase, .status.message, .status.containerStatuses[]?.state] | tojson'
     get /api/v1/events '.items[] | select(.type == "Warning") | "\(.involvedObject.name) \(.reason): \(.message)"'
-    journalctl --no-pager --output cat --lines 60 --unit minik8s
+    on_node journalctl --no-pager --output cat --lines 60 --unit minik8s
     dmesg | tail -n 20
   fi
   # Setting a terminal attribute waits until the console has sent everything.
@@ -68,8 +68,12 @@ get() { # PATH FILTER
   request "$1" | jq --raw-output "$2"
 }
 
+create() { # PATH, with YAML as input
+  request "$1" --header 'Content-Type: application/yaml' --data-binary @-
+}
+
 create_pod() { # NAME, of a file in manifests/
-  request $PODS --header 'Content-Type: application/yaml' --data-binary "@manifests/$1.yaml"
+  create $PODS <"manifests/$1.yaml"
 }
 
 delete_pod() { # NAME; fails until the pod is gone
@@ -95,22 +99,45 @@ run_pod() { # NAME
 
 # Shared steps.
 
-# Runs minik8s under the unit of docs/install/systemd.md.
-start_minik8s() {
-  expect 'check passes' minik8s check
-  cat /tmp/output
-  cp minik8s.service /etc/systemd/system/
-  must 'minik8s starts' timeout $TIMEOUT_SECONDS systemctl start minik8s
-  connect
-  must 'images are imported' minik8s image import images.tar
+# A scenario that runs minik8s in a container replaces this function.
+on_node() { # COMMAND...
+  "$@"
 }
 
+# Runs minik8s under the unit of docs/install/systemd.md.
+start_minik8s() { # [FLAG...]
+  sed "/^ExecStart=/s|\$| $*|" minik8s.service >/etc/systemd/system/minik8s.service
+  start_unit
+  connect
+}
+
+start_unit() {
+  expect 'check passes' on_node minik8s check
+  cat /tmp/output
+  must 'minik8s starts' on_node timeout $TIMEOUT_SECONDS systemctl start minik8s
+}
+
+# Waits for the node, and gives it the images.
 connect() {
   kubectl proxy >/tmp/proxy.log 2>&1 &
   must 'the node is Ready' prints '^True$' get /api/v1/nodes '.items[].status.conditions[] | select(.type == "Ready") | .status'
+  must 'images are imported' on_node minik8s image import /e2e/images.tar
+}
+
+# A network namespace stands in for another machine: its packets pass the firewall as those from eth0 do.
+add_peer() {
+  ip netns add peer
+  ip link add peer0 up type veth peer name eth0 netns peer
+  ip addr add 192.0.2.1/24 dev peer0
+  ip -n peer -batch - <<<$'link set eth0 up\naddr add 192.0.2.2/24 dev eth0\nroute add default via 192.0.2.1'
+}
+
+request_from_peer() { # PORT
+  nsenter --net=/run/netns/peer curl --silent --show-error --max-time 10 --header 'Host: web.test' "http://$NODE_IP:$1/"
 }
 
 deploy_web_app() {
+  add_peer
   must 'the web app is created' kubectl apply --server-side --validate=false --filename manifests/web-app.yaml
   must 'the web app is ready' is_ready web
   must 'its client is ready' is_ready client
@@ -122,4 +149,18 @@ check_web_app() {
   eventually 'a pod reaches the Service by address and by name, and the API server' \
     prints 'service=200 dns=200 api=(200|401|403)' request "$PODS/client/log?tailLines=1&sinceSeconds=5"
   eventually 'the Ingress answers' prints '^web saw' curl -sS --max-time 10 --header 'Host: web.test' "http://$NODE_IP/"
+  eventually 'the Ingress answers the peer' prints '^web saw' request_from_peer 80
+  eventually 'the node port answers the peer' prints '^web saw' request_from_peer 30080
+}
+
+# curl exits with 7 if its connection is rejected, and with 28 if it is dropped.
+check_firewall_blocks() {
+  expect 'the kubelet port is open to the machine' curl --silent --insecure --max-time 30 "https://$NODE_IP:10250/"
+  expect 'the firewall closes it to the peer' prints '^curl: \((7|28)\)' request_from_peer 10250
+}
+
+check_limits_and_privileges() {
+  run_pod guaranteed &&
+    expect 'limits apply' prints '^33554432.50000 100000$' kubectl exec guaranteed -- cat /sys/fs/cgroup/{memory.max,cpu.max}
+  run_pod privileged && eventually 'a privileged container can mount' prints '^mounted$' logs privileged
 }

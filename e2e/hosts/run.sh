@@ -6,17 +6,12 @@
 #   LOGS      receives each machine's console as SCENARIO.log
 #   SCENARIO  the name of a file in scenarios/, without .sh; all by default
 #
-# In a scenario, the comments `# memory: MIB` and `# kernel: PARAMETERS` configure the machine.
-# SCENARIO_TIMEOUT (default 1h) limits each one.
+# SCENARIO_TIMEOUT (default 1h) limits each scenario.
 set -euo pipefail
-[ $# -ge 3 ] || { sed -n '2,10s/^# \?//p' "$0" >&2; exit 2; }
+[ $# -ge 3 ] || { sed -n '2,9s/^# \?//p' "$0" >&2; exit 2; }
 [ -x "$1" ] || { echo "$1 is not an executable: run 'make release'" >&2; exit 2; }
 here=$(dirname "$(realpath "$0")")
 binary=$1 rootfs=$2 logs=$3 scenarios=("${@:4}")
-
-readonly DEFAULT_MEMORY_MIB=2048
-# With randomized addresses, QEMU translates the code of every new process again.
-readonly FAST_EMULATION='norandmaps mitigations=off cryptomgr.notests'
 
 [ ${#scenarios[@]} -gt 0 ] || mapfile -t scenarios < <(basename -s .sh "$here"/scenarios/*.sh)
 for name in "${scenarios[@]}"; do
@@ -26,32 +21,14 @@ done
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 
-# The second disk, which a machine mounts at /e2e.
-build_disk() {
-  cp -r "$here" "$dir/disk"
-  install -D "$binary" "$dir/disk/bin/minik8s"
-  install "$(command -v kubectl)" "$dir/disk/bin/kubectl"
-  "$here/../images.sh" "$dir/images"
-  tar -C "$dir/images/oci" -cf "$dir/disk/images.tar" .
-  sed -n '/^\[Unit\]$/,/^WantedBy=/p' "$here/../../docs/install/systemd.md" >"$dir/disk/minik8s.service"
-  mkfs.ext4 -q -O ^has_journal -d "$dir/disk" "$dir/disk.img" "$(($(du -sm "$dir/disk" | cut -f1) * 2))M" >/dev/null
-}
-
-# restrict=on keeps the machine from this host and from every other network.
 boot() { # SCENARIO
-  local memory parameters
-  memory=$(sed -n 's/^# memory: //p' "$here/scenarios/$1.sh")
-  parameters=$(sed -n 's/^# kernel: //p' "$here/scenarios/$1.sh")
-  timeout --foreground "${SCENARIO_TIMEOUT:-1h}" qemu-system-x86_64 -accel tcg -cpu Westmere -smp 1 \
-    -m "${memory:-$DEFAULT_MEMORY_MIB}" -nodefaults -display none -serial stdio -no-reboot -snapshot \
-    -kernel "$rootfs/vmlinuz" -initrd "$rootfs/initrd.img" \
-    -append "root=/dev/vda rw console=ttyS0 quiet panic=-1 net.ifnames=0 $FAST_EMULATION scenario=$1 $parameters" \
-    -drive "file=$rootfs/root.img,format=raw,if=virtio" -drive "file=$dir/disk.img,format=raw,if=virtio" \
-    -nic user,model=virtio-net-pci,restrict=on </dev/null
+  timeout --foreground "${SCENARIO_TIMEOUT:-1h}" \
+    "$here/boot.sh" "$binary" "$rootfs" "$here/scenarios/$1.sh" "$dir/images.tar" </dev/null
 }
 
 mkdir -p "$logs"
-build_disk
+"$here/../images.sh" "$dir/images"
+tar -C "$dir/images/oci" -cf "$dir/images.tar" .
 failed=0
 for name in "${scenarios[@]}"; do
   start=$SECONDS

@@ -1,7 +1,7 @@
 apiVersion: v1
 kind: Service
 metadata: {name: web}
-spec: {clusterIP: 10.96.0.80, selector: {app: web}, ports: [{port: 80}]}
+spec: {type: NodePort, clusterIP: 10.96.0.80, selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress

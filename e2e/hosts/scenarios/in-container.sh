@@ -6,17 +6,19 @@ import_image() {
   tar -C / -c bin sbin lib lib64 etc/{passwd,group,protocols,services,ssl} | docker import - node
 }
 
+on_node() { # COMMAND...
+  docker exec node "$@"
+}
+
 must 'Docker starts' systemctl start docker
 must 'the image is imported' import_image
 # A container cannot load the host's modules by name.
 modprobe --all overlay bridge veth vxlan nf_tables
-must 'the container starts' docker run --detach --name node --hostname vm --privileged --publish 6443:6443 --publish 80:80 \
+must 'the container starts' docker run --detach --name node --hostname vm --privileged --publish={6443:6443,80:80,30080:30080} \
   --volume /usr:/usr:ro --volume /e2e:/e2e:ro --volume /var/lib/minik8s:/var/lib/minik8s \
   --tmpfs /run --tmpfs /tmp node /e2e/bin/minik8s server --node
 docker logs --follow node &
 must 'the kubeconfig is written' test -s "$KUBECONFIG"
 connect
-must 'images are imported' docker exec node /e2e/bin/minik8s image import /e2e/images.tar
 deploy_web_app
-run_pod guaranteed &&
-  expect 'limits apply' prints '^33554432$' kubectl exec guaranteed -- cat /sys/fs/cgroup/memory.max
+check_limits_and_privileges
