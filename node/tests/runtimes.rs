@@ -72,6 +72,7 @@ async fn check_lifecycle(handler: &str, user_namespace: bool) {
     for (script, expected) in [
         ("cat /proc/self/uid_map >/dev/stdout", id_map.as_str()),
         ("cd /sys/fs/cgroup; cat memory.max memory/memory.limit_in_bytes 2>/dev/null", "67108864"),
+        ("cat /proc/self/cgroup | grep -E 'memory|pids|cpu|^0::' | grep -cvxFf /proc/1/cgroup", "0"),
         ("cat /proc/1/oom_score_adj /proc/self/oom_score_adj", "900 900"),
         (
             "grep -E 'SigBlk|CapBnd|Seccomp:' /proc/self/status",

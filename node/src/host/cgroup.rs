@@ -158,11 +158,10 @@ impl Cgroups {
         self.hierarchies.iter().any(|h| h.dir(path).is_dir())
     }
 
-    /// Moves this process into an existing cgroup in every hierarchy that has it. Fails rather than run outside its
-    /// limits.
-    pub fn join_existing(&self, path: &str) -> io::Result<()> {
+    /// Moves a process into an existing cgroup in every hierarchy that has it.
+    pub fn add_process(&self, path: &str, pid: Pid) -> io::Result<()> {
         for procs in self.hierarchies.iter().map(|h| h.dir(path).join("cgroup.procs")) {
-            match fs::write(procs, "0") {
+            match fs::write(procs, pid.to_string()) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
                 _ => {}
             }

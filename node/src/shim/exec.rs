@@ -11,8 +11,9 @@
 use std::convert::Infallible;
 use std::ffi::CString;
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -39,8 +40,11 @@ use crate::protocol::IdRange;
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size limit of a child's error report.
 const MAX_REPORT_BYTES: usize = 16 * 1024;
-/// The descriptor to which the children move the report pipe before closing all higher ones.
+/// The descriptor to which the children move the report socket before closing all higher ones.
 const REPORT_FD: RawFd = 3;
+/// The byte with which the intermediate child asks to be moved into the container's cgroup, and with which the shim
+/// confirms that. No error report starts with it.
+const CGROUP_HANDSHAKE: [u8; 1] = [0];
 /// The namespaces that every exec enters, in order. The mount namespace hides the host's files.
 const NAMESPACES: [(&str, CloneFlags); 6] = [
     ("pid", CloneFlags::CLONE_NEWPID),
@@ -246,7 +250,7 @@ impl Drop for SharedPid {
 
 /// Forks the intermediate child and waits for the result.
 fn start(plan: &Plan) -> Result<Pid, SpawnError> {
-    let (reader, writer) = nix::unistd::pipe2(OFlag::O_CLOEXEC).map_err(SpawnError::from_errno("make a pipe"))?;
+    let (reader, writer) = UnixStream::pair().map_err(|e| SpawnError::new("make a socket pair", e))?;
     let shared_pid = SharedPid::new().map_err(SpawnError::from_errno("map a shared page"))?;
     // SAFETY: the shim has one thread, so the child may go on running any code.
     let intermediate = match unsafe { fork() }.map_err(SpawnError::from_errno("fork"))? {
@@ -254,11 +258,13 @@ fn start(plan: &Plan) -> Result<Pid, SpawnError> {
         ForkResult::Parent { child } => child,
     };
     drop(writer);
-    let report = read_report(reader.as_fd());
-    if report.is_none() {
+    let RunningContainer { cgroups, cgroup, .. } = plan.container;
+    let report = read_report(&reader, || cgroups.add_process(cgroup, intermediate));
+    if !matches!(report, Ok(Some(_))) {
         let _ = kill(intermediate, Signal::SIGKILL);
     }
     let _ = waitpid(intermediate, None);
+    let report = report.map_err(|e| SpawnError::new("join the container's cgroup", e))?;
     // The container can influence the report, but not the PID.
     let failure = report.as_deref().and_then(SpawnError::parse);
     match (failure, shared_pid.get()) {
@@ -277,16 +283,18 @@ fn start(plan: &Plan) -> Result<Pid, SpawnError> {
     }
 }
 
-/// Reads the report until both children close the pipe; `None` on timeout.
-fn read_report(reader: BorrowedFd) -> Option<String> {
+/// Reads the report until both children close the socket; `None` on timeout. Calls `move_to_cgroup` when the
+/// intermediate child asks for it.
+fn read_report(mut reader: &UnixStream, move_to_cgroup: impl FnOnce() -> io::Result<()>) -> io::Result<Option<String>> {
+    let mut move_to_cgroup = Some(move_to_cgroup);
     let deadline = Instant::now() + START_TIMEOUT;
     let mut report = Vec::new();
     let mut chunk = [0u8; 1024];
     while report.len() < MAX_REPORT_BYTES {
         let remaining =
             PollTimeout::try_from(deadline.saturating_duration_since(Instant::now())).unwrap_or(PollTimeout::ZERO);
-        match poll(&mut [PollFd::new(reader, PollFlags::POLLIN)], remaining) {
-            Ok(0) => return None,
+        match poll(&mut [PollFd::new(reader.as_fd(), PollFlags::POLLIN)], remaining) {
+            Ok(0) => return Ok(None),
             Err(Errno::EINTR) => continue,
             Err(_) => break,
             Ok(_) => {}
@@ -297,19 +305,32 @@ fn read_report(reader: BorrowedFd) -> Option<String> {
             Err(Errno::EINTR) => {}
             Err(_) => break,
         }
+        if let Some(move_to_cgroup) = move_to_cgroup.take_if(|_| report == CGROUP_HANDSHAKE) {
+            move_to_cgroup()?;
+            reader.write_all(&CGROUP_HANDSHAKE)?;
+            report.clear();
+        }
     }
-    Some(String::from_utf8_lossy(&report).into_owned())
+    Ok(Some(String::from_utf8_lossy(&report).into_owned()))
+}
+
+/// Waits until the shim has moved this process into the container's cgroup.
+fn await_cgroup() -> nix::Result<()> {
+    // SAFETY: the caller has moved the report socket to this descriptor, which stays open.
+    let socket = unsafe { BorrowedFd::borrow_raw(REPORT_FD) };
+    nix::unistd::write(socket, &CGROUP_HANDSHAKE)?;
+    if nix::unistd::read(socket, &mut [0])? == 0 { Err(Errno::EPIPE) } else { Ok(()) }
 }
 
 fn report_and_exit(report: RawFd, report_line: &str) -> ! {
-    // SAFETY: the pipe's end stays open for as long as this process lives; it ends here, and nothing is flushed twice.
+    // SAFETY: the socket stays open for as long as this process lives; it ends here, and nothing is flushed twice.
     unsafe {
         libc::write(report, report_line.as_ptr().cast(), report_line.len());
         libc::_exit(0)
     }
 }
 
-fn intermediate_child(plan: &Plan, shared_pid: &SharedPid, writer: &OwnedFd) -> ! {
+fn intermediate_child(plan: &Plan, shared_pid: &SharedPid, writer: &UnixStream) -> ! {
     let mut report = writer.as_raw_fd();
     let Err(error) = enter_and_spawn(plan, shared_pid, &mut report);
     report_and_exit(report, &error.to_line())
@@ -322,10 +343,6 @@ fn enter_and_spawn(plan: &Plan, shared_pid: &SharedPid, report: &mut RawFd) -> R
     unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) };
     // Without CAP_SYS_RESOURCE a score cannot be lowered: then it stays.
     let _ = fs::write("/proc/self/oom_score_adj", plan.container.oom_score_adj.to_string());
-    plan.container
-        .cgroups
-        .join_existing(plan.container.cgroup)
-        .map_err(|e| SpawnError::new("join the container's cgroup", e))?;
     if let Some(profile) = plan.process.apparmor_profile() {
         // Requested while /proc is still the host's. The child inherits the request, which takes effect at `execve`.
         libcontainer::apparmor::apply_profile(profile)
@@ -343,7 +360,7 @@ fn enter_and_spawn(plan: &Plan, shared_pid: &SharedPid, report: &mut RawFd) -> R
     unsafe {
         if *report != REPORT_FD {
             Errno::result(libc::dup3(*report, REPORT_FD, libc::O_CLOEXEC))
-                .map_err(failed("duplicate the report pipe"))?;
+                .map_err(failed("duplicate the report socket"))?;
         }
         *report = REPORT_FD;
         libc::syscall(libc::SYS_close_range, REPORT_FD as u32 + 1, u32::MAX, 0u32);
@@ -356,6 +373,8 @@ fn enter_and_spawn(plan: &Plan, shared_pid: &SharedPid, report: &mut RawFd) -> R
     let program = CString::new(program.as_os_str().as_encoded_bytes())
         .map_err(|_| SpawnError::other("a path contains NUL".to_owned()))?;
     shared_pid.exclude_from_children().map_err(failed("protect the shared page"))?;
+    // Only now, because compiling the seccomp filter takes seconds under a low CPU limit.
+    await_cgroup().map_err(failed("join the container's cgroup"))?;
     // SAFETY: like fork, except that CLONE_PARENT makes the shim the child's parent; this process has one thread.
     match Errno::result(unsafe { libc::syscall(libc::SYS_clone, libc::CLONE_PARENT | libc::SIGCHLD, 0, 0, 0, 0) }) {
         Ok(0) => {
