@@ -10,4 +10,5 @@ spec:
     image: busybox
     imagePullPolicy: Never
     command: [sh, -c, 'cat /proc/self/attr/current; until [ -e /tmp/allocate ]; do sleep 1; done; exec dd if=/dev/zero of=/dev/null bs=128M count=1']
+    env: [{name: NVIDIA_VISIBLE_DEVICES, value: all}]
     resources: {limits: {memory: 64Mi}}

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# RuntimeClasses whose handlers are Debian's crun and runc, and huge pages.
+# RuntimeClasses whose handlers are Debian's crun and runc, the nvidia handler, and huge pages.
 
 # Wraps a runtime to record its calls, which shows that the built-in runtime did not run the pod.
 wrap_runtime() { # NAME
@@ -7,11 +7,15 @@ wrap_runtime() { # NAME
   install "/tmp/$1" /usr/local/sbin/
 }
 
-check_handler() { # NAME
+run_with_handler() { # NAME
   expect "RuntimeClass $1 is created" create /apis/node.k8s.io/v1/runtimeclasses \
     <<<"{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: $1}, handler: $1}"
   expect "pod $1 is created" create "$PODS" < <(sed "s/HANDLER/$1/" manifests/runtime-class.yaml)
   must "pod $1 is ready" is_ready "$1"
+}
+
+check_handler() { # NAME
+  run_with_handler "$1"
   expect "$1 created its container" grep -w create "/tmp/$1.calls"
   eventually 'it logs the default AppArmor profile' prints '^minik8s-default \(enforce\)$' logs "$1"
   expect 'exec is confined and limited' prints '^minik8s-default \(enforce\).67108864$' \
@@ -35,3 +39,13 @@ eventually 'its pages are free again' grep -E '^HugePages_Free: +8$' /proc/memin
 
 check_handler crun
 check_handler runc
+
+# /dev/kmsg stands in for a GPU: no container can open it by default.
+mkdir -p /etc/cdi
+cat >/etc/cdi/nvidia.yaml <<YAML
+cdiVersion: 0.6.0
+kind: nvidia.com/gpu
+devices: [{name: all, containerEdits: {deviceNodes: [{path: /dev/nvidia0, hostPath: /dev/kmsg}]}}]
+YAML
+run_with_handler nvidia
+expect 'it can open its CDI device' kubectl exec nvidia -- sh -c 'test -c /dev/nvidia0 && : >/dev/nvidia0'
