@@ -1,5 +1,5 @@
 # `make dev` and `make test` are the two commands of the README: each does all set-up on a fresh Debian 12 with cargo and root.
-.PHONY: dev test simulate compat docs vagrant lint lint-rust lint-scripts tools build release
+.PHONY: dev test simulate compat docs vagrant lint lint-rust lint-scripts check-arm64 tools build release
 
 HOST := $(shell rustc --print host-tuple)
 LIBRARIES := $(firstword $(wildcard /usr/lib/$(shell uname -m)-linux-gnu) /usr/lib)
@@ -80,6 +80,14 @@ lint-rust:
 	@.ci/packages $(BUILD_PACKAGES)
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
+
+# Type-checks the binary for arm64, where C types such as `char` differ.
+check-arm64:
+	@.ci/packages $(BUILD_PACKAGES) gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+	@.ci/tools rust-arm64
+	PATH="$(CURDIR)/target/tools/rust-arm64/bin:$$PATH" CC_aarch64_unknown_linux_gnu=aarch64-linux-gnu-gcc \
+		cargo check --locked --package minik8s --target aarch64-unknown-linux-gnu --target-dir target/arm64 \
+		--config 'profile.dev.package."*".opt-level=0'
 
 lint-scripts: tools
 	.ci/lint-scripts
