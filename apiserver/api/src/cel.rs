@@ -5,105 +5,103 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use cel::{IdedExpr as Expression, parser::Parser};
-use regex::bytes::Regex;
 use serde_json::{Value, json};
 
 use crate::validation::field::{Errors, Path};
 
+mod activation;
 mod checker;
+mod cost;
 mod device_selector;
+mod diagnostics;
 mod eval;
 mod fields;
 pub(crate) mod library;
-mod macros;
-mod signatures;
-mod unknown_fields;
+mod objects;
+mod program;
+mod syntax;
+mod types;
 mod value;
 
+pub use activation::{Activation, PolicyVariables};
 use checker::{BIND_NAMESPACE, MUTATION_NAMES};
-pub use checker::{Scope, Type};
+pub use cost::{estimate_cost, max_cardinality};
 pub use device_selector::{DeviceEvaluator, Selector};
-pub use eval::{Activation, Program};
+use diagnostics::Issue;
 pub use fields::{additional_properties, escaped, is_reserved, property_by_cel_name};
 pub use library::authz::CelAuthorizer;
-pub use macros::{MacroCall, MacroKind};
-use signatures::types_compatible;
-pub use unknown_fields::undefined_field_errors;
+pub use program::Program;
+use syntax::Expr;
+pub use types::{Scope, Type};
 pub use value::Cel;
 
-/// Limits operators per expression, because the parser recurses along operator chains. Hand-written expressions have
-/// fewer than half as many.
-const MAX_OPERATORS: usize = 600;
+/// Kubernetes' limit for a new expression.
+const MAX_EXPRESSION_CHARS: usize = 100_000;
 /// A policy variable can wrap an earlier one in a list or map, again and again, so its type is truncated at this depth.
 const MAX_TYPE_DEPTH: usize = 5;
-/// Matches every CEL token. Operators that form chains are capture group 1.
-/// <https://github.com/google/cel-spec/blob/master/doc/langdef.md#syntax>
-static TOKENS: LazyLock<Regex> = LazyLock::new(|| {
-    let escape = r#"\\(?:[abfnrtv?"'`\\]|[xX]H{2}|uH{4}|UH{8}|[0-3][0-7]{2})"#.replace('H', "[[:xdigit:]]");
-    let strings = |quote: &str| {
-        let triple_quote = quote.repeat(3);
-        let raw = format!("{triple_quote}.*?{triple_quote}|{quote}[^{quote}\r\n]*{quote}");
-        let plain =
-            format!(r"{triple_quote}(?:{escape}|[^\\])*?{triple_quote}|{quote}(?:{escape}|[^{quote}\\\r\n])*{quote}");
-        format!(r"\b[bB]?[rR](?:{raw})|(?:\b[bB]|\B)(?:{plain})")
-    };
-    let (operators, numbers) = (r"in\b|[=!<>]=|[-+*/%<>!?:.()\[\]{}]", r"[0-9][[:xdigit:]xXuU]*\b");
-    let others = format!(r"//[^\n]*|`[\w./ -]+`|({operators})|{numbers}|[A-Za-z_]\w*|[ \t\r\n\x0c]+|,|&&|\|\|");
-    let pattern = format!("(?s-u){}|{}|{others}", strings("\""), strings("'"));
-    Regex::new(&pattern).unwrap_or_else(|error| panic!("{error}"))
-});
 
-fn parse_expression(text: &str) -> Result<Expression, String> {
-    if !is_within_operator_limit(text) {
-        return Err("expression is too long".to_owned());
-    }
-    Parser::default().enable_optional_syntax(true).parse(text).map_err(|error| error.to_string())
+/// Parses and checks a new expression. Its type must be one of `expected`, unless that is empty.
+pub fn compile(text: &str, scope: Scope<'_, '_>, expected: &[Type<'_>]) -> Result<Expr, String> {
+    compile_typed(text, scope, expected).map(|(expr, _)| expr)
 }
 
-/// Parses and type-checks an expression. Its type must be one of `expected`, unless that is empty.
-pub fn compile(text: &str, scope: Scope<'_, '_>, expected: &[Type<'_>]) -> Result<Expression, String> {
-    compile_typed(text, scope, expected).map(|(expression, _)| expression)
+fn compile_typed<'s>(text: &str, scope: Scope<'_, 's>, expected: &[Type<'_>]) -> Result<(Expr, Type<'s>), String> {
+    let (expr, found) = analyze(text, scope).map_err(|issues| compile_error(text, &issues[0]))?;
+    if expected.is_empty() || expected.contains(&found) { Ok((expr, found)) } else { Err(wrong_type(expected, &found)) }
 }
 
-fn compile_typed<'s>(
-    text: &str,
-    scope: Scope<'_, 's>,
-    expected: &[Type<'_>],
-) -> Result<(Expression, Type<'s>), String> {
-    let compile_error = |reason: &str| format!("compilation failed: {reason}");
-    let expression = parse_expression(text).map_err(|reason| compile_error(&reason))?;
-    let found = Type::infer(&expression, scope).map_err(|reason| compile_error(&reason))?;
-    if expected.is_empty() || expected.iter().any(|expected| types_compatible(expected, &found)) {
-        return Ok((expression, found));
+/// Fails with at least one issue, in source order.
+fn analyze<'s>(text: &str, scope: Scope<'_, 's>) -> Result<(Expr, Type<'s>), Vec<Issue>> {
+    let expr = parse_new(text).map_err(|issue| vec![issue])?;
+    let (typed, mut issues) = checker::check(&expr, scope);
+    if issues.is_empty() {
+        issues = checker::lint(text, &typed);
+        issues.extend(Program::new(&typed).invalid_constants());
     }
+    issues.sort_by_key(|issue| issue.offset);
+    let found = typed.ty;
+    if issues.is_empty() { Ok((expr, found)) } else { Err(issues) }
+}
+
+fn parse_new(text: &str) -> Result<Expr, Issue> {
+    if text.chars().count() > MAX_EXPRESSION_CHARS {
+        return Err(Issue::new(0, format!("expression is longer than {MAX_EXPRESSION_CHARS} characters")));
+    }
+    syntax::parse(text)
+}
+
+fn compile_error(text: &str, issue: &Issue) -> String {
+    format!("compilation failed: {}", issue.render(text))
+}
+
+fn wrong_type(expected: &[Type<'_>], found: &Type<'_>) -> String {
     let expected = expected.iter().map(ToString::to_string).collect::<Vec<_>>().join(" or ");
-    Err(compile_error(&format!("must evaluate to {expected}, not {found}")))
+    format!("compilation failed: must evaluate to {expected}, not {found}")
+}
+
+/// Returns every error of a policy's expression. Variables that `scope` lacks have their usual types.
+pub fn type_errors(text: &str, scope: Scope<'_, '_>) -> impl Iterator<Item = String> {
+    let names = AdmissionEnv::request().names.into_iter().chain(["params", "variables"]);
+    let mut full_scope: Vec<(&str, Type<'_>)> = names.map(|name| (name, variable_type(name))).collect();
+    full_scope.extend_from_slice(scope);
+    analyze(text, &full_scope).err().into_iter().flatten().map(move |issue| issue.render(text))
 }
 
 /// Compiles an expression over one variable: `device` in a device selector, `claims` or `user` in the authentication
-/// configuration, or `request` in the authorization configuration.
+/// configuration, or `request` in the authorization configuration. Its type may also be `dyn`.
 pub fn program(text: &str, variable: &str, expected: &[Type<'_>]) -> Result<Program, String> {
     // In the authorization configuration, `request` is a SubjectAccessReview spec.
     let schema_name = if variable == "request" { "review" } else { variable };
     let bind = (variable == DEVICE).then_some((BIND_NAMESPACE, Type::Any));
     let scope: Vec<(&str, Type<'_>)> = [(variable, variable_type(schema_name))].into_iter().chain(bind).collect();
-    compile(text, &scope, expected).map(Program::from)
-}
-
-/// Checks that operator chains cannot overflow the stack; the parser limits bracket depth itself. A long expression
-/// with an unknown token fails the check: the parser would skip that token, and might then read as code what was
-/// counted here as a string.
-pub fn is_within_operator_limit(expression: &str) -> bool {
-    if expression.len() <= MAX_OPERATORS {
-        return true;
+    let expr = parse_new(text).map_err(|issue| compile_error(text, &issue))?;
+    let (typed, issues) = checker::check(&expr, &scope);
+    let program = Program::new(&typed);
+    if let Some(issue) = issues.into_iter().chain(program.invalid_constants()).next() {
+        return Err(compile_error(text, &issue));
     }
-    let (mut matched, mut operators) = (0, 0);
-    for token in TOKENS.captures_iter(expression.as_bytes()) {
-        matched += token[0].len();
-        operators += usize::from(token.get(1).is_some());
-    }
-    matched == expression.len() && operators <= MAX_OPERATORS
+    let is_expected = expected.is_empty() || expected.iter().any(|expected| expected.is_compatible(&typed.ty));
+    if is_expected { Ok(program) } else { Err(wrong_type(expected, &typed.ty)) }
 }
 
 const AUTHORIZER: &str = "authorizer";
@@ -191,7 +189,10 @@ static VARIABLES: LazyLock<Value> = LazyLock::new(|| {
         json!({"type": "object", "properties": strings.chain(others).collect::<serde_json::Map<_, _>>()})
     };
     let user = object("username uid", json!({"groups": list(&text), "extra": map(&list(&text))}));
-    let (kind, resource) = (object("group version kind", json!({})), object("group version resource", json!({})));
+    let (mut kind, mut resource) =
+        (object("group version kind", json!({})), object("group version resource", json!({})));
+    (kind["$id"], resource["$id"]) = ("GroupVersionKind".into(), "GroupVersionResource".into());
+    let condition = object("type status reason message", json!({"lastTransitionTime": any}));
     json!({
         "request": object("subResource requestSubResource name namespace operation", json!({
             "kind": kind, "requestKind": kind, "resource": resource, "requestResource": resource,
@@ -209,7 +210,7 @@ static VARIABLES: LazyLock<Value> = LazyLock::new(|| {
                 "generation": any, "creationTimestamp": any, "deletionTimestamp": any, "deletionGracePeriodSeconds": any,
             })),
             "spec": object("", json!({"finalizers": list(&text)})),
-            "status": object("phase", json!({})),
+            "status": object("phase", json!({"conditions": list(&condition)})),
         })),
         "user": user,
         "device": object("driver", json!({

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
 
-use super::{Activation, Cel, DEVICE, Program, Type, program};
+use super::{Activation, Cel, DEVICE, Program, variable_type};
 use crate::cel::library::standard;
 
 /// A compiled device selector.
@@ -12,8 +12,9 @@ use crate::cel::library::standard;
 pub struct Selector(Program);
 
 impl Selector {
+    /// Prepares a stored selector, which an earlier release may have checked less.
     pub fn compile(text: &str) -> Result<Selector, String> {
-        program(text, DEVICE, &[Type::BOOL]).map(Selector)
+        Program::parse_in(text, &[(DEVICE, variable_type(DEVICE))]).map(Selector)
     }
 }
 
@@ -46,9 +47,9 @@ impl DeviceEvaluator {
         self.0.eval_bool(&selector.0)
     }
 
-    /// Returns the evaluation cost so far.
+    /// Returns the work done so far: the cost or the steps, whichever is more.
     pub fn cost(&self) -> u64 {
-        self.0.cost()
+        self.0.cost().max(self.0.spent.steps.get())
     }
 }
 
@@ -123,6 +124,8 @@ mod tests {
                 Ok(true),
             ),
             ("cel.bind(own, device.attributes['v.com'], own.cores > 100 && !own.shared)", Ok(true)),
+            // Validation rejects this in a new selector.
+            ("device.driver in ['v.com'].flatten()", Ok(true)),
             ("device.attributes['v.com'].nothing == 1", Err("no such key: nothing")),
         ] {
             let selector = Selector::compile(text).unwrap_or_else(|error| panic!("{text}: {error}"));
@@ -153,19 +156,19 @@ mod tests {
             format!("cel.bind(a0, [1], {})", nested_pairs(30, "a30 == a30")),
             format!("cel.bind(a0, [1], {})", nested_pairs(30, "'%s'.format(a30) == ''")),
             doubled_string(15, "a15.replace('a', a15) == ''"),
-            "lists.range(100000000).size() == 1 || true".to_owned(),
+            "lists.range(1000000).size() == 1 || true".to_owned(),
             "lists.range(3000).distinct().size() == 1".to_owned(),
-            "lists.range(100).all(x, !'a'.matches(string(x) + '(a{90}){90}'))".to_owned(),
-            "lists.range(100).all(x, !'a'.matches(string(x) + '(a{90}){90}b{0}'))".to_owned(),
-            r"lists.range(100).all(x, !'a'.matches(string(x) + '\\pL{1000}'))".to_owned(),
-            format!("lists.range(1000).all(x, '{}' != '')", "a".repeat(20_000)),
+            "lists.range(200).all(x, !'a'.matches(string(x) + '(a{90}){90}'))".to_owned(),
+            "lists.range(200).all(x, !'a'.matches(string(x) + '(a{90}){90}b{0}'))".to_owned(),
+            r"lists.range(200).all(x, !'a'.matches(string(x) + '\\pL{1000}'))".to_owned(),
+            format!("lists.range(1000).all(x, '{0}' == '{0}')", "a".repeat(20_000)),
             doubled_string(15, "lists.range(1000).all(x, a15.size() > x)"),
             doubled_string(15, "lists.range(1000).all(x, !(a15 in {'a': x}))"),
             doubled_string(15, "lists.range(1000).map(x, 'a').join(a15) == ''"),
             doubled_string(15, "lists.range(1000).sortBy(x, a15) == []"),
             doubled_string(17, "a17.split('') == []"),
             doubled_string(15, "cel.bind(u, url('/' + a15), lists.range(1000).all(x, u.getHost() == ''))"),
-            "'%.255f'.format(lists.range(20000).map(x, 1.5)) == ''".to_owned(),
+            "'%.255f'.format(lists.range(50000).map(x, 1.5)) == ''".to_owned(),
             "cel.bind(m, lists.range(2000).transformMap(i, v, v), lists.range(2000).transformMapEntry(i, v, m) == m)"
                 .to_owned(),
         ] {

@@ -1,6 +1,8 @@
 //! Escaping of property names in CEL, and lookup of their schemas.
 
-use serde_json::Value;
+use std::sync::LazyLock;
+
+use serde_json::{Value, json};
 
 use crate::validation::names;
 
@@ -32,4 +34,19 @@ pub fn property_by_cel_name<'s>(schema: &'s Value, name: &str) -> Option<&'s Val
         None => ESCAPED.iter().rev().fold(name.to_owned(), |name, (escaped, plain)| name.replace(escaped, plain)),
     };
     schema.get("properties")?.get(&field).filter(|_| is_reserved(name) || escaped(&field) == name)
+}
+
+/// Like [`property_by_cel_name`], for a resource. Unless its schema declares all of `apiVersion`, `kind`,
+/// `metadata.name` and `metadata.generateName`, they have an implicit schema.
+pub fn resource_property<'s>(schema: &'s Value, name: &str) -> Option<&'s Value> {
+    static IMPLICIT: LazyLock<Value> = LazyLock::new(|| {
+        let text = json!({"type": "string"});
+        let name = |length: usize| json!({"type": "string", "maxLength": length});
+        let metadata = json!({"type": "object", "properties": {"name": name(253), "generateName": name(252)}});
+        json!({"apiVersion": text, "kind": text, "metadata": metadata})
+    });
+    let (fields, metadata) = (&schema["properties"], &schema["properties"]["metadata"]["properties"]);
+    let declared = [&fields["apiVersion"], &fields["kind"], &metadata["name"], &metadata["generateName"]];
+    let is_complete = declared.iter().all(|field| field["type"] == "string");
+    IMPLICIT.get(name).filter(|_| !is_complete).or_else(|| property_by_cel_name(schema, name))
 }

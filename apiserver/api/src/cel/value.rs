@@ -1,9 +1,8 @@
 //! CEL runtime values. Lists and maps are reference-counted, so cloning is cheap.
 
-use std::{cmp::Ordering, net::IpAddr, sync::Arc};
+use std::{cmp::Ordering, collections::HashMap, net::IpAddr, sync::Arc};
 
 use ipnet::IpNet;
-use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{
@@ -11,9 +10,11 @@ use super::{
     library::{
         authz::AuthzCheck,
         kubernetes::{Format, Version},
+        quantity::Amount,
+        time::{Time, format_duration},
     },
 };
-use crate::{meta::quantity::Quantity, net::url::Url};
+use crate::net::url::Url;
 
 /// The result of a library call: `None` if the library has no matching overload.
 pub type CallResult = Result<Option<Cel>, String>;
@@ -34,12 +35,12 @@ pub enum Cel {
     /// Items are unique by the key fields, or by value if there are none.
     Set(Arc<Vec<Cel>>, Arc<[String]>),
     Map(Arc<Map>),
-    Time(Timestamp),
+    Time(Time),
     /// In nanoseconds.
     Duration(i64),
     Optional(Option<Arc<Cel>>),
     Type(&'static str),
-    Quantity(Quantity),
+    Quantity(Amount),
     Version(Arc<Version>),
     Ip(IpAddr),
     Network(IpNet),
@@ -48,6 +49,8 @@ pub enum Cel {
     AuthzCheck(Arc<AuthzCheck>),
     /// The result of an `authorizer` check.
     Decision(bool),
+    /// A policy's `variables`, whose values the activation holds.
+    Variables,
 }
 
 /// Invariant: entries are sorted by key, and keys are unique.
@@ -58,6 +61,8 @@ pub struct Map {
     fallback: Option<Cel>,
     /// The type name of a constructed object, such as `Object.spec`.
     name: Option<Arc<str>>,
+    /// How many fields of a custom resource are null. They are absent, but count for equality.
+    null_fields: usize,
 }
 
 impl Map {
@@ -94,15 +99,6 @@ fn compare_keys(lhs: &Cel, rhs: &Cel) -> Ordering {
     lhs.compare(rhs).unwrap_or_else(|| rank(lhs).cmp(&rank(rhs)))
 }
 
-/// Compares exactly: a float cannot represent every integer.
-fn compare_int_float(whole: i128, number: f64) -> Option<Ordering> {
-    match whole.cmp(&(number as i128)) {
-        _ if number.is_nan() => None,
-        Ordering::Equal => 0_f64.partial_cmp(&number.fract()),
-        order => Some(order),
-    }
-}
-
 impl Cel {
     pub const NONE: Cel = Cel::Optional(None);
 
@@ -130,6 +126,30 @@ impl Cel {
         Ok(Cel::Map(Arc::new(Map { entries, ..Map::default() })))
     }
 
+    /// Builds a map in which the last value of each key counts. `None` removes the key.
+    pub fn map_of_updates(mut updates: Vec<(Cel, Option<Cel>)>) -> Result<Cel, String> {
+        if !updates.iter().all(|(key, _)| key.is_key()) {
+            return Err("unsupported key type".to_owned());
+        }
+        updates.reverse();
+        updates.sort_by(|(lhs, _), (rhs, _)| compare_keys(lhs, rhs));
+        updates.dedup_by(|(lhs, _), (rhs, _)| lhs == rhs);
+        Cel::map(updates.into_iter().filter_map(|(key, value)| Some((key, value?))).collect())
+    }
+
+    /// Returns the value of an optional that has one, or else this value.
+    pub fn unwrapped(&self) -> &Cel {
+        if let Cel::Optional(Some(value)) = self { value } else { self }
+    }
+
+    /// Records that an object has null fields besides its entries.
+    pub fn with_null_fields(mut self, count: usize) -> Cel {
+        if let Cel::Map(map) = &mut self {
+            Arc::make_mut(map).null_fields = count;
+        }
+        self
+    }
+
     pub fn is_key(&self) -> bool {
         matches!(self, Cel::Bool(_) | Cel::Int(_) | Cel::Uint(_) | Cel::String(_))
     }
@@ -143,7 +163,7 @@ impl Cel {
     pub fn with_fallback(fields: impl IntoIterator<Item = (String, Cel)>, fallback: Option<Cel>) -> Cel {
         let mut entries: Vec<_> = fields.into_iter().map(|(name, value)| (Cel::String(name.into()), value)).collect();
         entries.sort_by(|(lhs, _), (rhs, _)| compare_keys(lhs, rhs));
-        Cel::Map(Arc::new(Map { entries, fallback, name: None }))
+        Cel::Map(Arc::new(Map { entries, fallback, ..Map::default() }))
     }
 
     /// Sets an object's type name.
@@ -208,6 +228,7 @@ impl Cel {
             Cel::Url(_) => "kubernetes.URL",
             Cel::Format(_) => "kubernetes.NamedFormat",
             Cel::AuthzCheck(_) => "kubernetes.authorization.Authorizer",
+            Cel::Variables => "kubernetes.variables",
             Cel::Decision(_) => "kubernetes.authorization.Decision",
         }
     }
@@ -219,13 +240,11 @@ impl Cel {
             (Cel::Int(lhs), Cel::Int(rhs)) => lhs.cmp(rhs),
             (Cel::String(lhs), Cel::String(rhs)) => lhs.cmp(rhs),
             (Cel::Bytes(lhs), Cel::Bytes(rhs)) => lhs.cmp(rhs),
-            (Cel::Time(lhs), Cel::Time(rhs)) => lhs.cmp(rhs),
+            (Cel::Time(lhs), Cel::Time(rhs)) => lhs.unix_nanos().cmp(&rhs.unix_nanos()),
             (Cel::Duration(lhs), Cel::Duration(rhs)) => lhs.cmp(rhs),
             _ => match (self.integer(), rhs.integer()) {
                 (Some(lhs), Some(rhs)) => lhs.cmp(&rhs),
-                (Some(lhs), None) => compare_int_float(lhs, rhs.double()?)?,
-                (None, Some(rhs)) => compare_int_float(rhs, self.double()?)?.reverse(),
-                (None, None) => return self.double()?.partial_cmp(&rhs.double()?),
+                _ => return self.double()?.partial_cmp(&rhs.double()?),
             },
         })
     }
@@ -245,10 +264,10 @@ impl Cel {
         }
     }
 
-    /// Compares lists, ignoring order if either is a set.
+    /// Compares lists, ignoring order if the left one is a set.
     fn has_same_items(&self, rhs: &Cel) -> Option<bool> {
         let (lhs, rhs_items) = (self.items()?, rhs.items()?);
-        let ((Cel::Set(_, keys), _) | (_, Cel::Set(_, keys))) = (self, rhs) else { return Some(lhs == rhs_items) };
+        let Cel::Set(_, keys) = self else { return Some(lhs == rhs_items) };
         let sorted = |items: &[Cel]| {
             let mut result = items.to_vec();
             result.sort_by_cached_key(|item| item.set_key(keys).display_string());
@@ -276,27 +295,29 @@ impl Cel {
             result.extend_from_slice(rhs_items);
             return Some(Cel::list(result));
         };
+        let key = |item: &Cel| item.set_key(keys).display_string();
+        let mut positions: HashMap<String, usize> = lhs.iter().map(key).zip(0..).collect();
         for item in rhs_items.iter() {
-            let item_key = item.set_key(keys);
-            match result.iter().position(|existing| existing.set_key(keys) == item_key) {
-                Some(index) => result[index] = item.clone(),
+            let position = *positions.entry(key(item)).or_insert(result.len());
+            match result.get_mut(position) {
+                Some(existing) => *existing = item.clone(),
                 None => result.push(item.clone()),
             }
         }
         Some(Cel::Set(Arc::new(result), Arc::clone(keys)))
     }
 
-    /// Formats the value for `%s` and for error messages.
+    /// Formats the value for `string()` and for error messages.
     pub fn display_string(&self) -> String {
         let format_nested =
-            |value: &Cel| if let Cel::String(text) = value { format!("\"{text}\"") } else { value.display_string() };
+            |value: &Cel| if let Cel::String(text) = value { format!("{text:?}") } else { value.display_string() };
         let joined = |parts: Vec<String>| parts.join(", ");
         match self {
             Cel::Null => "null".to_owned(),
             Cel::Bool(is_true) => is_true.to_string(),
             Cel::Int(number) => number.to_string(),
             Cel::Uint(number) => number.to_string(),
-            Cel::Double(number) if number.is_infinite() => format!("{}Infinity", if *number < 0.0 { "-" } else { "" }),
+            Cel::Double(number) if number.is_infinite() => format!("{}Inf", if *number < 0.0 { "-" } else { "+" }),
             Cel::Double(number) => format_double(*number),
             Cel::String(text) => text.to_string(),
             Cel::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
@@ -310,12 +331,15 @@ impl Cel {
             Cel::Optional(None) => "optional.none()".to_owned(),
             Cel::Optional(Some(value)) => format!("optional.of({})", value.display_string()),
             Cel::Type(name) => (*name).to_owned(),
-            Cel::Quantity(quantity) => quantity.to_string(),
             Cel::Ip(ip) => ip.to_string(),
             Cel::Network(network) => network.to_string(),
-            Cel::Version(_) | Cel::Url(_) | Cel::Format(_) | Cel::AuthzCheck(_) | Cel::Decision(_) => {
-                self.type_name().to_owned()
-            }
+            Cel::Quantity(_)
+            | Cel::Variables
+            | Cel::Version(_)
+            | Cel::Url(_)
+            | Cel::Format(_)
+            | Cel::AuthzCheck(_)
+            | Cel::Decision(_) => self.type_name().to_owned(),
         }
     }
 
@@ -347,21 +371,17 @@ fn format_double(number: f64) -> String {
     }
 }
 
-/// `90s`, `1.5s`
-fn format_duration(nanos: i64) -> String {
-    let (whole, fraction) = (nanos.unsigned_abs() / 1_000_000_000, nanos.unsigned_abs() % 1_000_000_000);
-    let text = format!("{}{whole}.{fraction:09}", if nanos < 0 { "-" } else { "" });
-    format!("{}s", text.trim_end_matches('0').trim_end_matches('.'))
-}
-
 impl PartialEq for Cel {
     fn eq(&self, rhs: &Cel) -> bool {
         match (self, rhs) {
             (Cel::Null, Cel::Null) => true,
-            (Cel::Map(lhs), Cel::Map(rhs)) => Arc::ptr_eq(lhs, rhs) || lhs.entries == rhs.entries,
+            (Cel::Map(lhs), Cel::Map(rhs)) => {
+                Arc::ptr_eq(lhs, rhs) || lhs.null_fields == rhs.null_fields && lhs.entries == rhs.entries
+            }
             (Cel::Optional(lhs), Cel::Optional(rhs)) => lhs == rhs,
             (Cel::Type(lhs), Cel::Type(rhs)) => lhs == rhs,
-            (Cel::Quantity(lhs), Cel::Quantity(rhs)) => lhs == rhs,
+            (Cel::Quantity(lhs), Cel::Quantity(rhs)) => lhs.compare(*rhs).is_eq(),
+            (Cel::Format(lhs), Cel::Format(rhs)) => std::ptr::eq(*lhs, *rhs),
             (Cel::Version(lhs), Cel::Version(rhs)) => lhs == rhs,
             (Cel::Ip(lhs), Cel::Ip(rhs)) => lhs == rhs,
             (Cel::Network(lhs), Cel::Network(rhs)) => lhs == rhs,

@@ -1,21 +1,22 @@
-//! The Kubernetes CEL libraries: quantity, semver, IP, CIDR, URL and format.
+//! The Kubernetes CEL libraries: semver, IP, CIDR, URL and format.
 //! <https://kubernetes.io/docs/reference/using-api/cel/#kubernetes-cel-libraries>
 
 use std::{cmp::Ordering, collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use ipnet::IpNet;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 use crate::{
     cel::value::{CallResult, Cel},
-    meta::quantity::{Notation, Quantity},
-    net::{cidr, url::Url},
+    net::{
+        cidr,
+        url::{Url, has_valid_escapes},
+    },
     validation::{formats::has_format, names},
 };
 
 pub fn call(name: &str, args: &[Cel]) -> CallResult {
-    for library in [quantity_functions, semver_functions, ip_functions, cidr_functions, url_functions, format_functions]
-    {
+    for library in [semver_functions, ip_functions, cidr_functions, url_functions, format_functions] {
         if let Some(found) = library(name, args)? {
             return Ok(Some(found));
         }
@@ -25,29 +26,6 @@ pub fn call(name: &str, args: &[Cel]) -> CallResult {
 
 fn sign(order: Ordering) -> Cel {
     Cel::Int(order as i64)
-}
-
-fn quantity_functions(name: &str, args: &[Cel]) -> CallResult {
-    let units = |units: i64| Quantity::from_units(units, Notation::Decimal);
-    Ok(Some(match (name, args) {
-        ("quantity", [Cel::String(text)]) => {
-            Cel::Quantity(text.parse::<Quantity>().map_err(|error| error.to_string())?)
-        }
-        ("isQuantity", [Cel::String(text)]) => Cel::Bool(text.parse::<Quantity>().is_ok()),
-        ("isInteger", [Cel::Quantity(amount)]) => Cel::Bool(amount.is_whole()),
-        ("asInteger", [Cel::Quantity(amount)]) if amount.is_whole() => Cel::Int(amount.units()),
-        ("asInteger", [Cel::Quantity(_)]) => return Err("cannot convert value to integer".to_owned()),
-        ("sign", [Cel::Quantity(amount)]) => sign(amount.cmp(&Quantity::ZERO)),
-        ("asApproximateFloat", [Cel::Quantity(amount)]) => Cel::Double(amount.approximate()),
-        ("add", [Cel::Quantity(lhs), Cel::Quantity(rhs)]) => Cel::Quantity(*lhs + *rhs),
-        ("add", [Cel::Quantity(lhs), Cel::Int(rhs)]) => Cel::Quantity(*lhs + units(*rhs)),
-        ("sub", [Cel::Quantity(lhs), Cel::Quantity(rhs)]) => Cel::Quantity(*lhs - *rhs),
-        ("sub", [Cel::Quantity(lhs), Cel::Int(rhs)]) => Cel::Quantity(*lhs - units(*rhs)),
-        ("isLessThan", [Cel::Quantity(lhs), Cel::Quantity(rhs)]) => Cel::Bool(lhs < rhs),
-        ("isGreaterThan", [Cel::Quantity(lhs), Cel::Quantity(rhs)]) => Cel::Bool(lhs > rhs),
-        ("compareTo", [Cel::Quantity(lhs), Cel::Quantity(rhs)]) => sign(lhs.cmp(rhs)),
-        _ => return Ok(None),
-    }))
 }
 
 /// A semantic version without build metadata. A release sorts after its pre-releases.
@@ -93,9 +71,12 @@ impl Version {
 
     /// Also accepts `v1.2` and `01.2.3`.
     fn parse_lenient(text: &str) -> Option<Version> {
-        let text = text.strip_prefix(['v', 'V']).unwrap_or(text);
+        let text = text.strip_prefix('v').unwrap_or(text);
         let (numbers, suffix) = text.split_at(text.find(['-', '+']).unwrap_or(text.len()));
         let mut numbers: Vec<&str> = numbers.split('.').collect();
+        if numbers.len() < 3 && !suffix.is_empty() {
+            return None;
+        }
         numbers.resize(numbers.len().max(3), "0");
         let strip_zeros = |number: &&str| match number.trim_start_matches('0') {
             "" if !number.is_empty() => "0".to_owned(),
@@ -185,9 +166,9 @@ fn cidr_functions(name: &str, args: &[Cel]) -> CallResult {
     }))
 }
 
-/// The characters to percent-encode in a path: all but alphanumerics, `%` and the punctuation listed here.
+/// The characters to percent-encode in a path: all but alphanumerics and the punctuation listed here.
 const PATH_ESCAPES: &AsciiSet = &{
-    let (mut set, mut chars): (_, &[u8]) = (NON_ALPHANUMERIC.remove(b'%'), b"-_.~$&+,/:;=@!'()*[]");
+    let (mut set, mut chars): (_, &[u8]) = (NON_ALPHANUMERIC.add(b'%'), b"-_.~$&+,/:;=@");
     while let [byte, rest @ ..] = chars {
         set = set.remove(*byte);
         chars = rest;
@@ -195,21 +176,33 @@ const PATH_ESCAPES: &AsciiSet = &{
     set
 };
 
+/// Keeps a path that is a valid encoding. Any other is decoded and encoded anew.
+fn escaped_path(path: &str) -> String {
+    if path.bytes().all(|byte| byte.is_ascii_graphic() && !br#""<>\^`{|}"#.contains(&byte)) {
+        return path.to_owned();
+    }
+    let decoded: Vec<u8> = percent_decode_str(path).collect();
+    percent_encode(&decoded, PATH_ESCAPES).to_string()
+}
+
 fn url_functions(name: &str, args: &[Cel]) -> CallResult {
     Ok(Some(match (name, args) {
         ("url", [Cel::String(text)]) => Cel::Url(Arc::new(
-            Url::parse(text).ok_or_else(|| format!("URL parse error during conversion from string: {text:?}"))?,
+            Url::parse_reference(text)
+                .ok_or_else(|| format!("URL parse error during conversion from string: {text:?}"))?,
         )),
         ("isURL", [Cel::String(text)]) => Cel::Bool(Url::parse(text).is_some()),
         ("getScheme", [Cel::Url(url)]) => Cel::string(&url.scheme),
         ("getHost", [Cel::Url(url)]) => Cel::string(&url.host),
         ("getHostname", [Cel::Url(url)]) => Cel::string(url.name_and_port().0),
         ("getPort", [Cel::Url(url)]) => Cel::string(url.name_and_port().1),
-        ("getEscapedPath", [Cel::Url(url)]) => Cel::string(&utf8_percent_encode(&url.path, PATH_ESCAPES).to_string()),
+        ("getEscapedPath", [Cel::Url(url)]) => Cel::string(&escaped_path(&url.path)),
         ("getQuery", [Cel::Url(url)]) => {
             let mut params = BTreeMap::<String, Vec<Cel>>::new();
             let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned();
-            for pair in url.query.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')) {
+            for pair in
+                url.query.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';') && has_valid_escapes(pair))
+            {
                 let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
                 params.entry(decode(key)).or_default().push(Cel::string(&decode(value)));
             }
@@ -221,27 +214,41 @@ fn url_functions(name: &str, args: &[Cel]) -> CallResult {
 
 /// A named string format and its validator.
 #[derive(Debug)]
-pub struct Format(&'static str, fn(&str) -> Vec<String>);
+pub struct Format {
+    name: &'static str,
+    /// A validation costs as much as matching a pattern of this size.
+    pub pattern_size: u64,
+    validate: fn(&str) -> Vec<String>,
+}
+
+impl Format {
+    const fn new(name: &'static str, pattern_size: u64, validate: fn(&str) -> Vec<String>) -> Format {
+        Format { name, pattern_size, validate }
+    }
+}
 
 static FORMATS: [Format; 13] = [
-    Format("dns1123Label", names::dns1123_label),
-    Format("dns1123Subdomain", names::dns1123_subdomain),
-    Format("dns1035Label", names::dns1035_label),
-    Format("qualifiedName", names::qualified_name),
-    Format("dns1123LabelPrefix", |text| names::dns1123_label(&mask_trailing_dash(text))),
-    Format("dns1123SubdomainPrefix", |text| names::dns1123_subdomain(&mask_trailing_dash(text))),
-    Format("dns1035LabelPrefix", |text| names::dns1035_label(&mask_trailing_dash(text))),
-    Format("labelValue", names::label_value),
-    Format("uri", |text| error_unless(Url::parse(text).is_some(), "must be a URI")),
-    Format("uuid", |text| names::uuid(&text.to_lowercase())),
-    Format("byte", |text| error_unless(has_format("byte", text), "must be base64")),
-    Format("date", |text| error_unless(has_format("date", text), "must be a date (such as '2006-01-02')")),
-    Format("datetime", |text| error_unless(has_format("datetime", text), "must be a time as in RFC 3339")),
+    Format::new("dns1123Label", 30, names::dns1123_label),
+    Format::new("dns1123Subdomain", 60, names::dns1123_subdomain),
+    Format::new("dns1035Label", 30, names::dns1035_label),
+    Format::new("qualifiedName", 60, names::qualified_name),
+    Format::new("dns1123LabelPrefix", 30, |text| names::dns1123_label(&mask_trailing_dash(text))),
+    Format::new("dns1123SubdomainPrefix", 60, |text| names::dns1123_subdomain(&mask_trailing_dash(text))),
+    Format::new("dns1035LabelPrefix", 30, |text| names::dns1035_label(&mask_trailing_dash(text))),
+    Format::new("labelValue", 40, names::label_value),
+    Format::new("uri", 1103, |text| error_unless(Url::parse(text).is_some(), "must be a URI")),
+    Format::new("uuid", 70, |text| error_unless(has_format("uuid", text), "must be a UUID")),
+    Format::new("byte", 84, |text| error_unless(has_format("byte", text), "must be base64")),
+    Format::new("date", 71, |text| error_unless(has_format("date", text), "must be a date (such as '2006-01-02')")),
+    Format::new("datetime", 71, |text| error_unless(has_format("datetime", text), "must be a time as in RFC 3339")),
 ];
 
 /// Masks a trailing `-`, which is valid in a name prefix.
 fn mask_trailing_dash(prefix: &str) -> String {
-    prefix.strip_suffix('-').map_or_else(|| prefix.to_owned(), |start| format!("{start}a"))
+    prefix
+        .strip_suffix('-')
+        .filter(|start| !start.is_empty())
+        .map_or_else(|| prefix.to_owned(), |start| format!("{start}a"))
 }
 
 fn error_unless(is_valid: bool, message: &str) -> Vec<String> {
@@ -249,13 +256,13 @@ fn error_unless(is_valid: bool, message: &str) -> Vec<String> {
 }
 
 fn format_functions(name: &str, args: &[Cel]) -> CallResult {
-    let find_format = |name: &str| FORMATS.iter().find(|format| format.0 == name);
+    let find_format = |name: &str| FORMATS.iter().find(|format| format.name == name);
     Ok(Some(match (name, args) {
         ("format.named", [Cel::String(name)]) => {
             find_format(name).map_or(Cel::NONE, |format| Cel::some(Cel::Format(format)))
         }
         ("validate", [Cel::Format(format), Cel::String(text)]) => {
-            let errors = (format.1)(text);
+            let errors = (format.validate)(text);
             if errors.is_empty() {
                 return Ok(Some(Cel::NONE));
             }

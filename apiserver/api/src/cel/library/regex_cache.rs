@@ -17,9 +17,9 @@ const MAX_PATTERNS: usize = 16;
 const BYTE_COST: usize = 4;
 /// A Unicode class such as `\pL` consists of hundreds of ranges.
 const UNICODE_CLASS_COST: usize = 500;
-/// The cost of an invalid pattern: a tenth of an expression's budget, because compilation may have run up to the regex
+/// The cost of an invalid pattern: a tenth of an expression's steps, because compilation may have run up to the regex
 /// size limit before it failed.
-const INVALID_PATTERN_COST: usize = 100_000;
+const INVALID_PATTERN_COST: usize = 300_000;
 
 #[derive(Clone)]
 struct Compiled {
@@ -124,7 +124,7 @@ mod tests {
     fn cost(expression: &str) -> u64 {
         let activation = Activation::new([]);
         activation.eval(&Program::parse(expression).unwrap()).unwrap();
-        activation.cost()
+        activation.spent.steps.get()
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::cel::{
-    library::regex_cache,
+    library::{formatting::formatted, regex_cache},
     value::{CallResult, Cel, NO_OVERLOAD},
 };
 
@@ -30,6 +30,9 @@ pub fn call(name: &str, args: &[Cel]) -> CallResult {
         |offset: Option<usize>| Cel::Int(offset.map_or(-1, |offset| text[..offset].chars().count() as i64));
     let list = |parts: &mut dyn Iterator<Item = &str>| Cel::list(parts.map(Cel::string).collect());
     Ok(Some(match (name, args) {
+        ("findAll" | "split", [_, limit]) | ("replace", [_, _, limit]) if !matches!(limit, Cel::Int(_)) => {
+            return Ok(None);
+        }
         ("contains", [Cel::String(part)]) => Cel::Bool(text.contains(&**part)),
         ("startsWith", [Cel::String(part)]) => Cel::Bool(text.starts_with(&**part)),
         ("endsWith", [Cel::String(part)]) => Cel::Bool(text.ends_with(&**part)),
@@ -43,15 +46,20 @@ pub fn call(name: &str, args: &[Cel]) -> CallResult {
         ("charAt", [Cel::Int(position)]) => {
             Cel::string(&text[checked_offset(*position)?..].chars().take(1).collect::<String>())
         }
+        ("indexOf" | "lastIndexOf", [Cel::String(part), Cel::Int(from)]) if part.is_empty() => {
+            char_index(byte_offset(*from)?.or(Some(text.len())))
+        }
         ("indexOf", [Cel::String(part)]) => char_index(text.find(&**part)),
         ("indexOf", [Cel::String(part), Cel::Int(from)]) => {
             char_index(byte_offset(*from)?.and_then(|from| Some(from + text[from..].find(&**part)?)))
         }
         ("lastIndexOf", [Cel::String(part)]) => char_index(text.rfind(&**part)),
-        ("lastIndexOf", [Cel::String(part), Cel::Int(to)]) => char_index(byte_offset(*to)?.and_then(|to| {
-            let end = (0..=text.len().min(to + part.len())).rev().find(|end| text.is_char_boundary(*end))?;
-            text[..end].rfind(&**part)
-        })),
+        ("lastIndexOf", [Cel::String(part), Cel::Int(to)]) => {
+            char_index(byte_offset(*to)?.filter(|to| *to < text.len()).and_then(|to| {
+                let end = (0..=text.len().min(to + part.len())).rev().find(|end| text.is_char_boundary(*end))?;
+                text[..end].rfind(&**part)
+            }))
+        }
         ("lowerAscii", []) => Cel::string(&text.to_ascii_lowercase()),
         ("upperAscii", []) => Cel::string(&text.to_ascii_uppercase()),
         ("trim", []) => Cel::string(text.trim()),
@@ -84,7 +92,7 @@ pub fn call(name: &str, args: &[Cel]) -> CallResult {
     }))
 }
 
-fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     let mut out = String::from('"');
     for char in text.chars() {
         match char {
@@ -105,62 +113,4 @@ fn quoted(text: &str) -> String {
 /// Reads an optional limit argument. Absent or negative means unlimited.
 fn limit_arg(args: &[Cel]) -> usize {
     if let [Cel::Int(limit)] = args { usize::try_from(*limit).unwrap_or(usize::MAX) } else { usize::MAX }
-}
-
-/// Implements `format`, with clauses such as `%s`, `%d` and `%.2f`.
-fn formatted(text: &str, values: &[Cel]) -> Result<String, String> {
-    let (mut parts, mut values) = (text.split('%'), values.iter());
-    let mut out = parts.next().unwrap_or_default().to_owned();
-    while let Some(part) = parts.next() {
-        if part.is_empty() {
-            // `%%`
-            out.push('%');
-            out += parts.next().ok_or("unexpected end of string")?;
-            continue;
-        }
-        let (precision, rest) = match part.strip_prefix('.') {
-            Some(rest) => rest.split_at(rest.find(|char: char| !char.is_ascii_digit()).unwrap_or(rest.len())),
-            None => ("6", part),
-        };
-        let precision = precision.parse::<u8>().map_err(|_| format!("invalid precision {precision:?}"))?;
-        let clause = rest.chars().next().ok_or("unexpected end of string")?;
-        let value = values.next().ok_or("not enough arguments to satisfy format string")?;
-        let rendered = format_clause(clause, precision.into(), value);
-        out += &rendered.ok_or_else(|| format!("%{clause} cannot format a value of type {}", value.type_name()))?;
-        out += &rest[clause.len_utf8()..];
-    }
-    Ok(out)
-}
-
-fn format_clause(clause: char, precision: usize, value: &Cel) -> Option<String> {
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    Some(match (clause, value) {
-        ('s', Cel::Optional(_) | Cel::Quantity(_) | Cel::Version(_) | Cel::Ip(_) | Cel::Network(_) | Cel::Url(_)) => {
-            return None;
-        }
-        ('s', value) => value.display_string(),
-        ('d', Cel::Int(_) | Cel::Uint(_)) => value.display_string(),
-        ('d' | 'e' | 'f', Cel::Double(number)) if !number.is_finite() => value.display_string(),
-        ('b', Cel::Bool(is_true)) => u8::from(*is_true).to_string(),
-        ('b', Cel::Uint(number)) => format!("{number:b}"),
-        ('o', Cel::Uint(number)) => format!("{number:o}"),
-        ('x', Cel::Uint(number)) => format!("{number:x}"),
-        ('x', Cel::String(text)) => hex(text.as_bytes()),
-        ('x', Cel::Bytes(bytes)) => hex(bytes),
-        ('b' | 'o' | 'x', Cel::Int(number)) => {
-            let sign = if *number < 0 { "-" } else { "" };
-            format!("{sign}{}", format_clause(clause, precision, &Cel::Uint(number.unsigned_abs()))?)
-        }
-        ('X', value) => format_clause('x', precision, value)?.to_uppercase(),
-        ('f', value) => format!("{:.precision$}", value.double()?),
-        ('e', value) => {
-            let text = format!("{:.precision$e}", value.double()?);
-            let (number, exponent) = text.split_once('e')?;
-            let exponent = exponent.parse::<i32>().ok()?;
-            let superscript = |digit| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth((digit as u8 - b'0').into());
-            let digits: String = format!("{:02}", exponent.abs()).chars().filter_map(superscript).collect();
-            format!("{number}×10{}{digits}", if exponent < 0 { "⁻" } else { "" })
-        }
-        _ => return None,
-    })
 }

@@ -4,17 +4,15 @@
 
 use std::{collections::HashMap, sync::LazyLock};
 
-use cel::common::ast::{CallExpr, Expr};
-
-use super::checker::Type;
+use super::unify::substitute;
+use crate::cel::types::Type;
 
 /// Each line has a name and its overloads: `(int) string` is a function of an int, `int.() string` a method on one. `A`
-/// and `B` are any type, `C` is comparable, `N` and `M` are numeric, `S` has a size.
+/// and `B` are any type, `C` is comparable, `N` and `M` are different numeric types, and `S` has a size. An operand
+/// without a type, such as `[][0]`, takes the first overload, so arithmetic is in the order that Kubernetes has.
 const SIGNATURES: &str = "
 !_ (bool) bool
--_ (int) int | (double) double
-_&&_ (bool, bool) bool
-_||_ (bool, bool) bool
+-_ (double) double | (int) int
 _?_:_ (bool, A, A) A
 _==_ (A, A) bool
 _!=_ (A, A) bool
@@ -22,11 +20,13 @@ _<_ (C, C) bool | (N, M) bool
 _<=_ (C, C) bool | (N, M) bool
 _>_ (C, C) bool | (N, M) bool
 _>=_ (C, C) bool | (N, M) bool
-_+_ (N, N) N | (string, string) string | (bytes, bytes) bytes | (list(A), list(A)) list(A)
-_+_ (duration, duration) duration | (timestamp, duration) timestamp | (duration, timestamp) timestamp
-_-_ (N, N) N | (duration, duration) duration | (timestamp, duration) timestamp | (timestamp, timestamp) duration
-_*_ (N, N) N
-_/_ (N, N) N
+_+_ (bytes, bytes) bytes | (double, double) double | (duration, duration) duration | (duration, timestamp) timestamp
+_+_ (timestamp, duration) timestamp | (int, int) int | (list(A), list(A)) list(A) | (string, string) string
+_+_ (uint, uint) uint
+_-_ (double, double) double | (duration, duration) duration | (int, int) int | (timestamp, duration) timestamp
+_-_ (timestamp, timestamp) duration | (uint, uint) uint
+_*_ (double, double) double | (int, int) int | (uint, uint) uint
+_/_ (double, double) double | (int, int) int | (uint, uint) uint
 _%_ (int, int) int | (uint, uint) uint
 @in (A, list(A)) bool | (A, map(A, B)) bool
 _[_] (list(A), int) A | (map(A, B), A) B | (optional_type(list(A)), int) optional_type(A)
@@ -34,18 +34,18 @@ _[_] (optional_type(map(A, B)), A) optional_type(B)
 _[?_] (list(A), int) optional_type(A) | (map(A, B), A) optional_type(B)
 _[?_] (optional_type(list(A)), int) optional_type(A) | (optional_type(map(A, B)), A) optional_type(B)
 
-type (A) type
+type (A) type(A)
 dyn (A) dyn
 size (S) int | S.() int
 bool (bool) bool | (string) bool
-int (N) int | (string) int | (timestamp) int
+int (N) int | (string) int | (timestamp) int | (duration) int
 uint (N) uint | (string) uint
 double (N) double | (string) double
 string (N) string | (string) string | (bool) string | (bytes) string | (timestamp) string | (duration) string
 string (net.IP) string | (net.CIDR) string
 bytes (bytes) bytes | (string) bytes
 timestamp (timestamp) timestamp | (string) timestamp | (int) timestamp
-duration (duration) duration | (string) duration | (int) duration
+duration (duration) duration | (string) duration
 getFullYear timestamp.() int | timestamp.(string) int
 getMonth timestamp.() int | timestamp.(string) int
 getDate timestamp.() int | timestamp.(string) int
@@ -96,7 +96,7 @@ first list(A).() optional_type(A)
 last list(A).() optional_type(A)
 slice list(A).(int, int) list(A)
 distinct list(A).() list(A)
-flatten list(A).() list(dyn) | list(A).(int) list(dyn)
+flatten list(list(A)).() list(A) | list(dyn).(int) list(dyn)
 lists.range (int) list(int)
 sets.contains (list(A), list(A)) bool
 sets.equivalent (list(A), list(A)) bool
@@ -121,8 +121,8 @@ isLinkLocalUnicast net.IP.() bool
 isGlobalUnicast net.IP.() bool
 cidr (string) net.CIDR
 isCIDR (string) bool
-containsIP net.CIDR.(net.IP) bool | net.CIDR.(string) bool
-containsCIDR net.CIDR.(net.CIDR) bool | net.CIDR.(string) bool
+containsIP net.CIDR.(string) bool | net.CIDR.(net.IP) bool
+containsCIDR net.CIDR.(string) bool | net.CIDR.(net.CIDR) bool
 masked net.CIDR.() net.CIDR
 prefixLength net.CIDR.() int
 quantity (string) kubernetes.Quantity
@@ -176,19 +176,50 @@ error authorizer.decision.() string";
 static OVERLOADS: LazyLock<HashMap<&str, Vec<Overload>>> = LazyLock::new(|| {
     let mut by_name = HashMap::<_, Vec<Overload>>::new();
     for (name, overloads) in SIGNATURES.lines().filter_map(|line| line.split_once(' ')) {
-        by_name.entry(name).or_default().extend(overloads.split(" | ").map(Overload::parse));
+        by_name.entry(name).or_default().extend(overloads.split(" | ").map(Overload::parse).flat_map(Overload::expand));
     }
     by_name
 });
 
-struct Overload {
+/// The type parameters, in the order of their variables.
+const PARAMS: [&str; 6] = ["A", "B", "C", "S", "N", "M"];
+
+pub fn overloads(name: &str) -> Option<&'static [Overload]> {
+    OVERLOADS.get(name).map(Vec::as_slice)
+}
+
+pub fn is_function(name: &str) -> bool {
+    OVERLOADS.contains_key(name)
+}
+
+#[derive(PartialEq)]
+pub struct Overload {
     /// If set, the first argument is the receiver.
-    is_method: bool,
-    args: Vec<Type<'static>>,
-    result: Type<'static>,
+    pub is_method: bool,
+    pub args: Vec<Type<'static>>,
+    pub result: Type<'static>,
 }
 
 impl Overload {
+    /// Returns one overload for each type that `C`, `S`, `N` and `M` stand for. No signature combines them, except `N`
+    /// with `M`, so one pass through all their types finds every overload.
+    fn expand(self) -> Vec<Overload> {
+        let comparable = ["int", "uint", "double", "bool", "duration", "timestamp", "string", "bytes"].map(Type::plain);
+        let (a, b) = (Type::Var(0), Type::Var(1));
+        let sized = [Type::plain("bytes"), Type::list(a.clone()), Type::map(a.clone(), b.clone()), Type::STRING];
+        let numeric_pairs = [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)].into_iter().cycle();
+        let mut overloads = Vec::new();
+        for ((c, s), (n, m)) in comparable.iter().zip(sized.iter().cycle()).zip(numeric_pairs) {
+            let types = [&a, &b, c, s, &comparable[n], &comparable[m]].map(Type::clone);
+            let args = self.args.iter().map(|ty| substitute(ty, &types)).collect();
+            let overload = Overload { is_method: self.is_method, args, result: substitute(&self.result, &types) };
+            if !overloads.contains(&overload) {
+                overloads.push(overload);
+            }
+        }
+        overloads
+    }
+
     fn parse(mut text: &'static str) -> Overload {
         let mut args = Vec::new();
         let is_method = !text.starts_with('(');
@@ -230,98 +261,6 @@ fn take_type(text: &mut &'static str) -> Type<'static> {
 fn named_type(name: &'static str, params: Vec<Type<'static>>) -> Type<'static> {
     match name {
         "dyn" => Type::Any,
-        "A" | "B" | "C" | "M" | "N" | "S" => Type::Param(name),
-        _ => Type::Concrete(name, params),
-    }
-}
-
-/// Returns the name of a namespaced function such as `sets.contains`, which parses as a method call.
-pub fn namespaced_function(call: &CallExpr) -> Option<String> {
-    let Expr::Ident(namespace) = &call.target.as_deref()?.expr else { return None };
-    let name = format!("{namespace}.{}", call.func_name);
-    OVERLOADS.contains_key(&*name).then_some(name)
-}
-
-/// Resolves an overload and returns its result type. A method's receiver is the first argument.
-pub fn resolve_overload<'s>(name: &str, is_method: bool, args: &[Type<'s>]) -> Result<Type<'s>, String> {
-    let overloads = OVERLOADS.get(name).ok_or_else(|| format!("undeclared reference to '{name}' (in container '')"))?;
-    let mut found = None;
-    for overload in overloads.iter().filter(|it| it.is_method == is_method && it.args.len() == args.len()) {
-        let mut params = Params::new();
-        if overload.args.iter().zip(args).all(|(expected, actual)| unify(expected, actual, &mut params)) {
-            let result = substitute(&overload.result, &params);
-            // Matching overloads with different results yield `dyn`.
-            found = Some(if found.as_ref().is_none_or(|previous| *previous == result) { result } else { Type::Any });
-        }
-    }
-    found.ok_or_else(|| no_overload(name, is_method, args))
-}
-
-fn no_overload(name: &str, is_method: bool, args: &[Type<'_>]) -> String {
-    let names = |args: &[Type<'_>]| args.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let args = match args.split_first().filter(|_| is_method) {
-        Some((receiver, args)) => format!("{receiver}.({})", names(args)),
-        None => format!("({})", names(args)),
-    };
-    format!("found no matching overload for '{name}' applied to '{args}'")
-}
-
-/// Bindings of a signature's type parameters.
-type Params<'s> = Vec<(&'static str, Type<'s>)>;
-
-fn satisfies_constraint(param: &str, ty: &Type<'_>) -> bool {
-    let names: &[&str] = match param {
-        "M" | "N" => &["int", "uint", "double"],
-        "C" => &["int", "uint", "double", "bool", "string", "bytes", "timestamp", "duration"],
-        "S" => &["string", "bytes", "list", "map"],
-        _ => return true,
-    };
-    match ty {
-        Type::Any => true,
-        Type::Concrete(name, _) => names.contains(name),
-        _ => false,
-    }
-}
-
-fn unify<'s>(expected: &Type<'s>, actual: &Type<'s>, params: &mut Params<'s>) -> bool {
-    match (expected, actual) {
-        (Type::Param(name), _) => match params.iter().find(|(bound, _)| bound == name) {
-            Some((_, bound)) if *bound == Type::Any => true,
-            Some((_, bound)) => types_compatible(bound, actual),
-            None => {
-                let is_allowed = satisfies_constraint(name, actual);
-                params.push((*name, actual.clone()));
-                is_allowed
-            }
-        },
-        (Type::Any, _) | (_, Type::Any) => true,
-        (Type::Concrete(lhs, lhs_params), Type::Concrete(rhs, rhs_params)) => {
-            lhs == rhs && lhs_params.iter().zip(rhs_params).all(|(expected, actual)| unify(expected, actual, params))
-        }
-        _ => false,
-    }
-}
-
-/// Checks whether two types are compatible. Null is compatible with object types.
-pub fn types_compatible(lhs: &Type<'_>, rhs: &Type<'_>) -> bool {
-    const NON_NULLABLE: [&str; 8] = ["int", "uint", "double", "bool", "string", "bytes", "list", "map"];
-    let can_be_null = |ty: &Type<'_>| !matches!(ty, Type::Concrete(name, _) if NON_NULLABLE.contains(name));
-    match (lhs, rhs) {
-        (Type::Any, _) | (_, Type::Any) => true,
-        (Type::Concrete("null", _), ty) | (ty, Type::Concrete("null", _)) => can_be_null(ty),
-        (Type::Concrete(lhs, lhs_params), Type::Concrete(rhs, rhs_params)) => {
-            lhs == rhs && lhs_params.iter().zip(rhs_params).all(|(lhs, rhs)| types_compatible(lhs, rhs))
-        }
-        _ => lhs == rhs,
-    }
-}
-
-fn substitute<'s>(ty: &Type<'s>, params: &Params<'s>) -> Type<'s> {
-    match ty {
-        Type::Param(name) => params.iter().find(|(bound, _)| bound == name).map_or(Type::Any, |(_, ty)| ty.clone()),
-        Type::Concrete(name, type_params) => {
-            Type::Concrete(name, type_params.iter().map(|part| substitute(part, params)).collect())
-        }
-        ty => ty.clone(),
+        _ => PARAMS.iter().position(|param| *param == name).map_or(Type::Concrete(name, params), Type::Var),
     }
 }

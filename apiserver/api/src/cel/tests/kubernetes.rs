@@ -1,0 +1,172 @@
+//! What Kubernetes adds to the language: costs, policy variables, and the view of objects.
+
+use super::*;
+use crate::schema::StructuralSchema;
+
+fn eval(activation: &Activation, text: &str) -> Result<bool, String> {
+    activation.eval_bool(&Program::parse(text)?)
+}
+
+/// Returns the errors of a CRD with this schema.
+fn crd_errors(spec: &Value) -> Vec<String> {
+    let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
+    let crd = json!({"metadata": {"name": "things.example.com"}, "spec": {"group": "example.com", "scope": "Cluster",
+        "names": {"plural": "things", "kind": "Thing"},
+        "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]}});
+    let kind = crate::catalog::built_in().by_kind("apiextensions.k8s.io/v1", "CustomResourceDefinition").unwrap();
+    let causes = kind.validate(&crd).into_iter().filter(|cause| cause.field.contains("openAPIV3Schema"));
+    causes.map(|cause| cause.message).collect()
+}
+
+#[test]
+fn presence_test_costs_only_its_operand() {
+    // A request holds 1,048,576 empty objects, so each may cost 9.
+    for (tests, error_count) in [(5, 0), (9, 0), (10, 1)] {
+        let rule = json!({"rule": vec!["has(self.a)"; tests].join(" || "), "messageExpression": "self.a + self.a"});
+        let item = json!({"type": "object", "properties": {"a": {"type": "string"}},
+            "x-kubernetes-validations": [rule]});
+        let errors = crd_errors(&json!({"type": "array", "items": item}));
+        assert_eq!(errors.len(), error_count, "{tests}: {errors:?}");
+    }
+}
+
+#[test]
+fn untyped_operand_takes_the_first_overload() {
+    for (rule, error_count) in [("-optional.none().value() == 1.0", 0), ("-optional.none().value() == 1", 1)] {
+        let errors = crd_errors(&json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}]}));
+        assert_eq!(errors.len(), error_count, "{rule}: {errors:?}");
+    }
+}
+
+#[test]
+fn rules_see_optional_chains_and_nulls() {
+    let nullable = json!({"type": "string", "nullable": true});
+    let map = json!({"type": "object", "additionalProperties": nullable});
+    let durations = json!({"type": "array", "items": {"type": "string", "format": "duration"}});
+    for (rule, valid, invalid) in [
+        ("!self.?map['debug'].hasValue()", json!({}), json!({"map": {"debug": "a"}})),
+        ("self.?list[0].hasValue()", json!({"list": ["1s"]}), json!({"list": []})),
+        ("!has(self.text)", json!({"text": null}), json!({"text": ""})),
+        ("'a' in self.map", json!({"map": {"a": null}}), json!({"map": {}})),
+        ("self.list.sum() < duration('1m')", json!({"list": []}), json!({"list": ["1h"]})),
+    ] {
+        let schema = json!({"type": "object", "properties": {"text": nullable, "map": map, "list": durations},
+            "x-kubernetes-validations": [{"rule": rule}]});
+        assert_eq!(crd_errors(&schema), [""; 0]);
+        for (value, error_count) in [(valid, 0), (invalid, 1)] {
+            let mut errors = Errors::new();
+            StructuralSchema::read(&schema).check_rules(&mut errors, &value, None);
+            assert_eq!(errors.0.len(), error_count, "{rule} on {value}: {:?}", errors.0);
+        }
+    }
+}
+
+#[test]
+fn unset_fields_are_null_where_kubernetes_serializes_them() {
+    let rbac = "rbac.authorization.k8s.io/v1";
+    for (object, text) in [
+        (json!({"apiVersion": rbac, "kind": "ClusterRole"}), "object.rules == null && !has(object.aggregationRule)"),
+        (json!({"apiVersion": rbac, "kind": "Role", "rules": [{}]}), "object.rules[0].verbs == null"),
+        (json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {}}), "object.spec.selector == null"),
+        (json!({"apiVersion": "example.com/v1", "kind": "Role", "a": null}), "!has(object.rules) && has(object.a)"),
+        (Value::Null, "!has(object.spec) && object.?metadata.name.orValue('') == ''"),
+    ] {
+        assert_eq!(eval(&Activation::new([("object", &object)]), text), Ok(true), "{text}");
+    }
+}
+
+#[test]
+fn policy_variables_are_evaluated_once_and_on_demand() {
+    let variables = [("list", "lists.range(1000)"), ("failing", "1 / 0"), ("cyclic", "variables.cyclic")];
+    let mut activation = Activation::new([]);
+    activation
+        .set_policy_variables(&Arc::new(variables.map(|(name, text)| (name.to_owned(), Program::parse(text))).into()));
+    assert_eq!((eval(&activation, "true || variables.list == []"), activation.cost()), (Ok(true), 0));
+    assert_eq!((eval(&activation, "variables.list[0] < variables.list[1]"), activation.cost()), (Ok(true), 1018));
+    for (text, error) in
+        [("variables.?failing.hasValue()", "division by zero"), ("variables.cyclic", "variables are nested")]
+    {
+        assert!(eval(&activation, text).unwrap_err().starts_with(error), "{text}");
+    }
+}
+
+#[test]
+fn runtime_cost_limit_is_exact() {
+    // The range costs 11, the loop 1, and each item 6.
+    let run = |count: usize| eval(&Activation::new([]), &format!("lists.range({count}).all(x, x >= 0) || true"));
+    assert_eq!(run(166_664), Ok(true));
+    assert_eq!(run(166_665), Err(cost::budget::COST_LIMIT_EXCEEDED.to_owned()));
+}
+
+#[test]
+fn calls_on_absorbed_errors_are_charged() {
+    for (text, cost) in [
+        ("cidr('::ffff:1.2.3.4/120').containsCIDR('10.0.0.0/33') && false", 7),
+        ("1 / 0 == 1 + 1 && false", 3),
+        ("'a'.substring(1 / 0, 1 + 1) == 'a' && false", 2),
+    ] {
+        let activation = Activation::new([]);
+        assert_eq!((eval(&activation, text), activation.cost()), (Ok(false), cost), "{text}");
+    }
+}
+
+#[test]
+fn edge_cases_give_kubernetes_results() {
+    for text in [
+        "timestamp('9999-12-31T23:59:59Z').getFullYear('01:60') == 10000",
+        "string(timestamp('1969-12-31T20:00:00.5-03:30')) == '1969-12-31T20:00:00.5-03:30'",
+        "!isURL('http://a#b') && url('/path#part').getEscapedPath() == '/path' && url('//host/p').getHost() == 'host'",
+        "url('http://a/(x)%2F y').getEscapedPath() == '/%28x%29/%20y'",
+        "!quantity('1000m').isInteger() && quantity('20E').isGreaterThan(quantity('9Ei'))",
+        "'%.2f %s'.format([1234567.891, [2.5]]) == '1,234,567.89 [2.500000]'",
+        "!!true && {1: 2, 1: 3}[1] == 3 && !isSemver('1-rc', true) && int(duration('1ns')) == 1",
+        r#""it\'s" == "it's" && {'a-b': 1}.`a-b` == 1 && b'\303\251' == bytes('\u00e9')"#,
+    ] {
+        assert_eq!(eval(&Activation::new([]), text), Ok(true), "{text}");
+    }
+}
+
+#[test]
+fn rejects_new_expressions_that_stored_ones_may_contain() {
+    for text in [
+        "[1].existsOne(x, true)",
+        "[1].all(x, x, true)",
+        "[1].all(if, true)",
+        "dyn(true)",
+        "[1, dyn(1)].size() == 2",
+        "true || int('a') == 1",
+        "true || '%d'.format(['a']) == ''",
+        "sets.intersects([optional.of(dyn(1))], [optional.none(), optional.of(1)])",
+    ] {
+        assert!(compile(text, &[], &[Type::BOOL]).is_err(), "{text}");
+        assert_eq!(eval(&Activation::new([]), text), Ok(true), "{text}");
+    }
+}
+
+#[test]
+fn estimated_and_runtime_costs() {
+    let text = json!({"type": "string", "maxLength": 25});
+    let map = json!({"type": "object", "maxProperties": 4, "additionalProperties": text});
+    let schema = json!({"type": "object", "properties": {"text": text, "map": map}});
+    let object = json!({"metadata": {"name": "a"}, "text": "hello world", "map": {"a": "b"}});
+    let scope = [("self", Type::from_schema(&schema, true))];
+    for (text, estimate, actual) in [
+        ("has(self.text)", 1, 1),
+        ("[type].indexOf(map)", 13, 1),
+        ("has(self.?map.none)", 2, 1),
+        ("has((true ? self : self).text)", 1, 0),
+        ("self.?map['a'].orValue('')", 4, 3),
+        ("self.text.indexOf('o')", 12, 3),
+        ("self.text.substring(1)", 12, 4),
+        ("self.map.all(k, v, v != 'a')", 23, 8),
+        ("self.?text.optMap(x, 1)", 17, 4),
+        ("self.?text.optMap(x, x)", 18, 8),
+        ("self.text in ['a', 'b']", 14, 2),
+        ("self.metadata.name.matches('a')", 105, 4),
+    ] {
+        let activation = Activation::new([("self", &object)]);
+        activation.eval(&Program::parse_in(text, &scope).unwrap()).unwrap();
+        let estimated = estimate_cost(&compile(text, &scope, &[]).unwrap(), &scope, &schema, true);
+        assert_eq!((estimated, activation.cost()), (estimate, actual), "{text}");
+    }
+}
