@@ -12,6 +12,7 @@ pub mod field_manager;
 pub mod field_manager_versions;
 pub mod node_port_range;
 pub mod prepare;
+pub mod ratchet;
 pub mod retry;
 pub mod service_allocator;
 pub mod token_secret;

@@ -12,37 +12,51 @@
 //! `--objects e2e/differential/customs.yaml` starts from custom resources instead; `DEFINITIONS` names the directory of
 //! their CRDs.
 //!
-//! By default, mutations start from the objects in `apiserver/testdata/created.json` and follow the OpenAPI schemas
-//! that Kubernetes publishes. Only those objects are created; all other writes are dry runs.
+//! By default, the base objects are those of `apiserver/testdata/created.json` and `objects.yaml`. They grow into
+//! [`samples`] along the OpenAPI schemas that Kubernetes publishes, and each request carries a [`mutation`] of a sample.
+//! Only the base objects are created; all other writes are dry runs.
 
 mod cluster;
+mod known;
 mod mutation;
+mod path;
 mod record;
+mod repair;
+mod report;
+mod request;
 mod response;
+mod samples;
 mod schema;
+mod values;
 
 use std::{
-    collections::{BTreeMap, HashSet},
-    iter,
+    collections::{BTreeSet, HashMap},
     path::{Path, PathBuf},
     process::ExitCode,
     sync::Arc,
 };
 
 use anyhow::{Context, Result};
-use clap::Parser;
+use clap::{Parser, ValueEnum};
+use fastrand::Rng;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use cluster::{Cluster, Kinds, Request};
+use cluster::Cluster;
 use record::Record;
+use report::{Outcome, Report};
+use request::{Kinds, Request};
 use response::NormalizedResponse;
+use samples::{Generator, Sample, Verdict};
 use schema::Schemas;
+use values::Values;
 
 /// Keeps both servers busy without overloading them.
 const MAX_IN_FLIGHT: usize = 8;
-/// The namespace of the objects that updates apply to.
-const NAMESPACE: &str = "differential";
+/// One request in this many is a read.
+const READ_RATIO: usize = 40;
+/// One mutation in this many is combined with a second field.
+const PAIR_RATIO: usize = 4;
 
 #[derive(Parser)]
 struct Args {
@@ -52,11 +66,20 @@ struct Args {
     /// Socket of a `kubectl proxy` to Kubernetes.
     #[arg(long, required_unless_present = "replay")]
     theirs: Option<PathBuf>,
-    /// Save the Kubernetes responses that ours match to this file.
+    /// Save requests and the responses of Kubernetes to this file.
     #[arg(long)]
     record: Option<PathBuf>,
+    /// Which requests to record.
+    #[arg(long, value_enum, default_value = "matching")]
+    keep: Keep,
+    /// Cache the samples in this file. It is valid for the same `--objects` and `--kind`.
+    #[arg(long)]
+    samples: Option<PathBuf>,
+    /// List the fields for which no valid sample was found.
+    #[arg(long)]
+    show_unreached: bool,
     /// Replay a recorded file against minik8s only.
-    #[arg(long, conflicts_with_all = ["theirs", "record"])]
+    #[arg(long, conflicts_with = "theirs")]
     replay: Option<PathBuf>,
     /// Seed that selects and orders the requests.
     #[arg(long, default_value_t = 1)]
@@ -78,18 +101,17 @@ struct Args {
     kind: Vec<String>,
 }
 
-/// How often one kind of difference occurred, with an example.
-struct Occurrences {
-    count: usize,
-    example: String,
+impl Args {
+    fn selects(&self, kind: &str) -> bool {
+        self.kind.is_empty() || self.kind.iter().any(|selected| selected == kind)
+    }
 }
 
-#[derive(Default)]
-struct Comparison {
-    differences: BTreeMap<String, Occurrences>,
-    /// How often each documented difference occurred.
-    known: BTreeMap<String, usize>,
-    matching: Vec<(Request, NormalizedResponse)>,
+#[derive(Clone, Copy, ValueEnum)]
+enum Keep {
+    Matching,
+    Differing,
+    All,
 }
 
 #[tokio::main]
@@ -100,40 +122,37 @@ async fn main() -> Result<ExitCode> {
     let connect = |socket: &Path| Cluster::connect(socket, args.user.as_deref()).map(Arc::new);
     let ours = connect(&args.ours)?;
     let theirs = args.theirs.as_deref().map(connect).transpose()?;
-    let (kinds, objects, requests) = match (&theirs, &args.replay) {
+    let kinds = Kinds::of(theirs.as_ref().unwrap_or(&ours)).await?;
+    let (objects, cases): (_, Vec<Case>) = match (&theirs, &args.replay) {
         (Some(theirs), _) => {
-            let (kinds, objects) = (Kinds::of(theirs).await?, objects(&args)?);
-            let requests = requests(&args, &kinds, &Schemas::of(theirs).await?, &objects)?;
-            (kinds, objects, requests)
+            let objects = objects(&args)?;
+            let values = Values::new(Schemas::of(theirs).await?, &objects)?;
+            tokio::try_join!(ours.prepare(&kinds, &objects), theirs.prepare(&kinds, &objects))?;
+            let generator =
+                Generator { reference: theirs.clone(), kinds: kinds.clone(), values, objects: objects.clone() };
+            let generator = Arc::new(generator);
+            let requests = requests(&args, &generator, &samples(&args, &generator).await?)?;
+            (objects, requests.into_iter().map(|request| (request, None)).collect())
         }
         (None, path) => {
-            let record = Record::read(path.as_deref().context("either --theirs or --replay is required")?)?;
-            let answers = record.answers.into_iter().map(|(request, answer)| (request, Some(answer)));
-            (Kinds::of(&ours).await?, record.objects, answers.collect())
+            let record: Record = record::read(path.as_deref().context("either --theirs or --replay is required")?)?;
+            ours.prepare(&kinds, &record.objects).await?;
+            let answers = record.answers.into_iter().filter(|(request, _)| args.selects(request.kind()));
+            (record.objects, answers.take(args.count).map(|(request, answer)| (request, Some(answer))).collect())
         }
     };
-    let clusters = || [Some(&ours), theirs.as_ref()].into_iter().flatten();
-    for cluster in clusters() {
-        cluster.prepare(NAMESPACE, &kinds, &objects).await?;
-    }
-    let count = requests.len();
-    let Comparison { differences, known, matching } = compare(&ours, theirs.as_ref(), requests).await?;
-    for (name, occurrences) in &known {
-        println!("{occurrences:5} known difference: {name}");
-    }
-    for (what, found) in &differences {
-        println!("{:5} {what}\n      {}", found.count, found.example);
-    }
-    let total: usize = differences.values().map(|found| found.count).sum();
-    let (distinct, known) = (differences.len(), known.values().sum::<usize>());
-    println!("seed {}: {count} requests, {total} answers differ in {distinct} ways, {known} in known ways", args.seed);
-    for cluster in clusters() {
-        cluster.clear(NAMESPACE, &kinds, &objects).await?;
-    }
+    let mut record = Record { objects, answers: Vec::new() };
+    let report = compare(&ours, theirs.as_ref(), cases, args.keep, &mut record).await?;
+    report.print();
     if let Some(path) = &args.record {
-        Record { objects, answers: matching }.write(path)?;
+        // Similar requests compress better side by side.
+        record.answers.sort_by(|(a, _), (b, _)| a.what.cmp(&b.what));
+        record::write(path, &record)?;
     }
-    Ok(if differences.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    for cluster in [Some(&ours), theirs.as_ref()].into_iter().flatten() {
+        cluster.clear(&kinds, &record.objects).await?;
+    }
+    Ok(if report.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Loads the base objects from the golden cases or from `--objects`.
@@ -144,46 +163,87 @@ fn objects(args: &Args) -> Result<Vec<Value>> {
         None => {
             let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../apiserver/testdata/created.json");
             let mut cases: Vec<Value> = serde_json::from_str(&read(&path)?)?;
-            cases.iter_mut().map(|case| case["given"].take()).collect::<Vec<Value>>()
+            let more: Vec<Value> = serde_saphyr::from_multiple(include_str!("objects.yaml"))?;
+            cases.iter_mut().map(|case| case["given"].take()).chain(more).collect::<Vec<Value>>()
         }
     };
-    objects.retain(|object| args.kind.is_empty() || args.kind.iter().any(|kind| object["kind"] == **kind));
+    objects.retain(|object| args.selects(object["kind"].as_str().unwrap_or_default()));
+    for object in
+        objects.iter_mut().filter(|object| object["kind"] == "LimitRange" || object["kind"] == "ResourceQuota")
+    {
+        object["metadata"]["namespace"] = request::POLICY_NAMESPACE.into();
+    }
+    // The stored Service would hold the node port that its dry runs ask for.
+    objects = objects.iter().map(|object| path::without(object, &path::parse("spec.ports[0].nodePort"))).collect();
     Ok(objects)
 }
 
 /// A request, and its recorded response if there is one.
 type Case = (Request, Option<NormalizedResponse>);
 
-/// Samples requests about the objects. Unless `--everywhere` is set, each mutation of a type that many kinds share,
-/// such as the pod template, is tried in only one of them.
-fn requests(args: &Args, kinds: &Kinds, schemas: &Schemas, objects: &[Value]) -> Result<Vec<Case>> {
-    let mut requests = Vec::new();
-    for (number, object) in objects.iter().enumerate() {
-        let Some(schema) = schemas.by_kind(object) else { continue };
-        for change in mutation::all(schemas, schema, object) {
-            let mutations =
-                iter::once(kinds.create(&change, NAMESPACE)?).chain(kinds.update(&change, NAMESPACE, number)?);
-            let with_case_key = |request: Request| {
-                let case_key =
-                    (&change.type_path, change.description, &change.value, &request.method, &request.content_type);
-                (format!("{case_key:?}"), request)
-            };
-            requests.extend(mutations.map(with_case_key));
+/// Grows the samples, or loads them from `--samples`.
+async fn samples(args: &Args, generator: &Arc<Generator>) -> Result<Vec<Sample>> {
+    let samples: Vec<Sample> = match &args.samples {
+        Some(cache) if cache.exists() => record::read(cache)?,
+        cache => {
+            let samples = generator.grow(&mut Rng::with_seed(args.seed)).await?;
+            cache.iter().try_for_each(|cache| record::write(cache, &samples))?;
+            samples
         }
-        let read = kinds.read(object, NAMESPACE, number)?;
-        requests.extend(read.into_iter().map(|request| (format!("{} {}", request.path, request.accept), request)));
+    };
+    let [mut reached, mut rejected] = [BTreeSet::new(), BTreeSet::new()];
+    for sample in &samples {
+        let paths = path::descendants(&sample.object, &sample.focus);
+        let fields = paths.iter().filter_map(|path| generator.values.schemas.field(&sample.object, path));
+        let names = if sample.verdict == Verdict::Rejected { &mut rejected } else { &mut reached };
+        names.extend(fields.map(|field| field.name));
     }
-    fastrand::Rng::with_seed(args.seed).shuffle(&mut requests);
-    let mut seen = HashSet::new();
-    requests.retain(|(key, _)| args.everywhere || seen.insert(key.clone()));
-    println!("{} of {} requests", args.count.min(requests.len()), requests.len());
-    requests.truncate(args.count);
-    Ok(requests.into_iter().map(|(_, request)| (request, None)).collect())
+    for sample in samples.iter().filter(|sample| sample.focus.is_empty() && sample.verdict == Verdict::Rejected) {
+        println!("Kubernetes rejects base object {}, a {}", sample.base, sample.object["kind"]);
+    }
+    let unreached = &rejected - &reached;
+    println!("{} fields have a valid sample, {} do not", reached.len(), unreached.len());
+    unreached.iter().filter(|_| args.show_unreached).for_each(|name| println!("unreached: {name}"));
+    Ok(samples)
 }
 
-/// Sends all requests and sorts the responses into matches, known differences and new ones.
-async fn compare(ours: &Arc<Cluster>, theirs: Option<&Arc<Cluster>>, cases: Vec<Case>) -> Result<Comparison> {
-    let mut result = Comparison::default();
+/// Chooses the requests of a run.
+fn requests(args: &Args, generator: &Generator, samples: &[Sample]) -> Result<Vec<Request>> {
+    let Generator { kinds, values, objects, .. } = generator;
+    let (mut requests, mut rng) = (Vec::new(), Rng::with_seed(args.seed));
+    for (number, object) in objects.iter().enumerate() {
+        requests.extend(kinds.read(object, number)?);
+    }
+    rng.shuffle(&mut requests);
+    requests.truncate(args.count / READ_RATIO);
+
+    let endpoint = |sample: &Sample| {
+        let base = &objects[sample.base];
+        (base["apiVersion"].as_str(), base["kind"].as_str(), sample.subresource.clone())
+    };
+    let mut partners = HashMap::<_, Vec<&Sample>>::new();
+    for sample in samples.iter().filter(|sample| sample.verdict == Verdict::Kept) {
+        partners.entry(endpoint(sample)).or_default().push(sample);
+    }
+    let mutations = mutation::all(values, samples, args.everywhere, &mut rng);
+    println!("seed {}: choosing from {} mutations of {} samples", args.seed, mutations.len(), samples.len());
+    for mutation in mutations.iter().take(args.count - requests.len()) {
+        let candidates = partners.get(&endpoint(mutation.sample)).filter(|_| rng.usize(..PAIR_RATIO) == 0);
+        let partner = candidates.and_then(|candidates| mutation.partner(candidates, &mut rng));
+        requests.push(kinds.write(objects, mutation, partner, &mut rng)?);
+    }
+    Ok(requests)
+}
+
+/// Sends all requests, compares the responses, and adds those that `keep` selects to `record`.
+async fn compare(
+    ours: &Arc<Cluster>,
+    theirs: Option<&Arc<Cluster>>,
+    cases: Vec<Case>,
+    keep: Keep,
+    record: &mut Record,
+) -> Result<Report> {
+    let mut report = Report::default();
     let (mut cases, mut in_flight) = (cases.into_iter(), JoinSet::new());
     loop {
         while in_flight.len() < MAX_IN_FLIGHT
@@ -202,18 +262,14 @@ async fn compare(ours: &Arc<Cluster>, theirs: Option<&Arc<Cluster>>, cases: Vec<
                 anyhow::Ok((NormalizedResponse::new(&request, found?), expected?, request))
             });
         }
-        let Some(finished) = in_flight.join_next().await else { return Ok(result) };
+        let Some(finished) = in_flight.join_next().await else { return Ok(report) };
         let (found, expected, request) = finished??;
-        if found == expected {
-            result.matching.push((request, expected));
-        } else if let Some(difference) = found.difference(&expected, &request) {
-            if let Some(name) = found.known_difference(&expected, &request) {
-                *result.known.entry(name).or_default() += 1;
-                continue;
+        match (keep, report.add(&request, &found, &expected)) {
+            (Keep::Matching, Outcome::Matching) => {
+                record.answers.push((request, NormalizedResponse { message: String::new(), ..expected }))
             }
-            let example = format!("{} {}", request.example, difference.values);
-            let entry = result.differences.entry(format!("{} {}", request.what, difference.shape));
-            entry.or_insert(Occurrences { count: 0, example }).count += 1;
+            (Keep::Differing, Outcome::Differing) | (Keep::All, _) => record.answers.push((request, expected)),
+            _ => {}
         }
     }
 }

@@ -1,13 +1,17 @@
 //! Recorded Kubernetes responses, for replay without a reference cluster.
 
-use std::{fs::File, path::Path};
+use std::{
+    fs,
+    io::{Read, Write},
+    path::Path,
+};
 
 use anyhow::{Context, Result};
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::{cluster::Request, response::NormalizedResponse};
+use crate::{request::Request, response::NormalizedResponse};
 
 #[derive(Deserialize, Serialize)]
 pub struct Record {
@@ -16,17 +20,15 @@ pub struct Record {
     pub answers: Vec<(Request, NormalizedResponse)>,
 }
 
-impl Record {
-    pub fn read(path: &Path) -> Result<Record> {
-        let file = File::open(path).with_context(|| path.display().to_string())?;
-        Ok(serde_json::from_reader(GzDecoder::new(file))?)
-    }
+/// Reads a file of compressed JSON.
+pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {
+    let mut json = String::new();
+    GzDecoder::new(fs::File::open(path).with_context(|| path.display().to_string())?).read_to_string(&mut json)?;
+    Ok(serde_json::from_str(&json)?)
+}
 
-    pub fn write(&self, path: &Path) -> Result<()> {
-        let file = File::create(path).with_context(|| path.display().to_string())?;
-        let mut encoder = GzEncoder::new(file, Compression::best());
-        serde_json::to_writer(&mut encoder, self)?;
-        encoder.finish()?;
-        Ok(())
-    }
+pub fn write(path: &Path, content: &impl Serialize) -> Result<()> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    encoder.write_all(&serde_json::to_vec(content)?)?;
+    fs::write(path, encoder.finish()?).with_context(|| path.display().to_string())
 }

@@ -1,74 +1,42 @@
 //! Normalizes API responses (status, causes and object) and compares ours with those of kube-apiserver. Pure.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::cluster::Request;
+use crate::{path, request::Request};
 
 /// Metadata that each server generates itself.
 const GENERATED_FIELDS: &[&str] =
     &["uid", "creationTimestamp", "resourceVersion", "managedFields", "deletionTimestamp"];
 
-/// Intentional differences: the kind, a fragment of the request's description, our status code, and that of Kubernetes.
-/// The kind is matched as a prefix, so an empty one matches all. docs/reference/compatibility.md has the reasons.
-const KNOWN_DIFFERENCES: &[(&str, &str, u16, u16)] = &[
-    // The request has two errors, and each server reports a different one.
-    ("", "apply-patch", 400, 409),
-    ("", "apply-patch", 409, 422),
-    ("", " of a wrong type apply-patch", 400, 422),
-    ("", "apply-patch", 422, 409),
-    ("PersistentVolumeClaim", ".apiGroup", 422, 422),
-    ("Role", "rules[].nonResourceURLs", 422, 403),
-    ("EndpointSlice", "addressType", 422, 422),
-    // For a subresource that does not exist, Kubernetes responds with Forbidden.
-    ("", "/NAME/", 404, 403),
-    // Node monitoring and CronJob scheduling depend on each cluster's timing.
-    ("Node", "GET /api/v1/nodes", 200, 200),
-    ("CronJob", "as=Table", 200, 200),
-    // Kubernetes reports a different field path.
-    ("CSIDriver", "spec.attachRequired", 422, 422),
-    ("CSINode", "topologyKeys double", 422, 422),
-    ("ResourceClaim", "devices.requests[].exactly", 422, 422),
-    ("StatefulSet", "spec.volumeClaimTemplates", 422, 422),
-    ("Pod", "env[].name null strategic-merge", 422, 422),
-    ("Pod", "ports[].containerPort null strategic-merge", 422, 422),
-    // Kubernetes stops at the first error.
-    ("Event", "", 422, 422),
-    // Kubernetes reports one more cause for a bound claim without requests than for one with empty requests.
-    ("PersistentVolumeClaim", "spec.resources null", 422, 422),
-    ("PersistentVolumeClaim", "spec.resources empty", 422, 422),
-    ("PersistentVolumeClaim", "spec.resources.requests null", 422, 422),
-    // minik8s does not distinguish null from empty.
-    ("ResourceClaimTemplate", "spec.metadata.", 200, 422),
-    ("ResourceClaimTemplate", "spec.metadata.", 201, 422),
-    ("ResourceSlice", " empty ", 200, 422),
-    ("ResourceSlice", " empty ", 201, 422),
-    ("", " null strategic-merge", 200, 422),
-    // Kubernetes leaves the rules of an aggregated ClusterRole unchanged if it matches no roles.
-    ("ClusterRole", "PATCH aggregationRule null", 200, 200),
-    ("ClusterRole", "PATCH rules[]", 422, 200),
-    ("ClusterRole", "PATCH rules[]", 422, 422),
-    // Field ownership differs in server-side apply.
-    ("Job", "metadata.labels", 200, 409),
-    ("CertificateSigningRequest", "apply-patch", 409, 200),
-    ("HorizontalPodAutoscaler", "spec.scaleTargetRef", 409, 409),
-    ("HorizontalPodAutoscaler", "spec.targetCPUUtilizationPercentage", 200, 409),
-    ("", " empty apply-patch", 200, 409),
-    ("ResourceSlice", "apply-patch", 200, 409),
-    ("", " double apply-patch", 200, 500),
-];
-
-#[derive(Debug, Deserialize, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct NormalizedResponse {
-    code: u16,
-    reason: String,
+    pub code: u16,
+    pub reason: String,
     /// The field and reason of each cause.
-    causes: Vec<String>,
-    object: Value,
+    pub causes: Vec<String>,
+    pub object: Value,
+    /// The start of an error's message. It is shown, but not compared.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub message: String,
+}
+
+/// What differs between two responses, the gravest first.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Aspect {
+    /// The status code or reason.
+    Verdict,
+    /// Both servers accept the request, and return different objects.
+    Object,
+    /// Both reject it, and name different fields or reasons.
+    Causes,
 }
 
 /// How two responses differ: the kind of difference, and the values involved.
 pub struct Difference {
+    pub aspect: Aspect,
     pub shape: String,
     pub values: String,
 }
@@ -78,73 +46,31 @@ impl NormalizedResponse {
         if code >= 300 {
             let text = |value: &Value, key: &str| value[key].as_str().unwrap_or_default().to_owned();
             let causes = body["details"]["causes"].as_array().into_iter().flatten();
+            // Kubernetes adds such a cause when it compares addresses that it has already reported as malformed.
+            let causes = causes.filter(|cause| cause["reason"] != "InternalError");
             let mut causes: Vec<String> =
                 causes.map(|cause| format!("{} {}", text(cause, "field"), text(cause, "reason"))).collect();
             causes.sort();
-            return NormalizedResponse { code, reason: text(&body, "reason"), causes, object: Value::Null };
+            let message = format!("{:.300}", text(&body, "message"));
+            return NormalizedResponse { code, reason: text(&body, "reason"), causes, object: Value::Null, message };
         }
         mask(&mut body, request);
-        NormalizedResponse { code, reason: String::new(), causes: Vec::new(), object: body }
-    }
-
-    /// Names the documented difference that explains why two responses differ, if there is one.
-    pub fn known_difference(&self, expected: &NormalizedResponse, request: &Request) -> Option<String> {
-        let codes = (self.code, expected.code);
-        let listed = KNOWN_DIFFERENCES.iter().find(|(kind, fragment, ours, theirs)| {
-            codes == (*ours, *theirs) && request.what.starts_with(kind) && request.what.contains(fragment)
-        });
-        if let Some((kind, fragment, ours, theirs)) = listed {
-            return Some(format!("{kind} {fragment:?}: {ours} where Kubernetes has {theirs}").trim_start().to_owned());
-        }
-        let has_node_port_cause = |response: &NormalizedResponse| {
-            response.causes.iter().any(|cause| cause.to_lowercase().contains("nodeport "))
-        };
-        let request_matches = |what: &str| request.what.contains(what) || request.example == what;
-        let is_apply = request.content_type == "application/apply-patch+yaml";
-        let is_strategic = request.content_type == "application/strategic-merge-patch+json";
-        let is_mistyped = expected.causes.iter().any(|cause| cause.ends_with("FieldValueTypeInvalid"));
-        let has_no_other_cause = self.causes.iter().all(|cause| expected.causes.contains(cause));
-        let rules = [
-            (
-                "a client's error is 4xx where Kubernetes has 500",
-                (400..500).contains(&self.code) && expected.code == 500,
-            ),
-            (
-                "a dry run checks node ports",
-                has_node_port_cause(self) && expected.code != 409 || self.code == 422 && has_node_port_cause(expected),
-            ),
-            (
-                "an apply may set a null or a server's timestamp",
-                is_apply && (request_matches("Timestamp text") || request_matches(" null ")),
-            ),
-            ("lifecycle.stopSignal is enabled", request_matches("stopSignal")),
-            (
-                "a patch does not wrap a number that overflows",
-                (is_strategic || is_apply) && request_matches("2147483648"),
-            ),
-            (
-                "a wrong type in a custom resource is reported once",
-                is_mistyped && codes == (422, 422) && has_no_other_cause,
-            ),
-        ];
-        rules.into_iter().find(|(_, applies)| *applies).map(|(name, _)| name.to_owned())
+        NormalizedResponse { code, reason: String::new(), causes: Vec::new(), object: body, message: String::new() }
     }
 
     pub fn difference(&self, expected: &NormalizedResponse, request: &Request) -> Option<Difference> {
-        let found = |shape: String, values: String| Some(Difference { shape, values });
+        let found = |aspect, shape: String, values: String| Some(Difference { aspect, shape, values });
+        let (extra, missing) = (self.causes_not_in(expected), expected.causes_not_in(self));
+        let messages = || format!("{:.180} | {}", self.message, expected.message);
         if (self.code, &self.reason) != (expected.code, &expected.reason) {
-            let shape =
-                format!("{} {} where Kubernetes has {} {}", self.code, self.reason, expected.code, expected.reason);
-            return found(shape, format!("{:?} {:?}", self.causes, expected.causes));
+            let mut shape = format!("{} {extra:?} where Kubernetes has {} {missing:?}", self.code, expected.code);
+            if extra.is_empty() && missing.is_empty() {
+                shape += &format!(" for {}", request.what.split(' ').nth(2).unwrap_or_default());
+            }
+            return found(Aspect::Verdict, shape, messages());
         }
-        // Kubernetes reports metadata errors of custom resources twice.
-        let deduplicated = |response: &NormalizedResponse| {
-            let mut causes = response.causes.clone();
-            causes.dedup_by(|one, other| one == other && one.starts_with("metadata."));
-            causes
-        };
-        if deduplicated(self) != deduplicated(expected) {
-            return found(format!("{:?} where Kubernetes has {:?}", self.causes, expected.causes), String::new());
+        if !extra.is_empty() || !missing.is_empty() {
+            return found(Aspect::Causes, format!("{extra:?} where Kubernetes has {missing:?}"), messages());
         }
         let (mut paths, mut values) = (Vec::new(), Vec::new());
         diff_values("", &self.object, &expected.object, &mut paths, &mut values);
@@ -155,8 +81,22 @@ impl NormalizedResponse {
         if paths.is_empty() {
             return None;
         }
-        found(format!("different {}", paths.join(" ")), values.join(" "))
+        found(Aspect::Object, paths.iter().map(|path| generalize(path)).collect::<Vec<_>>().join(" "), values.join(" "))
     }
+
+    /// Returns the causes that the other response lacks. How many messages a cause is split into is a matter of wording.
+    fn causes_not_in(&self, other: &NormalizedResponse) -> BTreeSet<String> {
+        let causes = self.causes.iter().filter(|cause| other.causes.binary_search(cause).is_err());
+        let causes = causes.filter_map(|cause| cause.rsplit_once(' '));
+        causes
+            .map(|(field, reason)| format!("{} {}", generalize(field), reason.trim_start_matches("FieldValue")))
+            .collect()
+    }
+}
+
+/// Drops the indices and the path to a pod template, so that one fault makes one group.
+fn generalize(field: &str) -> String {
+    path::display(&path::parse(&field.rsplit("template.").next().unwrap_or(field).replace("[]", "[0]")))
 }
 
 /// Removes the values that differ between any two servers.
@@ -167,11 +107,11 @@ fn mask(object: &mut Value, request: &Request) {
             let rows = object["rows"].as_array_mut().into_iter().flatten();
             rows.for_each(|row| drop(row["cells"].take()));
         }
-        if ["Event", "Pod"].iter().any(|kind| request.body["kind"] == *kind)
+        if ["ControllerRevision", "Event", "Pod"].iter().any(|kind| request.body["kind"] == *kind)
             && request.path.contains("Selector")
             && !request.path.contains("metadata.name")
         {
-            // Drop the items: each cluster's controllers create further pods and events, which the selector may match.
+            // Drop the items: each cluster's controllers create further such objects, which the selector may match.
             object["items"].take();
         }
         return mask_read(object);
@@ -184,8 +124,19 @@ fn mask(object: &mut Value, request: &Request) {
         }
     }
     match object["status"].as_object_mut() {
-        Some(status) if request.method == "POST" => drop(status.remove("lastPhaseTransitionTime")),
+        Some(status) if request.method == "POST" || request.writes_status() => {
+            status
+                .retain(|key, _| !["lastPhaseTransitionTime", "token", "expirationTimestamp"].contains(&key.as_str()));
+        }
         _ => object["status"] = Value::Null,
+    }
+    if object["kind"] == "Pod" {
+        mask_token_volume(object);
+    }
+    if object["kind"] == "CertificateSigningRequest" || object["kind"] == "Pod" && request.method == "POST" {
+        // Each server stamps the conditions with its own clock.
+        let conditions = object.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten();
+        conditions.filter_map(Value::as_object_mut).flat_map(|fields| fields.values_mut()).for_each(mask_read);
     }
     if object["kind"] == "CertificateSigningRequest"
         && let Some(spec) = object["spec"].as_object_mut()
@@ -195,6 +146,10 @@ fn mask(object: &mut Value, request: &Request) {
     }
     let annotations = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     annotations.into_iter().flat_map(|all| all.values_mut()).for_each(mask_read);
+    if object["kind"] == "TokenRequest" && request.body["spec"]["audiences"].get(0).is_none() {
+        // The default audience is each cluster's issuer.
+        object["spec"]["audiences"].take();
+    }
     if object["kind"] == "Job" {
         // A Job's selector and labels contain its UID.
         object.as_object_mut().into_iter().for_each(|job| job.values_mut().for_each(mask_controller_uids));
@@ -307,6 +262,16 @@ fn is_time(text: &str) -> bool {
     text.len() >= 20 && text.as_bytes()[10] == b'T' && text.ends_with('Z')
 }
 
+/// Drops the random suffix from the name of the service account token volume.
+fn mask_token_volume(value: &mut Value) {
+    match value {
+        Value::Object(fields) => fields.values_mut().for_each(mask_token_volume),
+        Value::Array(items) => items.iter_mut().for_each(mask_token_volume),
+        Value::String(text) if text.starts_with("kube-api-access-") => text.truncate("kube-api-access".len()),
+        _ => {}
+    }
+}
+
 fn mask_controller_uids(value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -381,7 +346,7 @@ mod tests {
         };
         let (ours, theirs) =
             (NormalizedResponse::new(&request, (200, ours)), NormalizedResponse::new(&request, (200, theirs)));
-        ours.difference(&theirs, &request).is_some() && ours.known_difference(&theirs, &request).is_none()
+        ours.difference(&theirs, &request).is_some() && crate::known::explain(&ours, &theirs, &request).is_none()
     }
 
     #[test]

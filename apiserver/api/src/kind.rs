@@ -1,7 +1,7 @@
 //! `Kind` describes a built-in or CRD resource, and `Strategy` holds its special behaviour, like a Kubernetes REST
 //! strategy. [`crate::catalog`] lists all kinds; [`crate::kinds`] defines the built-in ones.
 
-use std::{sync::Arc, time::Duration};
+use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use serde_json::{Map, Value};
 
@@ -14,7 +14,7 @@ use crate::{
     },
     schema::{self, Message, Type, decode_error::DecodeError},
     validation::{
-        field::{Errors, Path, get, non_empty_str},
+        field::{Errors, Path, Strictness, get, non_empty_str},
         names::{self, Rule},
     },
 };
@@ -24,6 +24,8 @@ pub use crate::{
     schema::CowStr,
 };
 
+mod ratcheted_defaults;
+mod ratcheting;
 mod subresource;
 
 pub(crate) use subresource::READ_WRITE;
@@ -108,7 +110,7 @@ pub struct Kind {
     pub generate_name_check: GenerateNameCheck,
     /// The rule for finalizer names.
     pub finalizers: FinalizerNames,
-    /// Immutable fields, which are validated only on create.
+    /// The paths of immutable fields, which are validated only on create.
     pub create_only_fields: &'static [&'static str],
     /// [`Strategy::validate`] reads only the spec, so updates that leave it unchanged skip the call.
     pub validates_only_spec: bool,
@@ -195,6 +197,11 @@ pub trait Strategy: Send + Sync {
     /// outside the update scope, and increments `generation` afterwards if needed.
     fn prepare_update(&self, _new: &mut Value, _old: &Value, _scope: UpdateScope, _context: &Context<'_>) {}
 
+    /// Returns the object as the schema rules and [`Strategy::validate`] see it.
+    fn validated_form<'v>(&self, object: &'v Value) -> Cow<'v, Value> {
+        Cow::Borrowed(object)
+    }
+
     /// Validates everything except metadata.
     fn validate(&self, _errors: &mut Errors, _object: &Value) {}
 
@@ -224,6 +231,12 @@ pub trait Strategy: Send + Sync {
 
     /// Returns the TTL since the last update. Keep distinct values few: objects with the same TTL share a store lease.
     fn ttl(&self, _object: &Value) -> Option<Duration> {
+        None
+    }
+
+    /// Lists every field that the kind's columns read, other than its name and age. A table then parses only these,
+    /// which pays for kinds with many large objects.
+    fn cell_fields(&self) -> Option<&'static [&'static str]> {
         None
     }
 
@@ -450,20 +463,46 @@ impl Kind {
         self.strategy.default(object);
     }
 
-    /// Validates an object and returns all field errors.
+    /// Returns all errors of a create, or of an update from `old`.
+    pub fn validate_write(&self, new: &Value, old: Option<&Value>, scope: UpdateScope) -> Vec<Cause> {
+        let mut errors = Errors::new();
+        match old {
+            Some(old) => errors.extend(ratcheting::update_errors(self, new, old, scope)),
+            None => errors.extend(self.validate(new).into_iter().chain(self.validate_create(new))),
+        }
+        match (self.schema.structure(), old, scope) {
+            (Some(structure), Some(old), UpdateScope::Status) => structure.check_status(&mut errors, new, old),
+            _ => schema::check_custom_resource(&mut errors, &self.schema, new, old),
+        }
+        // Kubernetes lists the errors of `check_scale`, whose paths start with a dot, after those of the schema.
+        errors.0.sort_by_key(|cause| cause.field.starts_with('.'));
+        errors.0
+    }
+
+    /// Runs the built-in validation that creates and updates share.
     pub fn validate(&self, object: &Value) -> Vec<Cause> {
-        self.run_validation(object, SpecValidation::Checked)
+        self.run_validation(object, SpecValidation::Checked, Strictness::Strict)
+    }
+
+    /// Runs all validation of an object that a controller creates from a stored template.
+    pub fn validate_from_template(&self, object: &Value) -> Vec<Cause> {
+        let mut causes = self.run_validation(object, SpecValidation::Checked, Strictness::StoredTemplate);
+        causes.extend(self.run_create_validation(object, Strictness::StoredTemplate));
+        causes
     }
 
     /// Validates an updated object. May skip an unchanged spec: most updates touch status or metadata, and most rules
     /// concern the spec.
     pub fn validate_changed(&self, new: &Value, old: &Value) -> Vec<Cause> {
         let is_spec_unchanged = self.validates_only_spec && get(new, "spec") == get(old, "spec");
-        self.run_validation(new, if is_spec_unchanged { SpecValidation::Skipped } else { SpecValidation::Checked })
+        let spec = if is_spec_unchanged { SpecValidation::Skipped } else { SpecValidation::Checked };
+        self.run_validation(new, spec, Strictness::Strict)
     }
 
-    fn run_validation(&self, object: &Value, spec: SpecValidation) -> Vec<Cause> {
-        let mut errors = Errors::new();
+    fn run_validation(&self, object: &Value, spec: SpecValidation, strictness: Strictness) -> Vec<Cause> {
+        let form = (spec == SpecValidation::Checked).then(|| self.strategy.validated_form(object));
+        let object = form.as_deref().unwrap_or(object);
+        let mut errors = Errors::with_strictness(strictness);
         self.check_name(&mut errors, object);
         meta::validation::validate(&mut errors, object, self.finalizers);
         let first = errors.0.len();
@@ -525,23 +564,22 @@ impl Kind {
     fn check_generate_name(&self, errors: &mut Errors, object: &Value, rule: Rule) {
         let meta = object.get("metadata").unwrap_or(&Value::Null);
         let Some(base) = non_empty_str(meta, "generateName") else { return };
-        // A suffix follows, so a trailing dash is valid.
-        let masked = base.strip_suffix('-').filter(|rest| !rest.is_empty());
-        // Like Kubernetes' `maskTrailingDash`, this also replaces the character before the dash.
-        let masked = masked.and_then(|rest| Some(format!("{}a", rest.get(..rest.len() - 1)?)));
-        errors.invalid_each(&Path::root("metadata.generateName"), base, rule(masked.as_deref().unwrap_or(base)));
+        errors.invalid_each(&Path::root("metadata.generateName"), base, names::as_prefix(base, rule));
     }
 
     /// Runs the validation specific to creates.
     pub fn validate_create(&self, object: &Value) -> Vec<Cause> {
-        let mut errors = Errors::new();
+        self.run_create_validation(object, Strictness::Strict)
+    }
+
+    fn run_create_validation(&self, object: &Value, strictness: Strictness) -> Vec<Cause> {
+        let mut errors = Errors::with_strictness(strictness);
         self.check_generate_name(
             &mut errors,
             object,
             if self.generate_name_check == GenerateNameCheck::Never { names::path_segment } else { self.name_rule },
         );
         self.strategy.validate_create(&mut errors, object);
-        schema::check_rules(&mut errors, &self.schema, object, None);
         errors.0
     }
 
@@ -555,13 +593,16 @@ impl Kind {
         meta::validation::validate_update(&mut errors, new, old);
         self.strategy.validate_update(&mut errors, new, old, scope);
         schema::check_update(&mut errors, &self.schema, new, old);
-        schema::check_rules(&mut errors, &self.schema, new, Some(old));
         errors.0
     }
 
     /// Returns warnings for an accepted create or update.
     pub fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
-        self.strategy.warnings(object, old)
+        let mut warnings = self.strategy.warnings(object, old);
+        if let Some((structure, old)) = self.schema.structure().zip(old) {
+            warnings.extend(structure.ratcheting_warnings(object, old));
+        }
+        warnings
     }
 
     /// Returns a stored object's value for a field selector: `Some("")` if unset, `None` if the field is not supported.

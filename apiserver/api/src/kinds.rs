@@ -25,6 +25,8 @@ pub mod storage;
 pub(crate) mod storagemigration;
 
 mod printer;
+#[cfg(test)]
+mod rule_tests;
 
 use self::{
     admissionregistration::{admission_policy, admission_policy_binding, webhook_configuration},

@@ -1,6 +1,7 @@
-//! Health checks in the `/readyz?verbose` format, and metrics in the Prometheus text format.
+//! Health checks in the `/readyz?verbose` format, and metrics in the Prometheus text and protobuf formats.
 
 pub mod histogram;
+mod protobuf;
 
 use std::{fmt::Write, time::Duration};
 
@@ -65,34 +66,51 @@ pub enum MetricType {
     Histogram,
 }
 
-/// A `/metrics` response in the Prometheus text format.
+/// A `/metrics` response, in the Prometheus text format by default.
 #[derive(Debug, Default)]
-pub struct MetricsPage(String);
+pub struct MetricsPage {
+    text: String,
+    /// If set, takes the samples in place of `text`.
+    protobuf: Option<protobuf::Encoder>,
+}
 
 /// A sample's labels, in order.
 pub type Labels<'a> = &'a [(&'a str, &'a str)];
 
 impl MetricsPage {
+    /// Returns what `write` writes in the Prometheus protobuf format, the only one with native histograms.
+    pub fn encode_protobuf(write: impl FnOnce(&mut MetricsPage)) -> Vec<u8> {
+        let mut page = MetricsPage { text: String::new(), protobuf: Some(protobuf::Encoder::default()) };
+        write(&mut page);
+        page.protobuf.unwrap_or_default().finish()
+    }
+
     /// Starts a metric family; its samples follow.
     pub fn family(&mut self, name: &str, metric_type: MetricType, help: &str) {
+        if let Some(encoder) = &mut self.protobuf {
+            return encoder.family(name, Some(metric_type), help);
+        }
         let metric_type = match metric_type {
             MetricType::Counter => "counter",
             MetricType::Gauge => "gauge",
             MetricType::Histogram => "histogram",
         };
-        let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {metric_type}");
+        let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {metric_type}");
     }
 
     pub fn sample(&mut self, name: &str, labels: Labels<'_>, value: f64) {
-        self.0.push_str(name);
+        if let Some(encoder) = &mut self.protobuf {
+            return encoder.sample(name, labels, value);
+        }
+        self.text.push_str(name);
         for (i, (label, value)) in labels.iter().enumerate() {
             let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            let _ = write!(self.0, "{}{label}=\"{value}\"", if i == 0 { '{' } else { ',' });
+            let _ = write!(self.text, "{}{label}=\"{value}\"", if i == 0 { '{' } else { ',' });
         }
         if !labels.is_empty() {
-            self.0.push('}');
+            self.text.push('}');
         }
-        let _ = writeln!(self.0, " {value}");
+        let _ = writeln!(self.text, " {value}");
     }
 
     /// Writes the heartbeat metrics of components.
@@ -114,7 +132,7 @@ impl MetricsPage {
     }
 
     pub fn into_text(self) -> String {
-        self.0
+        self.text
     }
 }
 

@@ -98,7 +98,11 @@ impl Decoder {
         if !matches!(&*unknown.content_type, "" | "application/vnd.kubernetes.protobuf") {
             return Err(Error::Encoding(unknown.content_type));
         }
-        let Unknown { api_version, kind, raw, .. } = unknown;
+        let Unknown { mut api_version, kind, raw, .. } = unknown;
+        // kube-apiserver still accepts this version, which has the same fields.
+        if (&*api_version, &*kind) == ("policy/v1beta1", "Eviction") {
+            api_version = "policy/v1".to_owned();
+        }
         let Some(message) = schema::by_kind(&api_version, &kind) else {
             return Err(Error::UnknownKind { api_version, kind });
         };

@@ -72,8 +72,8 @@ pub use normalize::{ZERO_TIME, normalize_nulls};
 pub use numbers::normalize_numbers;
 pub use rules::UnionRole;
 pub use structural::{CrdSchema, Ownership, StructuralSchema};
-pub(crate) use validate::check_except;
-pub use validate::{apply_defaults, check, check_rules, check_update, is_valid_for};
+pub use validate::{apply_defaults, check, check_custom_resource, check_update, is_valid_for};
+pub(crate) use validate::{check_as_field, check_except};
 
 /// A static string, or one from a CRD.
 pub type CowStr = Cow<'static, str>;
@@ -134,6 +134,8 @@ pub struct Field {
     pub name: CowStr,
     pub ty: Type,
     pub presence: Presence,
+    /// Kubernetes serializes the field even when it is unset: as null, unless it has a zero value.
+    pub is_never_omitted: bool,
     pub patch_strategies: PatchStrategies,
     pub patch_merge_key: Option<CowStr>,
     pub list_type: Option<ListType>,
@@ -320,6 +322,7 @@ impl Field {
             name: name.into(),
             ty,
             presence: Presence::Always,
+            is_never_omitted: false,
             patch_strategies: PatchStrategies::default(),
             patch_merge_key: None,
             list_type: None,
@@ -422,9 +425,10 @@ fn read_field(line: &'static str, package: &str) -> Field {
         _ if ty.ends_with('?') => Presence::UnlessEmpty,
         _ => Presence::Always,
     };
+    let is_never_omitted = !ty.contains('?');
     let ty = read_type(ty.trim_end_matches(['?', '*']), package).unwrap_or_else(|| malformed());
     let number = number.parse().unwrap_or_else(|_| malformed());
-    let mut field = Field { number, presence, ..Field::new(if name == "~" { "" } else { name }, ty) };
+    let mut field = Field { number, presence, is_never_omitted, ..Field::new(if name == "~" { "" } else { name }, ty) };
     for word in words {
         match word.split_once(':').unwrap_or((word, "")) {
             ("p", strategies) => {

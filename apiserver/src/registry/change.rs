@@ -94,6 +94,8 @@ pub struct Change<'a> {
     pub outcome: WriteOutcome,
     /// The name came from `generateName`, so a collision can be retried.
     pub has_generated_name: bool,
+    /// The body of a create has a resourceVersion.
+    pub has_resource_version: bool,
     /// The store's entry for the Namespace of a new object.
     pub namespace_kv: Option<Arc<KeyValue>>,
     /// The namespace's LimitRanges, loaded on first use.
@@ -187,6 +189,7 @@ impl<'a> Change<'a> {
             stored,
             outcome,
             has_generated_name,
+            has_resource_version: false,
             namespace_kv,
             limit_ranges,
             claims,
@@ -237,10 +240,10 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Whether the kind's validation runs. It does not for a delete, or for the `binding` and `finalize` subresources,
-    /// which change fields that an ordinary update may not.
+    /// Whether the kind's validation runs. It does not for a delete, or for the `binding` subresource, which changes a
+    /// field that an ordinary update may not.
     pub fn is_validated(&self) -> bool {
         !matches!(self.write.op, WriteOp::Delete(_))
-            && !matches!(self.write.target.action(), Some(SubresourceAction::Bind | SubresourceAction::Finalize))
+            && !matches!(self.write.target.action(), Some(SubresourceAction::Bind))
     }
 }

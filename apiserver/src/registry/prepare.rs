@@ -1,6 +1,8 @@
 //! Turns a request body into the object to store: sets server-owned fields and preserves those that the client may not
 //! change (`PrepareForCreate`, `PrepareForUpdate`). Pure.
 
+use std::collections::HashSet;
+
 use api::{
     kind::{Context, Kind, UpdateScope},
     meta::{self, status::Status},
@@ -26,10 +28,6 @@ pub fn create(
     context: &Context<'_>,
 ) -> Result<Value, Status> {
     set_namespace(kind, namespace, &mut object)?;
-    // An unparsable resourceVersion counts as unset.
-    if meta::resource_version(&object).parse::<u64>().is_ok_and(|revision| revision != 0) {
-        return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
-    }
     meta::init_new_object(&mut object, meta::Identity { uid: generated.uid, now: context.now });
     if meta::name(&object).is_empty() && !meta::generate_name_base(&object).is_empty() {
         let name = meta::generate_name(meta::generate_name_base(&object), generated.random);
@@ -107,6 +105,17 @@ pub fn update(
     }
     meta::set(&mut new, "resourceVersion", meta::resource_version(old));
     Ok(new)
+}
+
+/// Removes repeats of identical owner references. Returns a warning if there were any.
+pub fn dedup_owner_references(object: &mut Value) -> Option<String> {
+    let owners =
+        object.get_mut("metadata")?.get_mut("ownerReferences")?.as_array_mut().filter(|owners| owners.len() > 1)?;
+    let mut seen = HashSet::new();
+    let repeats = owners.extract_if(.., |owner| !seen.insert(owner.to_string()));
+    let uids: Vec<String> = repeats.map(|owner| field::str_field(&owner, "uid").to_owned()).collect();
+    (!uids.is_empty())
+        .then(|| format!(".metadata.ownerReferences contains duplicate entries; removed those of {}", uids.join(", ")))
 }
 
 /// Applies the `finalize` subresource.
@@ -262,10 +271,6 @@ mod tests {
             assert!(plural == "nodes" || created["status"]["phase"] != "x", "{created}");
         }
         assert_eq!(new("configmaps", "n", json!({"metadata": {"name": "a", "namespace": "m"}})).unwrap_err().code, 400);
-        assert_eq!(
-            new("configmaps", "n", json!({"metadata": {"name": "a", "resourceVersion": "1"}})).unwrap_err().code,
-            400
-        );
     }
 
     #[test]
@@ -364,5 +369,14 @@ mod tests {
         let marked = delete::mark(kind, &old, &delete::DeleteOptions::default(), NOW).unwrap();
         assert_eq!((marked["status"]["phase"].as_str(), is_finished(kind, &marked)), (Some("Terminating"), false));
         assert!(is_finished(kind, &finalized(&json!({"metadata": {}, "spec": {}}), &marked)));
+    }
+
+    #[test]
+    fn only_identical_owner_references_are_deduplicated() {
+        let (owner, controller) = (json!({"uid": "u"}), json!({"uid": "u", "controller": true}));
+        let mut object = json!({"metadata": {"ownerReferences": [owner, controller, owner]}});
+        assert!(dedup_owner_references(&mut object).is_some());
+        assert_eq!(object["metadata"]["ownerReferences"], json!([owner, controller]));
+        assert_eq!(dedup_owner_references(&mut object), None);
     }
 }

@@ -1,7 +1,10 @@
 //! Allocates ClusterIPs and node ports. Pure: the caller reports what is taken and commits the result with the Service,
 //! so no address is allocated twice.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use api::{
     kind::Kind,
@@ -226,17 +229,24 @@ fn node_ports(
     let mut own_ports: BTreeSet<u16> = allocated(new).ports;
     let mut seen_ports = BTreeSet::new();
     let Some(ports) = new.pointer_mut("/spec/ports").and_then(Value::as_array_mut) else { return Ok(()) };
+    // In a new Service, the protocols of one port share a node port.
+    let is_new = *previous == Allocated::default();
+    let request = |port: &Value| Some((int(port, "port"), int(port, "nodePort").filter(|number| *number != 0)?));
+    let mut by_port: BTreeMap<Option<i64>, i64> = ports.iter().rev().filter_map(request).collect();
     for (i, port) in ports.iter_mut().enumerate() {
         let requested = int(port, "nodePort").unwrap_or_default();
         if requested == 0 && !gets_ports {
             continue;
         }
         let is_duplicate = requested != 0 && !seen_ports.insert((requested, str_field(port, "protocol").to_owned()));
+        let shared = by_port.get(&int(port, "port")).filter(|_| is_new && requested == 0);
+        let requested = shared.copied().unwrap_or(requested);
         let allocated_port = node_port(range, requested, previous, &own_ports, taken, random.wrapping_add(i as u64));
         let allocated_port = if is_duplicate { Err(ALREADY_ALLOCATED.to_owned()) } else { allocated_port };
         let allocated_port =
             allocated_port.map_err(|reason| invalid_port(requested, &reason, format!("spec.ports[{i}].nodePort")))?;
         own_ports.insert(allocated_port);
+        by_port.entry(int(port, "port")).or_insert(allocated_port.into());
         port["nodePort"] = allocated_port.into();
     }
     Ok(())
@@ -440,8 +450,19 @@ mod tests {
             dual_again["spec"][key] = dual_stack["spec"][key].clone();
         }
         assert_eq!(written(&run(Some(&single), Some(&mut dual_again), &[]).unwrap()), [expected[0]]);
-        assert_eq!(dual_again, dual_stack);
+        assert_eq!(dual_again["spec"], dual_stack["spec"]);
         assert_eq!(written(&run(Some(&dual_stack), None, &[]).unwrap()).len(), 2);
+    }
+
+    #[test]
+    fn protocols_of_one_port_share_a_node_port() {
+        for requested in [0, 30053] {
+            let ports = json!([{"port": 53}, {"port": 53, "protocol": "UDP", "nodePort": requested}, {"port": 54}]);
+            let mut dns = service("NodePort", "", ports);
+            run(None, Some(&mut dns), &[]).unwrap();
+            let [tcp, udp, other] = [0, 1, 2].map(|index| &dns["spec"]["ports"][index]["nodePort"]);
+            assert!(tcp == udp && tcp != other && (requested == 0 || tcp == requested), "{dns}");
+        }
     }
 
     #[test]

@@ -12,7 +12,6 @@ use super::change::{Change, WriteOp};
 use crate::{
     app::App,
     authn::{BoundObjects, Claims, Reference, sign},
-    request::user::ISSUER,
     util::{self, clock},
 };
 
@@ -23,6 +22,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if !change.kind.is(SECRETS)
         || str_field(&change.new, "type") != LEGACY_TOKEN_TYPE
         || matches!(change.write.op, WriteOp::Delete(_))
+        || app.standalone.as_ref().is_some_and(|standalone| !standalone.fills_token_secrets)
     {
         return Ok(());
     }
@@ -43,9 +43,9 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
         node: None,
     };
     let claims = Claims {
-        iss: ISSUER.into(),
+        iss: app.authn.tokens.issuer.clone(),
         sub: format!("system:serviceaccount:{namespace}:{account}"),
-        aud: vec![ISSUER.into()],
+        aud: app.authn.tokens.audiences.clone(),
         exp: now + TOKEN_TTL_SECONDS,
         iat: now,
         nbf: now,

@@ -61,6 +61,12 @@ impl Quantity {
         round_up(self.nanos, NANOS_PER_UNIT)
     }
 
+    /// Rounds away from zero to thousandths, keeping the notation.
+    pub fn rounded_to_milli(self) -> Self {
+        const STEP: i128 = NANOS_PER_UNIT / 1000;
+        Self { nanos: div_up(self.nanos, STEP) * STEP, ..self }
+    }
+
     pub fn approximate(self) -> f64 {
         self.nanos as f64 / NANOS_PER_UNIT as f64
     }
@@ -90,7 +96,7 @@ impl Quantity {
     /// Parses a string, or a bare number as YAML often has.
     pub fn from_value(value: &Value) -> Result<Self, ParseError> {
         match value {
-            Value::String(text) => text.parse(),
+            Value::String(text) => text.trim_matches(' ').parse(),
             other => other.to_string().parse(),
         }
     }
@@ -281,8 +287,8 @@ impl fmt::Display for Quantity {
         // Below 1024 a binary suffix never fits.
         let is_small = self.nanos.abs() < 1024 * NANOS_PER_UNIT;
         match self.notation {
-            Notation::Binary if !is_small => {
-                let (number, power) = reduce(div_up(self.nanos, NANOS_PER_UNIT), 1024, 6);
+            Notation::Binary if !is_small && self.is_whole() => {
+                let (number, power) = reduce(self.nanos / NANOS_PER_UNIT, 1024, 6);
                 write!(f, "{number}{}", ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"][power])
             }
             Notation::Binary | Notation::Decimal => {
@@ -353,6 +359,7 @@ mod tests {
             ("0.5Mi", "512Ki"),
             ("0.5Ki", "512"),
             ("1.5Ki", "1536"),
+            ("0.1Gi", "107374182400m"),
             ("100Mi", "100Mi"),
             ("2e3", "2e3"),
             ("2E3", "2e3"),

@@ -152,7 +152,8 @@ impl Selector {
         self.matches_with(|key| labels.and_then(|labels| labels.get(key)).map(String::as_str))
     }
 
-    fn matches_with<'v>(&self, value: impl Fn(&str) -> Option<&'v str>) -> bool {
+    /// Matches the labels that a function looks up.
+    pub fn matches_with<'v>(&self, value: impl Fn(&str) -> Option<&'v str>) -> bool {
         !self.matches_nothing
             && self.requirements.iter().all(|requirement| requirement.matches(value(&requirement.key)))
     }
@@ -359,7 +360,12 @@ impl FieldSelector {
 
     /// The value that a field must have, such as that of `metadata.name`.
     pub fn exact(&self, path: &str) -> Option<&str> {
-        self.terms.iter().find(|term| !term.negated && term.path == path).map(|term| term.value.as_str())
+        self.equalities().find(|(field, _)| *field == path).map(|(_, value)| value)
+    }
+
+    /// The fields that must have a certain value, with that value.
+    pub fn equalities(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.terms.iter().filter(|term| !term.negated).map(|term| (&term.path[..], &term.value[..]))
     }
 
     /// Matches an object. Unsupported fields never match.

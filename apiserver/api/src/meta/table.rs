@@ -1,6 +1,6 @@
 //! Server-side tables: what `kubectl get` prints.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 pub use crate::meta::column::{Cell, Column};
 use crate::{
@@ -25,6 +25,13 @@ pub fn cells(kind: &Kind, object: &Value, now: i64) -> Vec<Value> {
         Cell::Computed => computed.next().unwrap_or_default(),
     };
     kind.columns.iter().map(cell).collect()
+}
+
+/// Returns the paths of all fields that [`cells`] reads, or `None` if they are not known.
+pub fn cell_fields(kind: &Kind) -> Option<Vec<&'static str>> {
+    let mut paths = vec!["metadata.name", "metadata.creationTimestamp"];
+    paths.extend(kind.strategy.cell_fields().filter(|_| kind.alias.is_none())?);
+    Some(paths)
 }
 
 /// What a row includes besides its cells (`?includeObject=`).
@@ -55,43 +62,10 @@ pub enum Header {
     Omit,
 }
 
-/// Builds a `meta.k8s.io/v1` Table with a row per object. `list_metadata` holds the `resourceVersion` of the list or
-/// single object, and any `continue` token. `now` is in seconds since the epoch.
-pub fn table<'v>(
-    kind: &Kind,
-    items: impl IntoIterator<Item = &'v Value>,
-    now: i64,
-    include: IncludeObject,
-    list_metadata: Value,
-    header: Header,
-) -> Value {
-    let columns: Vec<Value> = match header {
-        Header::Show => kind.columns.iter().map(Column::to_json).collect(),
-        Header::Omit => Vec::new(),
-    };
-    let rows: Vec<Value> = items.into_iter().map(|item| row(kind, item, now, include)).collect();
-    json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": list_metadata, "columnDefinitions": columns,
-        "rows": rows})
-}
-
-/// Builds one row: the cells and the requested form of the object.
-pub fn row(kind: &Kind, object: &Value, now: i64, include: IncludeObject) -> Value {
-    let cells = cells(kind, object, now);
-    let included = match include {
-        IncludeObject::None => Value::Null,
-        IncludeObject::Metadata => partial_object_metadata(object),
-        IncludeObject::Object => object.clone(),
-    };
-    json!({"cells": cells, "object": included})
-}
-
-/// An object stripped of all but its metadata.
-pub fn partial_object_metadata(object: &Value) -> Value {
-    json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object["metadata"]})
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::catalog::built_in;
 
@@ -103,22 +77,5 @@ mod tests {
             assert_eq!(cells.len(), kind.columns.len(), "{}", kind.kind);
             assert_eq!(kind.columns.iter().filter(|column| column.name == "Name").count(), 1, "{}", kind.kind);
         }
-    }
-
-    #[test]
-    fn rows_honor_include_object() {
-        let kind = built_in().by_plural("", "v1", "configmaps").expect("config maps are served");
-        let object = json!({"kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"x": "y"}});
-        let build_table = |include, header| table(kind, [&object], 0, include, json!({"resourceVersion": "7"}), header);
-        let full = build_table(IncludeObject::Object, Header::Show);
-        assert_eq!(full["rows"][0]["object"], object);
-        assert_eq!(full["columnDefinitions"][0]["name"], "Name");
-        assert_eq!(full["metadata"]["resourceVersion"], "7");
-        let partial = build_table(IncludeObject::Metadata, Header::Omit);
-        assert_eq!(partial["rows"][0]["object"]["kind"], "PartialObjectMetadata");
-        assert_eq!(partial["rows"][0]["object"].get("data"), None);
-        assert_eq!(partial["columnDefinitions"], json!([]));
-        assert_eq!(build_table(IncludeObject::None, Header::Omit)["rows"][0]["object"], Value::Null);
-        assert_eq!(full["rows"][0]["cells"], json!(["a", 1, "<unknown>"]));
     }
 }

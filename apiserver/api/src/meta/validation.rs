@@ -8,7 +8,7 @@ use crate::validation::{
 };
 
 /// Finalizers that need no domain prefix.
-const STANDARD_FINALIZERS: &[&str] = &["orphan", "foregroundDeletion", "kubernetes"];
+pub const STANDARD_FINALIZERS: &[&str] = &["orphan", "foregroundDeletion", "kubernetes"];
 
 /// A kind's rule for finalizer names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,12 +64,11 @@ fn finalizers(errors: &mut Errors, path: &Path<'_>, meta: &Value, rule: Finalize
     for (index, finalizer) in names_list.iter().enumerate() {
         let finalizer = finalizer.as_str().unwrap_or_default();
         let item_path = path.index(index);
-        let messages = names::qualified_name(finalizer);
         let is_prefixed = finalizer.contains('/') || STANDARD_FINALIZERS.contains(&finalizer);
-        if rule == FinalizerNames::Prefixed && messages.is_empty() && !is_prefixed {
+        if rule == FinalizerNames::Prefixed && !is_prefixed {
             errors.invalid_str(&item_path, finalizer, "must be a standard finalizer or have a prefix before a '/'");
         }
-        errors.invalid_each(&item_path, finalizer, messages);
+        errors.invalid_each(path, finalizer, names::qualified_name(finalizer));
     }
     let has_finalizer = |name: &str| names_list.iter().any(|finalizer| finalizer == name);
     if has_finalizer("orphan") && has_finalizer("foregroundDeletion") {
@@ -88,7 +87,7 @@ fn owner_references(errors: &mut Errors, path: &Path<'_>, meta: &Value) {
             }
         }
         if let Some(version) = non_empty_str(owner, "apiVersion")
-            && version.matches('/').count() > 1
+            && (version.matches('/').count() > 1 || version.ends_with('/'))
         {
             errors.invalid_str(&item_path.child("apiVersion"), version, "must be a version, or a group and a version");
         }

@@ -1,6 +1,7 @@
 //! Prometheus histograms of durations.
 
 use std::{
+    collections::BTreeMap,
     sync::{Mutex, PoisonError},
     time::Duration,
 };
@@ -9,6 +10,9 @@ use crate::metrics::{Labels, MetricType, MetricsPage};
 
 /// Fixed, so that the counts are stored inline.
 const MAX_BUCKETS: usize = 16;
+/// Native bucket `i` ends at `2^(i / 2^NATIVE_SCHEMA)` seconds, 9% above the previous one, as in Kubernetes. Durations
+/// from a nanosecond to a minute fill fewer than 300 buckets.
+pub(super) const NATIVE_SCHEMA: i64 = 3;
 
 #[derive(Debug)]
 pub struct Histogram {
@@ -18,18 +22,29 @@ pub struct Histogram {
 }
 
 #[derive(Debug)]
-struct Observations {
+pub(super) struct Observations {
     /// Non-cumulative counts per bucket; the one after the last bound is `+Inf`.
-    counts: [u64; MAX_BUCKETS + 1],
-    sum: Duration,
+    pub counts: [u64; MAX_BUCKETS + 1],
+    pub sum: Duration,
+    /// Counts by native bucket, if enabled. A duration of zero is in none of them.
+    pub native: Option<BTreeMap<i16, u64>>,
 }
 
 impl Histogram {
     pub fn new(bounds: &'static [f64]) -> Histogram {
+        Histogram::empty(bounds, None)
+    }
+
+    /// Creates a histogram that also has the exponential buckets of a native histogram.
+    pub fn with_native_buckets(bounds: &'static [f64]) -> Histogram {
+        Histogram::empty(bounds, Some(BTreeMap::new()))
+    }
+
+    fn empty(bounds: &'static [f64], native: Option<BTreeMap<i16, u64>>) -> Histogram {
         assert!(bounds.len() <= MAX_BUCKETS, "too many histogram buckets");
         Histogram {
             bounds,
-            observations: Mutex::new(Observations { counts: [0; MAX_BUCKETS + 1], sum: Duration::ZERO }),
+            observations: Mutex::new(Observations { counts: [0; MAX_BUCKETS + 1], sum: Duration::ZERO, native }),
         }
     }
 
@@ -38,6 +53,10 @@ impl Histogram {
         let mut observations = self.observations.lock().unwrap_or_else(PoisonError::into_inner);
         observations.counts[bucket] += 1;
         observations.sum += duration;
+        if let Some(native) = observations.native.as_mut().filter(|_| !duration.is_zero()) {
+            let index = (duration.as_secs_f64().log2() * f64::from(1 << NATIVE_SCHEMA)).ceil();
+            *native.entry(index as i16).or_default() += 1;
+        }
     }
 
     pub fn write(&self, page: &mut MetricsPage, name: &str, help: &str, labels: Labels<'_>) {
@@ -48,6 +67,9 @@ impl Histogram {
     /// Writes the samples into a family that is already started.
     pub fn write_samples(&self, page: &mut MetricsPage, name: &str, labels: Labels<'_>) {
         let observations = self.observations.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(encoder) = &mut page.protobuf {
+            return encoder.histogram(labels, self.bounds, &observations);
+        }
         let mut cumulative_count: u64 = 0;
         let bounds = self.bounds.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
         for (bound, count) in bounds.zip(&observations.counts) {

@@ -10,12 +10,14 @@ pub struct Url {
     pub host: String,
     pub path: String,
     pub query: String,
+    /// What only equality depends on: the user, the opaque part and the fragment.
+    rest: [String; 3],
 }
 
 impl Url {
     /// Returns the size in bytes, for CEL cost accounting.
     pub fn length(&self) -> usize {
-        self.host.len() + self.path.len() + self.query.len()
+        self.host.len() + self.path.len() + self.query.len() + self.rest.iter().map(String::len).sum::<usize>()
     }
 
     pub fn parse(text: &str) -> Option<Url> {
@@ -35,10 +37,24 @@ impl Url {
         let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
         let is_valid_user =
             user.chars().all(|char| char.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(char));
-        let is_valid = is_valid_user && [user, path].into_iter().all(|part| escapes(part).all(|byte| byte.is_some()));
+        let is_valid = is_valid_user && has_valid_escapes(user) && has_valid_escapes(path);
         let is_valid = is_valid && is_host(host, matches!(&*scheme, "http" | "https"));
         let [host, path, query] = [host, path, query].map(str::to_owned);
-        is_valid.then_some(Url { scheme, host, path, query })
+        let rest = [user, if rest.starts_with('/') { "" } else { rest }, ""].map(str::to_owned);
+        is_valid.then_some(Url { scheme, host, path, query, rest })
+    }
+
+    /// Accepts what [`Url::parse`] does, but recognizes a fragment, and a host without a scheme.
+    pub fn parse_reference(text: &str) -> Option<Url> {
+        Url::parse(text)?;
+        let (text, fragment) = text.split_once('#').unwrap_or((text, ""));
+        let mut url = if text.starts_with("//") && !text.starts_with("///") {
+            Url { scheme: String::new(), ..Url::parse(&format!("any:{text}"))? }
+        } else {
+            Url::parse(text)?
+        };
+        url.rest[2] = fragment.to_owned();
+        has_valid_escapes(fragment).then_some(url)
     }
 
     pub fn name_and_port(&self) -> (&str, &str) {
@@ -46,6 +62,10 @@ impl Url {
         let (name, port) = self.host.split_at(end);
         (name.trim_matches(['[', ']']), port.trim_start_matches(':'))
     }
+}
+
+pub fn has_valid_escapes(text: &str) -> bool {
+    escapes(text).all(|byte| byte.is_some())
 }
 
 fn is_scheme(text: &str) -> bool {
@@ -56,7 +76,7 @@ fn is_scheme(text: &str) -> bool {
 /// Accepts a bracketed IPv6 address with an optional zone, or a name. Outside HTTP it may list several hosts, as in
 /// `postgres://a:1,b:2`.
 fn is_host(text: &str, is_http: bool) -> bool {
-    if text.contains([' ', '\\', '^', '`', '{', '|', '}']) {
+    if text.contains([' ', '#', '\\', '^', '`', '{', '|', '}']) {
         return false;
     }
     if let Some((address, port)) = text.strip_prefix('[').map(|rest| rest.rsplit_once(']').unwrap_or_default()) {

@@ -28,6 +28,11 @@ const COUNT_PREFIX: &str = "count/";
 const LEGACY_COUNT_RESOURCES: [&str; 4] = ["configmaps", "replicationcontrollers", "resourcequotas", "secrets"];
 /// The infix of per-class names such as `gold.storageclass.storage.k8s.io/requests.storage`.
 const STORAGE_CLASS_INFIX: &str = ".storageclass.storage.k8s.io/";
+/// Follows the name of a DeviceClass.
+const DEVICE_CLASS_SUFFIX: &str = ".deviceclass.resource.k8s.io/devices";
+const RESOURCE_CLAIMS: (&str, &str) = ("resource.k8s.io", "resourceclaims");
+/// The most devices that one claim can be allocated. A request for all devices is charged this many.
+const MAX_ALLOCATED_DEVICES: i64 = 32;
 const COMPUTE_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 fn count_quantity(count: usize) -> Quantity {
@@ -44,15 +49,24 @@ pub fn consumer_of(resource: &str) -> (&str, &str) {
         "services" | "services.loadbalancers" | "services.nodeports" => "services",
         "persistentvolumeclaims" | "requests.storage" => "persistentvolumeclaims",
         _ if resource.contains(STORAGE_CLASS_INFIX) => "persistentvolumeclaims",
+        _ if resource.ends_with(DEVICE_CLASS_SUFFIX) => return RESOURCE_CLAIMS,
         _ if LEGACY_COUNT_RESOURCES.contains(&resource) => resource,
         _ => "pods",
     };
     ("", plural)
 }
 
+/// Returns whether the usage of a kind's objects depends on their content. Others are only counted.
+pub fn depends_on_content(kind: &Kind) -> bool {
+    matches!((&*kind.group, &*kind.plural), ("", "persistentvolumeclaims" | "pods" | "services") | RESOURCE_CLAIMS)
+}
+
 /// Returns an object's quota usage. `now` is in seconds since the epoch.
 pub fn usage(kind: &Kind, object: &Value, now: i64) -> Amounts {
     let mut used = Amounts::from([(format!("{COUNT_PREFIX}{}", kind.resource()), count_quantity(1))]);
+    if (&*kind.group, &*kind.plural) == RESOURCE_CLAIMS {
+        add_device_usage(&mut used, &object["spec"]);
+    }
     if !kind.group.is_empty() {
         return used;
     }
@@ -139,9 +153,28 @@ fn add_service_usage(used: &mut Amounts, spec: &Value) {
     }
 }
 
+/// Charges each request its worst case: for each DeviceClass, the alternative with the most devices.
+fn add_device_usage(used: &mut Amounts, spec: &Value) {
+    for request in items(&spec["devices"], "requests") {
+        let mut worst_case = Amounts::new();
+        for option in items(request, "firstAvailable").iter().chain(request.get("exactly")) {
+            let count = match str_field(option, "allocationMode") {
+                "All" => MAX_ALLOCATED_DEVICES,
+                _ => int(option, "count").unwrap_or(1),
+            };
+            let resource = format!("{}{DEVICE_CLASS_SUFFIX}", str_field(option, "deviceClassName"));
+            worst_case.raise_to(&Amounts::from([(resource, Quantity::from_units(count, Notation::Decimal))]));
+        }
+        used.add(&worst_case);
+    }
+}
+
 fn add_claim_usage(used: &mut Amounts, claim: &Value) {
     let class = non_empty_str(&claim["spec"], "storageClassName").or_else(|| meta::annotation(claim, CLASS_ANNOTATION));
-    let storage = amounts(&claim["spec"]["resources"], "requests").get("storage").copied().unwrap_or_default();
+    // Lowering the request after a failed expansion does not release what the driver may have allocated.
+    let mut requests = amounts(&claim["spec"]["resources"], "requests");
+    requests.raise_to(&amounts(&claim["status"], "allocatedResources"));
+    let storage = requests.get("storage").copied().unwrap_or_default();
     for (name, amount) in [("persistentvolumeclaims", count_quantity(1)), ("requests.storage", storage)] {
         used.insert(name.to_owned(), amount);
         if let Some(class) = class {
@@ -174,11 +207,22 @@ pub fn matches_scopes(spec: &Value, kind: &Kind, object: &Value) -> bool {
             ("pods", "PriorityClass") => matches_name(str_field(spec, "priorityClassName")),
             ("pods", "CrossNamespacePodAffinity") => has_cross_namespace_affinity(spec),
             ("persistentvolumeclaims", "VolumeAttributesClass") => {
-                matches_name(str_field(spec, "volumeAttributesClassName"))
+                let classes = attributes_classes(object);
+                if classes.is_empty() { matches_name("") } else { classes.into_iter().any(matches_name) }
             }
             _ => false,
         }
     })
+}
+
+/// Returns the VolumeAttributesClasses that a claim requests, has, or is being changed to.
+fn attributes_classes(claim: &Value) -> Vec<&str> {
+    let classes = [
+        non_empty_str(&claim["spec"], "volumeAttributesClassName"),
+        non_empty_str(&claim["status"], "currentVolumeAttributesClassName"),
+        non_empty_str(&claim["status"]["modifyVolumeStatus"], "targetVolumeAttributesClassName"),
+    ];
+    classes.into_iter().flatten().collect()
 }
 
 /// Returns whether a pod has affinity terms for other namespaces.

@@ -76,7 +76,7 @@ fn tag(out: &mut Vec<u8>, number: u32, wire_type: u64) {
 }
 
 #[inline]
-fn raw_varint(out: &mut Vec<u8>, mut value: u64) {
+pub(crate) fn raw_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;

@@ -1,11 +1,20 @@
-//! Converts built-in types to OpenAPI schemas for CEL type checking.
+//! Converts the types of kinds to OpenAPI schemas for CEL type checking.
 
 use serde_json::{Map, Value, json};
 
 use super::{Form, Message, Type};
+use crate::validation::field::set_default;
 
 pub fn cel_schema(message: &Message) -> Value {
-    object_schema(message, &[])
+    let mut schema = object_schema(message, &[]);
+    let Some(crd_schema) = &message.crd_schema else { return schema };
+    // A custom resource has the standard metadata, whatever its CRD declares.
+    if let Value::Object(declared) = crd_schema.schema()["properties"].take() {
+        for (name, property) in declared {
+            set_default(&mut schema["properties"], &name, property);
+        }
+    }
+    schema
 }
 
 /// Recursive types become `dyn`.

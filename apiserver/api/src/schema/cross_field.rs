@@ -7,7 +7,7 @@ use crate::{
     kinds::{admissionregistration, resource},
     meta::quantity::Quantity,
     validation::{
-        field::{Errors, Path, entries, items, non_empty_str, str_field},
+        field::{Errors, NestedErrors, Path, entries, items, non_empty_str, str_field},
         names,
     },
 };
@@ -148,7 +148,8 @@ fn toleration(errors: &mut Errors, field_path: &Path<'_>, toleration: &Value) {
     }
     match (operator, non_empty_str(toleration, "value")) {
         ("" | "Equal", Some(value)) => {
-            errors.invalid_each(&field_path.child("value"), value, names::label_value(value))
+            // Kubernetes reports the value at the operator.
+            errors.invalid_joined(&field_path.child("operator"), value, &names::label_value(value))
         }
         ("Exists", Some(value)) => {
             errors.invalid_str(&field_path.child("operator"), value, "value must be empty when `operator` is Exists");
@@ -189,6 +190,10 @@ fn node_requirement(errors: &mut Errors, field_path: &Path<'_>, requirement: &Va
 fn node_field(errors: &mut Errors, field_path: &Path<'_>, requirement: &Value) {
     if str_field(requirement, "key") != "metadata.name" {
         errors.invalid_str(&field_path.child("key"), str_field(requirement, "key"), "must be metadata.name");
+    } else if errors.is_strict() {
+        for (index, node) in items(requirement, "values").iter().filter_map(Value::as_str).enumerate() {
+            errors.invalid_each(&field_path.child("values").index(index), node, names::dns1123_subdomain(node));
+        }
     }
     match str_field(requirement, "operator") {
         "In" | "NotIn" if items(requirement, "values").len() == 1 => {}
@@ -225,7 +230,10 @@ fn json_object(errors: &mut Errors, field_path: &Path<'_>, data: &Value) {
 fn check_operator_values(errors: &mut Errors, field_path: &Path<'_>, requirement: &Value) {
     match (str_field(requirement, "operator"), items(requirement, "values").is_empty()) {
         ("In" | "NotIn", true) => errors.required(field_path, "In and NotIn need values"),
-        ("Exists" | "DoesNotExist", false) => errors.forbidden(field_path, "Exists and DoesNotExist take no values"),
+        ("Exists" | "DoesNotExist", false) => {
+            errors.forbidden(field_path, "Exists and DoesNotExist take no values");
+            errors.nested_errors(field_path, NestedErrors::Report);
+        }
         _ => {}
     }
 }

@@ -79,8 +79,12 @@ impl Decoder {
         let mut to_remove = Vec::new();
         for (name, value) in object.iter_mut() {
             let Some(field) = message.field(name) else {
+                let is_type_field = message.is_kind && (name == "apiVersion" || name == "kind");
+                if is_type_field && !field_path.is_whole() && !value.is_null() {
+                    self.scalar(&field_path.child(name), &Type::String, value)?;
+                }
                 // A custom resource's other fields are pruned below, by its structural schema.
-                if message.crd_schema.is_some() || message.is_kind && (name == "apiVersion" || name == "kind") {
+                if message.crd_schema.is_some() || is_type_field {
                     continue;
                 }
                 if self.can_record() {
@@ -143,7 +147,10 @@ impl Decoder {
     fn element(&mut self, field_path: &Path<'_>, ty: &Type, value: &mut Value) -> Result<(), Mismatch> {
         if value.is_null() {
             *value = zero(ty);
-            return Ok(());
+            // An empty struct still gets the fields that are always serialized.
+            if !matches!(ty, Type::Message(message) if matches!(message.form, Form::Object)) {
+                return Ok(());
+            }
         }
         self.value(field_path, ty, value)
     }

@@ -62,6 +62,15 @@ mod tests {
     }
 
     #[test]
+    fn kind_of_a_nested_object_must_be_a_string() {
+        let kind = built_in().by_plural("apps", "v1", "statefulsets").expect("StatefulSets are served");
+        for (value, is_valid) in [(json!("PersistentVolumeClaim"), true), (json!({"a": "b"}), false)] {
+            let mut object = json!({"spec": {"volumeClaimTemplates": [{"kind": value}]}});
+            assert_eq!(kind.decode(&mut object).is_ok(), is_valid, "{value}");
+        }
+    }
+
+    #[test]
     fn unknown_fields_are_named_and_removed() {
         let kind = built_in().by_plural("", "v1", "pods").expect("pods are served");
         let mut object = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "a", "creationTimestamp": null},

@@ -18,6 +18,7 @@ static BY_TYPE: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
 const FORMATS: &[(&str, names::Rule)] = &[
     ("label", names::dns1123_label),
     ("subdomain", names::dns1123_subdomain),
+    ("subdomain-prefix", names::dns1123_subdomain_prefix),
     ("driver", names::driver),
     ("name", names::qualified_name),
     ("value", names::label_value),
@@ -32,7 +33,6 @@ const FORMATS: &[(&str, names::Rule)] = &[
     ("cidr", names::cidr),
     ("file-path", names::file_path),
     ("no-backsteps", names::no_backsteps),
-    ("header", names::header),
     ("percentage", names::percentage),
     ("dns-name", names::dns_name),
     ("cel-name", names::cel_name),

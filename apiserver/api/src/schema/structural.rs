@@ -4,6 +4,7 @@
 //! - [`prune`]: pruning and defaulting
 //! - [`validate`]: validation; [`constraints`] holds a node's constraints, [`cel_rules`] its CEL rules, and
 //!   [`cel_values`] converts values for them
+//! - [`correlation`]: pairs the values of an update with the stored ones
 //! - [`defaults`]: validation of the schema's own defaults
 
 use std::{
@@ -21,6 +22,7 @@ pub use prune::PruneVisitor;
 mod cel_rules;
 mod cel_values;
 mod constraints;
+mod correlation;
 mod defaults;
 mod prune;
 mod validate;
@@ -212,7 +214,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::schema::{self, Message, validate::check_rules};
+    use crate::schema::{self, Message, check_custom_resource};
 
     /// Returns a custom resource type with this `spec` schema.
     fn kind(spec: &Value) -> std::sync::Arc<Message> {
@@ -288,6 +290,7 @@ mod tests {
             (json!({"type": "array", "maxItems": 1}), json!([1, 2]), "TooMany spec"),
             (json!({"type": "array", "x-kubernetes-list-type": "set"}), json!([1, 1, 1]), "Duplicate spec[1]"),
             (json!({"type": "object", "required": ["a"]}), json!({}), "Required spec.a"),
+            (json!({"type": "object", "maxProperties": 0}), json!({"a": 1}), "TooMany spec"),
             (json!({"type": "object", "minProperties": 1}), json!({}), "Invalid spec"),
             (json!({"type": "object", "not": {"required": ["a"]}}), json!({"a": 1}), "Invalid <nil>"),
             (
@@ -303,7 +306,7 @@ mod tests {
         ];
         for (spec, value, expected) in table {
             let mut errors = crate::validation::field::Errors::new();
-            schema::check(&mut errors, &kind(&spec), &json!({ "spec": value }));
+            check_custom_resource(&mut errors, &kind(&spec), &json!({ "spec": value }), None);
             let causes = errors.0.iter().map(|cause| format!("{:?} {}", cause.reason, cause.field));
             assert_eq!(causes.collect::<Vec<_>>().join(" ").replace("FieldValue", ""), expected, "{spec} {value}");
         }
@@ -331,7 +334,7 @@ mod tests {
         let old = json!({"spec": entries});
         entries[49_999]["size"] = 0.into();
         let mut errors = crate::validation::field::Errors::new();
-        check_rules(&mut errors, &kind(&list), &json!({"spec": entries}), Some(&old));
+        check_custom_resource(&mut errors, &kind(&list), &json!({"spec": entries}), Some(&old));
         assert_eq!(errors.0.iter().map(|cause| &*cause.field).collect::<Vec<_>>(), ["spec[49999]"]);
     }
 
@@ -350,7 +353,7 @@ mod tests {
             (json!([item("c", 0)]), ""),
         ] {
             let mut errors = crate::validation::field::Errors::new();
-            check_rules(&mut errors, &kind(&list), &json!({ "spec": new }), Some(&old));
+            check_custom_resource(&mut errors, &kind(&list), &json!({ "spec": new }), Some(&old));
             assert_eq!(errors.0.iter().map(|cause| &*cause.field).collect::<Vec<_>>().join(" "), expected, "{new}");
         }
     }

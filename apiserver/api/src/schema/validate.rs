@@ -92,16 +92,25 @@ pub fn check_except(errors: &mut Errors, message: &Message, object: &Value, skip
     for field_rules in message.fields_with_rules().iter().filter(|field_rules| skipped != Some(&field_rules.name)) {
         check_field(errors, &Path::root(&field_rules.name), field_rules, hinted);
     }
+}
+
+/// Validates a custom resource against its CRD's schema and rules, for a create or an update from `old`.
+pub fn check_custom_resource(errors: &mut Errors, message: &Message, object: &Value, old: Option<&Value>) {
     if let Some(structure) = message.structure() {
-        structure.check(errors, object);
+        structure.check(errors, object, old);
     }
 }
 
-/// Runs a custom resource's CEL rules for a create, or an update from `old`.
-pub fn check_rules(errors: &mut Errors, message: &Message, object: &Value, old: Option<&Value>) {
-    if let Some(structure) = message.structure() {
-        structure.check_rules(errors, object, old);
+/// Decodes and validates JSON text, as in an annotation, with the type and rules of a field. `parent` is the OpenAPI
+/// name of the field's struct. Returns `None` if the text cannot be decoded.
+pub fn check_as_field(errors: &mut Errors, path: &Path<'_>, parent: &str, field: &str, text: &str) -> Option<()> {
+    let message = super::message(parent)?;
+    let mut object = Value::from_iter([(field, text.parse::<Value>().ok()?)]);
+    super::decode(message, &mut object).ok()?;
+    for field_rules in message.fields_with_rules().iter().filter(|field_rules| field_rules.name == field) {
+        check_field(errors, path, field_rules, HintedObject::new(&object));
     }
+    Some(())
 }
 
 /// Returns whether a value is valid for the type with this OpenAPI name.

@@ -70,9 +70,12 @@ impl Indexes {
         }
     }
 
-    /// Counts the indexes below `end`.
-    pub fn count_below(&self, end: i64) -> i64 {
-        self.0.iter().map(|(first, last)| ((last + 1).min(end) - first).max(0)).sum()
+    /// Removes the indexes from `end` on.
+    pub fn truncate(&mut self, end: i64) {
+        self.0.retain(|(first, _)| *first < end);
+        if let Some((_, last)) = self.0.last_mut() {
+            *last = (*last).min(end - 1);
+        }
     }
 }
 
@@ -107,7 +110,11 @@ mod tests {
             (indexes.intersection_size(&parse("0,3-8").unwrap()), indexes.intersection_size(&parse("1").unwrap())),
             (3, 0)
         );
-        assert_eq!((indexes.count_below(3), indexes.count_below(9)), (2, 4));
+        for (end, count) in [(3, 2), (9, 4)] {
+            let mut truncated = indexes.clone();
+            truncated.truncate(end);
+            assert_eq!(truncated.count(), count);
+        }
     }
 
     #[test]

@@ -72,9 +72,18 @@ impl std::fmt::Display for Path<'_> {
 }
 
 /// A list of validation errors. The fields are: the errors so far; the overrides set by [`Errors::nested_errors`], by
-/// path; and the errors' total size in bytes.
+/// path; the errors' total size in bytes; and the rules that apply.
 #[derive(Debug, Default)]
-pub struct Errors(pub Vec<Cause>, Vec<(String, NestedErrors)>, usize);
+pub struct Errors(pub Vec<Cause>, Vec<(String, NestedErrors)>, usize, Strictness);
+
+/// Which validation rules apply.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Strictness {
+    #[default]
+    Strict,
+    /// Without the pod rules that an earlier release lacked, so that the templates that it stored still yield pods.
+    StoredTemplate,
+}
 
 /// Bounds the error count, so a hostile object cannot inflate the response.
 const MAX_ERRORS: usize = 1000;
@@ -91,6 +100,15 @@ pub enum NestedErrors {
 impl Errors {
     pub fn new() -> Self {
         Self::default()
+    }
+
+    pub fn with_strictness(strictness: Strictness) -> Self {
+        Self(Vec::new(), Vec::new(), 0, strictness)
+    }
+
+    /// Guards each pod rule that a stored template may break, unless the rule protects the node: see [`Strictness`].
+    pub fn is_strict(&self) -> bool {
+        self.3 == Strictness::Strict
     }
 
     // Cold: there are many callers and errors are rare, so this must not be inlined.
@@ -116,7 +134,8 @@ impl Errors {
         self.0.push(cause);
     }
 
-    fn is_full(&self) -> bool {
+    /// Whether further errors are discarded.
+    pub fn is_full(&self) -> bool {
         self.0.len() >= MAX_ERRORS || self.2 >= MAX_ERROR_BYTES
     }
 
@@ -189,6 +208,14 @@ impl Errors {
     pub fn too_many(&mut self, field_path: &Path<'_>, count: usize, limit: usize) {
         let message = format!("Too many: {count}: must have at most {limit} items");
         self.add(CauseReason::FieldValueTooMany, field_path, message);
+    }
+
+    /// Limits a list's length. Unlike after [`Errors::too_many`] alone, errors in its items are still reported.
+    pub fn max_items(&mut self, field_path: &Path<'_>, items: &[Value], limit: usize) {
+        if items.len() > limit {
+            self.too_many(field_path, items.len(), limit);
+            self.nested_errors(field_path, NestedErrors::Report);
+        }
     }
 
     /// Reports an invalid value once per message.

@@ -172,6 +172,19 @@ pub fn dns1123_subdomain(text: &str) -> Vec<String> {
     messages
 }
 
+/// The start of a subdomain, which may end with a dash.
+pub fn dns1123_subdomain_prefix(text: &str) -> Vec<String> {
+    as_prefix(text, dns1123_subdomain)
+}
+
+/// Applies a rule to the start of a name. A suffix follows, so a trailing dash is valid.
+pub fn as_prefix(text: &str, rule: Rule) -> Vec<String> {
+    let masked = text.strip_suffix('-').filter(|rest| !rest.is_empty());
+    // Like Kubernetes' `maskTrailingDash`, this also replaces the character before the dash.
+    let masked = masked.and_then(|rest| Some(format!("{}a", rest.get(..rest.len() - 1)?)));
+    rule(masked.as_deref().unwrap_or(text))
+}
+
 /// A domain-prefixed path such as `example.com/thing`.
 pub fn domain_path(text: &str) -> Vec<String> {
     let Some((domain, path)) = text.split_once('/').filter(|(domain, path)| !domain.is_empty() && !path.is_empty())
@@ -361,17 +374,16 @@ pub fn cidr(text: &str) -> Vec<String> {
     vec![message.to_owned()]
 }
 
-/// An endpoint address: not unspecified, loopback, multicast or link-local.
+/// An endpoint address: not unspecified, loopback or link-local.
 pub fn endpoint_ip(text: &str) -> Vec<String> {
     let Some(ip) = text.parse::<IpAddr>().ok().filter(|ip| !is_ipv4_mapped(*ip)) else { return self::ip(text) };
     let link_local = match ip {
-        IpAddr::V4(ip) => ip.is_link_local(),
-        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+        IpAddr::V4(ip) => ip.is_link_local() || matches!(ip.octets(), [224, 0, 0, _]),
+        IpAddr::V6(ip) => ip.is_unicast_link_local() || ip.segments()[0] & 0xff0f == 0xff02,
     };
     let kind = match ip {
         _ if ip.is_unspecified() => "unspecified",
         _ if ip.is_loopback() => "in the loopback range",
-        _ if ip.is_multicast() => "in the multicast range",
         _ if link_local => "in the link-local range",
         _ => return Vec::new(),
     };
@@ -419,14 +431,6 @@ pub fn percentage_up_to_100(text: &str) -> Vec<String> {
         messages.push("must not be greater than 100%".to_owned());
     }
     messages
-}
-
-/// The name of an HTTP header.
-pub fn header(text: &str) -> Vec<String> {
-    if !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_')) {
-        return Vec::new();
-    }
-    vec!["must be letters, digits, '-' and '_'".to_owned()]
 }
 
 /// `MY_name`: letters, digits and underscores, no digit first.
@@ -557,7 +561,6 @@ mod tests {
                 &["10.0.0.0/8", "::/0", "1.2.3.4/32"],
                 &["", "10.0.0.0", "10.0.0.1/8", "10.0.0.0/33", "10.0.0.0/08", "010.0.0.0/8", "::ffff:1.2.3.0/120"],
             ),
-            (header, &["X-A_1"], &["", "a b", "a:"]),
             (cel_name, &["a_1", "_"], &["", "1a", "a-b", "in"]),
             (version, &["1.2.3", "0.0.0-a-b.1+01"], &["", "1.2", "01.2.3", "1.2.3-", "1.2.3-01", "1.2.3+"]),
             (uuid, &["0f1e2d3c-0000-4000-8000-0123456789ab"], &["", "0F1e2d3c-0000-4000-8000-0123456789ab"]),

@@ -82,7 +82,7 @@ impl Strategy for Validating {
                 errors,
                 &field_path.child("valueExpression"),
                 str_field(annotation, "valueExpression"),
-                &[Type::STRING],
+                &[Type::STRING, Type::NULL],
             );
         }
     }
@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn validates_mutating_policies() {
-        let patch = json!({"patchType": "JSONPatch", "jsonPatch": {"expression": "[]"}});
+        let patch = json!({"patchType": "JSONPatch", "jsonPatch": {"expression": "[JSONPatch{}]"}});
         let table = [
             (json!({"mutations": [patch]}), ""),
             (json!({}), "spec.mutations"),

@@ -7,7 +7,7 @@ use crate::{
     kind::{GenerateNameCheck, Kind, Scale, Strategy, Subresource, UpdateScope, cow_strs},
     kinds::printer,
     meta::table::Column,
-    validation::field::{Errors, Path, int},
+    validation::field::{Errors, NestedErrors, Path, int, str_field},
 };
 
 pub fn kind() -> Kind {
@@ -80,6 +80,11 @@ fn validate_rollout(errors: &mut Errors, spec: &Value) {
     }
     let path = path.child("strategy");
     let path = path.child("rollingUpdate");
+    match str_field(&spec["strategy"], "type") {
+        "RollingUpdate" => {}
+        "Recreate" => return,
+        _ => return errors.nested_errors(&path, NestedErrors::Suppress),
+    }
     if let Some(update) = spec.pointer("/strategy/rollingUpdate")
         && workload::int_or_percent(update, "maxUnavailable") == 0
         && workload::int_or_percent(update, "maxSurge") == 0

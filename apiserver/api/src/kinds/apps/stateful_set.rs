@@ -1,6 +1,6 @@
 //! StatefulSet: pods with stable names, ordering and volumes.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::HashSet};
 
 use serde_json::{Value, json};
 
@@ -32,6 +32,7 @@ pub fn kind() -> Kind {
         strategy: &StatefulSets,
         generate_name_check: GenerateNameCheck::OnCreate,
         validates_only_spec: true,
+        create_only_fields: &["spec.volumeClaimTemplates"],
         ..Kind::built_in("apps", "StatefulSet", "statefulsets")
     }
 }
@@ -61,9 +62,17 @@ impl Strategy for StatefulSets {
         }
     }
 
+    fn validated_form<'v>(&self, object: &'v Value) -> Cow<'v, Value> {
+        with_claim_volumes(object)
+    }
+
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let (spec, path) = (&object["spec"], Path::root("spec"));
-        workload::validate_with_selector(errors, &with_claim_volumes(object), workload::selector(spec));
+        let selector = workload::selector(spec);
+        if selector.is_none() {
+            workload::validate_long_running(errors, &spec["template"]["spec"]);
+        }
+        workload::validate_with_selector(errors, object, selector);
         let policy = str_field(spec, "podManagementPolicy");
         if !["OrderedReady", "Parallel"].contains(&policy) {
             errors.invalid_str(&path.child("podManagementPolicy"), policy, "must be OrderedReady or Parallel");
@@ -73,12 +82,6 @@ impl Strategy for StatefulSets {
             errors.nested_errors(&path.child("template.spec").child(key), NestedErrors::Suppress);
         }
         validate_update_strategy(errors, &path.child("updateStrategy"), &spec["updateStrategy"]);
-        let list_path = path.child("volumeClaimTemplates");
-        for (index, claim) in items(spec, "volumeClaimTemplates").iter().enumerate() {
-            // The name is also a volume name.
-            let name = str_field(&claim["metadata"], "name");
-            errors.invalid_each(&list_path.index(index).child("metadata.name"), name, names::dns1123_label(name));
-        }
     }
 
     fn validate_create(&self, errors: &mut Errors, object: &Value) {
@@ -88,18 +91,8 @@ impl Strategy for StatefulSets {
     }
 
     fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
-        if scope != UpdateScope::Status {
-            return;
-        }
-        workload::validate_status(errors, new, old, STATUS_COUNT_FIELDS);
-        let count = |key| int(&new["status"], key).unwrap_or_default();
-        if count("availableReplicas") > count("readyReplicas") {
-            let field_path = Path::root("status.availableReplicas");
-            errors.invalid(
-                &field_path,
-                &count("availableReplicas").into(),
-                "cannot be greater than status.readyReplicas",
-            );
+        if scope == UpdateScope::Status {
+            workload::validate_status(errors, new, old, STATUS_COUNT_FIELDS);
         }
     }
 
@@ -129,19 +122,24 @@ fn with_claim_volumes(object: &Value) -> Cow<'_, Value> {
     if claims.is_empty() || object.pointer("/spec/template/spec").is_none() {
         return Cow::Borrowed(object);
     }
-    let names: Vec<&str> = claims.iter().map(|claim| str_field(&claim["metadata"], "name")).collect();
+    let mut seen = HashSet::new();
+    let names: Vec<&str> =
+        claims.iter().map(|claim| str_field(&claim["metadata"], "name")).filter(|name| seen.insert(*name)).collect();
     let mut object = object.clone();
     let pod = &mut object["spec"]["template"]["spec"];
     let other_volumes =
-        items(pod, "volumes").iter().filter(|volume| !names.contains(&str_field(volume, "name"))).cloned();
+        items(pod, "volumes").iter().filter(|volume| !seen.contains(str_field(volume, "name"))).cloned();
     let claim_volumes = names.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
-    pod["volumes"] = other_volumes.chain(claim_volumes).collect();
+    pod["volumes"] = claim_volumes.chain(other_volumes).collect();
     Cow::Owned(object)
 }
 
 fn validate_update_strategy(errors: &mut Errors, path: &Path<'_>, strategy: &Value) {
     let update = strategy.get("rollingUpdate");
     let update_path = path.child("rollingUpdate");
+    if str_field(strategy, "type") != "RollingUpdate" {
+        errors.nested_errors(&update_path, NestedErrors::Suppress);
+    }
     match (str_field(strategy, "type"), update) {
         ("RollingUpdate", Some(update)) => {
             if update.get("maxUnavailable").is_some() && workload::int_or_percent(update, "maxUnavailable") == 0 {
@@ -215,6 +213,32 @@ mod tests {
         let fields: Vec<String> =
             kind().validate_update(&new, &old, UpdateScope::Main).into_iter().map(|cause| cause.field).collect();
         assert_eq!(fields, ["spec.serviceName"]);
+    }
+
+    #[test]
+    fn stored_invalid_volume_does_not_block_another_volume() {
+        let with_volumes = |volumes: Value| {
+            let mut object = stateful_set(&json!({}));
+            object["spec"]["template"]["spec"]["volumes"] = volumes;
+            kind().default(&mut object);
+            object
+        };
+        let invalid = json!({"name": "a", "hostPath": {"path": "/a/../b"}});
+        let old = with_volumes(json!([invalid]));
+        let new = with_volumes(json!([invalid, {"name": "b", "emptyDir": {}}]));
+        assert_ne!(kind().validate(&old), []);
+        assert_eq!(kind().validate_write(&new, Some(&old), UpdateScope::Main), []);
+    }
+
+    #[test]
+    fn changed_claim_template_is_reported_only_as_immutable() {
+        let old = stateful_set(&json!({}));
+        let mut new = old.clone();
+        new["spec"]["volumeClaimTemplates"][0]["spec"]["accessModes"] = json!(["Sometimes"]);
+        assert_ne!(kind().validate(&new), []);
+        let causes = kind().validate_write(&new, Some(&old), UpdateScope::Main);
+        let fields: Vec<String> = causes.into_iter().map(|cause| cause.field).collect();
+        assert_eq!(fields, ["spec.volumeClaimTemplates"]);
     }
 
     #[test]

@@ -42,7 +42,12 @@ pub fn validate(errors: &mut Errors, object: &Value, selector: Option<Selector>)
     let field_path = path.child("template");
     let Some(template) = object.pointer("/spec/template") else { return };
     self::validate_template(errors, &field_path, template, selector);
-    let (field_path, pod) = (field_path.child("spec"), template.get("spec").unwrap_or(&Value::Null));
+    validate_long_running(errors, &template["spec"]);
+}
+
+/// Rejects the settings under which the template's pods would end.
+pub fn validate_long_running(errors: &mut Errors, pod: &Value) {
+    let field_path = Path::root("spec.template.spec");
     match str_field(pod, "restartPolicy") {
         "" | "Always" => {}
         policy => errors.not_supported(&field_path.child("restartPolicy"), policy, &["Always"]),
@@ -71,7 +76,9 @@ pub fn validate_template(errors: &mut Errors, field_path: &Path<'_>, template: &
 /// Reads an integer, or the number in a percentage: 25 for `25%`. Returns 0 if it is neither.
 pub fn int_or_percent(value: &Value, key: &str) -> i64 {
     match value.get(key) {
-        Some(Value::String(text)) => text.strip_suffix('%').unwrap_or(text).parse().unwrap_or_default(),
+        Some(Value::String(text)) => {
+            text.strip_suffix('%').filter(|_| !text.starts_with(['-', '+'])).unwrap_or(text).parse().unwrap_or_default()
+        }
         number => number.and_then(Value::as_i64).unwrap_or_default(),
     }
 }
@@ -101,7 +108,7 @@ pub fn warnings_at(template_path: &str, object: &Value, old: Option<&Value>) -> 
     warnings
 }
 
-/// Checks that no count exceeds `replicas` and that `collisionCount` does not decrease.
+/// Checks that no count exceeds `replicas`, that available pods are ready, and that `collisionCount` does not decrease.
 pub fn validate_status(errors: &mut Errors, new: &Value, old: &Value, counts: &[&str]) {
     let path = Path::root("status");
     let (status, old) = (new.get("status").unwrap_or(&Value::Null), old.get("status").unwrap_or(&Value::Null));
@@ -112,8 +119,17 @@ pub fn validate_status(errors: &mut Errors, new: &Value, old: &Value, counts: &[
             errors.invalid(&path.child(key), &count.into(), "cannot be greater than status.replicas");
         }
     }
-    let collisions = int(status, "collisionCount").unwrap_or_default();
-    if collisions < int(old, "collisionCount").unwrap_or_default() {
+    let available = int(status, "availableReplicas").unwrap_or_default();
+    if available > int(status, "readyReplicas").unwrap_or_default() {
+        errors.invalid(
+            &path.child("availableReplicas"),
+            &available.into(),
+            "cannot be greater than status.readyReplicas",
+        );
+    }
+    // Removing the count decrements it too.
+    let collisions = int(status, "collisionCount");
+    if collisions < int(old, "collisionCount") {
         errors.invalid(&path.child("collisionCount"), &collisions.into(), "cannot be decremented");
     }
 }

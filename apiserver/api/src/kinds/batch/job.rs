@@ -8,7 +8,7 @@ use crate::{
         apps::{replica_set, workload},
         printer,
     },
-    meta::{self, selector::Selector, table::Column, time},
+    meta::{self, table::Column, time},
     validation::{
         field::{Errors, Path, int, items, object_mut, set_default, str_field},
         names,
@@ -116,7 +116,7 @@ impl Strategy for Jobs {
             errors.invalid(&path.key(key), &labels[key], &format!("must be '{value}'"));
         }
         let generated = json!({"metadata": {"labels": generated_labels(object).collect::<Value>()}});
-        if Selector::from_json(&spec["selector"]).is_ok_and(|selector| !selector.matches_object(&generated)) {
+        if workload::selector(spec).is_some_and(|selector| !selector.matches_object(&generated)) {
             errors.invalid(&Path::root("spec.selector"), &spec["selector"], "`selector` not auto-generated");
         }
     }

@@ -1,10 +1,12 @@
 //! CertificateSigningRequest (CSR) and its approval subresource.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
-use x509_parser::{certification_request::X509CertificationRequest, prelude::FromDer};
+use x509_parser::{
+    certification_request::X509CertificationRequest, error::X509Error, prelude::FromDer, public_key::PublicKey,
+};
 
 use crate::{
     kind::{
@@ -46,6 +48,9 @@ pub fn kind() -> Kind {
 const APPROVAL_CONDITIONS: [&str; 2] = ["Approved", "Denied"];
 /// Conditions that cannot be removed.
 const PERMANENT_CONDITIONS: [&str; 3] = [APPROVAL_CONDITIONS[0], APPROVAL_CONDITIONS[1], "Failed"];
+
+/// The sizes of RSA keys that `ring` supports.
+const VERIFIABLE_RSA_BITS: RangeInclusive<usize> = 2048..=8192;
 
 const HOUR_SECONDS: u64 = 3600;
 
@@ -224,11 +229,17 @@ fn default_condition_times(object: &mut Value, old: &Value, now: i64) {
 /// Checks a base64-encoded PEM certificate request.
 fn validate_request_pem(text: &str) -> Result<(), &'static str> {
     let blocks = common::read_pem(&decode_base64(text)?)?;
-    let request = blocks.first().filter(|pem| pem.label.ends_with("CERTIFICATE REQUEST"));
+    let request = blocks.first().filter(|pem| pem.label == "CERTIFICATE REQUEST");
     let request = request.ok_or("no PEM block of type CERTIFICATE REQUEST")?;
-    X509CertificationRequest::from_der(&request.contents)
-        .map(|_| ())
-        .map_err(|_| "PEM block is not a valid certificate request")
+    let (_, request) = X509CertificationRequest::from_der(&request.contents)
+        .map_err(|_| "PEM block is not a valid certificate request")?;
+    // A signature that cannot be checked here is left to the signer.
+    let key = request.certification_request_info.subject_pki.parsed();
+    let is_checkable = !matches!(key, Ok(PublicKey::RSA(key)) if !VERIFIABLE_RSA_BITS.contains(&key.key_size()));
+    match request.verify_signature() {
+        Err(X509Error::SignatureVerificationError) if is_checkable => Err("the request is not signed by its key"),
+        _ => Ok(()),
+    }
 }
 
 fn decode_base64(text: &str) -> Result<Vec<u8>, &'static str> {

@@ -96,7 +96,7 @@ impl Strategy for PodCertificateRequests {
             let detail = format!("must be between {HOUR_SECONDS} and {max_lifetime}");
             errors.invalid(&path.child("maxExpirationSeconds"), &lifetime.into(), &detail);
         }
-        validate_annotations(errors, &path.child("unverifiedUserAnnotations"), spec);
+        validate_annotations(errors, &path.child("unverifiedUserAnnotations"), spec, "unverifiedUserAnnotations");
         let field_path = path.child("stubPKCS10Request");
         match decode_stub_request(spec) {
             request if request.is_empty() => errors.invalid_str(&path, "", "needs `stubPKCS10Request`"),
@@ -121,10 +121,11 @@ impl Strategy for PodCertificateRequests {
     }
 }
 
-/// Validates like object annotations, except that keys need a domain prefix.
-fn validate_annotations(errors: &mut Errors, field_path: &Path<'_>, spec: &Value) {
+/// Validates the annotations for the signer, which are in `field` of a request's spec or of a pod's projection. Unlike
+/// an object's annotations, their keys need a domain prefix.
+pub fn validate_annotations(errors: &mut Errors, field_path: &Path<'_>, spec: &Value, field: &str) {
     let mut size = 0;
-    for (key, value) in entries(spec, "unverifiedUserAnnotations") {
+    for (key, value) in entries(spec, field) {
         size += key.len() + value.len();
         let messages = names::qualified_name(&key.to_lowercase());
         match key {

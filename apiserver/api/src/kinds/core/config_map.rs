@@ -37,13 +37,17 @@ impl Strategy for ConfigMaps {
 /// The limit on the total size of a ConfigMap's or Secret's values.
 pub const MAX_DATA_BYTES: usize = 1024 * 1024;
 
+/// Returns the number of bytes that a base64 string encodes.
+pub fn decoded_len(base64: &str) -> usize {
+    base64.trim_end_matches('=').len() * 3 / 4
+}
+
 fn validate_data(errors: &mut Errors, object: &Value) {
     let mut size = 0;
     for field in ["data", "binaryData"] {
         let path = Path::root(field);
         for (key, value) in entries(object, field) {
-            // `binaryData` is base64, which takes four bytes for three. Padding is counted as data.
-            size += if field == "data" { value.len() } else { value.len() / 4 * 3 };
+            size += if field == "data" { value.len() } else { decoded_len(value) };
             if field == "data" && object.get("binaryData").is_some_and(|binary| binary.get(key).is_some()) {
                 errors.invalid_str(&path.key(key), key, "duplicate of key present in binaryData");
             }

@@ -114,10 +114,11 @@ const MAX_MESSAGE_LEN: usize = 1024;
 fn validate_reporting_fields(errors: &mut Errors, object: &Value) {
     const DETAIL: &str = "the event has an `eventTime`";
     let path = Path::root("reportingComponent");
-    match str_field(object, "reportingComponent") {
-        "" => errors.required(&path, DETAIL),
-        name => errors.invalid_each(&path, name, names::qualified_name(name)),
+    let name = str_field(object, "reportingComponent");
+    if name.is_empty() {
+        errors.required(&path, DETAIL);
     }
+    errors.invalid_each(&path, name, names::qualified_name(name));
     const MESSAGE: &str = "message";
     for key in ["reportingInstance", "action", "reason", MESSAGE] {
         let (path, value) = (Path::root(key), str_field(object, key));
@@ -130,14 +131,14 @@ fn validate_reporting_fields(errors: &mut Errors, object: &Value) {
     }
 }
 
-/// An event must be in its object's namespace, or in `default` or `kube-system` for cluster-scoped objects. New-style
-/// events about namespaced objects may be anywhere.
+/// An event must be in its object's namespace, or in `default` for cluster-scoped objects. New-style events may also be
+/// in `kube-system`, and those about namespaced objects anywhere.
 fn validate_involved_namespace(errors: &mut Errors, object: &Value) {
     let path = Path::root("involvedObject");
     let involved = str_field(&object["involvedObject"], "namespace");
     let event_namespace = meta::namespace(object);
     let is_valid = match involved {
-        "" => matches!(event_namespace, "default" | "kube-system" | ""),
+        "" => matches!(event_namespace, "default" | "") || event_namespace == "kube-system" && has_event_time(object),
         _ => involved == event_namespace || has_event_time(object),
     };
     if !is_valid {
@@ -215,7 +216,8 @@ mod tests {
                 "eventTime": time::rfc3339_micro(0), "reportingComponent": "a.io/b", "reportingInstance": "c",
                 "action": "Pull", "reason": "Pulled"});
             object[key] = value.into();
-            let fields: Vec<String> = kind().validate(&object).into_iter().map(|cause| cause.field).collect();
+            let mut fields: Vec<String> = kind().validate(&object).into_iter().map(|cause| cause.field).collect();
+            fields.dedup();
             assert_eq!(fields.join(" "), expected, "{key} {value}");
         }
     }

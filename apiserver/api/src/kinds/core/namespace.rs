@@ -1,5 +1,7 @@
 //! Namespace: a scope for names, and for what is deleted together.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use crate::{
@@ -65,12 +67,28 @@ impl Strategy for Namespaces {
         object["status"] = serde_json::json!({"phase": "Active"});
     }
 
-    fn validate(&self, errors: &mut Errors, object: &Value) {
-        for finalizer in items(&object["spec"], "finalizers").iter().filter_map(Value::as_str) {
-            if finalizer != FINALIZER && !finalizer.contains('/') {
-                let detail = "must be a standard finalizer or have a prefix before a '/'";
-                errors.invalid_str(&Path::root("spec.finalizers"), finalizer, detail);
+    fn validate_create(&self, errors: &mut Errors, object: &Value) {
+        for finalizer in items(&object["spec"], "finalizers") {
+            validate_finalizer(errors, &Path::root("spec.finalizers"), finalizer);
+        }
+    }
+
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
+        let existing: HashSet<&Value> = items(&old["spec"], "finalizers").iter().collect();
+        for (index, finalizer) in items(&new["spec"], "finalizers").iter().enumerate() {
+            if !existing.contains(finalizer) {
+                validate_finalizer(errors, &Path::root("spec.finalizers").index(index), finalizer);
             }
+        }
+        let expected = if meta::deletion_timestamp(new).is_some() { "Terminating" } else { "Active" };
+        let phase = &new["status"]["phase"];
+        if scope == UpdateScope::Status && phase != expected && *phase != old["status"]["phase"] {
+            // Kubernetes' spelling.
+            errors.invalid(
+                &Path::root("status.Phase"),
+                phase,
+                &format!("must be {expected}, to match `deletionTimestamp`"),
+            );
         }
     }
 
@@ -90,6 +108,13 @@ impl Strategy for Namespaces {
     }
 }
 
+fn validate_finalizer(errors: &mut Errors, path: &Path<'_>, finalizer: &Value) {
+    let name = finalizer.as_str().unwrap_or_default();
+    errors.invalid_each(path, name, names::qualified_name(name));
+    if !name.contains('/') && !meta::validation::STANDARD_FINALIZERS.contains(&name) {
+        errors.invalid_str(path, name, "must be a standard finalizer or have a prefix before a '/'");
+    }
+}
 #[cfg(test)]
 mod tests {
     use serde_json::json;

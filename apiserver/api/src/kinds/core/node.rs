@@ -13,8 +13,13 @@ use crate::{
         cidr::Cidr,
         ip_family::{Family, HasIpFamily},
     },
-    validation::field::{Errors, Path, items, set_default, str_field, sync_singular_field},
+    validation::{
+        field::{Errors, Path, items, set_default, str_field, sync_singular_field},
+        names,
+    },
 };
+
+mod annotations;
 
 pub fn kind() -> Kind {
     Kind {
@@ -70,9 +75,23 @@ impl Strategy for Nodes {
             amounts(status, key).for_each(|(name, amount)| check_amount(errors, &list_path.child(name), name, amount));
         }
         validate_declared_features(errors, status);
+        annotations::validate(errors, object);
+    }
+
+    fn validate_create(&self, errors: &mut Errors, object: &Value) {
+        let capacity = &object["status"]["nodeInfo"]["swap"]["capacity"];
+        if capacity.as_i64().is_some_and(|bytes| bytes <= 0) {
+            errors.invalid(&Path::root("status.nodeInfo.swap.capacity"), capacity, "must be greater than zero");
+        }
     }
 
     fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _scope: UpdateScope) {
+        // A stored duplicate must not block the kubelet's status updates.
+        if duplicate_addresses(old).next().is_none() {
+            for (index, address) in duplicate_addresses(new) {
+                errors.duplicate(&Path::root("status.addresses").index(index), address);
+            }
+        }
         let path = Path::root("spec");
         for (key, can_set_later) in [("podCIDRs", true), ("providerID", true), ("externalID", false)] {
             let (previous, updated) = (old["spec"].get(key), new["spec"].get(key));
@@ -103,6 +122,11 @@ impl Strategy for Nodes {
             or_unknown("containerRuntimeVersion").into(),
         ]
     }
+}
+
+fn duplicate_addresses(node: &Value) -> impl Iterator<Item = (usize, &Value)> {
+    let mut seen = HashSet::new();
+    items(&node["status"], "addresses").iter().enumerate().filter(move |(_, address)| !seen.insert(*address))
 }
 
 fn is_unschedulable(object: &Value) -> bool {
@@ -151,13 +175,18 @@ fn validate_declared_features(errors: &mut Errors, status: &Value) {
     let (list_path, mut previous) = (path.child("declaredFeatures"), "");
     for (index, name) in items(status, "declaredFeatures").iter().filter_map(Value::as_str).enumerate() {
         let item_path = list_path.index(index);
-        let is_segment = |key: &str| !key.is_empty() && key.bytes().all(|b| b.is_ascii_alphanumeric());
+        let is_segment = |key: &str| {
+            key.starts_with(|first: char| first.is_ascii_alphabetic()) && key.bytes().all(|b| b.is_ascii_alphanumeric())
+        };
         if !name.starts_with(|first: char| first.is_ascii_uppercase()) || !name.split('/').all(is_segment) {
             errors.invalid_str(
                 &item_path,
                 name,
                 "must start with an uppercase letter and consist of alphanumeric segments separated by '/'",
             );
+        }
+        if name.len() > names::SUBDOMAIN_LIMIT {
+            errors.invalid_str(&item_path, name, &format!("must be no more than {} bytes", names::SUBDOMAIN_LIMIT));
         }
         match name.cmp(previous) {
             Ordering::Equal if index > 0 => errors.duplicate(&item_path, &name.into()),

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{
     persistent_volume_claim::{MOUNT_OPTIONS_ANNOTATION, phase, size, storage_class, warn_deprecated_annotations},
     pod::warnings::{self, Warnings},
-    resource_names::{amounts, check_amount},
+    resource_names::amounts,
     volume_source::{self, VolumeSourceTypes},
 };
 use crate::{
@@ -139,7 +139,7 @@ impl Strategy for PersistentVolumes {
             }
         }
         if meta::annotation(object, MOUNT_OPTIONS_ANNOTATION).is_some()
-            && SOURCES_WITHOUT_MOUNT_OPTIONS.iter().any(|key| spec.get(key).is_some())
+            && SOURCES.kinds.iter().all(|key| spec.get(key).is_none() || SOURCES_WITHOUT_MOUNT_OPTIONS.contains(key))
         {
             let path = Path::root("metadata.annotations");
             errors
@@ -167,7 +167,7 @@ impl Strategy for PersistentVolumes {
             );
         }
         errors.immutable(&Path::root("volumeMode"), new.get("volumeMode"), old.get("volumeMode"));
-        if old.get("nodeAffinity").is_some() {
+        if old.get("nodeAffinity").is_some_and(|affinity| !is_same_affinity(&new["nodeAffinity"], affinity)) {
             errors.immutable(&Path::root("nodeAffinity"), new.get("nodeAffinity"), old.get("nodeAffinity"));
         }
         if old.get("volumeAttributesClassName").is_some() && new.get("volumeAttributesClassName").is_none() {
@@ -205,6 +205,30 @@ impl Strategy for PersistentVolumes {
     }
 }
 
+/// The beta node labels and their successors.
+const RENAMED_LABELS: [(&str, &str); 5] = [
+    ("failure-domain.beta.kubernetes.io/zone", names::ZONE),
+    ("failure-domain.beta.kubernetes.io/region", names::REGION),
+    ("beta.kubernetes.io/os", "kubernetes.io/os"),
+    ("beta.kubernetes.io/arch", "kubernetes.io/arch"),
+    ("beta.kubernetes.io/instance-type", "node.kubernetes.io/instance-type"),
+];
+
+/// Compares node affinities, or parts of them. A beta label may have been replaced by its successor.
+fn is_same_affinity(new: &Value, old: &Value) -> bool {
+    match (new, old) {
+        (Value::Array(new), Value::Array(old)) => {
+            new.len() == old.len() && new.iter().zip(old).all(|(new, old)| is_same_affinity(new, old))
+        }
+        (Value::Object(fields), Value::Object(old_fields)) => {
+            let is_renamed = RENAMED_LABELS.contains(&(str_field(old, "key"), str_field(new, "key")));
+            fields.len() == old_fields.len()
+                && fields.iter().all(|(name, value)| is_renamed && name == "key" || is_same_affinity(value, &old[name]))
+        }
+        _ => new == old,
+    }
+}
+
 fn is_root(path: &str) -> bool {
     path.starts_with('/') && path.split('/').all(|segment| matches!(segment, "" | "."))
 }
@@ -214,7 +238,9 @@ fn validate_capacity(errors: &mut Errors, field_path: &Path<'_>, spec: &Value) {
     let mut count = 0;
     for (name, amount) in amounts(spec, "capacity") {
         count += 1;
-        check_amount(errors, &field_path.key(name), name, amount);
+        if amount < Quantity::ZERO {
+            errors.invalid(&field_path.key(name), &amount.to_string().into(), "must be a valid resource quantity");
+        }
         if amount <= Quantity::ZERO {
             errors.invalid(&field_path.key(name), &amount.to_string().into(), "must be greater than zero");
         }
@@ -233,6 +259,9 @@ pub fn validate_source(errors: &mut Errors, path: &Path<'_>, spec: &Value, name:
     let field_path = path.child(kind);
     volume_source::check(errors, path, kind, source);
     validate_secret_refs(errors, &field_path, kind, source);
+    if let Some(flex) = spec.get("flexVolume").filter(|_| kind != "flexVolume") {
+        volume_source::check(errors, path, "flexVolume", flex);
+    }
     if kind == "local" && spec.get("nodeAffinity").is_none() {
         errors.required(&path.child("nodeAffinity"), "Local volume requires node affinity");
     }
@@ -242,7 +271,8 @@ pub fn validate_source(errors: &mut Errors, path: &Path<'_>, spec: &Value, name:
     let portal = str_field(source, "targetPortal");
     if source.get("initiatorName").is_some() && name.len() + ":".len() + portal.len() > 64 {
         let detail = "total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is specified";
-        errors.invalid_str(&field_path.child("targetPortal"), portal, detail);
+        // Kubernetes' spelling.
+        errors.invalid_str(&field_path.child("targetportal"), portal, detail);
     }
 }
 
@@ -264,7 +294,8 @@ fn validate_secret_refs(errors: &mut Errors, field_path: &Path<'_>, kind: &str, 
         for (field, rule) in reference_fields {
             match non_empty_str(secret, field) {
                 None => errors.required(&field_path.child(field), ""),
-                Some(text) => errors.invalid_each(&field_path.child(field), text, rule(text)),
+                Some(text) if kind == "csi" => errors.invalid_each(&field_path.child(field), text, rule(text)),
+                Some(_) => {}
             }
         }
     }

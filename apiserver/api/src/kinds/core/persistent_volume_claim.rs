@@ -4,13 +4,16 @@ use serde_json::{Value, json};
 
 use super::{
     pod::warnings::{self, Warnings},
-    resource_names::{amount, amounts},
+    resource_names::{amount, amounts, is_extended},
 };
 use crate::{
     kind::{Context, Kind, Strategy, Subresource, UpdateScope, cow_strs},
     kinds::printer,
     meta::{self, table::Column},
-    validation::field::{Errors, Path, copy_field, entries, non_empty_str, object_mut, str_field},
+    validation::{
+        field::{Errors, Path, copy_field, entries, non_empty_str, object_mut, str_field},
+        names,
+    },
 };
 
 pub fn kind() -> Kind {
@@ -166,7 +169,7 @@ fn validate_spec_update(errors: &mut Errors, new: &Value, old: &Value) {
     if sets_class {
         copy_field(&mut masked, old, "storageClassName");
     }
-    if class != old_class && !(sets_class && class.is_none()) {
+    if class.unwrap_or_default() != old_class.unwrap_or_default() && !(sets_class && class.is_none()) {
         let path = Path::root("metadata.annotations");
         errors.invalid_str(&path.child(CLASS_ANNOTATION), class.unwrap_or_default(), "field is immutable");
     }
@@ -215,7 +218,10 @@ fn validate_status(errors: &mut Errors, status: &Value) {
     }
     for key in ["allocatedResources", "allocatedResourceStatuses"] {
         for name in status.get(key).and_then(Value::as_object).into_iter().flat_map(|fields| fields.keys()) {
-            if name != "storage" && !name.contains('/') {
+            let messages = names::qualified_name(name);
+            if !messages.is_empty() {
+                errors.invalid_each(&path.child(key), name, messages);
+            } else if name != "storage" && !is_extended(name) {
                 errors.not_supported(&path.child(key), name, &["storage"]);
             }
         }

@@ -20,17 +20,26 @@ pub(crate) use prepare::qos_class;
 pub use volumes::{SUPPORTED_VOLUME_TYPES, ephemeral_claim_name};
 
 pub use prepare::admit;
-pub use volumes::TOKEN_TTL_RANGE;
+pub use projected::TOKEN_TTL_RANGE;
+pub use status::{drop_stale_ips, is_restart_error};
 
+mod affinity;
+mod annotations;
 mod dns;
+mod env;
 mod match_label_keys;
 mod pod_resources;
 mod prepare;
 mod printer;
+mod probes;
 mod profile_annotations;
+mod projected;
+mod pull_policy;
 mod security;
+mod status;
 mod update;
 mod volumes;
+mod windows;
 
 /// Tests whether an init container with this `restartPolicy` is a sidecar, which keeps running beside the others.
 pub fn is_sidecar(restart_policy: Option<&str>) -> bool {
@@ -107,20 +116,20 @@ impl Strategy for Pods {
         match scope {
             UpdateScope::Main => prepare::restore_server_fields(new, old),
             UpdateScope::Resources => update::prepare_resize(new, old),
-            UpdateScope::Status | UpdateScope::Ephemeral | UpdateScope::Approval => {}
+            UpdateScope::Status => status::prepare(new, old),
+            UpdateScope::Ephemeral | UpdateScope::Approval => {}
         }
     }
 
     fn validate(&self, errors: &mut Errors, object: &Value) {
-        let (path, spec) = (Path::root("spec"), object.get("spec").unwrap_or(&Value::Null));
-        validate::spec(errors, &path, spec);
-        validate::validate_token_projections(errors, &path.child("volumes"), spec);
+        validate::pod(errors, object);
     }
 
     fn validate_create(&self, errors: &mut Errors, object: &Value) {
         let path = Path::root("spec");
         let spec = object.get("spec").unwrap_or(&Value::Null);
-        profile_annotations::validate(errors, &Path::root("metadata.annotations"), &path, object);
+        annotations::validate(errors, &Path::root("metadata.annotations"), object);
+        profile_annotations::validate_fields_match(errors, &path, object);
         if !items(spec, "ephemeralContainers").is_empty() {
             errors.forbidden(&path.child("ephemeralContainers"), "cannot be set on create");
         }
@@ -135,12 +144,12 @@ impl Strategy for Pods {
     }
 
     fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
-        profile_annotations::validate_update(errors, new, old);
+        annotations::validate_update(errors, new, old);
         match scope {
             UpdateScope::Main => update::validate(errors, new, old),
             UpdateScope::Ephemeral => update::validate_ephemeral(errors, new, old),
             UpdateScope::Resources => update::validate_resize(errors, new, old),
-            UpdateScope::Status => update::validate_nomination(errors, new, old),
+            UpdateScope::Status => status::validate(errors, new, old),
             UpdateScope::Approval => {}
         }
     }
@@ -155,6 +164,10 @@ impl Strategy for Pods {
         let seconds = requested.or_else(|| int(spec, "terminationGracePeriodSeconds")).unwrap_or_default();
         // A negative period means the shortest graceful one.
         if seconds < 0 { 1 } else { seconds }
+    }
+
+    fn cell_fields(&self) -> Option<&'static [&'static str]> {
+        Some(printer::CELL_FIELDS)
     }
 
     fn cells(&self, object: &Value, now: i64) -> Vec<Value> {

@@ -74,7 +74,9 @@ pub fn check_amount(errors: &mut Errors, path: &Path<'_>, name: &str, amount: Qu
     if amount.is_negative() {
         errors.invalid(path, &amount.to_string().into(), "must be greater than or equal to 0");
     }
-    if !amount.is_whole() && (is_extended(name) || OBJECT_COUNT_RESOURCES.contains(&name)) {
+    if !amount.is_whole()
+        && (is_extended(name) && is_container_resource(name) || OBJECT_COUNT_RESOURCES.contains(&name))
+    {
         errors.invalid(path, &amount.to_string().into(), "must be an integer");
     }
 }

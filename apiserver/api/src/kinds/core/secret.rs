@@ -63,8 +63,7 @@ fn merge_string_data(object: &mut Value) {
 }
 
 fn validate_size(errors: &mut Errors, object: &Value) {
-    // Base64 takes four bytes for three.
-    let size: usize = entries(object, "data").map(|(_, value)| value.len() / 4 * 3).sum();
+    let size: usize = entries(object, "data").map(|(_, value)| config_map::decoded_len(value)).sum();
     if size > config_map::MAX_DATA_BYTES {
         errors.too_long(&Path::root("data"), config_map::MAX_DATA_BYTES);
     }
@@ -96,9 +95,9 @@ fn validate_required_keys(errors: &mut Errors, object: &Value) {
     }
     for key in required_keys.iter().filter(|key| key.starts_with(".docker") && has_key(key)) {
         let decoded = BASE64_STANDARD.decode(str_field(&object["data"], key)).unwrap_or_default();
-        if serde_json::from_slice::<Value>(&decoded).is_err() {
+        if !matches!(serde_json::from_slice(&decoded), Ok(Value::Object(_) | Value::Null)) {
             // Never echo the value, even if it is malformed.
-            errors.invalid_str(&path.key(key), "<secret contents redacted>", "must be JSON");
+            errors.invalid_str(&path.key(key), "<secret contents redacted>", "must be a JSON object");
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::{
 mod defaults;
 pub mod families;
 mod printer;
+mod status;
 mod validate;
 
 pub fn kind() -> Kind {
@@ -75,6 +76,9 @@ impl Strategy for Services {
     fn prepare_update(&self, new: &mut Value, old: &Value, scope: UpdateScope, _context: &Context<'_>) {
         if scope == UpdateScope::Main {
             defaults::carry_over(new, old);
+            if str_field(&new["spec"], "type") != LOAD_BALANCER {
+                new["status"]["loadBalancer"] = serde_json::json!({});
+            }
         }
     }
 
@@ -85,6 +89,8 @@ impl Strategy for Services {
     fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
         if scope == UpdateScope::Main {
             validate::update(errors, new, old);
+        } else {
+            status::validate(errors, new, old);
         }
     }
 

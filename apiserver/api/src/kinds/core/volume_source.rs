@@ -109,8 +109,11 @@ fn fibre_channel(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
         (false, false) => errors.invalid(&path, &names.to_vec().into(), "excludes `wwids`"),
         _ => {}
     }
-    if !names.is_empty() && source.get("lun").is_none() {
-        errors.required(&field_path.child("lun"), "lun is required if targetWWNs is specified");
+    match int(source, "lun") {
+        _ if names.is_empty() => {}
+        None => errors.required(&field_path.child("lun"), "must be set with `targetWWNs`"),
+        Some(0..=255) => {}
+        Some(lun) => errors.invalid(&field_path.child("lun"), &lun.into(), "must be between 0 and 255"),
     }
 }
 
@@ -140,11 +143,19 @@ fn quobyte(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
     if str_field(source, "tenant").len() > 64 {
         return errors.required(&field_path.child("tenant"), "must be a UUID");
     }
-    for server in registry.split(',').filter(|server| !server.contains(':')) {
+    for server in registry.split(',').filter(|server| !is_host_and_port(server)) {
         errors.invalid_str(
             &field_path.child("registry"),
             server,
             "must be a host:port pair or multiple pairs separated by commas",
         );
     }
+}
+
+/// Checks only the punctuation: a host with colons must be in brackets.
+fn is_host_and_port(text: &str) -> bool {
+    let Some((host, port)) = text.rsplit_once(':') else { return false };
+    let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let has_brackets = [bracketed.unwrap_or(host), port].iter().any(|part| part.contains(['[', ']']));
+    !has_brackets && (bracketed.is_some() || !host.contains(':'))
 }

@@ -7,6 +7,7 @@ use crate::{
     kinds::printer,
     meta::table::Column,
     validation::{
+        addresses::{canonical_ip, fully_qualified},
         field::{Errors, Path, int, items, non_empty_str, str_field},
         names,
     },
@@ -21,7 +22,7 @@ pub fn kind() -> Kind {
             Column::string("Endpoints", "The first addresses."),
             Column::age(),
         ],
-        generation_fields: &["addressType", "endpoints", "ports"],
+        generation_fields: &["addressType", "endpoints", "ports", "metadata.labels"],
         strategy: &EndpointSlices,
         ..Kind::built_in("discovery.k8s.io", "EndpointSlice", "endpointslices")
     }
@@ -58,8 +59,10 @@ fn validate_endpoints(errors: &mut Errors, object: &Value) {
 fn validate_address(errors: &mut Errors, list_path: &Path<'_>, index: usize, kind: &str, address: &str) {
     let item_path = list_path.index(index);
     match kind {
-        "FQDN" => errors.invalid_each(&item_path, address, names::dns1123_subdomain(address)),
-        _ => {
+        "FQDN" if address.is_empty() => errors.required(&item_path, ""),
+        "FQDN" => errors.invalid_each(&item_path, address, fully_qualified(address)),
+        "IPv6" if !canonical_ip(address).is_empty() => errors.invalid_each(&item_path, address, canonical_ip(address)),
+        "IPv4" | "IPv6" => {
             errors.invalid_each(&item_path, address, names::endpoint_ip(address));
             let is_ipv6 = address.contains(':');
             if names::ip(address).is_empty() && ((kind == "IPv4" && is_ipv6) || (kind == "IPv6" && !is_ipv6)) {
@@ -67,6 +70,7 @@ fn validate_address(errors: &mut Errors, list_path: &Path<'_>, index: usize, kin
                 errors.invalid_str(list_path, address, &format!("must be an {kind} address"));
             }
         }
+        _ => {}
     }
 }
 

@@ -1,7 +1,5 @@
 //! Ingress: HTTP routing from outside the cluster to Services.
 
-use std::net::IpAddr;
-
 use serde_json::{Value, json};
 
 use crate::{
@@ -9,6 +7,7 @@ use crate::{
     kinds::printer,
     meta::{self, table::Column},
     validation::{
+        addresses,
         field::{Errors, Path, int, items, non_empty_str, str_field},
         names,
     },
@@ -129,9 +128,7 @@ fn host_errors(text: &str) -> Vec<String> {
 }
 
 fn reject_ip_host(errors: &mut Errors, field_path: &Path<'_>, host: &str) {
-    if host.parse::<IpAddr>().is_ok() {
-        errors.invalid_str(field_path, host, "must be a DNS name, not an IP address");
-    }
+    errors.invalid_each(field_path, host, addresses::not_ip(host));
 }
 
 fn validate_path(errors: &mut Errors, field_path: &Path<'_>, rule: &Value) {

@@ -7,8 +7,8 @@ use crate::{
     kinds::printer,
     meta::table::Column,
     validation::{
+        addresses,
         field::{non_empty_str, str_field},
-        names,
     },
 };
 
@@ -16,24 +16,12 @@ pub fn kind() -> Kind {
     Kind {
         short_names: cow_strs(&["ip"]),
         scope: Scope::Cluster,
-        name_rule: canonical_ip_errors,
+        name_rule: addresses::canonical_ip,
         columns: vec![Column::name(), Column::string("ParentRef", "The object that holds the address.")],
         generation_fields: &[],
         strategy: &IpAddresses,
         ..Kind::built_in("networking.k8s.io", "IPAddress", "ipaddresses")
     }
-}
-
-/// Requires the canonical form, so that each address has one name.
-fn canonical_ip_errors(name: &str) -> Vec<String> {
-    let mut messages = names::ip(name);
-    if let Ok(ip) = name.parse::<std::net::IpAddr>()
-        && messages.is_empty()
-        && ip.to_string() != name
-    {
-        messages.push(format!("must be written as {ip}"));
-    }
-    messages
 }
 
 struct IpAddresses;

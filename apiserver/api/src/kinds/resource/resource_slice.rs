@@ -70,7 +70,7 @@ impl Strategy for ResourceSlices {
             |device: &Value| ["taints", "consumesCounters"].iter().any(|key| !items(device, key).is_empty());
         let limit = if devices.iter().any(is_advanced) { MAX_DEVICES_WITH_ADVANCED_FEATURES } else { MAX_DEVICES };
         if devices.len() > limit {
-            errors.too_many(&list_path, devices.len(), limit);
+            return errors.too_many(&list_path, devices.len(), limit);
         }
         for (index, device) in devices.iter().enumerate() {
             let field_path = list_path.index(index);
@@ -199,7 +199,9 @@ fn validate_valid_values(
     capacity: Quantity,
 ) {
     if raw.len() > MAX_VALID_VALUES {
-        errors.too_many(list_path, raw.len(), MAX_VALID_VALUES);
+        // Like Kubernetes, do not search an oversized list.
+        errors.invalid_str(list_path, &default.to_string(), "is too long to be checked for `default`");
+        return errors.too_many(list_path, raw.len(), MAX_VALID_VALUES);
     }
     let values: Vec<Quantity> = raw.iter().map(quantity).collect();
     for (index, value) in values.iter().enumerate() {
@@ -210,7 +212,7 @@ fn validate_valid_values(
         if index > 0 && *value < values[index - 1] {
             errors.invalid(&field_path, raw, "must not be less than the one before");
         }
-        if values[..index].contains(value) {
+        if values[..index].iter().any(|earlier| earlier.units() == value.units()) {
             errors.duplicate(&field_path, raw);
         }
     }

@@ -21,6 +21,7 @@ pub fn kind() -> Kind {
                 .string_at("/preemptionPolicy"),
         ],
         generation_fields: &["value"],
+        create_only_fields: &["preemptionPolicy"],
         strategy: &PriorityClasses,
         protected_names: &[SYSTEM_CLASSES[0].0, SYSTEM_CLASSES[1].0],
         generate_name_check: GenerateNameCheck::OnCreate,

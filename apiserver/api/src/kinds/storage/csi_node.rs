@@ -1,5 +1,7 @@
 //! CSINode: the CSI drivers installed on a node.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use crate::{
@@ -39,7 +41,11 @@ impl Strategy for CsiNodes {
             if id.len() > MAX_NODE_ID_BYTES {
                 errors.invalid_str(&driver_path.child("nodeID"), id, "must be no more than 256 bytes");
             }
+            let mut seen = HashSet::new();
             for key in items(driver, "topologyKeys").iter().filter_map(Value::as_str) {
+                if !seen.insert(key) {
+                    errors.duplicate(&driver_path, &key.into());
+                }
                 if key.is_empty() {
                     errors.required(&driver_path, "topology keys must not be empty");
                 }

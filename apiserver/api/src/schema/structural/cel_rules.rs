@@ -1,15 +1,19 @@
 //! Evaluates a CRD's CEL validation rules (`x-kubernetes-validations`).
 
-use std::cell::RefCell;
+use std::{cell::RefCell, ops::ControlFlow};
 
 use serde_json::Value;
 
+use super::{JsonType, StructuralSchema};
 use crate::{
-    cel::{Activation, Cel, Program},
-    meta::cause::CauseReason,
-    validation::field::{is_true, items, non_empty_str, str_field},
+    cel::{Activation, Cel, Program, Type},
+    meta::cause::{Cause, CauseReason},
+    util::json_path::JsonPath,
+    validation::field::{Errors, Path, is_true, items, non_empty_str, str_field},
 };
 
+/// A longer result of a `messageExpression` is replaced by the rule's `message`, as in Kubernetes.
+const MAX_MESSAGE_BYTES: usize = 5 << 10;
 const RULES: &str = "x-kubernetes-validations";
 const SELF: &str = "self";
 const OLD_SELF: &str = "oldSelf";
@@ -47,43 +51,135 @@ enum OldSelf {
     Optional,
 }
 
-/// A failed rule.
-pub struct RuleViolation {
-    pub reason: CauseReason,
-    pub message: String,
-    /// A relative path such as `.spec.replicas`, or empty.
-    pub path: String,
+/// Which rules a walk evaluates. Each walk has its own cost budget, so warnings cannot make a write fail.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Selection {
+    /// Transition rules, and all rules of new and changed values.
+    Enforced,
+    /// The other rules.
+    Ratcheted,
 }
 
-/// Resets the cost budget for a new object.
-pub fn reset_budget() {
-    ACTIVATION.with_borrow(Activation::reset_cost);
+/// A value with its schema and its correlated old value.
+#[derive(Clone, Copy)]
+struct Node<'a> {
+    schema: &'a StructuralSchema,
+    value: &'a Value,
+    old: Option<&'a Value>,
+}
+
+impl StructuralSchema {
+    /// Runs the CEL rules for a create, or an update from `old`.
+    pub fn check_rules(&self, errors: &mut Errors, value: &Value, old: Option<&Value>) {
+        Walk::run(errors, Selection::Enforced, &Path::whole(), Node { schema: self, value, old });
+    }
+
+    /// Returns a warning for each rule that an unchanged value fails.
+    pub fn ratcheting_warnings(&self, value: &Value, old: &Value) -> Vec<String> {
+        let mut errors = Errors::new();
+        Walk::run(&mut errors, Selection::Ratcheted, &Path::whole(), Node { schema: self, value, old: Some(old) });
+        errors.0.iter().map(Cause::to_string).collect()
+    }
+
+    /// A default must pass the rules both when it is first set and when it stays.
+    pub(super) fn check_default_rules(&self, errors: &mut Errors, path: &Path<'_>, value: &Value) {
+        for old in [None, Some(value)] {
+            if errors.0.is_empty() {
+                Walk::run(errors, Selection::Enforced, path, Node { schema: self, value, old });
+            }
+        }
+    }
+}
+
+/// One pass over an object. It breaks off when a rule exceeds a cost limit.
+struct Walk<'a> {
+    activation: &'a mut Activation,
+    errors: &'a mut Errors,
+    selection: Selection,
+}
+
+impl Walk<'_> {
+    fn run(errors: &mut Errors, selection: Selection, path: &Path<'_>, node: Node<'_>) {
+        ACTIVATION.with_borrow_mut(|activation| {
+            activation.reset_cost();
+            let _ = Walk { activation, errors, selection }.visit(path, node, false);
+            // Do not retain the object.
+            activation.set(SELF, Cel::Null);
+            activation.set(OLD_SELF, Cel::Null);
+        });
+    }
+
+    fn visit(&mut self, path: &Path<'_>, node: Node<'_>, is_parent_unchanged: bool) -> ControlFlow<()> {
+        let Node { schema, value, old } = node;
+        if !schema.has_rules || value.is_null() {
+            return ControlFlow::Continue(());
+        }
+        let is_unchanged = is_parent_unchanged || schema.is_unchanged(value, old);
+        self.evaluate_rules(path, node, is_unchanged)?;
+        match (value, schema.item()) {
+            (Value::Object(fields), _) => {
+                for (name, value) in fields {
+                    let Some(field) = schema.field(name) else { continue };
+                    let path = if schema.fields.contains_key(name) { path.child(name) } else { path.key(name) };
+                    let old = old.and_then(|old| old.get(name));
+                    self.visit(&path, Node { schema: field, value, old }, is_unchanged)?;
+                }
+            }
+            (Value::Array(values), Some(item)) if item.has_rules => {
+                for (index, (value, old)) in schema.correlate_items(values, old).enumerate() {
+                    self.visit(&path.index(index), Node { schema: item, value, old }, is_unchanged)?;
+                }
+            }
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn evaluate_rules(&mut self, path: &Path<'_>, node: Node<'_>, is_unchanged: bool) -> ControlFlow<()> {
+        let (selection, old) = (self.selection, node.old.filter(|old| !old.is_null()));
+        let is_selected = |rule: &&Rule| match rule.old_self {
+            OldSelf::Required if old.is_none() => false,
+            OldSelf::Unused if is_unchanged => selection == Selection::Ratcheted,
+            _ => selection == Selection::Enforced,
+        };
+        let mut rules = node.schema.rules.iter().flat_map(|rules| &rules.0).filter(is_selected).peekable();
+        if rules.peek().is_some() {
+            self.activation.set(SELF, node.schema.cel_value(node.value));
+            let old = old.map(|old| node.schema.cel_value(old));
+            for rule in rules {
+                self.activation.set(OLD_SELF, rule.old_self.binding(old.as_ref()));
+                self.evaluate(rule, path, node)?;
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn evaluate(&mut self, rule: &Rule, path: &Path<'_>, node: Node<'_>) -> ControlFlow<()> {
+        let type_name = node.schema.ty.map_or("", JsonType::name);
+        let name = if rule.message.is_empty() { &rule.text } else { &rule.message };
+        match rule.failure_message(self.activation) {
+            Ok(None) => {}
+            Ok(Some(message)) => self.errors.extend([rule.cause(path, node, &message)]),
+            Err(error) if is_cost_error(&error) => {
+                let detail =
+                    format!("call cost exceeds limit for rule: {name}; no further validation rules will be run");
+                self.errors.invalid_str(path, type_name, &format!("'{error}': {detail}"));
+                return ControlFlow::Break(());
+            }
+            Err(error) => self.errors.invalid_str(path, type_name, &format!("{error} evaluating rule: {name}")),
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+fn is_cost_error(error: &str) -> bool {
+    error.starts_with("operation cancelled")
 }
 
 impl Rules {
     pub fn read(schema: &Value) -> Option<Rules> {
         let rules = items(schema, RULES);
-        (!rules.is_empty()).then(|| Rules(rules.iter().map(Rule::read).collect()))
-    }
-
-    pub fn violations(&self, value: Cel, old: Option<&Cel>) -> Vec<RuleViolation> {
-        ACTIVATION.with_borrow_mut(|activation| {
-            activation.set(SELF, value);
-            // How `oldSelf` is currently bound. It is bound again only for a rule that needs the other form.
-            let mut bound = OldSelf::Unused;
-            let mut failed = Vec::new();
-            for rule in self.0.iter().filter(|rule| rule.old_self != OldSelf::Required || old.is_some()) {
-                if rule.old_self != OldSelf::Unused && rule.old_self != bound {
-                    bound = rule.old_self;
-                    activation.set(OLD_SELF, bound.binding(old));
-                }
-                failed.extend(rule.violation(activation));
-            }
-            // Do not retain the object.
-            activation.set(SELF, Cel::Null);
-            activation.set(OLD_SELF, Cel::Null);
-            failed
-        })
+        (!rules.is_empty()).then(|| Rules(rules.iter().map(|rule| Rule::read(rule, schema)).collect()))
     }
 }
 
@@ -97,14 +193,19 @@ impl OldSelf {
 }
 
 impl Rule {
-    fn read(rule: &Value) -> Rule {
-        let program = Program::parse(str_field(rule, "rule"));
+    fn read(rule: &Value, schema: &Value) -> Rule {
+        let self_type = Type::from_schema(schema, false);
+        let old_type =
+            if is_true(rule, "optionalOldSelf") { Type::optional(self_type.clone()) } else { self_type.clone() };
+        let scope = [(SELF, self_type), (OLD_SELF, old_type)];
+        let program = Program::parse_in(str_field(rule, "rule"), &scope);
         let uses_old_self = program.as_ref().is_ok_and(|program| program.references(OLD_SELF));
         Rule {
-            text: str_field(rule, "rule").to_owned(),
+            text: str_field(rule, "rule").trim().to_owned(),
             program,
-            message: str_field(rule, "message").to_owned(),
-            message_expression: non_empty_str(rule, "messageExpression").and_then(|text| Program::parse(text).ok()),
+            message: str_field(rule, "message").trim().to_owned(),
+            message_expression: non_empty_str(rule, "messageExpression")
+                .and_then(|text| Program::parse_in(text, &scope).ok()),
             reason: match str_field(rule, "reason") {
                 "FieldValueRequired" => CauseReason::FieldValueRequired,
                 "FieldValueForbidden" => CauseReason::FieldValueForbidden,
@@ -120,25 +221,50 @@ impl Rule {
         }
     }
 
-    fn violation(&self, activation: &Activation) -> Option<RuleViolation> {
-        let program = self.program.as_ref().map_err(Clone::clone);
-        let (reason, message) = match program.and_then(|program| activation.eval_bool(program)) {
-            Ok(true) => return None,
-            Ok(false) => (self.reason, self.message(activation)),
-            Err(error) => {
-                (CauseReason::FieldValueInvalid, format!("rule {:?} cannot be evaluated: {error}", self.text))
-            }
-        };
-        Some(RuleViolation { reason, message, path: self.path.clone() })
+    /// Evaluates the rule. Returns `None` if it holds.
+    fn failure_message(&self, activation: &Activation) -> Result<Option<String>, String> {
+        if activation.eval_bool(self.program.as_ref().map_err(Clone::clone)?)? {
+            return Ok(None);
+        }
+        let is_usable = |text: &str| (1..=MAX_MESSAGE_BYTES).contains(&text.len()) && !text.contains('\n');
+        Ok(Some(match self.message_expression.as_ref().map(|program| activation.eval_string(program)) {
+            Some(Ok(computed)) if is_usable(computed.trim()) => computed.trim().to_owned(),
+            Some(Err(error)) if is_cost_error(&error) => return Err(error),
+            _ if self.message.is_empty() => format!("failed rule: {}", self.text),
+            _ => self.message.clone(),
+        }))
     }
 
-    fn message(&self, activation: &Activation) -> String {
-        let computed = self.message_expression.as_ref().and_then(|program| activation.eval_string(program).ok());
-        match computed.filter(|computed| !computed.trim().is_empty()) {
-            Some(computed) => computed,
-            None if self.message.is_empty() => format!("failed rule: {}", self.text),
-            None => self.message.clone(),
+    fn cause(&self, path: &Path<'_>, node: Node<'_>, message: &str) -> Cause {
+        let value = match node.value {
+            Value::Object(_) | Value::Array(_) => String::new(),
+            scalar => format!(": {scalar}"),
+        };
+        let message = match self.reason {
+            CauseReason::FieldValueRequired => format!("Required value: {message}"),
+            CauseReason::FieldValueForbidden => format!("Forbidden: {message}"),
+            CauseReason::FieldValueDuplicate => format!("Duplicate value{value}"),
+            _ => format!("Invalid value{value}: {message}"),
+        };
+        let field = match &*self.relative_path(node.schema) {
+            "" => path.to_string(),
+            relative => path.child(relative).to_string(),
+        };
+        Cause { reason: self.reason, message, field }
+    }
+
+    /// Spells `fieldPath` as errors do: `a[b]` for a key of a map, and `a.b` for a property.
+    fn relative_path(&self, mut schema: &StructuralSchema) -> String {
+        let (parsed, mut path) = (JsonPath::parse(&self.path), String::new());
+        for name in parsed.as_ref().and_then(JsonPath::fields).unwrap_or_default() {
+            path += &match schema.additional {
+                Some(_) => format!("[{name}]"),
+                None if path.is_empty() => name.to_owned(),
+                None => format!(".{name}"),
+            };
+            schema = schema.field(name).unwrap_or(schema);
         }
+        path
     }
 }
 
@@ -147,7 +273,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{schema::structural::StructuralSchema, validation::field::Errors};
 
     fn messages(schema: &Value, value: &Value, old: Option<&Value>) -> String {
         let mut errors = Errors::new();
@@ -200,7 +325,7 @@ mod tests {
             let schema = json!({"type": "object", "properties": {field: schema},
                 "x-kubernetes-validations": [{"rule": rule}]});
             assert_eq!(messages(&schema, &json!({field: valid}), None), "", "{rule}");
-            let expected = format!("Invalid value: \"object\": failed rule: {rule}");
+            let expected = format!("Invalid value: failed rule: {rule}");
             assert_eq!(messages(&schema, &json!({field: invalid}), None), expected, "{rule}");
         }
     }
@@ -221,5 +346,32 @@ mod tests {
         ] {
             assert_eq!(messages(&schema, &new.into(), old.map(Value::from).as_ref()), expected, "{old:?} {new}");
         }
+    }
+
+    #[test]
+    fn formats_failures_like_kubernetes() {
+        for (rule, expected) in [
+            (json!({"rule": "false", "fieldPath": ".map['a.b']"}), "map[a.b]: Invalid value: failed rule: false"),
+            (json!({"rule": "false", "message": "m", "messageExpression": "'a\\nb'"}), "<nil>: Invalid value: m"),
+            (json!({"rule": "false", "messageExpression": "' a '"}), "<nil>: Invalid value: a"),
+            (
+                json!({"rule": "self.map.a == 1", "message": "m", "fieldPath": ".map"}),
+                "<nil>: Invalid value: \"object\": no such key: a evaluating rule: m",
+            ),
+        ] {
+            let schema = json!({"type": "object", "x-kubernetes-validations": [rule],
+                "properties": {"map": {"type": "object", "additionalProperties": {"type": "integer"}}}});
+            let mut errors = Errors::new();
+            StructuralSchema::read(&schema).check_rules(&mut errors, &json!({"map": {}}), None);
+            assert_eq!(errors.0.iter().map(Cause::to_string).collect::<Vec<_>>(), [expected]);
+        }
+    }
+
+    #[test]
+    fn stops_at_the_runtime_cost_limit() {
+        let rules = json!([{"rule": "self.all(x, self.all(y, x == y))"}, {"rule": "false"}]);
+        let schema = json!({"type": "array", "items": {"type": "integer"}, "x-kubernetes-validations": rules});
+        let messages = messages(&schema, &json!(vec![20; 725]), None);
+        assert!(messages.contains("call cost exceeds limit") && !messages.contains("failed rule"), "{messages}");
     }
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{JsonType, StructuralSchema};
 use crate::{
-    cel::{Cel, escaped, is_reserved},
+    cel::{Cel, escaped, is_reserved, library::time::Time},
     validation::formats,
 };
 
@@ -33,7 +33,13 @@ impl StructuralSchema {
             }
             Value::Object(fields) => {
                 let mut entries = Vec::with_capacity(fields.len());
+                let mut null_fields = 0;
                 for (name, value) in fields {
+                    // A null field is absent. A null value of a map is not.
+                    if value.is_null() && self.fields.contains_key(name) {
+                        null_fields += 1;
+                        continue;
+                    }
                     let value = self.field(name).map_or_else(|| Cel::from(value), |field| field.cel_value(value));
                     // Declared fields get their escaped name, and map keys their plain name. A declared field that is a
                     // reserved word gets both.
@@ -44,7 +50,7 @@ impl StructuralSchema {
                         entries.push((name.clone(), value));
                     }
                 }
-                Cel::object(entries)
+                Cel::object(entries).with_null_fields(null_fields)
             }
             value => Cel::from(value),
         }
@@ -54,8 +60,8 @@ impl StructuralSchema {
     fn formatted_cel_value(&self, text: &str) -> Option<Cel> {
         let format = self.constraints.as_ref().filter(|_| !self.int_or_string)?.format.as_deref()?;
         match format {
-            "date-time" | "datetime" => text.parse().ok().map(Cel::Time),
-            "date" => format!("{text}T00:00:00Z").parse().ok().map(Cel::Time),
+            "date-time" => Time::parse(&text.to_ascii_uppercase()).map(Cel::Time),
+            "date" => Time::parse(&format!("{text}T00:00:00Z")).map(Cel::Time),
             "duration" => formats::duration(text).map(Cel::Duration),
             "byte" => formats::bytes(text).map(|bytes| Cel::Bytes(bytes.into())),
             _ => None,

@@ -28,7 +28,7 @@ pub struct Constraints {
     pub min_length: Option<usize>,
     min_items: Option<usize>,
     min_fields: Option<usize>,
-    max_fields: Option<usize>,
+    pub max_fields: Option<usize>,
     minimum: Option<Bound>,
     maximum: Option<Bound>,
     multiple_of: Option<f64>,
@@ -116,9 +116,7 @@ impl Constraints {
             }
             Value::Object(fields) => {
                 let too_few = self.min_fields.filter(|min| fields.len() < *min);
-                let too_many = self.max_fields.filter(|max| fields.len() > *max);
-                let too_few = too_few.map(|min| format!("should have at least {min} properties"));
-                too_few.into_iter().chain(too_many.map(|max| format!("should have at most {max} properties"))).collect()
+                too_few.map(|min| format!("should have at least {min} properties")).into_iter().collect()
             }
             _ => Vec::new(),
         }

@@ -15,9 +15,9 @@ impl StructuralSchema {
             errors.invalid(field_path, default, "must not have unknown fields");
         }
         let mut default_errors = Errors::new();
-        self.check_value(&mut default_errors, field_path, default);
+        self.check_value(&mut default_errors, field_path, default, None);
         if default_errors.0.is_empty() {
-            self.run_rules(&mut default_errors, field_path, default, None);
+            self.check_default_rules(&mut default_errors, field_path, default);
         }
         // Errors about the root have no path, so give them the default's.
         let root_path = Path::whole().to_string();

@@ -79,6 +79,27 @@ impl StructuralSchema {
         });
     }
 
+    pub fn preserves_unknown_fields(&self) -> bool {
+        self.preserve_unknown
+    }
+
+    pub fn is_embedded_resource(&self) -> bool {
+        self.embedded
+    }
+
+    pub fn item_schema(&self) -> Option<&StructuralSchema> {
+        self.items.as_deref()
+    }
+
+    /// Whether defaulting adds this field to an object that lacks it.
+    pub fn has_default_for(&self, name: &str) -> bool {
+        self.fields.get(name).is_some_and(|field| field.default.is_some())
+    }
+
+    pub fn defaulted_field_count(&self) -> usize {
+        self.fields.values().filter(|field| field.default.is_some()).count()
+    }
+
     /// Applies defaults, up to [`MAX_DEFAULTED_BYTES`]. A non-nullable null counts as absent.
     pub fn apply_defaults(&self, value: &mut Value) {
         self.apply_defaults_within(value, &mut { MAX_DEFAULTED_BYTES });

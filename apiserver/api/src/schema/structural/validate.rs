@@ -4,11 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
-use super::{
-    JsonType, StructuralSchema,
-    cel_rules::{self, Rules},
-    constraints::Constraints,
-};
+use super::{JsonType, StructuralSchema, constraints::Constraints};
 use crate::{
     meta::cause::{Cause, CauseReason},
     schema::ListType,
@@ -28,33 +24,42 @@ const BLOCKING_REASONS: [CauseReason; 5] = [
 ];
 
 impl StructuralSchema {
-    /// Validates an object, except for CEL rules.
-    pub fn check(&self, errors: &mut Errors, object: &Value) {
-        let mut new_errors = self.schema_errors(object);
-        if self.has_rules && (is_blocked(&new_errors) || is_blocked(errors)) {
-            let detail = "some rules were not checked because of the other errors; correct these first";
-            new_errors.invalid(&Path::whole(), &Value::Null, detail);
+    /// Validates a create, or an update from `old`.
+    pub fn check(&self, errors: &mut Errors, object: &Value, old: Option<&Value>) {
+        self.check_value(errors, &Path::whole(), object, old);
+        self.check_lists_and_rules(errors, object, old);
+    }
+
+    /// Validates an update of the status subresource, which the constraints of the root do not apply to.
+    pub fn check_status(&self, errors: &mut Errors, object: &Value, old: &Value) {
+        if let Some((schema, status)) = self.field("status").zip(object.get("status")) {
+            schema.check_value(errors, &Path::root("status"), status, old.get("status"));
         }
-        errors.extend(new_errors.0);
+        self.check_lists_and_rules(errors, object, Some(old));
     }
 
-    /// Runs the CEL rules for a create, or an update from `old`.
-    pub fn check_rules(&self, errors: &mut Errors, object: &Value, old: Option<&Value>) {
-        if self.has_rules && !is_blocked(&self.schema_errors(object)) {
-            cel_rules::reset_budget();
-            self.run_rules(errors, &Path::whole(), object, old);
+    fn check_lists_and_rules(&self, errors: &mut Errors, object: &Value, old: Option<&Value>) {
+        let duplicates_in = |object: &Value| {
+            let mut duplicates = Errors::new();
+            self.check_lists(&mut duplicates, &Path::whole(), object);
+            duplicates.0
+        };
+        // As in Kubernetes, one stored duplicate lifts this check for the whole object.
+        let duplicates = duplicates_in(object);
+        if !duplicates.is_empty() && old.is_none_or(|old| duplicates_in(old).is_empty()) {
+            errors.extend(duplicates);
+        }
+        if self.has_rules && is_blocked(errors) {
+            let detail = "some validation rules were not checked because of the other errors; correct these first";
+            errors.invalid(&Path::whole(), &Value::Null, detail);
+        } else {
+            self.check_rules(errors, object, old);
         }
     }
 
-    fn schema_errors(&self, object: &Value) -> Errors {
-        let (mut errors, root) = (Errors::new(), Path::whole());
-        self.check_value(&mut errors, &root, object);
-        self.check_lists(&mut errors, &root, object);
-        errors
-    }
-
-    pub(super) fn check_value(&self, errors: &mut Errors, field_path: &Path<'_>, value: &Value) {
-        if value.is_null() && self.nullable {
+    /// Validates a value, except for the parts that are unchanged from `old` (ratcheting).
+    pub(super) fn check_value(&self, errors: &mut Errors, field_path: &Path<'_>, value: &Value, old: Option<&Value>) {
+        if value.is_null() && self.nullable || self.is_unchanged(value, old) {
             return;
         }
         if !self.is_of_type(value) {
@@ -73,14 +78,14 @@ impl StructuralSchema {
             Value::Object(fields) => {
                 for (name, value) in fields {
                     if let Some(field) = self.field(name) {
-                        field.check_value(errors, &field_path.child(name), value);
+                        field.check_value(errors, &field_path.child(name), value, old.and_then(|old| old.get(name)));
                     }
                 }
             }
             Value::Array(values) => {
                 let Some(items) = &self.items else { return };
-                for (index, value) in values.iter().enumerate() {
-                    items.check_value(errors, &field_path.index(index), value);
+                for (index, (value, old)) in self.correlate_items(values, old).enumerate() {
+                    items.check_value(errors, &field_path.index(index), value, old);
                 }
             }
             _ => {}
@@ -136,67 +141,10 @@ impl StructuralSchema {
             _ => {}
         }
     }
-
-    pub(super) fn run_rules(&self, errors: &mut Errors, field_path: &Path<'_>, value: &Value, old: Option<&Value>) {
-        // Ratcheting: unchanged values are not validated again.
-        if !self.has_rules || old == Some(value) {
-            return;
-        }
-        let evaluate =
-            |rules: &Rules| rules.violations(self.cel_value(value), old.map(|old| self.cel_value(old)).as_ref());
-        for violation in self.rules.as_deref().map(evaluate).unwrap_or_default() {
-            let parent_path = field_path.to_string();
-            let field = match &*violation.path {
-                "" => parent_path,
-                path if field_path.is_whole() => path.trim_start_matches('.').to_owned(),
-                path => format!("{parent_path}.{}", path.trim_start_matches('.')),
-            };
-            let message = match violation.reason {
-                CauseReason::FieldValueRequired => format!("Required value: {}", violation.message),
-                CauseReason::FieldValueForbidden => format!("Forbidden: {}", violation.message),
-                CauseReason::FieldValueDuplicate => format!("Duplicate value: {}", display_value(value)),
-                _ => format!("Invalid value: {}: {}", display_value(value), violation.message),
-            };
-            errors.extend([Cause { reason: violation.reason, message, field }]);
-        }
-        match value {
-            Value::Object(fields) => {
-                for (name, value) in fields {
-                    if let Some(field) = self.field(name) {
-                        field.run_rules(errors, &field_path.child(name), value, old.and_then(|old| old.get(name)));
-                    }
-                }
-            }
-            Value::Array(values) => {
-                let Some(items) = self.items.as_ref().filter(|items| items.has_rules) else { return };
-                let mut old_items = HashMap::new();
-                for old in old.and_then(Value::as_array).into_iter().flatten() {
-                    if let Some(key) = self.item_key(old) {
-                        old_items.entry(key.to_string()).or_insert(old);
-                    }
-                }
-                // Finds an item's old value by its key.
-                let old_item_of = |item: &Value| old_items.get(&self.item_key(item)?.to_string()).copied();
-                for (index, value) in values.iter().enumerate() {
-                    items.run_rules(errors, &field_path.index(index), value, old_item_of(value));
-                }
-            }
-            _ => {}
-        }
-    }
 }
 
 fn is_blocked(errors: &Errors) -> bool {
     errors.0.iter().any(|cause| BLOCKING_REASONS.contains(&cause.reason))
-}
-
-/// Formats a value for an error; objects and arrays by type only.
-fn display_value(value: &Value) -> String {
-    match value {
-        Value::Object(_) => "\"object\"".to_owned(),
-        Value::Array(_) => "\"array\"".to_owned(),
-        value => value.to_string(),
-    }
 }
 
 impl Constraints {
@@ -223,6 +171,9 @@ impl Constraints {
                 }
             }
             Value::Object(fields) => {
+                if let Some(limit) = self.max_fields.filter(|limit| fields.len() > *limit) {
+                    errors.too_many(field_path, fields.len(), limit);
+                }
                 for name in self.required.iter().filter(|name| !fields.contains_key(*name)) {
                     errors.required(&field_path.child(name), "");
                 }
@@ -251,7 +202,7 @@ impl Constraints {
     fn check_junctors(&self, errors: &mut Errors, field_path: &Path<'_>, value: &Value) {
         let errors_of = |subschema: &StructuralSchema| {
             let mut errors = Errors::new();
-            subschema.check_value(&mut errors, field_path, value);
+            subschema.check_value(&mut errors, field_path, value, None);
             errors.0
         };
         // Only the errors of the alternative that came closest to matching are reported.

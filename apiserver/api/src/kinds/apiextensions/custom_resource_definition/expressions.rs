@@ -2,12 +2,9 @@
 
 use serde_json::Value;
 
-use super::{
-    cost::{self, CostTotal},
-    schema::{children, schema_at_path},
-};
+use super::{cost::CostTotal, schema::schema_at_path};
 use crate::{
-    cel::{Type, compile, is_within_operator_limit},
+    cel::{Type, compile, estimate_cost, max_cardinality},
     validation::field::{Errors, Path, items, non_empty_str, str_field},
 };
 
@@ -25,15 +22,6 @@ pub struct Node<'s> {
     pub can_compile: bool,
     /// The maximum number of such values in an object, if bounded.
     pub max_cardinality: Option<u64>,
-}
-
-/// Returns whether all rules of a schema are safe to parse.
-pub fn are_safe_to_parse(schema: &Value) -> bool {
-    let is_safe = |rule: &Value| {
-        is_within_operator_limit(str_field(rule, "rule"))
-            && is_within_operator_limit(str_field(rule, "messageExpression"))
-    };
-    items(schema, VALIDATIONS_KEY).iter().all(is_safe) && children(schema).all(are_safe_to_parse)
 }
 
 pub fn check(errors: &mut Errors, total: &mut CostTotal, field_path: &Path<'_>, node: &Node<'_>) {
@@ -94,8 +82,13 @@ fn validate_expression(
         Ok(compiled) => compiled,
         Err(reason) => return errors.invalid_str(&rule_path, expression, &reason),
     };
-    total.add(errors, &rule_path, cost::estimate_rule(&compiled, node.schema, node.max_cardinality));
-    let uses_old = compiled.references().has_variable("oldSelf");
+    let cardinality = node.max_cardinality.unwrap_or_else(|| max_cardinality(node.schema));
+    total.add(
+        errors,
+        &rule_path,
+        estimate_cost(&compiled, &scope, node.schema, node.is_resource).saturating_mul(cardinality),
+    );
+    let uses_old = compiled.references("oldSelf");
     if uses_old && node.is_uncorrelatable {
         errors.invalid_str(
             &rule_path,
@@ -110,7 +103,7 @@ fn validate_expression(
         let field_path = field_path.child("messageExpression");
         match compile(message, &scope, &[Type::STRING]) {
             Ok(compiled) => {
-                total.add(errors, &field_path, cost::estimate_rule(&compiled, node.schema, node.max_cardinality))
+                total.add(errors, &field_path, estimate_cost(&compiled, &scope, node.schema, node.is_resource))
             }
             Err(reason) => errors.invalid_str(&field_path, message, &reason),
         }

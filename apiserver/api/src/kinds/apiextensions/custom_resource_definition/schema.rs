@@ -64,7 +64,7 @@ pub fn check(errors: &mut Errors, path: &Path<'_>, version: &Value) {
     let (errors_before, is_supported) = (schema_errors.0.len(), !has_unsupported(schema));
     if is_supported {
         structural::check(&mut schema_errors, &path, schema);
-        if schema_errors.0.len() == errors_before && expressions::are_safe_to_parse(schema) {
+        if schema_errors.0.len() == errors_before {
             validate_defaults(&mut schema_errors, &path, schema);
         }
     }

@@ -444,7 +444,7 @@ fn validates_cel_rules() {
         (json!({"rule": format!("{}true{}", "(".repeat(5000), ")".repeat(5000))}), "Invalid ~.rule"),
         (json!({"rule": format!("1{} > 1", "+1".repeat(5000))}), "Invalid ~.rule"),
         (json!({"rule": "[1, 2].all(i, i < self.size)"}), ""),
-        (json!({"rule": "self.name.split('').exists(c, c == 'a')"}), ""),
+        (json!({"rule": "self.name.split('').exists(c, c == 'a')"}), "Forbidden ~.rule"),
         (json!({"rule": "self.size >= oldSelf.size"}), ""),
         (json!({"rule": "oldSelf.hasValue() || self.size == 1", "optionalOldSelf": true}), ""),
         (json!({"rule": "self.size == 1", "optionalOldSelf": true}), "Invalid ~.optionalOldSelf"),
@@ -456,7 +456,7 @@ fn validates_cel_rules() {
         (json!({"rule": "true", "message": " "}), "Invalid ~.message"),
         (json!({"rule": "true ||\nfalse"}), "Required ~.message"),
         (json!({"rule": "true ||\nfalse", "message": "never"}), ""),
-        (json!({"rule": "true", "messageExpression": "'size is ' + string(self.size)"}), ""),
+        (json!({"rule": "true", "messageExpression": "'size is %d'.format([self.size])"}), ""),
         (json!({"rule": "true", "messageExpression": "self.size"}), "Invalid ~.messageExpression"),
         (json!({"rule": "true", "messageExpression": " "}), "Required ~.messageExpression"),
     ];
@@ -501,7 +501,7 @@ fn type_checks_rules_against_schema() {
         ("self.items.n > 1", false),
         ("math.greatest(self.items.size(), 1) > 1", false),
         ("(has(self.labels) ? self.labels.size() : 0) > 1", true),
-        ("[self.port, type(self.port) == int ? 1 : 2].size() == 2", true),
+        ("[self.port, type(self.port) == int ? 1 : 2].size() == 2", false),
         ("{'a': self.a__dash__b}.a", true),
         ("{'a': self.b}.a", false),
     ];
@@ -539,7 +539,7 @@ fn warns_about_unrecognized_formats() {
 fn enforces_estimated_cost_limits() {
     let text = json!({"type": "string"});
     let item = json!({"type": "object", "properties": {"a": text, "b": text}, "x-kubernetes-validations": [
-        {"rule": "(has(self.a) && !has(self.b)) || (!has(self.a) && has(self.b))"}]});
+        {"rule": "has(self.a) && self.a != 'a' && self.a != 'b' && self.b != 'a'"}]});
     let list = json!({"type": "array", "items": text});
     let nested = |rule: &str| json!({"type": "array", "items": list, "x-kubernetes-validations": [{"rule": rule}]});
     // Each expected error is the rule's path below `x`, or `whole` for the schema's total, and part of its message.

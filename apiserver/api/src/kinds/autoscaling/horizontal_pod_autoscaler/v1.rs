@@ -29,10 +29,15 @@ const ROUND_TRIP_ANNOTATIONS: [(&str, &str, &str, &str); 4] = [
     ("autoscaling.alpha.kubernetes.io/conditions", "status", "conditions", "HorizontalPodAutoscalerCondition"),
 ];
 
+/// Kubernetes reserves these and drops them. The tolerances round-trip in the behavior annotation.
+const TOLERANCE_ANNOTATIONS: [&str; 2] =
+    ["autoscaling.alpha.kubernetes.io/scale-down-tolerance", "autoscaling.alpha.kubernetes.io/scale-up-tolerance"];
+
 /// Removes the round-trip annotations.
 pub fn drop_annotations(object: &mut Value) {
     let Some(annotations) = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) else { return };
     annotations.retain(|key, _| ROUND_TRIP_ANNOTATIONS.iter().all(|(annotation, ..)| annotation != key));
+    annotations.retain(|key, _| !TOLERANCE_ANNOTATIONS.contains(&key.as_str()));
     if annotations.is_empty() {
         meta::unset(object, "annotations");
     }
@@ -82,6 +87,9 @@ fn to_stored(object: &mut Value) {
         let Some(value) = meta::annotation(object, annotation).and_then(|text| serde_json::from_str(text).ok()) else {
             continue;
         };
+        if Value::is_array(&value) == (field == "behavior") {
+            continue;
+        }
         let value = match field {
             "metrics" => map_items(value, |metric| MetricRole::Target.to_stored(&metric)),
             "currentMetrics" => map_items(value, |metric| MetricRole::Current.to_stored(&metric)),
@@ -197,6 +205,9 @@ impl MetricRole {
             let value = |stored: &str| metric[*source].pointer(&self.expand(stored)).cloned();
             out[*source] =
                 names.iter().filter_map(|(v1_field, stored)| Some((self.expand(v1_field), value(stored)?))).collect();
+            if self == MetricRole::Current && ["pods", "resource", "containerResource"].contains(source) {
+                set_default(&mut out[*source], "currentAverageValue", "0");
+            }
         }
         out
     }

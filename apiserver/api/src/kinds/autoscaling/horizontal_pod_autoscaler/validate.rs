@@ -4,8 +4,9 @@ use serde_json::Value;
 
 use super::SOURCES;
 use crate::{
+    kinds::core::resource_names::{check_name, is_container_resource},
     meta::quantity::Quantity,
-    validation::field::{Errors, NestedErrors, Path, int, items, str_field},
+    validation::field::{Errors, NestedErrors, Path, int, items, non_empty_str, str_field},
 };
 
 pub fn spec(errors: &mut Errors, spec: &Value) {
@@ -88,6 +89,9 @@ fn validate_metric(errors: &mut Errors, path: &Path<'_>, metric: &Value) {
 fn validate_source(errors: &mut Errors, path: &Path<'_>, field: &str, source: &Value) {
     if field == "object" {
         validate_api_version(errors, &path.child("describedObject"), &source["describedObject"], GroupRequirement::Any);
+    }
+    if let Some(name) = non_empty_str(source, "name").filter(|_| field == "containerResource") {
+        check_name(errors, &path.child("name"), name, is_container_resource);
     }
     let (path, target) = (path.child("target"), &source["target"]);
     let kind = str_field(target, "type");

@@ -9,6 +9,11 @@ use crate::{
     validation::field::{Errors, Path, int, items, str_field},
 };
 
+const MAX_RULES: usize = 20;
+const MAX_CONDITIONS: usize = 20;
+const MAX_EXIT_CODES: usize = 255;
+const MAX_INDEXES_BYTES: usize = 64 << 10;
+
 /// Validates `podFailurePolicy` beyond the per-field rules in `data/*.txt`.
 pub fn validate_failure_policy(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let (pod, rules_path) = (&spec["template"]["spec"], path.child("rules"));
@@ -16,11 +21,14 @@ pub fn validate_failure_policy(errors: &mut Errors, path: &Path<'_>, spec: &Valu
         let mut containers = ["containers", "initContainers"].into_iter().flat_map(|key| items(pod, key));
         containers.any(|container| str_field(container, "name") == name)
     };
-    for (index, rule) in items(&spec["podFailurePolicy"], "rules").iter().enumerate() {
+    let rules = items(&spec["podFailurePolicy"], "rules");
+    errors.max_items(&rules_path, rules, MAX_RULES);
+    for (index, rule) in rules.iter().enumerate() {
         let field_path = rules_path.index(index);
         if str_field(rule, "action") == "FailIndex" && spec.get("backoffLimitPerIndex").is_none() {
             errors.invalid_str(&field_path.child("action"), "FailIndex", "requires `backoffLimitPerIndex` to be set");
         }
+        errors.max_items(&field_path.child("onPodConditions"), items(rule, "onPodConditions"), MAX_CONDITIONS);
         let Some(codes) = rule.get("onExitCodes") else { continue };
         let field_path = field_path.child("onExitCodes");
         if let Some(name) = codes.get("containerName").and_then(Value::as_str).filter(|name| !is_container(name)) {
@@ -35,6 +43,7 @@ fn validate_exit_codes(errors: &mut Errors, path: &Path<'_>, codes: &Value) {
     if values.is_empty() {
         errors.invalid(path, &codes["values"], "at least one value is required");
     }
+    errors.max_items(path, values, MAX_EXIT_CODES);
     let mut seen = HashSet::new();
     for (index, value) in values.iter().enumerate() {
         if value == 0 && str_field(codes, "operator") == "In" {
@@ -49,18 +58,13 @@ fn validate_exit_codes(errors: &mut Errors, path: &Path<'_>, codes: &Value) {
     }
 }
 
-const MAX_RULES: usize = 20;
-const MAX_INDEXES_BYTES: usize = 64 << 10;
-
 /// Validates an indexed Job's `successPolicy`.
 pub fn validate_success_policy(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let (rules, rules_path) = (items(&spec["successPolicy"], "rules"), path.child("rules"));
     if rules.is_empty() {
         errors.required(&rules_path, "at least one rule must be specified when the successPolicy is specified");
     }
-    if rules.len() > MAX_RULES {
-        errors.too_many(&rules_path, rules.len(), MAX_RULES);
-    }
+    errors.max_items(&rules_path, rules, MAX_RULES);
     let completions = int(spec, "completions").unwrap_or_default();
     for (index, rule) in rules.iter().enumerate() {
         let field_path = rules_path.index(index);

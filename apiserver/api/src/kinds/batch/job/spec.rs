@@ -7,7 +7,7 @@ use crate::{
     kinds::apps::workload,
     meta::{self, selector::Selector},
     validation::{
-        field::{Errors, Path, int, str_field},
+        field::{Errors, NestedErrors, Path, int, str_field},
         names,
     },
 };
@@ -34,6 +34,9 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value, selector: Op
             reject_indexed_only(&["backoffLimitPerIndex", "maxFailedIndexes", "successPolicy"])
         }
         Some(_) => reject_indexed_only(&["successPolicy"]),
+    }
+    if str_field(spec, "completionMode") != "Indexed" {
+        errors.nested_errors(&path.child("successPolicy"), NestedErrors::Suppress);
     }
     let has_failure_policy = spec.get("podFailurePolicy").is_some();
     if has_failure_policy {

@@ -106,7 +106,7 @@ fn inconsistencies(job: &Value) -> Vec<StatusError> {
         (is_finished && count("active") > 0, "active", "must be 0 for a job that has ended"),
         (is_finished && count("terminating") > 0, "terminating", "must be 0 for a job that has ended"),
         (is_finished && uncounted, "uncountedTerminatedPods", "must be empty for a job that has ended"),
-        (count("ready") > count("active"), "ready", "cannot set more ready pods than active"),
+        (is_set("ready") && count("ready") > count("active"), "ready", "cannot set more ready pods than active"),
         (completed.is_none(), "completedIndexes", "must be increasing indexes below completions, such as 1,3-5"),
         (!indexed && is_set("completedIndexes"), "completedIndexes", "may only be set for indexed jobs"),
         (
@@ -132,8 +132,10 @@ fn invalid_transitions(new: &Value, old: &Value) -> Vec<StatusError> {
     let is_elastic =
         str_field(spec, "completionMode") == "Indexed" && spec.get("completions") == spec.get("parallelism");
     // Resuming resets the start time.
-    let may_reset_start =
-        is_true(spec, "suspend") || has_condition(old, "Suspended") && !has_condition(new, "Suspended");
+    let is_resumed = items(status, "conditions")
+        .iter()
+        .any(|condition| condition["type"] == "Suspended" && condition["status"] == "False");
+    let may_reset_start = is_true(spec, "suspend") || has_condition(old, "Suspended") && is_resumed;
     let criteria_met_after_complete = has_condition(old, "Complete")
         && !has_condition(old, "SuccessCriteriaMet")
         && has_condition(new, "SuccessCriteriaMet");

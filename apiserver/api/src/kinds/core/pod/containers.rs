@@ -4,20 +4,23 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use serde_json::{Map, Value, json};
 
-use super::{pod_resources, security};
+use super::{env, pod_resources, probes, security, volumes::Volumes};
 use crate::{
     kinds::core::resource_names::{
         POD_RESOURCES, amount, amounts, check_amount, check_name, is_container_resource, is_extended, is_pod_resource,
     },
     meta::quantity::Quantity,
     validation::{
-        field::{Errors, Path, get, int, is_true, items, member, non_empty_str, str_field},
+        field::{Errors, NestedErrors, Path, get, int, is_true, items, member, non_empty_str, str_field},
         names,
     },
 };
 
+const MAX_RESTART_RULES: usize = 20;
+const MAX_EXIT_CODES: usize = 255;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ContainerRole {
+pub(super) enum ContainerRole {
     Main,
     /// Runs to completion before the main containers start.
     Init,
@@ -36,17 +39,13 @@ struct PodValidationState<'v> {
     claims: HashSet<&'v str>,
 }
 
-/// The valid volumes, by name.
-type Volumes<'v> = HashMap<&'v str, &'v Value>;
-
-pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
-    let list = path.child("volumes");
-    let volumes = items(spec, "volumes").iter().enumerate();
-    let volumes = volumes.filter(|(index, _)| errors.count_under(&list.index(*index)) == 0);
+/// `volumes` are the valid ones. Like Kubernetes, a mount of any other is reported as not found.
+pub fn validate<'v>(errors: &mut Errors, path: &Path<'_>, spec: &'v Value, volumes: Volumes<'v>) {
+    let all_volumes = items(spec, "volumes").iter().map(|volume| (str_field(volume, "name"), volume)).collect();
     let mut shared = PodValidationState {
         names: BTreeSet::new(),
         host_ports: HashSet::new(),
-        volumes: volumes.map(|(_, volume)| (str_field(volume, "name"), volume)).collect(),
+        volumes,
         claims: items(spec, "resourceClaims").iter().map(|claim| str_field(claim, "name")).collect(),
     };
     validate_pod_level_resources(errors, &path.child("resources"), spec, &shared.claims);
@@ -66,17 +65,27 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
                 (_, "Always") => ContainerRole::Sidecar,
                 _ => ContainerRole::Init,
             };
-            validate_name_and_image(errors, &field_path, container, &mut shared.names);
-            // Kubernetes checks for host port conflicts across containers only among the main ones, so check any other
-            // container by itself.
-            if role != ContainerRole::Main {
-                shared.host_ports.clear();
+            let name = str_field(container, "name");
+            if shared.names.contains(name) {
+                errors.duplicate(&field_path.child("name"), &name.into());
+            } else if !name.is_empty() || key != "initContainers" {
+                shared.names.insert(name);
             }
-            let host_network = host_network && role == ContainerRole::Main;
-            validate_ports(errors, &field_path.child("ports"), container, host_network, &mut shared.host_ports);
-            validate_env(errors, &field_path, container, &shared.volumes);
+            let ports_path = field_path.child("ports");
+            validate_port_names(errors, &ports_path, container);
+            match role {
+                ContainerRole::Main => {
+                    validate_host_ports(errors, &ports_path, container, host_network, &mut shared.host_ports)
+                }
+                // Kubernetes checks each init container by itself, and reports it as the first.
+                ContainerRole::Init | ContainerRole::Sidecar => {
+                    validate_host_ports(errors, &list.index(0).child("ports"), container, false, &mut HashSet::new())
+                }
+                ContainerRole::Ephemeral => errors.nested_errors(&ports_path, NestedErrors::Report),
+            }
+            env::validate(errors, &field_path, container, &all_volumes);
             validate_mounts(errors, &field_path, container, &shared.volumes);
-            validate_devices(errors, &field_path.child("volumeDevices"), container, &shared.volumes);
+            validate_devices(errors, &field_path.child("volumeDevices"), container, &shared.volumes, spec);
             validate_resources(
                 errors,
                 &field_path.child("resources"),
@@ -88,8 +97,8 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
             if role == ContainerRole::Ephemeral {
                 validate_ephemeral(errors, &field_path, container, &regular);
             } else {
-                validate_probes(errors, &field_path, container, role);
-                validate_restart_rules(errors, &field_path, container);
+                probes::validate(errors, &field_path, container, role, spec);
+                validate_restart_rules(errors, &field_path, container, role);
             }
             security::container(
                 errors,
@@ -122,6 +131,7 @@ fn validate_ephemeral(errors: &mut Errors, field_path: &Path<'_>, container: &Va
     for key in FORBIDDEN_FIELDS.iter().filter(|key| is_set(key)) {
         errors.forbidden(&field_path.child(key), "cannot be set for an Ephemeral Container");
     }
+    validate_image(errors, field_path, container);
     if let Some(target) = non_empty_str(container, "targetContainerName").filter(|name| !regular_names.contains(name)) {
         errors.not_found(&field_path.child("targetContainerName"), target);
     }
@@ -135,24 +145,27 @@ fn validate_ephemeral(errors: &mut Errors, field_path: &Path<'_>, container: &Va
     }
 }
 
-fn validate_name_and_image<'v>(
-    errors: &mut Errors,
-    field_path: &Path<'_>,
-    container: &'v Value,
-    names: &mut BTreeSet<&'v str>,
-) {
-    if let Some(name) = non_empty_str(container, "name")
-        && !names.insert(name)
-    {
-        errors.duplicate(&field_path.child("name"), &name.into());
-    }
+/// Applies to pods only: in a template, a blank image is a placeholder that an admission webhook may replace.
+pub fn validate_image(errors: &mut Errors, field_path: &Path<'_>, container: &Value) {
     let image = str_field(container, "image");
     if image.trim() != image {
         errors.invalid_str(&field_path.child("image"), image, "must not begin or end with white space");
     }
 }
 
-fn validate_ports(
+fn validate_port_names(errors: &mut Errors, list_path: &Path<'_>, container: &Value) {
+    let mut seen = BTreeSet::new();
+    for (index, port) in items(container, "ports").iter().enumerate() {
+        if let Some(name) = non_empty_str(port, "name")
+            && !seen.insert(name)
+            && names::port_name(name).is_empty()
+        {
+            errors.duplicate(&list_path.index(index).child("name"), &name.into());
+        }
+    }
+}
+
+fn validate_host_ports(
     errors: &mut Errors,
     list_path: &Path<'_>,
     container: &Value,
@@ -173,120 +186,6 @@ fn validate_ports(
         if !seen.insert(host_port_key.clone()) {
             errors.duplicate(&field_path.child("hostPort"), &host_port_key.into());
         }
-    }
-}
-
-fn validate_env(errors: &mut Errors, field_path: &Path<'_>, container: &Value, volumes: &Volumes<'_>) {
-    let list = field_path.child("envFrom");
-    for source in items(container, "envFrom") {
-        if source.get("configMapRef").is_some() == source.get("secretRef").is_some() {
-            errors.invalid_str(&list, "", "each must have one of `configMapRef` and `secretRef`");
-        }
-    }
-    let list = field_path.child("env");
-    for (index, variable) in items(container, "env").iter().enumerate() {
-        let Some(source) = variable.get("valueFrom") else { continue };
-        let field_path = list.index(index);
-        let field_path = field_path.child("valueFrom");
-        // Skip this check if `valueFrom` already has an error, such as a missing or ambiguous source.
-        if non_empty_str(variable, "value").is_some() && errors.count_under(&field_path) == 0 {
-            errors.invalid_str(&field_path, "", "may not be specified when `value` is not empty");
-        }
-        if let Some(file) = source.get("fileKeyRef") {
-            let (field_path, name) = (field_path.child("fileKeyRef"), str_field(file, "volumeName"));
-            match volumes.get(name) {
-                None => errors.not_found(&field_path.child("volumeName"), name),
-                Some(volume) if get(volume, "emptyDir").is_none() => {
-                    errors.invalid_str(&field_path.child("volumeName"), name, "must be an `emptyDir`");
-                }
-                Some(_) => {}
-            }
-        }
-        if let Some(field) = source.get("fieldRef") {
-            validate_field_ref(errors, &field_path.child("fieldRef"), field, ENVIRONMENT_FIELDS);
-        }
-        if let Some(reference) = source.get("resourceFieldRef") {
-            validate_resource_field_ref(errors, &field_path.child("resourceFieldRef"), reference);
-        }
-    }
-}
-
-const DOWNWARD_API_RESOURCES: [&str; 6] = [
-    "limits.cpu",
-    "limits.ephemeral-storage",
-    "limits.memory",
-    "requests.cpu",
-    "requests.ephemeral-storage",
-    "requests.memory",
-];
-const HUGE_PAGE_PREFIXES: [&str; 2] = ["limits.hugepages-", "requests.hugepages-"];
-/// The valid divisors for CPU and for bytes.
-const CPU_DIVISORS: [&str; 2] = ["1m", "1"];
-const BYTE_DIVISORS: [&str; 13] = ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
-
-/// The downward API fields available to environment variables.
-const ENVIRONMENT_FIELDS: &[&str] = &[
-    "metadata.name",
-    "metadata.namespace",
-    "metadata.uid",
-    "spec.nodeName",
-    "spec.serviceAccountName",
-    "status.hostIP",
-    "status.hostIPs",
-    "status.podIP",
-    "status.podIPs",
-];
-
-/// All pod fields that the downward API recognizes.
-const DOWNWARD_API_FIELDS: [&str; 14] = [
-    "metadata.annotations",
-    "metadata.labels",
-    "metadata.name",
-    "metadata.namespace",
-    "metadata.uid",
-    "spec.nodeName",
-    "spec.restartPolicy",
-    "spec.schedulerName",
-    "spec.serviceAccountName",
-    "status.hostIP",
-    "status.hostIPs",
-    "status.phase",
-    "status.podIP",
-    "status.podIPs",
-];
-
-/// Validates a `fieldRef`: one of `supported`, or a single label or annotation.
-pub fn validate_field_ref(errors: &mut Errors, field_path: &Path<'_>, reference: &Value, supported: &[&str]) {
-    let path_field = field_path.child("fieldPath");
-    let Some(path) = non_empty_str(reference, "fieldPath") else { return errors.required(&path_field, "") };
-    if !matches!(str_field(reference, "apiVersion"), "" | "v1") {
-        return errors.invalid_str(&path_field, path, "error converting fieldPath: unsupported pod version");
-    }
-    let subscript = |field: &str| path.strip_prefix(field)?.strip_prefix("['")?.strip_suffix("']");
-    match (subscript("metadata.labels"), subscript("metadata.annotations")) {
-        (Some(key), _) => errors.invalid_each(field_path, key, names::qualified_name(key)),
-        (_, Some(key)) => errors.invalid_each(field_path, key, names::qualified_name(&key.to_lowercase())),
-        _ if supported.contains(&path) => {}
-        _ if DOWNWARD_API_FIELDS.contains(&path) => errors.not_supported(&path_field, path, supported),
-        _ => errors.invalid_str(&path_field, path, "error converting fieldPath: field label not supported"),
-    }
-}
-
-pub fn validate_resource_field_ref(errors: &mut Errors, field_path: &Path<'_>, reference: &Value) {
-    let resource = str_field(reference, "resource");
-    if resource.is_empty() {
-        errors.required(&field_path.child("resource"), "");
-    } else if !DOWNWARD_API_RESOURCES.contains(&resource)
-        && !HUGE_PAGE_PREFIXES.iter().any(|prefix| resource.starts_with(prefix))
-    {
-        errors.not_supported(&field_path.child("resource"), resource, &DOWNWARD_API_RESOURCES);
-    }
-    let divisors: &[&str] = if resource.ends_with(".cpu") { &CPU_DIVISORS } else { &BYTE_DIVISORS };
-    let Some(divisor) = non_empty_str(reference, "divisor") else { return };
-    // Go clients serialize an unset divisor as "0".
-    if divisor != "0" && !divisors.contains(&divisor) {
-        let detail = format!("only divisors {} are supported with {resource}", divisors.join(", "));
-        errors.invalid_str(&field_path.child("divisor"), divisor, &detail);
     }
 }
 
@@ -337,10 +236,14 @@ fn validate_mounts(errors: &mut Errors, field_path: &Path<'_>, container: &Value
 }
 
 /// Validates raw block `volumeDevices`.
-fn validate_devices(errors: &mut Errors, list_path: &Path<'_>, container: &Value, volumes: &Volumes<'_>) {
+fn validate_devices(errors: &mut Errors, list_path: &Path<'_>, container: &Value, volumes: &Volumes<'_>, spec: &Value) {
     let devices = items(container, "volumeDevices");
     if devices.is_empty() {
         return;
+    }
+    if errors.is_strict() && spec["hostUsers"] == false {
+        errors.forbidden(list_path, "when `hostUsers` is false");
+        errors.nested_errors(list_path, NestedErrors::Report);
     }
     let [mount_names, mount_paths] = ["name", "mountPath"].map(|key| field_values(container, "volumeMounts", key));
     let (mut names, mut paths) = (HashSet::new(), HashSet::new());
@@ -464,10 +367,14 @@ pub fn validate_resources(
             let field_path = list.key(resource);
             check_name(errors, &field_path, resource);
             check_amount(errors, &field_path, resource, amount);
-            if let Some(page) = resource.strip_prefix("hugepages-").and_then(|size| size.parse::<Quantity>().ok())
-                && (page.units() <= 0 || amount.units() % page.units() != 0)
-            {
-                errors.invalid(&field_path, &amount.to_string().into(), "must be a multiple of the page size");
+            match resource.strip_prefix("hugepages-").map(str::parse::<Quantity>) {
+                Some(Ok(page)) if page.units() <= 0 || !page.is_whole() || amount.units() % page.units() != 0 => {
+                    errors.invalid(&field_path, &amount.to_string().into(), "must be a multiple of the page size");
+                }
+                Some(Err(_)) if errors.is_strict() => {
+                    errors.invalid_str(&field_path, resource, "must name a page size (such as 'hugepages-2Mi')")
+                }
+                _ => {}
             }
         }
     }
@@ -538,12 +445,18 @@ fn validate_resize_policy(
 }
 
 /// Validates `restartPolicyRules`.
-fn validate_restart_rules(errors: &mut Errors, field_path: &Path<'_>, container: &Value) {
+fn validate_restart_rules(errors: &mut Errors, field_path: &Path<'_>, container: &Value, role: ContainerRole) {
     let rules = items(container, "restartPolicyRules");
     if !rules.is_empty() && get(container, "restartPolicy").is_none() {
         errors.required(&field_path.child("restartPolicy"), "must specify restartPolicy when restart rules are used");
+        if role == ContainerRole::Init {
+            return;
+        }
     }
     let list = field_path.child("restartPolicyRules");
+    if errors.is_strict() {
+        errors.max_items(&list, rules, MAX_RESTART_RULES);
+    }
     for (index, rule) in rules.iter().enumerate() {
         let field_path = list.index(index);
         errors.one_of(
@@ -555,55 +468,11 @@ fn validate_restart_rules(errors: &mut Errors, field_path: &Path<'_>, container:
         match rule.get("exitCodes") {
             None => errors.required(&field_path, ""),
             Some(codes) => {
-                errors.one_of(&field_path.child("operator"), Some(str_field(codes, "operator")), &["In", "NotIn"])
+                errors.one_of(&field_path.child("operator"), Some(str_field(codes, "operator")), &["In", "NotIn"]);
+                if errors.is_strict() {
+                    errors.max_items(&field_path.child("values"), items(codes, "values"), MAX_EXIT_CODES);
+                }
             }
         }
-    }
-}
-
-fn validate_probes(errors: &mut Errors, field_path: &Path<'_>, container: &Value, role: ContainerRole) {
-    for key in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        let Some(probe) = get(container, key) else { continue };
-        let field_path = field_path.child(key);
-        if role == ContainerRole::Init {
-            errors.forbidden(&field_path, "may not be set for init containers without restartPolicy=Always");
-            continue;
-        }
-        require_one_handler(errors, &field_path, probe, PROBE_HANDLERS);
-        let successes = int(probe, "successThreshold").unwrap_or(1);
-        if let Some(period) = probe.get("terminationGracePeriodSeconds").filter(|_| key == "readinessProbe") {
-            errors.invalid(
-                &field_path.child("terminationGracePeriodSeconds"),
-                period,
-                "must not be set for readinessProbes",
-            );
-        }
-        if key != "readinessProbe" && successes != 1 {
-            errors.invalid(&field_path.child("successThreshold"), &successes.into(), "must be 1");
-        }
-    }
-    let Some(lifecycle) = get(container, "lifecycle") else { return };
-    let field_path = field_path.child("lifecycle");
-    if role == ContainerRole::Init {
-        return errors.forbidden(&field_path, "may not be set for init containers without restartPolicy=Always");
-    }
-    for key in ["postStart", "preStop"] {
-        if let Some(handler) = lifecycle.get(key) {
-            require_one_handler(errors, &field_path.child(key), handler, LIFECYCLE_HANDLERS);
-        }
-    }
-}
-
-const PROBE_HANDLERS: &[&str] = &["exec", "httpGet", "tcpSocket", "grpc"];
-const LIFECYCLE_HANDLERS: &[&str] = &["exec", "httpGet", "tcpSocket", "sleep"];
-
-/// Requires exactly one of the handler types in `kinds`.
-fn require_one_handler(errors: &mut Errors, field_path: &Path<'_>, handler: &Value, kinds: &[&str]) {
-    let found: Vec<&str> = kinds.iter().copied().filter(|kind| handler.get(*kind).is_some()).collect();
-    if found.is_empty() {
-        errors.required(field_path, "must specify a handler type");
-    }
-    for extra in found.iter().skip(1) {
-        errors.forbidden(&field_path.child(extra), "may not specify more than 1 handler type");
     }
 }

@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::pull_policy::pull_policy;
 use crate::validation::field::{
     int, is_true, items, items_mut, non_empty_str, object_mut, set_default, set_default_str, str_field,
 };
@@ -65,26 +66,6 @@ fn default_container(container: &mut Value) {
     }
 }
 
-/// Defaults to `Always` for an image without a tag or tagged `latest`.
-fn pull_policy(image: &str) -> &'static str {
-    // An invalid reference gets `IfNotPresent`.
-    const MAX_IMAGE_LEN: usize = 247;
-    let is_valid = |b: u8| b.is_ascii_alphanumeric() || b"/._-:".contains(&b);
-    if image.is_empty()
-        || image.contains('@')
-        || image.starts_with('-')
-        || image.len() > MAX_IMAGE_LEN
-        || !image.bytes().all(is_valid)
-    {
-        return "IfNotPresent";
-    }
-    let name = image.rsplit('/').next().unwrap_or_default();
-    match name.split_once(':') {
-        None | Some((_, "latest")) => "Always",
-        Some(_) => "IfNotPresent",
-    }
-}
-
 fn default_volume(volume: &mut Value) {
     let Some(fields) = volume.as_object_mut() else { return };
     if fields.keys().all(|key| key == "name") {
@@ -144,21 +125,6 @@ mod tests {
         let once = object.clone();
         kind().default(&mut object);
         assert_eq!(object, once, "idempotent");
-    }
-
-    #[test]
-    fn pull_policy_follows_the_tag() {
-        let table = [
-            ("nginx", "Always"),
-            ("nginx:latest", "Always"),
-            ("nginx:1.27", "IfNotPresent"),
-            ("host:5000/nginx", "Always"),
-            ("host:5000/nginx:1", "IfNotPresent"),
-            ("nginx@sha256:abc", "IfNotPresent"),
-        ];
-        for (image, policy) in table {
-            assert_eq!(pull_policy(image), policy, "{image}");
-        }
     }
 
     #[test]

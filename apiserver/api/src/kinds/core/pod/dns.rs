@@ -7,6 +7,8 @@ use crate::validation::{
     names::SUBDOMAIN_LIMIT,
 };
 
+/// The resolver ignores further name servers.
+const MAX_NAMESERVERS: usize = 3;
 /// Kubernetes' limits for the search list. The length includes the spaces between the domains.
 const MAX_SEARCHES: usize = 32;
 const MAX_SEARCH_LIST_BYTES: usize = 2048;
@@ -16,9 +18,17 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let config = member(spec, "dnsConfig");
     let field_path = path.child("dnsConfig");
     if policy == "None" && get(spec, "dnsConfig").is_none() {
-        errors.required(&field_path, "must be set when `dnsPolicy` is None");
+        return errors.required(&field_path, "must be set when `dnsPolicy` is None");
     } else if policy == "None" && items(config, "nameservers").is_empty() {
-        errors.required(&field_path.child("nameservers"), "must name a server when `dnsPolicy` is None");
+        return errors.required(&field_path.child("nameservers"), "must name a server when `dnsPolicy` is None");
+    }
+    if items(config, "nameservers").len() > MAX_NAMESERVERS {
+        let detail = format!("must have at most {MAX_NAMESERVERS} name servers");
+        errors.invalid(&field_path.child("nameservers"), &config["nameservers"], &detail);
+    }
+    // The node omits the entries that would break the file's syntax.
+    if !errors.is_strict() {
+        return;
     }
     validate_searches(errors, &field_path.child("searches"), config);
     validate_options(errors, &field_path.child("options"), config);

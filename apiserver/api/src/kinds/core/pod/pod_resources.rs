@@ -25,31 +25,42 @@ pub fn container_totals(spec: &Value, key: &str) -> Amounts {
 
 /// Fills in missing pod-level resources, if the pod sets any at all:
 /// - A request defaults to the containers' total, or else to the pod-level limit.
-/// - A limit defaults to the containers' total if every container has that limit, or if the resource is huge pages.
+/// - A limit defaults to the containers' total, but at least to the request, if every container has that limit.
+/// - Huge pages that the pod does not mention default to the containers' total limit, as both request and limit.
 pub fn default(spec: &mut Value) {
     if ["limits", "requests"].iter().all(|key| amounts(&spec["resources"], key).next().is_none()) {
         return;
     }
+    let (requests, limits) = (container_totals(spec, "requests"), container_totals(spec, "limits"));
     let containers =
-        || ["initContainers", "containers"].into_iter().flat_map(|container_list| items(spec, container_list));
-    let is_limited =
-        |name: &str| containers().all(|container| amount(&container["resources"], "limits", name).is_some());
-    let is_huge_pages = |name: &str| name.starts_with("hugepages-");
-    let (mut requested, mut limits) = (container_totals(spec, "requests"), container_totals(spec, "limits"));
-    // A huge page request must equal its limit. If the pod sets that limit, default the request from it, not from the
-    // containers.
-    requested.retain(|name, _| !is_huge_pages(name) || amount(&spec["resources"], "limits", name).is_none());
-    limits.retain(|name, _| is_huge_pages(name) || is_limited(name));
+        || ["initContainers", "containers", "ephemeralContainers"].into_iter().flat_map(|list| items(spec, list));
+    let mut common_limits = limits.clone();
+    common_limits
+        .retain(|name, _| containers().all(|container| amount(&container["resources"], "limits", name).is_some()));
     let resources = object_mut(spec, "resources");
-    for (key, totals) in [("requests", requested), ("limits", limits)] {
-        for (name, amount) in totals.into_iter().filter(|(name, _)| is_pod_resource(name)) {
-            set_default(object_mut(resources, key), &name, amount.to_string());
+    let fill = |resources: &mut Value, key: &str, name: &str, amount: Quantity| {
+        if is_pod_resource(name) {
+            set_default(object_mut(resources, key), name, amount.to_string());
+        }
+    };
+    for (name, total) in limits {
+        if is_huge_pages(&name) && amount(resources, "requests", &name).is_none() {
+            fill(resources, "limits", &name, total);
         }
     }
-    let limits = resources["limits"].as_object().cloned().unwrap_or_default();
-    for (name, limit) in limits.into_iter().filter(|(name, _)| is_pod_resource(name)) {
-        set_default(object_mut(resources, "requests"), &name, limit);
+    let pod_limits: Amounts = amounts(resources, "limits").map(|(name, limit)| (name.to_owned(), limit)).collect();
+    for (name, request) in requests.into_iter().filter(|(name, _)| !is_huge_pages(name)).chain(pod_limits) {
+        fill(resources, "requests", &name, request);
     }
+    for (name, total) in common_limits {
+        if let Some(request) = amount(resources, "requests", &name) {
+            fill(resources, "limits", &name, request.max(total));
+        }
+    }
+}
+
+fn is_huge_pages(name: &str) -> bool {
+    name.starts_with("hugepages-")
 }
 
 /// Checks that pod-level resources cover the containers'.
@@ -60,6 +71,12 @@ pub fn check(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         if let Some(amount) = amount(pod_level, "requests", &name).filter(|amount| needed > *amount) {
             let detail = format!("must be greater than or equal to aggregate container requests of {needed}");
             errors.invalid(&requests.key(&name), &amount.to_string().into(), &detail);
+        }
+    }
+    for (name, needed) in container_totals(spec, "limits").into_iter().filter(|(name, _)| is_huge_pages(name)) {
+        if let Some(limit) = amount(pod_level, "limits", &name).filter(|limit| needed > *limit) {
+            let detail = format!("must cover the containers' total limit of {needed}");
+            errors.invalid(&path.child("limits").key(&name), &limit.to_string().into(), &detail);
         }
     }
     // No container's limit may exceed the pod's.

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{defaults, pod_resources};
 use crate::{
-    kinds::core::resource_names::amounts,
+    kinds::core::resource_names::{amounts, is_pod_resource},
     meta::{self, quantity::Quantity},
     validation::{
         field::{copy_field, items, non_empty_str, object_mut, push, set_default, set_default_str},
@@ -51,7 +51,7 @@ pub fn prepare_new_pod(object: &mut Value) {
 pub fn restore_server_fields(new: &mut Value, old: &Value) {
     let spec = object_mut(new, "spec");
     add_default_tolerations(spec);
-    for key in ["priority", "preemptionPolicy"] {
+    for key in ["priority", "preemptionPolicy", "resources"] {
         if spec.get(key).is_none() {
             copy_field(spec, &old["spec"], key);
         }
@@ -81,10 +81,11 @@ pub fn qos_class(spec: &Value) -> &'static str {
     let (mut guaranteed, mut best_effort) = (true, true);
     let pod_level = &spec["resources"];
     let containers = items(spec, "initContainers").iter().chain(items(spec, "containers"));
-    let sources: Vec<&Value> = match ["requests", "limits"].iter().any(|key| amounts(pod_level, key).next().is_some()) {
-        true => vec![pod_level],
-        false => containers.map(|container| &container["resources"]).collect(),
-    };
+    let sources: Vec<&Value> =
+        match ["requests", "limits"].iter().any(|key| amounts(pod_level, key).any(|(name, _)| is_pod_resource(name))) {
+            true => vec![pod_level],
+            false => containers.map(|container| &container["resources"]).collect(),
+        };
     for resources in sources {
         for resource in ["cpu", "memory"] {
             let amount = |key: &str| {

@@ -48,8 +48,8 @@ pub fn copy_apparmor_to_fields(pod: &mut Value) {
     }
 }
 
-/// Validates a new pod or a pod template, whose annotations and spec are at the given paths.
-pub fn validate(errors: &mut Errors, annotations_path: &Path<'_>, spec_path: &Path<'_>, pod: &Value) {
+/// Validates the annotations of a pod or a pod template.
+pub fn validate(errors: &mut Errors, annotations_path: &Path<'_>, pod: &Value) {
     let spec = &pod["spec"];
     let containers = CONTAINER_LISTS.into_iter().flat_map(|list| items(spec, list));
     let container_names: HashSet<&str> = containers.map(|container| str_field(container, "name")).collect();
@@ -66,25 +66,10 @@ pub fn validate(errors: &mut Errors, annotations_path: &Path<'_>, spec_path: &Pa
             errors.invalid_str(&annotations_path.key(key), value, detail);
         }
     }
-    validate_fields_match(errors, spec_path, pod);
-}
-
-/// Validates the annotations that an update of a pod changes.
-pub fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
-    let path = Path::root("metadata.annotations");
-    let changed = annotations(new).filter(|(key, value)| meta::annotation(old, key) != Some(*value));
-    let removed = annotations(old).filter(|(key, _)| meta::annotation(new, key).is_none());
-    for (key, _) in changed.chain(removed) {
-        if key.starts_with(APPARMOR_CONTAINER_PREFIX) {
-            errors.forbidden(&path.key(key), "AppArmor annotations cannot be added, changed or removed");
-        } else if let Some(value) = meta::annotation(new, key) {
-            validate_seccomp(errors, &path, key, value);
-        }
-    }
 }
 
 fn validate_seccomp(errors: &mut Errors, path: &Path<'_>, key: &str, value: &str) {
-    if key != SECCOMP_POD_ANNOTATION && !key.starts_with(SECCOMP_CONTAINER_PREFIX) {
+    if !errors.is_strict() || key != SECCOMP_POD_ANNOTATION && !key.starts_with(SECCOMP_CONTAINER_PREFIX) {
         return;
     }
     // Kubernetes reports these keys as fields, not as map keys.
@@ -101,14 +86,20 @@ fn validate_seccomp(errors: &mut Errors, path: &Path<'_>, key: &str, value: &str
 }
 
 /// Where an annotation and a field both select a profile, it must be the same one.
-fn validate_fields_match(errors: &mut Errors, path: &Path<'_>, pod: &Value) {
+pub fn validate_fields_match(errors: &mut Errors, path: &Path<'_>, pod: &Value) {
     let spec = &pod["spec"];
     // `annotated` is `None` without an annotation, and `Some(None)` for an invalid one.
     let mut compare = |owner: &Path<'_>, name: &str, annotated: Option<Option<Value>>, field: Option<&Value>| {
         let (Some(annotated), Some(field)) = (annotated, field) else { return };
+        let compared_keys: &[&str] = match str_field(field, "type") {
+            _ if name == SECCOMP_FIELD && !errors.is_strict() => return,
+            "Localhost" => &["type", "localhostProfile"],
+            "RuntimeDefault" | "Unconfined" => &["type"],
+            _ => return,
+        };
         let annotated = annotated.unwrap_or_default();
         if let Some(profile_key) =
-            ["type", "localhostProfile"].into_iter().find(|profile_key| annotated[*profile_key] != field[*profile_key])
+            compared_keys.iter().copied().find(|profile_key| annotated[*profile_key] != field[*profile_key])
         {
             errors.forbidden(
                 &owner.child(SECURITY_CONTEXT).child(name).child(profile_key),
@@ -164,7 +155,7 @@ fn apparmor_profile(annotation: &str) -> Option<Value> {
     profile(annotation).filter(|profile| profile["localhostProfile"].as_str().is_none_or(is_valid))
 }
 
-fn annotations(pod: &Value) -> impl Iterator<Item = (&str, &str)> {
+pub fn annotations(pod: &Value) -> impl Iterator<Item = (&str, &str)> {
     entries(member(pod, "metadata"), "annotations")
 }
 

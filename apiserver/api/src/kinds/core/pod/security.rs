@@ -4,8 +4,9 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
+use super::windows;
 use crate::validation::{
-    field::{Errors, Path, is_true, items, member, str_field},
+    field::{Errors, NestedErrors, Path, is_true, items, member, str_field},
     names,
 };
 
@@ -20,6 +21,7 @@ pub fn pod(errors: &mut Errors, field_path: &Path<'_>, spec: &Value) {
     let context = member(spec, "securityContext");
     validate_sysctls(errors, &field_path.child("sysctls"), context, spec);
     validate_profiles(errors, field_path, context);
+    windows::validate_options(errors, field_path, context);
 }
 
 /// `context` is that of a container of `spec`.
@@ -38,6 +40,7 @@ pub fn container(errors: &mut Errors, field_path: &Path<'_>, context: &Value, sp
         }
     }
     validate_profiles(errors, field_path, context);
+    windows::validate_options(errors, field_path, context);
 }
 
 /// Linux-only fields of the pod spec, its security context and its containers'.
@@ -81,6 +84,7 @@ pub fn validate_os_fields(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let mut forbid_fields = |field_path: &Path<'_>, value: &Value, fields: &[&str]| {
         for field in fields.iter().filter(|field| value.get(**field).is_some()) {
             errors.forbidden(&field_path.child(field), "cannot be set for a pod with this `os`");
+            errors.nested_errors(&field_path.child(field), NestedErrors::Report);
         }
     };
     forbid_fields(&path.child(CONTEXT), &spec[CONTEXT], context_fields);
@@ -103,41 +107,6 @@ pub fn validate_host_users(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         if is_true(spec, key) {
             errors.forbidden(&path.child(field), "when `hostUsers` is false");
         }
-    }
-}
-
-/// Windows HostProcess containers need `hostNetwork` and cannot mix with other containers.
-pub fn validate_host_process(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
-    let host_process = |value: &Value| value["securityContext"]["windowsOptions"]["hostProcess"].as_bool();
-    let (pod, mut host_process_flags) = (host_process(spec), Vec::new());
-    for key in ["initContainers", "containers", "ephemeralContainers"] {
-        let list = path.child(key);
-        for (index, container) in items(spec, key).iter().enumerate() {
-            let is_host_process = host_process(container).or(pod).unwrap_or_default();
-            if pod.is_some_and(|pod| pod != is_host_process) {
-                let field_path = list.index(index);
-                let field_path = field_path.child("securityContext.windowsOptions.hostProcess");
-                errors.invalid(
-                    &field_path,
-                    &is_host_process.into(),
-                    "pod hostProcess value must be identical if both are specified",
-                );
-            }
-            host_process_flags.push(is_host_process);
-        }
-    }
-    if !host_process_flags.contains(&true) {
-        return;
-    }
-    if host_process_flags.contains(&false) {
-        errors.invalid_str(
-            path,
-            "",
-            "If pod contains any hostProcess containers then all containers must be HostProcess containers",
-        );
-    }
-    if !is_true(spec, "hostNetwork") {
-        errors.invalid(&path.child("hostNetwork"), &false.into(), "must be true for `hostProcess`");
     }
 }
 

@@ -1,10 +1,10 @@
-//! Validates pod updates: the spec, ephemeral containers, in-place resize and nomination.
+//! Validates pod updates: the spec, ephemeral containers and in-place resize.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde_json::{Value, json};
 
-use super::{pod_resources, qos_class};
+use super::{annotations::is_mirror, pod_resources, qos_class, validate::NO_FIELD};
 use crate::validation::field::{Errors, Path, copy_field, entries, int, items, items_mut, str_field};
 
 pub fn validate(errors: &mut Errors, new: &Value, old: &Value) {
@@ -60,24 +60,18 @@ pub fn validate(errors: &mut Errors, new: &Value, old: &Value) {
 /// Checks that existing ephemeral containers are neither changed nor removed.
 pub fn validate_ephemeral(errors: &mut Errors, new: &Value, old: &Value) {
     const KEY: &str = "ephemeralContainers";
+    if is_mirror(old) {
+        return errors.forbidden(&NO_FIELD, "a static pod cannot have ephemeral containers");
+    }
     let path = Path::root("spec");
     let list = path.child(KEY);
     for before in items(&old["spec"], KEY) {
         let name = str_field(before, "name");
-        match items(&new["spec"], KEY).iter().find(|after| str_field(after, "name") == name) {
+        match items(&new["spec"], KEY).iter().rfind(|after| str_field(after, "name") == name) {
             Some(after) if after == before => {}
             Some(_) => errors.forbidden(&list, &format!("existing ephemeral container {name} may not be changed")),
             None => errors.forbidden(&list, &format!("existing ephemeral container {name} may not be removed")),
         }
-    }
-}
-
-/// Rejects a new `nominatedNodeName` on a bound pod.
-pub fn validate_nomination(errors: &mut Errors, new: &Value, old: &Value) {
-    const KEY: &str = "nominatedNodeName";
-    let (node, previous) = (str_field(&new["status"], KEY), str_field(&old["status"], KEY));
-    if !node.is_empty() && node != previous && !str_field(&old["spec"], "nodeName").is_empty() {
-        errors.forbidden(&Path::root("status").child(KEY), "may not be set on pods that are already bound to a node");
     }
 }
 
@@ -87,7 +81,10 @@ const CONTAINER_LISTS: [&str; 2] = ["containers", "initContainers"];
 /// Prepares a resize: takes container resources, resize policies and pod-level resources from the request, and
 /// everything else from the old spec.
 pub fn prepare_resize(new: &mut Value, old: &Value) {
-    let mut spec = old["spec"].clone();
+    // Like Kubernetes, validate the whole submitted spec if the number of containers differs. That always fails.
+    let has_same_counts =
+        CONTAINER_LISTS.iter().all(|list| items(&new["spec"], list).len() == items(&old["spec"], list).len());
+    let mut spec = if has_same_counts { old["spec"].clone() } else { new["spec"].clone() };
     for list in CONTAINER_LISTS {
         let submitted = items(&new["spec"], list);
         let has_same_containers = submitted
@@ -105,9 +102,8 @@ pub fn prepare_resize(new: &mut Value, old: &Value) {
         }
     }
     // Clients unaware of pod-level resources omit them, so keep the old ones unless the request has some.
-    if !new["spec"]["resources"].is_null() {
-        copy_field(&mut spec, &new["spec"], "resources");
-    }
+    let source = if new["spec"]["resources"].is_null() { old } else { &*new };
+    copy_field(&mut spec, &source["spec"], "resources");
     pod_resources::default(&mut spec);
     new["spec"] = spec;
 }
@@ -115,13 +111,25 @@ pub fn prepare_resize(new: &mut Value, old: &Value) {
 /// Validates an in-place resize: only CPU and memory change, and the QoS class stays.
 pub fn validate_resize(errors: &mut Errors, new: &Value, old: &Value) {
     let path = Path::root("spec");
+    if is_mirror(old) || old["spec"]["os"]["name"] == "windows" {
+        return errors.forbidden(&NO_FIELD, "static pods and Windows pods cannot be resized");
+    }
+    // A kubelet that can resize reports the resources of its running containers.
+    let running =
+        items(&old["status"], "containerStatuses").iter().find(|status| status["state"]["running"].is_object());
+    if running.is_some_and(|status| status.get("resources").is_none()) {
+        errors.forbidden(&path, "the pod's node does not support resizing");
+    }
     let class = str_field(&old["status"], "qosClass");
     if !class.is_empty() && qos_class(&new["spec"]) != class {
         errors.invalid(&path, &class.into(), "Pod QOS Class may not change as a result of resizing");
     }
     let (new, old) = (&new["spec"], &old["spec"]);
     forbid_removal(errors, &path.child("resources"), &new["resources"], &old["resources"], "pod-level resource");
-    if non_resizable(&new["resources"]) != non_resizable(&old["resources"]) {
+    let has_amounts = |spec: &Value| ["requests", "limits"].iter().any(|key| spec["resources"].get(key).is_some());
+    let adds_empty = old["resources"].is_null() && new["resources"] == json!({});
+    let changes_other = non_resizable(&new["resources"]) != non_resizable(&old["resources"]);
+    if adds_empty && errors.0.is_empty() || changes_other && (has_amounts(new) || has_amounts(old)) {
         errors.forbidden(&path, "only cpu and memory resources are mutable at pod-level");
     }
     let errors_before = errors.0.len();
@@ -151,7 +159,7 @@ pub fn validate_resize(errors: &mut Errors, new: &Value, old: &Value) {
             let restarts = items(container, "resizePolicy")
                 .iter()
                 .any(|policy| str_field(policy, "restartPolicy") == "RestartContainer");
-            if restarts && resources != previous && !super::is_sidecar(container["restartPolicy"].as_str()) {
+            if restarts && container != before && !super::is_sidecar(container["restartPolicy"].as_str()) {
                 let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
                 errors.forbidden(&field_path, detail);
             }
@@ -228,9 +236,14 @@ fn validate_tolerations(errors: &mut Errors, field_path: &Path<'_>, new: &Value,
 
 /// Scheduling gates may only be removed.
 fn validate_gates(errors: &mut Errors, list: &Path<'_>, new: &Value, old: &Value) {
-    let before = items(old, "schedulingGates");
-    for (index, gate) in items(new, "schedulingGates").iter().enumerate().filter(|(_, gate)| !before.contains(gate)) {
-        let detail = format!("only deletion is allowed, but found new scheduling gate '{}'", str_field(gate, "name"));
+    let names = |spec| items(spec, "schedulingGates").iter().map(|gate| str_field(gate, "name"));
+    // A repeated name is reported once, at its last index.
+    let mut added: BTreeMap<&str, usize> = names(new).zip(0..).collect();
+    for name in names(old) {
+        added.remove(name);
+    }
+    for (name, index) in added {
+        let detail = format!("only deletion is allowed, but found new scheduling gate '{name}'");
         errors.forbidden(&list.index(index).child("name"), &detail);
     }
 }
@@ -289,11 +302,12 @@ fn restore_node_affinity(spec: &mut Value, old: &Value) {
         }
         return;
     };
+    let had_node_affinity = affinity.contains_key(NODE_AFFINITY);
     match before {
         Some(before) => drop(affinity.insert(NODE_AFFINITY.to_owned(), before.clone())),
         None => drop(affinity.remove(NODE_AFFINITY)),
     }
-    if affinity.is_empty() && old.get("affinity").is_none() {
+    if had_node_affinity && affinity.is_empty() && old.get("affinity").is_none() {
         copy_field(spec, old, "affinity");
     }
 }
@@ -465,21 +479,6 @@ mod tests {
         without_pod_resources["spec"].as_object_mut().expect("a spec").remove("resources");
         prepare_resize(&mut without_pod_resources, &old);
         assert_eq!(without_pod_resources["spec"], old["spec"]);
-    }
-
-    #[test]
-    fn only_unbound_pods_can_be_nominated() {
-        let pod = |node: &str, nominated: &str| json!({"spec": {"nodeName": node}, "status": {"nominatedNodeName": nominated}});
-        for (new, old, count) in [
-            (pod("", "a"), pod("", ""), 0),
-            (pod("a", ""), pod("a", "a"), 0),
-            (pod("a", "a"), pod("a", "a"), 0),
-            (pod("a", "b"), pod("a", ""), 1),
-        ] {
-            let mut errors = Errors::new();
-            validate_nomination(&mut errors, &new, &old);
-            assert_eq!(errors.0.len(), count, "{new} {old}");
-        }
     }
 
     #[test]

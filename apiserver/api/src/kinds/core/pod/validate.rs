@@ -1,10 +1,10 @@
 //! Validates a PodSpec.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use serde_json::{Value, json};
 
-use super::{containers, dns, profile_annotations, security, volumes};
+use super::{affinity, annotations, containers, dns, profile_annotations, security, volumes, windows};
 use crate::{
     meta,
     validation::{
@@ -13,21 +13,40 @@ use crate::{
     },
 };
 
-/// Checks a pod spec, that of a pod or of a template.
-pub fn spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
-    volumes::validate(errors, path, spec);
-    containers::validate(errors, path, spec);
+/// The path at which Kubernetes reports an error that concerns no particular field.
+pub const NO_FIELD: Path<'static> = Path::root("[]");
+
+/// Validates a pod's spec, including the rules that do not apply to templates.
+pub fn pod(errors: &mut Errors, pod: &Value) {
+    let (path, pod_spec) = (Path::root("spec"), &pod["spec"]);
+    spec(errors, &path, pod_spec, Some(pod));
+    validate_token_projections(errors, &path.child("volumes"), pod_spec);
+    for key in ["containers", "initContainers"] {
+        for (index, container) in items(pod_spec, key).iter().enumerate() {
+            containers::validate_image(errors, &path.child(key).index(index), container);
+        }
+    }
+}
+
+/// Checks the spec of `pod`, or of a template.
+fn spec(errors: &mut Errors, path: &Path<'_>, spec: &Value, pod: Option<&Value>) {
+    let volumes = volumes::validate(errors, path, spec, pod.map_or("", meta::name));
+    containers::validate(errors, path, spec, volumes);
     dns::validate(errors, path, spec);
     security::pod(errors, &path.child("securityContext"), spec);
     security::validate_host_users(errors, path, spec);
-    security::validate_host_process(errors, path, spec);
+    windows::validate_host_process(errors, path, spec);
     security::validate_os_fields(errors, path, spec);
-    validate_topology_spread(errors, &path.child("topologySpreadConstraints"), spec);
+    affinity::validate(errors, path, spec);
     if is_true(spec, "hostPID") && is_true(spec, "shareProcessNamespace") {
         errors.invalid(&path.child("shareProcessNamespace"), &true.into(), "may not be set together with hostPID");
     }
     validate_hostname_override(errors, path, spec);
-    validate_resource_claims(errors, &path.child("resourceClaims"), spec);
+    if !items(spec, "resourceClaims").is_empty() && pod.is_some_and(annotations::is_mirror) {
+        errors.forbidden(&NO_FIELD, "a static pod cannot have resource claims");
+    } else {
+        validate_resource_claims(errors, &path.child("resourceClaims"), spec);
+    }
     if let Some(overhead) = get(spec, "overhead") {
         let (field_path, limits) = (path.child("overhead"), json!({ "limits": overhead }));
         containers::validate_resources(
@@ -42,7 +61,7 @@ pub fn spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
 }
 
 /// Projected tokens require a service account.
-pub fn validate_token_projections(errors: &mut Errors, list_path: &Path<'_>, spec: &Value) {
+fn validate_token_projections(errors: &mut Errors, list_path: &Path<'_>, spec: &Value) {
     if !str_field(spec, "serviceAccountName").is_empty() {
         return;
     }
@@ -52,35 +71,6 @@ pub fn validate_token_projections(errors: &mut Errors, list_path: &Path<'_>, spe
         let field_path = field_path.child("projected.sources");
         for (index, _) in sources.iter().enumerate().filter(|(_, source)| source.get(key).is_some()) {
             errors.forbidden(&field_path.index(index).child(key), "the pod has no `serviceAccountName`");
-        }
-    }
-}
-
-/// Validates `topologySpreadConstraints`.
-fn validate_topology_spread(errors: &mut Errors, list_path: &Path<'_>, spec: &Value) {
-    let constraints = items(spec, "topologySpreadConstraints");
-    fn id(constraint: &Value) -> [&str; 2] {
-        ["topologyKey", "whenUnsatisfiable"].map(|key| str_field(constraint, key))
-    }
-    let last: HashMap<[&str; 2], usize> = constraints.iter().map(id).zip(0..).collect();
-    for (index, constraint) in constraints.iter().enumerate() {
-        let field_path = list_path.index(index);
-        // Every duplicate except the last is reported.
-        if last.get(&id(constraint)).is_some_and(|last| *last > index) {
-            errors.duplicate(&field_path.child("{topologyKey, whenUnsatisfiable}"), &json!(id(constraint)));
-        }
-        if constraint.get("minDomains").is_some() && str_field(constraint, "whenUnsatisfiable") != "DoNotSchedule" {
-            let detail = "can only use minDomains if whenUnsatisfiable=DoNotSchedule";
-            errors.invalid(&field_path.child("minDomains"), &constraint["minDomains"], detail);
-        }
-        let (keys, field_path, selector) =
-            (items(constraint, "matchLabelKeys"), field_path.child("matchLabelKeys"), constraint.get("labelSelector"));
-        if !keys.is_empty() && selector.is_none() {
-            errors.forbidden(&field_path, "must not be specified when labelSelector is not set");
-            continue;
-        }
-        for (index, key) in keys.iter().filter_map(Value::as_str).enumerate() {
-            errors.invalid_each(&field_path.index(index), key, names::qualified_name(key));
         }
     }
 }
@@ -102,11 +92,22 @@ fn validate_hostname_override(errors: &mut Errors, path: &Path<'_>, spec: &Value
 const HOSTNAME_LIMIT: usize = 64;
 
 fn validate_resource_claims(errors: &mut Errors, list_path: &Path<'_>, spec: &Value) {
+    let mut seen = HashSet::new();
     for (index, claim) in items(spec, "resourceClaims").iter().enumerate() {
         let sources = ["resourceClaimName", "resourceClaimTemplateName"];
+        let field_path = list_path.index(index);
+        match str_field(claim, "name") {
+            "" => errors.required(&field_path.child("name"), ""),
+            _ if !errors.is_strict() => {}
+            name if !seen.insert(name) => errors.duplicate(&field_path.child("name"), &name.into()),
+            name => errors.invalid_each(&field_path.child("name"), name, names::dns1123_label(name)),
+        }
+        for (key, name) in sources.into_iter().filter_map(|key| Some((key, claim[key].as_str()?))) {
+            errors.invalid_each(&field_path.child(key), name, names::dns1123_subdomain(name));
+        }
         if sources.iter().filter(|source| claim.get(**source).is_some()).count() != 1 {
             errors.invalid(
-                &list_path.index(index),
+                &field_path,
                 claim,
                 "must specify exactly one of `resourceClaimName` and `resourceClaimTemplateName`",
             );
@@ -126,8 +127,9 @@ pub fn template(errors: &mut Errors, path: &Path<'_>, template: &Value) {
         errors.forbidden(&list_path, "ephemeral containers not allowed in pod template");
         errors.nested_errors(&list_path, NestedErrors::Report);
     }
-    profile_annotations::validate(errors, &path.child("annotations"), &field_path, template);
-    spec(errors, &field_path, pod);
+    annotations::validate(errors, &path.child("annotations"), template);
+    profile_annotations::validate_fields_match(errors, &field_path, template);
+    spec(errors, &field_path, pod, None);
 }
 
 #[cfg(test)]

@@ -1,18 +1,15 @@
 //! Validates a pod's volumes.
 
-use std::collections::BTreeSet;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
-use super::containers::{validate_field_ref, validate_resource_field_ref};
+use super::projected::{validate_downward_items, validate_projected};
 use crate::{
-    kinds::{
-        certificates,
-        core::volume_source::{self, VolumeSourceTypes},
-    },
-    meta::quantity::Quantity,
+    kinds::core::volume_source::{self, VolumeSourceTypes},
+    meta::{self, quantity::Quantity},
     validation::{
-        field::{Errors, Path, int, items, non_empty_str, str_field},
+        field::{Errors, Path, get, items, member, non_empty_str, str_field},
         names,
     },
 };
@@ -37,17 +34,53 @@ pub fn ephemeral_claim_name(pod: &str, volume: &str) -> String {
     format!("{pod}-{volume}")
 }
 
-/// The downward API fields available to volumes.
-const VOLUME_FIELDS: &[&str] =
-    &["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
+/// Volumes by name.
+pub type Volumes<'v> = HashMap<&'v str, &'v Value>;
 
-pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
-    let list_path = path.child("volumes");
-    for (index, volume) in items(spec, "volumes").iter().enumerate() {
-        let field_path = list_path.index(index);
+/// The limit on `<volume name>:<targetPortal>`, which names the iSCSI interface of a custom initiator.
+const MAX_ISCSI_INTERFACE_BYTES: usize = 64;
+
+/// Returns the valid volumes. `pod_name` is empty for a template.
+pub fn validate<'v>(errors: &mut Errors, path: &Path<'_>, spec: &'v Value, pod_name: &str) -> Volumes<'v> {
+    let (list_path, volumes) = (path.child("volumes"), items(spec, "volumes"));
+    let ephemeral = volumes.iter().filter(|volume| !pod_name.is_empty() && get(volume, "ephemeral").is_some());
+    let ephemeral_claims: HashSet<String> =
+        ephemeral.map(|volume| ephemeral_claim_name(pod_name, str_field(volume, "name"))).collect();
+    let mut valid = Volumes::new();
+    for (index, volume) in volumes.iter().enumerate() {
+        let (field_path, name) = (list_path.index(index), str_field(volume, "name"));
         if let Some((kind, found)) = SOURCES.find(errors, &field_path, volume) {
             validate_source(errors, &field_path, kind, found);
+            validate_derived_names(errors, &field_path.child("name"), volume, kind, pod_name);
         }
+        if valid.contains_key(name) {
+            errors.duplicate(&field_path.child("name"), &name.into());
+        } else if errors.count_under(&field_path) == 0 {
+            valid.insert(name, volume);
+        }
+        let claim = str_field(member(volume, "persistentVolumeClaim"), "claimName");
+        if errors.is_strict() && ephemeral_claims.contains(claim) {
+            let detail = "is the claim of one of this pod's ephemeral volumes";
+            errors.invalid_str(&field_path.child("persistentVolumeClaim.claimName"), claim, detail);
+        }
+    }
+    valid
+}
+
+/// Validates the names that are built from the volume's name.
+fn validate_derived_names(errors: &mut Errors, path: &Path<'_>, volume: &Value, kind: &str, pod_name: &str) {
+    let (name, iscsi) = (str_field(volume, "name"), member(volume, "iscsi"));
+    if kind == "ephemeral" && !pod_name.is_empty() && !name.is_empty() {
+        let claim = ephemeral_claim_name(pod_name, name);
+        for message in names::dns1123_subdomain(&claim) {
+            errors.invalid_str(path, name, &format!("the name of its claim, {claim:?}, {message}"));
+        }
+    }
+    if get(iscsi, "initiatorName").is_some()
+        && name.len() + 1 + str_field(iscsi, "targetPortal").len() > MAX_ISCSI_INTERFACE_BYTES
+    {
+        let detail = format!("with `initiatorName`, NAME:targetPortal may have {MAX_ISCSI_INTERFACE_BYTES} bytes");
+        errors.invalid_str(path, name, &detail);
     }
 }
 
@@ -100,7 +133,23 @@ fn validate_source(errors: &mut Errors, volume_path: &Path<'_>, kind: &str, sour
         "downwardAPI" => validate_downward_items(errors, field_path, source),
         "projected" => validate_projected(errors, field_path, source),
         "csi" => {
-            validate_secret_ref(errors, &field_path.child("nodePublishSecretRef"), source.get("nodePublishSecretRef"))
+            validate_secret_ref(errors, &field_path.child("nodePublishSecretRef"), source.get("nodePublishSecretRef"));
+            if let Some(name) = non_empty_str(&source["nodePublishSecretRef"], "name").filter(|_| errors.is_strict()) {
+                // Kubernetes omits `nodePublishSecretRef` from the path.
+                errors.invalid_each(&field_path.child("name"), name, names::dns1123_subdomain(name));
+            }
+        }
+        "ephemeral" if errors.is_strict() => {
+            let metadata = &source["volumeClaimTemplate"]["metadata"];
+            validate_claim_metadata(errors, &field_path.child("volumeClaimTemplate.metadata"), metadata);
+        }
+        "gitRepo" => {
+            let directory = str_field(source, "directory");
+            errors.invalid_each(
+                &field_path.child("directory"),
+                directory,
+                names::relative_path_without_backsteps(directory),
+            );
         }
         "cinder" | "storageos" => validate_secret_ref(errors, &field_path.child("secretRef"), source.get("secretRef")),
         _ => volume_source::check(errors, volume_path, kind, source),
@@ -113,150 +162,14 @@ fn validate_secret_ref(errors: &mut Errors, field_path: &Path<'_>, secret: Optio
     }
 }
 
-/// Validates an item's `path`. Like Kubernetes, reports errors at `<field_path>.path`, without the item's index.
-fn validate_item_path(errors: &mut Errors, field_path: &Path<'_>, item: &Value) {
-    validate_file_path(errors, &field_path.child("path"), str_field(item, "path"));
-}
-
-fn validate_mode(errors: &mut Errors, field_path: &Path<'_>, mode: Option<i64>) {
-    if let Some(mode) = mode
-        && !(0..=0o777).contains(&mode)
-    {
-        errors.invalid(field_path, &mode.into(), "must be from 0 to 0777 (octal)");
-    }
-}
-
-/// Like Kubernetes, reports errors at the field path of the source, without `items[index]`.
-fn validate_downward_items(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
-    for item in items(source, "items") {
-        validate_item_path(errors, field_path, item);
-        let (field, resource) = (item.get("fieldRef"), item.get("resourceFieldRef"));
-        if let Some(field) = field {
-            validate_field_ref(errors, &field_path.child("fieldRef"), field, VOLUME_FIELDS);
-        }
-        match (field, resource) {
-            (Some(_), Some(_)) => {
-                errors.invalid_str(field_path, "resource", "fieldRef and resourceFieldRef exclude each other")
-            }
-            (Some(_), None) => {}
-            (None, Some(resource)) => {
-                let field_path = field_path.child("resourceFieldRef");
-                if str_field(resource, "containerName").is_empty() {
-                    errors.required(&field_path.child("containerName"), "");
-                } else {
-                    validate_resource_field_ref(errors, &field_path, resource);
-                }
-            }
-            (None, None) => errors.required(field_path, "one of fieldRef and resourceFieldRef is required"),
-        }
-        validate_mode(errors, &field_path.child("mode"), int(item, "mode"));
-    }
-}
-
-/// Kubernetes' bounds on a token's lifetime, in seconds.
-pub const TOKEN_TTL_RANGE: std::ops::RangeInclusive<i64> = 600..=1 << 32;
-
-fn validate_projected(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
-    let list_path = field_path.child("sources");
-    for (index, projection) in items(source, "sources").iter().enumerate() {
-        let source_path = list_path.index(index);
-        if let Some(found) = projection.get("downwardAPI") {
-            validate_downward_items(errors, &source_path.child("downwardAPI"), found);
-        }
-        if let Some(token) = projection.get("serviceAccountToken") {
-            if let Some(seconds) = int(token, "expirationSeconds")
-                && !TOKEN_TTL_RANGE.contains(&seconds)
-            {
-                let field_path = source_path.child("serviceAccountToken");
-                errors.invalid(
-                    &field_path.child("expirationSeconds"),
-                    &seconds.into(),
-                    "must be from 600 to 2^32 seconds",
-                );
-            }
-            validate_item_path(errors, field_path, token);
-        }
-        if let Some(bundle) = projection.get("clusterTrustBundle") {
-            validate_trust_bundle(errors, &source_path.child("clusterTrustBundle"), bundle);
-        }
-        if let Some(certificate) = projection.get("podCertificate") {
-            validate_pod_certificate(errors, &source_path.child("podCertificate"), certificate);
-        }
-    }
-    reject_duplicate_paths(errors, field_path, source);
-}
-
-/// Validates a ClusterTrustBundle projection: by name, or by signer and selector.
-fn validate_trust_bundle(errors: &mut Errors, field_path: &Path<'_>, bundle: &Value) {
-    match (bundle["name"].as_str(), bundle["signerName"].as_str()) {
-        (Some(_), Some(_)) => errors.invalid(field_path, bundle, "only one of name and signerName may be used"),
-        (None, None) => errors.required(field_path, "either name or signerName must be specified"),
-        (Some(""), None) => errors.required(&field_path.child("name"), "must be a valid object name"),
-        (Some(_), None) => {
-            if let Some(selector) = bundle.get("labelSelector") {
-                errors.invalid(&field_path.child("labelSelector"), selector, "must be unset if name is specified");
-            }
-        }
-        (None, Some("")) => errors.required(&field_path.child("signerName"), "must be a valid signer name"),
-        (None, Some(signer)) => {
-            certificates::common::validate_signer_name(errors, &field_path.child("signerName"), signer)
-        }
-    }
-    validate_file_path(errors, &field_path.child("path"), str_field(bundle, "path"));
-}
-
-/// Kubernetes' bounds on a pod certificate's lifetime, in seconds. `kubernetes.io` signers allow one day.
-const CERTIFICATE_TTL_RANGE: (i64, i64) = (3600, 91 * DAY_SECONDS);
-const DAY_SECONDS: i64 = 86_400;
-
-fn validate_pod_certificate(errors: &mut Errors, field_path: &Path<'_>, certificate: &Value) {
-    let signer = str_field(certificate, "signerName");
-    certificates::common::validate_signer_name(errors, &field_path.child("signerName"), signer);
-    if let Some(seconds) = int(certificate, "maxExpirationSeconds") {
-        let (shortest, longest) = CERTIFICATE_TTL_RANGE;
-        let longest = if certificates::common::is_kubernetes_signer(signer) { DAY_SECONDS } else { longest };
-        let field_path = field_path.child("maxExpirationSeconds");
-        if seconds < shortest {
-            errors.invalid(
-                &field_path,
-                &seconds.into(),
-                &format!("if provided, maxExpirationSeconds must be >= {shortest}"),
-            );
-        } else if seconds > longest {
-            errors.invalid(
-                &field_path,
-                &seconds.into(),
-                &format!("if provided, maxExpirationSeconds must be <= {longest}"),
-            );
-        }
-    }
-    let paths = ["credentialBundlePath", "keyPath", "certificateChainPath"];
-    let present: Vec<&str> = paths.into_iter().filter(|key| non_empty_str(certificate, key).is_some()).collect();
-    if present.is_empty() {
-        errors.required(field_path, "specify at least one of credentialBundlePath, keyPath, and certificateChainPath");
-    }
-    present.into_iter().for_each(|key| validate_file_path(errors, &field_path.child(key), str_field(certificate, key)));
-}
-
-fn validate_file_path(errors: &mut Errors, field_path: &Path<'_>, path: &str) {
-    match path {
-        "" => errors.required(field_path, ""),
-        path => errors.invalid_each(field_path, path, names::file_path(path)),
-    }
-}
-
-/// Rejects duplicate paths, which would overwrite each other.
-fn reject_duplicate_paths(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
-    let mut paths = BTreeSet::new();
-    for projection in items(source, "sources") {
-        for key in ["secret", "configMap", "downwardAPI"] {
-            let Some(found) = projection.get(key) else { continue };
-            for path in items(found, "items").iter().filter_map(|item| non_empty_str(item, "path")) {
-                if !paths.insert(path) {
-                    let value = if key == "downwardAPI" { path } else { str_field(found, "name") };
-                    errors.invalid_str(field_path, value, "conflicting duplicate paths");
-                }
-            }
+fn validate_claim_metadata(errors: &mut Errors, path: &Path<'_>, metadata: &Value) {
+    meta::validation::labels(errors, &path.child("labels"), metadata);
+    meta::validation::annotations(errors, &path.child("annotations"), metadata);
+    for (key, value) in metadata.as_object().into_iter().flatten() {
+        if !value.is_null() && key != "labels" && key != "annotations" {
+            // Kubernetes' spelling.
+            let key = if key == "uid" { "uID" } else { key };
+            errors.forbidden(&path.child(key), "a claim template may have only labels and annotations");
         }
     }
 }

@@ -132,9 +132,15 @@ fn node_ports(spec: &Value) -> BTreeSet<i64> {
 /// Drops unchanged fields of the old type, which clients send along when they change only the type.
 fn drop_old_type_fields(new: &mut Value, old: &Value) {
     let unchanged = |new: &Value, key: &str| new.get(key) == old.get(key);
-    if has_cluster_ip(old) && !has_cluster_ip(new) && unchanged(new, "clusterIP") {
-        for key in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy"] {
-            unset(new, key);
+    if has_cluster_ip(old) && !has_cluster_ip(new) {
+        if unchanged(new, "clusterIP") || str_field(new, "clusterIP").is_empty() && unchanged(new, "clusterIPs") {
+            unset(new, "clusterIP");
+            unset(new, "clusterIPs");
+        }
+        for key in ["ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy"] {
+            if unchanged(new, key) {
+                unset(new, key);
+            }
         }
     }
     let may_have_ports = |spec: &Value| matches!(str_field(spec, "type"), NODE_PORT | LOAD_BALANCER);

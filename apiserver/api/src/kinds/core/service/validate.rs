@@ -17,6 +17,10 @@ use crate::{
     },
 };
 
+const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
+/// The deprecated name of `TOPOLOGY_MODE`.
+const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
+
 pub fn service(errors: &mut Errors, object: &Value) {
     let path = Path::root("spec");
     let spec = object.get("spec").unwrap_or(&Value::Null);
@@ -31,6 +35,12 @@ pub fn service(errors: &mut Errors, object: &Value) {
     validate_ports(errors, &path, spec);
     validate_policies(errors, &path, spec);
     validate_source_ranges_annotation(errors, object);
+    if let Some(mode) = meta::annotation(object, TOPOLOGY_MODE)
+        && meta::annotation(object, TOPOLOGY_HINTS).is_some_and(|hints| hints != mode)
+    {
+        let detail = format!("must have the same value as {TOPOLOGY_HINTS}");
+        errors.invalid_str(&Path::root("metadata.annotations").key(TOPOLOGY_MODE), mode, &detail);
+    }
 }
 
 fn validate_external_name(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
@@ -43,7 +53,7 @@ fn validate_external_name(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     }
     let field_path = path.child("externalName");
     match non_empty_str(spec, "externalName") {
-        None => errors.required(&field_path, ""),
+        None | Some(".") => errors.required(&field_path, ""),
         Some(name) => {
             let name = name.strip_suffix('.').unwrap_or(name);
             errors.invalid_each(&field_path, name, names::dns1123_subdomain(name));
@@ -103,7 +113,7 @@ fn validate_ports(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     if ports.is_empty() && !headless && str_field(spec, "type") != EXTERNAL_NAME {
         errors.required(&list, "");
     }
-    let mut numbers = HashSet::new();
+    let (mut numbers, mut node_ports) = (HashSet::new(), HashSet::new());
     for (index, port) in ports.iter().enumerate() {
         let field_path = list.index(index);
         if ports.len() > 1 && str_field(port, "name").is_empty() {
@@ -112,6 +122,11 @@ fn validate_ports(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         let (number, protocol) = (int(port, "port").unwrap_or_default(), str_field(port, "protocol"));
         if !numbers.insert((number, protocol)) {
             errors.duplicate(&field_path, &serde_json::json!({"port": number, "protocol": protocol}));
+        }
+        if let Some(node_port) = int(port, "nodePort").filter(|number| *number != 0)
+            && !node_ports.insert((node_port, protocol))
+        {
+            errors.duplicate(&field_path.child("nodePort"), &node_port.into());
         }
         validate_target_port(errors, &field_path.child("targetPort"), port);
         if str_field(spec, "type") == CLUSTER_IP && int(port, "nodePort").unwrap_or_default() != 0 {
@@ -227,7 +242,6 @@ pub fn update(errors: &mut Errors, new: &Value, old: &Value) {
 
 /// Returns Kubernetes' warnings for ignored and deprecated fields.
 pub fn warnings(object: &Value) -> Vec<String> {
-    const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
     let spec = object.get("spec").unwrap_or(&Value::Null);
     let external_name = str_field(spec, "type") == EXTERNAL_NAME;
     let headless = str_field(spec, "clusterIP") == HEADLESS && matches!(str_field(spec, "type"), "" | "ClusterIP");

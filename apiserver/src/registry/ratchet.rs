@@ -1,0 +1,50 @@
+//! Keeps what earlier releases stored working under today's defaults and validation. The built-in controllers and the
+//! nodes copy stored values into their writes, and cannot correct them. Pure.
+
+use api::{
+    kind::UpdateScope,
+    kinds::core::pod,
+    meta::{self, cause::Cause, group_resource::PODS},
+    validation::field::copy_field,
+};
+use serde_json::Value;
+
+use super::change::Change;
+use crate::request::user::MASTERS;
+
+const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
+
+/// Applies all defaults to the request's object.
+pub fn default(change: &mut Change<'_>) {
+    if is_pod_status_from_node(change) {
+        pod::drop_stale_ips(&mut change.new);
+    } else if !is_from_controller(change) {
+        // A copy must stay equal to its source: a Deployment recognizes its ReplicaSet by the template.
+        change.kind.default_ratcheted(&mut change.new, &change.old);
+    } else if change.is_new() && change.kind.is(PODS) && change.new["spec"]["preemptionPolicy"] == "" {
+        // The first release accepted this in templates. The Priority plugin would reject the pod.
+        copy_field(&mut change.new["spec"], &Value::Null, "preemptionPolicy");
+    }
+    change.kind.default(&mut change.new);
+}
+
+/// Removes the validation errors that do not apply to this client.
+pub fn waive(change: &Change<'_>, causes: &mut Vec<Cause>) {
+    if causes.is_empty() || change.kind.schema.crd_schema.is_some() {
+        return;
+    }
+    if change.is_new() && is_from_controller(change) && meta::controller(&change.new).is_some() {
+        *causes = change.kind.validate_from_template(&change.new);
+    } else if is_pod_status_from_node(change) {
+        // In a new sandbox, as after a reboot, init containers run again whatever the restart policy.
+        causes.retain(|cause| !pod::is_restart_error(cause));
+    }
+}
+
+fn is_from_controller(change: &Change<'_>) -> bool {
+    change.write.identity.user == CONTROLLER_MANAGER && change.write.identity.in_group(MASTERS)
+}
+
+fn is_pod_status_from_node(change: &Change<'_>) -> bool {
+    change.kind.is(PODS) && change.write.update_scope() == UpdateScope::Status && change.write.identity.node().is_some()
+}
