@@ -2,26 +2,27 @@
 
 pub mod caches;
 pub mod encode_cache;
+mod list;
 pub mod protobuf;
+pub mod render;
 pub mod stream_sender;
 
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 use api::{
     kind::Kind,
     meta::{
-        self,
         status::Status,
-        table::{self, Header, IncludeObject},
+        table::{Header, IncludeObject},
     },
 };
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
 use serde_json::{Value, json};
-use store::KeyValue;
 
-use self::encode_cache::ListCache;
+pub use self::list::list;
+use self::render::Renderer;
 use crate::{
     request::{
         info::RequestInfo,
@@ -30,12 +31,6 @@ use crate::{
     storage, subresource,
     util::clock,
 };
-
-/// Large enough to be cheap, small enough that a thousand concurrent lists fit in memory.
-const LIST_CHUNK_BYTES: usize = 128 << 10;
-
-/// A protobuf list is length-prefixed and so fully buffered. Larger lists are streamed as JSON.
-const MAX_PROTOBUF_LIST_BYTES: usize = 32 << 20;
 
 pub struct ListMeta {
     pub revision: u64,
@@ -73,33 +68,7 @@ impl View {
     /// Whether the stored bytes can be transcoded directly to protobuf.
     pub fn is_protobuf(&self) -> bool {
         let is_whole = self.form.shape == Shape::Object && self.kind.is_served_as_stored();
-        is_whole && matches!(self.form.format, Format::Protobuf { .. })
-    }
-
-    /// Converts a stored object to this kind's version.
-    pub fn object(&self, stored: &Value) -> Value {
-        let mut object = stored.clone();
-        self.kind.from_stored(&mut object);
-        object
-    }
-
-    /// Renders an object in the requested shape.
-    pub fn shape(&self, stored: &Value, header: Header) -> Value {
-        let object = self.object(stored);
-        match self.form.shape {
-            Shape::Object => object,
-            Shape::Partial(version) | Shape::PartialList(version) => {
-                let mut partial = table::partial_object_metadata(&object);
-                partial["apiVersion"] = version.api_version().into();
-                partial
-            }
-            Shape::Table(version) => {
-                let list_meta = json!({"resourceVersion": meta::resource_version(&object)});
-                let mut table = table::table(&self.kind, [&object], clock::seconds(), self.include, list_meta, header);
-                table["apiVersion"] = version.api_version().into();
-                table
-            }
-        }
+        is_whole && self.form.format == Format::Protobuf
     }
 }
 
@@ -118,7 +87,7 @@ pub fn text(body: impl Into<Body>) -> Response<Body> {
 
 /// Encodes a value in the requested format, or as JSON if it has no protobuf form.
 pub fn value(code: StatusCode, form: Form, value: &Value) -> Response<Body> {
-    if let Format::Protobuf { .. } = form.format {
+    if let Format::Protobuf = form.format {
         return match codec::protobuf::encode(value) {
             Some(encoded) => bytes(code, form.content_type(), encoded),
             None => self::value(code, Form { format: Format::Json, ..form }, value),
@@ -129,13 +98,11 @@ pub fn value(code: StatusCode, form: Form, value: &Value) -> Response<Body> {
 
 fn write(form: Form, value: &Value) -> Vec<u8> {
     let encoded = match (form.format, form.indent) {
-        (Format::Json | Format::Protobuf { .. }, Indent::Compact) => serde_json::to_vec(value).ok(),
-        (Format::Json | Format::Protobuf { .. }, Indent::Pretty) => {
-            serde_json::to_vec_pretty(value).ok().map(|mut text| {
-                text.push(b'\n');
-                text
-            })
-        }
+        (Format::Json | Format::Protobuf, Indent::Compact) => serde_json::to_vec(value).ok(),
+        (Format::Json | Format::Protobuf, Indent::Pretty) => serde_json::to_vec_pretty(value).ok().map(|mut text| {
+            text.push(b'\n');
+            text
+        }),
         (Format::Yaml, _) => serde_saphyr::to_string(value).ok().map(String::into_bytes),
     };
     encoded.unwrap_or_default()
@@ -157,8 +124,9 @@ pub fn object(code: StatusCode, view: &View, value: &Bytes, revision: u64) -> Re
             Err(error) => failure(&Status::internal(error)),
         };
     }
-    let object = storage::codec::decode(value, revision).unwrap_or_default();
-    self::value(code, view.form, &view.shape(&object, Header::Show))
+    let mut json = Vec::with_capacity(value.len() + storage::codec::MAX_SPLICE_BYTES);
+    Renderer::new(view, clock::seconds()).object(&mut json, value, revision, Header::Show);
+    transcoded(code, view.form, json)
 }
 
 /// Responds with a subresource's view of a stored object.
@@ -172,91 +140,19 @@ pub fn subresource_view(
     Ok(value(StatusCode::OK, Form { shape: Shape::Object, ..form }, &rendered))
 }
 
-pub fn list(view: &View, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta, lists: &ListCache) -> Response<Body> {
-    if let Shape::Partial(_) = view.form.shape {
-        return failure(&Status::not_acceptable(negotiation::RESPONSE_MEDIA_TYPES));
+/// Responds with rendered JSON in the requested format.
+fn transcoded(code: StatusCode, form: Form, json: Vec<u8>) -> Response<Body> {
+    if form.is_compact_json() {
+        return bytes(code, form.content_type(), json);
     }
-    let size = if view.is_protobuf() { items.iter().map(|kv| kv.value.len()).sum() } else { 0 };
-    if view.is_plain() || size > MAX_PROTOBUF_LIST_BYTES && view.form.format == (Format::Protobuf { or_json: true }) {
-        return plain_list(&view.kind, items, list_meta);
+    if form.format == Format::Protobuf
+        && let Some(encoded) = codec::protobuf::transcode(&json)
+    {
+        return bytes(code, form.content_type(), encoded);
     }
-    if view.is_protobuf() {
-        let write = |items: &[Arc<KeyValue>]| protobuf::items(&view.kind, items);
-        let rendered = if size > LIST_CHUNK_BYTES { lists.get(items, write) } else { write(&items).into() };
-        let head = protobuf::list_head(&view.kind, list_meta, rendered.len());
-        let body = futures_util::stream::iter([head.into(), rendered].map(Ok::<Bytes, Infallible>));
-        return bytes(StatusCode::OK, view.form.content_type(), Body::from_stream(body));
-    }
-    let decode =
-        |kv: &Arc<KeyValue>| view.object(&storage::codec::decode(&kv.value, kv.mod_revision).unwrap_or_default());
-    let objects: Vec<Value> = items.iter().map(decode).collect();
-    let rendered = match view.form.shape {
-        Shape::Table(version) => {
-            let metadata = list_meta.to_json();
-            let mut table = table::table(&view.kind, &objects, clock::seconds(), view.include, metadata, Header::Show);
-            table["apiVersion"] = version.api_version().into();
-            table
-        }
-        Shape::Partial(version) | Shape::PartialList(version) => json!({
-            "kind": "PartialObjectMetadataList", "apiVersion": version.api_version(), "metadata": list_meta.to_json(),
-            "items": objects.iter().map(table::partial_object_metadata).collect::<Vec<_>>(),
-        }),
-        Shape::Object => json!({
-            "kind": view.kind.list_kind(), "apiVersion": view.kind.api_version(),
-            "metadata": list_meta.to_json(), "items": objects,
-        }),
-    };
-    value(StatusCode::OK, view.form, &rendered)
-}
-
-fn plain_list(kind: &Kind, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta) -> Response<Body> {
-    let head = format!(
-        "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",\"metadata\":{},\"items\":[",
-        kind.list_kind(),
-        kind.api_version(),
-        list_meta.to_json()
-    );
-    let size: usize = items.iter().map(|kv| kv.value.len() + storage::codec::MAX_SPLICE_BYTES).sum();
-    let mut chunks = Chunks { head: Some(head), items: items.into_iter().peekable(), done: false };
-    if size <= LIST_CHUNK_BYTES {
-        let body = chunks.next().unwrap_or_default();
-        return bytes(StatusCode::OK, Form::JSON.content_type(), body);
-    }
-    let stream = futures_util::stream::iter(chunks.map(Ok::<_, Infallible>));
-    bytes(StatusCode::OK, Form::JSON.content_type(), Body::from_stream(stream))
-}
-
-/// Encodes a list lazily, chunk by chunk.
-struct Chunks<I: Iterator> {
-    /// The JSON before the first item; taken for the first chunk.
-    head: Option<String>,
-    items: std::iter::Peekable<I>,
-    done: bool,
-}
-
-impl<I: Iterator<Item = Arc<KeyValue>>> Iterator for Chunks<I> {
-    type Item = Vec<u8>;
-
-    fn next(&mut self) -> Option<Vec<u8>> {
-        if self.done {
-            return None;
-        }
-        let mut out = Vec::with_capacity(LIST_CHUNK_BYTES + LIST_CHUNK_BYTES / 8);
-        if let Some(head) = self.head.take() {
-            out.extend_from_slice(head.as_bytes());
-        }
-        while let Some(kv) = self.items.next() {
-            storage::codec::splice(&mut out, &kv.value, kv.mod_revision);
-            if self.items.peek().is_some() {
-                out.push(b',');
-            }
-            if out.len() >= LIST_CHUNK_BYTES {
-                return Some(out);
-            }
-        }
-        self.done = true;
-        out.extend_from_slice(b"]}");
-        Some(out)
+    match serde_json::from_slice(&json) {
+        Ok(parsed) => value(code, form, &parsed),
+        Err(error) => failure(&Status::internal(error)),
     }
 }
 
@@ -313,12 +209,14 @@ fn quoted(warning: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use api::meta;
     use http_body_util::BodyExt;
+    use store::KeyValue;
 
-    use super::*;
+    use super::{encode_cache::ListCache, *};
     use crate::request::negotiation::ProtobufSupport;
 
-    fn kv(name: &str, revision: u64, padding: usize) -> Arc<KeyValue> {
+    pub fn kv(name: &str, revision: u64, padding: usize) -> Arc<KeyValue> {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"x": "y".repeat(padding)}});
         let value = storage::codec::encode(&object);
         let key = Bytes::copy_from_slice(name.as_bytes());
@@ -352,6 +250,7 @@ mod tests {
             let items = rendered["items"].as_array().unwrap();
             assert_eq!(items.len() as u64, count);
             for (i, item) in items.iter().enumerate() {
+                assert_eq!((item.get("apiVersion"), item.get("kind")), (None, None));
                 assert_eq!(meta::name(item), format!("c{i}"));
                 assert_eq!(meta::resource_version(item), (10 + i).to_string());
             }

@@ -7,20 +7,23 @@ pub mod keys;
 pub mod leader_fence;
 pub mod predicate;
 pub mod read;
+pub mod select;
+mod selector_index;
 
 use std::sync::Arc;
 
 use crate::{
     registry::conflict_queue::ConflictQueue,
-    storage::{codec::ParseCache, encryption::EncryptedStore, read::SharedLeases},
+    storage::{codec::ParseCache, encryption::EncryptedStore, read::SharedLeases, selector_index::SelectorIndexes},
 };
 
-/// The store, with the state that reads and writes of objects share. Its methods are in [`read`].
+/// The store, with the state that reads and writes of objects share. Its methods are in [`read`] and [`select`].
 pub struct Storage {
     pub store: Arc<EncryptedStore>,
     pub parse_cache: ParseCache,
     pub conflict_queue: ConflictQueue,
     leases: SharedLeases,
+    selector_indexes: SelectorIndexes,
 }
 
 impl Storage {
@@ -30,6 +33,7 @@ impl Storage {
             parse_cache: ParseCache::default(),
             conflict_queue: ConflictQueue::default(),
             leases: SharedLeases::default(),
+            selector_indexes: SelectorIndexes::default(),
         }
     }
 }

@@ -37,7 +37,7 @@ measure() {
   local whose=$1 pid=$2 t before; shift 2
   before=$(rss_mb "$pid"); t=$(date +%s%N)
   "$@" kubectl create -f "$dir/definitions.json" >/dev/null
-  until [ "$("$@" kubectl get crd -o jsonpath='{range .items[*]}{.status.conditions[?(@.type=="Established")].status}{"\n"}{end}' 2>/dev/null | grep -c True)" = "$count" ]; do :; done
+  until [ "$("$@" kubectl get crd -l '!minik8s.io/helm-schema' -o jsonpath='{range .items[*]}{.status.conditions[?(@.type=="Established")].status}{"\n"}{end}' 2>/dev/null | grep -c True)" = "$count" ]; do :; done
   echo "$whose: $count definitions made and established: $(since_ms "$t") ms; resident: $before MB before, $(rss_mb "$pid") MB after"
   "$@" kubectl get --raw "/apis/group7.example.com/v1" >/dev/null
   for ((i = 0; i < 5; i++)); do

@@ -26,7 +26,7 @@ for ((i = 0; i < runs; i++)); do ready_ms "$dir/data"; stop; echo "$took"; done 
 
 for ((i = 0; i < runs; i++)); do
   t=$(date +%s%N)
-  $enter "$bin" dev --data-dir "$dir/dev$i" --run-dir "$dir/run" --node-name $node >"$dir/dev.log" 2>&1 & server=$!
+  MINIK8S_IMAGE_CACHE_DIR=$dir/cache $enter "$bin" dev --data-dir "$dir/dev$i" --run-dir "$dir/run" --node-name $node >"$dir/dev.log" 2>&1 & server=$!
   until in_ns kubectl --kubeconfig "$dir/dev$i/kubeconfig.yaml" get nodes 2>/dev/null | grep -q ' Ready'; do :; done
   since_ms "$t"; stop
 done | median | sed 's/^/dev, exec to node Ready as kubectl sees it (ms): /'

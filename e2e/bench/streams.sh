@@ -113,7 +113,7 @@ left() {
 }
 
 host_up; registry_up
-$enter "$bin" dev --data-dir "$dir/data" --run-dir "$dir/run" --node-name $node --node-ip 10.78.0.1 --registries "$dir/registries.yaml" >"$dir/dev.log" 2>&1 & server=$!
+MINIK8S_IMAGE_CACHE_DIR=$dir/cache $enter "$bin" dev --data-dir "$dir/data" --run-dir "$dir/run" --node-name $node --node-ip 10.78.0.1 --registries "$dir/registries.yaml" >"$dir/dev.log" 2>&1 & server=$!
 until k get nodes 2>/dev/null | grep -q ' Ready'; do :; done
 head -c "${MB}M" /dev/urandom >"$dir/bytes"; mkdir "$dir/parts"; split -dn 10 "$dir/bytes" "$dir/parts/"
 until k get serviceaccount default >/dev/null 2>&1; do :; done

@@ -1,18 +1,21 @@
 // Command load drives any Kubernetes API server through client-go, to compare servers in one run.
 //
-// usage: load -kubeconfig K [-json] [-varied] [-n 2000] [-c 64] [-pids P1,P2] TEST...
+// usage: load -kubeconfig K [-json] [-varied [-replicas 1]] [-strict] [-settle] [-n 2000] [-c 64] [-pids P1,P2] TEST...
 //
 //	create get patch delete   n operations on pods by c clients (create first)
 //	list1 list                all pods, by 1 and by 8 clients
+//	relist metadata           a patch of one pod, then all pods; the metadata of all pods
+//	field                     the 10 pods of one node, by a field selector
 //	pages table select        all pods in pages of 500; the same as kubectl's table; one pod by a label selector
 //	apply                     n server-side applies to pods (create first)
 //	custom                    n custom resources with a schema and CEL rules: create, then list in pages
 //	fanout                    20 changes seen by -watchers watchers
+//	memory peak               RssAnon and VmHWM, summed over -pids
 //	nodes schedule            -nodes hollow nodes; then n pods from create to bound
 //	ready                     n real pods, c at a time: create to Ready, delete to gone
 //	services flip             n services with two endpoints each; then 100 changes of one endpoint, 50 ms apart
 //
-// With -varied no two pods have the same containers, as in a cluster of many applications; without it all are replicas.
+// With -varied each group of -replicas pods has its own template; without it all pods have the same.
 // With -pids (the server's processes) each line ends with their CPU time per operation, which stays
 // comparable when the clients share the machine.
 package main
@@ -23,6 +26,7 @@ import (
 	"fmt"
 	"math/rand"
 	"os"
+	"slices"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -42,6 +46,9 @@ var (
 	pids       = flag.String("pids", "", "process ids of the server, comma separated")
 	useJSON    = flag.Bool("json", false, "JSON in place of protobuf")
 	varied     = flag.Bool("varied", false, "pods that differ from each other")
+	replicas   = flag.Int("replicas", 1, "pods that share a template, with -varied")
+	strict     = flag.Bool("strict", false, "exit at the first failed request, lost event or incomplete list")
+	settle     = flag.Bool("settle", false, "wait until the server is idle before each measurement")
 	image      = flag.String("image", "busybox:latest", "image of the ready test")
 	ns         = "load"
 	cpuAtStart time.Duration
@@ -49,9 +56,15 @@ var (
 
 func main() {
 	flag.Parse()
+	if *n < 1 || *replicas < 1 {
+		check(fmt.Errorf("-n and -replicas must be at least 1"))
+	}
 	ctx := context.Background()
 	k := clients(1)[0]
 	ensureNamespace(k)
+	if slices.Contains(flag.Args(), "custom") {
+		createDefinition(ctx, k)
+	}
 	for _, t := range flag.Args() {
 		switch t {
 		case "create":
@@ -64,18 +77,8 @@ func main() {
 				_, err := k.CoreV1().Pods(ns).Get(ctx, fmt.Sprintf("p-%06d", rand.Intn(*n)), metav1.GetOptions{})
 				return err
 			})
-		case "list1", "list":
-			conc := 1
-			if t == "list" {
-				conc = 8
-			}
-			run(t, 3*conc, conc, func(k *kubernetes.Clientset, i int) error {
-				l, err := k.CoreV1().Pods(ns).List(ctx, metav1.ListOptions{})
-				if err == nil && i == 0 {
-					fmt.Printf("  %d objects\n", len(l.Items))
-				}
-				return err
-			})
+		case "list1", "list", "relist", "metadata", "pages", "table", "select", "field":
+			listTest(ctx, k, t)
 		case "patch":
 			run(t, *n, *c, func(k *kubernetes.Clientset, i int) error {
 				_, err := k.CoreV1().Pods(ns).Patch(ctx, fmt.Sprintf("p-%06d", i), types.StrategicMergePatchType, []byte(fmt.Sprintf(`{"metadata":{"annotations":{"patched":"%d"}}}`, i)), metav1.PatchOptions{})
@@ -85,8 +88,19 @@ func main() {
 			run(t, *n, *c, func(k *kubernetes.Clientset, i int) error {
 				return k.CoreV1().Pods(ns).Delete(ctx, fmt.Sprintf("p-%06d", i), metav1.DeleteOptions{})
 			})
-		case "pages", "table", "select", "apply", "custom":
-			apiTest(ctx, k, t)
+		case "apply":
+			run(t, *n, *c, func(k *kubernetes.Clientset, i int) error {
+				name := fmt.Sprintf("p-%06d", i)
+				body := fmt.Sprintf(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":%q,"labels":{"applied":"%d"}}}`, name, i)
+				_, err := k.CoreV1().Pods(ns).Patch(ctx, name, types.ApplyPatchType, []byte(body), metav1.PatchOptions{FieldManager: "applier"})
+				return err
+			})
+		case "custom":
+			custom(ctx)
+		case "memory":
+			reportMemory(t, "RssAnon")
+		case "peak":
+			reportMemory(t, "VmHWM")
 		case "fanout":
 			fanout(ctx, k)
 		case "nodes":

@@ -2,10 +2,7 @@ package main
 
 import (
 	"fmt"
-	"os"
 	"sort"
-	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,6 +16,7 @@ func run(name string, total, conc int, f func(k *kubernetes.Clientset, i int) er
 	lat := make([]time.Duration, total)
 	var next, failed int64
 	var first atomic.Value
+	waitForIdle()
 	cpuAtStart = serverCPU()
 	start := time.Now()
 	var wg sync.WaitGroup
@@ -33,6 +31,9 @@ func run(name string, total, conc int, f func(k *kubernetes.Clientset, i int) er
 				}
 				t := time.Now()
 				if err := f(k, i); err != nil {
+					if *strict {
+						check(fmt.Errorf("%s: %w", name, err))
+					}
 					atomic.AddInt64(&failed, 1)
 					first.CompareAndSwap(nil, err)
 				}
@@ -48,28 +49,16 @@ func run(name string, total, conc int, f func(k *kubernetes.Clientset, i int) er
 }
 
 func report(name string, lat []time.Duration, d time.Duration, conc int, failed int64) {
+	if *strict && failed > 0 {
+		check(fmt.Errorf("%s: %d operations failed", name, failed))
+	}
+	cpu := serverCPU() - cpuAtStart
 	sort.Slice(lat, func(i, j int) bool { return lat[i] < lat[j] })
 	p := func(q float64) float64 { return float64(lat[int(q*float64(len(lat)-1))].Microseconds()) / 1000 }
 	fmt.Printf("%-10s n=%d c=%d %.2fs %.0f/s p50=%.2fms p90=%.2fms p99=%.2fms max=%.2fms failed=%d",
 		name, len(lat), conc, d.Seconds(), float64(len(lat))/d.Seconds(), p(.5), p(.9), p(.99), p(1), failed)
 	if *pids != "" {
-		fmt.Printf(" cpu=%.0fus/op", float64((serverCPU()-cpuAtStart).Microseconds())/float64(len(lat)))
+		fmt.Printf(" cpu=%.2fus/op", float64(cpu.Microseconds())/float64(len(lat)))
 	}
 	fmt.Println()
-}
-
-// serverCPU returns the CPU time that the server's processes have used so far.
-func serverCPU() time.Duration {
-	var ticks int64
-	for _, p := range strings.Split(*pids, ",") {
-		b, err := os.ReadFile("/proc/" + p + "/stat")
-		if err != nil {
-			continue
-		}
-		f := strings.Fields(string(b[strings.LastIndexByte(string(b), ')')+2:]))
-		u, _ := strconv.ParseInt(f[11], 10, 64)
-		s, _ := strconv.ParseInt(f[12], 10, 64)
-		ticks += u + s
-	}
-	return time.Duration(ticks) * 10 * time.Millisecond
 }

@@ -14,7 +14,7 @@ import (
 func pod(i int, scheduler string) *corev1.Pod {
 	p := replica(i, scheduler)
 	if *varied {
-		vary(p, rand.New(rand.NewSource(int64(i))))
+		vary(p, rand.New(rand.NewSource(int64(i / *replicas))))
 	}
 	return p
 }

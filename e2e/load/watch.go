@@ -11,8 +11,13 @@ import (
 	"k8s.io/client-go/kubernetes"
 )
 
+// fanoutTimeout ends the watches, so that a lost event counts as a failure.
+const fanoutTimeout = 2 * time.Minute
+
 // fanout opens watches, makes 20 changes, and times each event's arrival at every watcher.
 func fanout(ctx context.Context, k *kubernetes.Clientset) {
+	watchCtx, cancel := context.WithTimeout(ctx, fanoutTimeout)
+	defer cancel()
 	cs := clients(16)
 	var mu sync.Mutex
 	var lat []time.Duration
@@ -24,7 +29,7 @@ func fanout(ctx context.Context, k *kubernetes.Clientset) {
 		up.Add(1)
 		go func(k *kubernetes.Clientset) {
 			defer wg.Done()
-			wi, err := k.CoreV1().ConfigMaps(ns).Watch(ctx, metav1.ListOptions{LabelSelector: "fanout=yes"})
+			wi, err := k.CoreV1().ConfigMaps(ns).Watch(watchCtx, metav1.ListOptions{LabelSelector: "fanout=yes"})
 			up.Done()
 			check(err)
 			defer wi.Stop()
@@ -47,6 +52,7 @@ func fanout(ctx context.Context, k *kubernetes.Clientset) {
 		}(cs[w%len(cs)])
 	}
 	up.Wait()
+	waitForIdle()
 	cpuAtStart = serverCPU()
 	start := time.Now()
 	stamp := start.UnixNano()

@@ -1,14 +1,14 @@
 //! The store's public API.
 
-use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, path::Path, sync::Arc, time::Duration};
 
 use ::raft::eraftpb::Message;
 use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
 use crate::{
-    Config, Error, LeaseId, LeaseInfo, MemberChange, Membership, PeerMessageError, PeerTransport, Priority, Revision,
-    Snapshot, Txn, TxnResult, Watcher,
+    Config, Error, KeyValue, LeaseId, LeaseInfo, MemberChange, Membership, PeerMessageError, PeerTransport, Priority,
+    Revision, Snapshot, Txn, TxnResult, Watcher,
     clock::unix_millis,
     command::{self, Command, Proposal},
     disk::{Disk, RealDisk, memory::MemoryDisk},
@@ -178,6 +178,33 @@ impl Store {
     pub fn snapshot_at(&self, revision: Revision) -> Result<Snapshot, Error> {
         let image = self.shared.state().deferred_image_at(revision).map_err(Error::from)?;
         Ok(Snapshot { map: image.build().map, revision })
+    }
+
+    /// Returns the keys in `start..end` that changed after revision `after` and up to `until`, each with the record that
+    /// it had at `after`.
+    pub fn changed_keys(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        after: Revision,
+        until: Revision,
+    ) -> Result<BTreeMap<Bytes, Option<Arc<KeyValue>>>, Error> {
+        let mut changed = BTreeMap::new();
+        if after >= until {
+            return Ok(changed);
+        }
+        let batches: Vec<_> = {
+            let state = self.shared.state();
+            state.check_readable(after)?;
+            state.check_readable(until)?;
+            state.batches_after(after).take_while(|batch| batch.revision <= until).cloned().collect()
+        };
+        for event in batches.iter().flat_map(|batch| &batch.events) {
+            if (start..end).contains(&&event.kv.key[..]) {
+                changed.entry(event.kv.key.clone()).or_insert_with(|| event.previous.clone());
+            }
+        }
+        Ok(changed)
     }
 
     /// Whether this member is the only one and the leader, and so has applied every acknowledged write.

@@ -2,7 +2,9 @@
 //! they can be optimized for speed while the rest of the server is optimized for size. Pure, including its submodules.
 //!
 //! - [`json`]: writes a value as compact JSON
-//! - `scan`: tokenizes that JSON
+//! - `scan`, `brackets`: tokenize and skip that JSON
+//! - [`projection`]: parses some of its fields
+//! - [`custom_resource`]: checks it against a CRD's current schema
 //! - [`managed_fields`]: strips `managedFields` from it
 //! - [`protobuf`]: transcodes it to protobuf responses
 //! - [`field_cache`]: reuses encodings across the objects of a list
@@ -10,9 +12,12 @@
 //! Invariant: only JSON that a server wrote is scanned here. Client input is parsed by `serde_json`, which also handles
 //! the rare cases here: escapes and floats.
 
+mod brackets;
+pub mod custom_resource;
 pub mod field_cache;
 pub mod json;
 pub mod managed_fields;
+pub mod projection;
 pub mod protobuf;
 mod scan;
 

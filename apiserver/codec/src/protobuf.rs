@@ -12,16 +12,22 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use jiff::fmt::temporal::DateTimeParser;
 use serde_json::Value;
 
-use crate::{Error, field_cache::FieldCache, json, scan::Scanner};
+use crate::{Error, field_cache::FieldCache, json, projection, scan::Scanner};
 
 /// Encodes an object in its envelope. Returns `None` if its kind has no protobuf form.
 pub fn encode(object: &Value) -> Option<Vec<u8>> {
-    let text = |key: &str| object[key].as_str().unwrap_or_default();
-    let message = schema::by_kind(text("apiVersion"), text("kind"))?;
-    let (mut out, start) = begin(text("apiVersion"), text("kind"));
     let mut text = Vec::new();
     json::value(&mut text, object);
-    fields(message, &text, &mut out).ok()?;
+    transcode(&text)
+}
+
+/// Like [`encode`], from the object's JSON.
+pub fn transcode(object: &[u8]) -> Option<Vec<u8>> {
+    let text = |key| projection::find(object, &[key]).and_then(|json| serde_json::from_slice(json).ok());
+    let [api_version, kind]: [&str; 2] = ["apiVersion", "kind"].map(|key| text(key).unwrap_or_default());
+    let message = schema::by_kind(api_version, kind)?;
+    let (mut out, start) = begin(api_version, kind);
+    fields(message, object, &mut out).ok()?;
     encode::end(&mut out, start);
     Some(out)
 }

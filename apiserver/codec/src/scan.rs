@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::Error;
+use crate::{Error, brackets::container_len};
 
 /// The same limit as `serde_json`.
 const MAX_DEPTH: usize = 128;
@@ -95,20 +95,26 @@ impl<'t> Scanner<'t> {
                 Err(self.expected("a value"))
             };
         }
-        let mut nesting = 0_usize;
-        while let Some(byte) = self.text.get(self.position) {
-            self.position += 1;
-            match byte {
-                b'"' => self.end_string()?,
-                b'{' | b'[' => nesting += 1,
-                b'}' | b']' => nesting -= 1,
-                _ => {}
-            }
-            if nesting == 0 {
-                return Ok(&self.text[start..self.position]);
-            }
+        if self.eat(b'"') {
+            self.end_string()?;
+        } else {
+            self.position += container_len(self.rest()).ok_or_else(|| self.expected("a closing bracket"))?;
         }
-        Err(self.expected("a closing bracket"))
+        Ok(&self.text[start..self.position])
+    }
+
+    /// Enters an object and stops before the value of a member. Returns `None` if there is no such member.
+    pub fn seek(&mut self, name: &[u8]) -> Option<()> {
+        let mut separator = b'{';
+        while self.eat(separator) {
+            let is_found = *self.string().ok()? == *name;
+            if self.eat(b':') && is_found {
+                return Some(());
+            }
+            self.skip().ok()?;
+            separator = b',';
+        }
+        None
     }
 
     #[inline]

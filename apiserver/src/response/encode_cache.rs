@@ -56,6 +56,17 @@ impl FrameCache {
     }
 }
 
+/// The items of a protobuf list.
+#[derive(Clone, Default)]
+pub struct EncodedList {
+    /// The encoding of the first items.
+    pub buffered: Bytes,
+    /// The other items.
+    pub unbuffered: Arc<[Arc<KeyValue>]>,
+    /// The encoded size of all items.
+    pub total_bytes: usize,
+}
+
 /// Encoded list items, kept while a response uses them. The latest lingers, since bursts of requests rarely overlap
 /// exactly.
 #[derive(Default)]
@@ -70,7 +81,7 @@ const LINGER: Duration = Duration::from_secs(2);
 struct Items {
     /// Held so that their addresses stay unique identities.
     items: Vec<Arc<KeyValue>>,
-    encoded: OnceLock<Vec<u8>>,
+    encoded: OnceLock<EncodedList>,
 }
 
 impl Items {
@@ -89,13 +100,13 @@ struct SharedItems(Arc<Items>);
 
 impl AsRef<[u8]> for SharedItems {
     fn as_ref(&self) -> &[u8] {
-        self.0.encoded.get().map(Vec::as_slice).unwrap_or_default()
+        self.0.encoded.get().map(|list| &list.buffered[..]).unwrap_or_default()
     }
 }
 
 impl ListCache {
     /// Returns the cached encoding of these items, or creates it with `write`.
-    pub fn get(&self, items: Vec<Arc<KeyValue>>, write: impl FnOnce(&[Arc<KeyValue>]) -> Vec<u8>) -> Bytes {
+    pub fn get(&self, items: Vec<Arc<KeyValue>>, write: impl FnOnce(&[Arc<KeyValue>]) -> EncodedList) -> EncodedList {
         let entry = {
             let mut entries = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
             entries.retain(|entry| entry.strong_count() > 0);
@@ -107,11 +118,11 @@ impl ListCache {
             })
         };
         // Concurrent callers block, which is no slower than encoding it themselves.
-        entry.encoded.get_or_init(|| {
+        let list = entry.encoded.get_or_init(|| {
             self.keep(entry.clone());
             write(&entry.items)
         });
-        Bytes::from_owner(SharedItems(entry))
+        EncodedList { buffered: Bytes::from_owner(SharedItems(entry.clone())), ..list.clone() }
     }
 
     /// Keeps a list briefly, replacing the previous one.
@@ -138,7 +149,9 @@ mod tests {
             Arc::new(KeyValue { key, value, create_revision: 1, mod_revision, version: 1, lease: None })
         };
         let lists = ListCache::default();
-        let get = |items: &[Arc<KeyValue>], text: &str| lists.get(items.to_vec(), |_| text.as_bytes().to_vec());
+        let get = |items: &[Arc<KeyValue>], text: &'static str| {
+            lists.get(items.to_vec(), |_| EncodedList { buffered: text.into(), ..EncodedList::default() }).buffered
+        };
         let first = get(&[kv("a", 1), kv("b", 2)], "one");
         assert_eq!(get(&[kv("a", 1), kv("b", 2)], "unused on a cache hit"), "one");
         assert_eq!(get(&[kv("a", 1), kv("b", 3)], "two"), "two", "an item has changed");

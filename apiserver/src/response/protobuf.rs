@@ -7,7 +7,7 @@ use codec::{field_cache::FieldCache, protobuf};
 use nix::sys::mman::{MmapAdvise, madvise};
 use store::KeyValue;
 
-use crate::response::ListMeta;
+use crate::{response::ListMeta, storage::codec::MAX_SPLICE_BYTES};
 
 /// Field numbers of `metadata`, `resourceVersion` and `items`.
 const METADATA: u32 = 1;
@@ -33,12 +33,17 @@ fn put_revision(out: &mut Vec<u8>, revision: u64) {
     }
 }
 
-/// Encodes the items of a list.
-pub fn items(kind: &Kind, items: &[Arc<KeyValue>]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(items.iter().map(|kv| kv.value.len()).sum());
+/// Removes list items from the front of `items` and encodes them: at least one, and then as many as fit in `max_bytes`.
+pub fn take_items(kind: &Kind, items: &mut &[Arc<KeyValue>], max_bytes: usize) -> Vec<u8> {
+    // Protobuf is rarely longer than the JSON.
+    let size = items.iter().try_fold(0, |size, kv| Some(size + kv.value.len()).filter(|size| *size < max_bytes));
+    let mut out = Vec::with_capacity(size.unwrap_or(max_bytes));
     advise_huge_pages(&mut out);
     let mut field_cache = FieldCache::default();
-    for kv in items {
+    while let [kv, rest @ ..] = *items
+        && (out.is_empty() || out.len() + kv.value.len() + MAX_SPLICE_BYTES <= max_bytes)
+    {
+        *items = rest;
         let start = encode::begin(&mut out, ITEMS);
         match protobuf::fields_cached(&kind.schema, &kv.value, &mut out, &mut field_cache) {
             Ok(()) => put_revision(&mut out, kv.mod_revision),

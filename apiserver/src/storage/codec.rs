@@ -1,7 +1,8 @@
 //! The storage encoding of objects. Pure.
 //!
 //! A stored value is JSON that begins with `{"metadata":{` and has no `resourceVersion`. Reads splice the store's
-//! revision into the bytes, so a get or list parses nothing.
+//! revision into the bytes, so a get or list parses nothing. `apiVersion` and `kind` come last, so that a list can cut
+//! them off. Values that earlier releases wrote have them anywhere.
 
 use std::{
     collections::BTreeMap,
@@ -12,8 +13,9 @@ use std::{
     },
 };
 
+use api::kind::Kind;
 use bytes::Bytes;
-use codec::json;
+use codec::{json, projection};
 use serde::{
     Deserialize, Deserializer,
     de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor},
@@ -23,6 +25,9 @@ use store::KeyValue;
 
 /// The prefix of every stored value.
 const PREFIX: &[u8] = b"{\"metadata\":{";
+
+/// The fields that the items of a built-in kind's list omit.
+const TYPE_FIELDS: [&str; 2] = ["apiVersion", "kind"];
 
 /// The maximum size of the spliced field: name, quotes, 20 digits and a comma.
 pub const MAX_SPLICE_BYTES: usize = 42;
@@ -45,7 +50,8 @@ pub fn encode(object: &Value) -> Bytes {
     out.extend_from_slice(PREFIX);
     json::members(&mut out, &mut metadata.iter().filter(|(name, _)| *name != "resourceVersion"));
     out.push(b'}');
-    let mut rest = fields.iter().filter(|(name, _)| *name != "metadata").peekable();
+    let content = fields.iter().filter(|(name, _)| *name != "metadata" && !TYPE_FIELDS.contains(&name.as_str()));
+    let mut rest = content.chain(TYPE_FIELDS.into_iter().filter_map(|name| fields.get_key_value(name))).peekable();
     if rest.peek().is_some() {
         out.push(b',');
         json::members(&mut out, &mut rest);
@@ -67,6 +73,34 @@ pub fn splice(out: &mut Vec<u8>, value: &[u8], revision: u64) {
         }
     }
     out.extend_from_slice(rest);
+}
+
+/// Writes the stored values of one built-in kind as list items, without [`TYPE_FIELDS`].
+pub struct ItemWriter {
+    /// How [`encode`] ends the kind's values.
+    suffix: String,
+}
+
+impl ItemWriter {
+    pub fn new(api_version: &str, kind: &str) -> ItemWriter {
+        ItemWriter { suffix: format!(r#","apiVersion":"{api_version}","kind":"{kind}"}}"#) }
+    }
+
+    pub fn write(&self, out: &mut Vec<u8>, value: &[u8], revision: u64) {
+        if let Some(content) = value.strip_suffix(self.suffix.as_bytes()) {
+            splice(out, content, revision);
+            return out.push(b'}');
+        }
+        let mut fields: BTreeMap<&str, &RawValue> = serde_json::from_slice(value).unwrap_or_default();
+        let Some(metadata) = fields.remove("metadata") else { return splice(out, value, revision) };
+        splice(out, &value[..PREFIX.len() - 1 + metadata.get().len()], revision);
+        for (name, field) in fields.into_iter().filter(|(name, _)| !TYPE_FIELDS.contains(name)) {
+            for part in [",\"", name, "\":", field.get()] {
+                out.extend_from_slice(part.as_bytes());
+            }
+        }
+        out.push(b'}');
+    }
 }
 
 /// Decodes a stored value and sets its `resourceVersion`.
@@ -142,12 +176,14 @@ pub fn managed_fields(value: &[u8]) -> Value {
 
 /// The labels of a stored object.
 pub fn labels(value: &[u8]) -> Map<String, Value> {
-    #[derive(Default, Deserialize)]
-    struct Metadata {
-        #[serde(default)]
-        labels: Map<String, Value>,
-    }
-    metadata::<Metadata>(value).labels
+    let json = projection::find(value, &["metadata", "labels"]);
+    json.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
+}
+
+/// Returns one label of a stored object. A valid label value has no character that JSON escapes.
+pub fn label<'v>(value: &'v [u8], key: &str) -> Option<&'v str> {
+    let json = projection::find(value, &["metadata", "labels", key])?;
+    str::from_utf8(json).ok()?.strip_prefix('"')?.strip_suffix('"')
 }
 
 /// Whether a stored object has a `deletionTimestamp`.
@@ -171,18 +207,6 @@ fn metadata<'a, T: Deserialize<'a> + Default>(value: &'a [u8]) -> T {
 
 /// The maximum depth of built-in kinds' selectable fields, such as `spec.nodeName`.
 pub const SHALLOW_DEPTH: usize = 2;
-
-/// Parses an object down to a depth. Arrays and deeper objects become null.
-fn parse_shallow(text: &[u8], levels: usize) -> Value {
-    match text.first() {
-        Some(b'{') if levels > 0 => {
-            let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(text).unwrap_or_default();
-            fields.into_iter().map(|(name, value)| (name, parse_shallow(value.get().as_bytes(), levels - 1))).collect()
-        }
-        Some(b'{' | b'[') => Value::Null,
-        _ => serde_json::from_slice(text).unwrap_or_default(),
-    }
-}
 
 /// A cache of parsed objects. Invalid JSON parses as null, which matches no selector.
 #[derive(Default)]
@@ -259,7 +283,13 @@ impl ParseCache {
 
     /// Parses only the first [`SHALLOW_DEPTH`] levels, enough for field selectors.
     pub fn get_shallow(&self, value: &Bytes, revision: u64) -> Arc<Value> {
-        self.shallow.get(value, revision, || parse_shallow(value, SHALLOW_DEPTH))
+        self.shallow.get(value, revision, || projection::parse_shallow(value, SHALLOW_DEPTH).unwrap_or_default())
+    }
+
+    /// Parses enough for the kind's field selectors. Those of a custom resource can be at any depth.
+    pub fn selectable_fields(&self, kind: &Kind, value: &Bytes, revision: u64) -> Arc<Value> {
+        let is_deep = kind.schema.crd_schema.is_some() && !kind.selectable_fields.is_empty();
+        if is_deep { self.get(value, revision) } else { self.get_shallow(value, revision) }
     }
 }
 
@@ -351,15 +381,17 @@ mod tests {
     }
 
     #[test]
-    fn parse_shallow_keeps_top_levels() {
-        let pod = json!({"kind": "Pod", "metadata": {"name": "a\"b", "labels": {"x": "y"}, "finalizers": ["f"]},
-            "spec": {"priority": 7, "hostNetwork": true, "nodeName": "n", "containers": [{"name": "c"}]}, "x": ["y"]});
-        let want = json!({"kind": "Pod", "metadata": {"name": "a\"b", "labels": null, "finalizers": null},
-            "spec": {"priority": 7, "hostNetwork": true, "nodeName": "n", "containers": null}, "x": null});
-        assert_eq!(parse_shallow(&encode(&pod), SHALLOW_DEPTH), want);
-        assert_eq!(
-            [parse_shallow(b"{\"a\":", SHALLOW_DEPTH), parse_shallow(b"", SHALLOW_DEPTH)],
-            [json!({}), Value::Null]
-        );
+    fn list_items_omit_their_type_in_any_field_order() {
+        let earlier =
+            br#"{"metadata":{"name":"a"},"apiVersion":"v1","kind":"K","z":{"a":1,"apiVersion":"v1","kind":"K"}}"#;
+        let (object, writer) = (decode(earlier, 7).unwrap(), ItemWriter::new("v1", "K"));
+        let current = encode(&object);
+        assert!(current.ends_with(writer.suffix.as_bytes()), "new values need no parsing");
+        for value in [&earlier[..], &current[..]] {
+            let mut out = Vec::new();
+            writer.write(&mut out, value, 7);
+            let item: Value = serde_json::from_slice(&out).unwrap();
+            assert_eq!(item, json!({"metadata": object["metadata"], "z": object["z"]}));
+        }
     }
 }

@@ -20,12 +20,15 @@ use crate::{
     },
 };
 
+/// Each lookup of a label scans the metadata, so a selector with more requirements parses the labels instead.
+const MAX_LABEL_LOOKUPS: usize = 4;
+
 pub struct Filter {
     /// The requested kind, whose field names the selector uses.
-    kind: Arc<Kind>,
-    labels: Selector,
+    pub(super) kind: Arc<Kind>,
+    pub(super) labels: Selector,
     /// `None` if there is no field selector, or the key range already implies it.
-    fields: Option<FieldSelector>,
+    pub(super) fields: Option<FieldSelector>,
     pub range: keys::Range,
     /// The selectors' source text. Filters with equal range and text select the same objects.
     pub text: Arc<str>,
@@ -86,14 +89,12 @@ impl Filter {
     }
 
     pub fn matches(&self, parse_cache: &ParseCache, value: &Bytes, revision: u64) -> bool {
-        if !self.labels.is_everything() && !self.labels.matches_json(Some(&codec::labels(value))) {
-            return false;
-        }
-        // Custom resources can have deeper selectable fields.
-        let is_deep = self.kind.schema.crd_schema.is_some();
-        let object =
-            || if is_deep { parse_cache.get(value, revision) } else { parse_cache.get_shallow(value, revision) };
-        self.fields.as_ref().is_none_or(|fields| fields.matches(&self.kind, &object()))
+        let labels_match = match self.labels.requirements().len() <= MAX_LABEL_LOOKUPS {
+            true => self.labels.matches_with(|key| codec::label(value, key)),
+            false => self.labels.matches_json(Some(&codec::labels(value))),
+        };
+        let object = || parse_cache.selectable_fields(&self.kind, value, revision);
+        labels_match && self.fields.as_ref().is_none_or(|fields| fields.matches(&self.kind, &object()))
     }
 }
 
@@ -155,6 +156,8 @@ mod tests {
         for (selectors, want) in [
             ("labelSelector=a%3Db", true),
             ("labelSelector=a!%3Db", false),
+            ("labelSelector=a,!c,!d,!e,!f", true),
+            ("labelSelector=a,!c,!d,!e,f", false),
             ("fieldSelector=spec.nodeName%3Dx", true),
             ("fieldSelector=spec.nodeName%3Dy", false),
             ("fieldSelector=spec.nodeName%3Dx&labelSelector=c", false),

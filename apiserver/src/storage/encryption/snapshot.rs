@@ -54,6 +54,10 @@ impl<'a> PlainSnapshot<'a> {
         iter::from_fn(next_batch).flatten()
     }
 
+    pub fn has_at_least(&self, start: &[u8], end: &[u8], count: usize) -> bool {
+        self.snapshot.range(start..end).take(count).count() == count
+    }
+
     pub fn count(&self, start: &[u8], end: &[u8]) -> usize {
         self.snapshot.count(start, end)
     }
