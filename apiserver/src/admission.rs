@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::{
-    admission::{config::Plugins, policy::Policies, webhook::AdmissionWebhooks},
+    admission::{config::Plugins, plugins::selection::AdmissionPlugins, policy::Policies, webhook::AdmissionWebhooks},
     config::AccessControlFiles,
     error::Error,
     request::{info::RequestInfo, options::DryRun, user::Identity},
@@ -35,6 +35,7 @@ const GROUP: &str = "admissionregistration.k8s.io";
 
 /// The configuration of admission control.
 pub struct Admission {
+    pub plugins: AdmissionPlugins,
     /// The `AdmissionConfiguration` file.
     pub plugin_config: Reloadable<Plugins>,
     webhooks: WatchedIndex<AdmissionWebhooks>,
@@ -44,7 +45,12 @@ pub struct Admission {
 impl Admission {
     pub fn load(access: &AccessControlFiles) -> Result<Admission, Error> {
         let plugin_config = Reloadable::load(access.admission.clone())?;
-        Ok(Admission { plugin_config, webhooks: WatchedIndex::default(), policies: WatchedIndex::default() })
+        Ok(Admission {
+            plugins: AdmissionPlugins::default(),
+            plugin_config,
+            webhooks: WatchedIndex::default(),
+            policies: WatchedIndex::default(),
+        })
     }
 
     pub async fn watch_config(&self) {

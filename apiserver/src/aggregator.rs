@@ -91,7 +91,7 @@ pub async fn run(app: Arc<App>) {
                 && str_field(spec, "group") == built_in_metrics.group
                 && str_field(spec, "version") == built_in_metrics.version
         };
-        if !api_services.iter().any(overrides_built_in) {
+        if app.standalone.is_none() && !api_services.iter().any(overrides_built_in) {
             remotes.push(Arc::new(built_in_metrics));
         }
         if app.kinds.catalog.borrow().aggregated_apis() != remotes.as_slice() {
@@ -328,7 +328,7 @@ async fn update_availability(app: &App, object: &Value, failure: Option<&String>
 /// Builds the ConfigMap that extension servers use to authenticate proxied requests.
 pub fn authentication_config_map(pki: &Pki) -> Value {
     json!({"metadata": {"name": "extension-apiserver-authentication"}, "data": {
-        "client-ca-file": pki.ca_pem,
+        "client-ca-file": pki.client_ca_pem,
         "requestheader-client-ca-file": pki.front_ca_pem(),
         "requestheader-allowed-names": json!([crate::pki::FRONT_PROXY_CLIENT]).to_string(),
         "requestheader-username-headers": r#"["X-Remote-User"]"#,

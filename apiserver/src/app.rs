@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     admission::Admission, audit::Audit, authn::Authentication, authz::Authorization, cluster::ClusterState,
     crd_watch::ServedKinds, egress::Egress, flowcontrol::FlowControl, metrics::Metrics, pki::Pki,
-    response::caches::ResponseCaches, server::lifecycle::Lifecycle, storage::Storage,
+    response::caches::ResponseCaches, server::lifecycle::Lifecycle, standalone::Standalone, storage::Storage,
 };
 
 /// The state of each subsystem. Only code that spans several of them, such as the filter chain, handlers and write
@@ -24,4 +24,6 @@ pub struct App {
     pub metrics: Metrics,
     pub caches: ResponseCaches,
     pub lifecycle: Lifecycle,
+    /// `None` for a server of a cluster.
+    pub standalone: Option<Standalone>,
 }

@@ -45,6 +45,36 @@ pub struct Authentication {
     pub signing_keys: Arc<SigningKeys>,
     pub config_file: Reloadable<AuthenticationConfig>,
     pub token_webhook: Reloadable<TokenWebhook>,
+    pub tokens: TokenOptions,
+}
+
+/// Which tokens the server issues and accepts.
+#[derive(Clone, Debug)]
+pub struct TokenOptions {
+    /// The issuer of new service account tokens.
+    pub issuer: String,
+    /// Further issuers that service account tokens may name.
+    pub other_issuers: Vec<String>,
+    /// The API server's own audiences.
+    pub audiences: Vec<String>,
+    pub accepts_bootstrap_tokens: bool,
+}
+
+impl Default for TokenOptions {
+    fn default() -> Self {
+        Self {
+            issuer: ISSUER.into(),
+            other_issuers: Vec::new(),
+            audiences: vec![ISSUER.into()],
+            accepts_bootstrap_tokens: true,
+        }
+    }
+}
+
+impl TokenOptions {
+    fn accepts_issuer(&self, issuer: &str) -> bool {
+        self.issuer == issuer || self.other_issuers.iter().any(|other| other == issuer)
+    }
 }
 
 impl Authentication {
@@ -54,6 +84,7 @@ impl Authentication {
             storage,
             config_file: Reloadable::load(access.authentication.clone())?,
             token_webhook: Reloadable::load(access.token_webhook.clone())?,
+            tokens: TokenOptions::default(),
         })
     }
 
@@ -111,41 +142,44 @@ pub async fn authenticate(authn: &Authentication, peer: &Peer, headers: &HeaderM
     Ok(match peer {
         Peer::InProcess(identity) | Peer::Tls(Some(identity)) => identity.clone(),
         Peer::Tls(None) => match bearer(headers) {
-            Some(token) => {
-                Arc::new(authenticate_token(authn, token, &[ISSUER]).await?.ok_or_else(Status::unauthorized)?.0)
-            }
+            Some(token) => Arc::new(authenticate_token(authn, token, &[]).await?.ok_or_else(Status::unauthorized)?.0),
             None if has_undecodable_token(headers) => return Err(Status::unauthorized()),
             None => Arc::new(Identity::anonymous()),
         },
     })
 }
 
-/// Authenticates a token. Returns the user and the subset of `audiences` that it is valid for.
+/// Authenticates a token. Returns the user and the subset of `audiences` that it is valid for. No audiences means the
+/// API server's own.
 pub async fn authenticate_token(
     authn: &Authentication,
     token: &str,
     audiences: &[&str],
 ) -> Result<Option<(Identity, Vec<String>)>, Status> {
-    if let Some(jwt) = Jwt::read(token).filter(|token| token.claims["iss"] == ISSUER) {
+    let own: Vec<&str> = authn.tokens.audiences.iter().map(String::as_str).collect();
+    let audiences = if audiences.is_empty() { &own } else { audiences };
+    if let Some(jwt) = Jwt::read(token).filter(|token| authn.tokens.accepts_issuer(str_field(&token.claims, "iss"))) {
         let keys = authn.signing_keys.ring_with_key(str_field(&jwt.header, "kid")).await?;
         if let Some(account) = service_account(jwt, audiences, &keys, &authn.storage.store, clock::seconds())? {
             return Ok(Some(account));
         }
     }
-    // The remaining authenticators accept tokens only for the API server's own audience.
-    if !audiences.contains(&ISSUER) {
+    // The remaining authenticators accept tokens only for the API server's own audiences.
+    let matched: Vec<String> = own.iter().filter(|own| audiences.contains(own)).map(|own| (*own).to_owned()).collect();
+    if matched.is_empty() {
         return Ok(None);
     }
-    if let Some(token) = BootstrapToken::read(token)
+    if authn.tokens.accepts_bootstrap_tokens
+        && let Some(token) = BootstrapToken::read(token)
         && let Some(secret) = authn.storage.find(core("secrets"), bootstrap_token::NAMESPACE, &token.secret_name())?
     {
-        return Ok(token.identity(&secret, clock::seconds()).map(|user| (user, vec![ISSUER.to_owned()])));
+        return Ok(token.identity(&secret, clock::seconds()).map(|user| (user, matched)));
     }
     let user = match authn.config_file.current().authenticate(token).await {
         Some(user) => Some(user),
-        None => authn.token_webhook.current().authenticate(token).await,
+        None => authn.token_webhook.current().authenticate(token, &matched).await,
     };
-    Ok(user.map(|user| (user, vec![ISSUER.to_owned()])))
+    Ok(user.map(|user| (user, matched)))
 }
 
 pub fn bearer(headers: &HeaderMap) -> Option<&str> {
@@ -173,7 +207,7 @@ pub fn sign(key: &TokenKey, claims: &Claims) -> String {
 /// booted machine whose hardware clock keeps local time.
 const NBF_LEEWAY_SECONDS: i64 = 24 * 3600;
 
-/// Verifies a token's signature, issuer and validity period, and narrows `aud` to `audiences`.
+/// Verifies a token's signature and validity period, and narrows `aud` to `audiences`.
 fn verify(token: Jwt<'_>, audiences: &[&str], keys: &KeyRing, now: i64) -> Option<Claims> {
     if token.header["alg"] != "ES256" || !keys.verify(&token) {
         return None;
@@ -181,7 +215,7 @@ fn verify(token: Jwt<'_>, audiences: &[&str], keys: &KeyRing, now: i64) -> Optio
     let mut claims: Claims = serde_json::from_value(token.claims).ok()?;
     claims.aud.retain(|audience| audiences.contains(&audience.as_str()));
     let is_within_validity = claims.nbf.saturating_sub(NBF_LEEWAY_SECONDS) <= now && now < claims.exp;
-    (claims.iss == ISSUER && is_within_validity && !claims.aud.is_empty()).then_some(claims)
+    (is_within_validity && !claims.aud.is_empty()).then_some(claims)
 }
 
 /// Authenticates a service account token, checking that its bound objects still exist.

@@ -24,6 +24,7 @@ use crate::{
         query::Query,
         user::{Identity, MASTERS},
     },
+    standalone::AuthorizationModes,
     storage::{Storage, index::WatchedIndex},
     util::reloadable_file::Reloadable,
 };
@@ -32,6 +33,7 @@ use crate::{
 pub struct Authorization {
     pub storage: Arc<Storage>,
     authorizers: Reloadable<Authorizers>,
+    pub modes: AuthorizationModes,
     pub rbac: WatchedIndex<RbacIndex>,
     node_graph: WatchedIndex<NodeGraph>,
 }
@@ -39,7 +41,13 @@ pub struct Authorization {
 impl Authorization {
     pub fn load(access: &AccessControlFiles, storage: Arc<Storage>) -> Result<Authorization, Error> {
         let authorizers = Reloadable::load(access.authorization.clone())?;
-        Ok(Authorization { storage, authorizers, rbac: WatchedIndex::default(), node_graph: WatchedIndex::default() })
+        Ok(Authorization {
+            storage,
+            authorizers,
+            modes: AuthorizationModes::default(),
+            rbac: WatchedIndex::default(),
+            node_graph: WatchedIndex::default(),
+        })
     }
 
     pub async fn watch_config(&self) {
@@ -100,6 +108,8 @@ async fn run_authorizers(
     let mut reasons = Vec::new();
     for authorizer in &authz.authorizers.current().0 {
         match (authorizer, request) {
+            (Authorizer::Node, _) if !authz.modes.node => {}
+            (Authorizer::Rbac, _) if !authz.modes.rbac => {}
             (Authorizer::Node, None) => {}
             (Authorizer::Node, Some((route, query))) => {
                 match node::relations::denial_reason(authz, identity, route, query).await? {

@@ -8,6 +8,7 @@ pub mod members;
 pub mod node_join;
 pub mod peers;
 pub mod raft_transport;
+pub mod shared_secrets;
 pub mod snapshot;
 
 use std::{path::PathBuf, sync::Arc};
@@ -43,6 +44,7 @@ pub struct ClusterState {
     /// The thread that runs Raft transport connections.
     pub raft_thread: StoreThread,
     pub local_node: LocalNode,
+    shared_secrets: shared_secrets::Verifiers,
     /// Serializes membership changes.
     membership_lock: Mutex<()>,
     /// The URL of a peer that reported a newer cluster generation: the cluster was restored or recovered without this
@@ -75,6 +77,7 @@ impl ClusterState {
             peers: config.peers.clone(),
             raft_thread,
             local_node: LocalNode::new(&pki.join_token.ca_hash, config.node_monitor_grace),
+            shared_secrets: shared_secrets::Verifiers::new(&config.access.shared_secrets, pki),
             membership_lock: Mutex::default(),
             superseded_by: watch::Sender::new(None),
             partitioned: watch::Sender::new(false),

@@ -12,7 +12,10 @@ use api::net::{
     ip_family::{Dual, Family, HasIpFamily},
 };
 
-use crate::{NodePortRange, audit::AuditOptions, cidrs::ServiceRanges, cluster::peers::Peers, error::Error};
+use crate::{
+    NodePortRange, audit::AuditOptions, cidrs::ServiceRanges, cluster::peers::Peers, error::Error,
+    request::shared_secret::SharedSecrets,
+};
 
 pub const DEFAULT_CLUSTER_DOMAIN: &str = "cluster.local";
 
@@ -53,7 +56,7 @@ pub struct Config {
     pub node_monitor_grace: Duration,
 }
 
-/// Authentication, authorization, admission and audit configuration files.
+/// Authentication, authorization, admission and audit configuration files, and the secrets for joining.
 #[derive(Clone, Debug, Default)]
 pub struct AccessControlFiles {
     /// An `AuthenticationConfiguration`.
@@ -66,6 +69,7 @@ pub struct AccessControlFiles {
     pub admission: Option<PathBuf>,
     /// `None` disables auditing.
     pub audit: Option<AuditOptions>,
+    pub shared_secrets: SharedSecrets,
 }
 
 /// Validates and returns the service CIDRs.

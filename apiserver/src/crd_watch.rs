@@ -19,17 +19,25 @@ use crate::{
 
 /// How long a request waits for the catalog to catch up with a stored CRD. Normally only a thread handoff.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a request waits for new CRDs to be established: the interval at which envtest would otherwise poll.
+const ESTABLISH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The built-in and custom kinds that this server serves.
 pub struct ServedKinds {
     pub catalog: watch::Sender<Arc<Catalog>>,
     /// The revision up to which the catalog reflects CRDs.
     pub crd_revision: watch::Sender<Revision>,
+    /// Whether [`catch_up`] also waits for new CRDs to be established.
+    pub awaits_new_crds: bool,
 }
 
 impl Default for ServedKinds {
     fn default() -> Self {
-        ServedKinds { catalog: watch::Sender::new(built_in().clone()), crd_revision: watch::Sender::default() }
+        ServedKinds {
+            catalog: watch::Sender::new(built_in().clone()),
+            crd_revision: watch::Sender::default(),
+            awaits_new_crds: false,
+        }
     }
 }
 
@@ -140,6 +148,19 @@ impl CrdWatcher {
 
 /// Waits until the catalog reflects the stored CRDs. Returns false if it already did, or on timeout.
 pub async fn catch_up(store: &EncryptedStore, kinds: &ServedKinds) -> bool {
+    let has_waited = kinds.awaits_new_crds && wait_for_new_crds(store, kinds).await;
+    wait_for_catalog(store, kinds).await || has_waited
+}
+
+/// Waits until the CRD controller has written the status of each new CRD. Returns false if there is none, or on
+/// timeout.
+async fn wait_for_new_crds(store: &EncryptedStore, kinds: &ServedKinds) -> bool {
+    let (range, mut crd_revision) = (range(), kinds.crd_revision.subscribe());
+    let has_new = || store.raw().snapshot().range(&range.start[..]..&range.end[..]).any(|kv| kv.version == 1);
+    has_new() && timeout(ESTABLISH_TIMEOUT, crd_revision.wait_for(|_| !has_new())).await.is_ok()
+}
+
+async fn wait_for_catalog(store: &EncryptedStore, kinds: &ServedKinds) -> bool {
     let range = range();
     let snapshot = store.raw().snapshot();
     let newest: Revision =

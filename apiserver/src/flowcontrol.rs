@@ -41,6 +41,7 @@ mod throttle;
 
 pub use client_limits::RequestUsage;
 pub use permit::Permit;
+pub use priority_level::Plan;
 
 /// How long a request may wait for the throttle, or for a seat, before it gets a 429.
 const MAX_QUEUE_WAIT: Duration = Duration::from_secs(10);
@@ -93,7 +94,13 @@ impl FlowControl {
         self.slow_readers.run().await;
     }
 
-    pub fn write_metrics(&self, page: &mut MetricsPage) {
+    /// Returns the current division of seats, which is empty if the priority levels cannot be read.
+    pub async fn plan(&self) -> Arc<Plan> {
+        self.flow_schemas.query(&self.store, FlowSchemas::plan).await.map(|(plan, _)| plan).unwrap_or_default()
+    }
+
+    pub fn write_metrics(&self, page: &mut MetricsPage, plan: &Plan) {
+        plan.write(page);
         self.seats.write(page);
     }
 

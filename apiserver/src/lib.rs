@@ -17,6 +17,7 @@
 //! - `egress`: connections to kubelets, pods and webhooks
 //! - `cluster`: bootstrap objects, joining of nodes and servers, the Raft transport, snapshots
 //! - `metrics`: health checks, Prometheus metrics and the resource metrics API
+//! - `standalone`: the options of a server that stands in for a lone kube-apiserver
 //! - `app`, `config`, `cidrs`, `pki`, `util`: shared state, configuration, certificates and helpers
 //!
 //! Invariants:
@@ -67,6 +68,7 @@ mod registry;
 pub mod request;
 mod request_context;
 mod response;
+mod standalone;
 mod storage;
 mod subresource;
 mod util;
@@ -79,7 +81,9 @@ mod write;
 mod tests;
 
 pub use crate::storage::leader_fence::Term;
+pub use admission::plugins::selection::AdmissionPlugins;
 pub use audit::AuditOptions;
+pub use authn::TokenOptions;
 pub use cluster::join_tokens::derive_for_one_day as derive_one_day_token;
 pub use cluster::members::{ServerJoinRequest, ServerJoinResponse, save_join_response};
 pub use cluster::peers::Peers;
@@ -89,6 +93,7 @@ pub use error::Error;
 pub use metrics::ComponentProbes;
 pub use registry::node_port_range::NodePortRange;
 pub use request::user::Identity;
+pub use standalone::{AuthorizationModes, CredentialFiles, Standalone};
 pub use util::data_dir::{create_dir as create_private_dir, write_private};
 // For the model of the API server in the controller tests, so that it uses the same logic.
 pub use admission::plugins::resource_quota::charge as charge_quota;
@@ -119,7 +124,6 @@ pub struct Server {
     address: SocketAddr,
     stop: watch::Sender<bool>,
     listener_task: JoinHandle<()>,
-    cert_renewal_task: JoinHandle<()>,
     /// Background tasks, aborted on drop.
     tasks: JoinSet<()>,
     /// Keeps the Raft transport running until drop, since closing the store still exchanges messages.
@@ -130,6 +134,12 @@ impl Server {
     /// Starts the server. Returns once it serves and the bootstrap objects exist; its data directory files are written
     /// before that.
     pub async fn start(config: Config, store: Store) -> Result<Self, Error> {
+        Self::start_with(config, store, None).await
+    }
+
+    /// Like [`Server::start`], optionally as a [`Standalone`] server.
+    pub async fn start_with(config: Config, store: Store, standalone: Option<Standalone>) -> Result<Self, Error> {
+        let is_standalone = standalone.is_some();
         let ranges = config::service_ranges(&config)?;
         let pod_cidrs = config::pod_cidrs(&config, &ranges)?;
         let advertise_ip = config::advertised(&config, &ranges)?;
@@ -137,7 +147,10 @@ impl Server {
         let address = listener.local_addr().map_err(|source| Error::Listen { address: config.bind, source })?;
         let advertised = AdvertisedAddress { address: advertise_ip, port: address.port() };
         let network = Network { ranges, pods: pod_cidrs, advertised };
-        let (pki, tls) = cert_rotation::load(&config, &network)?;
+        let (mut pki, mut tls) = cert_rotation::load(&config, &network)?;
+        if let Some(standalone) = &standalone {
+            tls.serving = pki.use_external(&standalone.credentials)?;
+        }
         let (raft_guard, raft_stop) = oneshot::channel::<Infallible>();
         let raft_thread = StoreThread::start(&store, "store-wire", async { drop(raft_stop.await) });
         let raft_thread = raft_thread.map_err(|source| Error::Thread { source })?;
@@ -145,8 +158,8 @@ impl Server {
         let storage = Arc::new(Storage::new(store.clone()));
         let (tls_sender, tls) = watch::channel(tls);
         let (stop_sender, stop) = watch::channel(false);
-        let app = Arc::new(App {
-            kinds: Arc::default(),
+        let mut app = App {
+            kinds: Arc::new(crd_watch::ServedKinds { awaits_new_crds: is_standalone, ..Default::default() }),
             cluster: ClusterState::new(&config, network, store.clone(), &pki, tls.clone(), raft_thread),
             audit: Audit::start(config.access.audit.clone())?,
             authn: Authentication::load(&config.access, storage.clone(), &pki)?,
@@ -159,20 +172,21 @@ impl Server {
             lifecycle: Lifecycle::new(stop.clone()),
             storage,
             pki,
-        });
+            standalone,
+        };
+        if let Some(standalone) = &app.standalone {
+            app.authn.tokens = standalone.tokens.clone();
+            app.authz.modes = standalone.authorization;
+            app.admission.plugins = standalone.admission_plugins.clone();
+        }
+        let app = Arc::new(app);
         let listener_task = server::start(listener, tls, app.clone(), stop);
-        let cert_renewal_task = tokio::spawn(cert_rotation::renew(config, network, tls_sender).boxed());
         // From here on, dropping the server stops the tasks, even if bootstrap fails.
         let stop = stop_sender;
-        let mut server = Self {
-            app,
-            address,
-            stop,
-            listener_task,
-            cert_renewal_task,
-            tasks: JoinSet::new(),
-            _raft_guard: raft_guard,
-        };
+        let mut server = Self { app, address, stop, listener_task, tasks: JoinSet::new(), _raft_guard: raft_guard };
+        if !is_standalone {
+            server.tasks.spawn(cert_rotation::renew(config, network, tls_sender).boxed());
+        }
         server.tasks.spawn(raft_transport::run(server.app.clone()).boxed());
         server.tasks.spawn(members::reconcile::watch_for_removal(server.app.clone()).boxed());
         server.tasks.spawn(
@@ -197,7 +211,7 @@ impl Server {
             result = bootstrap::initialize(&server.app, advertised) => result?,
             url = superseded(server.app.clone()) => return Err(Error::Superseded { url }),
         }
-        if !advertised.is_routable() {
+        if !advertised.is_routable() && !is_standalone {
             let ip = advertised.address;
             tracing::warn!(
                 "pods cannot reach the server at {ip}: this machine has no network, or was given that address"
@@ -319,7 +333,6 @@ impl Drop for Server {
         self.stop.send_replace(true);
         self.tasks.abort_all();
         self.app.cluster.peers.disconnect_all();
-        self.cert_renewal_task.abort();
         self.listener_task.abort();
     }
 }

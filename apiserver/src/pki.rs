@@ -38,6 +38,7 @@ use crate::{
 
 mod csr;
 mod derived;
+mod external;
 mod front_proxy;
 
 pub use csr::{ParsedCsr, Signer, SigningOptions};
@@ -69,7 +70,10 @@ const EARLIEST_PLAUSIBLE_TIME: i64 = 1_767_225_600;
 
 /// One server's certificates, keys and tokens.
 pub struct Pki {
+    /// What clients verify the server with.
     pub ca_pem: String,
+    /// What the server verifies clients with.
+    pub client_ca_pem: String,
     ca_der: CertificateDer<'static>,
     ca: Issuer<'static, KeyPair>,
     derived: Derived,
@@ -221,6 +225,7 @@ impl Pki {
         let kubeconfig = inputs.data_dir.join("kubeconfig.yaml");
         write_if_changed(&kubeconfig, kubeconfig_text(inputs, &ca_pem, &admin).as_bytes())?;
         Ok(Self {
+            client_ca_pem: ca_pem.clone(),
             ca_pem,
             ca_der,
             ca,
@@ -602,6 +607,12 @@ fn kubeconfig_text(PkiInputs { cluster_name, url, .. }: &PkiInputs<'_>, ca: &str
     )
 }
 
+fn certificate_pem(der: &CertificateDer<'_>) -> String {
+    let text = BASE64_STANDARD.encode(der);
+    let lines = text.as_bytes().chunks(64).map(|line| String::from_utf8_lossy(line) + "\n");
+    format!("-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n", lines.collect::<String>())
+}
+
 fn parse_certificate(pem: &str) -> Result<CertificateDer<'static>, String> {
     CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|e| e.to_string())
 }
@@ -782,5 +793,16 @@ mod tests {
         assert!(same_secret("m8s1.a.b", "m8s1.a.b"));
         assert!(!same_secret("m8s1.a.b", "m8s1.a.c"));
         assert!(!same_secret("", "m8s1.a.c"));
+    }
+
+    #[test]
+    fn requested_lifetime_is_backdated_by_five_minutes() {
+        let dir = tempfile::tempdir().unwrap();
+        let pki = Pki::load(&inputs(dir.path(), &[], None, NOW)).unwrap();
+        let request = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap();
+        let options =
+            SigningOptions { signer: Signer::ApiClient, usages: &["client auth"], expiration_seconds: Some(3600) };
+        let certificate = pki.sign(ParsedCsr::read(&request.pem().unwrap()).unwrap(), &options, NOW).unwrap();
+        assert_eq!(validity_of(&certificate), Some((NOW - 300, NOW + 3600)));
     }
 }

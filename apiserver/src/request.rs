@@ -6,4 +6,5 @@ pub(crate) mod negotiation;
 pub(crate) mod options;
 pub mod paths;
 pub(crate) mod query;
+pub mod shared_secret;
 pub(crate) mod user;

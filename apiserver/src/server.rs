@@ -84,6 +84,11 @@ pub fn start(
 
 async fn run(listener: TcpListener, tls: watch::Receiver<TlsConfigs>, app: Arc<App>, mut stop: watch::Receiver<bool>) {
     raise_file_limit();
+    // A standalone server needs no peer to become ready. A health check that waits in the accept queue succeeds sooner
+    // than one that fails and is repeated.
+    if app.standalone.is_some() {
+        app.lifecycle.wait_until_ready().await;
+    }
     // Nothing is sent on this channel. Each connection holds a receiver, so `closed()` resolves when all have ended.
     let open_connections = watch::Sender::new(());
     loop {

@@ -96,6 +96,12 @@ pub fn bound(kind: &Kind, binding: &Value, old: &Value, now: i64) -> Result<Valu
     if node.is_empty() {
         return Err(Status::bad_request("target.name of the binding is empty: it must name a node"));
     }
+    if let Some(message) = api::validation::names::dns1123_subdomain(node).first() {
+        return Err(Status::bad_request(format!("target.name of the binding {message}")));
+    }
+    if binding["target"]["kind"].as_str().is_some_and(|kind| !["", "Node"].contains(&kind)) {
+        return Err(Status::bad_request("target.kind of the binding must be Node"));
+    }
     let conflict = |reason: String| Err(Status::conflict_because(kind, name, &reason));
     if meta::deletion_timestamp(old).is_some() {
         return conflict(format!("pod {name} is being deleted, cannot be assigned to a host"));

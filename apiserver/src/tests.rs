@@ -46,9 +46,11 @@ mod rbac;
 mod restrictions;
 mod reverse_tunnel;
 mod secret_values;
+mod selectors;
 mod servers;
 mod start;
 mod tokens;
+mod validation;
 mod warnings;
 mod watch_fanout;
 mod watches;
@@ -102,6 +104,8 @@ impl Cluster {
         let service = self.server.service(Identity::master("system:kube-controller-manager"));
         let client = client::Client::in_process(service.clone()).with_catalog(service.catalog());
         let settings = controllers::Config {
+            controllers: controllers::Selection::parse(&["*", "-helm"]).expect("known names"),
+            helm_job_image: controllers::DEFAULT_HELM_JOB_IMAGE.to_owned(),
             load_balancer_pool: Default::default(),
             cluster_cidr: "10.244.0.0/16".parse().unwrap(),
             root_ca_pem: String::new(),
@@ -405,7 +409,7 @@ async fn tables_and_yaml() {
     );
     assert!(!first["object"]["columnDefinitions"].as_array().unwrap().is_empty());
     // Only the first event names the columns.
-    assert_eq!(lines.next().await.unwrap()["object"]["columnDefinitions"], json!([]));
+    assert_eq!(lines.next().await.unwrap()["object"]["columnDefinitions"], Value::Null);
 }
 
 #[tokio::test]

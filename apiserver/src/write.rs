@@ -7,16 +7,14 @@
 use std::{mem, time::Duration};
 
 use api::{
-    kind::{Context, Kind, SubresourceAction, UpdateScope},
+    kind::{Context, SubresourceAction, UpdateScope},
     meta::{
         self,
-        cause::Cause,
         status::{Reason, Status},
     },
     schema,
 };
 use futures_util::future::BoxFuture;
-use serde_json::Value;
 use store::{Compare, Op, Txn};
 use tokio::time::{Instant, timeout_at};
 
@@ -25,8 +23,9 @@ use crate::{
         dispatcher,
         plugins::{
             self, certificates, crd_terminating, default_class, dra_admin_access, event_rate_limit,
-            field_authorization, limit_ranger, namespace_lifecycle, node_restriction, pod_resize, pod_security,
-            pod_topology_labels, pvc_resize, rbac_escalation, resource_quota, runtime_class,
+            field_authorization, limit_ranger, namespace_lifecycle, node_restriction, owner_references, pod_resize,
+            pod_security, pod_topology_labels, preserved_fields::PreservedFields, pvc_resize, rbac_escalation,
+            resource_quota, runtime_class, selection::Plugin, taint_nodes,
         },
     },
     app::App,
@@ -36,6 +35,7 @@ use crate::{
         change::{Change, WriteOutcome, WriteResult},
         conversion, decode, delete, delete_corrupt, eviction, field_manager, field_manager_versions,
         prepare::{self, BodyKind},
+        ratchet,
         retry::{self, AttemptError, Attempts, Step},
         token_secret, write_priority,
     },
@@ -55,6 +55,8 @@ struct Stage {
 
 enum Run {
     Sync(fn(&App, &mut Change<'_>) -> Result<(), Status>),
+    /// Run only if the admission plugin is enabled.
+    Plugin(Plugin, fn(&App, &mut Change<'_>) -> Result<(), Status>),
     /// An async stage, run only if the first function returns true.
     Async(fn(&Change<'_>) -> bool, for<'a> fn(&'a App, &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>>),
 }
@@ -72,14 +74,15 @@ const STAGES: &[Stage] = &[
     // Record managed fields before admission, so that the fields that admission adds to a new object have no manager.
     Stage { name: "managed fields", run: Run::Sync(field_manager::on_create) },
     Stage { name: "CRD terminating", run: Run::Sync(crd_terminating::run) },
-    Stage { name: "NamespaceLifecycle", run: Run::Sync(namespace_lifecycle::run) },
+    Stage { name: "NamespaceLifecycle", run: Run::Plugin(Plugin::NamespaceLifecycle, namespace_lifecycle::run) },
     Stage {
         name: "ServiceAccount, Priority, RuntimeClass",
         run: Run::Async(plugins::is_new_pod, plugins::admit_new_pod),
     },
     Stage { name: "DefaultStorageClass, DefaultIngressClass", run: Run::Sync(default_class::run) },
-    Stage { name: "LimitRanger defaults", run: Run::Sync(limit_ranger::apply_defaults) },
-    Stage { name: "PodTopologyLabels", run: Run::Sync(pod_topology_labels::run) },
+    Stage { name: "LimitRanger defaults", run: Run::Plugin(Plugin::LimitRanger, limit_ranger::apply_defaults) },
+    Stage { name: "PodTopologyLabels", run: Run::Plugin(Plugin::PodTopologyLabels, pod_topology_labels::run) },
+    Stage { name: "TaintNodesByCondition", run: Run::Plugin(Plugin::TaintNodesByCondition, taint_nodes::run) },
     Stage { name: "mutating admission", run: Run::Async(dispatcher::applies, dispatcher::mutate) },
     Stage { name: "prepare", run: Run::Sync(prepare_object) },
     Stage { name: "managed fields", run: Run::Sync(field_manager::on_update) },
@@ -90,20 +93,24 @@ const STAGES: &[Stage] = &[
     // Before validation, so that an allocation failure is the only error reported.
     Stage { name: "allocate", run: Run::Sync(allocations::run) },
     Stage { name: "validate", run: Run::Sync(validate) },
-    Stage { name: "NodeRestriction", run: Run::Sync(node_restriction::run) },
-    Stage { name: "RuntimeClass overhead", run: Run::Sync(runtime_class::check_overhead) },
-    Stage { name: "PersistentVolumeClaimResize", run: Run::Sync(pvc_resize::run) },
-    Stage { name: "PodSecurity", run: Run::Sync(pod_security::run) },
+    Stage { name: "NodeRestriction", run: Run::Plugin(Plugin::NodeRestriction, node_restriction::run) },
+    Stage { name: "RuntimeClass overhead", run: Run::Plugin(Plugin::RuntimeClass, runtime_class::check_overhead) },
+    Stage {
+        name: "PersistentVolumeClaimResize",
+        run: Run::Plugin(Plugin::PersistentVolumeClaimResize, pvc_resize::run),
+    },
+    Stage { name: "PodSecurity", run: Run::Plugin(Plugin::PodSecurity, pod_security::run) },
     Stage { name: "DRA admin access", run: Run::Sync(dra_admin_access::run) },
     Stage { name: "field authorization", run: Run::Async(field_authorization::applies, field_authorization::run) },
+    Stage { name: "owner references", run: Run::Async(owner_references::applies, owner_references::run) },
     Stage { name: "certificate admission", run: Run::Async(certificates::applies, certificates::run) },
     Stage { name: "RBAC escalation", run: Run::Async(rbac_escalation::applies, rbac_escalation::run) },
-    Stage { name: "LimitRanger", run: Run::Sync(limit_ranger::check) },
-    Stage { name: "pod resize", run: Run::Sync(pod_resize::run) },
-    Stage { name: "EventRateLimit", run: Run::Sync(event_rate_limit::run) },
+    Stage { name: "LimitRanger", run: Run::Plugin(Plugin::LimitRanger, limit_ranger::check) },
+    Stage { name: "pod resize", run: Run::Plugin(Plugin::PodResizeValidator, pod_resize::run) },
+    Stage { name: "EventRateLimit", run: Run::Plugin(Plugin::EventRateLimit, event_rate_limit::run) },
     Stage { name: "validating admission", run: Run::Async(dispatcher::applies, dispatcher::validate) },
     Stage { name: "eviction", run: Run::Sync(eviction::run) },
-    Stage { name: "ResourceQuota", run: Run::Sync(resource_quota::run) },
+    Stage { name: "ResourceQuota", run: Run::Plugin(Plugin::ResourceQuota, resource_quota::run) },
     Stage { name: "token Secret", run: Run::Sync(token_secret::run) },
     // Restores a deleted Node's labels, annotations, taints and cordon when its running agent re-creates it.
     Stage { name: "node settings", run: Run::Sync(allocations::node_settings::run) },
@@ -137,11 +144,12 @@ async fn attempt(app: &App, write: &Write, deadline: Instant) -> Result<Step<Wri
     for stage in STAGES {
         let result = match stage.run {
             Run::Sync(run) => run(app, &mut change),
+            Run::Plugin(plugin, run) if app.admission.plugins.is_enabled(plugin) => run(app, &mut change),
             Run::Async(applies, run) if applies(&change) => match timeout_at(deadline, run(app, &mut change)).await {
                 Ok(result) => result,
                 Err(_) => return Err(AttemptError::Final(stage_timeout(stage.name))),
             },
-            Run::Async(..) => Ok(()),
+            Run::Plugin(..) | Run::Async(..) => Ok(()),
         };
         if let Err(status) = result {
             tracing::debug!(stage = stage.name, %status, "write rejected");
@@ -180,6 +188,10 @@ impl Change<'_> {
     async fn commit(mut self, storage: &Storage) -> Result<Step<WriteResult>, AttemptError> {
         let is_new = self.is_new();
         if is_new {
+            // In kube-apiserver the storage layer checks this: after admission, and not in a dry run.
+            if self.has_resource_version && self.write.dry_run != DryRun::All {
+                return Err(Status::bad_request("resourceVersion should not be set on objects to be created").into());
+            }
             self.key = keys::object(self.kind, meta::namespace(&self.new), meta::name(&self.new));
             if self.state.contains(&self.key) {
                 // Retry with another generated name, or apply to the existing object.
@@ -189,7 +201,6 @@ impl Change<'_> {
                 };
             }
         }
-        let is_new = self.is_new();
         let read_revision = self.current.as_ref().map_or(0, |kv| kv.mod_revision);
         // An equal object does not count as unchanged if its CRD has changed since it was stored (`is_stale`), or if a
         // webhook has converted it to the storage version (`stored`).
@@ -257,15 +268,16 @@ fn default(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
     let has_full_object =
         !matches!(change.write.op, WriteOp::Delete(_)) && subresource::has_object_body(change.write.target.action());
     if has_full_object {
-        change.kind.default(&mut change.new);
+        ratchet::default(change);
     }
     Ok(())
 }
 
 /// Builds the complete new object from the body.
-fn prepare_object(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+fn prepare_object(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     let (kind, target, old) = (change.kind, &change.write.target, &change.old);
     let mut body = mem::take(&mut change.new);
+    change.warnings.extend(prepare::dedup_owner_references(&mut body));
     let Identity { user, groups, uid, extra, .. } = &*change.write.identity;
     let context = Context { now: clock::seconds(), user, uid, groups, extra };
     let is_new = change.is_new();
@@ -274,12 +286,18 @@ fn prepare_object(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
             if !target.name.is_empty() {
                 prepare::check_and_set_name(kind, &mut body, &target.name)?;
             }
+            // An unparsable resourceVersion counts as unset.
+            change.has_resource_version =
+                meta::resource_version(&body).parse::<u64>().is_ok_and(|revision| revision != 0);
             // An explicit name overrides `generateName`.
             change.has_generated_name = meta::name(&body).is_empty() && !meta::generate_name_base(&body).is_empty();
             let random =
                 if change.has_generated_name { util::random::bytes() } else { [0; meta::GENERATED_SUFFIX_LEN] };
             let generated = prepare::Generated { uid: &util::random::uid(), random: &random };
-            prepare::create(kind, &target.namespace, body, generated, &context)?
+            let preserved = PreservedFields::of(&app.admission.plugins, kind, &body);
+            let mut created = prepare::create(kind, &target.namespace, body, generated, &context)?;
+            preserved.restore(&mut created);
+            created
         }
         WriteOp::Delete(options) => {
             change.warnings.extend(options.warning(kind));
@@ -334,7 +352,8 @@ fn validate(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
         return Err(Status::new(Reason::RequestEntityTooLarge, message));
     }
     let old = (!change.is_new()).then_some(&change.old);
-    let causes = validation_errors(kind, new, old, scope);
+    let mut causes = kind.validate_write(new, old, scope);
+    ratchet::waive(change, &mut causes);
     if !causes.is_empty() {
         return Err(Status::invalid(kind, meta::name(new), causes));
     }
@@ -342,81 +361,4 @@ fn validate(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
         change.warnings.extend(kind.warnings(new, old));
     }
     Ok(())
-}
-
-/// Returns the validation errors of a create or update.
-fn validation_errors(kind: &Kind, new: &Value, old: Option<&Value>, scope: UpdateScope) -> Vec<Cause> {
-    let Some(old) = old else {
-        let mut causes = kind.validate(new);
-        causes.extend(kind.validate_create(new));
-        return causes;
-    };
-    let mut causes = kind.validate_changed(new, old);
-    let is_create_only =
-        |cause: &Cause| kind.create_only_fields.iter().any(|field| cause.field.split(['.', '[']).next() == Some(field));
-    causes.retain(|cause| !is_create_only(cause));
-    if !causes.is_empty() {
-        // Ratcheting: errors that the stored object already had must not block status updates.
-        let existing_errors = kind.validate(old);
-        causes.retain(|cause| !existing_errors.contains(cause));
-    }
-    causes.extend(kind.validate_update(new, old, scope));
-    causes
-}
-
-#[cfg(test)]
-mod tests {
-    use api::catalog::core;
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn existing_errors_do_not_block_updates() {
-        let spec = |path: &str, image: &str| {
-            json!({"nodeName": "n", "containers": [{"name": "c", "image": image}],
-            "volumes": [{"name": "v", "hostPath": {"path": path}}]})
-        };
-        let pods = core("pods");
-        let mut old = json!({"metadata": {"name": "a", "namespace": "n"}, "spec": spec("../a", "i")});
-        pods.default(&mut old);
-        let mut terminated = old.clone();
-        terminated["status"] = json!({"phase": "Failed"});
-        assert_eq!(validation_errors(pods, &terminated, Some(&old), UpdateScope::Status), []);
-        terminated["spec"]["containers"][0]["image"] = "".into();
-        let fields: Vec<String> = validation_errors(pods, &terminated, Some(&old), UpdateScope::Main)
-            .into_iter()
-            .map(|cause| cause.field)
-            .collect();
-        assert_eq!(fields, ["spec.containers[0].image"], "a new error is reported");
-        assert_eq!(validation_errors(pods, &old, None, UpdateScope::Main).len(), 1, "the same error rejects a create");
-    }
-
-    #[test]
-    fn validate_changed_skips_only_unchanged_spec() {
-        let kinds = [
-            ("", "pods"),
-            ("apps", "deployments"),
-            ("apps", "replicasets"),
-            ("apps", "statefulsets"),
-            ("apps", "daemonsets"),
-        ];
-        for (group, plural) in kinds {
-            let kind = api::catalog::built_in().by_plural(group, "v1", plural).unwrap();
-            let old =
-                json!({"metadata": {"name": "a", "namespace": "n"}, "spec": {"containers": [{}], "template": {}}});
-            let mut new = old.clone();
-            new["metadata"]["labels"] = json!({"-": "-"});
-            new["status"] = json!({"replicas": -1, "numberReady": -1, "podIPs": [{"ip": "none"}]});
-            let (existing_errors, mut expected) = (kind.validate(&old), kind.validate(&new));
-            expected.retain(|cause| !existing_errors.contains(cause));
-            assert!(!existing_errors.is_empty() && !expected.is_empty(), "{plural}");
-            let mut found = kind.validate_changed(&new, &old);
-            assert!(found.iter().all(|cause| !cause.field.starts_with("spec")), "{plural}: {found:?}");
-            found.retain(|cause| !existing_errors.contains(cause));
-            assert_eq!(found, expected, "{plural}");
-            new["spec"]["minReadySeconds"] = 1.into();
-            assert_eq!(kind.validate_changed(&new, &old), kind.validate(&new), "{plural}");
-        }
-    }
 }

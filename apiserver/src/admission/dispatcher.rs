@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use crate::{
     admission::{
         AdmissionRequest, Phase,
-        plugins::{self, limit_ranger},
+        plugins::{self, limit_ranger, preserved_fields::PreservedFields, selection::Plugin},
         policy::{BoundPolicy, Finding, PolicyDenial},
         webhook::{AdmissionWebhook, WebhookVerdict},
     },
@@ -32,7 +32,10 @@ use crate::{
     audit,
     egress::{Egress, conversion_webhook, webhook},
     metrics::{Metrics, requests::WebhookLabels},
-    registry::change::{Change, Write, WriteOp},
+    registry::{
+        change::{Change, Write, WriteOp},
+        ratchet,
+    },
     request::{info::RequestInfo, options::DryRun, query::Query, user::Identity},
     storage::Storage,
     subresource,
@@ -259,7 +262,9 @@ async fn run_mutating(app: &App, change: &mut Change<'_>, matched: MatchedAdmiss
     let (name, options) = (name_of(change).to_owned(), options(change.write, change.is_new()));
     let request = request(change.write, change.is_new(), &name, &options);
     if plugins::is_new_pod(change) {
+        let preserved = PreservedFields::of(&app.admission.plugins, change.kind, &change.new);
         pod::admit(&mut change.new);
+        preserved.restore(&mut change.new);
     }
     let mut objects = AdmissionObjects::new(&app.storage, matched.phase, change)?;
     let (mutation_count, warnings) = matched.run_mutators(app, &request, &mut objects).await?;
@@ -272,12 +277,15 @@ async fn run_mutating(app: &App, change: &mut Change<'_>, matched: MatchedAdmiss
         return Ok(());
     }
     change.write.target.kind.to_stored(&mut change.new);
-    change.kind.default(&mut change.new);
+    ratchet::default(change);
     // Injected containers need the same defaults as the others.
     if plugins::is_new_pod(change) {
         plugins::admit_new_pod(app, change).await?;
     }
-    limit_ranger::apply_defaults(app, change)
+    if app.admission.plugins.is_enabled(Plugin::LimitRanger) {
+        limit_ranger::apply_defaults(app, change)?;
+    }
+    Ok(())
 }
 
 /// Runs validating admission.
@@ -384,14 +392,19 @@ struct MatchedAdmission {
 impl MatchedAdmission {
     async fn of(app: &App, phase: Phase, request: &AdmissionRequest<'_>) -> Result<MatchedAdmission, Status> {
         let catalog = app.kinds.catalog();
-        let policies = app
-            .admission
-            .policies
-            .query(&app.storage.store, |policies| policies.matching(phase, &catalog, request))
-            .await?
-            .0;
-        let hooks =
-            app.admission.webhooks.query(&app.storage.store, |hooks| hooks.matching(phase, &catalog, request)).await?.0;
+        let (policy_plugin, webhook_plugin) = match phase {
+            Phase::Mutating => (Plugin::MutatingAdmissionPolicy, Plugin::MutatingAdmissionWebhook),
+            Phase::Validating => (Plugin::ValidatingAdmissionPolicy, Plugin::ValidatingAdmissionWebhook),
+        };
+        let (admission, store) = (&app.admission, &app.storage.store);
+        let policies = match admission.plugins.is_enabled(policy_plugin) {
+            true => admission.policies.query(store, |policies| policies.matching(phase, &catalog, request)).await?.0,
+            false => Vec::new(),
+        };
+        let hooks = match admission.plugins.is_enabled(webhook_plugin) {
+            true => admission.webhooks.query(store, |hooks| hooks.matching(phase, &catalog, request)).await?.0,
+            false => Vec::new(),
+        };
         Ok(MatchedAdmission { phase, policies, hooks })
     }
 

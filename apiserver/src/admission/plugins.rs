@@ -3,6 +3,7 @@
 use api::meta::{self, group_resource::PODS, status::Status};
 use futures_util::future::BoxFuture;
 
+use self::selection::Plugin;
 use crate::{app::App, registry::change::Change};
 
 pub mod certificates;
@@ -14,15 +15,19 @@ pub mod field_authorization;
 pub mod limit_ranger;
 pub mod namespace_lifecycle;
 pub mod node_restriction;
+pub mod owner_references;
 pub mod pod_resize;
 pub mod pod_security;
 pub mod pod_topology_labels;
+pub mod preserved_fields;
 mod priority;
 pub mod pvc_resize;
 pub mod rbac_escalation;
 pub mod resource_quota;
 pub mod runtime_class;
+pub mod selection;
 mod service_account;
+pub mod taint_nodes;
 
 pub fn is_new_pod(change: &Change<'_>) -> bool {
     change.is_new() && change.kind.is(PODS)
@@ -32,9 +37,17 @@ pub fn is_new_pod(change: &Change<'_>) -> bool {
 /// they run again together after a webhook or policy has changed the pod.
 pub fn admit_new_pod<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
-        service_account::admit(&app.storage, change).await?;
-        priority::admit(&app.storage, change).await?;
-        runtime_class::admit(&app.storage, change).await
+        let plugins = &app.admission.plugins;
+        if plugins.is_enabled(Plugin::ServiceAccount) {
+            service_account::admit(&app.storage, change).await?;
+        }
+        if plugins.is_enabled(Plugin::Priority) {
+            priority::admit(&app.storage, change).await?;
+        }
+        if plugins.is_enabled(Plugin::RuntimeClass) {
+            runtime_class::admit(&app.storage, change).await?;
+        }
+        Ok(())
     })
 }
 

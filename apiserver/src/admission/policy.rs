@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use api::{
     catalog::{Catalog, built_in},
-    cel::{Activation, Program},
+    cel::{Activation, PolicyVariables, Program},
     kind::Kind,
     meta::status::Reason,
     validation::field::{items, str_field},
@@ -20,7 +20,7 @@ pub struct Policy {
     name: String,
     match_resources: MatchResources,
     conditions: MatchConditions,
-    variables: Vec<(String, Result<Program, String>)>,
+    variables: PolicyVariables,
     body: PolicyBody,
     /// `auditAnnotations`, by key.
     annotations: Vec<(String, Result<Program, String>)>,
@@ -75,7 +75,7 @@ impl Policy {
             name: owned_name(policy),
             match_resources: MatchResources::read(&spec["matchConstraints"]),
             conditions: MatchConditions::read(spec),
-            variables: items(spec, "variables").iter().map(variable).collect(),
+            variables: Arc::new(items(spec, "variables").iter().map(variable).collect()),
             body,
             annotations: items(spec, "auditAnnotations").iter().map(annotation).collect(),
             fail_closed: str_field(spec, "failurePolicy") != "Ignore",
@@ -90,22 +90,11 @@ impl Policy {
         let mutated = self.conditions.evaluate(&activation(object)).and_then(|conditions_match| {
             mutations.iter().filter(|_| conditions_match).try_fold(object.clone(), |object, mutation| {
                 let mut activation = activation(&object);
-                self.add_variables(&mut activation);
+                activation.set_policy_variables(&self.variables);
                 mutation.apply(kind, object, &activation)
             })
         });
         mutated.or_else(|error| if self.fail_closed { Err(error) } else { Ok(object.clone()) })
-    }
-
-    fn add_variables(&self, activation: &mut Activation) {
-        let mut values = std::collections::HashMap::new();
-        for (name, program) in &self.variables {
-            // A failed variable is an error only where it is used.
-            if let Ok(value) = program.as_ref().map_err(Clone::clone).and_then(|program| activation.eval(program)) {
-                values.insert(name.clone(), value);
-                activation.set_object("variables", values.clone());
-            }
-        }
     }
 }
 
@@ -219,7 +208,9 @@ impl BoundPolicy {
             Ok(false) => return Vec::new(),
             Err(error) => return self.on_evaluation_error(0, &error),
         }
-        policy.add_variables(&mut activation);
+        // Match conditions, validations and audit annotations each have a budget.
+        activation.reset_cost();
+        activation.set_policy_variables(&policy.variables);
         let mut results = Vec::new();
         for (index, validation) in validations.iter().enumerate() {
             results.extend(
@@ -238,6 +229,7 @@ impl BoundPolicy {
                 },
             );
         }
+        activation.reset_cost();
         for (key, program) in &policy.annotations {
             match program.as_ref().map_err(Clone::clone).and_then(|program| activation.eval_json(program)) {
                 Ok(Value::String(value)) if !value.trim().is_empty() => {

@@ -230,15 +230,15 @@ impl TokenWebhook {
         self.endpoint.is_some()
     }
 
-    pub async fn authenticate(&self, token: &str) -> Option<Identity> {
+    pub async fn authenticate(&self, token: &str, audiences: &[String]) -> Option<Identity> {
         let endpoint = self.endpoint.as_ref()?;
-        let digest = Sha256::digest(token.as_bytes()).into();
+        let digest = Sha256::digest(json!([token, audiences]).to_string()).into();
         let result = match self.cache.get(&digest) {
             Some(cached) => cached,
             None => {
                 let _permit = timeout(REVIEW_TIMEOUT, self.permits.acquire()).await.ok()?.ok()?;
                 // A failed call says nothing about the token, so it is not cached.
-                let found = review_token(endpoint, token).await;
+                let found = review_token(endpoint, token, audiences).await;
                 let found =
                     found.map_err(|error| tracing::warn!(error, "failed to call the token authentication webhook"));
                 let found = found.ok()?.map(Arc::new);
@@ -250,16 +250,17 @@ impl TokenWebhook {
     }
 }
 
-async fn review_token(endpoint: &Endpoint, token: &str) -> Result<Option<Identity>, String> {
+async fn review_token(endpoint: &Endpoint, token: &str, requested: &[String]) -> Result<Option<Identity>, String> {
     let review = json!({
         "apiVersion": "authentication.k8s.io/v1",
         "kind": "TokenReview",
-        "spec": {"token": token, "audiences": [ISSUER]},
+        "spec": {"token": token, "audiences": requested},
     });
     let result = endpoint.review(&review, REVIEW_TIMEOUT).await?;
     let status = &result["status"];
     let audiences = items(status, "audiences");
-    if status["authenticated"] != true || !audiences.is_empty() && !audiences.iter().any(|entry| entry == ISSUER) {
+    let is_for_server = audiences.iter().any(|entry| requested.iter().any(|audience| entry == audience));
+    if status["authenticated"] != true || !audiences.is_empty() && !is_for_server {
         return Ok(None);
     }
     let user = &status["user"];

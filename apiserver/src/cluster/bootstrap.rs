@@ -130,7 +130,7 @@ async fn ensure_required(app: &App, advertised: AdvertisedAddress) -> Result<(),
 /// Creates the remaining bootstrap objects. A failure here does not keep the server from starting.
 async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
     // Create each system namespace's default ServiceAccount here, so that system pods need not wait for the controller.
-    let accounts = core("namespaces").protected_names.iter();
+    let accounts = core("namespaces").protected_names.iter().filter(|_| app.standalone.is_none());
     let accounts =
         accounts.map(|name| ensure(app, "", "serviceaccounts", name, json!({"metadata": {"name": "default"}})));
     let classes = priority_class::SYSTEM_CLASSES.map(|(name, value, description)| {
@@ -138,8 +138,10 @@ async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(),
         ensure(app, "scheduling.k8s.io", "priorityclasses", "", class)
     });
     ensure(app, "", "configmaps", "kube-system", aggregator::authentication_config_map(&app.pki)).await?;
-    ensure(app, "networking.k8s.io", "ingressclasses", "", ingress_class::built_in_class()).await?;
-    ensure(app, "storage.k8s.io", "storageclasses", "", storage_class::local()).await?;
+    if app.standalone.is_none() {
+        ensure(app, "networking.k8s.io", "ingressclasses", "", ingress_class::built_in_class()).await?;
+        ensure(app, "storage.k8s.io", "storageclasses", "", storage_class::local()).await?;
+    }
     try_join3(try_join_all(accounts), try_join_all(classes), ensure_service_cidr(app)).await?;
     let flows = [
         ("prioritylevelconfigurations", priority_level_configuration::defaults()),

@@ -36,6 +36,7 @@ use crate::{
         ClusterState, join_tokens,
         peers::{REMOVED_MESSAGE, is_from_peer},
         raft_transport,
+        shared_secrets::{self, Role},
     },
     config::{self, Config},
     egress,
@@ -157,12 +158,16 @@ pub struct ServerJoinResponse {
 pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
     let server_token = app.pki.server_token.to_string();
     let presented = bearer(request.headers());
-    if !presented.is_some_and(|presented| same_secret(presented, &server_token)) && !identity.in_group(MASTERS) {
+    let role = shared_secrets::role(app, presented).await?;
+    let is_server_token = presented.is_some_and(|presented| same_secret(presented, &server_token));
+    if !is_server_token && role != Some(Role::Server) && !identity.in_group(MASTERS) {
         let is_agent_token = match presented {
             Some(presented) => join_tokens::authenticate(&app.storage, &app.pki, presented).await.is_ok(),
             None => false,
         };
-        let explanation = if is_agent_token {
+        let explanation = if role == Some(Role::Agent) {
+            "this --token joins only agents: a server needs the --token of a server that runs with --cluster-init, or the one in the file server-token of another server's data directory"
+        } else if is_agent_token {
             "this --token is the agent token: a server needs the one in the file server-token of another server's data directory"
         } else {
             "--token is wrong: a server needs the one in the file server-token of another server's data directory"

@@ -26,7 +26,7 @@ use crate::{
         node_identity::{self, Credentials, Liveness, NameRejection, NameRequest, NameState, Record},
     },
     authz,
-    cluster::{ClusterState, bootstrap, join_tokens},
+    cluster::{ClusterState, bootstrap, join_tokens, shared_secrets},
     egress,
     flowcontrol::connection_limits::ClientAddress,
     request::{body, negotiation::Form, user::Identity},
@@ -100,6 +100,9 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
 async fn authenticate(app: &App, identity: &Identity, token: Option<&str>) -> Result<Credentials, Status> {
     if token.is_some_and(|presented| app.cluster.local_node.is_own_token(presented)) {
         return Ok(Credentials::Server);
+    }
+    if shared_secrets::role(app, token).await?.is_some() {
+        return Ok(Credentials::Token);
     }
     let rejection = match token {
         Some(presented) => match join_tokens::authenticate(&app.storage, &app.pki, presented).await {

@@ -23,8 +23,8 @@ use api::{
     },
 };
 use axum::body::Body;
-use http::{Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Empty, Limited};
+use http::{Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt, Limited};
 use hyper::{
     body::Incoming,
     upgrade::{OnUpgrade, Upgraded},
@@ -68,6 +68,8 @@ const HANDSHAKE_HEAD_START: Duration = Duration::from_secs(3);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time to the response headers; the kubelet only consults its own disk and processes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time to the response headers of a POST, which includes uploading and unpacking an image archive.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How much of a kubelet's error body is passed on.
 const MAX_ERROR_BYTES: usize = 64 << 10;
 
@@ -170,9 +172,25 @@ pub fn splice(client: OnUpgrade, node: OnUpgrade, usage: Option<Arc<RequestUsage
 /// Fetches a path from a kubelet.
 pub async fn get(egress: &Egress, node: &str, path: &str) -> Result<Response<Body>, Status> {
     let location = location(egress, node)?;
-    let response = send(egress, &location, build_request(&location, path)).await?;
+    exchange(egress, &location, build_request(&location, path)).await
+}
+
+/// Streams a request body to a kubelet.
+pub async fn post(egress: &Egress, node: &str, path: &str, body: Body) -> Result<Response<Body>, Status> {
+    let location = location(egress, node)?;
+    let mut request = build_request(&location, path);
+    (*request.method_mut(), *request.body_mut()) = (Method::POST, body);
+    exchange(egress, &location, request).await
+}
+
+async fn exchange(
+    egress: &Egress,
+    location: &KubeletAddress,
+    request: Request<Body>,
+) -> Result<Response<Body>, Status> {
+    let response = send(egress, location, request).await?;
     if !response.status().is_success() {
-        return Err(error_status(&location, response).await);
+        return Err(error_status(location, response).await);
     }
     Ok(response.map(Body::new))
 }
@@ -284,7 +302,7 @@ fn pod_request(
     action: &str,
     pod: &Value,
     parameters: &[&str],
-) -> Result<Request<Empty<bytes::Bytes>>, Status> {
+) -> Result<Request<Body>, Status> {
     let encode = query::encode;
     let pairs = parameters.iter().flat_map(|name| {
         // Empty options are dropped, but an empty command argument is kept.
@@ -301,8 +319,8 @@ fn pod_request(
     Ok(build_request(location, &path))
 }
 
-fn build_request(location: &KubeletAddress, path: &str) -> Request<Empty<bytes::Bytes>> {
-    let mut request = Request::new(Empty::new());
+fn build_request(location: &KubeletAddress, path: &str) -> Request<Body> {
+    let mut request = Request::new(Body::empty());
     // Every part of it is percent-encoded, so this is a valid path.
     *request.uri_mut() = path.parse().unwrap_or_default();
     if let Ok(host) = authority(location).parse() {
@@ -404,7 +422,7 @@ async fn handshake(egress: &Egress, node: &str, address: IpAddr, stream: Box<dyn
 async fn send(
     egress: &Egress,
     location: &KubeletAddress,
-    request: Request<Empty<bytes::Bytes>>,
+    request: Request<Body>,
 ) -> Result<Response<Incoming>, Status> {
     let fail = |action: &str, detail: &dyn std::fmt::Display| {
         let message = format!("{action} node {} at {}: {detail}", location.node, authority(location));
@@ -420,7 +438,8 @@ async fn send(
             tracing::debug!(%error, "connection to a node ended");
         }
     });
-    match timeout(RESPONSE_TIMEOUT, sender.send_request(request)).await {
+    let limit = if request.method() == Method::POST { UPLOAD_TIMEOUT } else { RESPONSE_TIMEOUT };
+    match timeout(limit, sender.send_request(request)).await {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(error)) => Err(fail("lost the connection to", &error)),
         Err(_) => Err(fail("got no response from", &"timed out")),

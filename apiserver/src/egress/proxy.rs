@@ -15,6 +15,7 @@ use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
 use crate::{
+    authz::{self, rbac::Attributes},
     egress::{
         dialer::{self, DialTarget},
         node,
@@ -80,7 +81,7 @@ pub async fn proxy(context: RequestContext) -> Result<Response<Body>, Status> {
     };
     // Node is the only cluster-scoped kind with a proxy subresource.
     if !kind.namespaced() {
-        return node::get(&context.app.egress, proxy_target.name, &path).await;
+        return proxy_to_node(context, proxy_target.name, &path).await;
     }
     let backend = match kind.group_resource() {
         SERVICES => dialer::pod_of_service(
@@ -108,6 +109,29 @@ pub async fn proxy(context: RequestContext) -> Result<Response<Body>, Status> {
     outgoing.request.headers_mut().remove(header::ACCEPT_ENCODING);
     let backend = authority(&backend);
     Ok(rewrite::rewrite_response(forward(outgoing, stream, &backend).await?, &prefix, &backend).await)
+}
+
+/// Every request reaches the kubelet as a GET, except an image import. That replaces the images of any pod, so
+/// permission for `nodes/proxy` is not enough.
+async fn proxy_to_node(context: RequestContext, name: &str, path: &str) -> Result<Response<Body>, Status> {
+    if path.split('?').next() == Some("/images/import") {
+        let everything = Attributes::Resource {
+            verb: "*",
+            group: "*",
+            version: "*",
+            resource: "*",
+            subresource: "",
+            namespace: "",
+            name: "",
+        };
+        if !authz::is_allowed(&context.app.authz, &context.identity, &everything).await? {
+            return Err(Status::forbidden(&context.target.kind, name, "importing images requires cluster-admin"));
+        }
+        if context.parts.method == Method::POST {
+            return node::post(&context.app.egress, name, path, context.body).await;
+        }
+    }
+    node::get(&context.app.egress, name, path).await
 }
 
 fn pod_target(

@@ -41,7 +41,7 @@ impl Target {
         let service = &client_config["service"];
         let (name, namespace) = (str_field(service, "name").to_owned(), str_field(service, "namespace").to_owned());
         let (url, service) = match client_config["url"].as_str() {
-            Some(url) => (url.to_owned(), None),
+            Some(url) => (collapse_slashes(url), None),
             None => {
                 let (port, path) = (service["port"].as_u64().unwrap_or(443), str_field(service, "path"));
                 let path = path.trim_start_matches('/');
@@ -107,6 +107,15 @@ impl Target {
         headers.insert(header::ACCEPT, HeaderValue::from_static("application/json, */*"));
         request
     }
+}
+
+/// Collapses repeated slashes in the path, as kube-apiserver does. envtest registers webhooks at `https://HOST//PATH`,
+/// which a Go server answers with a redirect.
+fn collapse_slashes(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
+    let mut rest: Vec<char> = rest.chars().collect();
+    rest.dedup_by(|next, previous| (*previous, *next) == ('/', '/'));
+    format!("{scheme}://{}", String::from_iter(rest))
 }
 
 /// Posts a review and returns the response. Errors include the URL.
@@ -175,6 +184,7 @@ mod tests {
         let default_port = json!({"service": {"name": "s", "namespace": "n"}});
         for (client_config, url, is_service) in [
             (service, "https://s.n.svc:9443/convert?timeout=10s", true),
+            (json!({"url": "https://127.0.0.1:9443//a//b"}), "https://127.0.0.1:9443/a/b?timeout=10s", false),
             (default_port, "https://s.n.svc:443/?timeout=10s", true),
             (json!({"url": "https://10.0.0.1:8443/a?b=c"}), "https://10.0.0.1:8443/a?b=c&timeout=10s", false),
         ] {

@@ -1,6 +1,6 @@
 //! The filter chain, the counterpart of kube-apiserver's `DefaultBuildHandlerChain`. [`run_chain`] lists its steps.
 
-use std::{panic::AssertUnwindSafe, sync::Arc};
+use std::{panic::AssertUnwindSafe, pin::pin, sync::Arc};
 
 use api::meta::status::Status;
 use axum::body::Body;
@@ -23,6 +23,7 @@ use crate::{
 mod audit;
 mod authentication;
 mod authorization;
+mod deadline;
 mod request_info;
 
 /// What the filters have recorded about a request, however far it got.
@@ -93,12 +94,13 @@ async fn run_chain(
         let users = users?;
         let route = authentication::check_anonymous(&app.authn, &users.authenticated, &target, head.uri.path())?;
         permit.identify_connection(&users.authenticated);
+        let deadline = deadline::Deadline::parse(route, &target.query)?;
         let user =
             authorization::authorize(&app.authz, users, route, &target.query, &attributes, audit_record.as_ref())
                 .await?;
-        Ok::<_, Status>((user, target))
+        Ok::<_, Status>((user, target, deadline))
     };
-    let (user, target) = match authorized.await {
+    let (user, target, deadline) = match authorized.await {
         Ok(authorized) => authorized,
         Err(status) => {
             if is_remote {
@@ -114,9 +116,9 @@ async fn run_chain(
         _ => None,
     };
     // API Priority and Fairness.
-    permit.admit_request(&user, &route, &mut request).await?;
+    deadline.enforce(pin!(permit.admit_request(&user, &route, &mut request))).await?;
     audit::capture_body(audit_record.as_ref(), &route, &mut request).await?;
-    let response = handlers::handle(app.clone(), user, route, target.query, request).await?;
+    let response = deadline.enforce(pin!(handlers::handle(app.clone(), user, route, target.query, request))).await?;
     let response = permit.track_response(response)?;
     Ok(match websocket {
         Some(websocket) => websocket.serve(response),

@@ -12,7 +12,7 @@ use crate::{
     aggregator,
     app::App,
     authz,
-    cluster::{join_tokens, members, node_join, raft_transport, snapshot},
+    cluster::{join_tokens, members, node_join, raft_transport, shared_secrets, snapshot},
     egress::{self, proxy},
     endpoints::discovery,
     metrics::{healthz, resource_api},
@@ -20,7 +20,7 @@ use crate::{
         info::{RequestInfo, Route, Verb},
         negotiation::{self, Form, Indent, ProtobufSupport, header_text},
         query::Query,
-        user::{ISSUER, Identity},
+        user::Identity,
     },
     request_context::RequestContext,
     response,
@@ -50,13 +50,13 @@ pub async fn handle(
             Ok(response::value(StatusCode::OK, form, &json!({"paths": discovery::paths(&app.kinds.catalog())})))
         }
         Route::Health(probe) => healthz::health(&app, &probe, &query),
-        Route::Metrics => Ok(healthz::metrics(&app)),
+        Route::Metrics => Ok(healthz::metrics(&app, header_text(headers, header::ACCEPT)).await),
         Route::Version => Ok(response::value(StatusCode::OK, form, &version())),
         Route::Issuer => Ok(response::value(
             StatusCode::OK,
             form,
             &json!({
-            "issuer": ISSUER, "jwks_uri": format!("{}/openid/v1/jwks", app.cluster.url()),
+            "issuer": app.authn.tokens.issuer, "jwks_uri": format!("{}/openid/v1/jwks", app.cluster.url()),
             "response_types_supported": ["id_token"],
             "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": ["ES256"]}),
         )),
@@ -64,7 +64,7 @@ pub async fn handle(
             let keys = json!({"keys": app.authn.signing_keys.ring()?.to_json()}).to_string();
             Ok(response::bytes(StatusCode::OK, "application/jwk-set+json", keys))
         }
-        Route::CaCerts => Ok(response::bytes(StatusCode::OK, "application/x-pem-file", app.pki.ca_pem.clone())),
+        Route::CaCerts => shared_secrets::ca_certificate(&app, &query).await,
         Route::Join => node_join::join(&app, &identity, request).await,
         Route::ControlStream => app.egress.tunnels.open_control_stream(&identity, app.lifecycle.stop.clone()),
         Route::TunnelConnection { dial_id } => app.egress.tunnels.accept_connection(&identity, dial_id, request),

@@ -223,6 +223,10 @@ impl FlowSchemas {
         self.plan = Arc::new(Plan::new(self.levels.values().map(|(_, level)| Arc::clone(level)), SEATS));
     }
 
+    pub fn plan(&self) -> Arc<Plan> {
+        Arc::clone(&self.plan)
+    }
+
     /// Classifies a request by the first matching schema whose priority level exists.
     pub fn classify(&self, identity: &Identity, attributes: &Attributes<'_>) -> Flow {
         let level = |name: &str| self.levels.get(name).map(|(_, level)| Arc::clone(level));

@@ -114,8 +114,12 @@ impl<'a> Permit<'a> {
             | Route::GroupDiscovery { .. }
             | Route::VersionDiscovery { .. } => {
                 self.response_access = Some(Access::Read);
-                Ok(())
+                self.acquire_seat(user, &Attributes::NonResource { verb: "get", path: request.uri().path() }).await
             }
+            Route::Root | Route::Version | Route::Issuer | Route::TokenKeys => {
+                self.acquire_seat(user, &Attributes::NonResource { verb: "get", path: request.uri().path() }).await
+            }
+            // Health checks, metrics and the cluster's own routes must work under overload.
             _ => Ok(()),
         }
     }
@@ -171,10 +175,14 @@ impl<'a> Permit<'a> {
         if !target.verb.is_read() {
             self.receive_body(request).await?;
         }
+        self.acquire_seat(user, &Attributes::of(target, &target.name)).await
+    }
+
+    /// Classifies the request, and waits for a seat in its priority level.
+    async fn acquire_seat(&mut self, user: &Identity, attributes: &Attributes<'_>) -> Result<(), Status> {
         let Some(usage) = &mut self.usage else { return Ok(()) };
         let FlowControl { flow_schemas, seats, store, .. } = self.flow_control;
-        let attributes = Attributes::of(target, &target.name);
-        let (flow, _) = flow_schemas.query(store, |schemas| schemas.classify(user, &attributes)).await?;
+        let (flow, _) = flow_schemas.query(store, |schemas| schemas.classify(user, attributes)).await?;
         let seat = seats.acquire(self.flow.insert(flow)).await.map_err(|rejection| match rejection {
             QueueRejection::ConcurrencyLimit => overloaded("the priority level has no free seats"),
             QueueRejection::QueueFull | QueueRejection::TimedOut => {

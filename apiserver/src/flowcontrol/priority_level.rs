@@ -112,6 +112,15 @@ impl Plan {
         Plan { lendable: quotas.values().map(|quota| quota.nominal - quota.reserved).sum(), quotas }
     }
 
+    /// Writes the seats of every limited level, whether or not it has had a request.
+    pub fn write(&self, page: &mut MetricsPage) {
+        let name = "apiserver_flowcontrol_nominal_limit_seats";
+        page.family(name, MetricType::Gauge, "Nominal number of seats of the priority level.");
+        for (level, quota) in &self.quotas {
+            page.sample(name, &[("priority_level", level)], quota.nominal as f64);
+        }
+    }
+
     /// A level that is not in the plan (deleted, or the default level) may use all seats.
     fn quota(&self, level: &str) -> SeatQuota {
         let unlimited = SeatQuota { reserved: SEATS, nominal: SEATS, max: SEATS };
@@ -359,19 +368,13 @@ impl SeatDispatcher {
         let state = self.lock();
         let mut level_states: Vec<_> = state.level_states.iter().collect();
         level_states.sort_by_key(|(name, _)| *name);
-        let families: [(&str, MetricType, &str, Value); 5] = [
+        let families: [(&str, MetricType, &str, Value); 4] = [
             ("current_executing_seats", MetricType::Gauge, "Number of requests currently executing.", |level_state| {
                 level_state.running as f64
             }),
             ("current_inqueue_requests", MetricType::Gauge, "Number of requests currently queued.", |level_state| {
                 level_state.waiting as f64
             }),
-            (
-                "nominal_limit_seats",
-                MetricType::Gauge,
-                "Nominal number of seats of the priority level.",
-                |level_state| level_state.quota.nominal as f64,
-            ),
             ("dispatched_requests_total", MetricType::Counter, "Number of requests dispatched.", |level_state| {
                 level_state.served as f64
             }),

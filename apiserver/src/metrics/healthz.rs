@@ -9,6 +9,7 @@ use http::{Response, StatusCode};
 
 use crate::{
     app::App,
+    flowcontrol::Plan,
     metrics::Metrics,
     request::{info::HealthCheck, query::Query},
     response,
@@ -16,6 +17,8 @@ use crate::{
 
 /// The Prometheus text format.
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+const PROTOBUF_CONTENT_TYPE: &str =
+    "application/vnd.google.protobuf; proto=io.prometheus.client.MetricFamily; encoding=delimited";
 
 fn components(metrics: &Metrics) -> Vec<ComponentHealth> {
     metrics.components.get().map(|components| (components.health)()).unwrap_or_default()
@@ -50,8 +53,7 @@ pub fn health(app: &App, probe: &HealthCheck, query: &Query) -> Result<Response<
             return Err(Status::no_such_resource());
         }
     }
-    let excluded = query.get("exclude").unwrap_or_default();
-    checks.retain(|check| !excluded.split(',').any(|name| name == check.name));
+    checks.retain(|check| !query.all("exclude").flat_map(|names| names.split(',')).any(|name| name == check.name));
     let failed: Vec<String> =
         checks.iter().filter_map(|c| Some(format!("{}: {}", c.name, c.failure.as_deref()?))).collect();
     if query.flag("verbose") {
@@ -65,11 +67,35 @@ pub fn health(app: &App, probe: &HealthCheck, query: &Query) -> Result<Response<
 }
 
 /// Serves this process's Prometheus metrics.
-pub fn metrics(app: &App) -> Response<Body> {
+pub async fn metrics(app: &App, accept: &str) -> Response<Body> {
+    let plan = app.flow_control.plan().await;
+    if prefers_protobuf(accept) {
+        let body = MetricsPage::encode_protobuf(|page| write_metrics(page, app, &plan));
+        return response::bytes(StatusCode::OK, PROTOBUF_CONTENT_TYPE, body);
+    }
     let mut page = MetricsPage::default();
-    app.metrics.requests.write(&mut page);
-    app.metrics.webhooks.write(&mut page);
-    app.flow_control.write_metrics(&mut page);
+    write_metrics(&mut page, app, &plan);
+    response::bytes(StatusCode::OK, CONTENT_TYPE, page.into_text())
+}
+
+/// Whether an `Accept` header ranks the protobuf format above the text format. The earlier one wins a tie.
+fn prefers_protobuf(accept: &str) -> bool {
+    let (mut best_quality, mut is_protobuf_best) = (0.0, false);
+    for range in accept.split(',') {
+        let parts: Vec<&str> = range.split(';').map(str::trim).collect();
+        let quality: f32 = parts.iter().find_map(|part| part.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0);
+        let is_protobuf = PROTOBUF_CONTENT_TYPE.split("; ").all(|part| parts.contains(&part));
+        if quality > best_quality && (is_protobuf || parts.contains(&"text/plain")) {
+            (best_quality, is_protobuf_best) = (quality, is_protobuf);
+        }
+    }
+    is_protobuf_best
+}
+
+fn write_metrics(page: &mut MetricsPage, app: &App, plan: &Plan) {
+    app.metrics.requests.write(page);
+    app.metrics.webhooks.write(page);
+    app.flow_control.write_metrics(page, plan);
     let (name, (major, minor)) = ("kubernetes_build_info", api::release());
     page.family(name, MetricType::Gauge, "The version of Kubernetes that is served.");
     page.sample(name, &[("major", major), ("minor", minor), ("git_version", api::VERSION)], 1.0);
@@ -83,11 +109,10 @@ pub fn metrics(app: &App) -> Response<Body> {
         page.family(name, MetricType::Gauge, help);
         page.sample(name, &[], value);
     }
-    write_process_metrics(&mut page);
+    write_process_metrics(page);
     if let Some(components) = app.metrics.components.get() {
-        (components.write_metrics)(&mut page);
+        (components.write_metrics)(page);
     }
-    response::bytes(StatusCode::OK, CONTENT_TYPE, page.into_text())
 }
 
 /// Writes process metrics from proc_pid_stat(5) and proc_pid_status(5).

@@ -107,7 +107,7 @@ impl RequestSeries {
         let index = CODES.iter().position(|known| *known == code).unwrap_or(CODES.len());
         let metrics = &self.by_verb[self.verb_index];
         metrics.counts[index].fetch_add(1, Ordering::Relaxed);
-        metrics.latency.get_or_init(|| Histogram::new(LATENCY_BUCKETS)).observe(latency);
+        metrics.latency.get_or_init(|| Histogram::with_native_buckets(LATENCY_BUCKETS)).observe(latency);
     }
 }
 
@@ -133,7 +133,7 @@ impl WebhookMetrics {
         if series.len() > MAX_WEBHOOK_SERIES {
             series.clear();
         }
-        series.entry(call).or_insert_with(|| Histogram::new(LATENCY_BUCKETS)).observe(latency);
+        series.entry(call).or_insert_with(|| Histogram::with_native_buckets(LATENCY_BUCKETS)).observe(latency);
     }
 
     pub fn write(&self, page: &mut MetricsPage) {

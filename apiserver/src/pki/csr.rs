@@ -15,8 +15,11 @@ use x509_parser::{
     x509::AttributeTypeAndValue,
 };
 
-use super::{LEAF_VALIDITY, Pki, node_user, set_validity};
+use super::{LEAF_VALIDITY, Pki, SHORT_BACKDATE, node_user, set_validity};
 use crate::request::user::NODES;
+
+/// As in Kubernetes. Clients renew after a fraction of the validity period, so much more would make them renew at once.
+const REQUESTED_LIFETIME_BACKDATE: Duration = Duration::from_secs(5 * 60);
 
 /// A built-in signer.
 /// <https://kubernetes.io/docs/reference/access-authn-authz/certificate-signing-requests/#kubernetes-signers>
@@ -156,11 +159,11 @@ impl Pki {
         params.extended_key_usages = vec![options.signer.purpose().1];
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
-        set_validity(
-            &mut params,
-            now,
-            options.expiration_seconds.map_or(LEAF_VALIDITY, Duration::from_secs).min(LEAF_VALIDITY),
-        );
+        let validity = options.expiration_seconds.map_or(LEAF_VALIDITY, Duration::from_secs).min(LEAF_VALIDITY);
+        set_validity(&mut params, now, validity);
+        if validity < LEAF_VALIDITY {
+            params.not_before += SHORT_BACKDATE - REQUESTED_LIFETIME_BACKDATE;
+        }
         // Nodes choose their serving SANs, so those are signed by a CA that only servers trust.
         let issuer = if options.signer == Signer::KubeletServing { &self.kubelet_ca.issuer } else { &self.ca };
         let draft = params.signed_by(&csr.key, issuer).map_err(|error| error.to_string())?;

@@ -2,11 +2,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use base64::{Engine, prelude::BASE64_STANDARD};
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
-use super::{DAY_SECONDS, Pki, Profile, set_validity};
+use super::{DAY_SECONDS, Pki, Profile, certificate_pem, set_validity};
 
 pub const FRONT_PROXY_CLIENT: &str = "front-proxy-client";
 
@@ -28,8 +27,6 @@ impl Pki {
 
     /// The front-proxy CA certificate, which extension servers get as `requestheader-client-ca-file`.
     pub fn front_ca_pem(&self) -> String {
-        let text = BASE64_STANDARD.encode(&self.front_proxy_ca.certificate);
-        let lines = text.as_bytes().chunks(64).map(|line| String::from_utf8_lossy(line) + "\n");
-        format!("-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n", lines.collect::<String>())
+        certificate_pem(&self.front_proxy_ca.certificate)
     }
 }

@@ -182,6 +182,10 @@ impl<'a> BodyType<'a> {
                 Value::Null => value[field] = want.into(),
                 Value::String(supplied) if supplied.is_empty() => value[field] = want.into(),
                 Value::String(supplied) if *supplied == want => {}
+                // kube-apiserver still accepts this version, which `kubectl drain` sends before 1.22.
+                supplied if (self.kind, &*want) == ("Eviction", "policy/v1") && supplied == "policy/v1beta1" => {
+                    value[field] = want.into();
+                }
                 supplied => {
                     let label = if field == "kind" { "kind" } else { "API version" };
                     let message =

@@ -39,10 +39,7 @@ pub enum Shape {
 pub enum Format {
     Json,
     Yaml,
-    /// Protobuf is not streamed, so a very large response falls back to JSON if the client accepts that.
-    Protobuf {
-        or_json: bool,
-    },
+    Protobuf,
 }
 
 /// The negotiated representation and encoding of a response.
@@ -68,11 +65,15 @@ impl Form {
         self == Self::JSON
     }
 
+    pub fn is_compact_json(self) -> bool {
+        self.format == Format::Json && self.indent == Indent::Compact
+    }
+
     pub fn content_type(self) -> &'static str {
         match self.format {
             Format::Json => "application/json",
             Format::Yaml => "application/yaml",
-            Format::Protobuf { .. } => PROTOBUF,
+            Format::Protobuf => PROTOBUF,
         }
     }
 }
@@ -89,13 +90,8 @@ pub fn response(accept: &str, indent: Indent, protobuf: ProtobufSupport) -> Resu
     if accept.trim().is_empty() {
         return Ok(Form { indent, ..Form::JSON });
     }
-    let forms = || accept.split(',').filter_map(|clause| parse_clause(clause, indent));
-    let is_json = |form: &Form| form.format == Format::Json;
-    let mut form =
-        forms().find(|form| protobuf == ProtobufSupport::Available || !matches!(form.format, Format::Protobuf { .. }));
-    if let Some(Form { format: Format::Protobuf { or_json }, shape, .. }) = &mut form {
-        *or_json = forms().any(|other| is_json(&other) && other.shape == *shape);
-    }
+    let mut forms = accept.split(',').filter_map(|clause| parse_clause(clause, indent));
+    let form = forms.find(|form| protobuf == ProtobufSupport::Available || form.format != Format::Protobuf);
     form.ok_or_else(|| Status::not_acceptable(RESPONSE_MEDIA_TYPES))
 }
 
@@ -104,7 +100,7 @@ fn parse_clause(clause: &str, indent: Indent) -> Option<Form> {
     let format = match parts.next()? {
         "*/*" | "application/*" | "application/json" => Format::Json,
         "application/yaml" | "application/x-yaml" | "text/yaml" => Format::Yaml,
-        PROTOBUF => Format::Protobuf { or_json: false },
+        PROTOBUF => Format::Protobuf,
         _ => return None,
     };
     let (mut shape, mut version, mut group) = ("", "v1", "meta.k8s.io");
@@ -126,7 +122,7 @@ fn parse_clause(clause: &str, indent: Indent) -> Option<Form> {
             _ => return None,
         };
         match shape {
-            "Table" if matches!(format, Format::Protobuf { .. }) => return None,
+            "Table" if format == Format::Protobuf => return None,
             "Table" => Shape::Table(version),
             "PartialObjectMetadata" => Shape::Partial(version),
             "PartialObjectMetadataList" => Shape::PartialList(version),
@@ -173,11 +169,8 @@ mod tests {
             ("", Some((Shape::Object, Format::Json))),
             ("*/*", Some((Shape::Object, Format::Json))),
             (kubectl, Some((Shape::Table(MetaVersion::V1), Format::Json))),
-            (
-                "application/vnd.kubernetes.protobuf,application/json",
-                Some((Shape::Object, Format::Protobuf { or_json: true })),
-            ),
-            ("application/vnd.kubernetes.protobuf", Some((Shape::Object, Format::Protobuf { or_json: false }))),
+            ("application/vnd.kubernetes.protobuf,application/json", Some((Shape::Object, Format::Protobuf))),
+            ("application/vnd.kubernetes.protobuf", Some((Shape::Object, Format::Protobuf))),
             ("application/vnd.kubernetes.protobuf;as=Table;g=meta.k8s.io;v=v1", None),
             ("application/yaml", Some((Shape::Object, Format::Yaml))),
             (

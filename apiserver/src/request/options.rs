@@ -30,6 +30,8 @@ pub struct ListOptions {
     pub limit: usize,
     /// The first key of the page, relative to the collection; empty at the beginning.
     pub start: String,
+    /// The number of objects from `start` on, if the previous page counted them.
+    pub remaining: Option<usize>,
 }
 
 /// Where a watch begins.
@@ -85,23 +87,24 @@ struct Token {
     /// The snapshot's revision; -1 continues at the latest.
     rv: i64,
     start: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remaining: Option<usize>,
 }
 
 const TOKEN_VERSION: &str = "meta.k8s.io/v1";
 
 /// Encodes a `continue` token. A revision of `None` continues at the latest one.
-pub fn token(revision: Option<u64>, start: &str) -> String {
+pub fn token(revision: Option<u64>, start: &str, remaining: Option<usize>) -> String {
     let rv = revision.map_or(-1, |r| i64::try_from(r).unwrap_or(-1));
-    let token = Token { v: TOKEN_VERSION.into(), rv, start: start.into() };
+    let token = Token { v: TOKEN_VERSION.into(), rv, start: start.into(), remaining };
     BASE64_URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).expect("a token is plain data"))
 }
 
-/// Returns a token's revision (`None` for the latest) and start key.
-fn parse_token(text: &str) -> Option<(Option<u64>, String)> {
+fn parse_token(text: &str) -> Option<Token> {
     let json = BASE64_URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()?;
     let token: Token = serde_json::from_slice(&json).ok()?;
     let is_valid = token.v == TOKEN_VERSION && !token.start.is_empty() && (token.rv == -1 || token.rv > 0);
-    is_valid.then_some((u64::try_from(token.rv).ok(), token.start))
+    is_valid.then_some(token)
 }
 
 fn invalid(field: &str, detail: &str) -> Status {
@@ -172,12 +175,13 @@ pub fn list(query: &Query) -> Result<ListOptions, Status> {
         if revision.is_some_and(|r| r != 0) {
             return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
         }
-        let (revision, start) = parse_token(text)
+        let Token { rv, start, remaining, .. } = parse_token(text)
             .ok_or_else(|| Status::bad_request("continue key is not valid: it was not issued by this API server"))?;
         return Ok(ListOptions {
-            consistency: revision.map_or(ReadConsistency::Latest, ReadConsistency::Exact),
+            consistency: u64::try_from(rv).map_or(ReadConsistency::Latest, ReadConsistency::Exact),
             limit,
             start,
+            remaining,
         });
     }
     let consistency = match (revision, version_match) {
@@ -196,7 +200,7 @@ pub fn list(query: &Query) -> Result<ListOptions, Status> {
         (Some(revision), None) if limit > 0 => ReadConsistency::Exact(revision),
         (Some(revision), _) => ReadConsistency::NotOlderThan(revision),
     };
-    Ok(ListOptions { consistency, limit, start: String::new() })
+    Ok(ListOptions { consistency, limit, start: String::new(), remaining: None })
 }
 
 pub fn watch(query: &Query) -> Result<WatchOptions, Status> {
@@ -296,11 +300,12 @@ mod tests {
 
     #[test]
     fn lists() {
-        let page = token(Some(9), "a/b\0");
-        let rest = token(None, "a/b\0");
-        let exact =
-            |limit, start: &str| Ok(ListOptions { consistency: ReadConsistency::Exact(9), limit, start: start.into() });
-        let plain = |consistency, limit| Ok(ListOptions { consistency, limit, start: String::new() });
+        let page = token(Some(9), "a/b\0", None);
+        let rest = token(None, "a/b\0", None);
+        let exact = |limit, start: &str| {
+            Ok(ListOptions { consistency: ReadConsistency::Exact(9), limit, start: start.into(), remaining: None })
+        };
+        let plain = |consistency, limit| Ok(ListOptions { consistency, limit, start: String::new(), remaining: None });
         for (query, want) in [
             (String::new(), plain(ReadConsistency::Latest, 0)),
             ("limit=500".into(), plain(ReadConsistency::Latest, 500)),
@@ -315,7 +320,12 @@ mod tests {
             (format!("limit=2&continue={page}"), exact(2, "a/b\0")),
             (
                 format!("continue={rest}"),
-                Ok(ListOptions { consistency: ReadConsistency::Latest, limit: 0, start: "a/b\0".into() }),
+                Ok(ListOptions {
+                    consistency: ReadConsistency::Latest,
+                    limit: 0,
+                    start: "a/b\0".into(),
+                    remaining: None,
+                }),
             ),
             ("resourceVersionMatch=Exact".into(), Err(422)),
             ("resourceVersion=0&resourceVersionMatch=Exact".into(), Err(422)),

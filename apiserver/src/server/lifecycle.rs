@@ -1,26 +1,28 @@
 //! Whether the server is starting, ready or stopping.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 
 pub struct Lifecycle {
     /// Turns true when the server stops; watches end then.
     pub stop: watch::Receiver<bool>,
-    is_ready: AtomicBool,
+    ready: SetOnce<()>,
 }
 
 impl Lifecycle {
     pub fn new(stop: watch::Receiver<bool>) -> Lifecycle {
-        Lifecycle { stop, is_ready: AtomicBool::new(false) }
+        Lifecycle { stop, ready: SetOnce::new() }
     }
 
     /// Whether bootstrap has finished.
     pub fn is_ready(&self) -> bool {
-        self.is_ready.load(Ordering::Acquire)
+        self.ready.initialized()
     }
 
     pub fn mark_ready(&self) {
-        self.is_ready.store(true, Ordering::Release);
+        let _ = self.ready.set(());
+    }
+
+    pub async fn wait_until_ready(&self) {
+        self.ready.wait().await;
     }
 }

@@ -364,3 +364,52 @@ async fn equal_numbers_compare_equal_in_any_notation() {
     let applied = apply_widget(&cluster, "a", json!({"a": 1.0, "b": [{"c": -1000.0}]})).await;
     assert_eq!((applied.code, &applied.body["metadata"]["generation"]), (200, &json!(1)), "{}", applied.body);
 }
+
+#[tokio::test]
+async fn tightened_schema_spares_only_unchanged_values() {
+    let cluster = Cluster::start().await;
+    create_crd(&cluster, definition("widgets", "Widget", &open_version())).await;
+    assert_eq!(apply_widget(&cluster, "a", json!({"text": "abcd"})).await.code, 201);
+    let tighten = async |keyword: &str, value: Value| {
+        // A watch ends when the server has loaded the changed CRD.
+        let mut watch = cluster.watch(&format!("{WIDGETS}?watch=1")).await;
+        let path = format!("/spec/versions/0/schema/openAPIV3Schema/{keyword}");
+        let patched =
+            cluster.patch(WIDGET_CRD, "json-patch", json!([{"op": "add", "path": path, "value": value}])).await;
+        assert_eq!(patched.code, 200, "{}", patched.body);
+        while watch.next().await.is_some() {}
+    };
+    let text = json!({"type": "string", "maxLength": 3, "x-kubernetes-validations": [{"rule": "self != 'abcd'"}]});
+    tighten("properties", json!({"spec": {"type": "object", "properties": {"text": text}}})).await;
+    let patch = async |path: &str, body: Value| cluster.patch(&format!("{WIDGETS}/{path}"), "merge-patch", body).await;
+    let changed = patch("a", json!({"spec": {"text": "much longer than before"}})).await;
+    assert!(causes(&changed).contains(&"FieldValueTooLong spec.text".to_owned()), "{}", changed.body);
+    let unchanged = patch("a", json!({"other": 1})).await;
+    assert_eq!(unchanged.code, 200, "{}", unchanged.body);
+    assert!(unchanged.headers["warning"].to_str().unwrap().contains("failed rule: self != 'abcd'"));
+    tighten("required", json!(["missing"])).await;
+    assert_eq!(patch("a", json!({"other": 2})).await.code, 422);
+    assert_eq!(patch("a/status", json!({"status": {"size": 1}})).await.code, 200);
+}
+
+#[tokio::test]
+async fn policies_are_type_checked_against_crds() {
+    const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
+    let cluster = Cluster::start().await;
+    create_crd(&cluster, definition("widgets", "Widget", &strict_version())).await;
+    assert_eq!(cluster.get(WIDGETS, "").await.code, 200);
+    let _controllers = cluster.run_controllers();
+    let rule =
+        json!({"apiGroups": ["example.org"], "apiVersions": ["v1"], "resources": ["widgets"], "operations": ["*"]});
+    let validations = ["object.metadata.labels.a == params.spec.color", "object.spec.size > '1'", "params.spec.a == 1"];
+    let validations = validations.map(|expression| json!({"expression": expression}));
+    let policy = json!({"metadata": {"name": "a"}, "spec": {"matchConstraints": {"resourceRules": [rule]},
+        "paramKind": {"apiVersion": "example.org/v1", "kind": "Widget"}, "validations": validations}});
+    assert_eq!(cluster.call("POST", POLICIES, policy).await.code, 201);
+    cluster.wait_for_field(POLICIES, "a", "/status/observedGeneration", json!(1)).await;
+    let policy = cluster.get(&format!("{POLICIES}/a"), "").await.body;
+    let warnings = policy["status"]["typeChecking"]["expressionWarnings"].as_array().unwrap();
+    let found: Vec<_> = warnings.iter().filter_map(|entry| entry["warning"].as_str()?.lines().next()).collect();
+    let expected = ["18: found no matching overload for '_>_' applied to '(int, string)'", "12: undefined field 'a'"];
+    assert_eq!(found, expected.map(|error| format!("example.org/v1, Kind=Widget: ERROR: <input>:1:{error}")));
+}

@@ -383,3 +383,17 @@ async fn failing_webhooks_do_not_lock_out_administrators() {
 fn write(path: &Path, object: &Value) {
     fs::write(path, object.to_string()).unwrap();
 }
+
+#[tokio::test]
+async fn timeout_parameter_limits_a_request() {
+    let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
+    for (timeout, code) in [("invalid", 400), ("5", 400), ("0s", 200), ("-1s", 200), ("2562047h", 200)] {
+        assert_eq!(cluster.get(&format!("/version?timeout={timeout}"), "").await.code, code, "{timeout}");
+    }
+    let mut watch = cluster.watch("/api/v1/namespaces?watch=1&timeout=invalid").await;
+    assert_eq!(watch.event().await.0, "ADDED");
+    let (client_config, _) = respond(&mut tasks, misbehave).await;
+    cluster.install_webhook("validating", &with_path(&client_config, "/slow"), "Fail").await;
+    let response = cluster.call("POST", &format!("{CONFIG_MAPS}?timeout=1ms"), config_map("a", "b")).await;
+    assert_eq!((response.code, &response.body["reason"]), (504, &json!("Timeout")));
+}

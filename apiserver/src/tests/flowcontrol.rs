@@ -361,3 +361,17 @@ async fn stalled_handshake_times_out() {
     let result = tokio::time::timeout(3 * TIMEOUT, silent.read(&mut [0])).await;
     assert!(matches!(result, Ok(Ok(0) | Err(_))), "{result:?}");
 }
+
+#[tokio::test]
+async fn classifies_non_resource_requests() {
+    let cluster = Cluster::start().await;
+    let metrics = cluster.get("/metrics", "").await.bytes;
+    let sample = "apiserver_flowcontrol_nominal_limit_seats{priority_level=\"global-default\"}";
+    assert!(String::from_utf8_lossy(&metrics).contains(sample), "a level is reported before its first request");
+    let schema = cluster.get("/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas/global-default", "").await.body;
+    let user = Identity { user: "a".into(), groups: vec![AUTHENTICATED.into()], ..Identity::default() };
+    for uri in ["/version", "/apis"] {
+        let response = cluster.get_remote(&user, uri).await;
+        assert_eq!(response.headers["x-kubernetes-pf-flowschema-uid"], api::meta::uid(&schema), "{uri}");
+    }
+}

@@ -336,7 +336,7 @@ fn read_definition(input: &[u8]) {
     };
     let old = read("old").filter(|(_, errors)| errors.0.is_empty()).map(|(old, _)| old);
     if let Some((object, mut errors)) = read("object") {
-        schema::check_rules(&mut errors, &message, &object, old.as_ref());
+        schema::check_custom_resource(&mut errors, &message, &object, old.as_ref());
     }
 }
 

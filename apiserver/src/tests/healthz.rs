@@ -30,6 +30,7 @@ async fn readyz_names_stalled_component() {
     for (uri, code) in [
         ("/readyz", 503),
         ("/readyz?exclude=cache/pods", 200),
+        ("/readyz?exclude=etcd&exclude=cache/pods", 200),
         ("/readyz/cache/pods", 503),
         ("/readyz/etcd", 200),
         ("/readyz/nonsense", 404),
@@ -57,4 +58,20 @@ async fn metrics_require_authorization() {
     let expected_sample =
         "apiserver_request_total{verb=\"LIST\",group=\"\",version=\"v1\",resource=\"pods\",code=\"200\"} 1\n";
     assert!(text.contains(expected_sample) && text.contains("\netcd_server_has_leader 1\n"), "{text}");
+}
+
+#[tokio::test]
+async fn metrics_format_is_negotiated() {
+    let cluster = Cluster::start().await;
+    let protobuf = "application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;encoding=delimited";
+    for (accept, is_text) in [
+        (protobuf.to_owned(), false),
+        (format!("application/openmetrics-text,text/plain;q=0.3,{protobuf};q=0.5"), false),
+        (format!("{protobuf};q=0.2, text/plain;version=0.0.4"), true),
+        (protobuf.replace("delimited", "text"), true),
+    ] {
+        let response = cluster.get("/metrics", &accept).await;
+        assert_eq!(response.headers["content-type"].as_bytes().starts_with(b"text/plain"), is_text, "{accept}");
+        assert_eq!(response.bytes.starts_with(b"# HELP"), is_text, "{accept}");
+    }
 }

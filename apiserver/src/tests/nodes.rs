@@ -77,6 +77,30 @@ async fn node_reads_ingress_tls_secrets() {
 }
 
 #[tokio::test]
+async fn node_reads_secrets_in_ingress_annotations() {
+    let cluster = Cluster::with_two_nodes().await;
+    let (basic, tls) = ("nginx.ingress.kubernetes.io/auth-secret", "nginx.ingress.kubernetes.io/auth-tls-secret");
+    for (collection, annotation, value, code) in [
+        ("namespaces/default/ingresses", basic, "volume-of-b", 200),
+        ("namespaces/default/ingresses", tls, "default/volume-of-b", 200),
+        ("namespaces/default/ingresses", tls, "other/volume-of-b", 403),
+        ("namespaces/kube-system/ingresses", basic, "default/volume-of-b", 403),
+        ("ingressclasses", "minik8s.io/default-certificate", "default/volume-of-b", 200),
+    ] {
+        let spec = match collection {
+            "ingressclasses" => json!({"controller": "minik8s.io/ingress"}),
+            _ => json!({"rules": [{"host": "a.b"}]}),
+        };
+        let path = format!("/apis/networking.k8s.io/v1/{collection}");
+        let object = json!({"metadata": {"name": "a", "annotations": {annotation: value}}, "spec": spec});
+        assert_eq!(cluster.call("POST", &path, object).await.code, 201);
+        let secret = "/api/v1/namespaces/default/secrets/volume-of-b";
+        assert_eq!(cluster.as_node("a", "GET", secret, Value::Null).await.code, code, "{collection}: {value}");
+        assert_eq!(cluster.call("DELETE", &format!("{path}/a"), json!({})).await.code, 200);
+    }
+}
+
+#[tokio::test]
 async fn node_reads_only_what_its_pods_reference() {
     let cluster = Cluster::with_two_nodes().await;
     let get = async |uri: &str| cluster.as_node("a", "GET", uri, Value::Null).await;

@@ -21,7 +21,10 @@ async fn protobuf_objects_equal_json_objects() {
     let pod_uri = format!("{PODS}/a");
     let as_json = cluster.get(&pod_uri, "").await.body;
     assert_eq!(decoded(&cluster.get(&pod_uri, ACCEPT).await), as_json);
-    let (mut list, protobuf_list) = (cluster.get(PODS, "").await.body, decoded(&cluster.get(PODS, ACCEPT).await));
+    let protobuf_list = decoded(&cluster.get(PODS, ACCEPT).await);
+    // The server's background tasks may write between the two lists.
+    let version = protobuf_list["metadata"]["resourceVersion"].as_str().unwrap();
+    let mut list = cluster.get(&format!("{PODS}?resourceVersionMatch=Exact&resourceVersion={version}"), "").await.body;
     // Protobuf list items have no `apiVersion` or `kind`.
     for item in list["items"].as_array_mut().unwrap() {
         item.as_object_mut().unwrap().retain(|name, _| name != "apiVersion" && name != "kind");
@@ -78,5 +81,23 @@ async fn protobuf_watch_events_are_length_prefixed() {
             (&object["kind"], object["metadata"]["name"].as_str().unwrap_or_default()),
             (&json!("ConfigMap"), name)
         );
+    }
+}
+
+#[tokio::test]
+async fn v1beta1_eviction_is_accepted_in_both_formats() {
+    let cluster = Cluster::start().await;
+    let eviction = json!({"apiVersion": "policy/v1beta1", "kind": "Eviction", "metadata": {"name": "a"}}).to_string();
+    let (mut encoded, start) = codec::protobuf::begin("policy/v1beta1", "Eviction");
+    let message = api::schema::by_kind("policy/v1", "Eviction").unwrap();
+    codec::protobuf::fields(message, eviction.as_bytes(), &mut encoded).unwrap();
+    api::protobuf::encode::end(&mut encoded, start);
+    for (content_type, body) in
+        [("application/json", eviction.into_bytes()), ("application/vnd.kubernetes.protobuf", encoded)]
+    {
+        assert_eq!(cluster.call("POST", PODS, pod("a")).await.code, 201);
+        let request = Request::post(format!("{PODS}/a/eviction")).header("content-type", content_type);
+        let response = cluster.send(Identity::master("tester"), request.body(body.into()).unwrap()).await;
+        assert_eq!(response.status(), 201, "{content_type}");
     }
 }

@@ -141,3 +141,56 @@ async fn evictions_stay_within_budget() {
     assert_eq!((rejected.code, &rejected.body["details"]["causes"][0]["reason"]), (429, &json!("DisruptionBudget")));
     cluster.wait_for_field(budgets, "b", "/status/currentHealthy", json!(3)).await;
 }
+
+/// Creates a quota, and waits until the controller has computed its usage.
+async fn create_quota(cluster: &Cluster, name: &str, spec: Value) {
+    assert_eq!(cluster.call("POST", QUOTAS, json!({"metadata": {"name": name}, "spec": spec})).await.code, 201);
+    cluster.wait_for_field(QUOTAS, name, "/status/hard", spec["hard"].clone()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deadline_moves_pod_between_scopes() {
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.run_controllers();
+    for (name, scope) in [("short", "Terminating"), ("long", "NotTerminating")] {
+        create_quota(&cluster, name, json!({"hard": {"pods": "1"}, "scopes": [scope]})).await;
+    }
+    for (name, code) in [("a", 200), ("b", 403)] {
+        assert_eq!(cluster.call("POST", PODS, pod(name)).await.code, 201);
+        let deadline = json!({"spec": {"activeDeadlineSeconds": 60}});
+        assert_eq!(cluster.patch(&format!("{PODS}/{name}"), "merge-patch", deadline).await.code, code);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn claim_is_charged_to_its_current_attributes_class() {
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.run_controllers();
+    let scope =
+        json!({"matchExpressions": [{"scopeName": "VolumeAttributesClass", "operator": "In", "values": ["gold"]}]});
+    create_quota(&cluster, "q", json!({"hard": {"requests.storage": "5Gi"}, "scopeSelector": scope})).await;
+    let claims = "/api/v1/namespaces/default/persistentvolumeclaims";
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    assert_eq!(cluster.call("POST", claims, json!({"metadata": {"name": "c"}, "spec": spec})).await.code, 201);
+    for (class, used) in [("gold", "1Gi"), ("silver", "0")] {
+        let status = json!({"status": {"currentVolumeAttributesClassName": class}});
+        assert_eq!(cluster.patch(&format!("{claims}/c/status"), "merge-patch", status).await.code, 200);
+        cluster.wait_for_field(QUOTAS, "q", "/status/used/requests.storage", json!(used)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn devices_are_charged_by_class() {
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.run_controllers();
+    let create = async |name: &str, request: Value| {
+        let claim = json!({"metadata": {"name": name}, "spec": {"devices": {"requests": [request]}}});
+        cluster.call("POST", "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims", claim).await.code
+    };
+    let options = json!([{"name": "a", "deviceClassName": "gpu", "count": 2}, {"name": "b", "deviceClassName": "gpu"}]);
+    assert_eq!(create("a", json!({"name": "r", "firstAvailable": options})).await, 201);
+    create_quota(&cluster, "q", json!({"hard": {"gpu.deviceclass.resource.k8s.io/devices": "3"}})).await;
+    for (name, code) in [("b", 201), ("c", 403)] {
+        assert_eq!(create(name, json!({"name": "r", "exactly": {"deviceClassName": "gpu"}})).await, code);
+    }
+}

@@ -239,3 +239,13 @@ async fn consecutive_repeat_counts_stay_within_the_cel_cost_limit() {
     assert_eq!(created.code, 201, "{}", created.body);
     assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("b", "example.com")).await.code, 422);
 }
+
+#[tokio::test]
+async fn create_with_resource_version_fails_after_validation() {
+    let cluster = Cluster::start().await;
+    let uri = "/api/v1/namespaces/default/configmaps";
+    for (name, query, code) in [("a", "", 400), ("a", "?dryRun=All", 201), ("A", "", 422)] {
+        let object = json!({"metadata": {"name": name, "resourceVersion": "1"}});
+        assert_eq!(cluster.call("POST", &format!("{uri}{query}"), object).await.code, code, "{name}{query}");
+    }
+}

@@ -341,3 +341,16 @@ async fn upgrade_keeps_original_signing_key() {
     cluster.server.app.authn.signing_keys.reconcile(clock::seconds() + 300 * DAY).await.unwrap();
     assert!(cluster.accepts(&token).await);
 }
+
+#[tokio::test]
+async fn token_request_checks_uid_and_attestations() {
+    let (cluster, accounts) = (Cluster::start().await, "/api/v1/namespaces/default/serviceaccounts");
+    let account = cluster.call("POST", accounts, json!({"metadata": {"name": "a"}})).await.body;
+    for (request, code) in [
+        (json!({"metadata": {"uid": account["metadata"]["uid"]}, "spec": {}}), 201),
+        (json!({"metadata": {"uid": "other"}, "spec": {}}), 409),
+        (json!({"spec": {"attestations": {"a": ["b"]}}}), 422),
+    ] {
+        assert_eq!(cluster.call("POST", &format!("{accounts}/a/token"), request.clone()).await.code, code, "{request}");
+    }
+}

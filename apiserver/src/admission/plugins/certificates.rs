@@ -73,7 +73,7 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
             let message = format!("user not permitted to {verb} {phrase} signerName {signer:?}");
             return Err(Status::forbidden(kind, &name, &message));
         }
-        if verb == "approve" {
+        if verb == "approve" && app.standalone.is_none() {
             sign(&app.pki, &signer, &mut change.new);
         }
         Ok(())

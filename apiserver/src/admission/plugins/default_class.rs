@@ -9,10 +9,12 @@ use api::{
 };
 use serde_json::Value;
 
+use super::selection::Plugin;
 use crate::{app::App, registry::change::Change};
 
 /// A kind whose objects have a class.
 struct KindWithClass {
+    plugin: Plugin,
     group: &'static str,
     kind: &'static str,
     /// The `spec` field that names the class.
@@ -27,6 +29,7 @@ struct KindWithClass {
 
 const KINDS_WITH_CLASS: [KindWithClass; 2] = [
     KindWithClass {
+        plugin: Plugin::DefaultStorageClass,
         group: "",
         kind: "PersistentVolumeClaim",
         field: "storageClassName",
@@ -35,6 +38,7 @@ const KINDS_WITH_CLASS: [KindWithClass; 2] = [
         default_annotation: storage_class::DEFAULT_CLASS_ANNOTATION,
     },
     KindWithClass {
+        plugin: Plugin::DefaultIngressClass,
         group: "networking.k8s.io",
         kind: "Ingress",
         field: "ingressClassName",
@@ -44,11 +48,14 @@ const KINDS_WITH_CLASS: [KindWithClass; 2] = [
     },
 ];
 
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     let class_info = KINDS_WITH_CLASS
         .iter()
         .find(|class_info| class_info.kind == change.kind.kind && class_info.group == change.kind.group);
-    let Some(class_info) = class_info.filter(|_| change.is_new()) else { return Ok(()) };
+    let Some(class_info) = class_info.filter(|info| change.is_new() && app.admission.plugins.is_enabled(info.plugin))
+    else {
+        return Ok(());
+    };
     let new = &change.new;
     if new["spec"].get(class_info.field).is_some() || meta::annotation(new, class_info.legacy_annotation).is_some() {
         return Ok(());

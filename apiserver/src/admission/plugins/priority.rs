@@ -64,7 +64,7 @@ fn apply_priority(pod: &mut Value, class: Option<&Value>) -> Result<(), String> 
              controller computed {computed} from the given PriorityClass name"
         ));
     }
-    if let Some(explicit) = non_empty_str(spec, "preemptionPolicy").filter(|explicit| *explicit != policy) {
+    if let Some(explicit) = spec["preemptionPolicy"].as_str().filter(|explicit| *explicit != policy) {
         return Err(format!(
             "the string value of PreemptionPolicy ({explicit}) must not be provided in pod spec; priority admission \
              controller computed {policy} from the given PriorityClass name"
@@ -91,6 +91,7 @@ mod tests {
             (json!({}), None, Ok(json!({}))),
             (json!({"priority": 0}), None, Ok(json!({"priority": 0}))),
             (json!({"priority": 7}), None, Err("the integer value of priority (7) must not be provided in pod spec")),
+            (json!({"preemptionPolicy": ""}), None, Err("the string value of PreemptionPolicy () must not")),
             (json!({}), Some(&urgent), Ok(by_class.clone())),
             (by_class.clone(), Some(&urgent), Ok(by_class)),
             (json!({"priority": 1}), Some(&urgent), Err("the integer value of priority (1) must not")),

@@ -6,7 +6,7 @@ use api::{
     kind::{Kind, SubresourceAction},
     meta::{
         self,
-        group_resource::{GroupResource, PERSISTENT_VOLUME_CLAIMS, SERVICES},
+        group_resource::{GroupResource, PERSISTENT_VOLUME_CLAIMS, PODS, SERVICES},
         quantity::Quantity,
         status::Status,
     },
@@ -25,9 +25,15 @@ const GROWS_ON_UPDATE: [GroupResource<'static>; 2] = [PERSISTENT_VOLUME_CLAIMS, 
 
 fn is_counted(change: &Change<'_>) -> bool {
     let kind: &Kind = change.kind;
+    let has_deadline = |pod: &Value| pod["spec"].get("activeDeadlineSeconds").is_some();
     let may_consume = match change.write.target.action() {
-        None => change.is_new() || GROWS_ON_UPDATE.contains(&kind.group_resource()),
-        action => matches!(action, Some(SubresourceAction::Resize)),
+        None if change.is_new() => true,
+        // A deadline moves a pod to the scope `Terminating`.
+        None if kind.group_resource() == PODS => has_deadline(&change.old) != has_deadline(&change.new),
+        None => GROWS_ON_UPDATE.contains(&kind.group_resource()),
+        Some(SubresourceAction::Resize) => true,
+        // A claim's status has its allocated size and its current VolumeAttributesClass.
+        Some(_) => kind.group_resource() == PERSISTENT_VOLUME_CLAIMS,
     };
     // Events are exempt, so that an exhausted quota can still be reported.
     let is_counted = kind.namespaced() && !kind.is_event();
@@ -46,17 +52,23 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
         return Ok(());
     }
     let now = clock::seconds();
-    let mut delta = usage(change.kind, &change.new, now);
-    if !change.is_new() {
-        for (name, old_amount) in usage(change.kind, &change.old, now) {
-            let increase = delta.get(&name).copied().unwrap_or_default() - old_amount;
-            delta.insert(name, increase);
+    let new_usage = usage(change.kind, &change.new, now);
+    let old_usage = (!change.is_new()).then(|| usage(change.kind, &change.old, now));
+    let mut charged: Vec<Value> = Vec::new();
+    for quota in quotas.iter() {
+        // An update may move the object into or out of the quota's scopes.
+        let in_scope = |object: &Value| matches_scopes(&quota["spec"], change.kind, object);
+        let (object, mut delta): (&Value, Amounts) =
+            if in_scope(&change.new) { (&change.new, new_usage.clone()) } else { (&Value::Null, Amounts::new()) };
+        for (name, old_amount) in old_usage.iter().filter(|_| in_scope(&change.old)).flatten() {
+            let amount = delta.entry(name.clone()).or_default();
+            *amount = *amount - *old_amount;
+        }
+        delta.retain(|_, amount| !amount.is_zero());
+        if !delta.is_empty() {
+            charged.extend(charge(change.kind, object, quota, &delta)?);
         }
     }
-    delta.retain(|_, amount| !amount.is_zero());
-    let matching = quotas.iter().filter(|quota| matches_scopes(&quota["spec"], change.kind, &change.new));
-    let charged = matching.filter_map(|quota| charge(change.kind, &change.new, quota, &delta).transpose());
-    let charged: Vec<Value> = charged.collect::<Result<_, _>>()?;
     charged.iter().try_for_each(|quota| change.update_related(core("resourcequotas"), quota))
 }
 

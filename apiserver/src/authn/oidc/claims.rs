@@ -332,7 +332,7 @@ mod tests {
                     "claimMappings": {"username": {"expression": "claims.sub"}},
                     "userValidationRules": [{"expression": "user.uid == ''"}, {"expression": "user.name == ''"}],
                 }),
-                "userValidationRules[1]: compilation failed: undefined field 'name'",
+                "userValidationRules[1]: compilation failed: ERROR: <input>:1:5: undefined field 'name'",
             ),
         ] {
             let error = mapping(config).err().unwrap_or_default();

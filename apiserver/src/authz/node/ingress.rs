@@ -17,7 +17,13 @@ use crate::{
     storage::{Storage, keys},
 };
 
-/// Whether an Ingress of the built-in controller uses the Secret for TLS. Every node then needs it.
+/// Annotations of an Ingress that name a Secret of its own namespace, as `NAME` or `NAMESPACE/NAME`.
+const SECRET_ANNOTATIONS: [&str; 2] =
+    ["nginx.ingress.kubernetes.io/auth-secret", "nginx.ingress.kubernetes.io/auth-tls-secret"];
+/// On an IngressClass, as `NAMESPACE/NAME`.
+const DEFAULT_CERTIFICATE_ANNOTATION: &str = "minik8s.io/default-certificate";
+
+/// Whether an Ingress or IngressClass of the built-in controller names the Secret. Every node then needs it.
 pub fn is_ingress_secret(storage: &Storage, secret: &ReferencedObject) -> Result<bool, Status> {
     let kind = |plural| built_in().by_plural("networking.k8s.io", "v1", plural).expect("both kinds are built in");
     let classes = list_stored(storage, kind("ingressclasses"), "")?;
@@ -25,6 +31,12 @@ pub fn is_ingress_secret(storage: &Storage, secret: &ReferencedObject) -> Result
         let class = classes.iter().find(|class| meta::name(class) == name);
         class.is_some_and(|class| str_field(&class["spec"], "controller") == ingress_class::CONTROLLER)
     };
+    let full_name = format!("{}/{}", secret.namespace, secret.name);
+    let is_default_of =
+        |class: &Value| meta::annotation(class, DEFAULT_CERTIFICATE_ANNOTATION) == Some(full_name.as_str());
+    if classes.iter().any(|class| is_default_of(class) && is_built_in(meta::name(class))) {
+        return Ok(true);
+    }
     let (range, state) = (keys::collection(kind("ingresses"), &secret.namespace), storage.store.snapshot());
     for kv in state.range(&range.start, &range.end) {
         let kv = kv?;
@@ -35,7 +47,10 @@ pub fn is_ingress_secret(storage: &Storage, secret: &ReferencedObject) -> Result
             non_empty_str(spec, "ingressClassName"),
             meta::annotation(&ingress, ingress_class::LEGACY_CLASS_ANNOTATION),
         );
-        if items(spec, "tls").iter().any(names_secret)
+        let mut annotated =
+            SECRET_ANNOTATIONS.into_iter().filter_map(|name| meta::annotation(&ingress, name)).map(str::trim);
+        if (items(spec, "tls").iter().any(names_secret)
+            || annotated.any(|name| name == secret.name || name == full_name))
             && ingress_class::is_built_in_class(class.0, class.1, is_built_in)
         {
             return Ok(true);

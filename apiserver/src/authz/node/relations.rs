@@ -27,6 +27,9 @@ use crate::{
     storage::{Storage, keys},
 };
 
+/// The ConfigMaps that every node reads: cluster DNS, and the records of `minik8s image import`.
+const NODE_CONFIG_MAPS: [(&str, &str); 2] = [CUSTOM_DNS, ("kube-system", "minik8s-imported-images")];
+
 /// Runs the built-in rules and the Node authorizer, without RBAC. Returns the reason for a denial.
 pub async fn denial_reason(
     authz: &Authorization,
@@ -75,7 +78,8 @@ pub async fn denial_reason(
                 || reference_kind == ReferenceKind::Secret
                     && (is_ingress_secret(&authz.storage, &object)? || is_volume_secret(authz, &node, &object).await?)
                 || is_gateway_reference(&authz.storage, &object)?
-                || reference_kind == ReferenceKind::ConfigMap && (&*object.namespace, &*object.name) == CUSTOM_DNS;
+                || reference_kind == ReferenceKind::ConfigMap
+                    && NODE_CONFIG_MAPS.contains(&(&*object.namespace, &*object.name));
             (node, related)
         }
         (

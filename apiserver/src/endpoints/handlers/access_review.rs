@@ -31,7 +31,7 @@ use crate::{
         negotiation::{self, Form, Shape, header_text},
         options::FieldValidation,
         query::Query,
-        user::{ISSUER, Identity, MASTERS, UNAUTHENTICATED},
+        user::{Identity, MASTERS, UNAUTHENTICATED},
     },
     response,
 };
@@ -91,10 +91,8 @@ async fn review_token(authn: &Authentication, spec: &Value) -> Result<Value, Sta
     if token.is_empty() {
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
     }
-    // No audiences means the API server's own.
-    let supplied: Vec<&str> = items(spec, "audiences").iter().filter_map(Value::as_str).collect();
-    let audiences = if supplied.is_empty() { &[ISSUER][..] } else { &supplied };
-    Ok(match authenticate_token(authn, token, audiences).await? {
+    let audiences: Vec<&str> = items(spec, "audiences").iter().filter_map(Value::as_str).collect();
+    Ok(match authenticate_token(authn, token, &audiences).await? {
         Some((identity, audiences)) => {
             json!({"authenticated": true, "user": identity.info(), "audiences": audiences})
         }

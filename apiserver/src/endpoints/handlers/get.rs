@@ -61,9 +61,9 @@ pub async fn read_page(
     snapshot: &PlainSnapshot<'_>,
 ) -> Result<(Vec<Arc<KeyValue>>, ListMeta), Status> {
     if !conversion_webhook::is_needed(view) {
-        return page(&storage.parse_cache, filter, list_options, snapshot);
+        return page(storage, filter, list_options, snapshot);
     }
-    let (items, mut list_meta) = page(&storage.parse_cache, &filter.without_selectors(), list_options, snapshot)?;
+    let (items, mut list_meta) = page(storage, &filter.without_selectors(), list_options, snapshot)?;
     list_meta.remaining_item_count = list_meta.remaining_item_count.filter(|_| filter.is_everything());
     Ok((convert_and_filter(storage, egress, view, filter, items).await?, list_meta))
 }
@@ -83,31 +83,32 @@ pub async fn convert_and_filter(
 
 /// Reads one page with its list metadata.
 fn page(
-    parse_cache: &storage::codec::ParseCache,
+    storage: &Storage,
     filter: &Filter,
     list_options: &ListOptions,
     snapshot: &PlainSnapshot<'_>,
 ) -> Result<(Vec<Arc<KeyValue>>, ListMeta), Status> {
     let mut start = filter.range.start.to_vec();
     start.extend_from_slice(list_options.start.as_bytes());
-    let is_unfiltered = filter.is_everything();
-    let matching = filter.select(parse_cache, snapshot.range(&start, &filter.range.end));
     let mut list_meta = ListMeta { revision: snapshot.revision(), continue_token: None, remaining_item_count: None };
     if list_options.limit == 0 {
-        return Ok((matching.collect::<Result<_, _>>()?, list_meta));
+        return Ok((storage.select(snapshot, filter, start, usize::MAX)?, list_meta));
     }
-    let mut items: Vec<_> = matching.take(list_options.limit.saturating_add(1)).collect::<Result<_, _>>()?;
+    let mut items = storage.select(snapshot, filter, start, list_options.limit.saturating_add(1))?;
     if items.len() > list_options.limit {
         items.truncate(list_options.limit);
         let last = items.last().map(|kv| &kv.key[filter.range.start.len()..]).unwrap_or_default();
         // Appending NUL gives the smallest key after the last one returned.
         let next = format!("{}\0", String::from_utf8_lossy(last));
-        if is_unfiltered {
+        if filter.is_everything() {
             let mut rest = filter.range.start.to_vec();
             rest.extend_from_slice(next.as_bytes());
-            list_meta.remaining_item_count = Some(snapshot.count(&rest, &filter.range.end));
+            // Only the first page counts. The token carries the result on.
+            let known = list_options.remaining.and_then(|remaining| remaining.checked_sub(items.len()));
+            list_meta.remaining_item_count = Some(known.unwrap_or_else(|| snapshot.count(&rest, &filter.range.end)));
         }
-        list_meta.continue_token = Some(options::token(Some(snapshot.revision()), &next));
+        list_meta.continue_token =
+            Some(options::token(Some(snapshot.revision()), &next, list_meta.remaining_item_count));
     }
     Ok((items, list_meta))
 }
@@ -120,7 +121,7 @@ fn expired(status: &Status, list_options: &ListOptions) -> Response<Body> {
                            the token in this response, which reads the rest from the newest state: objects that changed \
                            since the first page may then be missing or shown twice."
             .into();
-        body["metadata"]["continue"] = options::token(None, &list_options.start).into();
+        body["metadata"]["continue"] = options::token(None, &list_options.start, None).into();
     }
     response::failure_json(status, &body)
 }

@@ -17,12 +17,11 @@ use http::{Response, StatusCode};
 use serde_json::{Value, json};
 
 use crate::{
-    authn::{self, BoundObjects, Claims, Reference},
+    authn::{self, BoundObjects, Claims, Reference, TokenOptions},
     request::{
         body::BodyType,
         negotiation::{Form, Shape},
         options,
-        user::ISSUER,
     },
     request_context::RequestContext,
     response,
@@ -45,9 +44,14 @@ pub async fn create(mut context: RequestContext) -> Result<Response<Body>, Statu
         .storage
         .find(&context.target.kind, namespace, name)?
         .ok_or_else(|| Status::not_found(&context.target.kind, name))?;
+    let (requested_uid, uid) = (meta::uid(&request), meta::uid(&account));
+    if !requested_uid.is_empty() && requested_uid != uid {
+        let detail = format!("the token request has the UID {requested_uid}, but the service account has {uid}");
+        return Err(Status::conflict_because(&context.target.kind, name, &detail));
+    }
     // Default the spec so that admission sees it complete. It is checked again afterwards.
     request["spec"]["expirationSeconds"] = expiration_seconds(&context, &request["spec"]["expirationSeconds"])?.into();
-    request["spec"]["audiences"] = json!(audiences(&request["spec"])?);
+    request["spec"]["audiences"] = json!(audiences(&request["spec"], &app.authn.tokens)?);
     let dry_run = options::dry_run(&context.query)?;
     let warnings =
         Box::pin(write::admit_transient(app, &context.identity, &context.target, dry_run, &mut request)).await?;
@@ -57,6 +61,7 @@ pub async fn create(mut context: RequestContext) -> Result<Response<Body>, Statu
     }
     let spec = &request["spec"];
     let ttl = expiration_seconds(&context, &spec["expirationSeconds"])?;
+    reject_attestations(&context, spec)?;
     let mut bound = BoundObjects {
         namespace: namespace.into(),
         serviceaccount: Reference { name: name.into(), uid: meta::uid(&account).into() },
@@ -65,7 +70,7 @@ pub async fn create(mut context: RequestContext) -> Result<Response<Body>, Statu
         node: None,
     };
     let pod = bind(&context, &spec["boundObjectRef"], &mut bound)?;
-    let aud = audiences(spec)?;
+    let aud = audiences(spec, &app.authn.tokens)?;
     if let Some(node) = context.identity.node() {
         let pod = pod.filter(|pod| pod["spec"]["nodeName"] == node);
         let reason = match &pod {
@@ -74,7 +79,7 @@ pub async fn create(mut context: RequestContext) -> Result<Response<Body>, Statu
             Some(_) if spec["boundObjectRef"]["uid"].as_str().unwrap_or_default().is_empty() => {
                 Some("node requested token with a pod binding without a uid")
             }
-            Some(pod) if !is_audience_allowed(pod, &aud) => Some(
+            Some(pod) if !is_audience_allowed(pod, &aud, &app.authn.tokens) => Some(
                 "node may request a token for one audience only, which must appear in one of the pod's projected volumes",
             ),
             Some(_) => None,
@@ -89,7 +94,7 @@ pub async fn create(mut context: RequestContext) -> Result<Response<Body>, Statu
     let exp = now + ttl;
     let keys = app.authn.signing_keys.ring_valid_until(exp, now).await?;
     let claims = Claims {
-        iss: ISSUER.into(),
+        iss: app.authn.tokens.issuer.clone(),
         sub: format!("system:serviceaccount:{namespace}:{name}"),
         aud,
         exp,
@@ -106,6 +111,16 @@ pub async fn create(mut context: RequestContext) -> Result<Response<Body>, Statu
     let mut response = response::value(StatusCode::CREATED, Form { shape: Shape::Object, ..context.form }, &request);
     response::warn(&mut response, &warnings);
     Ok(response)
+}
+
+/// Attestations belong to tokens that are bound to a webhook configuration, which this server does not issue.
+fn reject_attestations(context: &RequestContext, spec: &Value) -> Result<(), Status> {
+    if spec["attestations"].as_object().is_none_or(|attestations| attestations.is_empty()) {
+        return Ok(());
+    }
+    let message = "Invalid value: only a token that is bound to a webhook configuration may have them".to_owned();
+    let cause = Cause { reason: CauseReason::FieldValueInvalid, message, field: "spec.attestations".into() };
+    Err(Status::invalid(&context.target.kind, &context.target.name, vec![cause]))
 }
 
 fn expiration_seconds(context: &RequestContext, seconds: &Value) -> Result<i64, Status> {
@@ -125,19 +140,20 @@ fn expiration_seconds(context: &RequestContext, seconds: &Value) -> Result<i64, 
 }
 
 /// Returns the requested audiences, defaulting to the API server's.
-fn audiences(spec: &Value) -> Result<Vec<String>, Status> {
+fn audiences(spec: &Value, tokens: &TokenOptions) -> Result<Vec<String>, Status> {
     let audiences: Option<Vec<String>> = serde_json::from_value(spec["audiences"].clone())
         .map_err(|e| Status::bad_request(format!("spec.audiences must be a list of strings: {e}")))?;
-    Ok(audiences.filter(|list| !list.is_empty()).unwrap_or_else(|| vec![ISSUER.into()]))
+    Ok(audiences.filter(|list| !list.is_empty()).unwrap_or_else(|| tokens.audiences.clone()))
 }
 
 /// Whether the single audience is the API server's or appears in one of the pod's projected volumes.
-fn is_audience_allowed(pod: &Value, audiences: &[String]) -> bool {
+fn is_audience_allowed(pod: &Value, audiences: &[String], tokens: &TokenOptions) -> bool {
     let [audience] = audiences else { return false };
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let volumes = list(&pod["spec"]["volumes"]);
     let mut sources = volumes.iter().flat_map(|volume| list(&volume["projected"]["sources"]));
-    audience == ISSUER || sources.any(|source| source["serviceAccountToken"]["audience"] == audience.as_str())
+    tokens.audiences.contains(audience)
+        || sources.any(|source| source["serviceAccountToken"]["audience"] == audience.as_str())
 }
 
 /// Resolves `boundObjectRef` into `bound`. Returns the object if it is a pod.
@@ -193,19 +209,21 @@ fn bind(context: &RequestContext, reference: &Value, bound: &mut BoundObjects) -
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::request::user::ISSUER;
 
     #[test]
     fn pod_volumes_limit_audiences() {
+        let tokens = TokenOptions::default();
         let source = json!({"serviceAccountToken": {"audience": "vault", "path": "t"}});
         let pod = json!({"spec": {"volumes": [{"emptyDir": {}}, {"projected": {"sources": [source]}}]}});
         for (requested, want) in
             [(&["vault"][..], true), (&[ISSUER], true), (&["other"], false), (&["vault", "vault"], false), (&[], false)]
         {
             let requested: Vec<String> = requested.iter().map(|&a| a.to_owned()).collect();
-            assert_eq!(is_audience_allowed(&pod, &requested), want, "{requested:?}");
+            assert_eq!(is_audience_allowed(&pod, &requested, &tokens), want, "{requested:?}");
         }
-        assert_eq!(audiences(&json!({})).unwrap(), [ISSUER]);
-        assert_eq!(audiences(&json!({"audiences": []})).unwrap(), [ISSUER]);
-        assert!(audiences(&json!({"audiences": [1]})).is_err());
+        assert_eq!(audiences(&json!({}), &tokens).unwrap(), [ISSUER]);
+        assert_eq!(audiences(&json!({"audiences": []}), &tokens).unwrap(), [ISSUER]);
+        assert!(audiences(&json!({"audiences": [1]}), &tokens).is_err());
     }
 }

@@ -26,7 +26,7 @@ use crate::{
         options::{self, Bookmarks, InitialEventsEnd, ReadConsistency, WatchStart},
     },
     request_context::RequestContext,
-    response::{self, View, stream_sender::StreamSender},
+    response::{self, View, render::Renderer, stream_sender::StreamSender},
     storage::{self, predicate::Filter},
     util::{self, clock},
     watch_fanout::{CHUNK_BYTES, MAX_BATCHES, WatchSubscriber},
@@ -50,11 +50,10 @@ pub async fn watch(context: RequestContext) -> Result<Response<Body>, Status> {
     let (backlog, end, start_revision) = match options.start {
         WatchStart::InitialEvents { consistency, end } => {
             let snapshot = app.storage.snapshot(consistency).await?;
-            let items = snapshot.range(&filter.range.start, &filter.range.end);
             let initial_filter =
                 if conversion_webhook::is_needed(&view) { &filter.without_selectors() } else { &filter };
             (
-                initial_filter.select(&app.storage.parse_cache, items).collect::<Result<_, _>>()?,
+                app.storage.select(&snapshot, initial_filter, filter.range.start.to_vec(), usize::MAX)?,
                 end,
                 snapshot.revision(),
             )
@@ -356,24 +355,30 @@ impl Encoder {
     }
 
     fn event(&mut self, out: &mut Vec<u8>, event_type: &str, value: &Bytes, revision: u64) {
-        if self.view.is_plain() {
-            out.reserve(value.len() + storage::codec::MAX_SPLICE_BYTES + 64);
-            out.extend_from_slice(b"{\"type\":\"");
-            out.extend_from_slice(event_type.as_bytes());
-            out.extend_from_slice(b"\",\"object\":");
-            storage::codec::splice(out, value, revision);
-            out.extend_from_slice(b"}\n");
-            return;
-        }
         if self.view.is_protobuf()
             && let Ok(object) = response::protobuf::object(&self.view.kind, value, revision)
         {
             return response::protobuf::event(out, event_type, &object);
         }
-        let object = self.app.storage.parse_cache.get(value, revision);
-        let rendered = self.view.shape(&object, self.header);
+        if self.view.form.format == Format::Protobuf {
+            let mut json = Vec::new();
+            self.render(&mut json, value, revision);
+            return response::protobuf::event(out, event_type, &protobuf::transcode(&json).unwrap_or_default());
+        }
+        out.reserve(value.len() + storage::codec::MAX_SPLICE_BYTES + 64);
+        out.extend_from_slice(b"{\"type\":\"");
+        out.extend_from_slice(event_type.as_bytes());
+        out.extend_from_slice(b"\",\"object\":");
+        self.render(out, value, revision);
+        out.extend_from_slice(b"}\n");
+    }
+
+    fn render(&mut self, out: &mut Vec<u8>, value: &[u8], revision: u64) {
+        if self.view.is_plain() {
+            return storage::codec::splice(out, value, revision);
+        }
+        Renderer::new(&self.view, clock::seconds()).object(out, value, revision, self.header);
         self.header = Header::Omit;
-        line(out, &self.view, event_type, &rendered);
     }
 
     fn bookmark(&self, revision: u64, end: InitialEventsEnd) -> Bytes {
@@ -407,7 +412,7 @@ fn group_key(view: &View, filter: &Filter) -> Arc<str> {
 /// Protobuf events are length-prefixed; JSON events end with a newline.
 fn content_type(view: &View) -> &'static str {
     match view.form.format {
-        Format::Protobuf { .. } => "application/vnd.kubernetes.protobuf;stream=watch",
+        Format::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
         Format::Json | Format::Yaml => "application/json",
     }
 }
@@ -415,9 +420,7 @@ fn content_type(view: &View) -> &'static str {
 /// Appends one event in the view's format: a JSON line or a protobuf frame.
 fn line(out: &mut Vec<u8>, view: &View, event_type: &str, object: &Value) {
     match view.form.format {
-        Format::Protobuf { .. } => {
-            response::protobuf::event(out, event_type, &protobuf::encode(object).unwrap_or_default())
-        }
+        Format::Protobuf => response::protobuf::event(out, event_type, &protobuf::encode(object).unwrap_or_default()),
         Format::Json | Format::Yaml => {
             out.extend_from_slice(json!({"type": event_type, "object": object}).to_string().as_bytes());
             out.push(b'\n');

@@ -1,0 +1,23 @@
+//! The TaintNodesByCondition admission plugin: a new Node starts with the `not-ready` taint.
+
+use api::{
+    meta::{group_resource::NODES, status::Status},
+    validation::{
+        field::{items, object_mut, push},
+        names::NOT_READY_TAINT,
+    },
+};
+use serde_json::json;
+
+use crate::{app::App, registry::change::Change};
+
+pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+    if !change.is_new() || !change.kind.is(NODES) {
+        return Ok(());
+    }
+    let spec = object_mut(&mut change.new, "spec");
+    if !items(spec, "taints").iter().any(|taint| taint["key"] == NOT_READY_TAINT && taint["effect"] == "NoSchedule") {
+        push(spec, "taints", json!({"key": NOT_READY_TAINT, "effect": "NoSchedule"}));
+    }
+    Ok(())
+}
