@@ -1,13 +1,12 @@
-//! ValidatingAdmissionPolicy status: sets `observedGeneration` and type-checks CEL expressions for undefined fields.
-//! Pure.
+//! ValidatingAdmissionPolicy status: sets `observedGeneration` and type-checks CEL expressions. Pure.
 
 pub mod controller;
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use api::{
-    catalog::built_in,
-    cel::{Type, undefined_field_errors},
+    catalog::Catalog,
+    cel::{Type, compile, type_errors},
     kind::Kind,
     schema::cel_schema,
 };
@@ -22,13 +21,15 @@ use crate::framework::plan::{Plan, Step, Write, value};
 const MAX_KINDS: usize = 10;
 /// Each warning quotes its source line, however long, and all of them must fit in the policy object.
 const MAX_WARNING_BYTES: usize = 64 << 10;
+/// Each variable can wrap an earlier one in a list, so its type is truncated at this depth.
+const MAX_VARIABLE_DEPTH: usize = 5;
 
-pub fn plan(policy: &ValidatingAdmissionPolicy) -> Plan {
+pub fn plan(policy: &ValidatingAdmissionPolicy, catalog: &Catalog) -> Plan {
     let old = policy.status.clone().unwrap_or_default();
     if old.type_checking.is_some() && old.observed_generation == policy.metadata.generation {
         return Plan::nothing();
     }
-    let warnings = policy.spec.as_ref().map(warnings).unwrap_or_default();
+    let warnings = policy.spec.as_ref().map(|spec| warnings(spec, catalog)).unwrap_or_default();
     let new = ValidatingAdmissionPolicyStatus {
         observed_generation: policy.metadata.generation,
         type_checking: Some(TypeChecking { expression_warnings: Some(warnings).filter(|entries| !entries.is_empty()) }),
@@ -37,21 +38,21 @@ pub fn plan(policy: &ValidatingAdmissionPolicy) -> Plan {
     Plan::nothing().then(Step::parallel(Write::status(policy, &value(&old), &value(&new)).into_iter().collect()))
 }
 
-/// Returns warnings about fields that the matched kinds or the parameter kind lack. Expressions that are invalid for
+/// Returns the type errors that the matched kinds and the parameter kind reveal. Expressions that are invalid for
 /// every kind never get here: the API server rejects them.
-fn warnings(spec: &ValidatingAdmissionPolicySpec) -> Vec<ExpressionWarning> {
+fn warnings(spec: &ValidatingAdmissionPolicySpec, catalog: &Catalog) -> Vec<ExpressionWarning> {
     let params = spec.param_kind.as_ref().and_then(|params| {
-        built_in().by_kind(params.api_version.as_deref()?, params.kind.as_deref()?).map(|kind| cel_schema(&kind.schema))
+        catalog.by_kind(params.api_version.as_deref()?, params.kind.as_deref()?).map(|kind| cel_schema(&kind.schema))
     });
+    let kinds: Vec<_> = kinds(spec, catalog).into_iter().map(|kind| (kind, cel_schema(&kind.schema))).collect();
     let params = params.as_ref().map_or(Type::Any, |schema| Type::from_schema(schema, false));
-    let kinds: Vec<_> = kinds(spec).into_iter().map(|kind| (kind, cel_schema(&kind.schema))).collect();
+    let scopes: Vec<_> =
+        kinds.iter().map(|(kind, schema)| (kind, scope(spec, &Type::from_schema(schema, false), &params))).collect();
     let mut budget = MAX_WARNING_BYTES;
     let mut check = |field: &str, text: &str| {
         let mut entries = Vec::new();
-        for (kind, schema) in &kinds {
-            let object = Type::from_schema(schema, false);
-            let scope = [("object", object.clone()), ("oldObject", object), ("params", params.clone())];
-            let errors = undefined_field_errors(text, &scope).map_while(|error| {
+        for (kind, scope) in &scopes {
+            let errors = type_errors(text, scope).map_while(|error| {
                 budget = budget.checked_sub(error.len())?;
                 Some(error)
             });
@@ -66,14 +67,40 @@ fn warnings(spec: &ValidatingAdmissionPolicySpec) -> Vec<ExpressionWarning> {
     for (index, validation) in spec.validations.iter().flatten().enumerate() {
         let path = format!("spec.validations[{index}]");
         warnings.extend(check(&format!("{path}.expression"), &validation.expression));
-        let message = validation.message_expression.as_deref().unwrap_or_default();
-        warnings.extend(check(&format!("{path}.messageExpression"), message));
+        let message = validation.message_expression.as_deref().filter(|message| !message.is_empty());
+        warnings.extend(message.and_then(|message| check(&format!("{path}.messageExpression"), message)));
     }
     warnings
 }
 
-/// Returns the built-in kinds that a policy matches without wildcards. Like Kubernetes, skips custom resources.
-fn kinds(spec: &ValidatingAdmissionPolicySpec) -> Vec<&'static Arc<Kind>> {
+/// Returns the types that depend on the matched kind. A variable whose type cannot be inferred from them is `dyn`.
+fn scope<'s>(
+    spec: &ValidatingAdmissionPolicySpec,
+    object: &Type<'s>,
+    params: &Type<'s>,
+) -> [(&'static str, Type<'s>); 4] {
+    let scope_with = |variables| {
+        [
+            ("object", object.clone()),
+            ("oldObject", object.clone()),
+            ("params", params.clone()),
+            ("variables", Type::Named(variables)),
+        ]
+    };
+    let mut variables = Arc::new(HashMap::new());
+    for variable in spec.variables.iter().flatten() {
+        let inferred = {
+            let scope = scope_with(Arc::clone(&variables));
+            let inferred = compile(&variable.expression, &scope, &[]).and_then(|parsed| Type::infer(&parsed, &scope));
+            inferred.map_or(Type::Any, |ty| ty.truncated(MAX_VARIABLE_DEPTH))
+        };
+        Arc::make_mut(&mut variables).insert(variable.name.clone(), inferred);
+    }
+    scope_with(variables)
+}
+
+/// Returns the kinds that a policy matches without wildcards.
+fn kinds<'c>(spec: &ValidatingAdmissionPolicySpec, catalog: &'c Catalog) -> Vec<&'c Arc<Kind>> {
     let includes = |names: &Option<Vec<String>>, name: &str| names.iter().flatten().any(|listed| listed == name);
     let rules = || spec.match_constraints.iter().flat_map(|constraints| constraints.resource_rules.iter().flatten());
     let is_matched = |kind: &&Arc<Kind>| {
@@ -83,7 +110,7 @@ fn kinds(spec: &ValidatingAdmissionPolicySpec) -> Vec<&'static Arc<Kind>> {
                 && includes(&rule.resources, &kind.plural)
         })
     };
-    let mut kinds: Vec<&Arc<Kind>> = built_in().iter().filter(is_matched).collect();
+    let mut kinds: Vec<&Arc<Kind>> = catalog.iter().filter(is_matched).collect();
     // Keep the first kinds by name, then report them by group and version.
     kinds.sort_by(|left, right| left.kind.cmp(&right.kind));
     kinds.truncate(MAX_KINDS);
@@ -93,6 +120,7 @@ fn kinds(spec: &ValidatingAdmissionPolicySpec) -> Vec<&'static Arc<Kind>> {
 
 #[cfg(test)]
 mod tests {
+    use api::catalog::built_in;
     use serde_json::{Value, json};
 
     use super::*;
@@ -105,7 +133,7 @@ mod tests {
             TestCluster::with(&serde_json::from_value::<ValidatingAdmissionPolicy>(policy).expect("a policy"));
         for generation in [1, 2] {
             cluster.change::<ValidatingAdmissionPolicy>("a", &json!({"metadata": {"generation": generation}}));
-            cluster.settle(|cluster| plan(&cluster.one()));
+            cluster.settle(|cluster| plan(&cluster.one(), built_in()));
             let status = value(&cluster.one::<ValidatingAdmissionPolicy>().status);
             assert_eq!(status, json!({"observedGeneration": generation, "typeChecking": {}}));
         }
@@ -121,10 +149,12 @@ mod tests {
         let found = |rule: Value, validation: Value| {
             let policy: ValidatingAdmissionPolicy = serde_json::from_value(json!({"metadata": {"name": "a"}, "spec": {
                 "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
+                "variables": [{"name": "spec", "expression": "object.spec"}, {"name": "bad", "expression": "object.a"}],
                 "matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "true"}, validation]}}))
             .expect("a policy");
-            let found =
-                warnings(&policy.spec.expect("a spec")).into_iter().map(|entry| (entry.field_ref, entry.warning));
+            let found = warnings(&policy.spec.expect("a spec"), built_in())
+                .into_iter()
+                .map(|entry| (entry.field_ref, entry.warning));
             found.collect::<Vec<_>>()
         };
         let with_expression = |expression: &str| json!({"expression": expression});
@@ -142,6 +172,9 @@ mod tests {
             (rule("apps", deployments.clone()), with_expression("object.spec.replicas > 3 && params.data.a == 'b'"), 0),
             (rule("apps", deployments.clone()), with_expression("params.dat.a == 'b'"), 1),
             (rule("apps", deployments.clone()), json!({"expression": "true", "messageExpression": "object.a"}), 1),
+            (rule("apps", deployments.clone()), with_expression("variables.spec.replicas == variables.bad.a"), 0),
+            // As in Kubernetes, a variable that holds an object has the type `dyn`.
+            (rule("apps", deployments.clone()), with_expression("variables.spec.replicaz == 1"), 0),
             (rule("apps", json!(["*"])), with_expression("object.a == 1"), 0),
             (rule("*", deployments.clone()), with_expression("object.a == 1"), 0),
             (rule("apps", json!(["deployments/scale"])), with_expression("object.a == 1"), 0),

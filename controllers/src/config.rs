@@ -4,13 +4,20 @@ use std::time::Duration;
 
 use api::net::{cidr::Cidr, ip_family::Dual};
 
-use crate::loadbalancer::pool::Pool;
+use crate::{Selection, loadbalancer::pool::Pool};
 
 /// How long a node may miss heartbeats before it is marked unreachable.
 pub const NODE_MONITOR_GRACE: Duration = Duration::from_secs(40);
 
+/// Pinned by digest, because Helm Jobs run as cluster-admin.
+pub const DEFAULT_HELM_JOB_IMAGE: &str =
+    "alpine/helm:3.19.0@sha256:aef9b56f64e866207d9591d0abd8f6d767b36aadd12edf68f8a719716d9d29c9";
+
 #[derive(Clone, Debug)]
 pub struct Config {
+    pub controllers: Selection,
+    /// The image of Helm Jobs, for a HelmChart without `spec.jobImage`.
+    pub helm_job_image: String,
     /// The ranges from which node pod CIDRs are allocated.
     pub cluster_cidr: Dual<Cidr>,
     /// The pool from which LoadBalancer addresses are allocated.

@@ -105,20 +105,19 @@ fn record_finished_jobs(plan: Plan, cron: &CronJob, jobs: &[Arc<Job>]) -> Plan {
     })
 }
 
-/// Deletes finished Jobs beyond the history limits, oldest first.
+/// Deletes finished Jobs beyond the history limits. Keeps those that started last.
 fn prune_history(cron: &CronJob, jobs: &[Arc<Job>]) -> Step {
     let deletes_over_limit = |terminal_condition: &'static str, limit: Option<i32>, default_limit: usize| {
         let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(default_limit);
-        let mut finished_jobs: Vec<(Timestamp, &Arc<Job>)> = jobs
+        let mut finished_jobs: Vec<&Arc<Job>> = jobs
             .iter()
-            .filter_map(|job| {
-                finished(job)
-                    .filter(|(condition_type, _)| *condition_type == terminal_condition)
-                    .map(|(_, timestamp)| (timestamp, job))
-            })
+            .filter(|job| finished(job).is_some_and(|(condition_type, _)| condition_type == terminal_condition))
             .collect();
-        finished_jobs.sort_by_key(|(timestamp, _)| Reverse(*timestamp));
-        finished_jobs.into_iter().skip(limit).map(|(_, job)| delete(cron, job)).collect::<Vec<Write>>()
+        finished_jobs.sort_by_cached_key(|job| {
+            let start = job.status.as_ref().and_then(|status| status.start_time.as_ref());
+            Reverse((start.map_or(Timestamp::MAX, |time| time.0), job.metadata.name.clone()))
+        });
+        finished_jobs.into_iter().skip(limit).map(|job| delete(cron, job)).collect::<Vec<Write>>()
     };
     let mut deletes = deletes_over_limit("Complete", cron.spec.successful_jobs_history_limit, 3);
     deletes.extend(deletes_over_limit("Failed", cron.spec.failed_jobs_history_limit, 1));
@@ -444,6 +443,17 @@ mod tests {
         let jobs = [done(1), done(2), failed(3), done(4), failed(5)];
         let plan = plan(&Input { cron: &cron, jobs: &jobs, since: None, now: at(330) });
         assert_eq!(actions(&plan), ["-c-2", "-c-1", "-c-3"]);
+    }
+
+    #[test]
+    fn history_keeps_the_job_that_started_last() {
+        let cron = cron("Allow");
+        let jobs = [(1, 130, 140), (2, 120, 150)].map(|(minute, start, end)| {
+            let mut job = job(&cron, minute, Some(("Complete", end)));
+            Arc::make_mut(&mut job).status.as_mut().expect("a status").start_time = Some(time(start));
+            job
+        });
+        assert_eq!(actions(&plan(&Input { cron: &cron, jobs: &jobs, since: None, now: at(160) })), ["-c-2"]);
     }
 
     #[test]

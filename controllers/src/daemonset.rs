@@ -101,7 +101,7 @@ enum Eligibility {
     Excluded,
 }
 
-/// A node and the set's pods that are bound to or target it, oldest first.
+/// A node and the set's pods that are bound to or target it: bound pods first, then oldest first.
 struct NodePods<'a> {
     name: &'a str,
     eligibility: Eligibility,
@@ -125,7 +125,10 @@ pub fn plan(input: &Input<'_>) -> Plan {
         let pods = by_node.remove(name).unwrap_or_default();
         entries.push(NodePods { name, eligibility: eligibility(&spec, node), pods });
     }
-    let mut changes = PodChanges { set, hash, now, create: Vec::new(), delete: Vec::new(), requeue_after: None };
+    let desired = entries.iter().filter(|entry| entry.eligibility == Eligibility::ShouldRun).count();
+    let limits = RolloutLimits::of(set, i32::try_from(desired).unwrap_or(i32::MAX));
+    let mut changes =
+        PodChanges { set, limits, hash, now, create: Vec::new(), delete: Vec::new(), requeue_after: None };
     entries.iter().for_each(|entry| changes.sync_node(entry));
     changes.rolling_update(&entries);
     // What remains in `by_node` belongs to nodes that do not exist. Delete only the pods that are not bound yet. Bound
@@ -210,14 +213,43 @@ fn by_node(pods: &[Arc<Pod>]) -> BTreeMap<String, Vec<Arc<Pod>>> {
         grouped.entry(node_of(pod).to_owned()).or_default().push(Arc::clone(pod));
     }
     for pods in grouped.values_mut() {
-        pods.sort_by_key(|pod| (pod.metadata.creation_timestamp.clone(), pod.metadata.name.clone()));
+        pods.sort_by_key(|pod| {
+            (pod_util::node(pod).is_empty(), pod.metadata.creation_timestamp.clone(), pod.metadata.name.clone())
+        });
     }
     grouped
+}
+
+/// The limits of a rolling update, in nodes.
+#[derive(Clone, Copy)]
+struct RolloutLimits {
+    desired: i32,
+    max_surge: i32,
+    max_unavailable: i32,
+}
+
+impl RolloutLimits {
+    /// Returns `None` for the `OnDelete` strategy.
+    fn of(set: &DaemonSet, desired: i32) -> Option<RolloutLimits> {
+        let strategy = set.spec.update_strategy.as_ref();
+        if strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete") {
+            return None;
+        }
+        let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
+        let resolve = |amount: Option<&IntOrString>| {
+            amount.map_or(0, |amount| resolve_int_or_percent(amount, desired, Round::Up))
+        };
+        let max_surge = resolve(rolling.and_then(|item| item.max_surge.as_ref()));
+        // Without a surge, allow at least one unavailable pod, or the rollout could not progress.
+        let max_unavailable = resolve(rolling.and_then(|item| item.max_unavailable.as_ref())).max(1);
+        Some(RolloutLimits { desired, max_surge, max_unavailable })
+    }
 }
 
 /// Collects the pods to create and delete.
 struct PodChanges<'a> {
     set: &'a DaemonSet,
+    limits: Option<RolloutLimits>,
     /// The hash of the current template.
     hash: &'a str,
     now: Timestamp,
@@ -258,65 +290,82 @@ impl<'a> PodChanges<'a> {
                 None => self.delete.push(Arc::clone(terminated)),
             }
         }
-        if entry.pods.is_empty() {
+        let allows_surge = self.limits.is_some_and(|limits| limits.max_surge > 0);
+        // With a surge, the replacement does not wait for a terminating pod.
+        let mut occupying = entry.pods.iter().filter(|pod| !allows_surge || is_live(pod));
+        if occupying.next().is_none() {
             self.create.extend((entry.eligibility == Eligibility::ShouldRun).then_some(entry.name));
-            return;
         }
-        // Keep the oldest pod of the current template and the oldest of any other: during a surge the two coexist.
-        let active: Vec<&Arc<Pod>> = entry.pods.iter().filter(|pod| pod_util::is_active(pod)).collect();
-        for is_new in [true, false] {
-            let duplicates = active.iter().filter(|pod| self.is_new(pod) == is_new).skip(1);
-            let duplicates: Vec<Arc<Pod>> = duplicates.map(|pod| Arc::clone(pod)).collect();
-            self.delete.extend(duplicates);
+        // Keep the first pod. With a surge, keep the first of the current template and the first of any other.
+        let mut kept = BTreeSet::new();
+        for pod in entry.pods.iter().filter(|pod| pod_util::is_active(pod)) {
+            if !kept.insert(allows_surge && self.is_new(pod)) {
+                self.delete.push(Arc::clone(pod));
+            }
         }
     }
 
-    /// Replaces pods of old templates within `maxUnavailable` and `maxSurge`.
+    /// Returns a node's first active pod of an old template, and its first of the current one.
+    fn old_and_new(&self, entry: &NodePods<'_>) -> [Option<Arc<Pod>>; 2] {
+        [false, true]
+            .map(|is_new| entry.pods.iter().find(|pod| pod_util::is_active(pod) && self.is_new(pod) == is_new).cloned())
+    }
+
+    /// Replaces pods of old templates. Those on nodes that take no new pod are deleted without a replacement.
     fn rolling_update(&mut self, entries: &[NodePods<'a>]) {
-        let strategy = self.set.spec.update_strategy.as_ref();
-        if strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete") {
-            return;
+        let entries: Vec<&NodePods<'a>> =
+            entries.iter().filter(|entry| entry.eligibility != Eligibility::Excluded).collect();
+        match self.limits {
+            Some(limits) if limits.max_surge > 0 => self.update_with_surge(&entries, limits),
+            Some(limits) => self.update_without_surge(&entries, limits),
+            None => {}
         }
-        let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
-        let eligible: Vec<&NodePods<'a>> =
-            entries.iter().filter(|entry| entry.eligibility == Eligibility::ShouldRun).collect();
-        let desired = i32::try_from(eligible.len()).unwrap_or(i32::MAX);
-        let resolve = |amount: Option<&IntOrString>| {
-            amount.map_or(0, |amount| resolve_int_or_percent(amount, desired, Round::Up))
-        };
-        let surge = resolve(rolling.and_then(|item| item.max_surge.as_ref()));
-        // If `maxSurge` is zero, allow at least one unavailable pod, or the rollout could not progress.
-        let max_unavailable =
-            resolve(rolling.and_then(|item| item.max_unavailable.as_ref())).max(i32::from(surge == 0));
-        // `old` collects the nodes that have only an old pod, as (node name, whether a pod is available, old pod).
-        let (mut unavailable, mut surging, mut old) = (0, 0, Vec::new());
-        for entry in eligible {
-            let active: Vec<&Arc<Pod>> = entry.pods.iter().filter(|pod| pod_util::is_active(pod)).collect();
-            let has_available_pod = active.iter().any(|pod| self.is_available(pod));
-            let old_pod = active.iter().find(|pod| !self.is_new(pod)).map(|pod| Arc::clone(pod));
-            let new_pod = active.iter().find(|pod| self.is_new(pod)).map(|pod| Arc::clone(pod));
-            unavailable += i32::from(!has_available_pod);
-            match (old_pod, new_pod) {
-                (Some(old_pod), Some(replacement)) if self.is_available(&replacement) => self.delete.push(old_pod),
-                (Some(_), Some(_)) => surging += 1,
-                (Some(old_pod), None) => old.push((entry.name, has_available_pod, old_pod)),
-                _ => {}
-            }
-        }
-        for (node, has_available_pod, old_pod) in old {
-            if !has_available_pod {
-                // Deleting an unavailable pod costs no availability.
-                self.delete.push(old_pod);
-            } else if surge > 0 {
-                if surging < surge {
-                    surging += 1;
-                    self.create.push(node);
+    }
+
+    fn update_without_surge(&mut self, entries: &[&NodePods<'a>], limits: RolloutLimits) {
+        let (mut budget, mut candidates) = (limits.max_unavailable, Vec::new());
+        for entry in entries {
+            match self.old_and_new(entry) {
+                [Some(old), None] if self.is_available(&old) => candidates.push(old),
+                // Deleting an unavailable pod costs no further availability.
+                [Some(old), None] => {
+                    self.delete.push(old);
+                    budget -= 1;
                 }
-            } else if unavailable < max_unavailable {
-                unavailable += 1;
-                self.delete.push(old_pod);
+                [None, Some(new)] => budget -= i32::from(!self.is_available(&new)),
+                [None, None] => budget -= i32::from(entry.eligibility == Eligibility::ShouldRun),
+                // `sync_node` deletes one of the two.
+                [Some(_), Some(_)] => budget -= 1,
             }
         }
+        self.delete.extend(candidates.into_iter().take(usize::try_from(budget).unwrap_or(0)));
+    }
+
+    fn update_with_surge(&mut self, entries: &[&NodePods<'a>], limits: RolloutLimits) {
+        let (mut budget, mut available) = (limits.max_surge, 0);
+        let (mut candidates, mut misscheduled) = (Vec::new(), Vec::new());
+        for entry in entries {
+            let [old, new] = self.old_and_new(entry);
+            let is_available = old.as_ref().or(new.as_ref()).is_some_and(|pod| self.is_available(pod));
+            available += i32::from(is_available);
+            let Some(old) = old else { continue };
+            let has_finished_new_pod = entry
+                .pods
+                .iter()
+                .any(|pod| self.is_new(pod) && pod_util::is_finished(pod) && !object::is_deleting(&**pod));
+            match (new, entry.eligibility == Eligibility::ShouldRun, is_available) {
+                (Some(new), ..) if !pod_util::is_ready(&old) || self.is_available(&new) => self.delete.push(old),
+                (Some(_), ..) => budget -= 1,
+                // Wait until `sync_node` deletes it, or a node that rejects pods would get new ones without a pause.
+                (None, true, _) if has_finished_new_pod => budget -= 1,
+                (None, true, true) => candidates.push(entry.name),
+                (None, true, false) => self.create.push(entry.name),
+                (None, false, true) => misscheduled.push(old),
+                (None, false, false) => self.delete.push(old),
+            }
+        }
+        self.create.extend(candidates.into_iter().take(usize::try_from(budget).unwrap_or(0)));
+        self.delete.extend(misscheduled.into_iter().take(usize::try_from(available - limits.desired).unwrap_or(0)));
     }
 
     /// Returns the step that creates pods and the step that deletes them.

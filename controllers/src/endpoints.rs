@@ -60,6 +60,11 @@ pub fn address(pod: &Pod, family: Family) -> Option<&str> {
     listed.chain(status.pod_ip.as_deref()).find(|ip| !ip.is_empty() && family_of(ip) == family)
 }
 
+/// Returns an address in the only spelling that EndpointSlices accept. Pods and Endpoints allow others.
+pub fn canonical(address: &str) -> String {
+    address.parse::<std::net::IpAddr>().map_or_else(|_| address.to_owned(), |ip| ip.to_string())
+}
+
 pub fn family_of(address: &str) -> Family {
     if address.contains(':') { Family::V6 } else { Family::V4 }
 }

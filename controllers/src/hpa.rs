@@ -185,7 +185,11 @@ impl StatusBuilder<'_> {
             ),
         };
         self.set_condition("AbleToScale", true, reason, detail);
-        let rate_limit = scale_limit(rules(stabilized > current), history, current, now, stabilized > current);
+        let rate_limit = match behavior {
+            // The default policies apply only to an HPA that has a `behavior`.
+            None if stabilized > current => current.saturating_mul(2).max(4),
+            _ => scale_limit(rules(stabilized > current), history, current, now, stabilized > current),
+        };
         let (bounded, reason, detail) = match stabilized > current {
             true if stabilized > rate_limit && rate_limit < max => (
                 rate_limit,

@@ -63,9 +63,14 @@ pub fn plan(
             plan = plan.with_event(reference(ingress), EventNote::warning("UnsupportedAnnotation", message));
         }
     }
-    for annotation in &annotations.guards.rate_limits {
-        let message = format!("The annotation {annotation} has no effect: minik8s does not enforce rate limits");
+    for annotation in &annotations.guards.ignored {
+        let message = format!("The annotation {annotation} has no effect: minik8s does not implement it");
         plan = plan.with_event(reference(ingress), EventNote::warning("IgnoredAnnotation", message));
+    }
+    if annotations.canary.is_some() && !has_main_ingress(ingress, &annotations, ingresses) {
+        let message =
+            "The canary gets no requests: no Ingress in its namespace has its host, path and access restrictions";
+        plan = plan.with_event(reference(ingress), EventNote::warning("UnusedCanary", message.to_owned()));
     }
     let mut invalid_paths = 0;
     for path in rules(ingress).flat_map(|rule| &rule.http).flat_map(|http| &http.paths) {
@@ -90,6 +95,22 @@ pub fn plan(
         }
     }
     plan
+}
+
+fn has_main_ingress(canary: &Ingress, annotations: &Annotations, ingresses: &[Arc<Ingress>]) -> bool {
+    let own: BTreeSet<_> = hosts_and_paths(canary).collect();
+    ingresses.iter().any(|main| {
+        object::namespace(&**main) == object::namespace(canary)
+            && hosts_and_paths(main).any(|route| own.contains(&route))
+            && annotations.can_be_canary_of(&Annotations::of(main))
+    })
+}
+
+fn hosts_and_paths(ingress: &Ingress) -> impl Iterator<Item = (&str, &str)> {
+    rules(ingress).flat_map(|rule| {
+        let (host, paths) = (rule.host.as_deref().unwrap_or_default(), rule.http.iter().flat_map(|http| &http.paths));
+        paths.map(move |entry| (host, entry.path.as_deref().unwrap_or_default()))
+    })
 }
 
 fn rules(ingress: &Ingress) -> impl Iterator<Item = &IngressRule> {
@@ -174,6 +195,7 @@ mod tests {
         for (name, value, path, expected) in [
             ("use-regex", "true", "/(?!x)", Some("InvalidPath")),
             ("use-regex", "false", "/(?!x)", None),
+            ("canary", "true", "/", Some("UnusedCanary")),
             ("auth-url", "http://proxy.auth/check", "/", Some("UnknownAuthHost")),
             ("auth-url", "http://a.org/check", "/", None),
             ("auth-url", " ", "/", Some("UnsupportedAnnotation")),
@@ -190,10 +212,23 @@ mod tests {
     }
 
     #[test]
+    fn canary_needs_main_ingress_with_its_path() {
+        let with_path = |path: &str| -> Arc<Ingress> {
+            let paths = serde_json::json!([{"path": path, "pathType": "Prefix", "backend": {}}]);
+            let ingress = serde_json::json!({"metadata": {}, "spec": {"rules": [{"http": {"paths": paths}}]}});
+            Arc::new(serde_json::from_value(ingress).expect("an Ingress"))
+        };
+        let has_main = |path: &str| has_main_ingress(&with_path("/a"), &Annotations::default(), &[with_path(path)]);
+        assert_eq!(["/a", "/"].map(has_main), [true, false]);
+    }
+
+    #[test]
     fn warns_about_invalid_annotations() {
         let prefix = "nginx.ingress.kubernetes.io";
-        let refused = format!("All its requests are refused: the annotation {prefix}/auth-type is not supported");
-        let ignored = format!("It is ignored: the annotation {prefix}/proxy-read-timeout must be a number of seconds");
+        let refused =
+            format!("The annotation {prefix}/auth-type needs auth-secret. All requests to the Ingress are refused");
+        let ignored =
+            format!("The annotation {prefix}/proxy-read-timeout must be a number of seconds. The value is ignored");
         for (name, value, expected) in [
             ("auth-type", "basic", vec![EventNote::warning("UnsupportedAnnotation", refused)]),
             ("proxy-read-timeout", "long", vec![EventNote::warning("InvalidAnnotation", ignored)]),
@@ -216,7 +251,8 @@ mod tests {
                 "ignore-annotations",
             ),
             ("traefik.ingress.kubernetes.io/router.entrypoints", "vpn", "UnsupportedAnnotation", "websecure"),
-            ("nginx.ingress.kubernetes.io/limit-rps", "5", "IgnoredAnnotation", "rate limit"),
+            ("nginx.ingress.kubernetes.io/limit-rate", "5", "IgnoredAnnotation", "no effect"),
+            ("konghq.com/strip-path", "true", "IgnoredAnnotation", "no effect"),
         ] {
             let mut metadata = meta("web");
             metadata.annotations = Some([(name.to_owned(), value.to_owned())].into());

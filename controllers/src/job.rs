@@ -181,8 +181,12 @@ struct JobSync<'a> {
 impl<'a> JobSync<'a> {
     fn new(input: &Input<'a>, spec: &'a JobSpec, owned: Vec<Arc<Pod>>) -> JobSync<'a> {
         let status = input.job.status.clone().unwrap_or_default();
-        let parse_indexes =
-            |text: &Option<String>| Indexes::parse(text.as_deref().unwrap_or_default(), i64::MAX).unwrap_or_default();
+        let parse_indexes = |text: &Option<String>| {
+            let mut indexes = Indexes::parse(text.as_deref().unwrap_or_default(), i64::MAX).unwrap_or_default();
+            // An elastic Job forgets the indexes that it was scaled down from.
+            indexes.truncate(spec.completions.map_or(i64::MAX, i64::from));
+            indexes
+        };
         let (completed, failed) = (parse_indexes(&status.completed_indexes), parse_indexes(&status.failed_indexes));
         let Input { job, now, backoff: pod_backoff, .. } = *input;
         JobSync {
@@ -263,7 +267,7 @@ impl<'a> JobSync<'a> {
             failed.push(uid);
         }
         if is_indexed {
-            let succeeded = self.completed_indexes.count_below(self.completions().unwrap_or(i64::MAX));
+            let succeeded = self.completed_indexes.count();
             self.status.succeeded = non_zero(i32::try_from(succeeded).unwrap_or(i32::MAX));
             self.status.completed_indexes = Some(self.completed_indexes.to_string()).filter(|text| !text.is_empty());
         }

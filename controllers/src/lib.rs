@@ -1,16 +1,16 @@
-//! The controller manager: the equivalent of kube-controller-manager. [`run`] runs all controllers.
+//! The controller manager: the equivalent of kube-controller-manager. [`run`] runs the controllers.
 //!
 //! Each controller is a pure `plan` function from observed state to a [`framework::plan::Plan`], plus a `controller`
 //! module that maps cache changes to keys and gathers the plan's input. In reading order:
 //!
 //! - [`framework`]: plans, their executor, the work queue, caches, controller references and revision history
 //! - workloads: [`replicaset`], [`deployment`], [`statefulset`], [`daemonset`], [`job`], [`cronjob`], `hpa`,
-//!   [`disruption`]
+//!   [`disruption`], `helm`
 //! - storage and devices: [`persistentvolume`], `attachdetach`, `vacprotection`, `resourceclaim`, `devicetaint`
 //! - networking: [`endpoints`], `servicecidr`, [`loadbalancer`], [`networkpolicy`], [`ingress`], [`gateway`]
 //! - cluster: [`node`], [`namespace`], [`serviceaccount`], [`resourcequota`], [`garbagecollector`]
 //! - API machinery: [`crd`], `storagemigration`, [`clusterroleaggregation`], `flowschema`, `admissionpolicy`
-//! - `manager` starts the controllers; `sim` and `testing` are test support
+//! - `manager` starts the controllers that `selection` enables; `sim` and `testing` are test support
 //!
 //! `Pod` is `shared::views::pod::Pod`, which has only some of the fields and is what the caches hold. The full API type
 //! is imported as `WholePod`.
@@ -38,6 +38,7 @@ pub mod endpoints;
 mod flowschema;
 pub mod garbagecollector;
 pub mod gateway;
+mod helm;
 mod hpa;
 pub mod ingress;
 pub mod job;
@@ -56,6 +57,7 @@ mod storagemigration;
 mod vacprotection;
 
 mod manager;
+mod selection;
 
 #[cfg(test)]
 mod sim;
@@ -64,11 +66,12 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use config::{Config, NODE_MONITOR_GRACE};
+pub use config::{Config, DEFAULT_HELM_JOB_IMAGE, NODE_MONITOR_GRACE};
+pub use selection::{ControllerId, Selection, SelectionError};
 
 use client::Client;
 
-/// Runs every controller until the future is dropped. Only one instance may run per cluster.
+/// Runs the enabled controllers until the future is dropped. Only one instance may run per cluster.
 pub async fn run(client: Client, config: Config) {
     let mut tasks = manager::start(client, config).await;
     while let Some(result) = tasks.join_next().await {

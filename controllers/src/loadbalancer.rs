@@ -75,7 +75,7 @@ pub fn node_addresses(nodes: &[Arc<Node>]) -> Vec<String> {
 fn addresses_of_type(nodes: &[Arc<Node>], address_type: &str) -> Vec<String> {
     let usable = nodes.iter().filter(|node| is_eligible_node(node));
     let listed = usable.flat_map(|n| n.status.iter().flat_map(|s| s.addresses.iter().flatten()));
-    let ips = listed.filter(|a| a.type_ == address_type && a.address.parse::<IpAddr>().is_ok());
+    let ips = listed.filter(|a| a.type_ == address_type && api::validation::names::ip(&a.address).is_empty());
     let mut addresses: Vec<String> = ips.map(|a| a.address.clone()).collect();
     addresses.sort();
     addresses.dedup();

@@ -1,65 +1,87 @@
-//! Creates the shared caches and starts all controllers.
+//! Creates the shared caches and starts the enabled controllers.
 
 use std::sync::{Arc, Mutex};
 
 use client::{Client, events::Recorder};
-use tokio::task::JoinSet;
+use tokio::{sync::mpsc, task::JoinSet};
 
 use crate::{
     Config, admissionpolicy, attachdetach, clusterroleaggregation, crd, cronjob, daemonset, deployment, devicetaint,
     disruption, endpoints, flowschema,
-    framework::{builder::ControllerBuilder, caches::Caches, executor::Executor},
+    framework::{builder::ControllerBuilder, caches::Caches, executor::Executor, runner::Enqueue},
     garbagecollector::{self, graph::Graph},
-    gateway, hpa, ingress, job, loadbalancer, namespace, networkpolicy, node, persistentvolume, replicaset,
+    gateway, helm, hpa, ingress, job, loadbalancer, namespace, networkpolicy, node, persistentvolume, replicaset,
     resourceclaim, resourcequota,
+    selection::ControllerId as Id,
     serviceaccount::{self, token_controller},
     servicecidr, statefulset, storagemigration, vacprotection,
 };
 
-/// Starts every controller. Dropping the set stops them.
+type Start = fn(&mut ControllerBuilder<'_>, &Config);
+
+/// Each module's controllers, in start order. Users wait for the first two to make new namespaces and nodes usable.
+const MODULES: &[(&[Id], Start)] = &[
+    (&[Id::ServiceAccount], serviceaccount::controller::start),
+    (&[Id::NodeIpam, Id::NodeLifecycle, Id::TaintEviction, Id::PodGc], node::controller::start),
+    (&[Id::ReplicaSet, Id::ReplicationController], |builder, _| replicaset::controller::start(builder)),
+    (&[Id::Deployment], |builder, _| deployment::controller::start(builder)),
+    (&[Id::StatefulSet], |builder, _| statefulset::controller::start(builder)),
+    (&[Id::DaemonSet], |builder, _| daemonset::controller::start(builder)),
+    (&[Id::Job], |builder, _| job::controller::start(builder)),
+    (&[Id::CronJob], |builder, _| cronjob::controller::start(builder)),
+    (&[Id::EphemeralVolume, Id::PersistentVolume], |builder, _| persistentvolume::controller::start(builder)),
+    (&[Id::VacProtection], |builder, _| vacprotection::controller::start(builder)),
+    (&[Id::AttachDetach], |builder, _| attachdetach::controller::start(builder)),
+    (&[Id::ResourceClaim], |builder, _| resourceclaim::controller::start(builder)),
+    (&[Id::DeviceTaint], |builder, _| devicetaint::controller::start(builder)),
+    (&[Id::Hpa], |builder, _| hpa::controller::start(builder)),
+    (&[Id::Endpoints, Id::EndpointSlice, Id::EndpointSliceMirroring], |builder, _| {
+        endpoints::controller::start(builder)
+    }),
+    (&[Id::NetworkPolicy], networkpolicy::controller::start),
+    (&[Id::Ingress], |builder, _| ingress::controller::start(builder)),
+    (&[Id::LoadBalancer], loadbalancer::controller::start),
+    (&[Id::ServiceCidr], |builder, _| servicecidr::controller::start(builder)),
+    (&[Id::Gateway], gateway::controller::start),
+    (&[Id::Disruption], |builder, _| disruption::controller::start(builder)),
+    (&[Id::ClusterRoleAggregation], |builder, _| clusterroleaggregation::controller::start(builder)),
+    (&[Id::FlowSchema], |builder, _| flowschema::controller::start(builder)),
+    (&[Id::AdmissionPolicy], |builder, _| admissionpolicy::controller::start(builder)),
+    (&[Id::StorageMigration], |builder, _| storagemigration::controller::start(builder)),
+    (&[Id::Helm], helm::controller::start),
+];
+
+/// The controllers that depend on the watch of every kind's metadata.
+const METADATA_CONSUMERS: &[Id] =
+    &[Id::GarbageCollector, Id::EventLimit, Id::Namespace, Id::ResourceQuota, Id::ServiceAccountToken];
+
+/// Starts the enabled controllers. Dropping the set stops them.
 pub async fn start(client: Client, config: Config) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     let (recorder, record) = Recorder::new(client.clone(), None);
     tasks.spawn(record);
     let caches = Caches::new(&client);
     let executor = Executor { client: client.clone(), caches: caches.clone(), recorder };
-    let mut builder = ControllerBuilder { tasks: &mut tasks, executor: &executor };
-    // Start these first: users wait for new namespaces and nodes to become usable.
-    serviceaccount::controller::start(&mut builder, &config);
-    let namespaces = namespace::controller::start(&mut builder);
-    node::controller::start(&mut builder, &config);
-    replicaset::controller::start(&mut builder);
-    deployment::controller::start(&mut builder);
-    statefulset::controller::start(&mut builder);
-    daemonset::controller::start(&mut builder);
-    job::controller::start(&mut builder);
-    cronjob::controller::start(&mut builder);
-    persistentvolume::controller::start(&mut builder);
-    vacprotection::controller::start(&mut builder);
-    attachdetach::controller::start(&mut builder);
-    resourceclaim::controller::start(&mut builder);
-    devicetaint::controller::start(&mut builder);
-    hpa::controller::start(&mut builder);
-    endpoints::controller::start(&mut builder);
-    networkpolicy::controller::start(&mut builder, &config);
-    ingress::controller::start(&mut builder);
-    loadbalancer::controller::start(&mut builder, &config);
-    servicecidr::controller::start(&mut builder);
-    gateway::controller::start(&mut builder, &config);
-    disruption::controller::start(&mut builder);
-    clusterroleaggregation::controller::start(&mut builder);
-    flowschema::controller::start(&mut builder);
-    admissionpolicy::controller::start(&mut builder);
-    let quotas = resourcequota::controller::start(&mut builder);
-    let graph = Arc::new(Mutex::new(Graph::new(client.catalog().borrow().clone())));
-    let crds = crd::controller::start(&mut builder, Arc::clone(&graph));
-    let accounts = token_controller::start(&mut builder);
-    storagemigration::controller::start(&mut builder);
-    // The garbage collector watches every kind, and notifies these controllers of the changes that concern them.
-    garbagecollector::controller::start(
-        &mut builder,
-        graph,
-        garbagecollector::controller::Subscribers { namespaces, crds, quotas, accounts },
-    );
+    let mut builder = ControllerBuilder { tasks: &mut tasks, executor: &executor, enabled: &config.controllers };
+    let is_any_enabled = |ids: &[Id]| ids.iter().any(|id| config.controllers.contains(*id));
+    for (_, start) in MODULES.iter().filter(|(ids, _)| is_any_enabled(ids)) {
+        start(&mut builder, &config);
+    }
+    let graph =
+        is_any_enabled(METADATA_CONSUMERS).then(|| Arc::new(Mutex::new(Graph::new(client.catalog().borrow().clone()))));
+    // In Kubernetes the CRD controllers belong to the API server, so they cannot be disabled.
+    let crds = crd::controller::start(&mut builder, graph.clone());
+    if let Some(graph) = graph {
+        let mut subscriber = |id, start: fn(&mut ControllerBuilder<'_>) -> mpsc::Sender<Enqueue>| {
+            if config.controllers.contains(id) { start(&mut builder) } else { mpsc::channel(1).0 }
+        };
+        let subscribers = garbagecollector::controller::Subscribers {
+            namespaces: subscriber(Id::Namespace, namespace::controller::start),
+            quotas: subscriber(Id::ResourceQuota, resourcequota::controller::start),
+            accounts: subscriber(Id::ServiceAccountToken, token_controller::start),
+            crds,
+        };
+        garbagecollector::controller::start(&mut builder, graph, subscribers);
+    }
     tasks
 }

@@ -368,6 +368,11 @@ fn write_status(input: &ClaimInput<'_>, phase: &str, volume: Option<&PersistentV
         phase: Some(phase.to_owned()),
         access_modes: volume.and_then(|volume| volume.access_modes.clone()),
         capacity: current_capacity.or_else(|| volume.and_then(|volume| volume.capacity.clone())),
+        // After binding, the driver's resizer maintains this field.
+        current_volume_attributes_class_name: match volume.filter(|_| !is_bound(claim)) {
+            Some(volume) => volume.volume_attributes_class_name.clone(),
+            None => old.current_volume_attributes_class_name.clone(),
+        },
         conditions: if volume.is_some() { Some(with_unused_condition(input)) } else { old.conditions.clone() },
         ..old.clone()
     };

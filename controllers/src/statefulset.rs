@@ -204,6 +204,8 @@ impl StatefulSetSync<'_> {
                     // Replace an outdated pod that never started without waiting for the rollout. The precondition
                     // makes the deletion fail if the kubelet has reported a start in the meantime.
                     self.delete_with(&pod, DeleteOptions::unchanged(&pod.metadata));
+                } else {
+                    self.restore_identity(ordinal, &pod);
                 }
             }
             if self.is_ordered() && !self.is_available(&pod) {
@@ -213,26 +215,32 @@ impl StatefulSetSync<'_> {
         true
     }
 
-    /// Deletes pods outside the ordinal range, highest first. If ordered, each waits for its predecessors to be
-    /// available. Returns whether none is left, so that the rolling update may proceed.
+    /// Deletes pods outside the ordinal range, highest first. Returns whether the rolling update may proceed.
     fn scale_down(&mut self) -> bool {
         let desired = self.first_ordinal()..self.end_ordinal();
-        let pods: Vec<(i32, Arc<Pod>)> = self.pods.iter().map(|(ordinal, pod)| (*ordinal, Arc::clone(pod))).collect();
-        let is_ordered = self.is_ordered();
-        let mut is_done = true;
-        for (index, (_, pod)) in pods.iter().enumerate().rev().filter(|(_, (ordinal, _))| !desired.contains(ordinal)) {
-            is_done = false;
-            if is_ordered && !pods[..index].iter().all(|(_, predecessor)| self.is_available(predecessor)) {
-                return false;
-            }
-            if !object::is_deleting(&**pod) {
-                self.delete(pod);
-            }
-            if is_ordered {
-                return false;
-            }
+        let condemned = self.pods.iter().rev().filter(|(ordinal, _)| !desired.contains(ordinal));
+        let condemned: Vec<Arc<Pod>> = condemned.map(|(_, pod)| Arc::clone(pod)).collect();
+        if !self.is_ordered() {
+            condemned.iter().filter(|pod| !object::is_deleting(&***pod)).for_each(|pod| self.delete(pod));
+            return true;
         }
-        is_done
+        let Some((highest, lower)) = condemned.split_first() else { return true };
+        // An unavailable pod is deleted only if it is the lowest unavailable one. `scale_up` has checked the desired pods.
+        let may_delete = self.is_available(highest) || lower.iter().all(|pod| self.is_available(pod));
+        if may_delete && !object::is_deleting(&**highest) {
+            self.delete(highest);
+        }
+        false
+    }
+
+    /// Restores the label by which per-pod Services select a pod, as after the adoption of a pod without it.
+    fn restore_identity(&mut self, ordinal: i32, pod: &Pod) {
+        let name = object::name(pod);
+        if object::label(pod, POD_NAME_LABEL) != Some(name) {
+            let labels = json!({POD_NAME_LABEL: name, POD_INDEX_LABEL: ordinal.to_string()});
+            let patch = json!({"metadata": {"uid": object::uid(pod), "labels": labels}});
+            self.steps.push(Step::parallel(vec![Write::merge(ObjectRef::of(pod), Subresource::Main, patch)]));
+        }
     }
 
     /// Replaces pods of old revisions, highest first, within `maxUnavailable`. Unavailable pods are replaced

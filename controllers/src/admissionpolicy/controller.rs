@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Key, NotSynced};
+use client::{Client, Key, NotSynced};
 use jiff::Timestamp;
 
 use crate::{
@@ -21,10 +21,11 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
     let triggers =
         Triggers::new().on(&caches.admission_policies, "the policy changed", |change| vec![change.key.clone()]);
-    builder.run(Arc::new(PolicyStatusController { caches }), triggers);
+    builder.run(Arc::new(PolicyStatusController { client: builder.executor.client.clone(), caches }), triggers);
 }
 
 struct PolicyStatusController {
+    client: Client,
     caches: Caches,
 }
 
@@ -38,6 +39,7 @@ impl Controller for PolicyStatusController {
 
     async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
         let policy = self.caches.admission_policies.read()?.by_key(&item.key);
-        Ok(policy.map_or_else(Plan::nothing, |policy| admissionpolicy::plan(&policy)))
+        let catalog = self.client.catalog().borrow().clone();
+        Ok(policy.map_or_else(Plan::nothing, |policy| admissionpolicy::plan(&policy, &catalog)))
     }
 }

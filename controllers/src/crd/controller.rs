@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use client::{Client, Key, NotSynced, lock, object};
@@ -21,8 +22,11 @@ use crate::{
     garbagecollector::graph::Graph,
 };
 
+/// How often the objects of a terminating CRD are listed if no enabled controller watches them.
+const UNWATCHED_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Starts both controllers. The returned channel enqueues a terminating CRD.
-pub fn start(builder: &mut ControllerBuilder<'_>, graph: Arc<Mutex<Graph>>) -> mpsc::Sender<Enqueue> {
+pub fn start(builder: &mut ControllerBuilder<'_>, graph: Option<Arc<Mutex<Graph>>>) -> mpsc::Sender<Enqueue> {
     let caches = builder.caches().clone();
     let triggers = Triggers::new().on(&caches.crds, "a CRD of the group changed", |change| {
         let crd = change.new.as_ref().or(change.old.as_ref());
@@ -61,8 +65,8 @@ impl Controller for NamingController {
 struct CrdFinalizerController {
     client: Client,
     caches: Caches,
-    /// The garbage collector's ownership graph.
-    graph: Arc<Mutex<Graph>>,
+    /// The garbage collector's ownership graph, if the metadata of all kinds is watched.
+    graph: Option<Arc<Mutex<Graph>>>,
 }
 
 impl Controller for CrdFinalizerController {
@@ -78,14 +82,16 @@ impl Controller for CrdFinalizerController {
         let crd = self.caches.crds.read()?.by_key(&item.key);
         let Some(crd) = crd.filter(|crd| object::is_deleting(&**crd)) else { return Ok(Plan::nothing()) };
         let remaining = self.remaining(&crd).await?;
+        let plan = finalizer::plan(&finalizer::Input { crd: &crd, remaining: &remaining, now });
+        let Some(graph) = &self.graph else { return Ok(plan.requeue_after(Some(UNWATCHED_POLL_INTERVAL))) };
         // Wait until the garbage collector's graph has exactly the remaining objects. It must see each object and its
         // deletion while the resource is still served, because afterwards it cannot check whether an owner is gone.
         // Each event that it sees triggers another reconcile here.
-        if matches!(&remaining, finalizer::Remaining::Objects(kind, objects) if !lock(&self.graph).has_exactly(kind, objects))
+        if matches!(&remaining, finalizer::Remaining::Objects(kind, objects) if !lock(graph).has_exactly(kind, objects))
         {
             return Ok(Plan::nothing());
         }
-        Ok(finalizer::plan(&finalizer::Input { crd: &crd, remaining: &remaining, now }))
+        Ok(plan)
     }
 }
 

@@ -92,6 +92,8 @@ fn counts_pod_on_noschedule_node_as_misscheduled() {
     assert_eq!(pods(&cluster), "a:a b:a c:a");
     let status = cluster.one::<DaemonSet>().status.clone().expect("a status");
     assert_eq!((status.desired_number_scheduled, status.number_misscheduled), (2, 1));
+    set_image(&mut cluster, "b");
+    assert_eq!(pods(&cluster), "a:b b:b", "a rollout removes it");
 }
 
 #[test]
@@ -158,4 +160,49 @@ fn large_template_shrinks_the_batch() {
     let input = Input { set: &set, pods: &[], nodes: &nodes, revisions: &[], failure: None, now: at(0) };
     // Three pods of just over 1 MiB fit in `MAX_BATCH_BYTES`.
     assert_eq!(crate::testing::created(&plan(&input), "Pod"), 3);
+}
+
+/// Returns a cluster whose rollout waits for the surge pod on node `a`, and the name of that node's old pod.
+fn stalled_surge() -> (TestCluster, String) {
+    let mut cluster = new_cluster(json!({"updateStrategy": {"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}}));
+    cluster.settle(reconcile);
+    make_all_ready(&mut cluster);
+    let old = cluster.all::<Pod>().into_iter().find(|pod| node_of(pod) == "a").expect("a pod");
+    cluster.now += 1;
+    set_image(&mut cluster, "b");
+    (cluster, object::name(&*old).to_owned())
+}
+
+#[test]
+fn deletes_surge_pod_when_surge_is_switched_off() {
+    for (strategy, expected) in [
+        (json!({"rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}), "a:b b:a"),
+        (json!({"type": "OnDelete"}), "a:a b:a"),
+    ] {
+        let (mut cluster, _) = stalled_surge();
+        cluster.change::<DaemonSet>("d", &json!({"spec": {"updateStrategy": strategy}}));
+        cluster.settle(reconcile);
+        assert_eq!(pods(&cluster), expected, "{strategy}");
+    }
+}
+
+#[test]
+fn unready_old_pod_does_not_wait_for_surge_pod() {
+    let (mut cluster, old) = stalled_surge();
+    cluster.set_pod_status(&old, "Running", false);
+    cluster.settle(reconcile);
+    assert_eq!(pods(&cluster), "a:b b:a b:b");
+}
+
+#[test]
+fn failed_surge_pod_is_replaced_after_a_delay() {
+    let (mut cluster, old) = stalled_surge();
+    let surge = cluster.all::<Pod>().into_iter().find(|pod| node_of(pod) == "a" && object::name(&**pod) != old);
+    cluster.set_pod_status(object::name(&*surge.expect("a surge pod")), "Failed", false);
+    for (seconds, failed) in [(0, 1), (60, 0)] {
+        cluster.now += seconds;
+        cluster.settle(reconcile);
+        assert_eq!(pods(&cluster), "a:a a:b b:a");
+        assert_eq!(cluster.all::<Pod>().iter().filter(|pod| pod_util::is_finished(pod)).count(), failed);
+    }
 }

@@ -118,7 +118,7 @@ impl DisruptionController {
             let set = self.caches.replica_sets.read()?.get(namespace, &controller.name);
             let set = set.filter(|set| object::uid(&**set) == controller.uid);
             // Use the Deployment's scale, because its ReplicaSets change size during a rollout.
-            let parent = set.as_ref().and_then(|set| object::controller(&**set));
+            let parent = set.as_ref().and_then(|set| object::controller(&**set)).filter(|it| it.kind == "Deployment");
             let controller = parent.unwrap_or(controller).clone();
             controllers.insert(controller.uid.clone(), controller);
         }
@@ -130,8 +130,8 @@ impl DisruptionController {
                     let count = scale["spec"]["replicas"].as_i64().and_then(|count| i32::try_from(count).ok());
                     sum = sum.saturating_add(count.unwrap_or(0));
                 }
-                // The controller was deleted, so its pods will be too.
-                ScaleLookup::NotFound(_) => {}
+                // Leaving it out would lower the number of pods that must stay healthy.
+                ScaleLookup::NotFound(_) => return Ok(Err(format!("{kind} {name} was not found"))),
                 ScaleLookup::NotScalable => {
                     return Ok(Err(format!("{kind} {name} does not implement the scale subresource")));
                 }

@@ -21,6 +21,7 @@ use crate::{
         runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
+    selection::ControllerId,
 };
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
@@ -30,7 +31,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
         .on(&caches.services, "the service changed", |change| vec![change.key.clone()])
         .on(&caches.endpoints, "the endpoints changed", |change| vec![change.key.clone()])
         .try_on(&caches.pods, "a pod changed", move |change| selecting_services(&for_endpoints, change));
-    builder.run(Arc::new(EndpointsController { caches: caches.clone() }), triggers);
+    builder.run_if_enabled(ControllerId::Endpoints, Arc::new(EndpointsController { caches: caches.clone() }), triggers);
     let triggers = Triggers::new()
         .on(&caches.services, "the service changed", |change| vec![change.key.clone()])
         .on(&caches.slices, "a slice changed", |change| {
@@ -39,7 +40,11 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
         })
         .try_on(&caches.pods, "a pod changed", move |change| selecting_services(&for_slices, change))
         .try_on(&caches.nodes, "a node is in another zone", move |change| zone_changed(&for_zones, change));
-    builder.run(Arc::new(EndpointSliceController { caches: caches.clone() }), triggers);
+    builder.run_if_enabled(
+        ControllerId::EndpointSlice,
+        Arc::new(EndpointSliceController { caches: caches.clone() }),
+        triggers,
+    );
     // Mirroring applies only to selectorless Services. The creator of the Endpoints does not matter: once a Service
     // loses its selector, they are user-managed.
     let for_mirror = caches.clone();
@@ -54,7 +59,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
             let slices = change.old.iter().chain(&change.new);
             slices.filter_map(|s| mirrored_service(s)).collect::<BTreeSet<Key>>().into_iter().collect()
         });
-    builder.run(Arc::new(MirroringController { caches }), triggers);
+    builder.run_if_enabled(ControllerId::EndpointSliceMirroring, Arc::new(MirroringController { caches }), triggers);
 }
 
 /// Returns the key if the old or new object matches, or if neither could be decoded.

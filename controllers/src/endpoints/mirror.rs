@@ -122,7 +122,7 @@ fn port(port: &k8s_openapi::api::core::v1::EndpointPort) -> EndpointPort {
 
 fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
     Endpoint {
-        addresses: vec![address.ip.clone()],
+        addresses: vec![super::canonical(&address.ip)],
         conditions: Some(EndpointConditions { ready: Some(ready), ..EndpointConditions::default() }),
         hostname: address.hostname.clone().filter(|name| !name.is_empty()),
         node_name: address.node_name.clone(),
@@ -171,7 +171,7 @@ mod tests {
             merged[name] = value.clone();
         }
         let subsets = json!([
-            {"addresses": [{"ip": "192.0.2.1", "hostname": "a"}, {"ip": "fd00::1"}], "notReadyAddresses": [{"ip": "192.0.2.2"}],
+            {"addresses": [{"ip": "192.0.2.1", "hostname": "a"}, {"ip": "FD00:0::1"}], "notReadyAddresses": [{"ip": "192.0.2.2"}],
              "ports": [{"name": "http", "port": 5000}]},
             {"addresses": [{"ip": "192.0.2.3"}], "ports": [{"name": "http", "port": 5001, "protocol": "TCP"}]}]);
         serde_json::from_value(json!({"metadata": merged, "subsets": subsets})).expect("endpoints")

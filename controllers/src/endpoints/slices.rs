@@ -101,7 +101,7 @@ fn desired_endpoints<'a>(
         let node = pod_util::node(pod);
         let (serving, terminating) = (pod_util::is_ready(pod), object::is_deleting(pod));
         let mut endpoint = Endpoint {
-            addresses: vec![ip.to_owned()],
+            addresses: vec![super::canonical(ip)],
             conditions: Some(EndpointConditions {
                 ready: Some(publishes_unready(service) || serving && !terminating),
                 serving: Some(serving),

@@ -1,9 +1,12 @@
 //! The shared informer caches, one per kind, and the indexes that keep a reconcile cheap.
 
-use std::sync::Arc;
+use std::{
+    ops::Deref,
+    sync::{Arc, LazyLock, Mutex},
+};
 
 use api::meta::selector::Selector;
-use client::{Cache, CheckedCache, Client, Informer, Key, ListParams, NotSynced, Object, object};
+use client::{Cache, CheckedCache, Client, Informer, Key, ListParams, NotSynced, Object, lock, object};
 use k8s_openapi::api::{
     admissionregistration::v1::ValidatingAdmissionPolicy,
     apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet},
@@ -49,50 +52,51 @@ const BY_GROUP: &str = "group";
 /// synced, so no controller mistakes an unsynced cache for an empty one.
 #[derive(Clone)]
 pub struct Caches {
-    pub pods: CheckedCache<Pod>,
-    pub replica_sets: CheckedCache<ReplicaSet>,
-    pub replication_controllers: CheckedCache<ReplicationController>,
-    pub deployments: CheckedCache<Deployment>,
-    pub stateful_sets: CheckedCache<StatefulSet>,
-    pub daemon_sets: CheckedCache<DaemonSet>,
-    pub revisions: CheckedCache<ControllerRevision>,
-    pub jobs: CheckedCache<Job>,
-    pub cron_jobs: CheckedCache<CronJob>,
-    pub claims: CheckedCache<PersistentVolumeClaim>,
-    pub volumes: CheckedCache<PersistentVolume>,
-    pub storage_classes: CheckedCache<StorageClass>,
-    pub volume_attributes_classes: CheckedCache<VolumeAttributesClass>,
-    pub drivers: CheckedCache<CSIDriver>,
-    pub attachments: CheckedCache<VolumeAttachment>,
-    pub resource_claims: CheckedCache<ResourceClaim>,
-    pub resource_claim_templates: CheckedCache<ResourceClaimTemplate>,
-    pub device_taint_rules: CheckedCache<DeviceTaintRule>,
-    pub resource_slices: CheckedCache<ResourceSlice>,
-    pub autoscalers: CheckedCache<HorizontalPodAutoscaler>,
-    pub ingresses: CheckedCache<Ingress>,
-    pub ingress_classes: CheckedCache<IngressClass>,
-    pub network_policies: CheckedCache<NetworkPolicy>,
-    pub service_cidrs: CheckedCache<ServiceCIDR>,
-    pub addresses: CheckedCache<IPAddress>,
-    pub services: CheckedCache<Service>,
-    pub endpoints: CheckedCache<Endpoints>,
-    pub slices: CheckedCache<EndpointSlice>,
-    pub nodes: CheckedCache<Node>,
-    pub leases: CheckedCache<Lease>,
-    pub namespaces: CheckedCache<Namespace>,
+    pub pods: LazyCache<Pod>,
+    pub replica_sets: LazyCache<ReplicaSet>,
+    pub replication_controllers: LazyCache<ReplicationController>,
+    pub deployments: LazyCache<Deployment>,
+    pub stateful_sets: LazyCache<StatefulSet>,
+    pub daemon_sets: LazyCache<DaemonSet>,
+    pub revisions: LazyCache<ControllerRevision>,
+    pub jobs: LazyCache<Job>,
+    pub cron_jobs: LazyCache<CronJob>,
+    pub claims: LazyCache<PersistentVolumeClaim>,
+    pub volumes: LazyCache<PersistentVolume>,
+    pub storage_classes: LazyCache<StorageClass>,
+    pub volume_attributes_classes: LazyCache<VolumeAttributesClass>,
+    pub drivers: LazyCache<CSIDriver>,
+    pub attachments: LazyCache<VolumeAttachment>,
+    pub resource_claims: LazyCache<ResourceClaim>,
+    pub resource_claim_templates: LazyCache<ResourceClaimTemplate>,
+    pub device_taint_rules: LazyCache<DeviceTaintRule>,
+    pub resource_slices: LazyCache<ResourceSlice>,
+    pub autoscalers: LazyCache<HorizontalPodAutoscaler>,
+    pub ingresses: LazyCache<Ingress>,
+    pub ingress_classes: LazyCache<IngressClass>,
+    pub network_policies: LazyCache<NetworkPolicy>,
+    pub service_cidrs: LazyCache<ServiceCIDR>,
+    pub addresses: LazyCache<IPAddress>,
+    pub services: LazyCache<Service>,
+    pub endpoints: LazyCache<Endpoints>,
+    pub slices: LazyCache<EndpointSlice>,
+    pub nodes: LazyCache<Node>,
+    pub leases: LazyCache<Lease>,
+    pub namespaces: LazyCache<Namespace>,
     /// Only the default ServiceAccounts.
-    pub accounts: CheckedCache<ServiceAccount>,
+    pub accounts: LazyCache<ServiceAccount>,
     /// Only the `kube-root-ca.crt` ConfigMaps.
-    pub root_cas: CheckedCache<ConfigMap>,
-    pub crds: CheckedCache<Crd>,
-    pub migrations: CheckedCache<StorageVersionMigration>,
-    pub quotas: CheckedCache<ResourceQuota>,
-    pub budgets: CheckedCache<PodDisruptionBudget>,
-    pub cluster_roles: CheckedCache<ClusterRole>,
-    pub flow_schemas: CheckedCache<FlowSchema>,
-    pub priority_levels: CheckedCache<PriorityLevelConfiguration>,
-    pub admission_policies: CheckedCache<ValidatingAdmissionPolicy>,
-    tracked: Arc<[TrackedCache]>,
+    pub root_cas: LazyCache<ConfigMap>,
+    pub crds: LazyCache<Crd>,
+    pub migrations: LazyCache<StorageVersionMigration>,
+    pub quotas: LazyCache<ResourceQuota>,
+    pub budgets: LazyCache<PodDisruptionBudget>,
+    pub cluster_roles: LazyCache<ClusterRole>,
+    pub flow_schemas: LazyCache<FlowSchema>,
+    pub priority_levels: LazyCache<PriorityLevelConfiguration>,
+    pub admission_policies: LazyCache<ValidatingAdmissionPolicy>,
+    /// The caches that have started.
+    tracked: Arc<Mutex<Vec<TrackedCache>>>,
 }
 
 /// A cache that controllers wait on to observe their own writes.
@@ -103,68 +107,120 @@ struct TrackedCache {
     cache: Arc<Informer>,
 }
 
+/// A cache whose informer starts on first use, so that disabled controllers cost no watch and no memory.
+#[derive(Clone)]
+pub struct LazyCache<K>(Arc<LazyLock<CheckedCache<K>, StartCache<K>>>);
+
+type StartCache<K> = Box<dyn FnOnce() -> CheckedCache<K> + Send>;
+
+impl<K> Deref for LazyCache<K> {
+    type Target = CheckedCache<K>;
+
+    fn deref(&self) -> &CheckedCache<K> {
+        &self.0
+    }
+}
+
 /// Creates caches and registers each for [`Caches::wait_for_write`], so that none can be missed there.
 struct CacheFactory<'a> {
     client: &'a Client,
-    tracked: Vec<TrackedCache>,
+    tracked: Arc<Mutex<Vec<TrackedCache>>>,
 }
 
 impl CacheFactory<'_> {
-    fn all<K: Object>(&mut self) -> CheckedCache<K> {
-        self.track(None, self.client.checked_cache())
+    fn all<K: Object>(&self) -> LazyCache<K> {
+        self.track(None, |_| {})
     }
 
-    fn named<K: Object>(&mut self, name: &'static str) -> CheckedCache<K> {
-        self.track(
-            Some(name),
-            self.client.checked_cache_with_selectors(ListParams::fields(format!("metadata.name={name}"))),
-        )
+    fn indexed<K: Object>(&self, add_indexes: fn(&CheckedCache<K>)) -> LazyCache<K> {
+        self.track(None, add_indexes)
     }
 
-    fn track<K: Object>(&mut self, name: Option<&'static str>, cache: CheckedCache<K>) -> CheckedCache<K> {
-        self.tracked.push(TrackedCache { resource: Resource::of::<K>(), name, cache: Arc::clone(cache.informer()) });
-        cache
+    fn named<K: Object>(&self, name: &'static str) -> LazyCache<K> {
+        self.track(Some(name), |_| {})
+    }
+
+    fn track<K: Object>(&self, name: Option<&'static str>, add_indexes: fn(&CheckedCache<K>)) -> LazyCache<K> {
+        let (client, tracked) = (self.client.clone(), Arc::clone(&self.tracked));
+        let start: StartCache<K> = Box::new(move || {
+            // Locked first, so that every write is either in the informer's first list or waited for.
+            let mut tracked = lock(&tracked);
+            let cache: CheckedCache<K> = match name {
+                Some(name) => client.checked_cache_with_selectors(ListParams::fields(format!("metadata.name={name}"))),
+                None => client.checked_cache(),
+            };
+            add_indexes(&cache);
+            tracked.push(TrackedCache { resource: Resource::of::<K>(), name, cache: Arc::clone(cache.informer()) });
+            cache
+        });
+        LazyCache(Arc::new(LazyLock::new(start)))
     }
 }
 
 impl Caches {
     pub fn new(client: &Client) -> Caches {
-        let mut factory = CacheFactory { client, tracked: Vec::new() };
-        let mut caches = Caches {
-            pods: factory.all(),
-            replica_sets: factory.all(),
+        let factory = CacheFactory { client, tracked: Arc::default() };
+        Caches {
+            pods: factory.indexed::<Pod>(|cache| {
+                cache.add_index(BY_OWNER, owner_term);
+                cache.add_index(BY_LABEL, label_terms);
+                cache.add_index(BY_NODE, |pod| vec![crate::framework::pod_util::node(pod).to_owned()]);
+                cache.add_index(BY_CLAIM, claim_terms);
+            }),
+            replica_sets: factory.indexed::<ReplicaSet>(|cache| {
+                cache.add_index(BY_OWNER, owner_term);
+                cache.add_index(BY_LABEL, label_terms);
+            }),
             replication_controllers: factory.all(),
             deployments: factory.all(),
             stateful_sets: factory.all(),
             daemon_sets: factory.all(),
-            revisions: factory.all(),
-            jobs: factory.all(),
+            revisions: factory.indexed::<ControllerRevision>(|cache| {
+                cache.add_index(BY_OWNER, owner_term);
+                cache.add_index(BY_LABEL, label_terms);
+            }),
+            jobs: factory.indexed::<Job>(|cache| cache.add_index(BY_OWNER, owner_term)),
             cron_jobs: factory.all(),
-            claims: factory.all(),
-            volumes: factory.all(),
+            claims: factory.indexed::<PersistentVolumeClaim>(|cache| {
+                cache.add_index(BY_VOLUME, |claim| vec![storage::volume_name(claim).unwrap_or_default().to_owned()]);
+            }),
+            volumes: factory.indexed(storage::add_volume_index),
             storage_classes: factory.all(),
             volume_attributes_classes: factory.all(),
             drivers: factory.all(),
             attachments: factory.all(),
-            resource_claims: factory.all(),
+            resource_claims: factory.indexed::<ResourceClaim>(|cache| cache.add_index(BY_OWNER, owner_term)),
             resource_claim_templates: factory.all(),
             device_taint_rules: factory.all(),
-            resource_slices: factory.all(),
+            resource_slices: factory.indexed::<ResourceSlice>(|cache| {
+                cache.add_index(BY_POOL, |slice| vec![pool_term(&slice.spec.driver, &slice.spec.pool.name)]);
+            }),
             autoscalers: factory.all(),
             ingresses: factory.all(),
             ingress_classes: factory.all(),
             network_policies: factory.all(),
             service_cidrs: factory.all(),
             addresses: factory.all(),
-            services: factory.all(),
+            services: factory.indexed::<Service>(|cache| {
+                cache.add_index(BY_SELECTOR, selector_term);
+                cache.add_index(BY_ADDRESS, ip_address::names);
+            }),
             endpoints: factory.all(),
-            slices: factory.all(),
+            slices: factory.indexed::<EndpointSlice>(|cache| {
+                cache.add_index(BY_OWNER, owner_term);
+                cache.add_index(BY_SERVICE, |slice| slice_service(slice).map(|k| k.to_string()).into_iter().collect());
+                cache.add_index(BY_MIRRORED, |slice| {
+                    mirrored_service(slice).map(|k| k.to_string()).into_iter().collect()
+                });
+            }),
             nodes: factory.all(),
             leases: factory.all(),
             namespaces: factory.all(),
             accounts: factory.named(serviceaccount::DEFAULT_ACCOUNT_NAME),
             root_cas: factory.named(serviceaccount::ROOT_CA_CONFIG_MAP),
-            crds: factory.all(),
+            crds: factory.indexed::<Crd>(|cache| {
+                cache.add_index(BY_GROUP, |crd| vec![crd.spec.group.clone()]);
+            }),
             migrations: factory.all(),
             quotas: factory.all(),
             budgets: factory.all(),
@@ -172,31 +228,8 @@ impl Caches {
             flow_schemas: factory.all(),
             priority_levels: factory.all(),
             admission_policies: factory.all(),
-            tracked: Arc::default(),
-        };
-        caches.tracked = factory.tracked.into();
-        caches.pods.add_index(BY_OWNER, owner_term);
-        caches.pods.add_index(BY_LABEL, label_terms);
-        caches.pods.add_index(BY_NODE, |pod| vec![crate::framework::pod_util::node(pod).to_owned()]);
-        caches.pods.add_index(BY_CLAIM, claim_terms);
-        caches.replica_sets.add_index(BY_OWNER, owner_term);
-        caches.replica_sets.add_index(BY_LABEL, label_terms);
-        caches.revisions.add_index(BY_OWNER, owner_term);
-        caches.revisions.add_index(BY_LABEL, label_terms);
-        caches.jobs.add_index(BY_OWNER, owner_term);
-        caches.claims.add_index(BY_VOLUME, |claim| vec![storage::volume_name(claim).unwrap_or_default().to_owned()]);
-        storage::add_volume_index(&caches.volumes);
-        caches.resource_claims.add_index(BY_OWNER, owner_term);
-        caches.resource_slices.add_index(BY_POOL, |slice| vec![pool_term(&slice.spec.driver, &slice.spec.pool.name)]);
-        caches.services.add_index(BY_SELECTOR, selector_term);
-        caches.services.add_index(BY_ADDRESS, ip_address::names);
-        caches.slices.add_index(BY_OWNER, owner_term);
-        caches.slices.add_index(BY_SERVICE, |slice| slice_service(slice).map(|k| k.to_string()).into_iter().collect());
-        caches
-            .slices
-            .add_index(BY_MIRRORED, |slice| mirrored_service(slice).map(|k| k.to_string()).into_iter().collect());
-        caches.crds.add_index(BY_GROUP, |crd| vec![crd.spec.group.clone()]);
-        caches
+            tracked: factory.tracked,
+        }
     }
 
     /// Returns the CRDs of an API group.
@@ -254,13 +287,14 @@ impl Caches {
     /// Waits, without a timeout, until the cache reflects a write. A plan based on older state might undo it.
     pub async fn wait_for_write(&self, written: &Written) {
         let ObjectRef { resource, namespace, name } = &written.target;
-        for tracked in &*self.tracked {
-            if tracked.resource == *resource && tracked.name.is_none_or(|cached_name| cached_name == name) {
-                match &written.expectation {
-                    Expectation::At(revision) => tracked.cache.wait_for(*revision).await,
-                    Expectation::Deleted(uid) => tracked.cache.wait_for_deletion(&Key::new(namespace, name), uid).await,
-                }
-            }
+        let holds_target = |tracked: &&TrackedCache| {
+            tracked.resource == *resource && tracked.name.is_none_or(|cached_name| cached_name == name)
+        };
+        let cache = lock(&self.tracked).iter().find(holds_target).map(|tracked| Arc::clone(&tracked.cache));
+        let Some(cache) = cache else { return };
+        match &written.expectation {
+            Expectation::At(revision) => cache.wait_for(*revision).await,
+            Expectation::Deleted(uid) => cache.wait_for_deletion(&Key::new(namespace, name), uid).await,
         }
     }
 }

@@ -32,8 +32,7 @@ pub fn potential_adopters<O: Object, K: Object>(
 /// Returns the changed object's old and new controllers of kind `O`.
 pub fn owners<O: Object, K: Object>(change: &Change<K>) -> Vec<Key> {
     let owner = |o: &Option<Arc<K>>| {
-        let owner =
-            object::controller(&**o.as_ref()?).filter(|o| o.kind == O::KIND && o.api_version == O::API_VERSION)?;
+        let owner = object::controller(&**o.as_ref()?).filter(|o| o.kind == O::KIND)?;
         Some(Key::new(&change.key.namespace, &owner.name))
     };
     let mut keys: Vec<Key> = [owner(&change.old), owner(&change.new)].into_iter().flatten().collect();

@@ -29,6 +29,7 @@ use crate::{
         graph::{DeletionState, Graph, OwnerLookup, kind_of},
     },
     node::mirror_pods,
+    selection::ControllerId,
 };
 
 /// Capacity of the channel of metadata events from all watches.
@@ -59,8 +60,12 @@ pub fn start(builder: &mut ControllerBuilder<'_>, graph: Arc<Mutex<Graph>>, subs
     let heartbeat = builder.executor.client.watchdog().register("loop/metadata", watchdog::CONTROLLER_STALL_TIMEOUT);
     builder.tasks.spawn(async move { client::supervise(&heartbeat, || watch.run(&heartbeat)).await });
     let client = builder.executor.client.clone();
-    builder.run(Arc::new(GarbageCollector { client, graph }), collector_triggers);
-    builder.run(Arc::new(EventLimitController { events }), event_limit_triggers);
+    builder.run_if_enabled(
+        ControllerId::GarbageCollector,
+        Arc::new(GarbageCollector { client, graph }),
+        collector_triggers,
+    );
+    builder.run_if_enabled(ControllerId::EventLimit, Arc::new(EventLimitController { events }), event_limit_triggers);
 }
 
 /// The kinds being watched.
@@ -202,7 +207,7 @@ impl MetadataWatcher {
 
     async fn enqueue(&self, sender: &mpsc::Sender<Enqueue>, requests: Vec<Enqueue>) {
         for enqueue in requests {
-            // If the controller has stopped, this task is about to be dropped too.
+            // The channel of a disabled controller is closed.
             let _ = sender.send(enqueue).await;
         }
     }

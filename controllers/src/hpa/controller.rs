@@ -20,7 +20,7 @@ use crate::{
         mappers::all_keys,
         plan::{Plan, Resource},
         runner::{Controller, ReconcileError, Triggers},
-        scale::{ScaleLookup, get_scale},
+        scale::{ScaleLookup, get_scale, versions_of},
         workqueue::WorkItem,
     },
     hpa::{self, History, Input, PodUsage, Target},
@@ -170,9 +170,13 @@ impl HpaController {
         let source = metric.object.as_ref()?;
         let (described, name) = (&source.described_object, &source.metric.name);
         let catalog = self.client.catalog().borrow().clone();
-        let kind = catalog.by_kind(described.api_version.as_deref().unwrap_or("v1"), &described.kind);
+        let kind = versions_of(&catalog, described.api_version.as_deref().unwrap_or("v1"), &described.kind).pop();
         let resource = kind.map_or_else(|| format!("{}s", described.kind.to_lowercase()), |kind| kind.resource());
-        let path = format!("namespaces/{namespace}/{resource}/{}/{name}", described.name);
+        let path = match &*resource {
+            // An HPA may read only the metrics of its own namespace, whatever name it gives.
+            "namespaces" => format!("namespaces/{namespace}/metrics/{name}"),
+            _ => format!("namespaces/{namespace}/{resource}/{}/{name}", described.name),
+        };
         Some((CUSTOM_METRICS_GROUP, with_query(path, &[("metricLabelSelector", metric_selector(&source.metric))])))
     }
 

@@ -99,8 +99,9 @@ fn scales_with_cpu_usage() {
     for (autoscaler, used, expected) in [
         (&default_hpa, &[Some(50.0), Some(52.0)][..], None),
         (&default_hpa, &[Some(100.0), Some(100.0)], Some(4)),
-        // At most four more, or twice as many.
-        (&default_hpa, &[Some(900.0)], Some(5)),
+        // At most twice as many, or four; with a `behavior`, four more.
+        (&default_hpa, &[Some(900.0)], Some(4)),
+        (&no_window, &[Some(900.0)], Some(5)),
         (&default_hpa, &[Some(900.0), Some(900.0), Some(900.0), Some(900.0), Some(900.0)], Some(9)),
         // An initializing pod is assumed to use nothing.
         (&default_hpa, &[Some(100.0), None], None),
@@ -126,7 +127,7 @@ fn rescale_has_resource_version_precondition() {
 
 #[test]
 fn failed_rescale_does_not_count_against_limit() {
-    let (autoscaler, mut history) = (autoscaler(json!({})), History::default());
+    let (autoscaler, mut history) = (autoscaler(json!({"behavior": {}})), History::default());
     let sizes = [1000, 1001].map(|now| reconcile(&autoscaler, &[Some(900.0)], &mut history, now));
     assert_eq!(sizes, [Some(5), Some(5)]);
 }

@@ -317,3 +317,13 @@ fn negative_index_is_not_counted() {
     cluster.settle(reconcile);
     assert_eq!(status(&cluster), (1, 0, 0, vec![]));
 }
+
+#[test]
+fn scale_down_forgets_higher_indexes() {
+    let spec = json!({"completionMode": "Indexed", "completions": 2, "parallelism": 2, "backoffLimitPerIndex": 0});
+    let mut cluster = new_cluster(spec);
+    cluster.change::<Job>("j", &json!({"status": {"completedIndexes": "1-3", "failedIndexes": "4"}}));
+    cluster.settle(reconcile);
+    assert_eq!(status(&cluster), (1, 1, 0, vec![]));
+    assert_eq!(value(&cluster.one::<Job>().status)["completedIndexes"], "1");
+}

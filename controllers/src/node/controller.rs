@@ -33,6 +33,7 @@ use crate::{
         self, ipam, lifecycle, mirror_pods, pod_gc, taint_eviction,
         zones::{self, EvictionDecision, Peer},
     },
+    selection::ControllerId,
 };
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
@@ -45,7 +46,11 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
         "a node lease was created",
         lease_created,
     );
-    builder.run(Arc::new(NodeIpamController { caches: caches.clone(), cluster_cidr: config.cluster_cidr }), triggers);
+    builder.run_if_enabled(
+        ControllerId::NodeIpam,
+        Arc::new(NodeIpamController { caches: caches.clone(), cluster_cidr: config.cluster_cidr }),
+        triggers,
+    );
     let lifecycle_controller = NodeLifecycleController {
         caches: caches.clone(),
         grace: config.node_monitor_grace,
@@ -53,7 +58,11 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
         last_heartbeats: Mutex::default(),
     };
     let lifecycle_controller = Arc::new(lifecycle_controller);
-    builder.run(Arc::clone(&lifecycle_controller), lifecycle_triggers(&lifecycle_controller));
+    builder.run_if_enabled(
+        ControllerId::NodeLifecycle,
+        Arc::clone(&lifecycle_controller),
+        lifecycle_triggers(&lifecycle_controller),
+    );
     let evictions = Arc::new(TaintEvictionController {
         caches: caches.clone(),
         taint_times: Mutex::new(taint_eviction::TaintTimes::new(started)),
@@ -64,7 +73,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
         "a node's taints changed",
         move |change| for_nodes.taints_changed(change),
     );
-    builder.run(evictions, triggers);
+    builder.run_if_enabled(ControllerId::TaintEviction, evictions, triggers);
     let pod_gc_controller = Arc::new(PodGcController {
         client: builder.executor.client.clone(),
         caches: caches.clone(),
@@ -76,7 +85,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
         "a node was added or deleted",
         move |change| for_nodes.node_changed(change),
     );
-    builder.run(pod_gc_controller, triggers);
+    builder.run_if_enabled(ControllerId::PodGc, pod_gc_controller, triggers);
     let pod_cache = caches.pods.clone();
     let triggers = Triggers::new().try_on(&caches.pods, "a pod terminated", move |change| {
         let is_terminated = |pod: &Option<Arc<Pod>>| pod.as_ref().is_some_and(|pod| pod_util::is_finished(pod));
@@ -87,7 +96,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
             Vec::new()
         })
     });
-    builder.run(Arc::new(TerminatedPodGcController { caches }), triggers);
+    builder.run_if_enabled(ControllerId::PodGc, Arc::new(TerminatedPodGcController { caches }), triggers);
 }
 
 /// Returns the node of a newly created Lease.

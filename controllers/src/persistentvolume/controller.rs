@@ -23,6 +23,7 @@ use crate::{
     persistentvolume::{
         ClaimInput, PodUse, VolumeInput, default_class_name, matches_claim_ref, plan_claim, plan_pod, plan_volume,
     },
+    selection::ControllerId,
 };
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
@@ -37,7 +38,8 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
         .try_on(&caches.claims, "a claim is gone", move |change| {
             Ok(if change.new.is_none() { ephemeral_owners(&for_claims, &change.key)? } else { Vec::new() })
         });
-    builder.run(
+    builder.run_if_enabled(
+        ControllerId::EphemeralVolume,
         Arc::new(EphemeralVolumeController { caches: caches.clone(), client: builder.executor.client.clone() }),
         triggers,
     );
@@ -53,7 +55,11 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
             Ok(if change.old.is_some() == change.new.is_some() { Vec::new() } else { claims_and_volumes(&for_nodes)? })
         })
         .try_on(&caches.pods, "a pod started or stopped using claims", move |change| keys_for_pod(&for_pods, change));
-    builder.run(Arc::new(PersistentVolumeController { caches, client: builder.executor.client.clone() }), triggers);
+    builder.run_if_enabled(
+        ControllerId::PersistentVolume,
+        Arc::new(PersistentVolumeController { caches, client: builder.executor.client.clone() }),
+        triggers,
+    );
 }
 
 /// Claims that have no volume yet.

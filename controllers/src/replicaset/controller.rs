@@ -20,15 +20,16 @@ use crate::{
         self, ReplicatedSet,
         deletion_order::{self, PodsPerNode},
     },
+    selection::ControllerId,
 };
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
     let sets = Arc::new(ReplicaSetController::<ReplicaSet> { caches: caches.clone(), kind: PhantomData });
-    builder.run(Arc::clone(&sets), set_triggers(&sets));
+    builder.run_if_enabled(ControllerId::ReplicaSet, Arc::clone(&sets), set_triggers(&sets));
     let controllers =
         Arc::new(ReplicaSetController::<ReplicationController> { caches: caches.clone(), kind: PhantomData });
-    builder.run(Arc::clone(&controllers), set_triggers(&controllers));
+    builder.run_if_enabled(ControllerId::ReplicationController, Arc::clone(&controllers), set_triggers(&controllers));
 }
 
 /// Runs once for ReplicaSets and once for ReplicationControllers.

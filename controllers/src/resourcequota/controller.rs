@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{catalog::Catalog, kind::Kind};
+use api::{catalog::Catalog, kind::Kind, policy::quota::depends_on_content};
 use client::{Client, Key, NotSynced, object};
 use http::Method;
 use jiff::Timestamp;
@@ -85,9 +85,7 @@ fn served<'c>(catalog: &'c Catalog, group: &str, plural: &str) -> Option<&'c Arc
 
 impl ResourceQuotaController {
     async fn list(&self, kind: &Arc<Kind>, namespace: &str) -> client::Result<Vec<Value>> {
-        // Only the usage of PVCs, pods and Services depends on their content. For any other resource, list only
-        // metadata and return one `Null` per object.
-        if !kind.group.is_empty() || !["persistentvolumeclaims", "pods", "services"].contains(&&*kind.plural) {
+        if !depends_on_content(kind) {
             return Ok(vec![Value::Null; self.client.list_metadata(kind, namespace).await?.items.len()]);
         }
         let path = ObjectRef::named(Resource::of_kind(kind), namespace, "").path();

@@ -56,12 +56,7 @@ fn creates_and_deletes_in_order() {
     make_ready(&mut cluster, &["w-0", "w-1"]);
     assert_eq!(pods(&cluster), "0a 1a");
     assert!(cluster.all::<WholePod>().iter().all(|pod| pod.metadata.generate_name.as_deref() == Some("w-")));
-    // Predecessors must be available before a pod is deleted.
-    cluster.set_pod_status("w-0", "Running", false);
     cluster.change::<StatefulSet>("w", &json!({"spec": {"replicas": 0}}));
-    cluster.settle(reconcile);
-    assert_eq!(pods(&cluster), "0a 1a");
-    cluster.set_pod_status("w-0", "Running", true);
     cluster.settle(reconcile);
     assert_eq!(pods(&cluster), "");
     let status = cluster.one::<StatefulSet>().status.clone().expect("a status");
@@ -231,4 +226,45 @@ fn revision_number_saturates() {
     cluster.change::<ControllerRevision>(&name, &json!({"revision": i64::MAX}));
     set_image(&mut cluster, "b");
     assert_eq!(pods(&cluster), "0b");
+}
+
+#[test]
+fn scales_down_past_unready_condemned_pods() {
+    for (unready, replicas, expected) in [
+        (&["w-0"][..], 0, ""),
+        (&["w-1"], 1, "0a"),
+        (&["w-2"], 1, "0a"),
+        (&["w-0"], 1, "0a 1a 2a"),
+        (&["w-0", "w-1"], 0, "0a 1a"),
+    ] {
+        let mut cluster = cluster_with_set(3, json!({}));
+        cluster.settle(reconcile);
+        make_ready(&mut cluster, &["w-0", "w-1", "w-2"]);
+        for name in unready {
+            cluster.set_pod_status(name, "Running", false);
+        }
+        cluster.change::<StatefulSet>("w", &json!({"spec": {"replicas": replicas}}));
+        cluster.settle(reconcile);
+        assert_eq!(pods(&cluster), expected, "{unready:?} {replicas}");
+    }
+}
+
+#[test]
+fn parallel_rollout_does_not_wait_for_condemned_pods() {
+    let mut cluster = cluster_with_set(2, json!({"podManagementPolicy": "Parallel"}));
+    cluster.settle(reconcile);
+    make_ready(&mut cluster, &["w-0", "w-1"]);
+    cluster.change::<Pod>("w-1", &json!({"metadata": {"deletionTimestamp": at(0).to_string(), "finalizers": ["a/b"]}}));
+    cluster.change::<StatefulSet>("w", &json!({"spec": {"replicas": 1}}));
+    set_image(&mut cluster, "b");
+    assert_eq!(pods(&cluster), "0b 1a");
+}
+
+#[test]
+fn restores_pod_name_label() {
+    let mut cluster = cluster_with_set(1, json!({}));
+    cluster.settle(reconcile);
+    cluster.change::<Pod>("w-0", &json!({"metadata": {"labels": {POD_NAME_LABEL: null}}}));
+    cluster.settle(reconcile);
+    assert_eq!(object::label(&*cluster.one::<Pod>(), POD_NAME_LABEL), Some("w-0"));
 }

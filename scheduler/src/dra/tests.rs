@@ -143,7 +143,7 @@ fn selector_cost_is_limited_per_claim() {
             .collect::<Vec<_>>()
     };
     // Rows are (claim, selector, within budget). Once claim `a` has exceeded its budget, even `true` fails for it.
-    let costly = "lists.range(100000000).size() > 0";
+    let costly = "lists.range(3000).distinct().size() > 0";
     for (name, text, expected) in
         [("a", costly, false), ("a", "true", false), ("b", "true", true), ("b", costly, false), ("c", "true", true)]
     {

@@ -1,0 +1,285 @@
+//! Translates a HelmChart into Helm's arguments and input files. An error is a message that starts with the field.
+//!
+//! Users' text appears only in files, after the `=` of an option, and in operands.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::{
+    meta::time,
+    validation::field::{get, is_true, items, non_empty_str, str_field},
+};
+use client::object;
+use k8s_openapi::{
+    ByteString,
+    api::core::v1::{PodSecurityContext, SecurityContext},
+};
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::{HelmChart, crds};
+use crate::framework::plan::{merge_diff, value};
+
+/// Where the Job mounts [`Command::files`].
+pub const INPUT_DIR: &str = "/input";
+/// The keys of a basic-auth Secret, which are also the names of Helm's options.
+pub const CREDENTIALS: [&str; 2] = ["username", "password"];
+
+/// Helm's default.
+const DEFAULT_TIMEOUT: &str = "5m";
+/// The size limit of the Secret that holds the files.
+const MAX_FILES_BYTES: usize = 1 << 20;
+
+pub type Files = BTreeMap<String, ByteString>;
+
+/// The data of the referenced objects that exist.
+pub type Sources = BTreeMap<Source, Files>;
+
+/// A referenced object in the HelmChart's namespace.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    Secret(String),
+    ConfigMap(String),
+}
+
+#[derive(Default)]
+pub struct Command {
+    /// The subcommand and its options.
+    pub options: Vec<String>,
+    pub operands: Vec<String>,
+    pub files: Files,
+    pub timeout_seconds: i64,
+    /// Covers only what users wrote, so that a new minik8s version does not upgrade releases.
+    pub input_hash: String,
+}
+
+/// Returns the objects that the specs of a HelmChart and its HelmChartConfig refer to.
+pub fn references(spec: &Value, config: &Value) -> BTreeSet<Source> {
+    let name = |reference: &Value| non_empty_str(reference, "name").map(str::to_owned);
+    let values = items(spec, "valuesSecrets").iter().chain(items(config, "valuesSecrets"));
+    let secrets = values.chain([&spec["authSecret"], &spec["dockerRegistrySecret"]]).filter_map(name);
+    secrets.map(Source::Secret).chain(name(&spec["repoCAConfigMap"]).map(Source::ConfigMap)).collect()
+}
+
+pub fn install(chart: &HelmChart, config: &Value, sources: &Sources) -> Result<Command, String> {
+    let spec = &chart.spec;
+    if let Some(field) = crds::unknown_field(spec, config) {
+        return Err(format!("{field}: the field is not supported: remove it"));
+    }
+    // Without `--reset-values`, Helm reuses the old values once the last one is removed.
+    let mut builder = Builder::new(chart, &["upgrade", "--install", "--reset-values"], chart.target_namespace())?;
+    builder.hash.update(config.to_string());
+    for (field, option) in [
+        ("createNamespace", "--create-namespace"),
+        ("takeOwnership", "--take-ownership"),
+        ("authPassCredentials", "--pass-credentials"),
+        ("insecureSkipTLSVerify", "--insecure-skip-tls-verify"),
+        ("plainHTTP", "--plain-http"),
+    ] {
+        builder.command.options.extend(is_true(spec, field).then(|| option.to_owned()));
+    }
+    builder.add_chart(spec)?;
+    builder.add_credentials(spec, sources)?;
+    builder.add_ca(spec, sources)?;
+    builder.add_values("spec", spec, sources)?;
+    builder.add_values("HelmChartConfig spec", config, sources)?;
+    for (key, value) in spec["set"].as_object().into_iter().flatten() {
+        builder.command.options.push(set_option(key, value)?);
+    }
+    Ok(builder.finish())
+}
+
+/// Reads no referenced object, because those are often deleted together with the HelmChart.
+pub fn uninstall(chart: &HelmChart) -> Result<Command, String> {
+    let namespace = chart.release_namespace().unwrap_or_default();
+    Builder::new(chart, &["uninstall", "--ignore-not-found"], namespace).map(Builder::finish)
+}
+
+struct Builder {
+    command: Command,
+    hash: Sha256,
+}
+
+impl Builder {
+    fn new(chart: &HelmChart, subcommand: &[&str], namespace: &str) -> Result<Builder, String> {
+        check_fields::<PodSecurityContext>(&chart.spec, "podSecurityContext")?;
+        check_fields::<SecurityContext>(&chart.spec, "securityContext")?;
+        let timeout = non_empty_str(&chart.spec, "timeout").unwrap_or(DEFAULT_TIMEOUT);
+        let nanoseconds = time::duration(timeout).filter(|nanoseconds| *nanoseconds > 0);
+        let nanoseconds = nanoseconds.ok_or("spec.timeout: must be a positive duration, such as 300s")?;
+        let common = [format!("--namespace={namespace}"), format!("--timeout={timeout}")];
+        let command = Command {
+            options: subcommand.iter().map(|word| (*word).to_owned()).chain(common).collect(),
+            operands: vec![object::name(chart).to_owned()],
+            timeout_seconds: nanoseconds / 1_000_000_000,
+            ..Command::default()
+        };
+        let inputs = json!([object::uid(chart), object::is_deleting(chart), chart.spec]);
+        Ok(Builder { command, hash: Sha256::new_with_prefix(inputs.to_string()) })
+    }
+
+    fn finish(self) -> Command {
+        Command { input_hash: hex(&self.hash.finalize()), ..self.command }
+    }
+
+    fn add_chart(&mut self, spec: &Value) -> Result<(), String> {
+        if let Some(content) = non_empty_str(spec, "chartContent") {
+            let content: String = content.split_ascii_whitespace().collect();
+            let archive: ByteString = object::from_value(&content.into())
+                .map_err(|_| "spec.chartContent: must be a chart archive in base64")?;
+            let path = self.add_file("chart.tgz", &archive.0)?;
+            self.command.operands.push(path);
+            return Ok(());
+        }
+        let chart = non_empty_str(spec, "chart").ok_or("spec.chart: required unless spec.chartContent is set")?;
+        if chart.contains("%{KUBERNETES_API}%") {
+            return Err("spec.chart: the API server does not serve static charts: use spec.chartContent".into());
+        }
+        let is_url = |text: &str| ["https://", "http://", "oci://"].iter().any(|scheme| text.starts_with(scheme));
+        let operand = match non_empty_str(spec, "repo") {
+            None if is_url(chart) => chart.to_owned(),
+            None => return Err("spec.repo: required unless spec.chart is a URL".into()),
+            Some(_) if is_url(chart) => {
+                return Err("spec.repo: must be empty if spec.chart is a URL".into());
+            }
+            Some(repo) if !is_url(repo) => {
+                return Err("spec.repo: must start with https://, http:// or oci://".into());
+            }
+            Some(repo) if repo.starts_with("oci://") => {
+                format!("{}/{chart}", repo.trim_end_matches('/'))
+            }
+            Some(repo) => {
+                self.command.options.push(format!("--repo={repo}"));
+                // In `alias/name`, the alias stands for the repository.
+                chart.rsplit('/').next().unwrap_or(chart).to_owned()
+            }
+        };
+        self.command.operands.push(operand);
+        self.command.options.extend(non_empty_str(spec, "version").map(|version| format!("--version={version}")));
+        Ok(())
+    }
+
+    fn add_credentials(&mut self, spec: &Value, sources: &Sources) -> Result<(), String> {
+        if let Some(reference) = get(spec, "authSecret") {
+            for key in CREDENTIALS {
+                let data = secret_key(sources, "spec.authSecret", reference, key)?;
+                self.track(data);
+                self.add_file(key, data)?;
+            }
+        }
+        if let Some(reference) = get(spec, "dockerRegistrySecret") {
+            let data = secret_key(sources, "spec.dockerRegistrySecret", reference, ".dockerconfigjson")?;
+            self.track(data);
+            self.add_file_option("registry-config", data)?;
+        }
+        Ok(())
+    }
+
+    fn add_ca(&mut self, spec: &Value, sources: &Sources) -> Result<(), String> {
+        let mut certificates: Vec<&[u8]> = non_empty_str(spec, "repoCA").map(str::as_bytes).into_iter().collect();
+        if let Some(reference) = get(spec, "repoCAConfigMap") {
+            let name = str_field(reference, "name");
+            let files = sources.get(&Source::ConfigMap(name.to_owned())).filter(|files| !files.is_empty());
+            let files = files.ok_or_else(|| format!("spec.repoCAConfigMap: ConfigMap {name:?} is missing or empty"))?;
+            certificates.extend(files.values().map(|data| data.0.as_slice()));
+        }
+        if certificates.is_empty() {
+            return Ok(());
+        }
+        let bundle = certificates.join(&b'\n');
+        self.track(&bundle);
+        self.add_file_option("ca-file", &bundle)
+    }
+
+    /// Adds values files, of which the later ones take precedence.
+    fn add_values(&mut self, path: &str, spec: &Value, sources: &Sources) -> Result<(), String> {
+        if let Some(content) = non_empty_str(spec, "valuesContent") {
+            self.add_file_option("values", content.as_bytes())?;
+        }
+        if let Some(values) = get(spec, "values") {
+            self.add_file_option("values", values.to_string().as_bytes())?;
+        }
+        for (index, reference) in items(spec, "valuesSecrets").iter().enumerate() {
+            let (field, ignores_updates) =
+                (format!("{path}.valuesSecrets[{index}]"), is_true(reference, "ignoreUpdates"));
+            for key in items(reference, "keys").iter().filter_map(Value::as_str) {
+                let data = match secret_key(sources, &field, reference, key) {
+                    Err(_) if ignores_updates => continue,
+                    data => data?,
+                };
+                if !ignores_updates {
+                    self.track(data);
+                }
+                self.add_file_option("values", data)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a change of referenced data upgrade the release.
+    fn track(&mut self, data: &[u8]) {
+        self.hash.update(Sha256::digest(data));
+    }
+
+    fn add_file_option(&mut self, option: &str, data: &[u8]) -> Result<(), String> {
+        let path = self.add_file(&format!("{option}-{}", self.command.files.len()), data)?;
+        self.command.options.push(format!("--{option}={path}"));
+        Ok(())
+    }
+
+    /// Returns the file's path in the Job.
+    fn add_file(&mut self, name: &str, data: &[u8]) -> Result<String, String> {
+        if self.command.files.values().map(|file| file.0.len()).sum::<usize>() + data.len() > MAX_FILES_BYTES {
+            return Err(format!("spec: chartContent, values and certificates exceed {MAX_FILES_BYTES} bytes in total"));
+        }
+        self.command.files.insert(name.to_owned(), ByteString(data.to_vec()));
+        Ok(format!("{INPUT_DIR}/{name}"))
+    }
+}
+
+fn secret_key<'a>(sources: &'a Sources, field: &str, reference: &Value, key: &str) -> Result<&'a [u8], String> {
+    let name = str_field(reference, "name");
+    let files = sources.get(&Source::Secret(name.to_owned()));
+    let files = files.ok_or_else(|| format!("{field}: Secret {name:?} not found"))?;
+    files.get(key).map(|data| data.0.as_slice()).ok_or_else(|| format!("{field}: Secret {name:?} has no key {key:?}"))
+}
+
+/// Formats one entry of `spec.set`. As in k3s, `"true"`, `"false"` and `"null"` are typed, and a comma is literal
+/// whether or not it is escaped.
+fn set_option(key: &str, value: &Value) -> Result<String, String> {
+    if key.is_empty() || key.contains(['=', ',']) || key.ends_with('\\') {
+        return Err(format!("spec.set: {key:?} is not the path of a value: use spec.values for such a key"));
+    }
+    let Some(text) = value.as_str() else {
+        return Ok(format!("--set={key}={value}"));
+    };
+    if ["true", "false", "null"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
+        return Ok(format!("--set={key}={text}"));
+    }
+    let (mut option, mut is_escaped) = (format!("--set-string={key}="), false);
+    for (index, character) in text.char_indices() {
+        // A leading brace would start a list, and the text after the list another assignment.
+        if character == ',' && !is_escaped || character == '{' && index == 0 {
+            option.push('\\');
+        }
+        option.push(character);
+        is_escaped = character == '\\' && !is_escaped;
+    }
+    Ok(option)
+}
+
+/// Refuses a security context with a field that the API server would drop from the Job.
+fn check_fields<T: Serialize + DeserializeOwned>(spec: &Value, field: &str) -> Result<(), String> {
+    let Some(given) = get(spec, field) else {
+        return Ok(());
+    };
+    let known: T = object::from_value(given).map_err(|_| format!("spec.{field}: a field has the wrong type"))?;
+    match merge_diff(&value(&known), given) {
+        Some(unknown) => Err(format!("spec.{field}: unknown or empty fields: {unknown}")),
+        None => Ok(()),
+    }
+}
+
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

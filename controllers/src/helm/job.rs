@@ -1,0 +1,234 @@
+//! Builds the Job that runs Helm and the objects that it needs, and reads its result.
+
+use api::validation::field::{get, is_true};
+use client::{Key, object};
+use jiff::Timestamp;
+use k8s_openapi::api::{
+    batch::v1::{Job, JobCondition},
+    core::v1::{ContainerState, Pod as WholePod, Secret, ServiceAccount},
+    rbac::v1::ClusterRoleBinding,
+};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::{
+    Input,
+    command::{self, CREDENTIALS, Command, INPUT_DIR},
+    release::RUN_LABEL,
+};
+use crate::framework::plan::{Action, EventNote, ObjectRef, Plan, Resource, Step, Write, reference};
+
+/// Marks the objects that this controller creates. The value is the HelmChart's name.
+pub const OWNER_LABEL: &str = "minik8s.io/helm-chart";
+/// The label by which k3s' users select Jobs and pods.
+const K3S_LABEL: &str = "helmcharts.helm.cattle.io/chart";
+const HASH_ANNOTATION: &str = "minik8s.io/helm-input-hash";
+const IMAGE_ANNOTATION: &str = "minik8s.io/helm-image";
+const RETRIES_ANNOTATION: &str = "minik8s.io/helm-retries";
+
+/// A Job's name becomes a label value.
+const MAX_NAME_BYTES: usize = 63;
+/// Helm's timeout applies to each hook, so a Job gets several, and time to be scheduled and to pull its image.
+const TIMEOUTS_PER_JOB: i64 = 10;
+const STARTUP_SECONDS: i64 = 600;
+/// Fits into an Event.
+const MAX_ERROR_CHARS: usize = 1000;
+const NOBODY: i64 = 65534;
+
+/// The taints that a node can have until a bootstrap chart is installed, or that reserve it for such charts.
+const BOOTSTRAP_TAINTS: [&str; 5] = [
+    "node.kubernetes.io/not-ready",
+    "node.kubernetes.io/network-unavailable",
+    "node.cloudprovider.kubernetes.io/uninitialized",
+    "node-role.kubernetes.io/control-plane",
+    "CriticalAddonsOnly",
+];
+
+#[derive(PartialEq)]
+pub enum JobState {
+    Active,
+    Complete,
+    Failed(Timestamp),
+}
+
+/// Returns the install Job and the uninstall Job of a HelmChart.
+pub fn jobs(chart: &Key) -> [ObjectRef; 2] {
+    ["install", "delete"].map(|action| {
+        let mut name = format!("helm-{action}-{}", chart.name);
+        if name.len() > MAX_NAME_BYTES {
+            let suffix = command::hex(&Sha256::digest(&name)[..4]);
+            name.truncate(MAX_NAME_BYTES - suffix.len());
+            name += &suffix;
+        }
+        ObjectRef::named(Resource::of::<Job>(), &chart.namespace, &name)
+    })
+}
+
+/// Returns a Job's ServiceAccount, input Secret and ClusterRoleBinding.
+pub fn auxiliaries(Key { namespace, name }: &Key) -> [ObjectRef; 3] {
+    let job_name = format!("helm-job-{name}");
+    [
+        ObjectRef::named(Resource::of::<ServiceAccount>(), namespace, &job_name),
+        ObjectRef::named(Resource::of::<Secret>(), namespace, &job_name),
+        ObjectRef::named(Resource::of::<ClusterRoleBinding>(), "", &format!("minik8s:helm:{namespace}:{name}")),
+    ]
+}
+
+/// Appends the steps that start a Job. The binding comes last, so that a rejected Job grants nothing.
+pub(super) fn create(plan: Plan, input: &Input, command: &Command, retries: u32) -> Plan {
+    let (chart, key) = (&input.chart, Key::of(&input.chart));
+    let ([install, uninstall], [account, secret, binding]) = (jobs(&key), auxiliaries(&key));
+    let labels = json!({OWNER_LABEL: key.name, K3S_LABEL: key.name});
+    let create = |target: &ObjectRef, mut body: Value| {
+        body["apiVersion"] = target.resource.api_version().into();
+        body["kind"] = json!(target.resource.kind);
+        body["metadata"]["name"] = json!(target.name);
+        body["metadata"]["labels"] = labels.clone();
+        if target.resource.namespaced {
+            body["metadata"]["namespace"] = json!(target.namespace);
+            body["metadata"]["ownerReferences"] = json!([object::controller_reference(chart)]);
+        }
+        Write { action: Action::Create { resource: target.resource.clone(), object: body }, guard: None, events: None }
+    };
+    let job = json!({
+        "metadata": {"annotations": {
+            HASH_ANNOTATION: command.input_hash,
+            IMAGE_ANNOTATION: input.image(),
+            RETRIES_ANNOTATION: retries.to_string(),
+        }},
+        "spec": {
+            "backoffLimit": 0,
+            "podReplacementPolicy": "Failed",
+            "activeDeadlineSeconds": command.timeout_seconds * TIMEOUTS_PER_JOB + STARTUP_SECONDS,
+            "template": {"metadata": {"labels": labels}, "spec": pod_spec(input, command, &account, &secret)},
+        },
+    });
+    let job = create(if object::is_deleting(chart) { &uninstall } else { &install }, job);
+    let note = EventNote::normal("JobCreated", "Created Job {}");
+    let grant = json!({
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "ServiceAccount", "namespace": account.namespace, "name": account.name}],
+    });
+    let files = json!({"immutable": true, "data": command.files});
+    plan.then(Step::parallel(vec![create(&account, json!({})), create(&secret, files)]))
+        .then(Step::parallel(vec![job.with_events(reference(chart), Some(note), None)]))
+        .then(Step::parallel(vec![create(&binding, grant)]))
+}
+
+fn pod_spec(input: &Input, command: &Command, account: &ObjectRef, secret: &ObjectRef) -> Value {
+    let spec = &input.chart.spec;
+    // The kubelet expands `$(NAME)` in arguments.
+    let escape = |argument: &String| argument.replace('$', "$$");
+    let mut args: Vec<String> = command.options.iter().map(escape).collect();
+    let mut env = vec![json!({"name": "HOME", "value": "/tmp"})];
+    for key in CREDENTIALS.into_iter().filter(|key| command.files.contains_key(*key)) {
+        let variable = format!("REPO_{}", key.to_uppercase());
+        args.push(format!("--{key}=$({variable})"));
+        env.push(json!({"name": variable, "valueFrom": {"secretKeyRef": {"name": secret.name, "key": key}}}));
+    }
+    if !object::is_deleting(&input.chart) {
+        args.push(format!("--labels={RUN_LABEL}={}", input.now.as_millisecond()));
+    }
+    args.push("--".to_owned());
+    args.extend(command.operands.iter().map(escape));
+    // The defaults meet the restricted Pod Security Standard.
+    let pod_context = json!({
+        "runAsNonRoot": true, "runAsUser": NOBODY, "runAsGroup": NOBODY, "seccompProfile": {"type": "RuntimeDefault"},
+    });
+    let context = json!({
+        "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]},
+    });
+    let mut pod = json!({
+        "restartPolicy": "Never",
+        "serviceAccountName": account.name,
+        // A Service named `helm` would set variables with Helm's prefix.
+        "enableServiceLinks": false,
+        "securityContext": with_overrides(pod_context, get(spec, "podSecurityContext")),
+        "containers": [{
+            "name": "helm",
+            "image": input.image(),
+            "command": ["helm"],
+            "args": args,
+            "env": env,
+            // Empty, because Helm prefers a local file with the chart's name to the repository.
+            "workingDir": "/tmp",
+            "terminationMessagePolicy": "FallbackToLogsOnError",
+            "securityContext": with_overrides(context, get(spec, "securityContext")),
+            "volumeMounts": [{"name": "input", "mountPath": INPUT_DIR}, {"name": "tmp", "mountPath": "/tmp"}],
+        }],
+        "volumes": [{"name": "input", "secret": {"secretName": secret.name}}, {"name": "tmp", "emptyDir": {}}],
+    });
+    if is_true(spec, "bootstrap") {
+        pod["hostNetwork"] = true.into();
+        pod["dnsPolicy"] = "Default".into();
+        pod["tolerations"] = json!(BOOTSTRAP_TAINTS.map(|key| json!({"key": key, "operator": "Exists"})));
+    }
+    pod
+}
+
+fn with_overrides(mut defaults: Value, overrides: Option<&Value>) -> Value {
+    for (field, value) in overrides.and_then(Value::as_object).into_iter().flatten() {
+        defaults[field] = value.clone();
+    }
+    defaults
+}
+
+pub fn state(job: &Job) -> JobState {
+    match condition(job, "Failed") {
+        Some(failed) => JobState::Failed(failed.last_transition_time.as_ref().map(|time| time.0).unwrap_or_default()),
+        None if condition(job, "Complete").is_some() => JobState::Complete,
+        None => JobState::Active,
+    }
+}
+
+pub fn input_hash(job: &Job) -> Option<&str> {
+    object::annotation(job, HASH_ANNOTATION)
+}
+
+/// Returns the image that the Job was created with. An admission webhook may have changed the one in its template.
+pub fn image(job: &Job) -> Option<&str> {
+    object::annotation(job, IMAGE_ANNOTATION)
+}
+
+/// Returns how many Jobs with the same inputs failed before this one.
+pub fn retries(job: &Job) -> u32 {
+    object::annotation(job, RETRIES_ANNOTATION).and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+/// Returns the pods of the current Job.
+pub(super) fn pods(input: &Input) -> impl Iterator<Item = &WholePod> {
+    let uid = input.job.as_ref().map(object::uid);
+    input.pods.iter().filter(move |pod| object::controller(*pod).map(|owner| owner.uid.as_str()) == uid)
+}
+
+pub fn phase(pod: &WholePod) -> &str {
+    pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")
+}
+
+/// Describes what an unfinished Job waits for, such as an image.
+pub(super) fn progress(input: &Input) -> &str {
+    let waiting = container_states(input).find_map(|state| state.waiting.as_ref()?.message.as_deref());
+    waiting.unwrap_or("Waiting for the Job to finish")
+}
+
+/// Returns Helm's error, or why the Job ended without one.
+pub(super) fn error(input: &Input, job: &Job) -> String {
+    let log = container_states(input).find_map(|state| state.terminated.as_ref()?.message.as_deref());
+    let text = match log.filter(|log| !log.trim().is_empty()) {
+        Some(log) => &log[log.find("Error: ").unwrap_or(0)..],
+        None if condition(job, "Failed").is_some_and(|failed| failed.reason.as_deref() == Some("DeadlineExceeded")) => {
+            "the Job did not finish before its deadline"
+        }
+        None => "the Job's pod was killed or deleted",
+    };
+    text.trim().chars().take(MAX_ERROR_CHARS).collect()
+}
+
+fn container_states(input: &Input) -> impl Iterator<Item = &ContainerState> {
+    let statuses = pods(input).filter_map(|pod| pod.status.as_ref()?.container_statuses.as_ref());
+    statuses.flatten().filter_map(|status| status.state.as_ref())
+}
+
+fn condition<'a>(job: &'a Job, type_: &str) -> Option<&'a JobCondition> {
+    job.status.as_ref()?.conditions.as_ref()?.iter().find(|found| found.type_ == type_ && found.status == "True")
+}

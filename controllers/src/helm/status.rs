@@ -1,0 +1,63 @@
+//! The status of a HelmChart, and the events for its changes.
+
+use api::validation::field::items;
+use client::object;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::{Value, json};
+
+use super::{HelmChart, Input, job};
+use crate::framework::plan::{EventNote, Step, Write, reference};
+
+pub enum State {
+    Running,
+    Deployed,
+    /// A reason and a message.
+    Failed(&'static str, String),
+}
+
+/// Claims the release in the target namespace.
+pub fn claim(chart: &HelmChart) -> Step {
+    let mut status = chart.status.clone();
+    status["releaseNamespace"] = chart.target_namespace().into();
+    Step::parallel(Write::status(chart, &chart.status, &status).into_iter().collect())
+}
+
+pub(super) fn update(input: &Input, state: State) -> Step {
+    let chart = &input.chart;
+    let old = |type_: &str| items(&chart.status, "conditions").iter().find(|condition| condition["type"] == type_);
+    let condition = |type_: &str, is_true: bool, reason: &str, message: &str| -> Value {
+        let status = if is_true { "True" } else { "False" };
+        let unchanged = old(type_).filter(|old| old["status"] == status);
+        let since = unchanged.map_or_else(|| json!(Time(input.now)), |old| old["lastTransitionTime"].clone());
+        json!({
+            "type": type_, "status": status, "reason": reason, "message": message,
+            "lastTransitionTime": since, "observedGeneration": chart.metadata.generation,
+        })
+    };
+    let (ready, failed, note) = match state {
+        State::Running => {
+            // The error stays visible during retries.
+            let is_retry = input.job.as_ref().is_some_and(|job| job::retries(job) > 0);
+            let failed = old("Failed").filter(|_| is_retry).cloned();
+            let failed = failed.unwrap_or_else(|| condition("Failed", false, "JobRunning", ""));
+            (condition("Ready", false, "JobRunning", job::progress(input)), failed, None)
+        }
+        State::Deployed => {
+            let message = format!("Deployed the release in namespace {}", chart.target_namespace());
+            let ready = condition("Ready", true, "Deployed", &message);
+            (ready, condition("Failed", false, "Deployed", ""), Some(EventNote::normal("Deployed", message)))
+        }
+        State::Failed(reason, message) => {
+            // `{}` is the executor's placeholder, and occurs in Go's template errors.
+            let note = EventNote::warning(reason, message.replace("{}", "{ }"));
+            (condition("Ready", false, reason, &message), condition("Failed", true, reason, &message), Some(note))
+        }
+    };
+    let has_job = input.job.is_some();
+    let created = condition("JobCreated", has_job, if has_job { "JobCreated" } else { "NoJob" }, "");
+    let mut status = chart.status.clone();
+    status["jobName"] = input.job.as_ref().map_or("", object::name).into();
+    status["conditions"] = json!([created, failed, ready]);
+    let write = Write::status(chart, &chart.status, &status);
+    Step::parallel(write.map(|write| write.with_events(reference(chart), note, None)).into_iter().collect())
+}

@@ -1,0 +1,227 @@
+use std::sync::Arc;
+
+use k8s_openapi::ByteString;
+use serde::de::DeserializeOwned;
+
+use super::{command::Source, *};
+use crate::{
+    framework::plan::Action,
+    testing::{at, merge, time},
+};
+
+const START: &str = "+ServiceAccount +Secret +Job +ClusterRoleBinding";
+
+fn typed<T: DeserializeOwned>(value: Value) -> T {
+    serde_json::from_value(value).expect("a valid object")
+}
+
+/// A HelmChart that has its finalizer and has claimed its release.
+fn input(spec: &Value) -> Input {
+    let mut chart: HelmChart = typed(json!({
+        "metadata": {"namespace": "a", "name": "web", "uid": "1", "finalizers": [FINALIZER]},
+        "spec": {"chart": "oci://r/web"},
+        "status": {"releaseNamespace": "a"},
+    }));
+    merge(&mut chart.spec, spec);
+    let mut input = Input { chart, default_image: "helm".into(), now: at(100), ..Input::default() };
+    set_secret(&mut input, "hunter2");
+    input
+}
+
+fn set_secret(input: &mut Input, text: &str) {
+    let files = ["k", "username", "password", ".dockerconfigjson"].map(|key| (key.to_owned(), ByteString(text.into())));
+    input.sources.insert(Source::Secret("s".into()), files.into());
+}
+
+fn created_job(input: &Input) -> Value {
+    let job = |write: &Write| match &write.action {
+        Action::Create { object, .. } if object["kind"] == "Job" => Some(object.clone()),
+        _ => None,
+    };
+    plan(input).writes().find_map(job).expect("a Job")
+}
+
+fn arguments(input: &Input) -> String {
+    typed::<Vec<String>>(created_job(input)["spec"]["template"]["spec"]["containers"][0]["args"].take()).join(" ")
+}
+
+/// Adds the planned Job, with a pod in the given phase.
+fn run_job(input: &mut Input, phase: &str) {
+    let mut job = created_job(input);
+    let type_ = if phase == "Succeeded" { "Complete" } else { phase };
+    job["status"] = json!({"conditions": [{"type": type_, "status": "True", "lastTransitionTime": time(100)}]});
+    let job: Job = typed(job);
+    let owners = [object::controller_reference(&job)];
+    input.pods = vec![typed(json!({"metadata": {"ownerReferences": owners}, "status": {"phase": phase}}))];
+    input.job = Some(job);
+}
+
+/// Sets the release's history: each revision's status and run label.
+fn set_history(input: &mut Input, history: &[(&str, &str)]) {
+    for ((status, run), version) in history.iter().zip(1..) {
+        let labels = json!({"status": status, "version": format!("{version}"), release::RUN_LABEL: run});
+        input.revisions.push(typed(json!({"metadata": {"labels": labels}})));
+    }
+}
+
+fn summary(plan: &Plan) -> String {
+    let describe = |write: &Write| match &write.action {
+        Action::Create { resource, .. } => format!("+{}", resource.kind),
+        Action::Delete { target, .. } => format!("-{}", target.resource.kind),
+        Action::Merge { subresource: Subresource::Status, patch, .. } => {
+            patch["status"]["conditions"][2]["reason"].as_str().unwrap_or("claim").to_owned()
+        }
+        _ => "patch".to_owned(),
+    };
+    plan.writes().map(describe).collect::<Vec<_>>().join(" ").replace(START, "start")
+}
+
+type Edit = fn(&mut Input);
+
+#[test]
+fn next_step_follows_job_and_inputs() {
+    let cases: &[(&str, Edit, &str)] = &[
+        ("", |it| it.chart.metadata.finalizers = None, "patch"),
+        ("", |it| it.chart.status = Value::Null, "claim"),
+        ("", |it| (it.chart.status, it.claimed_by) = (Value::Null, Some(Key::default())), "ReleaseConflict"),
+        ("", |_| {}, "start"),
+        ("", |it| it.name_conflict = Some(ObjectRef::of(&it.chart)), "NameConflict"),
+        ("", |it| it.failure = Some("denied".into()), "FailedCreate start"),
+        ("Pending", |_| {}, "JobRunning"),
+        ("Pending", |it| it.default_image = "other".into(), "JobRunning -Job"),
+        ("Running", |it| it.chart.spec["version"] = "2".into(), "JobRunning"),
+        ("Running", |it| it.job = None, "JobRunning"),
+        (
+            "Succeeded",
+            |it| it.auxiliaries = job::auxiliaries(&Key::default())[2..].into(),
+            "-ClusterRoleBinding Deployed",
+        ),
+        ("Succeeded", |it| it.default_image = "other".into(), "Deployed"),
+        ("Succeeded", |it| it.chart.spec["version"] = "2".into(), "-Job start"),
+        ("Succeeded", |it| it.config = json!({"valuesContent": "a: 1"}), "-Job start"),
+        ("Succeeded", |it| it.chart.spec["targetNamespace"] = "b".into(), "ReleaseConflict"),
+        ("Failed", |_| {}, "JobFailed"),
+        ("Failed", |it| it.now = at(106), "-Job start"),
+    ];
+    for (index, (phase, edit, expected)) in cases.iter().enumerate() {
+        let mut input = input(&json!({}));
+        set_history(&mut input, &[("deployed", "1")]);
+        if !phase.is_empty() {
+            run_job(&mut input, phase);
+        }
+        edit(&mut input);
+        assert_eq!(summary(&plan(&input)), *expected, "case {index}");
+    }
+}
+
+#[test]
+fn deletion_uninstalls_unless_it_cannot_or_must_not() {
+    let cases: &[(Edit, &str)] = &[
+        (|it| it.sources.clear(), "start"),
+        (|it| run_job(it, "Failed"), "UninstallFailed"),
+        (|it| run_job(it, "Succeeded"), "-Job patch"),
+        (|it| it.revisions.clear(), "patch"),
+        (|it| it.revisions[0].metadata.labels = None, "patch"),
+        (|it| it.is_namespace_terminating = true, "patch"),
+        (|it| it.is_crd_terminating = true, "patch"),
+        (|it| it.chart.metadata.annotations = typed(json!({UNMANAGED: ""})), "patch"),
+        (|it| it.chart.metadata.finalizers = typed(json!([FINALIZER, "foregroundDeletion"])), ""),
+    ];
+    for (index, (edit, expected)) in cases.iter().enumerate() {
+        let mut input = input(&json!({"targetNamespace": "changed", "authSecret": {"name": "s"}}));
+        input.chart.metadata.deletion_timestamp = Some(time(1));
+        set_history(&mut input, &[("pending-install", "1")]);
+        assert_eq!(arguments(&input), "uninstall --ignore-not-found --namespace=a --timeout=5m -- web");
+        edit(&mut input);
+        assert_eq!(summary(&plan(&input)), *expected, "case {index}");
+    }
+}
+
+#[test]
+fn reruns_depend_on_retry_limits_and_secret_updates() {
+    let secret = |ignores: bool| json!({"valuesSecrets": [{"name": "s", "keys": ["k"], "ignoreUpdates": ignores}]});
+    for (spec, phase, expected) in [
+        (json!({"backOffLimit": 0}), "Failed", "JobFailed"),
+        (json!({"backOffLimit": 1}), "Failed", "-Job start"),
+        (json!({"failurePolicy": "abort"}), "Failed", "JobFailed"),
+        (secret(false), "Succeeded", "-Job start"),
+        (secret(true), "Succeeded", "Deployed"),
+    ] {
+        let mut input = input(&spec);
+        run_job(&mut input, phase);
+        set_secret(&mut input, "changed");
+        input.now = at(9000);
+        assert_eq!(summary(&plan(&input)), expected, "{spec}");
+    }
+}
+
+#[test]
+fn recovery_discards_only_unfinished_revisions_of_jobs() {
+    for (policy, history, expected) in [
+        ("reinstall", vec![("failed", "1")], "-Secret start"),
+        ("retry", vec![("failed", "1")], "start"),
+        ("retry", vec![("pending-install", "1")], "-Secret start"),
+        ("reinstall", vec![("deployed", "1"), ("failed", "2")], "start"),
+        ("reinstall", vec![("deployed", "1"), ("pending-upgrade", "2")], "-Secret start"),
+        ("reinstall", vec![("deployed", "1"), ("pending-upgrade", "1")], "start"),
+    ] {
+        let mut input = input(&json!({"failurePolicy": policy}));
+        set_history(&mut input, &history);
+        assert_eq!(summary(&plan(&input)), expected, "{policy} {history:?}");
+        assert!(arguments(&input).starts_with("upgrade --install "));
+    }
+}
+
+#[test]
+fn fields_become_arguments_and_text_stays_text() {
+    for (spec, expected) in [
+        (json!({"chart": "--debug", "repo": "https://r"}), " -- web --debug"),
+        (json!({"chart": "alias/c", "repo": "https://r", "version": "-1"}), " --repo=https://r --version=-1 "),
+        (json!({"chart": "c", "repo": "oci://r/"}), " -- web oci://r/c"),
+        (json!({"chartContent": "YW\nJj"}), " -- web /input/chart.tgz"),
+        (json!({"set": {"a": 1, "b": "true", "c": "1"}}), " --set=a=1 --set=b=true --set-string=c=1 "),
+        (json!({"set": {"a": r"{x},b=$(HOME)\,\\,"}}), r" --set-string=a=\{x}\,b=$$(HOME)\,\\\, "),
+        (json!({"authSecret": {"name": "s"}}), " --password=$(REPO_PASSWORD) "),
+        (json!({"dockerRegistrySecret": {"name": "s"}}), " --registry-config=/input/registry-config-0 "),
+        (json!({"repoCA": "PEM", "takeOwnership": true}), " --take-ownership --ca-file=/input/ca-file-0 "),
+    ] {
+        let input = input(&spec);
+        assert!(arguments(&input).contains(expected), "{}", arguments(&input));
+        assert!(!created_job(&input).to_string().contains("hunter2"));
+    }
+}
+
+#[test]
+fn errors_name_the_field() {
+    for (spec, field) in [
+        (json!({"chart": ""}), "spec.chart:"),
+        (json!({"chart": "/etc"}), "spec.repo:"),
+        (json!({"chart": "https://%{KUBERNETES_API}%/static/a.tgz"}), "spec.chart:"),
+        (json!({"chartContent": "?"}), "spec.chartContent:"),
+        (json!({"timeout": "soon"}), "spec.timeout:"),
+        (json!({"set": {"a=1,b": 1}}), "spec.set:"),
+        (json!({"serverSide": "true"}), "spec.serverSide:"),
+        (json!({"securityContext": {"runAsNonroot": true}}), "spec.securityContext:"),
+        (json!({"authSecret": {"name": "none"}}), "spec.authSecret:"),
+        (json!({"repoCAConfigMap": {"name": "s"}}), "spec.repoCAConfigMap:"),
+        (json!({"valuesSecrets": [{"name": "s", "keys": ["none"]}]}), "spec.valuesSecrets[0]:"),
+        (json!({"valuesContent": "a".repeat(2 << 20)}), "spec:"),
+    ] {
+        let input = input(&spec);
+        let error = command::install(&input.chart, &input.config, &input.sources).err().expect(field);
+        assert!(error.starts_with(field), "{error}");
+        assert_eq!(summary(&plan(&input)), "InvalidSpec");
+    }
+}
+
+#[test]
+fn crds_of_other_controllers_and_later_versions_are_kept() {
+    for (labels, expected) in [
+        (json!({}), ""),
+        (json!({"minik8s.io/helm-schema": "0"}), "+CustomResourceDefinition patch"),
+        (json!({"minik8s.io/helm-schema": "99"}), "+CustomResourceDefinition"),
+    ] {
+        let crd = typed(json!({"metadata": {"labels": labels}, "spec": {"names": {"plural": crds::CHARTS}}}));
+        assert_eq!(summary(&crds::plan(&[Arc::new(crd)])), expected, "{labels}");
+    }
+}
