@@ -13,19 +13,38 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 pub use self::guards::{Guards, Ports, Unenforced, service_guards};
 pub use self::nginx_annotations::{
     Annotations, Auth, AuthServer, AuthUrl, BackendProtocol, Cookie, Cors, InvalidAnnotation, Limits, Redirect,
-    SIGNIN_VARIABLES, Sources, source_range,
+    SIGNIN_VARIABLES, Sources,
+    access::{Access, BasicAuth, ClientAuth, VerifyClient},
+    source_range,
+    traffic::{Canary, RateLimits},
 };
+
+/// On an IngressClass: "true" turns the built-in controller off. Servers set it for `--disable-ingress`.
+pub const DISABLED_ANNOTATION: &str = "minik8s.io/disabled";
+
+/// On an IngressClass of the built-in controller: `NAMESPACE/NAME` of the TLS Secret for hosts without a certificate.
+/// Servers set it for `--ingress-default-certificate`. The Node authorizer reads it too.
+pub const DEFAULT_CERTIFICATE_ANNOTATION: &str = "minik8s.io/default-certificate";
+
+/// Returns the namespace and name of the default TLS Secret.
+pub fn default_certificate(classes: &[Arc<IngressClass>]) -> Option<(&str, &str)> {
+    let ours = classes.iter().filter(|class| has_built_in_controller(class));
+    ours.filter_map(|class| object::annotation(&**class, DEFAULT_CERTIFICATE_ANNOTATION)?.split_once('/')).min()
+}
+
+fn has_built_in_controller(class: &IngressClass) -> bool {
+    class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(ingress_class::CONTROLLER)
+}
 
 /// Whether the built-in controller serves an Ingress: it has no class, or a class of that controller.
 pub fn is_served(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> bool {
+    if classes.iter().any(|class| object::annotation(&**class, DISABLED_ANNOTATION) == Some("true")) {
+        return false;
+    }
     let class = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
     ingress_class::is_built_in_class(
         class,
         object::annotation(ingress, ingress_class::LEGACY_CLASS_ANNOTATION),
-        |name| {
-            let class = classes.iter().find(|class| object::name(&***class) == name);
-            let controller = class.and_then(|class| class.spec.as_ref()?.controller.as_deref());
-            controller == Some(ingress_class::CONTROLLER)
-        },
+        |name| classes.iter().any(|class| object::name(&**class) == name && has_built_in_controller(class)),
     )
 }

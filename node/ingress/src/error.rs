@@ -43,8 +43,20 @@ pub enum ProxyError {
     UnexpectedUpgrade,
     #[error("the route names a Service or port that does not exist or that it may not reference")]
     BackendNotFound,
-    #[error("ExternalName backends are not supported: give the Service an EndpointSlice instead")]
-    ExternalName,
+    #[error("the name of the ExternalName Service does not resolve")]
+    UnresolvedName,
+    #[error("the ExternalName Service points to a loopback or link-local address, or to the ingress")]
+    ForbiddenAddress,
+    #[error("the client exceeded a rate limit")]
+    RateLimited,
+    #[error("the Secret for authentication is missing or invalid")]
+    NoAuthSecret,
+    #[error("a valid client certificate is required")]
+    InvalidClientCertificate,
+    #[error("the client certificate's subject is not allowed")]
+    SubjectDenied,
+    #[error("TLS to the backend failed: it must offer TLS 1.2 or later with ECDHE, and AES-GCM or ChaCha20")]
+    IncompatibleTls,
     /// A guard is another ingress controller's annotation that restricts access.
     #[error("an annotation of the Service restricts access, and cannot be enforced")]
     UnenforceableRestriction,
@@ -56,11 +68,18 @@ impl ProxyError {
     pub fn status(self) -> StatusCode {
         match self {
             Self::NoRoute => StatusCode::NOT_FOUND,
-            Self::NonCanonicalPath | Self::IncompleteRequest | Self::InvalidHost => StatusCode::BAD_REQUEST,
+            Self::NonCanonicalPath | Self::IncompleteRequest | Self::InvalidHost | Self::InvalidClientCertificate => {
+                StatusCode::BAD_REQUEST
+            }
             Self::MisdirectedRequest => StatusCode::MISDIRECTED_REQUEST,
             Self::ConnectNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
-            Self::TooManyRequests | Self::ExternalName | Self::BackendUnavailable => StatusCode::SERVICE_UNAVAILABLE,
-            Self::SourceDenied => StatusCode::FORBIDDEN,
+            Self::TooManyRequests
+            | Self::UnresolvedName
+            | Self::ForbiddenAddress
+            | Self::RateLimited
+            | Self::NoAuthSecret
+            | Self::BackendUnavailable => StatusCode::SERVICE_UNAVAILABLE,
+            Self::SourceDenied | Self::SubjectDenied => StatusCode::FORBIDDEN,
             Self::UnsupportedRoute
             | Self::InvalidRewrite
             | Self::NoAuthRoute
@@ -71,7 +90,7 @@ impl ProxyError {
             | Self::UnenforceableRestriction => StatusCode::INTERNAL_SERVER_ERROR,
             Self::BackendTimeout => StatusCode::GATEWAY_TIMEOUT,
             Self::RequestTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::BadResponse | Self::UnexpectedUpgrade => StatusCode::BAD_GATEWAY,
+            Self::BadResponse | Self::IncompatibleTls | Self::UnexpectedUpgrade => StatusCode::BAD_GATEWAY,
         }
     }
 }

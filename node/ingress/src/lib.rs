@@ -3,11 +3,13 @@
 //! - `listener`: the node's listening ports, TLS termination and SNI.
 //! - `routing`: compiles Ingresses, Gateways and annotations into a route table.
 //! - `proxy`: request handling, filters, external auth and forwarded headers.
+//! - `access`: basic authentication, client certificates and rate limits.
 //! - `upstream`: endpoint selection, connection pools and HTTP/1.1 to backends.
-//! - `telemetry`: the access log and metrics.
+//! - `telemetry`: the access log, events and metrics.
 //!
 //! No port is opened until an Ingress or Gateway needs it, and the Gateway API is watched only if there are Gateways.
 
+mod access;
 mod error;
 mod listener;
 mod proxy;
@@ -16,19 +18,18 @@ mod telemetry;
 mod upstream;
 
 use std::{
-    collections::BTreeMap,
     future::pending,
     io,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
     sync::{Arc, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use api::net::gateway::{GatewayGraph, Objects};
 use client::{
     Cache, Cached, Client, Heartbeat, Subscription,
-    events::EventNote,
+    events::{EventNote, Recorder},
     watchdog::{CONTROLLER_STALL_TIMEOUT, HEARTBEAT_INTERVAL},
 };
 use futures_util::future::BoxFuture;
@@ -53,7 +54,11 @@ use shared::{
     ingress::is_served,
     views::service::Service,
 };
-use telemetry::access_log::AccessLog;
+use telemetry::{
+    access_log::AccessLog,
+    events::{LoadErrors, Reported},
+};
+use upstream::external_name::ExternalNames;
 
 pub const STALL_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 
@@ -68,6 +73,11 @@ pub struct Settings {
     pub client: Client,
     /// Records a Node event.
     pub record_event: Box<dyn Fn(EventNote) + Send + Sync>,
+    /// Records events on Ingresses.
+    pub recorder: Recorder,
+    /// Resolves the names of ExternalName backends.
+    pub cluster_dns: IpAddr,
+    pub cluster_domain: String,
     /// The addresses to listen on.
     pub node_ips: Dual<IpAddr>,
     /// The directory in which the last known routes and the listening addresses are saved for the next start.
@@ -93,7 +103,14 @@ async fn serve_and_close(settings: Arc<Settings>, heartbeat: Arc<Heartbeat>) {
     let log = settings.has_access_log.then(|| AccessLog::new(io::stdout(), &metrics));
     let log =
         log.and_then(|log| log.inspect_err(|error| tracing::error!(%error, "failed to start the access log")).ok());
-    let proxy = Arc::new(ProxyState { trusted_proxies: proxies, metrics, log, ..ProxyState::new(&settings.client) });
+    let mut proxy = ProxyState { trusted_proxies: proxies, metrics, log, ..ProxyState::new(&settings.client) };
+    proxy.backends.external_names = ExternalNames::new(
+        settings.cluster_dns,
+        settings.cluster_domain.clone(),
+        settings.node_ips.iter().collect(),
+        settings.client.cache(),
+    );
+    let proxy = Arc::new(proxy);
     let certificates = Arc::new(Certificates::new());
     let mut listeners = PortListeners::new(Arc::clone(&proxy), Arc::clone(&certificates), settings.dir.clone());
     let mut closing = settings.closing.clone();
@@ -138,7 +155,7 @@ async fn serve(
     // Bound the wait, because servers of earlier minik8s releases do not let nodes list IngressClasses. Until they are
     // upgraded, Ingresses that need a custom IngressClass are not served.
     let _ = heartbeat.while_waiting(timeout(SYNC_TIMEOUT, classes.synced())).await;
-    let (mut reported, mut ticker, mut is_periodic) = (BTreeMap::new(), interval(HEARTBEAT_INTERVAL), true);
+    let (mut reported, mut ticker, mut is_periodic) = (Reported::default(), interval(HEARTBEAT_INTERVAL), true);
     loop {
         heartbeat.beat();
         changes.skip();
@@ -149,26 +166,33 @@ async fn serve(
         let table =
             build_table(&ingresses, &classes, gateway_watch.objects.as_deref(), &namespaces, &services_by_gateway);
         // Also reload periodically, to pick up renewed certificates. An unreachable API server is not fatal here.
-        let mut tls_errors = heartbeat.while_waiting(certificates.load(client, &table, is_periodic)).await;
-        tls_errors.extend(heartbeat.while_waiting(proxy.backends.prepare(client, &table, is_periodic)).await);
-        for (what, error) in tls_errors.iter().filter(|(what, error)| reported.get(*what) != Some(*error)) {
-            tracing::warn!(what, error, "failed to load certificate; TLS that needs it will fail");
-            (settings.record_event)(EventNote::warning(
-                "InvalidCertificate",
-                format!("TLS that needs {what} does not work: {error}"),
-            ));
+        let errors = LoadErrors {
+            certificates: heartbeat.while_waiting(certificates.load(client, &table, is_periodic)).await,
+            backend_policies: heartbeat.while_waiting(proxy.backends.prepare(client, &table, is_periodic)).await,
+            auth_secrets: heartbeat
+                .while_waiting(proxy.auth_secrets.load(client, &table.auth_secrets, is_periodic))
+                .await,
+        };
+        for (involved, note) in reported.update(&errors, &ingresses) {
+            if let Some(ingress) = involved {
+                settings.recorder.record("ingress", ingress, note);
+            } else {
+                tracing::warn!(reason = note.reason, "{}", note.message);
+                (settings.record_event)(note);
+            }
         }
-        reported = tls_errors;
         last_known.update(last_known::State {
             ingresses,
             classes,
             gateway_objects: gateway_watch.objects.as_deref().map(last_known::to_lists),
             key_pairs: certificates.key_pairs(),
             ca_bundles: proxy.backends.ca_bundles(),
+            auth_secrets: proxy.auth_secrets.to_saved(),
         });
         publish(settings, proxy, listeners, &table).await;
         if is_periodic {
             ticker.reset();
+            proxy.rate_limiter.prune(Instant::now());
         }
         is_periodic = tokio::select! {
             _ = ticker.tick() => true,
@@ -212,6 +236,7 @@ async fn serve_last_known(
     );
     certificates.restore(&table, state.key_pairs);
     proxy.backends.restore(&table, state.ca_bundles);
+    proxy.auth_secrets.restore(state.auth_secrets);
     if !table.ports.is_empty() {
         tracing::warn!("no server has answered yet; serving the last known Ingresses and Gateways");
     }

@@ -1,5 +1,8 @@
 //! Listens on the node's ingress ports and accepts HTTP, TLS and passthrough connections.
 
+#[cfg(test)]
+mod annotation_tests;
+pub mod request_target;
 pub mod sni;
 
 use std::{
@@ -24,7 +27,11 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
-use rustls::{ServerConfig, crypto::ring::Ticketer, server::Acceptor};
+use rustls::{
+    ServerConfig,
+    crypto::ring::Ticketer,
+    server::{Acceptor, NoServerSessionStorage},
+};
 use tokio::{
     io::{AsyncReadExt, copy_bidirectional},
     net::{TcpListener, TcpStream},
@@ -34,8 +41,12 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-use self::sni::{Certificates, SniResolver};
+use self::{
+    request_target::{EscapingStream, RawQueries},
+    sni::{Certificates, SniResolver},
+};
 use crate::{
+    access::client_certificate::{CertificateRequest, ClientCa, PeerCertificate},
     proxy::{CONNECT_ATTEMPTS, Downstream, ProxyState, client_address::ProxyHeader, handle_request},
     routing::table::{PortRoutes, Rule, pick_backend},
     upstream::{
@@ -277,12 +288,17 @@ impl PortState {
             listener.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("no listener matches {name:?}")))?;
         let (protocol, rule) = listener.stream_route(&name);
         let rule = rule.filter(|rule| rule.sources.admits(downstream.from)).cloned();
+        let client_ca =
+            listener.client_policy(&name).and_then(|policy| self.proxy.auth_secrets.client_ca(&policy.settings));
         // Do not pin the table for the lifetime of the connection.
         drop(table);
         match protocol {
             Protocol::Http | Protocol::Https => {
-                downstream.sni = Some(name);
-                let stream = timeout(HANDSHAKE_TIMEOUT, self.http_acceptor.accept(stream)).await??;
+                (downstream.sni, downstream.was_certificate_requested) = (Some(name), client_ca.is_some());
+                let acceptor = client_ca.map_or_else(|| self.http_acceptor.clone(), |ca| self.client_auth_acceptor(ca));
+                let stream = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
+                downstream.certificate =
+                    stream.get_ref().1.peer_certificates().and_then(PeerCertificate::new).map(Box::new);
                 self.serve_http(stream, downstream).await;
                 Ok(())
             }
@@ -298,14 +314,25 @@ impl PortState {
         }
     }
 
+    /// Like `http_acceptor`, but asks for a client certificate. It resumes no sessions, which would skip that.
+    fn client_auth_acceptor(&self, ca: Arc<ClientCa>) -> TlsAcceptor {
+        let (usual, request) = (self.http_acceptor.config(), Arc::new(CertificateRequest(ca)));
+        let mut config = ServerConfig::builder()
+            .with_client_cert_verifier(request)
+            .with_cert_resolver(Arc::clone(&usual.cert_resolver));
+        config.alpn_protocols.clone_from(&usual.alpn_protocols);
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        TlsAcceptor::from(Arc::new(config))
+    }
+
     /// Connects to a backend for an opaque stream.
     async fn connect_backend(&self, rule: Option<Arc<Rule>>, protocol: Protocol) -> io::Result<Box<dyn Stream>> {
         let (resolver, mut last_error) = (&self.proxy.backends, io::Error::from(ErrorKind::ConnectionRefused));
         for _ in 0..CONNECT_ATTEMPTS {
             let backend = rule.as_ref().and_then(|rule| pick_backend(&rule.backends, resolver.next_counter()));
             let table = self.proxy.table();
-            let endpoint = backend.and_then(|backend| resolver.find(&table, backend.to.as_ref()?, None).ok());
-            let Some(SelectedEndpoint { peer, pool }) = endpoint else { break };
+            let Some(to) = backend.and_then(|backend| backend.to.as_ref()) else { break };
+            let Ok(SelectedEndpoint { peer, pool }) = resolver.resolve(&table, to, None).await else { break };
             let connected = match protocol {
                 // Passthrough data is already TLS between the client and the backend.
                 Protocol::TlsPassthrough => connect(peer).await.map(|stream| Box::new(stream) as Box<dyn Stream>),
@@ -322,7 +349,10 @@ impl PortState {
 
     async fn serve_http(&self, stream: impl Stream + 'static, downstream: Downstream) {
         let (downstream, has_request) = (Arc::new(downstream), AtomicBool::default());
-        let service = service_fn(|request| {
+        let queries = Arc::new(RawQueries::default());
+        let stream = EscapingStream::new(stream, Arc::clone(&queries));
+        let service = service_fn(|mut request| {
+            queries.attach(&mut request);
             has_request.store(true, Ordering::Relaxed);
             let (proxy, downstream) = (Arc::clone(&self.proxy), Arc::clone(&downstream));
             async move { Ok::<_, Infallible>(handle_request(&proxy, &downstream, request).await) }

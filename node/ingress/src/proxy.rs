@@ -1,5 +1,6 @@
 //! Proxies an HTTP request: routing, access checks, filters, retries and upgrades.
 
+mod authorize;
 pub mod client_address;
 pub mod external_auth;
 
@@ -7,14 +8,12 @@ use std::{
     net::IpAddr,
     pin::{Pin, pin},
     sync::{Arc, PoisonError, RwLock},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use client::Client;
-use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header, request::Parts, response,
-};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header, request::Parts};
 use http_body_util::BodyExt;
 use hyper::{
     body::{Body as _, Incoming},
@@ -29,18 +28,20 @@ use tokio::{
 };
 
 use self::{
+    authorize::Decision,
     client_address::{FORWARDED_FOR, FORWARDED_PROTO, TrustedProxies},
-    external_auth::Verdict,
 };
 use crate::{
+    access::{
+        client_certificate::PeerCertificate,
+        rate_limit::{RateLimiter, RequestSlot},
+        secrets::AuthSecrets,
+    },
     error::ProxyError,
     routing::{
         filters::{Mirror, RequestContext},
         sticky_cookie::{self, endpoint_hash},
-        table::{
-            AuthBackend, Backend, ExternalAuth, Listener, Route, RouteTable, Rule, Target, pick_backend, split_port,
-            spread,
-        },
+        table::{Backend, Listener, Route, RouteTable, Rule, Target, split_port, spread},
     },
     telemetry::{
         access_log::{AccessLog, RequestRecord},
@@ -51,6 +52,7 @@ use crate::{
         endpoints::BackendResolver,
         http1::{self, Upgraded},
         pool::{SendError, UpstreamRequest},
+        tls,
     },
 };
 
@@ -61,7 +63,8 @@ pub const CONNECT_ATTEMPTS: usize = 3;
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds the connections that an unresponsive mirror can hold.
 const MAX_MIRROR_REQUESTS: usize = 256;
-const AUTH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Password guesses take at most this many CPUs from the pods.
+const MAX_HASHING_THREADS: usize = 1;
 /// Across all connections. Each request may buffer part of its response.
 const MAX_REQUESTS: usize = 10_000;
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -76,6 +79,9 @@ pub struct ProxyState {
     pub request_permits: Arc<Semaphore>,
     /// Limits concurrent mirror requests.
     pub mirror_permits: Arc<Semaphore>,
+    pub hashing_permits: Arc<Semaphore>,
+    pub auth_secrets: AuthSecrets,
+    pub rate_limiter: RateLimiter,
     pub trusted_proxies: TrustedProxies,
     pub metrics: Arc<IngressMetrics>,
     /// Counts the requests that match no route.
@@ -94,6 +100,9 @@ pub struct Downstream {
     pub port: u16,
     /// The SNI name, for TLS connections.
     pub sni: Option<String>,
+    /// Whether the handshake asked for a client certificate.
+    pub was_certificate_requested: bool,
+    pub certificate: Option<Box<PeerCertificate>>,
     /// The connection's slot, held until all its requests and upgrades end.
     pub permit: Option<OwnedSemaphorePermit>,
 }
@@ -108,7 +117,16 @@ struct OriginalClient {
 
 impl Downstream {
     pub fn new(from: IpAddr, port: u16) -> Downstream {
-        Downstream { from, address: ip_header(from), is_proxy: false, port, sni: None, permit: None }
+        Downstream {
+            from,
+            address: ip_header(from),
+            is_proxy: false,
+            port,
+            sni: None,
+            was_certificate_requested: false,
+            certificate: None,
+            permit: None,
+        }
     }
 
     fn original_client(&self, proxies: &TrustedProxies, headers: &HeaderMap) -> OriginalClient {
@@ -149,6 +167,9 @@ impl ProxyState {
             request_permits,
             mirror_permits,
             trusted_proxies: proxies,
+            hashing_permits: Arc::new(Semaphore::new(MAX_HASHING_THREADS)),
+            auth_secrets: AuthSecrets::default(),
+            rate_limiter: RateLimiter::default(),
             metrics,
             unrouted,
             log: None,
@@ -168,14 +189,16 @@ pub async fn handle_request(
     let original_client = downstream.original_client(&state.trusted_proxies, request.headers());
     let mut record = RequestRecord::begin(state.log.as_ref(), original_client.ip, &request);
     let permit = Arc::clone(&state.request_permits).try_acquire_owned().ok();
+    let mut slot = None;
     let mut response = match permit {
-        Some(_) => route_request(state, downstream, &original_client, request, &mut record)
+        Some(_) => route_request(state, downstream, &original_client, request, &mut record, &mut slot)
             .await
             .unwrap_or_else(error_response),
         None => error_response(ProxyError::TooManyRequests),
     };
     record.counts.get_or_insert_with(|| Arc::clone(state.metrics.counts_for(&state.unrouted)));
     (record.status, record.endpoint) = (response.status().as_u16(), response.body().endpoint);
+    response.body_mut().rate_limit_slot = slot;
     response.body_mut().hold(permit, record);
     response
 }
@@ -186,6 +209,7 @@ async fn route_request(
     original_client: &OriginalClient,
     request: Request<Incoming>,
     record: &mut RequestRecord,
+    slot: &mut Option<RequestSlot>,
 ) -> Result<Response<ResponseBody>, ProxyError> {
     // This is not a forward proxy.
     if request.method() == Method::CONNECT {
@@ -196,7 +220,7 @@ async fn route_request(
     let host = host_header.to_str().unwrap_or_default();
     let routes = table.ports.get(&downstream.port).ok_or(ProxyError::NoRoute)?;
     let (listener, Route { matcher, rule }) = routes.find(downstream.sni.as_deref(), host, &parts)?;
-    let backend = pick_backend(&rule.backends, state.backends.next_counter());
+    let backend = rule.backend_for(&parts.headers, state.backends.next_counter());
     let counts = state.metrics.counts_for(backend.map_or(&rule.meter, |backend| &backend.meter));
     record.counts = Some(Arc::clone(counts));
     let port = downstream.external_port(original_client, listener);
@@ -217,19 +241,18 @@ async fn route_request(
         return Err(ProxyError::RequestTooLarge);
     }
     let origin = [&rule.filters, &backend.filters].into_iter().find_map(|filters| filters.origin(&parts.headers));
-    let mut cookies = Vec::new();
-    let forwarding = Forwarding { state, table: &table, rule };
-    if let Some(auth_config) = &rule.external_auth {
-        let auth_response = Box::pin(forwarding.check_auth(auth_config, &context, original_client.ip)).await?;
-        match external_auth::verdict(&auth_config.auth, &context, auth_response.status, &auth_response.headers) {
-            Verdict::Allowed(set_cookies) => cookies = set_cookies,
-            Verdict::Denied(mut response) => {
+    if let Some(limits) = &rule.rate_limits {
+        *slot = state.rate_limiter.admit(limits, original_client.ip, Instant::now())?;
+    }
+    let (forwarding, mut cookies) = (Forwarding { state, table: &table, rule }, Vec::new());
+    if rule.has_authentication() {
+        match Box::pin(forwarding.authorize(downstream, original_client.ip, &context)).await? {
+            Decision::Allowed(grant) => cookies = grant.apply(rule, &mut parts.headers),
+            Decision::Denied(mut response) => {
                 rule.filters.apply_to_response(origin.as_ref(), response.headers_mut());
                 return Ok(response.map(|()| ResponseBody::buffered(Bytes::new())));
             }
-            Verdict::Unexpected => return Err(ProxyError::AuthBadStatus),
         }
-        external_auth::apply_auth_headers(&auth_config.auth, &auth_response.headers, &mut parts.headers);
     }
     if ![&rule.filters, &backend.filters].into_iter().all(|filters| filters.apply_to_request(&mut parts, &matcher.path))
     {
@@ -244,7 +267,7 @@ async fn route_request(
         let upgrades = upstream_request.parts.extensions.remove().zip(response.extensions_mut().remove());
         let (client_upgrade, backend_upgrade) =
             upgrades.filter(|_| is_upgrade(&upstream_request.parts.headers)).ok_or(ProxyError::UnexpectedUpgrade)?;
-        tokio::spawn(relay_upgraded(client_upgrade, backend_upgrade, Arc::clone(downstream)));
+        tokio::spawn(relay_upgraded(client_upgrade, backend_upgrade, Arc::clone(downstream), slot.take()));
     } else if response.headers().keys().any(is_hop_by_hop) {
         remove_hop_by_hop(response.headers_mut());
     }
@@ -267,7 +290,17 @@ fn local_response(
     if rule.redirects_to_https && !context.is_secure {
         return context.https_redirect().map(Some).ok_or(ProxyError::InvalidHost);
     }
-    if rule.sources.admits(client) { Ok(rule.filters.local_response(context)) } else { Err(ProxyError::SourceDenied) }
+    // With `satisfy: any`, a client outside the allowlist may still authenticate.
+    let may_authenticate = || {
+        rule.is_any_sufficient
+            && rule.filters.reaches_backend()
+            && !rule.sources.denied.iter().any(|range| range.contains(client))
+    };
+    if rule.sources.admits(client) || may_authenticate() {
+        Ok(rule.filters.local_response(context))
+    } else {
+        Err(ProxyError::SourceDenied)
+    }
 }
 
 /// Returns a sticky cookie, unless the client already has the one for this endpoint.
@@ -276,8 +309,13 @@ fn new_cookie(cookie: &Cookie, current: Option<u64>, body: &ResponseBody, scheme
     sticky_cookie::set_cookie(cookie, endpoint, scheme)
 }
 
-/// Relays an upgraded connection until either side closes it. `_downstream` holds the connection's slot meanwhile.
-async fn relay_upgraded(client: OnUpgrade, backend: OnUpgrade, _downstream: Arc<Downstream>) {
+/// Relays an upgraded connection until either side closes it. The last two arguments hold its slots meanwhile.
+async fn relay_upgraded(
+    client: OnUpgrade,
+    backend: OnUpgrade,
+    _downstream: Arc<Downstream>,
+    _slot: Option<RequestSlot>,
+) {
     let Ok(mut client) = client.await.map(TokioIo::new) else { return };
     let Some(Upgraded { prefix, stream: mut backend }) = http1::upgraded(backend).await else { return };
     if client.write_all(&prefix).await.is_ok() && client.flush().await.is_ok() {
@@ -294,42 +332,6 @@ struct Forwarding<'a> {
 }
 
 impl Forwarding<'_> {
-    /// Sends the auth subrequest and returns the response head.
-    async fn check_auth(
-        &self,
-        auth_config: &ExternalAuth,
-        context: &RequestContext<'_>,
-        client: IpAddr,
-    ) -> Result<response::Parts, ProxyError> {
-        let mut upstream_request =
-            external_auth::subrequest(&auth_config.auth, context).ok_or(ProxyError::InvalidHost)?;
-        let to = match &auth_config.backend {
-            AuthBackend::Service(to) => to,
-            AuthBackend::Host(_) | AuthBackend::SameHost(_) => {
-                let port = if auth_config.auth.url.is_tls { 443 } else { 80 };
-                let Route { matcher, rule } = self
-                    .table
-                    .auth_route(port, &auth_config.backend, &upstream_request)
-                    .ok_or(ProxyError::NoAuthRoute)?;
-                if !rule.sources.admits(client) {
-                    return Err(ProxyError::SourceDenied);
-                }
-                if !rule.filters.apply_to_request(&mut upstream_request, &matcher.path) {
-                    return Err(ProxyError::InvalidRewrite);
-                }
-                let backend = pick_backend(&rule.backends, self.state.backends.next_counter());
-                backend.and_then(|backend| backend.to.as_ref()).ok_or(ProxyError::NoAuthRoute)?
-            }
-        };
-        let mut upstream_request = UpstreamRequest::new(upstream_request, RequestBody::buffered(Bytes::new()));
-        let auth_response = pin!(self.send(to, &mut upstream_request));
-        match with_timeout(Some(AUTH_TIMEOUT), auth_response).await {
-            Ok(response) => Ok(response.into_parts().0),
-            Err(ProxyError::BackendNotFound) => Err(ProxyError::NoAuthService),
-            Err(_) => Err(ProxyError::AuthUnreachable),
-        }
-    }
-
     /// Buffers a small body if it may be needed for a retry or a mirror.
     async fn buffer_body(&self, backend: &Backend, body: RequestBody) -> Result<RequestBody, ProxyError> {
         let has_mirrors = !(self.rule.filters.mirrors.is_empty() && backend.filters.mirrors.is_empty());
@@ -414,14 +416,18 @@ impl Forwarding<'_> {
         let resolver = &self.state.backends;
         let sticky_hash =
             to.cookie.as_ref().and_then(|cookie| sticky_cookie::parse_cookie(cookie, &upstream_request.parts.headers));
+        let mut failure = ProxyError::BackendUnavailable;
         for _ in 0..CONNECT_ATTEMPTS {
-            let endpoint = resolver.find(self.table, to, sticky_hash)?;
+            let endpoint = resolver.resolve(self.table, to, sticky_hash).await?;
             let address = endpoint.peer.address;
             match endpoint.pool.send(endpoint.peer, upstream_request).await {
                 Ok(response) => return Ok(response),
                 Err(SendError::Unsent(error)) => {
                     tracing::debug!(%address, error = &*error, "failed to connect to backend");
                     resolver.avoid(address);
+                    if tls::is_incompatible(&*error) {
+                        failure = ProxyError::IncompatibleTls;
+                    }
                 }
                 Err(SendError::Broken(error)) => {
                     tracing::debug!(%address, error = &*error, "failed to read backend response");
@@ -429,7 +435,7 @@ impl Forwarding<'_> {
                 }
             }
         }
-        Err(ProxyError::BackendUnavailable)
+        Err(failure)
     }
 
     /// Sends a mirror request and discards the response. Skipped if too many are pending.

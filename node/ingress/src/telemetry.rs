@@ -1,4 +1,5 @@
-//! Metrics and the access log.
+//! Metrics, events and the access log.
 
 pub mod access_log;
+pub mod events;
 pub mod metrics;

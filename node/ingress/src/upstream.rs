@@ -2,6 +2,7 @@
 
 pub mod body;
 pub mod endpoints;
+pub mod external_name;
 pub mod http1;
 pub mod pool;
 pub mod tcp;

@@ -10,6 +10,8 @@ use std::{
 
 use k8s_openapi::{api::core::v1::Service, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 
+use super::nginx_annotations::is_implemented;
+
 /// The annotation that lists, comma-separated, other annotations that nodes treat as absent. It takes names instead of
 /// a blanket `true`, so that a guard added later still fails closed.
 const IGNORE_ANNOTATIONS: &str = "ingress.minik8s.io/ignore-annotations";
@@ -98,10 +100,8 @@ const NOT_GUARDS: &[&str] = &[
     "ssl-policy",
 ];
 
-/// Annotations of ingress-nginx that contain a guard keyword but need not fail closed here: either
-/// [`super::Annotations`] handles them, or they only tune one that it handles.
-const SUPPORTED_NGINX_ANNOTATIONS: &[&str] = &[
-    "allowlist-source-range",
+/// Annotations of ingress-nginx that contain a guard keyword, but only tune `auth-url`.
+const AUTH_TUNING_ANNOTATIONS: &[&str] = &[
     "auth-always-set-cookie",
     "auth-cache-duration",
     "auth-cache-key",
@@ -109,21 +109,12 @@ const SUPPORTED_NGINX_ANNOTATIONS: &[&str] = &[
     "auth-keepalive-requests",
     "auth-keepalive-share-vars",
     "auth-keepalive-timeout",
-    "auth-method",
     "auth-request-redirect",
-    "auth-response-headers",
-    "auth-secret-type",
-    "auth-signin",
     "auth-signin-redirect-param",
-    "auth-tls-secret",
-    "auth-type",
-    "auth-url",
-    "denylist-source-range",
-    "proxy-ssl-verify",
-    "whitelist-source-range",
 ];
 
-const RATE_LIMIT_KEYWORDS: &[&str] = &["limitconnections", "limitreq", "limitrpm", "limitrps", "ratelimit"];
+/// The `auth-snippet` that Authentik's manual prescribes. The proxy always sends this header.
+const FORWARDED_HOST_SNIPPET: &str = "proxy_set_header X-Forwarded-Host $http_host;";
 
 /// The annotations of an object that are neither empty nor ignored, by their full names.
 pub(super) type EffectiveAnnotations<'i> = BTreeMap<&'i str, &'i str>;
@@ -133,8 +124,8 @@ pub struct Guards {
     pub ports: Ports,
     /// If there is any, the Ingress refuses all requests.
     pub unenforced: Vec<Unenforced>,
-    /// Annotations with a rate limit. They do not decide who has access, so the Ingress is served without them.
-    pub rate_limits: Vec<String>,
+    /// Annotations of ingress controllers that are not implemented, and do not decide who has access.
+    pub ignored: Vec<String>,
 }
 
 /// The ports on which an Ingress is served.
@@ -207,26 +198,28 @@ impl Guards {
         }
     }
 
-    /// Records an annotation as an unenforced guard or as a rate limit, if its keywords make it one.
+    /// Records an annotation as an unenforced guard or as ignored, unless it is implemented.
     fn classify(&mut self, annotation: &str, value: &str) {
         let (prefix, name) = annotation.split_once('/').unwrap_or((annotation, annotation));
+        let is_nginx = annotation.starts_with(NGINX_PREFIX);
         let is_handled =
-            annotation.strip_prefix(NGINX_PREFIX).is_some_and(|name| SUPPORTED_NGINX_ANNOTATIONS.contains(&name));
+            is_nginx && (is_implemented(name) || (name, value) == ("auth-snippet", FORWARDED_HOST_SNIPPET));
         if is_handled
-            || NOT_GUARDS.contains(&name)
+            || annotation == IGNORE_ANNOTATIONS
             || !CONTROLLER_KEYWORDS.iter().any(|controller| prefix.contains(controller))
         {
             return;
         }
+        let is_harmless = NOT_GUARDS.contains(&name) || is_nginx && AUTH_TUNING_ANNOTATIONS.contains(&name);
         let normalized = annotation.to_lowercase().replace(['-', '_', '.'], "");
         let contains_any = |keywords: &[&str]| keywords.iter().any(|keyword| normalized.contains(keyword));
         let is_enabled = !["", "false", "none", "off"].iter().any(|off| value.eq_ignore_ascii_case(off));
         // The AWS load balancer controller's `scheme: internal` keeps an Ingress off the internet.
         let is_internal = name == "scheme" && value == "internal";
-        if contains_any(LIST_KEYWORDS) || is_enabled && contains_any(KEYWORDS) || is_internal {
+        if !is_harmless && (contains_any(LIST_KEYWORDS) || is_enabled && contains_any(KEYWORDS) || is_internal) {
             self.fail_closed(annotation, "may restrict access, and minik8s cannot enforce it");
-        } else if contains_any(RATE_LIMIT_KEYWORDS) && self.rate_limits.len() < MAX_REPORTED {
-            self.rate_limits.push(annotation.to_owned());
+        } else if self.ignored.len() < MAX_REPORTED {
+            self.ignored.push(annotation.to_owned());
         }
     }
 }

@@ -3,6 +3,9 @@
 //!
 //! <https://kubernetes.github.io/ingress-nginx/user-guide/nginx-configuration/annotations/>
 
+pub(super) mod access;
+pub(super) mod traffic;
+
 use std::{collections::BTreeMap, fmt, net::IpAddr, time::Duration};
 
 use api::{
@@ -10,9 +13,13 @@ use api::{
     validation::{names, regex::Budget},
 };
 use client::Key;
-use http::{HeaderName, HeaderValue, Uri, uri::PathAndQuery};
+use http::{HeaderName, HeaderValue, Method, Uri, uri::PathAndQuery};
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress};
 
+use self::{
+    access::Access,
+    traffic::{Canary, RateLimits},
+};
 use super::guards::{self, EffectiveAnnotations, Guards, NGINX_PREFIX as PREFIX};
 
 /// Nodes keep a copy of the annotations' values for each path. This allows 2,000 source ranges on 250 paths.
@@ -24,9 +31,15 @@ const FALLBACK_BODY_SIZE: u64 = 1 << 20;
 
 /// Annotations that keep requests from reaching the backend unchecked. If one is invalid, the Ingress fails closed: it
 /// refuses all requests. Other controllers' annotations of this sort are in [`guards`].
-const GUARDS: [&str; 9] = [
+const GUARDS: &[&str] = &[
+    "auth-method",
     "auth-response-headers",
+    "auth-secret",
+    "auth-secret-type",
+    "auth-tls-match-cn",
     "auth-tls-secret",
+    "auth-tls-verify-client",
+    "auth-tls-verify-depth",
     "auth-type",
     "auth-url",
     "denylist-source-range",
@@ -38,6 +51,64 @@ const GUARDS: [&str; 9] = [
 
 const ALLOWLISTS: [&str; 2] = ["whitelist-source-range", "allowlist-source-range"];
 
+/// The remaining annotations that are implemented.
+const OTHERS: &[&str] = &[
+    "affinity",
+    "app-root",
+    "auth-realm",
+    "auth-signin",
+    "auth-tls-error-page",
+    "auth-tls-pass-certificate-to-upstream",
+    "backend-protocol",
+    "canary",
+    "canary-by-cookie",
+    "canary-by-header",
+    "canary-by-header-pattern",
+    "canary-by-header-value",
+    "canary-weight",
+    "canary-weight-total",
+    "cors-allow-credentials",
+    "cors-allow-headers",
+    "cors-allow-methods",
+    "cors-allow-origin",
+    "cors-expose-headers",
+    "cors-max-age",
+    "enable-cors",
+    "force-ssl-redirect",
+    "from-to-www-redirect",
+    "limit-allowlist",
+    "limit-burst-multiplier",
+    "limit-connections",
+    "limit-rpm",
+    "limit-rps",
+    "limit-whitelist",
+    "permanent-redirect-code",
+    "proxy-body-size",
+    "proxy-connect-timeout",
+    "proxy-read-timeout",
+    "proxy-send-timeout",
+    "rewrite-target",
+    "satisfy",
+    "server-alias",
+    "session-cookie-domain",
+    "session-cookie-expires",
+    "session-cookie-max-age",
+    "session-cookie-name",
+    "session-cookie-path",
+    "session-cookie-samesite",
+    "session-cookie-secure",
+    "ssl-redirect",
+    "temporal-redirect-code",
+    "upstream-vhost",
+    "use-regex",
+    "x-forwarded-prefix",
+];
+
+/// Each alias repeats the routes of a host.
+const MAX_ALIASES: usize = 64;
+/// Keeps a quoted entry within the size of an Event's message.
+const MAX_ENTRY_CHARS: usize = 100;
+
 /// The variables allowed in `auth-signin`. None is a prefix of another.
 pub const SIGNIN_VARIABLES: [&str; 6] =
     ["scheme", "host", "http_host", "request_method", "request_uri", "escaped_request_uri"];
@@ -46,7 +117,6 @@ const DEFAULT_CORS_METHODS: &str = "GET,PUT,POST,DELETE,PATCH,OPTIONS";
 const DEFAULT_CORS_HEADERS: &str =
     "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
 const DEFAULT_CORS_MAX_AGE_SECONDS: u32 = 1_728_000;
-const CANARY: &str = "canary";
 const DEFAULT_COOKIE_NAME: &str = "INGRESSCOOKIE";
 
 /// The parsed annotations of an Ingress. An invalid one is treated as unset and listed in `invalid`.
@@ -67,6 +137,13 @@ pub struct Annotations {
     pub cors: Option<Cors>,
     pub auth: Option<Auth>,
     pub cookie: Option<Cookie>,
+    pub access: Access,
+    pub rate_limits: Option<RateLimits>,
+    pub canary: Option<Canary>,
+    /// Further names of the Ingress's first host.
+    pub aliases: Vec<String>,
+    pub redirects_www: bool,
+    pub forwarded_prefix: Option<String>,
     pub invalid: Vec<InvalidAnnotation>,
     /// What the access restrictions of other ingress controllers imply for this Ingress.
     pub guards: Guards,
@@ -122,6 +199,7 @@ pub struct Cors {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Auth {
     pub url: AuthUrl,
+    pub method: Method,
     /// Where unauthenticated clients are redirected. May contain [`SIGNIN_VARIABLES`].
     pub signin: Option<String>,
     /// Headers of the auth response that are passed to the backend.
@@ -150,11 +228,15 @@ pub enum AuthServer {
 }
 
 /// The session affinity cookie.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cookie {
     pub name: String,
     pub path: Option<String>,
     pub max_age_seconds: Option<u32>,
+    pub domain: Option<String>,
+    pub same_site: Option<&'static str>,
+    /// Whether it is `Secure` over plain HTTP too.
+    pub is_secure: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -162,6 +244,8 @@ pub struct InvalidAnnotation {
     /// The annotation's name without the prefix.
     pub name: &'static str,
     reason: &'static str,
+    /// The first invalid entry of a list whose valid entries still apply.
+    entry: Option<String>,
 }
 
 /// A parsed value, or the reason why it is invalid.
@@ -172,33 +256,43 @@ impl Annotations {
         let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
         let paths = rules.map(|rule| rule.http.as_ref().map_or(1, |http| http.paths.len())).sum();
         let effective = guards::effective_annotations(&ingress.metadata);
-        let parsed = Annotations::parse(&effective, paths);
+        let parsed = Annotations::parse(&effective, client::object::namespace(ingress), paths);
         let sizes =
             effective.iter().filter(|(name, _)| name.starts_with(PREFIX)).map(|(name, value)| (value.len(), *name));
         let total: usize = sizes.clone().map(|(bytes, _)| bytes).sum();
         // If the annotations are too large, fail closed and name the largest one.
-        match sizes.max().filter(|_| total * paths > MAX_ANNOTATION_BYTES_TIMES_PATHS) {
+        match sizes.max().filter(|_| total * paths * (1 + parsed.aliases.len()) > MAX_ANNOTATION_BYTES_TIMES_PATHS) {
             None => parsed,
             Some((_, largest)) => {
                 let (use_regex, mut guards) = (parsed.has_patterns(), parsed.guards);
                 guards.fail_closed(largest, "is too large for an Ingress with so many paths");
-                Annotations { use_regex, guards, path_count: paths, ..Annotations::default() }
+                Annotations {
+                    use_regex,
+                    guards,
+                    canary: parsed.canary,
+                    aliases: parsed.aliases,
+                    access: parsed.access,
+                    path_count: paths,
+                    ..Annotations::default()
+                }
             }
         }
     }
 
-    fn parse(effective: &EffectiveAnnotations<'_>, paths: usize) -> Annotations {
+    fn parse(effective: &EffectiveAnnotations<'_>, namespace: &str, paths: usize) -> Annotations {
         let values = effective.iter().filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, *value)));
         let mut reader = AnnotationReader { values: values.collect(), invalid: Vec::new() };
-        reader.refuse_unsupported();
-        let permanent = reader.read("permanent-redirect", |text| redirect(text, 301));
+        reader.read("proxy-ssl-verify", |text| require(text == "off", "is not supported: use a BackendTLSPolicy"));
+        let permanent_code = reader.read("permanent-redirect-code", redirect_code).unwrap_or(301);
+        let temporal_code = reader.read("temporal-redirect-code", redirect_code).unwrap_or(302);
+        let permanent = reader.read("permanent-redirect", |text| redirect(text, permanent_code));
         Annotations {
             use_regex: reader.flag("use-regex"),
             rewrite_target: reader.read("rewrite-target", rewrite_target),
             upstream_vhost: reader.read("upstream-vhost", host),
             ssl_redirect: reader.restriction("ssl-redirect", boolean, true) == Some(true),
             force_ssl_redirect: reader.restriction("force-ssl-redirect", boolean, true) == Some(true),
-            redirect: permanent.or_else(|| reader.read("temporal-redirect", |text| redirect(text, 302))),
+            redirect: permanent.or_else(|| reader.read("temporal-redirect", |text| redirect(text, temporal_code))),
             app_root: reader.read("app-root", path).filter(|root| root != "/"),
             backend_protocol: reader.read("backend-protocol", backend_protocol).unwrap_or_default(),
             ssl_passthrough: reader.is_passthrough(),
@@ -212,6 +306,12 @@ impl Annotations {
             cors: reader.flag("enable-cors").then(|| reader.cors()),
             auth: reader.auth(),
             cookie: reader.cookie(),
+            access: reader.access(namespace),
+            rate_limits: reader.rate_limits(),
+            canary: reader.canary(),
+            aliases: reader.aliases(),
+            redirects_www: reader.flag("from-to-www-redirect"),
+            forwarded_prefix: reader.read("x-forwarded-prefix", forwarded_prefix),
             invalid: reader.invalid,
             guards: Guards::from_annotations(effective),
             path_count: paths,
@@ -239,11 +339,29 @@ impl Annotations {
         self.invalid.iter().any(InvalidAnnotation::fails_closed) || !self.guards.unenforced.is_empty()
     }
 
-    /// Whether this is an ingress-nginx canary, which is not supported and gets no requests. A canary should get only a
-    /// share of another Ingress's traffic; served as a normal Ingress, it might get all of it.
-    pub fn is_canary(&self) -> bool {
-        self.invalid.iter().any(|invalid| invalid.name == CANARY)
+    /// Whether this canary may get requests of the Ingress with the annotations `main`. Only the guards of `main` apply
+    /// to them, so the canary must have no others.
+    pub fn can_be_canary_of(&self, main: &Annotations) -> bool {
+        fn is_covered<T: Default + PartialEq>(own: &T, main: &T) -> bool {
+            own == main || *own == T::default()
+        }
+        // With `satisfy: any`, each further guard of `main` is a way around those of the canary.
+        let is_weakened = main.access.is_any_sufficient
+            && (self.sources.allowed.is_some() || self.auth.is_some() || self.access.basic_auth.is_some())
+            && (&self.sources.allowed, &self.auth, &self.access) != (&main.sources.allowed, &main.auth, &main.access);
+        !self.is_refused()
+            && !is_weakened
+            && main.canary.is_none()
+            && is_covered(&self.sources, &main.sources)
+            && is_covered(&self.auth, &main.auth)
+            && is_covered(&self.access, &main.access)
+            && is_covered(&self.guards.ports, &main.guards.ports)
     }
+}
+
+/// Whether [`Annotations`] reads the annotation with this name, given without the prefix.
+pub(super) fn is_implemented(name: &str) -> bool {
+    [GUARDS, &ALLOWLISTS, OTHERS].iter().any(|names| names.contains(&name))
 }
 
 impl Sources {
@@ -263,15 +381,16 @@ impl InvalidAnnotation {
 impl fmt::Display for InvalidAnnotation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let consequence = match self.name {
-            _ if self.fails_closed() => "All its requests are refused",
-            CANARY => "It gets no requests",
+            _ if self.fails_closed() => "All requests to the Ingress are refused",
+            _ if self.entry.is_some() => "Only the valid entries apply",
             name if ALLOWLISTS.contains(&name) => "Only the valid ranges are allowed",
-            name if name.starts_with("cors-allow-") => "It allows nothing",
-            "ssl-redirect" | "force-ssl-redirect" => "It counts as true",
+            name if name.starts_with("cors-allow-") => "The value allows nothing",
+            "canary" | "ssl-redirect" | "force-ssl-redirect" => "The value counts as true",
             "proxy-body-size" => "Request bodies are limited to 1m",
-            _ => "It is ignored",
+            _ => "The value is ignored",
         };
-        write!(f, "{consequence}: the annotation {PREFIX}{} {}", self.name, self.reason)
+        let entry = self.entry.as_ref().map(|entry| format!(", not {entry:?}")).unwrap_or_default();
+        write!(f, "The annotation {PREFIX}{} {}{entry}. {consequence}", self.name, self.reason)
     }
 }
 
@@ -291,7 +410,9 @@ struct AnnotationReader<'i> {
 
 impl AnnotationReader<'_> {
     fn read<T>(&mut self, name: &'static str, parse: impl FnOnce(&str) -> Parsed<T>) -> Option<T> {
-        parse(self.values.get(name)?).map_err(|reason| self.invalid.push(InvalidAnnotation { name, reason })).ok()
+        parse(self.values.get(name)?)
+            .map_err(|reason| self.invalid.push(InvalidAnnotation { name, reason, entry: None }))
+            .ok()
     }
 
     fn flag(&mut self, name: &'static str) -> bool {
@@ -309,18 +430,10 @@ impl AnnotationReader<'_> {
         value.unwrap_or_default()
     }
 
-    fn refuse_unsupported(&mut self) {
-        for name in ["auth-type", "auth-tls-secret"] {
-            self.read::<()>(name, |_| Err("is not supported"));
-        }
-        self.read(CANARY, |text| require(boolean(text) != Ok(true), "is not supported: an HTTPRoute has weights"));
-        self.read("proxy-ssl-verify", |text| require(text == "off", "is not supported: use a BackendTLSPolicy"));
-    }
-
     fn is_passthrough(&mut self) -> bool {
-        let has_auth = self.values.contains_key("auth-url");
+        let has_auth = ["auth-url", "auth-type", "auth-tls-secret"].iter().any(|name| self.values.contains_key(name));
         let parse = |text: &str| match boolean(text)? {
-            true if has_auth => Err("cannot be combined with auth-url, which must see the requests"),
+            true if has_auth => Err("cannot be combined with authentication, which must see the requests"),
             value => Ok(value),
         };
         self.read("ssl-passthrough", parse) == Some(true)
@@ -336,6 +449,18 @@ impl AnnotationReader<'_> {
         });
         let denied = self.read("denylist-source-range", |text| list(text, source_range));
         Sources { allowed, denied: denied.unwrap_or_default() }
+    }
+
+    fn aliases(&mut self) -> Vec<String> {
+        let (name, reason) = ("server-alias", "must be hosts such as example.org,*.example.com");
+        let is_host = |host: &String| names::dns1123_subdomain(host.strip_prefix("*.").unwrap_or(host)).is_empty();
+        let entries = self.read(name, aliases).unwrap_or_default();
+        let (hosts, invalid): (Vec<String>, Vec<String>) = entries.into_iter().partition(is_host);
+        if let Some(entry) = invalid.first() {
+            let entry = Some(entry.chars().take(MAX_ENTRY_CHARS).collect());
+            self.invalid.push(InvalidAnnotation { name, reason, entry });
+        }
+        hosts
     }
 
     fn cors(&mut self) -> Cors {
@@ -356,7 +481,8 @@ impl AnnotationReader<'_> {
     fn auth(&mut self) -> Option<Auth> {
         let url = self.read("auth-url", auth_url)?;
         let response_headers = self.read("auth-response-headers", |text| list(text, header_name)).unwrap_or_default();
-        Some(Auth { url, signin: self.read("auth-signin", signin), response_headers })
+        let method = self.read("auth-method", auth_method).unwrap_or_default();
+        Some(Auth { url, method, signin: self.read("auth-signin", signin), response_headers })
     }
 
     fn cookie(&mut self) -> Option<Cookie> {
@@ -365,9 +491,49 @@ impl AnnotationReader<'_> {
         Some(Cookie {
             name: self.read("session-cookie-name", token).unwrap_or_else(|| DEFAULT_COOKIE_NAME.to_owned()),
             path: self.read("session-cookie-path", path),
+            domain: self.read("session-cookie-domain", |text| host(text.trim_start_matches('.'))),
+            same_site: self.read("session-cookie-samesite", same_site),
+            is_secure: self.flag("session-cookie-secure"),
             max_age_seconds: max_age.or_else(|| self.read("session-cookie-expires", seconds)),
         })
     }
+}
+
+fn auth_method(text: &str) -> Parsed<Method> {
+    [Method::GET, Method::HEAD, Method::POST]
+        .into_iter()
+        .find(|method| method == text)
+        .ok_or("must be GET, HEAD or POST")
+}
+
+fn same_site(text: &str) -> Parsed<&'static str> {
+    ["None", "Lax", "Strict"]
+        .into_iter()
+        .find(|value| value.eq_ignore_ascii_case(text))
+        .ok_or("must be None, Lax or Strict")
+}
+
+fn redirect_code(text: &str) -> Parsed<u16> {
+    text.parse().ok().filter(|code| (300..=308).contains(code)).ok_or("must be a status code from 300 to 308")
+}
+
+fn aliases(text: &str) -> Parsed<Vec<String>> {
+    let hosts: Vec<String> = items(text).flat_map(str::split_whitespace).map(str::to_lowercase).collect();
+    require(hosts.len() <= MAX_ALIASES, "has too many hosts").map(|()| hosts)
+}
+
+fn forwarded_prefix(text: &str) -> Parsed<String> {
+    let has_only_groups = text.split('$').skip(1).all(|rest| rest.starts_with(|next: char| next.is_ascii_digit()));
+    require(has_only_groups, "can have no variables other than $1 to $9")?;
+    require(text.bytes().all(|byte| byte.is_ascii_graphic()), "must be a path such as /app").map(|()| text.to_owned())
+}
+
+fn number(text: &str) -> Parsed<u32> {
+    text.parse().map_err(|_| "must be a whole number")
+}
+
+fn regular_expression(text: &str) -> Parsed<String> {
+    Budget::shared_by(1).compile(text).map(|_| text.to_owned()).ok_or("must be an RE2 regular expression")
 }
 
 fn rewrite_target(text: &str) -> Parsed<String> {
@@ -523,9 +689,16 @@ mod tests {
         };
         let protocol =
             |is_grpc, is_tls| Annotations { backend_protocol: BackendProtocol { is_grpc, is_tls }, ..none() };
-        let cookie = Cookie { name: "route".to_owned(), path: None, max_age_seconds: Some(60) };
+        let cookie = Cookie { name: "route".to_owned(), max_age_seconds: Some(60), ..Cookie::default() };
         for (values, expected) in [
-            ("other=x auth-url= proxy-body-size=0 app-root=/ proxy-ssl-verify=off cors-max-age=1", none()),
+            (
+                "other=x",
+                Annotations {
+                    guards: Guards { ignored: vec![format!("{PREFIX}other")], ..Guards::default() },
+                    ..none()
+                },
+            ),
+            ("auth-url= proxy-body-size=0 app-root=/ proxy-ssl-verify=off cors-max-age=1", none()),
             ("proxy-body-size=100 proxy-read-timeout=3600", limits(Some(100), Some(3600))),
             ("proxy-body-size=8M proxy-read-timeout=5s", limits(Some(8 << 20), Some(5))),
             ("backend-protocol=https", protocol(false, true)),
@@ -553,12 +726,20 @@ mod tests {
             ("app-root=app", false),
             ("upstream-vhost=$service_name", false),
             ("affinity=ip", false),
+            ("canary-weight=10", false),
+            ("canary-by-header=try canary=false", false),
             ("session-cookie-name=a;b affinity=cookie", false),
             ("cors-allow-origin=https://*example.com enable-cors=true", false),
             ("allowlist-source-range=nonsense", false),
             ("auth-signin=https://a.org/$uri auth-url=https://$host/auth", false),
             ("denylist-source-range=10.0.0.0/8,nonsense", true),
             ("auth-type=basic", true),
+            ("auth-type=digest auth-secret=users", true),
+            ("auth-secret=other/users auth-type=basic", true),
+            ("auth-secret=users", true),
+            ("auth-tls-match-cn=( auth-tls-secret=ca", true),
+            ("ssl-passthrough=true auth-tls-secret=ca", true),
+            ("server-alias=~^a", false),
             ("auth-tls-secret=n/ca", true),
             ("proxy-ssl-verify=on", true),
             ("auth-response-headers=a:b auth-url=https://$host/auth", true),
@@ -626,6 +807,15 @@ mod tests {
         ] {
             let auth = parse_pairs(&format!("auth-url={url}")).auth.expect(url).url;
             assert_eq!((auth.server, auth.path.as_str()), (server, path));
+        }
+    }
+
+    #[test]
+    fn invalid_alias_is_named_and_others_apply() {
+        for (value, entry) in [("~^www.+$,s3.test", "~^www.+$"), ("s3.test,a_b", "a_b")] {
+            let annotations = parse_pairs(&format!("server-alias={value}"));
+            assert_eq!(annotations.aliases, ["s3.test"]);
+            assert!(annotations.invalid[0].to_string().contains(entry), "{value}");
         }
     }
 }

@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, fmt, net::IpAddr};
 use api::net::cidr::Cidr;
 use client::{Cached, IdentityRef, decode::ObjectIdentity, object};
 use k8s_openapi::api::core::v1::{self as full, ServicePort, ServiceSpec};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Deserialize;
 
 use crate::{
@@ -17,6 +18,8 @@ use crate::{
 
 /// The label that assigns a Service to a service proxy other than the built-in one.
 pub const OTHER_PROXY_LABEL: &str = "service.kubernetes.io/service-proxy-name";
+/// Traefik's annotation for the protocol that a Service's pods speak: `http`, `https` or `h2c`.
+pub const SCHEME_ANNOTATION: &str = "traefik.ingress.kubernetes.io/service.serversscheme";
 /// Kubernetes' default of `sessionAffinityConfig.clientIP.timeoutSeconds`: three hours.
 const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 
@@ -49,6 +52,8 @@ pub struct Service {
     pub has_other_proxy: bool,
     /// Whether it has an annotation that restricts access through Ingresses, which nodes cannot enforce.
     pub has_access_restriction: bool,
+    /// The value of [`SCHEME_ANNOTATION`].
+    pub scheme: Option<Box<str>>,
     /// The UID of the Gateway that owns this Service.
     pub gateway: Option<Box<str>>,
 }
@@ -77,6 +82,10 @@ pub struct Port {
     pub name: Box<str>,
     pub protocol: Protocol,
     pub number: u16,
+    /// The `targetPort`, if it is a number other than `number`.
+    pub target: Option<u16>,
+    /// The `targetPort`, if it is a name.
+    pub target_name: Option<Box<str>>,
     pub node_port: Option<u16>,
     /// Whether `appProtocol` is cleartext HTTP/2.
     pub is_h2c: bool,
@@ -158,6 +167,7 @@ impl From<full::Service> for Service {
             has_traffic_distribution: spec.traffic_distribution.is_some(),
             has_other_proxy: object::label(&full, OTHER_PROXY_LABEL).is_some(),
             has_access_restriction: !service_guards(&full).is_empty(),
+            scheme: object::annotation(&full, SCHEME_ANNOTATION).map(Box::from),
             gateway: gateway::owner_uid(&full).map(Box::from),
         }
     }
@@ -199,6 +209,14 @@ impl Port {
             name: port.name.as_deref().unwrap_or_default().into(),
             protocol: Protocol::parse(port.protocol.as_deref())?,
             number: port_number(port.port)?,
+            target: match port.target_port {
+                Some(IntOrString::Int(target)) if target != port.port => port_number(target),
+                _ => None,
+            },
+            target_name: match &port.target_port {
+                Some(IntOrString::String(name)) => Some(name.as_str().into()),
+                _ => None,
+            },
             node_port: port.node_port.and_then(port_number),
             is_h2c: port.app_protocol.as_deref() == Some("kubernetes.io/h2c"),
         })
@@ -252,7 +270,15 @@ mod tests {
     #[test]
     fn drops_invalid_ports() {
         let ports = json!([{"port": 0}, {"port": 70_000}, {"port": 1, "protocol": "IP"}, {"port": 80, "nodePort": 0}]);
-        let valid_port = Port { name: "".into(), protocol: Protocol::Tcp, number: 80, node_port: None, is_h2c: false };
+        let valid_port = Port {
+            name: "".into(),
+            protocol: Protocol::Tcp,
+            number: 80,
+            target: None,
+            target_name: None,
+            node_port: None,
+            is_h2c: false,
+        };
         assert_eq!(*service(&json!({"ports": ports})).ports, [valid_port]);
     }
 }

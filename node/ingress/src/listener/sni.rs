@@ -15,6 +15,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 use serde::{Deserialize, Serialize};
+use x509_parser::extensions::GeneralName;
 
 use crate::routing::table::{NamespacedName, RouteTable};
 
@@ -29,6 +30,8 @@ struct LoadedCertificates {
     /// Maps hosts to Secrets.
     table: Arc<RouteTable>,
     keys: BTreeMap<NamespacedName, LoadedKeyPair>,
+    /// The Secrets of Ingresses by the DNS names in their certificates, in order of preference.
+    by_name: BTreeMap<String, Vec<NamespacedName>>,
 }
 
 /// `tls.crt` and `tls.key` of a Secret.
@@ -42,6 +45,7 @@ pub struct KeyPair {
 struct LoadedKeyPair {
     pem: Arc<KeyPair>,
     key: Arc<CertifiedKey>,
+    names: Arc<[String]>,
 }
 
 /// Resolves certificates for one port.
@@ -58,11 +62,8 @@ impl Debug for SniResolver {
 
 impl Certificates {
     pub fn new() -> Certificates {
-        let generated = rcgen::generate_simple_self_signed(vec!["ingress.minik8s.invalid".to_owned()]);
-        let fallback = generated.map_err(|error| error.to_string()).and_then(|generated| {
-            let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der()).into();
-            certified(vec![generated.cert.der().clone()], key)
-        });
+        let generated = generate_fallback().map_err(|error| error.to_string());
+        let fallback = generated.and_then(|(certificate, key)| certified(vec![certificate], key));
         if let Err(error) = &fallback {
             tracing::warn!(error, "failed to generate the fallback certificate; TLS will fail for hosts without one");
         }
@@ -70,7 +71,12 @@ impl Certificates {
     }
 
     /// Loads the table's certificates. Known ones are refetched only if `refresh` is set. Returns the errors by Secret.
-    pub async fn load(&self, client: &Client, table: &Arc<RouteTable>, refresh: bool) -> BTreeMap<String, String> {
+    pub async fn load(
+        &self,
+        client: &Client,
+        table: &Arc<RouteTable>,
+        refresh: bool,
+    ) -> BTreeMap<NamespacedName, String> {
         let previous = self.loaded.read().unwrap_or_else(PoisonError::into_inner).keys.clone();
         let (mut keys, mut errors) = (BTreeMap::new(), BTreeMap::new());
         for secret in table.certificates() {
@@ -85,11 +91,15 @@ impl Certificates {
             };
             match key {
                 Ok(key) => drop(keys.insert(secret.clone(), key)),
-                Err(error) => drop(errors.insert(format!("secret {namespace}/{name}"), error)),
+                Err(error) => {
+                    let message = format!(
+                        "Cannot load TLS Secret {namespace}/{name}: {error}. Clients get a fallback certificate"
+                    );
+                    errors.insert(secret.clone(), message);
+                }
             }
         }
-        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) =
-            LoadedCertificates { table: Arc::clone(table), keys };
+        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = LoadedCertificates::new(table, keys);
         errors
     }
 
@@ -102,8 +112,65 @@ impl Certificates {
     /// Like [`Certificates::load`], with saved key pairs in place of a server.
     pub fn restore(&self, table: &Arc<RouteTable>, pairs: Vec<(NamespacedName, Arc<KeyPair>)>) {
         let keys = pairs.into_iter().filter_map(|(secret, pem)| Some((secret, parse(pem).ok()?))).collect();
-        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) =
-            LoadedCertificates { table: Arc::clone(table), keys };
+        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = LoadedCertificates::new(table, keys);
+    }
+}
+
+impl LoadedCertificates {
+    fn new(table: &Arc<RouteTable>, keys: BTreeMap<NamespacedName, LoadedKeyPair>) -> LoadedCertificates {
+        let mut by_name: BTreeMap<String, Vec<NamespacedName>> = BTreeMap::new();
+        let mut unseen: BTreeMap<_, _> = keys.iter().collect();
+        for secret in table.default_certificate.iter().chain(&table.ingress_certificates) {
+            for name in unseen.remove(secret).iter().flat_map(|loaded| loaded.names.iter()) {
+                by_name.entry(name.clone()).or_default().push(secret.clone());
+            }
+        }
+        LoadedCertificates { table: Arc::clone(table), keys, by_name }
+    }
+
+    /// Prefers the Secret that is listed for the host, then a certificate that names it, then a default.
+    fn select(&self, port: u16, host: &str) -> Option<&LoadedKeyPair> {
+        let listener = self.table.ports.get(&port)?.listener(host)?;
+        let listed = listener.certificate(host).and_then(|secret| self.keys.get_key_value(secret));
+        let names = [host.to_owned(), format!("*.{}", host.split_once('.').map_or("", |(_, parent)| parent))];
+        if !listener.has_ingresses
+            || listed.is_some_and(|(_, loaded)| names.iter().any(|name| loaded.names.contains(name)))
+        {
+            return listed.map(|(_, loaded)| loaded);
+        }
+        let mut named = names.iter().filter_map(|name| self.by_name.get(name)).flatten();
+        let secret = match listed.map(|(secret, _)| secret) {
+            // Another namespace cannot replace the certificate that an Ingress lists for its host.
+            Some(listed) if listener.lists_certificate_for(host) => {
+                named.find(|other| other.0 == listed.0).or(Some(listed))
+            }
+            listed => {
+                named.chain(&self.table.default_certificate).find(|secret| self.keys.contains_key(*secret)).or(listed)
+            }
+        };
+        self.keys.get(secret?)
+    }
+}
+
+fn generate_fallback() -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), rcgen::Error> {
+    let mut params = rcgen::CertificateParams::new(vec!["ingress.minik8s.invalid".to_owned()])?;
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "minik8s ingress fallback certificate");
+    let key = rcgen::KeyPair::generate()?;
+    let certificate = params.self_signed(&key)?;
+    Ok((certificate.der().clone(), PrivatePkcs8KeyDer::from(key.serialize_der()).into()))
+}
+
+/// Returns the DNS names of a certificate, or its common name if it has none.
+fn dns_names(key: &CertifiedKey) -> Vec<String> {
+    let Some(Ok((_, leaf))) = key.cert.first().map(|leaf| x509_parser::parse_x509_certificate(leaf)) else {
+        return Vec::new();
+    };
+    let dns_name =
+        |name: &GeneralName<'_>| if let GeneralName::DNSName(name) = name { Some(name.to_lowercase()) } else { None };
+    match leaf.subject_alternative_name() {
+        Ok(Some(extension)) => extension.value.general_names.iter().filter_map(dns_name).collect(),
+        _ => leaf.subject().iter_common_name().filter_map(|name| name.as_str().ok()).map(str::to_lowercase).collect(),
     }
 }
 
@@ -120,7 +187,7 @@ fn parse(pem: Arc<KeyPair>) -> Result<LoadedKeyPair, String> {
     let chain: Result<Vec<CertificateDer<'static>>, _> = CertificateDer::pem_slice_iter(&pem.certificate.0).collect();
     let key = PrivateKeyDer::from_pem_slice(&pem.key.0).map_err(|_| "tls.key is not a private key in PEM format")?;
     let key = certified(chain.map_err(|_| "tls.crt is not in PEM format")?, key)?;
-    Ok(LoadedKeyPair { pem, key: Arc::new(key) })
+    Ok(LoadedKeyPair { pem, names: dns_names(&key).into(), key: Arc::new(key) })
 }
 
 fn certified(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<CertifiedKey, String> {
@@ -140,13 +207,7 @@ impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let current = self.certificates.loaded.read().unwrap_or_else(PoisonError::into_inner);
         let host = hello.server_name().unwrap_or_default().to_lowercase();
-        let listener = current.table.ports.get(&self.port).and_then(|routes| routes.listener(&host));
-        let secret = listener.and_then(|listener| listener.certificate(&host));
-        secret
-            .and_then(|secret| current.keys.get(secret))
-            .map(|loaded| &loaded.key)
-            .or(self.certificates.fallback.as_ref())
-            .cloned()
+        current.select(self.port, &host).map(|loaded| &loaded.key).or(self.certificates.fallback.as_ref()).cloned()
     }
 }
 
@@ -187,5 +248,12 @@ mod tests {
                 load_secret(&Secret { data: Some(data.into()), ..Secret::default() }).map(drop).expect_err("no PEM");
             assert!(error.starts_with(field) && error.len() < 100, "{error}");
         }
+    }
+
+    #[test]
+    fn fallback_certificate_names_its_origin() {
+        let (certificate, _) = generate_fallback().expect("a certificate");
+        let (_, parsed) = x509_parser::parse_x509_certificate(&certificate).expect("X.509");
+        assert_eq!(parsed.subject().to_string(), "CN=minik8s ingress fallback certificate");
     }
 }

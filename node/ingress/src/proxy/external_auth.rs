@@ -1,7 +1,7 @@
 //! External authentication (`auth-url`): builds the subrequest and interprets its response. Pure.
 
 use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header,
+    HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header,
     request::Parts,
     uri::{Authority, PathAndQuery},
 };
@@ -27,7 +27,7 @@ pub enum Verdict {
 pub fn subrequest(auth: &Auth, context: &RequestContext<'_>) -> Option<Parts> {
     context.host.parse::<Authority>().ok().filter(|host| !host.as_str().contains('@'))?;
     let (mut request, ()) = Request::new(()).into_parts();
-    (request.method, request.uri) = (Method::GET, auth.url.path.clone().into());
+    (request.method, request.uri) = (auth.method.clone(), auth.url.path.clone().into());
     request.headers.clone_from(&context.parts.headers);
     for name in OMITTED_HEADERS {
         request.headers.remove(name);
@@ -116,6 +116,7 @@ fn request_uri<'a>(context: &RequestContext<'a>) -> &'a str {
 
 #[cfg(test)]
 mod tests {
+    use http::Method;
     use shared::ingress::{AuthServer, AuthUrl};
 
     use super::*;
@@ -124,7 +125,12 @@ mod tests {
     fn auth(signin: Option<&str>) -> Auth {
         let (host, path) = (Some(HeaderValue::from_static("sso.org")), PathAndQuery::from_static("/verify"));
         let url = AuthUrl { server: AuthServer::Host("sso.org".to_owned()), is_tls: true, host, path };
-        Auth { url, signin: signin.map(str::to_owned), response_headers: vec![HeaderName::from_static("x-user")] }
+        Auth {
+            url,
+            method: Method::GET,
+            signin: signin.map(str::to_owned),
+            response_headers: vec![HeaderName::from_static("x-user")],
+        }
     }
 
     fn headers(lines: &'static str) -> HeaderMap {

@@ -20,7 +20,10 @@ pub fn filters(annotations: &Annotations, path: &str) -> Filters {
         }})
     });
     let specs: Vec<Value> = [annotations.redirect.as_ref().map(redirect), host, cors].into_iter().flatten().collect();
-    let filters = Filters::parse(&specs, |_| None);
+    let mut filters = Filters::parse(&specs, |_| None).with_forwarded_prefix(annotations.forwarded_prefix.clone());
+    if annotations.redirect.as_ref().is_some_and(|redirect| !redirect.keeps_path) {
+        filters = filters.without_redirect_query();
+    }
     match &annotations.rewrite_target {
         Some(new) if !path.is_empty() && new != path => filters.with_rewrite(new),
         _ => filters,
@@ -31,6 +34,12 @@ pub fn filters(annotations: &Annotations, path: &str) -> Filters {
 pub fn app_root(annotations: &Annotations) -> Option<Filters> {
     let to = annotations.app_root.as_ref().filter(|_| !annotations.is_refused())?.parse().ok()?;
     Some(Filters::parse(&[redirect(&Redirect { to, keeps_path: false, code: 302 })], |_| None))
+}
+
+/// Returns the redirect of `from-to-www-redirect`.
+pub fn host_redirect(host: &str) -> Filters {
+    let redirect = json!({"type": "RequestRedirect", "requestRedirect": {"hostname": host, "statusCode": 308}});
+    Filters::parse(&[redirect], |_| None)
 }
 
 /// Builds the JSON of a `RequestRedirect` filter.
@@ -80,7 +89,7 @@ mod tests {
         let matched = Path::Prefix("/".to_owned());
         let context = RequestContext { parts: &parts, host: "a.org", port: 80, is_secure: false, matched: &matched };
         for (name, to, expected) in [
-            ("permanent-redirect", "https://b.org/new", Some((301, "https://b.org/new?y"))),
+            ("permanent-redirect", "https://b.org/new", Some((301, "https://b.org/new"))),
             ("temporal-redirect", "https://b.org/login?for=shop", Some((302, "https://b.org/login?for=shop"))),
             ("temporal-redirect", "https://b.org?for=shop", Some((302, "https://b.org/?for=shop"))),
             ("temporal-redirect", "https://b.org:8443$request_uri", Some((302, "https://b.org:8443/x?y"))),

@@ -7,7 +7,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, hea
 use regex::Regex;
 use serde_json::Value;
 
-use crate::routing::table::{Path, Target, normalize_host};
+use crate::routing::{
+    path_forms::decoded,
+    table::{Path, Target, normalize_host},
+};
 
 /// Expanding a rewrite stops at this length, which no valid URI exceeds. Each `$1` can repeat the whole path of a
 /// request.
@@ -19,6 +22,8 @@ pub struct Filters {
     response: HeaderModifier,
     host: Option<HeaderValue>,
     path: Option<NewPath>,
+    /// The value of `X-Forwarded-Prefix`.
+    forwarded_prefix: Option<NewPath>,
     redirect: Option<Redirect>,
     cors: Option<Cors>,
     pub mirrors: Vec<Mirror>,
@@ -32,9 +37,17 @@ pub struct CompactFilters(Option<Box<Filters>>);
 
 impl From<Filters> for CompactFilters {
     fn from(filters: Filters) -> CompactFilters {
-        let Filters { request, response, host, path, redirect, cors, mirrors, is_unsupported } = &filters;
-        let has_filters =
-            [host.is_some(), path.is_some(), redirect.is_some(), cors.is_some(), !mirrors.is_empty(), *is_unsupported];
+        let Filters { request, response, host, path, forwarded_prefix, redirect, cors, mirrors, is_unsupported } =
+            &filters;
+        let has_filters = [
+            host.is_some(),
+            forwarded_prefix.is_some(),
+            path.is_some(),
+            redirect.is_some(),
+            cors.is_some(),
+            !mirrors.is_empty(),
+            *is_unsupported,
+        ];
         let has_filters = has_filters.contains(&true) || [request, response] != [&HeaderModifier::default(); 2];
         CompactFilters(has_filters.then(|| Box::new(filters)))
     }
@@ -72,6 +85,7 @@ struct Redirect {
     port: Option<u16>,
     path: Option<NewPath>,
     code: StatusCode,
+    keeps_query: bool,
 }
 
 /// A CORS policy. <https://fetch.spec.whatwg.org/#http-cors-protocol>
@@ -115,7 +129,8 @@ impl RequestContext<'_> {
     /// Builds a redirect to HTTPS.
     pub fn https_redirect(&self) -> Option<Response<()>> {
         let scheme = Some("https".to_owned());
-        Redirect { scheme, host: None, port: None, path: None, code: StatusCode::PERMANENT_REDIRECT }.response(self)
+        Redirect { scheme, host: None, port: None, path: None, code: StatusCode::PERMANENT_REDIRECT, keeps_query: true }
+            .response(self)
     }
 }
 
@@ -168,6 +183,16 @@ impl Filters {
         Filters { path: Some(NewPath::Template(path.to_owned())), ..self }
     }
 
+    /// Sets `X-Forwarded-Prefix`, with capture groups as in a rewrite.
+    pub fn with_forwarded_prefix(self, prefix: Option<String>) -> Filters {
+        Filters { forwarded_prefix: prefix.map(NewPath::Template), ..self }
+    }
+
+    /// Makes the redirect drop the request's query.
+    pub fn without_redirect_query(self) -> Filters {
+        Filters { redirect: self.redirect.map(|redirect| Redirect { keeps_query: false, ..redirect }), ..self }
+    }
+
     /// Returns whether requests reach a backend.
     pub fn reaches_backend(&self) -> bool {
         self.redirect.is_none() && !self.is_unsupported
@@ -193,6 +218,10 @@ impl Filters {
         self.request.apply(&mut parts.headers);
         if let Some(host) = &self.host {
             parts.headers.insert(header::HOST, host.clone());
+        }
+        if let Some(prefix) = &self.forwarded_prefix {
+            let Ok(prefix) = prefix.rewrite(parts.uri.path(), matched).parse() else { return false };
+            parts.headers.insert("x-forwarded-prefix", prefix);
         }
         if let Some(path) = &self.path {
             let mut new = path.rewrite(parts.uri.path(), matched).to_string();
@@ -269,7 +298,10 @@ impl NewPath {
 }
 
 fn expand_captures(pattern: &Regex, path: &str, new: &str) -> String {
-    let Some(groups) = pattern.captures(path) else { return path.to_owned() };
+    let plain = decoded(path);
+    let Some(groups) = pattern.captures(path).or_else(|| pattern.captures(plain.as_ref()?)) else {
+        return path.to_owned();
+    };
     let mut parts = new.split('$');
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -294,6 +326,7 @@ impl Redirect {
             port: int(spec, "port").and_then(|port| u16::try_from(port).ok()),
             path: NewPath::parse(&spec["path"]),
             code: code.unwrap_or(StatusCode::FOUND),
+            keeps_query: true,
         }
     }
 
@@ -310,7 +343,11 @@ impl Redirect {
         let path = self.path.as_ref().map(|path| path.rewrite(uri.path(), context.matched));
         let path = path.as_deref().unwrap_or(uri.path());
         // An Ingress redirect target may have its own query.
-        let query = uri.query().filter(|_| !path.contains('?')).map(|query| format!("?{query}")).unwrap_or_default();
+        let query = uri
+            .query()
+            .filter(|_| self.keeps_query && !path.contains('?'))
+            .map(|query| format!("?{query}"))
+            .unwrap_or_default();
         format!("{scheme}://{host}{port}{path}{query}")
     }
 }

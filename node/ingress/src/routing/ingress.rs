@@ -3,14 +3,18 @@
 //! A guard is an access restriction, such as external auth or source ranges. An Ingress with a guard that cannot be
 //! enforced is refused: it keeps its routes, but every request to them fails.
 
+mod hosts;
+
 use std::sync::Arc;
 
-use api::net::gateway::Protocol;
+use api::{kinds::networking::ingress_class::LEGACY_CLASS_ANNOTATION, net::gateway::Protocol};
 use client::{Key, object};
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressRule};
-use shared::ingress::{Annotations, AuthServer, BackendProtocol, Cookie, Ports, is_served};
+use shared::ingress::{AuthServer, BackendProtocol, Cookie, Ports, VerifyClient, default_certificate, is_served};
 
+use self::hosts::{Host, Served};
 use crate::{
+    access::{rate_limit::IngressLimits, secrets::SecretRef},
     routing::{
         annotations,
         filters::Filters,
@@ -24,40 +28,71 @@ use crate::{
 
 const INGRESS_PORTS: [(u16, Protocol); 2] = [(80, Protocol::Http), (443, Protocol::Https)];
 
+/// Certificate authorities fetch paths below this one over plain HTTP, and without a client certificate.
+const ACME_PATH: &str = "/.well-known/acme-challenge";
+
 /// Adds the served Ingresses to the table. On conflict, the older one wins.
 pub fn add(table: &mut RouteTable, ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>]) {
     let is_ours = |ingress: &&Arc<Ingress>| is_served(ingress, classes) && !object::is_deleting(&***ingress);
     let mut served: Vec<&Arc<Ingress>> = ingresses.iter().filter(is_ours).collect();
     served.sort_by_key(|ingress| (ingress.metadata.creation_timestamp.clone(), Key::of(&***ingress)));
-    let mut default_backends = Vec::new();
-    for ingress in served {
-        let (settings, Some(spec)) = (Annotations::of(ingress), &ingress.spec) else { continue };
-        if settings.is_canary() {
-            continue;
-        }
-        let namespace = object::namespace(&**ingress);
-        let any_host = IngressHost { ingress, settings: &settings, name: "", redirects_to_https: false };
+    let served: Vec<Served<'_>> = served.into_iter().map(|ingress| Served::new(ingress)).collect();
+    let (hosts, no_host, mut default_backends) = (hosts::by_name(&served), Host::default(), Vec::new());
+    for served in served.iter().filter(|served| served.canary.is_none()) {
+        let Served { ingress, settings, .. } = served;
+        let (namespace, Some(spec)) = (object::namespace(*ingress), &ingress.spec) else { continue };
+        table.auth_secrets.extend(settings.access.basic_auth.as_ref().map(SecretRef::users));
+        table.auth_secrets.extend(settings.access.client_auth.as_ref().and_then(SecretRef::client_ca));
+        let any_host = IngressHost { served, host: &no_host, name: "", redirects_to_https: false };
         default_backends.extend(
             spec.default_backend
                 .as_ref()
                 .and_then(|backend| Some((any_host.backend_rule("", backend)?, settings.guards.ports))),
         );
-        for rule in spec.rules.iter().flatten() {
-            let name = rule.host.as_deref().unwrap_or_default();
+        for (name, rule) in served.rules() {
             let covers_host =
                 |hosts: &Vec<String>| hosts.is_empty() || hosts.iter().any(|tls_host| host_matches(tls_host, name));
             let has_certificate = spec.tls.iter().flatten().any(|tls| tls.hosts.as_ref().is_none_or(covers_host));
             let redirects_to_https = settings.force_ssl_redirect || settings.ssl_redirect && has_certificate;
-            IngressHost { name, redirects_to_https, ..any_host }.add(table, rule);
+            IngressHost { served, host: &hosts[name], name, redirects_to_https }.add(table, rule);
+            if settings.redirects_www && !name.is_empty() && !name.starts_with('*') {
+                let other = name.strip_prefix("www.").map_or_else(|| format!("www.{name}"), str::to_owned);
+                if !hosts.contains_key(other.as_str()) {
+                    let rule = Rule {
+                        filters: annotations::host_redirect(name).into(),
+                        meter: any_host.meter(""),
+                        ..Rule::default()
+                    };
+                    add_route(
+                        table,
+                        &other,
+                        settings.guards.ports,
+                        RouteMatch::path(Path::Prefix(String::new())),
+                        &Arc::new(rule),
+                    );
+                }
+            }
         }
         for tls in spec.tls.iter().flatten() {
             let Some(secret) = tls.secret_name.clone().filter(|name| !name.is_empty()) else { continue };
+            table.ingress_certificates.push((namespace.to_owned(), secret.clone()));
             let hosts = tls.hosts.clone().filter(|hosts| !hosts.is_empty());
             // Without hosts, this is the default certificate.
             for host in hosts.unwrap_or_else(|| vec![String::new()]) {
                 https_listener(table).add_certificate(&host, (namespace.to_owned(), secret.clone()));
             }
         }
+    }
+    if served.iter().any(|served| served.client_policy.is_some()) {
+        let default = default_backends.first().and_then(|(rule, _)| rule.client_policy.clone());
+        https_listener(table).set_client_policy("", default);
+        for (name, host) in &hosts {
+            https_listener(table).set_client_policy(name, host.client_policy.clone());
+        }
+    }
+    if !served.is_empty() {
+        table.default_certificate =
+            default_certificate(classes).map(|(namespace, name)| (namespace.to_owned(), name.to_owned()));
     }
     // Default backends come last.
     for (rule, ports) in default_backends {
@@ -78,15 +113,17 @@ fn add_route(table: &mut RouteTable, host: &str, ports: Ports, matcher: RouteMat
         let is_served = if protocol.is_secure() { ports.https } else { ports.http };
         let placeholder = || Arc::new(Rule { availability: Availability::OtherPortOnly, ..Rule::default() });
         let rule = if is_served { Arc::clone(rule) } else { placeholder() };
-        table.listener(port, "", port, protocol).add(host, Route { matcher: matcher.clone(), rule });
+        let listener = table.listener(port, "", port, protocol);
+        listener.has_ingresses = true;
+        listener.add(host, Route { matcher: matcher.clone(), rule });
     }
 }
 
 /// One host of an ingress.
 #[derive(Clone, Copy)]
 struct IngressHost<'i> {
-    ingress: &'i Ingress,
-    settings: &'i Annotations,
+    served: &'i Served<'i>,
+    host: &'i Host<'i>,
     /// The hostname; empty for any host.
     name: &'i str,
     redirects_to_https: bool,
@@ -94,8 +131,17 @@ struct IngressHost<'i> {
 
 impl IngressHost<'_> {
     fn add(self, table: &mut RouteTable, spec: &IngressRule) {
-        // Consecutive paths to one backend share a rule, unless cookies or rewrites differ by path.
-        let can_share_rule = self.settings.cookie.is_none() && !self.settings.has_patterns();
+        // Consecutive paths to one backend share a rule, unless something else differs by path.
+        let has_acme_path = spec
+            .http
+            .iter()
+            .flat_map(|http| &http.paths)
+            .flat_map(|path| &path.path)
+            .any(|path| path.starts_with(ACME_PATH));
+        let can_share_rule = !has_acme_path
+            && !self.host.has_canaries()
+            && self.served.settings.cookie.is_none()
+            && !self.served.settings.has_patterns();
         let http_paths = spec.http.as_ref().map_or(&[][..], |http| &http.paths);
         let mut paths: Vec<(RouteMatch, Arc<Rule>)> = Vec::new();
         for group in http_paths.chunk_by(|entry, next| can_share_rule && entry.backend == next.backend) {
@@ -104,32 +150,46 @@ impl IngressHost<'_> {
             };
             paths.extend(group.iter().filter_map(|path| self.route(path, Arc::clone(&rule))));
         }
-        let ports = self.settings.guards.ports;
-        let is_passthrough =
-            self.settings.ssl_passthrough && ports.https && !self.settings.is_refused() && !self.name.is_empty();
+        let ports = self.served.settings.guards.ports;
+        let is_passthrough = self.served.settings.ssl_passthrough
+            && ports.https
+            && !self.served.settings.is_refused()
+            && !self.name.is_empty()
+            && self.host.client_policy.is_none();
         if let Some((_, first)) = paths.first().filter(|_| is_passthrough) {
             https_listener(table).add_passthrough(self.name, Arc::clone(first));
         }
-        let root = annotations::app_root(self.settings)
+        let root = annotations::app_root(&self.served.settings)
             .map(|filters| Arc::new(Rule { filters: filters.into(), ..self.rule() }));
         for (matcher, rule) in
             root.map(|rule| (RouteMatch::path(Path::Exact("/".to_owned())), rule)).into_iter().chain(paths)
         {
-            add_route(table, self.name, ports, matcher, &rule);
+            for name in self.host.aliases.iter().chain([&self.name]) {
+                add_route(table, name, ports, matcher.clone(), &rule);
+            }
         }
     }
 
     fn route(self, spec: &HTTPIngressPath, mut rule: Arc<Rule>) -> Option<(RouteMatch, Arc<Rule>)> {
         let text = spec.path.as_deref().unwrap_or_default();
-        let path = match self.settings.pattern(spec).map(|pattern| self.settings.pattern_budget().compile(&pattern)) {
-            None if spec.path_type == "Exact" => Path::Exact(text.to_owned()),
+        let literal = || text.replace(' ', "%20");
+        let path = match self
+            .served
+            .settings
+            .pattern(spec)
+            .map(|pattern| self.served.settings.pattern_budget().compile(&pattern))
+        {
+            None if spec.path_type == "Exact" => Path::Exact(literal()),
             // The Ingress is refused, for example because it has another controller's access control annotation. That
             // controller may match this path type by string prefix, wildcard or regex, so refuse every path that starts
             // with the literal prefix.
-            None if spec.path_type == "ImplementationSpecific" && self.settings.is_refused() => {
+            None if spec.path_type == "ImplementationSpecific" && self.served.settings.is_refused() => {
                 Path::StringPrefix(literal_prefix(text).to_owned())
             }
-            None => Path::Prefix(text.to_owned()),
+            None if spec.path_type == "ImplementationSpecific" && !text.is_empty() && !text.ends_with('/') => {
+                Path::StringPrefix(literal())
+            }
+            None => Path::Prefix(literal()),
             // The path is a pattern, and it compiles.
             Some(Some(pattern)) => Path::Pattern(pattern),
             // An invalid pattern must not fall through to an unguarded route.
@@ -152,7 +212,23 @@ impl IngressHost<'_> {
     }
 
     fn service_rule(self, path: &str, spec: &IngressBackend) -> Option<Arc<Rule>> {
-        let (settings, service) = (self.settings, spec.service.as_ref()?);
+        let filters = annotations::filters(&self.served.settings, path).into();
+        let mut rule = Rule { filters, backends: vec![self.backend(path, spec)?], ..self.rule() };
+        if let Some((canary, spec)) = self.host.canary_for(self.served, path)
+            && let Some(backend) = self.backend(path, spec)
+        {
+            let meter = IngressHost { served: canary, ..self }.meter(&spec.service.as_ref()?.name);
+            rule.backends.push(Backend { weight: 0, meter, ..backend });
+            rule.canary.clone_from(&canary.canary);
+        }
+        if path.starts_with(ACME_PATH) {
+            (rule.redirects_to_https, rule.client_policy) = (false, self.served.client_policy.clone());
+        }
+        Some(Arc::new(rule))
+    }
+
+    fn backend(self, path: &str, spec: &IngressBackend) -> Option<Backend> {
+        let (settings, service) = (&self.served.settings, spec.service.as_ref()?);
         let port = service.port.as_ref()?;
         let name = port.name.clone().filter(|name| !name.is_empty()).map(Port::Name);
         // Scope the cookie to the path, since other paths of the host use the same name. A semicolon would start
@@ -160,21 +236,20 @@ impl IngressHost<'_> {
         let cookie_path =
             (path.starts_with('/') && !path.contains(';') && !settings.has_patterns()).then(|| path.to_owned());
         let to = Target {
-            service: Key::new(object::namespace(self.ingress), &*service.name),
+            service: Key::new(object::namespace(self.served.ingress), &*service.name),
             port: name.or(port.number.map(Port::Number))?,
             protocol: settings.backend_protocol,
             connect_timeout: settings.connect_timeout,
             cookie: settings.cookie.clone().map(|cookie| Cookie { path: cookie.path.or(cookie_path), ..cookie }),
             is_ingress_backend: true,
+            infers_protocol: !is_for_nginx(self.served.ingress),
         };
-        let backends =
-            vec![Backend { weight: 1, to: Some(to), meter: self.meter(&service.name), ..Backend::default() }];
-        Some(Arc::new(Rule { filters: annotations::filters(settings, path).into(), backends, ..self.rule() }))
+        Some(Backend { weight: 1, to: Some(to), meter: self.meter(&service.name), ..Backend::default() })
     }
 
     /// Returns the settings common to all rules of this host.
     fn rule(self) -> Rule {
-        let external_auth = self.settings.auth.clone().map(|auth| {
+        let external_auth = self.served.settings.auth.clone().map(|auth| {
             let backend = match &auth.url.server {
                 AuthServer::Service(service, port) => {
                     let protocol = BackendProtocol { is_grpc: false, is_tls: auth.url.is_tls };
@@ -186,10 +261,18 @@ impl IngressHost<'_> {
             };
             ExternalAuth { auth, backend }
         });
-        let (sources, limits) = (self.settings.sources.clone(), self.settings.limits);
+        let (access, rate_limits) = (&self.served.settings.access, self.served.settings.rate_limits.clone());
+        let client_policy = self.served.client_policy.as_ref().or(self.host.client_policy.as_ref()).cloned();
+        let needs_certificate = client_policy.as_ref().is_some_and(|policy| policy.settings.verify == VerifyClient::On);
+        let (sources, limits) = (self.served.settings.sources.clone(), self.served.settings.limits);
         Rule {
-            availability: if self.settings.is_refused() { Availability::Refused } else { Availability::Served },
-            redirects_to_https: self.redirects_to_https,
+            availability: if self.served.settings.is_refused() { Availability::Refused } else { Availability::Served },
+            redirects_to_https: self.redirects_to_https || needs_certificate,
+            client_policy,
+            basic_auth: access.basic_auth.clone().map(Box::new),
+            is_any_sufficient: access.is_any_sufficient && (access.basic_auth.is_some() || external_auth.is_some()),
+            rate_limits: rate_limits
+                .map(|limits| Box::new(IngressLimits { ingress: Arc::new(Key::of(self.served.ingress)), limits })),
             sources,
             external_auth: external_auth.map(Box::new),
             limits,
@@ -199,8 +282,15 @@ impl IngressHost<'_> {
     }
 
     fn meter(self, service: &str) -> Meter {
-        Meter::new("Ingress", Key::of(self.ingress), service)
+        Meter::new("Ingress", Key::of(self.served.ingress), service)
     }
+}
+
+/// Returns whether an Ingress was written for ingress-nginx, which uses TLS only if `backend-protocol` says so.
+fn is_for_nginx(ingress: &Ingress) -> bool {
+    let class = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
+    class.or(object::annotation(ingress, LEGACY_CLASS_ANNOTATION)).is_some_and(|class| class.contains("nginx"))
+        || object::annotation(ingress, "nginx.ingress.kubernetes.io/backend-protocol").is_some()
 }
 
 /// The text before the first wildcard or pattern operator of a path. Kong marks a pattern with `/~`.
@@ -344,7 +434,8 @@ mod tests {
             ("/admin/a%2Fb//c", Some("s1")),
             ("/a%20b/.well-known/%", Some("s0")),
             ("//admin", None),
-            ("/%61dmin/x", None),
+            ("/%61dmin/x", Some("s1")),
+            ("/%61dmin%2fx", None),
             ("/x/../admin", None),
             ("/x/%2e%2E%2f./admin/", None),
             ("/x/../admin//../secret", None),

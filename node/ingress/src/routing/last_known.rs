@@ -10,7 +10,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::{sync::watch, time::sleep};
 
-use crate::{listener::sni::KeyPair, routing::table::NamespacedName};
+use crate::{
+    access::secrets::{SecretData, SecretRef},
+    listener::sni::KeyPair,
+    routing::table::NamespacedName,
+};
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -23,6 +27,8 @@ pub struct State {
     pub key_pairs: Vec<(NamespacedName, Arc<KeyPair>)>,
     /// The CA bundle of each BackendTLSPolicy; `None` if the policy uses the system roots.
     pub ca_bundles: Vec<(NamespacedName, Option<String>)>,
+    #[serde(default)]
+    pub auth_secrets: Vec<(SecretRef, Arc<SecretData>)>,
 }
 
 pub struct LastKnown {

@@ -19,18 +19,23 @@ pub fn endpoint_hash(endpoint: SocketAddr) -> u64 {
 
 /// Returns the endpoint hash from a request's cookie.
 pub fn parse_cookie(cookie: &Cookie, request: &HeaderMap) -> Option<u64> {
+    u64::from_str_radix(cookie_value(&cookie.name, request)?, 16).ok()
+}
+
+pub fn cookie_value<'r>(name: &str, request: &'r HeaderMap) -> Option<&'r str> {
     let pairs = request.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    let mut values =
-        pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().strip_prefix(&cookie.name)?.strip_prefix('='));
-    u64::from_str_radix(values.next()?, 16).ok()
+    let mut values = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().strip_prefix(name)?.strip_prefix('='));
+    values.next()
 }
 
 /// Builds the `Set-Cookie` value.
 pub fn set_cookie(cookie: &Cookie, endpoint: SocketAddr, scheme: &str) -> Option<HeaderValue> {
     let (name, hash, path) = (&cookie.name, endpoint_hash(endpoint), cookie.path.as_deref().unwrap_or("/"));
     let max_age = cookie.max_age_seconds.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
-    let secure = if scheme == "https" { "; Secure" } else { "" };
-    format!("{name}={hash:x}; Path={path}{max_age}{secure}; HttpOnly").parse().ok()
+    let domain = cookie.domain.as_ref().map(|domain| format!("; Domain={domain}")).unwrap_or_default();
+    let same_site = cookie.same_site.map(|value| format!("; SameSite={value}")).unwrap_or_default();
+    let secure = if cookie.is_secure || scheme == "https" { "; Secure" } else { "" };
+    format!("{name}={hash:x}; Path={path}{max_age}{domain}{same_site}{secure}; HttpOnly").parse().ok()
 }
 
 #[cfg(test)]
@@ -39,7 +44,12 @@ mod tests {
 
     #[test]
     fn cookie_round_trips() {
-        let cookie = Cookie { name: "route".to_owned(), path: Some("/app".to_owned()), max_age_seconds: Some(60) };
+        let cookie = Cookie {
+            name: "route".to_owned(),
+            path: Some("/app".to_owned()),
+            max_age_seconds: Some(60),
+            ..Cookie::default()
+        };
         let [first, second] = ["10.244.1.2:80", "10.244.1.3:80"].map(|endpoint| endpoint.parse().expect("an endpoint"));
         let pair = format!("route={:x}", endpoint_hash(first));
         let set = set_cookie(&cookie, first, "https").expect("a cookie");

@@ -11,11 +11,20 @@ use std::{
 
 use api::net::gateway::Protocol;
 use client::Key;
-use http::{HeaderName, Method, request::Parts};
+use http::{HeaderMap, HeaderName, Method, Uri, request::Parts};
 use regex::Regex;
-use shared::ingress::{Auth, BackendProtocol, Cookie, Limits, Sources};
+use shared::ingress::{Auth, BackendProtocol, BasicAuth, Cookie, Limits, Sources};
 
-use crate::{error::ProxyError, routing::filters::CompactFilters, telemetry::metrics::Meter};
+use crate::{
+    access::{client_certificate::ClientPolicy, rate_limit::IngressLimits, secrets::SecretRef},
+    error::ProxyError,
+    routing::{
+        canary::CanarySelector,
+        filters::CompactFilters,
+        path_forms::{decoded, normalized},
+    },
+    telemetry::metrics::Meter,
+};
 
 /// The namespace and name of a Secret, ConfigMap or policy.
 pub type NamespacedName = (String, String);
@@ -31,6 +40,10 @@ pub struct RouteTable {
     pub ports: BTreeMap<u16, PortRoutes>,
     /// Backend TLS settings by Service and port name. An empty name applies to all ports.
     pub backend_tls: HashMap<Key, BTreeMap<String, Arc<BackendTls>>>,
+    /// The TLS Secrets of all Ingresses, oldest first.
+    pub ingress_certificates: Vec<NamespacedName>,
+    pub default_certificate: Option<NamespacedName>,
+    pub auth_secrets: BTreeSet<SecretRef>,
 }
 
 /// The listeners of one port, by [`host_key`].
@@ -48,6 +61,9 @@ pub struct Listener {
     passthrough: HashMap<String, Arc<Rule>>,
     /// TLS Secrets by host key.
     certificates: HashMap<String, NamespacedName>,
+    /// The hosts that ask for a client certificate, by host key. `None` exempts a host from a wildcard's policy.
+    client_policies: HashMap<String, Option<Arc<ClientPolicy>>>,
+    pub has_ingresses: bool,
 }
 
 /// The routes of one host.
@@ -119,6 +135,13 @@ pub struct Rule {
     /// The client address ranges that are allowed and denied.
     pub sources: Sources,
     pub external_auth: Option<Box<ExternalAuth>>,
+    pub basic_auth: Option<Box<BasicAuth>>,
+    /// `satisfy: any`. Set only together with `external_auth` or `basic_auth`.
+    pub is_any_sufficient: bool,
+    pub client_policy: Option<Arc<ClientPolicy>>,
+    pub rate_limits: Option<Box<IngressLimits>>,
+    /// Selects the requests for the last backend, which has no weight.
+    pub canary: Option<Arc<CanarySelector>>,
     pub limits: Limits,
     /// Counts the requests that have no backend.
     pub meter: Meter,
@@ -188,6 +211,8 @@ pub struct Target {
     /// Whether it is the backend of an Ingress. Requests to it then fail if the Service has an annotation that
     /// restricts access.
     pub is_ingress_backend: bool,
+    /// Whether the Service's port and annotations imply the protocol, as with Traefik.
+    pub infers_protocol: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -219,7 +244,15 @@ impl RouteTable {
     /// `listen_port`; `port` is the port that clients see, which differs for a Gateway behind a NodePort Service.
     pub fn listener(&mut self, listen_port: u16, host: &str, port: u16, protocol: Protocol) -> &mut Listener {
         let (hosts, passthrough, certificates) = Default::default();
-        let listener = || Listener { port, protocol, hosts, passthrough, certificates };
+        let listener = || Listener {
+            port,
+            protocol,
+            hosts,
+            passthrough,
+            certificates,
+            client_policies: HashMap::new(),
+            has_ingresses: false,
+        };
         self.ports.entry(listen_port).or_default().0.entry(host_key(host)).or_insert_with(listener)
     }
 
@@ -232,7 +265,11 @@ impl RouteTable {
     /// Returns all referenced TLS Secrets.
     pub fn certificates(&self) -> BTreeSet<&NamespacedName> {
         let listeners = self.ports.values().flat_map(|port_routes| port_routes.0.values());
-        listeners.flat_map(|listener| listener.certificates.values()).collect()
+        listeners
+            .flat_map(|listener| listener.certificates.values())
+            .chain(&self.ingress_certificates)
+            .chain(&self.default_certificate)
+            .collect()
     }
 
     /// Returns the meters of all rules and backends.
@@ -254,7 +291,11 @@ impl RouteTable {
         let routes = self.ports.get(&port)?.listener(host)?.hosts.get(&host_key(host))?;
         let route = routes.find(request, dots(host))?;
         let is_catch_all = matches!(auth, AuthBackend::SameHost(_)) && route.matcher.path.matches("/");
-        (route.rule.external_auth.is_none() && route.rule.filters.reaches_backend() && !is_catch_all).then_some(route)
+        (route.rule.external_auth.is_none()
+            && route.rule.basic_auth.is_none()
+            && route.rule.filters.reaches_backend()
+            && !is_catch_all)
+            .then_some(route)
     }
 
     /// Sorts the routes into match order. Equally specific routes keep their insertion order.
@@ -318,7 +359,34 @@ impl Listener {
         self.certificates.entry(host_key(host)).or_insert(secret);
     }
 
+    pub fn set_client_policy(&mut self, host: &str, policy: Option<Arc<ClientPolicy>>) {
+        self.client_policies.insert(host_key(host), policy);
+    }
+
+    pub fn client_policy(&self, host: &str) -> Option<&Arc<ClientPolicy>> {
+        host_keys(host).find_map(|name| self.client_policies.get(name))?.as_ref()
+    }
+
+    /// Finds a request's route. An Ingress path also matches its percent-encoded forms.
     pub fn find(&self, host: &str, request: &Parts) -> Option<&Route> {
+        let literal = self.find_literal(host, request);
+        let Some(path) = decoded(request.uri.path()).filter(|_| self.has_ingresses) else { return literal };
+        // Keep a route that is itself written with escapes.
+        if literal.is_some_and(|route| !route.matcher.path.matches(&path)) {
+            return literal;
+        }
+        let found = path.parse().ok().and_then(|uri| {
+            let mut request = request.clone();
+            request.uri = uri;
+            self.find_literal(host, &request)
+        });
+        let is_ingress = |route: &Route| route.matcher.ingress_path_len.is_some();
+        found
+            .filter(|route| is_ingress(route) && literal.is_none_or(|literal| literal.matcher.query.is_empty()))
+            .or(literal)
+    }
+
+    fn find_literal(&self, host: &str, request: &Parts) -> Option<&Route> {
         let dots = dots(host);
         host_keys(host).find_map(|name| self.hosts.get(name)?.find(request, dots))
     }
@@ -332,7 +400,9 @@ impl Listener {
         if !is_unusual || !host_keys(host).filter_map(|name| self.hosts.get(name)).any(|routes| routes.has_guard) {
             return false;
         }
-        let Some(uri) = normalized(path).and_then(|path| path.parse().ok()) else { return true };
+        // Decoding can make a path too long for a URI, which would hide its route from `find`.
+        let is_decodable = |path: &String| decoded(path).is_none_or(|plain| plain.parse::<Uri>().is_ok());
+        let Some(uri) = normalized(path).filter(is_decodable).and_then(|path| path.parse().ok()) else { return true };
         let mut normalized_request = request.clone();
         normalized_request.uri = uri;
         self.find(host, &normalized_request).is_some_and(|normalized_route| {
@@ -348,6 +418,11 @@ impl Listener {
                 (self.protocol, host_keys(host).find_map(|name| Some(&self.hosts.get(name)?.ordered.first()?.rule)))
             }
         }
+    }
+
+    /// Returns whether [`Listener::certificate`] is listed for this host or its wildcard, and not for all hosts.
+    pub fn lists_certificate_for(&self, host: &str) -> bool {
+        host_keys(host).any(|name| !name.is_empty() && self.certificates.contains_key(name))
     }
 
     pub fn certificate(&self, host: &str) -> Option<&NamespacedName> {
@@ -398,40 +473,41 @@ impl Index {
 }
 
 impl Rule {
-    /// Returns whether the rule may deny requests: by external auth, source ranges, an unsupported filter, or because
-    /// it is not served here. Such a restriction is called a guard.
+    pub fn backend_for(&self, request: &HeaderMap, counter: u64) -> Option<&Backend> {
+        match &self.canary {
+            Some(canary) if canary.selects(request, counter) => self.backends.last(),
+            _ => pick_backend(&self.backends, counter),
+        }
+    }
+
+    pub fn has_authentication(&self) -> bool {
+        self.external_auth.is_some() || self.basic_auth.is_some() || self.client_policy.is_some()
+    }
+
+    /// Returns whether the rule may deny requests: by authentication, rate limits, source ranges, an unsupported
+    /// filter, or because it is not served here. Such a restriction is called a guard.
     pub fn has_access_restriction(&self) -> bool {
         let is_served = self.availability == Availability::Served;
-        self.external_auth.is_some() || self.sources != Sources::default() || self.filters.is_unsupported || !is_served
+        self.has_authentication()
+            || self.rate_limits.is_some()
+            || self.sources != Sources::default()
+            || self.filters.is_unsupported
+            || !is_served
     }
 }
 
 impl Target {
     pub fn new(service: Key, port: Port, protocol: BackendProtocol) -> Target {
-        Target { service, port, protocol, connect_timeout: None, cookie: None, is_ingress_backend: false }
-    }
-}
-
-/// Normalizes a path as many backends do: decodes needless escapes, drops `;` parameters, empty segments and `.`, and
-/// treats `\` as `/`. Returns `None` if it contains `..`.
-fn normalized(path: &str) -> Option<String> {
-    let mut chunks = path.split('%');
-    let mut plain = chunks.next()?.to_owned();
-    for chunk in chunks {
-        let character = chunk.get(..2).and_then(|hex| u8::from_str_radix(hex, 16).ok()).map(char::from);
-        match character
-            .filter(|character| character.is_ascii_alphanumeric() || "-._~/\\!$&'()*+,;=:@".contains(*character))
-        {
-            Some(character) => plain.extend(iter::once(character).chain(chunk[2..].chars())),
-            None => plain.extend(["%", chunk]),
+        Target {
+            service,
+            port,
+            protocol,
+            connect_timeout: None,
+            cookie: None,
+            is_ingress_backend: false,
+            infers_protocol: false,
         }
     }
-    let mut parts: Vec<&str> = plain.split(['/', '\\']).filter_map(|part| part.split(';').next()).collect();
-    let is_empty_segment = |part: &&str| matches!(*part, "" | ".");
-    let has_trailing_slash = parts.last().is_some_and(is_empty_segment);
-    parts.retain(|part| !is_empty_segment(part));
-    let end = if has_trailing_slash && !parts.is_empty() { "/" } else { "" };
-    (!parts.contains(&"..")).then(|| format!("/{}{end}", parts.join("/")))
 }
 
 /// Returns the key of a host pattern: `a.example.com`, `.example.com` for a wildcard, or empty for any host.

@@ -22,6 +22,7 @@ use tokio::{
 };
 
 use crate::{
+    access::rate_limit::RequestSlot,
     telemetry::{access_log::RequestRecord, metrics::Counts},
     upstream::pool::{PooledConnection, StreamSlot},
 };
@@ -96,6 +97,7 @@ pub struct ResponseBody {
     /// Runs while a read is pending.
     read_timer: Option<Pin<Box<Sleep>>>,
     record: Option<RequestRecord>,
+    pub rate_limit_slot: Option<RequestSlot>,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -257,7 +259,15 @@ impl ResponseBody {
     }
 
     fn of(source: Source) -> ResponseBody {
-        ResponseBody { source, endpoint: None, read_timeout: None, read_timer: None, record: None, _permit: None }
+        ResponseBody {
+            source,
+            endpoint: None,
+            read_timeout: None,
+            read_timer: None,
+            record: None,
+            rate_limit_slot: None,
+            _permit: None,
+        }
     }
 }
 

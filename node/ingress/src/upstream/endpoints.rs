@@ -12,6 +12,7 @@ use std::{
 
 use client::{Cache, Client, Key, with_causes};
 use k8s_openapi::api::core::v1::ConfigMap;
+use shared::ingress::BackendProtocol;
 use shared::views::{
     endpoint_slice::{EndpointSlice, EndpointState},
     service::{self, Service, ServiceKind},
@@ -24,6 +25,7 @@ use crate::{
         table::{BackendTls, NamespacedName, Port, RouteTable, Target, spread},
     },
     upstream::{
+        external_name::ExternalNames,
         pool::{CONNECT_TIMEOUT, ConnectionPool, Peer},
         tls::Tls,
     },
@@ -39,6 +41,7 @@ pub struct SelectedEndpoint {
 }
 
 pub struct BackendResolver {
+    pub external_names: ExternalNames,
     services: Arc<Cache<Service>>,
     slices: Arc<Cache<EndpointSlice>>,
     plaintext_pool: Arc<ConnectionPool>,
@@ -71,6 +74,7 @@ struct TlsPool {
 impl BackendResolver {
     pub fn new(client: &Client) -> BackendResolver {
         BackendResolver {
+            external_names: ExternalNames::default(),
             services: client.cache(),
             slices: client.cache(),
             plaintext_pool: Arc::new(ConnectionPool::new(None)),
@@ -92,6 +96,47 @@ impl BackendResolver {
         self.counter.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// Like [`BackendResolver::find`], but also resolves ExternalName Services.
+    pub async fn resolve(
+        &self,
+        table: &RouteTable,
+        to: &Target,
+        sticky_hash: Option<u64>,
+    ) -> Result<SelectedEndpoint, ProxyError> {
+        match self.find(table, to, sticky_hash) {
+            Err(ProxyError::UnresolvedName) => Box::pin(self.find_external(table, to, sticky_hash)).await,
+            found => found,
+        }
+    }
+
+    async fn find_external(
+        &self,
+        table: &RouteTable,
+        to: &Target,
+        sticky_hash: Option<u64>,
+    ) -> Result<SelectedEndpoint, ProxyError> {
+        let service = self.service(to)?;
+        let ServiceKind::ExternalName(name) = &service.kind else { return Err(ProxyError::BackendUnavailable) };
+        let port = find_port(&service, to);
+        // Such a Service need not list its ports.
+        let number = match (port, &to.port) {
+            (Some(port), _) => port.target.unwrap_or(port.number),
+            (None, Port::Number(number)) => u16::try_from(*number).map_err(|_| ProxyError::BackendNotFound)?,
+            (None, Port::Name(_)) => return Err(ProxyError::BackendNotFound),
+        };
+        let address = self.pick(&self.external_names.resolve(name, number, table).await?, sticky_hash);
+        self.with_pool(table, to, port.map_or("", |port| &port.name), protocol(&service, port, to), address)
+    }
+
+    fn service(&self, to: &Target) -> Result<Arc<Service>, ProxyError> {
+        let service = self.services.by_key(&to.service).ok_or(ProxyError::BackendNotFound)?;
+        // The Service has an annotation that restricts access (a guard), which this proxy cannot enforce.
+        if to.is_ingress_backend && service.has_access_restriction {
+            return Err(ProxyError::UnenforceableRestriction);
+        }
+        Ok(service)
+    }
+
     /// Selects an endpoint. `sticky_hash` is the endpoint hash from the client's sticky cookie.
     pub fn find(
         &self,
@@ -99,27 +144,30 @@ impl BackendResolver {
         to: &Target,
         sticky_hash: Option<u64>,
     ) -> Result<SelectedEndpoint, ProxyError> {
-        let service = self.services.by_key(&to.service).ok_or(ProxyError::BackendNotFound)?;
+        let service = self.service(to)?;
         if let ServiceKind::ExternalName(_) = service.kind {
-            return Err(ProxyError::ExternalName);
+            return Err(ProxyError::UnresolvedName);
         }
-        // The Service has an annotation that restricts access (a guard), which this proxy cannot enforce.
-        if to.is_ingress_backend && service.has_access_restriction {
-            return Err(ProxyError::UnenforceableRestriction);
-        }
-        let is_match = |port: &&service::Port| match &to.port {
-            Port::Number(number) => i32::from(port.number) == *number,
-            Port::Name(name) => *port.name == **name,
-        };
-        let port = service.ports.iter().find(is_match).ok_or(ProxyError::BackendNotFound)?;
-        let (port_name, is_http2) = (&*port.name, to.protocol.is_grpc || port.is_h2c);
-        let uses_cluster_ip = !is_http2 && to.cookie.is_none() && needs_cluster_ip(&service);
+        let port = find_port(&service, to).ok_or(ProxyError::BackendNotFound)?;
+        let protocol = protocol(&service, Some(port), to);
+        let uses_cluster_ip = !protocol.is_grpc && to.cookie.is_none() && needs_cluster_ip(&service);
         let address = match service.cluster_ips.first().filter(|_| uses_cluster_ip) {
             Some(ip) => Some(SocketAddr::new(*ip, port.number)),
-            None => self.endpoint(&service, port, sticky_hash),
+            None => self.pick(&self.endpoints(&service, port), sticky_hash),
         };
+        self.with_pool(table, to, &port.name, protocol, address)
+    }
+
+    fn with_pool(
+        &self,
+        table: &RouteTable,
+        to: &Target,
+        port_name: &str,
+        BackendProtocol { is_grpc: is_http2, is_tls }: BackendProtocol,
+        address: Option<SocketAddr>,
+    ) -> Result<SelectedEndpoint, ProxyError> {
         let pool = match table.backend_tls_for(&to.service, port_name) {
-            None if to.protocol.is_tls => Arc::clone(
+            None if is_tls => Arc::clone(
                 self.unverified_tls_pool.get_or_init(|| Arc::new(ConnectionPool::new(Some(Tls::unverified())))),
             ),
             None => Arc::clone(&self.plaintext_pool),
@@ -142,8 +190,7 @@ impl BackendResolver {
         write(&self.avoided).insert(address);
     }
 
-    fn endpoint(&self, service: &Arc<Service>, port: &service::Port, sticky_hash: Option<u64>) -> Option<SocketAddr> {
-        let addresses = self.endpoints(service, port);
+    fn pick(&self, addresses: &[SocketAddr], sticky_hash: Option<u64>) -> Option<SocketAddr> {
         let (first, avoided) = (spread(self.next_counter(), addresses.len() as u64) as usize, read(&self.avoided));
         let (before, after) = addresses.split_at(first);
         let mut reachable = after.iter().chain(before).filter(|address| !avoided.contains(*address));
@@ -227,6 +274,35 @@ impl BackendResolver {
     }
 }
 
+/// Finds a Service's port. As with ingress-nginx, an Ingress may also name its `targetPort`.
+fn find_port<'s>(service: &'s Service, to: &Target) -> Option<&'s service::Port> {
+    let ports = || service.ports.iter();
+    match &to.port {
+        Port::Name(name) => ports().find(|port| *port.name == **name),
+        Port::Number(number) => ports()
+            .find(|port| i32::from(port.number) == *number)
+            .or_else(|| ports().find(|port| to.is_ingress_backend && port.target.map(i32::from) == Some(*number))),
+    }
+}
+
+fn protocol(service: &Service, port: Option<&service::Port>, to: &Target) -> BackendProtocol {
+    let scheme = service.scheme.as_deref().filter(|_| to.infers_protocol);
+    // Charts often map both 80 and 443 to one plaintext port.
+    let is_https = |port: &service::Port| {
+        let shares_target = |other: &service::Port| {
+            other.number != 443
+                && other.target_name == port.target_name
+                && (port.target_name.is_some() || Some(other.target.unwrap_or(other.number)) == port.target)
+        };
+        port.number == 443 && port.name.starts_with("https") && !port.is_h2c && !service.ports.iter().any(shares_target)
+    };
+    BackendProtocol {
+        is_grpc: to.protocol.is_grpc || scheme == Some("h2c") || port.is_some_and(|port| port.is_h2c),
+        is_tls: to.protocol.is_tls
+            || scheme.map_or(to.infers_protocol && port.is_some_and(is_https), |scheme| scheme == "https"),
+    }
+}
+
 /// Returns whether to connect through the ClusterIP, so that the kernel applies session affinity and topology hints.
 /// Other Services are reached by endpoint address: the kernel balances per connection, so pooled connections would send
 /// nothing to new endpoints.
@@ -296,6 +372,30 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     use super::*;
+
+    #[test]
+    fn infers_tls_from_port_and_annotation() {
+        let https = json!({"name": "https", "port": 443, "targetPort": 8080});
+        let named = json!({"name": "https", "port": 443, "targetPort": "web"});
+        for (ports, annotations, infers_protocol, expected) in [
+            (json!([https]), json!({}), true, true),
+            (json!([https]), json!({}), false, false),
+            (json!([named, {"port": 80, "targetPort": "web"}]), json!({}), true, false),
+            (json!([named, {"port": 80, "targetPort": "other"}]), json!({}), true, true),
+            (json!([https, {"port": 80, "targetPort": 8080}]), json!({}), true, false),
+            (json!([https]), json!({service::SCHEME_ANNOTATION: "http"}), true, false),
+            (json!([{"port": 8443}]), json!({service::SCHEME_ANNOTATION: "https"}), true, true),
+        ] {
+            let service: Service =
+                from_value(json!({"metadata": {"annotations": annotations}, "spec": {"ports": ports}}))
+                    .expect("a service");
+            let to = Target {
+                infers_protocol,
+                ..Target::new(Key::default(), Port::Number(443), BackendProtocol::default())
+            };
+            assert_eq!(protocol(&service, service.ports.first(), &to).is_tls, expected, "{ports} {annotations}");
+        }
+    }
 
     #[test]
     fn prefers_ready_over_terminating_endpoints() {

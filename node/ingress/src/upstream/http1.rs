@@ -5,7 +5,10 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
+use std::sync::{Arc, Mutex};
+
 use bytes::Bytes;
+use client::lock;
 use http::{Response, StatusCode, Version, request::Parts};
 use hyper::{
     body::{Body as _, Incoming},
@@ -15,7 +18,10 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use tokio::task::AbortHandle;
 
-use self::{message::FramingError, stream::BackendStream};
+use self::{
+    message::FramingError,
+    stream::{BackendStream, Exchange},
+};
 use crate::upstream::{
     body::RequestBody,
     pool::{READ_AHEAD_BYTES, Stream},
@@ -27,6 +33,7 @@ const MAX_HEADERS: usize = 256;
 pub struct Connection {
     sender: SendRequest<RequestBody>,
     task: AbortHandle,
+    exchange: Arc<Mutex<Exchange>>,
     /// Whether the response to the last request has yet to end. Dropping the connection then aborts the task, because
     /// hyper would first flush the request to a backend that may have stopped reading.
     is_response_pending: bool,
@@ -55,18 +62,23 @@ impl Connection {
     pub async fn handshake(stream: Box<dyn Stream>) -> hyper::Result<Connection> {
         let mut builder = Builder::new();
         builder.max_headers(MAX_HEADERS).max_header_size(READ_AHEAD_BYTES).max_buf_size(READ_AHEAD_BYTES);
-        let (sender, connection) = builder.handshake(TokioIo::new(BackendStream::new(stream))).await?;
+        // These are safe, because hyper writes the response anew for the client, with the framing that it has read.
+        builder.allow_spaces_after_header_name_in_responses(true).allow_obsolete_multiline_headers_in_responses(true);
+        let exchange = Arc::default();
+        let (sender, connection) =
+            builder.handshake(TokioIo::new(BackendStream::new(stream, Arc::clone(&exchange)))).await?;
         let task = tokio::spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%error, "backend connection failed");
             }
         });
-        Ok(Connection { sender, task: task.abort_handle(), is_response_pending: false, is_reusable: false })
+        Ok(Connection { sender, exchange, task: task.abort_handle(), is_response_pending: false, is_reusable: false })
     }
 
     /// Sends a request and waits for the response head. After an early response, the task sends the rest of the body.
     pub async fn send_request(&mut self, parts: &Parts, body: RequestBody) -> Result<Response<Incoming>, RequestError> {
         let upload = body.watch_upload();
+        *lock(&self.exchange) = Exchange::new(parts);
         (self.is_response_pending, self.is_reusable) = (true, false);
         let mut response = self.sender.try_send_request(message::request(parts, body)).await.map_err(|mut error| {
             match error.take_message() {

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use rustls::pki_types::ServerName;
+use rustls::{AlertDescription, Error, pki_types::ServerName};
 use tls_verify::{CaBundle, SubjectAltName, Verifier};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -52,4 +52,16 @@ impl Tls {
         };
         self.connector.with_alpn(protocols).connect(name, ProxyStream::new(stream)).await
     }
+}
+
+/// Returns whether a connection failed because the backend shares no TLS version or cipher suite with the proxy.
+pub fn is_incompatible(error: &(dyn std::error::Error + 'static)) -> bool {
+    let cause = error.downcast_ref::<io::Error>().and_then(|error| error.get_ref()?.downcast_ref::<Error>());
+    matches!(
+        cause,
+        Some(
+            Error::PeerIncompatible(_)
+                | Error::AlertReceived(AlertDescription::HandshakeFailure | AlertDescription::ProtocolVersion)
+        )
+    )
 }

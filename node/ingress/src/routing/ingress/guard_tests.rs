@@ -139,6 +139,14 @@ fn refused_path_does_not_fall_through() {
 }
 
 #[test]
+fn undecodable_path_does_not_fall_through() {
+    let guarded = (json!({MIDDLEWARES: "login@file"}), vec![path("/café", "Prefix", "admin")]);
+    let table = table(&[(json!({}), vec![path("/", "Prefix", "open")]), guarded]);
+    assert_eq!(outcomes(&table, "/caf%C3%A9/%"), ["500"; 2]);
+    assert_eq!(outcomes(&table, &format!("/caf%C3%A9/{}", "%".repeat(30_000))), ["400"; 2]);
+}
+
+#[test]
 fn conflicting_allowlists_fail_closed() {
     let annotations = json!({"nginx.ingress.kubernetes.io/whitelist-source-range": "0.0.0.0/0",
         "nginx.ingress.kubernetes.io/allowlist-source-range": "10.0.0.0/8"});

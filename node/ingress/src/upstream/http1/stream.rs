@@ -1,18 +1,57 @@
-//! Adapts a backend's byte stream so that hyper reads responses that it would otherwise lose.
+//! Adapts a backend's byte stream so that hyper reads responses that it would otherwise lose or reject, and so that a
+//! query is sent as the client wrote it.
 
 use std::{
     io::{self, ErrorKind, IoSlice},
     pin::Pin,
+    sync::{Arc, Mutex},
     task::{Context, Poll, ready},
 };
 
+use client::lock;
+use http::request::Parts;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::upstream::pool::Stream;
+use crate::{listener::request_target::RawQuery, upstream::pool::Stream};
+
+const STATUS_CODE_OFFSET: usize = "HTTP/1.1 ".len();
 
 pub struct BackendStream {
     stream: Box<dyn Stream>,
     state: State,
+    exchange: Arc<Mutex<Exchange>>,
+}
+
+/// The corrections that the current request and its response still need.
+#[derive(Default)]
+pub struct Exchange {
+    /// The start of the request line as hyper writes it, and what remains to be sent in its place.
+    request_line: Option<(String, Vec<u8>)>,
+    /// How many bytes are yet to be read before the status code.
+    before_status_code: Option<usize>,
+}
+
+impl Exchange {
+    pub fn new(request: &Parts) -> Exchange {
+        let request_line = request.extensions.get::<RawQuery>().and_then(|query| {
+            let line = format!("{} {}", request.method, request.uri.path_and_query()?);
+            let raw = query.restore(&line)?;
+            Some((line, raw))
+        });
+        Exchange { request_line, before_status_code: Some(STATUS_CODE_OFFSET) }
+    }
+
+    /// Removes extra spaces before the status code. Returns how many bytes are left.
+    fn trim_status_line(&mut self, bytes: &mut [u8]) -> usize {
+        let Some(before) = self.before_status_code else { return bytes.len() };
+        let start = before.min(bytes.len());
+        let spaces = bytes[start..].iter().take_while(|byte| **byte == b' ').count();
+        self.before_status_code = (start + spaces == bytes.len()).then_some(before - start);
+        if spaces > 0 {
+            bytes.copy_within(start + spaces.., start);
+        }
+        bytes.len() - spaces
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,8 +66,8 @@ enum State {
 }
 
 impl BackendStream {
-    pub fn new(stream: Box<dyn Stream>) -> BackendStream {
-        BackendStream { stream, state: State::New }
+    pub fn new(stream: Box<dyn Stream>, exchange: Arc<Mutex<Exchange>>) -> BackendStream {
+        BackendStream { stream, state: State::New, exchange }
     }
 
     pub fn into_inner(self) -> Box<dyn Stream> {
@@ -70,7 +109,18 @@ impl AsyncRead for BackendStream {
         if self.state == State::New {
             return Poll::Pending;
         }
+        let start = buffer.filled().len();
         match ready!(Pin::new(&mut self.stream).poll_read(context, buffer)) {
+            Ok(()) if buffer.filled().len() > start => {
+                let length = lock(&self.exchange).trim_status_line(&mut buffer.filled_mut()[start..]);
+                buffer.set_filled(start + length);
+                if length > 0 {
+                    return Poll::Ready(Ok(()));
+                }
+                // An empty read would mean the end of the stream.
+                context.waker().wake_by_ref();
+                Poll::Pending
+            }
             // Many backends omit TLS close_notify. Truncation is still detected if the response has a length or chunks.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
             result => Poll::Ready(result),
@@ -89,6 +139,22 @@ impl AsyncWrite for BackendStream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.allow_reads(context);
+        let request_line = lock(&self.exchange).request_line.take();
+        if let Some((line, mut raw)) = request_line
+            && slices.first().is_some_and(|head| head.starts_with(line.as_bytes()))
+        {
+            while !raw.is_empty() {
+                match self.poll_output(context, |stream, context| stream.poll_write(context, &raw)) {
+                    Poll::Ready(Some(0)) => return Poll::Ready(Ok(0)),
+                    Poll::Ready(written) => drop(raw.drain(..written.unwrap_or(raw.len()))),
+                    Poll::Pending => {
+                        lock(&self.exchange).request_line = Some((line, raw));
+                        return Poll::Pending;
+                    }
+                }
+            }
+            return Poll::Ready(Ok(line.len()));
+        }
         let written = ready!(self.poll_output(context, |stream, context| stream.poll_write_vectored(context, slices)));
         Poll::Ready(Ok(written.unwrap_or_else(|| slices.iter().map(|slice| slice.len()).sum())))
     }

@@ -1,0 +1,115 @@
+//! The annotations for basic authentication and client certificates. Pure.
+
+use api::validation::names;
+use client::Key;
+use http::{HeaderValue, Uri};
+
+use super::{AnnotationReader, Parsed, number, regular_expression, require};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Access {
+    pub basic_auth: Option<BasicAuth>,
+    pub client_auth: Option<ClientAuth>,
+    /// `satisfy: any`: one of the allowlist, basic authentication and `auth-url` suffices.
+    pub is_any_sufficient: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BasicAuth {
+    pub secret: Key,
+    /// Whether each key of the Secret is a user. Otherwise its key `auth` is an htpasswd file.
+    pub is_map: bool,
+    /// The value of `WWW-Authenticate`.
+    pub challenge: HeaderValue,
+}
+
+/// Authentication by client certificate. It applies to all Ingresses of the host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientAuth {
+    /// The Secret with `ca.crt`. `None` if an annotation is invalid, which refuses all clients.
+    pub secret: Option<Key>,
+    pub verify: VerifyClient,
+    pub max_intermediates: u32,
+    /// A regular expression that the subject's distinguished name must contain.
+    pub subject_pattern: Option<String>,
+    /// Where clients without a valid certificate are redirected.
+    pub error_page: Option<HeaderValue>,
+    pub passes_certificate: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VerifyClient {
+    On,
+    /// A client may send no certificate, but not an invalid one.
+    Optional,
+    /// The backend decides.
+    OptionalNoCa,
+}
+
+impl AnnotationReader<'_> {
+    pub(super) fn access(&mut self, namespace: &str) -> Access {
+        let is_any = |text: &str| require(matches!(text, "any" | "all"), "must be any or all").map(|()| text == "any");
+        Access {
+            basic_auth: self.basic_auth(namespace),
+            client_auth: self.client_auth(namespace),
+            is_any_sufficient: self.read("satisfy", is_any) == Some(true),
+        }
+    }
+
+    fn basic_auth(&mut self, namespace: &str) -> Option<BasicAuth> {
+        let [has_type, has_secret] = ["auth-type", "auth-secret"].map(|name| self.values.contains_key(name));
+        self.read("auth-type", |text| {
+            require(text == "basic", "must be basic").and(require(has_secret, "needs auth-secret"))
+        });
+        let secret =
+            self.read("auth-secret", |text| require(has_type, "needs auth-type").and(secret(text, namespace)))?;
+        let is_map = self.read("auth-secret-type", |text| match text {
+            "auth-file" => Ok(false),
+            "auth-map" => Ok(true),
+            _ => Err("must be auth-file or auth-map"),
+        });
+        let challenge = self.read("auth-realm", challenge).unwrap_or(HeaderValue::from_static("Basic realm=\"\""));
+        Some(BasicAuth { secret, is_map: is_map == Some(true), challenge })
+    }
+
+    fn client_auth(&mut self, namespace: &str) -> Option<ClientAuth> {
+        let (has_secret, invalid_before) = (self.values.contains_key("auth-tls-secret"), self.invalid.len());
+        let verify = self.read("auth-tls-verify-client", |text| match text {
+            "off" => Ok(None),
+            _ if !has_secret => Err("needs auth-tls-secret"),
+            "on" => Ok(Some(VerifyClient::On)),
+            "optional" => Ok(Some(VerifyClient::Optional)),
+            "optional_no_ca" => Ok(Some(VerifyClient::OptionalNoCa)),
+            _ => Err("must be on, off, optional or optional_no_ca"),
+        });
+        let verify = verify.unwrap_or(has_secret.then_some(VerifyClient::On));
+        let subject_pattern = self.read("auth-tls-match-cn", |text| {
+            require(verify.is_some(), "needs auth-tls-secret and auth-tls-verify-client").and(regular_expression(text))
+        });
+        let verify = verify?;
+        let max_intermediates = self.read("auth-tls-verify-depth", number).unwrap_or(1);
+        let secret = self.read("auth-tls-secret", |text| secret(text, namespace));
+        Some(ClientAuth {
+            secret: secret.filter(|_| self.invalid.len() == invalid_before),
+            verify,
+            max_intermediates,
+            subject_pattern,
+            error_page: self.read("auth-tls-error-page", |text| {
+                text.parse::<Uri>().ok().and(text.parse().ok()).ok_or("must be a URL")
+            }),
+            passes_certificate: self.flag("auth-tls-pass-certificate-to-upstream"),
+        })
+    }
+}
+
+/// Parses `NAME` or `NAMESPACE/NAME`. The author of an Ingress must not make nodes read another namespace's Secrets.
+fn secret(text: &str, own_namespace: &str) -> Parsed<Key> {
+    let (namespace, name) = text.split_once('/').unwrap_or((own_namespace, text));
+    let is_valid = namespace == own_namespace && names::dns1123_subdomain(name).is_empty();
+    require(is_valid, "must name a Secret in the namespace of the Ingress").map(|()| Key::new(namespace, name))
+}
+
+fn challenge(realm: &str) -> Parsed<HeaderValue> {
+    let quoted = realm.replace('\\', "\\\\").replace('"', "\\\"");
+    format!("Basic realm=\"{quoted}\"").parse().map_err(|_| "must be one line of text")
+}

@@ -1,0 +1,66 @@
+//! The annotations for canaries and rate limits. Pure.
+
+use api::net::cidr::Cidr;
+use http::HeaderName;
+
+use super::{
+    AnnotationReader, OTHERS, boolean, header_name, list, number, regular_expression, require, source_range, token,
+};
+
+const DEFAULT_BURST_MULTIPLIER: u32 = 5;
+const MIN_TOTAL_WEIGHT: u32 = 100;
+
+/// Which requests of another Ingress go to this one's backends. The header decides first, then the cookie.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Canary {
+    pub header: Option<HeaderName>,
+    pub header_value: Option<String>,
+    pub header_pattern: Option<String>,
+    pub cookie: Option<String>,
+    pub weight: u32,
+    pub total_weight: u32,
+}
+
+/// Limits per client address, Ingress and node. Zero means no limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RateLimits {
+    pub per_second: u32,
+    pub per_minute: u32,
+    /// A burst may exceed a rate by this many times its number of requests.
+    pub burst_multiplier: u32,
+    /// Requests in progress, which is what nginx counts as connections.
+    pub concurrent: u32,
+    pub exempt: Vec<Cidr>,
+}
+
+impl AnnotationReader<'_> {
+    pub(super) fn canary(&mut self) -> Option<Canary> {
+        // Served as a normal Ingress, a mistyped canary might get all requests.
+        let is_canary = self.restriction("canary", boolean, true) == Some(true);
+        for name in OTHERS.iter().copied().filter(|name| name.starts_with("canary-")) {
+            self.read(name, |_| require(is_canary, "needs canary: \"true\""));
+        }
+        is_canary.then(|| Canary {
+            header: self.read("canary-by-header", header_name),
+            header_value: self.read("canary-by-header-value", |text| Ok(text.to_owned())),
+            header_pattern: self.read("canary-by-header-pattern", regular_expression),
+            cookie: self.read("canary-by-cookie", token),
+            weight: self.read("canary-weight", number).unwrap_or(0),
+            total_weight: self.read("canary-weight-total", number).unwrap_or(0).max(MIN_TOTAL_WEIGHT),
+        })
+    }
+
+    pub(super) fn rate_limits(&mut self) -> Option<RateLimits> {
+        let limits = ["limit-rps", "limit-rpm", "limit-connections"].map(|name| self.read(name, number).unwrap_or(0));
+        let [per_second, per_minute, concurrent] = limits;
+        let burst_multiplier = self
+            .read("limit-burst-multiplier", number)
+            .filter(|factor| *factor > 0)
+            .unwrap_or(DEFAULT_BURST_MULTIPLIER);
+        let exempt = ["limit-allowlist", "limit-whitelist"]
+            .into_iter()
+            .find_map(|name| self.read(name, |text| list(text, source_range)))
+            .unwrap_or_default();
+        (limits != [0; 3]).then_some(RateLimits { per_second, per_minute, burst_multiplier, concurrent, exempt })
+    }
+}

@@ -1,0 +1,320 @@
+//! Client certificates (`auth-tls-*`).
+//!
+//! The handshake only proves that the client has its certificate's key. Each request then checks the certificate
+//! against the CA of its own route, so the choice of a TLS server name gains a client nothing.
+
+use std::sync::{Arc, Mutex};
+
+use api::validation::regex::Budget;
+use base64::{Engine, prelude::BASE64_STANDARD};
+use client::lock;
+use http::{HeaderMap, HeaderValue};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use regex::Regex;
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+    client::danger::HandshakeSignatureValid,
+    crypto::{WebPkiSupportedAlgorithms, ring::default_provider, verify_tls13_signature_with_raw_key},
+    pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime, pem::PemObject},
+    server::{
+        WebPkiClientVerifier,
+        danger::{ClientCertVerified, ClientCertVerifier},
+    },
+};
+use shared::ingress::{ClientAuth, VerifyClient};
+use x509_parser::{
+    certificate::X509Certificate,
+    objects::{oid_registry, oid2abbrev},
+    oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_PKCS9_EMAIL_ADDRESS, OID_SHA1_WITH_RSA},
+    time::ASN1Time,
+    x509::{AttributeTypeAndValue, X509Name, X509Version},
+};
+
+use super::secrets::SecretData;
+use crate::error::ProxyError;
+
+/// How long a connection reuses a verification, and so how long it may outlast its certificate.
+const VERIFICATION_SECONDS: u64 = 60;
+const ESCAPED_IN_PEM: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
+
+/// What a host requires of its clients.
+#[derive(Debug)]
+pub struct ClientPolicy {
+    pub settings: ClientAuth,
+    subject_pattern: Option<Regex>,
+}
+
+/// `ca.crt` and `ca.crl` of a Secret.
+#[derive(Debug)]
+pub struct ClientCa {
+    verifier: Arc<dyn ClientCertVerifier>,
+    /// Empty if there are revocation lists, which only `verifier` checks.
+    v1_issuers: Vec<CertificateDer<'static>>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+/// Asks for a certificate of this CA in the handshake, and accepts any certificate or none.
+#[derive(Debug)]
+pub struct CertificateRequest(pub Arc<ClientCa>);
+
+/// The certificate whose key a client has proven to hold.
+pub struct PeerCertificate {
+    leaf: CertificateDer<'static>,
+    intermediates: Vec<CertificateDer<'static>>,
+    subject: String,
+    issuer: String,
+    verified: Mutex<Option<Verification>>,
+}
+
+struct Verification {
+    ca: Arc<ClientCa>,
+    intermediates: usize,
+    expires: u64,
+    is_trusted: bool,
+}
+
+impl ClientPolicy {
+    pub fn new(settings: &ClientAuth) -> ClientPolicy {
+        let subject_pattern = settings.subject_pattern.as_ref().and_then(|text| Budget::shared_by(1).compile(text));
+        ClientPolicy { settings: settings.clone(), subject_pattern }
+    }
+
+    /// Checks a client. Returns the headers that describe it to the backend.
+    pub fn check(
+        &self,
+        ca: &Arc<ClientCa>,
+        peer: Option<&PeerCertificate>,
+        now: UnixTime,
+    ) -> Result<HeaderMap, ProxyError> {
+        let is_trusted = peer.map(|peer| peer.is_trusted(ca, self.settings.max_intermediates, now));
+        let outcome = match (is_trusted, self.settings.verify) {
+            (Some(true), _) => "SUCCESS",
+            (Some(false), VerifyClient::OptionalNoCa) => "FAILED:unable to verify the first certificate",
+            (Some(false), _) | (None, VerifyClient::On) => return Err(ProxyError::InvalidClientCertificate),
+            (None, _) => "NONE",
+        };
+        let is_match =
+            self.subject_pattern.as_ref().zip(peer).is_some_and(|(pattern, peer)| pattern.is_match(&peer.subject));
+        if self.settings.subject_pattern.is_some() && !is_match {
+            return Err(ProxyError::SubjectDenied);
+        }
+        let mut headers = HeaderMap::new();
+        headers.insert("ssl-client-verify", HeaderValue::from_static(outcome));
+        if let Some(peer) = peer {
+            let value = |text: &str| HeaderValue::from_str(text).map_err(|_| ProxyError::InvalidClientCertificate);
+            headers.insert("ssl-client-subject-dn", value(&peer.subject)?);
+            headers.insert("ssl-client-issuer-dn", value(&peer.issuer)?);
+            if self.settings.passes_certificate {
+                headers.insert("ssl-client-cert", value(&escaped_pem(&peer.leaf))?);
+            }
+        }
+        Ok(headers)
+    }
+}
+
+impl ClientCa {
+    pub fn new(data: &SecretData) -> Result<ClientCa, &'static str> {
+        let pem = &data.get("ca.crt").ok_or("the key ca.crt is missing")?.0;
+        let certificates: Vec<_> =
+            CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|_| "ca.crt is not in PEM format")?;
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates.iter().cloned());
+        let pem = data.get("ca.crl").map_or(&[][..], |pem| &pem.0);
+        let lists = CertificateRevocationListDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok();
+        let lists = lists.filter(|lists| lists.is_empty() == pem.is_empty()).ok_or("ca.crl is not in PEM format")?;
+        let v1_issuers = if lists.is_empty() { certificates } else { Vec::new() };
+        let verifier =
+            WebPkiClientVerifier::builder(Arc::new(roots)).with_crls(lists).enforce_revocation_expiration().build();
+        let verifier = verifier.map_err(|_| "ca.crt has no valid certificate, or ca.crl is not a version 2 CRL")?;
+        Ok(ClientCa { verifier, v1_issuers, algorithms: default_provider().signature_verification_algorithms })
+    }
+
+    /// Returns whether the CA directly issued this X.509 v1 certificate. rustls cannot parse those, but
+    /// `openssl x509 -req` creates them before OpenSSL 3.2.
+    fn has_issued_v1(&self, leaf: &[u8], now: UnixTime) -> bool {
+        let (Ok(leaf), Ok(now)) = (parse(leaf), ASN1Time::from_timestamp(now.as_secs().cast_signed())) else {
+            return false;
+        };
+        let is_issuer = |ca: X509Certificate<'_>| {
+            ca.subject().as_raw() == leaf.issuer().as_raw()
+                && matches!(ca.name_constraints(), Ok(None))
+                && leaf.verify_signature(Some(ca.public_key())).is_ok()
+        };
+        leaf.version() == X509Version::V1
+            && leaf.validity().is_valid_at(now)
+            && ![OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(&leaf.signature_algorithm.algorithm)
+            && self.v1_issuers.iter().any(|ca| parse(ca).is_ok_and(is_issuer))
+    }
+}
+
+impl PeerCertificate {
+    pub fn new(chain: &[CertificateDer<'static>]) -> Option<PeerCertificate> {
+        let (leaf, intermediates) = chain.split_first()?;
+        let parsed = parse(leaf).ok()?;
+        let [subject, issuer] = [parsed.subject(), parsed.issuer()].map(distinguished_name);
+        Some(PeerCertificate {
+            leaf: leaf.clone(),
+            intermediates: intermediates.to_vec(),
+            subject,
+            issuer,
+            verified: Mutex::default(),
+        })
+    }
+
+    fn is_trusted(&self, ca: &Arc<ClientCa>, max_intermediates: u32, now: UnixTime) -> bool {
+        let (mut verified, intermediates) =
+            (lock(&self.verified), self.intermediates.len().min(max_intermediates as usize));
+        if let Some(last) = &*verified
+            && Arc::ptr_eq(&last.ca, ca)
+            && last.intermediates == intermediates
+            && now.as_secs() < last.expires
+        {
+            return last.is_trusted;
+        }
+        let is_trusted = ca.verifier.verify_client_cert(&self.leaf, &self.intermediates[..intermediates], now).is_ok()
+            || ca.has_issued_v1(&self.leaf, now);
+        *verified = Some(Verification {
+            ca: Arc::clone(ca),
+            intermediates,
+            expires: now.as_secs() + VERIFICATION_SECONDS,
+            is_trusted,
+        });
+        is_trusted
+    }
+}
+
+impl ClientCertVerifier for CertificateRequest {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.0.verifier.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        _leaf: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        // For a v1 certificate, only the schemes of TLS 1.3 are accepted.
+        self.0
+            .verifier
+            .verify_tls12_signature(message, leaf, signature)
+            .or_else(|_| self.verify_tls13_signature(message, leaf, signature))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature_with_raw_key(
+            message,
+            &parse(leaf)?.public_key().raw.into(),
+            signature,
+            &self.0.algorithms,
+        )
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.algorithms.supported_schemes()
+    }
+}
+
+fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
+    x509_parser::parse_x509_certificate(der).map(|(_, parsed)| parsed).map_err(|_| CertificateError::BadEncoding)
+}
+
+/// Formats a name as nginx does. <https://www.rfc-editor.org/rfc/rfc2253>
+fn distinguished_name(name: &X509Name<'_>) -> String {
+    let mut parts: Vec<String> =
+        name.iter().map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+")).collect();
+    parts.reverse();
+    parts.join(",")
+}
+
+fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
+    let kind = match attribute.attr_type() {
+        oid if *oid == OID_PKCS9_EMAIL_ADDRESS => "emailAddress".to_owned(),
+        oid => oid2abbrev(oid, oid_registry()).map_or_else(|_| oid.to_id_string(), str::to_owned),
+    };
+    let escape = |byte: &u8| match char::from(*byte) {
+        special @ (',' | '+' | '"' | '\\' | '<' | '>' | ';' | '=') => format!("\\{special}"),
+        plain @ ' '..='~' => plain.to_string(),
+        _ => format!("\\{byte:02X}"),
+    };
+    format!("{kind}={}", attribute.as_slice().iter().map(escape).collect::<String>())
+}
+
+fn escaped_pem(der: &[u8]) -> String {
+    // 48 bytes give a line of 64 characters.
+    let lines: String = der.chunks(48).map(|chunk| BASE64_STANDARD.encode(chunk) + "\n").collect();
+    let pem = format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n");
+    utf8_percent_encode(&pem, ESCAPED_IN_PEM).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use k8s_openapi::ByteString;
+    use rcgen::{
+        CertificateParams, CertificateRevocationListParams, CertifiedIssuer, KeyIdMethod, KeyPair, RevokedCertParams,
+        date_time_ymd,
+    };
+
+    use super::*;
+
+    #[test]
+    fn refuses_revoked_certificates_and_unusable_lists() {
+        let _ = default_provider().install_default();
+        let new_key = || KeyPair::generate().expect("a key");
+        let issuer = CertifiedIssuer::self_signed(CertificateParams::default(), new_key()).expect("a CA");
+        let peers = [1_u64, 2].map(|serial| {
+            let mut params = CertificateParams::new(["ann".to_owned()]).expect("a name");
+            params.serial_number = Some(serial.into());
+            let leaf = params.signed_by(&new_key(), &issuer).expect("a certificate");
+            PeerCertificate::new(&[leaf.into()]).expect("a peer")
+        });
+        let load = |list: &str| {
+            let files = [("ca.crt", issuer.pem()), ("ca.crl", list.to_owned())];
+            ClientCa::new(&SecretData::from(files.map(|(key, pem)| (key.to_owned(), ByteString(pem.into_bytes())))))
+        };
+        let list = CertificateRevocationListParams {
+            this_update: date_time_ymd(2020, 1, 1),
+            next_update: date_time_ymd(2022, 1, 1),
+            crl_number: 1_u64.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![RevokedCertParams {
+                serial_number: 2_u64.into(),
+                revocation_time: date_time_ymd(2020, 1, 1),
+                reason_code: None,
+                invalidity_date: None,
+            }],
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        let list = list.signed_by(&issuer).expect("a CRL").pem().expect("PEM");
+        let [without_list, with_list] = ["", list.as_str()].map(|list| Arc::new(load(list).expect("a CA")));
+        // The peers stay connected, so each step must also discard their cached verification.
+        for (ca, year, expected) in
+            [(&without_list, 2021, [true, true]), (&with_list, 2021, [true, false]), (&with_list, 2023, [false, false])]
+        {
+            let seconds = date_time_ymd(year, 1, 1).unix_timestamp().cast_unsigned();
+            let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+            assert_eq!(peers.each_ref().map(|peer| peer.is_trusted(ca, 1, now)), expected, "{year}");
+        }
+        assert_eq!(load("not PEM").err(), Some("ca.crl is not in PEM format"));
+    }
+}

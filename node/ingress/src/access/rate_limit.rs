@@ -1,0 +1,109 @@
+//! Limits the rate and concurrency of requests per client address and Ingress.
+
+use std::{
+    collections::HashMap,
+    net::IpAddr,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use client::{Key, lock};
+use shared::ingress::RateLimits;
+
+use crate::error::ProxyError;
+
+/// About 10 MB. At this size the rates of all idle clients are forgotten; refusing new clients would let a client
+/// with many addresses lock out everyone.
+const MAX_CLIENTS: usize = 50_000;
+
+/// Held by each request in progress, so that the reference count gives their number.
+pub type RequestSlot = Arc<()>;
+
+#[derive(Debug)]
+pub struct IngressLimits {
+    pub ingress: Arc<Key>,
+    pub limits: RateLimits,
+}
+
+#[derive(Default)]
+pub struct RateLimiter(Mutex<HashMap<(Arc<Key>, IpAddr), Usage>>);
+
+struct Usage {
+    /// When the leaky buckets of the two rates will be empty.
+    empty_at: [Instant; 2],
+    slot: RequestSlot,
+}
+
+impl RateLimiter {
+    /// Counts a request, unless it is refused. An exempt client gets no slot.
+    pub fn admit(
+        &self,
+        IngressLimits { ingress, limits }: &IngressLimits,
+        client: IpAddr,
+        now: Instant,
+    ) -> Result<Option<RequestSlot>, ProxyError> {
+        if limits.exempt.iter().any(|range| range.contains(client)) {
+            return Ok(None);
+        }
+        let mut clients = lock(&self.0);
+        if clients.len() >= MAX_CLIENTS {
+            clients.retain(|_, usage| usage.in_progress() > 0);
+        }
+        let usage = clients
+            .entry((Arc::clone(ingress), client))
+            .or_insert_with(|| Usage { empty_at: [now; 2], slot: Arc::default() });
+        if limits.concurrent > 0 && usage.in_progress() >= limits.concurrent as usize {
+            return Err(ProxyError::RateLimited);
+        }
+        let rates = [(limits.per_second, Duration::from_secs(1)), (limits.per_minute, Duration::from_secs(60))];
+        let mut next = usage.empty_at;
+        for (empty_at, (requests, period)) in next.iter_mut().zip(rates).filter(|(_, (requests, _))| *requests > 0) {
+            let backlog = empty_at.saturating_duration_since(now);
+            if backlog > period * limits.burst_multiplier {
+                return Err(ProxyError::RateLimited);
+            }
+            *empty_at = now + backlog + period / requests;
+        }
+        usage.empty_at = next;
+        Ok(Some(Arc::clone(&usage.slot)))
+    }
+
+    /// Frees the entries that no longer limit their client.
+    pub fn prune(&self, now: Instant) {
+        let mut clients = lock(&self.0);
+        clients.retain(|_, usage| usage.in_progress() > 0 || usage.empty_at.iter().any(|empty_at| *empty_at > now));
+        clients.shrink_to_fit();
+    }
+}
+
+impl Usage {
+    fn in_progress(&self) -> usize {
+        Arc::strong_count(&self.slot) - 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_rate_and_concurrency() {
+        let none = || RateLimits { burst_multiplier: 5, ..RateLimits::default() };
+        // How many of 20 concurrent requests are admitted at first, and a second later.
+        for (limits, expected) in [
+            (RateLimits { per_second: 2, ..none() }, [11, 2]),
+            (RateLimits { per_second: 2, per_minute: 1, ..none() }, [6, 0]),
+            (RateLimits { concurrent: 3, ..none() }, [3, 3]),
+            (RateLimits { concurrent: 3, exempt: vec!["10.0.0.0/8".parse().expect("a range")], ..none() }, [20, 20]),
+        ] {
+            let (limiter, start, limits) =
+                (RateLimiter::default(), Instant::now(), IngressLimits { ingress: Arc::default(), limits });
+            let admitted = [start, start + Duration::from_secs(1)].map(|now| {
+                limiter.prune(now);
+                [(); 20].map(|()| limiter.admit(&limits, [10, 0, 0, 1].into(), now)).iter().flatten().count()
+            });
+            assert_eq!(admitted, expected, "{limits:?}");
+            assert!(limiter.admit(&limits, [10, 0, 0, 2].into(), start).is_ok());
+        }
+    }
+}

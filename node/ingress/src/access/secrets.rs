@@ -1,0 +1,132 @@
+//! Loads the Secrets with users and client CAs that Ingress annotations name.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+};
+
+use client::{Client, Key, lock, with_causes};
+use k8s_openapi::{ByteString, api::core::v1::Secret};
+use serde::{Deserialize, Serialize};
+use shared::ingress::{BasicAuth, ClientAuth};
+
+use super::{basic_auth::Users, client_certificate::ClientCa};
+
+pub type SecretData = BTreeMap<String, ByteString>;
+
+/// A Secret, and how it is read.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SecretRef {
+    namespace: String,
+    name: String,
+    format: Format,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Format {
+    AuthFile,
+    AuthMap,
+    ClientCa,
+}
+
+#[derive(Default)]
+pub struct AuthSecrets(Mutex<BTreeMap<SecretRef, Loaded>>);
+
+#[derive(Clone)]
+struct Loaded {
+    data: Arc<SecretData>,
+    content: Content,
+}
+
+#[derive(Clone)]
+enum Content {
+    Users(Arc<Users>),
+    ClientCa(Arc<ClientCa>),
+}
+
+impl SecretRef {
+    pub fn users(auth: &BasicAuth) -> SecretRef {
+        let Key { namespace, name } = auth.secret.clone();
+        SecretRef { namespace, name, format: if auth.is_map { Format::AuthMap } else { Format::AuthFile } }
+    }
+
+    pub fn client_ca(auth: &ClientAuth) -> Option<SecretRef> {
+        let Key { namespace, name } = auth.secret.clone()?;
+        Some(SecretRef { namespace, name, format: Format::ClientCa })
+    }
+
+    fn parse(&self, data: Arc<SecretData>) -> Result<Loaded, String> {
+        let content = match self.format {
+            Format::AuthFile => Content::Users(Arc::new(Users::from_file(&data)?)),
+            Format::AuthMap => Content::Users(Arc::new(Users::from_map(&data))),
+            Format::ClientCa => Content::ClientCa(Arc::new(ClientCa::new(&data)?)),
+        };
+        Ok(Loaded { data, content })
+    }
+
+    async fn fetch(&self, client: &Client, cached: Option<Loaded>) -> Result<Loaded, String> {
+        let mut data = match client.get::<Secret>(&self.namespace, &self.name).await {
+            Ok(secret) => secret.data.unwrap_or_default(),
+            // Keep the previous content while the API server is unreachable.
+            Err(error) => return cached.filter(|_| !error.is_not_found()).ok_or_else(|| with_causes(&error)),
+        };
+        // The data is saved on the node's disk, and the Secret may also hold the CA's key.
+        data.retain(|key, _| self.format == Format::AuthMap || matches!(key.as_str(), "auth" | "ca.crt" | "ca.crl"));
+        cached.filter(|cached| *cached.data == data).map_or_else(|| self.parse(Arc::new(data)), Ok)
+    }
+}
+
+impl AuthSecrets {
+    pub fn users(&self, auth: &BasicAuth) -> Option<Arc<Users>> {
+        match &lock(&self.0).get(&SecretRef::users(auth))?.content {
+            Content::Users(users) => Some(Arc::clone(users)),
+            Content::ClientCa(_) => None,
+        }
+    }
+
+    pub fn client_ca(&self, auth: &ClientAuth) -> Option<Arc<ClientCa>> {
+        match &lock(&self.0).get(&SecretRef::client_ca(auth)?)?.content {
+            Content::ClientCa(ca) => Some(Arc::clone(ca)),
+            Content::Users(_) => None,
+        }
+    }
+
+    /// Loads exactly these Secrets. Known ones are refetched only if `refresh` is set. Returns the error messages.
+    pub async fn load(
+        &self,
+        client: &Client,
+        secrets: &BTreeSet<SecretRef>,
+        refresh: bool,
+    ) -> BTreeMap<SecretRef, String> {
+        let (mut all, mut errors) = (BTreeMap::new(), BTreeMap::new());
+        for secret in secrets {
+            let cached = lock(&self.0).get(secret).cloned();
+            let result = match cached {
+                Some(cached) if !refresh => Ok(cached),
+                cached => secret.fetch(client, cached).await,
+            };
+            let error = match &result {
+                Ok(Loaded { content: Content::Users(users), .. }) => users.warning.as_deref(),
+                Ok(_) => None,
+                Err(error) => Some(error.as_str()),
+            };
+            let SecretRef { namespace, name, .. } = secret;
+            errors.extend(error.map(|error| {
+                (secret.clone(), format!("Authentication with Secret {namespace}/{name} fails: {error}"))
+            }));
+            all.extend(result.map(|loaded| (secret.clone(), loaded)));
+        }
+        *lock(&self.0) = all;
+        errors
+    }
+
+    pub fn to_saved(&self) -> Vec<(SecretRef, Arc<SecretData>)> {
+        lock(&self.0).iter().map(|(secret, loaded)| (secret.clone(), Arc::clone(&loaded.data))).collect()
+    }
+
+    /// Like [`AuthSecrets::load`], with saved data in place of a server.
+    pub fn restore(&self, saved: Vec<(SecretRef, Arc<SecretData>)>) {
+        *lock(&self.0) =
+            saved.into_iter().filter_map(|(secret, data)| Some((secret.clone(), secret.parse(data).ok()?))).collect();
+    }
+}

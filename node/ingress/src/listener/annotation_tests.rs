@@ -1,0 +1,277 @@
+//! Ingresses written for ingress-nginx, served by the whole proxy to a backend that echoes request heads.
+
+use std::future::pending;
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use client::{Client, Transport, transport};
+use http_body_util::{BodyExt, Full};
+use rcgen::{CertificateParams, CertifiedIssuer, DnType, KeyPair};
+use rustls::{
+    pki_types::PrivatePkcs8KeyDer,
+    sign::{CertifiedKey, SingleCertAndKey},
+};
+use serde_json::{Value, from_value, json};
+use shared::views::{endpoint_slice::EndpointSlice, service::Service};
+use tokio::io::AsyncWriteExt;
+use tokio_rustls::{TlsConnector, client::TlsStream};
+
+use super::*;
+use crate::routing::{ingress, table::RouteTable};
+
+/// An API server that serves only Secrets, given as their text by name and key.
+struct Secrets(Value);
+
+impl Transport for Secrets {
+    fn send(&self, request: http::Request<Bytes>) -> transport::ResponseFuture {
+        let Some((_, name)) = request.uri().path().split_once("/secrets/") else { return Box::pin(pending()) };
+        let data = self.0[name].as_object().into_iter().flatten();
+        let data: Value = data.map(|(key, text)| (key, BASE64_STANDARD.encode(text.as_str().expect("text")))).collect();
+        let body =
+            Full::new(Bytes::from(json!({"data": data}).to_string())).map_err(|never| match never {}).boxed_unsync();
+        Box::pin(async move { Ok(http::Response::new(body)) })
+    }
+}
+
+/// Builds an Ingress from `HOST/PATH` and space-separated `name=value` annotations. Canaries use the Service `new`.
+fn ingress(url: &str, annotations: &str) -> Value {
+    let (host, path) = url.split_at(url.find('/').expect("a path"));
+    let service = json!({"name": if annotations.contains("canary") { "new" } else { "web" }, "port": {"number": 80}});
+    let pairs = annotations.split(' ').filter_map(|pair| pair.split_once('='));
+    let annotations: Value =
+        pairs.map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), value)).collect();
+    let paths = json!([{"path": path, "pathType": "ImplementationSpecific", "backend": {"service": service}}]);
+    json!({"metadata": {"namespace": "n", "name": url, "annotations": annotations},
+        "spec": {"rules": [{"host": host, "http": {"paths": paths}}]}})
+}
+
+async fn listen() -> (TcpListener, SocketAddr) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("an address");
+    (listener, address)
+}
+
+async fn echo(listener: TcpListener, name: &str) -> io::Result<()> {
+    loop {
+        let ((mut stream, _), mut response) =
+            (listener.accept().await?, format!("HTTP/1.0 200 OK\r\n\r\nfrom {name}: ").into_bytes());
+        while !response.ends_with(b"\r\n\r\n") {
+            response.push(stream.read_u8().await?);
+        }
+        stream.write_all(&response).await?;
+    }
+}
+
+/// Starts the proxy, and returns its HTTP and HTTPS addresses.
+async fn start(ingresses: &[Value], secrets: Value) -> (SocketAddr, SocketAddr) {
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let (client, mut services, mut slices) = (Client::new(Secrets(secrets)), Vec::new(), Vec::new());
+    for name in ["web", "new"] {
+        let (listener, address) = listen().await;
+        tokio::spawn(echo(listener, name));
+        let metadata = json!({"namespace": "n", "name": name, "labels": {"kubernetes.io/service-name": name}});
+        // The Ingresses name the targetPort.
+        services.push(json!({"metadata": metadata, "spec": {"ports": [{"port": 8080, "targetPort": 80}]}}));
+        slices.push(json!({"metadata": metadata, "addressType": "IPv4", "ports": [{"port": address.port()}],
+            "endpoints": [{"addresses": [address.ip()]}]}));
+    }
+    let (proxy, certificates) = (Arc::new(ProxyState::new(&client)), Arc::new(Certificates::new()));
+    client.cache::<Service>().preload(from_value(services.into()).expect("services"));
+    client.cache::<EndpointSlice>().preload(from_value(slices.into()).expect("slices"));
+    let class = json!({"metadata": {"annotations": {"minik8s.io/default-certificate": "n/default"}},
+        "spec": {"controller": "minik8s.io/ingress"}});
+    let mut table = RouteTable::default();
+    ingress::add(
+        &mut table,
+        &from_value::<Vec<_>>(json!(ingresses)).expect("ingresses"),
+        &[from_value(class).expect("a class")],
+    );
+    let table = Arc::new(table.sorted());
+    certificates.load(&client, &table, true).await;
+    proxy.backends.prepare(&client, &table, true).await;
+    proxy.auth_secrets.load(&client, &table.auth_secrets, true).await;
+    proxy.auth_secrets.restore(from_value(json!(proxy.auth_secrets.to_saved())).expect("saved secrets"));
+    *proxy.table.write().expect("a table") = table;
+    let (listeners, http, https) =
+        (PortListeners::new(proxy, certificates, PathBuf::new()), listen().await, listen().await);
+    tokio::spawn(serve(http.0, Arc::new(listeners.port_state(80))));
+    tokio::spawn(serve(https.0, Arc::new(listeners.port_state(443))));
+    (http.1, https.1)
+}
+
+/// Sends a request. The response must contain each `|`-separated part of `expected`, or lack it after a `!`.
+async fn check(mut stream: impl Stream, url: &str, header: &str, expected: &str) {
+    let ((host, path), mut response) = (url.split_at(url.find('/').expect("a path")), String::new());
+    let head = format!("GET {path} HTTP/1.0\r\nhost: {host}\r\n{header}");
+    stream.write_all(format!("{}\r\n\r\n", head.trim_end()).as_bytes()).await.expect("a write");
+    timeout(HEADER_TIMEOUT, stream.read_to_string(&mut response)).await.expect("in time").expect("a response");
+    for part in expected.split('|') {
+        assert_ne!(
+            response.contains(part.trim_start_matches('!')),
+            part.starts_with('!'),
+            "{url} {header}: {part} in {response}"
+        );
+    }
+}
+
+async fn check_http(ingresses: &[(&str, &str)], secrets: Value, cases: &[(&str, &str, &str)]) {
+    let ingresses: Vec<Value> = ingresses.iter().map(|(url, annotations)| ingress(url, annotations)).collect();
+    let (http, _) = start(&ingresses, secrets).await;
+    for (url, header, expected) in cases {
+        check(TcpStream::connect(http).await.expect("a connection"), url, header, expected).await;
+    }
+}
+
+async fn connect_tls(to: SocketAddr, name: &'static str, identity: Option<&CertifiedKey>) -> TlsStream<TcpStream> {
+    let config = tls_verify::Verifier::insecure().into_config();
+    let config = match identity {
+        Some(key) => config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone()))),
+        None => config.with_no_client_auth(),
+    };
+    let stream = TcpStream::connect(to).await.expect("a connection");
+    TlsConnector::from(Arc::new(config)).connect(name.try_into().expect("a name"), stream).await.expect("a handshake")
+}
+
+#[tokio::test]
+async fn routes_like_ingress_nginx() {
+    let ingresses = [
+        ("a/index", "server-alias=b,moved from-to-www-redirect=true"),
+        ("a/index/café", "denylist-source-range=0.0.0.0/0"),
+        ("a/.well-known/acme-challenge/x", "force-ssl-redirect=true"),
+        ("a/(app)/(.*)", "rewrite-target=/$2 x-forwarded-prefix=/$1"),
+        ("moved/", "permanent-redirect=https://new/x permanent-redirect-code=308"),
+        ("slow/", "limit-rpm=1 limit-burst-multiplier=1"),
+    ];
+    let cases = [
+        ("a/index.html", "", "200 OK"),
+        ("a/%69ndex", "", "GET /%69ndex "),
+        ("a/index<`?query=up{job=\"a\"}>%22", "", "GET /index%3C%60?query=up{job=\"a\"}>%22 HTTP/1.1\r\n"),
+        ("b/index", "", "200 OK"),
+        ("b/index/caf%C3%A9/%ff%", "", "403 F"),
+        ("www.a/x?y", "", "308 P|location: http://a/x?y"),
+        ("a/.well-known/acme-challenge/x", "", "200 OK"),
+        ("a/%61pp/x?<", "", "GET /x?< |x-forwarded-prefix: /app\r"),
+        ("moved/index?b=1", "", "308 P|location: https://new/x\r"),
+        ("slow/", "", "200 OK"),
+        ("slow/", "", "200 OK"),
+        ("slow/", "", "503 S"),
+    ];
+    check_http(&ingresses, json!({}), &cases).await;
+}
+
+#[tokio::test]
+async fn basic_auth_combines_with_other_guards() {
+    let hash = "$apr1$example$/Ku3Ni4JFxMRp4.WzVOoz1";
+    let secrets = json!({"file": {"auth": format!("# staff\nann:{hash}\r\n")}, "map": {"ann": hash}});
+    let ingresses = [
+        ("a/", ""),
+        ("a/file", "auth-type=basic auth-secret=file auth-realm=a\"b satisfy=any"),
+        ("a/map", "auth-type=basic auth-secret=n/map auth-secret-type=auth-map"),
+        ("a/empty", "auth-type=basic auth-secret=empty"),
+        ("a/all", "auth-type=basic auth-secret=file allowlist-source-range=10.0.0.1"),
+        ("a/far", "auth-type=basic auth-secret=file allowlist-source-range=10.0.0.1 satisfy=any"),
+        ("a/near", "auth-url=http://no.n.svc auth-response-headers=user allowlist-source-range=127.0.0.1 satisfy=any"),
+        ("a/alone", "allowlist-source-range=10.0.0.1 satisfy=any"),
+    ];
+    let [right, wrong] =
+        ["ann:secret", "ann:other"].map(|pair| format!("authorization: Basic {}", BASE64_STANDARD.encode(pair)));
+    let cases = [
+        ("a/file", "", r#"401 U|Basic realm="a\"b""#),
+        ("a/file", &right, "200 OK|!authorization"),
+        ("a/file", &wrong, "401 U"),
+        ("a/%66ile", "", "401 U"),
+        ("a//file", "", "400 B"),
+        ("a/map", &right, "200 OK"),
+        ("a/empty", &right, "503 S"),
+        ("a/all", &right, "403 F"),
+        ("a/far", "", "401 U"),
+        ("a/far", &right, "200 OK"),
+        ("a/near", "user: forged", "200 OK|!forged"),
+        ("a/alone", "", "403 F"),
+    ];
+    check_http(&ingresses, secrets, &cases).await;
+}
+
+#[tokio::test]
+async fn canary_is_selected_by_header_then_cookie_then_weight() {
+    let ingresses = [
+        ("a/", "canary=true canary-weight=100 canary-by-header=try canary-by-cookie=try"),
+        ("a/", ""),
+        ("b/", "canary=true canary-by-header=try canary-by-header-pattern=^v2"),
+        ("b/", ""),
+        ("guarded/", "canary=true canary-weight=100 allowlist-source-range=10.0.0.1"),
+        ("guarded/", ""),
+        ("any/", "canary=true canary-weight=100 auth-url=http://no.n.svc"),
+        ("any/", "auth-url=http://no.n.svc allowlist-source-range=127.0.0.1 satisfy=any"),
+        ("alias/", "canary=true canary-weight=100"),
+        ("c/", "server-alias=alias"),
+    ];
+    let cases = [
+        ("a/", "", "from new"),
+        ("a/", "cookie: try=never", "from web"),
+        ("a/", "cookie: try=never\r\ntry: always", "from new"),
+        ("b/", "try: always", "from web"),
+        ("b/", "try: v21", "from new"),
+        ("guarded/", "", "from web"),
+        ("any/", "", "from web"),
+        ("alias/", "", "from web"),
+    ];
+    check_http(&ingresses, json!({}), &cases).await;
+}
+
+#[tokio::test]
+async fn certificate_is_selected_by_its_names() {
+    let [shared, default] = [["one.test", "*.two.test"], ["x", "y"]]
+        .map(|names| rcgen::generate_simple_self_signed(names.map(str::to_owned)).expect("a certificate"));
+    let secret = |pair: &rcgen::CertifiedKey<KeyPair>| {
+        let key = pair.signing_key.serialize_pem();
+        json!({"tls.crt": pair.cert.pem(), "tls.key": key})
+    };
+    let mut one = ingress("one.test/", "");
+    one["spec"]["tls"] = json!([{"hosts": ["main.test"], "secretName": "shared"}, {"hosts": ["a.two.test"]}]);
+    let (_, https) = start(&[one], json!({"shared": secret(&shared), "default": secret(&default)})).await;
+    for (name, expected) in
+        [("one.test", &shared), ("a.two.test", &shared), ("main.test", &shared), ("b.a.two.test", &default)]
+    {
+        let stream = connect_tls(https, name, None).await;
+        assert!(stream.get_ref().1.peer_certificates().expect("a chain")[0] == *expected.cert.der(), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn client_certificate_guards_whole_host() {
+    let new_key = || KeyPair::generate().expect("a key");
+    let [ca, other_ca] =
+        [(); 2].map(|()| CertifiedIssuer::self_signed(CertificateParams::default(), new_key()).expect("a CA"));
+    let [ann, bob, stranger] = [("ann", &ca), ("bob", &ca), ("ann", &other_ca)].map(|(name, ca)| {
+        let (mut params, key) = (CertificateParams::new([name.to_owned()]).expect("a name"), new_key());
+        params.distinguished_name.push(DnType::CommonName, name);
+        let signer =
+            rustls::crypto::ring::sign::any_supported_type(&PrivatePkcs8KeyDer::from(key.serialize_der()).into());
+        CertifiedKey::new(vec![params.signed_by(&key, ca).expect("a certificate").into()], signer.expect("a key"))
+    });
+    let ingresses = [
+        ingress("a/", "auth-tls-secret=n/ca auth-tls-match-cn=CN=ann server-alias=alias"),
+        ingress("a/sibling", ""),
+        ingress("b/", "auth-tls-secret=other auth-tls-verify-client=optional"),
+        ingress("open/", ""),
+    ];
+    let (http, https) =
+        start(&ingresses, json!({"ca": {"ca.crt": ca.pem()}, "other": {"ca.crt": other_ca.pem()}})).await;
+    for (name, identity, url, expected) in [
+        ("a", Some(&ann), "a/", "ssl-client-verify: SUCCESS|ssl-client-subject-dn: CN=ann|!forged"),
+        ("a", Some(&bob), "a/", "403 F"),
+        ("a", Some(&stranger), "a/", "400 B"),
+        ("a", None, "a/sibling", "400 B"),
+        ("alias", None, "alias/", "400 B"),
+        ("open", None, "a/", "421 M"),
+        ("b", Some(&stranger), "a/", "421 M"),
+        ("b", None, "b/", "ssl-client-verify: NONE|!forged"),
+        ("b", Some(&ann), "b/", "400 B"),
+    ] {
+        check(connect_tls(https, name, identity).await, url, "ssl_client_cert: forged", expected).await;
+    }
+    check(TcpStream::connect(http).await.expect("a connection"), "a/sibling", "", "308 P").await;
+    let mut without_key = connect_tls(https, "a", Some(&CertifiedKey::new(ann.cert, bob.key))).await;
+    assert_eq!(without_key.read_u8().await.map_err(|error| error.kind()), Err(ErrorKind::InvalidData));
+}

@@ -1,0 +1,160 @@
+//! Combines a rule's client certificate check, allowlist, basic authentication and `auth-url` into one decision.
+
+use std::{net::IpAddr, pin::pin, time::Duration};
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, response};
+use rustls::pki_types::UnixTime;
+
+use super::{
+    Downstream, Forwarding,
+    external_auth::{self, Verdict},
+    remove, with_timeout,
+};
+use crate::{
+    error::ProxyError,
+    routing::{
+        filters::RequestContext,
+        table::{AuthBackend, ExternalAuth, Route, Rule, normalize_host, pick_backend},
+    },
+    upstream::{body::RequestBody, pool::UpstreamRequest},
+};
+
+const AUTH_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub enum Decision {
+    Allowed(Grant),
+    Denied(Response<()>),
+}
+
+/// What authentication adds to an allowed request and its response.
+#[derive(Default)]
+pub struct Grant {
+    certificate_headers: HeaderMap,
+    auth_headers: HeaderMap,
+    cookies: Vec<HeaderValue>,
+}
+
+impl Grant {
+    /// Sets the headers that identify the client, in place of its own. Returns the cookies for the response.
+    pub fn apply(self, rule: &Rule, request: &mut HeaderMap) -> Vec<HeaderValue> {
+        self.set_certificate_headers(request);
+        if rule.basic_auth.is_some() {
+            request.remove(header::AUTHORIZATION);
+        }
+        if let Some(config) = &rule.external_auth {
+            external_auth::apply_auth_headers(&config.auth, &self.auth_headers, request);
+        }
+        self.cookies
+    }
+
+    fn set_certificate_headers(&self, request: &mut HeaderMap) {
+        if !self.certificate_headers.is_empty() {
+            remove(request, |name| name.as_str().split(['-', '_']).take(2).eq(["ssl", "client"]));
+            request.extend(self.certificate_headers.clone());
+        }
+    }
+}
+
+impl Forwarding<'_> {
+    pub(super) async fn authorize(
+        &self,
+        downstream: &Downstream,
+        client: IpAddr,
+        context: &RequestContext<'_>,
+    ) -> Result<Decision, ProxyError> {
+        let (rule, secrets, mut grant) = (self.rule, &self.state.auth_secrets, Grant::default());
+        if let Some(policy) = &rule.client_policy {
+            let ca = secrets.client_ca(&policy.settings).ok_or(ProxyError::NoAuthSecret)?;
+            // Browsers reuse a connection for other hosts of its certificate, and open a new one after a 421.
+            let is_other_host = |sni: &String| !sni.is_empty() && *sni != normalize_host(context.host);
+            if downstream.sni.as_ref().is_some_and(|sni| !downstream.was_certificate_requested || is_other_host(sni)) {
+                return Err(ProxyError::MisdirectedRequest);
+            }
+            let checked = policy.check(&ca, downstream.certificate.as_deref(), UnixTime::now());
+            if let (Err(ProxyError::InvalidClientCertificate), Some(page)) = (&checked, &policy.settings.error_page) {
+                return Ok(denial(StatusCode::FOUND, header::LOCATION, page));
+            }
+            grant.certificate_headers = checked?;
+        }
+        if rule.is_any_sufficient && rule.sources.allowed.is_some() && rule.sources.admits(client) {
+            return Ok(Decision::Allowed(grant));
+        }
+        if let Some(basic) = &rule.basic_auth {
+            let users = secrets.users(basic).ok_or(ProxyError::NoAuthSecret)?;
+            match (
+                users.authenticate(&context.parts.headers, &self.state.hashing_permits).await?,
+                rule.is_any_sufficient,
+            ) {
+                (true, true) => return Ok(Decision::Allowed(grant)),
+                (true, false) => {}
+                (false, true) if rule.external_auth.is_some() => {}
+                (false, _) => return Ok(denial(StatusCode::UNAUTHORIZED, header::WWW_AUTHENTICATE, &basic.challenge)),
+            }
+        }
+        let Some(config) = &rule.external_auth else { return Ok(Decision::Allowed(grant)) };
+        let response = self.check_auth(config, context, client, &grant).await?;
+        match external_auth::verdict(&config.auth, context, response.status, &response.headers) {
+            Verdict::Allowed(cookies) => {
+                Ok(Decision::Allowed(Grant { auth_headers: response.headers, cookies, ..grant }))
+            }
+            Verdict::Denied(response) => Ok(match &rule.basic_auth {
+                Some(basic) if rule.is_any_sufficient && !response.status().is_redirection() => {
+                    denial(StatusCode::UNAUTHORIZED, header::WWW_AUTHENTICATE, &basic.challenge)
+                }
+                _ => Decision::Denied(response),
+            }),
+            Verdict::Unexpected => Err(ProxyError::AuthBadStatus),
+        }
+    }
+
+    /// Sends the auth subrequest and returns the response head.
+    async fn check_auth(
+        &self,
+        auth_config: &ExternalAuth,
+        context: &RequestContext<'_>,
+        client: IpAddr,
+        grant: &Grant,
+    ) -> Result<response::Parts, ProxyError> {
+        let mut upstream_request =
+            external_auth::subrequest(&auth_config.auth, context).ok_or(ProxyError::InvalidHost)?;
+        grant.set_certificate_headers(&mut upstream_request.headers);
+        let to = match &auth_config.backend {
+            AuthBackend::Service(to) => to,
+            AuthBackend::Host(_) | AuthBackend::SameHost(_) => {
+                let port = if auth_config.auth.url.is_tls { 443 } else { 80 };
+                let Route { matcher, rule } = self
+                    .table
+                    .auth_route(port, &auth_config.backend, &upstream_request)
+                    .ok_or(ProxyError::NoAuthRoute)?;
+                // The client has passed only its own route's certificate check.
+                let own = self.rule.client_policy.as_ref().map(|policy| &policy.settings);
+                if rule.client_policy.as_ref().is_some_and(|policy| Some(&policy.settings) != own) {
+                    return Err(ProxyError::NoAuthRoute);
+                }
+                if !rule.sources.admits(client) {
+                    return Err(ProxyError::SourceDenied);
+                }
+                if !rule.filters.apply_to_request(&mut upstream_request, &matcher.path) {
+                    return Err(ProxyError::InvalidRewrite);
+                }
+                let backend = pick_backend(&rule.backends, self.state.backends.next_counter());
+                backend.and_then(|backend| backend.to.as_ref()).ok_or(ProxyError::NoAuthRoute)?
+            }
+        };
+        let mut upstream_request = UpstreamRequest::new(upstream_request, RequestBody::buffered(Bytes::new()));
+        let auth_response = pin!(self.send(to, &mut upstream_request));
+        match with_timeout(Some(AUTH_TIMEOUT), auth_response).await {
+            Ok(response) => Ok(response.into_parts().0),
+            Err(ProxyError::BackendNotFound) => Err(ProxyError::NoAuthService),
+            Err(_) => Err(ProxyError::AuthUnreachable),
+        }
+    }
+}
+
+fn denial(status: StatusCode, name: HeaderName, value: &HeaderValue) -> Decision {
+    let mut response = Response::new(());
+    *response.status_mut() = status;
+    response.headers_mut().insert(name, value.clone());
+    Decision::Denied(response)
+}

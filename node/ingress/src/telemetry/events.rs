@@ -1,0 +1,113 @@
+//! Turns failures to load Secrets and CA bundles into events on the Node and on the affected Ingresses. Pure.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use client::{events::EventNote, object};
+use k8s_openapi::api::{core::v1::ObjectReference, networking::v1::Ingress};
+use shared::ingress::Annotations;
+
+use crate::{access::secrets::SecretRef, routing::table::NamespacedName};
+
+const INVALID_CERTIFICATE: &str = "InvalidCertificate";
+const INVALID_AUTH_SECRET: &str = "InvalidAuthSecret";
+/// An Ingress can list thousands of missing Secrets.
+const MAX_CERTIFICATE_EVENTS: usize = 8;
+/// Every node records these events, through the queue of its pods' events, and many Ingresses can share one Secret.
+const MAX_REPORTED_INGRESSES: usize = 32;
+
+/// Error messages, by what failed to load.
+pub struct LoadErrors {
+    pub certificates: BTreeMap<NamespacedName, String>,
+    pub backend_policies: BTreeMap<String, String>,
+    pub auth_secrets: BTreeMap<SecretRef, String>,
+}
+
+/// The current errors that have an event: the UID of the Ingress, if any, and the message.
+#[derive(Default)]
+pub struct Reported(BTreeSet<(Option<String>, String)>);
+
+impl Reported {
+    /// Returns the events that are new since the last call. One without a reference is for the Node.
+    pub fn update(
+        &mut self,
+        errors: &LoadErrors,
+        ingresses: &[Arc<Ingress>],
+    ) -> Vec<(Option<ObjectReference>, EventNote)> {
+        let mut events: Vec<(Option<ObjectReference>, EventNote)> =
+            errors.for_node().into_iter().map(|note| (None, note)).collect();
+        if !events.is_empty() {
+            let affected = ingresses.iter().map(|ingress| (ingress, errors.for_ingress(ingress)));
+            for (ingress, notes) in affected.filter(|(_, notes)| !notes.is_empty()).take(MAX_REPORTED_INGRESSES) {
+                events.extend(notes.into_iter().map(|note| (Some(object::reference(&**ingress)), note)));
+            }
+        }
+        let previous = std::mem::take(&mut self.0);
+        events.retain(|(involved, note)| {
+            let key = (involved.as_ref().and_then(|ingress| ingress.uid.clone()), note.message.clone());
+            let is_new = !previous.contains(&key);
+            self.0.insert(key) && is_new
+        });
+        events
+    }
+}
+
+impl LoadErrors {
+    fn for_node(&self) -> Vec<EventNote> {
+        let policies = self.backend_policies.iter().map(|(policy, error)| format!("Cannot apply {policy}: {error}"));
+        let tls = self.certificates.values().cloned().chain(policies);
+        let auth = self.auth_secrets.values().map(|message| EventNote::warning(INVALID_AUTH_SECRET, message));
+        tls.map(|message| EventNote::warning(INVALID_CERTIFICATE, message)).chain(auth).collect()
+    }
+
+    fn for_ingress(&self, ingress: &Ingress) -> Vec<EventNote> {
+        let (namespace, access) = (object::namespace(ingress), Annotations::of(ingress).access);
+        let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
+        let tls = entries
+            .filter_map(|entry| self.certificates.get(&(namespace.to_owned(), entry.secret_name.clone()?)))
+            .take(MAX_CERTIFICATE_EVENTS)
+            .map(|message| EventNote::warning(INVALID_CERTIFICATE, message));
+        let secrets = [
+            access.basic_auth.as_ref().map(SecretRef::users),
+            access.client_auth.as_ref().and_then(SecretRef::client_ca),
+        ];
+        let auth = secrets.into_iter().flatten().filter_map(|secret| self.auth_secrets.get(&secret));
+        tls.chain(auth.map(|message| EventNote::warning(INVALID_AUTH_SECRET, message))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    fn ingress(namespace: &str, name: &str) -> Arc<Ingress> {
+        let metadata = json!({"namespace": namespace, "name": name, "uid": name,
+            "annotations": {"nginx.ingress.kubernetes.io/auth-tls-secret": "ca"}});
+        let ingress = json!({"metadata": metadata, "spec": {"tls": [{"secretName": "tls"}]}});
+        Arc::new(from_value(ingress).expect("an Ingress"))
+    }
+
+    #[test]
+    fn reports_each_error_once_per_affected_object() {
+        let ingresses = [ingress("n", "a"), ingress("other", "b"), ingress("n", "c")];
+        let auth = Annotations::of(&ingresses[0]).access.client_auth.expect("client authentication");
+        let errors = LoadErrors {
+            certificates: [(("n".to_owned(), "tls".to_owned()), "tls".to_owned())].into(),
+            backend_policies: BTreeMap::new(),
+            auth_secrets: [(SecretRef::client_ca(&auth).expect("a Secret"), "ca".to_owned())].into(),
+        };
+        let mut reported = Reported::default();
+        for (count, expected) in [(1_usize, ":tls :ca a:tls a:ca"), (2, ""), (3, "c:tls c:ca")] {
+            let events = reported.update(&errors, &ingresses[..count]).into_iter().map(|(involved, note)| {
+                format!("{}:{}", involved.and_then(|ingress| ingress.name).unwrap_or_default(), note.message)
+            });
+            assert_eq!(events.collect::<Vec<_>>().join(" "), expected, "{count}");
+        }
+        let many: Vec<_> = (0..100).map(|index| ingress("n", &index.to_string())).collect();
+        assert_eq!(reported.update(&errors, &many).len(), 2 * MAX_REPORTED_INGRESSES);
+    }
+}
