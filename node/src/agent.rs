@@ -83,7 +83,8 @@ pub struct Agent {
 impl Agent {
     /// Joins the cluster if necessary and starts running pods. Returns shortly before the node becomes Ready.
     pub async fn start(config: Config) -> Result<Agent, Error> {
-        let Prepared { labels, taints, registries, sysctls, resources, locks } = Prepared::prepare(&config).await?;
+        let Prepared { labels, taints, registries, image_cache, sysctls, resources, locks } =
+            Prepared::prepare(&config).await?;
         // Container users must be able to read the files created for them, whatever umask the agent inherited.
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
         let resolve = |path: &Path| paths::canonical(path).map_err(Error::io("find", path));
@@ -127,6 +128,9 @@ impl Agent {
             sysctls: sysctls.clone(),
         })
         .map_err(Error::Runtime)?;
+        let peers = (!config.images.is_sharing_disabled)
+            .then(|| image::Peers::new(joined.renewal.client.clone(), config.node_name.clone(), paths.agent_dir()));
+        runtime.images().enable_sharing(image::Sharing { cache: image_cache, peers });
         runtime.images().preload_archives(&paths.archives()).await;
         let current_flags = NodeFlags {
             labels: labels.keys().cloned().collect(),
@@ -256,6 +260,7 @@ struct Prepared {
     labels: BTreeMap<String, String>,
     taints: Vec<Taint>,
     registries: image::Registries,
+    image_cache: Option<image::ImageCache>,
     sysctls: AllowedSysctls,
     resources: NodeResources,
     locks: Locks,
@@ -282,7 +287,12 @@ impl Prepared {
             eviction::default_reservations(&config.data_dir, preflight::has_joined(&config.data_dir), has_server)
                 .map_err(Error::io("record the default reservations in", &config.data_dir))?;
         let resources = NodeResources::new(&config.eviction, &capacity, defaults).map_err(Error::Refused)?;
-        Ok(Prepared { labels, taints, registries, sysctls, resources, locks })
+        let open_cache = |cache: &image::CacheSettings| {
+            image::ImageCache::open(cache)
+                .map_err(|error| Error::Refused(format!("--image-cache-dir {}: {error}", cache.dir.display())))
+        };
+        let image_cache = config.images.cache.as_ref().map(open_cache).transpose()?;
+        Ok(Prepared { labels, taints, registries, image_cache, sysctls, resources, locks })
     }
 }
 
@@ -318,11 +328,12 @@ impl Components {
         let (client, name) = (self.joined.renewal.client.clone(), self.config.node_name.clone());
         let (recorder, recorder_task) = Recorder::new(client.clone(), Some(name.clone()));
         let (network, network_signals) = Network::new(self.settings.network_mode());
-        let context = Arc::new(self.context(&network, Events::new(recorder)));
+        let context = Arc::new(self.context(&network, Events::new(recorder.clone())));
         let registration = watch::Sender::new(RegistrationState::Unregistered);
         let kubelet_state = server::KubeletState {
             pods: client.cache_with_selectors(ListParams::fields(format!("spec.nodeName={name}"))),
             runtime: Arc::clone(&context.runtime),
+            images: self.runtime.images().clone(),
             paths: self.paths.clone(),
             watchdog: client.watchdog().clone(),
             tokens: Arc::new(server::auth::TokenAuth::new(client.clone(), name.clone())),
@@ -336,6 +347,9 @@ impl Components {
         let ingress = ingress::Settings {
             client: client.clone(),
             record_event: Box::new(move |note| events.node(&name, note)),
+            recorder,
+            cluster_dns: context.dns.server,
+            cluster_domain: context.dns.domain.clone(),
             node_ips: self.properties.ips,
             dir: self.paths.agent_dir(),
             trusted_proxies: self.config.trusted_proxies.clone(),
@@ -443,7 +457,7 @@ impl Components {
             nodes: Arc::clone(&nodes),
             pods: Arc::clone(pods),
         };
-        let node = pod::node_affinity::OwnNode { nodes: Arc::clone(&nodes), registration: registration.subscribe() };
+        let node = pod::own_node::OwnNode { nodes: Arc::clone(&nodes), registration: registration.subscribe() };
         let status_loop = node_status::StatusLoop {
             client: client.clone(),
             properties: self.properties.clone(),
@@ -518,6 +532,7 @@ impl Components {
             Arc::new(stats_loop),
             VolumeStatsLoop::run,
         ));
+        tasks.spawn(self.runtime.images().clone().watch_archives(paths.archives()).boxed());
         let images = (self.runtime.clone(), Arc::clone(pods), self.config.images.gc, Arc::clone(context));
         tasks.spawn(supervise(
             client,

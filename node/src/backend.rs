@@ -4,7 +4,7 @@
 use std::{net::IpAddr, path::PathBuf, pin::Pin, time::Duration};
 
 use futures_util::future::BoxFuture;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{LinuxContainerUser, Pod};
 use netdata::{
     Cidr, Dual,
     podnet::cni::{NetworkMode, PodNetworkStatus},
@@ -34,6 +34,10 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     ) -> BackendFuture<'a, Image, ImageError>;
     /// Returns the progress of an in-flight pull.
     fn pull_progress(&self, image: &str) -> Option<Progress>;
+    /// Fetches an image that was imported on all nodes, if this node missed the import.
+    fn fetch_imported<'a>(&'a self, _image: &'a str) -> BackendFuture<'a, (), ImageError> {
+        Box::pin(async { Ok(()) })
+    }
     /// Looks up a local image by name or ID.
     fn image(&self, name: &str) -> Option<Image>;
     /// Mounts an image volume.
@@ -51,6 +55,10 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     }
     /// Returns the path of the container's writable layer.
     fn writable_layer(&self, _: &ContainerId) -> Option<PathBuf> {
+        None
+    }
+    /// Returns the identity that the container's first process was started with.
+    fn user(&self, _: &ContainerId) -> Option<LinuxContainerUser> {
         None
     }
     /// A directory for small files that are removed with the pod's sandbox.
@@ -87,6 +95,10 @@ impl ContainerRuntime for Runtime {
 
     fn pull_progress(&self, image: &str) -> Option<Progress> {
         self.images().progress(image)
+    }
+
+    fn fetch_imported<'a>(&'a self, image: &'a str) -> BackendFuture<'a, (), ImageError> {
+        Box::pin(self.images().fetch_imported(image))
     }
 
     fn image(&self, name: &str) -> Option<Image> {
@@ -135,6 +147,10 @@ impl ContainerRuntime for Runtime {
 
     fn writable_layer(&self, id: &ContainerId) -> Option<PathBuf> {
         Some(Runtime::writable_layer_dir(self, id))
+    }
+
+    fn user(&self, id: &ContainerId) -> Option<LinuxContainerUser> {
+        Runtime::user(self, id)
     }
 
     fn sandbox_dir(&self, pod_uid: &str) -> Option<PathBuf> {

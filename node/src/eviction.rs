@@ -23,4 +23,6 @@ pub use config::{
 pub use manager::{EvictionManager, MIN_CHECK_INTERVAL, Plan};
 pub use pressure::{Condition, Observation, Pressure, Scope};
 pub use stats::{HostStats, Stats, capacity, default_reservations};
-pub use victim::{ActivePod, EVICTED, Eviction, NODE_LOW_MESSAGE, PodUsage, is_critical};
+pub use victim::{
+    ActivePod, EVICTED, Eviction, NODE_LOW_MESSAGE, PodUsage, has_critical_priority, is_critical, priority,
+};

@@ -5,7 +5,7 @@
 //! - Unpacking: `rooted_fs`, `tar_entries`, `sparse`, `overlay_xattrs`, `unpack`, `size_limits`, `layer`,
 //!   `implicit_dirs`.
 //! - Storage: `store`, `leases` (what is in use), `inflight` (running pulls).
-//! - Sources: `registry_config`, `resolver`, `registry`, `pull`, `import`, `preload`.
+//! - Sources: `registry_config`, `resolver`, `registry`, `pull`, `import`, `preload`, `sharing`.
 //!
 //! Invariant: a directory under `layers/` is complete. It was unpacked elsewhere from digest-verified bytes and renamed
 //! into place. Nothing else is ever mounted.
@@ -30,6 +30,7 @@ mod preload;
 mod pull;
 mod registry;
 mod resolver;
+mod sharing;
 mod size_limits;
 mod sparse;
 mod store;
@@ -48,6 +49,8 @@ pub use pull_authorization::{Access, PullSecret};
 pub use reference::{Reference, is_digest};
 pub use registry_config::{Endpoint, Registries, Tls};
 pub(crate) use rooted_fs::Root;
+pub(crate) use sharing::{BlobKind, ImageCache, Peers, Sharing};
+pub use sharing::{CacheSettings, ClusterImport, IMPORTS_CONFIG_MAP};
 pub use store::ImageStore;
 pub use types::{Auth, GcOutcome, GcScope, Image, ImageConfig, ImageError, PullPolicy};
 
@@ -56,6 +59,9 @@ pub use types::{Auth, GcOutcome, GcScope, Image, ImageConfig, ImageError, PullPo
 pub struct Settings {
     pub credential_providers: std::sync::Arc<CredentialProviders>,
     pub gc: crate::image_gc::Policy,
+    pub cache: Option<CacheSettings>,
+    /// Whether the node neither serves image content to other nodes nor fetches it from them.
+    pub is_sharing_disabled: bool,
 }
 
 /// Lower-case hexadecimal.

@@ -104,6 +104,10 @@ pub async fn run(
                 let protected = runtime.unleased_images().into_iter().chain(images.preloaded_ids()).collect();
                 images.gc(&protected, GcScope::Unreferenced)?;
             }
+            if let Some(cache) = runtime.images().cache().filter(|_| is_disk_low && policy.high_threshold_percent < 100)
+            {
+                cache.clear_if_on_disk_of(runtime.images().root());
+            }
             free_space(&runtime, &pods, policy)
         };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(work).await {
@@ -123,6 +127,7 @@ fn free_space(runtime: &Runtime, pods: &Cache<Pod>, policy: Policy) -> Result<()
     if !disk_usage()?.is_above_percent(policy.high_threshold_percent.into()) {
         return Ok(());
     }
+    images.remove_shared_blobs();
     let assigned = pods.list();
     let mut protected = pod_image_ids(images, assigned.iter().map(AsRef::as_ref));
     protected.append(&mut runtime.unleased_images());

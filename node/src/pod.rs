@@ -3,14 +3,15 @@
 //! The pure core:
 //! - [`containers`]: container roles; [`state`]: the observed state; [`plan`]: the next actions
 //! - [`status`]: the reported PodStatus; [`spec`]: runtime specs; [`admission`]: kubelet admission
+//! - `preemption`: making room for critical pods
 //! - [`allocation`] and [`resize`]: in-place resize; [`ephemeral_storage`]: disk usage and limits
 //! - [`restore`]: state after an agent restart; `state_update`: state after an action; `status_sync`: the next status
 //!   write; `pull_secrets`: registry credentials
 //!
 //! The shell:
-//! - [`manager`]: one worker per pod; [`node_affinity`]: the node selector check; `static_pods`: manifests on disk
+//! - [`manager`]: one worker per pod; [`own_node`]: label and taint checks; `static_pods`: manifests on disk
 //! - `worker`: observes, plans and acts through `actions`, `references`, `certificates`, `pull`, `sandbox_check`,
-//!   `probers` and `status_manager`
+//!   `hooks`, `managed_files`, `probers` and `status_manager`
 //! - `checkpoint` and `inputs`: state kept on disk for starting without an API server; `clock`: detects wall clock
 //!   steps; [`metrics`]: counts of pod starts
 
@@ -19,6 +20,7 @@ pub mod allocation;
 pub mod containers;
 pub mod ephemeral_storage;
 pub mod plan;
+mod preemption;
 pub mod resize;
 pub mod restore;
 pub mod spec;
@@ -30,10 +32,12 @@ mod actions;
 mod certificates;
 pub(crate) mod checkpoint;
 mod clock;
+mod hooks;
 mod inputs;
+mod managed_files;
 pub mod manager;
 pub mod metrics;
-pub mod node_affinity;
+pub mod own_node;
 mod probers;
 mod pull;
 mod pull_secrets;

@@ -1,18 +1,21 @@
 //! Startup, readiness and liveness probes.
 //!
 //! - [`state`]: applies thresholds to results (pure)
-//! - [`check`]: one exec, HTTP, TCP or gRPC attempt
+//! - [`check`]: one exec, HTTP, TCP or gRPC attempt; `address` and [`http`]: its target and HTTP client
 //! - [`run`]: the loop of one probe of one container attempt
 
+mod address;
 pub mod check;
+pub mod http;
 pub mod state;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use client::events::EventNote;
 use k8s_openapi::api::core::v1::{Container, Probe};
 use tokio::{sync::mpsc, time::Instant};
 
-use check::ProbeError;
+use check::{ProbeError, Success};
 use state::{ThresholdCounter, Verdict};
 
 use crate::{backend::ContainerRuntime, runtime::ContainerId};
@@ -47,8 +50,8 @@ pub struct Report {
     pub kind: ProbeKind,
     /// Set when the verdict changed.
     pub verdict: Option<Verdict>,
-    /// The event message if the probe failed or could not be run.
-    pub failure: Option<String>,
+    /// Set unless the probe passed without a warning.
+    pub event: Option<EventNote>,
 }
 
 /// All that one probe needs to know.
@@ -90,17 +93,25 @@ pub async fn run(spec: ProbeSpec, runtime: Arc<dyn ContainerRuntime>, reports: m
         }
         fast_retry_delay = None;
         let kind = spec.kind.name();
-        let (verdict, failure) = match result {
-            Ok(()) => (counter.record(true), None),
-            Err(ProbeError::Failed(reason)) => (counter.record(false), Some(format!("{kind} probe failed: {reason}"))),
-            // Discarded, as by the kubelet: it counts neither as a success nor as a failure.
+        let unhealthy = |text: String| Some(EventNote::warning("Unhealthy", format!("{kind} probe {text}")));
+        let (verdict, event) = match result {
+            Ok(Success::Plain) => (counter.record(true), None),
+            Ok(Success::Warning(text)) => (
+                counter.record(true),
+                Some(EventNote::warning("ProbeWarning", format!("{kind} probe warning: {text}"))),
+            ),
+            Err(ProbeError::Failed(reason)) => (counter.record(false), unhealthy(format!("failed: {reason}"))),
+            // Errors are discarded, as by the kubelet: they count neither as a success nor as a failure.
             Err(ProbeError::Errored(reason)) => {
-                (None, Some(format!("{kind} probe errored and resulted in unknown state: {reason}")))
+                (None, unhealthy(format!("errored and resulted in unknown state: {reason}")))
+            }
+            Err(error @ ProbeError::Incomplete(_)) => {
+                (None, unhealthy(format!("errored and resulted in failure state: {error}")))
             }
         };
-        if verdict.is_some() || failure.is_some() {
+        if verdict.is_some() || event.is_some() {
             let container = spec.container.name.clone();
-            let report = Report { container, attempt: spec.attempt, kind: spec.kind, verdict, failure };
+            let report = Report { container, attempt: spec.attempt, kind: spec.kind, verdict, event };
             if reports.send(report).await.is_err() {
                 return;
             }
@@ -139,7 +150,7 @@ mod tests {
         let (reports, mut received) = mpsc::channel(1);
         let started = Instant::now();
         let prober = tokio::spawn(run(spec, FakeRuntime::new(), reports));
-        assert!(received.recv().await.expect("a report").failure.is_some());
+        assert!(received.recv().await.expect("a report").event.is_some());
         // The limit rules out five uncounted fast retries, each of which would wait for the 1 s timeout.
         assert!(started.elapsed() < Duration::from_secs(6), "{:?}", started.elapsed());
         prober.abort();
@@ -169,7 +180,7 @@ mod tests {
     }
 
     fn assert_discarded(report: &Report) {
-        let event = report.failure.as_deref().unwrap_or_default();
+        let event = &report.event.as_ref().expect("an event").message;
         assert!(report.verdict.is_none() && event.starts_with("Liveness probe errored"), "{report:?}");
     }
 

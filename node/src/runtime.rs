@@ -2,7 +2,7 @@
 //!
 //! - API: `types`, `error`, `sandbox`, `container`, `exec`, `shim_client`
 //! - OCI config: `oci` (pure), `cdi_specs`, `cdi_edits`, `apparmor`, `seccomp`, `user`, `sysctl`, `mount_points`
-//! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `features`, `id_pool`, `sealed_exe`
+//! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `device_mounts`, `features`, `id_pool`, `sealed_exe`
 //! - RuntimeClasses: `handlers`, `external_mounts`, `nvidia`
 //!
 //! Invariants: this process never calls libcontainer, which forks and changes directory; only the single-threaded shims
@@ -14,11 +14,12 @@ mod cdi_edits;
 pub(crate) mod cdi_specs;
 mod container;
 mod device_filter;
+mod device_mounts;
 mod error;
 mod exec;
 mod external_mounts;
 mod features;
-mod handlers;
+pub(crate) mod handlers;
 mod id_pool;
 pub(crate) mod inspect;
 mod mount_points;

@@ -3,23 +3,28 @@
 //! - `listener`: TLS and connection limits
 //! - `reverse_tunnel`: connections for API servers that cannot dial this node
 //! - `logs`: `GET /containerLogs/..`
+//! - `node_logs`: `GET /logs/..`
 //! - `exec`: `GET /exec/..` and `GET /attach/..`, over `remote_command` (WebSocket or `spdy`)
 //! - `connect`: `GET /connect/..`, TCP tunnels to the node and its pods
 //! - `port_forward`: `GET /portforward/..`
 //! - `stats`: `GET /metrics/resource`, `/metrics/cadvisor` and `/stats/summary`
+//! - `images`: `POST /images/import` and `GET /images/shared/..`
 //! - [`auth`]: bearer token authentication and authorization
 //!
-//! `/healthz` reports stalled components, `/metrics` adds network and ingress metrics, `/pods` lists the pods, and
-//! `/trace` shows where a connection would go.
+//! `/healthz` reports stalled components, `/metrics` adds network and ingress metrics, `/pods` lists the pods,
+//! `/runningpods` those that have a sandbox, and `/trace` shows where a connection would go.
 //!
 //! Invariant: only the API server, with a `system:masters` certificate from the cluster CA, can reach into pods. Other
-//! clients get the read-only endpoints that the API server authorizes, and other nodes get `/healthz`.
+//! clients get the read-only endpoints that the API server authorizes, and other nodes get `/healthz` and shared
+//! image content.
 
 pub mod auth;
 mod connect;
 mod exec;
+mod images;
 mod listener;
 mod logs;
+mod node_logs;
 mod port_forward;
 mod remote_command;
 mod reverse_tunnel;
@@ -60,10 +65,12 @@ use self::{
 use crate::{
     backend::ContainerRuntime,
     host,
+    image::ImageStore,
     network::Network,
     paths::Paths,
     pod::metrics::StartMetrics,
     podenv::ephemeral_containers,
+    runtime::{RunState, SandboxState},
     util::{pod_object::containers, tls},
     volumes::{self, stats::VolumeStats},
 };
@@ -76,6 +83,7 @@ pub const PORT: u16 = 10250;
 pub struct KubeletState {
     pub pods: Arc<Cache<Pod>>,
     pub runtime: Arc<dyn ContainerRuntime>,
+    pub images: ImageStore,
     pub paths: Paths,
     pub watchdog: Watchdog,
     pub tokens: Arc<TokenAuth>,
@@ -133,8 +141,14 @@ fn router(kubelet: KubeletState) -> Router {
         .route("/metrics/cadvisor", get(cadvisor))
         .route("/stats/summary", get(summary))
         .route("/pods", get(pods))
+        .route("/runningpods", get(running_pods))
+        .route("/runningpods/", get(running_pods))
+        .route("/logs", get(node_logs::handle))
+        .route("/logs/", get(node_logs::handle))
+        .route("/logs/{*path}", get(node_logs::handle))
         .route("/trace", get(trace))
         .route("/healthz", get(healthz))
+        .merge(images::routes(kubelet.images.clone()))
         .route_layer(axum::middleware::from_fn_with_state(kubelet.clone(), authorize))
         .with_state(kubelet);
     catch_panics(routes)
@@ -172,6 +186,23 @@ async fn summary(State(kubelet): State<KubeletState>) -> Response {
 
 async fn pods(State(kubelet): State<KubeletState>) -> Response {
     let items: Vec<Arc<Pod>> = kubelet.pods.list();
+    json_response(&json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
+}
+
+/// Lists what the runtime runs, including pods that are already deleted from the API.
+async fn running_pods(State(kubelet): State<KubeletState>) -> Response {
+    let sandboxes = match kubelet.runtime.sandboxes().await {
+        Ok(sandboxes) => sandboxes,
+        Err(error) => return (StatusCode::INTERNAL_SERVER_ERROR, with_causes(&error)).into_response(),
+    };
+    let mut items = Vec::new();
+    for sandbox in sandboxes.into_iter().filter(|sandbox| sandbox.state == SandboxState::Ready) {
+        let states = kubelet.runtime.status(&sandbox.uid).await.unwrap_or_default();
+        let running = states.iter().filter(|it| matches!(it.state, RunState::Running { .. }));
+        let containers: Vec<Value> = running.map(|it| json!({"name": it.id.name, "image": it.image})).collect();
+        let metadata = json!({"name": sandbox.spec.name, "namespace": sandbox.spec.namespace, "uid": sandbox.uid});
+        items.push(json!({"metadata": metadata, "spec": {"containers": containers}, "status": {}}));
+    }
     json_response(&json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
 }
 
@@ -232,9 +263,14 @@ fn health_response(components: &[ComponentHealth], query: &[(String, String)]) -
 async fn authorize(State(kubelet): State<KubeletState>, request: Request, next: Next) -> Response {
     let (caller, path) = (request.extensions().get::<tls::Caller>(), request.uri().path());
     let admitted = match caller {
+        Some(tls::Caller::Node) if path.starts_with(images::SHARED_PREFIX) => Ok(()),
+        // Includes the API server, which proxies for users who may only read a node's metrics.
+        _ if path.starts_with(images::SHARED_PREFIX) => Err(StatusCode::FORBIDDEN),
         Some(tls::Caller::Master) => Ok(()),
-        Some(tls::Caller::Other) if path == "/healthz" => Ok(()),
-        Some(tls::Caller::Other | tls::Caller::Anonymous) | None => kubelet.tokens.admit(request.headers(), path).await,
+        Some(tls::Caller::Node | tls::Caller::Other) if path == "/healthz" => Ok(()),
+        Some(tls::Caller::Node | tls::Caller::Other | tls::Caller::Anonymous) | None => {
+            kubelet.tokens.admit(request.headers(), path).await
+        }
     };
     match admitted {
         Ok(()) => next.run(request).await,

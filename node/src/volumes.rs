@@ -4,6 +4,7 @@
 //! - [`atomic_writer`]: updates those files atomically
 //! - [`subpath`]: resolves paths inside a volume safely
 //! - `empty_dir`: emptyDir volumes
+//! - `persistent`, `block_device`: bound claims, and filesystems on local devices
 //! - [`local`], `local_provisioner`, `storage_path`: local PersistentVolumes
 //! - `nfs`, `mount_options`: NFS mounts and `mountOptions`
 //! - `stats`: volume usage
@@ -11,38 +12,41 @@
 //! Invariant: every path from a pod spec is a single validated name or is opened beneath a root.
 
 pub mod atomic_writer;
+mod block_device;
 mod empty_dir;
 pub mod local;
 pub(crate) mod local_provisioner;
 mod mount_options;
 mod nfs;
 pub mod payload;
+mod persistent;
 pub(crate) mod stats;
 pub(crate) mod storage_path;
 pub mod subpath;
 
 use std::{
+    cell::Cell,
     collections::{BTreeMap, HashMap},
     fs, io,
     os::unix::fs::{FileTypeExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
-use api::kinds::core::pod::SUPPORTED_VOLUME_TYPES;
+use api::{kinds::core::pod::SUPPORTED_VOLUME_TYPES, meta::quantity};
 use client::object;
 use k8s_openapi::api::core::v1::{
-    Container, FileKeySelector, HostPathVolumeSource, PersistentVolume, Pod, Volume, VolumeDevice, VolumeMount,
+    Container, FileKeySelector, HostPathVolumeSource, Pod, Volume, VolumeDevice, VolumeMount,
 };
 use nix::mount::{MsFlags, mount};
-use shared::storage::{LOCAL_PROVISIONER, capacity_bytes, claim_of, is_block};
+use shared::storage::claim_of;
 
 use self::payload::{Budget, Secrecy};
 use crate::{
-    host::{mounts, project_quota},
+    host::mounts,
     paths::{KubeletDirs, component},
     plugins::csi,
     podenv::env::{
-        self, Environment, NodeView, Sources,
+        self, Environment, Sources,
         expansion::{TooLong, expand},
     },
     runtime::{Access, DeviceNode, Mount, Propagation},
@@ -101,16 +105,18 @@ fn fs_group(pod: &Pod) -> Option<u32> {
 /// Secrets, tokens and bound claims. Idempotent; repeated calls refresh file contents.
 pub fn prepare(pod_dir: &Path, pod: &Pod, sources: &Sources) -> Result<PreparedVolumes, VolumeError> {
     let (mut out, mut budget) = (PreparedVolumes::new(), Budget::new(sources));
+    let mut first_error = None;
     for volume in pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()) {
         match prepare_one(&volume_dir(pod_dir, &volume.name)?, pod, volume, sources, &mut budget) {
             Ok(prepared) => drop(out.insert(volume.name.clone(), prepared)),
             // Ignore the failure of a volume that no container uses: Helm charts often declare unused volumes whose
             // Secrets do not exist.
             Err(_) if !is_used(pod, &volume.name) => {}
-            Err(error) => return Err(error),
+            // Continue, or a deleted ConfigMap would keep the pod's token from being renewed.
+            Err(error) => first_error = first_error.or(Some(error)),
         }
     }
-    Ok(out)
+    first_error.map_or(Ok(out), Err)
 }
 
 fn is_used(pod: &Pod, volume: &str) -> bool {
@@ -139,7 +145,9 @@ fn prepare_one(
         return Ok(PreparedVolume::new(dir.to_owned(), Access::Projected));
     }
     if let Some(source) = &volume.empty_dir {
-        empty_dir::provide(dir, source, pod, sources.memory_limit_bytes).map_err(failed)?;
+        let allocatable = sources.node.allocatable.get("memory").map(quantity::units);
+        let memory = sources.memory_limit_bytes.into_iter().chain(allocatable).filter(|bytes| *bytes > 0).min();
+        empty_dir::provide(dir, source, pod, memory).map_err(failed)?;
         return Ok(PreparedVolume::new(dir.to_owned(), Access::Write));
     }
     if let Some(source) = &volume.host_path {
@@ -164,7 +172,8 @@ fn prepare_one(
         let found = found.unwrap_or_else(|| Err(format!("persistentvolumeclaim {claim:?} not found")));
         let access = access_for(volume.persistent_volume_claim.as_ref().and_then(|claim| claim.read_only));
         let found = found.map_err(|error| VolumeError::set_up(&volume.name, error))?.volume;
-        let path = prepare_persistent_volume(&found, dir, &sources.node, pod, access)
+        let path = persistent::check_volume_mode(&found, &volume.name, pod)
+            .and_then(|()| persistent::prepare(&found, dir, &sources.node, pod, access))
             .map_err(|error| VolumeError::set_up(&volume.name, error))?;
         let create_if_missing =
             found.spec.as_ref().and_then(|spec| spec.host_path.as_ref()).is_some_and(is_untyped_host_path);
@@ -183,72 +192,6 @@ fn is_untyped_host_path(source: &HostPathVolumeSource) -> bool {
 
 fn access_for(read_only: Option<bool>) -> Access {
     if read_only == Some(true) { Access::Read } else { Access::Write }
-}
-
-/// Prepares a PersistentVolume and returns its path: a local directory, or the pod's mount point.
-fn prepare_persistent_volume(
-    volume: &PersistentVolume,
-    mount_point: &Path,
-    node: &NodeView,
-    pod: &Pod,
-    access: Access,
-) -> Result<PathBuf, String> {
-    let spec = volume.spec.clone().unwrap_or_default();
-    let mount_options = spec.mount_options.as_deref().unwrap_or_default();
-    // Read-only users, such as backups, leave ownership unchanged.
-    let local = |dir| {
-        let dir = if access == Access::Write { apply_fs_group(dir, mount_point, pod)? } else { dir };
-        with_options(dir, mount_point, mount_options)
-    };
-    if let Some(source) = &spec.csi {
-        if source.driver != LOCAL_PROVISIONER {
-            // Already mounted by the CSI driver.
-            return csi::mount_point(&node.kubelet, pod, object::name(volume));
-        }
-        let dir = local::provide(&node.storage, volume, pod).map_err(|error| error.to_string())?;
-        let limited = project_quota::set_limit(&dir, capacity_bytes(volume).unsigned_abs());
-        limited.map_err(|error| format!("set the project quota of {}: {error}", dir.display()))?;
-        return local(dir);
-    }
-    if let Some(source) = &spec.host_path {
-        return host_path(source, &node.kubelet).map_err(|error| error.to_string());
-    }
-    if let Some(source) = &spec.nfs {
-        nfs::provide(mount_point, source, mount_options)?;
-        return Ok(mount_point.to_owned());
-    }
-    match spec.local.map(|local| PathBuf::from(local.path)) {
-        Some(path) if is_block(volume) => Ok(path),
-        Some(path) if path.is_dir() => local(path),
-        Some(path) => Err(format!("local volume {}: there is no such directory", path.display())),
-        None => Err(format!("this node cannot provide persistentvolume {:?}", object::name(volume))),
-    }
-}
-
-/// Bind-mounts a local directory at `mount_point` if `options` hold mount flags, such as `noexec`. Filesystem-specific
-/// options are ignored. Returns the path to use.
-fn with_options(dir: PathBuf, mount_point: &Path, options: &[String]) -> Result<PathBuf, String> {
-    let (flags, _) = mount_options::split(options);
-    if flags.is_empty() {
-        return Ok(dir);
-    }
-    let bound = mount_options::bind(&dir, mount_point, flags);
-    bound.map_err(|error| format!("mount {} with mountOptions {}: {error}", dir.display(), options.join(",")))?;
-    Ok(mount_point.to_owned())
-}
-
-/// Applies `fsGroup` to a local directory only once per pod, so that later syncs do not take it back from a pod with
-/// another group. `mount_point` is created afterwards, and its existence records that this was done.
-fn apply_fs_group(dir: PathBuf, mount_point: &Path, pod: &Pod) -> Result<PathBuf, String> {
-    let Some(group) = fs_group(pod).filter(|_| !mount_point.exists()) else { return Ok(dir) };
-    let policy = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group_change_policy.as_deref());
-    // An unset `fsGroupChangePolicy` acts as `OnRootMismatch`.
-    let apply = || match policy != Some("Always") && fs_tree::has_group_ownership(&dir, group)? {
-        true => fs::create_dir_all(mount_point),
-        false => fs_tree::set_group_ownership(&dir, group).and_then(|()| fs::create_dir_all(mount_point)),
-    };
-    apply().map_err(|error: io::Error| format!("failed to apply fsGroup {group} to {}: {error}", dir.display()))?;
-    Ok(dir)
 }
 
 /// Describes a volume's source type for an error message.
@@ -358,6 +301,11 @@ pub fn mounts(
             (_, Some(path)) if !path.is_empty() => Some((path.clone(), path)),
             _ => None,
         };
+        let propagation = match mount_spec.mount_propagation.as_deref() {
+            Some("HostToContainer") => Propagation::HostToContainer,
+            Some("Bidirectional") => Propagation::Bidirectional,
+            Some(_) | None => Propagation::None,
+        };
         let host_path = match resolved_sub_path {
             None => {
                 // A hostPath without a type may not exist yet. The runtime needs a directory to mount.
@@ -377,7 +325,7 @@ pub fn mounts(
             Some((path, spec_path)) => {
                 let name = component(&container.name).map_err(|error| VolumeError::Other(error.to_string()))?;
                 let pin = pod_dir.join("subpaths").join(format!("{name}-{index}"));
-                pin_sub_path(&volume.path, Path::new(&path), &pin).map_err(|error| {
+                pin_sub_path(&volume.path, Path::new(&path), &pin, propagation).map_err(|error| {
                     VolumeError::Other(format!(
                         "subPath {spec_path:?} of volume {:?} cannot be mounted: {error}",
                         mount_spec.name
@@ -390,11 +338,7 @@ pub fn mounts(
             host_path,
             container_path: PathBuf::from(&mount_spec.mount_path),
             access: access(volume, mount_spec),
-            propagation: match mount_spec.mount_propagation.as_deref() {
-                Some("HostToContainer") => Propagation::HostToContainer,
-                Some("Bidirectional") => Propagation::Bidirectional,
-                Some(_) | None => Propagation::None,
-            },
+            propagation,
         });
     }
     Ok(out)
@@ -429,11 +373,16 @@ fn access(volume: &PreparedVolume, mount_spec: &VolumeMount) -> Access {
 
 fn expand_sub_path_expr(expression: &str, env: &Environment) -> Result<String, VolumeError> {
     // An empty variable would expose the whole volume instead of a subdirectory.
-    let path = expand(expression, MAX_SUB_PATH_BYTES, |name| env.get(name).filter(|value| !value.is_empty()));
+    let has_missing = Cell::new(false);
+    let path = expand(expression, MAX_SUB_PATH_BYTES, |name| {
+        let value = env.get(name).filter(|value| !value.is_empty());
+        has_missing.set(has_missing.get() || value.is_none());
+        value
+    });
     let path = path.map_err(|TooLong| {
         VolumeError::Other(format!("subPathExpr expands to more than {MAX_SUB_PATH_BYTES} bytes: {expression:?}"))
     })?;
-    if path.contains("$(") {
+    if has_missing.get() {
         return Err(VolumeError::Other(format!(
             "subPathExpr {expression:?} names a variable that is not set, or empty"
         )));
@@ -443,7 +392,7 @@ fn expand_sub_path_expr(expression: &str, env: &Environment) -> Result<String, V
 
 /// Bind-mounts the resolved subPath to a node-owned location, so that a container cannot swap it between check and
 /// mount.
-fn pin_sub_path(volume: &Path, path: &Path, pin: &Path) -> io::Result<()> {
+fn pin_sub_path(volume: &Path, path: &Path, pin: &Path, propagation: Propagation) -> io::Result<()> {
     // Missing directories get the volume's own mode.
     let fd = subpath::open_or_create(volume, path, fs::metadata(volume)?.permissions().mode() & 0o7777)?;
     while mounts::is_mounted(pin) {
@@ -452,7 +401,7 @@ fn pin_sub_path(volume: &Path, path: &Path, pin: &Path) -> io::Result<()> {
     if let Ok(meta) = fs::symlink_metadata(pin) {
         if meta.is_dir() { fs::remove_dir(pin)? } else { fs::remove_file(pin)? }
     }
-    subpath::bind_fd(&fd, pin)
+    subpath::bind_fd(&fd, pin, propagation)
 }
 
 /// Unmounts and removes a pod's directory. Idempotent.
@@ -527,61 +476,6 @@ mod tests {
     }
 
     #[test]
-    fn applies_fs_group_to_local_volume_once_per_pod() {
-        use std::os::unix::fs::MetadataExt;
-        let temp_dir = tempfile::tempdir().expect("a directory");
-        let disk = temp_dir.path().join("disk");
-        fs::create_dir(&disk).expect("made");
-        fs::write(disk.join("file"), "x").expect("written");
-        let volume: PersistentVolume =
-            serde_json::from_value(json!({"spec": {"local": {"path": disk}}})).expect("a volume");
-        // Prepares the volume for the pod `name`, and returns the group of the volume's file.
-        let provide_for = |name: &str, security: serde_json::Value, access| {
-            let pod = json!({"spec": {"containers": [], "securityContext": security}});
-            let pod = serde_json::from_value(pod).expect("a pod");
-            let found =
-                prepare_persistent_volume(&volume, &temp_dir.path().join(name), &NodeView::default(), &pod, access)
-                    .expect("provided");
-            assert_eq!(found, disk);
-            fs::metadata(disk.join("file")).expect("a file").gid()
-        };
-        let provide = |name, security| provide_for(name, security, Access::Write);
-        let original_gid = fs::metadata(&disk).expect("a directory").gid();
-        assert_eq!(provide("no-fs-group", json!({})), original_gid);
-        assert_eq!(provide("a", json!({"fsGroup": 2000})), 2000);
-        assert_eq!(provide("b", json!({"fsGroup": 3000})), 3000);
-        assert_eq!(provide("a", json!({"fsGroup": 2000})), 3000, "applied only once per pod");
-        assert_eq!(provide_for("reader", json!({"fsGroup": 4000}), Access::Read), 3000);
-        std::os::unix::fs::chown(disk.join("file"), None, Some(1)).expect("changed");
-        assert_eq!(provide("c", json!({"fsGroup": 3000})), 1, "skipped if the root already has the group");
-        assert_eq!(provide("d", json!({"fsGroup": 3000, "fsGroupChangePolicy": "Always"})), 3000);
-    }
-
-    #[test]
-    fn local_volume_combines_mount_flags() {
-        use nix::sys::statvfs::{FsFlags, statvfs};
-        let temp_dir = tempfile::tempdir().expect("a directory");
-        let temp_dir = temp_dir.path().canonicalize().expect("canonical path");
-        let (disk, pod_dir) = (temp_dir.join("disk"), temp_dir.join("pod"));
-        fs::create_dir(&disk).expect("made");
-        mount_filesystem("tmpfs", &disk, "mode=0755").expect("mounted");
-        fs::write(disk.join("file"), "x").expect("written");
-        let volume = json!({"spec": {"local": {"path": disk}, "mountOptions": ["noexec,ro", "noatime", "discard"]}});
-        let volume: PersistentVolume = serde_json::from_value(volume).expect("a volume");
-        let provide = || {
-            prepare_persistent_volume(&volume, &pod_dir.join("v"), &NodeView::default(), &Pod::default(), Access::Write)
-        };
-        let flags = |path: &Path| statvfs(path).expect("a file system").flags();
-        let found = [provide(), provide()].map(|path| flags(&path.expect("provided").join("file")));
-        remove(&pod_dir).expect("removed");
-        let remaining_flags = flags(&disk.join("file"));
-        mounts::unmount_below(&temp_dir).expect("unmounted");
-        let (base_flags, requested) =
-            (FsFlags::ST_NOSUID | FsFlags::ST_NODEV, FsFlags::ST_NOEXEC | FsFlags::ST_RDONLY | FsFlags::ST_NOATIME);
-        assert_eq!((found, remaining_flags & (base_flags | requested)), ([base_flags | requested; 2], base_flags));
-    }
-
-    #[test]
     fn sub_path_directories_inherit_volume_mode() {
         let temp_dir = tempfile::tempdir().expect("a directory");
         let volume = temp_dir.path().join("volume");
@@ -589,7 +483,7 @@ mod tests {
             let pin = temp_dir.path().join("pin");
             fs::create_dir_all(&volume).expect("made");
             fs::set_permissions(&volume, fs::Permissions::from_mode(mode)).expect("set");
-            pin_sub_path(&volume, Path::new("a/b"), &pin).expect("pinned");
+            pin_sub_path(&volume, Path::new("a/b"), &pin, Propagation::None).expect("pinned");
             for dir in [volume.join("a"), volume.join("a/b"), pin.clone()] {
                 assert_eq!(fs::metadata(&dir).expect("there").permissions().mode() & 0o7777, mode, "{dir:?}");
             }
@@ -601,7 +495,7 @@ mod tests {
     #[test]
     fn sub_path_expr_rejects_empty_variable() {
         let mut env = Environment::default();
-        for (value, expected) in [("a", Some("a")), ("", None)] {
+        for (value, expected) in [("a", Some("a")), ("$(a)", Some("$(a)")), ("", None)] {
             env.set("V".to_owned(), value.to_owned());
             assert_eq!(expand_sub_path_expr("$(V)", &env).ok().as_deref(), expected);
         }
@@ -674,6 +568,49 @@ mod tests {
             let container = &pod.spec.as_ref().expect("a spec").containers[0];
             let result = mounts(temp_dir.path(), &prepared, container, &Environment::default());
             assert_eq!((result.is_ok(), host.exists()), (is_created, is_created), "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn failed_volume_does_not_stop_updates_of_others() {
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let item = json!({"path": "name", "fieldRef": {"fieldPath": "metadata.name"}});
+        let volumes =
+            json!([{"name": "a", "configMap": {"name": "no"}}, {"name": "b", "downwardAPI": {"items": [item]}}]);
+        let pod = pod(volumes, json!([{"name": "a", "mountPath": "/a"}, {"name": "b", "mountPath": "/b"}]));
+        assert!(prepare(temp_dir.path(), &pod, &Sources::default()).is_err());
+        assert_eq!(fs::read_to_string(temp_dir.path().join("volumes/b/name")).expect("written"), "p");
+    }
+
+    #[test]
+    fn memory_empty_dir_is_capped_at_allocatable() {
+        for (memory_limit_bytes, expected) in [(None, 8 << 20), (Some(1 << 30), 8 << 20), (Some(1 << 20), 1 << 20)] {
+            let temp_dir = tempfile::tempdir().expect("a directory");
+            let mut sources = Sources { memory_limit_bytes, ..Sources::default() };
+            sources.node.allocatable = serde_json::from_value(json!({"memory": "8Mi"})).expect("quantities");
+            let pod = pod(json!([{"name": "v", "emptyDir": {"medium": "Memory"}}]), json!([]));
+            let prepared = prepare(temp_dir.path(), &pod, &sources).expect("prepared");
+            let found = stats::file_system_stats(&prepared["v"].path);
+            remove(temp_dir.path()).expect("removed");
+            assert_eq!(found.expect("a filesystem").capacity_bytes, expected);
+        }
+    }
+
+    #[test]
+    fn removing_a_sub_path_keeps_the_hosts_mounts_in_it() {
+        for propagation in [Propagation::None, Propagation::HostToContainer, Propagation::Bidirectional] {
+            let temp_dir = tempfile::tempdir().expect("a directory");
+            let root = temp_dir.path().canonicalize().expect("canonical path");
+            let (disk, none) = (root.join("volume/media/disk"), None::<&str>);
+            mount_filesystem("tmpfs", &root, "").expect("mounted");
+            mount(none, &root, none, MsFlags::MS_SHARED, none).expect("shared");
+            fs::create_dir_all(&disk).expect("made");
+            mount_filesystem("tmpfs", &disk, "").expect("mounted");
+            pin_sub_path(&root.join("volume"), Path::new("media"), &root.join("pod/pin"), propagation).expect("pinned");
+            remove(&root.join("pod")).expect("removed");
+            let is_kept = mounts::is_mounted(&disk);
+            remove(&root).expect("removed");
+            assert!(is_kept, "{propagation:?}");
         }
     }
 }

@@ -17,14 +17,15 @@ pub const NODE_LOW_MESSAGE: &str = "The node was low on resource: ";
 /// A request to a pod's worker to stop the pod for good.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Eviction {
-    /// The message of the pod's status and of its event.
+    /// The reason and message of the pod's status and of its event.
+    pub reason: &'static str,
     pub message: String,
     pub grace_seconds: i64,
 }
 
 impl Eviction {
     pub fn immediate(message: String) -> Eviction {
-        Eviction { message, grace_seconds: 0 }
+        Eviction { reason: EVICTED, message, grace_seconds: 0 }
     }
 }
 
@@ -71,7 +72,13 @@ impl ActivePod {
 
 /// Whether a pod is exempt from node-pressure eviction and admission: it is static or system-critical.
 pub fn is_critical(pod: &Pod) -> bool {
-    is_static(pod) || priority(pod) >= CRITICAL_PRIORITY
+    is_static(pod) || has_critical_priority(pod)
+}
+
+/// Whether a pod may preempt others and exceed its storage limits. Being static is not enough: any user can set the
+/// mirror pod annotation, while a ResourceQuota can restrict priority classes.
+pub fn has_critical_priority(pod: &Pod) -> bool {
+    priority(pod) >= CRITICAL_PRIORITY
 }
 
 /// Picks a pod that uses the starved resource: over its request first, then the lowest priority, then the furthest
@@ -119,10 +126,10 @@ pub fn eviction(config: &Config, met: &MetThreshold, victim: &ActivePod) -> Evic
         ..0 => own_grace_seconds,
         max => own_grace_seconds.min(max),
     };
-    Eviction { message, grace_seconds }
+    Eviction { reason: EVICTED, message, grace_seconds }
 }
 
-fn priority(pod: &Pod) -> i32 {
+pub fn priority(pod: &Pod) -> i32 {
     pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
 }
 

@@ -11,7 +11,8 @@ use tokio::{process::Command, sync::watch, time::timeout};
 
 /// Pods with at least this priority are system-critical.
 pub const CRITICAL_PRIORITY: i32 = 2_000_000_000;
-const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(5);
+const OPENRC_RUNLEVEL: &str = "/run/openrc/softlevel";
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Grace periods for regular and then critical pods. systemd kills a service after 90 seconds.
 const GRACE_PERIODS: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(20)];
 
@@ -38,15 +39,27 @@ impl NodeShutdown {
     }
 }
 
-/// Whether systemd reports that the host is shutting down. False without systemd.
+/// Whether OpenRC or systemd reports that the host is shutting down.
 pub async fn is_host_shutting_down() -> bool {
-    is_stopping(Command::new("systemctl")).await
+    match tokio::fs::read_to_string(OPENRC_RUNLEVEL).await {
+        Ok(runlevel) if matches!(runlevel.trim(), "shutdown" | "reboot") => true,
+        // Debian's OpenRC stops services before it changes its runlevel, so only sysvinit knows.
+        Ok(_) => matches!(query(&mut Command::new("runlevel")).await.trim_ascii(), [.., b' ', b'0' | b'6']),
+        Err(_) => is_stopping(Command::new("systemctl")).await,
+    }
 }
 
 async fn is_stopping(mut systemctl: Command) -> bool {
-    systemctl.arg("is-system-running").stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    let output = timeout(SYSTEMCTL_TIMEOUT, systemctl.output()).await;
-    matches!(output, Ok(Ok(output)) if output.stdout.trim_ascii() == b"stopping")
+    query(systemctl.arg("is-system-running")).await.trim_ascii() == b"stopping"
+}
+
+/// Returns a program's output, or nothing if it cannot be run.
+async fn query(command: &mut Command) -> Vec<u8> {
+    command.stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+    match timeout(QUERY_TIMEOUT, command.output()).await {
+        Ok(Ok(output)) => output.stdout,
+        Ok(Err(_)) | Err(_) => Vec::new(),
+    }
 }
 
 #[cfg(test)]

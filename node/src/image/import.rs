@@ -1,8 +1,10 @@
 //! Imports images from `docker save` and OCI layout tar files.
 
 use std::fs;
-use std::io;
+use std::io::{self, Seek};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::fcntl::OFlag;
 use serde::Deserialize;
@@ -37,50 +39,81 @@ struct DockerSaveEntry {
 impl ImageStore {
     /// Imports the images of a `docker save` or OCI layout tar file.
     pub async fn import(&self, path: &Path) -> Result<Vec<Image>, ImageError> {
+        self.import_with_progress(path, path.display().to_string(), Arc::default()).await
+    }
+
+    /// Like [`ImageStore::import`], but counts the bytes that were read. Errors call the archive `name`.
+    pub async fn import_with_progress(
+        &self,
+        path: &Path,
+        name: String,
+        bytes_read: Arc<AtomicU64>,
+    ) -> Result<Vec<Image>, ImageError> {
         let (store, path) = (self.clone(), path.to_owned());
-        run_blocking(move || import(&store, &path)).await
+        run_blocking(move || import(&store, &path, &ImportOptions { name: &name, only: None, bytes_read })).await
     }
 }
 
-fn import(store: &ImageStore, path: &Path) -> Result<Vec<Image>, ImageError> {
-    let name = path.display().to_string();
+pub(super) struct ImportOptions<'a> {
+    /// The archive's name, for error messages.
+    pub name: &'a str,
+    /// The only image name to record.
+    pub only: Option<&'a str>,
+    pub bytes_read: Arc<AtomicU64>,
+}
+
+pub(super) fn import(store: &ImageStore, path: &Path, options: &ImportOptions<'_>) -> Result<Vec<Image>, ImageError> {
     let file = fs::File::open(path).map_err(ImageError::io("open", path))?;
     let meta = file.metadata().map_err(ImageError::io("read", path))?;
     if meta.is_file() {
-        return import_from(store, file, &name, meta.len());
+        return import_from(store, file, options, meta.len());
     }
     // Spool a pipe first, because the unpack budget depends on its length.
     let spooled = TempEntry(store.tmp_path("piped"));
     let budget = Budget::of_image(u64::MAX, store.root());
     let mut to = fs::File::create(&spooled.0).map_err(ImageError::io("create", &spooled.0))?;
-    let mut from = DiskCheckedReader { inner: file, disk_guard: budget.disk_guard() };
-    let size = io::copy(&mut from, &mut to).map_err(|e| import_error(&name, e.to_string()))?;
+    let mut from = DiskCheckedReader { inner: file, disk_guard: budget.disk_guard(), bytes_read: &options.bytes_read };
+    let size = io::copy(&mut from, &mut to).map_err(|e| import_error(options.name, e.to_string()))?;
     let file = fs::File::open(&spooled.0).map_err(ImageError::io("open", &spooled.0))?;
-    import_from(store, file, &name, size)
+    import_from(store, file, &ImportOptions { bytes_read: Arc::default(), ..*options }, size)
 }
 
-/// A reader that fails before the disk is full.
-struct DiskCheckedReader {
+/// A reader that counts bytes, and fails before the disk is full.
+struct DiskCheckedReader<'a> {
+    bytes_read: &'a AtomicU64,
     inner: fs::File,
     disk_guard: DiskGuard,
 }
 
-impl io::Read for DiskCheckedReader {
+impl io::Read for DiskCheckedReader<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buf)?;
         self.disk_guard.charge(count as u64).map_err(io::Error::other)?;
+        self.bytes_read.fetch_add(count as u64, Ordering::Relaxed);
         Ok(count)
     }
 }
 
-fn import_from(store: &ImageStore, file: fs::File, name: &str, size: u64) -> Result<Vec<Image>, ImageError> {
+fn import_from(
+    store: &ImageStore,
+    mut file: fs::File,
+    options: &ImportOptions<'_>,
+    size: u64,
+) -> Result<Vec<Image>, ImageError> {
+    let name = options.name;
+    if !unpack::is_tar(&file).map_err(ImageError::io("import", name))? {
+        let message = "not a tar archive; expected the output of `docker save`, or an OCI image layout as a tar file";
+        return Err(import_error(name, message.to_owned()));
+    }
+    file.rewind().map_err(ImageError::io("read", name))?;
     let tmp = TempEntry(store.tmp_path("import"));
     fs::create_dir(&tmp.0).map_err(ImageError::io("create directory", &tmp.0))?;
     let budget = Budget::of_image(size, store.root());
     budget.disk_guard().check(size).map_err(|m| import_error(name, m))?;
-    unpack::unpack(file, &budget, &tmp.0).map_err(|m| import_error(name, m))?;
+    let reader = DiskCheckedReader { inner: file, disk_guard: budget.disk_guard(), bytes_read: &options.bytes_read };
+    unpack::unpack(reader, &budget, &tmp.0).map_err(|m| import_error(name, m))?;
     let root = Root::open(&tmp.0).map_err(ImageError::io("open", &tmp.0))?;
-    Import { store, root, name, budget: Budget::of_image(size, store.root()) }.import_all()
+    Import { store, root, name, budget: Budget::of_image(size, store.root()) }.import_all(options.only)
 }
 
 struct Import<'a> {
@@ -103,8 +136,8 @@ struct StagedImage {
 }
 
 impl Import<'_> {
-    fn import_all(&self) -> Result<Vec<Image>, ImageError> {
-        let staged = if let Some(bytes) = self.root.read("manifest.json", MAX_DOCUMENT_BYTES) {
+    fn import_all(&self, only: Option<&str>) -> Result<Vec<Image>, ImageError> {
+        let mut staged = if let Some(bytes) = self.root.read("manifest.json", MAX_DOCUMENT_BYTES) {
             let saved: Vec<DockerSaveEntry> =
                 go_json::from_slice(&bytes).map_err(|e| import_error(self.name, e.to_string()))?;
             saved.iter().map(|s| self.stage_docker_image(s)).collect::<Result<Vec<_>, _>>()?
@@ -114,7 +147,8 @@ impl Import<'_> {
         } else {
             return Err(import_error(self.name, "it has neither manifest.json nor index.json".to_owned()));
         };
-        for staged in &staged {
+        for staged in &mut staged {
+            staged.images.retain(|image| only.is_none_or(|name| image.reference == name));
             for image in &staged.images {
                 self.store.record_with_documents(&staged.documents, image.clone())?;
             }
@@ -243,10 +277,10 @@ fn blob_path(digest: &str) -> String {
     format!("blobs/{}", digest.replacen(':', "/", 1))
 }
 
-fn bytes_digest(bytes: &[u8]) -> String {
+pub(super) fn bytes_digest(bytes: &[u8]) -> String {
     format!("sha256:{}", hex(&Sha256::digest(bytes)))
 }
 
-fn import_error(name: &str, message: String) -> ImageError {
+pub(super) fn import_error(name: &str, message: String) -> ImageError {
     ImageError::Store { operation: "import", path: name.to_owned(), message }
 }

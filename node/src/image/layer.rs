@@ -22,6 +22,17 @@ impl ImageStore {
         if target.exists() && self.implicit_dirs_file(&layer.digest).exists() {
             return Ok(());
         }
+        self.unpack_layer(image, layer, file, budget)
+    }
+
+    /// Like [`ImageStore::install`], but fails for an invalid file even if the layer exists.
+    pub(super) fn unpack_layer(
+        &self,
+        image: &str,
+        layer: &Layer,
+        file: &Path,
+        budget: &Budget,
+    ) -> Result<(), ImageError> {
         let tmp = TempEntry(self.tmp_path("layer"));
         let tmp = &tmp.0;
         fs::create_dir(tmp).map_err(ImageError::io("create directory", tmp))?;

@@ -1,11 +1,13 @@
-//! Air-gap image preloading: imports archives from the agent's images directory before the first pod starts. Their
-//! images are exempt from garbage collection while the archive exists, because they cannot be pulled again.
+//! Air-gap image preloading: imports archives from the agent's images directory before the first pod starts, and
+//! when they change. Their images are exempt from garbage collection while the archive exists, because they cannot be
+//! pulled again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +15,8 @@ use super::ImageStore;
 
 /// Records which images came from which archive.
 const STATE_FILE: &str = "archives.json";
+/// The directory is polled, because it may be on a network file system.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Size and mtime (seconds, nanoseconds), to detect a replaced file. Only compared, and stored as a JSON array.
 type FileStamp = (u64, i64, i64);
@@ -53,7 +57,9 @@ impl ImageStore {
                     }
                     Err(error) => {
                         tracing::error!(%error, archive = %path.display(), "failed to import image archive");
-                        continue;
+                        // The images of the file that it replaced stay exempt from garbage collection.
+                        let Some(recorded) = previous.get(&path) else { continue };
+                        recorded.clone()
                     }
                 },
             };
@@ -65,6 +71,22 @@ impl ImageStore {
         let text = serde_json::to_vec_pretty(&current).unwrap_or_default();
         if let Err(error) = self.write_file(&self.root().join(STATE_FILE), &text) {
             tracing::warn!(%error, "failed to record imported archives; they will be imported again on the next start");
+        }
+    }
+
+    /// Imports archives that are added or replaced, until dropped. Waits until the directory is unchanged for one
+    /// interval, since a file may still be being copied.
+    pub(crate) async fn watch_archives(self, dir: PathBuf) {
+        let mut handled: BTreeMap<_, _> = self.load_preloaded().into_iter().map(|(path, a)| (path, a.stamp)).collect();
+        let mut previous = handled.clone();
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let Ok(found) = archives(&dir) else { continue };
+            if found == previous && found != handled {
+                self.preload_archives(&dir).await;
+                handled.clone_from(&found);
+            }
+            previous = found;
         }
     }
 

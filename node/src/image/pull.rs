@@ -2,6 +2,7 @@
 
 mod errors;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,12 +13,13 @@ use sha2::{Digest, Sha256};
 use tokio::io::AsyncWriteExt;
 
 use super::{
-    Access, Auth, Endpoint, Image, ImageConfig, ImageError, ImageStore, PullPolicy, PullSecret, Reference, hex,
+    Access, BlobKind, Endpoint, Image, ImageCache, ImageConfig, ImageError, ImageStore, PullPolicy, PullSecret,
+    Reference, hex,
     inflight::{Progress, ProgressCounter},
     manifest::{self, ConfigFile, Content, Descriptor, Layer, MAX_INDEX_DEPTH, Manifest},
     registry::{MAX_DOCUMENT_BYTES, NOT_TLS, Registry, RegistryError},
     size_limits::Budget,
-    store::{TempEntry, run_blocking},
+    store::{TempEntry, run_blocking, short_digest},
 };
 pub(crate) use errors::combine_errors;
 
@@ -41,9 +43,18 @@ impl ImageStore {
         }
         let (key, store) = ((reference.to_string(), secret.clone()), self.clone());
         let begin = |counter: Arc<ProgressCounter>| {
+            let reference = reference.clone();
             async move { pull(&store, &reference, secret.as_ref(), &counter).await }.boxed()
         };
-        self.inner.pulls.join(key, begin).await
+        match self.inner.pulls.join(key, begin).await {
+            // The cache never overrules a registry that denies access, or no longer has the image.
+            Err(error @ ImageError::Pull { .. }) if policy == PullPolicy::IfNotPresent => {
+                let Some(image) = pull_from_cache(self, &reference).boxed().await else { return Err(error) };
+                tracing::warn!(%error, "using the image cache, because the pull failed");
+                Ok(image)
+            }
+            result => result,
+        }
     }
 
     /// Returns the progress of an in-flight pull.
@@ -67,8 +78,7 @@ async fn pull(
         }
         // Send a pull secret only to its own registry, never to a mirror.
         let secret = secret.filter(|_| endpoint.host == reference.registry_host());
-        let auth = secret.map(|secret| &secret.auth).or(endpoint.auth.as_ref());
-        let result = match EndpointPull::new(store, reference, endpoint, auth, counter) {
+        let result = match EndpointPull::new(store, reference, endpoint, secret, counter) {
             Ok(source) => source.pull_image(Access::pulled_with(secret)).await,
             Err(error) => Err(error),
         };
@@ -87,10 +97,38 @@ async fn pull(
     Err(combine_errors(errors))
 }
 
+/// Installs the image that a node of this machine last pulled under this name, without contacting a registry.
+async fn pull_from_cache(store: &ImageStore, reference: &Reference) -> Option<Image> {
+    let (cache, counter) = (store.cache()?, ProgressCounter::default());
+    let endpoints = store.inner.registries.current().endpoints(reference);
+    for endpoint in &endpoints {
+        let Ok(source) = EndpointPull::new(store, reference, endpoint, None, &counter) else { continue };
+        let source = EndpointPull { offline: Some(cache), ..source };
+        if let Ok(image) = source.pull_image(Access::Public).await {
+            return Some(image);
+        }
+    }
+    None
+}
+
+/// Returns the stored layers that belong only to images that `secret` gives no access to, by their short digests,
+/// since any digest with that prefix names the same directory.
+fn restricted_layers(images: Vec<Image>, secret: Option<&PullSecret>) -> BTreeSet<String> {
+    let (allowed, denied): (Vec<_>, Vec<_>) =
+        images.into_iter().partition(|image| image.access.allows(secret.cloned().as_slice()));
+    let layers = |images: &[Image]| -> BTreeSet<String> {
+        images.iter().flat_map(|image| &image.layers).map(|layer| short_digest(layer).to_owned()).collect()
+    };
+    &layers(&denied) - &layers(&allowed)
+}
+
 /// A pull of one image from one endpoint.
 struct EndpointPull<'a> {
     store: &'a ImageStore,
-    host: &'a str,
+    endpoint: &'a Endpoint,
+    secret: Option<&'a PullSecret>,
+    /// The cache that replaces the registry, after the registry has failed.
+    offline: Option<&'a ImageCache>,
     registry: Registry,
     /// `reference` as text.
     name: String,
@@ -103,14 +141,22 @@ impl<'a> EndpointPull<'a> {
         store: &'a ImageStore,
         reference: &'a Reference,
         endpoint: &'a Endpoint,
-        auth: Option<&Auth>,
+        secret: Option<&'a PullSecret>,
         counter: &'a ProgressCounter,
     ) -> Result<EndpointPull<'a>, ImageError> {
         let (name, host) = (reference.to_string(), endpoint.host.as_str());
+        let auth = secret.map(|secret| &secret.auth).or(endpoint.auth.as_ref());
         match Registry::new(endpoint, auth) {
-            Ok(registry) => Ok(EndpointPull { store, host, registry, name, reference, counter }),
+            Ok(registry) => {
+                Ok(EndpointPull { store, endpoint, secret, offline: None, registry, name, reference, counter })
+            }
             Err(reason) => Err(ImageError::Pull { image: name, message: format!("{host}: {reason}") }),
         }
+    }
+
+    /// Whether the pull has no credentials of any kind, so that what it downloads may be shared.
+    fn is_anonymous(&self) -> bool {
+        self.secret.is_none() && self.endpoint.auth.is_none() && self.endpoint.tls.cert_file.is_none()
     }
 
     /// Returns a stored image if a HEAD request shows that the name still refers to it. Only images of the same
@@ -122,7 +168,7 @@ impl<'a> EndpointPull<'a> {
             Reference::parse(&image.reference).is_ok_and(|other| other.name() == repository)
                 && self.reference.digest.as_ref().is_none_or(|digest| *digest == image.digest)
         });
-        if stored.is_empty() {
+        if stored.is_empty() || self.offline.is_some() {
             return Ok(None);
         }
         let digest = match self.registry.manifest_digest(self.reference.tag_or_digest()).await {
@@ -136,6 +182,7 @@ impl<'a> EndpointPull<'a> {
         let Some(image) = stored.into_iter().find(|image| Some(&image.digest) == digest.as_ref()) else {
             return Ok(None);
         };
+        self.record_in_cache(store.read_blob(&image.digest).map(|bytes| (image.digest.clone(), bytes)).as_slice());
         let image = Image { reference: self.name.clone(), access: access.clone(), ..image };
         let store = store.clone();
         run_blocking(move || record_if_intact(&store, image)).await
@@ -175,8 +222,9 @@ impl<'a> EndpointPull<'a> {
         if missing > 0 {
             budget.disk_guard().check(missing).map_err(|m| self.pull_error(m))?;
         }
-        let budget = &budget;
-        let fetches = layers.clone().into_iter().map(|layer| async move { self.ensure_layer(&layer, budget).await });
+        let (budget, restricted) = (&budget, &restricted_layers(store.list()?, self.secret));
+        let fetches =
+            layers.clone().into_iter().map(|layer| async move { self.ensure_layer(&layer, restricted, budget).await });
         stream::iter(fetches).buffer_unordered(CONCURRENT_LAYERS).try_collect::<Vec<()>>().await?;
         // A layer's archive may omit a parent directory, whose owner and mode must then come from a lower layer (see
         // `implicit_dirs`). Only the archive shows which directories it omits, and it is not kept. So a layer that was
@@ -207,7 +255,18 @@ impl<'a> EndpointPull<'a> {
         };
         store.record_with_documents(&documents, image.clone())?;
         drop(pin);
+        self.record_in_cache(&documents);
         Ok(image)
+    }
+
+    fn record_in_cache(&self, documents: &[(String, Vec<u8>)]) {
+        if let Some(cache) = self.store.cache().filter(|_| self.is_anonymous() && self.offline.is_none()) {
+            cache.record(self.endpoint, self.reference.tag_or_digest(), documents);
+        }
+    }
+
+    fn not_cached(&self) -> ImageError {
+        self.pull_error("it is not in the image cache".to_owned())
     }
 
     /// Resolves the manifest for this host. Also returns every index and manifest on the way, with digests.
@@ -229,7 +288,13 @@ impl<'a> EndpointPull<'a> {
     }
 
     async fn fetch_manifest(&self, selector: &str, expected: Option<&str>) -> Result<(Vec<u8>, String), ImageError> {
-        let bytes = self.registry.manifest(selector).await.map_err(|error| self.request_failed(&error, ""))?;
+        let bytes = match self.offline {
+            Some(cache) => {
+                let digest = expected.map(str::to_owned).or_else(|| cache.resolve(self.endpoint, selector));
+                digest.and_then(|digest| cache.document(&digest)).ok_or_else(|| self.not_cached())?
+            }
+            None => self.registry.manifest(selector).await.map_err(|error| self.request_failed(&error, ""))?,
+        };
         // Compute the digest instead of trusting the registry's.
         let digest = format!("sha256:{}", hex(&Sha256::digest(&bytes)));
         match expected {
@@ -244,6 +309,9 @@ impl<'a> EndpointPull<'a> {
             let message = format!("its configuration is {size} bytes long; the limit is {MAX_DOCUMENT_BYTES} bytes");
             return Err(self.pull_error(message));
         }
+        if let Some(bytes) = self.store.cache().and_then(|cache| cache.document(&descriptor.digest)) {
+            return Ok(bytes);
+        }
         let mut bytes = Vec::new();
         let actual_digest = self.download_blob(&descriptor.digest, descriptor.size, &mut bytes, |_| Ok(())).await?;
         if actual_digest != descriptor.digest {
@@ -252,10 +320,16 @@ impl<'a> EndpointPull<'a> {
         Ok(bytes)
     }
 
-    /// Fetches, verifies and unpacks a layer unless it exists.
-    async fn ensure_layer(&self, layer: &Layer, budget: &Arc<Budget>) -> Result<(), ImageError> {
+    /// Fetches, verifies and unpacks a layer unless it exists. A `restricted` layer is fetched even then, because to
+    /// know its digest is no proof of access.
+    async fn ensure_layer(
+        &self,
+        layer: &Layer,
+        restricted: &BTreeSet<String>,
+        budget: &Arc<Budget>,
+    ) -> Result<(), ImageError> {
         let _guard = self.store.inner.layer_locks.acquire(&layer.digest).await;
-        if self.store.layer_dir(&layer.digest).exists() {
+        if self.store.layer_dir(&layer.digest).exists() && !restricted.contains(short_digest(&layer.digest)) {
             self.counter.done.fetch_add(layer.size, Ordering::Relaxed);
             return Ok(());
         }
@@ -264,7 +338,35 @@ impl<'a> EndpointPull<'a> {
         self.fetch(layer, &tmp.0, budget).await
     }
 
+    /// Installs a layer from the machine's cache, another node or the registry, in that order.
     async fn fetch(&self, layer: &Layer, path: &Path, budget: &Arc<Budget>) -> Result<(), ImageError> {
+        let download_lock = match self.store.cache().filter(|_| self.is_anonymous()) {
+            Some(cache) => cache.lock_download(layer.blob()).await,
+            None => None,
+        };
+        if self.store.copy_cached_layer(layer.blob(), path).await || self.download_from_peer(layer, path).await {
+            self.counter.done.fetch_add(layer.size, Ordering::Relaxed);
+        } else {
+            self.download_layer(layer, path, budget).await?;
+        }
+        if self.is_anonymous() {
+            self.store.share_layer(layer.blob().to_owned(), path.to_owned()).await;
+        }
+        drop(download_lock);
+        // Unpack through an open descriptor, because unpacking continues if the pull is cancelled.
+        let file = std::fs::File::open(path).map_err(ImageError::io("open", path))?;
+        let (store, name, layer, budget) = (self.store.clone(), self.name.clone(), layer.clone(), Arc::clone(budget));
+        // Even a stored layer is unpacked: the text that names an artifact's file has that layer's digest too.
+        run_blocking(move || store.unpack_layer(&name, &layer, &fd_path(&file), &budget)).await
+    }
+
+    /// A pull with credentials asks no peer, which would learn the digests of private layers.
+    async fn download_from_peer(&self, layer: &Layer, path: &Path) -> bool {
+        let Some(peers) = self.store.peers().filter(|_| self.is_anonymous()) else { return false };
+        peers.download(self.reference, BlobKind::Layer, layer.blob(), layer.size, path).boxed().await
+    }
+
+    async fn download_layer(&self, layer: &Layer, path: &Path, budget: &Budget) -> Result<(), ImageError> {
         let mut file = tokio::fs::File::create(path).await.map_err(ImageError::io("create", path))?;
         let mut disk = budget.disk_guard();
         let on_bytes = |bytes: u64| {
@@ -275,11 +377,7 @@ impl<'a> EndpointPull<'a> {
         if actual_digest != layer.blob() {
             return Err(ImageError::corrupt(&self.name, layer.blob(), layer.blob(), &actual_digest));
         }
-        file.flush().await.map_err(ImageError::io("write", path))?;
-        // Unpack through the open descriptor, because unpacking continues if the pull is cancelled.
-        let file = file.into_std().await;
-        let (store, name, layer, budget) = (self.store.clone(), self.name.clone(), layer.clone(), Arc::clone(budget));
-        run_blocking(move || store.install(&name, &layer, &fd_path(&file), &budget)).await
+        file.flush().await.map_err(ImageError::io("write", path))
     }
 
     /// Copies a blob of known size and returns the digest of the received bytes.
@@ -290,6 +388,9 @@ impl<'a> EndpointPull<'a> {
         output: &mut (impl tokio::io::AsyncWrite + Unpin),
         mut on_bytes: impl FnMut(u64) -> Result<(), String>,
     ) -> Result<String, ImageError> {
+        if self.offline.is_some() {
+            return Err(self.not_cached());
+        }
         let failed = |error: RegistryError| self.request_failed(&error, &format!("{digest}: "));
         let mut blob = self.registry.blob(digest, size).await.map_err(failed)?;
         let (mut hash, mut received) = (Sha256::new(), 0u64);
@@ -309,7 +410,7 @@ impl<'a> EndpointPull<'a> {
     }
 
     fn request_failed(&self, error: &RegistryError, prefix: &str) -> ImageError {
-        let (image, message) = (self.name.clone(), format!("{}: {prefix}{error}", self.host));
+        let (image, message) = (self.name.clone(), format!("{}: {prefix}{error}", self.endpoint.host));
         match error {
             RegistryError::CredentialsRequired | RegistryError::CredentialsRejected => {
                 ImageError::Unauthorized { image, message }
@@ -320,7 +421,7 @@ impl<'a> EndpointPull<'a> {
     }
 
     fn pull_error(&self, mut message: String) -> ImageError {
-        message.insert_str(0, &format!("{}: ", self.host));
+        message.insert_str(0, &format!("{}: ", self.endpoint.host));
         ImageError::Pull { image: self.name.clone(), message }
     }
 }

@@ -1,6 +1,6 @@
 //! The on-disk image store: `blobs/sha256/<hex>` (manifests and configs), `layers/<short digest>/` (unpacked layers),
 //! `implied/` (each layer's implicit directories, see `implicit_dirs`), `index.json` (names), `uses/` (leases, which
-//! list what containers and pulls use) and `tmp/`.
+//! list what containers and pulls use), `shared/` (blobs for other nodes, see `sharing`) and `tmp/`.
 //!
 //! The CLI and the agent share the directory: the index is read under a file lock, and every change is a rename.
 //!
@@ -12,16 +12,16 @@ use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    GcOutcome, GcScope, Image, ImageConfig, ImageError, Reference, Registries, inflight::Pulls, manifest::ConfigFile,
-    registry_config::RegistriesFile,
+    BlobKind, GcOutcome, GcScope, Image, ImageConfig, ImageError, Reference, Registries, Sharing, inflight::Pulls,
+    manifest::ConfigFile, registry_config::RegistriesFile,
 };
 use crate::util::{fs_tree, keyed_mutex::KeyedMutex};
 
@@ -41,6 +41,7 @@ pub(super) struct Inner {
     pub(super) pulls: Pulls,
     /// Per-layer locks, so that images with a common base fetch it once.
     pub(super) layer_locks: KeyedMutex,
+    pub(super) sharing: OnceLock<Sharing>,
     tmp_serial: AtomicU64,
 }
 
@@ -74,6 +75,7 @@ impl ImageStore {
                 registries: RegistriesFile::new(registries),
                 pulls: Pulls::default(),
                 layer_locks: KeyedMutex::default(),
+                sharing: OnceLock::new(),
                 tmp_serial: AtomicU64::new(0),
             }),
         };
@@ -159,6 +161,8 @@ impl ImageStore {
         trash.append(&mut self.move_to_trash(&self.inner.root.join("blobs/sha256"), |name| blobs.contains(name))?);
         // Delete without the locks, so that containers need not wait.
         drop((lock, gc_lock));
+        out.bytes += self.shared_blobs(BlobKind::Layer).retain(|name| layers.contains(short_digest(name)));
+        out.bytes += self.remove_unused_archives(&index.images);
         for path in trash {
             out.bytes += fs_tree::usage(&path).ok().flatten().unwrap_or(0);
             remove_tree(&path);
@@ -324,7 +328,7 @@ impl ImageStore {
         self.lock_file("lock", mode)
     }
 
-    fn lock_file(&self, name: &str, mode: FlockArg) -> Result<Flock<OwnedFd>, ImageError> {
+    pub(super) fn lock_file(&self, name: &str, mode: FlockArg) -> Result<Flock<OwnedFd>, ImageError> {
         let path = self.inner.root.join(name);
         let file = fs::OpenOptions::new()
             .create(true)
@@ -404,7 +408,7 @@ pub(super) fn list_dir(dir: &Path) -> Result<Vec<PathBuf>, ImageError> {
     }
 }
 
-fn short_digest(digest: &str) -> &str {
+pub(super) fn short_digest(digest: &str) -> &str {
     let hex = digest.strip_prefix("sha256:").unwrap_or(digest);
     &hex[..hex.len().min(SHORT_DIGEST_LEN)]
 }

@@ -59,6 +59,11 @@ pub(super) fn unpack(layer: impl Read, budget: &Budget, dest: &Path) -> Result<U
     Ok(Unpacked { digest: format!("sha256:{}", hex(&source.hash.finalize())), implicit_dirs: unpacker.implicit_dirs })
 }
 
+/// Whether the data starts with a tar header, after decompression.
+pub(super) fn is_tar(source: impl Read) -> io::Result<bool> {
+    Ok(matches!(TarEntries::new(decompressed(source)?).next(), Ok(Some(_))))
+}
+
 /// Detects gzip, zstd or no compression by magic bytes, and rejects bzip2, xz and lz4.
 fn decompressed<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     use std::io::BufRead;

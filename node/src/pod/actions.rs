@@ -1,16 +1,10 @@
 //! Executes planned actions. Each is a future that returns an [`Outcome`] to the pod worker.
 
-use std::{
-    io::{self, Read},
-    net::IpAddr,
-    path::Path,
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, net::IpAddr, path::Path, sync::Arc, time::Duration};
 
 use client::{events::EventNote, with_causes};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
+use k8s_openapi::api::core::v1::{Container, LinuxContainerUser, Pod};
 use netdata::podnet::cni::NetworkMode;
 use tokio::{
     io::{AsyncReadExt, AsyncSeekExt},
@@ -19,10 +13,12 @@ use tokio::{
 
 use super::{
     ephemeral_storage::{self, StoragePaths, Usage},
+    hooks::{ContainerGone, HookTarget},
+    managed_files,
     pull::{self, ImageRequest},
     references,
     resize::{ContainerResize, PodResize, memory_conflict},
-    spec::{self, ContainerInputs, TERMINATION_LOG},
+    spec::{self, ContainerInputs},
     state_update::{ObservedContainer, StartFailure},
     status_sync::WriteResult,
 };
@@ -32,11 +28,7 @@ use crate::{
     image::{Image, ImageError},
     logs::{self, symlinks},
     plugins::csi,
-    podenv::{
-        env::{self, Sources},
-        etc_files,
-    },
-    probe::check,
+    podenv::env::{self, Sources},
     runtime::{self, ContainerId, ContainerState, RunState, SandboxSpec},
     util::{
         keyed_mutex::with_permit,
@@ -50,8 +42,6 @@ const MAX_TERMINATION_MESSAGE_BYTES: u64 = 4096;
 /// Limits for `FallbackToLogsOnError`.
 const MAX_LOG_FALLBACK_BYTES: usize = 2048;
 const MAX_LOG_FALLBACK_LINES: u64 = 80;
-/// The API gives postStart hooks no timeout; one that takes this long is stuck.
-const POST_START_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How many containers of one pod are created at a time. Each holds its ConfigMaps, Secrets and variables until it
 /// is created.
@@ -69,6 +59,7 @@ pub enum Outcome {
         container: String,
         attempt: u32,
         result: Result<(), StartFailure>,
+        user: Option<LinuxContainerUser>,
     },
     PreStopDone {
         container: String,
@@ -161,8 +152,12 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
         context.devices.dra_drivers.prepare(&context.client, &pod).await?;
         let log_dir = context.paths.pod_logs(&pod).map_err(|error| error.to_string())?;
         let spec = SandboxSpec { runtime_handler, ..spec::sandbox(&pod, log_dir, &context.dns.domain)? };
-        for field in etc_files::invalid_dns_fields(&pod) {
-            let message = format!("Entries of {field} that are not a single word are left out of resolv.conf");
+        let (task_pod, dns) = (Arc::clone(&pod), context.dns.clone());
+        let written = blocking(move || {
+            managed_files::write_sandbox_files(&dir, &task_pod, &dns)
+                .map_err(|error| format!("write resolv.conf and hostname: {error}"))
+        });
+        for message in written.await? {
             context.events.pod(&pod, None, EventNote::warning("DNSConfigForming", message));
         }
         // Hold the permit only to create the sandbox, not during network setup, which may wait for a CNI pod that needs
@@ -231,8 +226,7 @@ pub async fn teardown(context: Arc<Context>, pod: Arc<Pod>) -> Outcome {
         let dir = context.paths.pod(uid(&pod)).map_err(|error| error.to_string())?;
         // The checkpoint stays until the object is gone; volumes go with the containers.
         blocking(move || {
-            let mut parts =
-                ["volumes", "subpaths", "containers"].into_iter().chain(MANAGED_FILES.map(|(name, _)| name));
+            let mut parts = ["volumes", "subpaths", "containers"].into_iter().chain(managed_files::NAMES);
             mounts::unmount_below(&dir)
                 .and_then(|()| parts.try_for_each(|part| crate::util::fs_tree::remove(&dir.join(part))))
                 .map_err(|error| format!("remove the pod's volumes: {error}"))
@@ -263,45 +257,32 @@ pub struct StartParams {
     pub previous: Option<u32>,
 }
 
-pub async fn start(context: Arc<Context>, start: StartParams, on_started: impl FnOnce() + Send) -> Outcome {
-    let (container, attempt) = (start.container.name.clone(), start.attempt);
-    let result = launch(&context, &start, on_started).await;
-    start_outcome(&context, &start.pod, container, attempt, result)
-}
-
-/// Runs the postStart hook of a running container, which a previous agent did not finish.
-pub async fn post_start(
+pub async fn start(
     context: Arc<Context>,
-    pod: Arc<Pod>,
-    container: Container,
-    id: ContainerId,
-    ip: Option<IpAddr>,
+    start: StartParams,
+    gone: ContainerGone,
+    on_started: impl FnOnce() + Send,
 ) -> Outcome {
-    let result = after_start(&context, &container, &id, ip).await;
-    start_outcome(&context, &pod, container.name, id.attempt, result)
+    let launched = launch(&context, &start).await;
+    let StartParams { pod, container, attempt, ips, .. } = start;
+    let id = ContainerId { pod_uid: uid(&pod).to_owned(), name: container.name.clone(), attempt };
+    if launched.is_err() {
+        return start_outcome(&context, &pod, id, launched);
+    }
+    on_started();
+    post_start(context, HookTarget { pod, container, id, ip: ips.first().copied() }, gone).await
 }
 
-/// Runs the post-start hook, if there is one.
-async fn after_start(
-    context: &Context,
-    container: &Container,
-    id: &ContainerId,
-    ip: Option<IpAddr>,
-) -> Result<(), StartFailure> {
-    match container.lifecycle.as_ref().and_then(|l| l.post_start.as_ref()) {
-        Some(hook) => run_hook(context, hook, container, id, ip, POST_START_TIMEOUT).await.map_err(StartFailure::Hook),
-        None => Ok(()),
-    }
+/// Completes the start of a running container with its postStart hook, if it has one.
+pub async fn post_start(context: Arc<Context>, target: HookTarget, gone: ContainerGone) -> Outcome {
+    let result = target.post_start(&context, gone).await.map_err(StartFailure::Hook);
+    start_outcome(&context, &target.pod, target.id, result)
 }
 
 /// Builds the outcome of a start, recording an event on failure.
-fn start_outcome(
-    context: &Context,
-    pod: &Pod,
-    container: String,
-    attempt: u32,
-    result: Result<(), StartFailure>,
-) -> Outcome {
+fn start_outcome(context: &Context, pod: &Pod, id: ContainerId, result: Result<(), StartFailure>) -> Outcome {
+    let user = context.runtime.user(&id);
+    let ContainerId { name: container, attempt, .. } = id;
     let event = |note| context.events.pod(pod, Some(&container), note);
     match &result {
         Ok(()) | Err(StartFailure::NoSandbox | StartFailure::NoImage) => {}
@@ -315,10 +296,10 @@ fn start_outcome(
             event(EventNote::warning("FailedPostStartHook", format!("PostStartHook failed: {message}")));
         }
     }
-    Outcome::Started { container, attempt, result }
+    Outcome::Started { container, attempt, result, user }
 }
 
-async fn launch(context: &Context, start: &StartParams, on_started: impl FnOnce() + Send) -> Result<(), StartFailure> {
+async fn launch(context: &Context, start: &StartParams) -> Result<(), StartFailure> {
     let config_error = |message: String| StartFailure::Retry { reason: "CreateContainerConfigError", message };
     let name = &start.container.name;
     let id = |attempt| ContainerId { pod_uid: uid(&start.pod).to_owned(), name: name.clone(), attempt };
@@ -353,8 +334,7 @@ async fn launch(context: &Context, start: &StartParams, on_started: impl FnOnce(
     })?;
     drop(permit);
     event("Started", format!("Container started: {name}"));
-    on_started();
-    after_start(context, &start.container, &id, start.ips.first().copied()).await
+    Ok(())
 }
 
 /// Classifies a create error. Spec errors are retried. Errors from the pod's shim process, such as a missing command,
@@ -443,17 +423,10 @@ async fn container_inputs(context: &Context, start: &StartParams) -> Result<Cont
         }
         let mut mounts = volumes::mounts(&dir, &prepared, &container, &environment).map_err(|e| e.to_string())?;
         mounts.extend(symlinks::extra_mounts(&paths, &mounts));
-        let managed = write_files(&dir, &pod, &ips, &dns).map_err(io_error)?;
-        for (host_path, container_path) in managed {
-            mounts.extend(spec::managed_file(&container, host_path, container_path));
-        }
-        message_path.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(io_error)?;
-        write_if_changed(&message_path, "", 0o666).map_err(io_error)?;
+        mounts.extend(managed_files::etc_mounts(&dir, &pod, &container, &ips, &dns).map_err(io_error)?);
+        mounts.extend(managed_files::termination_log(&container, message_path).map_err(io_error)?);
         // That termination message is already in the status or obsolete.
         let _ = outdated_message_path.map(std::fs::remove_file);
-        let container_path =
-            container.termination_message_path.as_deref().filter(|p| p.starts_with('/')).unwrap_or(TERMINATION_LOG);
-        mounts.extend(spec::managed_file(&container, message_path, container_path));
         Ok(mounts)
     })
     .await?;
@@ -470,97 +443,12 @@ async fn container_inputs(context: &Context, start: &StartParams) -> Result<Cont
     })
 }
 
-/// Kubelet-managed files that containers may write to: name in the pod directory, and mount path.
-pub const MANAGED_FILES: [(&str, &str); 3] =
-    [("etc-hosts", "/etc/hosts"), ("resolv.conf", "/etc/resolv.conf"), ("hostname", "/etc/hostname")];
-
-/// Writes the managed files and returns their host and container paths.
-fn write_files(
-    dir: &Path,
-    pod: &Pod,
-    ips: &[String],
-    dns: &etc_files::ClusterDns,
-) -> io::Result<[(std::path::PathBuf, &'static str); 3]> {
-    let host_network = pod.spec.as_ref().and_then(|s| s.host_network).unwrap_or(false);
-    let read_host_file = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let hosts = if host_network {
-        etc_files::host_network_hosts(pod, &read_host_file("/etc/hosts"))
-    } else {
-        etc_files::hosts(pod, ips, &dns.domain)
-    };
-    let resolv = etc_files::resolv_conf(pod, dns, &std::fs::read_to_string(&dns.resolv_conf).unwrap_or_default());
-    let name = if host_network {
-        read_host_file("/etc/hostname")
-    } else {
-        format!("{}\n", etc_files::kernel_hostname(pod, &dns.domain))
-    };
-    let files = MANAGED_FILES.map(|(name, container_path)| (dir.join(name), container_path));
-    for ((path, _), text) in files.iter().zip([hosts, resolv, name]) {
-        write_if_changed(path, &text, 0o644)?;
+pub async fn pre_stop(context: Arc<Context>, target: HookTarget, timeout: Duration) -> Outcome {
+    if let Err(message) = target.pre_stop(&context, timeout).await {
+        let note = EventNote::warning("FailedPreStopHook", format!("PreStopHook failed: {message}"));
+        context.events.pod(&target.pod, Some(&target.id.name), note);
     }
-    Ok(files)
-}
-
-/// Whether a file equals `text`, with a bounded read.
-fn has_content(file: impl io::Read, text: &str) -> bool {
-    let mut found = Vec::new();
-    let read = file.take(text.len() as u64 + 1).read_to_end(&mut found);
-    read.is_ok() && found == text.as_bytes()
-}
-
-/// Files that containers have mounted are written in place, and only when they differ.
-fn write_if_changed(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    use std::os::unix::fs::PermissionsExt;
-    if std::fs::File::open(path).is_ok_and(|file| has_content(file, text)) {
-        return Ok(());
-    }
-    std::fs::write(path, text)?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
-}
-
-/// Runs a lifecycle hook.
-pub async fn run_hook(
-    context: &Context,
-    hook: &LifecycleHandler,
-    container: &Container,
-    id: &ContainerId,
-    ip: Option<IpAddr>,
-    timeout: Duration,
-) -> Result<(), String> {
-    let work = async {
-        if let Some(exec) = &hook.exec {
-            let command = exec.command.clone().unwrap_or_default();
-            return check::command_succeeds(context.runtime.as_ref(), id, &command, timeout).await;
-        }
-        if let Some(get) = &hook.http_get {
-            return check::http_get(get, container, ip, timeout).await;
-        }
-        if let Some(sleep) = &hook.sleep {
-            tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or(0))).await;
-            return Ok(());
-        }
-        Err("the hook has no supported handler".to_owned())
-    };
-    tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| Err(format!("timed out after {timeout:?}")))
-}
-
-pub struct StopParams {
-    pub pod: Arc<Pod>,
-    pub container: Container,
-    pub id: ContainerId,
-    pub ip: Option<IpAddr>,
-    pub timeout: Duration,
-}
-
-pub async fn pre_stop(context: Arc<Context>, stop: StopParams) -> Outcome {
-    let name = stop.container.name.clone();
-    if let Some(hook) = stop.container.lifecycle.as_ref().and_then(|l| l.pre_stop.as_ref())
-        && let Err(message) = run_hook(&context, hook, &stop.container, &stop.id, stop.ip, stop.timeout).await
-    {
-        let message = format!("PreStopHook failed: {message}");
-        context.events.pod(&stop.pod, Some(&name), EventNote::warning("FailedPreStopHook", message));
-    }
-    Outcome::PreStopDone { container: name, attempt: stop.id.attempt }
+    Outcome::PreStopDone { container: target.id.name, attempt: target.id.attempt }
 }
 
 pub async fn signal(context: Arc<Context>, id: ContainerId, signal: i32) -> Outcome {
@@ -716,12 +604,6 @@ mod tests {
             assert_eq!((got.lines().count(), got.len()), (want_lines, want_bytes), "{lines} lines of {}", text.len());
             assert!(!got.contains('\u{fffd}'));
         }
-    }
-
-    #[test]
-    fn content_comparison_is_bounded() {
-        assert!(has_content("x\n".as_bytes(), "x\n"));
-        assert!(!has_content(io::repeat(b'x'), "xx") && !has_content("x".as_bytes(), "xx"));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::scheduling::{host_port::HostPort, node_affinity, pod_requests::Amounts};
+use api::scheduling::{host_port::HostPort, node_affinity, pod_requests::Amounts, taint};
 use client::object;
 use k8s_openapi::{
     api::core::v1::{Node, Pod, PodSpec},
@@ -15,7 +15,7 @@ use super::spec::{needs_selinux_label, requires_apparmor};
 use crate::{
     host::lsm::SecurityModules,
     runtime::sysctl::{self, AllowedSysctls, HostNamespaces},
-    util::pod_object::{containers, is_terminal},
+    util::pod_object::{containers, is_static, is_terminal},
 };
 
 /// A rejection's reason and message, worded as by the kubelet.
@@ -24,23 +24,39 @@ pub type PodRejection = (&'static str, String);
 /// Rejects pods with settings that would otherwise be silently ignored.
 pub fn rejection(pod: &Pod, allowed: &AllowedSysctls, modules: SecurityModules) -> Option<PodRejection> {
     let spec = pod.spec.as_ref()?;
-    check_os(spec)
+    check_os_label(pod)
+        .or_else(|| check_os(spec))
         .or_else(|| check_sysctls(spec, allowed))
         .or_else(|| check_apparmor(pod, modules))
         .or_else(|| check_selinux(pod, modules))
         .map(rejected)
 }
 
-/// Rejects a pod whose node selector or affinity does not match. Started pods are not rechecked.
-pub fn affinity_rejection(pod: &Pod, node: &Node) -> Option<PodRejection> {
-    let spec = active_spec(pod).filter(|_| pod.status.as_ref().is_none_or(|status| status.start_time.is_none()))?;
+/// Rejects a pod that the node's labels or `NoExecute` taints keep out. Started pods are not rechecked.
+pub fn node_rejection(pod: &Pod, node: &Node) -> Option<PodRejection> {
+    let spec = active_spec(pod).filter(|_| !has_started(pod))?;
+    check_affinity(spec, node).or_else(|| check_taints(spec, node).filter(|_| !is_static(pod))).map(rejected)
+}
+
+fn check_taints(spec: &PodSpec, node: &Node) -> Option<PodRejection> {
+    let mut taints = node.spec.as_ref()?.taints.iter().flatten().filter(|it| it.effect == taint::NO_EXECUTE);
+    let is_tolerated =
+        taints.all(|it| spec.tolerations.iter().flatten().any(|toleration| taint::tolerates(toleration, it)));
+    let message = "Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate";
+    (!is_tolerated).then(|| ("TaintToleration", message.to_owned()))
+}
+
+fn check_affinity(spec: &PodSpec, node: &Node) -> Option<PodRejection> {
     let no_labels = BTreeMap::new();
     let node =
         node_affinity::Node { name: object::name(node), labels: node.metadata.labels.as_ref().unwrap_or(&no_labels) };
     let required = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
     let message = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
-    (!node.satisfies(spec.node_selector.iter().flatten(), required))
-        .then(|| rejected(("NodeAffinity", message.to_owned())))
+    (!node.satisfies(spec.node_selector.iter().flatten(), required)).then(|| ("NodeAffinity", message.to_owned()))
+}
+
+fn has_started(pod: &Pod) -> bool {
+    pod.status.as_ref().is_some_and(|status| status.start_time.is_some())
 }
 
 fn rejected((reason, message): PodRejection) -> PodRejection {
@@ -90,11 +106,22 @@ impl NodeCapacity {
 
     /// Returns why a pod does not fit, without the `Pod was rejected` prefix, which a deferred resize must not show.
     pub fn shortage(&self, pod: &Pod) -> Option<PodRejection> {
-        let spec = active_spec(pod)?;
-        if ports(spec).any(|port| self.ports.iter().any(|occupied| occupied.conflicts(&port))) {
+        active_spec(pod)?;
+        if self.has_port_conflict(pod) {
             let message = "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
             return Some(("NodePorts", message.to_owned()));
         }
+        let Demand { reason, resource, requested, used, capacity } = self.demands(pod).find(|it| it.shortfall() > 0)?;
+        let amounts = format!("requested: {requested}, used: {used}, capacity: {capacity}");
+        Some((reason, format!("Node didn't have enough resource: {resource}, {amounts}")))
+    }
+
+    pub(super) fn has_port_conflict(&self, pod: &Pod) -> bool {
+        pod.spec.iter().flat_map(ports).any(|port| self.ports.iter().any(|occupied| occupied.conflicts(&port)))
+    }
+
+    /// Returns a pod's demand for each resource, always in the same order.
+    pub(super) fn demands(&self, pod: &Pod) -> impl Iterator<Item = Demand> {
         let requests = Resources::of_full_pod(pod);
         let rows = [
             ("OutOfpods", "pods", 1, self.pod_count, self.max_pods),
@@ -113,15 +140,23 @@ impl NodeCapacity {
             let amount = |resources: &Resources| resources.extended.get(name).copied().unwrap_or(0);
             (reason, name, amount(&requests), amount(&self.used), amount(&self.allocatable))
         });
-        let insufficient = rows
-            .into_iter()
-            .chain(huge_pages)
-            .find(|(_, _, requested, used, capacity)| *requested > 0 && *requested > capacity - used);
-        insufficient.map(|(reason, resource, requested, used, capacity)| {
-            let message =
-                format!("Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}");
-            (reason, message)
-        })
+        let rows = rows.into_iter().chain(huge_pages);
+        rows.map(|(reason, resource, requested, used, capacity)| Demand { reason, resource, requested, used, capacity })
+    }
+}
+
+/// What a pod requests of one resource, and what the node has.
+pub(super) struct Demand {
+    reason: &'static str,
+    resource: &'static str,
+    pub requested: i64,
+    used: i64,
+    capacity: i64,
+}
+
+impl Demand {
+    pub fn shortfall(&self) -> i64 {
+        if self.requested > 0 { self.requested.saturating_sub(self.capacity - self.used).max(0) } else { 0 }
     }
 }
 
@@ -130,8 +165,20 @@ fn ports(spec: &PodSpec) -> impl Iterator<Item = HostPort> {
 }
 
 /// Returns the spec of a non-terminal pod; terminal pods need no resources.
-fn active_spec(pod: &Pod) -> Option<&PodSpec> {
+pub(super) fn active_spec(pod: &Pod) -> Option<&PodSpec> {
     pod.spec.as_ref().filter(|_| !pod.status.as_ref().is_some_and(is_terminal))
+}
+
+/// Started pods are not rechecked: labels can change, and earlier releases admitted any value.
+fn check_os_label(pod: &Pod) -> Option<PodRejection> {
+    if has_started(pod) {
+        return None;
+    }
+    let os = pod.metadata.labels.as_ref()?.get("kubernetes.io/os").filter(|os| *os != "linux")?;
+    Some((
+        "PodOSSelectorNodeLabelDoesNotMatch",
+        format!("its kubernetes.io/os label is {os:?}, but the node runs Linux"),
+    ))
 }
 
 fn check_os(spec: &PodSpec) -> Option<PodRejection> {
@@ -255,7 +302,33 @@ mod tests {
             (node_name_affinity("n2"), json!({}), Some("NodeAffinity")),
         ] {
             let pod = serde_json::from_value(json!({"spec": spec, "status": status})).unwrap();
-            assert_eq!(affinity_rejection(&pod, &node).map(|(reason, _)| reason), expected, "{spec} {status}");
+            assert_eq!(node_rejection(&pod, &node).map(|(reason, _)| reason), expected, "{spec} {status}");
+        }
+    }
+
+    #[test]
+    fn rejects_new_pod_for_untolerated_no_execute_taint() {
+        for (effect, pod, expected) in [
+            ("NoExecute", json!({"spec": {}}), Some("TaintToleration")),
+            ("NoSchedule", json!({"spec": {}}), None),
+            ("NoExecute", json!({"spec": {"tolerations": [{"key": "k", "tolerationSeconds": 5}]}}), None),
+            ("NoExecute", json!({"spec": {}, "metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}}}), None),
+        ] {
+            let node = serde_json::from_value(json!({"spec": {"taints": [{"key": "k", "effect": effect}]}})).unwrap();
+            let rejection = node_rejection(&serde_json::from_value(pod.clone()).unwrap(), &node);
+            assert_eq!(rejection.map(|(reason, _)| reason), expected, "{effect} {pod}");
+        }
+    }
+
+    #[test]
+    fn rejects_new_pod_labelled_for_another_os() {
+        let started = json!({"startTime": "2026-01-01T00:00:00Z"});
+        for (os, status, is_rejected) in
+            [("linux", json!({}), false), ("windows", json!({}), true), ("Linux", started, false)]
+        {
+            let pod = json!({"metadata": {"labels": {"kubernetes.io/os": os}}, "spec": {}, "status": status});
+            let pod = serde_json::from_value(pod).unwrap();
+            assert_eq!(rejection(&pod, &AllowedSysctls::default(), SecurityModules::default()).is_some(), is_rejected);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Local ephemeral storage usage and limits. Pure, except for [`measure`].
 //!
 //! As in the kubelet, a pod is `Evicted` if an emptyDir exceeds its `sizeLimit`, a container its `ephemeral-storage`
-//! limit, or the pod the sum of those limits.
+//! limit, or the pod the sum of those limits. Critical pods are exempt.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -13,7 +13,10 @@ use k8s_openapi::{
 use shared::resources::Resources;
 
 use super::spec::container_limits;
-use crate::util::fs_tree::{self, TreeUsage};
+use crate::{
+    eviction::has_critical_priority,
+    util::fs_tree::{self, TreeUsage},
+};
 
 const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 
@@ -80,7 +83,7 @@ impl Usage {
 
 /// Returns the eviction message if a limit is exceeded, worded as by the kubelet.
 pub fn eviction_message(pod: &Pod, usage: &Usage) -> Option<String> {
-    let message = exceeded(pod, usage)?;
+    let message = exceeded(pod, usage).filter(|_| !has_critical_priority(pod))?;
     let suffix = if usage.parts().any(|n| n == UNCOUNTED) { "It has more files than can be counted. " } else { "" };
     Some(message + suffix)
 }
@@ -106,8 +109,9 @@ fn exceeded(pod: &Pod, usage: &Usage) -> Option<String> {
         };
         return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {total}. "));
     }
-    let (container, limit) =
-        limits.into_iter().find(|(c, limit)| exceeds(usage_of(&usage.containers, &c.name), limit))?;
+    let (container, limit) = limits
+        .into_iter()
+        .find(|(c, limit)| quantity::units(limit) > 0 && exceeds(usage_of(&usage.containers, &c.name), limit))?;
     Some(format!("Container {} exceeded its local ephemeral storage limit {:?}. ", container.name, limit.0))
 }
 
@@ -208,5 +212,15 @@ mod tests {
         let spec = json!({"containers": container("c"), "initContainers": container("i")});
         let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "over"}, "spec": spec})).expect("a pod");
         assert!(exceeded(&pod, &Usage { files: 150, ..Usage::default() }).is_some());
+    }
+
+    #[test]
+    fn spares_critical_pods_and_containers_with_a_zero_limit() {
+        let usage = Usage { containers: [("a".to_owned(), 2 << 20)].into(), ..Usage::default() };
+        let (mut critical, mut zero) = (pod(), pod());
+        critical.spec.as_mut().expect("a spec").priority = Some(crate::host::shutdown::CRITICAL_PRIORITY);
+        zero.spec.as_mut().expect("a spec").containers[0].resources =
+            serde_json::from_value(json!({"limits": {"ephemeral-storage": "0"}})).expect("resources");
+        assert_eq!([pod(), critical, zero].map(|pod| eviction_message(&pod, &usage).is_some()), [true, false, false]);
     }
 }

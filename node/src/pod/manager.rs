@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Cache, Heartbeat, Object, lock, with_causes};
+use client::{Cache, Heartbeat, Object, lock, object, with_causes};
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{Cidr, Dual};
@@ -28,16 +28,18 @@ use tokio::{
 
 use super::{
     actions,
-    admission::{NodeCapacity, PodRejection},
+    admission::{self, NodeCapacity, PodRejection},
     allocation::{self, PodAllocation},
     checkpoint,
-    node_affinity::OwnNode,
+    own_node::OwnNode,
+    preemption,
     restore::RuntimePod,
     worker::{self, DesiredPod, Footprint, Handle, Signals, WorkerSeed},
 };
 use crate::{
     context::Context,
     eviction::{self, ActivePod, PodUsage},
+    host::lsm::SecurityModules,
     logs::symlinks,
     plugins::csi,
     podenv::ephemeral_containers,
@@ -49,7 +51,7 @@ pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(300);
 /// Ten minutes of retries: an orphan's CSI and DRA drivers are pods themselves, and may take that long to start.
 const MAX_ORPHAN_CLEANUP_ATTEMPTS: usize = 60;
 const ORPHAN_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// How long a pod waits for a deleted predecessor. Its containers stop within seconds, but its volumes may hang.
+/// How long a pod waits for a deleted predecessor, whose volumes may hang, and for preempted pods.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Manager {
@@ -173,10 +175,12 @@ impl Manager {
         }
         // Admit in creation order.
         new_pods.sort_by_key(|(uid, pod)| (pod.meta().creation_timestamp.as_ref().map(|at| at.0), uid.clone()));
-        let mut capacity = NodeCapacity::new(&self.context.node.allocatable);
-        allocations.iter().for_each(|allocation| capacity.add_pod(&allocation.allocated));
+        let mut capacity = self.capacity(allocations);
         let pressure = self.context.eviction.pressure().borrow().clone();
         for (uid, pod) in new_pods {
+            if self.preempt_for(&pod, &capacity, allocations) {
+                capacity = self.capacity(allocations);
+            }
             let rejection = pressure.rejection(&pod).or_else(|| capacity.rejection(&pod));
             if rejection.is_none() {
                 capacity.add_pod(&pod);
@@ -190,14 +194,51 @@ impl Manager {
         }
     }
 
+    /// The pods whose requests count at admission. An evicted or preempted pod has given them up.
+    fn admitted<'a>(&self, allocations: &'a [PodAllocation]) -> impl Iterator<Item = &'a Pod> {
+        let pods = allocations.iter().map(|allocation| &*allocation.allocated);
+        pods.filter(|pod| !self.workers.get(object::uid(*pod)).is_some_and(is_evicted))
+    }
+
+    fn capacity(&self, allocations: &[PodAllocation]) -> NodeCapacity {
+        let mut capacity = NodeCapacity::new(&self.context.node.allocatable);
+        self.admitted(allocations).for_each(|pod| capacity.add_pod(pod));
+        capacity
+    }
+
+    /// Preempts pods for a critical pod that lacks nothing but resources. Returns whether it did.
+    fn preempt_for(&self, pod: &Pod, capacity: &NodeCapacity, allocations: &[PodAllocation]) -> bool {
+        if capacity.shortage(pod).is_none()
+            || pod.metadata.deletion_timestamp.is_some()
+            || self.node.may_reject(pod)
+            || admission::rejection(pod, &self.context.sysctls, SecurityModules::detect()).is_some()
+        {
+            return false;
+        }
+        let victims = preemption::victims(pod, capacity, self.admitted(allocations));
+        for victim in &victims {
+            if let Some(Handle { signals, .. }) = self.workers.get(object::uid(*victim)) {
+                let _ = signals.eviction.set(preemption::eviction(victim));
+                signals.wake.notify_one();
+            }
+        }
+        !victims.is_empty()
+    }
+
     fn start(&mut self, uid: String, seed: WorkerSeed, rejection: Option<PodRejection>) {
         let (desired, receiver) = watch::channel(DesiredPod { pod: Arc::clone(&seed.pod), is_gone: false });
         let rejection = rejection.map_or_else(OnceLock::new, OnceLock::from);
         let signals = Arc::new(Signals { rejection, unconfirmed: AtomicBool::new(!self.synced), ..Signals::default() });
         let (context, node, worker_signals) = (Arc::clone(&self.context), self.node.clone(), Arc::clone(&signals));
         let predecessors = if seed.started_from.is_none() { self.predecessors(&seed.pod) } else { Vec::new() };
+        // The resources that a new pod was admitted for may still be in use by an evicted or preempted pod.
+        let evicted = self.workers.values().filter(|handle| seed.started_from.is_none() && is_evicted(handle));
+        let evicted: Vec<_> = evicted.map(|handle| handle.signals.stopped.subscribe()).collect();
         let work = async move {
             let predecessors_done = async move {
+                for mut stopped in evicted {
+                    let _ = stopped.wait_for(|stopped| *stopped).await;
+                }
                 for worker in predecessors {
                     worker.closed().await;
                 }
@@ -359,6 +400,10 @@ impl Manager {
             self.reconcile();
         }
     }
+}
+
+fn is_evicted(handle: &Handle) -> bool {
+    handle.signals.eviction.get().is_some()
 }
 
 /// Whether two pods share a name or a PVC. Two databases on the same files would corrupt them.

@@ -1,9 +1,21 @@
-//! Counts pod starts, under the kubelet's metric names.
+//! Counts pod starts and container terminations, under the kubelet's metric names.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use api::metrics::{MetricType, MetricsPage};
+use client::lock;
 use k8s_openapi::api::core::v1::Pod;
+
+use super::{
+    containers::{Role, pod_containers},
+    state::PodState,
+};
 
 #[derive(Default)]
 pub struct StartMetrics {
@@ -11,6 +23,15 @@ pub struct StartMetrics {
     pod_errors: AtomicU64,
     user_namespaced_pods: AtomicU64,
     user_namespaced_pod_errors: AtomicU64,
+    /// Bounded, since there are 256 exit codes and only a few reasons.
+    terminations: Mutex<BTreeMap<Termination, u64>>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Termination {
+    container_type: &'static str,
+    exit_code: i32,
+    reason: String,
 }
 
 impl StartMetrics {
@@ -25,6 +46,29 @@ impl StartMetrics {
     /// As in the kubelet, this counts for user namespaces, whose problems mostly show when a container is created.
     pub fn record_container_error(&self, pod: &Pod) {
         count_if(has_user_namespace(pod), &self.user_namespaced_pod_errors);
+    }
+
+    /// Runs `update`, and counts the containers that it moves to the terminated state.
+    pub(super) fn record_terminations<T>(
+        &self,
+        pod: &Pod,
+        state: &mut PodState,
+        update: impl FnOnce(&mut PodState) -> T,
+    ) -> T {
+        let mut containers = pod_containers(pod);
+        containers.retain(|it| state.containers.get(it.name()).is_none_or(|view| view.exit().is_none()));
+        let result = update(state);
+        for container in containers {
+            let Some(exit) = state.containers.get(container.name()).and_then(|view| view.exit()) else { continue };
+            let container_type = match container.role {
+                Role::Init | Role::Sidecar => "init_container",
+                Role::Main => "container",
+                Role::Ephemeral => "ephemeral_container",
+            };
+            let termination = Termination { container_type, exit_code: exit.code, reason: exit.reason.clone() };
+            *lock(&self.terminations).entry(termination).or_default() += 1;
+        }
+        result
     }
 
     pub fn write(&self, page: &mut MetricsPage) {
@@ -44,6 +88,14 @@ impl StartMetrics {
         ] {
             page.family(name, MetricType::Counter, help);
             page.sample(name, &[], counter.load(Ordering::Relaxed) as f64);
+        }
+        let name = "kubelet_terminated_containers_total";
+        page.family(name, MetricType::Counter, "Containers that have terminated.");
+        for (Termination { container_type, exit_code, reason }, count) in lock(&self.terminations).iter() {
+            let exit_code = exit_code.to_string();
+            let labels =
+                [("container_type", *container_type), ("exit_code", exit_code.as_str()), ("reason", reason.as_str())];
+            page.sample(name, &labels, *count as f64);
         }
     }
 }

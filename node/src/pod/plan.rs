@@ -28,7 +28,9 @@ use crate::{eviction::EVICTED, probe::ProbeKind};
 /// SIGKILL is sent again if the container still runs after this time. Signals go through the pod's shim process, and
 /// can be lost if it dies.
 pub const KILL_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(5);
-/// The minimum time after SIGTERM when the preStop hook or earlier containers used up the grace period.
+/// A terminating pod's preStop hooks get this long even if its grace period is zero.
+const MIN_POD_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(1);
+/// The minimum time between the stop signal and SIGKILL, whatever is left of the grace period.
 const MIN_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(2);
 /// How long `ErrImagePull` is shown before it turns into `ImagePullBackOff`.
 pub const PULL_ERROR_DISPLAY_TIME: SignedDuration = SignedDuration::from_secs(3);
@@ -127,7 +129,7 @@ pub fn plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     match (&state.desired, &state.terminal) {
         (DesiredState::Stop { since, grace_seconds }, _) => {
-            stop_all(pod, state, now, *since + capped_by_eviction(grace_duration(*grace_seconds), state), &mut plan);
+            stop_all(pod, state, now, *since + effective_grace(grace_duration(*grace_seconds), state), &mut plan);
         }
         (DesiredState::Run, Some(terminal)) => {
             stop_all(pod, state, now, now + terminal_grace(pod, state, terminal), &mut plan)
@@ -197,14 +199,18 @@ pub fn probes<'a>(pod: &'a Pod, state: &PodState) -> Vec<ActiveProbe<'a>> {
     out
 }
 
-/// Returns the grace period of a terminal pod. One that an earlier agent has evicted gets none.
+/// Returns the grace period of a terminal pod. One that an earlier agent has evicted gets the minimum.
 fn terminal_grace(pod: &Pod, state: &PodState, terminal: &TerminalStatus) -> SignedDuration {
     let was_evicted = terminal.reason.as_deref() == Some(EVICTED) && state.eviction.is_none();
-    if was_evicted { SignedDuration::ZERO } else { capped_by_eviction(grace_period(pod), state) }
+    if was_evicted { MIN_POD_GRACE_PERIOD } else { effective_grace(grace_period(pod), state) }
 }
 
-fn capped_by_eviction(grace: SignedDuration, state: &PodState) -> SignedDuration {
-    state.eviction.as_ref().map_or(grace, |eviction| grace.min(grace_duration(eviction.grace_seconds)))
+fn effective_grace(grace: SignedDuration, state: &PodState) -> SignedDuration {
+    state
+        .eviction
+        .as_ref()
+        .map_or(grace, |eviction| grace.min(grace_duration(eviction.grace_seconds)))
+        .max(MIN_POD_GRACE_PERIOD)
 }
 
 /// Fails a rejected or evicted pod, with an event.
@@ -215,7 +221,7 @@ fn reject_or_evict(pod: &Pod, state: &PodState, plan: &mut Plan) -> Option<Termi
     let rejection = if state.sandbox == Step::Done { None } else { find_rejection() };
     let (reason, message) = match (rejection, &state.eviction) {
         (Some(rejection), _) => rejection,
-        (None, Some(eviction)) => (EVICTED, eviction.message.clone()),
+        (None, Some(eviction)) => (eviction.reason, eviction.message.clone()),
         (None, None) => return None,
     };
     let terminal =
@@ -233,10 +239,13 @@ fn terminal_state(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) 
     if let (Some(seconds), Some(start)) = (spec.active_deadline_seconds, state.started_at) {
         let deadline = start + SignedDuration::from_secs(seconds);
         if now >= deadline {
+            let (reason, message) =
+                ("DeadlineExceeded", "Pod was active on the node longer than the specified deadline");
+            plan.actions.push(Action::RecordEvent { container: None, note: EventNote::normal(reason, message) });
             return Some(TerminalStatus {
                 phase: Phase::Failed,
-                reason: Some("DeadlineExceeded".to_owned()),
-                message: Some("Pod was active on the node longer than the specified deadline".to_owned()),
+                reason: Some(reason.to_owned()),
+                message: Some(message.to_owned()),
             });
         }
         plan.wake_at(deadline);
@@ -306,7 +315,7 @@ fn blocks_later_containers(pod_container: PodContainer<'_>, view: &ContainerView
     pod_container.role == Role::Main && has_hook && is_starting
 }
 
-/// Kills running containers without hooks for `RestartAllContainers`. Ephemeral containers keep running.
+/// Stops containers without hooks or grace period for `RestartAllContainers`. Ephemeral containers keep running.
 fn restart_all(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
     let all_containers = pod_containers(pod).into_iter().filter(|pod_container| pod_container.role != Role::Ephemeral);
     let views: Vec<_> = all_containers.map(|pod_container| (pod_container, state.view(pod_container.name()))).collect();
@@ -466,30 +475,27 @@ fn stop_container(
     plan: &mut Plan,
 ) {
     let container = pod_container.name().to_owned();
-    let hook = has_pre_stop(pod_container);
     let Some(stopping) = &view.stopping else {
         plan.actions.push(Action::RecordEvent {
             container: Some(container.clone()),
             note: EventNote::normal("Killing", message),
         });
-        plan.actions.push(if deadline <= now {
-            Action::Kill { container }
-        } else if hook {
+        plan.actions.push(if has_pre_stop(pod_container) && now < deadline {
             Action::PreStop { container, deadline }
         } else {
             Action::Terminate { container, deadline }
         });
         return;
     };
-    // A second delete may shorten the grace period but never extend it. The minimum after a hook still applies.
-    let extra = if hook { MIN_GRACE_PERIOD } else { SignedDuration::ZERO };
-    let deadline = stopping.deadline.min(deadline + extra);
+    // A second delete may shorten the grace period but never extend it.
+    let deadline = stopping.deadline.min(deadline);
+    let kill_at = deadline.max(stopping.since + MIN_GRACE_PERIOD);
     match stopping.stage {
         StopStage::PreStop if now < deadline => plan.wake_at(deadline),
         StopStage::PreStop | StopStage::PreStopDone => {
-            plan.actions.push(Action::Terminate { container, deadline: deadline.max(now + MIN_GRACE_PERIOD) });
+            plan.actions.push(Action::Terminate { container, deadline });
         }
-        StopStage::Terminating if now < deadline => plan.wake_at(deadline),
+        StopStage::Terminating if now < kill_at => plan.wake_at(kill_at),
         StopStage::Terminating => plan.actions.push(Action::Kill { container }),
         StopStage::Killed if now < stopping.deadline => plan.wake_at(stopping.deadline),
         StopStage::Killed => plan.actions.push(Action::Kill { container }),
@@ -505,24 +511,21 @@ fn has_pre_stop(pod_container: PodContainer<'_>) -> bool {
 fn stop_all(pod: &Pod, state: &PodState, now: Timestamp, deadline: Timestamp, plan: &mut Plan) {
     let all_containers = pod_containers(pod);
     let running = |pod_container: &&PodContainer<'_>| state.view(pod_container.name()).running();
-    let mut stop = |pod_container: &PodContainer<'_>, deadline: Timestamp| {
+    let mut stop = |pod_container: &PodContainer<'_>| {
         let message = format!("Stopping container {}", pod_container.name());
         stop_container(*pod_container, &state.view(pod_container.name()), now, deadline, &message, plan);
     };
     let others: Vec<_> = all_containers.iter().filter(|m| m.role != Role::Sidecar).filter(running).collect();
     let mut sidecars = all_containers.iter().rev().filter(|m| m.role == Role::Sidecar).filter(running);
     if others.is_empty() {
-        let exits = all_containers.iter().filter_map(|m| Some(state.view(m.name()).exit()?.finished_at));
-        // Give this sidecar the minimum grace period after the last exit, even if the pod's has run out.
-        let earliest = exits.max().map_or(deadline, |last| last.min(now) + MIN_GRACE_PERIOD);
-        sidecars.next().into_iter().for_each(|pod_container| stop(pod_container, deadline.max(earliest)));
+        sidecars.next().into_iter().for_each(&mut stop);
     } else {
-        others.into_iter().for_each(|pod_container| stop(pod_container, deadline));
+        others.into_iter().for_each(&mut stop);
     }
     let needs_pre_stop = |pod_container: &&PodContainer<'_>| {
         has_pre_stop(**pod_container) && state.view(pod_container.name()).stopping.is_none()
     };
-    sidecars.filter(needs_pre_stop).filter(|_| now < deadline).for_each(|pod_container| stop(pod_container, deadline));
+    sidecars.filter(needs_pre_stop).filter(|_| now < deadline).for_each(&mut stop);
     // Wait for in-progress creation so that it can be removed completely; its outcome wakes the worker.
     let busy = |step: &Step| matches!(step, Step::InProgress { .. });
     if state.any_container_alive() || busy(&state.sandbox) || busy(&state.volumes) {

@@ -46,6 +46,11 @@ impl<'a> ImageRequest<'a> {
 async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Result<Image, ImageError> {
     let ImageRequest { container, image, policy } = request;
     let event = |note| context.events.pod(pod, container, note);
+    if policy != PullPolicy::Always
+        && let Err(error) = context.runtime.fetch_imported(image).await
+    {
+        event(EventNote::warning("FailedToFetchImportedImage", error.to_string()));
+    }
     let found = if policy == PullPolicy::Always { None } else { context.runtime.image(image) };
     let needs_no_credentials =
         found.as_ref().is_some_and(|found| found.access == Access::Public || has_run(pod, container, found));

@@ -7,7 +7,10 @@ use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod}
 use super::{
     containers::{PodContainer, pod_containers},
     spec::{effective_resources, pod_cgroup},
-    state::{ContainerRunState, ContainerView, Exit, ImageStep, Phase, PodState, ProbeView, Step, TerminalStatus},
+    state::{
+        ContainerRunState, ContainerView, Exit, ImageStep, Phase, PodState, ProbeView, STATUS_UNKNOWN, Step,
+        TerminalStatus,
+    },
     status::{CRASH_LOOP_BACK_OFF, ID_SCHEME},
 };
 use crate::runtime::{self, ContainerState, RunState};
@@ -113,6 +116,7 @@ fn view(
     let last = reported.and_then(|s| s.last_state.as_ref()?.terminated.as_ref());
     let last = last.map(|terminated| exit_from_status(terminated, attempt.saturating_sub(1), now));
     let mut view = ContainerView { attempt, previous_exit: last, ..ContainerView::default() };
+    view.user = reported.and_then(|s| s.user.as_ref()?.linux.clone());
     let mut states = states.into_iter();
     let Some(current) = states.next() else {
         view.run_state = reported.map(|s| state_from_status(s, attempt, now)).unwrap_or_default();
@@ -186,6 +190,10 @@ fn state_from_status(status: &ContainerStatus, attempt: u32, now: Timestamp) -> 
     match (state.running, state.terminated) {
         (Some(running), _) => {
             ContainerRunState::Running { id, started_at: running.started_at.map_or(now, |time| time.0) }
+        }
+        // The pod ended before this attempt was created.
+        (None, Some(ended)) if ended.container_id.is_none() && ended.reason.as_deref() == Some(STATUS_UNKNOWN) => {
+            ContainerRunState::Absent
         }
         (None, Some(terminated)) => ContainerRunState::Exited(exit_from_status(&terminated, attempt, now)),
         (None, None) => {

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use nix::sys::signal::Signal;
-pub use resources::{container_cgroup, container_limits, effective_resources, pod_cgroup, same_resources};
-use resources::{oom_score, qos_of};
+use resources::oom_score;
+pub use resources::{container_cgroup, container_limits, effective_resources, pod_cgroup, qos_of, same_resources};
 pub(super) use security::{needs_selinux_label, requires_apparmor};
 use security::{security, user};
 
@@ -19,11 +19,8 @@ use crate::{
         env::{ConfigError, Environment},
         ephemeral_containers, etc_files,
     },
-    runtime::{Access, ContainerSpec, Mount, Propagation, SandboxSpec},
+    runtime::{ContainerSpec, Mount, SandboxSpec},
 };
-
-/// The default `terminationMessagePath`.
-pub const TERMINATION_LOG: &str = "/dev/termination-log";
 
 /// The real-time signals, as the C library of most images numbers them.
 const SIGRTMIN: i32 = 34;
@@ -103,18 +100,6 @@ pub fn container(pod: &Pod, container: &Container, inputs: ContainerInputs) -> R
         is_ephemeral: ephemeral_containers::find(spec, &container.name).is_some(),
         log_path: inputs.log_path,
         env: inputs.devices.env.into_iter().chain(inputs.env.into_pairs()).collect(),
-    })
-}
-
-/// A managed file at a path of the container, unless one of its volumes is mounted there.
-pub fn managed_file(container: &Container, host_path: PathBuf, mount_path: &str) -> Option<Mount> {
-    let is_shadowed =
-        container.volume_mounts.iter().flatten().any(|m| m.mount_path.trim_end_matches('/') == mount_path);
-    (!is_shadowed).then(|| Mount {
-        host_path,
-        container_path: PathBuf::from(mount_path),
-        access: Access::Write,
-        propagation: Propagation::None,
     })
 }
 
@@ -199,14 +184,6 @@ mod tests {
         for (image_signal, expected) in table {
             assert_eq!(stop_signal(&Container::default(), image_signal), expected, "{image_signal:?}");
         }
-    }
-
-    #[test]
-    fn managed_files_give_way_to_volumes() {
-        let value = json!({"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/etc/hosts"}]});
-        let container: Container = serde_json::from_value(value).expect("a container");
-        assert_eq!(managed_file(&container, "/x".into(), "/etc/hosts"), None);
-        assert!(managed_file(&container, "/x".into(), "/etc/resolv.conf").is_some());
     }
 
     #[test]

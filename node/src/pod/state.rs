@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
+use k8s_openapi::api::core::v1::{LinuxContainerUser, Pod, ResourceRequirements};
 use nix::sys::signal::Signal;
 
 use super::{
@@ -40,7 +40,9 @@ const STEP_DELAY_MAX: SignedDuration = SignedDuration::from_secs(30);
 const REFRESH_MAX_AGE: SignedDuration = SignedDuration::from_secs(1);
 
 /// The exit code of a process that was killed by SIGKILL.
-const KILLED_EXIT_CODE: i32 = 128 + Signal::SIGKILL as i32;
+pub const KILLED_EXIT_CODE: i32 = 128 + Signal::SIGKILL as i32;
+/// The termination reason of a container whose exit was not observed, or that never started.
+pub const STATUS_UNKNOWN: &str = "ContainerStatusUnknown";
 
 /// The progress of one operation on a pod, such as preparing volumes, starting a container, resizing or teardown.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -184,7 +186,9 @@ pub enum ContainerRunState {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Stopping {
     pub stage: StopStage,
-    /// When SIGKILL is due.
+    /// When this stage began.
+    pub since: Timestamp,
+    /// When the grace period ends, or SIGKILL is repeated.
     pub deadline: Timestamp,
 }
 
@@ -267,6 +271,8 @@ pub struct ContainerView {
     pub probe_failed: bool,
     /// It is being stopped for a new image, a resize or `RestartAllContainers`, and restarts regardless of exit code.
     pub replacing: bool,
+    /// The identity that the last attempt was started with.
+    pub user: Option<LinuxContainerUser>,
     /// The resources applied to the current attempt.
     pub applied_resources: Option<ResourceRequirements>,
 }
@@ -324,7 +330,7 @@ impl ContainerView {
             attempt: self.attempt,
             code: KILLED_EXIT_CODE,
             signal: None,
-            reason: "ContainerStatusUnknown".to_owned(),
+            reason: STATUS_UNKNOWN.to_owned(),
             message: Some(message.to_owned()),
             started_at: Some(*started_at),
             finished_at: now,
@@ -431,7 +437,7 @@ pub struct PodState {
     pub measuring: bool,
     /// A measurement has finished since measurements were last scheduled to start or stop.
     pub measured: bool,
-    /// Set once a storage limit was exceeded, or the pod was picked under node pressure.
+    /// Set once a storage limit was exceeded, or the pod was picked under node pressure or for preemption.
     pub eviction: Option<Eviction>,
     /// Invariant: once set it stays, and nothing is started any more.
     pub terminal: Option<TerminalStatus>,
@@ -496,6 +502,7 @@ impl PodState {
                 failure.shift(offset);
             }
             if let Some(stopping) = &mut view.stopping {
+                stopping.since += offset;
                 stopping.deadline += offset;
             }
             if let Some(updated) = &mut view.backoff.updated {
@@ -604,16 +611,18 @@ impl PodState {
                 view.start.begin();
             }
             Action::PostStart { container } => self.view_mut(container).start.begin(),
-            Action::PreStop { container, deadline } => self.stop(container, StopStage::PreStop, *deadline),
-            Action::Terminate { container, deadline } => self.stop(container, StopStage::Terminating, *deadline),
-            Action::Kill { container } => self.stop(container, StopStage::Killed, now + super::plan::KILL_RETRY_DELAY),
+            Action::PreStop { container, deadline } => self.stop(container, StopStage::PreStop, now, *deadline),
+            Action::Terminate { container, deadline } => self.stop(container, StopStage::Terminating, now, *deadline),
+            Action::Kill { container } => {
+                self.stop(container, StopStage::Killed, now, now + super::plan::KILL_RETRY_DELAY)
+            }
         }
     }
 
-    fn stop(&mut self, container: &str, stage: StopStage, deadline: Timestamp) {
+    fn stop(&mut self, container: &str, stage: StopStage, since: Timestamp, deadline: Timestamp) {
         let is_pod_stopping = self.is_stopping();
         let view = self.view_mut(container);
-        view.stopping = Some(Stopping { stage, deadline });
+        view.stopping = Some(Stopping { stage, since, deadline });
         view.replacing = !is_pod_stopping && view.kill.is_none();
     }
 }
@@ -700,7 +709,7 @@ mod tests {
         };
         let view = state.view_mut("c");
         view.image = ImageStep::Failed(Failure::pull("x", String::new(), 0, at(90_000)));
-        view.stopping = Some(Stopping { stage: StopStage::Terminating, deadline: at(90_005) });
+        view.stopping = Some(Stopping { stage: StopStage::Terminating, since: at(90_000), deadline: at(90_005) });
         state.shift(SignedDuration::from_secs(-86_400));
         assert_eq!(state.desired, DesiredState::Stop { since: at(3600), grace_seconds: 5 });
         assert!(!state.volumes.due(at(3600)) && state.volumes.due(at(3601)));

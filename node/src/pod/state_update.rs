@@ -12,7 +12,8 @@ use super::{
     plan::disk_usage,
     resize::{self, PodResize},
     restore::exit_from_runtime,
-    state::{ContainerRunState, Exit, Failure, ImageStep, KillRequest, PodState, Step, StopStage},
+    spec::same_resources,
+    state::{Backoff, ContainerRunState, Exit, Failure, ImageStep, KillRequest, PodState, Step, StopStage},
     status::ERR_IMAGE_PULL,
 };
 use crate::{
@@ -62,6 +63,12 @@ impl PodState {
         // running until the sandbox is removed, and termination does not wait for it.
         let containers = pod_containers(new);
         self.containers.retain(|name, _| containers.iter().any(|container| container.name() == name));
+        // A new image or new resources may fix a crash loop, so they end the back-off.
+        for (old, new) in pod_containers(old).iter().zip(&containers).map(|(old, new)| (old.spec, new.spec)) {
+            if old.image != new.image || !same_resources(old.resources.as_ref(), new.resources.as_ref()) {
+                self.view_mut(&new.name).backoff = Backoff::default();
+            }
+        }
     }
 
     /// Ends the back-off of a failed resize, because the pod's allocated resources have changed.
@@ -338,7 +345,7 @@ mod tests {
         ] {
             let mut state = PodState::default();
             state.view_mut("c").run_state = ContainerRunState::Running { id: "id".to_owned(), started_at: NOW };
-            let report = Report { container: "c".to_owned(), attempt, kind, verdict: Some(verdict), failure: None };
+            let report = Report { container: "c".to_owned(), attempt, kind, verdict: Some(verdict), event: None };
             state.apply_probe_report(&pod, &report);
             assert_eq!(state.view("c").kill.map(|kill| kill.grace_seconds), expected, "{report:?}");
         }

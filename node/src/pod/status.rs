@@ -1,25 +1,26 @@
 //! Computes a pod's status from its spec, observed state and previous status. Pure.
 
+mod conditions;
+
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
         ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus,
-        HostIP, Pod, PodCondition, PodIP, PodStatus, ResourceRequirements,
+        ContainerUser, HostIP, Pod, PodIP, PodStatus, ResourceRequirements, VolumeMount, VolumeMountStatus,
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
 
 use super::{
-    allocation::{DEFERRED, RESIZE_PENDING, resize_pending_condition},
     containers::{PodContainer, Role, pod_containers},
     plan::{PULL_ERROR_DISPLAY_TIME, format_pod},
-    resize::{RESIZE_ERROR_REASON, RESIZE_IN_PROGRESS, allocated, is_in_progress, reported_resources},
+    resize::{allocated, is_in_progress, reported_resources},
     state::{
-        ContainerRunState, ContainerView, DesiredState, Exit, ImageStep, Phase, PodState, RESTART_ALL, Step, init_done,
-        ready, started,
+        ContainerRunState, ContainerView, DesiredState, Exit, ImageStep, KILLED_EXIT_CODE, Phase, PodState,
+        STATUS_UNKNOWN, Step, init_done, ready, started,
     },
 };
-use crate::{events::truncated, eviction::NODE_LOW_MESSAGE, image::Reference, util::pod_object::is_terminal};
+use crate::{events::truncated, image::Reference, util::pod_object::is_terminal};
 
 /// Prefix of container and image ids in status.
 pub const ID_SCHEME: &str = "minik8s://";
@@ -41,9 +42,14 @@ pub fn status(pod: &Pod, pod_state: &PodState, host_ips: &[String], previous: &P
     let phase = phase(pod, pod_state, &all_containers, previous);
     let of_role = |chosen: fn(Role) -> bool| -> Vec<ContainerStatus> {
         let chosen = all_containers.iter().filter(|m| chosen(m.role));
-        chosen.map(|pod_container| container(pod, pod_state, &all_containers, *pod_container, now)).collect()
+        chosen.map(|pod_container| container(pod, pod_state, &all_containers, *pod_container, phase, now)).collect()
     };
-    let (inits, ephemeral) = (of_role(Role::is_init), of_role(|role| role == Role::Ephemeral));
+    let inits = of_role(Role::is_init);
+    let (mut mains, mut ephemeral) = (of_role(|role| role == Role::Main), of_role(|role| role == Role::Ephemeral));
+    // The kubelet keeps the spec's order only for init containers.
+    for statuses in [&mut mains, &mut ephemeral] {
+        statuses.sort_by(|a, b| a.name.cmp(&b.name));
+    }
     let host_network = pod.spec.as_ref().and_then(|s| s.host_network).unwrap_or(false);
     let ips: Vec<String> = if host_network && pod_state.started_at.is_some() {
         host_ips.to_vec()
@@ -52,16 +58,17 @@ pub fn status(pod: &Pod, pod_state: &PodState, host_ips: &[String], previous: &P
     };
     let ips = if ips.is_empty() && !host_network { kept_ips(pod_state, previous) } else { ips };
     // A rejected pod has no container statuses.
-    let is_rejected =
-        pod_state.terminal.is_some() && all_containers.iter().all(|m| never_started(&pod_state.view(m.name())));
+    let is_rejected = pod_state.terminal.is_some()
+        && previous.container_statuses.is_none()
+        && all_containers.iter().all(|m| never_started(&pod_state.view(m.name())));
     let terminal = pod_state.terminal.as_ref().filter(|_| matches!(phase, Phase::Failed | Phase::Succeeded));
     let allocated = pod.spec.as_ref().map(allocated).unwrap_or_default();
     // During a resize, the allocated resources are not applied yet, so keep reporting the previous ones.
     let resources = if is_in_progress(pod, pod_state) { previous.resources.clone() } else { Some(allocated.clone()) };
     PodStatus {
         phase: Some(phase.name().to_owned()),
-        conditions: Some(conditions(pod, pod_state, &all_containers, phase, previous, now)),
-        container_statuses: (!is_rejected).then(|| of_role(|role| role == Role::Main)),
+        conditions: Some(conditions::conditions(pod, pod_state, &all_containers, phase, previous, now)),
+        container_statuses: (!is_rejected).then_some(mains),
         init_container_statuses: (!is_rejected && !inits.is_empty()).then_some(inits),
         ephemeral_container_statuses: (!is_rejected && !ephemeral.is_empty()).then_some(ephemeral),
         host_ip: host_ips.first().cloned(),
@@ -143,6 +150,7 @@ fn container(
     pod_state: &PodState,
     all_containers: &[PodContainer<'_>],
     pod_container: PodContainer<'_>,
+    phase: Phase,
     now: Timestamp,
 ) -> ContainerStatus {
     let mut view = pod_state.view(pod_container.name());
@@ -163,20 +171,23 @@ fn container(
     let terminated = |exit: &Exit| terminated(exit, MAX_POD_MESSAGE_BYTES / all_containers.len().max(1));
     let mut last = view.previous_exit.clone();
     let state = match &view.run_state {
-        ContainerRunState::Running { .. } if starting(&view) => waiting(pod_state, all_containers, &view),
+        ContainerRunState::Running { .. } if starting(&view) => waiting(all_containers, &view),
         ContainerRunState::Running { started_at, .. } => ContainerState {
             running: Some(ContainerStateRunning { started_at: Some(Time(*started_at)) }),
             ..ContainerState::default()
         },
+        ContainerRunState::Absent if phase == Phase::Failed && was_due(pod_state, all_containers, pod_container) => {
+            never_created()
+        }
         ContainerRunState::Absent => match view.image.failure() {
             Some(failure) => pull_failure(pod_container, failure, now),
-            None => waiting(pod_state, all_containers, &view),
+            None => waiting(all_containers, &view),
         },
         ContainerRunState::Exited(exit) => {
-            let will_restart = view.restarts(pod, pod_container, exit)
+            let will_restart = (view.replacing || view.restarts(pod, pod_container, exit))
                 && pod_state.desired == DesiredState::Run
                 && pod_state.terminal.is_none();
-            match view.backoff.until(exit.finished_at).filter(|until| will_restart && *until > now) {
+            match view.backoff.until(exit.finished_at).filter(|until| will_restart && !view.replacing && *until > now) {
                 Some(_) => {
                     last = Some(exit.clone());
                     let delay = view.backoff.delay.as_secs();
@@ -188,7 +199,13 @@ fn container(
                     );
                     waiting_state(CRASH_LOOP_BACK_OFF, Some(message))
                 }
-                None => terminated(exit),
+                None => match view.image.failure().filter(|_| will_restart) {
+                    Some(failure) => {
+                        last = Some(exit.clone());
+                        pull_failure(pod_container, failure, now)
+                    }
+                    None => terminated(exit),
+                },
             }
         }
     };
@@ -214,8 +231,43 @@ fn container(
         container_id: id.map(|id| format!("{ID_SCHEME}{id}")),
         allocated_resources: allocated.requests.filter(|_| has_started),
         resources: has_started.then_some(applied),
+        user: view.user.clone().map(|user| ContainerUser { linux: Some(user) }),
+        volume_mounts: pod_container
+            .spec
+            .volume_mounts
+            .as_ref()
+            .map(|mounts| mounts.iter().map(mount_status).collect()),
         ..ContainerStatus::default()
     }
+}
+
+fn mount_status(mount: &VolumeMount) -> VolumeMountStatus {
+    let read_only = mount.read_only.filter(|read_only| *read_only);
+    let is_recursive = matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"));
+    VolumeMountStatus {
+        name: mount.name.clone(),
+        mount_path: mount.mount_path.clone(),
+        read_only,
+        recursive_read_only: read_only.map(|_| if is_recursive { "Enabled" } else { "Disabled" }.to_owned()),
+        ..VolumeMountStatus::default()
+    }
+}
+
+/// Whether no init container held this container back.
+fn was_due(pod_state: &PodState, all_containers: &[PodContainer<'_>], pod_container: PodContainer<'_>) -> bool {
+    let mut earlier = all_containers.iter().take_while(|other| other.name() != pod_container.name());
+    pod_container.role != Role::Ephemeral && earlier.all(|other| init_done(*other, &pod_state.view(other.name())))
+}
+
+/// The state of a container whose pod ended first. Clients wait for a terminated state, and Jobs match its exit code.
+fn never_created() -> ContainerState {
+    let terminated = ContainerStateTerminated {
+        exit_code: KILLED_EXIT_CODE,
+        reason: Some(STATUS_UNKNOWN.to_owned()),
+        message: Some("The container could not be located when the pod was terminated".to_owned()),
+        ..ContainerStateTerminated::default()
+    };
+    ContainerState { terminated: Some(terminated), ..ContainerState::default() }
 }
 
 fn waiting_state(reason: &str, message: Option<String>) -> ContainerState {
@@ -223,12 +275,12 @@ fn waiting_state(reason: &str, message: Option<String>) -> ContainerState {
     ContainerState { waiting: Some(waiting), ..ContainerState::default() }
 }
 
-fn waiting(pod_state: &PodState, all_containers: &[PodContainer<'_>], view: &ContainerView) -> ContainerState {
+fn waiting(all_containers: &[PodContainer<'_>], view: &ContainerView) -> ContainerState {
     if let Step::Failed(failure) = &view.start {
         return waiting_state(&failure.reason, Some(failure.message.clone()));
     }
-    let initializing = all_containers.iter().any(|m| m.role.is_init() && !init_done(*m, &pod_state.view(m.name())));
-    waiting_state(if initializing { "PodInitializing" } else { "ContainerCreating" }, None)
+    let has_init_containers = all_containers.iter().any(|m| m.role.is_init());
+    waiting_state(if has_init_containers { "PodInitializing" } else { "ContainerCreating" }, None)
 }
 
 fn pull_failure(pod_container: PodContainer<'_>, failure: &super::state::Failure, now: Timestamp) -> ContainerState {
@@ -253,170 +305,6 @@ fn terminated(exit: &Exit, max_message_bytes: usize) -> ContainerState {
         }),
         ..ContainerState::default()
     }
-}
-
-/// A condition before its times are filled in.
-struct DraftCondition {
-    kind: &'static str,
-    is_true: bool,
-    reason: Option<&'static str>,
-    message: Option<String>,
-}
-
-fn conditions(
-    pod: &Pod,
-    pod_state: &PodState,
-    all_containers: &[PodContainer<'_>],
-    phase: Phase,
-    previous: &PodStatus,
-    now: Timestamp,
-) -> Vec<PodCondition> {
-    let drafts = drafts(pod, pod_state, all_containers, phase);
-    let before = previous.conditions.as_deref().unwrap_or_default();
-    drafts
-        .into_iter()
-        .map(|draft| {
-            let status = if draft.is_true { "True" } else { "False" };
-            let old = before.iter().find(|c| c.type_ == draft.kind && c.status == status);
-            let is_retry =
-                draft.kind == RESIZE_IN_PROGRESS && matches!(pod_state.resize, Step::InProgress { tries: 1.. });
-            if let Some(old) = old.filter(|_| is_retry) {
-                // Keep the last error during a retry.
-                return old.clone();
-            }
-            // While a newer resize is pending, the one in progress belongs to an older generation, so its condition
-            // keeps its `observedGeneration`.
-            let has_newer_resize = draft.kind == RESIZE_IN_PROGRESS && resize_pending_condition(pod).is_some();
-            PodCondition {
-                type_: draft.kind.to_owned(),
-                status: status.to_owned(),
-                reason: draft.reason.map(str::to_owned),
-                message: draft.message,
-                last_transition_time: old.and_then(|c| c.last_transition_time.clone()).or(Some(Time(now))),
-                last_probe_time: None,
-                observed_generation: old
-                    .filter(|_| has_newer_resize)
-                    .map_or(pod.metadata.generation, |old| old.observed_generation),
-            }
-        })
-        .collect()
-}
-
-fn drafts(pod: &Pod, pod_state: &PodState, all_containers: &[PodContainer<'_>], phase: Phase) -> Vec<DraftCondition> {
-    let names = |predicate: &dyn Fn(&PodContainer<'_>) -> bool| -> Vec<&str> {
-        all_containers.iter().filter(|m| predicate(m)).map(PodContainer::name).collect()
-    };
-    let terminal_reason = match phase {
-        Phase::Succeeded => Some("PodCompleted"),
-        Phase::Failed => Some("PodFailed"),
-        Phase::Pending | Phase::Running => None,
-    };
-    let uninitialized = names(&|m| {
-        m.role.is_init() && !init_done(*m, &pod_state.view(m.name())) && terminal_reason != Some("PodCompleted")
-    });
-    // Once main containers run, a sidecar that restarts does not undo the pod's initialization.
-    let mains_ran = all_containers.iter().filter(|m| m.role == Role::Main).any(|m| {
-        !matches!(pod_state.view(m.name()).run_state, ContainerRunState::Absent)
-            || pod_state.view(m.name()).previous_exit.is_some()
-    });
-    let initialized = uninitialized.is_empty() || mains_ran;
-    let unready = names(&|m| matches!(m.role, Role::Main | Role::Sidecar) && !ready(*m, &pod_state.view(m.name())));
-    let containers_ready = terminal_reason.is_none() && unready.is_empty();
-    let (unready_reason, unready_message) = match terminal_reason {
-        Some(reason) => (Some(reason), None),
-        None => (Some("ContainersNotReady"), Some(format!("containers with unready status: [{}]", unready.join(" ")))),
-    };
-    let gates = pod.spec.as_ref().and_then(|s| s.readiness_gates.as_deref()).unwrap_or_default();
-    // Other controllers set readiness gates, so read them from the object.
-    let conditions = pod.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();
-    let is_true_condition = |kind: &str| conditions.iter().any(|c| c.type_ == kind && c.status == "True");
-    let unmet_gates = gates.iter().filter(|gate| !is_true_condition(&gate.condition_type)).count();
-    let ready = match (containers_ready, unmet_gates) {
-        (true, 0) => DraftCondition { kind: "Ready", is_true: true, reason: None, message: None },
-        (true, _) => {
-            let message = format!("the status of {unmet_gates} pod readiness gate(s) is not \"True\"");
-            DraftCondition {
-                kind: "Ready",
-                is_true: false,
-                reason: Some("ReadinessGatesNotReady"),
-                message: Some(message),
-            }
-        }
-        (false, _) => {
-            DraftCondition { kind: "Ready", is_true: false, reason: unready_reason, message: unready_message.clone() }
-        }
-    };
-    let resize_pending = resize_pending_condition(pod).map(|resize_pending| DraftCondition {
-        kind: RESIZE_PENDING,
-        is_true: true,
-        reason: Some(DEFERRED),
-        message: resize_pending.message.clone(),
-    });
-    let resizing = is_in_progress(pod, pod_state).then(|| {
-        let message = match &pod_state.resize {
-            Step::Failed(failure) => Some(failure.message.clone()),
-            Step::Idle | Step::InProgress { .. } | Step::Done => None,
-        };
-        DraftCondition {
-            kind: RESIZE_IN_PROGRESS,
-            is_true: true,
-            reason: message.as_ref().map(|_| RESIZE_ERROR_REASON),
-            message,
-        }
-    });
-    let mut rules =
-        all_containers.iter().flat_map(|pod_container| pod_container.spec.restart_policy_rules.iter().flatten());
-    let restarting_all = rules.any(|rule| rule.action == RESTART_ALL).then(|| {
-        let is_true = pod_state.restarting_all(pod);
-        let reason = if is_true { Some("RestartAllContainersStarted") } else { terminal_reason };
-        let message =
-            is_true.then(|| "a container exited with a code that matches a RestartAllContainers rule".to_owned());
-        DraftCondition { kind: "AllContainersRestarting", is_true, reason, message }
-    });
-    // `DisruptionTarget` is derived from the status message, which survives an agent restart. A pod evicted for
-    // exceeding its own limits does not get the condition.
-    let terminal_message = pod_state.terminal.as_ref().and_then(|terminal| terminal.message.as_ref());
-    let disruption = terminal_message.filter(|it| phase == Phase::Failed && it.starts_with(NODE_LOW_MESSAGE));
-    let disruption = disruption.map(|message| DraftCondition {
-        kind: "DisruptionTarget",
-        is_true: true,
-        reason: Some("TerminationByKubelet"),
-        message: Some(message.clone()),
-    });
-    let init_message = format!("containers with incomplete status: [{}]", uninitialized.join(" "));
-    let standard_conditions = vec![
-        DraftCondition {
-            kind: "PodReadyToStartContainers",
-            is_true: pod_state.sandbox == Step::Done && pod_state.teardown != Step::Done,
-            reason: None,
-            message: None,
-        },
-        DraftCondition {
-            kind: "Initialized",
-            is_true: initialized,
-            reason: if initialized {
-                terminal_reason.filter(|r| *r == "PodCompleted")
-            } else {
-                Some("ContainersNotInitialized")
-            },
-            message: (!initialized).then_some(init_message),
-        },
-        ready,
-        DraftCondition {
-            kind: "ContainersReady",
-            is_true: containers_ready,
-            reason: if containers_ready { None } else { unready_reason },
-            message: if containers_ready { None } else { unready_message },
-        },
-        DraftCondition { kind: "PodScheduled", is_true: true, reason: None, message: None },
-    ];
-    // A terminal pod has no resize conditions.
-    standard_conditions
-        .into_iter()
-        .chain(restarting_all)
-        .chain(disruption)
-        .chain(resize_pending.into_iter().chain(resizing).filter(|_| terminal_reason.is_none()))
-        .collect()
 }
 
 #[cfg(test)]

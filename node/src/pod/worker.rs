@@ -3,6 +3,7 @@
 //! It does the I/O and reads the clock. The decisions are in `plan`, `state_update` and `status_sync`.
 
 use std::{
+    collections::HashMap,
     pin::pin,
     sync::{
         Arc, Mutex, OnceLock,
@@ -17,19 +18,21 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use nix::sys::signal::Signal;
 use tokio::{
-    sync::{Notify, watch},
+    sync::{Notify, oneshot, watch},
     task::{JoinError, JoinSet},
 };
 
 use super::{
-    actions::{self, Leftovers, Outcome, ReadyVolumes, StartParams, StopParams, uid, until},
+    actions::{self, Leftovers, Outcome, ReadyVolumes, StartParams, uid, until},
     admission::PodRejection,
     allocation::has_same_resources,
     checkpoint,
     clock::WallClock,
     containers::{PodContainer, pod_containers},
     ephemeral_storage::{self, StoragePaths},
+    hooks::{ContainerGone, HookTarget},
     inputs::{self, Inputs},
+    managed_files,
     plan::{Action, ActiveProbe, Plan, disk_usage, plan, probes, termination},
     probers::Probers,
     restore::{RuntimePod, restore_state},
@@ -94,6 +97,8 @@ pub struct Signals {
     pub unconfirmed: AtomicBool,
     /// True once the pod is terminating; cancels waits that only startup needs.
     pub terminating: watch::Sender<bool>,
+    /// True once no container is left, and none will start.
+    pub stopped: watch::Sender<bool>,
     /// The node has disk pressure, so the pod's disk usage is measured even if it has no storage limits.
     pub disk_pressure: AtomicBool,
     pub footprint: Mutex<Footprint>,
@@ -133,6 +138,8 @@ struct Worker {
     leftovers: Leftovers,
     /// The actions in progress.
     tasks: JoinSet<Outcome>,
+    /// The containers that are being started. Removing an entry cancels the postStart hook.
+    starting: HashMap<String, oneshot::Sender<()>>,
     observing: Observing,
     probers: Probers,
     clock: WallClock,
@@ -192,7 +199,9 @@ pub async fn run(
         let latest = desired.borrow_and_update().clone();
         worker.state.node_shutdown |= *shutdown.borrow_and_update();
         worker.apply_desired(latest, now);
+        worker.cancel_orphaned_hooks();
         let plan = worker.plan_and_act();
+        worker.signals.stopped.send_replace(plan.stopped);
         worker.reconcile_probers();
         permit.take_if(|_| plan.clean || !worker.is_starting_up());
         if plan.clean && worker.state.is_gone {
@@ -271,6 +280,7 @@ impl Worker {
             volumes: ReadyVolumes::default(),
             leftovers: if has_leftovers { Leftovers::Possible } else { Leftovers::None },
             tasks: JoinSet::new(),
+            starting: HashMap::new(),
             observing: Observing::No,
             probers,
             clock: WallClock::start(),
@@ -350,9 +360,11 @@ impl Worker {
             }
             Outcome::Sandbox(Err(message)) => self.state.sandbox.fail("FailedCreatePodSandBox", message, now),
             Outcome::Image { container, result } => self.state.apply_image(&container, result, now),
-            Outcome::Started { container, attempt, result } => {
+            Outcome::Started { container, attempt, result, user } => {
                 let is_sandbox_lost = result == Err(StartFailure::NoSandbox);
-                if self.state.apply_start(&ContainerId { attempt, ..self.id(&container) }, result, now) {
+                let id = ContainerId { attempt, ..self.id(&container) };
+                if self.update_containers(|state| state.apply_start(&id, result, now)) {
+                    self.state.view_mut(&container).user = user;
                     self.signals.check_sandbox.fetch_or(is_sandbox_lost, Ordering::AcqRel);
                     self.observe();
                 }
@@ -361,6 +373,10 @@ impl Worker {
             Outcome::Resized { change, result } => self.state.apply_resize(change, result, now),
             Outcome::SandboxChecked { alive: false } if self.state.has_sandbox() => {
                 tracing::warn!(pod = uid(&self.pod), "the pod's sandbox is lost");
+                if !self.state.is_stopping() {
+                    let note = EventNote::normal("SandboxChanged", "The pod's sandbox was lost");
+                    self.context.events.pod(&self.pod, None, note);
+                }
                 self.leftovers = Leftovers::Possible;
                 self.state.lose_sandbox(&self.pod, now);
             }
@@ -375,7 +391,7 @@ impl Worker {
                     self.observe();
                 }
                 match result {
-                    Ok(observed) => self.state.apply_observed(observed),
+                    Ok(observed) => self.update_containers(|state| state.apply_observed(observed)),
                     Err(error) => tracing::debug!(pod = uid(&self.pod), %error, "failed to get container status"),
                 }
             }
@@ -385,6 +401,11 @@ impl Worker {
             }
             Outcome::StatusWritten(result) => self.status_sync.apply_result(result, now),
         }
+    }
+
+    /// Applies a change that may terminate containers.
+    fn update_containers<T>(&mut self, update: impl FnOnce(&mut PodState) -> T) -> T {
+        self.context.start_metrics.record_terminations(&self.pod, &mut self.state, update)
     }
 
     /// Treats every task as failed, since it is not known which one has panicked.
@@ -397,8 +418,7 @@ impl Worker {
     }
 
     fn apply_probe_report(&mut self, report: &Report) {
-        if let Some(message) = &report.failure {
-            let note = EventNote::warning("Unhealthy", message.clone());
+        if let Some(note) = report.event.clone() {
             self.context.events.pod(&self.pod, Some(&report.container), note);
         }
         self.state.apply_probe_report(&self.pod, report);
@@ -483,21 +503,14 @@ impl Worker {
             }
             Action::StartContainer { container, attempt } => self.start_container(&container, attempt),
             Action::PostStart { container } => {
-                if let Some(pod_container) = self.container(&container) {
-                    let (spec, ip) = (pod_container.spec.clone(), self.state.ips.first().copied());
-                    self.spawn(actions::post_start(context, pod, spec, self.id(&container), ip));
+                if let Some(target) = self.hook_target(&container) {
+                    let gone = self.track_start(&container);
+                    self.spawn(actions::post_start(context, target, gone));
                 }
             }
             Action::PreStop { container, deadline } => {
-                if let Some(pod_container) = self.container(&container) {
-                    let stop = StopParams {
-                        container: pod_container.spec.clone(),
-                        id: self.id(&container),
-                        ip: self.state.ips.first().copied(),
-                        timeout: until(deadline, now),
-                        pod,
-                    };
-                    self.spawn(actions::pre_stop(context, stop));
+                if let Some(target) = self.hook_target(&container) {
+                    self.spawn(actions::pre_stop(context, target, until(deadline, now)));
                 }
             }
             Action::Terminate { container, .. } => {
@@ -540,7 +553,32 @@ impl Worker {
             previous: view.previous_exit.map(|exit| exit.attempt),
         };
         let signals = Arc::clone(&self.signals);
-        self.spawn(actions::start(Arc::clone(&self.context), start, move || signals.wake.notify_one()));
+        let gone = self.track_start(container);
+        self.spawn(actions::start(Arc::clone(&self.context), start, gone, move || signals.wake.notify_one()));
+    }
+
+    fn hook_target(&self, name: &str) -> Option<HookTarget> {
+        let container = self.container(name)?.spec.clone();
+        Some(HookTarget {
+            pod: Arc::clone(&self.pod),
+            container,
+            id: self.id(name),
+            ip: self.state.ips.first().copied(),
+        })
+    }
+
+    fn track_start(&mut self, container: &str) -> ContainerGone {
+        let (alive, gone) = oneshot::channel();
+        self.starting.insert(container.to_owned(), alive);
+        gone
+    }
+
+    /// Cancels the postStart hooks of containers that have exited or were lost.
+    fn cancel_orphaned_hooks(&mut self) {
+        self.starting.retain(|name, _| {
+            let view = self.state.containers.get(name);
+            view.is_some_and(|view| matches!(view.start, Step::InProgress { .. }) && view.exit().is_none())
+        });
     }
 
     /// Returns the paths that count as the pod's ephemeral storage.
@@ -560,8 +598,7 @@ impl Worker {
         };
         let containers = pod_containers(&self.pod).iter().map(container_paths).collect();
         let dir = self.context.paths.pod(uid(&self.pod));
-        let files =
-            dir.map_or_else(|_| Vec::new(), |dir| actions::MANAGED_FILES.map(|(name, _)| dir.join(name)).into());
+        let files = dir.map_or_else(|_| Vec::new(), |dir| managed_files::NAMES.map(|name| dir.join(name)).into());
         StoragePaths { volumes: volumes.collect(), containers, files }
     }
 

@@ -342,7 +342,7 @@ pub fn field_value(
         "metadata.uid" => text(meta.uid.as_ref()),
         "metadata.labels" => Ok(lines(meta.labels.as_ref())),
         "metadata.annotations" => Ok(lines(meta.annotations.as_ref())),
-        "spec.nodeName" => text(spec.and_then(|s| s.node_name.as_ref())),
+        "spec.nodeName" | "spec.host" => text(spec.and_then(|s| s.node_name.as_ref())),
         "spec.serviceAccountName" => text(spec.and_then(|s| s.service_account_name.as_ref())),
         "status.hostIP" => text(node.ips.first()),
         "status.hostIPs" => Ok(node.ips.join(",")),
@@ -375,7 +375,12 @@ fn quoted(text: &str) -> String {
             '\n' => out.push_str("\\n"),
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
-            c if c.is_control() => out.push_str(&format!("\\u{:04x}", u32::from(c))),
+            '\x07' => out.push_str("\\a"),
+            '\x08' => out.push_str("\\b"),
+            '\x0b' => out.push_str("\\v"),
+            '\x0c' => out.push_str("\\f"),
+            c if c.is_ascii_control() => out.push_str(&format!("\\x{:02x}", u32::from(c))),
+            c if c.is_control() || (c.is_whitespace() && c != ' ') => out.push_str(&format!("\\u{:04x}", u32::from(c))),
             c => out.push(c),
         }
     }
@@ -392,7 +397,7 @@ pub fn resource_value(
 ) -> Result<String, ConfigError> {
     let spec = pod.spec.as_ref();
     let container = match &field.container_name {
-        Some(name) if *name != current_container.name => {
+        Some(name) if !name.is_empty() && *name != current_container.name => {
             let found = spec.into_iter().flat_map(containers).find(|c| c.name == *name);
             found.ok_or_else(|| ConfigError(format!("container {name} not found")))?
         }
@@ -403,11 +408,18 @@ pub fn resource_value(
     };
     let resources = container.resources.as_ref();
     let amount = match kind {
-        "limits" => resources
-            .and_then(|r| r.limits.as_ref())
-            .and_then(|l| l.get(resource))
-            .or_else(|| spec?.resources.as_ref()?.limits.as_ref()?.get(resource))
-            .or_else(|| node.allocatable.get(resource)),
+        "limits" => {
+            let own = resources.and_then(|r| r.limits.as_ref());
+            let pod_level = spec.and_then(|spec| spec.resources.as_ref()?.limits.as_ref());
+            // A limit of zero is no limit, except for huge pages.
+            let defaults =
+                [pod_level, Some(&node.allocatable)].into_iter().filter(|_| !resource.starts_with("hugepages-"));
+            [own]
+                .into_iter()
+                .chain(defaults)
+                .filter_map(|limits| limits?.get(resource))
+                .find(|limit| quantity::milli(limit) > 0)
+        }
         "requests" => resources.and_then(|r| r.requests.as_ref()).and_then(|l| l.get(resource)),
         _ => return Err(ConfigError(format!("resource {:?} cannot be referred to", field.resource))),
     };
@@ -543,6 +555,18 @@ mod tests {
     }
 
     #[test]
+    fn zero_limit_defaults_to_the_pods_or_the_nodes() {
+        let pod = pod(json!({"name": "c", "resources": {"limits": {"cpu": "0", "memory": "0"}}}));
+        let container = &pod.spec.as_ref().expect("spec").containers[0];
+        let mut node = sources().node;
+        node.allocatable.insert("hugepages-2Mi".to_owned(), Quantity("4Mi".to_owned()));
+        for (resource, expected) in [("cpu", "2"), ("memory", "1073741824"), ("hugepages-2Mi", "0")] {
+            let field = ResourceFieldSelector { resource: format!("limits.{resource}"), ..Default::default() };
+            assert_eq!(resource_value(&pod, container, &field, &node).as_deref(), Ok(expected));
+        }
+    }
+
+    #[test]
     fn errors_name_missing_reference() {
         let from = |source: serde_json::Value| json!([{"name": "V", "valueFrom": source}]);
         let table = [
@@ -565,7 +589,7 @@ mod tests {
         for (text, expected) in [
             ("", r#""""#),
             ("{\"a\":\"b\\n\"}\n", r#""{\"a\":\"b\\n\"}\n""#),
-            ("\u{1}\t", r#""\u0001\t""#),
+            ("\u{1}\t", r#""\x01\t""#),
             ("สวัสดี e\u{301}", "\"สวัสดี e\u{301}\""),
         ] {
             assert_eq!(quoted(text), expected);

@@ -1,9 +1,9 @@
 //! Parses env files for `fileKeyRef`. Pure.
 //! <https://kubernetes.io/docs/tasks/inject-data-application/define-environment-variable-via-file/>
 
-/// Returns a variable's last value in the file. Fails on a malformed line.
+/// Returns a variable's first value in the file. Fails on a malformed line before it.
 pub fn find(text: &str, key: &str) -> Result<Option<String>, String> {
-    let (mut found, mut rest, mut line_number) = (None, text, 0);
+    let (mut rest, mut line_number) = (text, 0);
     while !rest.is_empty() {
         line_number += 1;
         let (line, next) = rest.split_once('\n').unwrap_or((rest, ""));
@@ -25,10 +25,10 @@ pub fn find(text: &str, key: &str) -> Result<Option<String>, String> {
             value = value.split(" #").next().unwrap_or_default().trim_end();
         }
         if name.trim() == key {
-            found = Some(value.to_owned());
+            return Ok(Some(value.to_owned()));
         }
     }
-    Ok(found)
+    Ok(None)
 }
 
 #[cfg(test)]
@@ -37,9 +37,10 @@ mod tests {
 
     #[test]
     fn variables_are_found() {
-        let text = "# made by init\nA='one'\n\nB = two # really\nA='o\nne'\nC=\"it's\"\nD=\nE='x=y'";
+        let text = "# made by init\nA='one'\n\nB = two # really\nA='again'\nG='o\nne'\nC=\"it's\"\nD=\nE='x=y'";
         for (key, expected) in [
-            ("A", Some("o\nne")),
+            ("A", Some("one")),
+            ("G", Some("o\nne")),
             ("B", Some("two")),
             ("C", Some("it's")),
             ("D", Some("")),
@@ -48,7 +49,7 @@ mod tests {
         ] {
             assert_eq!(find(text, key).unwrap().as_deref(), expected, "{key}");
         }
-        assert_eq!(find("A=1\nnothing", "A"), Err("line 2 is not of the form NAME=value".to_owned()));
+        assert_eq!(find("A=1\nnothing", "B"), Err("line 2 is not of the form NAME=value".to_owned()));
         assert_eq!(find("A='1\nB=2", "B"), Err("line 1 has an unterminated ' quote".to_owned()));
     }
 }

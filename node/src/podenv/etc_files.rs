@@ -37,7 +37,7 @@ fn option_word(option: &PodDNSConfigOption) -> Option<String> {
 }
 
 /// The fields of `dnsConfig` that have an entry which is left out because it is not a single word.
-pub fn invalid_dns_fields(pod: &Pod) -> Vec<&'static str> {
+fn invalid_dns_fields(pod: &Pod) -> Vec<&'static str> {
     let Some(config) = pod.spec.as_ref().and_then(|spec| spec.dns_config.as_ref()) else { return Vec::new() };
     let is_invalid = |text: &String| word(text).is_none();
     let fields = [
@@ -79,9 +79,9 @@ pub fn kernel_hostname(pod: &Pod, domain: &str) -> String {
     fqdn(pod, domain).filter(|_| use_fqdn).unwrap_or_else(|| hostname(pod))
 }
 
-/// `name.subdomain.namespace.svc.domain`, when the pod has a subdomain.
+/// `name.subdomain.namespace.svc.domain`, when the pod has a subdomain and no `hostnameOverride`.
 fn fqdn(pod: &Pod, domain: &str) -> Option<String> {
-    let spec = pod.spec.as_ref()?;
+    let spec = pod.spec.as_ref().filter(|spec| spec.hostname_override.is_none())?;
     let subdomain = word(spec.subdomain.as_deref()?)?;
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     Some(format!("{}.{subdomain}.{namespace}.svc.{domain}", hostname(pod)))
@@ -143,7 +143,10 @@ impl Resolv {
             let mut words = line.split_whitespace();
             match words.next() {
                 Some("nameserver") => out.servers.extend(words.next().map(str::to_owned)),
-                Some("search") => out.searches = words.filter(|w| *w != ".").map(str::to_owned).collect(),
+                Some("search") => {
+                    out.searches =
+                        words.filter(|w| *w != ".").map(|w| w.strip_suffix('.').unwrap_or(w).to_owned()).collect()
+                }
                 Some("options") => out.options.extend(words.map(str::to_owned)),
                 Some(_) | None => {}
             }
@@ -177,13 +180,18 @@ impl Resolv {
         self.options.extend(added.into_iter().rev());
     }
 
-    fn render(&self) -> String {
-        let mut out = String::new();
+    /// The search domains that fit the limits.
+    fn applied_searches(&self) -> Vec<&str> {
         let mut searches: Vec<&str> = self.searches.iter().take(SEARCHES_MAX).map(String::as_str).collect();
         searches.retain(|domain| domain.len() <= SEARCH_DOMAIN_MAX);
         while searches.join(" ").len() > SEARCH_LINE_MAX {
             searches.pop();
         }
+        searches
+    }
+
+    fn render(&self) -> String {
+        let (mut out, searches) = (String::new(), self.applied_searches());
         if !searches.is_empty() {
             out.push_str(&format!("search {}\n", searches.join(" ")));
         }
@@ -206,6 +214,26 @@ fn append_unique<'a>(list: &mut Vec<String>, items: impl Iterator<Item = &'a str
 
 /// `/etc/resolv.conf` by the pod's `dnsPolicy`. `node_file` is the node's own.
 pub fn resolv_conf(pod: &Pod, dns: &ClusterDns, node_file: &str) -> String {
+    pod_resolv(pod, dns, node_file).render()
+}
+
+/// Describes what [`resolv_conf`] leaves out, for `DNSConfigForming` events.
+pub fn dns_warnings(pod: &Pod, dns: &ClusterDns, node_file: &str) -> Vec<String> {
+    let describe = |field| format!("Entries of {field} that are not a single word are left out of resolv.conf");
+    let mut warnings: Vec<String> = invalid_dns_fields(pod).into_iter().map(describe).collect();
+    let resolv = pod_resolv(pod, dns, node_file);
+    if resolv.servers.len() > NAMESERVERS_MAX {
+        let applied = resolv.servers[..NAMESERVERS_MAX].join(" ");
+        warnings.push(format!("Nameserver limits were exceeded; resolv.conf has only: {applied}"));
+    }
+    let searches = resolv.applied_searches();
+    if searches.len() < resolv.searches.len() {
+        warnings.push(format!("Search Line limits were exceeded; resolv.conf has only: {}", searches.join(" ")));
+    }
+    warnings
+}
+
+fn pod_resolv(pod: &Pod, dns: &ClusterDns, node_file: &str) -> Resolv {
     let spec = pod.spec.as_ref();
     let policy = spec.and_then(|s| s.dns_policy.as_deref()).unwrap_or("ClusterFirst");
     let host_network = spec.and_then(|s| s.host_network).unwrap_or(false);
@@ -228,7 +256,7 @@ pub fn resolv_conf(pod: &Pod, dns: &ClusterDns, node_file: &str) -> String {
     if let Some(config) = spec.and_then(|s| s.dns_config.as_ref()) {
         resolv.merge(config);
     }
-    resolv.render()
+    resolv
 }
 
 #[cfg(test)]
@@ -375,5 +403,23 @@ mod tests {
         let text = hosts(&pod, &["10.244.0.2".to_owned()], "cluster.local");
         assert!(text.ends_with("\n10.244.0.2\tweb-0\n\n# Entries added by HostAliases.\n192.0.2.7\tgood\n"), "{text}");
         assert_eq!(kernel_hostname(&pod, "cluster.local"), "web-0");
+    }
+
+    #[test]
+    fn hostname_override_has_no_subdomain() {
+        let pod = pod(json!({"containers": [], "subdomain": "web", "hostnameOverride": "a.example"}));
+        assert!(hosts(&pod, &["10.244.0.2".to_owned()], "cluster.local").ends_with("\n10.244.0.2\ta.example\n"));
+    }
+
+    #[test]
+    fn warns_about_entries_beyond_the_limits() {
+        for (config, expected) in [
+            (json!({"nameservers": ["192.0.2.1", "192.0.2.2"]}), ""),
+            (json!({"nameservers": ["192.0.2.1", "192.0.2.2", "192.0.2.3"]}), "Nameserver"),
+            (json!({"searches": ["a".repeat(254)]}), "Search"),
+        ] {
+            let warnings = dns_warnings(&pod(json!({"dnsConfig": config})), &dns(), NODE_RESOLV_CONF).concat();
+            assert_eq!(warnings.split(' ').next(), Some(expected));
+        }
     }
 }

@@ -102,7 +102,8 @@ pub enum ShimResponse {
         name: String,
         attempt: u32,
     },
-    /// Pushed to the client that started or attached to the process.
+    /// Pushed to the client that started or attached to the process. An attached client also gets it, with code 0,
+    /// when its input has ended and the container's stdin stays open.
     Ended {
         code: i32,
     },

@@ -77,8 +77,13 @@ impl Token {
 
     /// Whether the token pins this PEM CA.
     pub fn matches_ca(&self, ca_pem: &str) -> bool {
-        first_der(ca_pem).is_some_and(|der| hex(&Sha256::digest(&der)) == self.ca_hash)
+        ca_hash(ca_pem).is_some_and(|hash| hash == self.ca_hash)
     }
+}
+
+/// Returns the hash by which a token pins this PEM CA.
+pub fn ca_hash(ca_pem: &str) -> Option<String> {
+    first_der(ca_pem).map(|der| hex(&Sha256::digest(&der)))
 }
 
 /// The result of joining, stored in `<data-dir>/agent/identity.json`.
@@ -177,11 +182,19 @@ pub fn stored_identity(dir: &Path) -> Result<Option<(Identity, String)>, Error> 
 
 /// Returns the name that this data directory joined under, if any. The hostname may have changed since.
 pub fn stored_node_name(data_dir: &Path) -> Result<Option<String>, Error> {
-    let joined = match stored_identity(&Paths::new(data_dir).agent_dir())? {
-        None => stored_identity(&Paths::hollow(data_dir))?,
-        real => real,
-    };
-    Ok(joined.map(|(_, node)| agent_name_of(&node).to_owned()))
+    Ok(joined_identity(data_dir)?.map(|(_, node)| agent_name_of(&node).to_owned()))
+}
+
+/// Returns the hash of the CA of the cluster that this data directory has joined, if any.
+pub fn stored_ca_hash(data_dir: &Path) -> Result<Option<String>, Error> {
+    Ok(joined_identity(data_dir)?.and_then(|(identity, _)| ca_hash(&identity.ca)))
+}
+
+fn joined_identity(data_dir: &Path) -> Result<Option<(Identity, String)>, Error> {
+    match stored_identity(&Paths::new(data_dir).agent_dir())? {
+        None => stored_identity(&Paths::hollow(data_dir)),
+        real => Ok(real),
+    }
 }
 
 /// Maps a certificate's node name to `--node-name`. They differ for hollow (simulated) nodes: the agent `a` joins as
@@ -422,20 +435,9 @@ async fn post_verified(
     path: &str,
     request: &serde_json::Value,
 ) -> Result<String, JoinFailure> {
-    let retryable = |error: reqwest::Error| {
-        JoinFailure::Retryable(format!(
-            "{server} ({}{})",
-            default_port_hint(server),
-            client::failover::failure_reason(&error)
-        ))
-    };
+    let retryable = |error| JoinFailure::Retryable(request_failure(server, &error));
     // Nothing secret is sent and nothing is trusted before the CA hash is verified.
-    let insecure = builder().tls_danger_accept_invalid_certs(true).build().map_err(retryable)?;
-    let response = insecure.get(format!("{server}/cacerts")).send().await.and_then(reqwest::Response::error_for_status);
-    let ca = body(response.map_err(retryable)?).await.map_err(retryable)?;
-    let der = first_der(&ca)
-        .ok_or_else(|| JoinFailure::Retryable(format!("{server} returned no CA certificate: is it minik8s?")))?;
-    let hash = hex(&Sha256::digest(&der));
+    let UnverifiedCa { der, hash, .. } = fetch_ca(server, "").await.map_err(JoinFailure::Retryable)?;
     if hash != token.ca_hash {
         return Err(JoinFailure::WrongCluster(format!(
             "{server} belongs to a different cluster than the token: its CA has the hash {hash}, the token wants {}. Take the token \
@@ -443,7 +445,7 @@ async fn post_verified(
             token.ca_hash
         )));
     }
-    let root = reqwest::Certificate::from_pem(ca.as_bytes()).map_err(retryable)?;
+    let root = reqwest::Certificate::from_der(&der).map_err(retryable)?;
     let mut verified = builder().tls_certs_only([root]);
     if let Some(client_identity) = client_identity {
         verified = verified.identity(reqwest::Identity::from_pem(&client_identity.pem()).map_err(retryable)?);
@@ -470,6 +472,30 @@ async fn post_verified(
         return Err(JoinFailure::NameInUse(message));
     }
     Err(JoinFailure::Fatal(Error::Refused(message)))
+}
+
+/// The CA that a server claims to have.
+pub struct UnverifiedCa {
+    /// Only the first certificate of the response. The hash does not cover any others, so they must not be trusted.
+    der: Vec<u8>,
+    pub hash: String,
+    pub headers: http::HeaderMap,
+}
+
+/// Fetches a server's CA without verifying the server. `query` is empty or starts with `?`.
+pub async fn fetch_ca(server: &str, query: &str) -> Result<UnverifiedCa, String> {
+    let failed = |error| request_failure(server, &error);
+    let insecure = builder().tls_danger_accept_invalid_certs(true).build().map_err(failed)?;
+    let response = insecure.get(format!("{server}/cacerts{query}")).send().await;
+    let response = response.and_then(reqwest::Response::error_for_status).map_err(failed)?;
+    let headers = response.headers().clone();
+    let der = first_der(&body(response).await.map_err(failed)?);
+    let der = der.ok_or_else(|| format!("{server} returned no CA certificate: is it minik8s?"))?;
+    Ok(UnverifiedCa { hash: hex(&Sha256::digest(&der)), der, headers })
+}
+
+fn request_failure(server: &str, error: &reqwest::Error) -> String {
+    format!("{server} ({}{})", default_port_hint(server), client::failover::failure_reason(error))
 }
 
 /// Returns a hint for a URL without a port, where 443 is rarely intended.

@@ -104,9 +104,10 @@ impl Edits {
             let host_path = device_node.host_path.as_ref().unwrap_or(&device_node.path);
             let found =
                 device_node.resolve(host_path).map_err(|error| format!("device {}: {error}", host_path.display()))?;
-            for node in found {
-                if !node.path.starts_with("/dev") {
-                    return Err(format!("device {} would not be below /dev", node.path.display()));
+            for mut node in found {
+                node.path = super::oci::normalize_path(&node.path);
+                if node.path.parent().is_none() || node.path.starts_with("/proc") {
+                    return Err(format!("a device cannot be created at {}", node.path.display()));
                 }
                 nodes.retain(|other| other.path != node.path);
                 nodes.push(node);
@@ -129,7 +130,10 @@ impl Edits {
             if let Some(others) = linux["devices"].as_array_mut() {
                 others.retain(|other| !nodes.iter().any(|node| other["path"] == json!(node.path)));
             }
-            push(&mut linux["devices"], nodes.iter().map(ResolvedDevice::oci_json).collect());
+            push(
+                &mut linux["devices"],
+                nodes.iter().filter(|node| node.is_in_dev()).map(ResolvedDevice::oci_json).collect(),
+            );
             if linux["resources"]["devices"].is_array() {
                 push(&mut linux["resources"]["devices"], nodes.iter().map(ResolvedDevice::cgroup_rule).collect());
             }
@@ -201,6 +205,11 @@ impl DeviceNode {
 }
 
 impl ResolvedDevice {
+    /// Whether the OCI runtime creates the node. `device_mounts` provides the others.
+    pub fn is_in_dev(&self) -> bool {
+        self.path.starts_with("/dev")
+    }
+
     fn oci_json(&self) -> Value {
         json!({"path": self.path, "type": self.kind.to_string(), "major": self.major, "minor": self.minor,
             "fileMode": self.mode, "uid": self.owner.0, "gid": self.owner.1})
@@ -294,7 +303,7 @@ mod tests {
         let summary =
             |node: &ResolvedDevice| (node.path.clone(), node.kind, node.major, node.minor, node.access.clone());
         assert_eq!(null.iter().map(summary).collect::<Vec<_>>(), [("/dev/x".into(), 'c', 1, 3, "r".to_owned())]);
-        assert_eq!(resolve("/dev/null", "/x"), Err("device /x would not be below /dev".to_owned()));
+        assert_eq!(resolve("/dev/null", "/dev/../proc/x"), Err("a device cannot be created at /proc/x".to_owned()));
         assert_eq!(resolve("/etc/passwd", "/dev/x"), Err("device /etc/passwd: not a device node".to_owned()));
         assert!(
             resolve("/dev/nowhere", "/dev/x").expect_err("nothing").starts_with("device /dev/nowhere: No such file")

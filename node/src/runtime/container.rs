@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 
 use client::lock;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::LinuxContainerUser;
 use nix::mount::MsFlags;
 use serde::{Deserialize, Serialize};
 
 use super::{
     AppArmor, Edits, Error, Runtime, Seccomp, cdi_specs,
     device_filter::{DeviceGuard, attach_filter},
-    external_mounts,
+    device_mounts, external_mounts,
     features::host_devices,
     mount_points, nvidia, oci, rootfs,
     sandbox::remove_dir,
@@ -34,6 +35,8 @@ use crate::{
 
 /// The limit on the `VOLUME` paths taken from an image's config. Images declare a handful.
 const MAX_VOLUMES: usize = 64;
+/// An image can put a user in so many groups that the pod's status could not be written.
+const MAX_REPORTED_GROUPS: usize = 1024;
 /// The exit code of a container whose exit was not observed.
 const UNKNOWN_EXIT_CODE: i32 = 255;
 
@@ -182,8 +185,9 @@ impl Runtime {
         // Create a missing working directory, as other runtimes do. Start reports any failure.
         let _ = rootfs::make_dirs(&root, &cwd, sandbox.id_range);
         let devices = if privileged { host_devices() } else { Vec::new() };
-        let edits = device_edits(sandbox, spec, image).map_err(invalid)?;
+        let mut edits = device_edits(sandbox, spec, image).map_err(invalid)?;
         let nodes = edits.nodes().map_err(invalid)?;
+        edits.mounts.extend(device_mounts::create(&bundle, &nodes).map_err(Error::io("create devices in", &bundle))?);
         // An external runtime attaches its own filter.
         if self.inner.host_features.device_guard == DeviceGuard::Filter
             && !privileged
@@ -400,6 +404,26 @@ impl Runtime {
             }
         }
         Ok(())
+    }
+
+    /// Reads the user and groups of a created container from its bundle.
+    pub fn user(&self, id: &ContainerId) -> Option<LinuxContainerUser> {
+        #[derive(Deserialize)]
+        struct Config {
+            process: Process,
+        }
+        #[derive(Deserialize)]
+        struct Process {
+            user: oci_spec::runtime::User,
+        }
+        let bytes = fs::read(self.bundle(id).join("config.json")).ok()?;
+        let user = serde_json::from_slice::<Config>(&bytes).ok()?.process.user;
+        let groups = user.additional_gids().iter().flatten().take(MAX_REPORTED_GROUPS).map(|gid| i64::from(*gid));
+        Some(LinuxContainerUser {
+            uid: user.uid().into(),
+            gid: user.gid().into(),
+            supplemental_groups: Some(groups.collect()),
+        })
     }
 
     /// Returns the container's writable layer.

@@ -148,7 +148,7 @@ impl Runtime {
         }
     }
 
-    /// Attaches to the container's init process. `wait` returns when it exits.
+    /// Attaches to the container's init process. `wait` returns when it exits, or when the shim detaches the session.
     pub async fn attach(&self, id: &ContainerId, spec: AttachSpec) -> Result<ExecSession, Error> {
         let pod_dir = self.pod_dir(&id.pod_uid);
         let mut streams = Streams::default();

@@ -67,7 +67,7 @@ impl Handlers {
             Some(program) => Ok(Some(program.clone())),
             None if BUILT_IN.contains(&handler) => Ok(None),
             None if DETECTED.contains(&handler) => {
-                find(handler).map(Some).ok_or_else(|| missing("install it on the node"))
+                find_program(handler).map(Some).ok_or_else(|| missing("install it on the node"))
             }
             None => Err(missing(&format!("start the node with --runtime-handler {handler}=PATH"))),
         }
@@ -101,7 +101,8 @@ fn check_version_text(text: &str) -> Result<(), String> {
     }
 }
 
-fn find(name: &str) -> Option<PathBuf> {
+/// Searches `PATH`, then the standard directories.
+pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let dirs = std::env::split_paths(&path).chain(std::env::split_paths(DEFAULT_PATH));
     dirs.map(|dir| dir.join(name)).find(|program| program.is_absolute() && is_executable(program))

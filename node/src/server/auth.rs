@@ -10,12 +10,14 @@ use sha2::{Digest, Sha256};
 use tokio::{sync::Semaphore, time::Instant};
 
 /// The paths that accept tokens, with their `nodes` subresources.
-const TOKEN_PATHS: [(&str, &str); 6] = [
+const TOKEN_PATHS: [(&str, &str); 8] = [
     ("/metrics", "metrics"),
     ("/metrics/resource", "metrics"),
     ("/metrics/cadvisor", "metrics"),
     ("/stats/summary", "stats"),
     ("/pods", "pods"),
+    ("/runningpods", "pods"),
+    ("/runningpods/", "pods"),
     ("/healthz", "healthz"),
 ];
 /// Bounds the reviews that unauthenticated clients can trigger.

@@ -117,7 +117,7 @@ async fn serve_connection(
     let [masters, others] = &*slots;
     let pool = match caller {
         Caller::Master => masters,
-        Caller::Other | Caller::Anonymous => others,
+        Caller::Node | Caller::Other | Caller::Anonymous => others,
     };
     let Ok(_slot) = pool.try_acquire() else { return tracing::debug!(?caller, "too many connections") };
     let service = TowerToHyperService::new(router.layer(axum::Extension(caller)));

@@ -63,6 +63,8 @@ pub struct AttachedClient {
     /// The connection that is notified of the exit.
     pub connection: u64,
     pub stdin: Option<OwnedFd>,
+    /// Its input has ended while the container's stays open. It gets its backlog, and no further output.
+    is_detaching: bool,
     /// For each stream: the client's pipe, and the backlog not yet written to it.
     outputs: Vec<(Stream, OwnedFd, Vec<u8>)>,
     /// Since when its backlog has been over the limit.
@@ -285,7 +287,7 @@ impl Container {
             output.lines.push(stream, &chunk[..n], now, &mut entries);
         }
         self.log(&entries);
-        for client in &mut self.attached {
+        for client in self.attached.iter_mut().filter(|client| !client.is_detaching) {
             client.push(stream, &chunk[..n]);
         }
         if let Some(early_output) = &mut self.early_output {
@@ -324,7 +326,7 @@ impl Container {
         let with_backlog =
             |(stream, fd): (Stream, OwnedFd)| (stream, fd, std::mem::take(&mut early_output[stream as usize]));
         let outputs = outputs.into_iter().map(with_backlog).collect();
-        self.attached.push(AttachedClient { connection, stdin, outputs, stuck_since: None });
+        self.attached.push(AttachedClient { connection, stdin, is_detaching: false, outputs, stuck_since: None });
         Ok(())
     }
 
@@ -353,6 +355,8 @@ impl Container {
                 client.stdin = None;
                 if self.spec.stdin_once && !self.spec.terminal {
                     self.input = None;
+                } else {
+                    client.is_detaching = true;
                 }
             }
         }
@@ -373,6 +377,24 @@ impl Container {
     /// Flushes output to attached clients, dropping those that are stuck or gone.
     pub fn flush_attached(&mut self) {
         self.attached.retain_mut(AttachedClient::flush);
+    }
+
+    /// Removes the detaching clients that have received their backlog, and returns their connections.
+    pub fn take_detached(&mut self) -> impl Iterator<Item = u64> {
+        let is_done = |client: &mut AttachedClient| client.is_detaching && client.blocked_outputs().next().is_none();
+        self.attached.extract_if(.., is_done).map(|client| client.connection)
+    }
+
+    /// Drops the client of a closed connection. With `stdinOnce`, one such client stays until its input has been read
+    /// to the end, which closes the container's stdin.
+    pub fn disconnect(&mut self, connection: u64) {
+        let Some(index) = self.attached.iter().position(|client| client.connection == connection) else { return };
+        let mut client = self.attached.remove(index);
+        let is_first = self.attached.iter().all(|other| !other.outputs.is_empty());
+        if self.spec.stdin_once && !self.spec.terminal && client.stdin.is_some() && is_first {
+            client.outputs.clear();
+            self.attached.insert(index, client);
+        }
     }
 
     /// Whether an attached client's backlog requires backpressure.
@@ -489,7 +511,7 @@ impl AttachedClient {
         if self.stuck_since.is_some_and(|since| since.elapsed() > STUCK_CLIENT_TIMEOUT) {
             return false;
         }
-        self.stdin.is_some() || !self.outputs.is_empty()
+        self.stdin.is_some() || self.is_detaching || !self.outputs.is_empty()
     }
 
     /// Returns the descriptors with pending output.

@@ -134,8 +134,13 @@ impl Server {
             for source in self.wait(&listener)? {
                 self.dispatch(&listener, source);
             }
+            let mut detached = Vec::new();
             for container in self.containers.values_mut() {
                 container.flush_attached();
+                detached.extend(container.take_detached());
+            }
+            for id in detached {
+                self.send(id, &ShimResponse::Ended { code: 0 }, None);
             }
         }
         self.shut_down();
@@ -548,7 +553,7 @@ impl Server {
             }
         }
         for container in self.containers.values_mut() {
-            container.attached.retain(|a| a.connection != id);
+            container.disconnect(id);
         }
     }
 

@@ -230,8 +230,17 @@ struct GroupOwnership {
 impl GroupOwnership {
     fn apply(&self, file: &OwnedFd, extra_mode: Mode) -> nix::Result<()> {
         let mode = Mode::from_bits_truncate(fstat(file)?.st_mode);
-        fchown(file, None, Some(self.group))?;
-        fchmod(file, mode | extra_mode)
+        // Without the group, the extra mode would open the file to another one.
+        skip_unchangeable(fchown(file, None, Some(self.group)).and_then(|()| fchmod(file, mode | extra_mode)))
+    }
+}
+
+/// As in the kubelet, a volume is usable even if its owners cannot be changed: it may be read-only, FAT, or an NFS
+/// export with `root_squash`.
+fn skip_unchangeable(result: nix::Result<()>) -> nix::Result<()> {
+    match result {
+        Err(Errno::EPERM | Errno::EROFS | Errno::EOPNOTSUPP) => Ok(()),
+        result => result,
     }
 }
 
@@ -256,7 +265,7 @@ impl DirVisitor for GroupOwnership {
                 }
             } else {
                 let changed = fchownat(dir, name.as_os_str(), None, Some(self.group), AtFlags::AT_SYMLINK_NOFOLLOW);
-                ignore_not_found(changed.map_err(io::Error::from))?;
+                ignore_not_found(skip_unchangeable(changed).map_err(io::Error::from))?;
             }
         }
         Ok(Some(dirs))

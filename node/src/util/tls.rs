@@ -13,12 +13,15 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The organization of the API server's certificate.
 const MASTERS: &str = "system:masters";
+const NODES: &str = "system:nodes";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caller {
     /// A member of `system:masters`, such as the API server.
     Master,
-    /// Any other client with a valid certificate, such as another node.
+    /// A member of `system:nodes`.
+    Node,
+    /// Any other client with a valid certificate.
     Other,
     /// A client without a certificate.
     Anonymous,
@@ -60,6 +63,7 @@ pub fn caller<S: AsyncRead + AsyncWrite + Unpin>(stream: &TlsStream<S>) -> Calle
     match first {
         None => Caller::Anonymous,
         Some(certificate) if organizations(certificate).iter().any(|o| o == MASTERS) => Caller::Master,
+        Some(certificate) if organizations(certificate).iter().any(|o| o == NODES) => Caller::Node,
         Some(_) => Caller::Other,
     }
 }

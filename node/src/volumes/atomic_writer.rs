@@ -11,11 +11,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::host::mounts::MOUNT_POINT_MARK;
+use jiff::Timestamp;
+
+use crate::{host::mounts::MOUNT_POINT_MARK, util::fs_tree};
 
 /// The link that is swapped.
 const DATA_LINK: &str = "..data";
-const NEXT_DATA_LINK: &str = "..data_next";
+const NEXT_DATA_LINK: &str = "..data_tmp";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct File {
@@ -46,17 +48,19 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>) -> io::Result<bo
     let payload = &cleaned.collect::<io::Result<BTreeMap<String, &File>>>()?;
     fs::create_dir_all(dir)?;
     let current = fs::read_link(dir.join(DATA_LINK)).ok();
-    if let Some(current) = &current
-        && is_up_to_date(&dir.join(current), payload, group)
-    {
-        return Ok(false);
-    }
-    let next = (0u32..)
-        .map(|n| PathBuf::from(format!("..v{n}")))
-        .find(|name| Some(name) != current.as_ref())
-        .unwrap_or_else(|| PathBuf::from("..v0"));
+    let is_changed = !current.is_some_and(|current| is_up_to_date(&dir.join(current), payload, group));
+    let written = if is_changed { write_version(dir, payload, group) } else { Ok(()) };
+    // Links come last, so that a watcher can read a file as soon as it appears. This also runs without a change, to
+    // complete an update that was interrupted.
+    let linked = written.and_then(|()| sync_links(dir, payload));
+    linked.and(remove_unused_versions(dir)).map(|()| is_changed)
+}
+
+/// Writes a new version, and points `..data` to it.
+fn write_version(dir: &Path, payload: &BTreeMap<String, &File>, group: Option<u32>) -> io::Result<()> {
+    // Configuration watchers detect an update by a file's resolved path, so a name is never used again.
+    let next = Timestamp::now().strftime("..%Y_%m_%d_%H_%M_%S.%9f").to_string();
     let version_dir = dir.join(&next);
-    remove_if_exists(&version_dir)?;
     fs::create_dir(&version_dir)?;
     // With set-group-ID, the directories that are made below belong to the group too.
     let mode = if group.is_some() { 0o2755 } else { 0o755 };
@@ -67,31 +71,37 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>) -> io::Result<bo
     for (path, file) in payload {
         write_file(&version_dir, path, file, group)?;
     }
-    // Create links first: a new one dangles briefly, which readers see as a missing file.
-    let links: BTreeSet<&str> = payload.keys().filter_map(|path| path.split('/').next()).collect();
-    for name in &links {
-        let link = dir.join(name);
-        if fs::symlink_metadata(&link).is_err() {
-            symlink(Path::new(DATA_LINK).join(name), &link)?;
-        }
-    }
     let _ = fs::remove_file(dir.join(NEXT_DATA_LINK));
     symlink(&next, dir.join(NEXT_DATA_LINK))?;
-    fs::rename(dir.join(NEXT_DATA_LINK), dir.join(DATA_LINK))?;
+    fs::rename(dir.join(NEXT_DATA_LINK), dir.join(DATA_LINK))
+}
+
+/// Leaves exactly one link through `..data` for each top-level name of the payload.
+fn sync_links(dir: &Path, payload: &BTreeMap<String, &File>) -> io::Result<()> {
+    let mut missing: BTreeSet<&str> = payload.keys().filter_map(|path| path.split('/').next()).collect();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        let name = entry.file_name();
-        let text = name.to_string_lossy();
-        let stale = if text.starts_with("..v") {
-            Path::new(&name) != next
-        } else {
-            entry.file_type()?.is_symlink() && !text.starts_with("..") && !links.contains(text.as_ref())
-        };
-        if stale {
-            remove_if_exists(&dir.join(&name))?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if !missing.remove(name.as_str()) && name != DATA_LINK && entry.file_type()?.is_symlink() {
+            fs::remove_file(entry.path())?;
         }
     }
-    Ok(true)
+    missing.into_iter().try_for_each(|name| symlink(Path::new(DATA_LINK).join(name), dir.join(name)))
+}
+
+/// Removes replaced and incomplete versions. Earlier releases named theirs `..v0` and `..v1`.
+fn remove_unused_versions(dir: &Path) -> io::Result<()> {
+    let current = match fs::read_link(dir.join(DATA_LINK)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => PathBuf::new(),
+        current => current?,
+    };
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        if matches!(name.as_encoded_bytes(), [b'.', b'.', b'v' | b'0'..=b'9', ..]) && name != current {
+            fs_tree::remove(&dir.join(name))?;
+        }
+    }
+    Ok(())
 }
 
 fn write_file(version_dir: &Path, path: &str, file: &File, group: Option<u32>) -> io::Result<()> {
@@ -136,10 +146,6 @@ fn count_files(dir: &Path) -> Option<usize> {
         };
     }
     Some(files)
-}
-
-fn remove_if_exists(path: &Path) -> io::Result<()> {
-    crate::util::fs_tree::remove(path)
 }
 
 #[cfg(test)]
@@ -211,5 +217,21 @@ mod tests {
             ["x", "a/b", "a/c", "d", ".hidden"].map(|path| fs::read_to_string(temp_dir.path().join(path)).expect(path));
         assert_eq!(found, ["1", "2", "3", "4", "5"]);
         assert!(!write(temp_dir.path(), &files, None).expect("unchanged"));
+    }
+
+    #[test]
+    fn keeps_one_version_and_never_reuses_its_name() {
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let dir = temp_dir.path();
+        fs::create_dir(dir.join("..v0")).expect("made");
+        symlink("..v0", dir.join(DATA_LINK)).expect("linked");
+        let resolved = ["1", "2", "3"].map(|content| {
+            write(dir, &payload(&[("a", content)]), None).expect("written");
+            dir.join("a").canonicalize().expect("a file")
+        });
+        assert_eq!(BTreeSet::from(resolved).len(), 3);
+        assert!(write(dir, &payload(&[("b", ""), ("b/c", "")]), None).is_err());
+        assert_eq!(visible_files(dir), [("a".to_owned(), "3".to_owned())]);
+        assert_eq!(fs::read_dir(dir).expect("listed").count(), 3, "a, ..data and its target");
     }
 }

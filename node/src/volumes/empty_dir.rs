@@ -16,7 +16,7 @@ enum Medium {
     HugePages { page_bytes: i64 },
 }
 
-/// Creates the volume at `dir`, unless it exists. `memory` is the pod's memory limit.
+/// Creates the volume at `dir`, unless it exists. `memory` is the most that the pod can use on this node.
 pub fn provide(dir: &Path, source: &EmptyDirVolumeSource, pod: &Pod, memory: Option<i64>) -> io::Result<()> {
     let is_new = !dir.exists();
     let medium = match medium(source.medium.as_deref().unwrap_or_default(), pod) {
@@ -83,8 +83,7 @@ fn size_after(prefix: &str, name: &str) -> Option<i64> {
     Some(name.strip_prefix(prefix)?.parse::<Quantity>().ok()?.units())
 }
 
-/// Returns the size of a memory-backed emptyDir, capped at the pod's memory limit, since ENOSPC is better than an OOM
-/// kill.
+/// Returns the size of a memory-backed emptyDir, capped at `memory`, since ENOSPC is better than an OOM kill.
 fn tmpfs_size(source: &EmptyDirVolumeSource, memory: Option<i64>) -> Option<i64> {
     let size = source.size_limit.as_ref().map(quantity::units).filter(|size| *size > 0);
     size.into_iter().chain(memory).min()

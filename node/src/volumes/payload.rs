@@ -7,7 +7,10 @@ use k8s_openapi::api::core::v1::{
 
 use super::atomic_writer::{File, Payload};
 use crate::{
-    podenv::env::{ConfigError, Sources, TokenKey, field_value, resource_value},
+    podenv::{
+        env::{ConfigError, Sources, TokenKey, field_value, resource_value},
+        ephemeral_containers,
+    },
     util::pod_object::containers,
 };
 
@@ -264,7 +267,9 @@ fn run_as_user(pod: &Pod) -> Option<u32> {
     let pod_user = spec.security_context.as_ref().and_then(|s| s.run_as_user);
     let effective_user = |c: &Container| c.security_context.as_ref().and_then(|s| s.run_as_user).or(pod_user);
     let first = effective_user(spec.containers.first()?)?;
-    let same = containers(spec).all(|c| effective_user(c) == Some(first));
+    // `kubectl debug` must not change who can read the token.
+    let is_regular = |c: &&Container| ephemeral_containers::find(spec, &c.name).is_none();
+    let same = containers(spec).filter(is_regular).all(|c| effective_user(c) == Some(first));
     same.then(|| u32::try_from(first).ok()).flatten()
 }
 
@@ -455,8 +460,10 @@ mod tests {
             (json!({"runAsUser": 7}), json!({"runAsUser": 8}), (0o400, None)),
         ] {
             let spec = json!({"securityContext": pod_context, "containers": [{"name": "c"}],
-                "initContainers": [{"name": "i", "securityContext": init_context}]});
-            let pod = serde_json::from_value(json!({"spec": spec})).expect("a pod");
+                "initContainers": [{"name": "i", "securityContext": init_context}],
+                "ephemeralContainers": [{"name": "debug", "securityContext": {"runAsUser": 0}}]});
+            let pod =
+                ephemeral_containers::merged(Arc::new(serde_json::from_value(json!({"spec": spec})).expect("a pod")));
             let (files, _) = build(&pod, &volume, &sources, &mut Budget::new(&sources))
                 .expect("a volume of files")
                 .expect("its files");

@@ -16,6 +16,8 @@ use nix::{
     sys::stat::{Mode, mkdirat},
 };
 
+use crate::runtime::Propagation;
+
 /// The maximum number of components in a subPath.
 const MAX_DEPTH: usize = 255;
 
@@ -32,7 +34,8 @@ pub fn open_or_create(root: &Path, path: &Path, mode: u32) -> io::Result<OwnedFd
     if names.len() > MAX_DEPTH {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path is too deep"));
     }
-    let root = open(root, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
+    let root_path = root.canonicalize()?;
+    let root = open(&root_path, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
     let open_beneath = |path: &Path| {
         let how = OpenHow::new()
             .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
@@ -64,7 +67,13 @@ pub fn open_or_create(root: &Path, path: &Path, mode: u32) -> io::Result<OwnedFd
                 }
             }
             Err(nix::errno::Errno::EXDEV) => {
-                return Err(io::Error::new(io::ErrorKind::PermissionDenied, "a link leads out of the volume"));
+                // An absolute link may lead back into the volume. Its target is opened beneath the root like any path.
+                let target = root_path.join(&prefix).canonicalize().unwrap_or_default();
+                let Ok(inside) = target.strip_prefix(&root_path) else {
+                    return Err(io::Error::new(io::ErrorKind::PermissionDenied, "a link leads out of the volume"));
+                };
+                prefix = Path::new(".").join(inside);
+                open_beneath(&prefix)?
             }
             Err(error) => return Err(error.into()),
         });
@@ -100,7 +109,7 @@ pub fn read(root: &Path, path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>>
 
 /// Bind-mounts `fd` at `target`, which is created with the matching type. Mounting the descriptor rules out a swap
 /// after the check.
-pub fn bind_fd(fd: &OwnedFd, target: &Path) -> io::Result<()> {
+pub fn bind_fd(fd: &OwnedFd, target: &Path, propagation: Propagation) -> io::Result<()> {
     let source = format!("/proc/self/fd/{}", fd.as_raw_fd());
     let is_dir = std::fs::metadata(&source)?.is_dir();
     if let Some(parent) = target.parent() {
@@ -111,7 +120,15 @@ pub fn bind_fd(fd: &OwnedFd, target: &Path) -> io::Result<()> {
     } else if !target.exists() {
         File::create(target)?;
     }
-    mount(Some(source.as_str()), target, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
+    // Unmounting a shared copy of a nested mount would unmount the host's too. So nested mounts are copied only where
+    // the copy can be a slave.
+    let none = None::<&str>;
+    if propagation == Propagation::Bidirectional {
+        mount(Some(source.as_str()), target, none, MsFlags::MS_BIND, none)?;
+    } else {
+        mount(Some(source.as_str()), target, none, MsFlags::MS_BIND | MsFlags::MS_REC, none)?;
+        mount(none, target, none, MsFlags::MS_SLAVE | MsFlags::MS_REC, none)?;
+    }
     Ok(())
 }
 
@@ -143,7 +160,9 @@ mod tests {
         symlink("../secret", root.join("up")).expect("linked");
         symlink(&outside, root.join("absolute")).expect("linked");
         symlink("..", root.join("dir")).expect("linked");
+        symlink(root.join("..v0"), root.join("back")).expect("linked");
 
+        assert_eq!(read(&open_or_create(&root, Path::new("back/key"), 0o755).expect("opened")), "inside");
         assert_eq!(read(&open_or_create(&root, Path::new("key"), 0o755).expect("opened")), "inside");
         let content = |path: &str, limit| super::read(&root, Path::new(path), limit);
         assert_eq!(content("key", 6).expect("read"), Some(b"inside".to_vec()));

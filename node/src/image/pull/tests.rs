@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::*;
 use crate::image::{
-    GcScope, Registries,
+    Auth, GcScope, Registries,
     testing::{closed_port, fake_registry, is_rerun_under, response},
 };
 
@@ -184,4 +184,29 @@ async fn plain_http_needs_no_ca_certificates() {
     let registry = Mock::start(|_| None).await;
     let (_dir, store) = open("");
     pull_always(&store, &format!("{}/a", registry.host)).await.unwrap();
+}
+
+/// A registry with an artifact of one layer, for which it serves `blob`.
+async fn artifact_registry(layer: serde_json::Value, blob: String) -> Mock {
+    let config = json!({"mediaType": "application/vnd.oci.empty.v1+json", "digest": digest("{}"), "size": 2});
+    let manifest = json!({"config": config, "layers": [layer]}).to_string();
+    Mock::start(move |head| Some(response(200, "", if head.contains("/blobs/") { &blob } else { &manifest }))).await
+}
+
+#[tokio::test]
+async fn another_manifest_cannot_name_a_private_layer() {
+    let (_dir, store) = open("");
+    let file = json!({"digest": digest("secret"), "size": 6, "annotations": {"org.opencontainers.image.title": "f"}});
+    let private = artifact_registry(file, "secret".to_owned()).await;
+    let secret = PullSecret { uid: Some("1".to_owned()), auth: Auth::Bearer("token".to_owned()) };
+    let image = store.pull(&format!("{}/a", private.host), Some(secret), PullPolicy::Always).await.unwrap();
+
+    let text = format!("{} called f", digest("secret"));
+    assert_eq!(image.layers, [digest(&text)]);
+    for named in [digest(&text), format!("sha256:{:0<64}", short_digest(&digest(&text)))] {
+        let layer = json!({"mediaType": "application/tar", "digest": named, "size": text.len()});
+        let other = artifact_registry(layer, text.clone()).await;
+        let result = pull_always(&store, &format!("{}/b", other.host)).await;
+        assert!(matches!(result, Err(ImageError::Unpack { .. } | ImageError::Corrupt { .. })), "{named}: {result:?}");
+    }
 }

@@ -361,7 +361,9 @@ fn deletion_terminates_then_kills() {
     let mut sim = Scenario::new(json!({"containers": [{"name": "c", "image": "x"}]}));
     sim.plan();
     sim.ready().image("c").plan();
-    assert_eq!(sim.runs("c").stop(0).plan(), ["event Killing", "kill c"]);
+    assert_eq!(sim.runs("c").stop(0).plan(), ["event Killing", "term c"]);
+    assert_eq!((sim.at(1).plan(), sim.wake()), (Vec::new(), Some(2)));
+    assert_eq!(sim.at(2).plan(), ["kill c"]);
 }
 
 #[test]
@@ -466,7 +468,7 @@ fn active_deadline_fails_pod() {
     sim.plan();
     sim.ready().image("c").plan();
     assert_eq!((sim.runs("c").plan(), sim.wake()), (Vec::new(), Some(60)));
-    assert_eq!(sim.at(60).plan(), ["finish Failed", "event Killing", "term c"]);
+    assert_eq!(sim.at(60).plan(), ["event DeadlineExceeded", "finish Failed", "event Killing", "term c"]);
     assert_eq!(sim.at(65).plan(), ["kill c"]);
     assert_eq!(sim.exits("c", 137).plan(), ["teardown"], "a terminal pod restarts nothing");
     assert_eq!(sim.state.terminal.as_ref().and_then(|t| t.reason.as_deref()), Some("DeadlineExceeded"));
@@ -481,7 +483,7 @@ fn unhealthy_and_changed_containers_are_replaced() {
     sim.runs("c").plan();
     sim.state.view_mut("c").kill = Some(KillRequest { message: "liveness".into(), grace_seconds: Some(1) });
     assert_eq!(sim.plan(), ["event Killing", "term c"]);
-    assert_eq!(sim.at(1).plan(), ["kill c"]);
+    assert_eq!(sim.at(2).plan(), ["kill c"]);
     assert_eq!(sim.exits("c", 137).plan(), ["start c 1"]);
     sim.runs("c").plan();
 
@@ -519,7 +521,7 @@ fn huge_grace_period_does_not_overflow() {
         (
             "its active deadline passes",
             |sim| sim.at(60),
-            &["finish Failed", "event Killing", "prestop c", "event Killing", "term d"],
+            &["event DeadlineExceeded", "finish Failed", "event Killing", "prestop c", "event Killing", "term d"],
         ),
         ("it ends", |sim| sim.exits("c", 0).exits("d", 0), &["finish Succeeded", "teardown"]),
     ];
@@ -613,13 +615,14 @@ fn rejected_pod_never_starts() {
 }
 
 #[test]
-fn evicted_pod_is_killed_immediately() {
+fn evicted_pod_gets_two_seconds() {
     let mut sim = Scenario::new(json!({"containers": [{"name": "a", "image": "x"}]}));
     sim.plan();
     sim.image("a").ready().plan();
     assert_eq!(sim.runs("a").plan(), Vec::<String>::new());
     sim.state.eviction = Some(Eviction::immediate("too much".into()));
-    assert_eq!(sim.plan(), ["event Evicted", "finish Failed", "event Killing", "kill a"]);
+    assert_eq!(sim.plan(), ["event Evicted", "finish Failed", "event Killing", "term a"]);
+    assert_eq!(sim.at(2).plan(), ["kill a"]);
     assert_eq!(sim.exits("a", 137).plan(), ["teardown"]);
     let terminal = sim.state.terminal.clone().expect("a terminal state");
     assert_eq!((terminal.reason.as_deref(), terminal.message.as_deref()), (Some("Evicted"), Some("too much")));
@@ -630,7 +633,7 @@ fn evicted_pod_is_killed_immediately() {
     sim.image("a").ready().plan();
     assert_eq!(sim.runs("a").stop(9999).plan(), ["event Killing", "term a"]);
     sim.state.eviction = Some(Eviction::immediate("too much".into()));
-    assert_eq!(sim.at(1).plan(), ["kill a"]);
+    assert_eq!(sim.at(2).plan(), ["kill a"]);
 }
 
 #[test]
@@ -638,7 +641,7 @@ fn soft_eviction_grants_its_grace_period() {
     let mut sim = Scenario::new(json!({"containers": [{"name": "a", "image": "x"}]}));
     sim.plan();
     sim.image("a").ready().plan();
-    sim.runs("a").state.eviction = Some(Eviction { message: "too much".into(), grace_seconds: 7 });
+    sim.runs("a").state.eviction = Some(Eviction { reason: EVICTED, message: "too much".into(), grace_seconds: 7 });
     assert_eq!(sim.plan(), ["event Evicted", "finish Failed", "event Killing", "term a"]);
     assert_eq!((sim.at(6).plan(), sim.wake()), (Vec::new(), Some(7)));
     assert_eq!(sim.at(7).plan(), ["kill a"]);

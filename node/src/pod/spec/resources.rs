@@ -31,7 +31,7 @@ const GUARANTEED_OOM_SCORE: i32 = -997;
 const BEST_EFFORT_OOM_SCORE: i32 = 1000;
 
 /// Returns the QoS class that the API server assigned.
-pub(super) fn qos_of(pod: &Pod) -> Qos {
+pub fn qos_of(pod: &Pod) -> Qos {
     match pod.status.as_ref().and_then(|status| status.qos_class.as_deref()) {
         Some("Guaranteed") => Qos::Guaranteed,
         Some("Burstable") => Qos::Burstable,
@@ -47,9 +47,9 @@ pub fn container_cgroup(pod: &Pod, container: &Container) -> Resources {
         cpu_shares: Some(Resources::cpu_shares_for(
             request(resources, "cpu").as_ref().map(quantity::milli).unwrap_or(0),
         )),
-        cpu_quota: limit("cpu").as_ref().map(quantity::milli).filter(|n| *n > 0).map(cpu_quota_for),
+        cpu_quota: limit("cpu").as_ref().map(quantity::milli).map(cpu_quota_for),
         cpu_period: Some(CPU_PERIOD_MICROS),
-        memory_limit: limit("memory").as_ref().map(quantity::units).filter(|n| *n > 0),
+        memory_limit: limit("memory").as_ref().map(quantity::units),
         pids_limit: None,
         hugepages: huge_pages(limits(pod_level)).chain(huge_pages(limits(resources))).collect(),
         swappable_request: swappable_request(pod, container),
@@ -73,8 +73,10 @@ fn huge_pages(amounts: Amounts) -> impl Iterator<Item = (u64, u64)> {
 pub fn effective_resources(spec: &PodSpec, container: &Container) -> ResourceRequirements {
     let mut resources = container.resources.clone().unwrap_or_default();
     for name in ["cpu", "memory"] {
-        if let Some(max) = limit(spec.resources.as_ref(), name) {
-            resources.limits.get_or_insert_default().entry(name.to_owned()).or_insert(max);
+        if let Some(max) = limit(spec.resources.as_ref(), name)
+            && limit(container.resources.as_ref(), name).is_none()
+        {
+            resources.limits.get_or_insert_default().insert(name.to_owned(), max);
         }
     }
     resources
@@ -151,8 +153,9 @@ fn request(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quant
     lookup(&resources.requests).or_else(|| lookup(&resources.limits))
 }
 
+/// A limit of zero is no limit.
 fn limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
-    resources?.limits.as_ref()?.get(name).cloned()
+    resources?.limits.as_ref()?.get(name).filter(|limit| quantity::milli(limit) > 0).cloned()
 }
 
 fn limits(resources: Option<&ResourceRequirements>) -> Amounts {
@@ -221,7 +224,7 @@ mod tests {
     fn applies_pod_level_limits() {
         let (sandbox, container) = build_specs(json!({"metadata": {"name": "p"}, "spec": {
             "resources": {"limits": {"cpu": "1", "memory": "512Mi"}, "requests": {"cpu": "500m", "memory": "512Mi"}},
-            "containers": [{"name": "c", "resources": {"limits": {"cpu": "200m"}}}, {"name": "d"}],
+            "containers": [{"name": "c", "resources": {"limits": {"cpu": "200m", "memory": "0"}}}, {"name": "d"}],
         }, "status": {"qosClass": "Burstable"}}));
         let expected = Resources {
             cpu_shares: Some(512),

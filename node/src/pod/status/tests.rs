@@ -1,7 +1,15 @@
+use k8s_openapi::api::core::v1::PodCondition;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::pod::state::{Backoff, Failure, TerminalStatus};
+use crate::{
+    eviction::NODE_LOW_MESSAGE,
+    pod::{
+        allocation::{DEFERRED, RESIZE_PENDING},
+        resize::RESIZE_ERROR_REASON,
+        state::{Backoff, Failure, RESTART_ALL, TerminalStatus},
+    },
+};
 
 /// `n` seconds after 2026-01-01T00:00:00Z.
 fn second(n: i64) -> Timestamp {
@@ -328,4 +336,34 @@ fn only_node_pressure_makes_a_disruption_target() {
         let found = conditions(&status_json(&pod, &state, 9));
         assert_eq!(found.iter().any(|it| it == "DisruptionTarget=True:TerminationByKubelet"), expected, "{found:?}");
     }
+}
+
+#[test]
+fn sorts_containers_and_reports_mounts_and_unmet_gates() {
+    let mounts = json!([{"name": "v", "mountPath": "/v", "readOnly": true}]);
+    let containers = json!([{"name": "zz"}, {"name": "aa", "volumeMounts": mounts}]);
+    let pod = pod(json!({"containers": containers, "readinessGates": [{"conditionType": "example.org/gate"}]}));
+    let containers = [("zz".into(), running()), ("aa".into(), running())].into();
+    let status = status_json(&pod, &PodState { containers, ..pod_state() }, 9);
+    let expected = json!([{"name": "v", "mountPath": "/v", "readOnly": true, "recursiveReadOnly": "Disabled"}]);
+    assert_eq!(status["containerStatuses"][0]["volumeMounts"], expected);
+    assert!(status["conditions"][2]["message"].to_string().contains("example.org/gate"), "{status}");
+}
+
+#[test]
+fn failed_pull_of_a_new_image_is_the_waiting_reason() {
+    let image = ImageStep::Failed(Failure::pull(ERR_IMAGE_PULL, "not found".into(), 0, second(5)));
+    let containers = [("c".into(), ContainerView { image, replacing: true, ..exited(143) })].into();
+    let status = status_json(&pod(json!({"containers": [{"name": "c"}]})), &PodState { containers, ..pod_state() }, 9);
+    assert_eq!(status["containerStatuses"][0]["state"]["waiting"]["reason"], "ImagePullBackOff");
+    assert_eq!(status["containerStatuses"][0]["lastState"]["terminated"]["exitCode"], 143);
+}
+
+#[test]
+fn container_that_was_due_terminates_with_its_pod() {
+    let pod = pod(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}));
+    let desired = DesiredState::Stop { since: second(1), grace_seconds: 30 };
+    let status = status_json(&pod, &PodState { desired, ..pod_state() }, 9);
+    assert_eq!(status["initContainerStatuses"][0]["state"]["terminated"]["reason"], STATUS_UNKNOWN);
+    assert_eq!(status["containerStatuses"][0]["state"]["waiting"]["reason"], "PodInitializing");
 }

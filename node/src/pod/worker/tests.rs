@@ -27,7 +27,7 @@ use crate::{
     plugins::devices::Devices,
     pod::{
         manager::{self, Manager},
-        node_affinity::OwnNode,
+        own_node::OwnNode,
     },
     podenv::etc_files::ClusterDns,
     registration::node_status::RegistrationState,
@@ -38,6 +38,7 @@ use crate::{
 };
 mod concurrency;
 mod fake_network;
+mod hooks;
 mod leftovers;
 mod node_affinity;
 mod resize;
@@ -65,6 +66,8 @@ struct FakeRuntimeState {
     create_error: Option<&'static str>,
     /// An image that is already present.
     image: Option<Image>,
+    /// The timeout of the last `exec_sync`.
+    exec_timeout: Duration,
     /// SIGTERM is ignored.
     ignores_sigterm: bool,
     /// The number of `status` calls until one panics.
@@ -278,10 +281,10 @@ impl ContainerRuntime for FakeRuntime {
         &'a self,
         id: &'a ContainerId,
         command: &'a [String],
-        _: Duration,
+        timeout: Duration,
     ) -> BackendFuture<'a, ExecOutput> {
         Box::pin(async move {
-            drop(self.step("exec", &format!("{} {}", id.name, command.join(" ")))?);
+            self.step("exec", &format!("{} {}", id.name, command.join(" ")))?.exec_timeout = timeout;
             Ok(ExecOutput { status: ExitStatus { code: 0 }, stdout: Vec::new(), stderr: Vec::new() })
         })
     }

@@ -30,7 +30,7 @@ fn running(cause: &str) -> Scenario {
 fn rule_restarts_all_containers() {
     for (cause, others) in [("a", ["s", "b"]), ("s", ["a", "b"])] {
         let mut sim = running(cause);
-        let kills = others.map(|name| ["event Killing".to_owned(), format!("kill {name}")]).concat();
+        let kills = others.map(|name| ["event Killing".to_owned(), format!("term {name}")]).concat();
         assert_eq!(sim.exits(cause, 42).plan(), kills);
         assert_eq!(sim.exits(others[0], 137).plan(), Vec::<String>::new(), "one of them still runs");
         sim.exits(others[1], 137);
@@ -73,4 +73,16 @@ fn refreshes_volumes_before_restart() {
     assert_eq!(sim.at(20).exits("a", 1).exits("b", 1).plan(), ["refresh"]);
     refreshed(&mut sim);
     assert_eq!(sim.plan(), ["start a 1", "start b 1"]);
+}
+
+#[test]
+fn new_image_ends_the_backoff() {
+    let mut sim = Scenario::new(json!({"containers": [{"name": "c", "image": "x"}]}));
+    sim.ready().image("c").plan();
+    sim.runs("c").exits("c", 1).plan();
+    assert_eq!(sim.runs("c").exits("c", 1).plan(), ["announce c", "event BackOff"]);
+    let old = sim.pod.clone();
+    sim.pod.spec.as_mut().expect("a spec").containers[0].image = Some("y".into());
+    sim.state.apply_object(&old, &sim.pod, sim.now);
+    assert_eq!(sim.plan(), ["pull c"]);
 }

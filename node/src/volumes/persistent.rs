@@ -1,0 +1,209 @@
+//! Prepares the PersistentVolume that a pod's claim is bound to.
+
+use std::{
+    fs, io,
+    os::unix::fs::FileTypeExt,
+    path::{Path, PathBuf},
+};
+
+use client::object;
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use shared::storage::{LOCAL_PROVISIONER, capacity_bytes, is_block};
+
+use super::{block_device::BlockDevice, fs_group, host_path, local, mount_options, nfs};
+use crate::{
+    host::project_quota,
+    plugins::csi,
+    podenv::env::NodeView,
+    runtime::Access,
+    util::{fs_tree, pod_object::containers},
+};
+
+/// Fails if a container uses the pod's volume `name` in a way that its `volumeMode` does not allow.
+pub fn check_volume_mode(volume: &PersistentVolume, name: &str, pod: &Pod) -> Result<(), String> {
+    for container in pod.spec.iter().flat_map(containers) {
+        let (mode, field) = match is_block(volume) {
+            true if container.volume_mounts.iter().flatten().any(|it| it.name == name) => ("Block", "volumeMounts"),
+            false if container.volume_devices.iter().flatten().any(|it| it.name == name) => {
+                ("Filesystem", "volumeDevices")
+            }
+            _ => continue,
+        };
+        return Err(format!("volume {name} has volumeMode {mode}, but is specified in {field}"));
+    }
+    Ok(())
+}
+
+/// Prepares a PersistentVolume and returns its path: a local directory, or the pod's mount point.
+pub fn prepare(
+    volume: &PersistentVolume,
+    mount_point: &Path,
+    node: &NodeView,
+    pod: &Pod,
+    access: Access,
+) -> Result<PathBuf, String> {
+    let spec = volume.spec.clone().unwrap_or_default();
+    let mount_options = spec.mount_options.as_deref().unwrap_or_default();
+    // Read-only users, such as backups, leave ownership unchanged.
+    let with_fs_group =
+        |dir, marker: &Path| if access == Access::Write { apply_fs_group(dir, marker, pod) } else { Ok(dir) };
+    let local = |dir: PathBuf| {
+        // The administrator's path may be a symlink. Symlinks inside the volume are never followed.
+        let dir = dir.canonicalize().map_err(|error| format!("local volume {}: {error}", dir.display()))?;
+        with_options(with_fs_group(dir, mount_point)?, mount_point, mount_options)
+    };
+    if let Some(source) = &spec.csi {
+        if source.driver != LOCAL_PROVISIONER {
+            // Already mounted by the CSI driver.
+            return csi::mount_point(&node.kubelet, pod, object::name(volume));
+        }
+        let dir = local::provide(&node.storage, volume, pod).map_err(|error| error.to_string())?;
+        let limited = project_quota::set_limit(&dir, capacity_bytes(volume).unsigned_abs());
+        limited.map_err(|error| format!("set the project quota of {}: {error}", dir.display()))?;
+        return local(dir);
+    }
+    if let Some(source) = &spec.host_path {
+        return host_path(source, &node.kubelet).map_err(|error| error.to_string());
+    }
+    if let Some(source) = &spec.nfs {
+        nfs::provide(mount_point, source, mount_options)?;
+        return Ok(mount_point.to_owned());
+    }
+    let Some(source) = &spec.local else {
+        return Err(format!("this node cannot provide persistentvolume {:?}", object::name(volume)));
+    };
+    let path = Path::new("/").join(&source.path);
+    let failed = |error: io::Error| format!("local volume {}: {error}", source.path);
+    let file_type = fs::metadata(&path).map_err(failed)?.file_type();
+    match (is_block(volume), file_type.is_block_device()) {
+        (true, true) => Ok(path),
+        (true, false) => Err(format!("local volume {}: not a block device", source.path)),
+        (false, true) => {
+            let dir = mount_point.join("mount");
+            let device = BlockDevice { path: &path, fs_type: source.fs_type.as_deref(), mount_options };
+            device.mount(&dir, access).map_err(failed)?;
+            with_fs_group(dir, &mount_point.join("fs-group-applied"))
+        }
+        (false, false) if file_type.is_dir() => local(path),
+        (false, false) => Err(format!("local volume {}: neither a directory nor a block device", source.path)),
+    }
+}
+
+/// Bind-mounts a local directory at `mount_point` if `options` hold mount flags, such as `noexec`. Filesystem-specific
+/// options are ignored. Returns the path to use.
+fn with_options(dir: PathBuf, mount_point: &Path, options: &[String]) -> Result<PathBuf, String> {
+    let (flags, _) = mount_options::split(options);
+    if flags.is_empty() {
+        return Ok(dir);
+    }
+    let bound = mount_options::bind(&dir, mount_point, flags);
+    bound.map_err(|error| format!("mount {} with mountOptions {}: {error}", dir.display(), options.join(",")))?;
+    Ok(mount_point.to_owned())
+}
+
+/// Applies `fsGroup` to a local directory only once per pod, so that later syncs do not take it back from a pod with
+/// another group. The directory `marker` is created afterwards, to record that this was done.
+fn apply_fs_group(dir: PathBuf, marker: &Path, pod: &Pod) -> Result<PathBuf, String> {
+    let Some(group) = fs_group(pod).filter(|_| !marker.exists()) else { return Ok(dir) };
+    let policy = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group_change_policy.as_deref());
+    // An unset `fsGroupChangePolicy` acts as `OnRootMismatch`.
+    let apply = || match policy != Some("Always") && fs_tree::has_group_ownership(&dir, group)? {
+        true => fs::create_dir_all(marker),
+        false => fs_tree::set_group_ownership(&dir, group).and_then(|()| fs::create_dir_all(marker)),
+    };
+    apply().map_err(|error: io::Error| format!("failed to apply fsGroup {group} to {}: {error}", dir.display()))?;
+    Ok(dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::{
+        host::mounts,
+        volumes::{mount_filesystem, remove},
+    };
+
+    #[test]
+    fn volume_mode_must_match_its_use() {
+        for (mode, field, is_valid) in [
+            ("Block", "volumeDevices", true),
+            ("Block", "volumeMounts", false),
+            ("Filesystem", "volumeDevices", false),
+            ("Filesystem", "volumeMounts", true),
+        ] {
+            let volume = serde_json::from_value(json!({"spec": {"volumeMode": mode}})).expect("a volume");
+            let pod =
+                serde_json::from_value(json!({"spec": {"containers": [{field: [{"name": "v"}]}]}})).expect("a pod");
+            assert_eq!(check_volume_mode(&volume, "v", &pod).is_ok(), is_valid, "{mode} {field}");
+        }
+    }
+
+    #[test]
+    fn fs_group_skips_a_read_only_filesystem() {
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let temp_dir = temp_dir.path().canonicalize().expect("canonical path");
+        let (disk, read_only) = (temp_dir.join("disk"), temp_dir.join("read-only"));
+        fs::create_dir(&disk).expect("made");
+        mount_options::bind(&disk, &read_only, nix::mount::MsFlags::MS_RDONLY).expect("mounted");
+        let pod = serde_json::from_value(json!({"spec": {"securityContext": {"fsGroup": 2000}}})).expect("a pod");
+        let result = apply_fs_group(read_only.clone(), &temp_dir.join("marker"), &pod);
+        mounts::unmount_below(&temp_dir).expect("unmounted");
+        assert_eq!(result, Ok(read_only));
+    }
+
+    #[test]
+    fn applies_fs_group_to_local_volume_once_per_pod() {
+        use std::os::unix::fs::MetadataExt;
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let disk = temp_dir.path().join("disk");
+        fs::create_dir(&disk).expect("made");
+        fs::write(disk.join("file"), "x").expect("written");
+        let link = temp_dir.path().join("link");
+        std::os::unix::fs::symlink(&disk, &link).expect("linked");
+        let volume: PersistentVolume =
+            serde_json::from_value(json!({"spec": {"local": {"path": link}}})).expect("a volume");
+        // Prepares the volume for the pod `name`, and returns the group of the volume's file.
+        let provide_for = |name: &str, security: serde_json::Value, access| {
+            let pod = json!({"spec": {"containers": [], "securityContext": security}});
+            let pod = serde_json::from_value(pod).expect("a pod");
+            let found =
+                prepare(&volume, &temp_dir.path().join(name), &NodeView::default(), &pod, access).expect("provided");
+            assert_eq!(found, disk);
+            fs::metadata(disk.join("file")).expect("a file").gid()
+        };
+        let provide = |name, security| provide_for(name, security, Access::Write);
+        let original_gid = fs::metadata(&disk).expect("a directory").gid();
+        assert_eq!(provide("no-fs-group", json!({})), original_gid);
+        assert_eq!(provide("a", json!({"fsGroup": 2000})), 2000);
+        assert_eq!(provide("b", json!({"fsGroup": 3000})), 3000);
+        assert_eq!(provide("a", json!({"fsGroup": 2000})), 3000, "applied only once per pod");
+        assert_eq!(provide_for("reader", json!({"fsGroup": 4000}), Access::Read), 3000);
+        std::os::unix::fs::chown(disk.join("file"), None, Some(1)).expect("changed");
+        assert_eq!(provide("c", json!({"fsGroup": 3000})), 1, "skipped if the root already has the group");
+        assert_eq!(provide("d", json!({"fsGroup": 3000, "fsGroupChangePolicy": "Always"})), 3000);
+    }
+
+    #[test]
+    fn local_volume_combines_mount_flags() {
+        use nix::sys::statvfs::{FsFlags, statvfs};
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let temp_dir = temp_dir.path().canonicalize().expect("canonical path");
+        let (disk, pod_dir) = (temp_dir.join("disk"), temp_dir.join("pod"));
+        fs::create_dir(&disk).expect("made");
+        mount_filesystem("tmpfs", &disk, "mode=0755").expect("mounted");
+        fs::write(disk.join("file"), "x").expect("written");
+        let volume = json!({"spec": {"local": {"path": disk}, "mountOptions": ["noexec,ro", "noatime", "discard"]}});
+        let volume: PersistentVolume = serde_json::from_value(volume).expect("a volume");
+        let provide = || prepare(&volume, &pod_dir.join("v"), &NodeView::default(), &Pod::default(), Access::Write);
+        let flags = |path: &Path| statvfs(path).expect("a file system").flags();
+        let found = [provide(), provide()].map(|path| flags(&path.expect("provided").join("file")));
+        remove(&pod_dir).expect("removed");
+        let remaining_flags = flags(&disk.join("file"));
+        mounts::unmount_below(&temp_dir).expect("unmounted");
+        let (base_flags, requested) =
+            (FsFlags::ST_NOSUID | FsFlags::ST_NODEV, FsFlags::ST_NOEXEC | FsFlags::ST_RDONLY | FsFlags::ST_NOATIME);
+        assert_eq!((found, remaining_flags & (base_flags | requested)), ([base_flags | requested; 2], base_flags));
+    }
+}
