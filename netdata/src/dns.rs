@@ -5,6 +5,7 @@
 
 mod cache;
 mod corefile;
+mod custom;
 mod forward;
 mod metrics;
 pub mod redirect;
@@ -13,6 +14,7 @@ mod server;
 
 use std::net::IpAddr;
 
+pub(crate) use forward::parse_resolv_conf;
 pub use redirect::RedirectMode;
 pub use server::{Server, SharedIndex};
 
@@ -22,7 +24,7 @@ use crate::{
 };
 
 /// The port that clients query.
-const PORT: u16 = 53;
+pub(crate) const PORT: u16 = 53;
 
 /// The port that the server listens on; see [`redirect`].
 pub const LISTEN_PORT: u16 = 10053;

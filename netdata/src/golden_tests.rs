@@ -95,6 +95,7 @@ impl FamilyState {
             &local_pods,
             &network_policies,
             &slices,
+            &Default::default(),
         )
         .script;
         if script != *policies && policy::compile::has_rules(&script) {

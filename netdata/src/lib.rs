@@ -10,6 +10,7 @@
 //! - `l2`: ARP and NDP announcement of load balancer IPs.
 //! - `host`: sysctls, listening ports and netlink notifications.
 //! - `connectivity`, `trace`, `status`, `preflight`: diagnostics.
+//! - `dev`: the node bridge and the loopback ports of `minik8s dev`.
 //! - `names`: names of kernel objects.
 //! - `last_known`: saved state for starting without an API server.
 //!
@@ -22,9 +23,11 @@
 //! - Rules and links outlive the agent. A new agent replaces the table in one transaction, so traffic never stops.
 //! - The cost of a Service change does not depend on the number of Services.
 //! - The same code handles each IP family separately; an unused family costs nothing.
-//! - Sockets are opened in the process's network namespace, except for a short-lived one that configures a pod's.
+//! - Sockets are opened in the process's network namespace, except for a short-lived one that configures a pod's,
+//!   and those that `dev` opens in a worker's.
 
 pub mod connectivity;
+pub mod dev;
 pub mod dns;
 pub mod error;
 pub mod host;
@@ -50,7 +53,13 @@ use std::{
 };
 
 use api::{metrics::MetricsPage, net::ip_family::HasIpFamily};
-use client::{Cache, Client, events::EventNote, lock, object, state_file::StateFile, watchdog};
+use client::{
+    Cache, Client,
+    events::{EventNote, Recorder},
+    lock, object,
+    state_file::StateFile,
+    watchdog,
+};
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use shared::network_policy::Direction;
@@ -85,7 +94,7 @@ use crate::{
         tc, wireguard,
     },
     policy::{PolicyController, PolicyGate},
-    proxy::{base_chains::BaseChains, compile::ProxyConfig, conntrack, host_firewall},
+    proxy::{base_chains::BaseChains, compile::ProxyConfig, conntrack, healthz, host_firewall},
     status::NetworkHealth,
     sync::{FamilyConfig, ServiceProxy},
     trace::{Host, Listeners, Packet, TraceRequest, TraceResult},
@@ -254,6 +263,7 @@ impl Netdata {
         };
         let services = Arc::new(ServiceProxy::new(&client, settings));
         loops.spawn(Arc::clone(&services).run().boxed());
+        loops.spawn(healthz::run(Arc::clone(&services), config.node_ips).boxed());
         let gate = PolicyGate::default();
         let families = config.cluster_cidr.families().collect();
         let policies = Arc::new(PolicyController::new(
@@ -269,7 +279,9 @@ impl Netdata {
         let announcer = Arc::new(Announcer::new(&client, Arc::clone(&config), Arc::clone(&links), health.clone()));
         loops.spawn(Arc::clone(&announcer).run().boxed());
         let custom_dns = StateFile::new(config.data_dir.join("network/last-known-dns"));
-        loops.spawn(dns.poll_config(client.clone(), custom_dns).boxed());
+        let (recorder, write_events) = Recorder::new(client.clone(), Some(config.node_name.clone()));
+        loops.spawn(write_events.boxed());
+        loops.spawn(dns.poll_config(client.clone(), recorder, custom_dns).boxed());
         loops.spawn(Arc::clone(&last_known).run().boxed());
         loops.spawn(match &cni {
             Some(cni) => Arc::clone(cni).run(&client, health.clone()).boxed(),

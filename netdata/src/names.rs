@@ -11,6 +11,10 @@ const IFB_BIT: u32 = 0x8000;
 /// Prefix of every node's bridge.
 pub const BRIDGE_PREFIX: &str = "mk8sb-";
 
+/// Prefix of the bridge between the nodes of a development cluster, and of its ports. It must not start with
+/// [`LINK_PREFIX`], since nodes treat that bridge as a link of the host.
+pub const DEV_LINK_PREFIX: &str = "mkd-";
+
 /// Hex digits in a node ID. The longest interface name then has the kernel's maximum of 15 characters, and collisions
 /// on one host are unlikely.
 pub const ID_DIGITS: usize = 8;

@@ -2,6 +2,7 @@
 
 pub(crate) mod chain;
 pub mod compile;
+pub mod ingress_peer;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -16,20 +17,29 @@ use api::{
 };
 use client::{Cache, CacheUpdate, Client, Heartbeat, Key, ListParams, Subscription, lock, object, watchdog};
 use futures_util::FutureExt;
-use k8s_openapi::api::{core::v1::Pod, networking::v1::NetworkPolicy};
-use shared::{network_policy::Direction, views::endpoint_slice::EndpointSlice};
+use k8s_openapi::api::{
+    core::v1::{Namespace, Node, Pod},
+    networking::v1::NetworkPolicy,
+};
+use shared::{
+    network_policy::Direction,
+    views::{endpoint_slice::EndpointSlice, service::Service},
+};
 use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval, sleep, timeout},
 };
 
-use self::compile::{CompiledPolicies, CounterOwners, LocalPod, PolicyVerdict};
+use self::{
+    compile::{CompiledPolicies, CounterOwners, LocalPod, PolicyVerdict},
+    ingress_peer::IngressPeer,
+};
 use crate::{
     error::{Error, Result},
     host::monitor,
     names::Names,
     nft::{self, batch::Table, counters, netlink::AddressFamily},
-    podnet::cni::NetworkMode,
+    podnet::{cni::NetworkMode, routes},
     status::{NetworkComponent, NetworkHealth},
     trace::Packet,
 };
@@ -91,6 +101,9 @@ pub struct PolicyController {
     families: Vec<Family>,
     policies: Arc<Cache<NetworkPolicy>>,
     slices: Arc<Cache<EndpointSlice>>,
+    nodes: Arc<Cache<Node>>,
+    namespaces: Arc<Cache<Namespace>>,
+    services: Arc<Cache<Service>>,
     /// Pods on this node.
     pods: Arc<Cache<Pod>>,
     gate: PolicyGate,
@@ -114,6 +127,9 @@ struct Changes {
     policies: Subscription<NetworkPolicy>,
     slices: Subscription<EndpointSlice>,
     pods: Subscription<Pod>,
+    nodes: Subscription<Node>,
+    namespaces: Subscription<Namespace>,
+    services: Subscription<Service>,
     requested: watch::Receiver<u64>,
 }
 
@@ -135,6 +151,9 @@ impl PolicyController {
             families,
             policies: client.cache(),
             slices: client.cache(),
+            nodes: client.cache(),
+            namespaces: client.cache(),
+            services: client.cache(),
             pods: client.cache_with_selectors(on_node),
             gate,
             heartbeat: client.watchdog().register("loop/policies", watchdog::CONTROLLER_STALL_TIMEOUT),
@@ -168,7 +187,8 @@ impl PolicyController {
         let local_pod = self.local_pods(Family::of(pod_ip)).into_iter().find(|local_pod| local_pod.ip == pod_ip);
         let Some(local_pod) = local_pod else { return PolicyVerdict::default() };
         let connection = compile::Connection { direction, peer, protocol: packet.protocol, port: packet.to.port() };
-        compile::evaluate(&local_pod, connection, &self.policies.list(), &self.slices.list())
+        let ingress = self.ingress_peer(Family::of(pod_ip));
+        compile::evaluate(&local_pod, connection, &self.policies.list(), &self.slices.list(), &ingress)
     }
 
     pub fn write_metrics(&self, page: &mut MetricsPage) {
@@ -217,12 +237,18 @@ impl PolicyController {
     }
 
     async fn run_loop(&self) {
-        let synced = async { tokio::join!(self.policies.synced(), self.slices.synced(), self.pods.synced()) };
+        let synced = async {
+            tokio::join!(self.policies.synced(), self.slices.synced(), self.pods.synced());
+            tokio::join!(self.nodes.synced(), self.namespaces.synced(), self.services.synced());
+        };
         self.heartbeat.while_waiting(synced).await;
         let mut changes = Changes {
             policies: self.policies.subscribe(),
             slices: self.slices.subscribe(),
             pods: self.pods.subscribe(),
+            nodes: self.nodes.subscribe(),
+            namespaces: self.namespaces.subscribe(),
+            services: self.services.subscribe(),
             requested: self.gate.requested.subscribe(),
         };
         // A fixed interval, so that other events do not postpone the check.
@@ -235,7 +261,9 @@ impl PolicyController {
             let requested = *changes.requested.borrow_and_update();
             let (policies, slices) = (self.policies.list(), self.slices.list());
             let compile_family = |family| {
-                compile::compile(&self.names, self.network_mode, family, &self.local_pods(family), &policies, &slices)
+                let ingress = if policies.is_empty() { IngressPeer::default() } else { self.ingress_peer(family) };
+                let local_pods = self.local_pods(family);
+                compile::compile(&self.names, self.network_mode, family, &local_pods, &policies, &slices, &ingress)
             };
             let desired: Vec<CompiledPolicies> = self.families.iter().copied().map(compile_family).collect();
             if applied.as_ref() != Some(&desired) {
@@ -271,6 +299,11 @@ impl PolicyController {
                 }
             }
         }
+    }
+
+    fn ingress_peer(&self, family: Family) -> IngressPeer {
+        let labels = self.namespaces.get("", ingress_peer::NAMESPACE).and_then(|it| it.metadata.labels.clone());
+        IngressPeer::new(family, self.network_mode, &self.nodes.list(), &self.services.list(), labels)
     }
 
     fn local_pods(&self, family: Family) -> Vec<LocalPod> {
@@ -312,6 +345,7 @@ enum Wake {
 
 /// Waits for a relevant change. Returns `None` when the caches are dropped.
 async fn next_change(changes: &mut Changes) -> Option<Wake> {
+    let addresses = |node: &Node| [Family::V4, Family::V6].map(|family| routes::peer(node, family));
     loop {
         let is_relevant = tokio::select! {
             update = changes.policies.next() => update.map(|_| true),
@@ -324,6 +358,15 @@ async fn next_change(changes: &mut Changes) -> Option<Wake> {
                 CacheUpdate::Resync => true,
                 // Only labels and IPs matter.
                 CacheUpdate::Change(change) => change.old.as_deref().map(labels_and_ips) != change.new.as_deref().map(labels_and_ips),
+            }),
+            update = changes.nodes.next() => update.map(|update| {
+                update.change().is_none_or(|it| it.old.as_deref().map(addresses) != it.new.as_deref().map(addresses))
+            }),
+            update = changes.namespaces.next() => update.map(|update| {
+                update.change().is_none_or(|it| &*it.key.name == ingress_peer::NAMESPACE)
+            }),
+            update = changes.services.next() => update.map(|update| {
+                update.change().is_none_or(|it| it.old.iter().chain(&it.new).any(|service| service.gateway.is_some()))
             }),
             requested = changes.requested.changed() => requested.ok().map(|()| true),
         };

@@ -6,16 +6,19 @@ use std::{
     fs,
     net::IpAddr,
     path::PathBuf,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
+    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard},
     time::Duration,
 };
 
 use api::{
     metrics::MetricsPage,
-    net::ip_family::{Family, HasIpFamily},
+    net::{
+        cidr::Cidr,
+        ip_family::{Dual, Family, HasIpFamily},
+    },
     validation::names::ZONE,
 };
-use client::{Cache, CacheUpdate, Client, Heartbeat, Key, ListParams, Subscription, object, watchdog};
+use client::{Cache, CacheUpdate, Client, Heartbeat, Key, ListParams, Subscription, lock, object, watchdog};
 use k8s_openapi::{
     api::core::v1::{Namespace, Node, Pod},
     jiff::Timestamp,
@@ -53,6 +56,7 @@ use crate::{
         compile::{self, ProxyConfig},
         conntrack,
         healthcheck::HealthCheckServer,
+        healthz::ProxyHealth,
         host_firewall::{self, SyncPass},
         index::{Exists, Index},
         metrics::{Counts, SyncMetrics},
@@ -99,6 +103,7 @@ struct Changes {
     namespaces: Subscription<Namespace>,
     nodes: Subscription<Node>,
     pods: Subscription<Pod>,
+    network: watch::Receiver<Option<Network>>,
     /// Signals that our tables were deleted.
     table_deletions: mpsc::Receiver<()>,
 }
@@ -116,6 +121,8 @@ pub struct ServiceProxy {
     /// The desired rules per IP family. Only the loop writes them. Invariant: all have the same owners.
     rulesets: RwLock<Vec<Ruleset>>,
     syncs: SyncMetrics,
+    /// When the rules were last known to be current.
+    last_synced: Mutex<Option<Timestamp>>,
 }
 
 /// The loop's state between syncs.
@@ -136,6 +143,8 @@ struct SyncState {
     flows: EndpointsByFrontend,
     /// This node's topology zone, as last seen.
     zone: Option<String>,
+    /// The podCIDRs that the tables were last written for.
+    pod_cidrs: Option<Dual<Cidr>>,
     health: HealthCheckServer,
 }
 
@@ -151,6 +160,7 @@ impl SyncState {
             next_table_check: None,
             flows: EndpointsByFrontend::new(),
             zone: None,
+            pod_cidrs: None,
             // Listen on the IPv6 wildcard address if the cluster has IPv6 (`V6` sorts after `V4`), since it serves both
             // families.
             health: HealthCheckServer::new(families.max().unwrap_or(Family::V4).unspecified()),
@@ -186,6 +196,7 @@ impl ServiceProxy {
             heartbeat,
             rulesets: RwLock::default(),
             syncs: SyncMetrics::default(),
+            last_synced: Mutex::default(),
         }
     }
 
@@ -254,6 +265,18 @@ impl ServiceProxy {
         counts.write(page, &self.rulesets());
     }
 
+    pub fn sync_metrics(&self) -> &SyncMetrics {
+        &self.syncs
+    }
+
+    pub fn health(&self) -> ProxyHealth {
+        ProxyHealth {
+            last_synced: *lock(&self.last_synced),
+            is_failing: self.settings.network_health.not_ready_message().is_some(),
+            node: self.nodes.get("", &self.settings.node_name),
+        }
+    }
+
     /// Traces a connection through this node.
     pub fn trace(
         &self,
@@ -301,6 +324,7 @@ impl ServiceProxy {
             namespaces: self.namespaces.subscribe(),
             nodes: self.nodes.subscribe(),
             pods: self.pods.subscribe(),
+            network: self.settings.network.clone(),
             table_deletions: monitor::watch_table_deletion(self.settings.names.table.clone()),
         }
     }
@@ -357,6 +381,7 @@ impl ServiceProxy {
                     }
                 }
             },
+            Ok(()) = changes.network.changed() => {}
             () = retry => state.retry_at = None,
             () = check => state.next_table_check = None,
             Some(()) = changes.table_deletions.recv() => state.next_table_check = None,
@@ -396,6 +421,10 @@ impl ServiceProxy {
             state.dirty.extend(ruleset.owners().cloned());
             state.flows.extend(ruleset.tcp_destinations());
         }
+    }
+
+    fn pod_cidrs(&self) -> Option<Dual<Cidr>> {
+        self.settings.network.borrow().map(|network| network.pod_cidrs)
     }
 
     /// Returns this node's zone, if any. The outer `None` means that the Node is missing and the zone is kept.
@@ -438,6 +467,10 @@ impl ServiceProxy {
         if state.retry_at.is_some() {
             return;
         }
+        let pod_cidrs = self.pod_cidrs();
+        if std::mem::replace(&mut state.pod_cidrs, pod_cidrs) != pod_cidrs {
+            state.table_state = TableState::Unknown;
+        }
         let (table_state, started) = (state.table_state, Instant::now());
         let has_changes = table_state == TableState::Unknown || !state.dirty.is_empty();
         let mut result = self.apply(state).await;
@@ -448,13 +481,14 @@ impl ServiceProxy {
             result = self.apply(state).await;
         }
         if table_state == TableState::Unknown && result.is_ok() {
-            sysctl::raise_conntrack_limits();
+            sysctl::tune_conntrack();
         }
         let has_v4 = self.settings.configs.iter().any(|config| config.proxy.cluster_cidr.family() == Family::V4);
         let result = result.and_then(|()| if has_v4 { sysctl::enable_route_localnet() } else { Ok(()) });
         self.settings.network_health.record(NetworkComponent::Rules, &result);
         if result.is_ok() {
             state.retry_delay = INITIAL_BACKOFF;
+            *lock(&self.last_synced) = Some(Timestamp::now());
             if has_changes {
                 let (elapsed, now) = (started.elapsed(), Timestamp::now());
                 // With clock skew, a future trigger time counts as now.
@@ -539,6 +573,9 @@ impl ServiceProxy {
             for chunk in base_chains::replace(&config.base, legacy, ruleset) {
                 sets.extend(affinity::set_declarations(&chunk));
                 script.add(chunk.as_bytes())?;
+            }
+            if let Some(pod_cidr) = self.pod_cidrs().and_then(|cidrs| cidrs.get(config.base.table().family)) {
+                script.add(base_chains::tunnel_snat(&config.base, pod_cidr).as_bytes())?;
             }
         }
         Ok((script, sets))

@@ -22,7 +22,7 @@ use shared::{
 use crate::{
     nft::frontend::{Frontend, FrontendKind, Protocol},
     podnet::routes::{RouteKind, Routes},
-    policy::compile::PolicyVerdict,
+    policy::{compile::PolicyVerdict, ingress_peer},
     proxy::{
         base_chains::BaseChains,
         compile,
@@ -150,12 +150,12 @@ impl NodeNetwork<'_> {
         }
     }
 
-    /// Returns the egress interface's address, which masquerading uses.
+    /// Returns the egress interface's address, or for a tunnel that of `base_chains::tunnel_snat`.
     fn masquerade_address(&self, exit: RouteTarget) -> IpAddr {
         match exit {
-            RouteTarget::Pod
-            | RouteTarget::Node(_, RouteKind::Vxlan | RouteKind::WireGuard { .. } | RouteKind::Unreachable) => {
-                self.gateway()
+            RouteTarget::Pod => self.gateway(),
+            RouteTarget::Node(_, RouteKind::Vxlan | RouteKind::WireGuard { .. } | RouteKind::Unreachable) => {
+                self.pod_cidr.base()
             }
             RouteTarget::Host
             | RouteTarget::Node(_, RouteKind::Direct)
@@ -451,14 +451,20 @@ impl Tracer<'_> {
         Some(format!("the firewall chain {} has a drop policy, and this node has not opened it for pods", closed.name))
     }
 
+    fn is_to_ingress_port(&self, packet: &Packet) -> bool {
+        let services = self.index.services().filter_map(|key| self.index.service(key));
+        packet.protocol == Protocol::Tcp && ingress_peer::listening_ports(services).contains(&packet.to.port())
+    }
+
     /// Traces a packet after DNAT: host firewalls, policies, routing and masquerading.
     fn trace_routing(&self, result: &mut TraceResult, packet: &Packet, is_dnat: bool) {
         let Packet { to, protocol, .. } = *packet;
         let (exit, source) = (self.network.route_target(to.ip()), self.network.source(packet, is_dnat));
         let (mut steps, mut failure_reason) = (Vec::new(), self.trace_firewalls(result, packet, exit));
-        // Policies do not apply to host traffic or to a pod's traffic to itself.
-        let policies_apply =
-            exit != RouteTarget::Host && !self.network.is_host_address(packet.from) && packet.from != to.ip();
+        // Policies do not apply to a pod's traffic to itself, or to host traffic other than that to the ingress.
+        let policies_apply = (exit != RouteTarget::Host || self.is_to_ingress_port(packet))
+            && !self.network.is_host_address(packet.from)
+            && packet.from != to.ip();
         for direction in [Direction::Egress, Direction::Ingress].into_iter().filter(|_| policies_apply) {
             let verdict = (self.evaluate)(direction, packet);
             let direction_word = if direction == Direction::Egress { "out" } else { "in" };

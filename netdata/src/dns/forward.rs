@@ -12,28 +12,26 @@ use std::{
     time::Duration,
 };
 
-use api::validation::names::CUSTOM_DNS;
-use client::{Client, lock, state_file::StateFile};
+use client::lock;
 use futures_util::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
 use hickory_proto::{
     op::{Message, ResponseCode},
-    rr::Name,
+    rr::{Name, RecordType},
 };
-use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpStream, UdpSocket},
     sync::Semaphore,
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout},
 };
 
 use super::{
     PORT,
     cache::{Cache, CacheHit, ID_LEN},
-    corefile::StubConfig,
+    corefile::{Corefile, RuleOutcome},
     metrics::DnsMetrics,
 };
 
@@ -55,11 +53,6 @@ const MAX_IN_FLIGHT: usize = 512;
 /// Limits waiting clients, several of which may share one upstream query.
 const MAX_WAITERS: usize = 4096;
 
-/// The custom DNS ConfigMap is polled because nodes do not watch ConfigMaps.
-const CONFIG_POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// Used while the API server is unreachable.
-const CONFIG_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-
 /// How long to wait for a fresh response before serving a stale one. Clients usually time out after five seconds.
 const STALE_FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -79,7 +72,7 @@ pub struct Forwarder {
     permits: Semaphore,
     /// One permit per client that waits for an upstream response.
     waiters: Semaphore,
-    stubs: Mutex<StubConfig>,
+    corefile: Mutex<Corefile>,
     /// When each currently unresponsive upstream last failed.
     unresponsive: Mutex<BTreeMap<SocketAddr, Instant>>,
     cache: Mutex<Cache>,
@@ -113,7 +106,7 @@ impl Forwarder {
             resolv_conf,
             permits: Semaphore::new(MAX_IN_FLIGHT),
             waiters: Semaphore::new(MAX_WAITERS),
-            stubs: Mutex::default(),
+            corefile: Mutex::default(),
             unresponsive: Mutex::default(),
             cache: Mutex::default(),
             in_flight: Mutex::default(),
@@ -122,42 +115,20 @@ impl Forwarder {
         }
     }
 
-    /// Polls the ConfigMap `kube-system/coredns-custom` and applies it. `last_known` keeps a copy on disk, for a start
-    /// without the API server.
-    pub async fn poll_config(self: Arc<Forwarder>, client: Client, last_known: StateFile) {
-        let (namespace, name) = CUSTOM_DNS;
-        if let Some(files) = last_known.load::<BTreeMap<String, String>>().await {
-            self.configure(&files);
-        }
-        loop {
-            let files = match client.get::<ConfigMap>(namespace, name).await {
-                Ok(map) => Some(map.data.unwrap_or_default()),
-                Err(error) if error.is_not_found() => Some(BTreeMap::new()),
-                // Keep the previous configuration while the API server is unreachable.
-                Err(_) => None,
-            };
-            let delay = if files.is_some() { CONFIG_POLL_INTERVAL } else { CONFIG_RETRY_INTERVAL };
-            if let Some(files) = files {
-                self.configure(&files);
-                last_known.save(files).await;
-            }
-            sleep(delay).await;
-        }
+    pub fn configure(&self, corefile: Corefile) {
+        *lock(&self.corefile) = corefile;
+        // Cached responses may come from upstreams that no longer apply.
+        *lock(&self.cache) = Cache::default();
     }
 
-    /// Applies the files of the ConfigMap.
-    fn configure(&self, files: &BTreeMap<String, String>) {
-        let stubs = StubConfig::parse(files.iter().map(|(file, text)| (&**file, &**text)));
-        if stubs != *lock(&self.stubs) {
-            *lock(&self.stubs) = stubs;
-            // Cached responses may come from upstreams that no longer apply.
-            *lock(&self.cache) = Cache::default();
-        }
+    /// Applies the `rewrite` and `template` rules.
+    pub fn apply_rules(&self, name: &Name, kind: RecordType) -> RuleOutcome {
+        lock(&self.corefile).apply_rules(name, kind)
     }
 
     /// Returns the static `hosts` addresses for `name`.
     pub fn static_hosts(&self, name: &Name) -> Option<Vec<IpAddr>> {
-        lock(&self.stubs).addresses(&name.to_ascii()).map(<[IpAddr]>::to_vec)
+        lock(&self.corefile).addresses(&name.to_ascii()).map(<[IpAddr]>::to_vec)
     }
 
     pub fn cache_len(&self) -> usize {
@@ -218,7 +189,7 @@ impl Forwarder {
         let _permit = self.permits.try_acquire().ok()?;
         let queries = Message::from_vec(question).ok()?.queries;
         let stub_upstreams: Option<Vec<SocketAddr>> = queries.first().and_then(|query| {
-            let stubs = lock(&self.stubs);
+            let stubs = lock(&self.corefile);
             Some(
                 stubs
                     .upstreams(&query.name.to_ascii())?
@@ -283,7 +254,7 @@ fn order_upstreams(
     servers
 }
 
-fn parse_resolv_conf(resolv_conf: &str, own_ip: IpAddr) -> Vec<SocketAddr> {
+pub fn parse_resolv_conf(resolv_conf: &str, own_ip: IpAddr) -> Vec<SocketAddr> {
     let lines = resolv_conf.lines().filter_map(|line| line.trim().strip_prefix("nameserver"));
     let nameservers = lines.filter_map(|rest| parse_nameserver(rest.split_whitespace().next()?));
     nameservers.filter(|server| server.ip() != own_ip).take(MAX_NAMESERVERS).collect()
@@ -346,7 +317,7 @@ async fn query_tcp(server: SocketAddr, question: &[u8]) -> Option<Message> {
 mod tests {
     use hickory_proto::{
         op::Query,
-        rr::{RData, Record, RecordType, rdata::A},
+        rr::{RData, Record, rdata::A},
     };
 
     use super::*;
@@ -397,7 +368,7 @@ mod tests {
             }
         });
         let forwarder = Arc::new(Forwarder::new([10, 96, 0, 10].into(), PathBuf::new()));
-        *lock(&forwarder.stubs) = StubConfig::parse([("a.server", &*format!("example {{\nforward . {upstream}\n}}"))]);
+        *lock(&forwarder.corefile) = Corefile::parse([("a.server", &*format!("example {{\nforward . {upstream}\n}}"))]);
         let lookup = async |kind| {
             let mut question = Message::query();
             question.add_query(Query::query(Name::from_ascii("a.example.").unwrap(), kind));

@@ -45,15 +45,10 @@ pub struct Zone {
 /// The result of a lookup.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Resolution {
-    /// The name exists. No answers means that it has only other types (NODATA).
+    /// The name exists. No answers means that it has only other types (NODATA). The caller follows a CNAME.
     Records {
         answers: Vec<Record>,
         additionals: Vec<Record>,
-    },
-    /// A CNAME, whose target the caller must resolve too.
-    Alias {
-        record: Box<Record>,
-        target: Name,
     },
     NxDomain,
     /// The name is outside the zone and must be forwarded.
@@ -158,7 +153,7 @@ impl Zone {
             // An IP address is not a valid ExternalName target.
             let target = Some(&**target).filter(|name| !name.is_empty() && name.parse::<IpAddr>().is_err());
             return match (query.rest, target.map(absolute)) {
-                ([], Some(Ok(target))) => alias(name, kind, target),
+                ([], Some(Ok(target))) => Resolution::records(vec![record(name, RData::CNAME(CNAME(target)))]),
                 _ => Resolution::NxDomain,
             };
         }
@@ -327,15 +322,6 @@ fn absolute(name: &str) -> Result<Name, hickory_proto::ProtoError> {
 
 fn records_of_type(kind: RecordType, record_type: RecordType, records: impl FnOnce() -> Vec<Record>) -> Resolution {
     if kind == record_type || kind == RecordType::ANY { Resolution::records(records()) } else { Resolution::no_data() }
-}
-
-fn alias(name: &Name, kind: RecordType, target: Name) -> Resolution {
-    let record = record(name, RData::CNAME(CNAME(target.clone())));
-    if kind == RecordType::CNAME {
-        Resolution::records(vec![record])
-    } else {
-        Resolution::Alias { record: Box::new(record), target }
-    }
 }
 
 fn addresses(name: &Name, ips: impl IntoIterator<Item = IpAddr>, kind: RecordType) -> Vec<Record> {

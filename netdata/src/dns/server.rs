@@ -10,10 +10,10 @@ use std::{
 
 use api::metrics::MetricsPage;
 use async_trait::async_trait;
-use client::{Client, RuntimeThread, state_file::StateFile};
+use client::{Client, RuntimeThread, events::Recorder, state_file::StateFile};
 use hickory_proto::{
     op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode},
-    rr::{DNSClass, Name, Record, RecordType},
+    rr::{DNSClass, Name, RData, Record, RecordType},
     serialize::binary::{BinDecoder, BinEncodable, BinEncoder},
 };
 use hickory_server::{
@@ -31,6 +31,8 @@ use tokio::{
 
 use super::{
     LISTEN_PORT,
+    corefile::{Response, RuleOutcome},
+    custom,
     forward::{Forwarder, Transport, now, random_u64},
     resolve::{Resolution, Zone},
 };
@@ -90,8 +92,13 @@ impl Server {
 
     /// Keeps the custom DNS configuration, such as stub domains, current until dropped. `last_known` persists it for a
     /// start without an API server.
-    pub fn poll_config(&self, client: Client, last_known: StateFile) -> impl Future<Output = ()> + use<> {
-        Arc::clone(&self.forwarder).poll_config(client, last_known)
+    pub fn poll_config(
+        &self,
+        client: Client,
+        recorder: Recorder,
+        last_known: StateFile,
+    ) -> impl Future<Output = ()> + use<> {
+        custom::poll(Arc::clone(&self.forwarder), client, recorder, last_known)
     }
 
     pub fn write_metrics(&self, page: &mut MetricsPage) {
@@ -202,6 +209,19 @@ impl Reply {
         retain_fitting(&mut self.additionals);
     }
 
+    /// Returns the target, if this server's own answer is only a CNAME. Upstream servers follow theirs.
+    fn unresolved_alias(&self, kind: RecordType) -> Option<Name> {
+        let [record] = &*self.answers else { return None };
+        let RData::CNAME(alias) = &record.data else { return None };
+        let mut target = alias.0.clone();
+        target.set_fqdn(true);
+        (self.authoritative && kind != RecordType::CNAME).then_some(target)
+    }
+
+    fn templated(Response { code, answers, authorities, additionals }: Response) -> Reply {
+        Reply { code, authoritative: true, truncated: false, answers, authorities, additionals }
+    }
+
     fn relayed(message: Message) -> Reply {
         Reply {
             code: message.metadata.response_code,
@@ -280,9 +300,59 @@ impl Handler {
         if query.query_class() != DNSClass::IN {
             return self.relay(request.as_slice(), transport).await;
         }
-        match self.resolve_local(query.name(), query.query_type()) {
-            Resolution::OutOfZone => self.relay(request.as_slice(), transport).await,
-            Resolution::Alias { record, target } => self.follow_cname(*record, target, query, transport).await,
+        self.resolve(query, request.as_slice(), transport).await
+    }
+
+    /// Resolves a query and follows its CNAME chain, because not every resolver does so itself.
+    async fn resolve(&self, query: &Query, message: &[u8], transport: Transport) -> Reply {
+        let kind = query.query_type();
+        let (mut reply, mut aliases) = (self.lookup(query.name(), kind, Some(message), transport).await, Vec::new());
+        while let Some(target) = reply.unresolved_alias(kind) {
+            aliases.append(&mut reply.answers);
+            if aliases.len() >= MAX_CNAME_CHAIN {
+                break;
+            }
+            reply = self.lookup(&target, kind, None, transport).await;
+        }
+        reply.answers.splice(..0, aliases);
+        reply
+    }
+
+    /// Looks up one name, after the `rewrite` and `template` rules. `message` is the client's query, if it asks for
+    /// this name.
+    async fn lookup(&self, name: &Name, kind: RecordType, message: Option<&[u8]>, transport: Transport) -> Reply {
+        let RuleOutcome { rewritten, response } = self.forwarder.apply_rules(name, kind);
+        let Some(question) = rewritten else {
+            return match response {
+                Some(response) => Reply::templated(response),
+                None => self.lookup_records(name, kind, message, transport).await,
+            };
+        };
+        let Ok(new_name) = Name::from_ascii(&question.name) else { return Reply::failure(ResponseCode::ServFail) };
+        let mut reply = match response {
+            Some(response) => Reply::templated(response),
+            None => self.lookup_records(&new_name, question.kind, None, transport).await,
+        };
+        // Resolvers discard records for a name that they did not ask for.
+        for record in reply.answers.iter_mut().filter(|record| record.name == new_name) {
+            record.name = name.clone();
+        }
+        reply
+    }
+
+    /// Looks up a name in the cluster's zone, the static hosts, or upstream.
+    async fn lookup_records(
+        &self,
+        name: &Name,
+        kind: RecordType,
+        message: Option<&[u8]>,
+        transport: Transport,
+    ) -> Reply {
+        match self.resolve_local(name, kind) {
+            Resolution::OutOfZone => match message {
+                Some(message) => self.relay(message, transport).await,
+                None => self.resolve_upstream(name.clone(), kind, transport).await,
+            },
             Resolution::Records { answers, additionals } => self.authoritative_reply(answers, additionals),
             Resolution::NxDomain => {
                 Reply { code: ResponseCode::NXDomain, ..self.authoritative_reply(Vec::new(), Vec::new()) }
@@ -319,33 +389,11 @@ impl Handler {
         }
     }
 
-    /// Follows a CNAME chain, because not every resolver does so itself.
-    async fn follow_cname(&self, record: Record, mut target: Name, query: &Query, transport: Transport) -> Reply {
-        let mut aliases = vec![record];
-        let mut reply = loop {
-            match self.resolve_local(&target, query.query_type()) {
-                Resolution::Alias { record, target: next } if aliases.len() < MAX_CNAME_CHAIN => {
-                    aliases.push(*record);
-                    target = next;
-                }
-                Resolution::Alias { .. } => break self.authoritative_reply(Vec::new(), Vec::new()),
-                Resolution::Records { answers, .. } => break self.authoritative_reply(answers, Vec::new()),
-                Resolution::NxDomain => {
-                    break Reply { code: ResponseCode::NXDomain, ..self.authoritative_reply(Vec::new(), Vec::new()) };
-                }
-                Resolution::NotSynced => break Reply::failure(ResponseCode::ServFail),
-                Resolution::OutOfZone => break self.resolve_upstream(target, query, transport).await,
-            }
-        };
-        reply.answers.splice(..0, aliases);
-        reply
-    }
-
-    /// Resolves a CNAME target upstream.
-    async fn resolve_upstream(&self, name: Name, query: &Query, transport: Transport) -> Reply {
+    /// Resolves a CNAME target or a rewritten name upstream.
+    async fn resolve_upstream(&self, name: Name, kind: RecordType, transport: Transport) -> Reply {
         let mut question = Message::query();
         question.metadata.recursion_desired = true;
-        question.add_query(Query::query(name, query.query_type()));
+        question.add_query(Query::query(name, kind));
         match question.to_vec() {
             Ok(bytes) => self.relay(&bytes, transport).await,
             Err(_) => Reply::failure(ResponseCode::ServFail),
@@ -355,7 +403,7 @@ impl Handler {
 
 #[cfg(test)]
 mod tests {
-    use hickory_proto::rr::{RData, rdata::A};
+    use hickory_proto::rr::rdata::A;
 
     use super::*;
 
@@ -369,6 +417,29 @@ mod tests {
                 Reply { answers: (0..count).map(record).collect(), ..Reply::failure(ResponseCode::NoError) };
             reply.truncate(&Query::query(name.clone(), RecordType::A), max_size);
             assert_eq!((reply.answers.len(), reply.truncated), expected, "{count} in {max_size}");
+        }
+    }
+
+    #[tokio::test]
+    async fn rewritten_and_templated_names_resolve_to_services() {
+        let (mut index, server) = (Index::default(), IpAddr::from([10, 96, 0, 10]));
+        let service = serde_json::json!({"metadata": {}, "spec": {"clusterIP": "10.96.0.1"}});
+        let service = Arc::new(serde_json::from_value(service).expect("a Service"));
+        index.set_service(&client::Key::new("default", "kubernetes"), Some(service));
+        let forwarder = Arc::new(Forwarder::new(server, PathBuf::new()));
+        let rules = "rewrite name api.home.test kubernetes.default.svc.cluster.local\n\
+                     template IN ANY apps.test {\nanswer \"{{ .Name }} 60 IN CNAME api.home.test.\"\n}";
+        forwarder.configure(crate::dns::corefile::Corefile::parse([("home.override", rules)]));
+        let zone = Zone { domain: "cluster.local".to_owned(), networks: Vec::new(), server };
+        let handler = Handler { zone, index: Arc::new(RwLock::new(Some(index))), forwarder };
+        let address = "api.home.test. 5 IN A 10.96.0.1";
+        for (name, expected) in [
+            ("api.home.test.", vec![address]),
+            ("a.apps.test.", vec!["a.apps.test. 60 IN CNAME api.home.test.", address]),
+        ] {
+            let query = Query::query(Name::from_ascii(name).expect("a name"), RecordType::A);
+            let reply = handler.resolve(&query, &[], Transport::Udp).await;
+            assert_eq!(Vec::from_iter(reply.answers.iter().map(ToString::to_string)), expected);
         }
     }
 

@@ -63,12 +63,17 @@ fn accepts_router_adverts(accept_ra: Option<&str>, forwarding: Option<&str>) -> 
 /// DNS query holds an entry for 30 s.
 const MIN_CONNTRACK_ENTRIES: u32 = 131_072;
 
-/// Raises the conntrack limits. They are not restored, since unused capacity costs nothing.
-pub fn raise_conntrack_limits() {
-    // One bucket per four entries keeps hash chains short.
-    for (name, min) in
-        [("nf_conntrack_buckets", MIN_CONNTRACK_ENTRIES / 4), ("nf_conntrack_max", MIN_CONNTRACK_ENTRIES)]
-    {
+/// As in kube-proxy. With the kernel's 60 s, a half-closed connection loses its NAT while a slow response is pending.
+const MIN_CLOSE_WAIT_SECONDS: u32 = 3600;
+
+/// Raises the conntrack limits and the timeout of half-closed connections. They are not restored.
+pub fn tune_conntrack() {
+    for (name, min) in [
+        // One bucket per four entries keeps hash chains short.
+        ("nf_conntrack_buckets", MIN_CONNTRACK_ENTRIES / 4),
+        ("nf_conntrack_max", MIN_CONNTRACK_ENTRIES),
+        ("nf_conntrack_tcp_timeout_close_wait", MIN_CLOSE_WAIT_SECONDS),
+    ] {
         let name = format!("net/netfilter/{name}");
         if read(&name).and_then(|current| current.parse::<u32>().ok()).is_some_and(|current| current < min) {
             try_set(&name, &min.to_string());

@@ -15,7 +15,7 @@ use shared::{
     load_balancer::FROM_POOL_CONDITION,
     views::{
         endpoint_slice::{Endpoint, EndpointSlice, EndpointState, HEADLESS, SERVICE_NAME_LABEL},
-        service::{OTHER_PROXY_LABEL, Protocol, Service, ServiceKind, TrafficPolicy},
+        service::{OTHER_PROXY_LABEL, Protocol, SCHEME_ANNOTATION, Service, ServiceKind, TrafficPolicy},
     },
 };
 
@@ -70,8 +70,10 @@ impl Encode for Service {
             ServiceKind::ExternalName(name) => ("ExternalName", Some(name)),
         };
         let ports = self.ports.iter().map(|port| {
+            let target = port.target_name.as_ref().map_or(json!(port.target), |name| json!(name));
             json!({"name": port.name, "protocol": protocol(port.protocol), "port": port.number,
-                "nodePort": port.node_port, "appProtocol": port.is_h2c.then_some("kubernetes.io/h2c")})
+                "targetPort": target, "nodePort": port.node_port,
+                "appProtocol": port.is_h2c.then_some("kubernetes.io/h2c")})
         });
         let owner = self
             .gateway
@@ -91,7 +93,8 @@ impl Encode for Service {
         let affinity = self.affinity_seconds.map(|seconds| json!({"clientIP": {"timeoutSeconds": seconds}}));
         let metadata = json!({"namespace": self.identity.key.namespace, "name": self.identity.key.name, "ownerReferences": owner,
             "labels": {OTHER_PROXY_LABEL: self.has_other_proxy.then_some("")},
-            "annotations": {ANY_INGRESS_GUARD: self.has_access_restriction.then_some("unenforced")}});
+            "annotations": {ANY_INGRESS_GUARD: self.has_access_restriction.then_some("unenforced"),
+                SCHEME_ANNOTATION: self.scheme}});
         let spec = json!({
             "type": kind,
             "externalName": external_name,

@@ -37,7 +37,7 @@ use tokio::{sync::oneshot, task::JoinHandle};
 use crate::{
     error::{Error, Result},
     host::sysctl,
-    names::fnv,
+    names::{DEV_LINK_PREFIX, fnv},
     podnet::ipam,
 };
 
@@ -196,9 +196,12 @@ impl Links {
         Ok(self.link_with_address(ip).await?.map(mtu))
     }
 
-    /// Whether a bridge has this address.
+    /// Whether a bridge has this address. That of a development cluster does not count, since its ports hairpin.
     pub async fn is_bridged(&self, ip: IpAddr) -> Result<bool> {
-        Ok(self.link_with_address(ip).await?.is_some_and(|link| has_kind(&link, InfoKind::Bridge)))
+        let is_dev =
+            |it: &LinkAttribute| matches!(it, LinkAttribute::IfName(name) if name.starts_with(DEV_LINK_PREFIX));
+        let link = self.link_with_address(ip).await?;
+        Ok(link.is_some_and(|link| has_kind(&link, InfoKind::Bridge) && !link.attributes.iter().any(is_dev)))
     }
 
     /// Whether the host has a VXLAN device, of any program.
@@ -414,7 +417,7 @@ impl Links {
 
     /// Enables hairpin mode. With `net.bridge.bridge-nf-call-iptables`, which other software may set, a pod's
     /// connection to itself through a Service is turned around inside the bridge.
-    async fn allow_hairpin(&self, name: &str) -> Result<()> {
+    pub(crate) async fn allow_hairpin(&self, name: &str) -> Result<()> {
         let Some(index) = self.index(name).await? else { return Ok(()) };
         let port = LinkBridgePort::new(index).hairpin(true).build();
         self.handle.link().set_port(port).execute().await.map_err(Error::netlink("set up the bridge port", name))

@@ -242,6 +242,15 @@ async fn our_routes(links: &Links, network: &FamilyNetwork) -> Result<Vec<(Route
 
 /// Lists the routes created by any minik8s node, with their destinations.
 pub async fn marked_routes(links: &Links, family: Family) -> Result<Vec<(RouteMessage, Cidr)>> {
+    routes_where(links, family, is_ours).await
+}
+
+/// Lists the routes of all tables that `filter` accepts, except default routes, with their destinations.
+pub(crate) async fn routes_where(
+    links: &Links,
+    family: Family,
+    filter: impl Fn(&RouteMessage) -> bool,
+) -> Result<Vec<(RouteMessage, Cidr)>> {
     let mut query = RouteMessageBuilder::<IpAddr>::new().build();
     query.header.address_family = address_family(family);
     let _guard = links.dump_lock.lock().await;
@@ -257,7 +266,7 @@ pub async fn marked_routes(links: &Links, family: Family) -> Result<Vec<(RouteMe
             }
             _ => None,
         });
-        if let (true, Some(to)) = (is_ours(&route), to) {
+        if let (true, Some(to)) = (filter(&route), to) {
             routes.push((route, to));
         }
     }

@@ -2,7 +2,8 @@
 //!
 //! A policy is enforced on the node of the pod that it selects: ingress at the receiver, egress at the sender. Pods
 //! with the same allowed traffic share a chain, so a packet passes only a few rules per pod, however many policies
-//! exist. Established connections, traffic from the host, and a pod's traffic to itself are always allowed.
+//! exist. Established connections, traffic from the host, and a pod's traffic to itself are always allowed. So is
+//! traffic to the host, except to the ports of the ingress.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -36,7 +37,10 @@ use crate::{
         text::address_type,
     },
     podnet::cni::NetworkMode,
-    policy::chain::{Allowance, Chain, Peer, Port, join},
+    policy::{
+        chain::{Allowance, Chain, Peer, Port, join},
+        ingress_peer::IngressPeer,
+    },
 };
 
 /// A local pod and its IP in one family.
@@ -66,11 +70,12 @@ pub fn compile(
     local_pods: &[LocalPod],
     policies: &[Arc<NetworkPolicy>],
     slices: &[Arc<EndpointSlice>],
+    ingress: &IngressPeer,
 ) -> CompiledPolicies {
     let name = names.policy_table();
     let table = Table { family, name: &name };
     let delete_table = format!("add table {table}\ndelete table {table}\n");
-    let mut rules = Rules::new(family, slices);
+    let mut rules = Rules::new(family, slices, ingress);
     for local_pod in local_pods {
         for direction in [Direction::Ingress, Direction::Egress] {
             rules.add(local_pod, direction, policies);
@@ -124,9 +129,10 @@ pub fn evaluate(
     connection: Connection,
     policies: &[Arc<NetworkPolicy>],
     slices: &[Arc<EndpointSlice>],
+    ingress: &IngressPeer,
 ) -> PolicyVerdict {
     let Connection { direction, peer, protocol, port } = connection;
-    let mut rules = Rules::new(Family::of(local_pod.ip), slices);
+    let mut rules = Rules::new(Family::of(local_pod.ip), slices, ingress);
     let mut verdict = PolicyVerdict::default();
     for policy in selecting_policies(&local_pod.pod, direction, policies) {
         let allowed = rules.allowances(local_pod, direction, policy);
@@ -182,6 +188,7 @@ type Owner<'s> = (&'s str, &'s str);
 /// Collects the sets and chains of one family's table, one local pod at a time.
 struct Rules<'s> {
     family: Family,
+    ingress: &'s IngressPeer,
     /// By policy and peer name.
     peer_slices: PeerSlices<'s>,
     /// Deduplicated peer sets and their indexes.
@@ -195,7 +202,7 @@ struct Rules<'s> {
 }
 
 impl<'s> Rules<'s> {
-    fn new(family: Family, slices: &'s [Arc<EndpointSlice>]) -> Rules<'s> {
+    fn new(family: Family, slices: &'s [Arc<EndpointSlice>], ingress: &'s IngressPeer) -> Rules<'s> {
         let mut peer_slices = PeerSlices::new();
         for slice in slices.iter().filter(|slice| slice.family == Some(family)) {
             if let Some(peer) = &slice.peer {
@@ -207,6 +214,7 @@ impl<'s> Rules<'s> {
         }
         Rules {
             family,
+            ingress,
             peer_slices,
             sets: BTreeMap::new(),
             set_cache: HashMap::new(),
@@ -267,6 +275,9 @@ impl<'s> Rules<'s> {
         for (peer, port) in peers.iter().flat_map(|peer| ports.iter().map(move |port| (peer, port))) {
             allowed.insert(Allowance { peer: peer.clone(), port: *port });
         }
+        if rule.peers.iter().any(|peer| self.ingress.is_selected_by(policy.0, peer)) {
+            self.allow_ingress_peer(allowed, rule.direction, ports);
+        }
         if rule.direction == Direction::Egress {
             // A named port may resolve differently on each destination pod.
             let count = if named.is_empty() { 0 } else { rule.peers.len().max(1) };
@@ -279,6 +290,28 @@ impl<'s> Rules<'s> {
                 }
             }
         }
+    }
+
+    /// Allows traffic from or to the built-in ingress. It shares the nodes' addresses, whose other ports stay closed.
+    fn allow_ingress_peer(&mut self, allowed: &mut BTreeSet<Allowance>, direction: Direction, ports: Vec<Port>) {
+        let ingress = self.ingress;
+        let (ips, ports) = match direction {
+            Direction::Ingress => (&ingress.sources, ports),
+            Direction::Egress => {
+                let is_open = |number: &u16| ports.iter().any(|port| port.matches(Protocol::Tcp, *number));
+                let open = ingress.ports.iter().copied().filter(is_open);
+                (&ingress.destinations, open.map(|number| Port::Range(Protocol::Tcp, number, number)).collect())
+            }
+        };
+        if let Some(set) = self.set_index(ips.clone()) {
+            allowed.extend(ports.into_iter().map(|port| Allowance { peer: Peer::Set(set), port }));
+        }
+    }
+
+    /// Returns the index of an address set, or `None` if it is empty.
+    fn set_index(&mut self, ips: BTreeSet<IpAddr>) -> Option<usize> {
+        let next = self.sets.len();
+        (!ips.is_empty()).then(|| *self.sets.entry(ips).or_insert(next))
     }
 
     fn named_port_numbers(&self, policy: Owner<'_>, peer: &str, name: PortName<'_>) -> BTreeSet<i32> {
@@ -296,8 +329,7 @@ impl<'s> Rules<'s> {
         let slices = self.peer_slices.get(&(policy, peer)).into_iter().flatten();
         let slices = slices.filter(|slice| port.is_none_or(|(name, number)| slice_port(slice, name) == Some(number)));
         let ips: BTreeSet<IpAddr> = slices.flat_map(|slice| &slice.endpoints).map(|it| it.ip).collect();
-        let next = self.sets.len();
-        let found = (!ips.is_empty()).then(|| *self.sets.entry(ips).or_insert(next));
+        let found = self.set_index(ips);
         self.set_cache.insert(cache_key, found);
         found
     }
@@ -343,6 +375,17 @@ impl<'s> Rules<'s> {
             let _ = writeln!(out, "  map {map} {{ type {address} : verdict; elements = {{ {verdicts} }} }}");
             let link_match = bridge.map_or_else(String::new, |bridge| format!("{link} \"{bridge}\" "));
             let _ = writeln!(lookups, "    {link_match}{ip} {key} vmap @{map}");
+            if direction == Direction::Egress && !self.ingress.ports.is_empty() {
+                let ports = join(&self.ingress.ports);
+                let _ = writeln!(
+                    out,
+                    "  chain input {{
+    type filter hook input priority filter; policy accept;
+    ct state established,related accept
+    {link_match}tcp dport {{ {ports} }} {ip} saddr vmap @{map}
+  }}"
+                );
+            }
         }
         let _ = write!(
             out,
@@ -426,7 +469,16 @@ mod tests {
         let policy = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec});
         let policies = [Arc::new(serde_json::from_value(policy).unwrap())];
         let local_pods = [local_pod(2, json!({"a": "b"})), local_pod(3, json!({"a": "b"})), local_pod(4, json!({}))];
-        compile(&Names::new("0000000a"), NetworkMode::Bridge, Family::V4, &local_pods, &policies, slices).script
+        compile(
+            &Names::new("0000000a"),
+            NetworkMode::Bridge,
+            Family::V4,
+            &local_pods,
+            &policies,
+            slices,
+            &IngressPeer::default(),
+        )
+        .script
     }
 
     #[test]
@@ -518,8 +570,15 @@ table ip6 minik8s-0000000a-policies {
   }
 }
 ";
-        let compiled =
-            compile(&Names::new("0000000a"), NetworkMode::Bridge, Family::V6, &[local_pod], &[policy], &slices);
+        let compiled = compile(
+            &Names::new("0000000a"),
+            NetworkMode::Bridge,
+            Family::V6,
+            &[local_pod],
+            &[policy],
+            &slices,
+            &IngressPeer::default(),
+        );
         assert_eq!(compiled.script, expected);
         let owners = (Direction::Ingress, BTreeSet::from([Key::new("n", "p")]));
         assert_eq!(compiled.counters, BTreeMap::from([("entering-0".to_owned(), owners)]));
@@ -562,7 +621,7 @@ table ip6 minik8s-0000000a-policies {
             (&other, Direction::Ingress, [10, 244, 2, 2], 8080, &all_policies[..1], None),
         ] {
             let connection = Connection { direction, peer: from.into(), protocol: Protocol::Tcp, port };
-            let verdict = evaluate(local_pod, connection, &policies, &slices);
+            let verdict = evaluate(local_pod, connection, &policies, &slices, &IngressPeer::default());
             let key = |name: &&str| Key::new("n", *name);
             let expected = PolicyVerdict {
                 selecting: selecting.iter().map(key).collect(),

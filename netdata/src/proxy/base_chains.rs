@@ -69,6 +69,20 @@ pub fn replace(base: &BaseChains, legacy: LegacyTable, ruleset: &Ruleset) -> imp
     iter::once(begin).chain(ruleset.full().map(move |batch| text::encode(table, &batch)))
 }
 
+/// Returns the rules that give external clients the podCIDR's network address on their way into a tunnel. Masquerading
+/// would give them the gateway address, by which NetworkPolicies recognize the ingress. No interface needs the address:
+/// conntrack translates replies before they are routed.
+pub fn tunnel_snat(base: &BaseChains, pod_cidr: Cidr) -> String {
+    let table = base.table();
+    let (vxlan, wireguard) = (base.names.vxlan(table.family), &base.names.wireguard);
+    let (ip, cluster_cidr, source) = (keyword(table.family), base.cluster_cidr, pod_cidr.base());
+    let snat = format!("{ip} saddr != {cluster_cidr} snat to {source} fully-random");
+    format!(
+        "insert rule {table} postrouting oifname \"{vxlan}\" ct status dnat {snat}\n\
+         insert rule {table} postrouting oifname \"{wireguard}\" {snat}\n"
+    )
+}
+
 fn delete(table: Table<'_>) -> String {
     format!("add table {table}\ndelete table {table}\n")
 }

@@ -5,24 +5,12 @@ use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     sync::Arc,
-    time::Duration,
 };
 
 use client::Key;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
-    sync::{Semaphore, watch},
-    task::{JoinHandle, JoinSet},
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, task::JoinHandle};
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_REQUEST_BYTES: usize = 4096;
-/// Further connections wait in the listen backlog.
-const MAX_CONNECTIONS: usize = 64;
-/// How often to retry binding a port that is in use.
-const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+use super::http;
 
 /// The state reported on a Service's health check port.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,48 +83,12 @@ fn by_port<'a>(checks: impl Iterator<Item = &'a HealthCheck>) -> BTreeMap<u16, &
 
 async fn serve(bind_ip: IpAddr, check: watch::Receiver<HealthCheck>) {
     let address = SocketAddr::new(bind_ip, check.borrow().port);
-    let mut warned = false;
-    let listener = loop {
-        match TcpListener::bind(address).await {
-            Ok(listener) => break listener,
-            Err(error) if !warned => {
-                let service = check.borrow().service.to_string();
-                tracing::warn!(%error, service, %address, "failed to bind the Service's health check node port; retrying");
-                warned = true;
-            }
-            Err(_) => {}
-        }
-        sleep(BIND_RETRY_INTERVAL).await;
+    let service = check.borrow().service.to_string();
+    let report = |error: std::io::Error| {
+        tracing::warn!(%error, service, %address, "failed to bind the Service's health check node port; retrying");
     };
-    let (permits, mut connections) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), JoinSet::new());
-    loop {
-        while connections.try_join_next().is_some() {}
-        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
-        let Ok((stream, _)) = listener.accept().await else {
-            // Probably out of file descriptors; wait for connections to close.
-            sleep(Duration::from_millis(100)).await;
-            continue;
-        };
-        let response = build_response(&check.borrow());
-        connections.spawn(async move {
-            let _permit = permit;
-            // Errors are ignored; the load balancer probes again.
-            let _ = timeout(REQUEST_TIMEOUT, respond(stream, &response)).await;
-        });
-    }
-}
-
-async fn respond(mut stream: TcpStream, response: &str) -> std::io::Result<()> {
-    let mut request = Vec::with_capacity(MAX_REQUEST_BYTES);
-    let mut buffer = [0; 512];
-    while !request.windows(4).any(|end| end == b"\r\n\r\n") && request.len() < MAX_REQUEST_BYTES {
-        match stream.read(&mut buffer).await? {
-            0 => break,
-            length => request.extend_from_slice(&buffer[..length]),
-        }
-    }
-    stream.write_all(response.as_bytes()).await?;
-    stream.shutdown().await
+    let listener = http::bind(address, report).await;
+    http::serve(listener, Arc::new(move |_: &str| build_response(&check.borrow()))).await;
 }
 
 /// Builds the response, which does not depend on the request.
@@ -148,11 +100,7 @@ fn build_response(HealthCheck { service, local_endpoints: endpoints, .. }: &Heal
         "serviceProxyHealthy": true,
     })
     .to_string();
-    let length = body.len();
-    format!(
-        "HTTP/1.1 {status}\r\ncontent-type: application/json\r\nx-content-type-options: nosniff\r\n\
-         x-load-balancing-endpoint-weight: {endpoints}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
-    )
+    http::response(status, "application/json", &format!("x-load-balancing-endpoint-weight: {endpoints}\r\n"), &body)
 }
 
 #[cfg(test)]

@@ -40,10 +40,32 @@ impl Hook {
 
 /// Packets that a node's chain accepts.
 #[derive(Clone, Copy, Debug)]
-struct Accepted {
-    source: Option<Cidr>,
-    destination: Option<Cidr>,
-    only_icmp: bool,
+pub struct Accepted {
+    pub source: Option<Cidr>,
+    pub destination: Option<Cidr>,
+    pub only_icmp: bool,
+}
+
+/// The traffic of one IP family that a firewall must let through.
+pub trait AllowedTraffic {
+    /// The names of the accept chains derive from these.
+    fn names(&self) -> &Names;
+    fn family(&self) -> Family;
+    fn accepted(&self, hook: Hook) -> Vec<Accepted>;
+}
+
+impl AllowedTraffic for BaseChains {
+    fn names(&self) -> &Names {
+        &self.names
+    }
+
+    fn family(&self) -> Family {
+        self.table().family
+    }
+
+    fn accepted(&self, hook: Hook) -> Vec<Accepted> {
+        accepted(hook, self)
+    }
 }
 
 /// Returns the packets to accept in one IP family.
@@ -94,12 +116,12 @@ impl BaseChain<'_> {
 }
 
 /// Lets pod traffic through each drop-policy chain in nft's `chains` listing, and in iptables-legacy.
-pub async fn allow_pod_traffic<'a>(
+pub async fn allow_pod_traffic<'a, T: AllowedTraffic + 'a>(
     chains: &str,
-    configs: impl Iterator<Item = &'a BaseChains>,
+    configs: impl Iterator<Item = &'a T>,
     pass: SyncPass,
 ) -> Result<()> {
-    let (configs, mut results): (Vec<&BaseChains>, _) = (configs.collect(), Vec::new());
+    let (configs, mut results): (Vec<&T>, _) = (configs.collect(), Vec::new());
     for base in parse_base_chains(chains).iter().filter(|base| base.drops_by_default) {
         results.push(patch_chain(base, &configs, pass).await);
     }
@@ -109,7 +131,7 @@ pub async fn allow_pod_traffic<'a>(
     results.into_iter().collect()
 }
 
-async fn patch_chain(base: &BaseChain<'_>, configs: &[&BaseChains], pass: SyncPass) -> Result<()> {
+async fn patch_chain(base: &BaseChain<'_>, configs: &[&impl AllowedTraffic], pass: SyncPass) -> Result<()> {
     let change = plan_jump(base, configs, pass, &nft::list_chain(&base.qualified_name()).await?);
     if !change.is_empty() {
         nft::apply_text(&change).await?;
@@ -182,8 +204,8 @@ fn own_chains(chains: &str, names: &Names) -> Vec<String> {
 }
 
 /// Returns the matches to accept for one IP family.
-fn accept_matches(base: &BaseChain<'_>, config: &BaseChains) -> Vec<String> {
-    let family = config.table().family;
+fn accept_matches(base: &BaseChain<'_>, config: &impl AllowedTraffic) -> Vec<String> {
+    let family = config.family();
     let ip = keyword(family);
     if ![ip, "inet"].contains(&base.family) {
         return Vec::new();
@@ -196,14 +218,14 @@ fn accept_matches(base: &BaseChain<'_>, config: &BaseChains) -> Vec<String> {
         let parts = [source, destination, packets.only_icmp.then(|| icmp.to_owned())];
         parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
     };
-    accepted(base.hook, config).into_iter().map(render).collect()
+    config.accepted(base.hook).into_iter().map(render).collect()
 }
 
 /// Returns the commands that put our jump at the end of a chain, if needed. Rules added since must precede it, or they
 /// would not apply to pods.
-fn plan_jump(base: &BaseChain<'_>, configs: &[&BaseChains], pass: SyncPass, listing: &str) -> String {
-    let accepted: Vec<String> = configs.iter().flat_map(|config| accept_matches(base, config)).collect();
-    let Some(names) = configs.first().map(|config| &config.names).filter(|_| !accepted.is_empty()) else {
+fn plan_jump(base: &BaseChain<'_>, configs: &[&impl AllowedTraffic], pass: SyncPass, listing: &str) -> String {
+    let accepted: Vec<String> = configs.iter().flat_map(|config| accept_matches(base, *config)).collect();
+    let Some(names) = configs.first().map(|config| config.names()).filter(|_| !accepted.is_empty()) else {
         return String::new();
     };
     let (name, jump_deletions) = (base.accept_chain(names), delete_jumps(base, names, listing));

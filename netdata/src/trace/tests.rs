@@ -170,7 +170,7 @@ fn source_is_masqueraded_where_replies_need_it() {
         (pod, "192.168.1.1", false, RouteTarget::Host, pod),
         (external, "10.244.1.2", true, RouteTarget::Pod, external),
         (external, "10.244.2.2", true, RouteTarget::Node(b, direct), "192.168.1.1"),
-        (external, "10.244.3.2", true, RouteTarget::Node(c, tunnel), "10.244.1.1"),
+        (external, "10.244.3.2", true, RouteTarget::Node(c, tunnel), "10.244.1.0"),
         (host, "192.168.9.3", true, RouteTarget::HostRoutes, "192.168.1.1"),
     ] {
         let node_network = fixture.network();
@@ -213,9 +213,9 @@ fn trace_lists_each_step() {
     );
     let external = Fixture::new().trace(Some("192.0.2.99"), "192.168.1.1", 30083);
     let last = "192.0.2.99 to 10.244.3.2:8080/tcp: goes through the VXLAN tunnel to node c at 192.168.9.3; is masqueraded as \
-                10.244.1.1";
+                10.244.1.0";
     assert_eq!(external.lines.last().map(String::as_str), Some(last));
-    assert_eq!(external.next_nodes[0].from, ip("10.244.1.1"));
+    assert_eq!(external.next_nodes[0].from, ip("10.244.1.0"));
 }
 
 #[test]

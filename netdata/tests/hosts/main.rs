@@ -7,6 +7,7 @@ mod clusters;
 mod conntrack;
 mod dns;
 mod dual_stack;
+mod ingress_peer;
 mod links;
 mod netlink;
 mod other_programs;

@@ -98,8 +98,16 @@ fn rules_match_network_policy_model() {
                 pod: Arc::clone(pod),
             };
             let members: Vec<LocalPod> = pods.iter().enumerate().map(member).collect();
-            compile::compile(&names, netdata::podnet::cni::NetworkMode::Bridge, family, &members, &policies, &slices)
-                .script
+            compile::compile(
+                &names,
+                netdata::podnet::cni::NetworkMode::Bridge,
+                family,
+                &members,
+                &policies,
+                &slices,
+                &Default::default(),
+            )
+            .script
         });
         let rules = scripts.each_ref().map(|script| Rules::read(script));
         for connection in scenario.connections() {

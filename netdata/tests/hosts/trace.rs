@@ -24,8 +24,9 @@ fn metric(node: &Node, name: &str) -> f64 {
 fn trace_and_metrics_match_real_traffic() {
     let lan = Lan::new();
     let (client, web) = (lan.a.pod("client"), lan.b.pod("web"));
-    lan.api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
+    // `none` comes first, so that it has its rules once `web` responds.
     lan.api.put(SERVICES, service("none", json!({"clusterIP": "10.96.1.2"})));
+    lan.api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
     lan.api.put(SLICES, slice("web", &[(&web.ip.to_string(), "node-b")]));
     client.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["web"]);
     for to in ["10.96.1.2:80", "10.96.1.1:81"] {
@@ -41,7 +42,8 @@ fn trace_and_metrics_match_real_traffic() {
         "minik8s_network_dropped_packets_total{reason=\"no_such_service\"}".to_owned(),
         "kubeproxy_sync_proxy_rules_duration_seconds_count".to_owned(),
     ] {
-        assert!(metric(&lan.a, &name) > 0.0, "{name}");
+        // A sync is counted only after its rules have taken effect.
+        eventually(&name, || if metric(&lan.a, &name) > 0.0 { Ok(()) } else { Err("zero".to_owned()) });
     }
 
     let result = trace(&lan.a, client.ip, Target::Service(Key::new("default", "web")), 80);
@@ -63,18 +65,17 @@ fn trace_and_metrics_match_real_traffic() {
             "podSelector": {}, "policyTypes": ["Ingress"], "ingress": []}})
     };
     lan.api.put(api::POLICIES, deny_all("shy"));
-    eventually("the policy is enforced", || match client.netns.call(web.addr(8080)) {
-        Err(ErrorKind::TimedOut | ErrorKind::WouldBlock) => Ok(()),
-        other => Err(format!("{other:?}")),
-    });
-    let failure = failure_on_port(8080);
-    assert!(failure.ends_with("no rule of network policy default/shy allows it in"), "{failure}");
     let dropped = |policy: &str| {
         let labels = format!("{{namespace=\"default\",policy=\"{policy}\",direction=\"ingress\"}}");
         metric(&lan.b, &format!("minik8s_network_policy_dropped_packets_total{labels}"))
     };
-    let before = dropped("shy");
-    assert!(before > 0.0);
+    // A timeout alone may be due to load, and the agent reads a table's counters only once `nft` has exited.
+    let before = eventually("the policy counts drops", || match (client.netns.call(web.addr(8080)), dropped("shy")) {
+        (Err(ErrorKind::TimedOut | ErrorKind::WouldBlock), count) if count > 0.0 => Ok(count),
+        other => Err(format!("{other:?}")),
+    });
+    let failure = failure_on_port(8080);
+    assert!(failure.ends_with("no rule of network policy default/shy allows it in"), "{failure}");
     lan.api.put(api::POLICIES, deny_all("other"));
     eventually("both policies are enforced", || match failure_on_port(8080) {
         failure if failure.contains("default/other, default/shy") => Ok(()),

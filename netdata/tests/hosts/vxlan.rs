@@ -8,7 +8,7 @@ use super::{
 };
 
 /// Waits until both nodes route to each other's pods through `link`, in all families.
-fn wait_for_routes(lan: &Lan, link: &str) {
+pub fn wait_for_routes(lan: &Lan, link: &str) {
     for (node, peer_number) in [(&lan.a, 2), (&lan.b, 1)] {
         for family in node.config().cluster_cidr.families() {
             let query = match family {

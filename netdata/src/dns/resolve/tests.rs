@@ -65,7 +65,6 @@ fn lookup(name: &str, kind: RecordType) -> String {
     match zone().resolve(Some(&index()), &Name::from_str(name).unwrap(), kind) {
         Resolution::Records { answers, additionals } if additionals.is_empty() => texts(&answers),
         Resolution::Records { answers, additionals } => format!("{} + {}", texts(&answers), texts(&additionals)),
-        Resolution::Alias { target, .. } => format!("-> {target}"),
         Resolution::NxDomain => "no such name".into(),
         Resolution::OutOfZone => "out of zone".into(),
         Resolution::NotSynced => "not synced".into(),
@@ -119,7 +118,7 @@ fn resolves_cluster_names() {
         ("kube-dns.kube-system.svc.cluster.local.", AAAA, ""),
         ("kube-dns.default.svc.cluster.local.", A, "no such name"),
         ("a.kube-dns.kube-system.svc.cluster.local.", A, "no such name"),
-        ("external.default.svc.cluster.local.", A, "-> example.com."),
+        ("external.default.svc.cluster.local.", A, "example.com."),
         ("external.default.svc.cluster.local.", CNAME, "example.com."),
         ("a.external.default.svc.cluster.local.", A, "no such name"),
         ("10-1-2-3.default.pod.cluster.local.", A, "10.1.2.3"),

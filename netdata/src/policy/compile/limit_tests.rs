@@ -16,7 +16,8 @@ fn script(specs: &[Value]) -> String {
     let policies: Vec<Arc<NetworkPolicy>> = specs.iter().enumerate().map(policy).collect();
     let pod = Arc::new(from_value(json!({"metadata": {"name": "p", "namespace": "n"}})).unwrap());
     let local_pod = LocalPod { ip: [10, 244, 1, 2].into(), pod };
-    compile(&Names::new("0000000a"), NetworkMode::Bridge, Family::V4, &[local_pod], &policies, &[]).script
+    compile(&Names::new("0000000a"), NetworkMode::Bridge, Family::V4, &[local_pod], &policies, &[], &Default::default())
+        .script
 }
 
 /// Addresses in 10.0.0.0/8 of which no two are adjacent.

@@ -5,12 +5,11 @@ use std::{fs, path::PathBuf, process::Stdio, time::Duration};
 use api::net::ip_family::Family;
 use tokio::{process::Command, time::timeout};
 
-use super::{Accepted, Hook, SyncPass, accepted};
+use super::{Accepted, AllowedTraffic, Hook, SyncPass};
 use crate::{
     error::{Error, Result},
     names::Names,
     nft::{self, Script},
-    proxy::base_chains::BaseChains,
 };
 
 /// The built-in chains of the `filter` table that pod traffic passes.
@@ -27,8 +26,8 @@ pub struct FilterTable {
     listing: String,
 }
 
-pub async fn allow_pod_traffic(config: &BaseChains, pass: SyncPass) -> Result<()> {
-    let Some(table) = FilterTable::read(config.table().family).await? else { return Ok(()) };
+pub async fn allow_pod_traffic(config: &impl AllowedTraffic, pass: SyncPass) -> Result<()> {
+    let Some(table) = FilterTable::read(config.family()).await? else { return Ok(()) };
     let commands = table.plan_jumps(config, pass);
     if !commands.is_empty() {
         table.apply(&commands).await?;
@@ -86,10 +85,10 @@ impl FilterTable {
     }
 
     /// Returns the commands that put our jump at the end of each chain with a drop policy, where needed.
-    fn plan_jumps(&self, config: &BaseChains, pass: SyncPass) -> String {
+    fn plan_jumps(&self, config: &impl AllowedTraffic, pass: SyncPass) -> String {
         let mut commands = String::new();
         for (hook, chain) in CHAINS.into_iter().filter(|(_, chain)| self.has_drop_policy(chain)) {
-            let name = hook.accept_chain(&config.names);
+            let name = hook.accept_chain(config.names());
             let (jump, deletions) = (format!("-j {name}"), self.delete_jumps(chain, &name));
             // Other nodes' jumps may follow ours.
             let mut following_rules = self.rules(chain).into_iter().skip_while(|rule| *rule != jump);
@@ -98,7 +97,7 @@ impl FilterTable {
                 continue;
             }
             let rule = |packets| format!("-A {name} {}-j ACCEPT\n", self.matches(packets));
-            let rules: String = accepted(hook, config).into_iter().map(rule).collect();
+            let rules: String = config.accepted(hook).into_iter().map(rule).collect();
             // Declaring a chain creates or flushes it.
             commands += &format!(":{name} - [0:0]\n{rules}{}-A {chain} {jump}\n", deletions.concat());
         }

@@ -1,0 +1,155 @@
+//! Serves the ports of Ingresses and LoadBalancer Services at `localhost`.
+//!
+//! It listens on sockets instead of adding NAT rules, so that the kernel gives each port to one owner: a port that a
+//! program of the host or another cluster listens on is left to it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use client::Client;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use shared::{
+    ingress::is_served,
+    views::service::{Protocol, Service, ServiceKind, TrafficPolicy},
+};
+use tokio::{task::JoinSet, time::sleep};
+
+use super::relay::Relay;
+
+const INGRESS_PORTS: [u16; 2] = [80, 443];
+/// Each port takes two file descriptors.
+const MAX_PORTS: usize = 256;
+/// How often a port that is in use is tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Batches changes, since each one lists all Services.
+const DEBOUNCE: Duration = Duration::from_millis(50);
+
+type Port = (u16, Protocol);
+
+/// Binds 127.0.0.1, and ::1 if the host has it. Fails if either is in use, since clients of `localhost` may try either.
+pub fn bind<T>(port: u16, bind_one: impl Fn(SocketAddr) -> io::Result<T>) -> io::Result<Vec<T>> {
+    let v4 = bind_one((Ipv4Addr::LOCALHOST, port).into())?;
+    match bind_one((Ipv6Addr::LOCALHOST, port).into()) {
+        Ok(v6) => Ok(vec![v4, v6]),
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(error),
+        Err(_) => Ok(vec![v4]),
+    }
+}
+
+/// Runs until dropped. `node_ip` is that of the node in this network namespace.
+pub async fn run(client: Client, node_ip: IpAddr) {
+    let (services, ingresses, classes) =
+        (client.cache::<Service>(), client.cache::<Ingress>(), client.cache::<IngressClass>());
+    let (mut service_changes, mut ingress_changes, mut class_changes) =
+        (services.subscribe(), ingresses.subscribe(), classes.subscribe());
+    tokio::join!(services.synced(), ingresses.synced(), classes.synced());
+    let mut listeners = Listeners::default();
+    loop {
+        service_changes.skip();
+        ingress_changes.skip();
+        class_changes.skip();
+        let all_classes = classes.list();
+        let has_ingress = ingresses.list().iter().any(|ingress| is_served(ingress, &all_classes));
+        listeners.sync(&plan(services.list(), has_ingress, node_ip)).await;
+        tokio::select! {
+            _ = service_changes.next() => {}
+            _ = ingress_changes.next() => {}
+            _ = class_changes.next() => {}
+            () = sleep(RETRY_INTERVAL), if !listeners.in_use.is_empty() => {}
+        }
+        sleep(DEBOUNCE).await;
+    }
+}
+
+/// Returns the target of each port. A Service precedes the Ingresses, as it does on the node's address.
+fn plan(mut services: Vec<Arc<Service>>, has_ingress: bool, node_ip: IpAddr) -> BTreeMap<Port, SocketAddr> {
+    services.retain(|service| service.kind == ServiceKind::LoadBalancer);
+    services.sort_by(|a, b| a.identity.key.cmp(&b.identity.key));
+    let mut targets = BTreeMap::new();
+    for service in services {
+        let Some(ip) = service_ip(&service) else { continue };
+        for port in service.ports.iter().filter(|port| port.protocol != Protocol::Sctp) {
+            targets.entry((port.number, port.protocol)).or_insert(SocketAddr::new(ip, port.number));
+        }
+    }
+    for port in INGRESS_PORTS.into_iter().filter(|_| has_ingress) {
+        targets.entry((port, Protocol::Tcp)).or_insert(SocketAddr::new(node_ip, port));
+    }
+    // A node without a network has a loopback address, and a relay to that would connect to itself.
+    let is_relayed = |ip: IpAddr| !ip.is_loopback() && !ip.is_unspecified();
+    targets.into_iter().filter(|(_, target)| is_relayed(target.ip().to_canonical())).take(MAX_PORTS).collect()
+}
+
+/// Prefers the ClusterIP, because the clusters of a machine may share a load balancer address. Only the latter enforces
+/// source ranges and ignores the internal traffic policy. Returns `None` while the load balancer is pending.
+fn service_ip(service: &Service) -> Option<IpAddr> {
+    let external = service.load_balancer_ips.first()?;
+    let is_equivalent = service.source_ranges.is_empty() && service.internal_traffic == TrafficPolicy::Cluster;
+    Some(*service.cluster_ips.first().filter(|_| is_equivalent).unwrap_or(external))
+}
+
+#[derive(Default)]
+struct Listeners {
+    open: BTreeMap<Port, (SocketAddr, JoinSet<()>)>,
+    /// Ports that could not be bound, and have been reported.
+    in_use: BTreeSet<Port>,
+}
+
+impl Listeners {
+    async fn sync(&mut self, targets: &BTreeMap<Port, SocketAddr>) {
+        for (port, (target, mut tasks)) in std::mem::take(&mut self.open) {
+            if targets.get(&port) == Some(&target) {
+                self.open.insert(port, (target, tasks));
+            } else {
+                tasks.shutdown().await;
+            }
+        }
+        let reported = std::mem::take(&mut self.in_use);
+        for (&port, &target) in targets {
+            if self.open.contains_key(&port) {
+                continue;
+            }
+            let (number, protocol) = port;
+            match bind(number, |address| Relay::bind(protocol, address)) {
+                Ok(relays) => {
+                    self.open.insert(port, (target, relays.into_iter().map(|relay| relay.run(target)).collect()));
+                }
+                Err(error) => {
+                    self.in_use.insert(port);
+                    if !reported.contains(&port) {
+                        tracing::warn!(%error, "cannot serve localhost:{number}/{protocol} until that port is free");
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn ports_lead_to_services_before_ingresses() {
+        for (ranges, address, node_ip, expected) in [
+            (json!([]), json!("10.0.0.2"), "10.0.0.1", "10.96.0.7:80 10.0.0.1:443"),
+            (json!(["192.0.2.0/24"]), json!("10.0.0.2"), "10.0.0.1", "10.0.0.2:80 10.0.0.1:443"),
+            (json!([]), json!(null), "10.0.0.1", "10.0.0.1:80 10.0.0.1:443"),
+            (json!([]), json!(null), "127.0.0.1", ""),
+        ] {
+            let spec = json!({"type": "LoadBalancer", "clusterIP": "10.96.0.7", "loadBalancerSourceRanges": ranges,
+                "ports": [{"port": 80}, {"port": 9, "protocol": "SCTP"}]});
+            let status = json!({"loadBalancer": {"ingress": [{"ip": address}]}});
+            let service = serde_json::from_value(json!({"metadata": {"name": "a"}, "spec": spec, "status": status}));
+            let targets = plan(vec![Arc::new(service.unwrap())], true, node_ip.parse().unwrap());
+            assert_eq!(targets.values().map(ToString::to_string).collect::<Vec<_>>().join(" "), expected);
+        }
+    }
+}

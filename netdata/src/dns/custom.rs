@@ -1,0 +1,71 @@
+//! Loads the ConfigMap `kube-system/coredns-custom`, and reports what cluster DNS ignores in it.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use api::validation::names::CUSTOM_DNS;
+use client::{
+    Client,
+    events::{EventNote, Recorder},
+    state_file::StateFile,
+};
+use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
+use tokio::time::sleep;
+
+use super::{corefile::Corefile, forward::Forwarder};
+
+/// The ConfigMap is polled because nodes do not watch ConfigMaps.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// Used while the API server is unreachable.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+type Files = BTreeMap<String, String>;
+
+/// Runs until dropped. `last_known` keeps a copy on disk, for a start without the API server.
+pub async fn poll(forwarder: Arc<Forwarder>, client: Client, recorder: Recorder, last_known: StateFile) {
+    let (namespace, name) = CUSTOM_DNS;
+    if let Some(files) = last_known.load::<Files>().await {
+        forwarder.configure(parse(&files));
+    }
+    let mut applied = None;
+    loop {
+        let map = match client.get::<ConfigMap>(namespace, name).await {
+            Ok(map) => map,
+            Err(error) if error.is_not_found() => ConfigMap::default(),
+            // Keep the previous configuration while the API server is unreachable.
+            Err(_) => {
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+        };
+        let files = map.data.unwrap_or_default();
+        if applied.as_ref() != Some(&files) {
+            let corefile = parse(&files);
+            report(&recorder, map.metadata.uid, &corefile.warnings);
+            forwarder.configure(corefile);
+            applied = Some(files.clone());
+        }
+        last_known.save(files).await;
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn parse(files: &Files) -> Corefile {
+    Corefile::parse(files.iter().map(|(file, text)| (&**file, &**text)))
+}
+
+fn report(recorder: &Recorder, uid: Option<String>, warnings: &[String]) {
+    if warnings.is_empty() {
+        return;
+    }
+    let (namespace, name) = CUSTOM_DNS;
+    let involved = ObjectReference {
+        api_version: Some("v1".to_owned()),
+        kind: Some("ConfigMap".to_owned()),
+        namespace: Some(namespace.to_owned()),
+        name: Some(name.to_owned()),
+        uid,
+        ..ObjectReference::default()
+    };
+    let message = format!("Cluster DNS ignores part of this ConfigMap: {}", warnings.join("; "));
+    recorder.record("cluster-dns", involved, EventNote::warning("UnsupportedDNSConfig", message));
+}

@@ -1,0 +1,77 @@
+//! The HTTP server of the health check ports: one short response per connection.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    sync::Semaphore,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_REQUEST_BYTES: usize = 4096;
+/// Further connections wait in the listen backlog.
+const MAX_CONNECTIONS: usize = 64;
+/// How often to retry binding a port that is in use.
+const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Builds the whole response for a request's path.
+pub type Handler = Arc<dyn Fn(&str) -> String + Send + Sync>;
+
+/// Binds an address, retrying until it is free. `report` receives the first error.
+pub async fn bind(address: SocketAddr, report: impl FnOnce(io::Error)) -> TcpListener {
+    let mut report = Some(report);
+    loop {
+        match (TcpListener::bind(address).await, report.take()) {
+            (Ok(listener), _) => return listener,
+            (Err(error), Some(report)) => report(error),
+            (Err(_), None) => {}
+        }
+        sleep(BIND_RETRY_INTERVAL).await;
+    }
+}
+
+/// Serves until dropped.
+pub async fn serve(listener: TcpListener, handler: Handler) {
+    let (permits, mut connections) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), JoinSet::new());
+    loop {
+        while connections.try_join_next().is_some() {}
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
+        let Ok((stream, _)) = listener.accept().await else {
+            // Probably out of file descriptors; wait for connections to close.
+            sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        let handler = Arc::clone(&handler);
+        connections.spawn(async move {
+            let _permit = permit;
+            // Errors are ignored; the load balancer probes again.
+            let _ = timeout(REQUEST_TIMEOUT, respond(stream, handler)).await;
+        });
+    }
+}
+
+async fn respond(mut stream: TcpStream, handler: Handler) -> io::Result<()> {
+    let mut request = Vec::with_capacity(MAX_REQUEST_BYTES);
+    let mut buffer = [0; 512];
+    while !request.windows(4).any(|end| end == b"\r\n\r\n") && request.len() < MAX_REQUEST_BYTES {
+        match stream.read(&mut buffer).await? {
+            0 => break,
+            length => request.extend_from_slice(&buffer[..length]),
+        }
+    }
+    let response = handler(String::from_utf8_lossy(&request).split([' ', '?']).nth(1).unwrap_or_default());
+    stream.write_all(response.as_bytes()).await?;
+    stream.shutdown().await
+}
+
+/// Formats a response. `headers` are whole lines.
+pub fn response(status: &str, content_type: &str, headers: &str, body: &str) -> String {
+    let length = body.len();
+    format!(
+        "HTTP/1.1 {status}\r\ncontent-type: {content_type}\r\nx-content-type-options: nosniff\r\n\
+         {headers}content-length: {length}\r\nconnection: close\r\n\r\n{body}"
+    )
+}
