@@ -1,21 +1,23 @@
 # `make dev` and `make test` are the two commands of the README: each does all set-up on a fresh Debian 12 with cargo and root.
-.PHONY: dev test simulate compat docs vagrant lint lint-rust lint-scripts check-arm64 tools build release
+.PHONY: dev test simulate compat docs vagrant lint lint-rust lint-scripts tools build quick release
 
 HOST := $(shell rustc --print host-tuple)
 LIBRARIES := $(firstword $(wildcard /usr/lib/$(shell uname -m)-linux-gnu) /usr/lib)
 export LIBSECCOMP_LIB_PATH ?= $(LIBRARIES)
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
+# Keeps the tests from reading the config file of an installed service.
+export MINIK8S_CONFIG ?= /dev/null
 
 # To link, and to route; then, what the tests' hosts, images and clients are made of.
 BUILD_PACKAGES := build-essential libseccomp-dev nftables
 TEST_PACKAGES := iproute2 util-linux e2fsprogs procps curl openssl docker-registry skopeo busybox-static nginx-light dnsutils python3-venv
-TEST_PACKAGES += containernetworking-plugins iptables crun
+TEST_PACKAGES += containernetworking-plugins iptables crun dnsmasq-base
 # Virtual machines, their box, and their images.
 VAGRANT_PACKAGES := vagrant vagrant-libvirt libvirt-daemon-system qemu-system-x86 qemu-utils dnsmasq-base iproute2
 VAGRANT_PACKAGES += mmdebstrap fdisk mtools syslinux syslinux-common e2fsprogs busybox-static nginx-light curl
 
-dev: release
-	./target/$(HOST)/release/minik8s dev
+dev: quick
+	./target/$(HOST)/quick/minik8s dev
 
 # The same seeds of the simulation each time: `simulate` takes other ones.
 test: export SIM_SEED ?= 1
@@ -54,7 +56,7 @@ docs:
 
 # By hand: a server and two workers as virtual machines. The box is made once, of Debian's packages.
 vagrant: export BINARY ?= $(CURDIR)/target/$(HOST)/release/minik8s
-vagrant: release
+vagrant: $(if $(BINARY),,release)
 	@.ci/packages $(VAGRANT_PACKAGES)
 	test -e target/bookworm.box || e2e/vagrant/box.sh target/bookworm.box
 	e2e/vagrant/isolated.sh target/bookworm.box e2e/vagrant/test.sh
@@ -63,6 +65,14 @@ build:
 	@.ci/packages $(BUILD_PACKAGES)
 	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
 	cargo build --locked --workspace --bins --examples
+
+# The figure is that of docs/design/build.md.
+quick:
+	@.ci/packages $(BUILD_PACKAGES)
+	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
+	@test -e target/$(HOST)/quick/minik8s || \
+		echo "The first build takes about $$((13 / $$(nproc) + 2)) minutes on this machine's $$(nproc) CPUs."
+	cargo build --locked --profile quick --package minik8s
 
 release:
 	@.ci/packages $(BUILD_PACKAGES)
@@ -81,16 +91,11 @@ lint-rust:
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 
-# Type-checks the binary for arm64, where C types such as `char` differ.
-check-arm64:
-	@.ci/packages $(BUILD_PACKAGES) gcc-aarch64-linux-gnu libc6-dev-arm64-cross
-	@.ci/tools rust-arm64
-	PATH="$(CURDIR)/target/tools/rust-arm64/bin:$$PATH" CC_aarch64_unknown_linux_gnu=aarch64-linux-gnu-gcc \
-		cargo check --locked --package minik8s --target aarch64-unknown-linux-gnu --target-dir target/arm64 \
-		--config 'profile.dev.package."*".opt-level=0'
-
 lint-scripts: tools
 	.ci/lint-scripts
 
+include cmd/packaging/dist.mk
 include e2e/suites.mk
 include e2e/cni/suite.mk
+include e2e/install/suite.mk
+include e2e/envtest/suite.mk

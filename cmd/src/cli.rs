@@ -3,6 +3,7 @@
 pub mod flags;
 pub mod help;
 pub mod hide_secrets;
+mod k3s;
 pub mod logging;
 pub mod output;
 pub mod parse;

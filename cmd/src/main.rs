@@ -22,8 +22,8 @@ use tracing_subscriber::{
 use crate::{
     cli::{flags, hide_secrets, logging, output, parse},
     commands::{
-        agent, check, dev, encryption, image, info, kubeconfig, server, signing, snapshot, token, trace, uninstall,
-        volume,
+        agent, check, dev, encryption, envtest, image, info, kubeconfig, server, signing, snapshot, token, trace,
+        uninstall, volume,
     },
 };
 use cli::flags::Command;
@@ -38,6 +38,11 @@ fn main() -> ExitCode {
     if args.next().is_some_and(|arg| arg == "shim") {
         return node::shim::main(args);
     }
+    if let Some(program) = envtest::Program::from_command_line() {
+        let program = program.unwrap_or_else(|error| error.exit());
+        start_logging(program.log_level());
+        return exit_code(block_on(program.run()));
+    }
     let command = match parse::parse() {
         Ok(command) => command,
         Err(error) => error.exit(),
@@ -49,7 +54,12 @@ fn main() -> ExitCode {
     if let Some(secret) = command.secret() {
         hide_secrets::hide(secret);
     }
-    match run(command) {
+    exit_code(run(command))
+}
+
+/// Prints the error, if any.
+fn exit_code(result: anyhow::Result<()>) -> ExitCode {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let line = output::one_line(&error);
@@ -78,10 +88,12 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Server(flags) => as_daemon(server::run(*flags)),
         Command::Agent(flags) => as_daemon(agent::run(*flags)),
         Command::Dev(flags) => as_daemon(dev::run(*flags)),
+        Command::Envtest(flags) => envtest::assets::prepare(flags),
         Command::Status { server, json: true } => with_runtime(commands::status::status_as_json(server)),
         Command::Status { server, json: false } => with_runtime(commands::status::status(server)),
         Command::Remove { server, member } => with_runtime(commands::status::remove(server, member)),
         Command::Trace { server, from, to } => with_runtime(trace::run(server, from, to)),
+        Command::Install(flags) => with_runtime(commands::install::run(flags)),
         Command::Uninstall(flags) => with_runtime(uninstall::run(flags)),
         Command::Kubeconfig(flags) => kubeconfig::run(&flags),
         Command::Token(flags::Token { cluster, action: None }) => info::token(&cluster.data_dir()),
@@ -101,13 +113,13 @@ fn run(command: Command) -> anyhow::Result<()> {
 
 /// Runs a server or an agent, protected from the OOM killer so that pods are killed first.
 fn as_daemon(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    start_logging();
+    start_logging("warn");
     node::host::oom::protect_self();
     block_on(work)
 }
 
 fn with_runtime(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    start_logging();
+    start_logging("warn");
     block_on(work)
 }
 
@@ -123,8 +135,8 @@ fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()
 }
 
 /// Sets up logging. `MINIK8S_LOG` takes a level or per-target levels, such as `info` or `warn,scheduler=debug`.
-fn start_logging() {
-    let filter = std::env::var("MINIK8S_LOG").unwrap_or_default();
+fn start_logging(default_level: &str) {
+    let filter = std::env::var("MINIK8S_LOG").unwrap_or_else(|_| default_level.to_owned());
     let (targets, error) = parse_log_filter(&filter);
     let fmt_layer = tracing_subscriber::fmt::layer()
         .fmt_fields(logging::EscapedFields)

@@ -1,6 +1,7 @@
 //! Helpers that several subcommands share.
 
 pub mod admin_client;
+pub mod progress;
 pub mod rollback;
 pub mod sd_notify;
 pub mod signals;

@@ -7,9 +7,16 @@ use crate::cli::flags::Cli;
 /// All commands in display order, each with optional examples.
 const ORDER: &[(&str, &str)] = &[
     (
+        "install",
+        "  minik8s install server               # a cluster that starts at boot; run it again to upgrade\n  \
+         minik8s install server --tls-san k8s.example.org --dry-run\n  \
+         minik8s install agent --join https://10.0.0.1:6443 --token TOKEN",
+    ),
+    (
         "dev",
         "  minik8s dev                          # then, in another terminal: minik8s kubeconfig --merge\n  \
-         minik8s dev --name b                 # a second cluster on the same machine",
+         minik8s dev --name b                 # a second cluster on the same machine\n  \
+         minik8s dev --nodes 3 --detach       # three nodes, in the background",
     ),
     (
         "server",
@@ -61,6 +68,7 @@ const ORDER: &[(&str, &str)] = &[
         "  minik8s check                        # node requirements and CIS benchmark\n  \
          minik8s check -o json | jq '.checks[] | select(.result == \"FAIL\")'",
     ),
+    ("envtest", "  export KUBEBUILDER_ASSETS=$(minik8s envtest bin/envtest) && go test ./..."),
     ("uninstall", ""),
     ("version", ""),
     ("completion", "  source <(minik8s completion bash)"),
@@ -70,6 +78,7 @@ const FIRST_STEPS: &str = "First steps:
   minik8s dev                   # run a local cluster until Ctrl-C
   minik8s kubeconfig --merge    # in another terminal: configure kubectl
   kubectl get nodes
+  minik8s install server        # or: run a cluster as a service
 
 Run `minik8s help COMMAND` for details and for environment variables, such as MINIK8S_DATA_DIR.";
 

@@ -1,8 +1,10 @@
 //! `minik8s agent`, and the embedded node of `server --node` and `dev`.
 
+mod interface;
+
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
     pin::pin,
     time::Duration,
 };
@@ -13,7 +15,7 @@ use node::registration::node_status::RegistrationState;
 
 use crate::{
     cli::{flags, output},
-    commands::server::join,
+    commands::{server::join, token::credential::Credential},
     util::{
         rollback::{self, Rollback},
         sd_notify, signals,
@@ -30,15 +32,22 @@ pub async fn run(flags: flags::Agent) -> Result<()> {
     join::validate_urls(&flags.join)?;
     let token = flags.token_file.read_or(flags.token)?;
     let config = config(flags.data.data_dir, flags.node)?;
-    let config = node::Config { server_urls: flags.join, token, ..config };
+    let mut config = node::Config { server_urls: flags.join, token, ..config };
     config.validate()?;
-    if let Some(token) = &config.token {
-        node::registration::bootstrap::Token::parse(token).context("--token")?;
-    }
+    reject_k3s_data_dir(&config.data_dir)?;
+    let credential = config.token.as_deref().map(Credential::parse).transpose().context("--token")?;
     if flags.hollow.is_none() {
         // Run the preflight checks before creating the data directory. A missing requirement can make that fail too,
         // with a less helpful error.
         node::preflight::begin()?;
+    }
+    if let Some(credential) = credential.filter(|credential| matches!(credential, Credential::SharedSecret(_))) {
+        // A node that has joined keeps its CA, and so starts while the servers are down.
+        let trusted_ca_hash = node::registration::bootstrap::stored_ca_hash(&config.data_dir)?;
+        config.token = tokio::select! {
+            token = credential.resolve(&config.server_urls, trusted_ca_hash) => Some(token?),
+            shutdown = signals::shutdown_requested() => return shutdown,
+        };
     }
     // Removes what a failed first start has created, unless it is committed.
     let mut rollback = Rollback::default();
@@ -77,6 +86,7 @@ async fn run_node(config: &node::Config, hollow_count: Option<usize>, rollback: 
             shutdown = &mut shutdown => return shutdown,
         };
         rollback.commit();
+        super::dev::state::disown(&config.data_dir)?;
         // Do not wait for Ready: after a power failure the servers may start last, and systemd would block on them.
         sd_notify::ready();
         // `Some` on shutdown; `None` if the node must restart.
@@ -95,6 +105,17 @@ async fn run_node(config: &node::Config, hollow_count: Option<usize>, rollback: 
             return shutdown;
         }
     }
+}
+
+/// Rejects a data directory that a k3s configuration has brought along: `uninstall` would delete k3s' files with ours.
+pub fn reject_k3s_data_dir(data_dir: &Path) -> Result<()> {
+    let is_of_k3s = ["server/db", "agent/containerd"].iter().any(|dir| data_dir.join(dir).exists());
+    anyhow::ensure!(
+        !is_of_k3s || rollback::has_joined(data_dir) || data_dir.join("store").exists(),
+        "--data-dir {} holds the data of k3s, which minik8s cannot read: choose another directory",
+        data_dir.display()
+    );
+    Ok(())
 }
 
 /// Reports a restart caused by a change of the machine's IP address.
@@ -213,6 +234,12 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
     // Make the CNI plugin directories absolute, because `uninstall` also runs the plugins, from another working
     // directory.
     let bin = flags.cni.cni_bin.iter().map(std::path::absolute).collect::<Result<_, _>>().context("--cni-bin")?;
+    let node_ips = match &flags.node_interface {
+        Some(name) => {
+            Some(interface::node_ips(name, flags.node_ip).with_context(|| format!("--node-interface {name}"))?)
+        }
+        None => flags.node_ip,
+    };
     Ok(node::Config {
         server_urls: Vec::new(),
         local_server: None,
@@ -220,7 +247,7 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         data_dir,
         run_dir: flags.run.run_dir,
         node_name,
-        node_ips: flags.node_ip,
+        node_ips,
         external_ips: flags.node_external_ip,
         eviction: flags.resources.config()?,
         port: flags.kubelet_port,

@@ -80,14 +80,7 @@ fn verdict_parts(verdict: &Verdict) -> (&'static str, &str, &str) {
 
 /// Formats the text report: one line per node requirement and per check, plus one per remediation.
 fn format_text(requirements: &[Requirement], results: &[(&Check, Verdict)]) -> String {
-    let mut out = String::new();
-    for Requirement { name: title, necessity, state } in requirements {
-        out += &match (state, necessity) {
-            (Ok(()), _) => format!("ok        {title}\n"),
-            (Err(reason), Necessity::Required) => format!("missing   {title}: {reason}\n"),
-            (Err(reason), Necessity::Optional) => format!("optional  {title}: {reason}\n"),
-        };
-    }
+    let mut out = format_requirements(requirements);
     if results.is_empty() {
         return out;
     }
@@ -101,6 +94,18 @@ fn format_text(requirements: &[Requirement], results: &[(&Check, Verdict)]) -> S
     }
     let counts = totals(results).map(|(result, count)| format!("{count} {result}"));
     out + &format!("{}\n", counts.join(", "))
+}
+
+pub fn format_requirements(requirements: &[Requirement]) -> String {
+    let mut out = String::new();
+    for Requirement { name: title, necessity, state } in requirements {
+        out += &match (state, necessity) {
+            (Ok(()), _) => format!("ok        {title}\n"),
+            (Err(reason), Necessity::Required) => format!("missing   {title}: {reason}\n"),
+            (Err(reason), Necessity::Optional) => format!("optional  {title}: {reason}\n"),
+        };
+    }
+    out
 }
 
 fn totals(results: &[(&Check, Verdict)]) -> [(&'static str, usize); 4] {

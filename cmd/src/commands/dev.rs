@@ -1,21 +1,75 @@
-//! `minik8s dev`: a single-node cluster in one foreground process.
+//! `minik8s dev`: a cluster on one machine. The server and the first node run in this process.
 
+mod cluster;
+mod detach;
 pub mod instance;
+mod instructions;
+mod manage;
+mod process;
+mod readiness;
+mod registry;
+mod registry_hosting;
+pub mod state;
+mod supervisor;
+pub mod workers;
 
-use std::pin::{Pin, pin};
+use std::{path::Path, pin::pin};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use netdata::{
+    Cidr, Dual,
+    dev::bridge::{BridgeRequest, NodeBridge},
+};
+use nix::unistd::{AccessFlags, access};
 
+use self::{
+    cluster::Cluster, detach::Parent, instructions::Instructions, registry_hosting::RegistryPort, state::State,
+};
 use crate::{
-    cli::flags::{self, EtcdListen},
+    cli::{
+        flags::{self, EtcdListen},
+        output,
+    },
     commands::{
         agent,
-        server::{self, Config, ControlPlane, StopReason},
+        server::{Config, StopReason},
     },
-    util::{rollback::Rollback, signals},
+    util::{
+        rollback::{self, Rollback},
+        signals,
+    },
 };
 
+/// The image cache that all development clusters of a machine share.
+pub const IMAGE_CACHE_DIR: &str = "/var/cache/minik8s/images";
+
 pub async fn run(mut flags: flags::Dev) -> Result<()> {
+    if let Some(action) = flags.action.take() {
+        return manage::run(action).await;
+    }
+    let mut parent = Parent::connect()?;
+    if flags.detach && parent.is_none() {
+        return detach::start().await;
+    }
+    let result = serve(flags, &mut parent).await;
+    if let (Err(error), Some(parent)) = (&result, parent) {
+        parent.report(&Err(output::one_line(error)));
+    }
+    result
+}
+
+async fn serve(flags: flags::Dev, parent: &mut Option<Parent>) -> Result<()> {
+    let (cluster, mut rollback) = prepare(flags).await?;
+    // Keep one signal listener across restarts, so that no signal is lost.
+    let mut shutdown = pin!(signals::shutdown_requested());
+    while let StopReason::IpChanged(new_ip) = cluster.run(shutdown.as_mut(), &mut rollback, parent).await? {
+        agent::report_ip_change(new_ip);
+    }
+    Ok(())
+}
+
+/// Validates the flags, chooses addresses and ports, and then locks the data directory.
+async fn prepare(mut flags: flags::Dev) -> Result<(Cluster, Rollback)> {
     // The slow preflight checks run while the server starts.
     node::preflight::begin()?;
     // The ports and CIDRs of a named cluster. They are saved below, once the configuration has been validated.
@@ -23,16 +77,100 @@ pub async fn run(mut flags: flags::Dev) -> Result<()> {
         Some(name) => Some(instance::apply_defaults(&mut flags, &name).await?),
         None => None,
     };
-    let node = agent::config(flags.data.data_dir.clone(), flags.node)?;
+    let data_dir = std::path::absolute(&flags.data.data_dir).context("resolve --data-dir")?;
+    ensure!(process::find(&data_dir)?.is_none(), process::already_running(&data_dir));
+    agent::reject_k3s_data_dir(&data_dir)?;
+    let is_new = state::is_unused(&data_dir) && !rollback::has_joined(&data_dir);
+    let previous = State::load(&data_dir)?.unwrap_or_else(|| State::new(&data_dir, is_new));
+    let mut state = State { name: flags.name.clone(), nodes: flags.nodes.unwrap_or(previous.nodes), ..previous };
+    workers::check_surplus(&data_dir, state.nodes)?;
+    let siblings = state::siblings(&data_dir);
+    let bridge = if state.nodes > 1 { Some(plan_bridge(&flags, &state, &siblings).await?) } else { None };
+    if let Some(bridge) = &bridge {
+        (state.subnets, flags.node.node_ip) = (Some(bridge.subnets), Some(bridge.node_ips(1)));
+    }
+    if flags.node.images.image_cache_dir.is_none() && is_writable(Path::new(IMAGE_CACHE_DIR)) {
+        flags.node.images.image_cache_dir = Some(IMAGE_CACHE_DIR.into());
+        flags.worker_args.0.push(format!("--image-cache-dir={IMAGE_CACHE_DIR}").into());
+    }
+    let node = agent::config(data_dir.clone(), flags.node.clone())?;
     node.validate()?;
     // Check for conflicts first, so that a cluster that cannot run here is never created.
     agent::check_conflicts(&node, &flags.networks).await?;
-    let config = Config {
-        cluster_name: flags.name.map_or_else(|| "minik8s".to_owned(), |name| format!("minik8s-{name}")),
+    let config = server_config(&flags, &node)?;
+    config.validate().await?;
+    let registry =
+        (!flags.no_registry).then(|| RegistryPort::bind(flags.registry_port, &state, &siblings)).transpose()?;
+    state.has_registry = registry.is_some();
+    let previous_port = registry.as_ref().and_then(|registry| state.registry_port.replace(registry.number));
+
+    let mut rollback = config.track_first_start(Some(&node))?;
+    process::lock(&data_dir, &mut rollback)?;
+    allocation.map_or(Ok(()), |allocation| allocation.write(&mut rollback))?;
+    if flags.detach {
+        detach::redirect_output(&data_dir, &mut rollback)?;
+    }
+    let instructions = Instructions {
+        data_dir: &data_dir,
+        node_name: &node.node_name,
+        state: &state,
+        lost_registry_port: previous_port
+            .filter(|_| flags.registry_port.is_none() && previous_port != state.registry_port),
+        is_detached: flags.detach,
+        is_sudo: std::env::var_os("SUDO_USER").is_some_and(|user| user != "root"),
+        keeps_pods: flags.keep,
+    };
+    let cluster = Cluster {
+        instructions: instructions.render(),
+        config,
+        node,
+        state,
+        bridge,
+        worker_args: flags.worker_args.0,
+        registry,
+        serves_localhost: !flags.no_localhost,
+        keeps_pods: flags.keep,
+        ready_timeout: flags.ready_timeout,
+    };
+    Ok((cluster, rollback))
+}
+
+/// Whether `dir` can be written or created. It cannot in a container with a read-only root.
+fn is_writable(dir: &Path) -> bool {
+    dir.ancestors().find(|dir| dir.exists()).is_some_and(|dir| access(dir, AccessFlags::W_OK).is_ok())
+}
+
+async fn plan_bridge(flags: &flags::Dev, state: &State, siblings: &[State]) -> Result<NodeBridge> {
+    ensure!(
+        flags.node.node_ip.is_none() && flags.node.node_interface.is_none(),
+        "--node-ip and --node-interface need --nodes 1: several nodes get addresses on their own bridge"
+    );
+    ensure!(
+        flags.bind.ip().is_unspecified(),
+        "--bind {} needs --nodes 1: for the other nodes to reach the API server, use --bind 0.0.0.0:{}",
+        flags.bind,
+        flags.bind.port()
+    );
+    let services: Dual<Cidr> = flags.networks.service_cidr.parse().ok().context("--service-cidr is invalid")?;
+    let others = siblings.iter().filter(|other| other.id != state.id).filter_map(|other| other.subnets);
+    let request = BridgeRequest {
+        id: &state.id,
+        cluster_cidrs: flags.networks.cluster_cidr.parse().ok().context("--cluster-cidr is invalid")?,
+        previous: state.subnets,
+        reserved: others.chain([services]).flat_map(Dual::iter).collect(),
+        uplink: apiserver::outgoing_address(flags.networks.primary_family()),
+    };
+    Ok(NodeBridge::plan(request).await?)
+}
+
+fn server_config(flags: &flags::Dev, node: &node::Config) -> Result<Config> {
+    Ok(Config {
+        cluster_name: flags.name.as_ref().map_or_else(|| "minik8s".to_owned(), |name| format!("minik8s-{name}")),
         node: Some(node.node_name.clone()),
-        access: flags.access.resolve(&flags.data.data_dir).map_err(anyhow::Error::msg)?,
+        access: flags.access.clone().resolve(&node.data_dir).map_err(anyhow::Error::msg)?,
         profiles: flags.scheduling.profiles()?,
-        data_dir: flags.data.data_dir,
+        controllers: flags.controllers.clone(),
+        data_dir: node.data_dir.clone(),
         bind: flags.bind,
         advertise_address: node.node_ips.map(|ips| ips.first()),
         join: Vec::new(),
@@ -40,71 +178,8 @@ pub async fn run(mut flags: flags::Dev) -> Result<()> {
         etcd: Some(EtcdListen::Disabled),
         quota_bytes: store::DEFAULT_QUOTA_BYTES,
         tls_sans: Vec::new(),
-        networks: flags.networks,
-        encrypt: flags.encrypt.encrypt,
+        networks: flags.networks.clone(),
+        encrypt: flags.encrypt.encrypt.clone(),
         snapshots: None,
-    };
-    config.validate().await?;
-    let mut rollback = config.track_first_start(Some(&node))?;
-    allocation.map_or(Ok(()), |allocation| allocation.write(&mut rollback))?;
-    // Keep one signal listener across restarts, so that no signal is lost.
-    let mut shutdown = pin!(signals::shutdown_requested());
-    while let StopReason::IpChanged(new_ip) =
-        run_cluster(config.clone(), node.clone(), flags.keep, shutdown.as_mut(), &mut rollback).await?
-    {
-        agent::report_ip_change(new_ip);
-    }
-    Ok(())
-}
-
-/// Runs the cluster until it is stopped or must restart. Removes its pods on exit unless `keep` is set.
-async fn run_cluster(
-    config: Config,
-    node: node::Config,
-    keep: bool,
-    shutdown: Pin<&mut impl Future<Output = Result<()>>>,
-    rollback: &mut Rollback,
-) -> Result<StopReason> {
-    let mut control_plane =
-        ControlPlane::start(config, rollback).await.map_err(|error| match error.downcast_ref() {
-            Some(store::Error::InUse { .. }) => anyhow::anyhow!(
-                "another cluster is running in {}: start a second one with `minik8s dev --name b`",
-                node.data_dir.display()
-            ),
-            _ => error,
-        })?;
-    let kubeconfig = control_plane.server.kubeconfig_path();
-    let node = agent::embedded_config(&control_plane.server, node);
-    let name = node.node_name.clone();
-    let role_label_task = control_plane.server.maintain_role_label(&name);
-    let stop_reason = async {
-        let mut end = pin!(server::wait_for_stop(&mut control_plane, shutdown));
-        let agent = tokio::select! {
-            started = node::Agent::start(node) => started.context("start the node")?,
-            stop_reason = &mut end => return stop_reason,
-        };
-        rollback.commit();
-        println!("kubeconfig: {}", kubeconfig.display());
-        println!("node {name} is starting. In another terminal:");
-        println!("  export KUBECONFIG={}", kubeconfig.display());
-        println!("  kubectl get nodes");
-        println!("  kubectl create deployment web --image=nginx && kubectl get pods -o wide");
-        println!(
-            "Ctrl-C stops the cluster{}.",
-            if keep { ", but not its pods" } else { " and its pods; its objects are kept in the data directory" }
-        );
-        let stop_reason = agent::report_progress_until(&agent, &name, role_label_task, end).await;
-        if keep || matches!(stop_reason, Ok(StopReason::IpChanged(_))) {
-            agent.stop().await;
-        } else {
-            agent.remove_all().await;
-        }
-        stop_reason
-    };
-    let stop_reason = stop_reason.await;
-    if stop_reason.is_ok() {
-        rollback.commit();
-    }
-    let stopped = control_plane.stop().await;
-    stop_reason.and_then(|stop_reason| stopped.map(|()| stop_reason))
+    })
 }

@@ -1,5 +1,10 @@
 //! `minik8s image`: imports, lists and removes a node's container images.
 
+mod archive;
+mod import;
+mod import_records;
+mod upload;
+
 use std::{
     collections::BTreeSet,
     io::{self, IsTerminal},
@@ -9,36 +14,25 @@ use std::{
 use anyhow::{Context, Result};
 use node::image::{GcScope, ImageStore, Registries};
 
-use crate::cli::{
-    flags::{Image, ImageAction},
-    output,
+use crate::{
+    cli::{
+        flags::{Image, ImageAction},
+        output,
+    },
+    util::progress::size,
 };
 
 pub async fn run(flags: Image) -> Result<()> {
-    // Images can be imported before the node first starts. The other subcommands must not create the directory.
     let data_dir = flags.data_dir();
-    match ensure_image_store(&data_dir) {
-        Err(_) if matches!(flags.action, ImageAction::Import { .. }) => eprintln!(
-            "no node has run in {} yet; the images will be available to a node started with this --data-dir",
-            data_dir.display()
-        ),
-        found => found?,
-    }
-    let images = ImageStore::open(&data_dir, Registries::default())?;
+    // Only an import may create the directory.
+    let open_store = || -> Result<ImageStore> {
+        ensure_image_store(&data_dir)?;
+        Ok(ImageStore::open(&data_dir, Registries::default())?)
+    };
     match flags.action {
-        ImageAction::Import { file } => {
-            let display_path = file.display();
-            anyhow::ensure!(
-                !file.is_dir(),
-                "{display_path} is a directory: tar -C {display_path} -c . | minik8s image import -"
-            );
-            let file = output::input(&file);
-            for image in images.import(file).await.with_context(|| format!("import {}", file.display()))? {
-                println!("{}", image.reference);
-            }
-        }
+        ImageAction::Import { file, local, kubeconfig } => import::run(&file, &data_dir, local, kubeconfig).await?,
         ImageAction::Ls => {
-            let rows = images.list()?.into_iter().map(|image| [image.reference, image.digest, size(image.size)]);
+            let rows = open_store()?.list()?.into_iter().map(|image| [image.reference, image.digest, size(image.size)]);
             if io::stdout().is_terminal() {
                 print!("{}", output::table(["IMAGE", "DIGEST", "SIZE"], rows));
             } else {
@@ -47,11 +41,13 @@ pub async fn run(flags: Image) -> Result<()> {
             }
         }
         ImageAction::Rm { images: names } => {
+            let images = open_store()?;
             for name in names {
                 anyhow::ensure!(images.remove(&name)?, "image {name} not found: list images with `minik8s image ls`");
             }
         }
         ImageAction::Gc => {
+            let images = open_store()?;
             let needed_images =
                 node::image_gc::required_image_ids(&images, &data_dir).context("read the node's pods")?;
             let collected = images.gc(&needed_images, GcScope::Unused)?;
@@ -84,14 +80,6 @@ fn explain_kept(images: &[(String, String)], archived: &BTreeSet<String>, archiv
         .collect()
 }
 
-fn size(bytes: u64) -> String {
-    match bytes {
-        0..1024 => format!("{bytes} B"),
-        1024..1_048_576 => format!("{} KiB", bytes >> 10),
-        _ => format!("{} MiB", bytes >> 20),
-    }
-}
-
 fn ensure_image_store(data_dir: &Path) -> Result<()> {
     let display_path = data_dir.display();
     anyhow::ensure!(
@@ -106,7 +94,7 @@ mod tests {
     use super::*;
 
     fn flags(data_dir: &Path, action: ImageAction) -> Image {
-        Image { data_dir: data_dir.to_owned(), name: None, run_dir: None, action }
+        Image { data_dir: Some(data_dir.to_owned()), name: None, run_dir: None, action }
     }
 
     #[test]
@@ -145,7 +133,7 @@ mod tests {
         }
         ImageStore::open(&dir, Registries::default()).expect("create the image store");
         run(flags(&dir, ImageAction::Ls)).await.expect("listed");
-        let import = ImageAction::Import { file: root.path().to_owned() };
+        let import = ImageAction::Import { file: root.path().to_owned(), local: false, kubeconfig: None };
         let error = run(flags(&dir, import)).await.expect_err("refused").to_string();
         assert!(error.contains("is a directory: tar -C "), "{error}");
         let error = run(flags(&dir, ImageAction::Rm { images: vec!["x".to_owned()] })).await.expect_err("refused");

@@ -22,6 +22,7 @@ pub fn token(data_dir: &Path) -> Result<()> {
 
 pub fn version() -> Result<()> {
     println!("minik8s {} (Kubernetes {})", env!("CARGO_PKG_VERSION"), api::VERSION);
+    println!("commit {}", env!("BUILD_COMMIT"));
     Ok(())
 }
 

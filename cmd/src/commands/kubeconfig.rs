@@ -1,5 +1,7 @@
 //! `minik8s kubeconfig`: prints the admin kubeconfig, or merges it into the user's.
 
+pub mod destination;
+
 use std::{
     fs,
     io::Write,
@@ -8,6 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use destination::Destination;
 use serde_json::{Map, Value, json};
 
 use crate::cli::flags::Kubeconfig;
@@ -23,17 +26,42 @@ pub fn run(flags: &Kubeconfig) -> Result<()> {
         print!("{}", yaml(&kubeconfig)?);
         return Ok(());
     }
-    let file = destination(std::env::var_os("KUBECONFIG"), std::env::var_os("HOME"))?;
     let select = if flags.select { Select::Always } else { Select::IfNone };
-    let (name, selected) = merge_into(&file, &access, select)?;
-    println!("merged cluster {name} into {}", file.display());
-    if selected {
+    let mut is_current = None;
+    // The last one is the user's own.
+    for destination in Destination::of_user() {
+        is_current = Some(merge(&destination, &access, select)?);
+    }
+    let is_current = is_current.context("cannot locate the kubeconfig to merge into: set KUBECONFIG or HOME")?;
+    print!("{}", missing_kubectl_hint());
+    if is_current {
         println!("try it:  kubectl get nodes");
     } else {
-        println!("try it:  kubectl --context {name} get nodes");
-        println!("to switch to it:  kubectl config use-context {name}");
+        println!("try it:  kubectl --context {} get nodes", access.name);
+        println!("to switch to it:  kubectl config use-context {}", access.name);
     }
     Ok(())
+}
+
+/// Merges a cluster into a kubeconfig. Returns whether its context is the current one.
+pub fn merge(destination: &Destination, access: &ClusterAccess, select: Select) -> Result<bool> {
+    let (name, is_current) = destination.as_owner(|file| merge_into(file, access, select))?;
+    println!("merged cluster {name} into {}", destination.file.display());
+    Ok(is_current)
+}
+
+/// Returns the commands that install kubectl, or nothing if it is on the PATH.
+pub fn missing_kubectl_hint() -> String {
+    if std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).any(|dir| dir.join("kubectl").is_file()) {
+        return String::new();
+    }
+    let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+    let version = api::VERSION.split(['+', '-']).next().unwrap_or_default();
+    format!(
+        "kubectl is not on the PATH. To install it:\n  \
+         curl -fLO https://dl.k8s.io/release/{version}/bin/linux/{architecture}/kubectl\n  \
+         sudo install kubectl /usr/local/bin/\n"
+    )
 }
 
 /// Reads the admin credentials from a server's data directory.
@@ -56,13 +84,20 @@ pub enum Uninstalled {
     Server,
 }
 
-/// Removes the entries for an uninstalled cluster or server from the user's kubeconfig. Returns the file if it changed.
-pub fn remove_entries(access: &ClusterAccess, uninstalled: Uninstalled) -> Result<Option<PathBuf>> {
-    let Ok(file) = destination(std::env::var_os("KUBECONFIG"), std::env::var_os("HOME")) else { return Ok(None) };
-    Ok(remove_entries_from(&file, access, uninstalled)?.then_some(file))
+/// Removes the entries for an uninstalled cluster or server from a kubeconfig. Returns whether it had any.
+pub fn remove_entries(destination: &Destination, access: &ClusterAccess, uninstalled: Uninstalled) -> Result<bool> {
+    destination.as_owner(|file| {
+        let is_changed = remove_entries_from(file, access, uninstalled)?;
+        if let Some(dir) = file.parent().filter(|_| is_changed && !file.exists()) {
+            // Fails unless it is empty.
+            let _ = fs::remove_dir(dir);
+        }
+        Ok(is_changed)
+    })
 }
 
 fn remove_entries_from(file: &Path, access: &ClusterAccess, uninstalled: Uninstalled) -> Result<bool> {
+    let is_default_file = file.ends_with(".kube/config") && !file.is_symlink();
     let Ok(file) = file.canonicalize() else { return Ok(false) };
     let updated = || -> Result<Option<Value>> {
         let text = input::read(&file).with_context(|| format!("read {}", file.display()))?;
@@ -74,7 +109,12 @@ fn remove_entries_from(file: &Path, access: &ClusterAccess, uninstalled: Uninsta
     }
     let _lock = Lock::take(&file)?;
     let Some(config) = updated()? else { return Ok(false) };
-    replace(&file, &yaml(&config)?).with_context(|| format!("write {}", file.display()))?;
+    let empty = json!({
+        "apiVersion": "v1", "kind": "Config", "clusters": [], "users": [], "contexts": [], "current-context": "",
+    });
+    let written =
+        if is_default_file && config == empty { fs::remove_file(&file) } else { replace(&file, &yaml(&config)?) };
+    written.with_context(|| format!("write {}", file.display()))?;
     Ok(true)
 }
 
@@ -143,7 +183,7 @@ pub struct ClusterAccess {
 
 /// Whether the context becomes the current one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Select {
+pub enum Select {
     Always,
     /// Only if no context is current, or the current one is for an earlier cluster at the same URL.
     IfNone,
@@ -218,20 +258,6 @@ fn upsert(config: &mut Map<String, Value>, list: &str, new: Value) -> Result<()>
         None => entries.push(new),
     }
     Ok(())
-}
-
-/// Returns the file that kubectl would write to: the first existing file in KUBECONFIG, else its first entry, else
-/// ~/.kube/config.
-fn destination(kubeconfig_paths: Option<std::ffi::OsString>, home: Option<std::ffi::OsString>) -> Result<PathBuf> {
-    let kubeconfig_paths: Vec<PathBuf> =
-        kubeconfig_paths.iter().flat_map(std::env::split_paths).filter(|p| *p != Path::new("")).collect();
-    if let Some(first) = kubeconfig_paths.iter().find(|path| path.exists()).or(kubeconfig_paths.first()) {
-        return Ok(first.clone());
-    }
-    let home = home
-        .filter(|home| !home.is_empty())
-        .context("cannot locate the kubeconfig to merge into: set KUBECONFIG or HOME")?;
-    Ok(PathBuf::from(home).join(".kube/config"))
 }
 
 /// Merges `access` into a kubeconfig file. Returns the context's name, and whether that context is current.
@@ -420,18 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn resolves_destination_and_server_url() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let existing = dir.path().join("b");
-        fs::write(&existing, "").expect("written");
-        let both = std::env::join_paths([Path::new("/nowhere/a"), &existing]).expect("joined");
-        assert_eq!(destination(Some(both), None).expect("a destination"), existing);
-        assert_eq!(destination(Some("/nowhere/a".into()), None).expect("a destination"), Path::new("/nowhere/a"));
-        assert_eq!(
-            destination(Some("".into()), Some("/h".into())).expect("a destination"),
-            Path::new("/h/.kube/config")
-        );
-        assert!(destination(None, None).is_err());
+    fn normalizes_server_url() {
         for (address, want) in [
             ("https://h:1/", Some("https://h:1")),
             ("h:1", Some("https://h:1")),

@@ -13,7 +13,6 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use apiserver::{SnapshotArchive, Snapshots, create_private_dir, request::paths, write_private};
-use reqwest::Method;
 use store::SnapshotSummary;
 
 use self::{
@@ -25,7 +24,7 @@ use crate::{
         flags::{PassphraseFile, SnapshotAction},
         output,
     },
-    util::admin_client::AdminClient,
+    util::{admin_client::AdminClient, progress::Progress},
 };
 
 const EXTENSION: &str = "snapshot";
@@ -52,11 +51,13 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
             );
             let passphrase = secret.passphrase_file.as_deref().map(Passphrase::read).transpose()?;
             let server = AdminClient::find(server)?;
-            let archive = server.fetch(Method::GET, paths::SNAPSHOT, "take a snapshot").await?;
+            let progress = Progress::start("downloading the snapshot", 0);
+            let archive = server.download(paths::SNAPSHOT, "take a snapshot", progress).await?;
             if is_piped {
                 return write_verified(&mut std::io::stdout().lock(), archive, passphrase.as_ref());
             }
-            let (contents, bytes) = save(&file, &archive, passphrase.as_ref())?;
+            let (contents, bytes) =
+                Progress::during("writing and verifying the snapshot", || save(&file, &archive, passphrase.as_ref()))?;
             println!("{}: {}", file.display(), describe(contents, bytes));
         }
         SnapshotAction::Ls { cluster, secret } => {
@@ -77,12 +78,14 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
         }
         SnapshotAction::Restore { in_place, cluster, secret, file } => {
             let data_dir = cluster.data_dir();
-            let (snapshot, _) = read(&file, passphrase_to_decrypt(&secret)?.as_ref())?;
+            let passphrase = passphrase_to_decrypt(&secret)?;
+            let (snapshot, _) = Progress::during("reading the snapshot", || read(&file, passphrase.as_ref()))?;
             // `image` is the serialized store, not a container image. Summarizing it also verifies it.
-            let verified = SnapshotSummary::of(snapshot.image.clone()).map_err(anyhow::Error::msg);
-            verified.with_context(|| format!("the store in {}", file.display()))?;
+            let verified = Progress::during("verifying the snapshot", || SnapshotSummary::of(snapshot.image.clone()));
+            verified.map_err(anyhow::Error::msg).with_context(|| format!("the store in {}", file.display()))?;
             let target = if in_place { Target::InPlace } else { Target::EmptyDirectory };
-            let Restored { contents, replaced } = restore::restore(&data_dir, snapshot, target)?;
+            let Restored { contents, replaced } =
+                Progress::during("restoring the store", || restore::restore(&data_dir, snapshot, target))?;
             println!("restored {} keys as of revision {}", contents.keys, contents.revision);
             if let Some(replaced) = replaced {
                 println!("the replaced store is kept in {}: delete it when you no longer need it", replaced.display());
@@ -117,7 +120,7 @@ fn write_verified(out: &mut impl Write, archive: Vec<u8>, passphrase: Option<&Pa
         Some(passphrase) => passphrase::seal(passphrase, &archive)?,
         None => archive,
     };
-    let contents = contents(decode(&written, passphrase)?)?;
+    let contents = Progress::during("verifying the snapshot", || contents(decode(&written, passphrase)?))?;
     out.write_all(&written).and_then(|()| out.flush()).context("write to the standard output")?;
     eprintln!("{}", describe(contents, written.len() as u64));
     Ok(())

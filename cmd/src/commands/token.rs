@@ -1,5 +1,7 @@
 //! `minik8s token create`, `ls`, `rm` and `rotate`: manages join tokens.
 
+pub mod credential;
+
 use anyhow::{Context, Result};
 use apiserver::request::paths;
 use reqwest::Method;

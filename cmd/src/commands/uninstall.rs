@@ -11,7 +11,10 @@ use node::uninstall::InstalledNode;
 use crate::{
     cli::flags::{self, Uninstall},
     commands::{
-        kubeconfig::{self, Uninstalled},
+        agent,
+        dev::workers,
+        install::record::Installation,
+        kubeconfig::{self, Uninstalled, destination::Destination},
         volume,
     },
 };
@@ -20,24 +23,44 @@ use crate::{
 const DATA_DIR_MARKERS: [&str; 4] = ["store", "tls", "agent", "kubeconfig.yaml"];
 
 pub async fn run(options: Uninstall) -> Result<()> {
+    match Installation::using(&options.cluster.data_dir())? {
+        Some(installation) => remove_installation(&installation, options).await,
+        None => remove_data(options, Destination::of_user()).await,
+    }
+}
+
+/// Undoes `install`. The service runs until the user has confirmed.
+async fn remove_installation(installation: &Installation, options: Uninstall) -> Result<()> {
+    ensure!(node::preflight::is_root(), "cannot remove the service: run this as root, with sudo");
+    installation.check_data_dir()?;
+    let data_dir = &installation.data_dir;
+    if !options.yes {
+        print_volumes(data_dir)?;
+        let path = data_dir.display();
+        confirm(&format!("This permanently deletes the service, its config file, its pods and {path}."), false)?;
+    }
+    installation.service.stop()?;
+    if let Err(error) = check_membership(data_dir, options.force) {
+        installation.service.start()?;
+        return Err(error);
+    }
+    if has_data(data_dir)? {
+        let kubeconfigs = [installation.kubeconfigs.clone(), Destination::of_user()].concat();
+        remove_data(Uninstall { yes: true, ..options }, kubeconfigs).await?;
+    }
+    installation.remove()
+}
+
+async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> Result<()> {
     let requested_dir = options.cluster.data_dir();
     let data_dir = requested_dir.canonicalize().unwrap_or_else(|_| requested_dir.clone());
     let display_path = requested_dir.display();
-    let mut exists = false;
-    for marker in DATA_DIR_MARKERS {
-        // Report a permission error instead of "not found".
-        exists |= data_dir
-            .join(marker)
-            .try_exists()
-            .with_context(|| format!("cannot read {display_path}; run this as root"))?;
-    }
-    ensure!(exists, "no minik8s data found in {display_path}: select a cluster with --data-dir or --name");
-    let server = membership(&data_dir)?;
-    if let (Some(Membership::Member(peers)), false) = (&server, options.force) {
-        bail!(
-            "this server is still a cluster member: {peers} would keep counting it towards quorum. First run `minik8s remove` on another server with this server's name, address or ID. If that is done or the other servers are gone, add --force"
-        );
-    }
+    ensure!(
+        has_data(&data_dir)?,
+        "no minik8s data found in {display_path}: select a cluster with --data-dir or --name"
+    );
+    agent::reject_k3s_data_dir(&data_dir)?;
+    let server = check_membership(&data_dir, options.force)?;
     let run_dir = match options.run_dir {
         Some(run_dir) => Some(run_dir),
         None => match node::uninstall::run_dir(&data_dir)? {
@@ -55,17 +78,15 @@ pub async fn run(options: Uninstall) -> Result<()> {
                 error => error.into(),
             }
         })?;
-    let volumes = volume::list(&data_dir)?;
-    if !volumes.is_empty() {
-        println!("Uninstalling deletes these volumes and their data:\n{}", volume::table(&volumes));
-    }
+    let has_volumes = print_volumes(&data_dir)?;
     let parts = [
         node.as_ref().map(|_| "the node and its pods"),
-        volumes.first().map(|_| "the volumes listed above"),
+        has_volumes.then_some("the volumes listed above"),
         server.as_ref().map(|_| "the server and its store"),
     ];
     let parts: Vec<&str> = parts.into_iter().flatten().chain(["all other files"]).collect();
     confirm(&format!("This permanently deletes {} in {display_path}.", parts.join(", ")), options.yes)?;
+    workers::uninstall(&data_dir).await?;
     let node_name = match node {
         Some(node) => node.remove().await?,
         None => None,
@@ -81,15 +102,47 @@ pub async fn run(options: Uninstall) -> Result<()> {
         let _ = std::fs::remove_file(&requested_dir);
     }
     println!("removed {display_path}");
-    match access.map(|access| kubeconfig::remove_entries(&access, uninstalled)) {
-        Some(Ok(Some(file))) => println!("removed the cluster's context from {}", file.display()),
-        Some(Err(error)) => println!("failed to remove the cluster's context from your kubeconfig: {error:#}"),
-        Some(Ok(None)) | None => {}
+    for destination in &kubeconfigs {
+        let file = destination.file.display();
+        match access.as_ref().map(|access| kubeconfig::remove_entries(destination, access, uninstalled)) {
+            Some(Ok(true)) => println!("removed the cluster's context from {file}"),
+            Some(Err(error)) => println!("failed to remove the cluster's context from {file}: {error:#}"),
+            Some(Ok(false)) | None => {}
+        }
     }
     if let (Some(name), false) = (node_name, matches!(server, Some(Membership::Alone))) {
         println!("if the node is still registered in its cluster, run:  kubectl delete node {name}");
     }
     Ok(())
+}
+
+pub fn has_data(data_dir: &Path) -> Result<bool> {
+    DATA_DIR_MARKERS.iter().try_fold(false, |found, marker| {
+        // Report a permission error instead of "not found".
+        let exists = data_dir.join(marker).try_exists();
+        Ok(exists.with_context(|| format!("cannot read {}; run this as root", data_dir.display()))? || found)
+    })
+}
+
+/// Returns whether there are any.
+fn print_volumes(data_dir: &Path) -> Result<bool> {
+    let mut volumes = volume::list(data_dir)?;
+    volumes.extend(workers::volumes(data_dir)?);
+    if !volumes.is_empty() {
+        println!("Uninstalling deletes these volumes and their data:\n{}", volume::table(&volumes));
+    }
+    Ok(!volumes.is_empty())
+}
+
+/// Fails if other servers count on this one, unless `force` is set.
+fn check_membership(data_dir: &Path, force: bool) -> Result<Option<Membership>> {
+    let server = membership(data_dir)?;
+    if let (Some(Membership::Member(peers)), false) = (&server, force) {
+        bail!(
+            "this server is still a cluster member: {peers} would keep counting it towards quorum. First run `minik8s remove` on another server with this server's name, address or ID. If that is done or the other servers are gone, add --force"
+        );
+    }
+    Ok(server)
 }
 
 /// The cluster membership of the server in a data directory.

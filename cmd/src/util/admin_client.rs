@@ -2,6 +2,7 @@
 
 use std::{
     path::{Path, PathBuf},
+    sync::atomic::Ordering,
     time::Duration,
 };
 
@@ -11,7 +12,10 @@ use reqwest::Method;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::cli::flags::{LocalCluster, RunningServer};
+use crate::{
+    cli::flags::{LocalCluster, RunningServer},
+    util::progress::Progress,
+};
 
 /// A snapshot of a large store can take minutes. An unreachable server fails earlier, at the connect timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
@@ -30,9 +34,21 @@ impl AdminClient {
         open(&find_kubeconfig(&local_cluster, kubeconfig)?)
     }
 
+    /// Creates a client with a node's certificate.
+    pub fn as_node(identity: &node::registration::bootstrap::Identity, server: &str) -> Result<AdminClient> {
+        let ca = reqwest::Certificate::from_pem(identity.ca.as_bytes()).context("read the cluster CA")?;
+        let certificate = reqwest::Identity::from_pem(&identity.pem()).context("read the node's certificate")?;
+        let client = client_builder().tls_certs_only([ca]).identity(certificate).build()?;
+        Ok(AdminClient { client, server: server.trim_end_matches('/').to_owned(), token: None })
+    }
+
     /// Returns a client for another server of the same cluster.
     pub fn with_server(&self, url: &str) -> AdminClient {
-        AdminClient { client: self.client.clone(), server: url.to_owned(), token: self.token.clone() }
+        AdminClient {
+            client: self.client.clone(),
+            server: url.trim_end_matches('/').to_owned(),
+            token: self.token.clone(),
+        }
     }
 
     /// The server's URL.
@@ -47,20 +63,44 @@ impl AdminClient {
 
     /// Posts a JSON body and decodes the JSON response.
     pub async fn post<T: DeserializeOwned>(&self, path: &str, body: Value, action: &str) -> Result<T> {
-        let request = self.client.post(format!("{}{path}", self.server)).json(&body);
+        let request = self.request(Method::POST, path).json(&body);
         decode(&self.send(request, action).await?, action)
     }
 
     /// Sends a request and returns the raw response body.
     pub async fn fetch(&self, method: Method, path: &str, action: &str) -> Result<Vec<u8>> {
-        self.send(self.client.request(method, format!("{}{path}", self.server)), action).await
+        self.send(self.request(method, path), action).await
     }
 
-    async fn send(&self, mut request: reqwest::RequestBuilder, action: &str) -> Result<Vec<u8>> {
-        let server = &self.server;
-        if let Some(token) = &self.token {
-            request = request.bearer_auth(token);
+    /// Gets a large response body, and reports its progress.
+    pub async fn download(&self, path: &str, action: &str, progress: Progress) -> Result<Vec<u8>> {
+        let mut response = self.start(self.request(Method::GET, path), action).await?;
+        progress.total.store(response.content_length().unwrap_or(0), Ordering::Relaxed);
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.with_context(|| format!("cannot {action}"))? {
+            progress.add(chunk.len());
+            body.extend_from_slice(&chunk);
         }
+        Ok(body)
+    }
+
+    /// Builds an authenticated request.
+    pub fn request(&self, method: Method, path: &str) -> reqwest::RequestBuilder {
+        let request = self.client.request(method, format!("{}{path}", self.server));
+        match &self.token {
+            Some(token) => request.bearer_auth(token),
+            None => request,
+        }
+    }
+
+    /// Sends a request from [`AdminClient::request`] and returns the raw response body.
+    pub async fn send(&self, request: reqwest::RequestBuilder, action: &str) -> Result<Vec<u8>> {
+        Ok(self.start(request, action).await?.bytes().await.with_context(|| format!("cannot {action}"))?.into())
+    }
+
+    /// Returns a successful response with its body unread.
+    async fn start(&self, request: reqwest::RequestBuilder, action: &str) -> Result<reqwest::Response> {
+        let server = &self.server;
         let context = || format!("cannot {action}");
         let response = match request.send().await {
             Err(error) if error.is_connect() || error.is_timeout() => {
@@ -72,13 +112,13 @@ impl AdminClient {
             response => response.with_context(context)?,
         };
         let status = response.status();
-        let body = response.bytes().await.with_context(context)?;
         if !status.is_success() {
+            let body = response.bytes().await.with_context(context)?;
             let message = serde_json::from_slice::<Value>(&body).ok();
             let message = message.as_ref().and_then(|status| status["message"].as_str());
             bail!("cannot {action}: {server} responded: {}", message.unwrap_or(status.as_str()));
         }
-        Ok(body.into())
+        Ok(response)
     }
 }
 
@@ -119,11 +159,7 @@ pub fn open(kubeconfig: &Path) -> Result<AdminClient> {
     let (cluster, user) = current(&config).with_context(context)?;
     let base = kubeconfig.parent().unwrap_or(Path::new("."));
     let server = cluster["server"].as_str().context("the current cluster has no server URL").with_context(context)?;
-    let mut builder = reqwest::Client::builder()
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none())
-        .connect_timeout(CONNECT_TIMEOUT)
-        .timeout(REQUEST_TIMEOUT);
+    let mut builder = client_builder();
     if let Some(pem) = read_pem(cluster, "certificate-authority", base).with_context(context)? {
         builder = builder.tls_certs_only([reqwest::Certificate::from_pem(&pem).with_context(context)?]);
     }
@@ -134,6 +170,14 @@ pub fn open(kubeconfig: &Path) -> Result<AdminClient> {
     }
     let token = user["token"].as_str().map(str::to_owned);
     Ok(AdminClient { client: builder.build()?, server: server.trim_end_matches('/').to_owned(), token })
+}
+
+fn client_builder() -> reqwest::ClientBuilder {
+    reqwest::Client::builder()
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(REQUEST_TIMEOUT)
 }
 
 /// Returns the cluster and user of a kubeconfig's current context.

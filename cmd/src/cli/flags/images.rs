@@ -1,15 +1,15 @@
-//! Node flags for credential providers and image garbage collection.
+//! Node flags for credential providers, image sharing and image garbage collection.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Result, ensure};
 use clap::{Args, value_parser};
 use node::{
-    image::{CredentialProviders, Settings},
+    image::{CacheSettings, CredentialProviders, Settings},
     image_gc::Policy,
 };
 
-use super::values::duration;
+use super::values::{bytes, duration};
 
 #[derive(Args, Clone, Debug)]
 pub struct Images {
@@ -32,6 +32,15 @@ pub struct Images {
     #[arg(long, env = "MINIK8S_MINIMUM_IMAGE_TTL_DURATION", value_name = "DURATION")]
     #[arg(default_value = "2m", value_parser = duration)]
     pub minimum_image_ttl_duration: Duration,
+    /// Directory of an image cache that the nodes of this machine share, and that outlives their clusters.
+    #[arg(long, env = "MINIK8S_IMAGE_CACHE_DIR", value_name = "DIR")]
+    pub image_cache_dir: Option<PathBuf>,
+    /// Size above which the least recently used layers are removed from --image-cache-dir.
+    #[arg(long, env = "MINIK8S_IMAGE_CACHE_SIZE", value_name = "SIZE", default_value = "10Gi", value_parser = bytes)]
+    pub image_cache_size: usize,
+    /// Do not fetch image layers from other nodes, or keep and serve copies for them.
+    #[arg(long, env = "MINIK8S_DISABLE_IMAGE_SHARING")]
+    pub disable_image_sharing: bool,
 }
 
 impl Images {
@@ -47,6 +56,11 @@ impl Images {
         Ok(Settings {
             credential_providers: Arc::new(providers),
             gc: Policy { high_threshold_percent: high, low_threshold_percent: low, min_age },
+            cache: self
+                .image_cache_dir
+                .clone()
+                .map(|dir| CacheSettings { dir, max_bytes: self.image_cache_size as u64 }),
+            is_sharing_disabled: self.disable_image_sharing,
         })
     }
 }

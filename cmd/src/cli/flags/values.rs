@@ -64,6 +64,12 @@ pub fn unicast_ips(text: &str) -> Result<Dual<IpAddr>, String> {
     text.parse::<Dual<IpAddr>>().map_err(|error| error.to_string())
 }
 
+/// Parses octal file permissions, such as `644` or `0640`.
+pub fn file_mode(text: &str) -> Result<u32, String> {
+    let mode = u32::from_str_radix(text.strip_prefix("0o").unwrap_or(text), 8).ok().filter(|mode| *mode <= 0o777);
+    mode.ok_or_else(|| "expected octal permissions such as 0640".to_owned())
+}
+
 /// Validates a node name.
 pub fn node_name(text: &str) -> Result<String, String> {
     validated(text, names::dns1123_subdomain(text).into_iter().next().map_or(Ok(()), Err))

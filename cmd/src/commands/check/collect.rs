@@ -16,7 +16,10 @@ use super::{
     facts::{Cluster, EndpointProbe, Facts, File, Node, Server},
     tls_probe,
 };
-use crate::{cli::flags::RunningServer, util::admin_client::AdminClient};
+use crate::{
+    cli::flags::RunningServer, cli::parse::DEFAULT_CONFIG, commands::install::record::ENVIRONMENT_FILE,
+    util::admin_client::AdminClient,
+};
 
 /// The resources that the checks inspect, with their list paths.
 const LISTS: [(&str, &str); 11] = [
@@ -38,9 +41,9 @@ const KUBELET_PATHS: [&str; 3] = ["/pods", "/metrics", "/containerLogs/a/b/c"];
 /// Timeout for each anonymous request.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The locations of systemd units and config files that docs/install/systemd.md recommends.
+/// The usual locations of systemd units and config files.
 const UNIT_DIR: &str = "/etc/systemd/system";
-const CONFIG_FILES: [&str; 2] = ["/etc/minik8s.yaml", "/etc/minik8s.token"];
+const CONFIG_FILES: [&str; 4] = [DEFAULT_CONFIG, ENVIRONMENT_FILE, "/etc/minik8s.yaml", "/etc/minik8s.token"];
 
 pub async fn collect_facts(server: RunningServer) -> Facts {
     let data_dir = server.cluster.data_dir();
@@ -98,10 +101,12 @@ async fn node(data_dir: &Path) -> Node {
         None => None,
     };
     let units = fs::read_dir(UNIT_DIR).into_iter().flatten().flatten().map(|entry| entry.path());
+    let drop_ins =
+        fs::read_dir(format!("{DEFAULT_CONFIG}.d")).into_iter().flatten().flatten().map(|entry| entry.path());
     Node {
         files: files(data_dir, &["agent"]),
         units: system_files(units.filter(|path| is_minik8s_unit(path))),
-        config_files: system_files(CONFIG_FILES.into_iter().map(PathBuf::from)),
+        config_files: system_files(CONFIG_FILES.into_iter().map(PathBuf::from).chain(drop_ins)),
         probe,
     }
 }

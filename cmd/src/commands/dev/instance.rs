@@ -17,9 +17,9 @@ use crate::{
 };
 
 /// The file in the data directory that records the allocation.
-const ALLOCATION_FILE: &str = "dev.json";
+pub const ALLOCATION_FILE: &str = "dev.json";
 /// How many ports above the default to try. No machine can run this many clusters.
-const PORT_SEARCH_RANGE: u16 = 200;
+pub const PORT_SEARCH_RANGE: u16 = 200;
 /// Keeps Unix socket paths in the cluster's directories within their length limit.
 const MAX_NAME_LEN: usize = 40;
 
@@ -57,10 +57,7 @@ impl PendingAllocation {
 
 /// Fills in the directories, ports and CIDRs that the user did not set. Returns the values in effect, to be persisted.
 pub async fn apply_defaults(flags: &mut Dev, name: &str) -> Result<PendingAllocation> {
-    ensure!(
-        name.len() <= MAX_NAME_LEN && api::validation::names::dns1123_label(name).is_empty(),
-        "--name {name:?}: must be at most {MAX_NAME_LEN} lowercase letters, digits and dashes, such as b"
-    );
+    validate_name(name)?;
     let defaulted = std::mem::take(&mut flags.defaulted_flags);
     let is_default = |flag: &str| defaulted.iter().any(|name| name == flag);
     for (flag, dir) in [("data_dir", &mut flags.data.data_dir), ("run_dir", &mut flags.node.run.run_dir)] {
@@ -98,6 +95,14 @@ pub async fn apply_defaults(flags: &mut Dev, name: &str) -> Result<PendingAlloca
     Ok(PendingAllocation { file, allocation })
 }
 
+pub fn validate_name(name: &str) -> Result<()> {
+    ensure!(
+        name.len() <= MAX_NAME_LEN && api::validation::names::dns1123_label(name).is_empty(),
+        "--name {name:?}: must be at most {MAX_NAME_LEN} lowercase letters, digits and dashes, such as b"
+    );
+    Ok(())
+}
+
 /// Allocates ports and CIDRs that no other cluster uses, whether it is running or stopped.
 async fn allocate(data_dir: &Path) -> Result<Allocation> {
     let siblings = siblings(data_dir);
@@ -131,10 +136,14 @@ fn is_free(port: u16) -> bool {
 
 /// Returns the allocations of the clusters in sibling directories.
 fn siblings(data_dir: &Path) -> Vec<Allocation> {
-    let entries = data_dir.parent().and_then(|parent| fs::read_dir(parent).ok());
-    let dirs = entries.into_iter().flatten().flatten().map(|entry| entry.path()).filter(|dir| dir != data_dir);
     // A cluster with an unreadable file cannot start, so it cannot conflict.
-    dirs.filter_map(|dir| read(&dir.join(ALLOCATION_FILE)).ok().flatten()).collect()
+    sibling_dirs(data_dir).filter_map(|dir| read(&dir.join(ALLOCATION_FILE)).ok().flatten()).collect()
+}
+
+/// Lists the other entries of the directory that contains `data_dir`.
+pub fn sibling_dirs(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = data_dir.parent().and_then(|parent| fs::read_dir(parent).ok());
+    entries.into_iter().flatten().flatten().map(|entry| entry.path()).filter(move |dir| dir != data_dir)
 }
 
 fn read(file: &Path) -> Result<Option<Allocation>> {

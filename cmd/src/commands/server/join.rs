@@ -8,12 +8,15 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use apiserver::{ServerJoinRequest, ServerJoinResponse, request::paths, save_join_response};
-use node::registration::bootstrap::{JoinFailure, Token, post_with_token};
+use node::registration::bootstrap::{JoinFailure, Token, ca_hash, post_with_token};
+
+use crate::commands::token::credential::Credential;
 
 /// Delay after all servers have been tried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const CA_FILE: &str = "tls/ca.crt";
 
 /// Formats the command that joins another server through `url`. The server token grants full access, so only its
 /// location is shown.
@@ -66,20 +69,25 @@ pub fn validate_urls(servers: &[String]) -> Result<()> {
 }
 
 /// Parses the token. Rejects invalid URLs, and a data directory of another cluster.
-pub fn check(servers: &[String], token: &str, data_dir: &Path) -> Result<Token> {
+pub fn check(servers: &[String], token: &str, data_dir: &Path) -> Result<Credential> {
     validate_urls(servers)?;
-    let token = Token::parse(token).map_err(|error| anyhow!("--token: {error}"))?;
-    let ca = data_dir.join("tls/ca.crt");
-    match fs::read_to_string(&ca) {
-        Ok(pem) => ensure!(
-            token.matches_ca(&pem),
+    let credential = Credential::parse(token).context("--token")?;
+    if let (Credential::Token(token), Some(pem)) = (&credential, stored_ca(data_dir)?) {
+        ensure!(
+            Token::parse(token)?.matches_ca(&pem),
             "{} belongs to another cluster than --token: remove that cluster with `minik8s uninstall`, or join with an empty --data-dir",
-            ca.display()
-        ),
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) => return Err(error).with_context(|| format!("read {}", ca.display())),
+            data_dir.join(CA_FILE).display()
+        );
     }
-    Ok(token)
+    Ok(credential)
+}
+
+fn stored_ca(data_dir: &Path) -> Result<Option<String>> {
+    let path = data_dir.join(CA_FILE);
+    match fs::read_to_string(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).with_context(|| format!("read {}", path.display())),
+    }
 }
 
 /// Clears the rejoin record after a successful join.
@@ -96,16 +104,18 @@ pub fn clear_rejoin(data_dir: &Path) -> Result<()> {
 /// Joins the cluster, retrying until it succeeds or is rejected, and initializes the member's store in `store_dir`.
 pub async fn join(
     servers: &[String],
-    token: &Token,
+    credential: &Credential,
     data_dir: &Path,
     store_dir: &Path,
     join_request: ServerJoinRequest,
 ) -> Result<()> {
+    let trusted_ca_hash = stored_ca(data_dir)?.as_deref().and_then(ca_hash);
+    let token = Token::parse(&credential.resolve(servers, trusted_ca_hash).await?)?;
     let request = serde_json::to_value(&join_request)?;
     let mut last_reported = String::new();
     let response = 'joined: loop {
         for server in servers {
-            match post_with_token(server.trim_end_matches('/'), token, paths::SERVERS, &request).await {
+            match post_with_token(server.trim_end_matches('/'), &token, paths::SERVERS, &request).await {
                 Ok(response) => break 'joined response,
                 Err(JoinFailure::Fatal(error)) => bail!("join {server}: {error}"),
                 Err(JoinFailure::WrongCluster(reason)) => bail!("join {server}: {reason}"),

@@ -1,0 +1,53 @@
+//! Flags of the controller manager.
+
+use anyhow::Context;
+use clap::Args;
+use controllers::{DEFAULT_HELM_JOB_IMAGE, Selection, SelectionError};
+
+const ALL: &str = "*";
+
+#[derive(Args, Clone, Debug)]
+pub struct Controllers {
+    /// Controllers to run, by kube-controller-manager's names: `NAME` enables one, `-NAME` disables one, and `*`
+    /// enables the rest. An empty value disables all. Use the same value on all servers.
+    #[arg(long, env = "MINIK8S_CONTROLLERS", default_value = ALL, value_name = "NAME", value_delimiter = ',')]
+    #[arg(allow_hyphen_values = true, value_parser = controller_item)]
+    pub controllers: Vec<String>,
+    /// Image that runs Helm for HelmChart objects. It needs Helm 3 or 4 on its PATH. Use the same value on all servers.
+    #[arg(long, env = "MINIK8S_HELM_JOB_IMAGE", default_value = DEFAULT_HELM_JOB_IMAGE, value_name = "IMAGE")]
+    #[arg(value_parser = image_name)]
+    pub helm_job_image: String,
+}
+
+impl Default for Controllers {
+    fn default() -> Controllers {
+        Controllers { controllers: vec![ALL.to_owned()], helm_job_image: DEFAULT_HELM_JOB_IMAGE.to_owned() }
+    }
+}
+
+impl Controllers {
+    /// Checks the list of controllers. The error does not name the flag, because the list may have another source.
+    pub fn validate(&self) -> Result<(), String> {
+        Selection::parse(&self.controllers).map(drop).map_err(|error| error.to_string())
+    }
+
+    pub fn config(&self, networks: &super::Networks, root_ca_pem: &str) -> anyhow::Result<controllers::Config> {
+        Ok(controllers::Config {
+            controllers: Selection::parse(&self.controllers).context("--controllers")?,
+            helm_job_image: self.helm_job_image.clone(),
+            cluster_cidr: networks.cluster_cidr.parse().context("--cluster-cidr")?,
+            load_balancer_pool: networks.pool().map_err(anyhow::Error::msg)?,
+            root_ca_pem: root_ca_pem.to_owned(),
+            node_monitor_grace: controllers::NODE_MONITOR_GRACE,
+        })
+    }
+}
+
+fn controller_item(item: &str) -> Result<String, SelectionError> {
+    Selection::parse(&[ALL, item]).map(|_| item.to_owned())
+}
+
+fn image_name(name: &str) -> Result<String, &'static str> {
+    let is_valid = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_valid { Ok(name.to_owned()) } else { Err("expected an image name, such as registry.example.com/helm:4.0.0") }
+}

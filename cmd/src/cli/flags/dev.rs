@@ -1,0 +1,178 @@
+//! Flags of `minik8s dev`.
+
+use std::{ffi::OsString, net::SocketAddr, path::PathBuf, time::Duration};
+
+use clap::{ArgMatches, Args, FromArgMatches, Subcommand, parser::ValueSource, value_parser};
+
+use super::{
+    Access, ConfigFile, Controllers, DataDir, Encrypt, LocalCluster, Networks, Node, Output, Scheduling, Uninstall,
+    values::duration,
+};
+
+/// The data directory of the cluster without a name.
+pub const DEFAULT_DEV_DIR: &str = super::DATA_DIR;
+
+/// Each node is a process that offers the whole machine to the scheduler, so more have no use.
+const MAX_NODES: i64 = 32;
+
+#[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct Dev {
+    #[command(subcommand)]
+    pub action: Option<DevAction>,
+    /// Run an additional cluster with this name on the same machine. It stores its data in /var/lib/minik8s-NAME and
+    /// picks unused ports and CIDRs.
+    #[arg(long, env = "MINIK8S_NAME", value_name = "NAME")]
+    pub name: Option<String>,
+    /// Number of nodes, all on this machine. Defaults to the number at the last start, or 1.
+    #[arg(long, env = "MINIK8S_NODES", value_name = "N", value_parser = value_parser!(u8).range(1..=MAX_NODES))]
+    pub nodes: Option<u8>,
+    /// Run in the background, and return when all nodes are Ready. The log goes to <data-dir>/dev.log.
+    #[arg(long, short)]
+    pub detach: bool,
+    /// With --detach, stop the cluster and fail if it is not ready within this time.
+    #[arg(long, env = "MINIK8S_READY_TIMEOUT", default_value = "2m", value_name = "TIME", value_parser = duration)]
+    pub ready_timeout: Duration,
+    /// Port of the image registry at localhost. Defaults to the port of the last start, or a free one from 5001 on.
+    #[arg(long, env = "MINIK8S_REGISTRY_PORT", value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
+    pub registry_port: Option<u16>,
+    /// Do not run the image registry, to which every user of this machine can push.
+    #[arg(long, env = "MINIK8S_NO_REGISTRY")]
+    pub no_registry: bool,
+    /// Do not serve Ingresses and LoadBalancer Services at localhost.
+    #[arg(long, env = "MINIK8S_NO_LOCALHOST")]
+    pub no_localhost: bool,
+    /// IDs of the flags that were left at their defaults.
+    #[arg(skip)]
+    pub defaulted_flags: Vec<String>,
+    #[command(flatten)]
+    pub data: DataDir,
+    /// Leave pods running on exit. The next start adopts them.
+    #[arg(long)]
+    pub keep: bool,
+    /// Address and port for the API server to listen on.
+    #[arg(long, env = "MINIK8S_BIND", default_value = "0.0.0.0:6443", value_name = "ADDRESS:PORT")]
+    pub bind: SocketAddr,
+    // Must precede `node`, which takes its values out of the matches.
+    #[command(flatten)]
+    pub worker_args: WorkerArgs,
+    #[command(flatten)]
+    pub node: Node,
+    #[command(flatten)]
+    pub encrypt: Encrypt,
+    #[command(flatten)]
+    pub access: Access,
+    #[command(flatten)]
+    pub scheduling: Scheduling,
+    #[command(flatten)]
+    pub controllers: Controllers,
+    #[command(flatten)]
+    pub networks: Networks,
+    #[command(flatten)]
+    pub config: ConfigFile,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum DevAction {
+    /// List the development clusters of this machine.
+    #[command(visible_alias = "list")]
+    Ls {
+        #[command(flatten)]
+        cluster: DevCluster,
+        /// Output format.
+        #[arg(long, short, value_enum, default_value = "text", value_name = "FORMAT")]
+        output: Output,
+    },
+    /// Stop a development cluster and its pods. Its objects, volumes and images are kept.
+    Stop(DevCluster),
+    /// Stop a development cluster and delete it, with its volumes. Does not prompt for confirmation.
+    #[command(visible_alias = "delete")]
+    Rm {
+        #[command(flatten)]
+        cluster: DevCluster,
+        /// Has no effect. Accepted because `uninstall` takes it.
+        #[arg(long, hide = true)]
+        yes: bool,
+    },
+}
+
+/// Selects a development cluster.
+#[derive(Args, Debug)]
+pub struct DevCluster {
+    /// Name of the cluster. The one that was started without --name is called default.
+    #[arg(value_name = "NAME")]
+    pub cluster: Option<String>,
+    /// Name of the cluster, if the NAME argument is not given.
+    #[arg(long, env = "MINIK8S_NAME", value_name = "NAME")]
+    pub name: Option<String>,
+    #[command(flatten)]
+    pub data: DataDir,
+}
+
+impl DevCluster {
+    pub fn name(&self) -> Option<&str> {
+        self.cluster.as_deref().or(self.name.as_deref())
+    }
+}
+
+impl Uninstall {
+    /// The flags with which `dev rm` uninstalls a cluster.
+    pub fn of_dev_cluster(data_dir: PathBuf) -> Uninstall {
+        let cluster = LocalCluster { data_dir: Some(data_dir), name: None };
+        Uninstall { cluster, run_dir: None, yes: true, force: false }
+    }
+}
+
+/// The node flags that the user has set, from any source, as arguments for the workers' agents. Defines no flag itself.
+#[derive(Debug)]
+pub struct WorkerArgs(pub Vec<OsString>);
+
+/// The node flags that identify one node.
+const PER_NODE_FLAGS: [&str; 5] = ["run_dir", "node_name", "node_ip", "node_interface", "node_external_ip"];
+
+impl FromArgMatches for WorkerArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<WorkerArgs, clap::Error> {
+        let mut args = Vec::new();
+        for flag in Node::augment_args(clap::Command::new("node")).get_arguments() {
+            let (id, long) = (flag.get_id().as_str(), flag.get_long().unwrap_or_default());
+            if PER_NODE_FLAGS.contains(&id) || matches.value_source(id).is_none_or(|it| it == ValueSource::DefaultValue)
+            {
+                continue;
+            }
+            if flag.get_action().takes_values() {
+                let values = matches.get_raw(id).into_iter().flatten();
+                args.extend(values.map(|value| OsString::from_iter([format!("--{long}=").into(), value.to_owned()])));
+            } else if matches.get_flag(id) {
+                args.push(format!("--{long}").into());
+            }
+        }
+        Ok(WorkerArgs(args))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        WorkerArgs::from_arg_matches(matches).map(|args| *self = args)
+    }
+}
+
+impl Args for WorkerArgs {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        command
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn workers_get_the_node_flags_except_the_identity() {
+        let line = "dev --nodes 3 --keep --node-name a --run-dir /r --node-label a=b,c=d --resolv-conf= --vxlan";
+        let matches = Dev::augment_args(clap::Command::new("dev")).get_matches_from(line.split(' '));
+        let args = Dev::from_arg_matches(&matches).unwrap().worker_args.0;
+        assert_eq!(args, ["--node-label=a=b", "--node-label=c=d", "--resolv-conf=", "--vxlan"]);
+    }
+}

@@ -1,0 +1,53 @@
+//! Flags of `minik8s image`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+use super::select_data_dir;
+
+#[derive(Args, Debug)]
+pub struct Image {
+    /// The node's data directory. That of an installed service replaces the default. [default: /var/lib/minik8s]
+    #[arg(long, env = "MINIK8S_DATA_DIR", value_name = "DIR", global = true)]
+    pub data_dir: Option<PathBuf>,
+    /// Use the cluster created by `minik8s dev --name NAME`, instead of --data-dir.
+    #[arg(long, env = "MINIK8S_NAME", value_name = "NAME", conflicts_with = "data_dir", global = true)]
+    pub name: Option<String>,
+    /// Ignored. Accepted for backward compatibility.
+    #[arg(long, value_name = "DIR", global = true, hide = true)]
+    pub run_dir: Option<PathBuf>,
+    #[command(subcommand)]
+    pub action: ImageAction,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum ImageAction {
+    /// Import images on every node, from a `docker save` archive or a tar archive of an OCI image layout.
+    Import {
+        /// Archive file, or - for standard input: `docker save IMAGE | minik8s image import -`
+        file: PathBuf,
+        /// Import only on the node in --data-dir, without contacting a server.
+        #[arg(long, conflicts_with = "kubeconfig")]
+        local: bool,
+        /// Kubeconfig of a cluster administrator. Defaults to the one in --data-dir.
+        #[arg(long, value_name = "FILE")]
+        kubeconfig: Option<PathBuf>,
+    },
+    /// List the node's images with name, digest and size.
+    Ls,
+    /// Remove images by name or digest. If a container uses the image, the command fails and lists the pods.
+    Rm {
+        /// Image names or digests, as shown by `image ls`.
+        #[arg(required = true, value_name = "IMAGE")]
+        images: Vec<String>,
+    },
+    /// Remove unused images to free disk space. Running containers and pulls in progress are not affected.
+    Gc,
+}
+
+impl Image {
+    pub fn data_dir(&self) -> PathBuf {
+        select_data_dir(self.data_dir.as_deref(), self.name.as_deref())
+    }
+}

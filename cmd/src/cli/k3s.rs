@@ -1,0 +1,164 @@
+//! Translates the flags, config keys and variables of k3s to our own, or says what to use instead. Pure, including its
+//! submodules.
+
+mod table;
+#[cfg(test)]
+mod tests;
+mod values;
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+pub use table::{COMMANDS, SHORT_FLAGS, VARIABLES, find};
+use table::{DUAL_STACK_FLAGS, Rule};
+
+use crate::cli::parse::{
+    schema::Schema,
+    setting::{Report, Setting, Settings, Source, Value},
+};
+
+/// Our flags of which a k3s flag changes only a part, or only the default.
+pub const AMENDED_FLAGS: [&str; 5] = ["advertise-address", "bind", "controllers", "encrypt", "node"];
+/// Each pair gives the same secret.
+pub const SECRET_FLAGS: [[&str; 2]; 2] = [["token", "token-file"], ["agent-token", "agent-token-file"]];
+
+/// What one value of a k3s flag means here.
+enum Effect {
+    /// Sets one of our flags, unless that is given with the same or a higher precedence.
+    Set(&'static str, String),
+    /// Adds an item to one of our list flags, or to its default.
+    Add(&'static str, &'static str),
+    Note(&'static str),
+    Refuse(String),
+}
+
+/// Returns settings that have only our own names.
+pub fn translate(schema: &Schema, mut given: Settings, report: &mut Report) -> Settings {
+    drop_overridden(&mut given);
+    let is_of_k3s = |it: &&Setting| it.source == Source::K3sVariable || find(&schema.subcommand, &it.name).is_some();
+    let k3s_origin = given.0.iter().find(is_of_k3s).map(|setting| setting.origin().to_owned());
+    let (own, foreign): (Vec<_>, Vec<_>) = given.0.into_iter().partition(|it| schema.own_flag(&it.name).is_some());
+    let (mut settings, foreign) = (Settings(own), Settings(foreign));
+    apply_rules(schema, &foreign, &mut settings, report);
+    for setting in settings.0.iter_mut().filter(|it| DUAL_STACK_FLAGS.contains(&&*it.name) && it.values.len() > 1) {
+        setting.values = vec![Value { text: setting.texts().join(",").into(), origin: setting.origin().to_owned() }];
+    }
+    if let Some(origin) = k3s_origin.filter(|_| schema.subcommand == "server") {
+        apply_listener(&foreign, &mut settings, report);
+        apply_server_defaults(&origin, &mut settings, report);
+    }
+    settings
+}
+
+/// Of two flags that set the same thing, drops the one with the lower precedence.
+fn drop_overridden(given: &mut Settings) {
+    for pair in SECRET_FLAGS.into_iter().chain([["server", "join"]]) {
+        if let [Some(first), Some(second)] = pair.map(|name| given.get(name).map(|setting| setting.source.clone()))
+            && first != second
+        {
+            given.remove(if first < second { pair[0] } else { pair[1] });
+        }
+    }
+}
+
+fn apply_rules(schema: &Schema, foreign: &Settings, settings: &mut Settings, report: &mut Report) {
+    let (mut additions, mut all_translated) = (Vec::new(), Vec::new());
+    for setting in &foreign.0 {
+        let Some(flag) = find(&schema.subcommand, &setting.name) else { continue };
+        let mut translated = Settings::default();
+        for Value { text, origin } in setting.values.iter().filter(|value| flag.takes_value || value.text == "true") {
+            let invalid = || vec![Effect::Refuse("the value is not valid UTF-8".to_owned())];
+            for effect in text.to_str().map_or_else(invalid, |text| effects(&flag.rule, text)) {
+                match effect {
+                    Effect::Set(name, text) => {
+                        // Kubernetes' components take the last value of a repeated argument.
+                        if schema.own_flag(name).is_some_and(|arg| !matches!(arg.get_action(), clap::ArgAction::Append))
+                        {
+                            translated.remove(name);
+                        }
+                        translated.append(Setting::new(name, text, origin, setting.source.clone()));
+                    }
+                    Effect::Add(name, item) => additions.push(Setting::new(name, item, origin, setting.source.clone())),
+                    Effect::Note(note) => report.note(origin, note),
+                    Effect::Refuse(advice) => report.problem(origin, advice),
+                }
+            }
+        }
+        all_translated.extend(translated.0.into_iter().map(|setting| (flag.takes_value, setting)));
+    }
+    // Switches come first, so that `--etcd-disable-snapshots` wins over a schedule.
+    all_translated.sort_by_key(|(takes_value, _)| *takes_value);
+    for (_, setting) in all_translated {
+        // Those of `--kubelet-arg` add to those of our flags.
+        if ["node-label", "node-taint"].contains(&setting.name.as_str()) {
+            settings.append(setting);
+        } else {
+            settings.merge(setting);
+        }
+    }
+    for addition in additions {
+        add_item(schema, addition, settings);
+    }
+}
+
+fn effects(rule: &Rule, text: &str) -> Vec<Effect> {
+    match *rule {
+        Rule::Own | Rule::Listener | Rule::AlreadyTrue => Vec::new(),
+        Rule::Rename(name) => vec![Effect::Set(name, text.to_owned())],
+        Rule::Set(name, value) => vec![Effect::Set(name, value.to_owned())],
+        Rule::Add(name, item) => vec![Effect::Add(name, item)],
+        Rule::Convert(convert) => convert(text),
+        Rule::Only(values, _) if values.contains(&text) => Vec::new(),
+        Rule::Only(_, advice) | Rule::Refuse(advice) => vec![Effect::Refuse(format!("not supported: {advice}"))],
+    }
+}
+
+fn add_item(schema: &Schema, addition: Setting, settings: &mut Settings) {
+    let defaults = schema.own_flag(&addition.name).into_iter().flat_map(clap::Arg::get_default_values);
+    if settings.get(&addition.name).is_none_or(|setting| setting.values.is_empty()) {
+        for default in defaults {
+            settings.append(Setting::new(
+                &addition.name,
+                default.as_os_str(),
+                addition.origin(),
+                addition.source.clone(),
+            ));
+        }
+    }
+    let items = settings.get(&addition.name).map(Setting::texts).unwrap_or_default().join(",");
+    if !items.split(',').any(|item| addition.texts() == [item]) {
+        settings.append(addition);
+    }
+}
+
+/// Combines `--bind-address` and `--https-listen-port` into `--bind`.
+fn apply_listener(foreign: &Settings, settings: &mut Settings, report: &mut Report) {
+    let own_source = settings.get("bind").map(|bind| bind.source.clone());
+    for name in ["bind-address", "https-listen-port"] {
+        let Some(part) = foreign.get(name).filter(|part| Some(&part.source) > own_source.as_ref()) else { continue };
+        let (mut address, text) = (bind_address(settings), part.texts().join(","));
+        let parsed = match name {
+            "bind-address" => text.parse().map(|ip| address.set_ip(ip)).map_err(|_| "expected an IP address"),
+            _ => text.parse().map(|port| address.set_port(port)).map_err(|_| "expected a port, up to 65535"),
+        };
+        parsed.unwrap_or_else(|message| report.problem(part.origin(), message));
+        settings.remove("bind");
+        settings.merge(Setting::new("bind", address.to_string(), part.origin(), part.source.clone()));
+    }
+}
+
+fn bind_address(settings: &Settings) -> SocketAddr {
+    let configured = settings.get("bind").and_then(|bind| bind.texts().last()?.parse().ok());
+    configured.unwrap_or((Ipv4Addr::UNSPECIFIED, 6443).into())
+}
+
+/// A k3s server runs a node, and advertises that node's address.
+fn apply_server_defaults(origin: &str, settings: &mut Settings, report: &mut Report) {
+    if settings.get("node").is_none() {
+        report.note(origin, "this is a k3s setting, so the server also runs a node; --disable-agent turns that off");
+        settings.merge(Setting::new("node", "true", origin, Source::K3sVariable));
+    }
+    let node_ip = settings.get("node-ip").and_then(|it| it.texts().first()?.split(',').next()?.parse::<IpAddr>().ok());
+    if let Some(ip) = node_ip.filter(|_| bind_address(settings).ip().is_unspecified()) {
+        settings.merge(Setting::new("advertise-address", ip.to_string(), origin, Source::K3sVariable));
+    }
+}

@@ -1,0 +1,202 @@
+//! Starts and stops the parts of a development cluster: control plane, node bridge, embedded node, then workers.
+
+use std::{
+    convert::Infallible,
+    ffi::OsString,
+    future::pending,
+    net::SocketAddr,
+    pin::{Pin, pin},
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use client::Client;
+use futures_util::future::join_all;
+use netdata::dev::{bridge::NodeBridge, localhost, resolver};
+use tokio::{sync::watch, task::JoinSet};
+
+use super::{
+    detach::Parent,
+    process,
+    readiness::Readiness,
+    registry_hosting::{self, RegistryPort},
+    state::{self, State},
+    supervisor::Supervisor,
+    workers::{self, Template},
+};
+use crate::{
+    commands::{
+        agent,
+        server::{self, Config, ControlPlane, StopReason},
+    },
+    util::rollback::Rollback,
+};
+
+/// The user name of this command's own API requests.
+const USER: &str = "system:minik8s-dev";
+
+pub struct Cluster {
+    pub config: Config,
+    pub node: node::Config,
+    pub state: State,
+    /// `None` for a single node.
+    pub bridge: Option<NodeBridge>,
+    pub worker_args: Vec<OsString>,
+    pub registry: Option<RegistryPort>,
+    pub serves_localhost: bool,
+    pub keeps_pods: bool,
+    pub ready_timeout: Duration,
+    pub instructions: String,
+}
+
+impl Cluster {
+    /// Runs the cluster until it is stopped or must restart. Reports to `parent` when it is ready.
+    pub async fn run(
+        &self,
+        shutdown: Pin<&mut impl Future<Output = Result<()>>>,
+        rollback: &mut Rollback,
+        parent: &mut Option<Parent>,
+    ) -> Result<StopReason> {
+        let started = ControlPlane::start(self.config.clone(), rollback).await;
+        let mut control_plane = started.map_err(|error| match error.downcast_ref() {
+            Some(store::Error::InUse { .. }) => process::already_running(&self.node.data_dir),
+            _ => error,
+        })?;
+        let stop_reason = self.run_nodes(&mut control_plane, shutdown, rollback, parent).await;
+        if stop_reason.is_ok() {
+            rollback.commit();
+        }
+        let stopped = control_plane.stop().await;
+        stop_reason.and_then(|stop_reason| stopped.map(|()| stop_reason))
+    }
+
+    async fn run_nodes(
+        &self,
+        control_plane: &mut ControlPlane,
+        shutdown: Pin<&mut impl Future<Output = Result<()>>>,
+        rollback: &mut Rollback,
+        parent: &mut Option<Parent>,
+    ) -> Result<StopReason> {
+        let (server, data_dir, name) = (&control_plane.server, &self.node.data_dir, &self.node.node_name);
+        let client = Client::in_process(server.service(apiserver::Identity::master(USER)));
+        let node = agent::embedded_config(server, self.node.clone());
+        let role_label_task = server.maintain_role_label(name);
+        let template = self.bridge.as_ref().map(|bridge| Template {
+            first: &self.node,
+            bridge,
+            server_url: format!("https://{}", SocketAddr::new(server.advertised_address(), server.address().port())),
+            token: server.join_token(),
+            args: &self.worker_args,
+        });
+        rollback.track_file(&data_dir.join(state::FILE));
+        self.state.save(data_dir)?;
+        workers::delete_surplus(data_dir, self.state.nodes, &client).await?;
+        let mut end = pin!(server::wait_for_stop(control_plane, shutdown));
+        let started = tokio::select! {
+            started = self.start_embedded(node) => started.map_err(Err),
+            stop_reason = &mut end => Err(stop_reason),
+        };
+        let agent = match started {
+            Ok(agent) => agent,
+            // The pods of an earlier run still need the bridge.
+            Err(stop_reason) if workers::are_up(data_dir)? => return stop_reason,
+            Err(stop_reason) => return self.tear_down_workers(stop_reason).await,
+        };
+        rollback.commit();
+        if parent.is_none() {
+            print!("{}", self.instructions);
+        }
+        let running = self.run_workers(template, &agent, &client, parent, end);
+        let stop_reason = agent::report_progress_until(&agent, name, role_label_task, running).await;
+        if self.keeps_pods || matches!(stop_reason, Ok(StopReason::IpChanged(_))) {
+            agent.stop().await;
+            return stop_reason;
+        }
+        agent.remove_all().await;
+        self.tear_down_workers(stop_reason).await
+    }
+
+    async fn start_embedded(&self, node: node::Config) -> Result<node::Agent> {
+        match &self.bridge {
+            Some(bridge) => bridge.ensure().await.context("create the node bridge")?,
+            None => NodeBridge::remove(&self.state.id).await.context("remove the node bridge")?,
+        }
+        node::Agent::start(node).await.context("start the node")
+    }
+
+    /// Runs the workers and the loopback services until `end`, or until the cluster has failed to become ready.
+    async fn run_workers(
+        &self,
+        template: Option<Template<'_>>,
+        agent: &node::Agent,
+        client: &Client,
+        parent: &mut Option<Parent>,
+        end: impl Future<Output = Result<StopReason>>,
+    ) -> Result<StopReason> {
+        let mut workers = Vec::new();
+        if let Some(template) = template {
+            for number in 2..=self.state.nodes {
+                workers.push(template.prepare(number).await.with_context(|| format!("prepare node {number}"))?);
+            }
+        }
+        let mut services = self.start_loopback_services(client, &workers)?;
+        let readiness = Readiness { client, agent, name: &self.node.node_name, workers: &workers };
+        let (stop, stopping) = watch::channel(false);
+        let until_end = async {
+            let stop_reason = tokio::select! {
+                stop_reason = end => stop_reason,
+                Err(error) = self.finish_start(&readiness, parent) => Err(error),
+                never = self.maintain_bridge() => match never {},
+            };
+            stop.send_replace(true);
+            stop_reason
+        };
+        let agents = join_all(workers.iter().map(|worker| worker.run(stopping.clone())));
+        let (stop_reason, _) = tokio::join!(until_end, agents);
+        services.shutdown().await;
+        stop_reason
+    }
+
+    fn start_loopback_services(&self, client: &Client, workers: &[Supervisor]) -> Result<JoinSet<()>> {
+        let mut tasks = JoinSet::new();
+        if let Some(registry) = &self.registry {
+            registry.serve(&self.node.data_dir, workers, &mut tasks)?;
+        }
+        // An agent resolves the names of registries with the host's file, whatever `--resolv-conf` says.
+        let files = vec![node::network::Settings::default().resolv_conf(), self.node.network.resolv_conf()];
+        for worker in workers {
+            tasks.spawn(resolver::relay(worker.netns.clone(), files.clone()));
+        }
+        let kubelet = node::registration::node_id::address(&self.node.data_dir);
+        if let Some(kubelet) = kubelet.filter(|_| self.serves_localhost) {
+            tasks.spawn(localhost::run(client.clone(), kubelet.ip()));
+        }
+        Ok(tasks)
+    }
+
+    async fn finish_start(&self, readiness: &Readiness<'_>, parent: &mut Option<Parent>) -> Result<()> {
+        let port = self.registry.as_ref().map(|registry| registry.number);
+        // Not fatal: an admission webhook may reject the write because its pods are not running yet.
+        if let Err(error) = registry_hosting::announce(readiness.client, port).await {
+            tracing::warn!(%error, "failed to update the ConfigMap kube-public/local-registry-hosting");
+        }
+        readiness.wait(parent.is_some().then_some(self.ready_timeout)).await?;
+        if let Some(parent) = parent.take() {
+            parent.report(&Ok(self.instructions.clone()));
+        }
+        Ok(())
+    }
+
+    async fn maintain_bridge(&self) -> Infallible {
+        match &self.bridge {
+            Some(bridge) => bridge.maintain_rules().await,
+            None => pending().await,
+        }
+    }
+
+    /// Returns `stop_reason`, unless only the cleanup has failed.
+    async fn tear_down_workers(&self, stop_reason: Result<StopReason>) -> Result<StopReason> {
+        let removed = workers::tear_down(&self.node.data_dir).await;
+        stop_reason.and_then(|stop_reason| removed.map(|()| stop_reason))
+    }
+}

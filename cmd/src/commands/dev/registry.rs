@@ -1,0 +1,188 @@
+//! The image registry of a development cluster: the push and pull API of the OCI distribution specification, over plain
+//! HTTP on loopback and without authentication.
+
+mod error;
+mod route;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+use std::{io, path::Path, sync::Arc};
+
+use axum::{
+    body::Body,
+    extract::Request,
+    http::{HeaderMap, Method, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use error::Error;
+use route::{Digest, Reference, Repository, Route, UploadId};
+use serde_json::{Value, json};
+use storage::Storage;
+use tokio::{io::AsyncReadExt, net::TcpListener};
+
+/// The size that the specification asks registries to accept.
+const MAX_MANIFEST_BYTES: usize = 4 << 20;
+const READ_BUFFER_BYTES: usize = 256 << 10;
+const DIGEST_HEADER: &str = "docker-content-digest";
+const MANIFEST_TYPES: [&str; 4] = [
+    "application/vnd.oci.image.manifest.v1+json",
+    "application/vnd.oci.image.index.v1+json",
+    "application/vnd.docker.distribution.manifest.v2+json",
+    "application/vnd.docker.distribution.manifest.list.v2+json",
+];
+
+#[derive(Clone)]
+pub struct Registry {
+    storage: Arc<Storage>,
+}
+
+impl Registry {
+    /// Opens or creates the registry in `dir`, and discards unfinished uploads.
+    pub fn open(dir: &Path) -> io::Result<Registry> {
+        Ok(Registry { storage: Arc::new(Storage::open(dir)?) })
+    }
+
+    pub async fn serve(self, listener: TcpListener) {
+        let router = axum::Router::new().fallback(move |request: Request| async move {
+            let headers = [("docker-distribution-api-version", "registry/2.0"), ("x-content-type-options", "nosniff")];
+            (headers, self.handle(request).await)
+        });
+        if let Err(error) = axum::serve(listener, router).await {
+            tracing::error!(%error, "the local registry stopped");
+        }
+    }
+
+    async fn handle(&self, request: Request) -> Result<Response, Error> {
+        let (request, body) = request.into_parts();
+        route::check_client(&request.headers)?;
+        let digest_in = |name| route::digest_parameter(&request.uri, name);
+        match (Route::parse(request.uri.path())?, request.method) {
+            (Route::Base, Method::GET | Method::HEAD) => Ok(json_response(&json!({}))),
+            (Route::Catalog, Method::GET) => {
+                Ok(json_response(&json!({ "repositories": self.storage.repositories().await? })))
+            }
+            (Route::Tags(repository), Method::GET) => {
+                let tags = self.storage.tags(&repository).await?;
+                Ok(json_response(&json!({ "name": repository.as_str(), "tags": tags })))
+            }
+            (Route::Manifest(repository, reference), Method::GET | Method::HEAD) => {
+                let (digest, media_type) = self.storage.resolve(&repository, &reference).await?;
+                self.get_blob(&digest, &media_type).await
+            }
+            (Route::Manifest(repository, reference), Method::PUT) => {
+                self.put_manifest(&repository, &reference, &request.headers, body).await
+            }
+            (Route::Blob(digest), Method::GET | Method::HEAD) => {
+                self.get_blob(&digest, "application/octet-stream").await
+            }
+            (Route::Uploads(repository), Method::POST) => {
+                if let Some(digest) = digest_in("mount")?.filter(|digest| self.storage.has_blob(digest)) {
+                    return Ok(created(&repository, "blobs", &digest));
+                }
+                let digest = digest_in("digest")?;
+                let id = self.storage.begin_upload()?;
+                self.upload(&repository, &id, &request.headers, body, digest).await
+            }
+            (Route::Upload(repository, id), Method::GET) => {
+                Ok(upload_status(StatusCode::NO_CONTENT, &repository, &id, self.storage.upload_size(&id)?))
+            }
+            (Route::Upload(repository, id), Method::PATCH) => {
+                self.upload(&repository, &id, &request.headers, body, None).await
+            }
+            (Route::Upload(repository, id), Method::PUT) => {
+                let digest = digest_in("digest")?.ok_or(Error::InvalidDigest)?;
+                self.upload(&repository, &id, &request.headers, body, Some(digest)).await
+            }
+            (Route::Upload(_, id), Method::DELETE) => {
+                self.storage.cancel_upload(&id)?;
+                Ok(StatusCode::NO_CONTENT.into_response())
+            }
+            _ => Err(Error::UnsupportedMethod),
+        }
+    }
+
+    async fn get_blob(&self, digest: &Digest, media_type: &str) -> Result<Response, Error> {
+        let file = self.storage.open_blob(digest).await?;
+        let headers = [
+            ("content-type", media_type.to_owned()),
+            ("content-length", file.metadata().await?.len().to_string()),
+            (DIGEST_HEADER, digest.to_string()),
+        ];
+        let chunks = futures_util::stream::try_unfold(file, |mut file| async move {
+            let mut chunk = Vec::with_capacity(READ_BUFFER_BYTES);
+            io::Result::Ok((file.read_buf(&mut chunk).await? > 0).then_some((chunk, file)))
+        });
+        Ok((headers, Body::from_stream(chunks)).into_response())
+    }
+
+    /// Appends a chunk to an upload. With `digest`, it is the last one.
+    async fn upload(
+        &self,
+        repository: &Repository,
+        id: &UploadId,
+        headers: &HeaderMap,
+        body: Body,
+        digest: Option<Digest>,
+    ) -> Result<Response, Error> {
+        let size = self.storage.append(id, route::chunk_offset(headers)?, body).await?;
+        let Some(digest) = digest else { return Ok(upload_status(StatusCode::ACCEPTED, repository, id, size)) };
+        self.storage.commit_upload(id, &digest).await?;
+        Ok(created(repository, "blobs", &digest))
+    }
+
+    async fn put_manifest(
+        &self,
+        repository: &Repository,
+        reference: &Reference,
+        headers: &HeaderMap,
+        body: Body,
+    ) -> Result<Response, Error> {
+        let content_type = route::header_text(headers, header::CONTENT_TYPE).and_then(|text| text.split(';').next());
+        let media_type = MANIFEST_TYPES.into_iter().find(|known| content_type == Some(known));
+        let media_type = media_type.ok_or(Error::InvalidManifest("Content-Type is no OCI or Docker manifest type"))?;
+        let bytes = axum::body::to_bytes(body, MAX_MANIFEST_BYTES).await;
+        let bytes = bytes.map_err(|_| Error::InvalidManifest("it is incomplete or larger than 4 MiB"))?;
+        let digest = Digest::from(ring::digest::digest(&ring::digest::SHA256, &bytes));
+        if matches!(reference, Reference::Digest(named) if *named != digest) {
+            return Err(Error::DigestMismatch);
+        }
+        if let Some(missing) = referenced_blobs(&bytes)?.into_iter().find(|blob| !self.storage.has_blob(blob)) {
+            return Err(Error::ManifestBlobUnknown(missing));
+        }
+        let id = self.storage.begin_upload()?;
+        self.storage.append(&id, None, bytes.into()).await?;
+        self.storage.commit_upload(&id, &digest).await?;
+        self.storage.record_manifest(repository, reference, &digest, media_type).await?;
+        Ok(created(repository, "manifests", &digest))
+    }
+}
+
+/// Returns the configuration and the layers of a manifest. An index has neither, and may be pushed with only some of
+/// its platforms.
+fn referenced_blobs(manifest: &[u8]) -> Result<Vec<Digest>, Error> {
+    let manifest = serde_json::from_slice::<Value>(manifest).ok().filter(|manifest| manifest["schemaVersion"] == 2);
+    let manifest = manifest.ok_or(Error::InvalidManifest("expected a JSON object with schemaVersion 2"))?;
+    let descriptors = manifest["layers"].as_array().into_iter().flatten().chain(manifest.get("config"));
+    // A layer with `urls` is stored elsewhere.
+    let stored = descriptors.filter(|descriptor| descriptor["urls"].is_null());
+    stored.map(|descriptor| Digest::parse(descriptor["digest"].as_str().unwrap_or_default())).collect()
+}
+
+fn created(repository: &Repository, collection: &str, digest: &Digest) -> Response {
+    let location = format!("/v2/{}/{collection}/{digest}", repository.as_str());
+    (StatusCode::CREATED, [("location", location), (DIGEST_HEADER, digest.to_string())]).into_response()
+}
+
+fn upload_status(status: StatusCode, repository: &Repository, id: &UploadId, size: u64) -> Response {
+    let headers = [
+        ("location", format!("/v2/{}/blobs/uploads/{id}", repository.as_str())),
+        ("range", format!("0-{}", size.saturating_sub(1))),
+        ("docker-upload-uuid", id.to_string()),
+    ];
+    (status, headers).into_response()
+}
+
+fn json_response(body: &Value) -> Response {
+    ([(header::CONTENT_TYPE, "application/json")], body.to_string()).into_response()
+}

@@ -1,0 +1,93 @@
+//! Uploads an image archive to one node, through the API server's node proxy.
+
+use std::{
+    io,
+    path::Path,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use futures_util::stream;
+use node::image::ClusterImport;
+use reqwest::{Method, RequestBuilder, StatusCode};
+use serde_json::Value;
+use tokio::{io::AsyncReadExt, sync::watch, time::timeout};
+
+use super::archive::CHUNK_BYTES;
+use crate::{
+    cli::output,
+    util::{admin_client, progress::Progress},
+};
+
+/// Longer than the server's own timeouts, whose errors say more.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// For uploading and unpacking.
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(3600);
+
+#[derive(Debug, thiserror::Error)]
+pub enum UploadError {
+    #[error("not reached: {0}")]
+    Unreachable(String),
+    #[error("not imported: {0} is of an earlier release; upgrade it, or run `minik8s image import` on the node")]
+    Unsupported(&'static str),
+    #[error("failed: {0}")]
+    Failed(String),
+}
+
+pub struct Upload<'a> {
+    pub kubeconfig: &'a Path,
+    pub archive: &'a Path,
+    pub record: &'a ClusterImport,
+    pub progress: Progress,
+}
+
+impl Upload<'_> {
+    /// Returns the names of the images that the node imported.
+    pub async fn to_node(&self, node: &str) -> Result<Vec<String>, UploadError> {
+        // Each node gets its own connection, since a stalled upload would use up a shared HTTP/2 window.
+        let client = admin_client::open(self.kubeconfig).map_err(|e| UploadError::Failed(output::one_line(&e)))?;
+        let ClusterImport { digest, size, generation } = self.record;
+        let path = format!("/api/v1/nodes/{node}/proxy/images/import");
+        if let Err(error) = send(client.request(Method::GET, &path).timeout(STALL_TIMEOUT)).await {
+            self.progress.total.fetch_sub(*size, Ordering::Relaxed);
+            return Err(error);
+        }
+        let file = tokio::fs::File::open(self.archive).await.map_err(|e| UploadError::Failed(e.to_string()))?;
+        let (activity, mut chunk_sent) = watch::channel(());
+        let state = (file, Arc::clone(&self.progress.done), activity);
+        let chunks = stream::try_unfold(state, |(mut file, done, activity)| async move {
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+            let count = file.read_buf(&mut chunk).await?;
+            done.fetch_add(count as u64, Ordering::Relaxed);
+            activity.send_replace(());
+            io::Result::Ok((count > 0).then_some((chunk, (file, done, activity))))
+        });
+        // Ends without an error after the last chunk, which drops the sender.
+        let watchdog = async {
+            while timeout(STALL_TIMEOUT, chunk_sent.changed()).await?.is_ok() {}
+            anyhow::Ok(())
+        };
+        let request =
+            client.request(Method::POST, &format!("{path}?digest={digest}&size={size}&generation={generation}"));
+        let response = tokio::select! {
+            response = send(request.timeout(IMPORT_TIMEOUT).body(reqwest::Body::wrap_stream(chunks))) => response?,
+            Err(_) = watchdog => return Err(UploadError::Unreachable("the upload stalled".to_owned())),
+        };
+        // An earlier server forwards the POST as a GET.
+        serde_json::from_value(response["images"].clone()).map_err(|_| UploadError::Unsupported("the server"))
+    }
+}
+
+async fn send(request: RequestBuilder) -> Result<Value, UploadError> {
+    let failed = |error: reqwest::Error| UploadError::Failed(client::with_causes(&error.without_url()));
+    let response = request.send().await.map_err(failed)?;
+    let status = response.status();
+    let body: Value = serde_json::from_slice(&response.bytes().await.map_err(failed)?).unwrap_or_default();
+    let message = output::escape(body["message"].as_str().unwrap_or(status.as_str()));
+    match status {
+        StatusCode::OK => Ok(body),
+        StatusCode::NOT_FOUND => Err(UploadError::Unsupported("its agent")),
+        StatusCode::SERVICE_UNAVAILABLE => Err(UploadError::Unreachable(message)),
+        _ => Err(UploadError::Failed(message)),
+    }
+}

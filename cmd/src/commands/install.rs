@@ -1,0 +1,167 @@
+//! `minik8s install`: runs a server or an agent as a service, or upgrades that service.
+//!
+//! [`plan`] decides which [`files`] to write, and changes nothing. This module writes them, starts the [`service`] and
+//! waits for [`readiness`]. The [`record`] tells the next `install` and `uninstall` what was done.
+
+mod config_file;
+mod files;
+mod plan;
+mod readiness;
+pub mod record;
+mod service;
+
+use std::{path::Path, time::Duration};
+
+use anyhow::{Context, Result, bail, ensure};
+use node::preflight::Necessity;
+use plan::Plan;
+use readiness::Outcome;
+use record::Role;
+
+use crate::{
+    cli::flags,
+    commands::{
+        check,
+        kubeconfig::{self, Select, destination::Destination},
+    },
+};
+
+const K3S_CONFIG_DIR: &str = "/etc/rancher/k3s";
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub async fn run(flags: flags::Install) -> Result<()> {
+    let flags = flags.parse_trailing_options().unwrap_or_else(|error| error.exit());
+    ensure!(flags.dry_run || node::preflight::is_root(), "cannot install a service: run this as root, with sudo");
+    let plan = Plan::new(&flags).map_err(|error| error.downcast().map_or_else(|error| error, exit_with_usage))?;
+    if plan.previous.is_none() && Path::new(K3S_CONFIG_DIR).exists() {
+        eprintln!(
+            "note: {K3S_CONFIG_DIR} is not read by default: copy its config.yaml to /etc/minik8s, and name its \
+             registries.yaml with --registries"
+        );
+    }
+    if flags.dry_run {
+        print_plan(&plan);
+        return Ok(());
+    }
+    if plan.runs_node {
+        check_machine(&plan.record.data_dir).await?;
+    }
+    let timeout = flags.timeout.unwrap_or(DEFAULT_TIMEOUT);
+    let log_command = plan.record.service.log_command();
+    match apply(&plan, timeout).await {
+        Ok(Outcome::Ready) => finish(plan),
+        Ok(Outcome::NotReady(_)) if timeout.is_zero() => {
+            println!("started the service; follow it with:  {log_command}");
+            Ok(())
+        }
+        Ok(Outcome::NotReady(reason)) => bail!(
+            "the service is not ready after {} seconds: {reason}. It keeps trying: see `{log_command}`, and then run \
+             `minik8s install` again",
+            timeout.as_secs()
+        ),
+        Err(error) => match roll_back(&plan) {
+            Ok(result) => bail!("{error:#}. {result}"),
+            Err(failure) => bail!("{error:#}. Undoing the changes failed too: {failure:#}"),
+        },
+    }
+}
+
+fn exit_with_usage(error: clap::Error) -> anyhow::Error {
+    error.exit()
+}
+
+fn print_plan(plan: &Plan) {
+    if plan.copies_binary {
+        println!("would copy this binary to {}\n", record::LOCAL_BINARY);
+    }
+    for file in &plan.files {
+        println!("would write {} (mode {:04o}):\n{}", file.path, file.mode, file.redacted_text);
+    }
+    println!("would enable and start the {} service minik8s", plan.record.service.name());
+    for destination in kubeconfigs(plan) {
+        println!("would add the cluster to {}", destination.file.display());
+    }
+}
+
+async fn check_machine(data_dir: &Path) -> Result<()> {
+    let data_dir = data_dir.to_owned();
+    let mut unmet = tokio::task::spawn_blocking(move || node::preflight::report(&data_dir)).await?;
+    unmet.retain(|requirement| requirement.state.is_err());
+    print!("{}", check::format_requirements(&unmet));
+    ensure!(
+        unmet.iter().all(|requirement| requirement.necessity == Necessity::Optional),
+        "this machine cannot run a node: see the missing requirements above. Nothing was changed"
+    );
+    Ok(())
+}
+
+async fn apply(plan: &Plan, timeout: Duration) -> Result<Outcome> {
+    let service = plan.record.service;
+    // First, so that `uninstall` can undo an interrupted installation.
+    plan.record.save()?;
+    if plan.copies_binary {
+        files::copy_own_binary(record::LOCAL_BINARY)?;
+        println!("installed {}", record::LOCAL_BINARY);
+    }
+    for file in plan.files.iter().filter(|file| file.is_changed()) {
+        file.write()?;
+        println!("wrote {}", file.path);
+    }
+    service.enable()?;
+    service.stop()?;
+    println!("starting the {} service minik8s", service.name());
+    let started = service.start()?;
+    readiness::wait(plan, &started, timeout).await
+}
+
+/// Puts the previous files back, and says what state that leaves. The new binary stays, because it may already have
+/// migrated the data directory.
+fn roll_back(plan: &Plan) -> Result<&'static str> {
+    let service = plan.record.service;
+    service.stop()?;
+    if plan.previous.is_none() {
+        service.remove()?;
+    }
+    plan.files.iter().try_for_each(files::Replacement::restore)?;
+    let Some(previous) = &plan.previous else {
+        record::delete()?;
+        return Ok("The service was not installed");
+    };
+    previous.save()?;
+    service.enable()?;
+    service.start()?;
+    Ok("The service was started again with its previous configuration")
+}
+
+/// Gives the user a kubeconfig, and prints the next steps.
+fn finish(mut plan: Plan) -> Result<()> {
+    if plan.previous.as_ref().is_some_and(|previous| !previous.is_packaged) && plan.record.is_packaged {
+        // It would hide the package's binary on the PATH.
+        files::remove(record::LOCAL_BINARY)?;
+    }
+    println!("the {} is ready", plan.record.role.command());
+    if plan.record.role == Role::Agent {
+        return Ok(());
+    }
+    let access = kubeconfig::read_admin(&plan.record.data_dir)?;
+    for destination in kubeconfigs(&plan) {
+        let is_new = !plan.record.kubeconfigs.contains(&destination);
+        let select = if is_new { Select::Always } else { Select::IfNone };
+        kubeconfig::merge(&destination, &access, select)
+            .context("the server runs, but you have no kubeconfig for it; `minik8s kubeconfig` prints one")?;
+        plan.record.kubeconfigs.extend(is_new.then_some(destination));
+        plan.record.save()?;
+    }
+    print!("{}", kubeconfig::missing_kubectl_hint());
+    println!("try it:      kubectl get nodes");
+    println!("add a node:  run `minik8s install agent` on it, with the flags that this prints here:");
+    println!("             sudo minik8s token create --print-join-command");
+    Ok(())
+}
+
+/// Returns the kubeconfigs that get the cluster. KUBECONFIG may name the server's own, which is left alone.
+fn kubeconfigs(plan: &Plan) -> Vec<Destination> {
+    let mut destinations = Destination::of_user();
+    destinations.retain(|to| plan.record.role == Role::Server && !to.file.starts_with(&plan.record.data_dir));
+    destinations
+}

@@ -1,0 +1,114 @@
+//! Edits the config file line by line, so that the user's comments and other keys stay as written. Pure.
+
+use anyhow::{Context, Result, ensure};
+use input::Node;
+use serde_json::Value;
+
+/// A config key and its values.
+pub type Setting = (String, Vec<String>);
+
+pub const HEADER: &str = "# The keys are the flags of `minik8s server` or `minik8s agent`.\n\
+                          # After a change, run `minik8s install` to check it and restart the service.\n";
+pub const REDACTED: &str = "REDACTED";
+
+/// Keys that set the same thing. A new value for one replaces both.
+const ALTERNATIVES: [[&str; 2]; 4] =
+    [["token", "token-file"], ["agent-token", "agent-token-file"], ["join", "server"], ["node", "disable-agent"]];
+
+pub fn is_secret(key: &str) -> bool {
+    ["token", "agent-token", "cluster-secret"].contains(&key.trim_end_matches('+'))
+}
+
+pub fn has_any_key(text: &str, keys: &[&str]) -> bool {
+    input::document(text).is_ok_and(|document| keys.iter().any(|key| document.get(key).is_some()))
+}
+
+/// Returns `text` with `settings` in place of their old values.
+pub fn update(text: &str, settings: &[Setting]) -> Result<String> {
+    if settings.is_empty() {
+        return Ok(text.to_owned());
+    }
+    let document = input::document(text)?;
+    let entries = if document.is_null() { &[] } else { document.as_map().context("expected a map of flags")? };
+    let mut pending: Vec<&Setting> = settings.iter().collect();
+    let (mut updated, mut replaced_keys, mut is_replaced) = (String::new(), Vec::new(), false);
+    for (line, number) in text.lines().zip(1..).filter(|(line, _)| !["---", "..."].contains(&line.trim_end())) {
+        if let Some(key) = entries.iter().find(|(key, _)| key.line() == number).and_then(|(key, _)| key.as_text()) {
+            is_replaced = settings.iter().any(|setting| replaces(setting, key));
+            replaced_keys.extend(is_replaced.then_some(key));
+            updated.extend(pending.extract_if(.., |setting| replaces(setting, key)).map(format_setting));
+        }
+        if !is_replaced || line.trim().is_empty() || line.starts_with('#') {
+            updated.extend([line, "\n"]);
+        }
+    }
+    updated.extend(pending.into_iter().map(format_setting));
+    replaced_keys.extend(settings.iter().map(|(key, _)| key.as_str()));
+    let others = |document: &Node| {
+        let others = document.without(&replaced_keys).to_value().ok()?;
+        Some(others.as_object().cloned().unwrap_or_default())
+    };
+    ensure!(
+        input::document(&updated).is_ok_and(|new| others(&new) == others(&document)),
+        "cannot add flags to this file: write one unindented key on each line, without anchors, or edit it yourself"
+    );
+    Ok(updated)
+}
+
+/// Hides the tokens.
+pub fn redact(text: &str) -> Result<String> {
+    let document = input::document(text)?;
+    let keys = document.as_map().unwrap_or_default().iter().filter_map(|(key, _)| key.as_text());
+    let secrets = keys.filter(|key| is_secret(key)).map(|key| (key.to_owned(), vec![REDACTED.to_owned()]));
+    Ok(update(text, &secrets.collect::<Vec<_>>()).unwrap_or_else(|_| format!("{REDACTED}\n")))
+}
+
+fn replaces((new_key, _): &Setting, old_key: &str) -> bool {
+    let is_pair = |keys: &[&str; 2]| keys.contains(&old_key) && keys.contains(&new_key.as_str());
+    new_key == old_key || ALTERNATIVES.iter().any(is_pair)
+}
+
+/// Writes values as JSON, which is valid YAML and keeps any text a string.
+fn format_setting((key, values): &Setting) -> String {
+    let value = match &values[..] {
+        [value] => value.parse::<bool>().map_or_else(|_| Value::from(value.as_str()), Value::from),
+        values => Value::from(values),
+    };
+    format!("{key}: {value}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(text: &str, key: &str, values: &[&str]) -> Result<String> {
+        update(text, &[(key.to_owned(), values.iter().map(|value| value.to_string()).collect())])
+    }
+
+    #[test]
+    fn keeps_comments_and_other_keys() {
+        for (text, key, values, expected) in [
+            ("", "node", &["true"][..], "node: true\n"),
+            ("---\r\nbind: x # why\r\n---\r\n", "tls-san", &["a", "b"], "bind: x # why\ntls-san: [\"a\",\"b\"]\n"),
+            ("# a\ntls-san:\n- x\n\n# b\nnode: no", "tls-san", &["y"], "# a\ntls-san: \"y\"\n\n# b\nnode: no\n"),
+            ("token-file: /t\n", "token", &["010"], "token: \"010\"\n"),
+            ("", "token", &["a\nnode: true"], "token: \"a\\nnode: true\"\n"),
+        ] {
+            assert_eq!(set(text, key, values).expect(text), expected);
+        }
+    }
+
+    #[test]
+    fn refuses_edits_that_would_change_other_keys() {
+        for text in ["{bind: x, node: true}", "bind: &a x\nnode-ip: *a\n", "- a\n"] {
+            assert!(set(text, "bind", &["y"]).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn redacts_tokens() {
+        for text in ["token+: secret\n", "agent-token: >\n  secret\nnode: true\n", "{node: true, token: secret}"] {
+            assert!(!redact(text).expect(text).contains("secret"), "{text}");
+        }
+    }
+}

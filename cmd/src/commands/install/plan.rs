@@ -1,0 +1,201 @@
+//! Decides what `install` writes, from its arguments, its environment and the previous installation.
+
+use std::{
+    ffi::OsString,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::CommandFactory;
+
+use super::{
+    config_file::{self, Setting},
+    files::{self, Replacement},
+    record::{ENVIRONMENT_FILE, Installation, LOCAL_BINARY, PACKAGED_BINARY, Role},
+    service::{self, Service},
+};
+use crate::{
+    cli::{
+        flags::{self, Cli, Command},
+        hide_secrets,
+        parse::{self, DEFAULT_CONFIG},
+    },
+    commands::{agent, dev::state::State, server::join, uninstall::has_data},
+};
+
+/// The variables that the service takes over from the first `install`.
+const PROXY_VARIABLES: [&str; 6] = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy"];
+
+pub struct Plan {
+    pub record: Installation,
+    pub previous: Option<Installation>,
+    pub files: Vec<Replacement>,
+    pub copies_binary: bool,
+    pub runs_node: bool,
+    /// The `--join` URLs of an agent.
+    pub servers: Vec<String>,
+}
+
+impl Plan {
+    /// Fails with a [`clap::Error`] for an invalid flag or config key.
+    pub fn new(flags: &flags::Install) -> Result<Plan> {
+        ensure!(
+            std::env::var_os("INSTALL_K3S_EXEC").is_none_or(|flags| flags.is_empty()),
+            "INSTALL_K3S_EXEC is not supported: unset it, and give its flags as arguments"
+        );
+        let previous = Installation::load()?;
+        let (role, args) = select_role(&flags.args, previous.as_ref())?;
+        let (config, command) = configure(role, args, previous.is_none())?;
+        let Daemon { data_dir, runs_node, servers } = validate(command)?;
+        if let Some(Installation { data_dir: old_dir, .. }) = &previous {
+            ensure!(
+                has_data(&data_dir)? || !has_data(old_dir)?,
+                "--data-dir {} has no cluster, and the service keeps its data in {}: move the data first, or run \
+                 `minik8s uninstall`",
+                data_dir.display(),
+                old_dir.display()
+            );
+        }
+        let service = Service::detect().or(flags.dry_run.then_some(Service::Systemd)).with_context(|| {
+            format!("neither systemd nor OpenRC is running: have your supervisor run `minik8s {}`", role.command())
+        })?;
+        let own_binary = std::env::current_exe().context("cannot find the minik8s binary")?;
+        let record = Installation {
+            role,
+            service,
+            data_dir,
+            is_packaged: own_binary == Path::new(PACKAGED_BINARY),
+            kubeconfigs: previous.as_ref().map(|previous| previous.kubeconfigs.clone()).unwrap_or_default(),
+        };
+        let files = [Some(config), environment_file()?, Some(service_file(&record)?)].into_iter().flatten().collect();
+        let copies_binary = !record.is_packaged && own_binary != Path::new(LOCAL_BINARY);
+        Ok(Plan { record, previous, files, copies_binary, runs_node, servers })
+    }
+}
+
+/// Splits the arguments into the role and its flags.
+fn select_role<'a>(args: &'a [OsString], previous: Option<&Installation>) -> Result<(Role, &'a [OsString])> {
+    // As with k3s' script, a server's URL in the environment selects an agent.
+    let has_url = ["MINIK8S_JOIN", "K3S_URL"].iter().any(|name| std::env::var(name).is_ok_and(|url| !url.is_empty()));
+    let (role, args) = match (args.first().and_then(|arg| arg.to_str()), previous) {
+        (Some("server"), _) => (Role::Server, &args[1..]),
+        (Some("agent"), _) => (Role::Agent, &args[1..]),
+        (Some(other), _) if !other.starts_with('-') => bail!("cannot install {other:?}: expected server or agent"),
+        (_, Some(previous)) => (previous.role, args),
+        (_, None) => (if has_url { Role::Agent } else { Role::Server }, args),
+    };
+    if let Some(previous) = previous.filter(|previous| previous.role != role) {
+        bail!("this machine already runs `minik8s {}`: run `minik8s uninstall` first", previous.role.command());
+    }
+    Ok((role, args))
+}
+
+/// Returns the new config file, and the flags that the service will read from it and its drop-ins.
+fn configure(role: Role, args: &[OsString], is_first: bool) -> Result<(Replacement, Command)> {
+    let mut settings = parse::explicit_settings(role.command(), args, Path::new(DEFAULT_CONFIG))?;
+    for (key, values) in &mut settings {
+        ensure!(key != "config", "--config cannot be used here: copy that file to {DEFAULT_CONFIG}");
+        if let Some(drop_in) = parse::overriding_drop_in(Path::new(DEFAULT_CONFIG), key) {
+            bail!("--{key} would have no effect, because {} overrides it: change it there", drop_in.display());
+        }
+        if config_file::is_secret(key) {
+            values.iter().for_each(|secret| hide_secrets::hide(secret));
+        } else if is_path(role, key) {
+            // The service has another working directory.
+            for value in values.iter_mut().filter(|value| !["", "-"].contains(&value.as_str())) {
+                *value = std::path::absolute(&value).with_context(|| format!("--{key}"))?.display().to_string();
+            }
+        }
+    }
+    let old_text = files::read(DEFAULT_CONFIG)?.unwrap_or_else(|| config_file::HEADER.to_owned());
+    let with = |settings: &[Setting]| -> Result<(String, Command)> {
+        let text = config_file::update(&old_text, settings).context(DEFAULT_CONFIG)?;
+        let command = parse::parse_config(role.command(), Path::new(DEFAULT_CONFIG), &text)?;
+        Ok((text, command))
+    };
+    let (mut text, mut command) = with(&settings)?;
+    if let Command::Server(server) = &command {
+        let data_dir = &server.data.data_dir;
+        let ran_without_node = data_dir.join("store").exists() && !data_dir.join("agent").exists();
+        if is_first && !config_file::has_any_key(&text, &["node", "disable-agent"]) {
+            settings.push(("node".to_owned(), vec![(server.is_node || !ran_without_node).to_string()]));
+            (text, command) = with(&settings)?;
+        }
+    }
+    let redacted_text = config_file::redact(&text).context(DEFAULT_CONFIG)?;
+    Ok((Replacement { redacted_text, ..Replacement::new(DEFAULT_CONFIG, 0o600, text)? }, command))
+}
+
+fn is_path(role: Role, key: &str) -> bool {
+    let cli = Cli::command();
+    let mut flags = cli.find_subcommand(role.command()).into_iter().flat_map(clap::Command::get_arguments);
+    let path_type = clap::builder::ValueParser::path_buf().type_id();
+    flags.any(|flag| flag.get_long() == Some(key) && flag.get_value_parser().type_id() == path_type)
+}
+
+/// What `install` needs to know of the service's flags.
+struct Daemon {
+    data_dir: PathBuf,
+    runs_node: bool,
+    servers: Vec<String>,
+}
+
+/// Finds the mistakes that can be found without stopping the service.
+fn validate(command: Command) -> Result<Daemon> {
+    let (data_dir, node, servers) = match command {
+        Command::Server(server) => {
+            join::validate_urls(&server.join)?;
+            (server.data.data_dir.clone(), server.node().map_err(anyhow::Error::msg)?, Vec::new())
+        }
+        Command::Agent(agent) => {
+            join::validate_urls(&agent.join)?;
+            ensure!(agent.hollow.is_none(), "--hollow cannot be installed as a service: run `minik8s agent --hollow`");
+            let can_join = !agent.join.is_empty() && agent.token_file.read_or(agent.token)?.is_some();
+            ensure!(
+                can_join || agent.data.data_dir.join("agent").exists(),
+                "an agent needs --join and --token: `minik8s token create --print-join-command` on a server prints them"
+            );
+            (agent.data.data_dir, Some(agent.node), agent.join)
+        }
+        _ => bail!("only a server or an agent can be installed"),
+    };
+    // The service resolves a relative path from the root directory.
+    let data_dir = Path::new("/").join(data_dir);
+    agent::reject_k3s_data_dir(&data_dir)?;
+    ensure!(
+        !State::load(&data_dir).is_ok_and(|state| state.is_some_and(|state| state.is_disposable)),
+        "{} holds a development cluster: delete it with `minik8s dev rm`",
+        data_dir.display()
+    );
+    if let Some(node) = node.clone() {
+        agent::config(data_dir.clone(), node)?.validate()?;
+    }
+    Ok(Daemon { data_dir, runs_node: node.is_some(), servers })
+}
+
+/// Saves the proxy variables, unless the file exists. Their URLs may contain passwords.
+fn environment_file() -> Result<Option<Replacement>> {
+    let (mut text, mut redacted_text) = (String::new(), String::new());
+    for name in PROXY_VARIABLES {
+        let Ok(value) = std::env::var(name) else { continue };
+        // Both systemd and the shell read all other characters literally between single quotes.
+        ensure!(!value.contains(['\'', '\\', '\n', '\r']), "{name} must not contain ', \\ or a line break");
+        text += &format!("{name}='{value}'\n");
+        redacted_text += &format!("{name}={}\n", config_file::REDACTED);
+    }
+    if text.is_empty() || Path::new(ENVIRONMENT_FILE).exists() {
+        return Ok(None);
+    }
+    Ok(Some(Replacement { redacted_text, ..Replacement::new(ENVIRONMENT_FILE, 0o600, text)? }))
+}
+
+fn service_file(record: &Installation) -> Result<Replacement> {
+    let file = record.service.definition(record.binary(), record.role)?;
+    ensure!(
+        file.old_text.as_ref().is_none_or(|text| text.contains(service::MARKER)),
+        "{} was not written by `minik8s install`: delete it, and run this again with the flags that it has. The \
+         cluster and its pods are kept",
+        file.path
+    );
+    Ok(file)
+}

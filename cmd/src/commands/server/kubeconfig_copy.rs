@@ -1,0 +1,94 @@
+//! `--write-kubeconfig`: keeps a copy of the admin kubeconfig outside the private data directory.
+
+use std::{
+    fs::{self, DirBuilder, Permissions},
+    io::Write,
+    os::unix::fs::{DirBuilderExt, PermissionsExt, fchown},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use nix::unistd::Group;
+use tempfile::NamedTempFile;
+
+use crate::cli::flags::{DEFAULT_KUBECONFIG_COPY, WriteKubeconfig};
+
+/// The admin certificate is renewed long before it expires, so the copy may lag.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
+
+#[derive(Clone)]
+pub struct KubeconfigCopy {
+    pub path: PathBuf,
+    mode: u32,
+    group: Option<u32>,
+}
+
+impl KubeconfigCopy {
+    /// Returns `None` if no flag asks for a copy. Fails if the copy could not be written, and leaves nothing behind.
+    pub fn from_flags(flags: WriteKubeconfig) -> Result<Option<KubeconfigCopy>> {
+        let WriteKubeconfig { write_kubeconfig: path, write_kubeconfig_mode: mode, write_kubeconfig_group: group } =
+            flags;
+        if path.is_none() && mode.is_none() && group.is_none() {
+            return Ok(None);
+        }
+        let copy = KubeconfigCopy {
+            path: std::path::absolute(path.unwrap_or_else(|| DEFAULT_KUBECONFIG_COPY.into()))?,
+            mode: mode.unwrap_or(if group.is_some() { 0o640 } else { 0o600 }),
+            group: group.as_deref().map(group_id).transpose()?,
+        };
+        let existing_dir = copy.path.ancestors().skip(1).find(|dir| dir.exists()).unwrap_or(Path::new("/"));
+        copy.temp_file(existing_dir).with_context(|| format!("--write-kubeconfig {}", copy.path.display()))?;
+        Ok(Some(copy))
+    }
+
+    /// Writes the copy now, and returns the task that follows renewals of `source`. A failure does not stop the server,
+    /// which may count towards quorum.
+    pub fn maintain(self, source: PathBuf) -> impl Future<Output = ()> {
+        let mut copied = Vec::new();
+        let mut refresh = move || {
+            if let Err(error) = self.update(&source, &mut copied) {
+                tracing::error!(
+                    "failed to write the kubeconfig {}; retrying in an hour: {error:#}",
+                    self.path.display()
+                );
+            }
+        };
+        refresh();
+        async move {
+            loop {
+                tokio::time::sleep(REFRESH_INTERVAL).await;
+                refresh();
+            }
+        }
+    }
+
+    fn update(&self, source: &Path, copied: &mut Vec<u8>) -> Result<()> {
+        let content = fs::read(source)?;
+        if content != *copied {
+            let dir = self.path.parent().unwrap_or(Path::new("/"));
+            DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
+            let mut file = self.temp_file(dir)?;
+            file.write_all(&content)?;
+            file.persist(&self.path)?;
+            *copied = content;
+        }
+        Ok(())
+    }
+
+    /// Creates an empty file with the final group and mode.
+    fn temp_file(&self, dir: &Path) -> Result<NamedTempFile> {
+        let is_replaceable = fs::symlink_metadata(&self.path).ok().is_none_or(|existing| existing.is_file());
+        ensure!(is_replaceable, "it exists and is not a regular file");
+        let file = NamedTempFile::new_in(dir)?;
+        fchown(file.as_file(), None, self.group).context("set its group")?;
+        file.as_file().set_permissions(Permissions::from_mode(self.mode))?;
+        Ok(file)
+    }
+}
+
+fn group_id(group: &str) -> Result<u32> {
+    let by_name = || Some(Group::from_name(group).ok()??.gid.as_raw());
+    let id = group.parse().ok().or_else(by_name);
+    id.with_context(|| format!("--write-kubeconfig-group: there is no group {group:?} in /etc/group; give its number"))
+}
