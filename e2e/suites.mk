@@ -92,6 +92,10 @@ gateway-conformance: $(SUITE_RELEASE) $(addprefix $(E2E)/bin/,gateway.test kubec
 differential: $(SUITE_RELEASE) $(E2E)/bin/kubectl $(REFERENCE_CONTROL_PLANE)
 	$(WITH_KUBECTL) e2e/differential/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
 
+.PHONY: cel-differential
+cel-differential: $(SUITE_RELEASE) $(E2E)/bin/kubectl $(REFERENCE_CONTROL_PLANE)
+	$(WITH_KUBECTL) e2e/cel/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
+
 # The host matrix. ARGS selects scenarios by name. Without ARGS, `hosts` runs all, and then `hosts-conformance`.
 
 $(E2E)/hosts/root.img: e2e/hosts/rootfs.sh | suite-setup
@@ -117,7 +121,7 @@ hosts-conformance: $(SUITE_RELEASE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kube
 # some by name. The target script-NAME runs SCRIPT, by default e2e/bench/NAME.sh, with the binary and SCRIPT_ARGS.
 
 SCENARIOS ?= stateful streams webhooks abuse informers etcdctl etcd-control-plane csi
-BENCHMARKS ?= start load pods flip definitions schedule hollow etcd ingress rolling dns services
+BENCHMARKS ?= start everyday load pods flip definitions schedule hollow etcd ingress rolling dns services
 
 scenarios: $(SUITE_RELEASE)
 	@$(MAKE) --no-print-directory --keep-going --jobs=1 BINARY=$(SUITE_BINARY) $(SCENARIOS:%=script-%)
@@ -138,8 +142,8 @@ script-etcd-control-plane: $(REFERENCE_CONTROL_PLANE) $(REFERENCE)/etcdctl $(E2E
 script-csi: SCRIPT := e2e/csi/run.sh
 script-csi: SCRIPT_ARGS := $(E2E)/csi
 
-script-load script-pods script-flip: SCRIPT_ARGS := $(E2E)/bin/load $(REFERENCE_CLUSTER)
-script-load script-pods script-flip: $(REFERENCE_CONTROL_PLANE) $(E2E)/bin/load
+script-everyday script-load script-pods script-flip: SCRIPT_ARGS := $(E2E)/bin/load $(REFERENCE_CLUSTER)
+script-everyday script-load script-pods script-flip: $(REFERENCE_CONTROL_PLANE) $(E2E)/bin/load
 script-pods: SCRIPT_PACKAGES := containerd runc containernetworking-plugins iptables
 script-pods: $(REFERENCE)/kubelet
 script-flip script-services: $(REFERENCE)/kube-proxy

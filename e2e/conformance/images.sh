@@ -47,6 +47,8 @@ base_layer() {
   install "$(find busybox-package -type f -path '*/bin/busybox')" base/bin/busybox
   add_libraries base base/bin/busybox
   for applet in $(base/bin/busybox --list | grep -vx -e busybox -e sh); do ln -s busybox "base/bin/$applet"; done
+  # Debian builds busybox without this applet.
+  add_commands base printenv
 
   # Tests look for variables such as data-1 with `sh -c env`. Upstream's newer shell passes them on; Debian 12's drops them.
   gcc -Os -static -o base/bin/sh -xc - <<'C'

@@ -4,17 +4,18 @@
 # usage: run.sh --out DIR [OPTION...] [-- FLAGS OF e2e.test]
 #   --out DIR      receives log.txt and results.tsv (name, result, seconds, first line of the failure)
 #   --set NAME     conformance (default); extended: the other default tests, except those of not-applicable.txt;
+#                  hpa: autoscaling on CPU; netpol: NetworkPolicies, without the tests that need SCTP sockets;
 #                  or a Ginkgo label filter, such as 'Feature: containsAny UserNamespacesSupport'
 #   --area NAME    only the tests of an area of areas.txt
 #   --focus REGEX  only tests whose names match; may be repeated, and all must match
 #   --skip REGEX   no tests whose names match; may be repeated
 #   --only FILE    only the tests named in the first column, such as the failures in an earlier results.tsv
 #   --procs N      parallel processes (default 8)
-#   --no-skips     count a test that skips itself as failed, as the conformance set always does
+#   --no-skips     count a test that skips itself as failed, as conformance, hpa and netpol always do
 #   --list         print the selected tests instead of running them
 #
 # SPEC_TIMEOUT (default 10m) limits each test, and SUITE_TIMEOUT (default 3h) the run.
-# Exits with 0 only if every selected test passes. Outside the conformance set, a test may also skip itself.
+# Exits with 0 only if every selected test passes. In the other sets, a test may also skip itself.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 
@@ -35,7 +36,7 @@ while [ $# -gt 0 ]; do
     --no-skips) no_skips=1; shift; continue ;;
     --) flags=("${@:2}"); break ;;
     --out | --set | --area | --focus | --skip | --only | --procs) [ $# -ge 2 ] || fail "$1 needs a value" ;;
-    *) fail "unknown argument $1"$'\n'"$(sed -n '4,14s/^# //p' "$0")" ;;
+    *) fail "unknown argument $1"$'\n'"$(sed -n '4,15s/^# //p' "$0")" ;;
   esac
   case $1 in
     --out) out=$(realpath -m "$2") ;;
@@ -60,6 +61,11 @@ case $set in
     labels='!Conformance && Feature: isEmpty && !Slow && !Disruptive && !Flaky && !Serial'
     mapfile -t -O ${#skip[@]} skip < <(grep -v '^#' "$here/not-applicable.txt" | cut -f1)
     ;;
+  hpa)
+    labels='Feature: containsAny HPA' no_skips=1
+    focus+=('scale resource: CPU.*(ReplicaSet light|CRD targetRef)')
+    ;;
+  netpol) labels='Feature: containsAny NetworkPolicy && !(Feature: containsAny SCTPConnectivity)' no_skips=1 ;;
   *) labels=$set ;;
 esac
 suite=$(command -v e2e.test) || fail "e2e.test is not on the PATH: use 'make conformance'"

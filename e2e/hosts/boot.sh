@@ -3,13 +3,14 @@
 # input and output. Needs kubectl on the PATH, but no KVM.
 #
 # usage: boot.sh MINIK8S ROOTFS SCRIPT [FILE...]
+#   MINIK8S is empty if the script installs minik8s
 #   ROOTFS  a directory from rootfs.sh; the machine does not change it
-#   SCRIPT  its comments `# memory: MIB`, `# linux: VERSION` and `# kernel: PARAMETERS` configure the machine
+#   SCRIPT  its comments `# memory: MIB`, `# linux: VERSION`, `# kernel: PARAMETERS` and `# reboot: reset` configure it
 #   FILE    is copied to /e2e, the script's working directory
 #
 # TAP names a tap device to connect the machine to. Without it, the machine reaches neither this host nor a network.
 set -euo pipefail
-[ $# -ge 3 ] || { sed -n '2,10s/^# \?//p' "$0" >&2; exit 2; }
+[ $# -ge 3 ] || { sed -n '2,11s/^# \?//p' "$0" >&2; exit 2; }
 here=$(dirname "$(realpath "$0")")
 binary=$1 rootfs=$2 script=$3 files=("${@:4}")
 
@@ -25,10 +26,11 @@ setting() { # NAME DEFAULT
 build_disk() {
   cp -r "$here" "$dir/disk"
   cp "$script" "$dir/disk/script.sh"
-  [ ${#files[@]} = 0 ] || cp "${files[@]}" "$dir/disk"
-  install -D "$binary" "$dir/disk/bin/minik8s"
-  install "$(command -v kubectl)" "$dir/disk/bin/kubectl"
-  sed -n '/^\[Unit\]$/,/^WantedBy=/p' "$here/../../docs/install/systemd.md" >"$dir/disk/minik8s.service"
+  [ ${#files[@]} = 0 ] || cp -r "${files[@]}" "$dir/disk"
+  install -D "$(command -v kubectl)" "$dir/disk/bin/kubectl"
+  [ -z "$binary" ] || install "$binary" "$dir/disk/bin/minik8s"
+  sed 's|@BINARY@|/usr/local/bin/minik8s|; s|@ROLE@|server --node|' "$here/../../cmd/src/commands/install/minik8s.service" \
+    >"$dir/disk/minik8s.service"
   mkfs.ext4 -q -O ^has_journal -d "$dir/disk" "$dir/disk.img" "$(($(du -sm "$dir/disk" | cut -f1) * 2))M" >/dev/null
 }
 
@@ -43,7 +45,7 @@ linux=$(setting linux $DEFAULT_LINUX)
 network=user,restrict=on
 [ -z "${TAP:-}" ] || network=tap,ifname=$TAP,script=no,downscript=no
 exec qemu-system-x86_64 -accel tcg -cpu Westmere -smp 1 -m "$(setting memory $DEFAULT_MEMORY_MIB)" \
-  -nodefaults -display none -serial stdio -no-reboot -snapshot \
+  -nodefaults -display none -serial stdio -action "reboot=$(setting reboot shutdown)" -snapshot \
   -kernel "$rootfs/vmlinuz-$linux" -initrd "$rootfs/initrd.img-$linux" \
   -append "root=/dev/vda rw console=ttyS0 quiet panic=-1 net.ifnames=0 $FAST_EMULATION $(setting kernel '')" \
   -drive "file=$rootfs/root.img,format=raw,if=virtio" \

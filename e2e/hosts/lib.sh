@@ -104,7 +104,7 @@ on_node() { # COMMAND...
   "$@"
 }
 
-# Runs minik8s under the unit of docs/install/systemd.md.
+# Runs minik8s under the unit of `minik8s install`.
 start_minik8s() { # [FLAG...]
   sed "/^ExecStart=/s|\$| $*|" minik8s.service >/etc/systemd/system/minik8s.service
   start_unit

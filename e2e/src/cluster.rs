@@ -105,9 +105,9 @@ impl Cluster {
         Cluster::launch(test, workers, IpFamilies::V4, Some(lock), binary()?, flags)
     }
 
-    /// Starts a second cluster on hosts of its own, with no link to this one.
+    /// Starts a second cluster on hosts of its own, with the same server flags and no link to this one.
     pub fn start_second(&self, test: &str, workers: &[&str]) -> Result<Cluster> {
-        Cluster::launch(test, workers, IpFamilies::V4, None, binary()?, &[])
+        Cluster::launch(test, workers, IpFamilies::V4, None, binary()?, &self.server_flags)
     }
 
     fn launch(

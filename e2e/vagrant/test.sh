@@ -60,6 +60,7 @@ nft list ruleset
 pgrep -l 'minik8s|nginx'
 grep minik8s /proc/mounts
 ls -d /sys/fs/cgroup/minik8s /run/minik8s /var/lib/minik8s /var/log/pods /var/log/containers 2>/dev/null
+find /etc /usr/local /root /home -name '*minik8s*' -o -name .kube
 echo end
 END
 }
@@ -95,7 +96,7 @@ same "addresses outside the private network" "" "$(printf '%s\n' "${addresses[@]
 
 step "pods reach each other without NAT; ClusterIP, DNS, NodePort, LoadBalancer and Ingress answer"
 ../images.sh "$dir/images"
-for machine in "${machines[@]}"; do tar -C "$dir/images/oci" -c . | on "$machine" minik8s image import -; done
+tar -C "$dir/images/oci" -c . | on server minik8s image import -
 # The tag `latest` would be looked up in a registry.
 sed 's/^\( *\)image: .*/&\n\1imagePullPolicy: Never/' ../manifests/web-app.yaml | kubectl apply -f - -f test.yaml
 kubectl rollout status deployment/web-app --timeout=${deadline}s
@@ -132,7 +133,6 @@ everything_answers
 
 step "uninstall leaves nothing"
 for machine in "${machines[@]}"; do
-  on "$machine" systemctl disable --now minik8s
   on "$machine" minik8s uninstall --yes
   same "traces on $machine" end "$(traces "$machine")"
 done

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The documented unit on cgroup v2 with AppArmor.
+# The systemd unit on cgroup v2 with AppArmor.
 
 # Prints the limits and weights of the ceiling, the QoS classes, and the pod `guaranteed` and its container.
 cgroup_settings() {

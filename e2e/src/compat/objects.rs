@@ -57,6 +57,9 @@ pub fn differences(before: &Objects, after: &Objects) -> Vec<String> {
             continue;
         };
         let mut expected = old.clone();
+        // Earlier releases repeat the type in the items of a list.
+        expected["apiVersion"].take();
+        expected["kind"].take();
         if new["metadata"]["resourceVersion"] != field("resourceVersion") {
             if field("namespace") != USER_PREFIX && !field("name").starts_with(USER_PREFIX) {
                 continue;

@@ -63,6 +63,17 @@ fn ingress_guards_fail_closed_and_large_policies_apply() -> Result<()> {
         || Ok((status("http://web.test/admin/")? == "200").then_some(())),
     )?;
 
+    cluster.kubectl(&[
+        "create",
+        "service",
+        "externalname",
+        "alias",
+        "--external-name=web.default.svc.cluster.local",
+    ])?;
+    cluster.kubectl(&["create", "ingress", "alias", "--rule=alias.test/*=alias:80"])?;
+    cluster
+        .wait("the ExternalName backend", seconds(30), || Ok((status("http://alias.test/")? == "200").then_some(())))?;
+
     cluster.kubectl(&["annotate", "service/web", "konghq.com/plugins=key-auth"])?;
     cluster.wait("the Service's guard to fail closed", seconds(30), || {
         let events = cluster.kubectl(&["get", "events", "--field-selector=involvedObject.name=open"])?;

@@ -110,7 +110,7 @@ fn refused_first_start_leaves_nothing_behind() -> Result<()> {
         (format!("server {bind} --node {node} --registries {invalid}"), "invalid.yaml"),
         (format!("agent {node} {join} --token {wrong_token}"), "token is wrong"),
         (format!("dev {bind} {node} --registries {invalid}"), "invalid.yaml"),
-        (format!("dev {bind} {node} --kubelet-port 6443"), "6443"),
+        (format!("dev {bind} {node} --kubelet-port 6443 --image-cache-dir {}", path("cache")), "6443"),
     ] {
         let data_dir = path("new/data");
         let args: Vec<&str> = command.split(' ').chain(["--data-dir", &data_dir]).collect();

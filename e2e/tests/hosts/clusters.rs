@@ -78,6 +78,7 @@ impl Dev {
         let mut command = host.command(binary()?.to_str().context("a path in UTF-8")?);
         command.arg("dev").arg("--data-dir").arg(cluster.path(name));
         command.arg("--run-dir").arg(cluster.path(&format!("{name}-run")));
+        command.env("MINIK8S_IMAGE_CACHE_DIR", cluster.path(&format!("{name}-cache")));
         command.arg("--registries").arg(cluster.path("registries.yaml")).args(["--node-name", "one"]);
         Ok(command)
     }

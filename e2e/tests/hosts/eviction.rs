@@ -1,4 +1,4 @@
-//! A node survives pods that take too much memory.
+//! A node survives pods that take too much memory, and makes room for critical pods.
 
 use std::fs;
 
@@ -66,4 +66,29 @@ fn memory_pressure_evicts_the_greedy_pod_and_spares_the_guaranteed_one() -> Resu
     let fast = run_to_failure(&cluster, "fast", "exec dd if=/dev/zero of=/dev/null bs=400M count=1", true)?;
     ensure!(fast["status"]["containerStatuses"][0]["state"]["terminated"]["exitCode"] == 137, "{fast}");
     cluster.pods_ready("app=guaranteed", 1, seconds(5)).map(drop)
+}
+
+#[test]
+fn critical_pod_preempts_on_a_full_node() -> Result<()> {
+    let cluster = Cluster::start("preempt", &["a --max-pods=1"])?;
+    let mut victim = pod("victim", "trap 'exit 7' TERM; touch /ram/ready; sleep 3600 & wait", json!({}));
+    victim["spec"]["containers"][0]["readinessProbe"] = json!({"exec": {"command": ["cat", "/ram/ready"]}});
+    cluster.create(&[victim])?;
+    cluster.pods_ready("app=victim", 1, seconds(60))?;
+    let ordinary = run_to_failure(&cluster, "ordinary", "true", false)?;
+    ensure!(ordinary["status"]["reason"] == "OutOfpods", "{ordinary}");
+
+    let mut critical = pod("critical", "exec sleep 3600", json!({}));
+    critical["spec"]["priorityClassName"] = json!("system-node-critical");
+    critical["spec"]["securityContext"] = json!({"runAsUser": 70, "runAsGroup": 80, "supplementalGroups": [90]});
+    cluster.create(&[critical])?;
+    let critical = cluster.pods_ready("app=critical", 1, seconds(60))?.remove(0);
+    let user = &critical["status"]["containerStatuses"][0]["user"]["linux"];
+    ensure!(*user == json!({"uid": 70, "gid": 80, "supplementalGroups": [80, 90]}), "{user}");
+    let victim = cluster.wait("the preemption", seconds(30), || {
+        Ok(cluster.get("pod victim")?.pop().filter(|pod| pod["status"]["reason"] == "Preempting"))
+    })?;
+    let exit_code = &victim["status"]["containerStatuses"][0]["state"]["terminated"]["exitCode"];
+    ensure!(*exit_code == 7 && condition(&victim, "DisruptionTarget") == "True", "{victim}");
+    Ok(())
 }

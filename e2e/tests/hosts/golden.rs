@@ -13,7 +13,8 @@ use serde_json::Value;
 #[test]
 fn kubectl_output_matches_golden_files() -> Result<()> {
     let kubectls = kubectls()?;
-    let cluster = Cluster::start("gd", &[])?;
+    // The output was recorded from Kubernetes, which has no Helm CRDs.
+    let cluster = Cluster::start_with_server_flags("gd", &[], &["--controllers=*,-helm"])?;
     let second = if kubectls.len() > 1 { Some(cluster.start_second("ge", &[])?) } else { None };
     let clusters = [Some(&cluster), second.as_ref()].into_iter().flatten();
     let runs =

@@ -304,7 +304,7 @@ fn errors(cluster: &Cluster) -> Result<()> {
     report_failures([
         ("syntax", refuses("config", "token: hunter2\nbind: [", "line 2: invalid YAML")),
         ("type", refuses("config", "\ntoken: {a: hunter2}", "line 2: token: ")),
-        ("flag value", refuses("config", "\n\nbind: hunter2", "line 3: invalid value for --bind")),
+        ("flag value", refuses("config", "\n\nbind: hunter2", "line 3: bind: invalid value")),
         ("empty policy", refuses("audit-policy-file", "", "the file is empty")),
         (
             "policy",

@@ -1,0 +1,219 @@
+//! `minik8s dev --nodes`, `--detach`, `ls`, `stop` and `rm`, its registry, and its ports at localhost.
+
+use std::{
+    fs,
+    process::{Command, Stdio},
+};
+
+use anyhow::{Context, Result, ensure};
+use e2e::{
+    host::{Host, Network, Running, binary, sh, stdout_of},
+    wait::{seconds, wait},
+};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+/// A host whose default directories are in a temporary one. Dropping it removes its development clusters.
+struct Machine {
+    host: Host,
+    network: Network,
+    dir: TempDir,
+}
+
+impl Machine {
+    fn new(test: &str) -> Result<Machine> {
+        let mut network = Network::new(test)?;
+        let dir = tempfile::Builder::new().prefix(&format!("m8s-{test}-")).tempdir()?;
+        Ok(Machine { host: network.host(test, "h", "10.77.0.50")?, network, dir })
+    }
+
+    /// Builds a shell command that runs in the temporary directory, where `$M` is minik8s.
+    fn command(&self, line: &str) -> Result<Command> {
+        let mut command = self.host.command("sh");
+        command.args(["-ec", line]).current_dir(&self.dir).env("M", binary()?.canonicalize()?).env_remove("SUDO_USER");
+        for (variable, path) in [
+            ("MINIK8S_DATA_DIR", "data"),
+            ("MINIK8S_RUN_DIR", "run"),
+            ("MINIK8S_IMAGE_CACHE_DIR", "cache"),
+            ("KUBECONFIG", "data/kubeconfig.yaml"),
+            ("HOME", "home"),
+        ] {
+            command.env(variable, self.dir.path().join(path));
+        }
+        Ok(command)
+    }
+
+    fn sh(&self, line: &str) -> Result<String> {
+        stdout_of(self.command(line)?.output()?, line)
+    }
+
+    fn spawn(&self, line: &str) -> Result<Running> {
+        Ok(Running(self.command(&format!("exec {line}"))?.stdout(Stdio::null()).spawn()?))
+    }
+
+    fn prints(&self, line: &str, expected: &str) -> Result<()> {
+        let output = self.sh(line)?;
+        ensure!(output.contains(expected), "{line}: expected {expected:?} in {output:?}");
+        Ok(())
+    }
+
+    fn soon_prints(&self, line: &str, expected: &str) -> Result<()> {
+        wait("expected output", seconds(60), || self.prints(line, expected).map(Some))
+    }
+
+    fn fails(&self, line: &str, expected: &str) -> Result<()> {
+        self.prints(&format!("! {line} 2>&1"), expected)
+    }
+
+    fn create(&self, objects: &[Value]) -> Result<()> {
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
+        fs::write(self.dir.path().join("objects.json"), list.to_string())?;
+        self.sh("kubectl create --validate=false -f objects.json").map(drop)
+    }
+
+    fn clusters(&self) -> Result<Value> {
+        Ok(serde_json::from_str::<Value>(&self.sh("$M dev ls -o json")?)?["clusters"].take())
+    }
+
+    /// Captures what a cluster changes outside its data directory.
+    fn state(&self) -> Result<String> {
+        self.sh(r#"nft -s list ruleset; ip -o link | cut -d' ' -f2; ip -4 -o addr; ip -4 route show table all; ss -Hltu
+            cat /proc/sys/net/ipv4/ip_forward; find . -maxdepth 1 -name 'run*'
+            grep -ls "$PWD" /proc/self/mountinfo /run/minik8s-claims/*.json || true
+            pgrep -af "$PWD" || true"#)
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        let _ = self.sh("$M dev rm b || true; $M dev rm");
+    }
+}
+
+fn pod(name: &str, node: &str, image: &str, script: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"name": name}},
+        "spec": {"nodeSelector": {"kubernetes.io/hostname": node}, "terminationGracePeriodSeconds": 0,
+            "containers": [{"name": "c", "image": image, "command": ["sh", "-c", script]}]}})
+}
+
+const NODES: [&str; 3] = ["trio", "trio-2", "trio-3"];
+
+#[test]
+fn three_nodes_run_on_one_machine() -> Result<()> {
+    let mut machine = Machine::new("trio")?;
+    let outside = machine.network.host("trio", "x", "10.77.0.200")?;
+    fs::write(machine.dir.path().join("index.html"), "no pod")?;
+    let _outside = Running(outside.command("busybox").args(["httpd", "-f"]).current_dir(&machine.dir).spawn()?);
+    // As on a host with Docker and systemd-resolved.
+    machine.sh("nft 'table ip filter { chain FORWARD { type filter hook forward priority 0; policy drop; }; }'
+        echo 'nameserver 127.0.0.53' >resolv.conf")?;
+    let before = machine.state()?;
+    let resolver = machine
+        .spawn("dnsmasq -k -C /dev/null -R -z -a 127.0.0.53 --pid-file= --local=/test/ -A /x.test/10.77.0.200")?;
+
+    // The variables would make a worker fail.
+    let start = "MINIK8S_TOKEN_FILE=/none MINIK8S_HOLLOW=x $M dev --detach --resolv-conf resolv.conf --node-label a=b";
+    machine.prints(&format!("{start} --nodes 3 --node-name trio"), "registry: localhost:5001")?;
+    machine.prints("kubectl get nodes -l a=b | grep -c ' Ready'", "3")?;
+    machine.prints("kubectl -n kube-public get cm local-registry-hosting -o yaml", "host: \"localhost:5001\"")?;
+    imported_and_pushed_images_run_on_all_nodes(&machine)?;
+    localhost_reaches_a_worker(&machine)?;
+    for node in NODES {
+        let script = "wget -qO- web:8080 && wget -qO- x.test";
+        machine
+            .soon_prints(&format!("kubectl exec imported-{node} -- timeout 5 sh -c '{script}'"), "trio-3\nno pod")?;
+    }
+
+    // A killed agent is restarted.
+    let pid = machine.clusters()?[0]["pid"].as_u64().context("no PID")?;
+    sh(&format!("kill -KILL $(pgrep -P {pid} -f 'agent --node-name trio-3')"))?;
+    machine.soon_prints("grep -c 'node trio-3 is Ready' data/dev.log", "2")?;
+    // After a crash, the next start has the same nodes and adopts their pods.
+    machine.sh("kubectl exec pushed-trio-3 -- sh -c 'echo adopted >/www/index.html'")?;
+    sh(&format!("kill -KILL {pid}"))?;
+    machine.soon_prints("$M dev ls", "Stopped")?;
+    machine.fails("$M dev --detach --nodes 1", "would delete node 2 and its volumes (default/data)")?;
+    machine.prints(start, "3 nodes are Ready")?;
+    machine.soon_prints("curl -sS -m 2 localhost:8080", "adopted")?;
+
+    drop(resolver);
+    machine.sh("$M dev stop")?;
+    ensure!(machine.state()? == before, "stop has left:\n{}", machine.state()?);
+    machine.sh(&format!("{start} --nodes 2 --keep"))?;
+    machine.prints("kubectl get nodes -o name | wc -l", "2")?;
+    machine.fails("kubectl get pod pushed-trio-3", "NotFound")?;
+    machine.soon_prints("kubectl exec writer -- cat /data/starts", "start\nstart\n")?;
+    machine.prints("$M dev rm && test ! -e data", "default/data")?;
+    ensure!(machine.state()? == before, "rm has left:\n{}", machine.state()?);
+    Ok(())
+}
+
+fn imported_and_pushed_images_run_on_all_nodes(machine: &Machine) -> Result<()> {
+    machine.sh("mkdir -p root/bin root/www; cp \"$(command -v busybox)\" root/bin
+        for name in sh cat sleep httpd wget timeout; do ln -s busybox root/bin/$name; done
+        copy='skopeo --insecure-policy copy -q --dest-tls-verify=false tarball:layer.tar'
+        tar -C root -cf layer.tar .; $copy docker-archive:image.tar:example.test/imported:1; $M image import image.tar
+        touch root/pushed; tar -C root -cf layer.tar .; $copy docker://localhost:5001/pushed:1")?;
+    let mut objects = Vec::new();
+    for node in NODES {
+        let serve = format!("echo {node} >/www/index.html; echo serving; exec httpd -f -h /www");
+        objects.push(pod(&format!("pushed-{node}"), node, "localhost:5001/pushed:1", &serve));
+        objects.push(pod(&format!("imported-{node}"), node, "example.test/imported:1", "exec sleep 999"));
+    }
+    let mut writer = pod("writer", "trio-2", "localhost:5001/pushed:1", "echo start >>/data/starts; exec sleep 999");
+    writer["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
+    writer["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}});
+    objects.extend([claim, writer]);
+    machine.create(&objects)?;
+    machine.sh("kubectl wait --for=condition=Ready pods --all --timeout=60s || { kubectl get events; false; }")?;
+    machine.soon_prints("kubectl logs pushed-trio-3", "serving")
+}
+
+fn localhost_reaches_a_worker(machine: &Machine) -> Result<()> {
+    let host_program = machine.spawn("busybox httpd -f -p 127.0.0.1:8081")?;
+    machine.soon_prints("curl -sS -m 2 localhost:8081", "no pod")?;
+    let ports = [8080, 8081].map(|port| json!({"name": format!("p{port}"), "port": port, "targetPort": 80}));
+    machine.create(&[json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"},
+        "spec": {"type": "LoadBalancer", "selector": {"name": "pushed-trio-3"}, "ports": ports}})])?;
+    machine.sh("kubectl create ingress web --rule='web.localhost/*=web:8080'")?;
+    for url in ["web.localhost", "127.0.0.1:8080"] {
+        machine.soon_prints(&format!("curl -sS -m 2 --noproxy '*' {url}"), "trio-3")?;
+    }
+    machine.prints("curl -sS -m 2 localhost:8081", "no pod")?;
+    drop(host_program);
+    machine.soon_prints("curl -sS -m 2 localhost:8081", "trio-3")
+}
+
+#[test]
+fn clusters_are_managed_by_name_without_a_default_route() -> Result<()> {
+    let machine = Machine::new("devls")?;
+    machine.sh("ip route del default")?;
+    let before = machine.state()?;
+    machine.fails("$M dev --detach --nodes 2 --kubelet-port 6443", "6443")?;
+    machine.sh("test ! -e data")?;
+    machine.sh("$M dev --detach --node-name devls --no-registry")?;
+    machine.fails("$M dev --detach", "another cluster is running")?;
+    let mut foreground = machine.spawn("$M dev --name b --nodes 2 --node-name devls")?;
+    machine.soon_prints("kubectl --kubeconfig data-b/kubeconfig.yaml get nodes | grep -c ' Ready'", "2")?;
+    sh(&format!("kill -INT {}", foreground.0.id()))?;
+    ensure!(wait("exit after SIGINT", seconds(60), || Ok(foreground.0.try_wait()?))?.success());
+    let clusters = machine.clusters()?;
+    let rows = [0, 1].map(|row| ["name", "status", "nodes", "registry"].map(|key| &clusters[row][key]));
+    ensure!(
+        json!(rows) == json!([["default", "Running", 1, null], ["b", "Stopped", 2, "localhost:5002"]]),
+        "{clusters}"
+    );
+    machine.sh("$M dev delete b; test ! -e data-b; $M dev stop default")?;
+    machine.fails("$M dev rm b", "no development cluster")?;
+
+    // A directory that a server has taken over is no development cluster any more.
+    let server = machine.spawn("$M server --config /dev/null >server.log")?;
+    machine.soon_prints("cat server.log", "kubeconfig: ")?;
+    drop(server);
+    machine.fails("$M dev rm", "may hold a server")?;
+    ensure!(machine.clusters()? == json!([]));
+    ensure!(machine.state()? == before, "host state was left behind:\n{}", machine.state()?);
+    Ok(())
+}

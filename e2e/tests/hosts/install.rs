@@ -1,0 +1,113 @@
+//! `install.sh`, `install` and `uninstall`, with a double for systemd. `make install-test` has the real one.
+
+use std::{
+    io::{BufRead, BufReader},
+    process::{Command, Stdio},
+};
+
+use anyhow::{Context, Result, ensure};
+use e2e::host::{Running, binary, stdout_of};
+
+/// Hides the directories that an installation changes. Its arguments are the repository and the binary.
+const SETUP: &str = r#"
+set -eu
+ip link set lo up
+mount -t tmpfs tmpfs /run
+mkdir -p /run/systemd/system /run/bin /run/dist /run/home /run/root /run/etc /run/work
+mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/work overlay /etc
+rm -rf /etc/minik8s /etc/systemd/system
+printf 'root:x:0:0::/run/root:\nuser:x:1234:1234::/run/home:\n' >/etc/passwd.new
+mv /etc/passwd.new /etc/passwd
+chown 1234 /run/home
+cp "$1/e2e/install/fake-systemctl.sh" /run/bin/systemctl
+ln -s systemctl /run/bin/journalctl
+cp "$1/cmd/packaging/install.sh" /run/dist
+cp "$2" "/run/dist/minik8s-linux-$(dpkg --print-architecture)"
+mount -t tmpfs tmpfs /usr/local/bin
+cd /run/dist
+sha256sum minik8s-* >SHA256SUMS
+echo ready
+exec sleep infinity
+"#;
+
+#[test]
+fn installs_reconfigures_and_uninstalls_a_server() -> Result<()> {
+    let machine = Machine::start()?;
+    let install =
+        "sh dist/install.sh server --disable-agent --bind 127.0.0.1:6443 --data-dir data --token my-shared-secret";
+    let planned = machine.sh(&format!("{install} --dry-run && test ! -e /etc/minik8s"))?;
+    ensure!(planned.contains("data-dir: \"/run/data\"") && !planned.contains("my-shared-secret"), "{planned}");
+
+    machine.sh(install)?;
+    let owners = machine.sh("stat -c %u:%a /etc/minik8s/config.yaml home/.kube/config | xargs")?;
+    ensure!(owners.trim() == "0:600 1234:600", "{owners}");
+    machine.sh("minik8s status --kubeconfig home/.kube/config && minik8s token")?;
+
+    machine.sh(
+        "echo '# mine' >>/etc/minik8s/config.yaml && minik8s install --tls-san k8s.test --https-listen-port 7443",
+    )?;
+    let config = machine.sh("cat /etc/minik8s/config.yaml")?;
+    let kept = ["# mine", "k8s.test", "my-shared-secret", "127.0.0.1:7443", "node: false"];
+    ensure!(kept.iter().all(|part| config.contains(part)), "{config}");
+
+    machine.sh("echo my-shared-secret >token")?;
+    machine
+        .sh("mkdir /etc/minik8s/config.yaml.d && echo 'token-file: /run/token' >/etc/minik8s/config.yaml.d/a.yaml")?;
+    machine.sh("echo damage >>$(echo dist/minik8s-*)")?;
+    for (command, expected) in [
+        ("sh dist/install.sh", "does not match SHA256SUMS"),
+        ("minik8s install agent", "already runs `minik8s server`"),
+        ("minik8s install --bind nowhere", "--bind"),
+        ("minik8s install --data-dir root", "move the data first"),
+        ("minik8s install --token another-secret", "a.yaml overrides it"),
+        ("minik8s install --audit-policy-file /etc/passwd", "previous configuration"),
+        ("minik8s uninstall", "add --yes"),
+    ] {
+        let error = machine.sh(&format!("! {command} 2>&1"))?;
+        ensure!(error.contains(expected), "{command}: {error}");
+        ensure!(machine.sh("cat /etc/minik8s/config.yaml")? == config, "{command} changed the config file");
+    }
+
+    machine.sh("minik8s install && minik8s uninstall --yes && test ! -e data")?;
+    let left = machine.sh("find /etc/minik8s /etc/systemd/system /usr/local/bin home root -mindepth 1 | xargs")?;
+    ensure!(left.trim() == "/etc/minik8s/config.yaml.d /etc/minik8s/config.yaml.d/a.yaml", "{left}");
+    Ok(())
+}
+
+#[test]
+fn keeps_a_unit_that_the_user_wrote() -> Result<()> {
+    let machine = Machine::start()?;
+    machine.sh("mkdir -p /etc/systemd/system && echo '[Service]' >/etc/systemd/system/minik8s.service")?;
+    let error = machine.sh("! sh dist/install.sh server --disable-agent 2>&1 && test ! -e /etc/minik8s")?;
+    ensure!(error.contains("was not written by `minik8s install`"), "{error}");
+    Ok(())
+}
+
+/// Network, mount and PID namespaces, which end with this value.
+struct Machine(Running);
+
+impl Machine {
+    fn start() -> Result<Machine> {
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--net", "--pid", "--mount-proc", "--kill-child", "sh", "-c", SETUP, "setup"]);
+        unshare.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).arg(binary()?).stdout(Stdio::piped());
+        let mut process = Running(unshare.spawn()?);
+        let first_line = BufReader::new(process.0.stdout.take().context("no output")?).lines().next().transpose()?;
+        ensure!(first_line.as_deref() == Some("ready"), "the set-up failed");
+        Ok(Machine(process))
+    }
+
+    /// Runs a command in /run, as `sudo` would for `user`.
+    fn sh(&self, line: &str) -> Result<String> {
+        let (pid, mut nsenter) = (self.0.0.id(), Command::new("nsenter"));
+        nsenter.args([
+            &format!("--target={pid}"),
+            "--net",
+            "--mount",
+            &format!("--pid=/proc/{pid}/ns/pid_for_children"),
+        ]);
+        nsenter.args(["env", "--ignore-environment", "--chdir=/run", "HOME=/run/root", "SUDO_USER=user"]);
+        nsenter.args(["PATH=/run/bin:/usr/local/bin:/usr/bin:/bin", "sh", "-c", line]);
+        stdout_of(nsenter.output()?, line)
+    }
+}
