@@ -209,6 +209,27 @@ fn tables(node: &Node) -> String {
     text
 }
 
+/// Returns the handles of the node's Service tables, which change when a table is replaced. The proxy replaces them once
+/// when the pod network comes up, so this first waits until it has applied a new Service.
+fn synced_table_handles(api: &Api, node: &Node) -> Vec<u64> {
+    static PROBES: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(100);
+    let number = PROBES.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+    let (name, cluster_ip) = (format!("probe-{number}"), format!("10.96.9.{number}"));
+    api.put(SLICES, slice(&name, &[("10.244.9.9", "node-z")]));
+    api.put(SERVICES, service(&name, json!({"clusterIP": cluster_ip})));
+    eventually("the proxy has synced", || match node.host.netns.exec("nft", "list ruleset").text {
+        rules if rules.contains(&cluster_ip) => Ok(()),
+        rules => Err(rules),
+    });
+    let listed: serde_json::Value = serde_json::from_str(&tables(node)).unwrap();
+    let all = listed["nftables"].as_array().unwrap().iter().map(|entry| &entry["table"]);
+    // The node's other tables have a further part in their names.
+    let own = all.filter(|table| table["name"].as_str().is_some_and(|name| name.split('-').count() == 2));
+    let handles: Vec<u64> = own.map(|table| table["handle"].as_u64().unwrap()).collect();
+    assert!(!handles.is_empty(), "{listed}");
+    handles
+}
+
 /// Two nodes and an external host on one switch, whose namespace can also act as a router. The addresses of
 /// `a`, `b`, `external` and the switch end in 1, 2, 9 and 254. The hosts are on switch ports `p1`, `p2` and `p9`.
 struct Lan {
@@ -305,7 +326,8 @@ fn pods_and_services_reach_each_other() {
     lan.api.put(SLICES, slice("web", &[(&ip_a, "node-a"), (&ip_b, "node-b")]));
     let source_ips = pod_a.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-a", "pod-b"]);
     assert_eq!(source_ips, ["10.244.1.1".to_owned(), ip_a.clone()]);
-    let before = [tables(&lan.a), tables(&lan.b)];
+    let handles = || [&lan.a, &lan.b].map(|node| synced_table_handles(&lan.api, node));
+    let before = handles();
     let source_ips = neighbour.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-a", "pod-b"]);
     assert_eq!(source_ips, [neighbour.ip.to_string(), neighbour.ip.to_string()]);
 
@@ -361,7 +383,7 @@ fn pods_and_services_reach_each_other() {
     // Traffic leaving the cluster is masqueraded as the node IP.
     lan.external.serve("stranger", 9090);
     assert_eq!(pod_b.netns.connect_until_all_reply(socket_addr("192.168.77.9:9090"), &["stranger"]), ["192.168.77.2"]);
-    assert_eq!([tables(&lan.a), tables(&lan.b)], before, "nft rejected a change and the table was replaced");
+    assert_eq!(handles(), before, "nft rejected a change and the table was replaced");
 }
 
 #[test]
@@ -383,7 +405,8 @@ fn local_policy_affinity_and_source_ranges_apply() {
     lan.api.put(SLICES, slice("local", &[(&ip_b, "node-b")]));
     assert_eq!(lan.external.connect_until_all_reply(socket_addr("192.168.77.2:30091"), &["pod-b"]), ["192.168.77.9"]);
     pod_a.netns.connect_until_all_reply(socket_addr("192.168.77.2:30091"), &["pod-b"]);
-    let before = [tables(&lan.a), tables(&lan.b)];
+    let handles = || [&lan.a, &lan.b].map(|node| synced_table_handles(&lan.api, node));
+    let before = handles();
     assert_eq!(lan.external.connect_until_all_reply(socket_addr("192.168.77.2:80"), &["pod-b"]), ["192.168.77.9"]);
     eventually("the other node drops", || match lan.external.call(socket_addr("192.168.77.1:30091")) {
         Err(ErrorKind::TimedOut | ErrorKind::WouldBlock) => Ok(()),
@@ -441,7 +464,7 @@ fn local_policy_affinity_and_source_ranges_apply() {
     lan.api.put(SLICES, slice("dgram", &[(&ip_b2, "node-b")]));
     expect_server.send("pod-b2").unwrap();
     replied.recv_timeout(TEST_TIMEOUT * 2).unwrap();
-    assert_eq!([tables(&lan.a), tables(&lan.b)], before, "nft rejected a change and the table was replaced");
+    assert_eq!(handles(), before, "nft rejected a change and the table was replaced");
 }
 
 /// Starts a UDP client with a fixed socket. For each name it receives, it retries until that server replies, then

@@ -79,12 +79,9 @@ fn unwritable_marker_does_not_cause_table_replacement() {
     api.put(NODES, api::node("node-a", "192.168.77.1", "10.244.1.0/24"));
     node.start(&api);
     let pod = node.pod("pod-a");
-    let table = eventually("there are rules", || match node.host.netns.exec("nft", "list chains").text {
-        text if text.contains("chain services") => Ok(tables(&node)),
-        text => Err(text),
-    });
+    let before = synced_table_handles(&api, &node);
     api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
     api.put(SLICES, slice("web", &[(&pod.ip.to_string(), "node-a")]));
     node.host.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-a"]);
-    assert_eq!(tables(&node), table);
+    assert_eq!(synced_table_handles(&api, &node), before);
 }
