@@ -20,6 +20,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
 use serde_json::{Value, json};
+use store::KeyValue;
 
 pub use self::list::list;
 use self::render::Renderer;
@@ -70,6 +71,12 @@ impl View {
         let is_whole = self.form.shape == Shape::Object && self.kind.is_served_as_stored();
         is_whole && self.form.format == Format::Protobuf
     }
+}
+
+/// Returns the total size of the stored values, or `max_bytes` if that is less.
+fn stored_bytes(items: &[Arc<KeyValue>], max_bytes: usize) -> usize {
+    let add = |size, kv: &Arc<KeyValue>| Some(size + kv.value.len()).filter(|size| *size < max_bytes);
+    items.iter().try_fold(0, add).unwrap_or(max_bytes)
 }
 
 pub fn bytes(code: StatusCode, content_type: &'static str, body: impl Into<Body>) -> Response<Body> {
@@ -211,7 +218,6 @@ fn quoted(warning: &str) -> String {
 mod tests {
     use api::meta;
     use http_body_util::BodyExt;
-    use store::KeyValue;
 
     use super::{encode_cache::ListCache, *};
     use crate::request::negotiation::ProtobufSupport;
@@ -223,7 +229,7 @@ mod tests {
         Arc::new(KeyValue { key, value, create_revision: 1, mod_revision: revision, version: 1, lease: None })
     }
 
-    fn view(accept: &str) -> View {
+    pub fn view(accept: &str) -> View {
         let kind = api::catalog::core("configmaps").clone();
         View {
             kind,

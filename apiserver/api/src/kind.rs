@@ -251,6 +251,15 @@ pub trait Strategy: Send + Sync {
     }
 }
 
+impl Alias {
+    /// Translates a dotted path to the stored kind's field names.
+    fn stored_path(&self, path: &str) -> String {
+        let (first, rest) = path.split_at(path.find('.').unwrap_or(path.len()));
+        let renamed = self.renamed_fields.iter().find(|(alias_name, _)| *alias_name == first);
+        [renamed.map_or(first, |(_, stored)| stored), rest].concat()
+    }
+}
+
 struct DefaultStrategy;
 
 impl Strategy for DefaultStrategy {}
@@ -605,16 +614,19 @@ impl Kind {
         warnings
     }
 
+    /// Returns the path at which a selectable field is stored, or `None` if it is computed or not supported.
+    pub fn stored_field_path<'p>(&self, path: &'p str) -> Option<Cow<'p, str>> {
+        if let Some(alias) = &self.alias {
+            return Some(alias.stored.stored_field_path(&alias.stored_path(path))?.into_owned().into());
+        }
+        let is_key = path == "metadata.name" || path == "metadata.namespace" && self.namespaced();
+        (is_key || self.selectable_fields.iter().any(|selectable| selectable == path)).then_some(path.into())
+    }
+
     /// Returns a stored object's value for a field selector: `Some("")` if unset, `None` if the field is not supported.
     pub fn field(&self, object: &Value, path: &str) -> Option<String> {
         if let Some(alias) = &self.alias {
-            let (first, rest) = path.split_at(path.find('.').unwrap_or(path.len()));
-            let stored = alias
-                .renamed_fields
-                .iter()
-                .find(|(alias_name, _)| *alias_name == first)
-                .map_or(first, |(_, stored)| stored);
-            return alias.stored.field(object, &format!("{stored}{rest}"));
+            return alias.stored.field(object, &alias.stored_path(path));
         }
         match path {
             "metadata.name" => return Some(meta::name(object).to_owned()),

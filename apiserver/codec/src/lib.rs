@@ -7,14 +7,12 @@
 //! - [`custom_resource`]: checks it against a CRD's current schema
 //! - [`managed_fields`]: strips `managedFields` from it
 //! - [`protobuf`]: transcodes it to protobuf responses
-//! - [`field_cache`]: reuses encodings across the objects of a list
 //!
 //! Invariant: only JSON that a server wrote is scanned here. Client input is parsed by `serde_json`, which also handles
 //! the rare cases here: escapes and floats.
 
 mod brackets;
 pub mod custom_resource;
-pub mod field_cache;
 pub mod json;
 pub mod managed_fields;
 pub mod projection;

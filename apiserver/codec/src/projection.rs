@@ -57,9 +57,9 @@ impl Projection {
 }
 
 /// Returns the JSON of the field at a path, without reading what follows it.
-pub fn find<'t>(text: &'t [u8], path: &[&str]) -> Option<&'t [u8]> {
+pub fn find<'t, 'p>(text: &'t [u8], path: impl IntoIterator<Item = &'p str>) -> Option<&'t [u8]> {
     let mut scanner = Scanner::new(text);
-    path.iter().try_for_each(|name| scanner.seek(name.as_bytes()))?;
+    path.into_iter().try_for_each(|name| scanner.seek(name.as_bytes()))?;
     scanner.skip().ok()
 }
 
@@ -110,9 +110,9 @@ mod tests {
 
     #[test]
     fn finds_only_direct_members() {
-        assert_eq!(find(POD, &["metadata", "labels"]), Some(&br#"{"x":"y"}"#[..]));
+        assert_eq!(find(POD, ["metadata", "labels"]), Some(&br#"{"x":"y"}"#[..]));
         for path in [&["name"][..], &["metadata", "spec"], &["spec", "priority", "x"]] {
-            assert_eq!(find(POD, path), None, "{path:?}");
+            assert_eq!(find(POD, path.iter().copied()), None, "{path:?}");
         }
     }
 

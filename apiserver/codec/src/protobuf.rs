@@ -12,7 +12,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use jiff::fmt::temporal::DateTimeParser;
 use serde_json::Value;
 
-use crate::{Error, field_cache::FieldCache, json, projection, scan::Scanner};
+use crate::{Error, json, projection, scan::Scanner};
 
 /// Encodes an object in its envelope. Returns `None` if its kind has no protobuf form.
 pub fn encode(object: &Value) -> Option<Vec<u8>> {
@@ -23,7 +23,7 @@ pub fn encode(object: &Value) -> Option<Vec<u8>> {
 
 /// Like [`encode`], from the object's JSON.
 pub fn transcode(object: &[u8]) -> Option<Vec<u8>> {
-    let text = |key| projection::find(object, &[key]).and_then(|json| serde_json::from_slice(json).ok());
+    let text = |key| projection::find(object, [key]).and_then(|json| serde_json::from_slice(json).ok());
     let [api_version, kind]: [&str; 2] = ["apiVersion", "kind"].map(|key| text(key).unwrap_or_default());
     let message = schema::by_kind(api_version, kind)?;
     let (mut out, start) = begin(api_version, kind);
@@ -34,6 +34,8 @@ pub fn transcode(object: &[u8]) -> Option<Vec<u8>> {
 
 /// The envelope's field number for the object.
 pub const OBJECT_FIELD_NUMBER: u32 = 2;
+/// The same in every kind.
+pub const METADATA_FIELD_NUMBER: u32 = 1;
 
 /// Returns the magic bytes and the envelope's `TypeMeta`.
 pub fn envelope_header(api_version: &str, kind: &str) -> Vec<u8> {
@@ -55,64 +57,40 @@ pub fn begin(api_version: &str, kind: &str) -> (Vec<u8>, usize) {
 
 /// Appends the fields of a JSON object.
 pub fn fields(message: &Message, object: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
-    Writer { out, cache: None }.fields(message, object)
+    // Protobuf is rarely longer than the JSON.
+    out.reserve(object.len());
+    Writer { out }.members(message, &mut Scanner::new(object))
 }
 
-/// Like [`fields`], reusing encodings across the objects of a list.
-pub fn fields_cached<'t>(
-    message: &'t Message,
-    object: &'t [u8],
-    out: &mut Vec<u8>,
-    cache: &mut FieldCache<'t>,
-) -> Result<(), Error> {
-    Writer { out, cache: Some(cache) }.fields(message, object)
+/// Like [`fields`], but only `metadata`, which makes a PartialObjectMetadata.
+pub fn metadata_field(message: &Message, object: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
+    let mut scanner = Scanner::new(object);
+    let field = scanner.seek(b"metadata").and(message.field("metadata")).ok_or_else(|| scanner.expected("metadata"))?;
+    Writer { out }.value(&field.ty, METADATA_FIELD_NUMBER, &mut scanner)
 }
 
-struct Writer<'a, 't> {
+struct Writer<'a> {
     out: &'a mut Vec<u8>,
-    cache: Option<&'a mut FieldCache<'t>>,
 }
 
-impl<'t> Writer<'_, 't> {
-    fn fields(&mut self, message: &'t Message, object: &'t [u8]) -> Result<(), Error> {
-        // Protobuf is rarely longer than the JSON.
-        self.out.reserve(object.len());
-        self.members(message, &mut Scanner::new(object))
-    }
-
-    fn members(&mut self, message: &'t Message, scanner: &mut Scanner<'t>) -> Result<(), Error> {
+impl Writer<'_> {
+    fn members(&mut self, message: &Message, scanner: &mut Scanner<'_>) -> Result<(), Error> {
         scanner.object(|scanner, name| self.member(message, name, scanner))
     }
 
-    fn member(&mut self, message: &'t Message, name: &[u8], scanner: &mut Scanner<'t>) -> Result<(), Error> {
+    fn member(&mut self, message: &Message, name: &[u8], scanner: &mut Scanner<'_>) -> Result<(), Error> {
         match (message.field_or_inline_parent(name), scanner.peek()) {
             (Some(inline @ Field { ty: Type::Message(inner), .. }), _) if inline.is_inline() => {
                 self.nested(inline.number, |writer| writer.member(inner, name, scanner))
             }
             // Skip nulls, and `apiVersion` and `kind`, which are in the envelope.
             (None, _) | (_, b'n') => scanner.skip().map(drop),
-            (Some(field), b'{' | b'[') if self.cache.is_some() => self.cached_value(field, scanner),
             (Some(field), _) => self.value(&field.ty, field.number, scanner),
         }
     }
 
-    /// Encodes an object or array, or copies the cached encoding if the JSON is unchanged.
-    fn cached_value(&mut self, field: &'t Field, scanner: &mut Scanner<'t>) -> Result<(), Error> {
-        let (text, output_start) = (scanner.rest(), self.out.len());
-        if let Some((length, encoded)) = self.cache.as_ref().and_then(|cache| cache.find(field, text)) {
-            scanner.advance(length);
-            self.out.extend_from_slice(encoded);
-            return Ok(());
-        }
-        self.value(&field.ty, field.number, scanner)?;
-        if let Some(cache) = &mut self.cache {
-            cache.insert(field, &text[..text.len() - scanner.rest().len()], &self.out[output_start..]);
-        }
-        Ok(())
-    }
-
     /// Encodes the next value as field `number`. Null list items and map values are still written.
-    fn value(&mut self, ty: &'t Type, number: u32, scanner: &mut Scanner<'t>) -> Result<(), Error> {
+    fn value(&mut self, ty: &Type, number: u32, scanner: &mut Scanner<'_>) -> Result<(), Error> {
         match (ty, scanner.peek()) {
             (Type::Raw, _) => encode::wrapped(self.out, number, scanner.skip()?),
             (Type::String, b'"') => encode::bytes(self.out, number, &scanner.string()?),
@@ -142,7 +120,7 @@ impl<'t> Writer<'_, 't> {
 
     /// Encodes a message whose JSON form is just one of its fields: either a wrapper around a list, or a union such as
     /// `JSONSchemaPropsOrBool`. In a union, a JSON object is the field `schema` and a boolean is the field `allows`.
-    fn one_field(&mut self, message: &'t Message, scanner: &mut Scanner<'t>) -> Result<(), Error> {
+    fn one_field(&mut self, message: &Message, scanner: &mut Scanner<'_>) -> Result<(), Error> {
         let field = match scanner.peek() {
             b'{' => {
                 // If the union has an `allows` field, giving a schema also sets it to true.
@@ -235,28 +213,6 @@ mod tests {
             count += 1;
         }
         assert!(count >= 20, "{count}");
-    }
-
-    /// Fields of one type occur in several places, and a value may share a prefix with the previous one.
-    #[test]
-    fn cache_does_not_change_output() {
-        let pod = schema::by_kind("v1", "Pod").expect("a built-in kind");
-        let long = format!(r#"{{"metadata":{{"labels":{{"a":"{}"}}}}}}"#, "x".repeat(20_000));
-        let texts = [
-            r#"{"metadata":{"labels":{"a":"1"}},"spec":{"containers":[{"name":"a","args":["x"]},{"args":["x"]}]}}"#,
-            r#"{"metadata":{"labels":{"a":"1"}},"spec":{"containers":[{"name":"b","args":["x"]},{"args":["x","y"]}]}}"#,
-            r#"{"metadata":{"annotations":{"a":"1"},"labels":{"a":"1","b":"2"}},"spec":{"priority":1}}"#,
-            r#"{"spec":{"priority":12,"initContainers":[{"name":"b","args":["x"]},{"command":["x","y"]}]}}"#,
-            r#"{"spec":{"containers":[{"args":["x"]},{"name":[]}]}}"#,
-            &long,
-        ];
-        let mut cache = FieldCache::default();
-        for text in texts.iter().flat_map(|first| texts.iter().flat_map(move |second| [first, second])) {
-            let (mut uncached, mut cached) = (Vec::new(), Vec::new());
-            let expected = fields(pod, text.as_bytes(), &mut uncached);
-            assert_eq!(fields_cached(pod, text.as_bytes(), &mut cached, &mut cache), expected, "{text}");
-            assert_eq!(cached, uncached, "{text}");
-        }
     }
 
     #[test]

@@ -28,11 +28,6 @@ impl<'t> Scanner<'t> {
         &self.text[self.position..]
     }
 
-    /// Advances over `length` bytes, which the caller knows to be one value.
-    pub fn advance(&mut self, length: usize) {
-        self.position += length;
-    }
-
     pub fn expected(&self, expected: &'static str) -> Error {
         Error { offset: self.position, expected }
     }

@@ -1,14 +1,12 @@
 //! Caches encoded watch events and large lists, so that identical concurrent responses are encoded once.
 
-use std::{
-    sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
-    time::Duration,
-};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use api::meta::status::Status;
 use bytes::Bytes;
 use store::{Batch, KeyValue};
-use tokio::{task::JoinHandle, time::sleep};
+
+use crate::request::negotiation::Shape;
 
 /// The encoded watch events of recent store batches. A batch's revision selects its one slot.
 pub struct FrameCache {
@@ -67,18 +65,14 @@ pub struct EncodedList {
     pub total_bytes: usize,
 }
 
-/// Encoded list items, kept while a response uses them. The latest lingers, since bursts of requests rarely overlap
-/// exactly.
+/// Encoded list items, kept while a response uses them. Clients that request the same list at once share one buffer.
 #[derive(Default)]
 pub struct ListCache {
     in_flight: Mutex<Vec<Weak<Items>>>,
-    /// Keeps the latest list for [`LINGER`].
-    linger_task: Mutex<Option<JoinHandle<()>>>,
 }
 
-const LINGER: Duration = Duration::from_secs(2);
-
 struct Items {
+    shape: Shape,
     /// Held so that their addresses stay unique identities.
     items: Vec<Arc<KeyValue>>,
     encoded: OnceLock<EncodedList>,
@@ -106,34 +100,26 @@ impl AsRef<[u8]> for SharedItems {
 
 impl ListCache {
     /// Returns the cached encoding of these items, or creates it with `write`.
-    pub fn get(&self, items: Vec<Arc<KeyValue>>, write: impl FnOnce(&[Arc<KeyValue>]) -> EncodedList) -> EncodedList {
+    pub fn get(
+        &self,
+        shape: Shape,
+        items: Vec<Arc<KeyValue>>,
+        write: impl FnOnce(&[Arc<KeyValue>]) -> EncodedList,
+    ) -> EncodedList {
         let entry = {
             let mut entries = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
             entries.retain(|entry| entry.strong_count() > 0);
-            let existing = entries.iter().filter_map(Weak::upgrade).find(|entry| entry.matches(&items));
+            let existing =
+                entries.iter().filter_map(Weak::upgrade).find(|entry| entry.shape == shape && entry.matches(&items));
             existing.unwrap_or_else(|| {
-                let new = Arc::new(Items { items, encoded: OnceLock::new() });
+                let new = Arc::new(Items { shape, items, encoded: OnceLock::new() });
                 entries.push(Arc::downgrade(&new));
                 new
             })
         };
         // Concurrent callers block, which is no slower than encoding it themselves.
-        let list = entry.encoded.get_or_init(|| {
-            self.keep(entry.clone());
-            write(&entry.items)
-        });
+        let list = entry.encoded.get_or_init(|| write(&entry.items));
         EncodedList { buffered: Bytes::from_owner(SharedItems(entry.clone())), ..list.clone() }
-    }
-
-    /// Keeps a list briefly, replacing the previous one.
-    fn keep(&self, list: Arc<Items>) {
-        let linger_task = tokio::spawn(async move {
-            sleep(LINGER).await;
-            drop(list);
-        });
-        if let Some(previous) = self.linger_task.lock().unwrap_or_else(PoisonError::into_inner).replace(linger_task) {
-            previous.abort();
-        }
     }
 }
 
@@ -141,8 +127,8 @@ impl ListCache {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn concurrent_lists_are_encoded_once() {
+    #[test]
+    fn concurrent_lists_are_encoded_once() {
         // A new copy each time, like a decrypted value.
         let kv = |name: &'static str, mod_revision| {
             let (key, value) = (Bytes::from_static(name.as_bytes()), Bytes::new());
@@ -150,18 +136,17 @@ mod tests {
         };
         let lists = ListCache::default();
         let get = |items: &[Arc<KeyValue>], text: &'static str| {
-            lists.get(items.to_vec(), |_| EncodedList { buffered: text.into(), ..EncodedList::default() }).buffered
+            lists
+                .get(Shape::Object, items.to_vec(), |_| EncodedList { buffered: text.into(), ..EncodedList::default() })
+                .buffered
         };
         let first = get(&[kv("a", 1), kv("b", 2)], "one");
         assert_eq!(get(&[kv("a", 1), kv("b", 2)], "unused on a cache hit"), "one");
         assert_eq!(get(&[kv("a", 1), kv("b", 3)], "two"), "two", "an item has changed");
+        let metadata = Shape::PartialList(crate::request::negotiation::MetaVersion::V1);
+        assert_eq!(lists.get(metadata, vec![kv("a", 1), kv("b", 2)], |_| EncodedList::default()).buffered, "");
         drop(first);
-        tokio::task::yield_now().await;
-        assert_eq!(get(&[kv("a", 1), kv("b", 2)], "three"), "three", "a sent list is dropped unless it is the latest");
-        assert_eq!(get(&[kv("a", 1), kv("b", 2)], "unused on a cache hit"), "three", "the latest list lingers");
-        let linger_task = lists.linger_task.lock().unwrap().take().unwrap();
-        linger_task.await.unwrap();
-        assert_eq!(get(&[kv("a", 1), kv("b", 2)], "four"), "four", "it has expired");
+        assert_eq!(get(&[kv("a", 1), kv("b", 2)], "three"), "three", "a sent list is dropped");
     }
 
     #[test]

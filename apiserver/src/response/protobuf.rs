@@ -3,16 +3,22 @@
 use std::{ptr::NonNull, sync::Arc};
 
 use api::{kind::Kind, protobuf::encode};
-use codec::{field_cache::FieldCache, protobuf};
+use codec::protobuf;
 use nix::sys::mman::{MmapAdvise, madvise};
 use store::KeyValue;
 
-use crate::{response::ListMeta, storage::codec::MAX_SPLICE_BYTES};
+use crate::{
+    request::negotiation::{Format, MetaVersion, Shape},
+    response::{ListMeta, View, stored_bytes},
+    storage::codec::MAX_SPLICE_BYTES,
+};
 
-/// Field numbers of `metadata`, `resourceVersion` and `items`.
-const METADATA: u32 = 1;
+/// Field numbers of `resourceVersion` and `items`.
 const RESOURCE_VERSION: u32 = 6;
 const ITEMS: u32 = 2;
+
+/// The length prefix, type and tags of a watch event.
+const MAX_EVENT_OVERHEAD_BYTES: usize = 32;
 
 /// The usual size of a transparent huge page, in bytes.
 const HUGE_PAGE: usize = 2 << 20;
@@ -29,23 +35,32 @@ pub fn object(kind: &Kind, value: &[u8], revision: u64) -> Result<Vec<u8>, codec
 /// Appends a second `metadata` field, which decoders merge with the first.
 fn put_revision(out: &mut Vec<u8>, revision: u64) {
     if revision != 0 {
-        encode::nested(out, METADATA, |out| encode::bytes(out, RESOURCE_VERSION, revision.to_string().as_bytes()));
+        encode::nested(out, protobuf::METADATA_FIELD_NUMBER, |out| {
+            encode::bytes(out, RESOURCE_VERSION, revision.to_string().as_bytes())
+        });
     }
 }
 
+/// Whether a list can be transcoded straight from the stored values.
+pub fn can_transcode_list(view: &View) -> bool {
+    // The versions of a built-in kind can differ in their annotations.
+    let has_stored_metadata = view.kind.is_served_as_stored() || view.kind.schema.crd_schema.is_some();
+    let is_metadata_only = view.form.shape == Shape::PartialList(MetaVersion::V1);
+    view.is_protobuf() || view.form.format == Format::Protobuf && is_metadata_only && has_stored_metadata
+}
+
 /// Removes list items from the front of `items` and encodes them: at least one, and then as many as fit in `max_bytes`.
-pub fn take_items(kind: &Kind, items: &mut &[Arc<KeyValue>], max_bytes: usize) -> Vec<u8> {
+pub fn take_items(view: &View, items: &mut &[Arc<KeyValue>], max_bytes: usize) -> Vec<u8> {
     // Protobuf is rarely longer than the JSON.
-    let size = items.iter().try_fold(0, |size, kv| Some(size + kv.value.len()).filter(|size| *size < max_bytes));
-    let mut out = Vec::with_capacity(size.unwrap_or(max_bytes));
+    let mut out = Vec::with_capacity(stored_bytes(items, max_bytes));
     advise_huge_pages(&mut out);
-    let mut field_cache = FieldCache::default();
+    let transcode = if view.form.shape == Shape::Object { protobuf::fields } else { protobuf::metadata_field };
     while let [kv, rest @ ..] = *items
         && (out.is_empty() || out.len() + kv.value.len() + MAX_SPLICE_BYTES <= max_bytes)
     {
         *items = rest;
         let start = encode::begin(&mut out, ITEMS);
-        match protobuf::fields_cached(&kind.schema, &kv.value, &mut out, &mut field_cache) {
+        match transcode(&view.kind.schema, &kv.value, &mut out) {
             Ok(()) => put_revision(&mut out, kv.mod_revision),
             // Skip the object rather than fail the list.
             Err(error) => {
@@ -71,9 +86,9 @@ fn advise_huge_pages(out: &mut Vec<u8>) {
 }
 
 /// Encodes what precedes a list's items, given their size in bytes.
-pub fn list_head(kind: &Kind, list_meta: &ListMeta, items_bytes: usize) -> Vec<u8> {
+pub fn list_head(view: &View, list_meta: &ListMeta, items_bytes: usize) -> Vec<u8> {
     let mut metadata = Vec::new();
-    encode::nested(&mut metadata, METADATA, |out| {
+    encode::nested(&mut metadata, protobuf::METADATA_FIELD_NUMBER, |out| {
         // `ListMeta` fields: 2 is `resourceVersion`, 3 `continue`, 4 `remainingItemCount`.
         encode::bytes(out, 2, list_meta.revision.to_string().as_bytes());
         if let Some(next) = &list_meta.continue_token {
@@ -83,7 +98,10 @@ pub fn list_head(kind: &Kind, list_meta: &ListMeta, items_bytes: usize) -> Vec<u
             encode::varint(out, 4, remaining as u64);
         }
     });
-    let mut out = protobuf::envelope_header(&kind.api_version(), &kind.list_kind());
+    let mut out = match view.form.shape {
+        Shape::PartialList(version) => protobuf::envelope_header(version.api_version(), "PartialObjectMetadataList"),
+        _ => protobuf::envelope_header(&view.kind.api_version(), &view.kind.list_kind()),
+    };
     encode::length_prefix(&mut out, protobuf::OBJECT_FIELD_NUMBER, metadata.len() + items_bytes);
     out.extend_from_slice(&metadata);
     out
@@ -91,12 +109,13 @@ pub fn list_head(kind: &Kind, list_meta: &ListMeta, items_bytes: usize) -> Vec<u
 
 /// Appends a length-prefixed watch event around an enveloped object.
 pub fn event(out: &mut Vec<u8>, event_type: &str, object: &[u8]) {
+    out.reserve(object.len() + MAX_EVENT_OVERHEAD_BYTES);
     let start = out.len();
     // A placeholder for the length, which is filled in below.
     out.extend_from_slice(&[0; 4]);
     // `WatchEvent` fields: 1 is `type`, and 2 is `object`, a `RawExtension` whose field 1 is `raw`.
     encode::bytes(out, 1, event_type.as_bytes());
-    encode::nested(out, 2, |out| encode::bytes(out, 1, object));
+    encode::wrapped(out, 2, object);
     let length = (out.len() - start - 4) as u32;
     out[start..start + 4].copy_from_slice(&length.to_be_bytes());
 }

@@ -25,7 +25,7 @@ pub struct Renderer {
     /// The fields that table cells read, if the kind lists them.
     cell_fields: Option<Projection>,
     /// For the ages in a table, in seconds since the epoch.
-    now: i64,
+    pub now: i64,
 }
 
 impl Renderer {
@@ -127,7 +127,7 @@ impl Renderer {
 /// Appends a PartialObjectMetadata.
 fn partial(out: &mut Vec<u8>, value: &[u8], revision: u64, version: MetaVersion) {
     const EMPTY: &[u8] = br#"{"metadata":{}"#;
-    let length = projection::find(value, &["metadata"]).map(|metadata| br#"{"metadata":"#.len() + metadata.len());
+    let length = projection::find(value, ["metadata"]).map(|metadata| br#"{"metadata":"#.len() + metadata.len());
     storage::codec::splice(out, length.map_or(EMPTY, |length| &value[..length]), revision);
     for part in [r#","apiVersion":""#, version.api_version(), r#"","kind":"PartialObjectMetadata"}"#] {
         out.extend_from_slice(part.as_bytes());

@@ -176,14 +176,27 @@ pub fn managed_fields(value: &[u8]) -> Value {
 
 /// The labels of a stored object.
 pub fn labels(value: &[u8]) -> Map<String, Value> {
-    let json = projection::find(value, &["metadata", "labels"]);
+    let json = projection::find(value, ["metadata", "labels"]);
     json.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
 }
 
 /// Returns one label of a stored object. A valid label value has no character that JSON escapes.
 pub fn label<'v>(value: &'v [u8], key: &str) -> Option<&'v str> {
-    let json = projection::find(value, &["metadata", "labels", key])?;
+    let json = projection::find(value, ["metadata", "labels", key])?;
     str::from_utf8(json).ok()?.strip_prefix('"')?.strip_suffix('"')
+}
+
+/// Returns what [`Kind::field`] does, reading only that field.
+pub fn field(kind: &Kind, value: &[u8], path: &str) -> Option<String> {
+    let Some(stored_path) = kind.stored_field_path(path) else {
+        return kind.field(&projection::parse_shallow(value, SHALLOW_DEPTH).unwrap_or_default(), path);
+    };
+    let json = projection::find(value, stored_path.split('.'));
+    match json.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default() {
+        Value::Null => kind.field(&Value::Null, path),
+        Value::String(text) => Some(text),
+        other => Some(other.to_string()),
+    }
 }
 
 /// Whether a stored object has a `deletionTimestamp`.
@@ -285,12 +298,6 @@ impl ParseCache {
     pub fn get_shallow(&self, value: &Bytes, revision: u64) -> Arc<Value> {
         self.shallow.get(value, revision, || projection::parse_shallow(value, SHALLOW_DEPTH).unwrap_or_default())
     }
-
-    /// Parses enough for the kind's field selectors. Those of a custom resource can be at any depth.
-    pub fn selectable_fields(&self, kind: &Kind, value: &Bytes, revision: u64) -> Arc<Value> {
-        let is_deep = kind.schema.crd_schema.is_some() && !kind.selectable_fields.is_empty();
-        if is_deep { self.get(value, revision) } else { self.get_shallow(value, revision) }
-    }
 }
 
 #[cfg(test)]
@@ -354,6 +361,21 @@ mod tests {
                 terminating,
                 "{metadata}"
             );
+        }
+    }
+
+    #[test]
+    fn field_agrees_with_the_decoded_object() {
+        let full = json!({"metadata": {"name": "a", "namespace": "n"}, "type": "q\"é", "source": {"component": "c"},
+            "involvedObject": {"name": "p"}, "spec": {"nodeName": "x", "hostNetwork": true, "unschedulable": null},
+            "status": {"replicas": 2, "succeeded": 1}});
+        let common = ["metadata.name", "metadata.namespace", "regarding.name", "source", "status.successful", "spec"];
+        for object in [full, json!({"metadata": {}})] {
+            for kind in api::catalog::built_in().iter() {
+                for path in kind.selectable_fields.iter().map(|path| &**path).chain(common) {
+                    assert_eq!(field(kind, &encode(&object), path), kind.field(&object, path), "{} {path}", kind.kind);
+                }
+            }
         }
     }
 

@@ -77,24 +77,37 @@ impl Filter {
     /// Filters values, passing errors through.
     pub fn select<'a>(
         &self,
-        parse_cache: &ParseCache,
         values: impl Iterator<Item = Result<Cow<'a, Arc<KeyValue>>, Status>>,
     ) -> impl Iterator<Item = Result<Arc<KeyValue>, Status>> {
         let matches_all = self.is_everything();
         values.filter_map(move |kv| match kv {
-            Ok(kv) if matches_all || self.matches(parse_cache, &kv.value, kv.mod_revision) => Some(Ok(kv.into_owned())),
+            Ok(kv) if matches_all || self.matches(&kv.value) => Some(Ok(kv.into_owned())),
             Ok(_) => None,
             Err(status) => Some(Err(status)),
         })
     }
 
-    pub fn matches(&self, parse_cache: &ParseCache, value: &Bytes, revision: u64) -> bool {
-        let labels_match = match self.labels.requirements().len() <= MAX_LABEL_LOOKUPS {
+    pub fn matches(&self, value: &[u8]) -> bool {
+        let field = |path: &str| codec::field(&self.kind, value, path);
+        self.matches_labels(value) && self.fields.as_ref().is_none_or(|fields| fields.matches_with(field))
+    }
+
+    /// Like [`Filter::matches`], for watch events. Every node's watch matches each pod event, so they share one parse.
+    pub fn matches_cached(&self, parse_cache: &ParseCache, value: &Bytes, revision: u64) -> bool {
+        match &self.fields {
+            // The selectable fields of a custom resource can be deeper than the cache parses.
+            Some(fields) if self.kind.schema.crd_schema.is_none() => {
+                self.matches_labels(value) && fields.matches(&self.kind, &parse_cache.get_shallow(value, revision))
+            }
+            _ => self.matches(value),
+        }
+    }
+
+    fn matches_labels(&self, value: &[u8]) -> bool {
+        match self.labels.requirements().len() <= MAX_LABEL_LOOKUPS {
             true => self.labels.matches_with(|key| codec::label(value, key)),
             false => self.labels.matches_json(Some(&codec::labels(value))),
-        };
-        let object = || parse_cache.selectable_fields(&self.kind, value, revision);
-        labels_match && self.fields.as_ref().is_none_or(|fields| fields.matches(&self.kind, &object()))
+        }
     }
 }
 
@@ -163,7 +176,11 @@ mod tests {
             ("fieldSelector=spec.nodeName%3Dx&labelSelector=c", false),
         ] {
             let filter = filter(&format!("/api/v1/pods?{selectors}")).unwrap();
-            assert_eq!(filter.matches(&parse_cache, &value, 5), want, "{selectors}");
+            assert_eq!(
+                [filter.matches(&value), filter.matches_cached(&parse_cache, &value, 5)],
+                [want; 2],
+                "{selectors}"
+            );
         }
     }
 }

@@ -25,7 +25,7 @@ impl Storage {
         let (mut items, mut batch_size) = (Vec::new(), limit);
         while let Some(keys) = query.as_ref().and_then(|query| query.candidates(self, snapshot, &start, batch_size)) {
             let candidates = keys.iter().filter_map(|key| snapshot.get(key).transpose());
-            for item in filter.select(&self.parse_cache, candidates).take(limit - items.len()) {
+            for item in filter.select(candidates).take(limit - items.len()) {
                 items.push(item?);
             }
             match keys.last() {
@@ -35,7 +35,7 @@ impl Storage {
             // Doubling bounds the number of lookups when most candidates fail the other requirements.
             batch_size = batch_size.saturating_mul(2);
         }
-        for item in filter.select(&self.parse_cache, snapshot.range(&start, end)).take(limit - items.len()) {
+        for item in filter.select(snapshot.range(&start, end)).take(limit - items.len()) {
             items.push(item?);
         }
         Ok(items)

@@ -106,7 +106,7 @@ impl IndexQuery {
         // The state is taken out for its update, so a panic cannot leave it half updated.
         let mut slot = index.state.lock().unwrap_or_else(PoisonError::into_inner);
         let updated = slot.take().and_then(|state| index.update(storage, state, snapshot));
-        let state = slot.insert(updated.or_else(|| index.build(storage, snapshot))?);
+        let state = slot.insert(updated.or_else(|| index.build(snapshot))?);
         // If the index is ahead of the snapshot, any object that has changed since may have matched.
         let changes =
             storage.store.raw().changed_keys(start, &index.range.end, snapshot.revision(), state.revision).ok()?;
@@ -120,10 +120,10 @@ impl IndexQuery {
 }
 
 impl SelectorIndex {
-    fn build(&self, storage: &Storage, snapshot: &PlainSnapshot<'_>) -> Option<State> {
+    fn build(&self, snapshot: &PlainSnapshot<'_>) -> Option<State> {
         let mut entries = Vec::new();
         for kv in snapshot.range(&self.range.start, &self.range.end) {
-            entries.extend(self.entry(storage, kv.as_ref().ok()?));
+            entries.extend(self.entry(kv.as_ref().ok()?));
         }
         Some(State { revision: snapshot.revision(), entries: BTreeSet::from_iter(entries) })
     }
@@ -133,23 +133,21 @@ impl SelectorIndex {
         let keys::Range { start, end } = &self.range;
         for (key, previous) in storage.store.raw().changed_keys(start, end, state.revision, snapshot.revision()).ok()? {
             if let Some(previous) = &previous
-                && let Some(entry) = self.entry(storage, storage.store.decrypt_cached(previous).as_ref().ok()?)
+                && let Some(entry) = self.entry(storage.store.decrypt_cached(previous).as_ref().ok()?)
             {
                 state.entries.remove(&entry);
             }
-            state.entries.extend(snapshot.get(&key).ok()?.and_then(|kv| self.entry(storage, &kv)));
+            state.entries.extend(snapshot.get(&key).ok()?.and_then(|kv| self.entry(&kv)));
         }
         state.revision = state.revision.max(snapshot.revision());
         Some(state)
     }
 
-    fn entry(&self, storage: &Storage, kv: &KeyValue) -> Option<Entry> {
+    fn entry(&self, kv: &KeyValue) -> Option<Entry> {
         let value = |attribute: &Attribute| match attribute {
             Attribute::Label(key) => codec::label(&kv.value, key).map(str::to_owned),
             Attribute::HasLabel(key) => codec::label(&kv.value, key).map(|_| String::new()),
-            Attribute::Field(path) => {
-                self.kind.field(&storage.parse_cache.selectable_fields(&self.kind, &kv.value, kv.mod_revision), path)
-            }
+            Attribute::Field(path) => codec::field(&self.kind, &kv.value, path),
         };
         let values: Vec<String> = self.attributes.iter().map(value).collect::<Option<_>>()?;
         Some((hash(&values), Box::from(&kv.key[..])))

@@ -370,9 +370,12 @@ impl FieldSelector {
 
     /// Matches an object. Unsupported fields never match.
     pub fn matches(&self, kind: &Kind, object: &Value) -> bool {
-        self.terms
-            .iter()
-            .all(|term| kind.field(object, &term.path).is_some_and(|value| (value == term.value) != term.negated))
+        self.matches_with(|path| kind.field(object, path))
+    }
+
+    /// Like [`FieldSelector::matches`], with a function that reads a field.
+    pub fn matches_with(&self, field: impl Fn(&str) -> Option<String>) -> bool {
+        self.terms.iter().all(|term| field(&term.path).is_some_and(|value| (value == term.value) != term.negated))
     }
 }
 

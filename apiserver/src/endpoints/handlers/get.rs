@@ -65,19 +65,18 @@ pub async fn read_page(
     }
     let (items, mut list_meta) = page(storage, &filter.without_selectors(), list_options, snapshot)?;
     list_meta.remaining_item_count = list_meta.remaining_item_count.filter(|_| filter.is_everything());
-    Ok((convert_and_filter(storage, egress, view, filter, items).await?, list_meta))
+    Ok((convert_and_filter(egress, view, filter, items).await?, list_meta))
 }
 
 /// Converts items through the webhook, then filters them.
 pub async fn convert_and_filter(
-    storage: &Storage,
     egress: &Egress,
     view: &View,
     filter: &Filter,
     items: Vec<Arc<KeyValue>>,
 ) -> Result<Vec<Arc<KeyValue>>, Status> {
     let mut items = conversion_webhook::convert_stored(egress, view, items).await?;
-    items.retain(|kv| filter.matches(&storage.parse_cache, &kv.value, kv.mod_revision));
+    items.retain(|kv| filter.matches(&kv.value));
     Ok(items)
 }
 

@@ -67,7 +67,7 @@ pub async fn watch(context: RequestContext) -> Result<Response<Body>, Status> {
         }
     };
     let backlog = match conversion_webhook::is_needed(&view) {
-        true => get::convert_and_filter(&app.storage, &app.egress, &view, &filter, backlog).await?,
+        true => get::convert_and_filter(&app.egress, &view, &filter, backlog).await?,
         false => backlog,
     };
     let range = &filter.range;
@@ -85,8 +85,14 @@ pub async fn watch(context: RequestContext) -> Result<Response<Body>, Status> {
         _ => DEFAULT_TIMEOUT + Duration::from_secs(util::random::number() % DEFAULT_TIMEOUT.as_secs()),
     };
     let (now, content_type, kind) = (clock::instant(), content_type(&view), view.kind.clone());
-    let encoder =
-        Encoder { app: app.clone(), group_key: group_key(&view, &filter), view, filter, header: Header::Show };
+    let encoder = Encoder {
+        app: app.clone(),
+        group_key: group_key(&view, &filter),
+        view,
+        filter,
+        renderer: None,
+        header: Header::Show,
+    };
     let sender = StreamSender::default();
     let is_shareable = encoder.is_shared() && !conversion_webhook::is_needed(&encoder.view);
     let stream = Stream {
@@ -301,6 +307,8 @@ struct Encoder {
     filter: Filter,
     /// Equal for watches that get identical bytes.
     group_key: Arc<str>,
+    /// Created by the first event that cannot be sent as stored.
+    renderer: Option<Box<Renderer>>,
     /// A table names its columns in the first event only.
     header: Header,
 }
@@ -340,7 +348,9 @@ impl Encoder {
             }
             let decrypted = self.app.storage.store.decrypt_cached(kv)?;
             Ok::<_, Status>(
-                self.filter.matches(&self.app.storage.parse_cache, &decrypted.value, kv.mod_revision).then_some(kv),
+                self.filter
+                    .matches_cached(&self.app.storage.parse_cache, &decrypted.value, kv.mod_revision)
+                    .then_some(kv),
             )
         };
         let before = event.previous.as_ref().map(matching).transpose()?.flatten();
@@ -377,7 +387,10 @@ impl Encoder {
         if self.view.is_plain() {
             return storage::codec::splice(out, value, revision);
         }
-        Renderer::new(&self.view, clock::seconds()).object(out, value, revision, self.header);
+        let now = clock::seconds();
+        let renderer = self.renderer.get_or_insert_with(|| Box::new(Renderer::new(&self.view, now)));
+        renderer.now = now;
+        renderer.object(out, value, revision, self.header);
         self.header = Header::Omit;
     }
 
