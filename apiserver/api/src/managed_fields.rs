@@ -157,7 +157,9 @@ pub fn apply(
     now: &str,
 ) -> Result<Value, Vec<Conflict>> {
     let (state, mut merged) = ApplyState::begin(message, live, config, manager, now);
-    state.prune(message, &mut merged, &state.owned(|_| true));
+    if state.releases_fields() {
+        state.prune(message, &mut merged, &state.owned(|_| true));
+    }
     state.end(merged, force, &VersionDiffs::default())
 }
 
@@ -207,6 +209,12 @@ impl<'a> ApplyState<'a> {
     /// Returns the `apiVersion` of the manager's previous apply.
     pub fn last_version(&self) -> &str {
         &self.last_version
+    }
+
+    /// Whether the manager omits a field that it applied before.
+    fn releases_fields(&self) -> bool {
+        let own = self.entries.iter().find(|entry| entry.manager.is_same_manager(self.manager));
+        own.is_none_or(|entry| !entry.fields.is_superset(&self.previous_fields))
     }
 
     /// Returns all fields owned by managers whose `apiVersion` satisfies `includes`.

@@ -1,5 +1,7 @@
 //! Server-side apply and `managedFields` tracking.
 
+use std::borrow::Cow;
+
 use api::{
     kind::{Kind, SubresourceAction, UpdateScope},
     managed_fields::{self, Conflict, Force},
@@ -107,11 +109,14 @@ pub fn apply(change: &mut Change<'_>, expected: &BodyType<'_>, config: &Value, f
         change.new = config;
         return Ok(());
     }
-    let (mut live, manager) = (change.old.clone(), &change.write.manager);
-    kind.from_stored(&mut live);
-    finish_apply(change, &live, &config, force, |force| {
+    let (mut live, manager) = (Cow::Borrowed(&change.old), &change.write.manager);
+    if !kind.is_served_as_stored() {
+        kind.from_stored(live.to_mut());
+    }
+    change.new = finish_apply(change, &live, &config, force, |force| {
         managed_fields::apply(&kind.schema, &live, &config, manager, force, &now())
-    })
+    })?;
+    Ok(())
 }
 
 /// Reduces an apply configuration to what the status subresource may set.
@@ -124,14 +129,14 @@ fn status_config(kind: &Kind, config: &Value) -> Value {
     status_only
 }
 
-/// Makes the result of `apply` the change's new object, or fails on conflicts.
+/// Returns the result of `apply` in its storage form, or fails on conflicts.
 pub fn finish_apply(
-    change: &mut Change<'_>,
+    change: &Change<'_>,
     live: &Value,
     config: &Value,
     force: Force,
     apply: impl Fn(Force) -> Result<Value, Vec<Conflict>>,
-) -> Result<(), Status> {
+) -> Result<Value, Status> {
     let (target, kind) = (&change.write.target, &change.write.target.kind);
     let is_kubectl = change.write.manager.name == "kubectl" && target.subresource_spec.is_none();
     let applied = apply(force).or_else(|conflicts| {
@@ -143,15 +148,15 @@ pub fn finish_apply(
             .unwrap_or(conflicts);
         if remaining.is_empty() { apply(Force::Yes) } else { Err(remaining) }
     });
-    change.new = applied.map_err(|conflicts| conflict_status(&conflicts))?;
-    kind.to_stored(&mut change.new);
+    let mut new = applied.map_err(|conflicts| conflict_status(&conflicts))?;
+    kind.to_stored(&mut new);
     if is_kubectl {
-        keep_last_applied(&mut change.new, config);
+        keep_last_applied(&mut new, config);
     }
     if change.old.is_null() {
-        prepare::check_name(&change.new, &target.name, BodyKind::Whole)?;
+        prepare::check_name(&new, &target.name, BodyKind::Whole)?;
     }
-    Ok(())
+    Ok(new)
 }
 
 /// The annotation of client-side `kubectl apply`.

@@ -31,9 +31,10 @@ pub fn apply<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Resu
         let (apply_state, merged) = ApplyState::begin(&kind.schema, &live, &config, &write.manager, &now);
         let new = versions.prune(&apply_state, merged).await?;
         let version_diffs = versions.compare(&live, &new).await?;
-        field_manager::finish_apply(change, &live, &config, force, |force| {
+        change.new = field_manager::finish_apply(change, &live, &config, force, |force| {
             apply_state.clone().end(new.clone(), force, &version_diffs)
-        })
+        })?;
+        Ok(())
     })
 }
 

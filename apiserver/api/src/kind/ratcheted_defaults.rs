@@ -32,6 +32,7 @@ fn default_message(message: &Message, new: &mut Value, old: &Value) {
     match &*message.short_name {
         // These can be large, and contain nothing to default.
         "ObjectMeta" | "JSONSchemaProps" => return,
+        "PodSpec" if new == old => return,
         "Container" | "EphemeralContainer" => keep_pull_policy(new, old, "image", "imagePullPolicy"),
         "ImageVolumeSource" => keep_pull_policy(new, old, "reference", "pullPolicy"),
         // `user` is behind a disabled feature gate.

@@ -160,7 +160,8 @@ pub fn merge(merge_type: MergeType<'_>, live: &Value, config: &Value) -> Value {
         // Null leaves a granular value unchanged.
         (_, live, Value::Null) if merge_type.children(live).is_some_and(|parts| !parts.is_empty()) => live.clone(),
         (_, Value::Object(live), Value::Object(config_fields)) => {
-            let mut merged = live.clone();
+            let kept = live.iter().filter(|(name, _)| !config_fields.contains_key(*name));
+            let mut merged: Map<String, Value> = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
             for (name, value) in config_fields {
                 let new = match (merge_type.field(name, value), live.get(name)) {
                     (Some(part), Some(old)) => merge(part.merge_type, old, value),

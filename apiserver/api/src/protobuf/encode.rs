@@ -32,6 +32,10 @@ pub fn wrapped(out: &mut Vec<u8>, number: u32, value: &[u8]) {
 /// Writes the tag and length of a string or message.
 #[inline]
 pub fn length_prefix(out: &mut Vec<u8>, number: u32, length: usize) {
+    // Usually each takes one byte.
+    if number < 0x10 && length < 0x80 {
+        return out.extend_from_slice(&[(number as u8) << 3 | 2, length as u8]);
+    }
     tag(out, number, 2);
     raw_varint(out, length as u64);
 }
@@ -47,9 +51,8 @@ pub fn nested(out: &mut Vec<u8>, number: u32, fill: impl FnOnce(&mut Vec<u8>)) {
 /// Starts a message of unknown length. Returns the offset to pass to [`end`].
 #[inline]
 pub fn begin(out: &mut Vec<u8>, number: u32) -> usize {
-    tag(out, number, 2);
     // A placeholder for the length, which usually fits in one byte.
-    out.push(0);
+    length_prefix(out, number, 0);
     out.len()
 }
 
