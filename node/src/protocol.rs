@@ -44,6 +44,9 @@ pub const SHM_DIR: &str = "shm";
 pub const DEV_MOUNTS_FLAG: &str = "--cover";
 /// The [`BindSource`]s, in the bundle of a container with a user namespace.
 pub const BIND_SOURCES_FILE: &str = "bind-sources.json";
+/// In a bundle: the seccomp profile of its `config.json` as a BPF program. Without this file, and in earlier releases,
+/// the shim compiles the profile.
+pub const SECCOMP_FILTER_FILE: &str = "seccomp.bpf";
 /// The PATH of OCI runtime programs, and of containers whose image sets none.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 

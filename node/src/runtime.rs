@@ -2,7 +2,7 @@
 //!
 //! - API: `types`, `error`, `sandbox`, `container`, `exec`, `shim_client`
 //! - OCI config: `oci` (pure), `cdi_specs`, `cdi_edits`, `apparmor`, `seccomp`, `user`, `sysctl`, `mount_points`
-//! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `device_mounts`, `features`, `id_pool`, `sealed_exe`
+//! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `device_mounts`, `features`, `id_pool`, `sealed_exe`, `seccomp_cache`
 //! - RuntimeClasses: `handlers`, `external_mounts`, `nvidia`
 //!
 //! Invariants: this process never calls libcontainer, which forks and changes directory; only the single-threaded shims
@@ -30,6 +30,7 @@ mod rootfs;
 mod sandbox;
 mod sealed_exe;
 mod seccomp;
+mod seccomp_cache;
 mod security;
 mod shim_client;
 pub mod sysctl;
@@ -61,6 +62,7 @@ use crate::paths::{component, create_private_dir};
 use features::HostFeatures;
 use pod_cgroups::CgroupTree;
 use sealed_exe::SealedExe;
+use seccomp_cache::SeccompCache;
 
 /// The event queue's capacity. A receiver that gets `Lagged` rechecks every pod.
 const EVENT_CAPACITY: usize = 1024;
@@ -78,6 +80,7 @@ struct Inner {
     images: ImageStore,
     host_features: HostFeatures,
     apparmor: apparmor::Profiles,
+    seccomp_cache: SeccompCache,
     shim: SealedExe,
     cgroups: CgroupTree,
     events: broadcast::Sender<RuntimeEvent>,
@@ -120,6 +123,7 @@ impl Runtime {
             images,
             host_features,
             apparmor: apparmor::Profiles::detect(),
+            seccomp_cache: SeccompCache::default(),
             shim,
             cgroups,
             events,

@@ -5,7 +5,7 @@
 //! - `namespaces`: the pod's namespaces; `user_namespace`, `bind_sources`: what `hostUsers: false` adds
 //! - `container`: libcontainer, streams and exits; `dev_mounts`: mounts over `/dev`
 //! - `external_runtime`: another OCI runtime in place of libcontainer; `streams`: pipes and terminals
-//! - `exec`: processes in running containers; `executor`: the last steps before `execve`
+//! - `exec`: processes in running containers; `executor`: the last steps before `execve`; `seccomp`: compiled filters
 //! - `log`: container logs; `error_capture`: libcontainer's errors
 //!
 //! Invariants: always single-threaded, because libcontainer forks and changes directory. Nothing grows without bound.
@@ -20,6 +20,7 @@ mod executor;
 mod external_runtime;
 pub(crate) mod log;
 mod namespaces;
+mod seccomp;
 mod server;
 mod streams;
 mod user_namespace;

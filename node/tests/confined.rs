@@ -802,6 +802,24 @@ async fn masks_the_power_meters() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn created_container_has_its_filter_and_final_capabilities() {
+    let host = host("compiled").await;
+    host.runtime.create_sandbox(&host.sandbox("compiled")).await.unwrap();
+    // The shim loads the filter of the first container, and libcontainer that of the second.
+    for (name, home) in [("with-home", "/"), ("without-home", "")] {
+        let env = vec![("HOME".into(), home.into())];
+        let spec = ContainerSpec { name: name.into(), env, ..host.container("compiled", "true") };
+        let id = host.runtime.create_container(&spec).await.unwrap();
+        let containers = host.runtime.status("compiled").await.unwrap();
+        let pid = containers.iter().find(|container| container.id == id).unwrap().pid.unwrap();
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        for line in ["Seccomp:\t2", "NoNewPrivs:\t0", "CapPrm:\t00000000a80425fb", "CapEff:\t00000000a80425fb"] {
+            assert!(status.contains(line), "{name}: {status}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_process_starts_without_its_apparmor_profile() {
     let host = host("apparmor").await;
     host.runtime.create_sandbox(&host.sandbox("apparmor")).await.unwrap();

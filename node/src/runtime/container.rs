@@ -28,8 +28,8 @@ use crate::{
     image::{Image, LeaseHolder, Root},
     paths::component,
     protocol::{
-        APPARMOR_MARKER_FILE, BIND_SOURCES_FILE, Create, Exit, IdRange, Request, RunState, SandboxSpec, ShimResponse,
-        read_exit, user_namespace_path,
+        APPARMOR_MARKER_FILE, BIND_SOURCES_FILE, Create, Exit, IdRange, Request, RunState, SECCOMP_FILTER_FILE,
+        SandboxSpec, ShimResponse, read_exit, user_namespace_path,
     },
 };
 
@@ -234,6 +234,11 @@ impl Runtime {
         spec.edits.apply(&nodes, &mut config).map_err(invalid)?;
         if sandbox.external_runtime.is_some() {
             external_mounts::adapt(&mut config);
+        } else if let Some(default_profile) = config["linux"].get("seccomp").filter(|_| profile.is_none()) {
+            let program = self.inner.seccomp_cache.program(default_profile);
+            let program = program.map_err(Error::io("compile the seccomp profile of", id.to_string()))?;
+            let file = bundle.join(SECCOMP_FILTER_FILE);
+            fs::write(&file, program).map_err(Error::io("write", &file))?;
         }
         if let Some(ids) = sandbox.id_range {
             write_json(&bundle.join(BIND_SOURCES_FILE), &oci::user_namespace::apply(&mut config, ids, spec, &bundle))?;

@@ -22,6 +22,7 @@ use super::bind_sources;
 use super::executor::{InitExecutor, SpawnError};
 use super::external_runtime::{self, ExternalRuntime};
 use super::log::{LineBuffer, LogFile, Stream};
+use super::seccomp::InitFilter;
 use super::streams::{self, CONSOLE_SOCKET, Console, Streams};
 use crate::{
     host::{cgroup::Cgroups, pty},
@@ -176,11 +177,13 @@ impl Container {
         fds_to_close: Vec<RawFd>,
     ) -> Result<Pid, SpawnError> {
         let bundle = paths.bundle(&self.spec.container);
+        let filter = InitFilter::prepare(&bundle)?;
+        let init_bundle = filter.as_ref().map_or(&bundle, |filter| &filter.bundle).clone();
         let (report, writer) = pipe().map_err(|e| SpawnError::new("make a pipe", e))?;
         set_nonblocking(&report).map_err(|e| SpawnError::new("make a pipe", e))?;
         self.report_pipe = Some(report);
         let builder = ContainerBuilder::new(self.spec.container.clone(), SyscallType::default())
-            .with_executor(InitExecutor { fds_to_close, report_fd: writer.as_raw_fd() })
+            .with_executor(InitExecutor { fds_to_close, report_fd: writer.as_raw_fd(), filter })
             .with_root_path(paths.oci())
             .map_err(|e| SpawnError::other(describe(&e)))?;
         let builder = match streams {
@@ -190,7 +193,7 @@ impl Container {
                 builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr)
             }
         };
-        let built = builder.as_init(bundle).with_systemd(false).build();
+        let built = builder.as_init(init_bundle).with_systemd(false).build();
         // The second value is a terminal, which libcontainer returns only without a console socket.
         let (built, _) =
             built.map_err(|e| self.read_start_failure().unwrap_or_else(|| SpawnError::other(describe(&e))))?;

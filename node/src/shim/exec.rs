@@ -32,6 +32,7 @@ use serde::Deserialize;
 use super::executor::{self, SpawnError};
 use super::external_runtime::{self, ExternalRuntime};
 use super::read_json;
+use super::seccomp::Filter;
 use super::streams::{self, Console, Streams};
 use crate::host::{capabilities, cgroup::Cgroups, pty};
 use crate::protocol::IdRange;
@@ -102,6 +103,8 @@ struct Plan<'a> {
     argv: Vec<CString>,
     env: Vec<CString>,
     seccomp: Option<LinuxSeccomp>,
+    /// `seccomp` as the agent has compiled it, if it has.
+    filter: Option<Filter>,
     namespaces: Vec<(OwnedFd, CloneFlags)>,
     streams: [OwnedFd; 3],
     terminal: bool,
@@ -150,6 +153,7 @@ pub fn exec(
         argv: c_strings(process.args().as_deref().unwrap_or_default())?,
         env: c_strings(process.env().as_deref().unwrap_or_default())?,
         seccomp: config.linux.seccomp,
+        filter: Filter::read(container.bundle)?,
         namespaces: namespaces(container).map_err(|e| SpawnError::new("find the container's namespaces", e))?,
         streams,
         terminal: terminal.is_some(),
@@ -435,19 +439,23 @@ fn become_user(plan: &Plan) -> Result<(), SpawnError> {
         Errno::result(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) })
             .map_err(failed("set no_new_privs"))?;
     }
-    if let Some(filter) = &plan.seccomp {
+    if let Some(profile) = &plan.seccomp {
         // Installing a filter without no_new_privs needs CAP_SYS_ADMIN. The change of user cleared the effective set,
         // so raise it to the permitted set again first.
         set_capabilities(permitted().map_err(failed("read capabilities"))?).map_err(failed("keep capabilities"))?;
-        libcontainer::seccomp::initialize_seccomp(filter)
-            .map_err(|e| SpawnError::other(format!("install the system-call filter: {e}")))?;
+        if let Some(filter) = &plan.filter {
+            filter.load()?;
+        } else {
+            libcontainer::seccomp::initialize_seccomp(profile)
+                .map_err(|e| SpawnError::other(format!("install the system-call filter: {e}")))?;
+        }
     }
     set_capabilities(plan.capabilities).map_err(failed("set capabilities"))
 }
 
 /// Sets the effective and permitted sets to `mask`. Clears the inheritable set, and with it the ambient one
 /// (CVE-2022-29162).
-fn set_capabilities(mask: u64) -> nix::Result<()> {
+pub fn set_capabilities(mask: u64) -> nix::Result<()> {
     // `header` is the version and the PID (0: this process). `data` is the low 32 bits of the effective, permitted and
     // inheritable sets, then their high 32 bits.
     let header: [u32; 2] = [CAPABILITY_VERSION, 0];
@@ -461,7 +469,7 @@ fn set_capabilities(mask: u64) -> nix::Result<()> {
 const CAPABILITY_VERSION: u32 = 0x2008_0522;
 
 /// Returns this process's permitted capability set.
-fn permitted() -> nix::Result<u64> {
+pub fn permitted() -> nix::Result<u64> {
     let header: [u32; 2] = [CAPABILITY_VERSION, 0];
     let mut data = [0u32; 6];
     // SAFETY: both pointers are to arrays of the layout capget(2) reads and writes.

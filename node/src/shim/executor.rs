@@ -16,6 +16,7 @@ use nix::libc;
 use nix::sys::signal::{SigSet, SigmaskHow, sigprocmask};
 use nix::sys::statfs::{PROC_SUPER_MAGIC, statfs};
 
+use super::seccomp::InitFilter;
 use crate::protocol::PROGRAM_NAME_ANNOTATION;
 
 const LAST_SIGNAL: i32 = 64;
@@ -84,6 +85,8 @@ pub struct InitExecutor {
     pub fds_to_close: Vec<RawFd>,
     /// The pipe for reporting a start failure; closed on exec.
     pub report_fd: RawFd,
+    /// `None` if libcontainer applies the seccomp profile, or there is none.
+    pub filter: Option<InitFilter>,
 }
 
 impl InitExecutor {
@@ -127,6 +130,10 @@ impl Executor for InitExecutor {
 
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
         let check = || {
+            // This is the first hook that libcontainer calls after it has dropped privileges.
+            if let Some(filter) = &self.filter {
+                filter.load()?;
+            }
             check_proc(spec)?;
             init_program(spec).map(drop)
         };
