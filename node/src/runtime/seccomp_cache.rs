@@ -16,13 +16,16 @@ use serde_json::Value;
 
 /// Capabilities select among thousands of variants, of which a node sees a few. An entry takes about 20 kB.
 const MAX_ENTRIES: usize = 16;
+/// libseccomp's optimization level that finds a call by binary search. The kernel evaluates a new filter for every
+/// call number, which takes milliseconds with a linear search.
+const BINARY_TREE: u32 = 2;
 
 /// BPF programs by the JSON of their profiles.
 #[derive(Default)]
 pub struct SeccompCache(Mutex<HashMap<String, Vec<u8>>>);
 
 impl SeccompCache {
-    /// Returns the program that libcontainer would load for `profile`, a default profile that is adapted to it.
+    /// Returns the program for a default profile that is adapted to libcontainer.
     pub fn program(&self, profile: &Value) -> io::Result<Vec<u8>> {
         let json = serde_json::to_string(profile)?;
         // Held while compiling, so that a burst of pods compiles once.
@@ -30,7 +33,7 @@ impl SeccompCache {
         if let Some(program) = programs.get(&json) {
             return Ok(program.clone());
         }
-        let program = compile(serde_json::from_str(&json)?).map_err(io::Error::other)?;
+        let program = compile(serde_json::from_str(&json)?, BINARY_TREE).map_err(io::Error::other)?;
         if programs.len() >= MAX_ENTRIES {
             programs.clear();
         }
@@ -70,8 +73,9 @@ enum Condition {
     },
 }
 
-fn compile(profile: Profile) -> Result<Vec<u8>, Box<dyn Error + Send + Sync>> {
+fn compile(profile: Profile, optimization: u32) -> Result<Vec<u8>, Box<dyn Error + Send + Sync>> {
     let mut filter = ScmpFilterContext::new(ScmpAction::from_str(&profile.default_action, profile.default_errno_ret)?)?;
+    filter.set_ctl_optimize(optimization)?;
     for architecture in profile.architectures {
         filter.add_arch(architecture.parse()?)?;
     }
@@ -97,6 +101,7 @@ fn compile(profile: Profile) -> Result<Vec<u8>, Box<dyn Error + Send + Sync>> {
 
 #[cfg(test)]
 mod tests {
+    use nix::libc::{BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JGE, BPF_JGT, BPF_JMP, BPF_LD, BPF_RET};
     use serde_json::json;
 
     use super::super::seccomp::{default_profile, for_libcontainer};
@@ -113,6 +118,47 @@ mod tests {
         assert_ne!(program("CAP_SYS_ADMIN"), program("CAP_CHOWN"));
         assert_eq!(program("CAP_KILL"), program("CAP_CHOWN"));
         assert_eq!(lock(&cache.0).len(), 2);
+    }
+
+    /// Runs a program on a `seccomp_data`, and returns its action.
+    fn evaluate(program: &[u8], data: [u32; 6]) -> u32 {
+        let (mut next, mut accumulator) = (0, 0);
+        loop {
+            let [code_0, code_1, if_true, if_false, operand @ ..] = program.as_chunks::<8>().0[next];
+            let operand = u32::from_ne_bytes(operand);
+            let jump = |condition| usize::from(if condition { if_true } else { if_false });
+            next += 1;
+            match u32::from(u16::from_ne_bytes([code_0, code_1])) {
+                code if code == BPF_LD | BPF_ABS => accumulator = data[operand as usize / 4],
+                code if code == BPF_ALU | BPF_AND => accumulator &= operand,
+                code if code == BPF_JMP | BPF_JEQ => next += jump(accumulator == operand),
+                code if code == BPF_JMP | BPF_JGT => next += jump(accumulator > operand),
+                code if code == BPF_JMP | BPF_JGE => next += jump(accumulator >= operand),
+                BPF_JMP => next += operand as usize,
+                BPF_RET => return operand,
+                code => panic!("unknown instruction {code:#x}"),
+            }
+        }
+    }
+
+    #[test]
+    fn binary_tree_decides_like_linear_search() {
+        const LINEAR: u32 = 1;
+        // AUDIT_ARCH_X86_64, I386, AARCH64 and ARM.
+        const ARCHITECTURES: [u32; 4] = [0xC000_003E, 0x4000_0003, 0xC000_00B7, 0x4000_0028];
+        for capability in ["CAP_CHOWN", "CAP_SYS_CHROOT", "CAP_SYS_ADMIN"] {
+            let [linear, tree] = [LINEAR, BINARY_TREE]
+                .map(|level| compile(serde_json::from_value(profile(capability)).unwrap(), level).unwrap());
+            // The high numbers are ARM's private calls, an x32 call, and a call that a tracer has cancelled.
+            for number in (0..512).chain(0xF_0000..0xF_0008).chain([0x4000_0001, u32::MAX]) {
+                for architecture in ARCHITECTURES {
+                    for argument in [0, 1, 8, 38, 39, 40, 48, 0x1000_0000, u32::MAX] {
+                        let data = [number, architecture, 0, 0, argument, 0];
+                        assert_eq!(evaluate(&tree, data), evaluate(&linear, data), "{capability} {data:x?}");
+                    }
+                }
+            }
+        }
     }
 
     #[test]
