@@ -805,7 +805,6 @@ async fn masks_the_power_meters() {
 async fn created_container_has_its_filter_and_final_capabilities() {
     let host = host("compiled").await;
     host.runtime.create_sandbox(&host.sandbox("compiled")).await.unwrap();
-    // The shim loads the filter of the first container, and libcontainer that of the second.
     for (name, home) in [("with-home", "/"), ("without-home", "")] {
         let env = vec![("HOME".into(), home.into())];
         let spec = ContainerSpec { name: name.into(), env, ..host.container("compiled", "true") };

@@ -254,8 +254,10 @@ fn environment(spec: &ContainerSpec, image: &ImageConfig, hostname: &str, home: 
         env.resize(env.len().max(position + 1), String::new());
         env[position] = format!("{name}={value}");
     }
-    if !positions.contains_key("HOME") {
-        env.push(format!("HOME={home}"));
+    // An empty HOME counts as unset, as in runc. Otherwise libcontainer would look up the user inside the container, and
+    // the C library could load the image's NSS modules while the shim's descriptors are still open.
+    if positions.get("HOME").is_none_or(|&position| env[position] == "HOME=") {
+        set_env(&mut env, "HOME", home);
     }
     env
 }
@@ -425,6 +427,8 @@ mod tests {
         assert_eq!(environment(&spec, &image, "h", "/"), ["PATH=/x", "HOSTNAME=h", "A=3=4", "B=2", "C=", "HOME=/"]);
         let spec = ContainerSpec { env: vec![("HOME".into(), "/own".into())], ..Default::default() };
         assert_eq!(environment(&spec, &ImageConfig::default(), "h", "/root")[2..], ["HOME=/own"]);
+        let spec = ContainerSpec { env: vec![("HOME".into(), String::new())], ..Default::default() };
+        assert_eq!(environment(&spec, &ImageConfig::default(), "h", "/root")[2..], ["HOME=/root"]);
     }
 
     #[test]

@@ -62,8 +62,8 @@ impl InitFilter {
     pub fn prepare(bundle: &Path) -> Result<Option<InitFilter>, SpawnError> {
         let Some(filter) = Filter::read(bundle)? else { return Ok(None) };
         let mut config: Value = super::read_json(&bundle.join("config.json"))?;
-        // Without HOME, libcontainer looks up the user before it calls the executor. The C library may load the image's
-        // NSS modules for that, so the process must be confined by then.
+        // A CDI spec can empty HOME. libcontainer then looks up the user before it calls the executor. The C library may
+        // load the image's NSS modules for that, so the process must be confined by then.
         if !has_home(&config) {
             return Ok(None);
         }
