@@ -14,6 +14,9 @@ use imbl::OrdMap;
 
 use crate::KeyValue;
 
+/// The largest first value whose buffer a key may share. Up to this size, a copy of the key would save little.
+const MAX_PINNED_VALUE_BYTES: usize = 512;
+
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Map(OrdMap<Key, Arc<KeyValue>>);
 
@@ -102,6 +105,12 @@ impl Map {
         let found = (!is_inverted).then(|| self.0.range::<_, KeyRef<'_>>((Included(&lower), upper)));
         found.into_iter().flatten().map(|(_, kv)| kv)
     }
+}
+
+/// Returns the key to store for a new record whose key and value are slices of one buffer. All later versions share
+/// that key, so a slice would keep the first value in memory until the key is deleted.
+pub fn key_to_store(key: &Bytes, value: &[u8]) -> Bytes {
+    if value.len() > MAX_PINNED_VALUE_BYTES { Bytes::copy_from_slice(key) } else { key.clone() }
 }
 
 #[cfg(test)]

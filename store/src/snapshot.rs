@@ -18,7 +18,7 @@ use crate::{
     command::{DecodeError, Reader, put_bytes, put_varint},
     disk::{Disk, Mode},
     log::disk_error,
-    map::Map,
+    map::{Map, key_to_store},
     mvcc::{Base, Members, Position, StateImage},
 };
 
@@ -131,7 +131,7 @@ pub fn read_key_value(input: &mut Reader) -> Result<KeyValue, DecodeError> {
     let length = key.len();
     let buffer = Bytes::from(buffer);
     Ok(KeyValue {
-        key: buffer.slice(..length),
+        key: key_to_store(&buffer.slice(..length), &value),
         value: buffer.slice(length..),
         create_revision: input.varint()?,
         mod_revision: input.varint()?,

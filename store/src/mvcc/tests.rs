@@ -53,6 +53,22 @@ impl Machine {
 }
 
 #[test]
+fn key_does_not_keep_its_first_value_in_memory() {
+    let entry = Bytes::from(vec![b'a'; 4096]);
+    let mut created = Machine::new();
+    created.apply(txn_of(vec![Op::Put { key: entry.slice(..1), value: entry.slice(1..), lease: None }]));
+    drop(entry);
+    let image = snapshot::decode(snapshot::encode(&created.state.image()).into()).expect("a snapshot");
+    let restored = Machine { state: State::new(image), index: created.index };
+    for (name, mut machine) in [("created", created), ("restored", restored)] {
+        let first_value = machine.state.map.get(b"a").expect("the key").value.clone();
+        machine.apply(txn_of(vec![put("a", "2")]));
+        machine.state.trim(&Limits::NONE, 0);
+        assert!(first_value.is_unique(), "{name}");
+    }
+}
+
+#[test]
 fn tracks_revisions_and_versions() {
     let mut machine = Machine::new();
     // Operation, revision after it, and key "a"'s create revision, mod revision and version.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::{Applied, ApplyError, CommandOutput, Position, State, size_of};
 use crate::{
     Change, Compare, Event, EventKind, KeyValue, LeaseId, Op, OpResult, Operand, Relation, Revision, Txn, TxnResult,
+    map::key_to_store,
 };
 
 impl State {
@@ -134,9 +135,9 @@ impl State {
     }
 
     fn put(&mut self, Put { key, value, lease }: Put, revision: Revision, events: &mut Vec<Event>) -> OpResult {
-        let new = |key: &Bytes, old: Option<&KeyValue>| {
+        let new = |key: Bytes, old: Option<&KeyValue>| {
             Arc::new(KeyValue {
-                key: key.clone(),
+                key,
                 value: value.clone(),
                 create_revision: old.map_or(revision, |old| old.create_revision),
                 mod_revision: revision,
@@ -147,11 +148,11 @@ impl State {
         let (kv, previous) = match self.map.get_mut(key) {
             Some(slot) => {
                 // Reuse the existing key's allocation, so that its versions share it.
-                let kv = new(&slot.key, Some(slot));
+                let kv = new(slot.key.clone(), Some(slot));
                 (kv.clone(), Some(std::mem::replace(slot, kv)))
             }
             None => {
-                let kv = new(key, None);
+                let kv = new(key_to_store(key, value), None);
                 self.map.insert(kv.clone());
                 (kv, None)
             }
