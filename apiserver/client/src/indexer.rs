@@ -26,10 +26,19 @@ pub(crate) type AnyIndexFn = Box<dyn Fn(&ErasedObject) -> Vec<String> + Send + S
 struct Index {
     name: &'static str,
     index_fn: AnyIndexFn,
-    /// The objects by index key. The inner map is keyed by pointer for constant-time removal: thousands of changing
-    /// objects can share a label.
-    postings: HashMap<String, HashMap<usize, AnyObject>>,
+    postings: HashMap<Box<str>, Posting>,
 }
+
+/// The objects that have one index key. Never empty.
+enum Posting {
+    /// Needs no allocation. Many labels, such as the name of a StatefulSet's pod, are on only one object.
+    One(AnyObject),
+    Many(Box<ObjectSet>),
+}
+
+/// Keyed by pointer for constant-time removal: thousands of changing objects can share a label.
+#[derive(Default)]
+struct ObjectSet(HashMap<usize, AnyObject>);
 
 impl Indexer {
     pub(crate) fn new() -> Indexer {
@@ -48,16 +57,20 @@ impl Indexer {
     /// Returns the objects with an index key, in no order.
     pub(crate) fn by_index(&self, index: &str, index_key: &str) -> Vec<AnyObject> {
         let index = self.indexes.iter().find(|i| i.name == index);
-        index.and_then(|i| i.postings.get(index_key)).into_iter().flat_map(HashMap::values).cloned().collect()
+        match index.and_then(|i| i.postings.get(index_key)) {
+            Some(Posting::One(only)) => vec![Arc::clone(only)],
+            Some(Posting::Many(objects)) => objects.0.values().cloned().collect(),
+            None => Vec::new(),
+        }
     }
 
     pub(crate) fn insert(&mut self, key: Key, new: AnyObject) -> Option<AnyObject> {
         let old = self.map.insert(key, Arc::clone(&new));
         for index in &mut self.indexes {
-            if let Some(old) = &old {
-                index.remove(old);
+            match &old {
+                Some(old) => index.replace(old, &new),
+                None => index.insert(&new),
             }
-            index.insert(&new);
         }
         old
     }
@@ -81,18 +94,78 @@ impl Index {
 
     fn insert(&mut self, object: &AnyObject) {
         for index_key in self.keys(object) {
-            self.postings.entry(index_key).or_default().insert(address(object), Arc::clone(object));
+            self.insert_at(index_key, object);
         }
     }
 
     fn remove(&mut self, object: &AnyObject) {
         for index_key in self.keys(object) {
-            let Some(posting) = self.postings.get_mut(&index_key) else { continue };
-            posting.remove(&address(object));
-            if posting.is_empty() {
-                self.postings.remove(&index_key);
+            self.remove_at(&index_key, object);
+        }
+    }
+
+    fn replace(&mut self, old: &AnyObject, new: &AnyObject) {
+        let (old_keys, new_keys) = (self.keys(old), self.keys(new));
+        if old_keys != new_keys {
+            old_keys.iter().for_each(|index_key| self.remove_at(index_key, old));
+            new_keys.into_iter().for_each(|index_key| self.insert_at(index_key, new));
+            return;
+        }
+        for index_key in new_keys {
+            match self.postings.get_mut(index_key.as_str()) {
+                Some(Posting::One(only)) => *only = Arc::clone(new),
+                Some(Posting::Many(objects)) => {
+                    objects.remove(old);
+                    objects.insert(new);
+                }
+                None => self.insert_at(index_key, new),
             }
         }
+    }
+
+    fn insert_at(&mut self, index_key: String, object: &AnyObject) {
+        self.postings
+            .entry(index_key.into_boxed_str())
+            .and_modify(|posting| posting.insert(object))
+            .or_insert_with(|| Posting::One(Arc::clone(object)));
+    }
+
+    fn remove_at(&mut self, index_key: &str, object: &AnyObject) {
+        let was_last = match self.postings.get_mut(index_key) {
+            Some(Posting::One(only)) => Arc::ptr_eq(only, object),
+            Some(Posting::Many(objects)) => {
+                objects.remove(object);
+                objects.0.is_empty()
+            }
+            None => false,
+        };
+        if was_last {
+            self.postings.remove(index_key);
+        }
+    }
+}
+
+impl Posting {
+    fn insert(&mut self, object: &AnyObject) {
+        match self {
+            Posting::One(first) => {
+                let mut objects = Box::<ObjectSet>::default();
+                objects.insert(first);
+                objects.insert(object);
+                *self = Posting::Many(objects);
+            }
+            Posting::Many(objects) => objects.insert(object),
+        }
+    }
+}
+
+impl ObjectSet {
+    fn insert(&mut self, object: &AnyObject) {
+        self.0.insert(address(object), Arc::clone(object));
+    }
+
+    fn remove(&mut self, object: &AnyObject) {
+        self.0.remove(&address(object));
     }
 }
 
@@ -131,6 +204,20 @@ mod tests {
         assert_eq!((objects.map.len(), objects.by_index("initials", "a").len()), (2, 1));
         objects.remove(&key("panicking"));
         assert_eq!(objects.map.len(), 1);
+    }
+
+    #[test]
+    fn update_with_same_index_keys_replaces_the_object() {
+        let mut objects = Indexer::new();
+        objects.add_index("words", Box::new(|object| words(object).map(str::to_owned).collect()));
+        let (old, new) = (object("shared own twice twice"), object("shared own twice twice"));
+        objects.insert(key("other"), object("shared"));
+        objects.insert(key("a"), Arc::clone(&old));
+        objects.insert(key("a"), Arc::clone(&new));
+        assert_eq!(["shared", "own", "twice"].map(|word| objects.by_index("words", word).len()), [2, 1, 1]);
+        assert_eq!(Arc::strong_count(&old), 1);
+        objects.remove(&key("a"));
+        assert_eq!((Arc::strong_count(&new), objects.indexes[0].postings.len()), (1, 1));
     }
 
     #[test]
