@@ -9,7 +9,7 @@ use api::{
 };
 use k8s_openapi::{api::core::v1 as full, apimachinery::pkg::api::resource::Quantity};
 
-use crate::views::pod::{Compute, Pod};
+use crate::views::pod::{Compute, Pod, ResourceList, ResourceRequirements};
 
 /// Resource amounts as integers: millicores, bytes, and whole units of extended resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +23,12 @@ pub struct Resources {
 /// kube-scheduler's non-zero defaults for a container without requests.
 const NON_ZERO_DEFAULTS: Compute = Compute { milli_cpu: 100, memory: 200 << 20 };
 
-fn requests(resources: Option<&full::ResourceRequirements>) -> Resources {
+fn requests(resources: Option<&ResourceRequirements>) -> Resources {
+    let list = resources.and_then(|resources| resources.requests.as_ref());
+    Resources::from_quantities(list.into_iter().flat_map(ResourceList::iter))
+}
+
+fn full_requests(resources: Option<&full::ResourceRequirements>) -> Resources {
     Resources::parse(resources.and_then(|resources| resources.requests.as_ref()))
 }
 
@@ -33,8 +38,12 @@ fn container_amounts(amounts: Resources, restart_policy: Option<&str>) -> Contai
 
 impl Resources {
     pub fn parse(list: Option<&BTreeMap<String, Quantity>>) -> Resources {
+        Resources::from_quantities(list.into_iter().flatten())
+    }
+
+    fn from_quantities<'a>(quantities: impl Iterator<Item = (&'a String, &'a Quantity)>) -> Resources {
         let mut out = Resources::default();
-        for (name, amount) in list.into_iter().flatten() {
+        for (name, amount) in quantities {
             match name.as_str() {
                 "cpu" => out.milli_cpu = parse(amount).milli(),
                 "memory" => out.memory = parse(amount).units(),
@@ -57,7 +66,7 @@ impl Resources {
         let requested = Resources::sum_containers(pod, |resources| {
             let is_set = |name: &str| {
                 let mut lists = [pod_level, resources].into_iter().filter_map(|resources| resources?.requests.as_ref());
-                lists.any(|list| list.contains_key(name))
+                lists.any(|list| list.get(name).is_some())
             };
             let mut requested = requests(resources);
             if !is_set("cpu") {
@@ -72,10 +81,7 @@ impl Resources {
     }
 
     /// Sums a pod's resources, with `per_container` giving the amount of each container.
-    fn sum_containers(
-        pod: &Pod,
-        per_container: impl Fn(Option<&full::ResourceRequirements>) -> Resources,
-    ) -> Resources {
+    fn sum_containers(pod: &Pod, per_container: impl Fn(Option<&ResourceRequirements>) -> Resources) -> Resources {
         let Some(spec) = &pod.spec else { return Resources::default() };
         let amounts_of = |c: &crate::views::pod::Container| {
             container_amounts(per_container(c.resources.as_ref()), c.restart_policy.as_deref())
@@ -97,7 +103,7 @@ impl Resources {
         let mut minimum = Resources::default();
         if let Some(status) = &pod.status {
             minimum.raise_to(&Resources::parse(status.allocated_resources.as_ref()));
-            minimum.raise_to(&requests(status.resources.as_ref()));
+            minimum.raise_to(&full_requests(status.resources.as_ref()));
         }
         pod.spec.as_ref().map(|spec| Resources::of_spec(spec, minimum)).unwrap_or_default()
     }
@@ -105,9 +111,9 @@ impl Resources {
     /// Returns the requests of a pod spec, raised to at least `minimum`.
     pub fn of_spec(spec: &full::PodSpec, mut minimum: Resources) -> Resources {
         let amounts_of =
-            |c: &full::Container| container_amounts(requests(c.resources.as_ref()), c.restart_policy.as_deref());
+            |c: &full::Container| container_amounts(full_requests(c.resources.as_ref()), c.restart_policy.as_deref());
         let init = spec.init_containers.iter().flatten().map(amounts_of);
-        minimum.raise_to(&requests(spec.resources.as_ref()));
+        minimum.raise_to(&full_requests(spec.resources.as_ref()));
         pod_total(init, spec.containers.iter().map(amounts_of), &minimum, &Resources::parse(spec.overhead.as_ref()))
     }
 

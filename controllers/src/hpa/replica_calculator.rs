@@ -6,17 +6,17 @@ use api::kinds::core::pod::is_sidecar;
 use client::object;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
-    api::{
-        autoscaling::v2::{
-            ContainerResourceMetricStatus, ExternalMetricStatus, HPAScalingRules, HorizontalPodAutoscaler,
-            MetricIdentifier, MetricSpec, MetricStatus, MetricTarget, MetricValueStatus, ObjectMetricStatus,
-            PodsMetricStatus, ResourceMetricStatus,
-        },
-        core::v1::ResourceRequirements,
+    api::autoscaling::v2::{
+        ContainerResourceMetricStatus, ExternalMetricStatus, HPAScalingRules, HorizontalPodAutoscaler,
+        MetricIdentifier, MetricSpec, MetricStatus, MetricTarget, MetricValueStatus, ObjectMetricStatus,
+        PodsMetricStatus, ResourceMetricStatus,
     },
     apimachinery::pkg::api::resource::Quantity,
 };
-use shared::{resources, views::pod::Pod};
+use shared::{
+    resources,
+    views::pod::{Pod, ResourceRequirements},
+};
 
 use super::{Input, PodUsage, Target};
 use crate::framework::pod_util;

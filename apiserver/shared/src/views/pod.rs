@@ -12,7 +12,7 @@ use k8s_openapi::{
     Metadata, NamespaceResourceScope, Resource,
     api::core::v1::{
         Affinity, ContainerPort, PodCondition, PodIP, PodResourceClaim, PodResourceClaimStatus, PodSchedulingGate,
-        ResourceRequirements, Toleration, TopologySpreadConstraint,
+        Toleration, TopologySpreadConstraint,
     },
     apimachinery::pkg::{
         api::resource::Quantity,
@@ -87,6 +87,40 @@ pub struct Container {
     pub ports: Option<Vec<ContainerPort>>,
     pub resources: Option<ResourceRequirements>,
     pub restart_policy: Option<String>,
+}
+
+/// The requests of a pod or a container. Controllers and the scheduler do not read limits.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResourceRequirements {
+    pub requests: Option<ResourceList>,
+}
+
+/// Quantities by resource name. A list, because most have two entries, and the smallest `BTreeMap` has room for eleven.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(from = "BTreeMap<String, Quantity>", into = "BTreeMap<String, Quantity>")]
+pub struct ResourceList(Box<[(String, Quantity)]>);
+
+impl ResourceList {
+    pub fn get(&self, resource: &str) -> Option<&Quantity> {
+        self.0.iter().find(|(name, _)| name == resource).map(|(_, quantity)| quantity)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&String, &Quantity)> {
+        self.0.iter().map(|entry| (&entry.0, &entry.1))
+    }
+}
+
+impl From<BTreeMap<String, Quantity>> for ResourceList {
+    fn from(quantities: BTreeMap<String, Quantity>) -> ResourceList {
+        ResourceList(quantities.into_iter().collect())
+    }
+}
+
+impl From<ResourceList> for BTreeMap<String, Quantity> {
+    fn from(list: ResourceList) -> BTreeMap<String, Quantity> {
+        list.0.into_vec().into_iter().collect()
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
