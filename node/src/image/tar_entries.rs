@@ -3,7 +3,7 @@
 //! A header's size field has eleven octal digits, or 8 GiB. Larger files carry their size in a preceding extension,
 //! which the caller passes to [`TarEntries::set_size`].
 
-use std::io::{self, Read};
+use std::io::{self, BufRead, Read};
 
 use tar::{EntryType, Header};
 
@@ -81,5 +81,23 @@ impl<R: Read> Read for TarEntries<R> {
         }
         self.remaining -= count as u64;
         Ok(count)
+    }
+}
+
+impl<R: BufRead> BufRead for TarEntries<R> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        if self.remaining == 0 {
+            return Ok(&[]);
+        }
+        let buffered = self.source.fill_buf()?;
+        if buffered.is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(&buffered[..self.remaining.min(buffered.len() as u64) as usize])
+    }
+
+    fn consume(&mut self, count: usize) {
+        self.source.consume(count);
+        self.remaining -= count as u64;
     }
 }

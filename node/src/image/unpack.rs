@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString, OsStr};
 use std::fs;
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -32,6 +32,8 @@ use super::{
 
 /// Bounds an extension header: a long name, a link target or a set of extended attributes.
 const MAX_HEADER_BYTES: u64 = 1 << 20;
+/// The buffers before and after decompression. Inflating and writing are both slow in small pieces.
+const BUFFER_BYTES: usize = 128 << 10;
 
 const WHITEOUT_PREFIX: &str = ".wh.";
 const OPAQUE_MARKER: &str = ".wh..wh..opq";
@@ -52,9 +54,9 @@ pub(super) fn unpack(layer: impl Read, budget: &Budget, dest: &Path) -> Result<U
     let dest = fs::canonicalize(dest).map_err(|e| e.to_string())?;
     let root = Root::open(&dest).map_err(|e| e.to_string())?;
     let mut unpacker = Unpacker { root, dest, dirs: Vec::new(), parent: None, implicit_dirs: BTreeSet::new() };
-    unpacker.unpack_all(TarEntries::new(&mut source), budget)?;
+    unpacker.unpack_all(TarEntries::new(BufReader::with_capacity(BUFFER_BYTES, &mut source)), budget)?;
     unpacker.finish()?;
-    // Padding behind the archive's end is part of what the digest covers.
+    // Padding behind the archive's end is part of what the digest covers. What was buffered is already hashed.
     io::copy(&mut source, &mut io::sink()).map_err(|e| format!("read: {e}"))?;
     Ok(Unpacked { digest: format!("sha256:{}", hex(&source.hash.finalize())), implicit_dirs: unpacker.implicit_dirs })
 }
@@ -66,8 +68,7 @@ pub(super) fn is_tar(source: impl Read) -> io::Result<bool> {
 
 /// Detects gzip, zstd or no compression by magic bytes, and rejects bzip2, xz and lz4.
 fn decompressed<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    use std::io::BufRead;
-    let mut source = BufReader::with_capacity(128 * 1024, source);
+    let mut source = BufReader::with_capacity(BUFFER_BYTES, source);
     let head = source.fill_buf()?;
     Ok(match head {
         // gzip.
@@ -92,7 +93,7 @@ struct Zstd<R> {
     decoder: Option<ruzstd::decoding::FrameDecoder>,
 }
 
-impl<R: io::BufRead> Read for Zstd<R> {
+impl<R: BufRead> Read for Zstd<R> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
         use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
@@ -182,7 +183,7 @@ struct Unpacker {
 }
 
 impl Unpacker {
-    fn unpack_all(&mut self, mut archive: TarEntries<impl Read>, budget: &Budget) -> Result<(), String> {
+    fn unpack_all(&mut self, mut archive: TarEntries<impl BufRead>, budget: &Budget) -> Result<(), String> {
         let mut extensions = Extensions::default();
         let mut disk_guard = budget.disk_guard();
         while let Some(header) = archive.next().map_err(|e| format!("read: {e}"))? {
@@ -212,7 +213,7 @@ impl Unpacker {
         Ok(())
     }
 
-    fn unpack_entry(&mut self, tar_entry: TarEntry, data: &mut impl Read) -> Result<(), String> {
+    fn unpack_entry(&mut self, tar_entry: TarEntry, data: &mut impl BufRead) -> Result<(), String> {
         let Some((dir, name)) = split(&tar_entry.path)? else {
             return if tar_entry.kind.is_dir() {
                 self.apply_root_metadata(&tar_entry)
@@ -237,7 +238,7 @@ impl Unpacker {
         self.create(&dir, &name, tar_entry, data)
     }
 
-    fn create(&mut self, dir: &Path, name: &OsStr, tar_entry: TarEntry, data: &mut impl Read) -> Result<(), String> {
+    fn create(&mut self, dir: &Path, name: &OsStr, tar_entry: TarEntry, data: &mut impl BufRead) -> Result<(), String> {
         let describe = |e: Errno| e.desc().to_owned();
         let path = dir.join(name);
         if tar_entry.kind.is_dir() {
@@ -270,7 +271,7 @@ impl Unpacker {
                 let mut file = fs::File::from(fd);
                 let written = match &tar_entry.sparse {
                     Some(map) => map.write(data, &mut file),
-                    None => io::copy(data, &mut file).map(drop),
+                    None => write_content(data, &mut file),
                 };
                 written.map_err(|e| format!("write: {e}"))?;
                 let fd = OwnedFd::from(file);
@@ -364,6 +365,19 @@ impl Unpacker {
             }
         }
         Ok(())
+    }
+}
+
+/// Writes straight from the reader's buffer. `io::copy` would make a system call for every 8 KiB.
+fn write_content(data: &mut impl BufRead, file: &mut fs::File) -> io::Result<()> {
+    loop {
+        let chunk = data.fill_buf()?;
+        let count = chunk.len();
+        if count == 0 {
+            return Ok(());
+        }
+        file.write_all(chunk)?;
+        data.consume(count);
     }
 }
 

@@ -293,6 +293,22 @@ fn rejects_invalid_entries() {
 }
 
 #[test]
+fn content_and_digest_are_intact_across_buffer_boundaries() {
+    for size in [0, BUFFER_BYTES - 513, BUFFER_BYTES - 512, BUFFER_BYTES - 511, 2 * BUFFER_BYTES + 1] {
+        let content: Vec<u8> = (0..251).cycle().take(size).collect();
+        let mut bytes = Tar::default().add("first", b'0', "", &content).file("second", "B").end();
+        bytes.resize(bytes.len() + BUFFER_BYTES, 0);
+        let digest = format!("sha256:{}", hex(&Sha256::digest(&bytes)));
+        for layer in [gzip(&bytes), bytes] {
+            let dest = UnpackDir::new();
+            assert_eq!(dest.unpack(&layer).unwrap(), digest, "{size}");
+            assert!(fs::read(dest.inside().join("first")).unwrap() == content, "{size}");
+            assert_eq!(fs::read_to_string(dest.inside().join("second")).unwrap(), "B", "{size}");
+        }
+    }
+}
+
+#[test]
 fn bombs_are_stopped() {
     let dest = UnpackDir::new();
     let mut tar = Tar::default();
