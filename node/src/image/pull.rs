@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use futures_util::future::FutureExt;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use sha2::{Digest, Sha256};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncWriteExt, BufWriter};
 
 use super::{
     Access, BlobKind, Endpoint, Image, ImageCache, ImageConfig, ImageError, ImageStore, PullPolicy, PullSecret,
@@ -25,6 +25,8 @@ pub(crate) use errors::combine_errors;
 
 /// Layers fetched concurrently per image. More is no faster on a local network, and each unpacks on its own thread.
 const CONCURRENT_LAYERS: usize = 3;
+/// Every write to a file is a round trip to the blocking pool, and TLS delivers a download in chunks of 16 KiB.
+const DOWNLOAD_BUFFER_BYTES: usize = 256 << 10;
 
 impl ImageStore {
     /// Returns the image, pulling it if the policy requires. Concurrent pulls of one name are shared.
@@ -367,7 +369,8 @@ impl<'a> EndpointPull<'a> {
     }
 
     async fn download_layer(&self, layer: &Layer, path: &Path, budget: &Budget) -> Result<(), ImageError> {
-        let mut file = tokio::fs::File::create(path).await.map_err(ImageError::io("create", path))?;
+        let file = tokio::fs::File::create(path).await.map_err(ImageError::io("create", path))?;
+        let mut file = BufWriter::with_capacity(DOWNLOAD_BUFFER_BYTES, file);
         let mut disk = budget.disk_guard();
         let on_bytes = |bytes: u64| {
             self.counter.done.fetch_add(bytes, Ordering::Relaxed);
