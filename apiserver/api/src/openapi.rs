@@ -65,9 +65,9 @@ pub fn document(catalog: &Catalog, path: &str) -> Option<Value> {
     Some(document)
 }
 
-/// Gzips a document for caching and sending.
+/// Gzips a document for caching and sending. Level 1 of zlib-rs compresses poorly.
 pub fn gzip(document: &[u8]) -> io::Result<Vec<u8>> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::new(2));
     encoder.write_all(document)?;
     encoder.finish()
 }
