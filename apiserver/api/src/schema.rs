@@ -266,7 +266,7 @@ impl Message {
     }
 
     /// The field with this JSON name, or the inline field whose type has it.
-    #[inline]
+    #[inline(always)]
     pub fn field_or_inline_parent(&self, name: &[u8]) -> Option<&Field> {
         let fields = self.fields();
         self.names

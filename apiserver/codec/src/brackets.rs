@@ -2,6 +2,8 @@
 //!
 //! Each `u64` here is a mask with one bit per byte of a block, the first byte in the lowest bit.
 
+use std::mem;
+
 use wide::u8x16;
 
 const BLOCK_BYTES: usize = 64;
@@ -9,6 +11,7 @@ const BLOCK_BYTES: usize = 64;
 const BRACE_BIT: u8 = b'[' ^ b'{';
 
 /// Returns the length of the object or array at the start of `text`, or `None` if it is not closed.
+#[inline(never)]
 pub fn container_len(text: &[u8]) -> Option<usize> {
     let mut state = State::default();
     let (blocks, rest) = text.as_chunks::<BLOCK_BYTES>();
@@ -36,7 +39,15 @@ impl State {
     fn find_end(&mut self, block: &[u8; BLOCK_BYTES]) -> Option<usize> {
         let quotes = positions(block, b'"', 0) & !self.escaped(positions(block, b'\\', 0));
         let opening = positions(block, b'{', BRACE_BIT);
-        let mut brackets = (opening | positions(block, b'}', BRACE_BIT)) & !self.strings(quotes);
+        let closing = positions(block, b'}', BRACE_BIT);
+        let mut brackets = (opening | closing) & !self.strings(quotes);
+        // Most brackets in `managedFields` are empty pairs. Without them, few blocks close enough to hold the end.
+        let empty = brackets & opening & closing >> 1;
+        let closed = i64::from((brackets & closing & !(empty << 1)).count_ones());
+        if closed < self.depth {
+            self.depth += i64::from((brackets & opening & !empty).count_ones()) - closed;
+            return None;
+        }
         while brackets != 0 {
             let offset = brackets.trailing_zeros();
             self.depth += if opening >> offset & 1 == 1 { 1 } else { -1 };
@@ -53,6 +64,10 @@ impl State {
     fn escaped(&mut self, backslashes: u64) -> u64 {
         let mut escaped = u64::from(self.is_escaped);
         let mut remaining = backslashes & !escaped;
+        // Unless two backslashes are adjacent, each of them escapes.
+        if remaining & remaining << 1 == 0 {
+            escaped |= mem::take(&mut remaining) << 1;
+        }
         while remaining != 0 {
             escaped |= 2 << remaining.trailing_zeros();
             remaining &= (remaining - 1) & !escaped;
@@ -90,6 +105,12 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn empty_pairs_span_blocks(padding in "a{0,64}", count in 0..60usize) {
+            let text = json!([padding, vec![json!({"": {}, "{}": []}); count], {}]).to_string();
+            prop_assert_eq!(container_len(format!("{text},{text}").as_bytes()), Some(text.len()));
+        }
+
         #[test]
         fn strings_and_escapes_span_blocks(a in r#"[\\"\[\]{}a]{0,150}"#, b in r#"[\\"\]é]{0,150}"#) {
             let text = json!([a, {b: [a]}]).to_string();

@@ -2,8 +2,6 @@
 
 use serde_json::Value;
 
-use crate::scan::unescaped_len;
-
 /// Appends members of an object, with commas between them and no braces around them.
 pub fn members(out: &mut Vec<u8>, members: &mut dyn Iterator<Item = (&String, &Value)>) {
     for (index, (name, member)) in members.enumerate() {
@@ -47,6 +45,27 @@ fn string(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
     out.extend_from_slice(text.as_bytes());
     out.push(b'"');
+}
+
+/// Returns the length of the prefix that needs no escaping: no quotes, backslashes or control characters.
+///
+/// Most strings are too short for `memchr` to pay off, so this tests eight bytes at once: subtracting a larger value
+/// from a byte sets its high bit. Borrows only reach later bytes, so the first match is exact.
+#[inline]
+fn unescaped_len(text: &[u8]) -> usize {
+    /// The value 1 in each of the eight bytes.
+    const ONES: u64 = u64::MAX / 0xff;
+    let below = |word: u64, limit: u8| word.wrapping_sub(ONES * u64::from(limit)) & !word & (ONES << 7);
+    let equal = |word: u64, byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
+    let (words, rest) = text.as_chunks::<8>();
+    for (index, word) in words.iter().enumerate() {
+        let word = u64::from_le_bytes(*word);
+        let matches = equal(word, b'"') | equal(word, b'\\') | below(word, b' ');
+        if matches != 0 {
+            return index * 8 + matches.trailing_zeros() as usize / 8;
+        }
+    }
+    words.len() * 8 + rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..b' ')).count()
 }
 
 #[cfg(test)]

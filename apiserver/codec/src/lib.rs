@@ -1,5 +1,5 @@
 //! The hot loops that touch every byte of an object on its way to and from the store. They are a separate crate so that
-//! they can be optimized for speed while the rest of the server is optimized for size. Pure, including its submodules.
+//! they are optimized in every build profile. Pure, including its submodules.
 //!
 //! - [`json`]: writes a value as compact JSON
 //! - `scan`, `brackets`: tokenize and skip that JSON

@@ -78,15 +78,31 @@ impl Writer<'_> {
         scanner.object(|scanner, name| self.member(message, name, scanner))
     }
 
+    #[inline(always)]
     fn member(&mut self, message: &Message, name: &[u8], scanner: &mut Scanner<'_>) -> Result<(), Error> {
         match (message.field_or_inline_parent(name), scanner.peek()) {
+            // Most fields are strings, for which a call to `value` would cost as much as the work.
+            (Some(Field { ty: Type::String, number, .. }), b'"') => {
+                scanner.string().map(|text| encode::bytes(self.out, *number, &text))
+            }
             (Some(inline @ Field { ty: Type::Message(inner), .. }), _) if inline.is_inline() => {
-                self.nested(inline.number, |writer| writer.member(inner, name, scanner))
+                self.inline_member(inner, inline.number, name, scanner)
             }
             // Skip nulls, and `apiVersion` and `kind`, which are in the envelope.
             (None, _) | (_, b'n') => scanner.skip().map(drop),
             (Some(field), _) => self.value(&field.ty, field.number, scanner),
         }
+    }
+
+    #[inline(never)]
+    fn inline_member(
+        &mut self,
+        message: &Message,
+        number: u32,
+        name: &[u8],
+        scanner: &mut Scanner<'_>,
+    ) -> Result<(), Error> {
+        self.nested(number, |writer| writer.member(message, name, scanner))
     }
 
     /// Encodes the next value as field `number`. Null list items and map values are still written.
@@ -174,6 +190,10 @@ fn encode_scalar(ty: &Type, number: u32, token: &[u8], out: &mut Vec<u8>) -> Opt
     let as_integer = || match token {
         b"true" => Some(1),
         b"false" => Some(0),
+        // At most 18 digits cannot overflow.
+        _ if token.len() <= 18 && token.iter().all(u8::is_ascii_digit) => {
+            Some(token.iter().fold(0, |number, digit| number * 10 + i64::from(digit - b'0')))
+        }
         _ => str::from_utf8(token).ok()?.parse::<i64>().ok().or_else(|| Some(as_float()? as i64)),
     };
     match ty {

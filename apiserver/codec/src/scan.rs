@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use wide::u8x16;
+
 use crate::{Error, brackets::container_len};
 
 /// The same limit as `serde_json`.
@@ -69,7 +71,7 @@ impl<'t> Scanner<'t> {
             return Err(self.expected("a string"));
         }
         let start = self.position;
-        self.position += unescaped_len(&self.text[start..]);
+        self.position += plain_len(&self.text[start..]);
         if self.text.get(self.position) == Some(&b'"') {
             self.position += 1;
             return Ok(Cow::Borrowed(&self.text[start..self.position - 1]));
@@ -82,7 +84,7 @@ impl<'t> Scanner<'t> {
         let first = self.peek();
         let start = self.position;
         if !matches!(first, b'{' | b'[' | b'"') {
-            let is_literal_byte = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
+            let is_literal_byte = |byte: &&u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.');
             self.position += self.text[start..].iter().take_while(is_literal_byte).count();
             return if self.position > start {
                 Ok(&self.text[start..self.position])
@@ -157,7 +159,7 @@ impl<'t> Scanner<'t> {
     #[inline]
     fn end_string(&mut self) -> Result<(), Error> {
         loop {
-            self.position += unescaped_len(&self.text[self.position..]);
+            self.position += plain_len(&self.text[self.position..]);
             match self.text[self.position..] {
                 [b'"', ..] => {
                     self.position += 1;
@@ -170,25 +172,19 @@ impl<'t> Scanner<'t> {
     }
 }
 
-/// Returns the length of the prefix that needs no escaping: no quotes, backslashes or control characters.
-///
-/// Most strings are too short for `memchr` to pay off, so this tests eight bytes at once: subtracting a larger value
-/// from a byte sets its high bit. Borrows only reach later bytes, so the first match is exact.
-#[inline]
-pub fn unescaped_len(text: &[u8]) -> usize {
-    /// The value 1 in each of the eight bytes.
-    const ONES: u64 = u64::MAX / 0xff;
-    let below = |word: u64, limit: u8| word.wrapping_sub(ONES * u64::from(limit)) & !word & (ONES << 7);
-    let equal = |word: u64, byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
-    let (words, rest) = text.as_chunks::<8>();
-    for (index, word) in words.iter().enumerate() {
-        let word = u64::from_le_bytes(*word);
-        let matches = equal(word, b'"') | equal(word, b'\\') | below(word, b' ');
+/// Returns the length of the prefix without quotes and backslashes. Most strings are too short for `memchr` to pay off.
+#[inline(always)]
+fn plain_len(text: &[u8]) -> usize {
+    let mut length = 0;
+    while let Some(lane) = text[length..].first_chunk::<16>() {
+        let lane = u8x16::new(*lane);
+        let matches = (lane.cmp_eq(u8x16::splat(b'"')) | lane.cmp_eq(u8x16::splat(b'\\'))).move_mask();
         if matches != 0 {
-            return index * 8 + matches.trailing_zeros() as usize / 8;
+            return length + matches.trailing_zeros() as usize;
         }
+        length += 16;
     }
-    words.len() * 8 + rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..b' ')).count()
+    length + text[length..].iter().take_while(|byte| !matches!(byte, b'"' | b'\\')).count()
 }
 
 #[cfg(test)]

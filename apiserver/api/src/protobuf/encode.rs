@@ -15,7 +15,7 @@ pub fn double(out: &mut Vec<u8>, number: u32, value: f64) {
 }
 
 /// A string, bytes or an encoded message.
-#[inline]
+#[inline(always)]
 pub fn bytes(out: &mut Vec<u8>, number: u32, value: &[u8]) {
     length_prefix(out, number, value.len());
     out.extend_from_slice(value);
@@ -30,7 +30,7 @@ pub fn wrapped(out: &mut Vec<u8>, number: u32, value: &[u8]) {
 }
 
 /// Writes the tag and length of a string or message.
-#[inline]
+#[inline(always)]
 pub fn length_prefix(out: &mut Vec<u8>, number: u32, length: usize) {
     // Usually each takes one byte.
     if number < 0x10 && length < 0x80 {
@@ -49,21 +49,23 @@ pub fn nested(out: &mut Vec<u8>, number: u32, fill: impl FnOnce(&mut Vec<u8>)) {
 }
 
 /// Starts a message of unknown length. Returns the offset to pass to [`end`].
-#[inline]
+#[inline(always)]
 pub fn begin(out: &mut Vec<u8>, number: u32) -> usize {
     // A placeholder for the length, which usually fits in one byte.
     length_prefix(out, number, 0);
     out.len()
 }
 
-#[inline]
+#[inline(always)]
 pub fn end(out: &mut Vec<u8>, start: usize) {
-    let length = out.len() - start;
-    if length < 0x80 {
-        out[start - 1] = length as u8;
-        return;
+    match out.len() - start {
+        length @ ..0x80 => out[start - 1] = length as u8,
+        length => end_long(out, start, length),
     }
-    // Shift the content to make space for a longer length.
+}
+
+/// Shifts the content to make space for a length of several bytes.
+fn end_long(out: &mut Vec<u8>, start: usize, length: usize) {
     let extra_bytes = (length.ilog2() / 7) as usize;
     out.resize(out.len() + extra_bytes, 0);
     out.copy_within(start..start + length, start + extra_bytes);

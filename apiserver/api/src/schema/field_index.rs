@@ -20,23 +20,57 @@ impl FieldIndex {
     }
 
     /// `fields` must be those that the index was built from.
-    #[inline]
+    #[inline(always)]
     pub fn find<'f>(&self, fields: &'f [Field], name: &[u8]) -> Option<&'f Field> {
         fields.get(usize::from(self.0[self.slot(fields, name)]))
     }
 
     /// Returns the slot that holds a name, or the free slot for it.
-    #[inline]
+    #[inline(always)]
     fn slot(&self, fields: &[Field], name: &[u8]) -> usize {
         let byte_value = |byte: Option<&u8>| usize::from(*byte.unwrap_or(&0));
         // The factors are small primes that spread similar names over the slots.
         let mut index = name.len() * 29 + byte_value(name.first()) * 11 + byte_value(name.last());
         loop {
             index &= self.0.len() - 1;
-            if fields.get(usize::from(self.0[index])).is_none_or(|field| field.name.as_bytes() == name) {
+            if fields.get(usize::from(self.0[index])).is_none_or(|field| is_equal(field.name.as_bytes(), name)) {
                 return index;
             }
             index += 1;
+        }
+    }
+}
+
+/// Compares short names as two overlapping words, which is faster than a call to `memcmp`.
+#[inline(always)]
+fn is_equal(lhs: &[u8], rhs: &[u8]) -> bool {
+    #[inline(always)]
+    fn have_equal_ends<const N: usize>(lhs: &[u8], rhs: &[u8]) -> bool {
+        lhs.first_chunk::<N>() == rhs.first_chunk::<N>() && lhs.last_chunk::<N>() == rhs.last_chunk::<N>()
+    }
+    match lhs.len() {
+        length if length != rhs.len() => false,
+        4..8 => have_equal_ends::<4>(lhs, rhs),
+        8..16 => have_equal_ends::<8>(lhs, rhs),
+        16..32 => have_equal_ends::<16>(lhs, rhs),
+        _ => lhs == rhs,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn is_equal_compares_every_byte() {
+        for length in 1..40 {
+            let name = vec![b'a'; length];
+            assert!(is_equal(&name, &name) && !is_equal(&name, &name[1..]));
+            for position in 0..length {
+                let mut other = name.clone();
+                other[position] = b'b';
+                assert!(!is_equal(&name, &other), "byte {position} of {length}");
+            }
         }
     }
 }
