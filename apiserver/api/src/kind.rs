@@ -158,8 +158,8 @@ pub struct Alias {
     /// Pairs of this kind's field name and the stored kind's.
     pub renamed_fields: &'static [(&'static str, &'static str)],
     /// Further conversions to and from the stored form.
-    pub to_stored: fn(&mut Value),
-    pub from_stored: fn(&mut Value),
+    pub to_stored: Option<fn(&mut Value)>,
+    pub from_stored: Option<fn(&mut Value)>,
 }
 
 /// A CRD conversion webhook.
@@ -436,7 +436,9 @@ impl Kind {
         let (Some(alias), Some(fields)) = (&self.alias, object.as_object_mut()) else { return };
         alias.renamed_fields.iter().for_each(|(alias_name, stored)| rename(fields, alias_name, stored));
         fields.insert("apiVersion".to_owned(), alias.stored.api_version().into());
-        (alias.to_stored)(object);
+        if let Some(convert) = alias.to_stored {
+            convert(object);
+        }
     }
 
     /// Converts a stored object to this kind.
@@ -450,7 +452,9 @@ impl Kind {
         let (Some(alias), Some(fields)) = (&self.alias, object.as_object_mut()) else { return };
         alias.renamed_fields.iter().for_each(|(alias_name, stored)| rename(fields, stored, alias_name));
         fields.insert("apiVersion".to_owned(), self.api_version().into());
-        (alias.from_stored)(object);
+        if let Some(convert) = alias.from_stored {
+            convert(object);
+        }
     }
 
     pub fn namespaced(&self) -> bool {

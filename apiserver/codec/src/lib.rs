@@ -6,6 +6,7 @@
 //! - [`projection`]: parses some of its fields
 //! - [`custom_resource`]: checks it against a CRD's current schema
 //! - [`managed_fields`]: strips `managedFields` from it
+//! - [`rename`]: renames its top-level fields
 //! - [`protobuf`]: transcodes it to protobuf responses
 //!
 //! Invariant: only JSON that a server wrote is scanned here. Client input is parsed by `serde_json`, which also handles
@@ -17,6 +18,7 @@ pub mod json;
 pub mod managed_fields;
 pub mod projection;
 pub mod protobuf;
+pub mod rename;
 mod scan;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -161,7 +161,11 @@ impl Writer<'_> {
 /// Encodes a JSON string. Returns `None` if it is invalid for the type.
 fn encode_string(ty: &Type, number: u32, text: &[u8], out: &mut Vec<u8>) -> Option<()> {
     match ty {
-        Type::Bytes => encode::bytes(out, number, &BASE64_STANDARD.decode(text).ok()?),
+        Type::Bytes => {
+            let digits = text.len() - text.iter().rev().take_while(|byte| **byte == b'=').count();
+            encode::length_prefix(out, number, digits * 3 / 4);
+            BASE64_STANDARD.decode_vec(text, out).ok()?;
+        }
         Type::Time | Type::MicroTime => {
             let time = DateTimeParser::new().parse_timestamp(text).ok()?;
             encode::nested(out, number, |out| {

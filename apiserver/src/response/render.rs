@@ -2,10 +2,14 @@
 
 use std::{borrow::Cow, io::Write};
 
-use api::meta::table::{self, Column, Header, IncludeObject};
+use api::{
+    kind::Alias,
+    meta::table::{self, Column, Header, IncludeObject},
+};
 use codec::{
     custom_resource, json,
     projection::{self, Projection},
+    rename,
 };
 use serde_json::{Value, json};
 
@@ -30,11 +34,19 @@ pub struct Renderer {
 
 impl Renderer {
     pub fn new(view: &View, now: i64) -> Renderer {
+        let mut view = view.clone();
+        // Renamed fields change neither the cells nor the metadata.
+        if let Some(Alias { stored, from_stored: None, .. }) = &view.kind.alias
+            && view.form.shape != Shape::Object
+            && view.include != IncludeObject::Object
+        {
+            view.kind = stored.clone();
+        }
         let api_version = view.kind.api_version();
         let is_table = matches!(view.form.shape, Shape::Table(_));
         let cell_fields = is_table.then(|| table::cell_fields(&view.kind)).flatten().map(Projection::new);
         let item_writer = ItemWriter::new(&api_version, &view.kind.kind);
-        Renderer { view: view.clone(), api_version, item_writer, cell_fields, now }
+        Renderer { view, api_version, item_writer, cell_fields, now }
     }
 
     /// Appends the response for one object.
@@ -95,6 +107,11 @@ impl Renderer {
         };
         if kind.is_served_as_stored() || kind.schema.structure().is_some_and(is_current) {
             return value.into();
+        }
+        if let Some(Alias { renamed_fields, from_stored: None, .. }) = &kind.alias
+            && let Ok(converted) = rename::convert(value, &self.api_version, renamed_fields)
+        {
+            return converted.into();
         }
         let mut object = storage::codec::decode(value, 0).unwrap_or_default();
         kind.from_stored(&mut object);
@@ -197,6 +214,26 @@ mod tests {
             Value::Object(fields) => fields.retain(|_, field| keep(field)),
             Value::Array(items) => items.retain_mut(keep),
             _ => {}
+        }
+    }
+
+    #[test]
+    fn tables_match_full_decode_for_random_workloads_and_nodes() {
+        let time = "1970-01-01T00:01:00Z";
+        let conditions = ["Ready", "Failed", "Suspended"].map(|name| json!({"type": name, "status": "True"}));
+        let template = json!({"spec": {"nodeSelector": {"a": "b"}, "containers": [{"name": "c", "image": "i"}]}});
+        let object = json!({
+            "metadata": {"name": "w", "deletionTimestamp": time, "labels": {"kubernetes.io/role": "r"}},
+            "spec": {"replicas": 2, "completions": 3, "parallelism": 4, "suspend": true, "unschedulable": true,
+                "selector": {"matchLabels": {"c": "d"}}, "template": template},
+            "status": {"readyReplicas": 5, "succeeded": 6, "numberReady": 7, "startTime": time, "conditions": conditions,
+                "addresses": [{"type": "InternalIP", "address": "a"}], "nodeInfo": {"kubeletVersion": "v"}}});
+        for kind in catalog::built_in().iter().filter(|kind| table::cell_fields(kind).is_some()) {
+            for seed in 0..100 {
+                let mut object = object.clone();
+                thin_out(&mut object, &mut fastrand::Rng::with_seed(seed));
+                check_table(kind, &object);
+            }
         }
     }
 

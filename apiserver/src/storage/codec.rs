@@ -6,7 +6,6 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     sync::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
@@ -15,11 +14,12 @@ use std::{
 
 use api::kind::Kind;
 use bytes::Bytes;
-use codec::{json, projection};
-use serde::{
-    Deserialize, Deserializer,
-    de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor},
+use codec::{
+    json,
+    managed_fields::{StrippedObject, strip_managed_fields},
+    projection,
 };
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Map, Value, value::RawValue};
 use store::KeyValue;
 
@@ -122,44 +122,11 @@ fn with_revision(mut object: Value, revision: u64) -> Value {
 
 /// Like [`decode`], but skips `managedFields`, which can be half of the object.
 pub fn decode_without_managed_fields(value: &[u8], revision: u64) -> Result<Value, serde_json::Error> {
-    let mut deserializer = serde_json::Deserializer::from_str(text(value)?);
-    let object = Without(&["metadata", "managedFields"]).deserialize(&mut deserializer)?;
-    deserializer.end()?;
-    Ok(with_revision(object, revision))
-}
-
-/// Deserializes an object without the field at this path.
-struct Without<'p>(&'p [&'p str]);
-
-impl<'de> DeserializeSeed<'de> for Without<'_> {
-    type Value = Value;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_map(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Without<'_> {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Value, A::Error> {
-        let mut out = Map::new();
-        while let Some(name) = fields.next_key::<String>()? {
-            let value = match self.0 {
-                [last] if name == *last => {
-                    fields.next_value::<IgnoredAny>()?;
-                    continue;
-                }
-                [first, rest @ ..] if name == *first => fields.next_value_seed(Without(rest))?,
-                _ => fields.next_value()?,
-            };
-            out.insert(name, value);
+    match strip_managed_fields(value) {
+        Some(StrippedObject { head, metadata: [before, after], rest }) => {
+            decode(&[head, before, after, rest].concat(), revision)
         }
-        Ok(out.into())
+        None => decode(value, revision),
     }
 }
 

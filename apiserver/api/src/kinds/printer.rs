@@ -12,6 +12,19 @@ pub fn number(object: &Value, pointer: &str) -> i64 {
     object.pointer(pointer).and_then(Value::as_i64).unwrap_or_default()
 }
 
+/// The fields that the table cells of workloads read.
+pub const WORKLOAD_CELL_FIELDS: &[&str] = &[
+    "metadata.deletionTimestamp",
+    "spec.completions",
+    "spec.parallelism",
+    "spec.replicas",
+    "spec.selector",
+    "spec.template.spec.containers.image",
+    "spec.template.spec.containers.name",
+    "spec.template.spec.nodeSelector",
+    "status",
+];
+
 /// The names and the images of a template's containers, each joined by commas.
 pub fn containers_and_images(template: &Value) -> (String, String) {
     let joined =

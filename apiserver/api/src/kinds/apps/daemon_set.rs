@@ -99,6 +99,10 @@ impl Strategy for DaemonSets {
         workload::warnings(object, old)
     }
 
+    fn cell_fields(&self) -> Option<&'static [&'static str]> {
+        Some(printer::WORKLOAD_CELL_FIELDS)
+    }
+
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let template = &object["spec"]["template"];
         let (containers, images) = printer::containers_and_images(template);

@@ -61,6 +61,10 @@ impl Strategy for Deployments {
         workload::warnings(object, old)
     }
 
+    fn cell_fields(&self) -> Option<&'static [&'static str]> {
+        Some(printer::WORKLOAD_CELL_FIELDS)
+    }
+
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let ready = printer::number(object, "/status/readyReplicas");
         let ready = format!("{ready}/{}", printer::number(object, "/spec/replicas"));

@@ -62,6 +62,10 @@ impl Strategy for ReplicaSets {
         workload::warnings(object, old)
     }
 
+    fn cell_fields(&self) -> Option<&'static [&'static str]> {
+        Some(printer::WORKLOAD_CELL_FIELDS)
+    }
+
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         cells(object, selector(object))
     }

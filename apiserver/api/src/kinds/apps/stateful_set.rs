@@ -104,6 +104,10 @@ impl Strategy for StatefulSets {
         warnings
     }
 
+    fn cell_fields(&self) -> Option<&'static [&'static str]> {
+        Some(printer::WORKLOAD_CELL_FIELDS)
+    }
+
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let ready = printer::number(object, "/status/readyReplicas");
         let ready = format!("{ready}/{}", printer::number(object, "/spec/replicas"));

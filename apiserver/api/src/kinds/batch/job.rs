@@ -136,6 +136,10 @@ impl Strategy for Jobs {
         warnings
     }
 
+    fn cell_fields(&self) -> Option<&'static [&'static str]> {
+        Some(printer::WORKLOAD_CELL_FIELDS)
+    }
+
     fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
         let (spec, status) = (&object["spec"], &object["status"]);
         let desired = match (int(spec, "completions"), int(spec, "parallelism")) {

@@ -104,6 +104,17 @@ impl Strategy for Nodes {
         }
     }
 
+    fn cell_fields(&self) -> Option<&'static [&'static str]> {
+        Some(&[
+            "metadata.labels",
+            "spec.unschedulable",
+            "status.addresses",
+            "status.conditions.status",
+            "status.conditions.type",
+            "status.nodeInfo",
+        ])
+    }
+
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let status = object.get("status").unwrap_or(&Value::Null);
         let info = status.get("nodeInfo").unwrap_or(&Value::Null);

@@ -16,7 +16,12 @@ pub fn kind() -> Kind {
         categories: cow_strs(&["all"]),
         subresources: vec![Subresource::status()],
         columns: super::columns(),
-        alias: Some(Alias { stored: Arc::new(super::kind()), renamed_fields: &[], to_stored, from_stored }),
+        alias: Some(Alias {
+            stored: Arc::new(super::kind()),
+            renamed_fields: &[],
+            to_stored: Some(to_stored),
+            from_stored: Some(from_stored),
+        }),
         ..Kind::built_in("autoscaling", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
     }
 }

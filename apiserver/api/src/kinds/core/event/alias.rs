@@ -11,8 +11,8 @@ pub fn kind() -> Kind {
         alias: Some(Alias {
             stored: Arc::new(super::kind()),
             renamed_fields: RENAMED_FIELDS,
-            to_stored: |_| {},
-            from_stored: |_| {},
+            to_stored: None,
+            from_stored: None,
         }),
         ..Kind::built_in("events.k8s.io", "Event", "events")
     }
