@@ -14,6 +14,8 @@
 //	nodes schedule            -nodes hollow nodes; then n pods from create to bound
 //	ready                     n real pods, c at a time: create to Ready, delete to gone
 //	services flip             n services with two endpoints each; then 100 changes of one endpoint, 50 ms apart
+//	fill replay               n running pods with their related objects; then the requests in the file -requests
+//	record                    a proxy at http://127.0.0.1:8001 that prints the requests of real clients, until it is stopped
 //
 // With -varied each group of -replicas pods has its own template; without it all pods have the same.
 // With -pids (the server's processes) each line ends with their CPU time per operation, which stays
@@ -50,6 +52,8 @@ var (
 	strict     = flag.Bool("strict", false, "exit at the first failed request, lost event or incomplete list")
 	settle     = flag.Bool("settle", false, "wait until the server is idle before each measurement")
 	image      = flag.String("image", "busybox:latest", "image of the ready test")
+	requests   = flag.String("requests", "", "file of recorded requests, for the replay test")
+	realPod    = flag.String("real-pod", "", "pod in the namespace load that a kubelet runs; without it replay skips logs and metrics")
 	ns         = "load"
 	cpuAtStart time.Duration
 )
@@ -111,6 +115,12 @@ func main() {
 			ready(ctx, k)
 		case "services":
 			run(t, *n, *c, func(k *kubernetes.Clientset, i int) error { return service(ctx, k, i) })
+		case "fill":
+			fill(ctx)
+		case "replay":
+			replay(ctx, k)
+		case "record":
+			record()
 		case "flip":
 			flip(ctx, k)
 		default:
