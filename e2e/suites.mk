@@ -121,7 +121,7 @@ hosts-conformance: $(SUITE_RELEASE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kube
 # some by name. The target script-NAME runs SCRIPT, by default e2e/bench/NAME.sh, with the binary and SCRIPT_ARGS.
 
 SCENARIOS ?= stateful streams webhooks abuse informers etcdctl etcd-control-plane csi
-BENCHMARKS ?= start everyday clients load pods flip definitions schedule hollow etcd ingress rolling dns services
+BENCHMARKS ?= start everyday clients load pods pull flip definitions schedule hollow etcd ingress rolling dns services
 
 scenarios: $(SUITE_RELEASE)
 	@$(MAKE) --no-print-directory --keep-going --jobs=1 BINARY=$(SUITE_BINARY) $(SCENARIOS:%=script-%)
@@ -144,6 +144,7 @@ script-csi: SCRIPT_ARGS := $(E2E)/csi
 
 script-everyday script-clients script-load script-pods script-flip: SCRIPT_ARGS := $(E2E)/bin/load $(REFERENCE_CLUSTER)
 script-everyday script-clients script-load script-pods script-flip: $(REFERENCE_CONTROL_PLANE) $(E2E)/bin/load
+script-pull: SCRIPT_PACKAGES := containerd
 script-pods: SCRIPT_PACKAGES := containerd runc containernetworking-plugins iptables
 script-pods: $(REFERENCE)/kubelet
 script-flip script-services: $(REFERENCE)/kube-proxy
