@@ -20,6 +20,7 @@ use api::{
     validation::field::{items, str_field},
 };
 use axum::body::Body;
+use codec::projection::Projection;
 use futures_util::{StreamExt, stream};
 use http::{Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -36,7 +37,7 @@ use crate::{
         query::Query,
     },
     response,
-    storage::{Storage, keys},
+    storage::{Storage, predicate::Filter},
     util::clock,
 };
 
@@ -45,6 +46,15 @@ const VERSION: &str = "v1beta1";
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_SCRAPE_BYTES: usize = 16 << 20;
 const SCRAPE_CONCURRENCY: usize = 64;
+/// All that this API reads of a pod or a node.
+const USED_FIELDS: [&str; 6] = [
+    "metadata.name",
+    "metadata.namespace",
+    "metadata.labels",
+    "spec.nodeName",
+    "spec.containers.name",
+    "spec.initContainers.name",
+];
 
 /// Returns the API's discovery entry.
 pub fn built_in_api() -> AggregatedApi {
@@ -78,8 +88,8 @@ pub async fn respond(app: &App, info: &RemoteInfo, query: &Query) -> Result<Resp
     let is_pod = kind.is(PODS);
     let node_of =
         |object: &Value| if is_pod { str_field(&object["spec"], "nodeName") } else { meta::name(object) }.to_owned();
-    let nodes: BTreeSet<String> =
-        selected.iter().map(|object| node_of(object)).filter(|node| !node.is_empty()).collect();
+    let nodes: BTreeSet<String> = selected.iter().map(node_of).filter(|node| !node.is_empty()).collect();
+    app.metrics.node_usage.remove_expired(clock::instant());
     let fetch = stream::iter(nodes).map(|node| async move {
         let readings = node_usage(app, &node).await;
         (node, readings)
@@ -116,9 +126,9 @@ pub async fn respond(app: &App, info: &RemoteInfo, query: &Query) -> Result<Resp
     });
     let metrics: Vec<Value> = metrics.collect();
     if info.verb == Verb::List {
-        return ok(
-            &json!({"kind": format!("{metrics_kind}List"), "apiVersion": api_version, "metadata": {}, "items": metrics}),
-        );
+        let mut list = json!({"kind": format!("{metrics_kind}List"), "apiVersion": api_version, "metadata": {}});
+        list["items"] = Value::Array(metrics);
+        return ok(&list);
     }
     match metrics.first() {
         Some(metrics) => ok(metrics),
@@ -131,23 +141,20 @@ pub async fn respond(app: &App, info: &RemoteInfo, query: &Query) -> Result<Resp
 }
 
 /// Lists the nodes or pods that the request selects. Of a field selector, only `metadata.name` is applied.
-fn selected(storage: &Storage, kind: &Arc<Kind>, info: &RemoteInfo, query: &Query) -> Result<Vec<Arc<Value>>, Status> {
+fn selected(storage: &Storage, kind: &Arc<Kind>, info: &RemoteInfo, query: &Query) -> Result<Vec<Value>, Status> {
     if !info.name.is_empty() {
-        return Ok(storage.find(kind, &info.namespace, &info.name)?.map(Arc::new).into_iter().collect());
+        return Ok(storage.find(kind, &info.namespace, &info.name)?.into_iter().collect());
     }
     let invalid = |error: &dyn std::fmt::Display| Status::bad_request(format!("unable to parse the selector: {error}"));
     let labels = Selector::parse(query.get("labelSelector").unwrap_or_default()).map_err(|error| invalid(&error))?;
     let fields =
         FieldSelector::parse(query.get("fieldSelector").unwrap_or_default()).map_err(|error| invalid(&error))?;
     let name = fields.exact("metadata.name");
-    let (range, snapshot) = (keys::collection(kind, &info.namespace), storage.store.snapshot());
-    let objects = snapshot.range(&range.start, &range.end).map(|kv| {
-        let kv = kv?;
-        Ok::<_, Status>(storage.parse_cache.of(&kv))
-    });
-    let matches =
-        |object: &Arc<Value>| labels.matches_object(object) && name.is_none_or(|name| name == meta::name(object));
-    objects.filter(|object| object.as_ref().map_or(true, matches)).collect()
+    let filter = Filter::by_labels(kind, &info.namespace, labels);
+    let stored = storage.select(&storage.store.snapshot(), &filter, filter.range.start.to_vec(), usize::MAX)?;
+    let projection = Projection::new(USED_FIELDS);
+    let objects = stored.iter().filter_map(|kv| projection.parse(&kv.value).ok());
+    Ok(objects.filter(|object| name.is_none_or(|name| name == meta::name(object))).collect())
 }
 
 /// Returns a node's usage, or `None` if it does not respond in time.

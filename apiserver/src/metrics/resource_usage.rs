@@ -100,10 +100,15 @@ impl UsageSamples {
         is_fresh.then(|| NodeUsage { earlier: previous.to_vec(), latest: latest.clone() })
     }
 
+    /// Forgets the nodes without a recent sample, such as deleted ones.
+    pub fn remove_expired(&self, time: Instant) {
+        let mut by_node = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        by_node.retain(|_, history| history.last().is_some_and(|last| time - last.time < MAX_AGE));
+    }
+
     /// Adds a sample. Returns the usage if there is an earlier one to compare with.
     pub fn add(&self, node: &str, sample: UsageSample) -> Option<NodeUsage> {
         let (mut by_node, latest) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Arc::new(sample));
-        by_node.retain(|_, history| history.last().is_some_and(|last| latest.time - last.time < MAX_AGE));
         let history = by_node.entry(node.to_owned()).or_default();
         history.retain(|old| latest.time - old.time < MAX_AGE);
         let previous = history.clone();

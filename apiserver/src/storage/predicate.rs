@@ -62,6 +62,12 @@ impl Filter {
         Ok(Self { kind: kind.clone(), labels, fields: (!is_implied).then_some(fields), range, text: key })
     }
 
+    /// Selects in one namespace, or in all if it is empty.
+    pub fn by_labels(kind: &Arc<Kind>, namespace: &str, labels: Selector) -> Filter {
+        let text = selector_key(&format!("{labels:?}"), "");
+        Filter { kind: kind.clone(), labels, fields: None, range: keys::collection(kind, namespace), text }
+    }
+
     /// Returns the filter without its selectors, for reading objects that need webhook conversion. The selectors apply
     /// to the converted objects.
     pub fn without_selectors(&self) -> Filter {
