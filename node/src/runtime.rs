@@ -2,7 +2,8 @@
 //!
 //! - API: `types`, `error`, `sandbox`, `container`, `exec`, `shim_client`
 //! - OCI config: `oci` (pure), `cdi_specs`, `cdi_edits`, `apparmor`, `seccomp`, `user`, `sysctl`, `mount_points`
-//! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `device_mounts`, `features`, `id_pool`, `sealed_exe`, `seccomp_cache`
+//! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `device_mounts`, `features`, `id_pool`, `sealed_exe`,
+//!   `seccomp_cache`
 //! - RuntimeClasses: `handlers`, `external_mounts`, `nvidia`
 //!
 //! Invariants: this process never calls libcontainer, which forks and changes directory; only the single-threaded shims

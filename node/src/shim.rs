@@ -5,13 +5,15 @@
 //! - `namespaces`: the pod's namespaces; `user_namespace`, `bind_sources`: what `hostUsers: false` adds
 //! - `container`: libcontainer, streams and exits; `dev_mounts`: mounts over `/dev`
 //! - `external_runtime`: another OCI runtime in place of libcontainer; `streams`: pipes and terminals
-//! - `exec`: processes in running containers; `executor`: the last steps before `execve`; `seccomp`: compiled filters
+//! - `exec`: processes in running containers; `executor`: the last steps before `execve`
+//! - `seccomp`: compiled filters; `capability_sets`: the capabilities of this process
 //! - `log`: container logs; `error_capture`: libcontainer's errors
 //!
 //! Invariants: always single-threaded, because libcontainer forks and changes directory. Nothing grows without bound.
 //! Every exit is on disk before it is reported. An agent recovers missed events with `Status`.
 
 mod bind_sources;
+mod capability_sets;
 mod container;
 mod dev_mounts;
 mod error_capture;

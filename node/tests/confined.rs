@@ -812,7 +812,13 @@ async fn created_container_has_its_filter_and_final_capabilities() {
         let containers = host.runtime.status("compiled").await.unwrap();
         let pid = containers.iter().find(|container| container.id == id).unwrap().pid.unwrap();
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-        for line in ["Seccomp:\t2", "NoNewPrivs:\t0", "CapPrm:\t00000000a80425fb", "CapEff:\t00000000a80425fb"] {
+        for line in [
+            "Seccomp:\t2",
+            "NoNewPrivs:\t0",
+            "CapBnd:\t00000000a80425fb",
+            "CapPrm:\t00000000a80425fb",
+            "CapEff:\t00000000a80425fb",
+        ] {
             assert!(status.contains(line), "{name}: {status}");
         }
     }

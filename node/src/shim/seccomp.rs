@@ -12,7 +12,7 @@ use nix::{errno::Errno, libc};
 use serde_json::{Value, json};
 
 use super::{
-    exec::{permitted, set_capabilities},
+    capability_sets::{permitted, set_capabilities},
     executor::SpawnError,
 };
 use crate::{host::capabilities, protocol::SECCOMP_FILTER_FILE};
@@ -62,10 +62,9 @@ impl InitFilter {
     pub fn prepare(bundle: &Path) -> Result<Option<InitFilter>, SpawnError> {
         let Some(filter) = Filter::read(bundle)? else { return Ok(None) };
         let mut config: Value = super::read_json(&bundle.join("config.json"))?;
-        // A CDI spec can empty HOME. libcontainer then looks up the user before it calls the executor. The C library may
-        // load the image's NSS modules for that, so the process must be confined by then.
+        // Without HOME, libcontainer looks up the user before the filter is loaded, which may run the image's NSS modules.
         if !has_home(&config) {
-            return Ok(None);
+            return Err(SpawnError::other("a device's CDI spec sets HOME to an empty value; remove that entry".into()));
         }
         let extra_capabilities = defer_seccomp(&mut config);
         let bundle = bundle.join(INIT_BUNDLE_DIR);
