@@ -11,7 +11,7 @@
 # - Names, UIDs and Helm's release data are variables, which ../load/replay.go sets for each repetition.
 # - OpenAPI requests lack their `hash`, which differs between servers.
 # - Left out are discovery requests with If-None-Match, and k9s' two metrics lists, which `kubectl top` also reads.
-# - `needs` and `prepare` are added. The log request expects 200; the recorded pod had no node, which gave 204.
+# - `needs` is added. The log request expects 200; the recorded pod had no node, which gave 204.
 
 headers:
 - &discovery
@@ -111,10 +111,6 @@ commands:
     needs: metrics-server
   - request: GET /api/v1/nodes
     headers: *protobuf
-    prepare:
-      request: PATCH /api/v1/nodes/$NODE
-      headers: {Content-Type: application/merge-patch+json}
-      body: {metadata: {annotations: {changed: $RELEASE}}}
 
 - command: kubectl top pod -A
   requests:
@@ -169,10 +165,6 @@ commands:
   requests:
   - request: GET /api/v1/secrets?labelSelector=owner%3Dhelm
     headers: *protobuf
-    prepare:
-      request: PATCH /api/v1/namespaces/team-0/secrets/sh.helm.release.v1.$APP.v1
-      headers: {Content-Type: application/merge-patch+json}
-      body: {metadata: {annotations: {changed: $RELEASE}}}
 
 - command: helm install
   requests:

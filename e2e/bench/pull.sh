@@ -10,7 +10,8 @@
 # containerd gets the CRI call that the kubelet makes. The agent pulls only for pods, so its figures also include
 # running one that exits at once. CPU and memory are those of a newly started agent or containerd; the registry, the
 # API server and the clients are not counted. If containerd finds unpigz, its CPU is counted but its memory is not.
-# minik8s syncs unpacked layers before it uses them and containerd does not, so a second time includes a sync.
+# minik8s syncs unpacked layers before it uses them and containerd does not, so the table also gives the wall time
+# with a final sync. The registry serves plain HTTP on loopback.
 set -euo pipefail
 bin=$(realpath -e "${1:?usage: pull.sh MINIK8S}")
 size_mb=${SIZE_MB:-500} runs=${RUNS:-3}

@@ -19,6 +19,7 @@ import (
 const recordAddress = "127.0.0.1:8001"
 
 // record proxies plain HTTP to the server with the kubeconfig's credentials, and prints each request for -requests.
+// The output has request bodies, including Secrets.
 func record() {
 	config := restConfig()
 	server, err := url.Parse(config.Host)
@@ -27,6 +28,10 @@ func record() {
 	check(err)
 	out := log.New(os.Stdout, "- ", 0)
 	check(http.ListenAndServe(recordAddress, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Host != recordAddress || r.Header.Get("Origin") != "" || r.Header.Get("Upgrade") != "" {
+			http.Error(w, "requests from browsers and connection upgrades are not proxied", http.StatusForbidden)
+			return
+		}
 		recorded, err := readRequest(r)
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)

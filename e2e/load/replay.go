@@ -25,9 +25,7 @@ const (
 	roundRequests = 20
 	roundTime     = 100 * time.Millisecond
 	// A server's CPU clock is up to date only once its threads have gone to sleep.
-	clockDelay = 2 * time.Millisecond
-	// Lets the server finish a write's watch events.
-	prepareDelay  = 20 * time.Millisecond
+	clockDelay    = 2 * time.Millisecond
 	replayTimeout = time.Minute
 )
 
@@ -112,14 +110,9 @@ func (p replayer) measure(r request, result *replayResult) {
 	isForRelease := strings.Contains(r.Line+string(r.Body), "$RELEASE")
 	var rounds []time.Duration
 	for sent := 1; len(rounds) < replayRounds; {
-		count, limit := 0, roundRequests
-		if r.Prepare != nil {
-			p.send(*r.Prepare, sent)
-			time.Sleep(prepareDelay)
-			limit = 1
-		}
+		count := 0
 		cpu := cpuOf(func() {
-			for start := time.Now(); count < limit; {
+			for start := time.Now(); count < roundRequests; {
 				p.send(r, sent+count)
 				count++
 				if !isForRelease && time.Since(start) > roundTime {

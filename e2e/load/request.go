@@ -28,8 +28,6 @@ type request struct {
 	Status int `json:"status"`
 	// The component that serves the request, if a control plane alone cannot.
 	Needs string `json:"needs,omitempty"`
-	// An unmeasured write before each repetition, which keeps a cached response from answering.
-	Prepare *request `json:"prepare,omitempty"`
 }
 
 // A JSON list has its metadata within this many bytes, so the rest needs no parsing.
@@ -134,10 +132,15 @@ func readProtobufPage(body io.Reader) (size int64, next string, err error) {
 	return int64(len(data)), next, err
 }
 
+var itemsBeforeMetadata = regexp.MustCompile(`^\{[^{]*"items":`)
+
 func readJSONPage(body io.Reader) (size int64, next string, err error) {
 	head, err := io.ReadAll(io.LimitReader(body, listHeadBytes))
 	if err != nil {
 		return 0, "", err
+	}
+	if len(head) == listHeadBytes && itemsBeforeMetadata.Match(head) {
+		return 0, "", fmt.Errorf("cannot follow the pages of a list that has its items before its metadata")
 	}
 	if match := continueField.FindSubmatch(head); match != nil {
 		next = string(match[1])
