@@ -42,7 +42,7 @@ impl State {
         let closing = positions(block, b'}', BRACE_BIT);
         let mut brackets = (opening | closing) & !self.strings(quotes);
         // Most brackets in `managedFields` are empty pairs. Without them, few blocks close enough to hold the end.
-        let empty = brackets & opening & closing >> 1;
+        let empty = brackets & opening & (closing >> 1);
         let closed = i64::from((brackets & closing & !(empty << 1)).count_ones());
         if closed < self.depth {
             self.depth += i64::from((brackets & opening & !empty).count_ones()) - closed;
@@ -65,7 +65,7 @@ impl State {
         let mut escaped = u64::from(self.is_escaped);
         let mut remaining = backslashes & !escaped;
         // Unless two backslashes are adjacent, each of them escapes.
-        if remaining & remaining << 1 == 0 {
+        if remaining & (remaining << 1) == 0 {
             escaped |= mem::take(&mut remaining) << 1;
         }
         while remaining != 0 {

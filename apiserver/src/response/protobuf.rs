@@ -46,7 +46,7 @@ pub fn can_transcode_list(view: &View) -> bool {
     // The versions of a built-in kind can differ in their annotations.
     let has_stored_metadata = view.kind.is_served_as_stored() || view.kind.schema.crd_schema.is_some();
     let is_metadata_only = view.form.shape == Shape::PartialList(MetaVersion::V1);
-    view.is_protobuf() || view.form.format == Format::Protobuf && is_metadata_only && has_stored_metadata
+    view.is_protobuf() || (view.form.format == Format::Protobuf && is_metadata_only && has_stored_metadata)
 }
 
 /// Removes list items from the front of `items` and encodes them: at least one, and then as many as fit in `max_bytes`.

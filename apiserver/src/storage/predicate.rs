@@ -64,7 +64,7 @@ impl Filter {
 
     /// Selects in one namespace, or in all if it is empty.
     pub fn by_labels(kind: &Arc<Kind>, namespace: &str, labels: Selector) -> Filter {
-        let text = selector_key(&format!("{labels:?}"), "");
+        let text = selector_key(&labels.to_string(), "");
         Filter { kind: kind.clone(), labels, fields: None, range: keys::collection(kind, namespace), text }
     }
 
