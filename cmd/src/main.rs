@@ -13,7 +13,6 @@ mod util;
 use std::{io::IsTerminal, process::ExitCode};
 
 use tracing_subscriber::{
-    Layer,
     filter::{LevelFilter, ParseError, Targets},
     layer::SubscriberExt,
     util::SubscriberInitExt,
@@ -143,8 +142,8 @@ fn start_logging(default_level: &str) {
         .with_ansi(std::io::stderr().is_terminal())
         .with_writer(std::io::stderr);
     // Cap the level at `debug`: at `trace`, libraries log stored values and request headers, which hold Secrets and
-    // tokens.
-    tracing_subscriber::registry().with(fmt_layer.with_filter(targets).with_filter(LevelFilter::DEBUG)).init();
+    // tokens. The filters are global: with per-layer filters, disabled spans would still be created and entered.
+    tracing_subscriber::registry().with(fmt_layer).with(targets).with(LevelFilter::DEBUG).init();
     if let Some(error) = error {
         tracing::warn!(
             "ignoring invalid MINIK8S_LOG={filter:?}; expected log levels such as warn,scheduler=debug: {error}"
