@@ -7,22 +7,42 @@ use std::mem;
 use wide::u8x16;
 
 const BLOCK_BYTES: usize = 64;
+type Block = [u8; BLOCK_BYTES];
 /// The only bit in which `[` differs from `{`, and `]` from `}`.
 const BRACE_BIT: u8 = b'[' ^ b'{';
 
 /// Returns the length of the object or array at the start of `text`, or `None` if it is not closed.
-#[inline(never)]
 pub fn container_len(text: &[u8]) -> Option<usize> {
+    #[cfg(target_arch = "x86_64")]
+    if avx2::is_available() {
+        // SAFETY: the CPU has the features that the function enables.
+        return unsafe { avx2::container_len(text) };
+    }
+    portable_container_len(text)
+}
+
+#[inline(never)]
+fn portable_container_len(text: &[u8]) -> Option<usize> {
+    scan(text, positions, prefix_parity)
+}
+
+/// Takes implementations of [`positions`] and [`prefix_parity`].
+#[inline(always)]
+fn scan(
+    text: &[u8],
+    positions: impl Fn(&Block, u8, u8) -> u64 + Copy,
+    prefix_parity: impl Fn(u64) -> u64 + Copy,
+) -> Option<usize> {
     let mut state = State::default();
     let (blocks, rest) = text.as_chunks::<BLOCK_BYTES>();
     for (index, block) in blocks.iter().enumerate() {
-        if let Some(end) = state.find_end(block) {
+        if let Some(end) = state.find_end(block, positions, prefix_parity) {
             return Some(index * BLOCK_BYTES + end);
         }
     }
     let mut last = [b' '; BLOCK_BYTES];
     last[..rest.len()].copy_from_slice(rest);
-    Some(blocks.len() * BLOCK_BYTES + state.find_end(&last)?)
+    Some(blocks.len() * BLOCK_BYTES + state.find_end(&last, positions, prefix_parity)?)
 }
 
 /// What carries over from one block to the next.
@@ -36,11 +56,18 @@ struct State {
 impl State {
     /// Returns the offset after the outermost closing bracket, if it is in this block.
     #[inline(always)]
-    fn find_end(&mut self, block: &[u8; BLOCK_BYTES]) -> Option<usize> {
+    fn find_end(
+        &mut self,
+        block: &Block,
+        positions: impl Fn(&Block, u8, u8) -> u64,
+        prefix_parity: impl Fn(u64) -> u64,
+    ) -> Option<usize> {
         let quotes = positions(block, b'"', 0) & !self.escaped(positions(block, b'\\', 0));
+        let strings = prefix_parity(quotes) ^ if self.is_in_string { u64::MAX } else { 0 };
+        self.is_in_string = strings >> 63 == 1;
         let opening = positions(block, b'{', BRACE_BIT);
         let closing = positions(block, b'}', BRACE_BIT);
-        let mut brackets = (opening | closing) & !self.strings(quotes);
+        let mut brackets = (opening | closing) & !strings;
         // Most brackets in `managedFields` are empty pairs. Without them, few blocks close enough to hold the end.
         let empty = brackets & opening & (closing >> 1);
         let closed = i64::from((brackets & closing & !(empty << 1)).count_ones());
@@ -75,26 +102,53 @@ impl State {
         self.is_escaped = (backslashes & !escaped) >> 63 == 1;
         escaped
     }
+}
 
-    /// Returns the bytes inside strings: those after an odd number of quotes.
-    #[inline]
-    fn strings(&mut self, quotes: u64) -> u64 {
-        let mut parity = quotes ^ u64::from(self.is_in_string);
-        for distance in [1, 2, 4, 8, 16, 32] {
-            parity ^= parity << distance;
-        }
-        self.is_in_string = parity >> 63 == 1;
-        parity
-    }
+/// Returns the positions up to which an odd number of bits is set.
+#[inline(always)]
+fn prefix_parity(bits: u64) -> u64 {
+    [1, 2, 4, 8, 16, 32].iter().fold(bits, |parity, distance| parity ^ (parity << distance))
 }
 
 /// Returns the bytes that equal `byte` once `set_bits` are set in them.
 #[inline(always)]
-fn positions(block: &[u8; BLOCK_BYTES], byte: u8, set_bits: u8) -> u64 {
+fn positions(block: &Block, byte: u8, set_bits: u8) -> u64 {
     block.as_chunks::<16>().0.iter().rev().fold(0, |mask, lane| {
         let equal = (u8x16::new(*lane) | u8x16::splat(set_bits)).cmp_eq(u8x16::splat(byte));
         mask << 16 | u64::from(equal.move_mask() as u16)
     })
+}
+
+/// The same scan with the instructions of x86-64 CPUs since 2013.
+#[cfg(target_arch = "x86_64")]
+mod avx2 {
+    use std::arch::x86_64::*;
+
+    use super::Block;
+
+    #[inline]
+    pub fn is_available() -> bool {
+        is_x86_feature_detected!("avx2") && is_x86_feature_detected!("pclmulqdq") && is_x86_feature_detected!("popcnt")
+    }
+
+    #[target_feature(enable = "avx2,pclmulqdq,popcnt")]
+    pub fn container_len(text: &[u8]) -> Option<usize> {
+        let positions = |block: &Block, byte: u8, set_bits: u8| {
+            let half = |lane: &[u8; 32]| {
+                // SAFETY: the load reads the array's 32 bytes, and needs no alignment.
+                let lane = unsafe { _mm256_loadu_si256(lane.as_ptr().cast()) };
+                let lane = _mm256_or_si256(lane, _mm256_set1_epi8(set_bits as i8));
+                u64::from(_mm256_movemask_epi8(_mm256_cmpeq_epi8(lane, _mm256_set1_epi8(byte as i8))) as u32)
+            };
+            let lanes = block.as_chunks().0;
+            half(&lanes[0]) | half(&lanes[1]) << 32
+        };
+        // A carry-less multiplication by all ones.
+        let prefix_parity = |bits: u64| {
+            _mm_cvtsi128_si64(_mm_clmulepi64_si128::<0>(_mm_cvtsi64_si128(bits as i64), _mm_set1_epi8(-1))) as u64
+        };
+        super::scan(text, positions, prefix_parity)
+    }
 }
 
 #[cfg(test)]
@@ -103,6 +157,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn container_len(text: &[u8]) -> Option<usize> {
+        let length = super::container_len(text);
+        assert_eq!(length, portable_container_len(text));
+        length
+    }
 
     proptest! {
         #[test]

@@ -12,7 +12,10 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use jiff::fmt::temporal::DateTimeParser;
 use serde_json::Value;
 
-use crate::{Error, json, projection, scan::Scanner};
+use crate::{
+    Error, json, projection,
+    scan::{Scanner, ShortString},
+};
 
 /// Encodes an object in its envelope. Returns `None` if its kind has no protobuf form.
 pub fn encode(object: &Value) -> Option<Vec<u8>> {
@@ -74,19 +77,40 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
+    /// The hot loop. It handles the most common values itself, since a call would cost as much as the work.
     fn members(&mut self, message: &Message, scanner: &mut Scanner<'_>) -> Result<(), Error> {
-        scanner.object(|scanner, name| self.member(message, name, scanner))
+        let find_field = message.own_field_finder();
+        scanner.object(
+            #[inline(always)]
+            |scanner, name| {
+                let Some(field) = find_field(name) else { return self.member(message, name, scanner) };
+                if let Type::String = field.ty
+                    && let Some(ShortString { window, length }) = scanner.short_string()
+                {
+                    encode::length_prefix(self.out, field.number, length);
+                    let end = self.out.len() + length;
+                    self.out.extend_from_slice(window);
+                    self.out.truncate(end);
+                } else if let Type::Int32 | Type::Int64 = field.ty
+                    && let Some(integer) = scanner.small_integer()
+                {
+                    encode::varint(self.out, field.number, integer);
+                } else if scanner.peek() == b'n' {
+                    scanner.skip()?;
+                } else {
+                    self.value(&field.ty, field.number, scanner)?;
+                }
+                Ok(())
+            },
+        )
     }
 
-    #[inline(always)]
+    /// Encodes any member, including one of an inline field's type.
+    #[inline(never)]
     fn member(&mut self, message: &Message, name: &[u8], scanner: &mut Scanner<'_>) -> Result<(), Error> {
         match (message.field_or_inline_parent(name), scanner.peek()) {
-            // Most fields are strings, for which a call to `value` would cost as much as the work.
-            (Some(Field { ty: Type::String, number, .. }), b'"') => {
-                scanner.string().map(|text| encode::bytes(self.out, *number, &text))
-            }
             (Some(inline @ Field { ty: Type::Message(inner), .. }), _) if inline.is_inline() => {
-                self.inline_member(inner, inline.number, name, scanner)
+                self.nested(inline.number, |writer| writer.member(inner, name, scanner))
             }
             // Skip nulls, and `apiVersion` and `kind`, which are in the envelope.
             (None, _) | (_, b'n') => scanner.skip().map(drop),
@@ -94,28 +118,25 @@ impl Writer<'_> {
         }
     }
 
-    #[inline(never)]
-    fn inline_member(
-        &mut self,
-        message: &Message,
-        number: u32,
-        name: &[u8],
-        scanner: &mut Scanner<'_>,
-    ) -> Result<(), Error> {
-        self.nested(number, |writer| writer.member(message, name, scanner))
+    /// Encodes the next value as field `number`. Null list items and map values are still written.
+    #[inline(always)]
+    fn value(&mut self, ty: &Type, number: u32, scanner: &mut Scanner<'_>) -> Result<(), Error> {
+        match ty {
+            Type::Message(message) if message.form == Form::Object && scanner.peek() == b'{' => {
+                self.nested(number, |writer| writer.members(message, scanner))
+            }
+            _ => self.non_struct_value(ty, number, scanner),
+        }
     }
 
-    /// Encodes the next value as field `number`. Null list items and map values are still written.
-    fn value(&mut self, ty: &Type, number: u32, scanner: &mut Scanner<'_>) -> Result<(), Error> {
+    #[inline(never)]
+    fn non_struct_value(&mut self, ty: &Type, number: u32, scanner: &mut Scanner<'_>) -> Result<(), Error> {
         match (ty, scanner.peek()) {
             (Type::Raw, _) => encode::wrapped(self.out, number, scanner.skip()?),
             (Type::String, b'"') => encode::bytes(self.out, number, &scanner.string()?),
             (_, b'"') => {
                 let written = encode_string(ty, number, &scanner.string()?, self.out);
                 written.ok_or_else(|| scanner.expected("a string of the field's format"))?;
-            }
-            (Type::Message(message), b'{') if message.form == Form::Object => {
-                self.nested(number, |writer| writer.members(message, scanner))?;
             }
             (Type::Map(inner), b'{') => scanner.object(|scanner, key| {
                 self.nested(number, |writer| {
@@ -150,6 +171,7 @@ impl Writer<'_> {
         self.value(&field.ty, field.number, scanner)
     }
 
+    #[inline(always)]
     fn nested(&mut self, number: u32, fill: impl FnOnce(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
         let start = encode::begin(self.out, number);
         fill(self)?;
@@ -194,10 +216,6 @@ fn encode_scalar(ty: &Type, number: u32, token: &[u8], out: &mut Vec<u8>) -> Opt
     let as_integer = || match token {
         b"true" => Some(1),
         b"false" => Some(0),
-        // At most 18 digits cannot overflow.
-        _ if token.len() <= 18 && token.iter().all(u8::is_ascii_digit) => {
-            Some(token.iter().fold(0, |number, digit| number * 10 + i64::from(digit - b'0')))
-        }
         _ => str::from_utf8(token).ok()?.parse::<i64>().ok().or_else(|| Some(as_float()? as i64)),
     };
     match ty {

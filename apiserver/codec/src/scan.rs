@@ -9,102 +9,140 @@ use crate::{Error, brackets::container_len};
 /// The same limit as `serde_json`.
 const MAX_DEPTH: usize = 128;
 
+/// Nearly all keys and most values are shorter.
+const WINDOW_BYTES: usize = 32;
+
 pub struct Scanner<'t> {
-    text: &'t [u8],
-    position: usize,
+    /// The unread input.
+    rest: &'t [u8],
+    total_bytes: usize,
     depth: usize,
+}
+
+/// A string at the start of a fixed-size part of the input, which can be read and copied without loops.
+pub struct ShortString<'t> {
+    pub window: &'t [u8; WINDOW_BYTES],
+    pub length: usize,
 }
 
 impl<'t> Scanner<'t> {
     pub fn new(text: &'t [u8]) -> Scanner<'t> {
-        Scanner { text, position: 0, depth: 0 }
+        Scanner { rest: text, total_bytes: text.len(), depth: 0 }
     }
 
     /// How many bytes have been read.
     pub fn position(&self) -> usize {
-        self.position
+        self.total_bytes - self.rest.len()
     }
 
-    /// Returns the unread input.
-    pub fn rest(&self) -> &'t [u8] {
-        &self.text[self.position..]
-    }
-
+    #[cold]
     pub fn expected(&self, expected: &'static str) -> Error {
-        Error { offset: self.position, expected }
+        Error { offset: self.position(), expected }
     }
 
     /// The first byte of the next token; zero at the end.
-    #[inline]
+    #[inline(always)]
     pub fn peek(&mut self) -> u8 {
-        loop {
-            match self.text.get(self.position) {
-                Some(..=b' ') => self.position += 1,
-                Some(byte) => return *byte,
-                None => return 0,
-            }
+        match self.rest {
+            [byte, ..] if *byte > b' ' => *byte,
+            _ => self.skip_whitespace(),
         }
     }
 
     /// Calls `member` with each key of an object. It must read or skip the value.
-    #[inline]
+    #[inline(always)]
     pub fn object(&mut self, mut member: impl FnMut(&mut Self, &[u8]) -> Result<(), Error>) -> Result<(), Error> {
-        self.sequence(*b"{}", |scanner| {
-            let name = scanner.string()?;
-            match scanner.eat(b':') {
-                true => member(scanner, &name),
-                false => Err(scanner.expected("a colon")),
+        let (mut has_more, mut long_name) = (self.enter(*b"{}")?, None);
+        while has_more {
+            let name = match self.short_string() {
+                Some(ShortString { window, length }) => &window[..length],
+                None => &**long_name.insert(self.string()?),
+            };
+            if !self.eat(b':') {
+                return Err(self.expected("a colon"));
             }
-        })
+            member(self, name)?;
+            has_more = self.eat(b',');
+        }
+        self.leave(b'}')
     }
 
     /// Calls `item` for each item of an array. It must read or skip the item.
-    #[inline]
-    pub fn array(&mut self, item: impl FnMut(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
-        self.sequence(*b"[]", item)
+    #[inline(always)]
+    pub fn array(&mut self, mut item: impl FnMut(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
+        let mut has_more = self.enter(*b"[]")?;
+        while has_more {
+            item(self)?;
+            has_more = self.eat(b',');
+        }
+        self.leave(b']')
+    }
+
+    /// Reads the next value if it is a short string without escapes, and not near the end of the input.
+    #[inline(always)]
+    pub fn short_string(&mut self) -> Option<ShortString<'t>> {
+        let [b'"', window @ ..] = self.rest.first_chunk::<{ WINDOW_BYTES + 1 }>()? else { return None };
+        let lanes = window.as_chunks().0;
+        let length = (delimiters(&lanes[0]) | delimiters(&lanes[1]) << 16).trailing_zeros() as usize;
+        if *window.get(length)? != b'"' {
+            return None;
+        }
+        self.rest = &self.rest[length + 2..];
+        Some(ShortString { window, length })
     }
 
     /// A string without its quotes and escapes.
-    #[inline(always)]
     pub fn string(&mut self) -> Result<Cow<'t, [u8]>, Error> {
-        if !self.eat(b'"') {
+        if self.peek() != b'"' {
             return Err(self.expected("a string"));
         }
-        let start = self.position;
-        self.position += plain_len(&self.text[start..]);
-        if self.text.get(self.position) == Some(&b'"') {
-            self.position += 1;
-            return Ok(Cow::Borrowed(&self.text[start..self.position - 1]));
+        let content = &self.rest[1..];
+        if let (text, [b'"', rest @ ..]) = content.split_at(plain_len(content)) {
+            self.rest = rest;
+            return Ok(Cow::Borrowed(text));
         }
-        self.escaped(start - 1).map(Cow::Owned)
+        let text = serde_json::from_slice::<String>(self.skip()?);
+        text.map(|text| text.into_bytes().into()).map_err(|_| self.expected("a string"))
+    }
+
+    /// Reads the next value if it is an integer that is neither negative nor large.
+    #[inline(always)]
+    pub fn small_integer(&mut self) -> Option<u64> {
+        let mut number = 0;
+        for (index, byte) in self.rest.first_chunk::<16>()?.iter().enumerate() {
+            match byte {
+                b'0'..=b'9' => number = number * 10 + u64::from(byte - b'0'),
+                b',' | b'}' if index > 0 => {
+                    self.rest = &self.rest[index..];
+                    return Some(number);
+                }
+                _ => break,
+            }
+        }
+        None
     }
 
     /// Skips the next value and returns its JSON.
+    #[inline]
     pub fn skip(&mut self) -> Result<&'t [u8], Error> {
-        let first = self.peek();
-        let start = self.position;
-        if !matches!(first, b'{' | b'[' | b'"') {
-            let is_literal_byte = |byte: &&u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.');
-            self.position += self.text[start..].iter().take_while(is_literal_byte).count();
-            return if self.position > start {
-                Ok(&self.text[start..self.position])
-            } else {
-                Err(self.expected("a value"))
-            };
-        }
-        if self.eat(b'"') {
-            self.end_string()?;
-        } else {
-            self.position += container_len(self.rest()).ok_or_else(|| self.expected("a closing bracket"))?;
-        }
-        Ok(&self.text[start..self.position])
+        let length = match self.peek() {
+            b'"' => string_len(self.rest).ok_or("a closing quote"),
+            b'{' | b'[' => container_len(self.rest).ok_or("a closing bracket"),
+            _ => literal_len(self.rest).ok_or("a value"),
+        };
+        let (value, rest) = self.rest.split_at(length.map_err(|expected| self.expected(expected))?);
+        self.rest = rest;
+        Ok(value)
     }
 
     /// Enters an object and stops before the value of a member. Returns `None` if there is no such member.
     pub fn seek(&mut self, name: &[u8]) -> Option<()> {
         let mut separator = b'{';
         while self.eat(separator) {
-            let is_found = *self.string().ok()? == *name;
+            let is_found = match self.short_string() {
+                Some(ShortString { window, length }) => window[..length] == *name,
+                None => *self.string().ok()? == *name,
+            };
             if self.eat(b':') && is_found {
                 return Some(());
             }
@@ -114,60 +152,58 @@ impl<'t> Scanner<'t> {
         None
     }
 
-    #[inline]
-    fn sequence(
-        &mut self,
-        [open, close]: [u8; 2],
-        mut read_element: impl FnMut(&mut Self) -> Result<(), Error>,
-    ) -> Result<(), Error> {
+    /// Enters an object or array. Returns whether it has elements.
+    #[inline(always)]
+    fn enter(&mut self, [open, close]: [u8; 2]) -> Result<bool, Error> {
         if !self.eat(open) {
             return Err(self.expected("an opening bracket"));
-        }
-        if self.eat(close) {
-            return Ok(());
         }
         if self.depth == MAX_DEPTH {
             return Err(self.expected("less nesting"));
         }
         self.depth += 1;
-        loop {
-            read_element(self)?;
-            if !self.eat(b',') {
-                break;
-            }
-        }
+        Ok(self.peek() != close)
+    }
+
+    #[inline(always)]
+    fn leave(&mut self, close: u8) -> Result<(), Error> {
         self.depth -= 1;
         if self.eat(close) { Ok(()) } else { Err(self.expected("a closing bracket")) }
     }
 
-    #[inline]
+    #[inline(always)]
     fn eat(&mut self, byte: u8) -> bool {
-        let matched = self.text.get(self.position) == Some(&byte) || self.peek() == byte;
-        self.position += usize::from(matched);
-        matched
+        let is_next = self.rest.first() == Some(&byte) || self.peek() == byte;
+        if is_next {
+            self.rest = &self.rest[1..];
+        }
+        is_next
     }
 
-    /// Finishes and unescapes the string whose opening quote is at `quote`.
+    /// Returns the next byte, like [`Scanner::peek`]. Stored JSON has no whitespace.
     #[cold]
-    fn escaped(&mut self, quote: usize) -> Result<Vec<u8>, Error> {
-        self.end_string()?;
-        let text = serde_json::from_slice::<String>(&self.text[quote..self.position]);
-        text.map(String::into_bytes).map_err(|_| self.expected("a string"))
+    #[inline(never)]
+    fn skip_whitespace(&mut self) -> u8 {
+        self.rest = self.rest.trim_ascii_start();
+        self.rest.first().copied().unwrap_or(0)
     }
+}
 
-    /// Advances past the current string's closing quote.
-    #[inline]
-    fn end_string(&mut self) -> Result<(), Error> {
-        loop {
-            self.position += plain_len(&self.text[self.position..]);
-            match self.text[self.position..] {
-                [b'"', ..] => {
-                    self.position += 1;
-                    return Ok(());
-                }
-                [b'\\', _, ..] => self.position += 2,
-                _ => return Err(self.expected("a closing quote")),
-            }
+/// Returns the length of the number, boolean or null at the start of `text`.
+fn literal_len(text: &[u8]) -> Option<usize> {
+    let is_literal_byte = |byte: &&u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.');
+    Some(text.iter().take_while(is_literal_byte).count()).filter(|length| *length > 0)
+}
+
+/// Returns the length of the string at the start of `text`, including its quotes.
+#[inline]
+fn string_len(text: &[u8]) -> Option<usize> {
+    let mut length = 1;
+    loop {
+        length += plain_len(text.get(length..)?);
+        match text.get(length)? {
+            b'"' => return Some(length + 1),
+            _ => length += 2,
         }
     }
 }
@@ -177,14 +213,20 @@ impl<'t> Scanner<'t> {
 fn plain_len(text: &[u8]) -> usize {
     let mut length = 0;
     while let Some(lane) = text[length..].first_chunk::<16>() {
-        let lane = u8x16::new(*lane);
-        let matches = (lane.cmp_eq(u8x16::splat(b'"')) | lane.cmp_eq(u8x16::splat(b'\\'))).move_mask();
+        let matches = delimiters(lane);
         if matches != 0 {
             return length + matches.trailing_zeros() as usize;
         }
         length += 16;
     }
     length + text[length..].iter().take_while(|byte| !matches!(byte, b'"' | b'\\')).count()
+}
+
+/// Returns a bit for each quote and backslash.
+#[inline(always)]
+fn delimiters(lane: &[u8; 16]) -> u32 {
+    let lane = u8x16::new(*lane);
+    (lane.cmp_eq(u8x16::splat(b'"')) | lane.cmp_eq(u8x16::splat(b'\\'))).move_mask() as u32
 }
 
 #[cfg(test)]

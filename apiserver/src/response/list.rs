@@ -34,8 +34,11 @@ pub fn list(view: &View, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta, lists:
     let is_small = stored_bytes(&items, CHUNK_BYTES) < CHUNK_BYTES;
     let body = if protobuf::can_transcode_list(view) {
         let encode = |items: &[Arc<KeyValue>]| buffer_protobuf(view, items, MAX_BUFFERED_PROTOBUF_BYTES);
-        let encoded = if is_small { encode(&items) } else { lists.get(view.form.shape, items, encode) };
-        stream(protobuf_chunks(view.clone(), list_meta, encoded))
+        if is_small {
+            protobuf_chunks(view.clone(), list_meta, encode(&items)).collect::<Vec<_>>().concat().into()
+        } else {
+            stream(protobuf_chunks(view.clone(), list_meta, lists.get(view.form.shape, items, encode)))
+        }
     } else if view.form.is_compact_json() && !is_small {
         stream(json_chunks(view, items, list_meta).map(Bytes::from))
     } else {

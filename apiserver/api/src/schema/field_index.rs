@@ -14,7 +14,11 @@ impl FieldIndex {
     pub fn new(fields: &[Field]) -> FieldIndex {
         let mut names = FieldIndex(vec![FREE; (4 * fields.len()).next_power_of_two()].into());
         for (field, position) in fields.iter().zip(0..).filter(|(field, _)| !field.is_inline()) {
-            names.0[names.slot(fields, field.name.as_bytes())] = position;
+            let mut index = hash(field.name.as_bytes());
+            while names.0[index % names.0.len()] != FREE {
+                index += 1;
+            }
+            names.0[index % names.0.len()] = position;
         }
         names
     }
@@ -22,22 +26,23 @@ impl FieldIndex {
     /// `fields` must be those that the index was built from.
     #[inline(always)]
     pub fn find<'f>(&self, fields: &'f [Field], name: &[u8]) -> Option<&'f Field> {
-        fields.get(usize::from(self.0[self.slot(fields, name)]))
-    }
-
-    /// Returns the slot that holds a name, or the free slot for it.
-    #[inline(always)]
-    fn slot(&self, fields: &[Field], name: &[u8]) -> usize {
-        let byte_value = |byte: Option<&u8>| usize::from(*byte.unwrap_or(&0));
-        // The factors are small primes that spread similar names over the slots.
-        let mut index = name.len() * 29 + byte_value(name.first()) * 11 + byte_value(name.last());
+        let mut index = hash(name);
         loop {
-            index &= self.0.len() - 1;
-            if fields.get(usize::from(self.0[index])).is_none_or(|field| is_equal(field.name.as_bytes(), name)) {
-                return index;
+            let field = fields.get(usize::from(self.0[index & (self.0.len() - 1)]))?;
+            if is_equal(field.name.as_bytes(), name) {
+                return Some(field);
             }
             index += 1;
         }
+    }
+}
+
+#[inline(always)]
+fn hash(name: &[u8]) -> usize {
+    match name {
+        // The factors are small primes that spread similar names over the slots.
+        [first, .., last] => name.len() * 29 + usize::from(*first) * 11 + usize::from(*last),
+        _ => 0,
     }
 }
 
