@@ -335,7 +335,7 @@ async fn failed_create_reports_cause_and_leaves_nothing() {
     let cases = [
         (ContainerSpec { resources: limit(128), ..base.clone() }, "memory limit of 128 bytes is too small"),
         (ContainerSpec { resources: limit(50_000), ..base.clone() }, "memory limit of 50000 bytes is too small"),
-        (ContainerSpec { resources: limit(500_000), ..base.clone() }, "memory limit of 500000 bytes is too small"),
+        (ContainerSpec { resources: limit(100_000), ..base.clone() }, "memory limit of 100000 bytes is too small"),
         (ContainerSpec { command: vec!["/no/such".into()], ..base.clone() }, "no such file"),
         (ContainerSpec { command: vec!["nothing-here".into()], ..base.clone() }, "executable file not found in $PATH"),
         (ContainerSpec { image: "sha256:00".into(), ..base.clone() }, "not on this node"),
