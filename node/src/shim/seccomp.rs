@@ -58,7 +58,7 @@ pub struct InitFilter {
 }
 
 impl InitFilter {
-    /// Writes the config for libcontainer. Returns `None` if libcontainer must use the original one.
+    /// Writes the config for libcontainer. Returns `None` if the bundle has no compiled filter.
     pub fn prepare(bundle: &Path) -> Result<Option<InitFilter>, SpawnError> {
         let Some(filter) = Filter::read(bundle)? else { return Ok(None) };
         let mut config: Value = super::read_json(&bundle.join("config.json"))?;

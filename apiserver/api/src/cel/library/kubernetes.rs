@@ -176,7 +176,7 @@ const PATH_ESCAPES: &AsciiSet = &{
     set
 };
 
-/// Keeps a path that is a valid encoding. Any other is decoded and encoded anew.
+/// Keeps a path that is validly percent-encoded, and re-encodes any other.
 fn escaped_path(path: &str) -> String {
     if path.bytes().all(|byte| byte.is_ascii_graphic() && !br#""<>\^`{|}"#.contains(&byte)) {
         return path.to_owned();
