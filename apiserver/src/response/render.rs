@@ -238,6 +238,19 @@ mod tests {
     }
 
     #[test]
+    fn tables_match_full_decode_for_random_services() {
+        for (seed, service_type) in (0..150).zip(["ClusterIP", "LoadBalancer", "ExternalName"].iter().cycle()) {
+            let mut service = json!({"metadata": {"name": "s"},
+                "spec": {"type": service_type, "clusterIP": "a", "clusterIPs": ["b"], "externalIPs": ["c"],
+                    "externalName": "d", "selector": {"e": "f"},
+                    "ports": [{"port": 1, "nodePort": 2, "protocol": "UDP"}]},
+                "status": {"loadBalancer": {"ingress": [{"ip": "g"}, {"hostname": "h"}]}}});
+            thin_out(&mut service, &mut fastrand::Rng::with_seed(seed));
+            check_table(catalog::core("services"), &service);
+        }
+    }
+
+    #[test]
     fn tables_match_full_decode_for_random_pods() {
         let time = "1970-01-01T00:01:00Z";
         let terminated = json!({"terminated": {"reason": "Completed", "exitCode": 1, "signal": 9, "finishedAt": time}});

@@ -98,6 +98,10 @@ impl Strategy for Services {
         validate::warnings(object)
     }
 
+    fn cell_fields(&self) -> Option<&'static [&'static str]> {
+        Some(printer::CELL_FIELDS)
+    }
+
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         printer::cells(object)
     }

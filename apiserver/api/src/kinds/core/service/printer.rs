@@ -8,6 +8,19 @@ use crate::{
     validation::field::{int, items, str_field},
 };
 
+pub const CELL_FIELDS: &[&str] = &[
+    "spec.type",
+    "spec.clusterIP",
+    "spec.clusterIPs",
+    "spec.externalIPs",
+    "spec.externalName",
+    "spec.ports.port",
+    "spec.ports.nodePort",
+    "spec.ports.protocol",
+    "spec.selector",
+    "status.loadBalancer",
+];
+
 pub fn columns() -> Vec<Column> {
     vec![
         Column::name(),
