@@ -7,13 +7,14 @@
 //! - [`custom_resource`]: checks it against a CRD's current schema
 //! - [`managed_fields`]: strips `managedFields` from it
 //! - [`rename`]: renames its top-level fields
-//! - [`protobuf`]: transcodes it to protobuf responses
+//! - [`protobuf`], `field_cache`: transcode it to protobuf responses
 //!
 //! Invariant: only JSON that a server wrote is scanned here. Client input is parsed by `serde_json`, which also handles
 //! the rare cases here: escapes and floats.
 
 mod brackets;
 pub mod custom_resource;
+mod field_cache;
 pub mod json;
 pub mod managed_fields;
 pub mod projection;

@@ -13,7 +13,9 @@ use jiff::fmt::temporal::DateTimeParser;
 use serde_json::Value;
 
 use crate::{
-    Error, json, projection,
+    Error,
+    field_cache::{FieldCache, Position},
+    json, projection,
     scan::{Scanner, ShortString},
 };
 
@@ -62,23 +64,50 @@ pub fn begin(api_version: &str, kind: &str) -> (Vec<u8>, usize) {
 pub fn fields(message: &Message, object: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
     // Protobuf is rarely longer than the JSON.
     out.reserve(object.len());
-    Writer { out }.members(message, &mut Scanner::new(object))
+    Writer::new(out, None).members(message, &mut Scanner::new(object))
 }
 
-/// Like [`fields`], but only `metadata`, which makes a PartialObjectMetadata.
-pub fn metadata_field(message: &Message, object: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
-    let mut scanner = Scanner::new(object);
-    let field = scanner.seek(b"metadata").and(message.field("metadata")).ok_or_else(|| scanner.expected("metadata"))?;
-    Writer { out }.value(&field.ty, METADATA_FIELD_NUMBER, &mut scanner)
+/// Transcodes the items of one list.
+pub struct ItemEncoder<'t> {
+    message: &'t Message,
+    cache: Option<FieldCache<'t>>,
 }
 
-struct Writer<'a> {
+impl<'t> ItemEncoder<'t> {
+    /// Shorter lists do not repay the cache's allocations.
+    const MIN_CACHED_ITEMS: usize = 16;
+
+    pub fn new(message: &'t Message, item_count: usize) -> Self {
+        ItemEncoder { message, cache: (item_count >= Self::MIN_CACHED_ITEMS).then(FieldCache::default) }
+    }
+
+    /// Appends the same bytes as [`fields`].
+    pub fn fields(&mut self, object: &'t [u8], out: &mut Vec<u8>) -> Result<(), Error> {
+        Writer::new(out, self.cache.as_mut()).members(self.message, &mut Scanner::new(object))
+    }
+
+    /// Appends only `metadata`, which makes a PartialObjectMetadata.
+    pub fn metadata_field(&mut self, object: &'t [u8], out: &mut Vec<u8>) -> Result<(), Error> {
+        let mut scanner = Scanner::new(object);
+        let field = scanner.seek(b"metadata").and(self.message.field("metadata"));
+        let field = field.ok_or_else(|| scanner.expected("metadata"))?;
+        Writer::new(out, self.cache.as_mut()).value(&field.ty, METADATA_FIELD_NUMBER, &mut scanner)
+    }
+}
+
+struct Writer<'a, 't> {
     out: &'a mut Vec<u8>,
+    cache: Option<&'a mut FieldCache<'t>>,
+    position: Position,
 }
 
-impl Writer<'_> {
+impl<'a, 't> Writer<'a, 't> {
+    fn new(out: &'a mut Vec<u8>, cache: Option<&'a mut FieldCache<'t>>) -> Self {
+        Writer { out, cache, position: Position::default() }
+    }
+
     /// The hot loop. It handles the most common values itself, since a call would cost as much as the work.
-    fn members(&mut self, message: &Message, scanner: &mut Scanner<'_>) -> Result<(), Error> {
+    fn members(&mut self, message: &'t Message, scanner: &mut Scanner<'t>) -> Result<(), Error> {
         let find_field = message.own_field_finder();
         scanner.object(
             #[inline(always)]
@@ -95,10 +124,12 @@ impl Writer<'_> {
                     && let Some(integer) = scanner.small_integer()
                 {
                     encode::varint(self.out, field.number, integer);
-                } else if scanner.peek() == b'n' {
-                    scanner.skip()?;
                 } else {
-                    self.value(&field.ty, field.number, scanner)?;
+                    match scanner.peek() {
+                        b'n' => _ = scanner.skip()?,
+                        b'{' | b'[' => self.cached_value(field, scanner)?,
+                        _ => self.non_struct_value(&field.ty, field.number, scanner)?,
+                    }
                 }
                 Ok(())
             },
@@ -107,20 +138,39 @@ impl Writer<'_> {
 
     /// Encodes any member, including one of an inline field's type.
     #[inline(never)]
-    fn member(&mut self, message: &Message, name: &[u8], scanner: &mut Scanner<'_>) -> Result<(), Error> {
+    fn member(&mut self, message: &'t Message, name: &[u8], scanner: &mut Scanner<'t>) -> Result<(), Error> {
         match (message.field_or_inline_parent(name), scanner.peek()) {
             (Some(inline @ Field { ty: Type::Message(inner), .. }), _) if inline.is_inline() => {
                 self.nested(inline.number, |writer| writer.member(inner, name, scanner))
             }
             // Skip nulls, and `apiVersion` and `kind`, which are in the envelope.
             (None, _) | (_, b'n') => scanner.skip().map(drop),
+            (Some(field), b'{' | b'[') => self.cached_value(field, scanner),
             (Some(field), _) => self.value(&field.ty, field.number, scanner),
         }
     }
 
+    /// Encodes an object or array, or copies the cached encoding of the same JSON.
+    #[inline(always)]
+    fn cached_value(&mut self, field: &'t Field, scanner: &mut Scanner<'t>) -> Result<(), Error> {
+        let (text, start, position) = (scanner.rest(), self.out.len(), self.position);
+        if let Some(cache) = &mut self.cache
+            && let Some((length, encoded)) = cache.slot(field, position).get(field, text)
+        {
+            scanner.advance(length);
+            self.out.extend_from_slice(encoded);
+            return Ok(());
+        }
+        self.value(&field.ty, field.number, scanner)?;
+        if let Some(cache) = &mut self.cache {
+            cache.slot(field, position).set(field, &text[..text.len() - scanner.rest().len()], &self.out[start..]);
+        }
+        Ok(())
+    }
+
     /// Encodes the next value as field `number`. Null list items and map values are still written.
     #[inline(always)]
-    fn value(&mut self, ty: &Type, number: u32, scanner: &mut Scanner<'_>) -> Result<(), Error> {
+    fn value(&mut self, ty: &'t Type, number: u32, scanner: &mut Scanner<'t>) -> Result<(), Error> {
         match ty {
             Type::Message(message) if message.form == Form::Object && scanner.peek() == b'{' => {
                 self.nested(number, |writer| writer.members(message, scanner))
@@ -130,7 +180,7 @@ impl Writer<'_> {
     }
 
     #[inline(never)]
-    fn non_struct_value(&mut self, ty: &Type, number: u32, scanner: &mut Scanner<'_>) -> Result<(), Error> {
+    fn non_struct_value(&mut self, ty: &'t Type, number: u32, scanner: &mut Scanner<'t>) -> Result<(), Error> {
         match (ty, scanner.peek()) {
             (Type::Raw, _) => encode::wrapped(self.out, number, scanner.skip()?),
             (Type::String, b'"') => encode::bytes(self.out, number, &scanner.string()?),
@@ -144,7 +194,14 @@ impl Writer<'_> {
                     writer.value(inner, 2, scanner)
                 })
             })?,
-            (Type::List(inner), b'[') => scanner.array(|scanner| self.value(inner, number, scanner))?,
+            (Type::List(inner), b'[') => {
+                let (parent, mut index) = (self.position, 0);
+                scanner.array(|scanner| {
+                    (self.position, index) = (parent.child(index), index + 1);
+                    self.value(inner, number, scanner)
+                })?;
+                self.position = parent;
+            }
             (_, b'n') => scanner.skip().map(|_| encode::bytes(self.out, number, &[]))?,
             (Type::Message(message), _) => self.nested(number, |writer| writer.one_field(message, scanner))?,
             _ => {
@@ -157,7 +214,7 @@ impl Writer<'_> {
 
     /// Encodes a message whose JSON form is just one of its fields: either a wrapper around a list, or a union such as
     /// `JSONSchemaPropsOrBool`. In a union, a JSON object is the field `schema` and a boolean is the field `allows`.
-    fn one_field(&mut self, message: &Message, scanner: &mut Scanner<'_>) -> Result<(), Error> {
+    fn one_field(&mut self, message: &'t Message, scanner: &mut Scanner<'t>) -> Result<(), Error> {
         let field = match scanner.peek() {
             b'{' => {
                 // If the union has an `allows` field, giving a schema also sets it to true.
@@ -235,6 +292,8 @@ mod tests {
     use std::{fs, path::Path};
 
     use api::protobuf::decode;
+    use proptest::{collection::vec, prelude::*};
+    use serde_json::json;
 
     use super::*;
 
@@ -257,6 +316,30 @@ mod tests {
         assert!(count >= 20, "{count}");
     }
 
+    proptest! {
+        /// Few distinct values, so that fields often repeat, move and extend each other.
+        #[test]
+        fn field_cache_does_not_change_the_encoding(pods in vec(vec(("[ab]{0,2}", 0..12), 0..4), 1..30)) {
+            let pods: Vec<String> = pods.iter().map(|containers| pod_json(containers)).collect();
+            let message = schema::by_kind("v1", "Pod").expect("a built-in kind");
+            let mut encoder = ItemEncoder::new(message, usize::MAX);
+            let (mut cached, mut plain) = (Vec::new(), Vec::new());
+            for pod in &pods {
+                encoder.fields(pod.as_bytes(), &mut cached).unwrap();
+                fields(message, pod.as_bytes(), &mut plain).unwrap();
+            }
+            prop_assert_eq!(cached, plain);
+        }
+    }
+
+    fn pod_json(containers: &[(String, i32)]) -> String {
+        let containers = Value::from_iter(containers.iter().map(|(text, port)| {
+            let probe = json!({"httpGet": {"port": port}});
+            json!({"args": [text], "command": [text], "livenessProbe": probe, "readinessProbe": probe})
+        }));
+        json!({"spec": {"containers": containers, "initContainers": containers}}).to_string()
+    }
+
     #[test]
     fn rejects_type_mismatches() {
         let pod = schema::by_kind("v1", "Pod").expect("a built-in kind");
@@ -273,6 +356,6 @@ mod tests {
 
     #[test]
     fn custom_resources_have_no_protobuf_form() {
-        assert_eq!(encode(&serde_json::json!({"apiVersion": "example.org/v1", "kind": "Widget"})), None);
+        assert_eq!(encode(&json!({"apiVersion": "example.org/v1", "kind": "Widget"})), None);
     }
 }

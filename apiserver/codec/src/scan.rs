@@ -35,6 +35,15 @@ impl<'t> Scanner<'t> {
         self.total_bytes - self.rest.len()
     }
 
+    pub fn rest(&self) -> &'t [u8] {
+        self.rest
+    }
+
+    /// Skips a value whose length the caller knows.
+    pub fn advance(&mut self, length: usize) {
+        self.rest = &self.rest[length..];
+    }
+
     #[cold]
     pub fn expected(&self, expected: &'static str) -> Error {
         Error { offset: self.position(), expected }

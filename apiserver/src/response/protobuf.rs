@@ -3,7 +3,7 @@
 use std::{ptr::NonNull, sync::Arc};
 
 use api::{kind::Kind, protobuf::encode};
-use codec::protobuf;
+use codec::protobuf::{self, ItemEncoder};
 use nix::sys::mman::{MmapAdvise, madvise};
 use store::KeyValue;
 
@@ -54,13 +54,14 @@ pub fn take_items(view: &View, items: &mut &[Arc<KeyValue>], max_bytes: usize) -
     // Protobuf is rarely longer than the JSON.
     let mut out = Vec::with_capacity(stored_bytes(items, max_bytes));
     advise_huge_pages(&mut out);
-    let transcode = if view.form.shape == Shape::Object { protobuf::fields } else { protobuf::metadata_field };
+    let mut encoder = ItemEncoder::new(&view.kind.schema, items.len());
+    let transcode = if view.form.shape == Shape::Object { ItemEncoder::fields } else { ItemEncoder::metadata_field };
     while let [kv, rest @ ..] = *items
         && (out.is_empty() || out.len() + kv.value.len() + MAX_SPLICE_BYTES <= max_bytes)
     {
         *items = rest;
         let start = encode::begin(&mut out, ITEMS);
-        match transcode(&view.kind.schema, &kv.value, &mut out) {
+        match transcode(&mut encoder, &kv.value, &mut out) {
             Ok(()) => put_revision(&mut out, kv.mod_revision),
             // Skip the object rather than fail the list.
             Err(error) => {
