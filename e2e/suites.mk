@@ -121,7 +121,7 @@ hosts-conformance: $(SUITE_RELEASE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kube
 # some by name. The target script-NAME runs SCRIPT, by default e2e/bench/NAME.sh, with the binary and SCRIPT_ARGS.
 
 SCENARIOS ?= stateful streams webhooks abuse informers etcdctl etcd-control-plane csi
-BENCHMARKS ?= start everyday clients load pods pull flip definitions schedule hollow etcd ingress rolling dns services
+BENCHMARKS ?= start everyday clients load pods pull flip definitions schedule hollow etcd ingress rolling dns services console
 
 scenarios: $(SUITE_RELEASE)
 	@$(MAKE) --no-print-directory --keep-going --jobs=1 BINARY=$(SUITE_BINARY) $(SCENARIOS:%=script-%)
@@ -151,6 +151,7 @@ script-flip script-services: $(REFERENCE)/kube-proxy
 script-definitions script-schedule: SCRIPT_ARGS := $(REFERENCE_CLUSTER)
 script-definitions script-schedule: $(REFERENCE_CONTROL_PLANE)
 script-etcd: $(addprefix $(REFERENCE)/,etcd etcdctl etcd-benchmark)
+script-console: browser-setup
 script-dns: SCRIPT_PACKAGES := dnsperf python3-dnspython
 script-dns: SCRIPT_ARGS := $(E2E)/bin/coredns
 script-dns: $(E2E)/bin/coredns

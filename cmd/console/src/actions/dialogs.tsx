@@ -1,0 +1,110 @@
+import { useState } from "preact/hooks";
+import { objectPath } from "../api/discovery";
+import { kube, MERGE_PATCH } from "../api/http";
+import { useObjects } from "../api/live";
+import { count } from "../model/format";
+import type { KubeObject } from "../model/objects";
+import { useAsync } from "../state/async";
+import { Loaded, Notice } from "../ui/states";
+import { Ago } from "../ui/values";
+import { Confirm } from "./Confirm";
+import { earlierRevisions, historyResource, type RevisionObject } from "./revisions";
+
+interface Props {
+  object: KubeObject;
+}
+
+const DELETED_WITH: Record<string, string> = {
+  Namespace: "everything in it",
+  CustomResourceDefinition: "all objects of its kind",
+  PersistentVolumeClaim: "its data, unless the volume's reclaim policy is Retain",
+};
+
+export function ScaleDialog({ object }: Props) {
+  const path = `${objectPath(object)}/scale`;
+  const scale = useAsync(path, async () => (await kube<{ spec?: { replicas?: number } }>(path)).spec?.replicas ?? 0);
+  const [typed, setTyped] = useState<string>();
+  const replicas = typed ?? scale.data?.toString() ?? "";
+  return (
+    <Confirm verb="Scale" object={object} run={() => patch(path, { spec: { replicas: Number(replicas) } })}>
+      <p class="muted">
+        {scale.data === undefined ? "Set the number of replicas." : `It is set to ${count(scale.data, "replica")}.`}
+      </p>
+      <label class="labelled">
+        Replicas
+        <input
+          type="number"
+          min={0}
+          required
+          value={replicas}
+          onInput={(event) => setTyped(event.currentTarget.value)}
+        />
+      </label>
+      {replicas === "0" && <Notice tone="warning">This stops all of its pods.</Notice>}
+    </Confirm>
+  );
+}
+
+export function RestartDialog({ object }: Props) {
+  const restart = () => {
+    const annotations = { "kubectl.kubernetes.io/restartedAt": new Date().toISOString() };
+    return patch(objectPath(object), { spec: { template: { metadata: { annotations } } } });
+  };
+  return (
+    <Confirm verb="Restart" object={object} run={restart}>
+      <p class="muted">All pods are replaced, following the update strategy.</p>
+    </Confirm>
+  );
+}
+
+export function RollBackDialog({ object }: Props) {
+  const history = useObjects<RevisionObject>(`${historyResource(object)}.apps`, {
+    namespace: object.metadata.namespace,
+  });
+  const revisions = earlierRevisions(object, history.data ?? []);
+  const [chosen, choose] = useState<number>();
+  const target = chosen === undefined ? revisions[0] : revisions.find(({ number }) => number === chosen);
+  const operations = [{ op: "replace", path: "/spec/template", value: target?.template }];
+  return (
+    <Confirm
+      verb="Roll back"
+      object={object}
+      run={target && (() => patch(objectPath(object), operations, "application/json-patch+json"))}
+    >
+      <Loaded from={history}>
+        {() => (
+          <p class="muted">
+            {revisions.length ? "The pod template returns to this revision." : "There is no earlier revision."}
+          </p>
+        )}
+      </Loaded>
+      {revisions.map(({ number, created, template }) => (
+        <label key={number} class="choice">
+          <input type="radio" name="revision" checked={number === target?.number} onChange={() => choose(number)} />
+          <span class="grow">
+            <strong>Revision {number}</strong>
+            <br />
+            <code>{template.spec.containers.map(({ image }) => image).join(", ")}</code>
+          </span>
+          <Ago time={created} />
+        </label>
+      ))}
+    </Confirm>
+  );
+}
+
+export function DeleteDialog({ object }: Props) {
+  // The precondition protects a new object of the same name, such as the next pod of a StatefulSet.
+  const body = { propagationPolicy: "Background", preconditions: { uid: object.metadata.uid } };
+  return (
+    <Confirm verb="Delete" object={object} danger run={() => kube(objectPath(object), { method: "DELETE", body })}>
+      <p class="muted">
+        This also deletes {DELETED_WITH[object.kind] ?? "the objects that it owns"}. It cannot be undone.
+      </p>
+    </Confirm>
+  );
+}
+
+function patch(path: string, body: unknown, contentType = MERGE_PATCH): Promise<unknown> {
+  return kube(`${path}?fieldManager=minik8s-console`, { method: "PATCH", body, contentType });
+}

@@ -1,0 +1,86 @@
+// What `minik8s console` serves below /console, and the permissions that it needs for that.
+import type { ObjectRef } from "../model/objects";
+import { type Loadable, useAsync } from "../state/async";
+import { type Params, withQuery } from "../state/router";
+import type { Permission } from "./access";
+import { request } from "./http";
+
+export interface Info {
+  version: string;
+  server: string;
+  namespace: string | null;
+}
+
+export interface Finding {
+  rule: string;
+  severity: "error" | "warning";
+  object: ObjectRef;
+  cause: string;
+  evidence: string[];
+  nextCommand: string;
+  affected: ObjectRef[];
+}
+
+export interface Usage {
+  cpuMillicores: number;
+  memoryBytes: number;
+}
+
+export interface Trace {
+  hops: { node: string; steps: string[]; failure?: string }[];
+  failure?: string;
+  conclusion?: string;
+}
+
+export interface Reports {
+  doctor: { findings: Finding[]; skipped: { check: string; reason: string }[] };
+  usage: { samples: (Usage & { time: number })[]; capacity: Usage; missingNodes: number };
+  status: {
+    leader: string;
+    revision: number;
+    keys: number;
+    bytes: number;
+    quotaBytes: number;
+    warnings: string[];
+    networks?: { clusterCIDR: string; serviceCIDR: string; clusterDNS: string; clusterDomain: string };
+    members: { id: string; name: string | null; url: string | null; voter: boolean; reachable: boolean | null }[];
+  };
+  snapshots: { snapshots: { name: string; time: string; bytes: number }[]; unavailable: string | null };
+  images: { images: { name: string; bytes: number; nodes: string[] }[] };
+  check: {
+    benchmark: string;
+    checks: {
+      id: string;
+      title: string;
+      result: "PASS" | "WARN" | "FAIL" | "N/A";
+      reason?: string;
+      remediation?: string;
+    }[];
+  };
+}
+
+const REFRESH_MS: Partial<Record<keyof Reports, number>> = {
+  doctor: 5000,
+  status: 5000,
+  usage: 30_000,
+  snapshots: 30_000,
+  images: 30_000,
+};
+
+export const NEEDS = {
+  nodes: { verb: "list", resource: "nodes" },
+  nodeProxy: { verb: "get", resource: "nodes", subresource: "proxy" },
+  status: { verb: "get", path: "/minik8s/v1/status" },
+  snapshots: { verb: "get", path: "/minik8s/v1/snapshot" },
+  check: { verb: "get", path: "/minik8s/v1/settings" },
+  join: { verb: "post", path: "/minik8s/v1/tokens" },
+} satisfies Record<string, Permission>;
+
+export function useReport<K extends keyof Reports>(
+  name: K,
+  params: Params = {},
+  revision?: unknown,
+): Loadable<Reports[K]> {
+  const path = withQuery(`/console/${name}`, params);
+  return useAsync(path, (signal) => request<Reports[K]>(path, { signal }), { everyMs: REFRESH_MS[name], revision });
+}

@@ -1,0 +1,49 @@
+import { useMemo } from "preact/hooks";
+import { useObjects, useTable } from "../api/live";
+import type { Claim, Gateway, HttpRoute, Ingress, Service, Workload } from "../model/objects";
+import { groupApplications } from "./group";
+import { gatewayRoutes, ingressRoutes } from "./routes";
+
+/** Watches all that applications consist of. A kind that cannot be listed is left out, and named in `unreadable`. */
+export function useApplications(namespace: string) {
+  const query = { namespace };
+  const pods = useTable("pods", query);
+  const deployments = useObjects<Workload>("deployments.apps", query);
+  const statefulSets = useObjects<Workload>("statefulsets.apps", query);
+  const daemonSets = useObjects<Workload>("daemonsets.apps", query);
+  const cronJobs = useObjects<Workload>("cronjobs.batch", query);
+  const jobs = useObjects<Workload>("jobs.batch", query);
+  const services = useObjects<Service>("services", query);
+  const claims = useObjects<Claim>("persistentvolumeclaims", query);
+  const ingresses = useObjects<Ingress>("ingresses.networking.k8s.io", query);
+  const httpRoutes = useObjects<HttpRoute>("httproutes.gateway.networking.k8s.io", query).data;
+  const gateways = useObjects<Gateway>(httpRoutes?.length ? "gateways.gateway.networking.k8s.io" : undefined, {}).data;
+
+  return useMemo(() => {
+    const lists = Object.entries({
+      pods,
+      deployments,
+      statefulSets,
+      daemonSets,
+      cronJobs,
+      jobs,
+      services,
+      claims,
+      ingresses,
+    });
+    if (lists.some(([, { data, error }]) => !data && !error)) return {};
+    const unreadable = lists.filter(([, { data }]) => !data).map(([name]) => name.toLowerCase());
+    if (unreadable.length === lists.length) return { error: pods.error };
+    const data = groupApplications({
+      workloads: [deployments, statefulSets, daemonSets, cronJobs, jobs].flatMap(({ data }) => data ?? []),
+      pods: pods.data ?? [],
+      services: services.data ?? [],
+      claims: claims.data ?? [],
+      routes: [
+        ...(ingresses.data ?? []).flatMap(ingressRoutes),
+        ...(httpRoutes ?? []).flatMap((route) => gatewayRoutes(route, gateways ?? [])),
+      ],
+    });
+    return { data, unreadable: unreadable.join(", "), error: pods.data && pods.error };
+  }, [pods, deployments, statefulSets, daemonSets, cronJobs, jobs, services, claims, ingresses, httpRoutes, gateways]);
+}

@@ -1,0 +1,39 @@
+import { Archive } from "lucide-preact";
+import { useReport } from "../api/reports";
+import { formatBytes } from "../model/format";
+import { Card, SimpleTable } from "../ui/layout";
+import { Empty, Loaded } from "../ui/states";
+import { Ago, Command } from "../ui/values";
+
+export function Snapshots() {
+  return (
+    <>
+      <Card title="Snapshots">
+        <Loaded from={useReport("snapshots")}>
+          {({ snapshots, unavailable }) =>
+            snapshots.length > 0 ? (
+              <SimpleTable
+                columns={["Name", "Saved", "Size"]}
+                rows={snapshots.map(({ name, time, bytes }) => [
+                  <code>{name}</code>,
+                  <Ago time={time} />,
+                  formatBytes(bytes),
+                ])}
+              />
+            ) : (
+              <Empty title={unavailable ? "Cannot list snapshots" : "No snapshots yet"} icon={Archive}>
+                {unavailable}
+              </Empty>
+            )
+          }
+        </Loaded>
+      </Card>
+      <Card title="Save one now">
+        <div class="stack padded">
+          <p class="muted">A snapshot contains all Secrets and keys. Store it securely, on another machine.</p>
+          <Command text="minik8s snapshot save cluster.snapshot" />
+        </div>
+      </Card>
+    </>
+  );
+}

@@ -1,0 +1,133 @@
+import type { Resource } from "../api/discovery";
+import type { Snapshot } from "../api/reflector";
+import { ObjectFindings } from "../doctor/Findings";
+import { formatValue } from "../model/format";
+import type { Health, Tone } from "../model/health";
+import { isRecord, type KubeObject } from "../model/objects";
+import { hideSecret } from "../model/secrets";
+import { formatLabels } from "../model/selectors";
+import { cellText, type Row } from "../model/table";
+import { href } from "../state/router";
+import { Card, type Fact, Facts, SimpleTable } from "../ui/layout";
+import { Ago, Badge, MaybeUrl, ObjectLink } from "../ui/values";
+import { Containers } from "./Containers";
+import { Data } from "./Data";
+
+/** A longer annotation is folded. */
+const MAX_INLINE_LENGTH = 120;
+
+export interface SummaryProps {
+  resource: Resource;
+  object: KubeObject;
+  table: Snapshot<Row>;
+  health?: Health;
+  deleted: boolean;
+}
+
+export function Summary({ resource, object, table, health, deleted }: SummaryProps) {
+  const { namespace, name } = object.metadata;
+  return (
+    <>
+      {!deleted && <ObjectFindings namespace={namespace} target={`${resource.id}/${name}`} revision={health?.label} />}
+      <div class="columns">
+        <Card title="Details">
+          <Facts facts={[["Kind", `${object.kind} (${object.apiVersion})`], ...columnFacts(table)]} />
+        </Card>
+        <Card title="Metadata">
+          <Facts facts={metadataFacts(resource, hideSecret(object))} />
+        </Card>
+      </div>
+      <Containers object={object} />
+      <Data object={object} />
+      <Conditions status={object.status} />
+    </>
+  );
+}
+
+function columnFacts({ data, columns }: Snapshot<Row>): Fact[] {
+  const row = data?.[0];
+  if (!row) return [];
+  return columns.flatMap((column): Fact[] => {
+    const text = cellText(row, column, Date.now());
+    if (["Name", "Age", "Containers", "Images"].includes(column.name) || ["", "<none>"].includes(text)) return [];
+    return [
+      [
+        column.name,
+        column.name === "Node" ? (
+          <ObjectLink to={{ kind: "Node", name: text }}>{text}</ObjectLink>
+        ) : (
+          <MaybeUrl text={text} />
+        ),
+      ],
+    ];
+  });
+}
+
+function metadataFacts({ id }: Resource, { metadata }: KubeObject): Fact[] {
+  const { namespace, creationTimestamp, deletionTimestamp, ownerReferences, finalizers, labels, annotations } =
+    metadata;
+  const chips = formatLabels(labels).map((label) => (
+    <a key={label} class="chip" href={href(["resources", id], { labels: label })}>
+      {label}
+    </a>
+  ));
+  return [
+    ["Created", <Ago time={creationTimestamp} />],
+    ["Deletion due", deletionTimestamp && new Date(deletionTimestamp).toLocaleString()],
+    [
+      "Owners",
+      ownerReferences?.map((owner) => (
+        <p key={owner.uid}>
+          <ObjectLink to={{ ...owner, namespace }} />
+        </p>
+      )),
+    ],
+    ["Finalizers", finalizers?.join(", ")],
+    ["Labels", labels && <div class="chips">{chips}</div>],
+    [
+      "Annotations",
+      annotations &&
+        Object.entries(annotations).map(([name, value]) => <Annotation key={name} name={name} value={value} />),
+    ],
+  ];
+}
+
+function Annotation({ name, value }: { name: string; value: string }) {
+  if (value.length > MAX_INLINE_LENGTH)
+    return (
+      <details>
+        <summary>{name}</summary>
+        <pre class="block">{value}</pre>
+      </details>
+    );
+  return (
+    <p>
+      <span class="muted">{name}:</span> <MaybeUrl text={value} />
+    </p>
+  );
+}
+
+function Conditions({ status }: { status: unknown }) {
+  const conditions = isRecord(status) && Array.isArray(status.conditions) ? status.conditions.filter(isRecord) : [];
+  if (conditions.length === 0) return null;
+  const rows = conditions.map((condition) => {
+    const field = (name: string) => formatValue(condition[name]);
+    return [
+      field("type"),
+      <Badge label={field("status")} tone={conditionTone(field("type"), field("status"))} />,
+      field("reason"),
+      field("message"),
+      <Ago time={field("lastTransitionTime")} />,
+    ];
+  });
+  return (
+    <Card title="Conditions">
+      <SimpleTable columns={["Type", "Status", "Reason", "Message", "Changed"]} rows={rows} />
+    </Card>
+  );
+}
+
+function conditionTone(type: string, status: string): Tone {
+  const healthy = /Pressure|Unavailable|Fail|Degraded|Stalled|Disruption|Limited/.test(type) ? "False" : "True";
+  return status === healthy ? "ok" : "warning";
+}

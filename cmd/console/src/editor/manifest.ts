@@ -1,0 +1,49 @@
+import { parseAllDocuments, stringify, type Tags } from "yaml";
+import { isRecord, type KubeObject } from "../model/objects";
+
+/** Reads YAML as kubectl does: version 1.1, in which `0644` is octal, but dates and times stay strings. */
+const DIALECT = {
+  version: "1.1",
+  customTags: (tags: Tags) =>
+    tags.filter((tag) => typeof tag === "string" || !(tag.tag.endsWith(":timestamp") || tag.format === "TIME")),
+} as const;
+
+export function toYaml(object: KubeObject): string {
+  return stringify(withoutBookkeeping(object), {
+    version: "1.1",
+    lineWidth: 0,
+    sortMapEntries: true,
+    aliasDuplicateObjects: false,
+  });
+}
+
+export function parseManifests(text: string): KubeObject[] {
+  const values = parseAllDocuments(text, DIALECT).flatMap((document): unknown[] => {
+    if (document.errors[0]) throw new Error(`Invalid YAML: ${document.errors[0].message.trimEnd()}`);
+    const value: unknown = document.toJS();
+    if (isRecord(value) && value.kind === "List" && Array.isArray(value.items)) return value.items as unknown[];
+    return value === null ? [] : [value];
+  });
+  if (values.length === 0) throw new Error("The manifest is empty.");
+  return values.map((value, index) => {
+    if (!isManifest(value)) throw new Error(`Document ${index + 1} needs apiVersion, kind and metadata.`);
+    return value;
+  });
+}
+
+/** Drops the fields that change with every write. */
+export function withoutBookkeeping(object: KubeObject): KubeObject {
+  return {
+    ...object,
+    metadata: { ...object.metadata, managedFields: undefined, resourceVersion: undefined, generation: undefined },
+  };
+}
+
+function isManifest(value: unknown): value is KubeObject {
+  return (
+    isRecord(value) &&
+    typeof value.apiVersion === "string" &&
+    typeof value.kind === "string" &&
+    isRecord(value.metadata)
+  );
+}

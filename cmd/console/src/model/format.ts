@@ -1,0 +1,46 @@
+const SECONDS: Record<string, number> = { y: 31_536_000, d: 86_400, h: 3600, m: 60, s: 1 };
+const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+
+export function formatDuration(seconds: number): string {
+  const [unit, size] = Object.entries(SECONDS).find(([, size]) => seconds >= 2 * size) ?? ["s", 1];
+  return `${Math.max(0, Math.floor(seconds / size))}${unit}`;
+}
+
+/** Parses a duration as the API server prints it, such as `3m20s`, into seconds. */
+export function parseDuration(text: string): number | undefined {
+  if (!/^(\d+[ydhms])+$/.test(text)) return undefined;
+  return [...text.matchAll(/(\d+)(\D)/g)].reduce((sum, [, n, unit = ""]) => sum + Number(n) * (SECONDS[unit] ?? 0), 0);
+}
+
+export function formatBytes(bytes: number): string {
+  const power = Math.min(Math.floor(Math.log2(Math.max(bytes, 1)) / 10), BYTE_UNITS.length - 1);
+  return `${Number((bytes / 1024 ** power).toFixed(1))} ${BYTE_UNITS[power] ?? ""}`;
+}
+
+export function formatCpu(millicores: number): string {
+  return millicores < 1000 ? `${Math.round(millicores)}m` : count(Number((millicores / 1000).toFixed(1)), "core");
+}
+
+export function count(n: number, noun: string): string {
+  return `${n.toLocaleString("en")} ${noun}${n === 1 ? "" : "s"}`;
+}
+
+export function capitalize(text: string): string {
+  return text.charAt(0).toUpperCase() + text.slice(1);
+}
+
+/** Shows any JSON value as text. Custom resources can have any type in any field. */
+export function formatValue(value: unknown): string {
+  if (value === null || value === undefined) return "";
+  return typeof value === "string" ? value : JSON.stringify(value);
+}
+
+/** Returns the URL if it is safe to link to. */
+export function httpUrl(text: string): string | undefined {
+  return /^https?:\/\/[^\s*]+$/i.test(text) && URL.canParse(text) ? text : undefined;
+}
+
+/** Orders by code point, which is many times faster than `localeCompare`. */
+export function compare<T extends string | number>(a: T, b: T): number {
+  return a < b ? -1 : Number(a > b);
+}

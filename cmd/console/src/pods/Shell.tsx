@@ -1,0 +1,126 @@
+import { FitAddon } from "@xterm/addon-fit";
+import { Terminal } from "@xterm/xterm";
+import { RotateCw, SquareTerminal } from "lucide-preact";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { objectPath } from "../api/discovery";
+import { type Query, useObjects } from "../api/live";
+import { capitalize } from "../model/format";
+import { containerStatuses, type Pod } from "../model/objects";
+import { setParams, useParam } from "../state/router";
+import { Select } from "../ui/controls";
+import { Empty, Loaded, Notice } from "../ui/states";
+import { openShell } from "./exec";
+
+const SCROLLBACK_LINES = 5000;
+
+export function Shell({ query }: { query: Query }) {
+  const pods = useObjects<Pod>("pods", query);
+  const [podName] = useParam("pod");
+  const [container, setContainer] = useParam("container");
+  const [attempt, setAttempt] = useState(0);
+  const running = (pods.data ?? []).filter((pod) => !pod.metadata.deletionTimestamp && runningContainers(pod).length);
+  const pod = running.find(({ metadata }) => metadata.name === podName) ?? running[0];
+  // The choice is fixed in the URL, so that keystrokes never go to another pod when the list changes.
+  useEffect(() => {
+    if (pod && !(podName && container)) setParams({ pod: pod.metadata.name, container: runningContainers(pod)[0] });
+  }, [pod, podName, container]);
+
+  if (!podName || !container) {
+    return (
+      <div class="card">
+        <Loaded from={pods}>
+          {() =>
+            !pod && (
+              <Empty title="No running container" icon={SquareTerminal}>
+                The shell opens when a container starts.
+              </Empty>
+            )
+          }
+        </Loaded>
+      </div>
+    );
+  }
+  const path = objectPath({ apiVersion: "v1", kind: "Pod", metadata: { namespace: query.namespace, name: podName } });
+  return (
+    <>
+      <div class="toolbar">
+        <Select
+          label="Pod"
+          options={running.map(({ metadata }) => metadata.name)}
+          value={podName}
+          onChange={(pod) => setParams({ pod, container: "" })}
+        />
+        <Select
+          label="Container"
+          options={pod ? runningContainers(pod) : []}
+          value={container}
+          onChange={setContainer}
+        />
+        <p class="muted hint desktop">
+          <kbd>Shift</kbd> <kbd>Tab</kbd> leaves the terminal
+        </p>
+        <button class="button" onClick={() => setAttempt(attempt + 1)}>
+          <RotateCw />
+          Reconnect
+        </button>
+      </div>
+      <Session key={[path, container, attempt].join()} path={path} container={container} />
+    </>
+  );
+}
+
+function Session({ path, container }: { path: string; container: string }) {
+  const ref = useRef<HTMLDivElement>(null);
+  const [ended, setEnded] = useState("");
+  useLayoutEffect(() => {
+    if (!ref.current) return;
+    const { fontFamily, color, backgroundColor } = getComputedStyle(ref.current);
+    const terminal = new Terminal({
+      fontFamily,
+      fontSize: 13,
+      lineHeight: 1.25,
+      scrollback: SCROLLBACK_LINES,
+      minimumContrastRatio: 4.5,
+      theme: { foreground: color, background: backgroundColor },
+    });
+    const fit = new FitAddon();
+    terminal.loadAddon(fit);
+    terminal.open(ref.current);
+    terminal.attachCustomKeyEventHandler(({ key, shiftKey }) => !(key === "Tab" && shiftKey));
+    const shell = openShell(path, container, {
+      onOpen: () => {
+        shell.resize(terminal);
+        terminal.focus();
+      },
+      onOutput: (data) => terminal.write(data),
+      onEnd: setEnded,
+    });
+    terminal.onData(shell.write);
+    terminal.onResize(shell.resize);
+    const observer = new ResizeObserver(() => fit.fit());
+    observer.observe(ref.current);
+    return () => {
+      observer.disconnect();
+      shell.close();
+      terminal.dispose();
+    };
+  }, [path, container]);
+  return (
+    <>
+      {ended && <Notice tone="warning">{capitalize(ended)}</Notice>}
+      <div class="screen">
+        <div class="shell" ref={ref} />
+      </div>
+    </>
+  );
+}
+
+/** The container that kubectl would choose comes first. */
+function runningContainers(pod: Pod): string[] {
+  const preferred =
+    pod.metadata.annotations?.["kubectl.kubernetes.io/default-container"] ?? pod.spec.containers[0]?.name;
+  const names = containerStatuses(pod)
+    .filter(({ state }) => state?.running)
+    .map(({ name }) => name);
+  return names.sort((a, b) => Number(b === preferred) - Number(a === preferred));
+}

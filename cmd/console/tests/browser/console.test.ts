@@ -1,0 +1,11 @@
+// The suites share one cluster and one browser, so they run in one process, in this order.
+// The first two expect the checkout to be broken, and `repair` fixes it.
+import "./login";
+import "./screens";
+import "./repair";
+import "./actions";
+import "./editor";
+import "./lists";
+import "./markup";
+import "./rbac";
+import "./reconnect";

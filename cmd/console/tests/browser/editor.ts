@@ -1,0 +1,64 @@
+import assert from "node:assert/strict";
+import { button, card, replaceInEditor, see, tab, visit } from "../harness/browser";
+import { browserTest, cluster, expectField } from "./suite";
+
+browserTest("the editor keeps the user's text and others' changes, and asks before it overwrites one", async (page) => {
+  const patch = (data: object) => cluster.kubectl(`-n shop patch cm settings -p ${JSON.stringify({ data })}`);
+  await cluster.kubectl("-n shop create cm settings --from-literal=color=red --from-literal=size=small");
+  await visit(page, "resources/configmaps/shop/settings?tab=yaml");
+  await replaceInEditor(page, "color: red", "color: [green");
+  await button(page, "Review changes").click();
+  await see(page.getByRole("alert"), "Invalid YAML");
+
+  await patch({ size: "large" });
+  await tab(page, "Summary").click();
+  await see(card(page, "Data"), "large");
+  await tab(page, "YAML").click();
+  await replaceInEditor(page, "[green", "green");
+  await button(page, "Review changes").click();
+  await see(page.getByRole("deletion"), "color: red");
+
+  await patch({ color: "blue" });
+  await button(page, "Apply").click();
+  await see(page, "Another client changed data.color");
+  await expectField("cm/settings", ".data.color", "blue");
+  await button(page, "Overwrite").click();
+  await expectField("cm/settings", ".data", '{"color":"green","size":"large"}');
+});
+
+browserTest("Secret values stay hidden until asked for, and survive an edit", async (page) => {
+  const password = "correct-horse";
+  const assertHidden = async () =>
+    assert.doesNotMatch(await page.content(), new RegExp(`${password}|${btoa(password)}`));
+  await visit(page, "resources/secrets/shop/database");
+  await see(page, "last-applied-configuration");
+  await assertHidden();
+  await button(page, "Show value").click();
+  await see(page, password);
+
+  await tab(page, "YAML").click();
+  await replaceInEditor(page, "rotation: monthly", "rotation: weekly");
+  await button(page, "Review changes").click();
+  await see(page.getByRole("insertion"), "weekly");
+  await assertHidden();
+  await button(page, "Apply").click();
+  await see(page, "Updated Secret");
+  await expectField("secret/database", ".data.password", btoa(password));
+  await button(page, "Show values").click();
+  await see(page, btoa(password));
+});
+
+browserTest("objects are created from YAML, after the server has rejected an unknown field", async (page) => {
+  await visit(page, "create?ns=shop");
+  const manifests = ["one", "two"].map(
+    (name) => `{apiVersion: v1, kind: ConfigMap, metadata: {name: ${name}}, dtaa: {a: b}}`,
+  );
+  await page.getByRole("textbox", { name: "YAML" }).fill(manifests.join("\n---\n"));
+  await button(page, "Review changes").click();
+  await see(page.getByRole("alert"), "dtaa");
+  await replaceInEditor(page, "dtaa", "data");
+  await button(page, "Review changes").click();
+  await button(page, "Create").click();
+  await page.getByRole("heading", { name: "two", exact: true }).waitFor();
+  await expectField("cm/one", ".data.a", "b");
+});

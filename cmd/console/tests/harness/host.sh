@@ -1,0 +1,21 @@
+#!/bin/bash
+# Runs a command in a network namespace of its own, then removes the namespace, its processes and its pods. Needs root.
+# usage: host.sh COMMAND...
+set -euo pipefail
+: "${MINIK8S_BINARY:?must name a minik8s binary that includes the console}"
+node=node-$(printf %06x $((SRANDOM % 16 ** 6)))
+# shellcheck source-path=SCRIPTDIR source=../../../../e2e/bench/lib.sh
+. "$(dirname "$0")/../../../../e2e/bench/lib.sh"
+
+clean_up() {
+  local id
+  id=$(cat "$dir/node/agent/id" 2>/dev/null) || true
+  # An agent that still runs would restart the containers that tear_down kills.
+  ip netns pids "$ns" | xargs -r kill -KILL 2>/dev/null || true
+  tear_down
+  rm -f "/run/minik8s-claims/${id##*-}.json"
+}
+trap clean_up EXIT
+
+host_up
+TEST_DIR=$dir TEST_NODE=$node in_ns "$@"

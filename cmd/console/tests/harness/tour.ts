@@ -1,0 +1,76 @@
+// Every screen, for the accessibility check and for screenshots. No stop changes the cluster.
+import type { Page } from "playwright-core";
+import { button, replaceInEditor, runInShell, see, settled, visit } from "./browser";
+
+interface Stop {
+  route: string;
+  shows: string | RegExp;
+  enter?: (page: Page) => Promise<void>;
+  leave?: (page: Page) => Promise<void>;
+}
+
+const STOREFRONT = "resources/deployments.apps/shop/storefront";
+
+const STOPS: Record<string, Stop> = {
+  overview: { route: "overview", shows: "Deployment shop/checkout" },
+  applications: { route: "applications", shows: "http://shop.example/checkout" },
+  kinds: { route: "resources", shows: "ServiceAccounts" },
+  pods: { route: "resources/pods", shows: "database-0" },
+  empty: { route: "resources/pods?ns=kube-public", shows: "No Pods" },
+  summary: { route: "resources/deployments.apps/shop/checkout", shows: "Problems" },
+  secret: { route: "resources/secrets/shop/database", shows: "Show value" },
+  events: { route: `${STOREFRONT}?tab=events`, shows: "ScalingReplicaSet" },
+  logs: { route: `${STOREFRONT}?tab=logs`, shows: "GET /" },
+  shell: { route: `${STOREFRONT}?tab=shell`, shows: "index.html", enter: (page) => runInShell(page, "ls -l / /www") },
+  editor: { route: `${STOREFRONT}?tab=yaml`, shows: "apiVersion" },
+  diff: {
+    route: `${STOREFRONT}?tab=yaml`,
+    shows: "Result of a dry run",
+    enter: async (page) => {
+      await replaceInEditor(page, "memory: 64Mi", "memory: 128Mi");
+      await button(page, "Review changes").click();
+    },
+    leave: async (page) => {
+      await button(page, "Back to editor").click();
+      await button(page, "Discard").click();
+    },
+  },
+  scale: { route: STOREFRONT, shows: "It is set to", enter: (page) => button(page, "Scale").click() },
+  create: { route: "create", shows: "Insert an example" },
+  network: { route: "network?from=deploy/shop/storefront&to=shop/database:5432", shows: "Not reached" },
+  search: {
+    route: "cluster?tab=general",
+    shows: "Deployment in shop",
+    enter: async (page) => {
+      await button(page, "Search").click();
+      await page.getByRole("combobox", { name: "Search" }).fill("store");
+    },
+  },
+  cluster: { route: "cluster", shows: "Leader" },
+  images: { route: "cluster?tab=images", shows: "registry.example/shop/" },
+  snapshots: { route: "cluster?tab=snapshots", shows: /^(No snapshots yet|.* ago)$/ },
+  security: { route: "cluster?tab=security&result=WARN", shows: "Passed" },
+};
+
+export async function tour(page: Page, inspect: (name: string) => Promise<void>): Promise<void> {
+  for (const [name, { route, shows, enter, leave }] of Object.entries(STOPS)) {
+    await visit(page, route);
+    await enter?.(page);
+    await see(page, shows);
+    await settled(page);
+    await inspect(name);
+    await leave?.(page);
+  }
+}
+
+export async function setTheme(page: Page, colorScheme: "light" | "dark"): Promise<void> {
+  await page.emulateMedia({ colorScheme });
+  await page.locator(`html[data-theme=${colorScheme}]`).waitFor();
+}
+
+/** Returns once the page has rendered at the new size. */
+export async function resize(page: Page, size: { width: number; height: number }): Promise<void> {
+  await page.setViewportSize(size);
+  await page.waitForFunction((width) => innerWidth === width, size.width);
+  await page.evaluate(() => new Promise((resolve) => requestAnimationFrame(() => requestAnimationFrame(resolve))));
+}

@@ -1,0 +1,91 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { httpUrl } from "../../src/model/format";
+import { workloadHealth } from "../../src/model/health";
+import { formatSelector, textFilter } from "../../src/model/selectors";
+import { cellText, sortRows, toRow } from "../../src/model/table";
+import { appendLines, MAX_LINES, parseLine } from "../../src/pods/lines";
+
+const row = (name: string, cell: string) =>
+  toRow({ cells: [cell], object: { metadata: { name: "x" } } }, [{ name }], 0);
+
+test("only http and https URLs are linked", () => {
+  const texts = [
+    "https://a.example/x",
+    "javascript:alert(1)",
+    "data:text/html,x",
+    "//a.example",
+    "http://*.example",
+    "http://[",
+  ];
+  assert.deepEqual(texts.filter(httpUrl), ["https://a.example/x"]);
+});
+
+test("a filter needs every word, and excludes negated ones", () => {
+  assert.deepEqual(["web running", "web pending", "db pending"].filter(textFilter(" WEB !running !")), ["web pending"]);
+});
+
+test("selectors are formatted with their expressions", () => {
+  const text = formatSelector({
+    matchLabels: { a: "1" },
+    matchExpressions: [
+      { key: "b", operator: "NotIn", values: ["2", "3"] },
+      { key: "c", operator: "DoesNotExist" },
+    ],
+  });
+  assert.equal(text, "a=1,b notin (2,3),!c");
+});
+
+test("columns sort by value", () => {
+  const cases = {
+    Restarts: ["2 (5m ago)", "10"],
+    Capacity: ["512Mi", "1Gi"],
+    "Last Seen": ["90s", "2m5s", "1h"],
+    Name: ["a", "b"],
+  };
+  for (const [name, sorted] of Object.entries(cases)) {
+    const rows = sorted.map((cell) => row(name, cell));
+    assert.deepEqual(sortRows(rows.toReversed(), { name }, false), rows);
+  }
+});
+
+test("durations in cells advance, and millicores do not", () => {
+  const later = (name: string, cell: string) => cellText(row(name, cell), { name }, 600_000);
+  assert.equal(later("Restarts", "3 (2m ago)"), "3 (12m ago)");
+  assert.equal(later("Last Seen", "60s"), "11m");
+  assert.equal(later("CPU", "100m"), "100m");
+});
+
+test("a Deployment is healthy only when all replicas are current and ready", () => {
+  const cases = {
+    Healthy: {},
+    Degraded: { readyReplicas: 1 },
+    Unavailable: { readyReplicas: 0 },
+    Progressing: { replicas: 3 },
+    Stalled: { conditions: [{ type: "Progressing", status: "False" }] },
+  };
+  const deployment = { apiVersion: "apps/v1", kind: "Deployment", metadata: { name: "x" }, spec: { replicas: 2 } };
+  for (const [label, status] of Object.entries(cases)) {
+    assert.equal(
+      workloadHealth({ ...deployment, status: { readyReplicas: 2, updatedReplicas: 2, ...status } }).label,
+      label,
+    );
+  }
+});
+
+test("log lines lose terminal codes, and get times that sort", () => {
+  assert.deepEqual(parseLine("2026-01-01T00:00:00.5Z \x1b[31m red\x1b[0m\r"), {
+    time: "2026-01-01T00:00:00.500000000Z",
+    text: " red",
+  });
+  assert.deepEqual(parseLine("no time"), { time: undefined, text: "no time" });
+});
+
+test("a full log drops its oldest lines", () => {
+  const line = (time: string) => ({ time, pod: "", container: "", text: "" });
+  const lines = appendLines(
+    Array.from({ length: MAX_LINES }, () => line("2")),
+    [line("3"), line("1")],
+  );
+  assert.deepEqual([lines.length, lines[0]?.time, lines.at(-1)?.time], [MAX_LINES, "2", "3"]);
+});
