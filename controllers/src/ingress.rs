@@ -1,19 +1,29 @@
-//! Ingress status: publishes the node addresses, and records events for invalid annotations and paths. Pure.
+//! Ingress status: publishes the node addresses, and records events for invalid annotations, paths and
+//! references. Pure.
 
 pub(crate) mod controller;
+mod references;
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use client::{Key, object};
+use jiff::Timestamp;
 use k8s_openapi::api::{
-    core::v1::Service,
+    core::v1::{Node, Service},
     networking::v1::{
-        Ingress, IngressClass, IngressLoadBalancerIngress, IngressLoadBalancerStatus, IngressRule, IngressStatus,
+        Ingress, IngressClass, IngressLoadBalancerIngress, IngressLoadBalancerStatus, IngressRule,
+        IngressServiceBackend, IngressStatus,
     },
 };
-use shared::ingress::{Annotations, AuthServer, is_served, service_guards};
+use shared::{
+    ingress::{Annotations, AuthServer, is_served, service_guards, taken_ports},
+    load_balancer::is_eligible_node,
+};
 
-use crate::framework::plan::{EventNote, Plan, Step, Write, reference, value};
+use crate::{
+    framework::plan::{EventNote, Plan, Step, Write, reference, value},
+    loadbalancer,
+};
 
 /// The ports on which nodes serve Ingresses.
 pub const INGRESS_PORTS: [i32; 2] = [80, 443];
@@ -28,26 +38,35 @@ pub struct IngressContext<'a> {
     pub classes: &'a [Arc<IngressClass>],
     /// The Services in the Ingress's namespace.
     pub services: &'a [Arc<Service>],
-    /// The node addresses.
-    pub addresses: &'a [String],
+    pub nodes: &'a [Arc<Node>],
     /// One of [`INGRESS_PORTS`] that a Service occupies, and that Service.
     pub port_owner: Option<(i32, Key)>,
+    pub now: Timestamp,
 }
 
 pub fn plan(
     ingress: &Ingress,
-    IngressContext { ingresses, classes, services, addresses, port_owner }: &IngressContext<'_>,
+    IngressContext { ingresses, classes, services, nodes, port_owner, now }: &IngressContext<'_>,
 ) -> Plan {
-    if !is_served(ingress, classes) || object::is_deleting(ingress) {
+    if object::is_deleting(ingress) {
         return Plan::nothing();
     }
-    let mut plan = update_status(ingress, addresses);
+    if !is_served(ingress, classes) {
+        let missing = Vec::from_iter(references::missing_class(ingress, classes));
+        return references::report(Plan::nothing(), ingress, missing, *now);
+    }
+    let annotations = Annotations::of(ingress);
+    let ports = needed_ports(ingress, &annotations);
+    let mut plan = update_status(ingress, &loadbalancer::listening_addresses(nodes, &ports));
+    plan = references::report(plan, ingress, references::missing_backends(ingress, services), *now);
+    for note in ports.iter().filter_map(|port| taken_port_warning(nodes, *port)) {
+        plan = plan.with_event(reference(ingress), note);
+    }
     if let Some((port, service)) = port_owner {
         let message =
             format!("Service {service} occupies port {port} on the nodes, so Ingresses are not reachable on it");
         plan = plan.with_event(reference(ingress), EventNote::warning("PortTaken", message));
     }
-    let annotations = Annotations::of(ingress);
     for invalid in &annotations.invalid {
         let reason = if invalid.fails_closed() { "UnsupportedAnnotation" } else { "InvalidAnnotation" };
         plan = plan.with_event(reference(ingress), EventNote::warning(reason, invalid.to_string()));
@@ -56,7 +75,7 @@ pub fn plan(
     for guard in &annotations.guards.unenforced {
         plan = plan.with_event(reference(ingress), EventNote::warning("UnsupportedAnnotation", guard.to_string()));
     }
-    let backends = backend_names(ingress);
+    let backends: BTreeSet<&str> = backends(ingress).map(|backend| backend.name.as_str()).collect();
     for service in services.iter().filter(|service| backends.contains(object::name(&***service))) {
         for guard in service_guards(service) {
             let message = format!("Service {}: {guard} of the Service", object::name(&**service));
@@ -97,6 +116,25 @@ pub fn plan(
     plan
 }
 
+/// Returns the ports that clients of the Ingress use. Nodes also serve an Ingress without TLS on port 443, but it works
+/// without that.
+fn needed_ports(ingress: &Ingress, annotations: &Annotations) -> BTreeSet<u16> {
+    let served = annotations.guards.ports;
+    let has_tls = ingress.spec.iter().flat_map(|spec| &spec.tls).any(|entries| !entries.is_empty());
+    let uses_https = has_tls || annotations.ssl_passthrough || annotations.force_ssl_redirect || !served.http;
+    [served.http.then_some(80), (served.https && uses_https).then_some(443)].into_iter().flatten().collect()
+}
+
+fn taken_port_warning(nodes: &[Arc<Node>], port: u16) -> Option<EventNote> {
+    let affected = nodes.iter().filter(|node| taken_ports(node).contains(&port) && is_eligible_node(node));
+    let names: BTreeSet<&str> = affected.map(|node| object::name(&**node)).collect();
+    let first = names.first()?;
+    let more = if names.len() > 1 { format!(" and {} more", names.len() - 1) } else { String::new() };
+    let message =
+        format!("Another process is using port {port} on node {first}{more}, so the Ingress has no address there");
+    Some(EventNote::warning("PortTaken", message))
+}
+
 fn has_main_ingress(canary: &Ingress, annotations: &Annotations, ingresses: &[Arc<Ingress>]) -> bool {
     let own: BTreeSet<_> = hosts_and_paths(canary).collect();
     ingresses.iter().any(|main| {
@@ -117,15 +155,11 @@ fn rules(ingress: &Ingress) -> impl Iterator<Item = &IngressRule> {
     ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten())
 }
 
-fn backend_names(ingress: &Ingress) -> BTreeSet<&str> {
+fn backends(ingress: &Ingress) -> impl Iterator<Item = &IngressServiceBackend> {
     let path_backends =
         rules(ingress).flat_map(|rule| &rule.http).flat_map(|http| &http.paths).map(|path| &path.backend);
     let default = ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref());
-    path_backends
-        .chain(default)
-        .filter_map(|backend| backend.service.as_ref())
-        .map(|service| service.name.as_str())
-        .collect()
+    path_backends.chain(default).filter_map(|backend| backend.service.as_ref())
 }
 
 fn update_status(ingress: &Ingress, addresses: &[String]) -> Plan {
@@ -150,6 +184,30 @@ mod tests {
     use super::*;
     use crate::{framework::plan::Action, testing::meta};
 
+    fn node(ip: &str, taken_ports: &str) -> Arc<Node> {
+        let node = json!({
+            "metadata": {"name": ip, "annotations": {"minik8s.io/ingress-ports-taken": taken_ports}},
+            "status": {"addresses": [{"type": "InternalIP", "address": ip}],
+                "conditions": [{"type": "Ready", "status": "True"}]}});
+        Arc::new(serde_json::from_value(node).expect("a node"))
+    }
+
+    #[test]
+    fn omits_nodes_on_which_a_needed_port_is_taken() {
+        let nodes = &[node("10.0.0.1", "80,8080"), node("10.0.0.2", "443"), node("10.0.0.3", "8080")];
+        for (spec, expected, warnings) in [
+            (json!({}), json!([{"ip": "10.0.0.2"}, {"ip": "10.0.0.3"}]), 1_usize),
+            (json!({"tls": [{}]}), json!([{"ip": "10.0.0.3"}]), 2),
+        ] {
+            let ingress = Ingress { metadata: meta("web"), spec: serde_json::from_value(spec).ok(), status: None };
+            let plan = plan(&ingress, &IngressContext { nodes, ..IngressContext::default() });
+            let write = plan.writes().next().expect("a write");
+            let Action::Merge { patch, .. } = &write.action else { panic!("expected a patch") };
+            assert_eq!(patch["status"]["loadBalancer"]["ingress"], expected);
+            assert_eq!(plan.events.len(), warnings);
+        }
+    }
+
     #[test]
     fn publishes_node_addresses_for_served_classes() {
         let ingress = |class: Option<&str>| {
@@ -161,12 +219,13 @@ mod tests {
             Arc::new(IngressClass { metadata: meta(name), spec: Some(spec) })
         };
         let classes = [class("public", "minik8s.io/ingress"), class("nginx", "k8s.io/ingress-nginx")];
-        let addresses = ["10.0.0.1".to_owned()];
+        let nodes = [node("10.0.0.1", "")];
         let context = |port_owner| IngressContext {
             ingresses: &[],
             classes: &classes,
             services: &[],
-            addresses: &addresses,
+            nodes: &nodes,
+            now: Timestamp::UNIX_EPOCH,
             port_owner,
         };
         let written = |class: Option<&str>| {

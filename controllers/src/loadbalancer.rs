@@ -24,6 +24,7 @@ use crate::{
 };
 use pool::{Allocations, Pool};
 use shared::{
+    ingress::taken_ports,
     load_balancer::{
         FROM_POOL_CONDITION, SourceRanges, exceeds_rule_limit, ingress_ips, is_eligible_node, is_managed, pool_ips,
     },
@@ -69,6 +70,12 @@ pub fn node_addresses(nodes: &[Arc<Node>]) -> Vec<String> {
     let (external, mut internal) = (addresses_of_type(nodes, "ExternalIP"), addresses_of_type(nodes, "InternalIP"));
     internal.retain(|ip| external.iter().all(|other| endpoints::family_of(other) != endpoints::family_of(ip)));
     [external, internal].concat()
+}
+
+/// Like [`node_addresses`], without the nodes on which another process is using one of `ports`.
+pub fn listening_addresses(nodes: &[Arc<Node>], ports: &BTreeSet<u16>) -> Vec<String> {
+    let listening = nodes.iter().filter(|node| taken_ports(node).is_disjoint(ports));
+    node_addresses(&listening.cloned().collect::<Vec<_>>())
 }
 
 /// Returns the eligible nodes' IP addresses of one type, sorted.

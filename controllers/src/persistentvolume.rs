@@ -376,7 +376,22 @@ fn write_status(input: &ClaimInput<'_>, phase: &str, volume: Option<&PersistentV
         conditions: if volume.is_some() { Some(with_unused_condition(input)) } else { old.conditions.clone() },
         ..old.clone()
     };
-    Plan::nothing().then(Step::parallel(Write::status(claim, &value(&old), &value(&new)).into_iter().collect()))
+    let warning = volume.filter(|_| !is_bound(claim)).and_then(|volume| single_node_warning(claim, volume));
+    let write = Write::status(claim, &value(&old), &value(&new));
+    let write =
+        write.map(|write| if warning.is_some() { write.with_events(reference(claim), warning, None) } else { write });
+    Plan::nothing().then(Step::parallel(write.into_iter().collect()))
+}
+
+/// Warns if a claim asks for access from many nodes, and its volume is a directory of the local provisioner.
+fn single_node_warning(claim: &PersistentVolumeClaim, volume: &PersistentVolumeSpec) -> Option<EventNote> {
+    let modes = claim.spec.as_ref()?.access_modes.as_ref()?;
+    let mode = modes.iter().find(|mode| matches!(mode.as_str(), "ReadWriteMany" | "ReadOnlyMany"))?;
+    let message = format!(
+        "The claim requests {mode}, but its volume is a directory on one node, where all its pods must run. \
+         To share a volume between nodes, use NFS or a CSI driver"
+    );
+    (volume.csi.as_ref()?.driver == LOCAL_PROVISIONER).then(|| EventNote::warning("SingleNodeVolume", message))
 }
 
 /// Returns the claim's conditions with `Unused` updated.
@@ -570,6 +585,21 @@ mod tests {
         );
         cluster.settle(reconcile);
         assert_eq!(phases(&cluster), (json!("Bound"), json!("Bound")));
+    }
+
+    #[test]
+    fn warns_about_multi_node_access_to_local_volume() {
+        for (mode, driver, is_reported) in [
+            ("ReadWriteMany", LOCAL_PROVISIONER, true),
+            ("ReadOnlyMany", LOCAL_PROVISIONER, true),
+            ("ReadWriteOnce", LOCAL_PROVISIONER, false),
+            ("ReadWriteMany", "nfs.csi.k8s.io", false),
+        ] {
+            let claim: PersistentVolumeClaim = from_value(json!({"spec": {"accessModes": [mode]}})).expect("a claim");
+            let volume: PersistentVolumeSpec =
+                from_value(json!({"csi": {"driver": driver, "volumeHandle": "h"}})).expect("a volume");
+            assert_eq!(single_node_warning(&claim, &volume).is_some(), is_reported, "{mode} {driver}");
+        }
     }
 
     #[test]

@@ -268,6 +268,14 @@ impl Cluster {
         wait(description, timeout, query).inspect_err(|_| self.dump())
     }
 
+    /// Waits for an event on the object with this name, and returns all its events with that reason.
+    pub fn wait_for_events(&self, name: &str, reason: &str) -> Result<Vec<Value>> {
+        let query = format!("events --field-selector=involvedObject.name={name},reason={reason}");
+        self.wait(&format!("event {reason} on {name}"), seconds(30), || {
+            Ok(Some(self.get(&query)?).filter(|events| !events.is_empty()))
+        })
+    }
+
     pub fn kubectl_command(&self) -> Command {
         let mut command = self.client_host.command("kubectl");
         command.arg("--kubeconfig").arg(self.kubeconfig());

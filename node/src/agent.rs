@@ -8,9 +8,13 @@ use std::{
     time::Duration,
 };
 
-use client::{ApiServers, Cache, Client, Heartbeat, ListParams, events::Recorder, lock, with_causes};
+use client::{
+    ApiServers, Cache, Client, Heartbeat, ListParams,
+    events::{EventNote, Recorder},
+    lock, with_causes,
+};
 use futures_util::{FutureExt, future::BoxFuture};
-use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+use k8s_openapi::api::core::v1::{Node, Taint};
 use netdata::podnet::reservations::HeldClaim;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::timeout};
 
@@ -40,7 +44,7 @@ use crate::{
         bootstrap,
         credentials::JoinedNode,
         labels::{self, NodeFlags},
-        lease, node_id,
+        lease, node_id, node_ip,
         node_status::{self, NodeProperties, RegistrationState},
         server_list,
     },
@@ -268,6 +272,7 @@ struct Prepared {
 
 impl Prepared {
     async fn prepare(config: &Config) -> Result<Prepared, Error> {
+        config.node_ips.map_or(Ok(()), node_ip::validate)?;
         let labels = labels::parse_labels(&config.labels)?;
         let taints = config.taints.iter().map(|t| labels::parse_taint(t)).collect::<Result<Vec<_>, _>>()?;
         paths::component(&config.node_name)
@@ -329,6 +334,7 @@ impl Components {
         let (recorder, recorder_task) = Recorder::new(client.clone(), Some(name.clone()));
         let (network, network_signals) = Network::new(self.settings.network_mode());
         let context = Arc::new(self.context(&network, Events::new(recorder.clone())));
+        context.events.node(&name, EventNote::normal("Starting", "Starting kubelet."));
         let registration = watch::Sender::new(RegistrationState::Unregistered);
         let kubelet_state = server::KubeletState {
             pods: client.cache_with_selectors(ListParams::fields(format!("spec.nodeName={name}"))),
@@ -342,10 +348,12 @@ impl Components {
             volumes: Arc::clone(&context.volume_stats),
             ingress: Arc::default(),
             readings: Arc::default(),
+            usage_history: Arc::default(),
         };
         let (closing, events) = (watch::Sender::new(false), context.events.clone());
         let ingress = ingress::Settings {
             client: client.clone(),
+            own_node: own_node_cache(&client, &name),
             record_event: Box::new(move |note| events.node(&name, note)),
             recorder,
             cluster_dns: context.dns.server,
@@ -358,13 +366,7 @@ impl Components {
             closing: closing.subscribe(),
         };
         let (mut tasks, mut listeners) = (JoinSet::new(), JoinSet::new());
-        self.spawn_loops(
-            &context,
-            &kubelet_state.pods,
-            network_signals.ready.subscribe(),
-            registration.clone(),
-            &mut tasks,
-        );
+        self.spawn_loops(&context, &kubelet_state, network_signals.ready.subscribe(), registration.clone(), &mut tasks);
         listeners.spawn(supervise(&client, "loop/ingress", ingress::STALL_TIMEOUT, Arc::new(ingress), ingress::run));
         tasks.spawn(recorder_task.boxed());
         let certificate = self.joined.renewal.serving_config.subscribe();
@@ -442,14 +444,14 @@ impl Components {
     fn spawn_loops(
         &self,
         context: &Arc<Context>,
-        pods: &Arc<Cache<Pod>>,
+        kubelet_state: &server::KubeletState,
         network: watch::Receiver<NetworkState>,
         registration: watch::Sender<RegistrationState>,
         tasks: &mut JoinSet<()>,
     ) {
         let Context { client, paths, drivers, devices, .. } = &**context;
-        let name = &self.config.node_name;
-        let nodes: Arc<Cache<Node>> = client.cache_with_selectors(ListParams::fields(format!("metadata.name={name}")));
+        let (name, pods) = (&self.config.node_name, &kubelet_state.pods);
+        let nodes = own_node_cache(client, name);
         let static_pod_loop = StaticPods {
             client: client.clone(),
             dir: self.config.pod_manifests.clone().unwrap_or_else(|| paths.pod_manifests()),
@@ -468,6 +470,8 @@ impl Components {
             pressure: context.eviction.pressure(),
             in_use_changed: drivers.in_use_changed.subscribe(),
             registration,
+            events: context.events.clone(),
+            usage_history: Arc::clone(&kubelet_state.usage_history),
         };
         let plugins = PluginWatcher {
             client: client.clone(),
@@ -552,6 +556,10 @@ impl Components {
             |(context, pods, node), heartbeat| Manager::new(context, pods, node).run(heartbeat),
         ));
     }
+}
+
+fn own_node_cache(client: &Client, name: &str) -> Arc<Cache<Node>> {
+    client.cache_with_selectors(ListParams::fields(format!("metadata.name={name}")))
 }
 
 /// Runs a component under a watchdog, restarting it with the same state if it misses its heartbeat.

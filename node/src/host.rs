@@ -17,3 +17,4 @@ pub(crate) mod project_quota;
 pub(crate) mod pty;
 pub mod selinux;
 pub(crate) mod shutdown;
+pub mod usage_history;

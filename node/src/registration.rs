@@ -5,6 +5,8 @@ pub mod cert_rotation;
 pub(crate) mod credentials;
 pub mod labels;
 pub mod lease;
+mod node_events;
 pub mod node_id;
+pub(crate) mod node_ip;
 pub mod node_status;
 pub mod server_list;

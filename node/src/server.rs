@@ -12,7 +12,8 @@
 //! - [`auth`]: bearer token authentication and authorization
 //!
 //! `/healthz` reports stalled components, `/metrics` adds network and ingress metrics, `/pods` lists the pods,
-//! `/runningpods` those that have a sandbox, and `/trace` shows where a connection would go.
+//! `/runningpods` those that have a sandbox, `/stats/history` has the last hour of the node's CPU and memory usage, and
+//! `/trace` shows where a connection would go.
 //!
 //! Invariant: only the API server, with a `system:masters` certificate from the cluster CA, can reach into pods. Other
 //! clients get the read-only endpoints that the API server authorizes, and other nodes get `/healthz` and shared
@@ -64,7 +65,7 @@ use self::{
 };
 use crate::{
     backend::ContainerRuntime,
-    host,
+    host::{self, usage_history::UsageHistory},
     image::ImageStore,
     network::Network,
     paths::Paths,
@@ -93,6 +94,7 @@ pub struct KubeletState {
     pub ingress: Arc<ingress::IngressMetrics>,
     /// Earlier usage readings, from which `/stats/summary` computes rates.
     pub readings: Arc<Mutex<Readings>>,
+    pub usage_history: Arc<Mutex<UsageHistory>>,
 }
 
 impl KubeletState {
@@ -140,6 +142,7 @@ fn router(kubelet: KubeletState) -> Router {
         .route("/metrics/resource", get(resource))
         .route("/metrics/cadvisor", get(cadvisor))
         .route("/stats/summary", get(summary))
+        .route("/stats/history", get(history))
         .route("/pods", get(pods))
         .route("/runningpods", get(running_pods))
         .route("/runningpods/", get(running_pods))
@@ -182,6 +185,13 @@ async fn summary(State(kubelet): State<KubeletState>) -> Response {
         &mut lock(&kubelet.readings),
         Timestamp::now(),
     ))
+}
+
+async fn history(State(kubelet): State<KubeletState>) -> Response {
+    let mut history = lock(&kubelet.usage_history);
+    // Otherwise only some nodes would have a sample for the current interval, and their sum would be too low.
+    history.update();
+    json_response(&json!({"samples": history.samples()}))
 }
 
 async fn pods(State(kubelet): State<KubeletState>) -> Response {

@@ -4,11 +4,14 @@
 mod guards;
 mod nginx_annotations;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::kinds::networking::ingress_class;
 use client::object;
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::{
+    core::v1::Node,
+    networking::v1::{Ingress, IngressClass},
+};
 
 pub use self::guards::{Guards, Ports, Unenforced, service_guards};
 pub use self::nginx_annotations::{
@@ -26,19 +29,33 @@ pub const DISABLED_ANNOTATION: &str = "minik8s.io/disabled";
 /// Servers set it for `--ingress-default-certificate`. The Node authorizer reads it too.
 pub const DEFAULT_CERTIFICATE_ANNOTATION: &str = "minik8s.io/default-certificate";
 
+/// On a Node: the ports of Ingresses and Gateways that it cannot listen on, separated by commas. The node sets it.
+pub const PORTS_TAKEN_ANNOTATION: &str = "minik8s.io/ingress-ports-taken";
+
+/// Parses a node's [`PORTS_TAKEN_ANNOTATION`].
+pub fn taken_ports(node: &Node) -> BTreeSet<u16> {
+    let ports = object::annotation(node, PORTS_TAKEN_ANNOTATION).unwrap_or_default();
+    ports.split(',').filter_map(|port| port.parse().ok()).collect()
+}
+
 /// Returns the namespace and name of the default TLS Secret.
 pub fn default_certificate(classes: &[Arc<IngressClass>]) -> Option<(&str, &str)> {
     let ours = classes.iter().filter(|class| has_built_in_controller(class));
     ours.filter_map(|class| object::annotation(&**class, DEFAULT_CERTIFICATE_ANNOTATION)?.split_once('/')).min()
 }
 
-fn has_built_in_controller(class: &IngressClass) -> bool {
+pub fn has_built_in_controller(class: &IngressClass) -> bool {
     class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(ingress_class::CONTROLLER)
+}
+
+/// Whether the built-in controller is turned off.
+pub fn is_disabled(classes: &[Arc<IngressClass>]) -> bool {
+    classes.iter().any(|class| object::annotation(&**class, DISABLED_ANNOTATION) == Some("true"))
 }
 
 /// Whether the built-in controller serves an Ingress: it has no class, or a class of that controller.
 pub fn is_served(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> bool {
-    if classes.iter().any(|class| object::annotation(&**class, DISABLED_ANNOTATION) == Some("true")) {
+    if is_disabled(classes) {
         return false;
     }
     let class = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());

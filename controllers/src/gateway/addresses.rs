@@ -110,8 +110,11 @@ pub fn plan(gateways: &[&Value], cluster: &AddressInput<'_>) -> (BTreeMap<String
         writes.extend(update_service(service, gateway, &ports, exposure));
         writes.extend(sync_node_slices(service, slices, cluster.nodes));
         let cluster_ips = || service.spec.as_ref().and_then(|spec| spec.cluster_ips.clone()).unwrap_or_default();
-        let ips =
-            if exposure == Exposure::Dedicated { cluster_ips() } else { loadbalancer::node_addresses(cluster.nodes) };
+        let ips = if exposure == Exposure::Dedicated {
+            cluster_ips()
+        } else {
+            loadbalancer::listening_addresses(cluster.nodes, &ports)
+        };
         addresses.insert(uid.to_owned(), ips);
     }
     let is_served = |uid: &str| gateways.iter().any(|gateway| meta::uid(gateway) == uid);

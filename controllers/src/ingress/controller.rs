@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use client::{Key, NotSynced};
+use client::{Change, Key, NotSynced};
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Service;
 use shared::{ingress::service_guards, load_balancer::is_managed};
 
 use crate::{
@@ -24,13 +25,13 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let (for_nodes, for_classes, for_services) = (caches.clone(), caches.clone(), caches.clone());
     let triggers = Triggers::new()
         .on(&caches.ingresses, "the ingress changed", |change| vec![change.key.clone()])
-        .try_on(&caches.services, "a load balancer or an auth-protected service changed", move |change| {
+        .try_on(&caches.services, "a service changed", move |change| {
             // A Service's "guards" are its annotations that restrict access, as read by other ingress controllers.
             let mut services = change.old.iter().chain(&change.new);
             Ok(if services.any(|service| is_managed(service) || !service_guards(service).is_empty()) {
                 all_keys(&for_services.ingresses)?
             } else {
-                Vec::new()
+                ingresses_with_backend(&for_services, change)?
             })
         })
         .try_on(&caches.ingress_classes, "a class changed", move |_| all_keys(&for_classes.ingresses))
@@ -38,6 +39,16 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
             Ok(if node_addresses_changed(change) { all_keys(&for_nodes.ingresses)? } else { Vec::new() })
         });
     builder.run(Arc::new(IngressController { caches }), triggers);
+}
+
+/// Returns the Ingresses that route to a Service whose spec has changed.
+fn ingresses_with_backend(caches: &Caches, change: &Change<Service>) -> Result<Vec<Key>, NotSynced> {
+    if change.old.as_ref().map(|old| &old.spec) == change.new.as_ref().map(|new| &new.spec) {
+        return Ok(Vec::new());
+    }
+    let mut ingresses = caches.ingresses.read()?.list_in(&change.key.namespace);
+    ingresses.retain(|item| ingress::backends(item).any(|backend| backend.name == change.key.name));
+    Ok(ingresses.iter().map(|item| Key::of(&**item)).collect())
 }
 
 /// Publishes the addresses of Ingresses that the nodes serve.
@@ -53,16 +64,15 @@ impl Controller for IngressController {
         all_keys(&self.caches.ingresses)
     }
 
-    async fn plan(&self, item: &WorkItem, _: Timestamp) -> Result<Plan, ReconcileError> {
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let Some(ingress) = self.caches.ingresses.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let classes = self.caches.ingress_classes.read()?.list();
         let port_owner = loadbalancer::port_owner(&self.caches.services.read()?.list(), &ingress::INGRESS_PORTS);
-        let (ingresses, addresses) =
-            (&self.caches.ingresses.read()?.list(), &loadbalancer::node_addresses(&self.caches.nodes.read()?.list()));
+        let (ingresses, nodes) = (&self.caches.ingresses.read()?.list(), &self.caches.nodes.read()?.list());
         let services = &self.caches.services.read()?.list_in(&item.key.namespace);
         Ok(ingress::plan(
             &ingress,
-            &ingress::IngressContext { ingresses, classes: &classes, services, addresses, port_owner },
+            &ingress::IngressContext { ingresses, classes: &classes, services, nodes, port_owner, now },
         ))
     }
 }

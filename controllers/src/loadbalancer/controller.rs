@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 use client::{Change, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Service};
-use shared::load_balancer::{ingress_ips, is_local, is_managed};
+use shared::{
+    ingress::taken_ports,
+    load_balancer::{ingress_ips, is_local, is_managed},
+};
 
 use crate::{
     Config,
@@ -49,12 +52,14 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
     builder.run(controller, triggers);
 }
 
-/// Returns whether a node's load balancer addresses changed.
+/// Returns whether a node's load balancer addresses changed, or the ports that it cannot serve on them.
 pub fn node_addresses_changed(change: &Change<Node>) -> bool {
     let addresses_of = |node: &Option<Arc<Node>>| {
         (loadbalancer::service_addresses(node.as_slice()), loadbalancer::node_addresses(node.as_slice()))
     };
     addresses_of(&change.old) != addresses_of(&change.new)
+        || change.old.as_deref().map(taken_ports).unwrap_or_default()
+            != change.new.as_deref().map(taken_ports).unwrap_or_default()
 }
 
 /// Uses one worker, so that two Services cannot get the same address.

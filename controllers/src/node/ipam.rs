@@ -101,7 +101,11 @@ pub fn plan(node: &Node, usage: &CidrUsage) -> Plan {
         "metadata": { "resourceVersion": node.metadata.resource_version },
         "spec": { "podCIDR": allocated[0], "podCIDRs": allocated },
     });
-    Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(node), Subresource::Main, patch)]))
+    // This write happens once per Node, so a new leader does not repeat the event.
+    let name = object::name(node);
+    let event = EventNote::normal("RegisteredNode", format!("Node {name} event: Registered Node {name} in Controller"));
+    let write = Write::merge(ObjectRef::of(node), Subresource::Main, patch);
+    Plan::nothing().then(Step::parallel(vec![write.with_events(reference(node), Some(event), None)]))
 }
 
 fn report_exhausted(node: &Node, full: Cidr) -> Plan {

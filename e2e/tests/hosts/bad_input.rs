@@ -52,6 +52,11 @@ fn invalid_input_fails_with_a_clear_error() -> Result<()> {
     agent(&format!("{head}.0000"))?;
     agent(&format!("m8s1.{}.{secret}", "0".repeat(64)))?;
     agent("nonsense")?;
+    for ips in ["10.77.0.99".to_owned(), format!("{},fd77::99", cluster.server_host.address)] {
+        let args = ["agent", "--join", &server, "--token", &token, "--data-dir", &data, "--run-dir", &run_dir];
+        let fragments = ["--node-ip", "99 is not an address of this machine", &cluster.server_host.address];
+        assert_fails(&cluster, &[&args[..], &["--node-ip", &ips]].concat(), 1, &fragments)?;
+    }
 
     let second = cluster.path("second").display().to_string();
     assert_fails(&cluster, &["server", "--data-dir", &second], 1, &["6443", "in use"])?;
@@ -155,7 +160,9 @@ fn check_bad_images(cluster: &Cluster) -> Result<()> {
         let listed = cluster.kubectl(&["get", "pod", "missing"])?;
         Ok((listed.contains("ErrImagePull") || listed.contains("ImagePullBackOff")).then_some(()))
     })?;
+    cluster.wait_for_events("missing", "BackOff")?;
     let described = cluster.kubectl(&["describe", "pod", "missing"])?;
+    ensure!(described.lines().all(|line| line.matches("nowhere:latest").count() <= 1), "{described}");
     ensure!(described.contains("nowhere:latest") && described.contains("not found"), "{described}");
 
     // Corrupt the middle of every large blob in the registry.

@@ -236,6 +236,9 @@ fn partitioned_node_is_evicted_and_recovers() -> Result<()> {
 
     cluster.network.set_link("b", "up")?;
     cluster.wait_nodes_ready()?;
+    cluster.wait("a second NodeReady event", seconds(30), || {
+        Ok((cluster.wait_for_events("b", "NodeReady")?[0]["count"].as_u64() > Some(1)).then_some(()))
+    })?;
     cluster.wait("deletion of the old pod", seconds(60), || {
         let pods = cluster.get("pods -l app=web-app")?;
         Ok((pods.len() == 2 && pods.iter().all(|p| string_at(p, "/metadata/name") != name)).then_some(()))

@@ -4,6 +4,7 @@ use std::{fs, io::Write, process::Stdio};
 
 use anyhow::{Context, Result, ensure};
 use e2e::{Cluster, wait::seconds};
+use serde_json::Value;
 
 #[test]
 fn attach_follows_stdin_once_and_node_reports_the_pods() -> Result<()> {
@@ -43,5 +44,14 @@ fn attach_follows_stdin_once_and_node_reports_the_pods() -> Result<()> {
     let links = get("logs/containers/")?;
     let link = links.split('"').find(|name| name.starts_with("open_default_")).context(links.clone())?;
     ensure!(get(&format!("logs/containers/{link}"))?.ends_with("stdout F input\n"));
+
+    let sample = cluster.wait("a usage sample", seconds(30), || {
+        Ok(serde_json::from_str::<Value>(&get("stats/history")?)?["samples"].get(0).cloned())
+    })?;
+    ensure!(sample["time"].as_i64().is_some_and(|time| time % 30 == 0), "{sample}");
+    ensure!(sample["cpuMillicores"].is_u64() && sample["memoryBytes"].as_u64() > Some(0), "{sample}");
+    for reason in ["Starting", "NodeHasSufficientMemory", "NodeAllocatableEnforced", "RegisteredNode", "NodeReady"] {
+        cluster.wait_for_events("a", reason)?;
+    }
     Ok(())
 }

@@ -18,8 +18,9 @@ type Check = fn(&mut Cluster) -> Result<()>;
 #[test]
 fn local_volumes_keep_their_data() -> Result<()> {
     let mut cluster = Cluster::start("vols", &["a"])?;
-    let checks: [(&str, Check); 6] = [
+    let checks: [(&str, Check); 7] = [
         ("rebind", rebound_volume_is_not_deleted),
+        ("many", read_write_many_claim_gets_a_warning),
         ("protection", finished_pod_protects_its_claim),
         ("ephemeral", ephemeral_claim_does_not_block_foreground_deletion),
         ("orphan", orphaned_directory_is_listed_and_can_be_bound),
@@ -51,6 +52,16 @@ fn rebound_volume_is_not_deleted(cluster: &mut Cluster) -> Result<()> {
     cluster.wait("deletion of the volume and its files", seconds(60), || {
         Ok((cluster.get("pv")?.is_empty() && fs::read_dir(storage_dir(cluster))?.count() == 0).then_some(()))
     })
+}
+
+fn read_write_many_claim_gets_a_warning(cluster: &mut Cluster) -> Result<()> {
+    let mut shared = claim("shared", None);
+    shared["spec"]["accessModes"] = json!(["ReadWriteMany"]);
+    cluster.create(&[shared, pod("shared", "shared", "true")])?;
+    cluster.wait_for_events("shared", "SingleNodeVolume")?;
+    await_phase(cluster, "pod/shared", "Succeeded")?;
+    cluster.kubectl(&["delete", "pod,pvc", "shared", TIMEOUT])?;
+    cluster.wait("deletion of the volume", seconds(60), || Ok(cluster.get("pv")?.is_empty().then_some(())))
 }
 
 fn finished_pod_protects_its_claim(cluster: &mut Cluster) -> Result<()> {

@@ -34,7 +34,7 @@ use client::{
 };
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::{
-    core::v1::Namespace,
+    core::v1::{Namespace, Node},
     networking::v1::{Ingress, IngressClass},
 };
 use netdata::{Cidr, Dual, last_known::SERVER_GRACE};
@@ -56,7 +56,8 @@ use shared::{
 };
 use telemetry::{
     access_log::AccessLog,
-    events::{LoadErrors, Reported},
+    events::{LoadErrors, Reported, is_reporter},
+    taken_ports,
 };
 use upstream::external_name::ExternalNames;
 
@@ -71,6 +72,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Settings {
     pub client: Client,
+    /// A cache of only this node.
+    pub own_node: Arc<Cache<Node>>,
     /// Records a Node event.
     pub record_event: Box<dyn Fn(EventNote) + Send + Sync>,
     /// Records events on Ingresses.
@@ -140,6 +143,7 @@ async fn serve(
         services: services.subscribe(),
         namespaces: namespaces.subscribe(),
         classes: classes.subscribe(),
+        own_node: settings.own_node.subscribe(),
     };
     listeners.rebind().await;
     let mut gateway_watch = GatewayWatch::default();
@@ -173,7 +177,9 @@ async fn serve(
                 .while_waiting(proxy.auth_secrets.load(client, &table.auth_secrets, is_periodic))
                 .await,
         };
-        for (involved, note) in reported.update(&errors, &ingresses) {
+        let (node, mut to_report) = (settings.own_node.list().pop(), ingresses.clone());
+        to_report.retain(|ingress| node.as_ref().is_some_and(|node| is_reporter(node, ingress)));
+        for (involved, note) in reported.update(&errors, &to_report) {
             if let Some(ingress) = involved {
                 settings.recorder.record("ingress", ingress, note);
             } else {
@@ -190,6 +196,10 @@ async fn serve(
             auth_secrets: proxy.auth_secrets.to_saved(),
         });
         publish(settings, proxy, listeners, &table).await;
+        if let Some(node) = &node {
+            let ports = listeners.taken_ports();
+            taken_ports::annotate(client, node, &ports).await;
+        }
         if is_periodic {
             ticker.reset();
             proxy.rate_limiter.prune(Instant::now());
@@ -276,12 +286,13 @@ async fn publish(settings: &Settings, proxy: &ProxyState, listeners: &mut PortLi
     }
 }
 
-/// Subscriptions to all route inputs except the Gateway API.
+/// Subscriptions to all inputs except the Gateway API.
 struct Changes {
     ingresses: Subscription<Ingress>,
     services: Subscription<Service>,
     namespaces: Subscription<Namespace>,
     classes: Subscription<IngressClass>,
+    own_node: Subscription<Node>,
 }
 
 impl Changes {
@@ -291,6 +302,7 @@ impl Changes {
             () = changed(&mut self.services, |service| service.gateway.is_some()) => {}
             () = changed(&mut self.namespaces, |_| true) => {}
             () = changed(&mut self.classes, |_| true) => {}
+            () = changed(&mut self.own_node, |_| true) => {}
         }
     }
 
@@ -299,6 +311,7 @@ impl Changes {
         self.services.skip();
         self.namespaces.skip();
         self.classes.skip();
+        self.own_node.skip();
     }
 }
 

@@ -168,6 +168,11 @@ impl PortListeners {
         newly_in_use
     }
 
+    /// Returns the needed ports that another process is using.
+    pub fn taken_ports(&self) -> BTreeSet<u16> {
+        self.in_use.iter().map(SocketAddr::port).collect()
+    }
+
     /// Closes all connections once their in-flight requests complete.
     pub async fn close(&self) {
         self.closing.send_replace(true);

@@ -3,3 +3,4 @@
 pub mod access_log;
 pub mod events;
 pub mod metrics;
+pub mod taken_ports;

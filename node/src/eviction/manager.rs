@@ -101,7 +101,7 @@ impl EvictionManager {
     /// and only if a pod must be evicted.
     pub fn check(&self, mut pods: Vec<ActivePod>, now: Instant) -> Plan {
         let mut state = lock(&self.state);
-        self.ensure_ceiling(&mut state);
+        let ceiling_event = self.ensure_ceiling(&mut state);
         let is_stopping = |uid: &str| pods.iter().any(|it| it.is_evicted && object::uid(&*it.pod) == uid);
         state.last_victim.take_if(|(uid, deadline)| now >= *deadline || !is_stopping(uid));
         let mut assessment = state.history.assess(&self.config, &self.stats.observe(), now);
@@ -117,6 +117,7 @@ impl EvictionManager {
         }
         let Assessment { pressure, due, is_disk_low, is_near_threshold } = assessment;
         let mut plan = Plan { measure_disk_usage: is_disk_low, events: self.publish(pressure), ..Plan::default() };
+        plan.events.extend(ceiling_event);
         let is_disk_due = due.iter().any(|met| Condition::of(met.signal) == Condition::Disk);
         if is_disk_due && state.image_gc_deadline.is_none() {
             self.image_gc_request.notify_one();
@@ -141,9 +142,9 @@ impl EvictionManager {
     }
 
     /// The memory ceiling is not set below the current usage. Eviction lowers that, so a later attempt succeeds.
-    fn ensure_ceiling(&self, state: &mut State) {
+    fn ensure_ceiling(&self, state: &mut State) -> Option<EventNote> {
         if state.ceiling == Some(Ok(())) {
-            return;
+            return None;
         }
         let result = self.stats.set_ceiling().map_err(|error| error.to_string());
         if let Err(error) = &result
@@ -151,7 +152,9 @@ impl EvictionManager {
         {
             tracing::warn!(error, "failed to limit the cgroup of all pods; retrying");
         }
+        let is_set = result.is_ok();
         state.ceiling = Some(result);
+        is_set.then(|| EventNote::normal("NodeAllocatableEnforced", "Updated Node Allocatable limit across pods"))
     }
 
     /// Publishes the conditions, and returns an event for each that has changed.
@@ -246,7 +249,7 @@ mod tests {
         let ((manager, stats), start) = (manager(FakeHost::default()), Instant::now());
         // (seconds elapsed, MiB available, pods, victim, events, seconds to the next check)
         for (second, available, names, victim, events, next_check) in [
-            (0, 500, "a bb ccc dddd", None, "", 10),
+            (0, 500, "a bb ccc dddd", None, "NodeAllocatableEnforced", 10),
             (10, 150, "a bb ccc dddd", None, "", 1),
             (11, 50, "a bb ccc dddd", Some("dddd"), "NodeHasInsufficientMemory EvictionThresholdMet", 1),
             (12, 50, "a bb ccc dddd!", None, "", 1),

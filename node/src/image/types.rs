@@ -105,10 +105,10 @@ pub enum ImageError {
     #[error("pull image \"{image}\": {message}")]
     Pull { image: String, message: String },
     /// A download that does not match its digest. It is discarded.
-    #[error("image \"{image}\": layer {blob} is corrupt: expected {expected}, got {got}")]
+    #[error("image \"{image}\": {}", self.detail())]
     Corrupt { image: String, blob: String, expected: String, got: String },
     /// A malformed or unsafe layer.
-    #[error("image \"{image}\": unpack layer {layer}: {message}")]
+    #[error("image \"{image}\": {}", self.detail())]
     Unpack { image: String, layer: String, message: String },
     /// Containers still use the image to be removed.
     #[error("image \"{image}\" is in use by {}: delete these pods first", format_pod_list(.pods))]
@@ -129,6 +129,20 @@ fn format_pod_list(names: &[String]) -> String {
 }
 
 impl ImageError {
+    /// Returns why a pull failed, for messages that already name the image.
+    pub(crate) fn detail(&self) -> String {
+        match self {
+            ImageError::Unauthorized { message, .. }
+            | ImageError::HttpStatus { message, .. }
+            | ImageError::Pull { message, .. } => message.clone(),
+            ImageError::Corrupt { blob, expected, got, .. } => {
+                format!("layer {blob} is corrupt: expected {expected}, got {got}")
+            }
+            ImageError::Unpack { layer, message, .. } => format!("unpack layer {layer}: {message}"),
+            other => other.to_string(),
+        }
+    }
+
     pub(crate) fn other_credentials_may_succeed(&self) -> bool {
         matches!(self, ImageError::Unauthorized { .. } | ImageError::HttpStatus { .. })
     }

@@ -100,7 +100,7 @@ async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Resul
             event(EventNote::normal("Pulled", message));
         }
         Err(error) => {
-            let message = format!("Failed to pull image {image:?}: {}", with_causes(error));
+            let message = format!("Failed to pull image {image:?}: {}", error.detail());
             event(EventNote::warning("Failed", message));
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{events::EventNote, with_causes};
+use client::events::EventNote;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
@@ -99,20 +99,28 @@ impl PodState {
         (is_set_up_error || !is_refresh).then(|| EventNote::warning("FailedMount", error.to_string()))
     }
 
-    pub(super) fn apply_image(&mut self, container: &str, result: Result<Image, ImageError>, now: Timestamp) {
+    /// Applies the result of a pull, and returns the events to record.
+    pub(super) fn apply_image(
+        &mut self,
+        container: &str,
+        result: Result<Image, ImageError>,
+        now: Timestamp,
+    ) -> Vec<EventNote> {
         let view = self.view_mut(container);
         if matches!(view.recheck, Step::InProgress { .. }) {
             view.recheck = Step::Done;
             // If the repeated pull fails, the image that is present stays in use.
             if result.is_err() {
-                return;
+                return Vec::new();
             }
         }
         let tries = view.image.failure().map_or(0, |failure| failure.tries);
         view.image = match result {
             Ok(image) => ImageStep::Present { reference: image.repo_digest(), id: image.id },
-            Err(error) => ImageStep::Failed(Failure::pull(waiting_reason(&error), with_causes(&error), tries, now)),
+            Err(error) => ImageStep::Failed(Failure::pull(waiting_reason(&error), error.detail(), tries, now)),
         };
+        let image = view.image_name.as_deref().unwrap_or_default();
+        view.image.failure().map(|failure| pull_failure_events(image, failure)).unwrap_or_default()
     }
 
     /// Applies the result of starting `id`. Returns false if a later attempt has replaced it.
@@ -266,6 +274,18 @@ fn needs_refresh(pod: &Pod, sources: &Sources) -> bool {
         || sources.bound_claims.values().flatten().any(|claim| shared::storage::csi_source(&claim.volume).is_some())
 }
 
+/// Returns the kubelet's events after a failed pull. Those that only name the waiting reason are not repeated, because
+/// they would use up the pod's event rate limit.
+fn pull_failure_events(image: &str, failure: &Failure) -> Vec<EventNote> {
+    let waiting = |reason: &str| (failure.tries == 1).then(|| EventNote::warning("Failed", format!("Error: {reason}")));
+    let mut events = Vec::from_iter(waiting(&failure.reason));
+    if failure.reason == ERR_IMAGE_PULL {
+        events.push(EventNote::normal("BackOff", format!("Back-off pulling image {image:?}")));
+        events.extend(waiting("ImagePullBackOff"));
+    }
+    events
+}
+
 fn waiting_reason(error: &ImageError) -> &'static str {
     match error {
         ImageError::InvalidName { .. } => "InvalidImageName",
@@ -359,5 +379,19 @@ mod tests {
         state.apply_panic(NOW);
         assert_eq!((&state.volumes, state.sandbox.tries(), state.measuring), (&Step::Done, 1, false));
         assert!(matches!(state.view("c").image, ImageStep::Failed(_)));
+    }
+
+    #[test]
+    fn failed_pull_records_back_off() {
+        let messages = |state: &mut PodState, error: ImageError| -> Vec<String> {
+            state.view_mut("c").image_name = Some("x".to_owned());
+            state.apply_image("c", Err(error), NOW).into_iter().map(|note| note.message).collect()
+        };
+        let (mut state, back_off) = (PodState::default(), "Back-off pulling image \"x\"");
+        let error = ImageError::Pull { image: "x".to_owned(), message: "timed out".to_owned() };
+        assert_eq!(messages(&mut state, error.clone()), ["Error: ErrImagePull", back_off, "Error: ImagePullBackOff"]);
+        assert_eq!(messages(&mut state, error), [back_off]);
+        let never = ImageError::NeverPull("x".to_owned());
+        assert_eq!(messages(&mut PodState::default(), never), ["Error: ErrImageNeverPull"]);
     }
 }

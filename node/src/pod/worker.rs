@@ -359,7 +359,11 @@ impl Worker {
                 self.save_inputs();
             }
             Outcome::Sandbox(Err(message)) => self.state.sandbox.fail("FailedCreatePodSandBox", message, now),
-            Outcome::Image { container, result } => self.state.apply_image(&container, result, now),
+            Outcome::Image { container, result } => {
+                for note in self.state.apply_image(&container, result, now) {
+                    self.context.events.pod(&self.pod, Some(&container), note);
+                }
+            }
             Outcome::Started { container, attempt, result, user } => {
                 let is_sandbox_lost = result == Err(StartFailure::NoSandbox);
                 let id = ContainerId { attempt, ..self.id(&container) };

@@ -1,9 +1,15 @@
 //! Registers the Node and keeps its status up to date.
 
-use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::IpAddr,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use api::{meta::quantity, validation::names::PREVIOUS_UID_ANNOTATION};
-use client::{Cache, Client, Heartbeat, Patch};
+use client::{Cache, Client, Heartbeat, Patch, lock};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
@@ -19,8 +25,12 @@ use netdata::Dual;
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
+    events::Events,
     eviction::{Condition, Pressure},
-    host::info::{meminfo, read},
+    host::{
+        info::{meminfo, read},
+        usage_history::UsageHistory,
+    },
     image::Image,
     network::NetworkState,
     paths::Paths,
@@ -29,7 +39,7 @@ use crate::{
         devices::{Devices, ResourceCounts},
     },
     preflight,
-    registration::labels,
+    registration::{labels, node_events},
     runtime::Runtime,
     server,
 };
@@ -313,6 +323,9 @@ pub struct StatusLoop {
     pub in_use_changed: watch::Receiver<()>,
     /// Publishes what was last reported.
     pub registration: watch::Sender<RegistrationState>,
+    pub events: Events,
+    /// Updated by this loop, which wakes often enough, so that sampling needs no timer.
+    pub usage_history: Arc<Mutex<UsageHistory>>,
 }
 
 /// Adds device plugin resources to capacity and allocatable.
@@ -354,6 +367,8 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
         mut pressure,
         mut in_use_changed,
         registration,
+        events,
+        usage_history,
     } = status_loop;
     let mut device_changes = devices.changes();
     let mut changes = nodes.subscribe();
@@ -365,6 +380,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
     let mut resync_ticks = tokio::time::interval(RESYNC_INTERVAL);
     loop {
         heartbeat.beat();
+        lock(&usage_history).update();
         let observed = nodes.get("", &properties.name);
         if let Some(node) = &observed {
             properties.previous_uid.clone_from(&node.metadata.uid);
@@ -421,6 +437,9 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
                         Ok(()) => RegistrationState::Ready,
                         Err(cause) => RegistrationState::NotReady(cause.to_string()),
                     });
+                    for note in node_events::transitions(&properties.name, before, &current) {
+                        events.node(&properties.name, note);
+                    }
                     sent = Some((current, Instant::now()));
                     // Wait until the cache reflects this write.
                     let seen = tokio::time::timeout(BACKOFF_MAX, nodes.wait_for(revision)).await;

@@ -10,11 +10,12 @@ use sha2::{Digest, Sha256};
 use tokio::{sync::Semaphore, time::Instant};
 
 /// The paths that accept tokens, with their `nodes` subresources.
-const TOKEN_PATHS: [(&str, &str); 8] = [
+const TOKEN_PATHS: [(&str, &str); 9] = [
     ("/metrics", "metrics"),
     ("/metrics/resource", "metrics"),
     ("/metrics/cadvisor", "metrics"),
     ("/stats/summary", "stats"),
+    ("/stats/history", "stats"),
     ("/pods", "pods"),
     ("/runningpods", "pods"),
     ("/runningpods/", "pods"),

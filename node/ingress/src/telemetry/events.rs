@@ -6,7 +6,10 @@ use std::{
 };
 
 use client::{events::EventNote, object};
-use k8s_openapi::api::{core::v1::ObjectReference, networking::v1::Ingress};
+use k8s_openapi::api::{
+    core::v1::{Node, ObjectReference},
+    networking::v1::Ingress,
+};
 use shared::ingress::Annotations;
 
 use crate::{access::secrets::SecretRef, routing::table::NamespacedName};
@@ -15,7 +18,7 @@ const INVALID_CERTIFICATE: &str = "InvalidCertificate";
 const INVALID_AUTH_SECRET: &str = "InvalidAuthSecret";
 /// An Ingress can list thousands of missing Secrets.
 const MAX_CERTIFICATE_EVENTS: usize = 8;
-/// Every node records these events, through the queue of its pods' events, and many Ingresses can share one Secret.
+/// These events go through the queue of the node's pod events, and many Ingresses can share one Secret.
 const MAX_REPORTED_INGRESSES: usize = 32;
 
 /// Error messages, by what failed to load.
@@ -52,6 +55,14 @@ impl Reported {
         });
         events
     }
+}
+
+/// Whether this node records the events on an Ingress. All nodes see the same errors, so only the one with the first
+/// address in the Ingress's status does.
+pub fn is_reporter(node: &Node, ingress: &Ingress) -> bool {
+    let published = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+    let first = published.and_then(|entries| entries.first()?.ip.as_ref());
+    node.status.iter().flat_map(|status| status.addresses.iter().flatten()).any(|own| Some(&own.address) == first)
 }
 
 impl LoadErrors {

@@ -8,7 +8,7 @@ pub(crate) fn combine_errors(mut errors: Vec<ImageError>) -> ImageError {
     errors.sort_by_key(rank);
     let try_next_credentials = errors.iter().any(ImageError::other_credentials_may_succeed);
     let mut messages = Vec::new();
-    for message in errors.iter().map(message) {
+    for message in errors.iter().map(ImageError::detail) {
         if !messages.contains(&message) {
             messages.push(message);
         }
@@ -39,15 +39,6 @@ fn rank(error: &ImageError) -> u8 {
     }
 }
 
-fn message(error: &ImageError) -> String {
-    match error {
-        ImageError::Unauthorized { message, .. }
-        | ImageError::HttpStatus { message, .. }
-        | ImageError::Pull { message, .. } => message.clone(),
-        other => other.to_string(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -62,8 +53,8 @@ mod tests {
         let store = ImageError::Store { operation: "write", path: "file".to_owned(), message: "full".to_owned() };
         for (errors, expected) in [
             (vec![failed("down"), http_status("404"), unauthorized("401")], unauthorized("401; 404; down")),
-            (vec![corrupt.clone(), unauthorized("401")], unauthorized(&format!("401; {corrupt}"))),
-            (vec![http_status("404"), corrupt.clone()], http_status(&format!("{corrupt}; 404"))),
+            (vec![corrupt.clone(), unauthorized("401")], unauthorized(&format!("401; {}", corrupt.detail()))),
+            (vec![http_status("404"), corrupt.clone()], http_status(&format!("{}; 404", corrupt.detail()))),
             (vec![failed("down"), corrupt.clone()], corrupt.clone()),
             (vec![failed("a"), failed("b"), failed("a")], failed("a; b")),
             (vec![unauthorized("401"), store.clone()], store.clone()),
