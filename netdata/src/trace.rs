@@ -245,6 +245,10 @@ pub struct TraceResult {
     /// The first reason that the connection fails.
     #[serde(rename = "wrong")]
     pub failure: Option<String>,
+    /// The namespace and name of the Service, if `failure` is that it has no ready endpoint. Nodes see neither its
+    /// selector nor all pods, so the client looks for the cause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unready_service: Option<(String, String)>,
     /// The nodes where the trace continues.
     #[serde(rename = "onward")]
     pub next_nodes: Vec<NextHop>,
@@ -269,6 +273,13 @@ impl TraceResult {
 
     fn fail(&mut self, reason: String) {
         self.failure.get_or_insert(reason);
+    }
+
+    /// Must precede the call to `fail`.
+    fn note_unready_service(&mut self, key: &Key) {
+        if self.failure.is_none() {
+            self.unready_service = Some((key.namespace.clone(), key.name.clone()));
+        }
     }
 }
 
@@ -335,6 +346,7 @@ impl Tracer<'_> {
             let ready = slices.iter().filter(|slice| slice.family == Some(family)).flat_map(|slice| slice.ready());
             let ips: BTreeSet<IpAddr> = ready.map(|endpoint| endpoint.ip).collect();
             if ips.is_empty() {
+                result.note_unready_service(key);
                 return Err(format!("service {key} has no ready endpoint"));
             }
             result.lines.push(format!("service {key} is headless: its name resolves to {} endpoints", ips.len()));
@@ -391,7 +403,12 @@ impl Tracer<'_> {
             result.lines.push(format!("skipped endpoint {address} because {reason}"));
         }
         match action {
-            FrontendAction::Reject => return result.fail(format!("{name} has no ready endpoint")),
+            FrontendAction::Reject => {
+                if let Owner::Service(key) = owner {
+                    result.note_unready_service(key);
+                }
+                return result.fail(format!("{name} has no ready endpoint"));
+            }
             FrontendAction::Drop => {
                 return result.fail(format!("{name} has no endpoint on this node, and its traffic policy is Local"));
             }

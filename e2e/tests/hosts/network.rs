@@ -1,5 +1,6 @@
 //! Traffic between pods, nodes and external hosts.
 
+mod diagnostics;
 mod ingresses;
 mod links;
 mod netns;

@@ -101,25 +101,42 @@ fn validated<T, E: ToString>(text: &str, parsed: Result<T, E>) -> Result<String,
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TracePeer {
     Address(IpAddr),
+    /// A node, or the DNS name of a Service if no node has that name.
     Node(String),
     Pod(Key),
     Service(Key),
-    /// A Service, or a pod if no Service has that name.
+    /// One of the Deployment's pods.
+    Deployment(Key),
+    /// A Service, or a pod if no Service has that name, or `KIND/NAME` if neither exists.
     Named(Key),
+}
+
+impl TracePeer {
+    /// Accepts kubectl's spellings of a kind.
+    pub fn of_kind(kind: &str, key: Key) -> Option<TracePeer> {
+        match kind {
+            "po" | "pod" | "pods" => Some(TracePeer::Pod(key)),
+            "svc" | "service" | "services" => Some(TracePeer::Service(key)),
+            "deploy" | "deployment" | "deployments" | "deployment.apps" => Some(TracePeer::Deployment(key)),
+            _ => None,
+        }
+    }
 }
 
 pub fn trace_peer(text: &str) -> Result<TracePeer, String> {
     if let Ok(ip) = text.parse() {
         return Ok(TracePeer::Address(ip));
     }
-    let parts: Vec<&str> = text.split('/').collect();
+    let invalid =
+        || "expected NAMESPACE/NAME, svc/NAME, pod/NAME, deploy/NAME, a DNS name, a node or an IP address".to_owned();
+    // A fully qualified DNS name ends with a dot.
+    let parts: Vec<&str> = text.strip_suffix('.').unwrap_or(text).split('/').collect();
     let is_valid = parts.iter().all(|part| names::dns1123_subdomain(part).is_empty());
     match *parts {
         [node] if is_valid => Ok(TracePeer::Node(node.to_owned())),
         [namespace, name] if is_valid => Ok(TracePeer::Named(Key::new(namespace, name))),
-        ["pod", namespace, name] if is_valid => Ok(TracePeer::Pod(Key::new(namespace, name))),
-        ["service", namespace, name] if is_valid => Ok(TracePeer::Service(Key::new(namespace, name))),
-        _ => Err("expected NAMESPACE/NAME, a node name or an IP address".to_owned()),
+        [kind, namespace, name] if is_valid => TracePeer::of_kind(kind, Key::new(namespace, name)).ok_or_else(invalid),
+        _ => Err(invalid()),
     }
 }
 
@@ -275,6 +292,8 @@ mod tests {
         for (text, peer, port, protocol) in [
             ("shop/web:80", TracePeer::Named(web.clone()), 80, Protocol::Tcp),
             ("pod/shop/web:80", TracePeer::Pod(web.clone()), 80, Protocol::Tcp),
+            ("deploy/shop/web:80", TracePeer::Deployment(web.clone()), 80, Protocol::Tcp),
+            ("svc/web:80", TracePeer::Named(Key::new("svc", "web")), 80, Protocol::Tcp),
             ("service/kube-system/dns:53/udp", TracePeer::Service(dns), 53, Protocol::Udp),
             ("node-a.example:22/TCP", TracePeer::Node("node-a.example".to_owned()), 22, Protocol::Tcp),
             ("10.0.0.1:9/sctp", TracePeer::Address(v4), 9, Protocol::Sctp),

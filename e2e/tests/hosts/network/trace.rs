@@ -14,7 +14,10 @@ use e2e::{
 };
 use serde_json::{Value, json};
 
-use super::netns::{Netns, Outcome, cluster_ips, pod, service};
+use super::{
+    diagnostics,
+    netns::{Netns, Outcome, cluster_ips, pod, service},
+};
 
 /// Source, destination and expected result. `a` and `b` are nodes, `a.pods` is a's address in its pod CIDR, and `x` and
 /// `m` are external hosts. The pods `client` and `near` run on `a`; `far` and `isolated` run on `b`. [`POLICY`] selects
@@ -117,7 +120,8 @@ fn trace_predicts_real_packets() -> Result<()> {
             Ok(Some(()))
         })?;
     }
-    Ok(())
+    diagnostics::trace_resolves_names_and_explains_missing_endpoints(&fixture.cluster)?;
+    diagnostics::ingress_reports_missing_objects_and_taken_ports(&fixture.cluster)
 }
 
 impl Fixture {
