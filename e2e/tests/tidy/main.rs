@@ -12,8 +12,21 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     (
         "cmd",
         "minik8s",
-        &["api", "apiserver", "client", "controllers", "input", "netdata", "node", "scheduler", "store", "shared"],
+        &[
+            "api",
+            "apiserver",
+            "client",
+            "controllers",
+            "doctor",
+            "input",
+            "netdata",
+            "node",
+            "scheduler",
+            "store",
+            "shared",
+        ],
     ),
+    ("cmd/doctor", "doctor", &["api", "shared"]),
     ("apiserver", "apiserver", &["api", "codec", "input", "store", "tls-verify"]),
     ("apiserver/api", "api", &[]),
     ("apiserver/client", "client", &["api", "codec"]),
@@ -41,7 +54,7 @@ fn files(path: &Path, extension: &str) -> Vec<PathBuf> {
     }
     let entries = fs::read_dir(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     let paths = entries.map(|entry| entry.expect("a directory entry").path());
-    let keep = |p: &PathBuf| !["target", ".git"].iter().any(|skip| p.ends_with(skip));
+    let keep = |p: &PathBuf| !["target", ".git", "node_modules"].iter().any(|skip| p.ends_with(skip));
     paths
         .filter(keep)
         .filter(|p| p.is_dir() || p.extension().is_some_and(|e| e == extension))

@@ -1,0 +1,100 @@
+//! Joins each container's spec with its status.
+
+use super::{Index, RECENT_SECONDS};
+use crate::{
+    text,
+    views::{
+        View,
+        event::Event,
+        pod::{Container, ContainerStatus, Pod, Probe, StateDetails},
+    },
+};
+
+/// A restarted container has recovered once it has run this many seconds longer than twice its previous run.
+const RECOVERY_SECONDS: i64 = 5;
+
+#[derive(Clone, Copy)]
+pub struct PodContainer<'a> {
+    pub pod: &'a Pod,
+    pub spec: &'a Container,
+    pub status: &'a ContainerStatus,
+    pub is_init: bool,
+}
+
+impl<'a> Index<'a> {
+    /// The containers of [`Index::pods`].
+    pub fn containers(&self) -> impl Iterator<Item = PodContainer<'a>> {
+        self.pods.iter().flat_map(|pod| PodContainer::all(pod))
+    }
+}
+
+impl<'a> PodContainer<'a> {
+    pub fn all(pod: &'a Pod) -> impl Iterator<Item = PodContainer<'a>> {
+        pod.spec.all_containers().enumerate().filter_map(move |(position, spec)| {
+            let status = pod.statuses().find(|status| status.name == spec.name)?;
+            Some(PodContainer { pod, spec, status, is_init: position < pod.spec.init_containers.len() })
+        })
+    }
+
+    pub fn waiting_for(self, reasons: &[&str]) -> Option<&'a StateDetails> {
+        self.status.state.waiting.as_ref().filter(|waiting| reasons.contains(&waiting.reason.as_str()))
+    }
+
+    pub fn last_exit(self) -> Option<&'a StateDetails> {
+        self.status.state.terminated.as_ref().or(self.status.last_state.terminated.as_ref())
+    }
+
+    /// The last exit, if it was a failure that the container has not recovered from.
+    pub fn failure(self, index: &Index<'_>) -> Option<&'a StateDetails> {
+        let exit = self.last_exit().filter(|exit| exit.reason != "ContainerStatusUnknown")?;
+        let default_policy = if self.is_init { "OnFailure" } else { &self.pod.spec.restart_policy };
+        let must_keep_running = self.spec.restart_policy.as_deref().unwrap_or(default_policy) == "Always";
+        let is_failing = match (&self.status.state.running, &self.status.state.waiting) {
+            (Some(running), _) => {
+                let previous_run = exit.finished_at.0 - exit.started_at.0;
+                self.status.restart_count > 1
+                    && previous_run < RECENT_SECONDS
+                    && index.age(running.started_at) < 2 * previous_run + RECOVERY_SECONDS
+            }
+            (None, Some(waiting)) => waiting.reason == "CrashLoopBackOff",
+            // When a pod ends, the kubelet kills its sidecars.
+            (None, None) if self.pod.is_finished() => exit.exit_code != 0 && !must_keep_running,
+            (None, None) => exit.exit_code != 0 || must_keep_running && self.status.restart_count > 0,
+        };
+        is_failing.then_some(exit)
+    }
+
+    /// Describes the last exit, as evidence.
+    pub fn history(self, index: &Index<'_>, exit: &StateDetails) -> String {
+        let state = self.status.state.waiting.as_ref().map_or(&self.pod.status.phase, |waiting| &waiting.reason);
+        let (pod, restarts) = (self.pod.name(), self.status.restart_count);
+        format!("Pod {pod}: {state}, restart count {restarts}, last exit {} ago", index.elapsed(exit.finished_at))
+    }
+
+    /// The last failure of the `Liveness`, `Readiness` or `Startup` probe.
+    pub fn probe_failure(self, index: &Index<'a>, kind: &str) -> Option<&'a Event> {
+        self.probe_failures(index, kind).max_by_key(|event| (event.last_seen(), event.count))
+    }
+
+    pub fn probe_failures(self, index: &Index<'a>, kind: &str) -> impl Iterator<Item = &'a Event> {
+        index.warnings(self.pod).filter(move |event| {
+            event.reason == "Unhealthy" && event.message.starts_with(kind) && event.container() == Some(&self.spec.name)
+        })
+    }
+
+    /// Describes where a probe connects to, as evidence. Empty for a command.
+    pub fn describe_probe(self, probe: &Probe) -> String {
+        let Some(port) = &probe.target.port else { return String::new() };
+        let path = if probe.target.path.is_empty() { String::new() } else { format!("{} at ", probe.target.path) };
+        format!(
+            "The probe checks {path}port {port}. Ports that the container declares: {}",
+            text::list(self.spec.ports.iter())
+        )
+    }
+}
+
+impl std::fmt::Display for PodContainer<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}container {:?}", if self.is_init { "init " } else { "" }, self.spec.name)
+    }
+}

@@ -1,0 +1,115 @@
+//! What Ingresses, Gateways and their routes refer to.
+
+use std::collections::BTreeMap;
+
+use api::kinds::networking::ingress_class;
+
+use super::Index;
+use crate::{
+    Cluster,
+    cluster::GATEWAY_API,
+    graph::Id,
+    views::{
+        Port, Reference, View,
+        network::{Ingress, Service},
+    },
+};
+
+/// A Service port that an Ingress or a route sends requests to.
+pub struct RouteBackend<'a> {
+    pub route: Id<'a>,
+    pub service: Id<'a>,
+    pub port: Port,
+}
+
+impl RouteBackend<'_> {
+    /// Whether requests come from the built-in ingress. For a route, that is certain only if no other class exists.
+    pub fn is_built_in(&self, index: &Index<'_>) -> bool {
+        match self.route.kind {
+            "Ingress" => {
+                index.cluster.ingresses.get(self.route.namespace, self.route.name).is_some_and(|it| index.serves(it))
+            }
+            _ => {
+                index.cluster.gateway_classes.iter().all(|class| class.spec.controller == api::net::gateway::CONTROLLER)
+            }
+        }
+    }
+}
+
+pub fn backends(cluster: &Cluster) -> BTreeMap<(&str, &str), Vec<RouteBackend<'_>>> {
+    let of_ingresses = cluster.ingresses.live().flat_map(|ingress| {
+        let service = |name| Id::core("Service", ingress.namespace(), name);
+        ingress.spec.backends().map(move |(name, port)| RouteBackend {
+            route: ingress.id(),
+            service: service(name),
+            port,
+        })
+    });
+    let of_routes = cluster.routes().flat_map(|route| {
+        route.spec.rules.iter().flat_map(|rule| &rule.backend_refs).filter_map(|backend| {
+            let service = resolve(route.id(), backend, "v1", "Service")?;
+            Some(RouteBackend { route: route.id(), service, port: Port::Number(backend.port?) })
+        })
+    });
+    let mut by_service = BTreeMap::<_, Vec<_>>::new();
+    for backend in of_ingresses.chain(of_routes) {
+        by_service.entry((backend.service.namespace, backend.service.name)).or_default().push(backend);
+    }
+    by_service
+}
+
+impl<'a> Index<'a> {
+    pub fn routes_to(&self, service: &'a Service) -> &[RouteBackend<'a>] {
+        self.route_backends.get(&(service.namespace(), service.name())).map_or(&[], Vec::as_slice)
+    }
+
+    /// Pairs Ingresses and Gateways with their TLS Secrets.
+    pub fn tls_references(&self) -> impl Iterator<Item = (Id<'a>, Id<'a>)> {
+        let of_ingresses = self.cluster.ingresses.live().map(|ingress| (ingress.id(), &ingress.spec.tls));
+        let of_gateways = self.cluster.gateways.live().flat_map(|gateway| {
+            gateway.spec.listeners.iter().map(|listener| (gateway.id(), &listener.tls.certificate_refs))
+        });
+        of_ingresses.chain(of_gateways).flat_map(|(user, secrets)| {
+            secrets.iter().filter_map(move |secret| Some((user, resolve(user, secret, "v1", "Secret")?)))
+        })
+    }
+
+    /// Pairs routes with their Gateways.
+    pub fn parent_gateways(&self) -> impl Iterator<Item = (Id<'a>, Id<'a>)> {
+        self.cluster.routes().flat_map(|route| {
+            let parents = route.spec.parent_refs.iter();
+            parents.filter_map(|parent| Some((route.id(), resolve(route.id(), parent, GATEWAY_API, "Gateway")?)))
+        })
+    }
+
+    /// Whether an Ingress has a class of the built-in controller.
+    pub fn has_built_in_class(&self, ingress: &Ingress) -> bool {
+        ingress_class::is_built_in_class(ingress.class(), None, |name| {
+            self.cluster
+                .ingress_classes
+                .get("", name)
+                .is_some_and(|class| class.spec.controller == ingress_class::CONTROLLER)
+        })
+    }
+
+    pub fn is_ingress_disabled(&self) -> bool {
+        let mut annotations = self.cluster.ingress_classes.iter().map(|class| &class.metadata.annotations);
+        annotations.any(|all| all.get(shared::ingress::DISABLED_ANNOTATION).is_some_and(|value| value == "true"))
+    }
+
+    /// Whether the built-in controller serves an Ingress.
+    pub fn serves(&self, ingress: &Ingress) -> bool {
+        self.has_built_in_class(ingress) && !self.is_ingress_disabled()
+    }
+}
+
+/// Returns `None` for a reference to another kind.
+fn resolve<'a>(from: Id<'a>, to: &'a Reference, api_version: &'a str, kind: &'a str) -> Option<Id<'a>> {
+    let namespace = to.namespace.as_deref().unwrap_or(from.namespace);
+    (!to.name.is_empty() && (to.kind.is_empty() || to.kind == kind)).then_some(Id {
+        api_version,
+        kind,
+        namespace,
+        name: &to.name,
+    })
+}

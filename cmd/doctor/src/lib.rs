@@ -1,0 +1,46 @@
+//! Finds the root causes of problems in a cluster. Pure, including its submodules.
+//!
+//! The caller fills a [`Cluster`], answers its [`listener_queries`], and calls [`diagnose`].
+//!
+//! - `views`, `table`, `cluster`: the fields that rules read, and the tables of objects
+//! - `index`, `graph`: lookups by label and by object; which object affects which
+//! - `rules`: one rule per file, and the table that orders them
+//! - `diagnosis`, `report`: merges problems into findings
+//! - [`redact`]: removes secrets from the objects of a support bundle
+
+mod cluster;
+mod diagnosis;
+mod graph;
+mod index;
+mod policies;
+pub mod redact;
+mod report;
+mod rules;
+mod table;
+mod text;
+mod views;
+
+pub use self::{
+    cluster::{Cluster, Listener, ListenerQuery, Resource},
+    diagnosis::Scope,
+    report::{Attachment, Finding, Ref, Report, Severity, Skipped},
+    table::{Coverage, Load},
+    views::servers::{ServerStatus, Servers},
+};
+use self::{diagnosis::Diagnosis, index::Index};
+
+/// Runs every rule, and reports the causes that affect `scope`.
+pub fn diagnose(cluster: &Cluster, scope: &Scope) -> Report {
+    let index = Index::new(cluster);
+    let mut diagnosis = Diagnosis::new(&index);
+    for (name, check) in rules::RULES {
+        diagnosis.start_rule(name);
+        check(&index, &mut diagnosis);
+    }
+    diagnosis.into_report(scope)
+}
+
+/// Returns the Service target ports that [`Cluster::listeners`] should have an answer for, the most suspect first.
+pub fn listener_queries(cluster: &Cluster, scope: &Scope) -> Vec<ListenerQuery> {
+    rules::target_port::queries(&Index::new(cluster), scope.namespace())
+}

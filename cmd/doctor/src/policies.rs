@@ -1,0 +1,100 @@
+//! Evaluates NetworkPolicies. What cannot be decided from labels, such as an `ipBlock`, counts as allowed.
+
+use crate::{
+    index::{Index, PodGroup},
+    views::{
+        Labels, View,
+        network::{NetworkPolicy, PolicyPeer, PolicyPort, PolicyRule},
+        pod::Pod,
+    },
+};
+
+/// The port of a pod that a connection goes to.
+#[derive(Clone, Copy)]
+pub struct Destination<'g, 'a> {
+    pub group: &'g PodGroup<'a>,
+    pub pod: &'a Pod,
+    pub port: u16,
+    pub protocol: &'a str,
+}
+
+pub struct Policies<'g, 'a> {
+    index: &'g Index<'a>,
+    /// The policies that isolate each pod group, by its position.
+    ingress: Vec<Vec<&'a NetworkPolicy>>,
+    egress: Vec<Vec<&'a NetworkPolicy>>,
+}
+
+impl<'g, 'a> Policies<'g, 'a> {
+    pub fn new(index: &'g Index<'a>) -> Policies<'g, 'a> {
+        let empty = vec![Vec::new(); index.groups.all.len()];
+        let mut policies = Policies { index, ingress: empty.clone(), egress: empty };
+        for policy in index.cluster.network_policies.iter() {
+            let groups = index.groups.select(policy.namespace(), &policy.spec.pod_selector.0);
+            for direction in &policy.spec.policy_types {
+                let isolating = if direction == "Egress" { &mut policies.egress } else { &mut policies.ingress };
+                for group in groups.iter().filter(|group| !group.spec.host_network) {
+                    isolating[group.position].push(policy);
+                }
+            }
+        }
+        policies
+    }
+
+    pub fn isolating(&self, to: Destination<'_, 'a>) -> &[&'a NetworkPolicy] {
+        &self.ingress[to.group.position]
+    }
+
+    /// The policy to edit if the destination does not admit a pod with this namespace and these labels.
+    pub fn blocking_ingress(
+        &self,
+        namespace: &str,
+        labels: &Labels,
+        to: Destination<'_, 'a>,
+    ) -> Option<&'a NetworkPolicy> {
+        blocking(self.isolating(to), |policy| &policy.spec.ingress, &|policy, rule| {
+            allows_port(rule, to) && self.allows_peer(policy, rule, namespace, labels)
+        })
+    }
+
+    /// The policy to edit if a client may not connect to the destination.
+    pub fn blocking_egress(&self, from: &PodGroup<'a>, to: Destination<'_, 'a>) -> Option<&'a NetworkPolicy> {
+        blocking(&self.egress[from.position], |policy| &policy.spec.egress, &|policy, rule| {
+            allows_port(rule, to) && self.allows_peer(policy, rule, to.pod.namespace(), to.group.labels)
+        })
+    }
+
+    pub fn selects(&self, policy: &NetworkPolicy, peer: &PolicyPeer, namespace: &str, labels: &Labels) -> bool {
+        let in_namespace = peer.namespace_selector.as_ref().map_or(policy.namespace() == namespace, |selector| {
+            let known = self.index.cluster.namespaces.get("", namespace);
+            known.is_none_or(|known| selector.0.matches(Some(&known.metadata.labels)))
+        });
+        peer.ip_block.is_some()
+            || in_namespace && peer.pod_selector.as_ref().is_none_or(|it| it.0.matches(Some(labels)))
+    }
+
+    fn allows_peer(&self, policy: &NetworkPolicy, rule: &PolicyRule, namespace: &str, labels: &Labels) -> bool {
+        rule.peers.is_empty() || rule.peers.iter().any(|peer| self.selects(policy, peer, namespace, labels))
+    }
+}
+
+pub fn allows_port(rule: &PolicyRule, to: Destination<'_, '_>) -> bool {
+    let matches = |allowed: &PolicyPort| {
+        let contains = |first: u16| (first..=allowed.end_port.unwrap_or(first)).contains(&to.port);
+        allowed.protocol == to.protocol
+            && allowed.port.as_ref().is_none_or(|port| to.pod.port_number(port).is_some_and(contains))
+    };
+    rule.ports.is_empty() || rule.ports.iter().any(matches)
+}
+
+/// Of the isolating policies, one with rules is more likely to be wrong than a default deny.
+fn blocking<'a>(
+    isolating: &[&'a NetworkPolicy],
+    rules: fn(&NetworkPolicy) -> &[PolicyRule],
+    allows: &dyn Fn(&NetworkPolicy, &PolicyRule) -> bool,
+) -> Option<&'a NetworkPolicy> {
+    if isolating.iter().any(|policy| rules(policy).iter().any(|rule| allows(policy, rule))) {
+        return None;
+    }
+    isolating.iter().copied().min_by_key(|policy| rules(policy).is_empty())
+}

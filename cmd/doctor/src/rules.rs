@@ -1,0 +1,110 @@
+//! The rules. To add one, add a file, a row here, a case in `tests/rules` and a row in `docs/operate/doctor.md`.
+
+mod api_service_unavailable;
+mod autoscaler;
+mod backend_missing;
+mod certificate;
+mod claim_missing;
+mod claim_single_node;
+mod claim_unbound;
+mod component_stalled;
+mod config_key_missing;
+mod config_missing;
+mod container_start;
+mod crash_loop;
+mod drain_blocked;
+mod evicted;
+mod finalizer_stuck;
+mod gateway_not_accepted;
+mod image_pull;
+mod ingress_annotation;
+mod ingress_class_missing;
+mod ingress_port_taken;
+mod job_failed;
+mod liveness_probe;
+mod load_balancer_pending;
+mod namespace_stuck;
+mod network_policy;
+mod node_down;
+mod node_pressure;
+mod oom_killed;
+mod pod_network;
+mod pod_not_ready;
+mod pod_rejected;
+mod pod_setup;
+mod quorum_lost;
+mod quota_exceeded;
+mod readiness_probe;
+mod resource_not_ready;
+mod rollout_stuck;
+mod server_unreachable;
+mod service_account_missing;
+mod service_selector;
+mod snapshot_old;
+mod storage_class_missing;
+mod store_space;
+pub mod target_port;
+mod tls_secret_missing;
+mod unschedulable;
+mod webhook_unavailable;
+
+use crate::{diagnosis::Diagnosis, index::Index};
+
+type Check = for<'a> fn(&Index<'a>, &mut Diagnosis<'a>);
+
+/// Causes come before their symptoms: a rule skips the objects that an earlier one has explained.
+pub const RULES: &[(&str, Check)] = &[
+    // Servers and nodes.
+    ("server-unreachable", server_unreachable::check),
+    ("quorum-lost", quorum_lost::check),
+    ("store-space", store_space::check),
+    ("component-stalled", component_stalled::check),
+    ("snapshot-old", snapshot_old::check),
+    ("node-down", node_down::check),
+    ("node-pressure", node_pressure::check),
+    ("pod-network", pod_network::check),
+    // What pods need.
+    ("storage-class-missing", storage_class_missing::check),
+    ("claim-unbound", claim_unbound::check),
+    ("claim-missing", claim_missing::check),
+    ("claim-single-node", claim_single_node::check),
+    ("config-missing", config_missing::check),
+    ("config-key-missing", config_key_missing::check),
+    // Pods, in the order of their life.
+    ("unschedulable", unschedulable::check),
+    ("evicted", evicted::check),
+    ("image-pull", image_pull::check),
+    ("container-start", container_start::check),
+    ("oom-killed", oom_killed::check),
+    ("liveness-probe", liveness_probe::check),
+    ("job-failed", job_failed::check),
+    ("crash-loop", crash_loop::check),
+    ("readiness-probe", readiness_probe::check),
+    ("pod-setup", pod_setup::check),
+    ("pod-not-ready", pod_not_ready::check),
+    // Pods that do not exist.
+    ("quota-exceeded", quota_exceeded::check),
+    ("service-account-missing", service_account_missing::check),
+    ("pod-rejected", pod_rejected::check),
+    // Services, and what calls them.
+    ("service-selector", service_selector::check),
+    ("target-port", target_port::check),
+    ("load-balancer-pending", load_balancer_pending::check),
+    ("network-policy", network_policy::check),
+    ("webhook-unavailable", webhook_unavailable::check),
+    ("api-service-unavailable", api_service_unavailable::check),
+    ("ingress-class-missing", ingress_class_missing::check),
+    ("backend-missing", backend_missing::check),
+    ("tls-secret-missing", tls_secret_missing::check),
+    ("certificate", certificate::check),
+    ("ingress-annotation", ingress_annotation::check),
+    ("ingress-port-taken", ingress_port_taken::check),
+    ("gateway-not-accepted", gateway_not_accepted::check),
+    // What waits for any of the above.
+    ("rollout-stuck", rollout_stuck::check),
+    ("autoscaler", autoscaler::check),
+    ("drain-blocked", drain_blocked::check),
+    ("finalizer-stuck", finalizer_stuck::check),
+    ("namespace-stuck", namespace_stuck::check),
+    ("resource-not-ready", resource_not_ready::check),
+];

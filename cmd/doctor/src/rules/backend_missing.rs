@@ -1,0 +1,43 @@
+//! An Ingress or route names a Service or port that does not exist.
+
+use crate::{
+    diagnosis::{Diagnosis, Problem},
+    graph::Id,
+    index::Index,
+    text,
+    views::{Port, network::Service},
+};
+
+pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    let services = &index.cluster.services;
+    for backend in index.route_backends.values().flatten() {
+        let (Id { namespace, name, .. }, port) = (backend.service, &backend.port);
+        // The AWS load balancer controller's marker for an action that is not a Service.
+        if matches!(port, Port::Name(name) if name == "use-annotation") {
+            continue;
+        }
+        // Like ingress-nginx, the ingress also accepts the number of a target port.
+        let is_target = |service: &Service| {
+            backend.route.kind == "Ingress"
+                && matches!(port, Port::Number(_))
+                && service.spec.ports.iter().any(|it| it.target() == *port)
+        };
+        let (cause, evidence) = match services.get(namespace, name) {
+            None if services.covers(namespace) => (
+                format!("The backend Service {name:?} does not exist"),
+                format!("Services in namespace {namespace}: {}", services.names(namespace)),
+            ),
+            Some(service)
+                if service.spec.r#type != "ExternalName" && service.port(port).is_none() && !is_target(service) =>
+            {
+                let ports = service.spec.ports.iter().map(|it| text::port(it.port, &it.name));
+                (
+                    format!("The backend Service {name:?} has no port {port}"),
+                    format!("Its ports: {}", text::list(ports)),
+                )
+            }
+            _ => continue,
+        };
+        diagnosis.report(Problem::new(backend.route, cause).shared().evidence(&evidence).next_edit());
+    }
+}

@@ -1,0 +1,23 @@
+//! A pod names a claim that does not exist.
+
+use crate::{
+    diagnosis::{Diagnosis, Problem},
+    index::Index,
+    views::{View, pod::Pod},
+};
+
+pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    let claims = &index.cluster.claims;
+    // The scheduler's verdict rules out a claim that was created between the two lists.
+    let is_blocked = |pod: &Pod| {
+        pod.status.conditions.if_false("PodScheduled").is_some() || index.last_warning(pod, &["FailedMount"]).is_some()
+    };
+    for pod in index.pods.iter().filter(|pod| pod.status.phase == "Pending" && is_blocked(pod)) {
+        let references = pod.spec.volumes.iter().filter_map(|volume| volume.persistent_volume_claim.as_ref());
+        for claim in references.filter(|claim| claims.is_missing(pod.namespace(), &claim.name)) {
+            let problem = Problem::of_pod(index, pod, format!("PersistentVolumeClaim {:?} does not exist", claim.name));
+            let existing = format!("Claims in the namespace: {}", claims.names(pod.namespace()));
+            diagnosis.report(problem.shared().evidence(&existing).next_edit());
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! A claim gets no volume, or has lost it.
+
+use crate::{
+    diagnosis::{Diagnosis, Problem, STARTING},
+    index::Index,
+    text,
+    views::{View, event::Event, pod::Pod, storage::Claim},
+};
+
+const FAILURES: &[&str] = &["ProvisioningFailed", "FailedBinding", "VolumeMismatch", "ClaimLost", "ClaimMisbound"];
+/// Set once a provisioner has been asked for a volume; not while the claim waits for its first consumer.
+const PROVISIONER_ANNOTATION: &str = "volume.kubernetes.io/storage-provisioner";
+const BINDING_SECONDS: i64 = 2;
+const PROVISIONING_SECONDS: i64 = 10;
+
+pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    for claim in index.cluster.claims.live().filter(|claim| claim.status.phase != "Bound") {
+        if diagnosis.is_explained(claim.id()) {
+            continue;
+        }
+        let (spec, created) = (&claim.spec, claim.metadata.creation_timestamp);
+        let event = index.last_warning(claim, FAILURES);
+        let first_use = index.pods_of(claim.id()).map(|pod| pod.metadata.creation_timestamp).min().unwrap_or_default();
+        let provisioner = claim.metadata.annotations.get(PROVISIONER_ANNOTATION);
+        let lacks_volume = |pod: &Pod| {
+            pod.status
+                .conditions
+                .if_false("PodScheduled")
+                .is_some_and(|it| it.message.contains("persistent volumes to bind"))
+        };
+        let cause = if claim.status.phase == "Lost" {
+            format!("The claim has lost its PersistentVolume {:?}", spec.volume_name)
+        } else if index.age(created) < BINDING_SECONDS {
+            continue;
+        } else if !spec.volume_name.is_empty() {
+            let state = if index.cluster.volumes.is_missing("", &spec.volume_name) {
+                "does not exist"
+            } else {
+                "cannot be bound to it"
+            };
+            format!("The claim is Pending: PersistentVolume {:?} {state}", spec.volume_name)
+        } else if spec.storage_class_name.is_empty() {
+            "The claim is Pending: it has no StorageClass, and no PersistentVolume matches it".to_owned()
+        } else if event.is_some_and(|event| !is_outdated(index, claim, event))
+            || index.pods_of(claim.id()).any(lacks_volume)
+        {
+            format!("The claim is Pending: StorageClass {:?} cannot provide a volume for it", spec.storage_class_name)
+        } else if let Some(provisioner) = provisioner {
+            if index.age(created.max(first_use)) < PROVISIONING_SECONDS {
+                diagnosis.skip("claims", claim.id(), STARTING);
+                continue;
+            }
+            format!(
+                "The claim is Pending: the provisioner {provisioner:?} has not created a volume; check that it runs"
+            )
+        } else {
+            continue;
+        };
+        let problem =
+            Problem::new(claim.id(), cause).evidence(event.map_or("", |event| &event.message)).evidence(&format!(
+                "It was created {} ago, with access modes {}",
+                index.elapsed(created),
+                text::list(spec.access_modes.iter())
+            ));
+        diagnosis.report(problem.shared().affects(index.active_pods_of(claim.id())));
+    }
+}
+
+/// Whether the event is about a class that has been created since.
+fn is_outdated(index: &Index<'_>, claim: &Claim, event: &Event) -> bool {
+    event.message.starts_with("storageclass.")
+        && index.cluster.storage_classes.get("", &claim.spec.storage_class_name).is_some()
+}

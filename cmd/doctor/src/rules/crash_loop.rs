@@ -1,0 +1,31 @@
+//! A container exits, for a reason that only its log can tell.
+
+use crate::{
+    diagnosis::{Diagnosis, Problem},
+    index::Index,
+    views::View,
+};
+
+pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    // Collected first, so that one container's crash does not hide another's in the same pod.
+    let containers: Vec<_> = index.containers().filter(|it| !diagnosis.is_explained(it.pod.id())).collect();
+    for container in containers {
+        let Some(exit) = container.failure(index) else { continue };
+        let code = exit.exit_code;
+        let meaning = match code {
+            0 => ", but must keep running: give it a command that does not end, or use a Job",
+            126 => " (command not executable)",
+            127 => " (command not found)",
+            137 => " (SIGKILL)",
+            139 => " (segmentation fault)",
+            _ => "",
+        };
+        let verb = match code {
+            0 => "exits with code",
+            _ if container.pod.spec.restart_policy == "Never" => "failed with exit code",
+            _ => "keeps crashing with exit code",
+        };
+        let problem = Problem::of_pod(index, container.pod, format!("The {container} {verb} {code}{meaning}"));
+        diagnosis.report(problem.evidence(&container.history(index, exit)).evidence(&exit.message).with_log(container));
+    }
+}

@@ -1,0 +1,64 @@
+//! An object has been deleted, but does not go away.
+
+use crate::{
+    diagnosis::{Diagnosis, Problem},
+    index::Index,
+    text,
+    views::View,
+};
+
+/// A running controller removes its finalizer at once, unless it has real cleanup to do.
+const CUSTOM_FINALIZER_SECONDS: i64 = 5;
+/// Kubernetes' own finalizers wait for other objects, such as pods in their grace period.
+const BUILT_IN_SECONDS: i64 = 60;
+const BUILT_IN_FINALIZERS: &[&str] = &[
+    "foregroundDeletion",
+    "orphan",
+    "kubernetes.io/pvc-protection",
+    "kubernetes.io/pv-protection",
+    "batch.kubernetes.io/job-tracking",
+    "customresourcecleanup.apiextensions.k8s.io",
+];
+
+pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    let mut waiting = Vec::new();
+    for object in index.cluster.objects() {
+        let (id, meta) = (object.id(), object.meta());
+        // A pod's deletion timestamp is the end of its grace period.
+        let Some(deleted) = meta.deletion_timestamp.filter(|time| index.age(*time) >= CUSTOM_FINALIZER_SECONDS) else {
+            continue;
+        };
+        let age = format!("It has been terminating for {}", index.elapsed(deleted));
+        let custom = meta.finalizers.iter().position(|name| !BUILT_IN_FINALIZERS.contains(&name.as_str()));
+        let user = index
+            .pods_of(id)
+            .find(|pod| id.kind == "PersistentVolumeClaim" && !pod.is_deleting() && !pod.spec.node_name.is_empty());
+        if let Some(position) = custom {
+            let patch = text::quote(&format!(r#"[{{"op":"remove","path":"/metadata/finalizers/{position}"}}]"#));
+            let problem =
+                Problem::new(id, format!("The finalizer {:?} blocks the deletion", meta.finalizers[position]))
+                    .evidence(&age)
+                    .evidence(
+                        "Its controller should remove it. Do so yourself only if that is gone: this skips its cleanup",
+                    );
+            diagnosis.report(problem.shared().next(format!("{} --type=json -p {patch}", text::kubectl("patch", id))));
+        } else if let Some(pod) = user {
+            let cause = format!(
+                "The finalizer kubernetes.io/pvc-protection blocks the deletion: pod {} uses the claim",
+                pod.name()
+            );
+            diagnosis.report(Problem::new(id, cause).evidence(&age));
+        } else if index.age(deleted) >= BUILT_IN_SECONDS && id.kind != "Namespace" {
+            waiting.push((id, meta.finalizers.first(), age));
+        }
+    }
+    for (id, finalizer, age) in waiting {
+        let waits_for_pod = index.pods_of(id).any(|pod| pod.is_deleting());
+        if !waits_for_pod && !diagnosis.is_explained(id) {
+            let cause = finalizer.map_or("The kubelet has not finished terminating the pod".to_owned(), |name| {
+                format!("The finalizer {name:?} blocks the deletion")
+            });
+            diagnosis.report(Problem::new(id, cause).evidence(&age));
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! The built-in ingress cannot apply an annotation.
+
+use k8s_openapi::api::networking::v1::Ingress;
+use shared::ingress::Annotations;
+
+use crate::{
+    diagnosis::{Diagnosis, Problem},
+    index::Index,
+    views::View,
+};
+
+pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    for ingress in index.cluster.ingresses.live().filter(|ingress| index.serves(ingress)) {
+        let mut annotated = Ingress::default();
+        annotated.metadata.namespace = Some(ingress.namespace().to_owned());
+        annotated.metadata.annotations = Some(ingress.metadata.annotations.clone());
+        let annotations = Annotations::of(&annotated);
+        let invalid = annotations.invalid.iter().map(|invalid| (invalid.fails_closed(), invalid.to_string()));
+        for (fails_closed, message) in
+            invalid.chain(annotations.guards.unenforced.iter().map(|it| (true, it.to_string())))
+        {
+            let cause = if fails_closed {
+                "The Ingress rejects requests because an annotation is invalid or unsupported"
+            } else {
+                "An annotation is invalid"
+            };
+            diagnosis
+                .report(Problem::new(ingress.id(), cause).warning_if(!fails_closed).evidence(&message).next_edit());
+        }
+    }
+}

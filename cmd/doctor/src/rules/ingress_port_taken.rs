@@ -1,0 +1,60 @@
+//! A process on a node, or a LoadBalancer Service, has a port of the built-in ingress.
+
+use std::collections::BTreeMap;
+
+use shared::ingress::PORTS_TAKEN_ANNOTATION;
+
+use crate::{
+    diagnosis::{Diagnosis, Problem},
+    graph::Id,
+    index::Index,
+    views::{View, network::Service},
+};
+
+pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    let mut users = BTreeMap::<u16, Vec<Id<'a>>>::new();
+    for ingress in index.cluster.ingresses.live().filter(|ingress| index.serves(ingress)) {
+        let ports: &[u16] = if ingress.spec.tls.is_empty() { &[80] } else { &[80, 443] };
+        ports.iter().for_each(|port| users.entry(*port).or_default().push(ingress.id()));
+    }
+    for service in index.cluster.services.live().filter(|service| uses_node_addresses(service)) {
+        for port in service.spec.ports.iter().filter(|port| port.protocol == "TCP") {
+            let Some(ingresses) = users.get(&port.port) else { continue };
+            let cause =
+                format!("The LoadBalancer takes port {} on the nodes, so Ingresses are not reachable on it", port.port);
+            let problem = Problem::new(service.id(), cause)
+                .evidence("Give it another port or type, or an address of --load-balancer-pool");
+            diagnosis.report(problem.affects(ingresses.iter().copied()).next_edit());
+        }
+    }
+    for gateway in index.cluster.gateways.live() {
+        gateway.spec.listeners.iter().for_each(|listener| users.entry(listener.port).or_default().push(gateway.id()));
+    }
+    let mut nodes_by_port = BTreeMap::<u16, Vec<Id<'a>>>::new();
+    for node in index.cluster.nodes.iter() {
+        let ports =
+            node.metadata.annotations.get(PORTS_TAKEN_ANNOTATION).into_iter().flat_map(|ports| ports.split(','));
+        ports
+            .filter_map(|port| port.parse().ok())
+            .for_each(|port| nodes_by_port.entry(port).or_default().push(node.id()));
+    }
+    for (port, nodes) in nodes_by_port {
+        let Some(users) = users.get(&port) else { continue };
+        let problem = Problem::new(
+            nodes[0],
+            format!("Another process uses port {port}, so the node serves no Ingress or Gateway on it"),
+        )
+        .evidence("Run the next command on the node to find the process")
+        .next(format!("ss -ltnp 'sport = :{port}'"));
+        let is_served_elsewhere = nodes.len() < index.cluster.nodes.iter().len();
+        diagnosis.report(problem.warning_if(is_served_elsewhere).affects(nodes.iter().chain(users).copied()));
+    }
+}
+
+fn uses_node_addresses(service: &Service) -> bool {
+    service.spec.r#type == "LoadBalancer"
+        && service.spec.load_balancer_class.is_none()
+        && !service.status.load_balancer.ingress.is_empty()
+        && service.status.conditions.if_true(shared::load_balancer::FROM_POOL_CONDITION).is_none()
+        && service.controller().is_none_or(|owner| owner.kind != "Gateway")
+}

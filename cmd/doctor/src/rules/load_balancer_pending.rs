@@ -1,0 +1,33 @@
+//! A LoadBalancer Service has no address.
+
+use crate::{
+    diagnosis::{Diagnosis, Problem},
+    index::Index,
+    text,
+    views::{View, network::Service},
+};
+
+const ASSIGNMENT_SECONDS: i64 = 5;
+
+pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    let is_pending = |it: &&Service| it.spec.r#type == "LoadBalancer" && it.status.load_balancer.ingress.is_empty();
+    for service in index.cluster.services.live().filter(is_pending) {
+        let created = service.metadata.creation_timestamp;
+        let event = index.last_warning(service, &["SyncLoadBalancerFailed"]);
+        let message = event.map_or("", |event| &event.message);
+        let detail = match (&service.spec.load_balancer_class, text::between(message, "in use by Service ", ' ')) {
+            _ if event.is_none() && index.age(created) < ASSIGNMENT_SECONDS => continue,
+            (Some(class), _) => format!(": no controller has handled its loadBalancerClass {class:?}"),
+            (_, Some(other)) => {
+                format!(": Service {} already uses its port", other.trim_end_matches([':', ';', ',', '.']))
+            }
+            // With `externalTrafficPolicy: Local`, the addresses are those of the nodes with ready pods.
+            _ if event.is_none() && index.ready_backend(service).is_none() => continue,
+            _ => String::new(),
+        };
+        let problem = Problem::new(service.id(), format!("The LoadBalancer has no external address{detail}"));
+        diagnosis.report(
+            problem.evidence(message).evidence(&format!("It was created {} ago", index.elapsed(created))).next_edit(),
+        );
+    }
+}

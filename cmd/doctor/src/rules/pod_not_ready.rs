@@ -1,0 +1,64 @@
+//! A pod is not ready, and no other rule knows why. A young one is listed as skipped, so that it is not taken as healthy.
+
+use crate::{
+    diagnosis::{Diagnosis, Problem, STARTING},
+    index::{Index, PodContainer},
+    views::View,
+};
+
+/// Init containers and readiness gates usually wait for something else, which may never come.
+const WAITING_SECONDS: i64 = 30;
+/// Enough for most image pulls and startup probes.
+const STARTUP_SECONDS: i64 = 300;
+
+pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    for pod in index.pods.iter().filter(|pod| !pod.is_ready() && !pod.is_finished()) {
+        let is_batch = pod.spec.restart_policy != "Always";
+        let init = PodContainer::all(pod)
+            .find(|it| it.is_init && it.spec.restart_policy.is_none() && it.status.state.running.is_some());
+        // Init containers do a Job's work too, and its pod is not ready once one of its containers has finished.
+        if diagnosis.is_explained(pod.id()) || is_batch && (pod.status.phase == "Running" || init.is_some()) {
+            continue;
+        }
+        let ready = pod.status.conditions.get("Ready");
+        let since =
+            ready.map(|ready| ready.last_transition_time).unwrap_or_default().max(pod.metadata.creation_timestamp);
+        let is_gated = ready.is_some_and(|ready| ready.reason == "ReadinessGatesNotReady");
+        let has_lost_node = index.last_warning(*pod, &["NodeNotReady"]).is_some()
+            && !index.cluster.nodes.covers("")
+            && pod.statuses().all(|it| it.ready);
+        let starting = PodContainer::all(pod)
+            .filter(|it| !it.status.started)
+            .find_map(|it| Some((it, it.probe_failure(index, "Startup")?)));
+        let new = |cause: &str| {
+            Problem::of_pod(index, pod, cause).evidence(&format!(
+                "Pod {} has not been ready for {}",
+                pod.name(),
+                index.elapsed(since)
+            ))
+        };
+        let message = ready.map_or("", |ready| &ready.message);
+        let problem = match (index.age(since), init, starting) {
+            _ if has_lost_node => new(&format!("Node {} is not Ready", pod.spec.node_name)).shared(),
+            (WAITING_SECONDS.., Some(init), _) => new(&format!("The {init} has not finished")).warning().with_log(init),
+            (WAITING_SECONDS.., _, Some((container, event))) => {
+                new(&format!("The {container} has not passed its startup probe yet"))
+                    .warning()
+                    .evidence(&event.message)
+                    .with_log(container)
+            }
+            (WAITING_SECONDS.., ..) if is_gated => {
+                new("A readiness gate keeps pods from being ready").evidence(message)
+            }
+            (STARTUP_SECONDS.., ..) => {
+                let event = index.warnings(*pod).max_by_key(|event| event.last_seen());
+                new("Pods do not become ready").evidence(event.map_or(message, |event| &event.message))
+            }
+            _ => {
+                diagnosis.skip("pods", pod.id(), STARTING);
+                continue;
+            }
+        };
+        diagnosis.report(problem);
+    }
+}

@@ -1,0 +1,33 @@
+//! Admission or validation rejects a controller's pods.
+
+use crate::{
+    diagnosis::{Diagnosis, Problem},
+    index::Index,
+    text,
+    views::View,
+};
+
+/// Parts of the messages that have rules of their own.
+const HANDLED: [&str; 4] = ["exceeded quota: ", "failed quota: ", "serviceaccount \"", "failed calling webhook"];
+
+pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    for (workload, message) in index.creation_failures() {
+        let cause = if HANDLED.iter().any(|part| message.contains(part)) {
+            continue;
+        } else if let Some(level) = text::between(message, "violates PodSecurity \"", '"') {
+            format!("they violate the namespace's Pod Security level {level:?}")
+        } else if let Some(webhook) = text::between(message, "admission webhook \"", '"') {
+            format!("the admission webhook {webhook:?} denies them")
+        } else if let Some(policy) = text::between(message, "AdmissionPolicy '", '\'') {
+            format!("the admission policy {policy:?} denies them")
+        } else if let Some(kind) = ["PriorityClass", "RuntimeClass"].iter().find(|kind| message.contains(**kind)) {
+            format!("their {kind} does not exist or does not fit them")
+        } else if message.contains(" per Container") || message.contains(" per Pod") {
+            "their resources are outside the namespace's LimitRange".to_owned()
+        } else {
+            "the API server rejects them".to_owned()
+        };
+        let problem = Problem::new(index.top_owner(workload), format!("Pods cannot be created: {cause}"));
+        diagnosis.report(problem.evidence(message).affects([workload.id()]).next_edit());
+    }
+}

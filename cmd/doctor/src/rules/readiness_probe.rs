@@ -1,0 +1,35 @@
+//! A running container does not pass its readiness probe.
+
+use crate::{
+    diagnosis::{Diagnosis, Problem},
+    index::{Index, PodContainer},
+    views::View,
+};
+
+/// Probes often fail while a program starts, so a container gets its failure threshold, but no more than this.
+const MAX_STARTUP_SECONDS: i64 = 10;
+
+pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    for container in index.containers().filter(|it| it.status.started && !it.status.ready) {
+        let PodContainer { pod, spec, status, .. } = container;
+        let Some((probe, running)) = spec.readiness_probe.as_deref().zip(status.state.running.as_ref()) else {
+            continue;
+        };
+        let (event, threshold) =
+            (container.probe_failure(index, "Readiness"), probe.period_seconds * probe.failure_threshold);
+        // Without an event, the probe may not have run yet.
+        let allowance =
+            if event.is_some() { threshold.min(MAX_STARTUP_SECONDS) } else { threshold + MAX_STARTUP_SECONDS };
+        if index.age(running.started_at) >= probe.initial_delay_seconds + allowance && !diagnosis.is_explained(pod.id())
+        {
+            let problem = Problem::of_pod(
+                index,
+                pod,
+                format!("The {container} gets no traffic because its readiness probe fails"),
+            )
+            .evidence(event.map_or("", |event| &event.message))
+            .evidence(&container.describe_probe(probe));
+            diagnosis.report(problem.with_log(container).next_edit());
+        }
+    }
+}

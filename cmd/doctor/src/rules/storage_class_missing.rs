@@ -1,0 +1,24 @@
+//! A pending claim names a StorageClass that does not exist.
+
+use crate::{
+    diagnosis::{Diagnosis, Problem},
+    index::Index,
+    views::View,
+};
+
+pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    let classes = &index.cluster.storage_classes;
+    // A claim that is bound to an existing volume may use any class name.
+    for claim in index.cluster.claims.live().filter(|it| it.status.phase == "Pending" && it.spec.volume_name.is_empty())
+    {
+        let class = &claim.spec.storage_class_name;
+        if !class.is_empty() && classes.is_missing("", class) {
+            let problem =
+                Problem::new(claim.id(), format!("StorageClass {class:?} does not exist, so the claim stays Pending"))
+                    .evidence(&format!("StorageClasses: {}", classes.names("")))
+                    .evidence("A claim's class cannot be changed: create the claim again, or create the class");
+            diagnosis
+                .report(problem.shared().affects(index.active_pods_of(claim.id())).next("kubectl get storageclasses"));
+        }
+    }
+}

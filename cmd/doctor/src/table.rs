@@ -1,0 +1,91 @@
+//! A table of objects that knows how complete it is, so that an unreadable object is never taken for a missing one.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, de::DeserializeOwned};
+
+use crate::{Resource, text, views::View};
+
+/// Where a table is complete. Elsewhere, an object that it lacks may still exist.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Coverage {
+    Nothing,
+    Namespace(String),
+    Everything,
+}
+
+pub trait Load: Send {
+    /// Adds the items of a list in JSON.
+    fn load(&mut self, resource: Resource<'_>, list: &[u8], coverage: Coverage) -> serde_json::Result<()>;
+}
+
+pub struct Table<T> {
+    items: Vec<T>,
+    /// Positions in `items`, by namespace and name.
+    positions: Positions,
+    coverage: Coverage,
+}
+
+type Positions = BTreeMap<String, BTreeMap<String, usize>>;
+
+impl<T> Default for Table<T> {
+    fn default() -> Table<T> {
+        Table { items: Vec::new(), positions: Positions::new(), coverage: Coverage::Nothing }
+    }
+}
+
+impl<T: View + DeserializeOwned + Send> Load for Table<T> {
+    fn load(&mut self, resource: Resource<'_>, list: &[u8], coverage: Coverage) -> serde_json::Result<()> {
+        #[derive(Deserialize)]
+        struct List<T> {
+            items: Option<Vec<T>>,
+        }
+        for mut item in serde_json::from_slice::<List<T>>(list)?.items.unwrap_or_default() {
+            let meta = item.meta_mut();
+            (meta.api_version, meta.kind) = (resource.api_version.to_owned(), resource.kind.to_owned());
+            self.positions.entry(meta.namespace.clone()).or_default().insert(meta.name.clone(), self.items.len());
+            self.items.push(item);
+        }
+        self.coverage = coverage;
+        Ok(())
+    }
+}
+
+impl<T: View> Table<T> {
+    pub fn iter(&self) -> std::slice::Iter<'_, T> {
+        self.items.iter()
+    }
+
+    /// The objects that are not being deleted.
+    pub fn live(&self) -> impl Iterator<Item = &T> {
+        self.iter().filter(|item| !item.is_deleting())
+    }
+
+    /// The namespace of cluster-scoped objects is empty.
+    pub fn get(&self, namespace: &str, name: &str) -> Option<&T> {
+        self.items.get(*self.positions.get(namespace)?.get(name)?)
+    }
+
+    /// Lists the names in a namespace, as evidence.
+    pub fn names(&self, namespace: &str) -> String {
+        text::list(self.positions.get(namespace).map(BTreeMap::keys).unwrap_or_default())
+    }
+
+    /// Whether the table has all objects of a namespace or, for an empty one, of the cluster.
+    pub fn covers(&self, namespace: &str) -> bool {
+        match &self.coverage {
+            Coverage::Nothing => false,
+            Coverage::Namespace(covered) => covered == namespace,
+            Coverage::Everything => true,
+        }
+    }
+
+    /// Whether the object is known not to exist.
+    pub fn is_missing(&self, namespace: &str, name: &str) -> bool {
+        self.covers(namespace) && self.get(namespace, name).is_none()
+    }
+
+    pub fn append_to<'a>(&'a self, objects: &mut Vec<&'a dyn View>) {
+        objects.extend(self.iter().map(|item| item as &dyn View));
+    }
+}

@@ -1,0 +1,64 @@
+//! Formats suggested commands and lists, and reads parts of messages.
+
+use std::fmt::Display;
+
+use crate::{graph::Id, views::Labels};
+
+/// Longer lists end in "and N more".
+const MAX_LISTED: usize = 6;
+
+/// `kubectl -n NAMESPACE VERB KIND/NAME`
+pub fn kubectl(verb: &str, id: Id<'_>) -> String {
+    let object = quote(&format!("{}/{}", id.kind.to_lowercase(), id.name));
+    kubectl_in(id.namespace, &format!("{verb} {object}"))
+}
+
+pub fn kubectl_in(namespace: &str, arguments: &str) -> String {
+    match namespace {
+        "" => format!("kubectl {arguments}"),
+        _ => format!("kubectl -n {} {arguments}", quote(namespace)),
+    }
+}
+
+/// Quotes a word for a POSIX shell, if it needs that.
+pub fn quote(word: &str) -> String {
+    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=@,".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+pub fn list(mut items: impl Iterator<Item = impl Display>) -> String {
+    let listed: Vec<String> = items.by_ref().take(MAX_LISTED).map(|item| item.to_string()).collect();
+    // Counting would walk a whole table for each problem.
+    let (at_least, at_most) = items.size_hint();
+    match if at_most == Some(at_least) { at_least } else { items.count() } {
+        _ if listed.is_empty() => "none".to_owned(),
+        0 => listed.join(", "),
+        more => format!("{} and {more} more", listed.join(", ")),
+    }
+}
+
+pub fn port(number: u16, name: &str) -> String {
+    if name.is_empty() { number.to_string() } else { format!("{number} ({name})") }
+}
+
+pub fn labels(labels: &Labels) -> String {
+    labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
+}
+
+/// Returns what follows `start`, up to `end` or the end of the message.
+pub fn between<'a>(message: &'a str, start: &str, end: char) -> Option<&'a str> {
+    message.split_once(start)?.1.split(end).next()
+}
+
+/// The Levenshtein distance, in bytes.
+pub fn edit_distance(a: &str, b: &str) -> usize {
+    let mut row: Vec<usize> = (0..=b.len()).collect();
+    for (i, left) in a.bytes().enumerate() {
+        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
+        for (j, right) in b.bytes().enumerate() {
+            let cost = (diagonal + usize::from(left != right)).min(row[j] + 1).min(row[j + 1] + 1);
+            diagonal = std::mem::replace(&mut row[j + 1], cost);
+        }
+    }
+    row[b.len()]
+}

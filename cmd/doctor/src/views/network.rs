@@ -1,0 +1,244 @@
+//! Services, Ingresses, the Gateway API and NetworkPolicies.
+
+use api::kinds::networking::ingress_class::LEGACY_CLASS_ANNOTATION;
+use serde::{Deserialize, de::IgnoredAny};
+
+use super::{Conditions, LabelSelector, Labels, Meta, Object, Port, Reference, Status};
+
+pub type Service = Object<ServiceSpec, AddressStatus>;
+pub type Ingress = Object<IngressSpec, AddressStatus>;
+/// An IngressClass or GatewayClass.
+pub type Class = Object<ClassSpec>;
+pub type Gateway = Object<GatewaySpec, GatewayStatus>;
+/// An HTTPRoute or GRPCRoute.
+pub type Route = Object<RouteSpec, GatewayStatus>;
+pub type NetworkPolicy = Object<PolicySpec>;
+
+impl Ingress {
+    pub fn class(&self) -> Option<&str> {
+        self.spec
+            .ingress_class_name
+            .as_ref()
+            .or(self.metadata.annotations.get(LEGACY_CLASS_ANNOTATION))
+            .map(String::as_str)
+    }
+}
+
+impl Service {
+    pub fn selects_pods(&self) -> bool {
+        !self.spec.selector.is_empty() && self.spec.r#type != "ExternalName"
+    }
+
+    pub fn port(&self, wanted: &Port) -> Option<&ServicePort> {
+        self.spec.ports.iter().find(|port| match wanted {
+            Port::Number(number) => port.port == *number,
+            Port::Name(name) => port.name == *name,
+        })
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ServiceSpec {
+    pub r#type: String,
+    #[serde(rename = "clusterIP")]
+    pub cluster_ip: String,
+    pub selector: Labels,
+    pub ports: Vec<ServicePort>,
+    pub load_balancer_class: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ServicePort {
+    pub name: String,
+    pub port: u16,
+    pub protocol: String,
+    target_port: Option<Port>,
+}
+
+impl ServicePort {
+    pub fn target(&self) -> Port {
+        self.target_port.clone().unwrap_or(Port::Number(self.port))
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct AddressStatus {
+    pub load_balancer: LoadBalancer,
+    pub conditions: Conditions,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct LoadBalancer {
+    pub ingress: Vec<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct IngressSpec {
+    pub ingress_class_name: Option<String>,
+    pub tls: Vec<Reference>,
+    default_backend: IngressBackend,
+    rules: Vec<IngressRule>,
+}
+
+impl IngressSpec {
+    /// Returns Service names with ports.
+    pub fn backends(&self) -> impl Iterator<Item = (&str, Port)> {
+        let of_paths = self.rules.iter().flat_map(|rule| &rule.http.paths).map(|path| &path.backend);
+        let services = of_paths.chain([&self.default_backend]).filter_map(|backend| backend.service.as_ref());
+        services.map(|ServiceBackend { name, port }| {
+            (
+                name.as_str(),
+                if port.name.is_empty() { Port::Number(port.number) } else { Port::Name(port.name.clone()) },
+            )
+        })
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct IngressRule {
+    http: IngressPaths,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct IngressPaths {
+    paths: Vec<IngressPath>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct IngressPath {
+    backend: IngressBackend,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct IngressBackend {
+    service: Option<ServiceBackend>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ServiceBackend {
+    name: String,
+    port: BackendPort,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct BackendPort {
+    name: String,
+    number: u16,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ClassSpec {
+    #[serde(alias = "controllerName")]
+    pub controller: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct GatewaySpec {
+    pub gateway_class_name: String,
+    pub listeners: Vec<GatewayListener>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct GatewayListener {
+    pub port: u16,
+    pub tls: GatewayTls,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct GatewayTls {
+    pub certificate_refs: Vec<Reference>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct GatewayStatus {
+    pub conditions: Conditions,
+    /// A Gateway's listeners, or a route's parents.
+    #[serde(alias = "listeners", alias = "parents")]
+    pub entries: Vec<Status>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RouteSpec {
+    pub parent_refs: Vec<Reference>,
+    pub rules: Vec<RouteRule>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RouteRule {
+    pub backend_refs: Vec<Reference>,
+}
+
+/// A Secret of type `kubernetes.io/tls`, without its private key.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct TlsSecret {
+    pub metadata: Meta,
+    pub data: TlsData,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct TlsData {
+    /// PEM in base64.
+    #[serde(rename = "tls.crt")]
+    pub certificate: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PolicySpec {
+    pub pod_selector: LabelSelector,
+    pub policy_types: Vec<String>,
+    pub ingress: Vec<PolicyRule>,
+    pub egress: Vec<PolicyRule>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PolicyRule {
+    #[serde(alias = "from", alias = "to")]
+    pub peers: Vec<PolicyPeer>,
+    pub ports: Vec<PolicyPort>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PolicyPeer {
+    pub pod_selector: Option<LabelSelector>,
+    pub namespace_selector: Option<LabelSelector>,
+    pub ip_block: Option<IgnoredAny>,
+}
+
+impl std::fmt::Display for PolicyPeer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let selectors = [("namespaceSelector", &self.namespace_selector), ("podSelector", &self.pod_selector)];
+        let parts = selectors.iter().filter_map(|(field, it)| Some(format!("{field} {{{}}}", it.as_ref()?.0)));
+        f.write_str(&crate::text::list(parts))
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PolicyPort {
+    pub protocol: String,
+    pub port: Option<Port>,
+    pub end_port: Option<u16>,
+}

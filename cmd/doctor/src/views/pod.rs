@@ -1,0 +1,197 @@
+//! Pods.
+
+use serde::{Deserialize, de::IgnoredAny};
+
+use super::{Conditions, Labels, Object, Port, Reference, Time, View};
+
+pub type Pod = Object<PodSpec, PodStatus>;
+
+impl Pod {
+    pub fn is_ready(&self) -> bool {
+        self.status.conditions.if_true("Ready").is_some() && !self.is_deleting()
+    }
+
+    pub fn is_finished(&self) -> bool {
+        matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
+    }
+
+    pub fn statuses(&self) -> impl Iterator<Item = &ContainerStatus> {
+        self.status.init_container_statuses.iter().chain(&self.status.container_statuses)
+    }
+
+    /// Whether the pod is on a node, and all its containers wait for the sandbox, volumes or images.
+    pub fn is_creating(&self) -> bool {
+        let is_waiting = |status: &ContainerStatus| {
+            let waiting = status.state.waiting.as_ref();
+            waiting.is_some_and(|waiting| matches!(waiting.reason.as_str(), "ContainerCreating" | "PodInitializing"))
+        };
+        !self.is_finished() && !self.spec.node_name.is_empty() && self.statuses().all(is_waiting)
+    }
+
+    /// Resolves a port name.
+    pub fn port_number(&self, port: &Port) -> Option<u16> {
+        match port {
+            Port::Number(number) => Some(*number),
+            Port::Name(name) => self.spec.ports().find(|port| port.name == *name).map(|port| port.container_port),
+        }
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PodSpec {
+    pub node_name: String,
+    pub node_selector: Labels,
+    pub scheduler_name: String,
+    pub scheduling_gates: Vec<Reference>,
+    pub restart_policy: String,
+    pub runtime_class_name: Option<String>,
+    pub host_network: bool,
+    pub init_containers: Vec<Container>,
+    pub containers: Vec<Container>,
+    pub volumes: Vec<Volume>,
+    pub image_pull_secrets: Vec<Reference>,
+    pub resources: Resources,
+}
+
+impl PodSpec {
+    pub fn all_containers(&self) -> impl Iterator<Item = &Container> {
+        self.init_containers.iter().chain(&self.containers)
+    }
+
+    pub fn ports(&self) -> impl Iterator<Item = &ContainerPort> {
+        self.all_containers().flat_map(|container| &container.ports)
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Container {
+    pub name: String,
+    pub image: String,
+    pub command: Vec<String>,
+    pub args: Vec<String>,
+    pub env: Vec<EnvVar>,
+    pub env_from: Vec<ConfigSource>,
+    pub ports: Vec<ContainerPort>,
+    pub resources: Resources,
+    pub volume_mounts: Vec<Reference>,
+    pub restart_policy: Option<String>,
+    pub startup_probe: Option<Box<Probe>>,
+    pub liveness_probe: Option<Box<Probe>>,
+    pub readiness_probe: Option<Box<Probe>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct EnvVar {
+    pub name: String,
+    pub value: String,
+    pub value_from: ConfigSource,
+}
+
+/// An `envFrom` entry, a `valueFrom`, or a source of a projected volume.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ConfigSource {
+    #[serde(alias = "configMapRef", alias = "configMapKeyRef")]
+    pub config_map: Option<Box<Reference>>,
+    #[serde(alias = "secretRef", alias = "secretKeyRef")]
+    pub secret: Option<Box<Reference>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Volume {
+    pub name: String,
+    pub config_map: Option<Box<Reference>>,
+    pub secret: Option<Box<Reference>>,
+    pub projected: Projected,
+    pub persistent_volume_claim: Option<Box<Reference>>,
+    pub ephemeral: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Projected {
+    pub sources: Vec<ConfigSource>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ContainerPort {
+    pub name: String,
+    pub container_port: u16,
+}
+
+impl std::fmt::Display for ContainerPort {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&crate::text::port(self.container_port, &self.name))
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Resources {
+    pub requests: Labels,
+    pub limits: Labels,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Probe {
+    #[serde(alias = "httpGet", alias = "tcpSocket", alias = "grpc")]
+    pub target: ProbeTarget,
+    pub initial_delay_seconds: i64,
+    pub period_seconds: i64,
+    pub failure_threshold: i64,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ProbeTarget {
+    pub port: Option<Port>,
+    pub path: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PodStatus {
+    pub phase: String,
+    pub reason: String,
+    pub message: String,
+    #[serde(rename = "podIP")]
+    pub pod_ip: String,
+    pub conditions: Conditions,
+    pub init_container_statuses: Vec<ContainerStatus>,
+    pub container_statuses: Vec<ContainerStatus>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ContainerStatus {
+    pub name: String,
+    pub ready: bool,
+    pub started: bool,
+    pub restart_count: i64,
+    pub state: State,
+    pub last_state: State,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct State {
+    pub waiting: Option<StateDetails>,
+    pub running: Option<StateDetails>,
+    pub terminated: Option<StateDetails>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct StateDetails {
+    pub reason: String,
+    pub message: String,
+    pub exit_code: i32,
+    pub started_at: Time,
+    pub finished_at: Time,
+}

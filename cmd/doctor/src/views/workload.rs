@@ -1,0 +1,75 @@
+//! Controllers of pods, their autoscalers and their disruption budgets.
+
+use serde::Deserialize;
+
+use super::{Conditions, LabelSelector, Meta, Object, Reference, Time, View, pod::PodSpec};
+use crate::graph::Id;
+
+/// A Deployment, ReplicaSet, ReplicationController, StatefulSet, DaemonSet, Job or CronJob.
+pub type Workload = Object<WorkloadSpec, WorkloadStatus>;
+pub type Autoscaler = Object<AutoscalerSpec>;
+pub type DisruptionBudget = Object<BudgetSpec>;
+
+impl Autoscaler {
+    pub fn target(&self) -> Id<'_> {
+        let Reference { api_version, kind, name, .. } = &self.spec.scale_target_ref;
+        Id { api_version, kind, namespace: self.namespace(), name }
+    }
+}
+
+impl Workload {
+    pub fn template(&self) -> &PodTemplate {
+        self.spec.job_template.as_ref().map_or(&self.spec.template, |job| &job.spec.template)
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct WorkloadSpec {
+    pub replicas: Option<i64>,
+    #[serde(alias = "suspend")]
+    pub paused: bool,
+    template: PodTemplate,
+    job_template: Option<Box<JobTemplate>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct JobTemplate {
+    spec: WorkloadSpec,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PodTemplate {
+    pub metadata: Meta,
+    pub spec: PodSpec,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct WorkloadStatus {
+    pub conditions: Conditions,
+    #[serde(alias = "currentNumberScheduled")]
+    pub replicas: i64,
+    pub desired_number_scheduled: i64,
+    #[serde(alias = "numberReady", alias = "ready")]
+    pub ready_replicas: i64,
+    pub updated_replicas: i64,
+    pub update_revision: String,
+    pub last_schedule_time: Time,
+    pub last_successful_time: Time,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct AutoscalerSpec {
+    pub scale_target_ref: Reference,
+    pub metrics: Vec<serde_json::Value>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct BudgetSpec {
+    pub selector: Option<LabelSelector>,
+}

@@ -1,0 +1,79 @@
+- name: a selector typo
+  objects: [Deployment: {}, Service: {spec: {selector: {app: wbe}}}, Ingress: {}]
+  findings: [Error service-selector .. "app=web" .. affects Ingress;]
+- name: a Service without a workload
+  objects: [Service: {}]
+  findings: [Warning service-selector]
+- name: scaled to zero
+  objects: [Deployment: {spec: {replicas: 0}}, Service: {}, Ingress: {}]
+- name: unreadable workloads may be scaled to zero
+  forbidden: [Deployment]
+  objects: [Service: {}]
+- name: an undeclared port that is open
+  listening: [8080]
+  objects: &undeclared [{Pod: {}, container: {ports: [containerPort: 80]}}, Service: {}]
+- name: an undeclared port that is closed
+  listening: [80]
+  objects: *undeclared
+  findings: [target-port Service .. 8080]
+- name: an undeclared port that cannot be checked
+  objects: *undeclared
+- name: a declared second port that is turned off
+  listening: [80]
+  objects:
+  - {Pod: {}, container: {ports: [containerPort: 80, containerPort: 443]}}
+  - Service: {spec: {ports: [port: 80, port: 443]}}
+- name: independent causes on one Ingress
+  objects: &ingress [Ingress: {spec: {ingressClassName: traefik, tls: [secretName: web]}}]
+  findings: [ingress-class-missing, backend-missing, tls-secret-missing]
+- name: unreadable references are not missing
+  forbidden: [IngressClass, Service, Secret]
+  objects: *ingress
+- name: another controller serves the legacy annotation
+  objects:
+  - Ingress:
+      metadata: {annotations: {kubernetes.io/ingress.class: nginx}}
+      spec: {rules: []}
+      status: &address {loadBalancer: {ingress: [ip: 10.0.0.1]}}
+- name: an invalid annotation
+  objects:
+  - Ingress: {metadata: {annotations: {nginx.ingress.kubernetes.io/whitelist-source-range: x}}, spec: {rules: []}}
+  findings: [ingress-annotation .. must be addresses]
+- name: a LoadBalancer on the port of the ingress
+  objects: [Pod: {}, Service: {spec: {type: LoadBalancer}, status: *address}, Ingress: {}]
+  findings: [ingress-port-taken Service]
+- name: a taken port that no Ingress needs
+  objects: [Node: {metadata: {annotations: {minik8s.io/ingress-ports-taken: "443"}}}, Ingress: {spec: {rules: []}}]
+- name: a LoadBalancer of an unknown class
+  objects: [Pod: {}, Service: {spec: {type: LoadBalancer, loadBalancerClass: cloud}}]
+  findings: [load-balancer-pending .. "cloud"]
+- name: a route without its Gateway and backend
+  objects: [HTTPRoute: {spec: {parentRefs: [name: main], rules: [backendRefs: [{name: web, port: 80}]]}}]
+  findings: [backend-missing HTTPRoute, gateway-not-accepted .. "main"]
+- name: a default deny without Services
+  objects: [Pod: {}, NetworkPolicy: {}]
+- name: a default deny with an allow rule
+  objects:
+  - Pod: {}
+  - Service: {}
+  - NetworkPolicy: {}
+  - &allow {NetworkPolicy: {metadata: {name: allow}, spec: {ingress: [from: [podSelector: {matchLabels: {app: ui}}]]}}}
+  - &client {Pod: {metadata: {name: ui, labels: {app: ui}}}}
+- name: an allow rule that matches no pod
+  objects: [Pod: {}, Service: {}, NetworkPolicy: {}, *allow]
+  findings: [Warning network-policy .. app=ui .. networkpolicy/allow]
+- name: the allowed clients have no egress
+  objects: [Pod: {}, Service: {}, NetworkPolicy: {spec: {policyTypes: [Egress]}}, *allow, *client]
+  findings: [no egress rule .. networkpolicy/web]
+- name: a configured client is not allowed
+  objects:
+  - Pod: {}
+  - Service: {}
+  - *allow
+  - *client
+  - {Pod: {metadata: {name: api, labels: {app: api}}}, container: {args: ["--db=pg://u:p@web.shop.svc:80/x"]}}
+  findings: [Error network-policy .. Pod shop/api]
+- name: an ipBlock may admit anyone
+  objects: [Pod: {}, Service: {}, NetworkPolicy: {spec: {ingress: [from: [ipBlock: {cidr: 10.0.0.0/8}]]}}]
+- name: a single node always admits its ingress
+  objects: [Node: {}, Pod: {}, Service: {}, Ingress: {}, *allow, *client]

@@ -1,0 +1,88 @@
+- name: a node that is down explains its pods, and those that wait for it
+  target: Service
+  objects:
+  - Node: {status: {conditions: [{type: Ready, status: Unknown}]}}
+  - Service: {}
+  - Pod: {metadata: {name: old, deletionTimestamp: 90s ago}}
+  - &tainted
+    Pod:
+      spec: {nodeName: ""}
+      status:
+        phase: Pending
+        conditions: [{type: PodScheduled, status: "False", reason: Unschedulable, message: had untolerated taint(s)}]
+  findings: [node-down Node .. affects Service Pod Pod;]
+- name: a taint
+  objects: [Node: {spec: {taints: [{key: gpu, effect: NoSchedule}]}}, *tainted]
+  findings: ["unschedulable .. gpu:NoSchedule"]
+- name: missed heartbeats
+  objects: [Node: {}, Lease: {spec: {renewTime: 30s ago}}]
+  findings: [node-down .. 30s ago]
+- name: a node that is back, and cordoned
+  objects:
+  - Node: &cordoned {spec: {unschedulable: true}}
+  - Lease: {spec: {renewTime: 9s ago}}
+  - Event: {reason: NodeNotReady, involvedObject: &node {kind: Node, namespace: ""}}
+- name: a node that is joining
+  objects: [Node: {metadata: {creationTimestamp: 1s ago}, status: {conditions: []}}]
+- name: a budget blocks a drain
+  objects:
+  - Node: *cordoned
+  - Pod: {}
+  - PodDisruptionBudget: {spec: {selector: {}}, status: {conditions: [{type: DisruptionAllowed, status: "False"}]}}
+  findings: [Warning drain-blocked]
+- name: pressure explains evictions
+  objects:
+  - Node: {status: {conditions: [{type: Ready, status: "True"}, {type: DiskPressure, status: "True"}]}}
+  - Pod: &evicted {status: {phase: Failed, reason: Evicted}}
+  findings: [node-pressure .. affects Pod;]
+- name: an evicted pod without a controller
+  objects: [Pod: *evicted]
+  findings: [Error evicted]
+- name: an evicted pod that was replaced
+  objects: [ReplicaSet: {status: {readyReplicas: 1}}, {Pod: *evicted, owner: ReplicaSet}]
+- name: a broken pod network
+  objects:
+  - Node: {}
+  - Node: {metadata: {name: b}}
+  - Event: &broken {reason: PodNetworkUnreachable, message: pods on node b (ip) are unreachable, involvedObject: *node}
+  findings: [pod-network]
+- name: a pod network that has recovered
+  objects:
+  - Node: {}
+  - Node: {metadata: {name: b}}
+  - Event: *broken
+  - Event: {type: Normal, reason: PodNetworkReachable, message: pods on node b (ip) are reachable again}
+- name: a missing class explains the pod
+  objects:
+  - PersistentVolumeClaim: {}
+  - &consumer
+    Pod:
+      spec: {nodeName: "", volumes: [persistentVolumeClaim: {claimName: web}]}
+      status:
+        phase: Pending
+        conditions: [{type: PodScheduled, status: "False", reason: Unschedulable, message: PersistentVolumeClaims}]
+  findings: [storage-class-missing .. affects Pod;]
+- name: a missing claim
+  objects: [*consumer]
+  findings: [claim-missing]
+- name: a claim that waits for its first consumer
+  objects: [StorageClass: {}, PersistentVolumeClaim: {}]
+- name: a bound claim needs no class
+  objects: [PersistentVolumeClaim: {status: {phase: Bound}}]
+- name: a provisioner that does not run
+  objects:
+  - StorageClass: {}
+  - PersistentVolumeClaim: {metadata: {annotations: {volume.kubernetes.io/storage-provisioner: ebs}}}
+  findings: [claim-unbound .. "ebs"]
+- name: ReadWriteMany on a local volume
+  objects:
+  - PersistentVolume: {metadata: {annotations: {pv.kubernetes.io/provisioned-by: local.minik8s.io}}}
+  - PersistentVolumeClaim: &many {spec: {accessModes: [ReadWriteMany], volumeName: web}, status: {phase: Bound}}
+  findings: [Warning claim-single-node]
+- name: ReadWriteMany on another volume
+  objects: [PersistentVolume: {}, PersistentVolumeClaim: *many]
+- name: a deleted claim that is in use
+  objects:
+  - PersistentVolumeClaim: {metadata: {deletionTimestamp: 9s ago, finalizers: [kubernetes.io/pvc-protection]}}
+  - Pod: {spec: {volumes: [persistentVolumeClaim: {claimName: web}]}}
+  findings: [finalizer-stuck .. pod web uses]

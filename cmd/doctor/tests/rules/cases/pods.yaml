@@ -1,0 +1,99 @@
+- name: a crash is reported once, on the workload, for the whole chain
+  objects:
+  - Ingress: {}
+  - Service: {}
+  - Deployment: {status: {conditions: [{type: Progressing, status: "False"}]}}
+  - {ReplicaSet: {}, owner: Deployment}
+  - Pod: {}
+    owner: ReplicaSet
+    state: &crash {state: {waiting: {reason: CrashLoopBackOff}}, lastState: {terminated: {exitCode: 3}}}
+  findings: [crash-loop Deployment .. code 3 .. rollout is stuck .. affects Ingress ReplicaSet Service Pod; .. previous]
+- name: a target gets only the causes that affect it
+  target: Service
+  objects: [Service: {}, Pod: {}, {Pod: {metadata: {name: other, labels: {app: other}}}, state: *crash}]
+- name: a container between two crashes
+  objects:
+  - Pod: {}
+    state:
+      restartCount: 4
+      state: {running: {startedAt: 2s ago}}
+      lastState: &short {terminated: {exitCode: 1, startedAt: 85s ago, finishedAt: 80s ago}}
+  findings: [crash-loop]
+- name: a container that has recovered
+  objects: [{Pod: {}, state: {restartCount: 4, state: {running: {startedAt: 60s ago}}, lastState: *short}}]
+- name: denied pull with a missing pull secret
+  objects:
+  - Pod: {spec: {imagePullSecrets: [name: "it's"]}}
+    state: {state: {waiting: {reason: ErrImagePull, message: "h: pull access denied; g: cannot be reached"}}}
+  findings: [needs credentials .. docker-registry 'it'\''s']
+- name: rate limit
+  objects: [{Pod: {}, state: {state: {waiting: {reason: ImagePullBackOff, message: the registry returned 429}}}}]
+  findings: [image-pull .. rate limit]
+- name: wrong architecture
+  objects: [{Pod: {}, state: {state: {waiting: {reason: ErrImagePull, message: no manifest for linux/arm64}}}}]
+  findings: [image-pull .. architecture]
+- name: bad command
+  objects:
+  - {Pod: {}, state: {state: {terminated: {reason: StartError, exitCode: 128, message: executable file not found}}}}
+  findings: [container-start .. not in the image]
+- name: one recent OOM kill
+  objects: [{Pod: {}, state: {state: {running: {}}, lastState: {terminated: {reason: OOMKilled, finishedAt: 9s ago}}}}]
+  findings: [Warning oom-killed .. no memory limit]
+- name: an old OOM kill
+  objects:
+  - {Pod: {}, state: {state: {running: {}}, lastState: {terminated: {reason: OOMKilled, finishedAt: 900s ago}}}}
+- name: a probe that fails because of a crash is a symptom
+  objects:
+  - {Pod: {}, container: &live {livenessProbe: {periodSeconds: 1, failureThreshold: 3}}, state: *crash}
+  - Event: &unhealthy {reason: Unhealthy, message: Liveness probe failed}
+  findings: [crash-loop]
+- name: a liveness failure is reported during the grace period
+  objects:
+  - {Pod: {}, container: *live}
+  - Event: {metadata: {creationTimestamp: 4s ago}, reason: Unhealthy, message: Liveness probe failed}
+  findings: [liveness-probe]
+- name: scattered liveness failures
+  objects: [{Pod: {}, container: *live}, Event: *unhealthy]
+- name: a readiness probe may fail at first
+  objects:
+  - Pod: {}
+    container: &ready {readinessProbe: {periodSeconds: 10, failureThreshold: 3}}
+    state: {started: true, state: {running: {startedAt: 3s ago}}}
+  - Event: {reason: Unhealthy, message: Readiness probe failed}
+- name: a readiness failure whose events have expired
+  objects: [{Pod: {}, container: *ready, state: {started: true, state: {running: {startedAt: 9000s ago}}}}]
+  findings: [readiness-probe]
+- name: events of fixed problems
+  objects: [Pod: {}, Event: {reason: FailedMount}, Event: {reason: FailedScheduling}, Event: {reason: BackOff}]
+- name: a mount failure
+  objects: [{Pod: {}, state: &creating {state: {waiting: {reason: ContainerCreating}}}}, Event: {reason: FailedMount}]
+  findings: [pod-setup]
+- name: events of an earlier pod of the same name
+  objects: [{Pod: {metadata: {uid: b}}, state: *creating}, Event: {reason: FailedMount, involvedObject: {uid: a}}]
+- name: a Secret that was deleted under a running pod
+  objects: [{Pod: {}, container: &secret {envFrom: [secretRef: {name: web}]}}]
+  findings: [Warning config-missing]
+- name: an unreadable Secret is not missing
+  forbidden: [Secret]
+  objects: [{Pod: {}, container: *secret}]
+- name: the kubelet knows that an unreadable Secret is missing
+  forbidden: [Secret]
+  objects:
+  - &waiting
+    Pod: {}
+    container: *secret
+    state: {state: {waiting: {reason: CreateContainerConfigError, message: secret "web" not found}}}
+  findings: [Error config-missing]
+- name: a Secret that was created since the last attempt
+  objects: [*waiting, Secret: {}]
+- name: a missing key
+  objects:
+  - Secret: {}
+  - Pod: {}
+    state: {state: {waiting: {reason: CreateContainerConfigError, message: couldn't find key k in Secret shop/web}}}
+  findings: [config-key-missing Secret .. no key "k"]
+- name: an init container that waits
+  objects:
+  - Pod: {spec: {initContainers: [name: wait]}, status: {initContainerStatuses: [{name: wait, state: {running: {}}}]}}
+    state: {}
+  findings: [Warning pod-not-ready .. init container "wait"]

@@ -1,0 +1,29 @@
+//! The flags of `minik8s doctor`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::{Output, UserCluster};
+use crate::commands::doctor::target;
+
+#[derive(Args, Debug)]
+pub struct Doctor {
+    /// Report only the causes that affect this object, such as deploy/web or node/a.
+    #[arg(value_name = "KIND/NAME", value_parser = |text: &str| target::split(text).map(|_| text.to_owned()))]
+    pub target: Option<String>,
+    /// Report only the causes that affect this namespace, or look for KIND/NAME in it.
+    #[arg(short, long, value_parser = |text: &str| target::check_namespace(text).map(|()| text.to_owned()))]
+    pub namespace: Option<String>,
+    /// The default. Accepted because kubectl needs it.
+    #[arg(short = 'A', long = "all-namespaces", hide = true, conflicts_with_all = ["namespace", "target"])]
+    _all_namespaces: bool,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
+    pub output: Output,
+    /// Also write a support archive (tar.gz) with the findings and the objects, without secrets or logs.
+    #[arg(long, value_name = "FILE")]
+    pub bundle: Option<PathBuf>,
+    #[command(flatten)]
+    pub server: UserCluster,
+}

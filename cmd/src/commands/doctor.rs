@@ -1,0 +1,98 @@
+//! `minik8s doctor`: collects the cluster's state, runs the rules of the `doctor` crate, and prints the findings.
+
+mod attachments;
+mod bundle;
+mod discovery;
+mod listeners;
+mod objects;
+mod print;
+mod reader;
+mod servers;
+pub mod target;
+
+use std::{io::Write, process::ExitCode};
+
+use anyhow::{Context, Result};
+use doctor::{Cluster, Report, Scope, Skipped};
+
+use self::{bundle::Bundle, discovery::Discovery, reader::Reader};
+use crate::{
+    cli::flags::{Output, doctor::Doctor},
+    util::admin_client::AdminClient,
+};
+
+pub async fn run(flags: Doctor) -> Result<ExitCode> {
+    let admin = AdminClient::for_user(&flags.server)?;
+    let bundle = flags.bundle.as_deref().map(Bundle::create).transpose()?;
+    let (reader, mut cluster) = (Reader::new(&admin), Cluster::default());
+    cluster.servers.snapshot_times = servers::snapshot_times(&admin, &flags.server);
+    let outcome = examine(&reader, cluster, flags.namespace.as_deref(), flags.target.as_deref()).await?;
+    let text = match flags.output {
+        Output::Json => serde_json::to_string_pretty(&outcome.report)? + "\n",
+        Output::Text => print::text(&outcome.report, &outcome.scope),
+    };
+    match std::io::stdout().write_all(text.as_bytes()) {
+        // A reader such as `head` must change neither the exit code nor the bundle.
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => {}
+        result => result.context("write to the standard output")?,
+    }
+    if let Some(bundle) = bundle {
+        bundle.write(&reader, &outcome).await?;
+    }
+    Ok(if outcome.report.findings.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Diagnoses through the API alone: it reads no local file, so the result shows only what the client's user may see.
+pub async fn diagnose(admin: &AdminClient, namespace: Option<&str>, target: Option<&str>) -> Result<Report> {
+    Ok(examine(&Reader::new(admin), Cluster::default(), namespace, target).await?.report)
+}
+
+struct Outcome {
+    report: Report,
+    scope: Scope,
+    /// Empty if the servers cannot serve objects.
+    discovery: Discovery,
+}
+
+async fn examine(
+    reader: &Reader,
+    mut cluster: Cluster,
+    namespace: Option<&str>,
+    target: Option<&str>,
+) -> Result<Outcome> {
+    let mut skipped = Vec::new();
+    if servers::collect(reader, &mut cluster, &mut skipped).await? {
+        match examine_objects(reader, &mut cluster, namespace, target).await {
+            Ok(mut outcome) => {
+                outcome.report.skipped.extend(skipped);
+                return Ok(outcome);
+            }
+            Err(error) => {
+                // A leader takes a few seconds to notice that it has lost its quorum.
+                (cluster, skipped) = (Cluster::default(), Vec::new());
+                if servers::collect(reader, &mut cluster, &mut skipped).await? {
+                    return Err(error);
+                }
+            }
+        }
+    }
+    skipped.push(Skipped { check: "all objects".to_owned(), reason: "the API is unavailable".to_owned() });
+    let report = Report { skipped, ..doctor::diagnose(&cluster, &Scope::Cluster) };
+    Ok(Outcome { report, scope: Scope::Cluster, discovery: Discovery::default() })
+}
+
+async fn examine_objects(
+    reader: &Reader,
+    cluster: &mut Cluster,
+    namespace: Option<&str>,
+    target: Option<&str>,
+) -> Result<Outcome> {
+    let discovery = Discovery::fetch(reader).await?;
+    let scope = target::resolve(reader, &discovery, namespace, target).await?;
+    let mut skipped = objects::collect(reader, &discovery, &scope, cluster).await?;
+    skipped.extend(listeners::collect(reader, &scope, cluster).await);
+    let mut report = doctor::diagnose(cluster, &scope);
+    skipped.extend(attachments::fetch(reader, &mut report.findings).await);
+    report.skipped.extend(skipped);
+    Ok(Outcome { report, scope, discovery })
+}

@@ -1,0 +1,61 @@
+//! Adds log lines and key names to the evidence of findings.
+
+use anyhow::Result;
+use doctor::{Attachment, Finding, Skipped};
+use futures_util::future::join_all;
+use serde_json::Value;
+
+use super::reader::{JSON, Reader, encode, reason, relayed, status_of};
+
+/// More findings than anyone reads at once.
+const MAX_ATTACHMENTS: usize = 30;
+const LOG_LINES: usize = 10;
+const MAX_LOG_BYTES: usize = 64 << 10;
+const MAX_LINE_CHARS: usize = 300;
+
+pub async fn fetch(reader: &Reader, findings: &mut [Finding]) -> Option<Skipped> {
+    let mut requests: Vec<_> =
+        findings.iter_mut().filter(|it| it.attachment.is_some()).map(|it| relayed(attach(reader, it))).collect();
+    let too_many = (requests.len() > MAX_ATTACHMENTS).then(|| format!("one run reads {MAX_ATTACHMENTS}; use -n"));
+    requests.truncate(MAX_ATTACHMENTS);
+    let failure = join_all(requests).await.into_iter().find_map(Result::err).map(|error| reason(&error));
+    failure.or(too_many).map(|reason| Skipped { check: "the logs or keys of some findings".to_owned(), reason })
+}
+
+async fn attach(reader: &Reader, finding: &mut Finding) -> Result<()> {
+    let object = &finding.object;
+    let namespace = format!("/api/v1/namespaces/{}", encode(object.namespace.as_deref().unwrap_or_default()));
+    match &finding.attachment {
+        Some(Attachment::Log { pod, container, previous }) => {
+            let path = format!(
+                "{namespace}/pods/{}/log?container={}&tailLines={LOG_LINES}&limitBytes={MAX_LOG_BYTES}",
+                encode(pod),
+                encode(container)
+            );
+            let log = match reader.get(&format!("{path}&previous={previous}"), "*/*", "read a log").await {
+                Ok(log) if *previous || !log.is_empty() => log,
+                Err(error) if status_of(&error) != Some(reqwest::StatusCode::BAD_REQUEST) => return Err(error),
+                // The container may have restarted since the pods were listed.
+                _ => {
+                    reader.get(&format!("{path}&previous={}", !previous), "*/*", "read a log").await.unwrap_or_default()
+                }
+            };
+            let log = String::from_utf8_lossy(&log);
+            let lines = log.lines().filter(|line| !line.trim().is_empty()).take(LOG_LINES);
+            finding.evidence.extend(lines.map(|line| format!("log: {}", shorten(&line.replace('\t', "  ")))));
+        }
+        Some(Attachment::Keys) => {
+            let path = format!("{namespace}/{}s/{}", object.kind.to_lowercase(), encode(&object.name));
+            let content: Value = serde_json::from_slice(&reader.get(&path, JSON, "read keys").await?)?;
+            let maps = ["data", "binaryData"].into_iter().filter_map(|field| content[field].as_object());
+            let keys = maps.flat_map(|map| map.keys().map(String::as_str)).collect::<Vec<_>>().join(", ");
+            finding.evidence.push(format!("Its keys: {}", shorten(if keys.is_empty() { "none" } else { &keys })));
+        }
+        None => {}
+    }
+    Ok(())
+}
+
+fn shorten(line: &str) -> String {
+    line.char_indices().nth(MAX_LINE_CHARS).map_or_else(|| line.to_owned(), |(end, _)| format!("{}...", &line[..end]))
+}

@@ -1,0 +1,42 @@
+//! Asks nodes whether pods listen on their Services' target ports. No packet is sent to a pod.
+
+use anyhow::Result;
+use doctor::{Cluster, Listener, ListenerQuery, Scope, Skipped};
+use futures_util::future::join_all;
+use netdata::trace::TraceResult;
+
+use super::reader::{JSON, Reader, encode, reason, relayed};
+
+/// Each query costs a node a few milliseconds.
+const MAX_QUERIES: usize = 200;
+
+pub async fn collect(reader: &Reader, scope: &Scope, cluster: &mut Cluster) -> Option<Skipped> {
+    let mut queries = doctor::listener_queries(cluster, scope);
+    let total = queries.len();
+    queries.truncate(MAX_QUERIES);
+    let requests: Vec<_> = queries.iter().map(|query| relayed(ask(reader, query))).collect();
+    let results = join_all(requests).await;
+    let (mut unchecked, mut why) = (total, format!("one run checks {MAX_QUERIES}; use -n"));
+    for (query, result) in queries.into_iter().zip(results) {
+        match result {
+            Ok(listener) => {
+                unchecked -= 1;
+                cluster.listeners.extend(listener.map(|listener| (query, listener)));
+            }
+            Err(error) => why = reason(&error),
+        }
+    }
+    (unchecked > 0)
+        .then(|| Skipped { check: format!("listening sockets for {unchecked} of {total} Service ports"), reason: why })
+}
+
+/// Returns `None` if the trace fails for another reason, as when the pod has just gone.
+async fn ask(reader: &Reader, ListenerQuery { node, ip, port, protocol }: &ListenerQuery) -> Result<Option<Listener>> {
+    let path = format!("/api/v1/nodes/{}/proxy/trace?to={}&port={port}&protocol={protocol}", encode(node), encode(ip));
+    let trace: TraceResult = serde_json::from_slice(&reader.get(&path, JSON, "query a node").await?)?;
+    Ok(match trace.failure {
+        None => Some(Listener::Listening),
+        Some(failure) if failure.ends_with("no process is listening") => Some(Listener::Closed),
+        Some(failure) => failure.split_once("bound only to ").map(|(_, address)| Listener::BoundTo(address.to_owned())),
+    })
+}

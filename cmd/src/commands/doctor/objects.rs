@@ -1,0 +1,97 @@
+//! Lists the objects that the rules read, and notes what could not be listed.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use anyhow::{Result, bail};
+use doctor::{Cluster, Coverage, Load, Resource, Scope, Skipped};
+use futures_util::future::join_all;
+
+use super::{
+    discovery::{ApiResource, Discovery},
+    reader::{Reader, is_forbidden, reason, relayed},
+};
+
+/// Custom resources can be large and many, and only two general rules read them.
+const MAX_CUSTOM_OBJECTS: usize = 500;
+
+/// The resources that were not read, by reason.
+type Unread<'a> = BTreeMap<String, BTreeSet<&'a str>>;
+
+pub async fn collect(
+    reader: &Reader,
+    discovery: &Discovery,
+    scope: &Scope,
+    cluster: &mut Cluster,
+) -> Result<Vec<Skipped>> {
+    let (mut loads, mut listed, mut unread) = (Vec::new(), HashSet::new(), Unread::new());
+    for (resource, table) in cluster.tables() {
+        // The Gateway API is optional.
+        let Some(api) = discovery.by_kind(resource.api_version, resource.kind) else { continue };
+        listed.insert((&api.group, &api.kind));
+        loads.push(async move { (api, load(reader, api, resource, scope, table).await) });
+    }
+    for (api, result) in join_all(loads).await {
+        match result {
+            Ok(Coverage::Namespace(name)) if api.kind == "Pod" && scope.namespace().is_none() => {
+                unread
+                    .entry(format!("this user cannot list them, so only {name} was checked"))
+                    .or_default()
+                    .insert("other namespaces");
+            }
+            Ok(_) => {}
+            // Without pods, an empty report would mean nothing.
+            Err(error) if api.kind == "Pod" && is_forbidden(&error) => {
+                bail!("{error}. Use -n with a namespace that this user may read")
+            }
+            Err(error) if api.kind == "Pod" => return Err(error),
+            Err(error) => {
+                unread.entry(reason(&error)).or_default().insert(&api.plural);
+            }
+        }
+    }
+    let others =
+        discovery.resources.iter().filter(|api| api.is_stored && listed.insert((&api.group, &api.kind))).collect();
+    collect_others(reader, others, scope, cluster.other_objects(), &mut unread).await;
+    Ok(unread.into_iter().map(|(reason, names)| Skipped { check: Vec::from_iter(names).join(", "), reason }).collect())
+}
+
+async fn load(
+    reader: &Reader,
+    api: &ApiResource,
+    resource: Resource<'_>,
+    scope: &Scope,
+    table: &mut dyn Load,
+) -> Result<Coverage> {
+    let (list, coverage) = reader.list_visible(api, resource, scope, 0).await?;
+    table.load(resource, &list, coverage.clone())?;
+    Ok(coverage)
+}
+
+/// Of the kinds without a table, lists the custom ones and the object that was asked about.
+async fn collect_others<'a>(
+    reader: &Reader,
+    others: Vec<&'a ApiResource>,
+    scope: &Scope,
+    table: &mut dyn Load,
+    unread: &mut Unread<'a>,
+) {
+    let mut lists = Vec::new();
+    for api in others {
+        let selector = match scope {
+            Scope::Object(object) if object.kind == api.kind => format!("metadata.name={}", object.name),
+            _ if api::catalog::built_in().by_kind(&api.api_version, &api.kind).is_some() => continue,
+            _ => String::new(),
+        };
+        lists.push(async move {
+            let resource = Resource::new(&api.api_version, &api.kind).only(&selector);
+            (api, relayed(reader.list_visible(api, resource, scope, MAX_CUSTOM_OBJECTS)).await)
+        });
+    }
+    for (api, result) in join_all(lists).await {
+        let resource = Resource::new(&api.api_version, &api.kind);
+        if let Err(error) = result.and_then(|(list, _)| Ok(table.load(resource, &list, Coverage::Nothing)?)) {
+            let name = if is_forbidden(&error) { "custom resources" } else { &api.plural };
+            unread.entry(reason(&error)).or_default().insert(name);
+        }
+    }
+}

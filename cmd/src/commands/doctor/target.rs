@@ -1,0 +1,71 @@
+//! Resolves `KIND/NAME` and `--namespace`. A mistyped name is an error, so that it is not taken for a healthy object.
+
+use anyhow::{Context, Result, bail, ensure};
+use doctor::{Ref, Resource, Scope};
+use reqwest::StatusCode;
+use serde_json::Value;
+
+use super::{
+    discovery::{ApiResource, Discovery},
+    reader::{METADATA, Reader, encode, is_forbidden, status_of},
+};
+
+pub fn split(target: &str) -> Result<(&str, &str)> {
+    let is_valid =
+        |(kind, name): &(&str, &str)| !kind.is_empty() && !["", ".", ".."].contains(name) && !name.contains('/');
+    target
+        .split_once('/')
+        .filter(is_valid)
+        .context("expected KIND/NAME, such as deploy/web; give the namespace with -n")
+}
+
+pub fn check_namespace(name: &str) -> Result<()> {
+    let is_valid = !name.is_empty() && name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-');
+    ensure!(is_valid, "a namespace's name consists of lowercase letters, digits and '-'");
+    Ok(())
+}
+
+pub(super) async fn resolve(
+    reader: &Reader,
+    discovery: &Discovery,
+    namespace: Option<&str>,
+    target: Option<&str>,
+) -> Result<Scope> {
+    namespace.map(check_namespace).transpose()?;
+    let (kind, name) = match (target, namespace) {
+        (Some(target), _) => split(target)?,
+        (None, Some(namespace)) => ("namespaces", namespace),
+        (None, None) => return Ok(Scope::Cluster),
+    };
+    let api = discovery
+        .by_name(kind)
+        .with_context(|| format!("unknown kind {kind:?} in KIND/NAME: see `kubectl api-resources`"))?;
+    let is_namespace = api.group.is_empty() && api.kind == "Namespace";
+    let namespace = api.is_namespaced.then(|| namespace.unwrap_or(reader.default_namespace()));
+    let object = Ref {
+        api_version: api.api_version.clone(),
+        kind: api.kind.clone(),
+        namespace: namespace.map(str::to_owned),
+        name: name.to_owned(),
+    };
+    match reader.get(&format!("{}/{}", api.path(namespace), encode(name)), METADATA, &format!("get {object}")).await {
+        Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => {
+            match other_namespace(reader, api, name).await {
+                Some(other) => bail!("{object} not found, but there is one in another namespace: use -n {other}"),
+                None if target.is_none() => bail!("--namespace: {object} not found"),
+                None => bail!("{object} not found"),
+            }
+        }
+        // Rights in a namespace need not include the Namespace object.
+        Err(error) if !(is_namespace && is_forbidden(&error)) => Err(error),
+        _ if is_namespace => Ok(Scope::Namespace(object.name)),
+        _ => Ok(Scope::Object(object)),
+    }
+}
+
+async fn other_namespace(reader: &Reader, api: &ApiResource, name: &str) -> Option<String> {
+    let selector = format!("metadata.name={name}");
+    let resource = Resource::new(&api.api_version, &api.kind).metadata().only(&selector);
+    let list: Value = serde_json::from_slice(&reader.list(api, resource, None, 0).await.ok()?).ok()?;
+    list["items"][0]["metadata"]["namespace"].as_str().map(str::to_owned)
+}
