@@ -1,5 +1,6 @@
 # `make dev` and `make test` are the two commands of the README: each does all set-up on a fresh Debian 12 with cargo and root.
 .PHONY: dev test simulate compat docs vagrant lint lint-rust lint-scripts tools build quick release
+.PHONY: build-setup browser-setup console-test lint-console
 
 HOST := $(shell rustc --print host-tuple)
 LIBRARIES := $(firstword $(wildcard /usr/lib/$(shell uname -m)-linux-gnu) /usr/lib)
@@ -7,14 +8,21 @@ export LIBSECCOMP_LIB_PATH ?= $(LIBRARIES)
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
 # Keeps the tests from reading the config file of an installed service.
 export MINIK8S_CONFIG ?= /dev/null
+# Plain cargo only warns if it cannot bundle the web console.
+export MINIK8S_REQUIRE_CONSOLE := 1
 
 # To link, and to route; then, what the tests' hosts, images and clients are made of.
 BUILD_PACKAGES := build-essential libseccomp-dev nftables
 TEST_PACKAGES := iproute2 util-linux e2fsprogs procps curl openssl docker-registry skopeo busybox-static nginx-light dnsutils python3-venv
 TEST_PACKAGES += containernetworking-plugins iptables crun dnsmasq-base
+BROWSER_PACKAGES := chromium fonts-liberation
 # Virtual machines, their box, and their images.
 VAGRANT_PACKAGES := vagrant vagrant-libvirt libvirt-daemon-system qemu-system-x86 qemu-utils dnsmasq-base iproute2
 VAGRANT_PACKAGES += mmdebstrap fdisk mtools syslinux syslinux-common e2fsprogs busybox-static nginx-light curl
+
+# npm writes this file at the end of an installation.
+CONSOLE_MODULES := cmd/console/node_modules/.package-lock.json
+CONSOLE_TEST = cd cmd/console && MINIK8S_BINARY=$(abspath $(or $(BINARY),target/$(HOST)/debug/minik8s)) npm test
 
 dev: quick
 	./target/$(HOST)/quick/minik8s dev
@@ -26,8 +34,16 @@ test: export MODEL_SEED ?= 1
 test: export MODEL_SEEDS ?= 100
 # And the same random user, who never meets quite the same cluster.
 test: export USER_SEED ?= 7
+# The Rust tests compile while the browser tests wait for their cluster. The second cargo command shows any errors.
 test: tools build
-	cargo test --locked --workspace --no-fail-fast
+	nice -n 19 cargo test --locked --workspace --no-run >/dev/null 2>&1 & \
+		($(CONSOLE_TEST)); console=$$?; wait; \
+		cargo test --locked --workspace --no-fail-fast && \
+		{ test $$console = 0 || { echo 'the console tests failed: see above, or run `make console-test`' >&2; false; }; }
+
+# The web console's unit and browser tests. BINARY names the binary to test.
+console-test: browser-setup $(if $(BINARY),,build)
+	$(CONSOLE_TEST)
 
 # About three minutes of seeds that derive from the commit; a failure prints the command that replays it.
 # --workspace shares the build with `test`: a single package would be built again with other features.
@@ -35,13 +51,12 @@ simulate: export SIM_SEED ?= $(shell .ci/seed)
 simulate: export SIM_SEEDS ?= 6000
 simulate: export MODEL_SEED ?= $(SIM_SEED)
 simulate: export MODEL_SEEDS ?= 1000
-simulate:
-	@.ci/packages $(BUILD_PACKAGES)
+simulate: build-setup
 	cargo test --locked --workspace --no-fail-fast --lib seeds_run_clean -- --nocapture
 
 # Builds each release in e2e/testdata/releases, and upgrades a running cluster from it. BINARY names the new binary.
-compat: $(if $(BINARY),,release)
-	@.ci/packages $(BUILD_PACKAGES) $(TEST_PACKAGES)
+compat: build-setup $(if $(BINARY),,release)
+	@.ci/packages $(TEST_PACKAGES)
 	cargo build --locked --workspace --example compat
 	set -e; for release in $$(ls e2e/testdata/releases); do \
 		e2e/compat/build.sh $$release; \
@@ -50,8 +65,7 @@ compat: $(if $(BINARY),,release)
 	done
 
 # Regenerates docs/reference/cli.md. `test` fails while that page is outdated.
-docs:
-	@.ci/packages $(BUILD_PACKAGES)
+docs: build-setup
 	UPDATE_DOCS=1 cargo test --locked --workspace --bins cli_reference_is_current
 
 # By hand: a server and two workers as virtual machines. The box is made once, of Debian's packages.
@@ -61,38 +75,49 @@ vagrant: $(if $(BINARY),,release)
 	test -e target/bookworm.box || e2e/vagrant/box.sh target/bookworm.box
 	e2e/vagrant/isolated.sh target/bookworm.box e2e/vagrant/test.sh
 
-build:
-	@.ci/packages $(BUILD_PACKAGES)
+build: build-setup
 	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
 	cargo build --locked --workspace --bins --examples
 
 # The figure is that of docs/design/build.md.
-quick:
-	@.ci/packages $(BUILD_PACKAGES)
+quick: build-setup
 	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
 	@test -e target/$(HOST)/quick/minik8s || \
 		echo "The first build takes about $$((13 / $$(nproc) + 2)) minutes on this machine's $$(nproc) CPUs."
 	cargo build --locked --profile quick --package minik8s
 
-release:
-	@.ci/packages $(BUILD_PACKAGES)
+release: build-setup
 	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
 	cargo build --locked --release --package minik8s
 
-tools:
-	@.ci/packages $(BUILD_PACKAGES) $(TEST_PACKAGES) git
+build-setup:
+	@.ci/packages $(BUILD_PACKAGES)
+	@.ci/tools node
+
+browser-setup: $(CONSOLE_MODULES)
+	@.ci/packages $(TEST_PACKAGES) $(BROWSER_PACKAGES)
+	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
+
+# For the linters and the tests. cmd/build.rs installs its own, smaller set.
+$(CONSOLE_MODULES): cmd/console/package.json cmd/console/package-lock.json | build-setup
+	cd cmd/console && npm ci --include=dev --prefer-offline
+
+tools: build-setup browser-setup
+	@.ci/packages $(TEST_PACKAGES) git
 	@command -v runc >/dev/null || .ci/packages runc
 	@.ci/tools go helm kubectl linters
 
-lint: lint-rust lint-scripts
+lint: lint-rust lint-scripts lint-console
 
-lint-rust:
-	@.ci/packages $(BUILD_PACKAGES)
+lint-rust: build-setup
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 
 lint-scripts: tools
 	.ci/lint-scripts
+
+lint-console: $(CONSOLE_MODULES)
+	cd cmd/console && npm run typecheck && npm run lint
 
 include cmd/packaging/dist.mk
 include e2e/suites.mk

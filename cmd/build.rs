@@ -1,11 +1,16 @@
-//! Records the commit for `minik8s version`. A build from a source archive can name it in `MINIK8S_COMMIT`.
+//! Bundles the web console, and records the commit for `minik8s version`. A build from a source archive can name the
+//! commit in `MINIK8S_COMMIT`.
+
+#[path = "build/console.rs"]
+mod console;
 
 use std::{path::Path, process::Command};
 
-fn main() {
+fn main() -> std::io::Result<()> {
     println!("cargo::rerun-if-env-changed=MINIK8S_COMMIT");
     let commit = std::env::var("MINIK8S_COMMIT").ok().or_else(checked_out_commit);
     println!("cargo::rustc-env=BUILD_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
+    console::embed()
 }
 
 fn checked_out_commit() -> Option<String> {

@@ -40,8 +40,8 @@ release-arm64: arm64-setup target/tools/libseccomp-arm64
 check-arm64: arm64-setup
 	$(ARM64_CARGO) check $(ARM64_FLAGS) --config 'profile.dev.package."*".opt-level=0'
 
-arm64-setup:
-	@.ci/packages $(BUILD_PACKAGES) gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+arm64-setup: build-setup
+	@.ci/packages gcc-aarch64-linux-gnu libc6-dev-arm64-cross
 	@.ci/tools rust-arm64
 
 # Only the archive is kept, so that the linker finds no other C library there.
