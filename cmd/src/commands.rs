@@ -2,7 +2,9 @@
 
 pub mod agent;
 pub mod check;
+pub mod console;
 pub mod dev;
+pub mod doctor;
 pub mod encryption;
 pub mod envtest;
 pub mod image;

@@ -40,7 +40,7 @@ fn main() -> ExitCode {
     if let Some(program) = envtest::Program::from_command_line() {
         let program = program.unwrap_or_else(|error| error.exit());
         start_logging(program.log_level());
-        return exit_code(block_on(program.run()));
+        return exit_code(block_on(program.run()).map(|()| ExitCode::SUCCESS));
     }
     let command = match parse::parse() {
         Ok(command) => command,
@@ -57,9 +57,9 @@ fn main() -> ExitCode {
 }
 
 /// Prints the error, if any.
-fn exit_code(result: anyhow::Result<()>) -> ExitCode {
+fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
     match result {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(code) => code,
         Err(error) => {
             let line = output::one_line(&error);
             // Tasks may still be logging. Leak the stderr lock, so that the error is the last line.
@@ -82,14 +82,16 @@ fn exit_on_broken_pipe() {
     }));
 }
 
-fn run(command: Command) -> anyhow::Result<()> {
-    match command {
+fn run(command: Command) -> anyhow::Result<ExitCode> {
+    let result = match command {
         Command::Server(flags) => as_daemon(server::run(*flags)),
         Command::Agent(flags) => as_daemon(agent::run(*flags)),
         Command::Dev(flags) => as_daemon(dev::run(*flags)),
         Command::Envtest(flags) => envtest::assets::prepare(flags),
         Command::Status { server, json: true } => with_runtime(commands::status::status_as_json(server)),
         Command::Status { server, json: false } => with_runtime(commands::status::status(server)),
+        Command::Doctor(flags) => return with_runtime(commands::doctor::run(flags)),
+        Command::Console(flags) => with_runtime(commands::console::run(flags)),
         Command::Remove { server, member } => with_runtime(commands::status::remove(server, member)),
         Command::Trace { server, from, to } => with_runtime(trace::run(server, from, to)),
         Command::Install(flags) => with_runtime(commands::install::run(flags)),
@@ -107,7 +109,8 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Check(flags) => with_runtime(check::run(flags)),
         Command::Version => info::version(),
         Command::Completion { shell } => info::completion(shell),
-    }
+    };
+    result.map(|()| ExitCode::SUCCESS)
 }
 
 /// Runs a server or an agent, protected from the OOM killer so that pods are killed first.
@@ -117,12 +120,12 @@ fn as_daemon(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<(
     block_on(work)
 }
 
-fn with_runtime(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+fn with_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     start_logging("warn");
     block_on(work)
 }
 
-fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     // All TLS in the process uses this crypto provider. A second provider would make rustls panic.
     if rustls::crypto::ring::default_provider().install_default().is_err() {
         anyhow::bail!("another TLS provider was installed first");

@@ -2,8 +2,10 @@
 
 mod agent;
 mod cgroups;
+mod console;
 mod controllers;
 mod dev;
+pub mod doctor;
 mod envtest;
 mod image_command;
 mod images;
@@ -25,6 +27,7 @@ use std::{
 
 pub use agent::Agent;
 use clap::{Args, Parser, Subcommand};
+pub use console::Console;
 pub use controllers::*;
 pub use dev::*;
 pub use envtest::*;
@@ -34,10 +37,10 @@ pub use kubelet::*;
 pub use networks::Networks;
 pub use pods::{Logs, Ps};
 pub use server::*;
+use values::duration;
 #[cfg(test)]
 pub use values::node_name;
-pub use values::{EtcdListen, TraceDestination, TracePeer};
-use values::{duration, trace_destination, trace_peer};
+pub use values::{EtcdListen, TraceDestination, TracePeer, trace_destination, trace_peer};
 pub use volume::VolumeAction;
 
 use crate::commands::install::record::Installation;
@@ -70,16 +73,20 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Find what is wrong in the cluster, and why.
+    Doctor(doctor::Doctor),
+    /// Serve the web console at localhost, with the rights of your kubeconfig's user.
+    Console(Console),
     /// Trace a connection through Services and NetworkPolicies and report what blocks it. Sends no packets.
     Trace {
         #[command(flatten)]
         server: RunningServer,
-        /// Source: a pod as NAMESPACE/NAME, a node name, or an IP address.
+        /// Source: a pod as NAMESPACE/NAME, pod/NAME or deploy/NAME, a node name, or an IP address.
         #[arg(value_name = "FROM", value_parser = trace_peer)]
         from: TracePeer,
-        /// Destination: a Service or pod as NAMESPACE/NAME, a node name, or an IP address, followed by the port. Append
-        /// /udp or /sctp for other protocols than TCP. Use pod/NAMESPACE/NAME if a Service has the same name as the
-        /// pod.
+        /// Destination: a Service or pod as NAMESPACE/NAME, svc/NAME, pod/NAME or deploy/NAME, a Service's DNS name, a
+        /// node name, or an IP address, followed by the port. Append /udp or /sctp for other protocols than TCP. The
+        /// namespace defaults to that of the source; KIND/NAMESPACE/NAME selects another.
         #[arg(value_name = "TO:PORT", value_parser = trace_destination)]
         to: TraceDestination,
     },
@@ -153,6 +160,11 @@ pub struct LocalCluster {
 impl LocalCluster {
     pub fn data_dir(&self) -> PathBuf {
         select_data_dir(self.data_dir.as_deref(), self.name.as_deref())
+    }
+
+    /// Whether `--name` or `--data-dir` is set.
+    pub fn is_selected(&self) -> bool {
+        self.name.is_some() || self.data_dir.is_some()
     }
 
     /// Whether the user selected a cluster other than the default one, with `--name` or `--data-dir`.
@@ -318,6 +330,20 @@ pub struct RunningServer {
     /// Kubeconfig of the server to connect to. Defaults to the one in --data-dir, then to KUBECONFIG.
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
+}
+
+/// Selects a cluster and a user as kubectl does, for commands that are not only for admins.
+#[derive(Args, Debug)]
+pub struct UserCluster {
+    #[command(flatten)]
+    pub cluster: LocalCluster,
+    /// Kubeconfig to use. Defaults to that of --data-dir or --name if one is set, then to KUBECONFIG, ~/.kube/config
+    /// and that of this machine's server.
+    #[arg(long, value_name = "FILE")]
+    pub kubeconfig: Option<PathBuf>,
+    /// Kubeconfig context to use. Defaults to the current context.
+    #[arg(long, value_name = "NAME")]
+    pub context: Option<String>,
 }
 
 #[derive(Args, Debug)]

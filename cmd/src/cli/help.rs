@@ -38,6 +38,17 @@ const ORDER: &[(&str, &str)] = &[
     ("token", ""),
     ("status", "  minik8s status                       # on a server, or anywhere with KUBECONFIG"),
     (
+        "doctor",
+        "  minik8s doctor                       # the whole cluster\n  \
+         minik8s doctor deploy/web -n shop\n  \
+         minik8s doctor --bundle support.tar.gz",
+    ),
+    (
+        "console",
+        "  minik8s console                      # prints a login URL; Enter prints another\n  \
+         ssh -tL 9480:127.0.0.1:9480 HOST sudo minik8s console --port 9480",
+    ),
+    (
         "trace",
         "  minik8s trace shop/front-0 shop/web:80       # from a pod to a Service\n  \
          minik8s trace 192.0.2.1 node-a:30080         # from outside to a NodePort\n  \
@@ -78,6 +89,7 @@ const FIRST_STEPS: &str = "First steps:
   minik8s dev                   # run a local cluster until Ctrl-C
   minik8s kubeconfig --merge    # in another terminal: configure kubectl
   kubectl get nodes
+  minik8s console               # see the cluster in a browser
   minik8s install server        # or: run a cluster as a service
 
 Run `minik8s help COMMAND` for details and for environment variables, such as MINIK8S_DATA_DIR.";

@@ -15,7 +15,10 @@ use anyhow::{Context, Result, ensure};
 use node::preflight::{Necessity, Requirement};
 use serde_json::{Value, json};
 
-use crate::cli::flags::{self, Output};
+use crate::{
+    cli::flags::{self, Output},
+    util::admin_client::AdminClient,
+};
 use facts::{Check, Evaluator, Facts, Verdict, warn};
 
 /// The benchmark version that the check IDs refer to.
@@ -43,6 +46,12 @@ pub async fn run(flags: flags::Check) -> Result<()> {
     let has_failures = results.iter().any(|(_, verdict)| matches!(verdict, Verdict::Fail { .. }));
     ensure!(!has_failures, "some checks failed: see the remediation under each FAIL");
     Ok(())
+}
+
+/// Returns the JSON report of the checks that need only the API server. Reads nothing on this machine.
+pub async fn cluster_report(admin: &AdminClient) -> Result<Value> {
+    let cluster = Some(Ok(collect::cluster(admin).await?));
+    Ok(as_json(&[], &evaluate(&Facts { cluster, server: None, node: None })))
 }
 
 /// Evaluates the checks that apply to this machine, in benchmark order.

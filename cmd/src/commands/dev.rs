@@ -1,6 +1,7 @@
 //! `minik8s dev`: a cluster on one machine. The server and the first node run in this process.
 
 mod cluster;
+mod console;
 mod detach;
 pub mod instance;
 mod instructions;
@@ -23,7 +24,8 @@ use netdata::{
 use nix::unistd::{AccessFlags, access};
 
 use self::{
-    cluster::Cluster, detach::Parent, instructions::Instructions, registry_hosting::RegistryPort, state::State,
+    cluster::Cluster, console::DevConsole, detach::Parent, instructions::Instructions, registry_hosting::RegistryPort,
+    state::State,
 };
 use crate::{
     cli::{
@@ -121,6 +123,7 @@ async fn prepare(mut flags: flags::Dev) -> Result<(Cluster, Rollback)> {
         keeps_pods: flags.keep,
     };
     let cluster = Cluster {
+        console: DevConsole::new(flags.console, instructions.console_command()),
         instructions: instructions.render(),
         config,
         node,

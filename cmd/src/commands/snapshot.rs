@@ -164,6 +164,11 @@ fn inspect(file: &Path, passphrase: Option<&Passphrase>) -> Result<(SnapshotSumm
     Ok((contents(snapshot).with_context(|| format!("the store in {}", file.display()))?, bytes))
 }
 
+/// Lists the files of a server's scheduled snapshots, oldest first.
+pub fn scheduled_files(data_dir: &Path) -> Result<Vec<PathBuf>> {
+    list_dir(&dir(data_dir), EXTENSION)
+}
+
 /// The directory of scheduled snapshots.
 fn dir(data_dir: &Path) -> PathBuf {
     data_dir.join("snapshots")

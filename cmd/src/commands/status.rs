@@ -23,7 +23,7 @@ use crate::{
 const ONE_NODE: &str = "/api/v1/nodes?limit=1";
 const NODES: &str = "/api/v1/nodes";
 
-async fn fetch_status(server: &AdminClient) -> Result<Value> {
+pub async fn fetch_status(server: &AdminClient) -> Result<Value> {
     server.request_json(Method::GET, paths::STATUS, "get the cluster status").await
 }
 
@@ -96,6 +96,16 @@ fn text(value: &Value) -> String {
 
 /// Formats one line per problem, followed by the command that adds a server.
 fn warnings(status: &Value, token_file: &str) -> String {
+    let mut lines = problems(status);
+    let leader = members(status).find(|member| member["id"] == status["leader"]);
+    if let Some(url) = leader.and_then(|leader| leader["url"].as_str()) {
+        let server = format!("minik8s server{}", networks(status));
+        lines.push(format!("add a server:  {}", join::command(&server, url, token_file)));
+    }
+    lines.iter().map(|line| format!("{line}\n")).collect()
+}
+
+pub fn problems(status: &Value) -> Vec<String> {
     let mut lines = Vec::new();
     // An ID of all zeros means that there is no leader.
     if status["leader"].as_str().is_none_or(|leader| leader.trim_matches('0').is_empty()) {
@@ -136,12 +146,7 @@ fn warnings(status: &Value, token_file: &str) -> String {
             "with {voters} voting servers {tolerated} can fail, the same as with {one_fewer}; with {one_more}, any {tolerated_with_one_more} can fail"
         ));
     }
-    let leader = members(status).find(|member| member["id"] == status["leader"]);
-    if let Some(url) = leader.and_then(|leader| leader["url"].as_str()) {
-        let server = format!("minik8s server{}", networks(status));
-        lines.push(format!("add a server:  {}", join::command(&server, url, token_file)));
-    }
-    lines.iter().map(|line| format!("{line}\n")).collect()
+    lines
 }
 
 /// Formats the network flags that an additional server needs. Older servers do not report them.

@@ -2,9 +2,12 @@
 
 pub mod credential;
 
+use std::time::Duration;
+
 use anyhow::{Context, Result};
 use apiserver::request::paths;
 use reqwest::Method;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::{cli::flags::TokenAction, util::admin_client::AdminClient};
@@ -12,14 +15,8 @@ use crate::{cli::flags::TokenAction, util::admin_client::AdminClient};
 pub async fn run(action: TokenAction) -> Result<()> {
     match action {
         TokenAction::Create { server, ttl, note, print_join_command } => {
-            let request = json!({"ttlSeconds": ttl.as_secs(), "note": note});
-            let created: Value = AdminClient::find(server)?.post(paths::TOKENS, request, "create a token").await?;
-            let text =
-                |field: &str| created[field].as_str().map(str::to_owned).context("unexpected response from the server");
-            match print_join_command {
-                true => println!("minik8s agent --join {} --token {}", text("server")?, text("token")?),
-                false => println!("{}", text("token")?),
-            }
+            let created = create(&AdminClient::find(server)?, ttl, &note).await?;
+            println!("{}", if print_join_command { created.join_command() } else { created.token });
         }
         TokenAction::Ls(server) => {
             print!(
@@ -39,6 +36,24 @@ pub async fn run(action: TokenAction) -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[derive(Deserialize)]
+pub struct CreatedToken {
+    pub id: String,
+    pub expires: String,
+    server: String,
+    token: String,
+}
+
+impl CreatedToken {
+    pub fn join_command(&self) -> String {
+        format!("minik8s agent --join {} --token {}", self.server, self.token)
+    }
+}
+
+pub async fn create(server: &AdminClient, ttl: Duration, note: &str) -> Result<CreatedToken> {
+    server.post(paths::TOKENS, json!({"ttlSeconds": ttl.as_secs(), "note": note}), "create a token").await
 }
 
 /// Formats a table with one row per token. Secrets are not shown.

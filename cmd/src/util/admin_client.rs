@@ -1,54 +1,115 @@
 //! An API client for the admin commands, configured from a kubeconfig.
 
+mod kube_context;
+mod lookup;
+
 use std::{
-    path::{Path, PathBuf},
-    sync::atomic::Ordering,
+    path::Path,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail};
-use base64::{Engine, prelude::BASE64_STANDARD};
-use reqwest::Method;
+use anyhow::{Context, Result, bail, ensure};
+use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+pub use self::kube_context::KubeContext;
 use crate::{
-    cli::flags::{LocalCluster, RunningServer},
+    cli::flags::{RunningServer, UserCluster},
     util::progress::Progress,
 };
 
 /// A snapshot of a large store can take minutes. An unreachable server fails earlier, at the connect timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pings end the streams of a server that hangs.
+const PING_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A client for one running server.
+#[derive(Clone)]
 pub struct AdminClient {
     client: reqwest::Client,
     server: String,
-    token: Option<String>,
+    context: Arc<KubeContext>,
+}
+
+/// What a client's connections are for. Only `Requests` has an overall timeout.
+#[derive(Clone, Copy)]
+pub enum Transport {
+    Requests,
+    /// Watches and logs, which share one connection.
+    Streams,
+    /// One request at a time on each connection, which can be upgraded.
+    Http1,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct RequestError {
+    /// `None` if the server did not respond.
+    pub status: Option<StatusCode>,
+    message: String,
 }
 
 impl AdminClient {
+    pub fn new(context: KubeContext) -> Result<AdminClient> {
+        let client = build_client(&context, Transport::Requests)?;
+        Ok(AdminClient { client, server: context.server.trim_end_matches('/').to_owned(), context: Arc::new(context) })
+    }
+
     /// Creates a client from `--kubeconfig`, the data directory or KUBECONFIG.
     pub fn find(RunningServer { cluster: local_cluster, kubeconfig }: RunningServer) -> Result<AdminClient> {
-        open(&find_kubeconfig(&local_cluster, kubeconfig)?)
+        open(&lookup::for_admin(&local_cluster, kubeconfig)?)
+    }
+
+    /// Creates a client for the cluster and the user that kubectl would use, or fails.
+    pub fn for_user(flags: &UserCluster) -> Result<AdminClient> {
+        let files = lookup::for_user(flags)?;
+        let (context, files) = (KubeContext::load(&files, flags.context.as_deref())?, kube_context::display(&files));
+        if let Some(field) = context.unsupported_field {
+            bail!(
+                "use {files}: `{field}` is not supported: select a context without it, with --context or --kubeconfig"
+            );
+        }
+        ensure!(
+            !context.skips_tls_verify || context.ca_pem.is_none(),
+            "use {files}: set either certificate-authority or insecure-skip-tls-verify"
+        );
+        AdminClient::new(context).with_context(|| format!("use {files}"))
     }
 
     /// Creates a client with a node's certificate.
     pub fn as_node(identity: &node::registration::bootstrap::Identity, server: &str) -> Result<AdminClient> {
-        let ca = reqwest::Certificate::from_pem(identity.ca.as_bytes()).context("read the cluster CA")?;
-        let certificate = reqwest::Identity::from_pem(&identity.pem()).context("read the node's certificate")?;
-        let client = client_builder().tls_certs_only([ca]).identity(certificate).build()?;
-        Ok(AdminClient { client, server: server.trim_end_matches('/').to_owned(), token: None })
+        let (ca_pem, identity_pem) = (Some(identity.ca.as_bytes().to_vec()), Some(identity.pem()));
+        AdminClient::new(KubeContext { server: server.to_owned(), ca_pem, identity_pem, ..KubeContext::default() })
     }
 
     /// Returns a client for another server of the same cluster.
     pub fn with_server(&self, url: &str) -> AdminClient {
-        AdminClient {
-            client: self.client.clone(),
-            server: url.trim_end_matches('/').to_owned(),
-            token: self.token.clone(),
-        }
+        AdminClient { server: url.trim_end_matches('/').to_owned(), ..self.clone() }
+    }
+
+    /// Returns a client for the same user, with connections of its own.
+    pub fn with_transport(&self, transport: Transport) -> Result<AdminClient> {
+        Ok(AdminClient { client: build_client(&self.context, transport)?, ..self.clone() })
+    }
+
+    /// The namespace of the kubeconfig's context.
+    pub fn namespace(&self) -> Option<&str> {
+        self.context.namespace.as_deref()
+    }
+
+    /// The kubeconfig's certificates as PEM, each with its role.
+    pub fn certificates(&self) -> Vec<(&'static str, Vec<u8>)> {
+        let all = [("cluster CA", &self.context.ca_pem), ("client", &self.context.certificate_pem)];
+        all.into_iter().filter_map(|(role, pem)| Some((role, pem.clone()?))).collect()
+    }
+
+    /// Whether `data_dir` is readable and belongs to a server of this client's cluster.
+    pub fn is_cluster_of(&self, data_dir: &Path) -> bool {
+        let local = KubeContext::load(&[data_dir.join("kubeconfig.yaml")], None);
+        local.is_ok_and(|local| local.ca_pem.is_some() && local.ca_pem == self.context.ca_pem)
     }
 
     /// The server's URL.
@@ -87,7 +148,8 @@ impl AdminClient {
     /// Builds an authenticated request.
     pub fn request(&self, method: Method, path: &str) -> reqwest::RequestBuilder {
         let request = self.client.request(method, format!("{}{path}", self.server));
-        match &self.token {
+        let request = request.headers(self.context.impersonation.clone());
+        match self.context.current_token() {
             Some(token) => request.bearer_auth(token),
             None => request,
         }
@@ -105,9 +167,10 @@ impl AdminClient {
         let response = match request.send().await {
             Err(error) if error.is_connect() || error.is_timeout() => {
                 let reason = client::failover::failure_reason(&error).to_lowercase();
-                bail!(
+                let message = format!(
                     "cannot {action}: the server at {server} is not responding ({reason}). Check that it is running and reachable"
-                )
+                );
+                bail!(RequestError { status: None, message })
             }
             response => response.with_context(context)?,
         };
@@ -116,7 +179,8 @@ impl AdminClient {
             let body = response.bytes().await.with_context(context)?;
             let message = serde_json::from_slice::<Value>(&body).ok();
             let message = message.as_ref().and_then(|status| status["message"].as_str());
-            bail!("cannot {action}: {server} responded: {}", message.unwrap_or(status.as_str()));
+            let message = format!("cannot {action}: {server} responded: {}", message.unwrap_or(status.as_str()));
+            bail!(RequestError { status: Some(status), message });
         }
         Ok(response)
     }
@@ -126,120 +190,28 @@ fn decode<T: DeserializeOwned>(response: &[u8], action: &str) -> Result<T> {
     serde_json::from_slice(response).with_context(|| format!("cannot {action}"))
 }
 
-/// Picks the kubeconfig: `--kubeconfig`, then the one in the data directory, then KUBECONFIG.
-fn find_kubeconfig(local_cluster: &LocalCluster, explicit_path: Option<PathBuf>) -> Result<PathBuf> {
-    let data_dir = local_cluster.data_dir();
-    let data_dir_kubeconfig = data_dir.join("kubeconfig.yaml");
-    match explicit_path {
-        Some(path) => Ok(path),
-        None if data_dir_kubeconfig.exists() => Ok(data_dir_kubeconfig),
-        // KUBECONFIG is a list. Like kubectl, skip files that do not exist.
-        None => std::env::var_os("KUBECONFIG")
-            // Never fall back to another cluster if the user selected one.
-            .filter(|_| !local_cluster.is_non_default())
-            .and_then(|paths| std::env::split_paths(&paths).find(|path| path.is_file()))
-            .with_context(|| {
-                let display_path = data_dir.display();
-                match data_dir_kubeconfig.try_exists() {
-                    Ok(_) => format!(
-                        "no server found in {display_path}: run this on a server, or set --data-dir, --name or --kubeconfig"
-                    ),
-                    Err(error) => format!("cannot read {display_path}: {error}. Run this as root, or set --kubeconfig"),
-                }
-            }),
-    }
-}
-
 /// Creates a client for a kubeconfig's current context.
 pub fn open(kubeconfig: &Path) -> Result<AdminClient> {
-    let text = input::read(kubeconfig).with_context(|| format!("read {}", kubeconfig.display()))?;
-    let config = input::document(&text).and_then(|document| document.to_value_with(input::Numbers::Strings));
-    let config = config.with_context(|| format!("read {}", kubeconfig.display()))?;
-    let context = || format!("use {}", kubeconfig.display());
-    let (cluster, user) = current(&config).with_context(context)?;
-    let base = kubeconfig.parent().unwrap_or(Path::new("."));
-    let server = cluster["server"].as_str().context("the current cluster has no server URL").with_context(context)?;
-    let mut builder = client_builder();
-    if let Some(pem) = read_pem(cluster, "certificate-authority", base).with_context(context)? {
-        builder = builder.tls_certs_only([reqwest::Certificate::from_pem(&pem).with_context(context)?]);
-    }
-    if let Some(mut pem) = read_pem(user, "client-certificate", base).with_context(context)? {
-        pem.push(b'\n');
-        pem.extend(read_pem(user, "client-key", base).with_context(context)?.unwrap_or_default());
-        builder = builder.identity(reqwest::Identity::from_pem(&pem).with_context(context)?);
-    }
-    let token = user["token"].as_str().map(str::to_owned);
-    Ok(AdminClient { client: builder.build()?, server: server.trim_end_matches('/').to_owned(), token })
+    let context = KubeContext::load(&[kubeconfig.to_owned()], None)?;
+    AdminClient::new(context).with_context(|| format!("use {}", kubeconfig.display()))
 }
 
-fn client_builder() -> reqwest::ClientBuilder {
-    reqwest::Client::builder()
+fn build_client(context: &KubeContext, transport: Transport) -> Result<reqwest::Client> {
+    let builder = reqwest::Client::builder()
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
-        .connect_timeout(CONNECT_TIMEOUT)
-        .timeout(REQUEST_TIMEOUT)
-}
-
-/// Returns the cluster and user of a kubeconfig's current context.
-fn current(config: &Value) -> Result<(&Value, &Value)> {
-    let find_entry = |list: &str, name: &Value, field: &'static str| {
-        let entry = config[list].as_array().into_iter().flatten().find(|entry| entry["name"] == *name);
-        entry.map(|entry| &entry[field]).with_context(|| format!("the kubeconfig has no {field} named {name}"))
+        .connect_timeout(CONNECT_TIMEOUT);
+    let mut builder = match transport {
+        Transport::Requests => builder.timeout(REQUEST_TIMEOUT).tls_info(true),
+        Transport::Streams => builder.http2_keep_alive_interval(PING_INTERVAL),
+        Transport::Http1 => builder.http1_only(),
     };
-    if config["current-context"].is_null() {
-        bail!("no context is selected: current-context is not set");
+    builder = match &context.ca_pem {
+        Some(pem) => builder.tls_certs_only([reqwest::Certificate::from_pem(pem).context("read the cluster CA")?]),
+        None => builder.tls_danger_accept_invalid_certs(context.skips_tls_verify),
+    };
+    if let Some(pem) = &context.identity_pem {
+        builder = builder.identity(reqwest::Identity::from_pem(pem).context("read the client certificate")?);
     }
-    let context = find_entry("contexts", &config["current-context"], "context")?;
-    Ok((find_entry("clusters", &context["cluster"], "cluster")?, find_entry("users", &context["user"], "user")?))
-}
-
-/// Reads a certificate or key, either inline from `<name>-data` or from the file that `<name>` refers to.
-fn read_pem(entry: &Value, name: &str, base: &Path) -> Result<Option<Vec<u8>>> {
-    if let Some(data) = entry[format!("{name}-data")].as_str() {
-        let bytes = BASE64_STANDARD.decode(data).ok().with_context(|| format!("{name}-data is not valid base64"))?;
-        return Ok(Some(input::to_utf8(&bytes).with_context(|| format!("{name}-data"))?.into_owned()));
-    }
-    let Some(path) = entry[name].as_str().map(|path| base.join(path)) else { return Ok(None) };
-    Ok(Some(input::read_bytes(&path).with_context(|| format!("read {}", path.display()))?))
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::{Args, Command, FromArgMatches};
-
-    use super::*;
-
-    #[test]
-    fn data_dir_or_name_selects_a_cluster() {
-        for (flags, is_non_default) in
-            [("minik8s", false), ("minik8s --name b", true), ("minik8s --data-dir /srv/minik8s", true)]
-        {
-            let command = LocalCluster::augment_args(Command::new("minik8s"));
-            let matches = command.try_get_matches_from(flags.split(' ')).expect("flags");
-            let local_cluster = LocalCluster::from_arg_matches(&matches).expect("flags");
-            assert_eq!(local_cluster.is_non_default(), is_non_default, "{flags}");
-        }
-    }
-
-    #[test]
-    fn reads_current_context() {
-        let dir = tempfile::tempdir().expect("a directory");
-        std::fs::write(dir.path().join("ca.crt"), "pem").expect("written");
-        let config = input::document(
-            "current-context: b\ncontexts:\n- {name: a, context: {cluster: x, user: x}}\n- {name: b, context: {cluster: c, user: u}}\n\
-             clusters:\n- {name: c, cluster: {server: 'https://h:1', certificate-authority: ca.crt}}\n\
-             users:\n- {name: u, user: {client-key-data: a2V5, client-certificate-data: '?'}}\n",
-        )
-        .and_then(|document| document.to_value())
-        .expect("YAML");
-        let (cluster, user) = current(&config).expect("a context");
-        assert_eq!(cluster["server"], "https://h:1");
-        let pem_of = |entry, name| read_pem(entry, name, dir.path());
-        assert_eq!(pem_of(cluster, "certificate-authority").expect("read"), Some(b"pem".to_vec()));
-        assert_eq!(pem_of(user, "client-key").expect("read"), Some(b"key".to_vec()));
-        assert_eq!(pem_of(cluster, "client-key").expect("none"), None);
-        assert!(pem_of(user, "client-certificate").is_err());
-        let error = current(&Value::Null).expect_err("no context");
-        assert!(error.to_string().contains("no context"), "{error}");
-    }
+    Ok(builder.build()?)
 }

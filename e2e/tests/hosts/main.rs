@@ -11,6 +11,7 @@ mod cni;
 mod containers;
 mod dev_cluster;
 mod disk_full;
+mod doctor;
 mod dual_stack;
 mod encryption;
 mod envtest;

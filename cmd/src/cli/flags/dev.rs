@@ -42,6 +42,10 @@ pub struct Dev {
     /// Do not serve Ingresses and LoadBalancer Services at localhost.
     #[arg(long, env = "MINIK8S_NO_LOCALHOST")]
     pub no_localhost: bool,
+    /// When to serve the web console and print a URL that logs in as the admin. With auto, only if the output is a
+    /// terminal, or a file that no other user can read.
+    #[arg(long, env = "MINIK8S_CONSOLE", value_enum, default_value = "auto", value_name = "WHEN")]
+    pub console: When,
     /// IDs of the flags that were left at their defaults.
     #[arg(skip)]
     pub defaulted_flags: Vec<String>,
@@ -70,6 +74,13 @@ pub struct Dev {
     pub networks: Networks,
     #[command(flatten)]
     pub config: ConfigFile,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug)]
+pub enum When {
+    Auto,
+    Always,
+    Never,
 }
 
 #[derive(Subcommand, Debug)]

@@ -54,7 +54,10 @@ pub async fn collect_facts(server: RunningServer) -> Facts {
     };
     // Ignore KUBECONFIG: on a machine without a server, it may point to an unrelated cluster.
     let cluster = match has_server || server.kubeconfig.is_some() {
-        true => Some(cluster(server).await.map_err(|error| format!("{error:#}"))),
+        true => {
+            let cluster = async { cluster(&AdminClient::find(server)?).await };
+            Some(cluster.await.map_err(|error| format!("{error:#}")))
+        }
         false => None,
     };
     // The empty name is the data directory itself.
@@ -111,10 +114,8 @@ async fn node(data_dir: &Path) -> Node {
     }
 }
 
-async fn cluster(server: RunningServer) -> Result<Cluster> {
-    let admin = AdminClient::find(server)?;
-    let get =
-        async |path: &str| -> Result<Value> { admin.request_json(Method::GET, path, "inspect the cluster").await };
+pub async fn cluster(admin: &AdminClient) -> Result<Cluster> {
+    let get = |path: &'static str| admin.request_json::<Value>(Method::GET, path, "inspect the cluster");
     let [settings, signing, encryption] =
         [get(paths::SETTINGS).await?, get(paths::SIGNING).await?, get(paths::ENCRYPTION).await?];
     let mut cluster = Cluster { settings, signing, encryption, ..Cluster::default() };

@@ -16,6 +16,7 @@ use netdata::dev::{bridge::NodeBridge, localhost, resolver};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
+    console::{self, DevConsole},
     detach::Parent,
     process,
     readiness::Readiness,
@@ -46,6 +47,7 @@ pub struct Cluster {
     pub serves_localhost: bool,
     pub keeps_pods: bool,
     pub ready_timeout: Duration,
+    pub console: DevConsole,
     pub instructions: String,
 }
 
@@ -104,7 +106,7 @@ impl Cluster {
         };
         rollback.commit();
         if parent.is_none() {
-            print!("{}", self.instructions);
+            print!("{}{}", self.instructions, self.console.announce(data_dir, console::is_output_private()));
         }
         let running = self.run_workers(template, &agent, &client, parent, end);
         let stop_reason = agent::report_progress_until(&agent, name, role_label_task, running).await;
@@ -182,7 +184,8 @@ impl Cluster {
         }
         readiness.wait(parent.is_some().then_some(self.ready_timeout)).await?;
         if let Some(parent) = parent.take() {
-            parent.report(&Ok(self.instructions.clone()));
+            let console = self.console.announce(&self.node.data_dir, parent.has_private_output);
+            parent.report(&Ok(format!("{}{console}", self.instructions)));
         }
         Ok(())
     }

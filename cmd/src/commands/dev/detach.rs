@@ -20,13 +20,15 @@ use tokio::{
     process::Command,
 };
 
-use super::supervisor::terminate;
+use super::{console, supervisor::terminate};
 use crate::util::{rollback::Rollback, signals};
 
 pub const LOG_FILE: &str = "dev.log";
 const PREVIOUS_LOG_FILE: &str = "dev.log.1";
 /// Set for the background process.
 const BACKGROUND_VARIABLE: &str = "MINIK8S_DEV_BACKGROUND";
+/// Its value if no other user can read the output of the waiting command.
+const PRIVATE_OUTPUT: &str = "private-output";
 
 /// The text to print once the cluster is ready, or why it has failed.
 type Report = std::result::Result<String, String>;
@@ -36,7 +38,7 @@ pub async fn start() -> Result<()> {
     let (socket, child_socket) = UnixStream::pair().context("create a socket pair")?;
     let mut child = Command::new(std::env::current_exe().context("find the minik8s binary")?)
         .args(std::env::args_os().skip(1))
-        .env(BACKGROUND_VARIABLE, "1")
+        .env(BACKGROUND_VARIABLE, if console::is_output_private() { PRIVATE_OUTPUT } else { "1" })
         .stdin(OwnedFd::from(child_socket))
         .stdout(Stdio::null())
         .stderr(Stdio::null())
@@ -66,23 +68,24 @@ pub async fn start() -> Result<()> {
 }
 
 /// The command that waits for this background process.
-pub struct Parent(File);
+pub struct Parent {
+    socket: File,
+    pub has_private_output: bool,
+}
 
 impl Parent {
     /// Leaves the terminal's session if this is the background process. Returns `None` in any other process.
     pub fn connect() -> Result<Option<Parent>> {
-        if std::env::var_os(BACKGROUND_VARIABLE).is_none() {
-            return Ok(None);
-        }
+        let Some(variable) = std::env::var_os(BACKGROUND_VARIABLE) else { return Ok(None) };
         setsid().context("start a session")?;
         let socket = std::io::stdin().as_fd().try_clone_to_owned().context("duplicate standard input")?;
         dup2_stdin(File::open("/dev/null")?).context("close standard input")?;
-        Ok(Some(Parent(socket.into())))
+        Ok(Some(Parent { socket: socket.into(), has_private_output: variable == PRIVATE_OUTPUT }))
     }
 
     pub fn report(mut self, report: &Report) {
         // If the parent was killed, the cluster keeps running.
-        let _ = writeln!(self.0, "{}", serde_json::json!(report));
+        let _ = writeln!(self.socket, "{}", serde_json::json!(report));
     }
 }
 

@@ -51,6 +51,15 @@ impl Instructions<'_> {
         lines.join("\n") + "\n"
     }
 
+    /// Always names the cluster, because `minik8s console` prefers the current context of the user's kubeconfig.
+    pub fn console_command(&self) -> String {
+        let sudo = if self.is_sudo { "sudo " } else { "" };
+        match self.selector().as_str() {
+            "" => format!("{sudo}minik8s console --data-dir {DEFAULT_DEV_DIR}"),
+            selector => format!("{sudo}minik8s console{selector}"),
+        }
+    }
+
     /// Returns the flag with which other commands find this cluster, with a leading space.
     fn selector(&self) -> String {
         let default_dir = Path::new(DEFAULT_DEV_DIR);

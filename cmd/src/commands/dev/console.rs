@@ -1,0 +1,70 @@
+//! The web console of `minik8s dev`. Its login URL grants the admin's rights, so it is kept out of shared logs.
+
+use std::{
+    io::{IsTerminal, stdin, stdout},
+    path::Path,
+    sync::{Arc, OnceLock},
+};
+
+use anyhow::Result;
+use nix::{
+    libc::{S_IFMT, S_IFREG, S_IRGRP, S_IROTH},
+    sys::stat::fstat,
+};
+
+use crate::{
+    cli::{flags::When, output},
+    commands::console::Console,
+    util::admin_client,
+};
+
+pub struct DevConsole {
+    when: When,
+    /// The command that serves another console for this cluster.
+    command: String,
+    /// Outlives restarts of the control plane, so that open tabs stay logged in.
+    started: OnceLock<Result<Arc<Console>>>,
+}
+
+impl DevConsole {
+    pub fn new(when: When, command: String) -> DevConsole {
+        DevConsole { when, command, started: OnceLock::new() }
+    }
+
+    /// Starts the console if its URL may be shown, and returns the lines to print.
+    pub fn announce(&self, data_dir: &Path, is_output_private: bool) -> String {
+        let command = &self.command;
+        match self.when {
+            When::Never => return String::new(),
+            When::Auto if !is_output_private => {
+                return format!(
+                    "console: run `{command}`\n  Pipes and shared logs get a login URL only with --console always.\n"
+                );
+            }
+            When::Auto | When::Always => {}
+        }
+        // Any other input may belong to the script that has started the cluster.
+        let is_interactive = stdin().is_terminal() && stdout().is_terminal();
+        let started = self.started.get_or_init(|| {
+            let admin = admin_client::open(&data_dir.join("kubeconfig.yaml"))?;
+            let console = Console::start(admin, data_dir.to_owned(), None)?;
+            if is_interactive {
+                console.clone().print_url_on_enter();
+            }
+            Ok(console)
+        });
+        let renewal = if is_interactive { "press Enter".to_owned() } else { format!("run `{command}`") };
+        match started {
+            Ok(console) => format!(
+                "console: {}\n  The URL works once, within a minute. For a new one, {renewal}.\n",
+                console.login_url()
+            ),
+            Err(error) => format!("console: {}\n", output::one_line(error)),
+        }
+    }
+}
+
+/// Whether standard output is a terminal, or a file that only its owner can read. A pipe may lead to any log.
+pub fn is_output_private() -> bool {
+    stdout().is_terminal() || fstat(stdout()).is_ok_and(|file| file.st_mode & (S_IFMT | S_IRGRP | S_IROTH) == S_IFREG)
+}
