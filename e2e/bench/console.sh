@@ -37,6 +37,7 @@ server_up
 $enter "$bin" agent --join https://127.0.0.1:6443 --token "$(<"$dir/data/token")" --data-dir "$dir/hollow" \
   --node-name "$node" --hollow $nodes >"$dir/agent.log" 2>&1 &
 agent=$!
+disown -a
 patience=600 soon nodes_ready
 for ((i = 0; i < pods; i += replicas)); do
   application "app-$((i / replicas))" $((pods - i < replicas ? pods - i : replicas))

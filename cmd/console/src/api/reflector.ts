@@ -65,19 +65,22 @@ export class Reflector extends Store<Snapshot<Item>> {
   }
 
   private async run(): Promise<void> {
+    let backoff = RETRY_MS;
     while (!this.signal.aborted) {
-      let listed = false;
+      let listedAt: number | undefined;
       try {
         if (!this.resourceVersion) await this.list();
-        listed = true;
+        listedAt = Date.now();
         await this.watch();
         await delay(RETRY_MS);
       } catch (error) {
         // The revision may be compacted, or the cluster restored from a snapshot, so start over with a list.
         this.resourceVersion = undefined;
         const refused = hasCode(error, 400, 403, 404, 405, 406);
-        if (!listed) this.set({ ...(refused ? { columns: [] } : this.value), error: toError(error) });
-        await delay(refused ? POLL_MS : RETRY_MS);
+        if (!listedAt) this.set({ ...(refused ? { columns: [] } : this.value), error: toError(error) });
+        // A watch that keeps failing must not cause a full list every second.
+        backoff = listedAt && Date.now() - listedAt < POLL_MS ? Math.min(2 * backoff, POLL_MS) : RETRY_MS;
+        await delay(refused ? POLL_MS : backoff);
       }
     }
   }

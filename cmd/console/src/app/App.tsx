@@ -1,8 +1,9 @@
 import { SearchX, Unplug } from "lucide-preact";
 import { useErrorBoundary, useLayoutEffect, useRef } from "preact/hooks";
-import { toError } from "../api/errors";
+import { hasCode, toError } from "../api/errors";
 import { connection } from "../api/http";
 import { session } from "../api/session";
+import { ClusterFindings } from "../doctor/Findings";
 import { capitalize } from "../model/format";
 import { useAsync } from "../state/async";
 import { route, setParams } from "../state/router";
@@ -11,6 +12,7 @@ import { DialogOutlet } from "../ui/Dialog";
 import { Page } from "../ui/layout";
 import { Empty, ErrorNotice, Loaded } from "../ui/states";
 import { Toast } from "../ui/Toast";
+import { Brand } from "./Brand";
 import { type Context, loadContext } from "./context";
 import { useShortcuts } from "./keyboard";
 import { Login } from "./Login";
@@ -21,14 +23,17 @@ import { TopBar } from "./TopBar";
 export function App() {
   const { token, pending, error } = useStore(session);
   const context = useAsync(token, loadContext);
+  const disconnected = useStore(connection);
   if (!token && !pending) return <Login error={error} />;
   if (context.data) return <Frame context={context.data} />;
   return (
     <main class="splash">
-      <div class="card">
-        <ConnectionBanner />
-        <Loaded from={context}>{() => null}</Loaded>
+      <div class="card stack">
+        <Brand />
+        {disconnected ? <ConnectionBanner /> : <Loaded from={context}>{() => null}</Loaded>}
       </div>
+      {/* Servers without a quorum serve no API, but the doctor can still say why. */}
+      {hasCode(context.error, 500, 503, 504) && <ClusterFindings namespace="" />}
     </main>
   );
 }

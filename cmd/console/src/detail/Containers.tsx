@@ -41,7 +41,7 @@ function ContainerCard({
   container: Container;
   status?: ContainerStatus;
 }) {
-  const { image, command = [], args = [], ports, resources } = container;
+  const { image, command = [], args = [], env, volumeMounts, ports, resources } = container;
   const commandLine = [...command, ...args].join(" ");
   const exit = status?.lastState?.terminated;
   return (
@@ -51,6 +51,15 @@ function ContainerCard({
           ["Image", <code>{image}</code>],
           ["Command", commandLine && <pre>{commandLine}</pre>],
           ["Ports", ports?.map(({ containerPort, protocol }) => `${containerPort}/${protocol}`).join(", ")],
+          ["Environment", env && <code>{env.map(({ name }) => name).join(", ")}</code>],
+          [
+            "Mounts",
+            volumeMounts?.map(({ name, mountPath }) => (
+              <p key={mountPath}>
+                <code>{mountPath}</code> <small>from {name}</small>
+              </p>
+            )),
+          ],
           ["Requests", formatLabels(resources?.requests).join(", ")],
           ["Limits", formatLabels(resources?.limits).join(", ")],
           ["Restarts", status?.restartCount],

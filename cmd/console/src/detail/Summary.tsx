@@ -3,7 +3,7 @@ import type { Snapshot } from "../api/reflector";
 import { ObjectFindings } from "../doctor/Findings";
 import { formatValue } from "../model/format";
 import type { Health, Tone } from "../model/health";
-import { isRecord, type KubeObject } from "../model/objects";
+import { type Ingress, isRecord, type KubeObject } from "../model/objects";
 import { hideSecret } from "../model/secrets";
 import { formatLabels } from "../model/selectors";
 import { cellText, type Row } from "../model/table";
@@ -12,6 +12,8 @@ import { Card, type Fact, Facts, SimpleTable } from "../ui/layout";
 import { Ago, Badge, MaybeUrl, ObjectLink } from "../ui/values";
 import { Containers } from "./Containers";
 import { Data } from "./Data";
+import { IngressRoutes } from "./IngressRoutes";
+import { Usage } from "./Usage";
 
 /** A longer annotation is folded. */
 const MAX_INLINE_LENGTH = 120;
@@ -37,6 +39,8 @@ export function Summary({ resource, object, table, health, deleted }: SummaryPro
           <Facts facts={metadataFacts(resource, hideSecret(object))} />
         </Card>
       </div>
+      {["pods", "nodes"].includes(resource.id) && <Usage object={object} />}
+      {resource.id === "ingresses.networking.k8s.io" && <IngressRoutes ingress={object as Ingress} />}
       <Containers object={object} />
       <Data object={object} />
       <Conditions status={object.status} />

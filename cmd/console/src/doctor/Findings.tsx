@@ -101,7 +101,7 @@ function FindingList({ findings }: { findings: Finding[] }) {
 
 function FindingItem({ finding, first }: { finding: Finding; first: boolean }) {
   const { severity, object, cause, evidence, affected, nextCommand } = finding;
-  const [open, setOpen] = useState(first);
+  const [open = first, setOpen] = useState<boolean>();
   return (
     <li class="finding">
       <span class={`tile ${severity}`} role="img" aria-label={severity}>

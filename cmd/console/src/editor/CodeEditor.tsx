@@ -40,7 +40,7 @@ export function CodeEditor(props: Props) {
         placeholder("Type or paste YAML. Separate objects with ---"),
         keymap.of([{ key: "Mod-s", run: submit }, ...defaultKeymap, ...historyKeymap, ...searchKeymap, indentWithTab]),
         EditorState.readOnly.of(readOnly),
-        EditorView.lineWrapping,
+
         EditorView.contentAttributes.of({ "aria-label": "YAML", tabindex: "0" }),
         EditorView.updateListener.of(({ docChanged, state, transactions }) => {
           const isRemote = transactions.some((transaction) => transaction.annotation(Transaction.remote));

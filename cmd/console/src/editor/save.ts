@@ -1,6 +1,6 @@
 // Writes what the user has typed to the cluster.
 import { objectPath, parentPath } from "../api/discovery";
-import { hasCode } from "../api/errors";
+import { hasCode, toError } from "../api/errors";
 import { kube, MERGE_PATCH } from "../api/http";
 import { type KubeObject, qualifiedName, refOf } from "../model/objects";
 import { restoreSecret } from "../model/secrets";
@@ -10,6 +10,8 @@ import { type Conflict, equal, merge, mergePatch } from "./merge";
 
 /** Controllers update the status in bursts, which can fall between our read and our write. */
 const MAX_ATTEMPTS = 8;
+/** The user wrote a manifest, and knows of no patch. */
+const INVALID_PATCH_PREFIX = /^ *"" is invalid: patch: Invalid value: /;
 
 export interface Change {
   before?: KubeObject;
@@ -44,7 +46,8 @@ export async function update(base: KubeObject, text: string, reviewed?: Update):
       });
       return { before, after, warnings, conflicts, applied };
     } catch (error) {
-      if (!hasCode(error, 409) || attempt === MAX_ATTEMPTS) throw error;
+      if (hasCode(error, 409) && attempt < MAX_ATTEMPTS) continue;
+      throw new Error(toError(error).message.replace(INVALID_PATCH_PREFIX, ""), { cause: error });
     }
   }
 }

@@ -12,6 +12,12 @@ export function parseDuration(text: string): number | undefined {
   return [...text.matchAll(/(\d+)(\D)/g)].reduce((sum, [, n, unit = ""]) => sum + Number(n) * (SECONDS[unit] ?? 0), 0);
 }
 
+/** Parses a Kubernetes quantity, such as `250m` or `1.5Gi`. */
+export function parseQuantity(text = "0"): number {
+  const [, digits = text, prefix = " ", binary] = /^([\d.]+)([numkKMGTPE])(i)?$/.exec(text) ?? [];
+  return Number(digits) * (binary ? 1024 : 1000) ** ("num kMGTPE".indexOf(prefix.replace("K", "k")) - 3);
+}
+
 export function formatBytes(bytes: number): string {
   const power = Math.min(Math.floor(Math.log2(Math.max(bytes, 1)) / 10), BYTE_UNITS.length - 1);
   return `${Number((bytes / 1024 ** power).toFixed(1))} ${BYTE_UNITS[power] ?? ""}`;

@@ -48,6 +48,8 @@ export interface Container {
   image?: string;
   command?: string[];
   args?: string[];
+  env?: { name: string }[];
+  volumeMounts?: { name: string; mountPath: string }[];
   ports?: { containerPort: number; protocol: string }[];
   resources?: { requests?: Labels; limits?: Labels };
 }
@@ -189,7 +191,7 @@ interface CoreKinds {
   Service: Service;
   Secret: DataObject;
   ConfigMap: DataObject;
-  Node: KubeObject;
+  Node: KubeObject & { status?: { capacity?: Labels } };
 }
 
 /** Checks the group too, because a custom resource can have the same kind as a built-in one. */
@@ -197,8 +199,9 @@ export function asCore<K extends keyof CoreKinds>(object: KubeObject, kind: K): 
   return object.apiVersion === "v1" && object.kind === kind ? (object as CoreKinds[K]) : undefined;
 }
 
+/** A ControllerRevision has no spec, nor has an owner that is known only from its pods. */
 export function isWorkload(object: KubeObject): object is Workload {
-  return ["apps/v1", "batch/v1"].includes(object.apiVersion) && object.kind !== "ControllerRevision";
+  return ["apps/v1", "batch/v1"].includes(object.apiVersion) && object.spec !== undefined;
 }
 
 export function templateOf({ spec }: Workload): PodTemplate | undefined {

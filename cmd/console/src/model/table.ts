@@ -1,5 +1,5 @@
 // Rows of the API server's Table format.
-import { compare, formatDuration, formatValue, parseDuration } from "./format";
+import { compare, formatDuration, formatValue, parseDuration, parseQuantity } from "./format";
 import type { Metadata } from "./objects";
 import { formatLabels } from "./selectors";
 
@@ -24,7 +24,7 @@ export interface ServerRow {
   object: { metadata: Metadata };
 }
 
-const QUANTITY = /^(\d+(?:\.\d+)?)(?:([KMGTP])i)?(?:$|[ /%])/;
+const QUANTITY = /^\d+(\.\d+)?([KMGTP]i)?(?=$|[ /%])/;
 
 export function toRow(row: ServerRow, columns: Column[], receivedAt: number): Row {
   const metadata = { ...row.object.metadata, managedFields: undefined, annotations: undefined };
@@ -61,6 +61,6 @@ function ageOf(row: Row, { name, type }: Column, now: number): number | undefine
 }
 
 function quantityOf(text: string): number {
-  const [, digits, prefix = " "] = QUANTITY.exec(text) ?? [];
-  return digits ? Number(digits) * 1024 ** " KMGTP".indexOf(prefix) : Infinity;
+  const quantity = QUANTITY.exec(text)?.[0];
+  return quantity ? parseQuantity(quantity) : Infinity;
 }

@@ -43,7 +43,7 @@ export function TracePath({
             </h3>
             <ol class="steps">
               {steps.map((step) => (
-                <li key={step} class="ok">
+                <li key={step} class="neutral">
                   {step}
                 </li>
               ))}

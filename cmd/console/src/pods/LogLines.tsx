@@ -5,8 +5,8 @@ import { useVirtual } from "../ui/virtual";
 import type { LogLine } from "./lines";
 
 const LINE_HEIGHT = 20;
-/** The golden angle gives neighbours distinct colours, however many there are. */
-const HUE_STEP = 137.5;
+/** None is red, which would suggest an error. */
+const POD_HUES = [205, 140, 275, 45, 175, 310, 85, 235];
 const lineHeight = () => LINE_HEIGHT;
 
 interface Props {
@@ -45,7 +45,7 @@ export function LogLines({ lines, timestamps, follow, onScrollUp }: Props) {
         {visible.map(({ time, pod, container, text }, index) => (
           <div key={start + index} class="log-line" style={{ height: LINE_HEIGHT }}>
             {timestamps && <time>{time.replace(/\d{6}Z/, "Z")} </time>}
-            <span style={{ color: `hsl(${205 + pods.indexOf(pod) * HUE_STEP} 70% 74%)` }}>
+            <span style={{ color: `hsl(${POD_HUES[pods.indexOf(pod) % POD_HUES.length] ?? 0} 70% 74%)` }}>
               {narrow ? pod.split("-").at(-1) : pod}
               {severalContainers && `/${container}`}
             </span>{" "}

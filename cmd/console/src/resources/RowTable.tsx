@@ -90,6 +90,8 @@ function Header({ name, description }: Column) {
 
 function cellContent(row: Row, { name }: Column, text: string) {
   if (name === "Status") return <Badge {...rowHealth(row)} />;
+  const [ready, desired] = name === "Ready" && !row.cells.Status ? text.split("/") : [];
+  if (Number(desired) > 0) return <Badge label={text} tone={ready === desired ? "ok" : "warning"} />;
   if (name === "Phase" || text === "Warning") return <Badge label={text} />;
   return text === "<none>" ? "–" : <MaybeUrl text={text} />;
 }
@@ -97,7 +99,7 @@ function cellContent(row: Row, { name }: Column, text: string) {
 function columnWidths(columns: Column[], rows: Row[]) {
   const widths = columns.map(({ name }) => {
     const longest = rows.reduce((longest, { cells }) => Math.max(longest, cells[name]?.length ?? 0), name.length);
-    const ideal = Math.min(longest, MAX_COLUMN) + (name === "Status" ? 7 : 4);
+    const ideal = Math.min(longest, MAX_COLUMN) + (["Status", "Ready", "Phase", "Type"].includes(name) ? 7 : 4);
     return { ideal, least: Math.min(ideal, SHRUNK_COLUMN) };
   });
   return {

@@ -1,4 +1,4 @@
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { toError } from "../api/errors";
 import { connection } from "../api/http";
 import { useStore } from "./store";
@@ -27,7 +27,7 @@ export function useAsync<T>(
   const [state, setState] = useState<Loadable<T> & { key?: string }>({});
   const latestLoad = useLatest(load);
   const connected = useStore(connection) === undefined;
-  useEffect(() => {
+  useLayoutEffect(() => {
     if (key === undefined || !connected) return;
     const controller = new AbortController();
     let timer: number | undefined;

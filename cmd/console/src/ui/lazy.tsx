@@ -7,6 +7,10 @@ export function lazy<P extends object>(load: () => Promise<FunctionComponent<P>>
   let loaded: FunctionComponent<P> | undefined;
   return function Lazy(props) {
     const { error } = useAsync("module", async () => (loaded = await load()));
-    return <Loaded from={{ data: loaded, error }}>{(Component) => <Component {...props} />}</Loaded>;
+    return (
+      <Loaded from={{ data: loaded, error: error && new Error(`${error.message}. Reload the page.`) }}>
+        {(Component) => <Component {...props} />}
+      </Loaded>
+    );
   };
 }

@@ -37,12 +37,18 @@ browserTest("Secret values stay hidden until asked for, and survive an edit", as
   await see(page, password);
 
   await tab(page, "YAML").click();
+  await replaceInEditor(page, "type: Opaque", "tpye: Opaque");
+  await button(page, "Review changes").click();
+  await see(page.getByRole("alert"), "tpye");
+  await assertHidden();
+  await button(page, "Discard").click();
   await replaceInEditor(page, "rotation: monthly", "rotation: weekly");
   await button(page, "Review changes").click();
   await see(page.getByRole("insertion"), "weekly");
   await assertHidden();
   await button(page, "Apply").click();
-  await see(page, "Updated Secret");
+  await expectField("secret/database", ".metadata.labels.rotation", "weekly");
+  await see(page, "Edit the text");
   await expectField("secret/database", ".data.password", btoa(password));
   await button(page, "Show values").click();
   await see(page, btoa(password));

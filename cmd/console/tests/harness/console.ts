@@ -1,4 +1,5 @@
 import { spawn } from "node:child_process";
+import { dirname } from "node:path";
 import { createInterface } from "node:readline";
 import { requiredEnv, stop } from "./process";
 
@@ -10,7 +11,9 @@ export interface ConsoleProcess {
 
 /** Runs `minik8s console`. */
 export async function startConsole(kubeconfig: string, port = "0"): Promise<ConsoleProcess> {
-  const child = spawn(requiredEnv("MINIK8S_BINARY"), ["console", "--kubeconfig", kubeconfig, "--port", port]);
+  // The administrator's kubeconfig is in the data directory, where the console also finds the snapshots.
+  const flags = ["--kubeconfig", kubeconfig, "--data-dir", dirname(kubeconfig), "--port", port];
+  const child = spawn(requiredEnv("MINIK8S_BINARY"), ["console", ...flags]);
   let stderr = "";
   child.stderr.on("data", (data) => (stderr += String(data)));
   const lines = createInterface(child.stdout)[Symbol.asyncIterator]();

@@ -18,4 +18,6 @@ clean_up() {
 trap clean_up EXIT
 
 host_up
+# Chromium aborts requests whenever the host gains an address, such as the link-local one of a new pod's interface.
+in_ns sysctl --quiet --ignore net.ipv6.conf.default.addr_gen_mode=1
 TEST_DIR=$dir TEST_NODE=$node in_ns "$@"

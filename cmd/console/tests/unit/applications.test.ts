@@ -4,6 +4,7 @@ import { earlierRevisions } from "../../src/actions/revisions";
 import { groupApplications, type Inventory } from "../../src/applications/group";
 import { levelSizes, levelsOf } from "../../src/applications/levels";
 import { gatewayRoutes, ingressRoutes } from "../../src/applications/routes";
+import { isWorkload } from "../../src/model/objects";
 import type { Row } from "../../src/model/table";
 
 function object(kind: string, name: string, owner?: [kind: string, name: string]) {
@@ -66,6 +67,12 @@ test("objects are grouped by their top controller, with errors first and long li
     ">typo>>",
     "front,front>web>web>web-5,web-1,web-2,2",
   ]);
+});
+
+test("pods that outlive their Deployment stay together, under a root that is no workload", () => {
+  const web = groupApplications({ ...inventory, workloads: [] }).find(({ key }) => key === "shop/web Deployment");
+  assert.equal(web?.pods.length, 5);
+  assert.equal(isWorkload(web.root), false);
 });
 
 test("the sizes for the virtual list match the tree", () => {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { httpUrl } from "../../src/model/format";
+import { httpUrl, parseQuantity } from "../../src/model/format";
 import { workloadHealth } from "../../src/model/health";
 import { formatSelector, textFilter } from "../../src/model/selectors";
 import { cellText, sortRows, toRow } from "../../src/model/table";
@@ -34,6 +34,10 @@ test("selectors are formatted with their expressions", () => {
     ],
   });
   assert.equal(text, "a=1,b notin (2,3),!c");
+});
+
+test("quantities take decimal and binary suffixes", () => {
+  assert.deepEqual(["2", "250m", "3k", "1.5Ki", "1e3"].map(parseQuantity), [2, 0.25, 3000, 1536, 1000]);
 });
 
 test("columns sort by value", () => {
