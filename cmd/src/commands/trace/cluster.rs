@@ -64,6 +64,11 @@ impl<'a> Cluster<'a> {
         list(self.server, &client::request::with_query(format!("/api/v1/namespaces/{namespace}/pods"), &query)).await
     }
 
+    pub async fn service_pods(&self, service: &Value) -> Result<Vec<Value>> {
+        let Some(selector) = endpoints::selector(service) else { return Ok(Vec::new()) };
+        self.pods(api::meta::namespace(service), &selector).await
+    }
+
     /// Returns why the Service in a node's report has no ready endpoint. Errors are ignored, since the report is valid
     /// without a cause, and the user may lack access to the Service's namespace.
     pub async fn explain_unready_service(&self, report: &TraceResult, query: &TraceRequest) -> Option<String> {
@@ -71,8 +76,7 @@ impl<'a> Cluster<'a> {
         // Validate the names, which come from a node and become part of a URL.
         let TracePeer::Named(key) = trace_peer(&format!("{namespace}/{name}")).ok()? else { return None };
         let service = self.get("services", &key).await.ok()??;
-        let selector = endpoints::selector(&service);
-        let pods = if selector.is_everything() { Vec::new() } else { self.pods(namespace, &selector).await.ok()? };
+        let pods = self.service_pods(&service).await.ok()?;
         endpoints::explain(&service, query.port, query.protocol, &pods)
     }
 

@@ -11,10 +11,9 @@ use serde_json::Value;
 
 /// Returns the cause, given the pods that the Service selects. `port` is one of its ports or node ports.
 pub fn explain(service: &Value, port: u16, protocol: Protocol, pods: &[Value]) -> Option<String> {
-    let selector = selector(service);
-    if selector.is_everything() {
+    let Some(selector) = selector(service) else {
         return Some("it has no selector, and no EndpointSlice lists a ready address for this port".to_owned());
-    }
+    };
     if pods.is_empty() {
         return Some(format!("its selector {selector} matches no pod in namespace {}", meta::namespace(service)));
     }
@@ -39,9 +38,9 @@ pub fn explain(service: &Value, port: u16, protocol: Protocol, pods: &[Value]) -
     (!candidates.into_iter().any(is_ready)).then_some(cause)
 }
 
-pub fn selector(service: &Value) -> Selector {
-    let pairs = service["spec"]["selector"].as_object().into_iter().flatten();
-    Selector::from_pairs(pairs.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))))
+pub fn selector(service: &Value) -> Option<Selector> {
+    let pairs = service["spec"]["selector"].as_object().filter(|pairs| !pairs.is_empty())?;
+    Some(Selector::from_pairs(pairs.iter().filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)))))
 }
 
 pub fn is_ready(pod: &Value) -> bool {

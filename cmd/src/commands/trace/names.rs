@@ -82,7 +82,7 @@ async fn resolve_dns_name(cluster: &Cluster<'_>, name: &str, namespace: &str) ->
     let service = cluster.get("services", &key).await?;
     let service = service.with_context(|| format!("node {name} not found, nor Service {key}; {HINT}"))?;
     let Some(hostname) = hostname else { return Ok(Peer::Service(key)) };
-    let pods = cluster.pods(&key.namespace, &endpoints::selector(&service)).await?;
+    let pods = cluster.service_pods(&service).await?;
     let pod = pods.into_iter().find(|pod| pod["spec"]["hostname"] == hostname && pod["spec"]["subdomain"] == key.name);
     pod.map(Peer::Pod).with_context(|| format!("Service {key} has no pod with the hostname {hostname}"))
 }
