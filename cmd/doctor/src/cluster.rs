@@ -50,6 +50,7 @@ macro_rules! cluster {
             pub now: i64,
             pub servers: Servers,
             pub listeners: HashMap<ListenerQuery, Listener>,
+            pub dry_run_errors: Vec<String>,
             /// Objects of the kinds that have no table, such as custom resources.
             pub(crate) others: Table<Object<IgnoredAny, CustomStatus>>,
             $(pub(crate) $table: Table<$view>,)*

@@ -1,6 +1,6 @@
 //! Finds the root causes of problems in a cluster. Pure, including its submodules.
 //!
-//! The caller fills a [`Cluster`], answers its [`listener_queries`], and calls [`diagnose`].
+//! The caller fills a [`Cluster`], answers its [`listener_queries`] and [`dry_runs`], and calls [`diagnose`].
 //!
 //! - `views`, `table`, `cluster`: the fields that rules read, and the tables of objects
 //! - `index`, `graph`: lookups by label and by object; which object affects which
@@ -10,6 +10,7 @@
 
 mod cluster;
 mod diagnosis;
+mod dry_run;
 mod graph;
 mod index;
 mod policies;
@@ -23,6 +24,7 @@ mod views;
 pub use self::{
     cluster::{Cluster, Listener, ListenerQuery, Resource},
     diagnosis::Scope,
+    dry_run::{DryRun, dry_runs},
     report::{Attachment, Finding, Ref, Report, Severity, Skipped},
     table::{Coverage, Load},
     views::servers::{ServerStatus, Servers},

@@ -12,10 +12,10 @@ const SAFE_FIELDS: &str = "accessModes add address apiGroup apiGroups apiVersion
     clusterIP clusterIPs cidr component concurrencyPolicy containerRuntimeVersion controller controllerName dnsPolicy \
     driver drop effect except externalTrafficPolicy failurePolicy fieldPath finalizers finishedAt gatewayClassName \
     generateName group host hostIP hostname hostnames hosts image imageID imagePullPolicy ingressClassName \
-    internalTrafficPolicy ip ipFamilies ipFamilyPolicy kernelVersion key kind kubeletVersion loadBalancerClass maxSurge \
-    maxUnavailable medium minAvailable mountPath name names namespace nodeName operatingSystem operations operator \
-    osImage pathType phase podCIDR podCIDRs podIP policyTypes port priorityClassName protocol provisioner qosClass \
-    reason reclaimPolicy reportingComponent resourceVersion resources restartPolicy runtimeClassName schedule \
+    internalTrafficPolicy ip ipFamilies ipFamilyPolicy kernelVersion key kind kubeletVersion loadBalancerClass \
+    maxSurge maxUnavailable medium minAvailable mountPath name names namespace nodeName operatingSystem operations \
+    operator osImage pathType phase podCIDR podCIDRs podIP policyTypes port priorityClassName protocol provisioner \
+    qosClass reason reclaimPolicy reportingComponent resourceVersion resources restartPolicy runtimeClassName schedule \
     schedulerName scheme secretName serviceAccountName serviceName sessionAffinity sizeLimit startedAt status \
     storageClassName targetPort topologyKey type uid version volumeBindingMode volumeMode volumeName";
 
@@ -28,8 +28,8 @@ const FREE_MAPS: &str = "annotations binaryData data options parameters stringDa
 
 /// The reasons of events and conditions whose messages quote neither a program's output nor a field's value.
 const SAFE_REASONS: &str = "BackOff BackoffLimitExceeded ContainersNotReady CrashLoopBackOff Evicted \
-    EvictionThresholdMet FailedScheduling KubeletNotReady NodeNotReady NodeStatusUnknown PodNetworkUnreachable PortTaken \
-    ProgressDeadlineExceeded Unschedulable";
+    EvictionThresholdMet FailedScheduling KubeletNotReady NodeNotReady NodeStatusUnknown PodNetworkUnreachable \
+    PortTaken ProgressDeadlineExceeded Unschedulable";
 
 pub struct Redactor {
     safe_fields: Words,

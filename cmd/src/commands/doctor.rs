@@ -9,6 +9,7 @@ mod print;
 mod reader;
 mod servers;
 pub mod target;
+mod webhooks;
 
 use std::{io::Write, process::ExitCode};
 
@@ -91,6 +92,7 @@ async fn examine_objects(
     let scope = target::resolve(reader, &discovery, namespace, target).await?;
     let mut skipped = objects::collect(reader, &discovery, &scope, cluster).await?;
     skipped.extend(listeners::collect(reader, &scope, cluster).await);
+    skipped.extend(webhooks::collect(reader, &scope, cluster).await);
     let mut report = doctor::diagnose(cluster, &scope);
     skipped.extend(attachments::fetch(reader, &mut report.findings).await);
     report.skipped.extend(skipped);

@@ -14,7 +14,7 @@ use e2e::{Cluster, host::Running, wait::seconds};
 use serde_json::{Value, json};
 
 /// Dozens of pods start at once.
-const TIMEOUT: Duration = seconds(240);
+const TIMEOUT: Duration = seconds(150);
 /// A run lists everything, so polling without a pause would slow the cluster down.
 const POLL_INTERVAL: Duration = seconds(1);
 
@@ -38,7 +38,8 @@ fn names_root_causes_and_nothing_else() -> Result<()> {
     let empty = tempfile::tempdir()?;
     let _port_80 = Running(host.command("busybox").args(["httpd", "-f", "-p", "80", "-h"]).arg(empty.path()).spawn()?);
     cluster.wait("a process on port 80", TIMEOUT, || host.sh("curl -s http://127.0.0.1/").map(Some))?;
-    cluster.join("full --node-taint=spare:NoSchedule --eviction-hard=memory.available<100Ti", host)?;
+    let pressure = "--eviction-soft=memory.available<100Ti --eviction-soft-grace-period=memory.available=1h";
+    cluster.join(&format!("full --node-taint=spare:NoSchedule {pressure}"), host)?;
     broken::names_each_cause(&cluster)?;
 
     usage::follows_the_chain_from_one_object(&cluster)?;

@@ -82,6 +82,17 @@ impl<'a> PodContainer<'a> {
         })
     }
 
+    /// Whether a probe's failure looks like a wrong path, port or command, which waiting will not fix.
+    pub fn is_misconfigured(self, probe: &Probe, failure: &Event) -> bool {
+        let is_undeclared = |port| {
+            let number = self.pod.port_number(port);
+            number.is_none()
+                || !self.spec.ports.is_empty() && self.pod.spec.ports().all(|it| Some(it.container_port) != number)
+        };
+        ["statuscode: 40", "executable file not found"].iter().any(|part| failure.message.contains(part))
+            || probe.target.port.as_ref().is_some_and(is_undeclared)
+    }
+
     /// Describes where a probe connects to, as evidence. Empty for a command.
     pub fn describe_probe(self, probe: &Probe) -> String {
         let Some(port) = &probe.target.port else { return String::new() };

@@ -1,6 +1,6 @@
 //! What Ingresses, Gateways and their routes refer to.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use api::kinds::networking::ingress_class;
 
@@ -72,6 +72,13 @@ impl<'a> Index<'a> {
         of_ingresses.chain(of_gateways).flat_map(|(user, secrets)| {
             secrets.iter().filter_map(move |secret| Some((user, resolve(user, secret, "v1", "Secret")?)))
         })
+    }
+
+    /// The Services of webhooks and aggregated APIs.
+    pub fn api_server_backends(&self) -> HashSet<Id<'a>> {
+        let webhooks =
+            self.cluster.webhook_configurations().flat_map(|it| &it.webhooks).map(|hook| &hook.client_config);
+        webhooks.chain(self.cluster.api_services.iter().map(|it| &it.spec)).filter_map(|it| it.service_id()).collect()
     }
 
     /// Pairs routes with their Gateways.

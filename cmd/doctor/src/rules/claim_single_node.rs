@@ -16,8 +16,9 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     {
         let Some(volume) = index.cluster.volumes.get("", &claim.spec.volume_name) else { continue };
         if volume.metadata.annotations.get(PROVISIONED_BY_ANNOTATION).is_some_and(|name| name == LOCAL_PROVISIONER) {
-            let problem = Problem::new(claim.id(), "The claim is ReadWriteMany, but its volume is a directory on one node")
-                .evidence("All its pods must run on that node. Use ReadWriteOnce if that is enough, and otherwise NFS or a CSI driver");
+            let problem =
+                Problem::new(claim.id(), "The claim is ReadWriteMany, but its volume is a directory on one node")
+                    .evidence("All its pods must run on that node. Use ReadWriteOnce, NFS or a CSI driver");
             diagnosis.report(
                 problem
                     .warning()

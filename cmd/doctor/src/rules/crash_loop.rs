@@ -25,7 +25,15 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             _ if container.pod.spec.restart_policy == "Never" => "failed with exit code",
             _ => "keeps crashing with exit code",
         };
+        // Some programs exit with an error code when the kubelet stops them.
+        let probe = container.probe_failure(index, "Liveness").map_or("", |event| &event.message);
         let problem = Problem::of_pod(index, container.pod, format!("The {container} {verb} {code}{meaning}"));
-        diagnosis.report(problem.evidence(&container.history(index, exit)).evidence(&exit.message).with_log(container));
+        diagnosis.report(
+            problem
+                .evidence(&container.history(index, exit))
+                .evidence(&exit.message)
+                .evidence(probe)
+                .with_log(container),
+        );
     }
 }

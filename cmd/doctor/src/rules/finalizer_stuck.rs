@@ -35,12 +35,14 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             .find(|pod| id.kind == "PersistentVolumeClaim" && !pod.is_deleting() && !pod.spec.node_name.is_empty());
         if let Some(position) = custom {
             let patch = text::quote(&format!(r#"[{{"op":"remove","path":"/metadata/finalizers/{position}"}}]"#));
-            let problem =
-                Problem::new(id, format!("The finalizer {:?} blocks the deletion", meta.finalizers[position]))
-                    .evidence(&age)
-                    .evidence(
-                        "Its controller should remove it. Do so yourself only if that is gone: this skips its cleanup",
-                    );
+            let problem = Problem::new(
+                id,
+                format!("The finalizer {:?} blocks the deletion", meta.finalizers[position]),
+            )
+            .evidence(&age)
+            .evidence(
+                "Its controller should remove it. Do it yourself only if the controller is gone: it skips the cleanup",
+            );
             diagnosis.report(problem.shared().next(format!("{} --type=json -p {patch}", text::kubectl("patch", id))));
         } else if let Some(pod) = user {
             let cause = format!(

@@ -26,7 +26,8 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         return;
     }
     let policies = Policies::new(index);
-    let (clients, api_backends) = (clients::by_service(index), clients::api_server_backends(index));
+    let (clients, api_backends) = (clients::by_service(index), index.api_server_backends());
+    // The API server connects from the pod's own node, which no policy blocks.
     for service in index.cluster.services.live().filter(|service| !api_backends.contains(&service.id())) {
         let Some((group, pod)) = index.ready_backend(service) else { continue };
         let ingress_labels = INGRESS_LABELS.map(|(key, value)| (key.to_owned(), value.to_owned())).into();

@@ -1,4 +1,4 @@
-//! A pod is not ready, and no other rule knows why. A young one is listed as skipped, so that it is not taken as healthy.
+//! A pod is not ready, and no other rule knows why. A young one is listed as skipped, not taken for healthy.
 
 use crate::{
     diagnosis::{Diagnosis, Problem, STARTING},
@@ -27,9 +27,10 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let has_lost_node = index.last_warning(*pod, &["NodeNotReady"]).is_some()
             && !index.cluster.nodes.covers("")
             && pod.statuses().all(|it| it.ready);
-        let starting = PodContainer::all(pod)
-            .filter(|it| !it.status.started)
-            .find_map(|it| Some((it, it.probe_failure(index, "Startup")?)));
+        let starting = PodContainer::all(pod).filter(|it| !it.status.started).find_map(|it| {
+            let (probe, event) = (it.spec.startup_probe.as_deref()?, it.probe_failure(index, "Startup")?);
+            it.is_misconfigured(probe, event).then_some((it, event))
+        });
         let new = |cause: &str| {
             Problem::of_pod(index, pod, cause).evidence(&format!(
                 "Pod {} has not been ready for {}",

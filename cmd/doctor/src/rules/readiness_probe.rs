@@ -8,6 +8,7 @@ use crate::{
 
 /// Probes often fail while a program starts, so a container gets its failure threshold, but no more than this.
 const MAX_STARTUP_SECONDS: i64 = 10;
+const MISCONFIGURED_SECONDS: i64 = 3;
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     for container in index.containers().filter(|it| it.status.started && !it.status.ready) {
@@ -18,8 +19,11 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let (event, threshold) =
             (container.probe_failure(index, "Readiness"), probe.period_seconds * probe.failure_threshold);
         // Without an event, the probe may not have run yet.
-        let allowance =
-            if event.is_some() { threshold.min(MAX_STARTUP_SECONDS) } else { threshold + MAX_STARTUP_SECONDS };
+        let allowance = match event {
+            Some(event) if container.is_misconfigured(probe, event) => MISCONFIGURED_SECONDS,
+            Some(_) => threshold.min(MAX_STARTUP_SECONDS),
+            None => threshold + MAX_STARTUP_SECONDS,
+        };
         if index.age(running.started_at) >= probe.initial_delay_seconds + allowance && !diagnosis.is_explained(pod.id())
         {
             let problem = Problem::of_pod(

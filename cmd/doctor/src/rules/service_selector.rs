@@ -17,6 +17,7 @@ const MAX_CANDIDATES: usize = 100;
 const MAX_TYPO_DISTANCE: usize = 2;
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    let api_backends = index.api_server_backends();
     for service in index.cluster.services.live().filter(|service| service.selects_pods()) {
         let (namespace, selector) = (service.namespace(), &service.spec.selector);
         let of_template = selector.iter().filter(|(key, _)| !PER_POD_LABELS.contains(&key.as_str()));
@@ -37,7 +38,8 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let is_typo =
             closest.is_some_and(|(distance, group)| distance <= MAX_TYPO_DISTANCE || group.id.name == service.name());
         let is_certain = index.knows_groups(namespace) || is_typo && index.cluster.pods.covers(namespace);
-        if !is_certain {
+        // Without a typo to show, the finding about the webhook or APIService says more.
+        if !is_certain || !is_typo && api_backends.contains(&service.id()) {
             continue;
         }
         let evidence = closest.map_or("The namespace has no pods or workloads".to_owned(), |(_, group)| {

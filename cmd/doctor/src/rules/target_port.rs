@@ -18,6 +18,7 @@ use crate::{
 
 /// A container without a readiness probe is ready before its program listens.
 const STARTUP_SECONDS: i64 = 5;
+const SUSPECT_STARTUP_SECONDS: i64 = 2;
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     for service in index.cluster.services.live() {
@@ -27,12 +28,15 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let listener = |port| query(index, service, pod, port).and_then(|query| index.cluster.listeners.get(&query));
         let is_dead = |port| listener(port).is_some_and(|listener| *listener != Listener::Listening);
         let are_all_dead = service.spec.ports.iter().all(is_dead);
-        let is_starting = pod
+        let uptime = pod
             .statuses()
             .filter_map(|it| it.state.running.as_ref())
-            .any(|run| index.age(run.started_at) < STARTUP_SECONDS);
+            .map(|run| index.age(run.started_at))
+            .min()
+            .unwrap_or(0);
         for port in &service.spec.ports {
             let target = port.target();
+            let allowance = if is_suspect(pod, &target) { SUSPECT_STARTUP_SECONDS } else { STARTUP_SECONDS };
             let is_needed = are_all_dead || is_routed(index, service, port);
             let has_name =
                 |name: &str| index.backends(service).iter().any(|it| it.spec.ports().any(|port| port.name == name));
@@ -51,7 +55,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
                 (_, None | Some(Listener::Listening)) => continue,
                 // Charts often declare a port for a feature that is turned off, such as HTTPS.
                 _ if !is_needed && !is_suspect(pod, &target) => continue,
-                (_, Some(Listener::Closed)) if is_starting && !is_suspect(pod, &target) => {
+                (_, Some(Listener::Closed)) if uptime < allowance => {
                     diagnosis.skip("pods", pod.id(), STARTING);
                     continue;
                 }

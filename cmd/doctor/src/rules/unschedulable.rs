@@ -9,7 +9,7 @@ use crate::{
     graph::Id,
     index::Index,
     text,
-    views::{Condition, Labels, View, pod::Pod},
+    views::{Condition, Labels, View, node::Node, pod::Pod},
 };
 
 /// The scheduler answers within milliseconds, but a claim may be provisioned first.
@@ -128,7 +128,17 @@ fn explain<'a>(index: &Index<'a>, diagnosis: &Diagnosis<'a>, message: &str, sele
         if !taints.is_empty() {
             found.evidence = format!("Taints: {}", text::list(taints.iter()));
         }
-        found.failed_node = nodes().map(View::id).find(|node| diagnosis.is_explained(*node));
+        // Taints are checked first, so the tainted nodes may not match the affinity either.
+        if selector.is_empty()
+            && known.is_some_and(|(part, _)| part.contains("taint"))
+            && message.contains("node affinity/")
+        {
+            found.cause =
+                "each node has a taint that they do not tolerate, or does not match their node affinity".to_owned();
+        }
+        let is_general_purpose =
+            |node: &&Node| node.spec.taints.iter().all(|it| it.key.starts_with("node.kubernetes.io/"));
+        found.failed_node = nodes().filter(is_general_purpose).map(View::id).find(|node| diagnosis.is_explained(*node));
     }
     found
 }
@@ -142,6 +152,6 @@ fn requests(pod: &Pod, message: &str) -> String {
     let containers = pod.spec.all_containers().map(|container| (container.name.as_str(), &container.resources));
     let amounts = containers
         .chain([("the pod", &pod.spec.resources)])
-        .filter_map(|(name, resources)| Some(format!("{} by {name}", resources.requests.get(resource)?)));
+        .filter_map(|(name, resources)| Some(format!("{} ({name})", resources.requests.get(resource)?)));
     format!("Requested {resource}: {}", text::list(amounts))
 }

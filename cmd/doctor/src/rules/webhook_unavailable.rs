@@ -12,7 +12,7 @@ use crate::{
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let mut failures = BTreeMap::<_, Vec<_>>::new();
     for (workload, message) in index.creation_failures() {
-        if let Some(name) = text::between(message, "failed calling webhook \"", '"') {
+        if let Some(name) = failed_webhook(message) {
             failures.entry(name).or_default().push((workload, message));
         }
     }
@@ -21,7 +21,10 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             let is_ignored = webhook.failure_policy == "Ignore";
             let victims = failures.get(webhook.name.as_str()).filter(|_| !is_ignored).map_or(&[][..], Vec::as_slice);
             let defect = index.endpoint_defect(&webhook.client_config);
-            if defect.is_none() && victims.is_empty() {
+            let mut dry_runs = index.cluster.dry_run_errors.iter().map(String::as_str);
+            let error =
+                dry_runs.find(|it| failed_webhook(it) == Some(&webhook.name)).or(victims.first().map(|(_, it)| *it));
+            if defect.is_none() && error.is_none() {
                 continue;
             }
             // Asked before the victims are linked, since a webhook may block its own pods.
@@ -47,9 +50,10 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
                     "With failurePolicy {}, webhook {:?} {effect}",
                     webhook.failure_policy, webhook.name
                 ))
-                .evidence(victims.first().map_or("", |(_, message)| message))
+                .evidence(error.unwrap_or_default())
                 .evidence("Restore its backend or, if that was uninstalled, delete this configuration");
-            diagnosis.report(problem.warning_if(is_ignored));
+            let problem = problem.warning_if(is_ignored);
+            diagnosis.report(if defect.is_some() { problem.shared() } else { problem });
         }
     }
     if index.cluster.mutating_webhooks.covers("") && index.cluster.validating_webhooks.covers("") {
@@ -63,4 +67,8 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             );
         }
     }
+}
+
+fn failed_webhook(message: &str) -> Option<&str> {
+    text::between(message, "failed calling webhook \"", '"')
 }

@@ -21,6 +21,16 @@ pub struct Webhook {
     pub client_config: Endpoint,
     pub failure_policy: String,
     pub namespace_selector: LabelSelector,
+    pub object_selector: LabelSelector,
+    pub rules: Vec<WebhookRule>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct WebhookRule {
+    pub operations: Vec<String>,
+    pub api_groups: Vec<String>,
+    pub resources: Vec<String>,
 }
 
 #[derive(Default, Deserialize)]

@@ -45,7 +45,8 @@ fn node_and_storage_rules() {
 
 #[test]
 fn one_cause_for_many_pods_is_one_finding() {
-    let pod = |number| json!({"Pod": {"metadata": {"name": format!("p{number}")}}, "state": {"state": {"waiting": {"reason": "ErrImagePull"}}}});
+    let state = json!({"state": {"waiting": {"reason": "ErrImagePull"}}});
+    let pod = |number| json!({"Pod": {"metadata": {"name": format!("p{number}")}}, "state": state});
     let report = doctor::diagnose(&fixtures::cluster(&Vec::from_iter((0..50).map(pod)), &[]), &Scope::Cluster);
     assert_eq!(Vec::from_iter(report.findings.iter().map(|finding| finding.affected.len())), [49]);
 }

@@ -1,4 +1,4 @@
-//! Sends the doctor's requests. All are reads, with bounded time and concurrency.
+//! Sends the doctor's read requests, with bounded time and concurrency.
 
 use std::time::Duration;
 

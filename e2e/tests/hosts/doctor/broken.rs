@@ -95,7 +95,7 @@ fn dependencies() -> Vec<Case> {
             vec![object("v1/Secret", "stringData: {password: x}"), variable],
         ),
         ("item", "config-key-missing", "no key 'b'", vec![object("v1/ConfigMap", "data: {a: x}"), item]),
-        ("host-path", "pod-setup", "Volume 'data'", vec![mounting("hostPath: {path: /no/such, type: Directory}")]),
+        ("host-path", "pod-setup", "/no/such", vec![mounting("hostPath: {path: /no/such, type: Directory}")]),
         ("no-claim", "claim-missing", "'web'", vec![mounting("persistentVolumeClaim: {claimName: web}")]),
         ("class", "storage-class-missing", "'fast'", with_claim("storageClassName: fast")),
         ("no-volume", "claim-unbound", "no PersistentVolume matches", with_claim("storageClassName: ''")),
@@ -193,8 +193,12 @@ fn cluster_wide() -> Vec<Case> {
           clientConfig: {service: {namespace: webhook, name: gone}},
           namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: webhook}},
           rules: [{apiGroups: [''], apiVersions: [v1], operations: [CREATE], resources: [pods]}]}]";
-    let webhook = object("admissionregistration.k8s.io/v1/ValidatingWebhookConfiguration", webhook);
+    let remote = webhook.replace("service: {namespace: webhook, name: gone}", "url: 'https://10.77.0.9:1'");
+    let remote = remote.replace("name: webhook", "name: remote").replace("check.", "remote.");
+    let [webhook, remote] =
+        [webhook, &remote].map(|it| object("admissionregistration.k8s.io/v1/ValidatingWebhookConfiguration", it));
     vec![
+        ("remote", "webhook-unavailable", "10.77.0.9:1", vec![remote]),
         ("webhook", "webhook-unavailable", "webhook/gone does not exist", vec![webhook, web()]),
         ("v1.gone.test", "api-service-unavailable", "default/gone does not exist", vec![]),
         ("down", "node-down", "is down", vec![]),

@@ -33,10 +33,8 @@ pub fn object(kind: &str, yaml: &str) -> Value {
 
 /// A web server on port 3000.
 pub fn container(yaml: &str) -> Value {
-    with(
-        json!({"name": "app", "image": format!("{REGISTRY}/thecraftman/docker-demo"), "imagePullPolicy": "IfNotPresent"}),
-        yaml,
-    )
+    let image = format!("{REGISTRY}/thecraftman/docker-demo");
+    with(json!({"name": "app", "image": image, "imagePullPolicy": "IfNotPresent"}), yaml)
 }
 
 pub fn template(container_fields: &str, pod_fields: &str) -> Value {

@@ -1,6 +1,6 @@
 //! Finds the clients that a Service is meant to have.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use crate::{
     graph::Id,
@@ -40,10 +40,4 @@ fn resolve<'a>(index: &Index<'a>, namespace: &str, word: &str, is_host: bool) ->
     let is_address = is_host || url.is_some() || port.is_some() || explicit_namespace.is_some();
     let service = index.cluster.services.get(explicit_namespace.unwrap_or(namespace), name)?;
     (is_address && labels.next().is_none_or(|label| label == "svc")).then_some((service.id(), port))
-}
-
-/// The Services that the API server calls. It connects from the pod's own node, which no policy blocks.
-pub fn api_server_backends<'a>(index: &Index<'a>) -> HashSet<Id<'a>> {
-    let webhooks = index.cluster.webhook_configurations().flat_map(|it| &it.webhooks).map(|hook| &hook.client_config);
-    webhooks.chain(index.cluster.api_services.iter().map(|it| &it.spec)).filter_map(|it| it.service_id()).collect()
 }

@@ -58,7 +58,8 @@
         - {type: ScalingActive, status: "False", reason: FailedGetResourceMetric, lastTransitionTime: 9s ago}
 - name: an autoscaler without its custom metric
   objects:
-  - HorizontalPodAutoscaler: {status: {conditions: [{type: ScalingActive, status: "False", reason: FailedGetPodsMetric}]}}
+  - HorizontalPodAutoscaler:
+      status: {conditions: [{type: ScalingActive, status: "False", reason: FailedGetPodsMetric}]}
   findings: [autoscaler .. FailedGetPodsMetric]
 - name: a finalizer holds a namespace
   objects:

@@ -60,6 +60,15 @@
     container: &ready {readinessProbe: {periodSeconds: 10, failureThreshold: 3}}
     state: {started: true, state: {running: {startedAt: 3s ago}}}
   - Event: {reason: Unhealthy, message: Readiness probe failed}
+- name: a readiness probe with a wrong path is reported early
+  objects:
+  - {Pod: {}, container: *ready, state: {started: true, state: {running: {startedAt: 3s ago}}}}
+  - Event: {reason: Unhealthy, message: "Readiness probe failed: HTTP probe failed with statuscode: 404"}
+  findings: [readiness-probe]
+- name: a slow start within its startup probe
+  objects:
+  - {Pod: {}, container: {startupProbe: {periodSeconds: 10, failureThreshold: 30}}, state: {state: {running: {}}}}
+  - Event: {reason: Unhealthy, count: 10, message: Startup probe failed}
 - name: a readiness failure whose events have expired
   objects: [{Pod: {}, container: *ready, state: {started: true, state: {running: {startedAt: 9000s ago}}}}]
   findings: [readiness-probe]
