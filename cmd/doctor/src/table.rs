@@ -56,6 +56,10 @@ impl<T: View> Table<T> {
         self.items.iter()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
     /// The objects that are not being deleted.
     pub fn live(&self) -> impl Iterator<Item = &T> {
         self.iter().filter(|item| !item.is_deleting())

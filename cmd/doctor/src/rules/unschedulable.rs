@@ -108,7 +108,7 @@ fn explain<'a>(index: &Index<'a>, diagnosis: &Diagnosis<'a>, message: &str, sele
         cause: known.map_or("no node fits them", |(_, cause)| cause).to_owned(),
         ..Explanation::default()
     };
-    if all.covers("") && all.iter().len() == 0 {
+    if all.covers("") && all.is_empty() {
         found.cause = "the cluster has no nodes".to_owned();
         found.next = Some("minik8s help agent".to_owned());
     } else if all.covers("") && nodes().next().is_none() {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use doctor::{Cluster, Coverage, Load, Resource, Scope, Skipped};
 use futures_util::future::join_all;
 
@@ -41,7 +41,7 @@ pub async fn collect(
             Ok(_) => {}
             // Without pods, an empty report would mean nothing.
             Err(error) if api.kind == "Pod" && is_forbidden(&error) => {
-                bail!("{error}. Use -n with a namespace that this user may read")
+                return Err(error.context("choose a namespace that this user may read (-n)"));
             }
             Err(error) if api.kind == "Pod" => return Err(error),
             Err(error) => {
