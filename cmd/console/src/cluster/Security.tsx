@@ -55,7 +55,7 @@ export function Security() {
                     <Badge label={label} tone={tone} />
                   </div>
                   <div class="message">
-                    <h3>{title}</h3>
+                    <h3>{capitalize(title)}</h3>
                     <p>{capitalize(reason)}</p>
                     {remediation && tone !== "ok" && (
                       <p>

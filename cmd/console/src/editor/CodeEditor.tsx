@@ -37,7 +37,7 @@ export function CodeEditor(props: Props) {
         history(),
         yaml(),
         syntaxHighlighting(classHighlighter),
-        placeholder("Type or paste YAML. Separate objects with ---"),
+        placeholder("Type or paste one or more manifests"),
         keymap.of([{ key: "Mod-s", run: submit }, ...defaultKeymap, ...historyKeymap, ...searchKeymap, indentWithTab]),
         EditorState.readOnly.of(readOnly),
 

@@ -42,7 +42,7 @@ export function FilterField({ label }: { label: string }) {
 }
 
 /** An input for a name or a selector. It keeps what the user types until `value` changes. */
-export function DraftInput({ value, ...attributes }: InputHTMLAttributes<HTMLInputElement> & { value: string }) {
+export function DraftInput({ value, ...attributes }: InputHTMLAttributes & { value: string }) {
   const [typed, setTyped] = useState(value);
   useLayoutEffect(() => setTyped(value), [value]);
   return (
