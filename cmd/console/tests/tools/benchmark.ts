@@ -24,7 +24,7 @@ for (let run = 0; run < RUNS; run++) {
 const median = (field: keyof (typeof loads)[number]) =>
   Math.round(loads.map((load) => load[field]).sort((a, b) => a - b)[RUNS >> 1] ?? NaN);
 console.log(
-  `overview, empty cache, median of ${RUNS}: servers and nodes ${median("shown")} ms, complete ${median("complete")} ms`,
+  `cold overview, median of ${RUNS}: servers and nodes ${median("shown")} ms, complete ${median("complete")} ms`,
 );
 console.log(`first load: ${median("code")} bytes of compressed page and code, ${median("data")} bytes of cluster data`);
 
