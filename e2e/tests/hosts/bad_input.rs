@@ -52,10 +52,10 @@ fn invalid_input_fails_with_a_clear_error() -> Result<()> {
     agent(&format!("{head}.0000"))?;
     agent(&format!("m8s1.{}.{secret}", "0".repeat(64)))?;
     agent("nonsense")?;
-    for ips in ["10.77.0.99".to_owned(), format!("{},fd77::99", cluster.server_host.address)] {
+    for ips in ["10.77.0.99", "10.77.0.99,fd77::99"] {
         let args = ["agent", "--join", &server, "--token", &token, "--data-dir", &data, "--run-dir", &run_dir];
         let fragments = ["--node-ip", "99 is not an address of this machine", &cluster.server_host.address];
-        assert_fails(&cluster, &[&args[..], &["--node-ip", &ips]].concat(), 1, &fragments)?;
+        assert_fails(&cluster, &[&args[..], &["--node-ip", ips]].concat(), 1, &fragments)?;
     }
 
     let second = cluster.path("second").display().to_string();

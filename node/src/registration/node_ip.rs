@@ -9,12 +9,19 @@ use netdata::Dual;
 
 use crate::Error;
 
+/// Fails if the machine lacks the primary address. The second may appear later, as with router advertisements.
 pub fn validate(ips: Dual<IpAddr>) -> Result<(), Error> {
     let assigned = assigned_addresses();
     // Either suffices: 127.0.0.2 is on no interface, and a tentative IPv6 address cannot be bound yet.
     let cannot_bind =
         |ip: IpAddr| UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable);
     let Some(missing) = ips.iter().find(|ip| !assigned.contains(ip) && cannot_bind(*ip)) else { return Ok(()) };
+    if missing != ips.first() {
+        tracing::warn!(
+            "--node-ip {missing} is not an address of this machine: the node is unreachable there until it is assigned"
+        );
+        return Ok(());
+    }
     let usable: Vec<String> = assigned.iter().filter(|ip| !ip.is_loopback()).map(IpAddr::to_string).collect();
     let usable = if usable.is_empty() { "none".to_owned() } else { usable.join(", ") };
     Err(Error::Refused(format!(
