@@ -147,6 +147,11 @@ impl PortListeners {
                     self.accept_loops.insert(*address, tasks);
                     self.in_use.remove(address);
                 }
+                // The machine lacks the node's second address. The port is not taken, and is served on the first.
+                Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
+                    tracing::debug!(%address, %error, "failed to listen for Ingresses and Gateways; retrying");
+                    self.in_use.remove(address);
+                }
                 // Log once: the other process may be the intended ingress controller.
                 Err(error) if self.in_use.insert(*address) => {
                     tracing::warn!(%address, %error, "failed to listen for Ingresses and Gateways; another process may be using the port");
