@@ -60,7 +60,11 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
                     continue;
                 }
                 (_, Some(Listener::Closed)) => {
-                    format!("The pods do not listen on {target}, the targetPort of port {}", port.port)
+                    let protocol = match port.protocol.as_str() {
+                        "" | "TCP" => String::new(),
+                        other => format!("/{other}"),
+                    };
+                    format!("The pods do not listen on {target}{protocol}, the targetPort of port {}", port.port)
                 }
                 (_, Some(Listener::BoundTo(address))) => {
                     let cause = format!(

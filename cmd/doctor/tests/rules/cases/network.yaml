@@ -23,6 +23,10 @@
   objects:
   - {Pod: {}, container: {ports: [containerPort: 80, containerPort: 443]}}
   - Service: {spec: {ports: [port: 80, port: 443]}}
+- name: a closed UDP port
+  listening: []
+  objects: [Pod: {}, Service: {spec: {ports: [{port: 80, targetPort: 8080, protocol: UDP}]}}]
+  findings: [target-port Service .. 8080/UDP]
 - name: independent causes on one Ingress
   objects: &ingress [Ingress: {spec: {ingressClassName: traefik, tls: [secretName: web]}}]
   findings: [ingress-class-missing, backend-missing, tls-secret-missing]
