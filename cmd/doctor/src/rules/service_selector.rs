@@ -50,7 +50,14 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
                 text::labels(group.labels)
             )
         });
-        let problem = Problem::new(service.id(), format!("The selector {} matches no pods", text::labels(selector)));
+        let mut problem =
+            Problem::new(service.id(), format!("The selector {} matches no pods", text::labels(selector)));
+        if let Some(group) = index.groups.select_first("", &Selector::from_map(selector), 1).first() {
+            problem = problem.evidence(&format!(
+                "It matches {} {}/{}, but a Service selects pods only in its own namespace",
+                group.id.kind, group.id.namespace, group.id.name
+            ));
+        }
         diagnosis.report(problem.warning_if(!is_typo && !is_routed).evidence(&evidence).next_edit());
     }
 }

@@ -27,6 +27,9 @@
   listening: []
   objects: [Pod: {}, Service: {spec: {ports: [{port: 80, targetPort: 8080, protocol: UDP}]}}]
   findings: [target-port Service .. 8080/UDP]
+- name: a Service in another namespace than its workload
+  objects: [Deployment: {metadata: {namespace: other}}, Service: {}]
+  findings: [service-selector .. Deployment other/web .. its own namespace]
 - name: independent causes on one Ingress
   objects: &ingress [Ingress: {spec: {ingressClassName: traefik, tls: [secretName: web]}}]
   findings: [ingress-class-missing, backend-missing, tls-secret-missing]
