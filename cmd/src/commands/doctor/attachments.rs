@@ -40,7 +40,7 @@ async fn attach(reader: &Reader, finding: &mut Finding) -> Result<()> {
                     reader.get(&format!("{path}&previous={}", !previous), "*/*", "read a log").await.unwrap_or_default()
                 }
             };
-            let log = String::from_utf8_lossy(&log);
+            let log = strip_colors(&String::from_utf8_lossy(&log));
             let lines = log.lines().filter(|line| !line.trim().is_empty()).take(LOG_LINES);
             finding.evidence.extend(lines.map(|line| format!("log: {}", shorten(&line.replace('\t', "  ")))));
         }
@@ -58,4 +58,28 @@ async fn attach(reader: &Reader, finding: &mut Finding) -> Result<()> {
 
 fn shorten(line: &str) -> String {
     line.char_indices().nth(MAX_LINE_CHARS).map_or_else(|| line.to_owned(), |(end, _)| format!("{}...", &line[..end]))
+}
+
+/// Removes SGR sequences. Other control characters stay, and are escaped on output.
+fn strip_colors(log: &str) -> String {
+    const CSI: &str = "\x1b[";
+    let mut parts = log.split(CSI);
+    let mut plain = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        match part.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';').strip_prefix('m') {
+            Some(text) => plain.push_str(text),
+            None => plain.extend([CSI, part]),
+        }
+    }
+    plain
+}
+
+#[cfg(test)]
+mod tests {
+    use super::strip_colors;
+
+    #[test]
+    fn strips_only_color_sequences() {
+        assert_eq!(strip_colors("5m \x1b[1;31mred\x1b[m \x1b[2J\x1b["), "5m red \x1b[2J\x1b[");
+    }
 }
