@@ -43,7 +43,9 @@ type Group = Pick<Application, "root" | "workload" | "pods">;
 
 /** Returns the applications, those with errors first. */
 export function groupApplications(inventory: Inventory): Application[] {
-  const selecting = inventory.services.filter(({ spec }) => formatLabels(spec.selector).length > 0);
+  const selecting = inventory.services.filter(
+    ({ spec }) => spec.type !== "ExternalName" && formatLabels(spec.selector).length > 0,
+  );
   const servicesIn = groupBy(selecting, ({ metadata }) => metadata.namespace);
   const claimsIn = groupBy(inventory.claims, ({ metadata }) => metadata.namespace);
   const routesTo = groupBy(inventory.routes, ({ service }) => service);

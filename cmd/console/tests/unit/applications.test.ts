@@ -75,6 +75,11 @@ test("pods that outlive their Deployment stay together, under a root that is no 
   assert.equal(isWorkload(web.root), false);
 });
 
+test("the selector of an ExternalName Service is ignored", () => {
+  const services = inventory.services.map((it) => ({ ...it, spec: { ...it.spec, type: "ExternalName" } }));
+  assert.deepEqual(groupApplications({ ...inventory, services }), groupApplications({ ...inventory, services: [] }));
+});
+
 test("the sizes for the virtual list match the tree", () => {
   for (const application of groupApplications(inventory)) {
     assert.deepEqual(
