@@ -53,6 +53,8 @@ pub struct Problem<'a> {
     attachment: Option<Attachment>,
     /// A rule's problems merge if they have the same object and cause, or the same namespace and key.
     merge_key: Option<String>,
+    /// Unless empty, the scope must be one of these objects.
+    only_for: Vec<Id<'a>>,
 }
 
 impl<'a> Problem<'a> {
@@ -66,6 +68,7 @@ impl<'a> Problem<'a> {
             affects: Vec::new(),
             attachment: None,
             merge_key: None,
+            only_for: Vec::new(),
         }
     }
 
@@ -120,6 +123,11 @@ impl<'a> Problem<'a> {
     /// Merges with the same cause on other objects of the namespace.
     pub fn shared(self) -> Problem<'a> {
         Problem { merge_key: Some(self.cause.clone()), ..self }
+    }
+
+    /// Reports a state that may be intended only if the user names one of `targets`.
+    pub fn only_for(self, targets: &[Id<'a>]) -> Problem<'a> {
+        Problem { only_for: targets.to_vec(), ..self }
     }
 
     pub fn attach(self, attachment: Attachment) -> Problem<'a> {
@@ -206,6 +214,9 @@ impl<'a> Diagnosis<'a> {
         };
         let is_relevant = |id: &Id<'a>| scope.contains(*id) || causes.contains(id);
         let problems = self.problems.into_iter().filter(|(_, problem)| {
+            if !problem.only_for.is_empty() {
+                return matches!(scope, Scope::Object(_)) && problem.only_for.iter().any(|id| scope.contains(*id));
+            }
             let affects_everything = problem.object.api_version.is_empty() && problem.severity == Severity::Error;
             affects_everything || problem.objects().iter().any(is_relevant)
         });

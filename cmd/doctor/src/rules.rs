@@ -39,6 +39,7 @@ mod resource_not_ready;
 mod rollout_stuck;
 mod server_unreachable;
 mod service_account_missing;
+mod service_endpoints;
 mod service_selector;
 mod snapshot_old;
 mod storage_class_missing;
@@ -107,4 +108,6 @@ pub const RULES: &[(&str, Check)] = &[
     ("finalizer-stuck", finalizer_stuck::check),
     ("namespace-stuck", namespace_stuck::check),
     ("resource-not-ready", resource_not_ready::check),
+    // Last, because a problem that only some scopes report must not explain another.
+    ("service-endpoints", service_endpoints::check),
 ];

@@ -69,14 +69,15 @@ impl AdminClient {
         let (context, files) = (KubeContext::load(&files, flags.context.as_deref())?, kube_context::display(&files));
         if let Some(field) = context.unsupported_field {
             bail!(
-                "use {files}: `{field}` is not supported: select a context without it, with --context or --kubeconfig"
+                "cannot use {files}: `{field}` is not supported: select a context without it, \
+                 with --context or --kubeconfig"
             );
         }
         ensure!(
             !context.skips_tls_verify || context.ca_pem.is_none(),
-            "use {files}: set either certificate-authority or insecure-skip-tls-verify"
+            "cannot use {files}: set either certificate-authority or insecure-skip-tls-verify"
         );
-        AdminClient::new(context).with_context(|| format!("use {files}"))
+        AdminClient::new(context).with_context(|| format!("cannot use {files}"))
     }
 
     /// Creates a client with a node's certificate.
@@ -193,7 +194,7 @@ fn decode<T: DeserializeOwned>(response: &[u8], action: &str) -> Result<T> {
 /// Creates a client for a kubeconfig's current context.
 pub fn open(kubeconfig: &Path) -> Result<AdminClient> {
     let context = KubeContext::load(&[kubeconfig.to_owned()], None)?;
-    AdminClient::new(context).with_context(|| format!("use {}", kubeconfig.display()))
+    AdminClient::new(context).with_context(|| format!("cannot use {}", kubeconfig.display()))
 }
 
 fn build_client(context: &KubeContext, transport: Transport) -> Result<reqwest::Client> {

@@ -35,6 +35,10 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
                         namespace,
                         &format!("create {subcommand} {} --from-literal=KEY=VALUE", text::quote(name)),
                     ));
+                if let Some((other, ..)) = kinds.iter().find(|(.., table)| table.get(namespace, name).is_some()) {
+                    problem =
+                        problem.evidence(&format!("A {other} of that name exists, but the reference is to a {kind}"));
+                }
                 if is_running {
                     problem = problem.warning().evidence("The current pods run, but new ones will not start");
                 }

@@ -3,7 +3,7 @@
 use crate::{
     diagnosis::{Diagnosis, Problem},
     index::Index,
-    views::View,
+    views::{View, pod::Container},
 };
 
 const REASONS: &[&str] = &["CreateContainerConfigError", "CreateContainerError", "RunContainerError"];
@@ -39,7 +39,24 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             _ => continue,
         };
         diagnosis.report(
-            Problem::of_pod(index, pod, format!("The {container} cannot start{detail}")).evidence(message).next_edit(),
+            Problem::of_pod(index, pod, format!("The {container} cannot start{detail}"))
+                .evidence(message)
+                .evidence(command_hint(container.spec, message))
+                .evidence(&pod.spec.memory_unit_hint())
+                .next_edit(),
         );
+    }
+}
+
+/// Empty unless the program that the runtime's message names contains whitespace.
+fn command_hint(container: &Container, message: &str) -> &'static str {
+    match container.command.first().or(container.args.first()) {
+        Some(program)
+            if program.contains(char::is_whitespace)
+                && (message.contains(program.as_str()) || message.contains(&format!("{program:?}"))) =>
+        {
+            "The command and its arguments are one string: make each a list item, or run the string with sh -c"
+        }
+        _ => "",
     }
 }

@@ -17,8 +17,10 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             Some(limit) => format!("The {container} was OOMKilled: it exceeded its memory limit of {limit}"),
             None => format!("The {container} was OOMKilled: it has no memory limit, and its node ran out of memory"),
         };
-        let problem =
-            Problem::of_pod(index, pod, cause).warning_if(!is_failing).evidence(&container.history(index, exit));
+        let problem = Problem::of_pod(index, pod, cause)
+            .warning_if(!is_failing)
+            .evidence(&container.history(index, exit))
+            .evidence(&pod.spec.memory_unit_hint());
         let owner = index.top_owner(pod);
         diagnosis.report(match owner.kind {
             "Pod" | "Job" => problem.next_edit(),

@@ -19,6 +19,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             (_, Some(volume)) => format!("Volume {volume:?} cannot be mounted"),
             (_, None) => "A volume cannot be mounted".to_owned(),
         };
-        diagnosis.report(Problem::of_pod(index, pod, cause).evidence(&event.message));
+        diagnosis
+            .report(Problem::of_pod(index, pod, cause).evidence(&event.message).evidence(&pod.spec.memory_unit_hint()));
     }
 }

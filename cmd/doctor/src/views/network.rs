@@ -65,6 +65,13 @@ impl ServicePort {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
+pub struct EndpointSlice {
+    pub metadata: Meta,
+    pub endpoints: Option<Vec<IgnoredAny>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub struct AddressStatus {
     pub load_balancer: LoadBalancer,
     pub conditions: Conditions,

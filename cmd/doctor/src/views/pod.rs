@@ -4,6 +4,9 @@ use serde::{Deserialize, de::IgnoredAny};
 
 use super::{Conditions, Labels, Object, Port, Reference, Time, View};
 
+/// Larger values are the canonical form of a fraction, such as `1.1Gi`.
+const MAX_MISTYPED_MILLIBYTES: u64 = 1_000_000;
+
 pub type Pod = Object<PodSpec, PodStatus>;
 
 impl Pod {
@@ -57,6 +60,18 @@ pub struct PodSpec {
 impl PodSpec {
     pub fn all_containers(&self) -> impl Iterator<Item = &Container> {
         self.init_containers.iter().chain(&self.containers)
+    }
+
+    /// Points out a memory limit in millibytes, as evidence. Empty if there is none.
+    pub fn memory_unit_hint(&self) -> String {
+        let resources = self.all_containers().map(|container| &container.resources).chain([&self.resources]);
+        let mut limits = resources.filter_map(|it| it.limits.get("memory"));
+        let number = limits.find_map(|limit| {
+            limit.strip_suffix('m')?.parse::<u64>().ok().filter(|number| *number < MAX_MISTYPED_MILLIBYTES)
+        });
+        number.map_or_else(String::new, |number| {
+            format!("The memory limit {number}m is in thousandths of a byte: for mebibytes, write {number}Mi")
+        })
     }
 
     pub fn ports(&self) -> impl Iterator<Item = &ContainerPort> {

@@ -2,7 +2,7 @@
 //!
 //! `KIND: FIELDS` merges the fields into the kind's entry in `cases/defaults.yaml`. Next to it, `owner` names the kind
 //! of its controller, and `container` and `state` are merged into a pod's container and its status. Objects are named
-//! `shop/web`, and a string such as `5s ago` becomes a time.
+//! `shop/web`, and a string such as `5s ago` becomes a time. `selector: false` empties a Service's selector.
 
 use api::meta::time::rfc3339;
 use doctor::{Cluster, Coverage, Resource};
@@ -48,6 +48,9 @@ fn expand(description: &Value, Resource { api_version, kind, .. }: Resource<'_>,
         }
     }
     merge(&mut object, &description[kind]);
+    if description["selector"] == false {
+        object["spec"]["selector"] = json!({});
+    }
     if let Some(owner) = description["owner"].as_str() {
         let api_version = if owner.ends_with("Job") { "batch/v1" } else { "apps/v1" };
         object["metadata"]["ownerReferences"] =

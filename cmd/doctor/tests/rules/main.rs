@@ -17,7 +17,7 @@ struct Case {
     forbidden: Vec<String>,
     /// The ports on which pods listen. Without it, the nodes do not answer.
     listening: Option<Vec<u16>>,
-    /// A core kind, to diagnose only its object `web`.
+    /// A core kind or `Ingress`, to diagnose only its object `web`; or `Namespace`, for `shop`.
     target: Option<String>,
     /// For each finding, parts of its [`summaries`] line, separated by ` .. `.
     findings: Vec<String>,
@@ -56,7 +56,17 @@ fn run(table: &str) {
     for case in serde_saphyr::from_str::<Vec<Case>>(table).expect("a table") {
         let mut cluster = fixtures::cluster(&case.objects, &case.forbidden);
         let scope = case.target.map_or(Scope::Cluster, |kind| {
-            Scope::Object(Ref { api_version: "v1".into(), kind, namespace: Some("shop".into()), name: "web".into() })
+            let api_version = match kind.as_str() {
+                "Namespace" => return Scope::Namespace("shop".into()),
+                "Ingress" => "networking.k8s.io/v1",
+                _ => "v1",
+            };
+            Scope::Object(Ref {
+                api_version: api_version.into(),
+                kind,
+                namespace: Some("shop".into()),
+                name: "web".into(),
+            })
         });
         if let Some(ports) = &case.listening {
             for query in doctor::listener_queries(&cluster, &scope) {

@@ -52,7 +52,6 @@ pub(super) async fn resolve(
         Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => {
             match other_namespace(reader, api, name).await {
                 Some(other) => bail!("{object} not found, but there is one in another namespace: use -n {other}"),
-                None if target.is_none() => bail!("--namespace: {object} not found"),
                 None => bail!("{object} not found"),
             }
         }

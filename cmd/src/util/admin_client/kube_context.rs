@@ -37,7 +37,7 @@ impl KubeContext {
             let fields = read_yaml(file).with_context(|| format!("read {}", file.display()))?;
             configs.push(Entry { fields, dir: file.parent().unwrap_or(Path::new(".")) });
         }
-        resolve(&configs, name).with_context(|| format!("use {}", display(files)))
+        resolve(&configs, name).with_context(|| format!("cannot use {}", display(files)))
     }
 
     /// The bearer token. A token file is read each time, because its token may be rotated.

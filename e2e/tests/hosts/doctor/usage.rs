@@ -14,7 +14,7 @@ pub fn follows_the_chain_from_one_object(cluster: &Cluster) -> Result<()> {
         ("services/web -n class", &["storage-class-missing"]),
         ("Deployment.apps/web -n quota", &["quota-exceeded"]),
         ("svc/web -n pinned", &["node-down"]),
-        ("httproute/web -n gateway-class", &["gateway-not-accepted"]),
+        ("httproute/web -n gateway-class", &["gateway-not-accepted", "service-endpoints"]),
         ("widget/web -n terminating", &["finalizer-stuck"]),
         ("-n webhook", &["webhook-unavailable"]),
         ("no/a", &[]),

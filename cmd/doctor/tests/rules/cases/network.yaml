@@ -84,3 +84,30 @@
   objects: [Pod: {}, Service: {}, NetworkPolicy: {spec: {ingress: [from: [ipBlock: {cidr: 10.0.0.0/8}]]}}]
 - name: a single node always admits its ingress
   objects: [Node: {}, Pod: {}, Service: {}, Ingress: {}, *allow, *client]
+- name: zero replicas behind a named Ingress
+  target: Ingress
+  objects: &idle [Deployment: {spec: {replicas: 0}}, Service: {}, Ingress: {}]
+  findings: [service-endpoints Deployment .. --replicas=1]
+- name: zero replicas behind a named Service
+  target: Service
+  objects: *idle
+  findings: [service-endpoints Deployment]
+- name: zero replicas in a namespace run
+  target: Namespace
+  objects: *idle
+- name: a routed Service without a selector
+  objects: [&manual {Service: {}, selector: false}, Ingress: {}]
+  findings: [service-endpoints Service .. no selector]
+- name: an unrouted Service without a selector
+  objects: [*manual]
+- name: manual endpoints
+  objects:
+  - *manual
+  - Ingress: {}
+  - EndpointSlice: {metadata: {labels: {kubernetes.io/service-name: web}}, endpoints: [addresses: [10.0.0.1]]}
+- name: unreadable endpoints are not missing
+  forbidden: [EndpointSlice]
+  objects: [*manual, Ingress: {}]
+- name: a routed DaemonSet that matches no node
+  objects: [DaemonSet: {spec: {template: {metadata: {labels: {app: web}}}}}, Service: {}, Ingress: {}]
+  findings: [service-endpoints DaemonSet .. matches no node]

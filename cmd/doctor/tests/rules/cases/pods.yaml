@@ -106,3 +106,18 @@
   - Pod: {spec: {initContainers: [name: wait]}, status: {initContainerStatuses: [{name: wait, state: {running: {}}}]}}
     state: {}
   findings: [Warning pod-not-ready .. init container "wait"]
+- name: a Secret reference that names a ConfigMap
+  objects: [*waiting, ConfigMap: {}]
+  findings: [config-missing .. A ConfigMap of that name]
+- name: a command and its arguments in one string
+  objects:
+  - Pod: {}
+    container: {command: [sleep 9]}
+    state: {state: {waiting: {reason: RunContainerError, message: '"sleep 9": executable file not found'}}}
+  findings: [container-start .. one string]
+- name: a memory limit in millibytes
+  objects:
+  - Pod: {}
+    container: {resources: {limits: {memory: 128m}}}
+    state: {state: {waiting: {reason: RunContainerError}}}
+  findings: [container-start .. write 128Mi]
