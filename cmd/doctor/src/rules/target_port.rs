@@ -34,7 +34,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             .map(|run| index.age(run.started_at))
             .min()
             .unwrap_or(0);
-        for port in &service.spec.ports {
+        for port in service.spec.ports.iter().filter(|port| !is_placeholder(index, service, port)) {
             let target = port.target();
             let allowance = if is_suspect(pod, &target) { SUSPECT_STARTUP_SECONDS } else { STARTUP_SECONDS };
             let is_needed = are_all_dead || is_routed(index, service, port);
@@ -96,11 +96,9 @@ pub fn queries(index: &Index<'_>, namespace: Option<&str>) -> Vec<ListenerQuery>
 }
 
 fn query<'a>(index: &Index<'a>, service: &'a Service, pod: &Pod, port: &ServicePort) -> Option<ListenerQuery> {
-    // A headless Service often has a placeholder port, since its clients choose their own.
-    let is_unused = service.spec.cluster_ip == "None" && !is_routed(index, service, port);
     let node = index.cluster.nodes.get("", &pod.spec.node_name);
     // The node does not see the sockets of a sandbox with its own network stack.
-    if is_unused
+    if is_placeholder(index, service, port)
         || pod.spec.runtime_class_name.is_some()
         || node.is_some_and(|node| node.metadata.labels.contains_key(HOLLOW_AGENT_LABEL))
     {
@@ -112,6 +110,11 @@ fn query<'a>(index: &Index<'a>, service: &'a Service, pod: &Pod, port: &ServiceP
         port: pod.port_number(&port.target())?,
         protocol: port.protocol.clone(),
     })
+}
+
+/// A headless Service often has a placeholder port, since its clients choose their own.
+fn is_placeholder<'a>(index: &Index<'a>, service: &'a Service, port: &ServicePort) -> bool {
+    service.spec.cluster_ip == "None" && !is_routed(index, service, port)
 }
 
 fn is_routed<'a>(index: &Index<'a>, service: &'a Service, port: &ServicePort) -> bool {

@@ -30,6 +30,11 @@
 - name: a Service in another namespace than its workload
   objects: [Deployment: {metadata: {namespace: other}}, Service: {}]
   findings: [service-selector .. Deployment other/web .. its own namespace]
+- name: a placeholder port name on a headless Service
+  objects: [Pod: {}, Service: &headless {spec: {clusterIP: None, ports: [{port: 80, targetPort: unused}]}}]
+- name: an unknown port name on a routed headless Service
+  objects: [Pod: {}, Service: *headless, Ingress: {}]
+  findings: [target-port Service .. "unused"]
 - name: independent causes on one Ingress
   objects: &ingress [Ingress: {spec: {ingressClassName: traefik, tls: [secretName: web]}}]
   findings: [ingress-class-missing, backend-missing, tls-secret-missing]
