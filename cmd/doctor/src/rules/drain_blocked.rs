@@ -17,6 +17,8 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     {
         let groups =
             budget.spec.selector.iter().flat_map(|selector| index.groups.select(budget.namespace(), &selector.0));
+        // `kubectl drain` never evicts the pods of a DaemonSet.
+        let groups = groups.filter(|group| group.id.kind != "DaemonSet");
         for pod in groups.flat_map(|group| &group.pods).filter(|pod| pod.is_ready() && is_cordoned(&pod.spec.node_name))
         {
             let node = &pod.spec.node_name;

@@ -30,6 +30,12 @@
   - Pod: {}
   - PodDisruptionBudget: {spec: {selector: {}}, status: {conditions: [{type: DisruptionAllowed, status: "False"}]}}
   findings: [Warning drain-blocked]
+- name: a drain leaves the pods of a DaemonSet
+  objects:
+  - Node: *cordoned
+  - DaemonSet: {}
+  - {Pod: {}, owner: DaemonSet}
+  - PodDisruptionBudget: {spec: {selector: {}}, status: {conditions: [{type: DisruptionAllowed, status: "False"}]}}
 - name: pressure explains evictions
   objects:
   - Node: {status: {conditions: [{type: Ready, status: "True"}, {type: DiskPressure, status: "True"}]}}
