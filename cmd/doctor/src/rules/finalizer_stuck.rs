@@ -1,5 +1,7 @@
 //! An object has been deleted, but does not go away.
 
+use serde_json::json;
+
 use crate::{
     diagnosis::{Diagnosis, Problem},
     index::Index,
@@ -34,10 +36,13 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             .pods_of(id)
             .find(|pod| id.kind == "PersistentVolumeClaim" && !pod.is_deleting() && !pod.spec.node_name.is_empty());
         if let Some(position) = custom {
-            let patch = text::quote(&format!(r#"[{{"op":"remove","path":"/metadata/finalizers/{position}"}}]"#));
+            // The list may change before the user runs the command, which must not remove another finalizer then.
+            let (path, name) = (format!("/metadata/finalizers/{position}"), &meta.finalizers[position]);
+            let patch = json!([{"op": "test", "path": path, "value": name}, {"op": "remove", "path": path}]);
+            let patch = text::quote(&patch.to_string());
             let problem = Problem::new(
                 id,
-                format!("The finalizer {:?} blocks the deletion", meta.finalizers[position]),
+                format!("The finalizer {name:?} blocks the deletion"),
             )
             .evidence(&age)
             .evidence(

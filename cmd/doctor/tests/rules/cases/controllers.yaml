@@ -65,7 +65,7 @@
   objects:
   - Namespace: &terminating {metadata: {name: shop, deletionTimestamp: 90s ago}}
   - Widget: {metadata: {deletionTimestamp: 90s ago, finalizers: [orphan, a/b]}}
-  findings: [finalizer-stuck Widget .. affects Namespace; .. /finalizers/1]
+  findings: [finalizer-stuck Widget .. affects Namespace; .. /finalizers/1 .. "test" .. "remove"]
 - name: a finalizer at work
   objects: [Widget: {metadata: {deletionTimestamp: 1s ago, finalizers: [a/b]}}]
 - name: a namespace without a visible cause
