@@ -1,4 +1,4 @@
-import { parseAllDocuments, stringify, type Tags } from "yaml";
+import { parseAllDocuments, stringify, type Tags, visit } from "yaml";
 import { isRecord, type KubeObject } from "../model/objects";
 
 /** Reads YAML as kubectl does: version 1.1, in which `0644` is octal, but dates and times stay strings. */
@@ -20,6 +20,12 @@ export function toYaml(object: KubeObject): string {
 export function parseManifests(text: string): KubeObject[] {
   const values = parseAllDocuments(text, DIALECT).flatMap((document): unknown[] => {
     if (document.errors[0]) throw new Error(`Invalid YAML: ${document.errors[0].message.trimEnd()}`);
+    visit(document, {
+      // The parser takes `.` and `e1` for floats without digits. For kubectl they are strings.
+      Scalar(_, scalar) {
+        if (Number.isNaN(scalar.value) && scalar.source?.toLowerCase() !== ".nan") scalar.value = scalar.source;
+      },
+    });
     const value: unknown = document.toJS();
     if (isRecord(value) && value.kind === "List" && Array.isArray(value.items)) return value.items as unknown[];
     return value === null ? [] : [value];

@@ -60,6 +60,11 @@ test("YAML is read as kubectl reads it", () => {
   assert.throws(() => parseManifests("# nothing"), /empty/);
 });
 
+test("a float without digits is a string", () => {
+  const [object] = parseManifests("apiVersion: v1\nkind: X\nmetadata: {}\nspec: [., e1, .5]");
+  assert.deepEqual(object?.spec, [".", "e1", 0.5]);
+});
+
 test("strings survive a round trip through YAML", () => {
   const object = {
     ...secret,
