@@ -1,3 +1,4 @@
+import { toExactJson } from "../model/json";
 import { Store } from "../state/store";
 import { hasCode, responseError, toError, unreachable } from "./errors";
 import { expire, session } from "./session";
@@ -62,7 +63,7 @@ async function send(path: string, options: RequestOptions): Promise<Response> {
   const { method, body, signal, accept = JSON_TYPE, contentType = JSON_TYPE } = options;
   const { token = "" } = session.value;
   const headers = { Authorization: `Bearer ${token}`, Accept: accept, ...(method && { "Content-Type": contentType }) };
-  const init: RequestInit = { method, headers, signal, body: JSON.stringify(body), cache: "no-store" };
+  const init: RequestInit = { method, headers, signal, body: toExactJson(body), cache: "no-store" };
   const response = await fetch(path, init).catch(() => Promise.reject(unreachable()));
   if (response.status === 401) expire(token);
   if (!response.ok) throw await responseError(response);

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { parseManifests, toYaml } from "../../src/editor/manifest";
 import { merge, mergePatch } from "../../src/editor/merge";
+import { toExactJson } from "../../src/model/json";
 import type { DataObject } from "../../src/model/objects";
 import { decodeValue, HIDDEN, hideSecret, restoreSecret } from "../../src/model/secrets";
 
@@ -51,6 +52,14 @@ test("merge reports a field that both sides changed, removed or reordered", () =
 
 test("a merge patch has only the changes, and null for a removal", () => {
   assert.deepEqual(mergePatch({ x: { y: 1, z: 1 }, same: [1] }, { x: { y: 0 }, same: [1] }), { x: { y: 0, z: null } });
+});
+
+test("a patch is refused only if it would write an inexact number", () => {
+  const before = { list: [{ id: 2 ** 53 }], x: 1 };
+  const send = (edit: object) => toExactJson(mergePatch(before, { ...before, ...edit }));
+  assert.equal(send({ x: Number.MAX_SAFE_INTEGER }), '{"x":9007199254740991}');
+  assert.throws(() => send({ list: [...before.list, a] }), /"id".*Use kubectl/);
+  assert.throws(() => send({ x: NaN }), /not a valid number/);
 });
 
 test("YAML is read as kubectl reads it", () => {
