@@ -82,7 +82,7 @@ pub fn allows_port(rule: &PolicyRule, to: Destination<'_, '_>) -> bool {
     let matches = |allowed: &PolicyPort| {
         let contains = |first: u16| (first..=allowed.end_port.unwrap_or(first)).contains(&to.port);
         allowed.protocol == to.protocol
-            && allowed.port.as_ref().is_none_or(|port| to.pod.port_number(port).is_some_and(contains))
+            && allowed.port.as_ref().is_none_or(|port| to.pod.port_number(port, to.protocol).is_some_and(contains))
     };
     rule.ports.is_empty() || rule.ports.iter().any(matches)
 }

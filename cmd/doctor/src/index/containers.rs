@@ -4,7 +4,7 @@ use super::{Index, RECENT_SECONDS};
 use crate::{
     text,
     views::{
-        View,
+        Port, View,
         event::Event,
         pod::{Container, ContainerStatus, Pod, Probe, StateDetails},
     },
@@ -82,10 +82,21 @@ impl<'a> PodContainer<'a> {
         })
     }
 
+    /// Whether the container is running, and its startup probe still has time to succeed.
+    pub fn is_within_startup_probe(self, index: &Index<'_>) -> bool {
+        let (Some(probe), Some(running)) = (&self.spec.startup_probe, &self.status.state.running) else { return false };
+        let allowance = probe.initial_delay_seconds + probe.period_seconds * probe.failure_threshold;
+        !self.status.started && index.age(running.started_at) < allowance
+    }
+
     /// Whether a probe's failure looks like a wrong path, port or command, which waiting will not fix.
     pub fn is_misconfigured(self, probe: &Probe, failure: &Event) -> bool {
-        let is_undeclared = |port| {
-            let number = self.pod.port_number(port);
+        let is_undeclared = |port: &Port| {
+            // The kubelet resolves a name in the probed container alone, whatever the protocol.
+            let number = match port {
+                Port::Number(number) => Some(*number),
+                Port::Name(name) => self.spec.ports.iter().find(|it| it.name == *name).map(|it| it.container_port),
+            };
             number.is_none()
                 || !self.spec.ports.is_empty() && self.pod.spec.ports().all(|it| Some(it.container_port) != number)
         };

@@ -55,7 +55,12 @@ struct Target<'g, 'a> {
 impl<'g, 'a> Target<'g, 'a> {
     fn destination(&self, port: &'a ServicePort) -> Option<Destination<'g, 'a>> {
         let Target { group, pod, .. } = *self;
-        Some(Destination { group, pod, port: pod.port_number(&port.target())?, protocol: &port.protocol })
+        Some(Destination {
+            group,
+            pod,
+            port: pod.port_number(&port.target(), &port.protocol)?,
+            protocol: &port.protocol,
+        })
     }
 
     fn blocked_client(&self, client: &PodGroup<'a>, number: Option<u16>) -> Option<Problem<'a>> {

@@ -8,7 +8,7 @@ use crate::{
 
 /// Init containers and readiness gates usually wait for something else, which may never come.
 const WAITING_SECONDS: i64 = 30;
-/// Enough for most image pulls and startup probes.
+/// Enough for most image pulls. A startup probe can allow more.
 const STARTUP_SECONDS: i64 = 300;
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
@@ -51,7 +51,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             (WAITING_SECONDS.., ..) if is_gated => {
                 new("A readiness gate keeps pods from being ready").evidence(message)
             }
-            (STARTUP_SECONDS.., ..) => {
+            (STARTUP_SECONDS.., ..) if !PodContainer::all(pod).any(|it| it.is_within_startup_probe(index)) => {
                 let event = index.warnings(*pod).max_by_key(|event| event.last_seen());
                 new("Pods do not become ready").evidence(event.map_or(message, |event| &event.message))
             }

@@ -29,8 +29,10 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     }
     // A StatefulSet waits for a broken pod even after its template has been fixed.
     for set in index.cluster.stateful_sets.live().filter(|set| !set.status.update_revision.is_empty()) {
-        let is_outdated =
-            |pod: &Pod| pod.metadata.labels.get("controller-revision-hash") != Some(&set.status.update_revision);
+        let is_outdated = |pod: &Pod| {
+            !set.is_below_partition(pod.name())
+                && pod.metadata.labels.get("controller-revision-hash") != Some(&set.status.update_revision)
+        };
         if let Some(pod) = index.pods_of(set.id()).find(|pod| is_outdated(pod) && diagnosis.is_explained(pod.id())) {
             diagnosis
                 .note(set.id(), format!("Pod {} has an old template and blocks the rollout: delete it", pod.name()));

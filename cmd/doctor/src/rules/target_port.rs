@@ -36,15 +36,19 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             .unwrap_or(0);
         for port in service.spec.ports.iter().filter(|port| !is_placeholder(index, service, port)) {
             let target = port.target();
-            let allowance = if is_suspect(pod, &target) { SUSPECT_STARTUP_SECONDS } else { STARTUP_SECONDS };
+            let allowance = if is_suspect(pod, port) { SUSPECT_STARTUP_SECONDS } else { STARTUP_SECONDS };
             let is_needed = are_all_dead || is_routed(index, service, port);
-            let has_name =
-                |name: &str| index.backends(service).iter().any(|it| it.spec.ports().any(|port| port.name == name));
+            let has_name = |name: &str| {
+                index.backends(service).iter().any(|it| it.spec.named_port(name, &port.protocol).is_some())
+            };
             let cause = match (&target, listener(port)) {
                 (Port::Name(name), _) if !has_name(name) => {
-                    format!("No container has a port named {target}, the targetPort of port {}", port.port)
+                    format!(
+                        "No container has a port named {target} for {}, the targetPort of port {}",
+                        port.protocol, port.port
+                    )
                 }
-                (_, None) if is_suspect(pod, &target) && query(index, service, pod, port).is_some() => {
+                (_, None) if is_suspect(pod, port) && query(index, service, pod, port).is_some() => {
                     diagnosis.skip(
                         "the targetPort of Services",
                         service.id(),
@@ -54,7 +58,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
                 }
                 (_, None | Some(Listener::Listening)) => continue,
                 // Charts often declare a port for a feature that is turned off, such as HTTPS.
-                _ if !is_needed && !is_suspect(pod, &target) => continue,
+                _ if !is_needed && !is_suspect(pod, port) => continue,
                 (_, Some(Listener::Closed)) if uptime < allowance => {
                     diagnosis.skip("pods", pod.id(), STARTING);
                     continue;
@@ -87,7 +91,7 @@ pub fn queries(index: &Index<'_>, namespace: Option<&str>) -> Vec<ListenerQuery>
     for service in index.cluster.services.live().filter(|it| namespace.is_none_or(|name| it.namespace() == name)) {
         let Some((_, pod)) = index.ready_backend(service) else { continue };
         for port in &service.spec.ports {
-            let list = if is_suspect(pod, &port.target()) { &mut suspect } else { &mut others };
+            let list = if is_suspect(pod, port) { &mut suspect } else { &mut others };
             list.extend(query(index, service, pod, port));
         }
     }
@@ -107,7 +111,7 @@ fn query<'a>(index: &Index<'a>, service: &'a Service, pod: &Pod, port: &ServiceP
     Some(ListenerQuery {
         node: pod.spec.node_name.clone(),
         ip: pod.status.pod_ip.clone(),
-        port: pod.port_number(&port.target())?,
+        port: pod.port_number(&port.target(), &port.protocol)?,
         protocol: port.protocol.clone(),
     })
 }
@@ -125,7 +129,7 @@ fn is_routed<'a>(index: &Index<'a>, service: &'a Service, port: &ServicePort) ->
 }
 
 /// Whether the pod declares ports, but not this one.
-fn is_suspect(pod: &Pod, target: &Port) -> bool {
-    let number = pod.port_number(target);
+fn is_suspect(pod: &Pod, port: &ServicePort) -> bool {
+    let number = pod.port_number(&port.target(), &port.protocol);
     pod.spec.ports().next().is_some() && pod.spec.ports().all(|port| Some(port.container_port) != number)
 }

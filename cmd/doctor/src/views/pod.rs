@@ -31,11 +31,11 @@ impl Pod {
         !self.is_finished() && !self.spec.node_name.is_empty() && self.statuses().all(is_waiting)
     }
 
-    /// Resolves a port name.
-    pub fn port_number(&self, port: &Port) -> Option<u16> {
+    /// Resolves a port of a Service or NetworkPolicy. A name matches only with the same protocol.
+    pub fn port_number(&self, port: &Port, protocol: &str) -> Option<u16> {
         match port {
             Port::Number(number) => Some(*number),
-            Port::Name(name) => self.spec.ports().find(|port| port.name == *name).map(|port| port.container_port),
+            Port::Name(name) => self.spec.named_port(name, protocol),
         }
     }
 }
@@ -74,8 +74,15 @@ impl PodSpec {
         })
     }
 
+    /// The ports of containers, then of sidecars: the order in which Kubernetes resolves names.
     pub fn ports(&self) -> impl Iterator<Item = &ContainerPort> {
-        self.all_containers().flat_map(|container| &container.ports)
+        let sidecars = self.init_containers.iter().filter(|it| it.restart_policy.as_deref() == Some("Always"));
+        self.containers.iter().chain(sidecars).flat_map(|container| &container.ports)
+    }
+
+    pub fn named_port(&self, name: &str, protocol: &str) -> Option<u16> {
+        let port = self.ports().find(|it| it.name == name && it.protocol.as_deref().unwrap_or("TCP") == protocol)?;
+        Some(port.container_port)
     }
 }
 
@@ -137,6 +144,7 @@ pub struct Projected {
 pub struct ContainerPort {
     pub name: String,
     pub container_port: u16,
+    protocol: Option<String>,
 }
 
 impl std::fmt::Display for ContainerPort {

@@ -18,6 +18,13 @@ impl Autoscaler {
 }
 
 impl Workload {
+    /// Whether a StatefulSet's partition keeps this pod at the old revision, even if the pod is deleted.
+    pub fn is_below_partition(&self, pod_name: &str) -> bool {
+        let first_updated = self.spec.ordinals.start + self.spec.update_strategy.rolling_update.partition;
+        let ordinal = pod_name.rsplit_once('-').and_then(|(_, ordinal)| ordinal.parse::<i64>().ok());
+        ordinal.is_some_and(|ordinal| ordinal < first_updated)
+    }
+
     pub fn template(&self) -> &PodTemplate {
         self.spec.job_template.as_ref().map_or(&self.spec.template, |job| &job.spec.template)
     }
@@ -31,6 +38,26 @@ pub struct WorkloadSpec {
     pub paused: bool,
     template: PodTemplate,
     job_template: Option<Box<JobTemplate>>,
+    ordinals: Ordinals,
+    update_strategy: UpdateStrategy,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Ordinals {
+    start: i64,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct UpdateStrategy {
+    rolling_update: RollingUpdate,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct RollingUpdate {
+    partition: i64,
 }
 
 #[derive(Default, Deserialize)]

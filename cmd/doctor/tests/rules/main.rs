@@ -19,7 +19,7 @@ struct Case {
     listening: Option<Vec<u16>>,
     /// A core kind or `Ingress`, to diagnose only its object `web`; or `Namespace`, for `shop`.
     target: Option<String>,
-    /// For each finding, parts of its [`summaries`] line, separated by ` .. `.
+    /// For each finding, parts of its [`summaries`] line, separated by ` .. `. A `!part` must be absent.
     findings: Vec<String>,
 }
 
@@ -75,7 +75,9 @@ fn run(table: &str) {
             }
         }
         let actual = summaries(&doctor::diagnose(&cluster, &scope));
-        let matches = |(line, parts): (&String, &String)| parts.split(" .. ").all(|part| line.contains(part));
+        let matches = |(line, parts): (&String, &String)| {
+            parts.split(" .. ").all(|part| part.strip_prefix('!').map_or(line.contains(part), |it| !line.contains(it)))
+        };
         if actual.len() != case.findings.len() || !actual.iter().zip(&case.findings).all(matches) {
             failures.push(format!("{}: expected {:?}, got {actual:#?}", case.name, case.findings));
         }

@@ -81,3 +81,15 @@
 - name: custom resources with usual and unusual statuses
   objects: [Widget: {status: {conditions: [{type: Ready, status: "False"}]}}, Widget: {status: fine}]
   findings: [Warning resource-not-ready]
+- name: a broken pod at the partition
+  objects:
+  - StatefulSet: {spec: {updateStrategy: {rollingUpdate: {partition: 1}}}, status: {updateRevision: new}}
+  - &outdated {Pod: {metadata: {name: web-1}}, owner: StatefulSet, state: {state: {waiting: {reason: ErrImagePull}}}}
+  findings: [image-pull .. delete it]
+- name: a broken pod below the partition, which counts from the first ordinal
+  objects:
+  - StatefulSet:
+      spec: {ordinals: {start: 1}, updateStrategy: {rollingUpdate: {partition: 1}}}
+      status: {updateRevision: new}
+  - *outdated
+  findings: ["image-pull .. !delete it"]

@@ -116,3 +116,15 @@
 - name: a routed DaemonSet that matches no node
   objects: [DaemonSet: {spec: {template: {metadata: {labels: {app: web}}}}}, Service: {}, Ingress: {}]
   findings: [service-endpoints DaemonSet .. matches no node]
+- name: a named port with another protocol
+  objects:
+  - {Pod: {}, container: {ports: [{name: http, containerPort: 80, protocol: UDP}]}}
+  - Service: &by-name {spec: {ports: [{port: 80, targetPort: http, protocol: TCP}]}}
+  findings: [target-port .. named "http" for TCP]
+- name: a named port of an init container
+  objects: [Pod: {spec: {initContainers: [ports: [{name: http, containerPort: 80}]]}}, Service: *by-name]
+  findings: [target-port .. named "http"]
+- name: a named port of a sidecar
+  objects:
+  - Pod: {spec: {initContainers: [{restartPolicy: Always, ports: [{name: http, containerPort: 80}]}]}}
+  - Service: *by-name

@@ -121,3 +121,14 @@
     container: {resources: {limits: {memory: 128m}}}
     state: {state: {waiting: {reason: RunContainerError}}}
   findings: [container-start .. write 128Mi]
+- name: a start within a long startup probe
+  objects:
+  - Pod: {metadata: {creationTimestamp: 800s ago}}
+    container: {startupProbe: {periodSeconds: 10, failureThreshold: 60}}
+    state: {state: {running: {startedAt: 400s ago}}}
+- name: a start beyond a long startup probe
+  objects:
+  - Pod: {metadata: {creationTimestamp: 800s ago}}
+    container: {startupProbe: {periodSeconds: 10, failureThreshold: 60}}
+    state: {state: {running: {startedAt: 700s ago}}}
+  findings: [Error pod-not-ready]
