@@ -33,6 +33,11 @@ export async function update(base: KubeObject, text: string, reviewed?: Update):
   const path = objectPath(base);
   for (let attempt = 1; ; attempt++) {
     const before = await kube<KubeObject>(path);
+    if (before.metadata.uid !== base.metadata.uid) {
+      throw new Error(
+        `${qualifiedName(base.metadata)} was deleted and recreated. Copy your changes, discard the draft and edit again.`,
+      );
+    }
     const { merged, conflicts } = merge(withoutBookkeeping(base), edited, before);
     const patch = mergePatch(before, merged) as Partial<KubeObject>;
     const applied = equal(conflicts, reviewed?.conflicts);

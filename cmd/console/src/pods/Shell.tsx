@@ -19,7 +19,7 @@ export function Shell({ query }: { query: Query }) {
   const [container, setContainer] = useParam("container");
   const [attempt, setAttempt] = useState(0);
   const running = (pods.data ?? []).filter((pod) => !pod.metadata.deletionTimestamp && runningContainers(pod).length);
-  const pod = running.find(({ metadata }) => metadata.name === podName) ?? running[0];
+  const pod = podName ? running.find(({ metadata }) => metadata.name === podName) : running[0];
   // The choice is fixed in the URL, so that keystrokes never go to another pod when the list changes.
   useEffect(() => {
     if (pod && !(podName && container)) setParams({ pod: pod.metadata.name, container: runningContainers(pod)[0] });
@@ -32,7 +32,7 @@ export function Shell({ query }: { query: Query }) {
           {() =>
             !pod && (
               <Empty title="No running container" icon={SquareTerminal}>
-                The shell opens when a container starts.
+                The shell opens when a container starts{podName && ` in pod ${podName}`}.
               </Empty>
             )
           }

@@ -68,3 +68,15 @@ browserTest("objects are created from YAML, after the server has rejected an unk
   await page.getByRole("heading", { name: "two", exact: true }).waitFor();
   await expectField("cm/one", ".data.a", "b");
 });
+
+browserTest("a draft is not merged into a recreated object", async (page) => {
+  await cluster.kubectl("-n shop create cm recreated --from-literal=color=red");
+  await visit(page, "resources/configmaps/shop/recreated?tab=yaml");
+  await replaceInEditor(page, "color: red", "color: green");
+  // Only the read before the write sees the new UID, as when the watch lags.
+  await page.route("**/namespaces/shop/configmaps/recreated", (route) =>
+    route.fulfill({ json: { metadata: { uid: "new" } } }),
+  );
+  await button(page, "Review changes").click();
+  await see(page.getByRole("alert"), "deleted and recreated");
+});

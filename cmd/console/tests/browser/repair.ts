@@ -47,3 +47,8 @@ browserTest("the logs of all pods of a workload are merged, followed and filtere
   await page.getByLabel("Previous container").check();
   await see(page, "No container has restarted");
 });
+
+browserTest("a link to a pod that is not running opens no other pod's shell", async (page) => {
+  await visit(page, "resources/deployments.apps/shop/storefront?tab=shell&pod=stopped");
+  await see(page, "starts in pod stopped");
+});
