@@ -1,14 +1,10 @@
 //! Caches encoded watch events and large lists, so that identical concurrent responses are encoded once.
 
-use std::{
-    sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
-    time::Duration,
-};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use api::meta::status::Status;
 use bytes::Bytes;
 use store::{Batch, KeyValue};
-use tokio::{task::JoinHandle, time::sleep};
 
 use crate::request::negotiation::Shape;
 
@@ -73,12 +69,7 @@ pub struct EncodedList {
 #[derive(Default)]
 pub struct ListCache {
     in_flight: Mutex<Vec<Weak<Items>>>,
-    /// Holds the latest list for [`LIST_RETENTION`].
-    retention_task: Mutex<Option<JoinHandle<()>>>,
 }
-
-/// A burst of identical requests rarely overlaps exactly.
-const LIST_RETENTION: Duration = Duration::from_secs(2);
 
 struct Items {
     shape: Shape,
@@ -127,21 +118,8 @@ impl ListCache {
             })
         };
         // Concurrent callers block, which is no slower than encoding it themselves.
-        let list = entry.encoded.get_or_init(|| {
-            self.retain(entry.clone());
-            write(&entry.items)
-        });
+        let list = entry.encoded.get_or_init(|| write(&entry.items));
         EncodedList { buffered: Bytes::from_owner(SharedItems(entry.clone())), ..list.clone() }
-    }
-
-    fn retain(&self, list: Arc<Items>) {
-        let task = tokio::spawn(async move {
-            sleep(LIST_RETENTION).await;
-            drop(list);
-        });
-        if let Some(previous) = self.retention_task.lock().unwrap_or_else(PoisonError::into_inner).replace(task) {
-            previous.abort();
-        }
     }
 }
 
@@ -149,8 +127,8 @@ impl ListCache {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn concurrent_lists_are_encoded_once() {
+    #[test]
+    fn concurrent_lists_are_encoded_once() {
         // A new copy each time, like a decrypted value.
         let kv = |name: &'static str, mod_revision| {
             let (key, value) = (Bytes::from_static(name.as_bytes()), Bytes::new());
@@ -168,12 +146,7 @@ mod tests {
         let metadata = Shape::PartialList(crate::request::negotiation::MetaVersion::V1);
         assert_eq!(lists.get(metadata, vec![kv("a", 1), kv("b", 2)], |_| EncodedList::default()).buffered, "");
         drop(first);
-        tokio::task::yield_now().await;
         assert_eq!(get(&[kv("a", 1), kv("b", 2)], "three"), "three", "a sent list is dropped");
-        assert_eq!(get(&[kv("a", 1), kv("b", 2)], "unused on a cache hit"), "three", "the latest list is kept");
-        let task = lists.retention_task.lock().unwrap().take().unwrap();
-        task.await.unwrap();
-        assert_eq!(get(&[kv("a", 1), kv("b", 2)], "four"), "four", "the latest list expires");
     }
 
     #[test]
