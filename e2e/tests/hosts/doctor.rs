@@ -46,7 +46,8 @@ fn names_root_causes_and_nothing_else() -> Result<()> {
     usage::rejects_bad_input(&cluster)?;
     usage::serves_restricted_users(&cluster)?;
     bundle::has_no_secrets(&cluster)?;
-    usage::forgets_fixed_problems(&cluster)
+    usage::forgets_fixed_problems(&cluster)?;
+    usage::checks_one_namespace_among_many_custom_resources(&cluster)
 }
 
 fn doctor(cluster: &Cluster, args: &[&str]) -> Result<Output> {

@@ -19,7 +19,9 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         {
             let problem =
                 Problem::new(object.id(), format!("Its controller reports {}={}", condition.r#type, condition.status));
-            diagnosis.report(problem.warning().evidence(&format!("{}: {}", condition.reason, condition.message)));
+            // Both fields are optional.
+            let evidence = format!("{}: {}", condition.reason, condition.message);
+            diagnosis.report(problem.warning().evidence(evidence.trim_matches([':', ' '])));
         }
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use shared::views::endpoint_slice::SERVICE_NAME_LABEL;
+
 use crate::{
     diagnosis::{Diagnosis, Problem},
     index::Index,
@@ -9,7 +11,6 @@ use crate::{
     views::{View, network::Service, workload::Workload},
 };
 
-const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// A new DaemonSet wants no pods until its controller has written the status.
 const STATUS_SECONDS: i64 = 3;
 

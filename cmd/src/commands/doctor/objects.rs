@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use anyhow::Result;
 use doctor::{Cluster, Coverage, Load, Resource, Scope, Skipped};
 use futures_util::future::join_all;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 
 use super::{
     discovery::{ApiResource, Discovery},
@@ -84,14 +85,34 @@ async fn collect_others<'a>(
         };
         lists.push(async move {
             let resource = Resource::new(&api.api_version, &api.kind).only(&selector);
-            (api, relayed(reader.list_visible(api, resource, scope, MAX_CUSTOM_OBJECTS)).await)
+            let list = async {
+                match scope.namespace().filter(|_| api.is_namespaced) {
+                    // Objects of other namespaces would use up the limit.
+                    Some(namespace) => reader.list(api, resource, Some(namespace), MAX_CUSTOM_OBJECTS).await,
+                    None => Ok(reader.list_visible(api, resource, scope, MAX_CUSTOM_OBJECTS).await?.0),
+                }
+            };
+            (api, relayed(list).await)
         });
     }
     for (api, result) in join_all(lists).await {
         let resource = Resource::new(&api.api_version, &api.kind);
-        if let Err(error) = result.and_then(|(list, _)| Ok(table.load(resource, &list, Coverage::Nothing)?)) {
+        if result.as_deref().is_ok_and(has_next_page) {
+            let reason = format!("only the first {MAX_CUSTOM_OBJECTS} objects were read");
+            unread.entry(reason).or_default().insert(&api.plural);
+        }
+        if let Err(error) = result.and_then(|list| Ok(table.load(resource, &list, Coverage::Nothing)?)) {
             let name = if is_forbidden(&error) { "custom resources" } else { &api.plural };
             unread.entry(reason(&error)).or_default().insert(name);
         }
     }
+}
+
+fn has_next_page(list: &[u8]) -> bool {
+    #[derive(serde::Deserialize)]
+    struct List {
+        metadata: ListMeta,
+    }
+    serde_json::from_slice::<List>(list)
+        .is_ok_and(|list| list.metadata.continue_.is_some_and(|token| !token.is_empty()))
 }

@@ -13,8 +13,10 @@ const MAX_DRY_RUNS: usize = 10;
 const TIMEOUT: Duration = Duration::from_secs(35);
 
 pub async fn collect(reader: &Reader, scope: &Scope, cluster: &mut Cluster) -> Option<Skipped> {
-    let (mut requests, mut skipped) = (Vec::new(), None);
-    for DryRun { path, object } in doctor::dry_runs(cluster, scope).into_iter().take(MAX_DRY_RUNS) {
+    let dry_runs = doctor::dry_runs(cluster, scope);
+    let mut skip_reason = (dry_runs.len() > MAX_DRY_RUNS).then(|| format!("only {MAX_DRY_RUNS} dry runs were sent"));
+    let mut requests = Vec::new();
+    for DryRun { path, object } in dry_runs.into_iter().take(MAX_DRY_RUNS) {
         let request = reader.admin.request(Method::POST, &format!("{path}?dryRun=All")).json(&object).timeout(TIMEOUT);
         requests.push(reader.admin.send(request, "test a webhook"));
     }
@@ -23,8 +25,8 @@ pub async fn collect(reader: &Reader, scope: &Scope, cluster: &mut Cluster) -> O
         match message.find("failed calling webhook") {
             Some(start) => cluster.dry_run_errors.push(message[start..].to_owned()),
             None if message.contains("denied the request") => {}
-            None => skipped = Some(Skipped { check: "webhooks with a URL".to_owned(), reason: reason(&error) }),
+            None => skip_reason = Some(reason(&error)),
         }
     }
-    skipped
+    skip_reason.map(|reason| Skipped { check: "webhooks with a URL".to_owned(), reason })
 }

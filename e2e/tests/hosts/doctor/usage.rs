@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use e2e::Cluster;
 use serde_json::{Value, json};
 
-use super::{doctor, doctor_as, findings, objects::REGISTRY, report, report_as, rules, wait_for_report};
+use super::{TIMEOUT, doctor, doctor_as, findings, objects::REGISTRY, report, report_as, rules, wait_for_report};
 
 pub fn follows_the_chain_from_one_object(cluster: &Cluster) -> Result<()> {
     for (args, expected) in [
@@ -88,6 +88,34 @@ pub fn forgets_fixed_problems(cluster: &Cluster) -> Result<()> {
     wait_for_report(cluster, &[], |report| {
         let left = findings(report).iter().find(|it| fixes.iter().any(|(name, _)| it["object"]["namespace"] == *name));
         ensure!(left.is_none(), "{left:?}");
+        Ok(())
+    })
+}
+
+pub fn checks_one_namespace_among_many_custom_resources(cluster: &Cluster) -> Result<()> {
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "orders.example.org"},
+        "spec": {"group": "example.org", "scope": "Namespaced", "names": {"kind": "Order", "plural": "orders"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]}});
+    cluster.apply(&definition.to_string())?;
+    run(cluster, "create namespace orders")?;
+    let order = |namespace: &str, number: usize, failed: &str| {
+        json!({"apiVersion": "example.org/v1", "kind": "Order",
+            "metadata": {"namespace": namespace, "name": format!("order-{number}")},
+            "status": {"conditions": [{"type": "Failed", "status": failed}]}})
+    };
+    cluster.wait("a served CRD", TIMEOUT, || cluster.apply(&order("orders", 0, "True").to_string()).map(Some))?;
+    let items = Value::from_iter((0..500).map(|number| order("default", number, "False")));
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
+    cluster.kubectl_with_input(&["create", "--validate=false"], &list.to_string())?;
+
+    wait_for_report(cluster, &["-n", "orders"], |report| {
+        ensure!(rules(report) == ["resource-not-ready"] && findings(report)[0]["evidence"] == json!([]), "{report}");
+        Ok(())
+    })?;
+    wait_for_report(cluster, &[], |report| {
+        ensure!(report["skipped"].to_string().contains("only the first 500 objects"), "{}", report["skipped"]);
         Ok(())
     })
 }
