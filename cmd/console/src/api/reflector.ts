@@ -78,8 +78,8 @@ export class Reflector extends Store<Snapshot<Item>> {
         this.resourceVersion = undefined;
         const refused = hasCode(error, 400, 403, 404, 405, 406);
         if (!listedAt) this.set({ ...(refused ? { columns: [] } : this.value), error: toError(error) });
-        // A watch that keeps failing must not cause a full list every second.
-        backoff = listedAt && Date.now() - listedAt < POLL_MS ? Math.min(2 * backoff, POLL_MS) : RETRY_MS;
+        // A list or watch that keeps failing must not cause a full list every second.
+        backoff = !listedAt || Date.now() - listedAt < POLL_MS ? Math.min(2 * backoff, POLL_MS) : RETRY_MS;
         await delay(refused ? POLL_MS : backoff);
       }
     }

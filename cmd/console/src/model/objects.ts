@@ -97,7 +97,6 @@ export interface Workload extends KubeObject {
     desiredNumberScheduled?: number;
     updatedNumberScheduled?: number;
     numberReady?: number;
-    succeeded?: number;
     conditions?: Condition[];
   };
 }

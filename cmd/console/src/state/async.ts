@@ -45,8 +45,8 @@ export function useAsync<T>(
       );
       if (controller.signal.aborted) return;
       setState((old) => ({ key, data: old.key === key ? old.data : undefined, ...result }));
-      if (result.error) schedule(RETRY_MS);
-      else if (everyMs) schedule(Math.max(everyMs, IDLE_FACTOR * (performance.now() - start)));
+      const waitMs = result.error ? RETRY_MS : everyMs;
+      if (waitMs) schedule(Math.max(waitMs, IDLE_FACTOR * (performance.now() - start)));
     };
     void run();
     return () => {
