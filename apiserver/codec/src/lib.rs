@@ -7,15 +7,18 @@
 //! - [`custom_resource`]: checks it against a CRD's current schema
 //! - [`managed_fields`]: strips `managedFields` from it
 //! - [`rename`]: renames its top-level fields
-//! - [`protobuf`], `field_cache`: transcode it to protobuf responses
+//! - [`protobuf`]: transcodes it to protobuf responses
+//! - [`list`], `field_cache`, `chunk`: do so for list items, and reuse the fields that repeat
 //!
 //! Invariant: only JSON that a server wrote is scanned here. Client input is parsed by `serde_json`, which also handles
 //! the rare cases here: escapes and floats.
 
 mod brackets;
+mod chunk;
 pub mod custom_resource;
 mod field_cache;
 pub mod json;
+pub mod list;
 pub mod managed_fields;
 pub mod projection;
 pub mod protobuf;

@@ -14,8 +14,11 @@ use serde_json::Value;
 
 use crate::{
     Error,
-    field_cache::{FieldCache, Position},
-    json, projection,
+    chunk::{References, Source},
+    field_cache::{CachedField, FieldCache, Position},
+    json,
+    list::Part,
+    projection,
     scan::{Scanner, ShortString},
 };
 
@@ -41,6 +44,9 @@ pub fn transcode(object: &[u8]) -> Option<Vec<u8>> {
 pub const OBJECT_FIELD_NUMBER: u32 = 2;
 /// The same in every kind.
 pub const METADATA_FIELD_NUMBER: u32 = 1;
+const ITEMS_FIELD_NUMBER: u32 = 2;
+/// The largest varint of two bytes.
+pub(crate) const MAX_PADDED_LENGTH: usize = (1 << 14) - 1;
 
 /// Returns the magic bytes and the envelope's `TypeMeta`.
 pub fn envelope_header(api_version: &str, kind: &str) -> Vec<u8> {
@@ -67,73 +73,105 @@ pub fn fields(message: &Message, object: &[u8], out: &mut Vec<u8>) -> Result<(),
     Writer::new(out, None).members(message, &mut Scanner::new(object))
 }
 
-/// Transcodes the items of one list.
-pub struct ItemEncoder<'t> {
-    message: &'t Message,
-    cache: Option<FieldCache<'t>>,
-}
-
-impl<'t> ItemEncoder<'t> {
-    /// Shorter lists do not repay the cache's allocations.
-    const MIN_CACHED_ITEMS: usize = 16;
-
-    pub fn new(message: &'t Message, item_count: usize) -> Self {
-        ItemEncoder { message, cache: (item_count >= Self::MIN_CACHED_ITEMS).then(FieldCache::default) }
-    }
-
-    /// Appends the same bytes as [`fields`].
-    pub fn fields(&mut self, object: &'t [u8], out: &mut Vec<u8>) -> Result<(), Error> {
-        Writer::new(out, self.cache.as_mut()).members(self.message, &mut Scanner::new(object))
-    }
-
-    /// Appends only `metadata`, which makes a PartialObjectMetadata.
-    pub fn metadata_field(&mut self, object: &'t [u8], out: &mut Vec<u8>) -> Result<(), Error> {
-        let mut scanner = Scanner::new(object);
-        let field = scanner.seek(b"metadata").and(self.message.field("metadata"));
-        let field = field.ok_or_else(|| scanner.expected("metadata"))?;
-        Writer::new(out, self.cache.as_mut()).value(&field.ty, METADATA_FIELD_NUMBER, &mut scanner)
-    }
-}
-
-struct Writer<'a, 't> {
+pub(crate) struct Writer<'a, 't> {
     out: &'a mut Vec<u8>,
-    cache: Option<&'a mut FieldCache<'t>>,
+    history: Option<History<'a, 't>>,
     position: Position,
 }
 
+/// Lets a writer refer to fields that it wrote before. Those must never move, so every message's length is padded to two
+/// bytes, which protobuf allows. The caller discards an item that is longer than [`MAX_PADDED_LENGTH`].
+pub(crate) struct History<'a, 't> {
+    pub cache: &'a mut FieldCache<'t>,
+    pub references: &'a mut References,
+    /// The current object's index in the chunk.
+    pub object_index: u32,
+}
+
 impl<'a, 't> Writer<'a, 't> {
-    fn new(out: &'a mut Vec<u8>, cache: Option<&'a mut FieldCache<'t>>) -> Self {
-        Writer { out, cache, position: Position::default() }
+    pub fn new(out: &'a mut Vec<u8>, history: Option<History<'a, 't>>) -> Self {
+        Writer { out, history, position: Position::default() }
     }
 
-    /// The hot loop. It handles the most common values itself, since a call would cost as much as the work.
+    pub fn item(
+        &mut self,
+        message: &'t Message,
+        part: Part,
+        object: &'t [u8],
+        extra_fields: &[u8],
+    ) -> Result<(), Error> {
+        let scanner = &mut Scanner::new(object);
+        self.nested(ITEMS_FIELD_NUMBER, |writer| {
+            match part {
+                Part::Object => writer.members(message, scanner)?,
+                Part::Metadata => {
+                    let field = scanner.seek(b"metadata").and(message.field("metadata"));
+                    let field = field.ok_or_else(|| scanner.expected("metadata"))?;
+                    writer.value(&field.ty, METADATA_FIELD_NUMBER, scanner)?;
+                }
+            }
+            writer.out.extend_from_slice(extra_fields);
+            Ok(())
+        })
+    }
+
+    /// The hot loop. A field's position derives from the field before it, so that a cached one is found without parsing.
     fn members(&mut self, message: &'t Message, scanner: &mut Scanner<'t>) -> Result<(), Error> {
         let find_field = message.own_field_finder();
-        scanner.object(
+        let (parent, mut number, mut long_key) = (self.position, 0, None);
+        scanner.members(
             #[inline(always)]
-            |scanner, name| {
-                let Some(field) = find_field(name) else { return self.member(message, name, scanner) };
-                if let Type::String = field.ty
-                    && let Some(ShortString { window, length }) = scanner.short_string()
+            |scanner| {
+                let (text, start, position) = (scanner.rest(), self.expanded_bytes() as u32, parent.child(number));
+                if let Some(History { cache, references, .. }) = &mut self.history
+                    && let Some(cached) = cache.get(position, message, text)
                 {
-                    encode::length_prefix(self.out, field.number, length);
-                    let end = self.out.len() + length;
-                    self.out.extend_from_slice(window);
-                    self.out.truncate(end);
-                } else if let Type::Int32 | Type::Int64 = field.ty
-                    && let Some(integer) = scanner.small_integer()
+                    let source = Source::Earlier { distance: start - cached.start };
+                    references.push(self.out.len() as u32, cached.length, source);
+                    scanner.advance(cached.text.len() - 1);
+                    (cached.start, number) = (start, cached.number);
+                    return Ok(());
+                }
+                let name = scanner.key(&mut long_key)?;
+                let field = find_field(name);
+                // Any number that differs from its neighbors' serves for an inline field.
+                number = field.map_or(!(name.len() as u32), |field| field.number);
+                self.position = parent.child(number);
+                match field {
+                    Some(field) => self.field(field, scanner)?,
+                    None => self.member(message, name, scanner)?,
+                }
+                let length = self.expanded_bytes() as u32 - start;
+                if let Some(history) = &mut self.history
+                    && let Some(text) = text.get(..=text.len() - scanner.rest().len())
                 {
-                    encode::varint(self.out, field.number, integer);
-                } else {
-                    match scanner.peek() {
-                        b'n' => _ = scanner.skip()?,
-                        b'{' | b'[' => self.cached_value(field, scanner)?,
-                        _ => self.non_struct_value(&field.ty, field.number, scanner)?,
-                    }
+                    history.cache.set(position, CachedField { message, text, number, start, length });
                 }
                 Ok(())
             },
         )
+    }
+
+    /// Handles the most common values itself, since a call would cost as much as the work.
+    #[inline(always)]
+    fn field(&mut self, field: &'t Field, scanner: &mut Scanner<'t>) -> Result<(), Error> {
+        if let Type::String = field.ty
+            && let Some(ShortString { window, length }) = scanner.short_string()
+        {
+            encode::length_prefix(self.out, field.number, length);
+            let end = self.out.len() + length;
+            self.out.extend_from_slice(window);
+            self.out.truncate(end);
+        } else if let Type::Int32 | Type::Int64 = field.ty
+            && let Some(integer) = scanner.small_integer()
+        {
+            encode::varint(self.out, field.number, integer);
+        } else if scanner.peek() == b'n' {
+            scanner.skip()?;
+        } else {
+            self.value(&field.ty, field.number, scanner)?;
+        }
+        Ok(())
     }
 
     /// Encodes any member, including one of an inline field's type.
@@ -145,27 +183,8 @@ impl<'a, 't> Writer<'a, 't> {
             }
             // Skip nulls, and `apiVersion` and `kind`, which are in the envelope.
             (None, _) | (_, b'n') => scanner.skip().map(drop),
-            (Some(field), b'{' | b'[') => self.cached_value(field, scanner),
             (Some(field), _) => self.value(&field.ty, field.number, scanner),
         }
-    }
-
-    /// Encodes an object or array, or copies the cached encoding of the same JSON.
-    #[inline(always)]
-    fn cached_value(&mut self, field: &'t Field, scanner: &mut Scanner<'t>) -> Result<(), Error> {
-        let (text, start, position) = (scanner.rest(), self.out.len(), self.position);
-        if let Some(cache) = &mut self.cache
-            && let Some((length, encoded)) = cache.slot(field, position).get(field, text)
-        {
-            scanner.advance(length);
-            self.out.extend_from_slice(encoded);
-            return Ok(());
-        }
-        self.value(&field.ty, field.number, scanner)?;
-        if let Some(cache) = &mut self.cache {
-            cache.slot(field, position).set(field, &text[..text.len() - scanner.rest().len()], &self.out[start..]);
-        }
-        Ok(())
     }
 
     /// Encodes the next value as field `number`. Null list items and map values are still written.
@@ -182,7 +201,7 @@ impl<'a, 't> Writer<'a, 't> {
     #[inline(never)]
     fn non_struct_value(&mut self, ty: &'t Type, number: u32, scanner: &mut Scanner<'t>) -> Result<(), Error> {
         match (ty, scanner.peek()) {
-            (Type::Raw, _) => encode::wrapped(self.out, number, scanner.skip()?),
+            (Type::Raw, _) => self.raw_json(number, scanner)?,
             (Type::String, b'"') => encode::bytes(self.out, number, &scanner.string()?),
             (_, b'"') => {
                 let written = encode_string(ty, number, &scanner.string()?, self.out);
@@ -200,7 +219,6 @@ impl<'a, 't> Writer<'a, 't> {
                     (self.position, index) = (parent.child(index), index + 1);
                     self.value(inner, number, scanner)
                 })?;
-                self.position = parent;
             }
             (_, b'n') => scanner.skip().map(|_| encode::bytes(self.out, number, &[]))?,
             (Type::Message(message), _) => self.nested(number, |writer| writer.one_field(message, scanner))?,
@@ -210,6 +228,22 @@ impl<'a, 't> Writer<'a, 't> {
             }
         }
         Ok(())
+    }
+
+    /// Encodes a value that stays JSON, such as `fieldsV1`, which is half of a typical pod.
+    fn raw_json(&mut self, number: u32, scanner: &mut Scanner<'t>) -> Result<(), Error> {
+        let (start, json) = (scanner.position(), scanner.skip()?);
+        self.nested(number, |writer| {
+            encode::length_prefix(writer.out, 1, json.len());
+            match &mut writer.history {
+                Some(History { references, object_index, .. }) => {
+                    let source = Source::Object { index: *object_index, start: start as u16 };
+                    references.push(writer.out.len() as u32, json.len() as u32, source);
+                }
+                None => writer.out.extend_from_slice(json),
+            }
+            Ok(())
+        })
     }
 
     /// Encodes a message whose JSON form is just one of its fields: either a wrapper around a list, or a union such as
@@ -231,9 +265,24 @@ impl<'a, 't> Writer<'a, 't> {
     #[inline(always)]
     fn nested(&mut self, number: u32, fill: impl FnOnce(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
         let start = encode::begin(self.out, number);
+        let is_padded = self.history.is_some();
+        if is_padded {
+            self.out.push(0);
+        }
+        let expanded_start = self.expanded_bytes();
         fill(self)?;
-        encode::end(self.out, start);
+        if is_padded {
+            let length = self.expanded_bytes() - expanded_start;
+            self.out[start - 1..=start].copy_from_slice(&[length as u8 | 0x80, (length >> 7) as u8]);
+        } else {
+            encode::end(self.out, start);
+        }
         Ok(())
+    }
+
+    #[inline(always)]
+    fn expanded_bytes(&self) -> usize {
+        self.out.len() + self.history.as_ref().map_or(0, |history| history.references.bytes())
     }
 }
 
@@ -292,7 +341,6 @@ mod tests {
     use std::{fs, path::Path};
 
     use api::protobuf::decode;
-    use proptest::{collection::vec, prelude::*};
     use serde_json::json;
 
     use super::*;
@@ -314,30 +362,6 @@ mod tests {
             count += 1;
         }
         assert!(count >= 20, "{count}");
-    }
-
-    proptest! {
-        /// Few distinct values, so that fields often repeat, move and extend each other.
-        #[test]
-        fn field_cache_does_not_change_the_encoding(pods in vec(vec(("[ab]{0,2}", 0..12), 0..4), 1..30)) {
-            let pods: Vec<String> = pods.iter().map(|containers| pod_json(containers)).collect();
-            let message = schema::by_kind("v1", "Pod").expect("a built-in kind");
-            let mut encoder = ItemEncoder::new(message, usize::MAX);
-            let (mut cached, mut plain) = (Vec::new(), Vec::new());
-            for pod in &pods {
-                encoder.fields(pod.as_bytes(), &mut cached).unwrap();
-                fields(message, pod.as_bytes(), &mut plain).unwrap();
-            }
-            prop_assert_eq!(cached, plain);
-        }
-    }
-
-    fn pod_json(containers: &[(String, i32)]) -> String {
-        let containers = Value::from_iter(containers.iter().map(|(text, port)| {
-            let probe = json!({"httpGet": {"port": port}});
-            json!({"args": [text], "command": [text], "livenessProbe": probe, "readinessProbe": probe})
-        }));
-        json!({"spec": {"containers": containers, "initContainers": containers}}).to_string()
     }
 
     #[test]

@@ -39,7 +39,7 @@ impl<'t> Scanner<'t> {
         self.rest
     }
 
-    /// Skips a value whose length the caller knows.
+    /// Skips input whose length the caller knows.
     pub fn advance(&mut self, length: usize) {
         self.rest = &self.rest[length..];
     }
@@ -61,30 +61,36 @@ impl<'t> Scanner<'t> {
     /// Calls `member` with each key of an object. It must read or skip the value.
     #[inline(always)]
     pub fn object(&mut self, mut member: impl FnMut(&mut Self, &[u8]) -> Result<(), Error>) -> Result<(), Error> {
-        let (mut has_more, mut long_name) = (self.enter(*b"{}")?, None);
-        while has_more {
-            let name = match self.short_string() {
-                Some(ShortString { window, length }) => &window[..length],
-                None => &**long_name.insert(self.string()?),
-            };
-            if !self.eat(b':') {
-                return Err(self.expected("a colon"));
-            }
-            member(self, name)?;
-            has_more = self.eat(b',');
-        }
-        self.leave(b'}')
+        let mut long_key = None;
+        self.members(
+            #[inline(always)]
+            |scanner| {
+                let key = scanner.key(&mut long_key)?;
+                member(scanner, key)
+            },
+        )
+    }
+
+    /// Calls `member` before each key of an object. It must read or skip both the key and the value.
+    #[inline(always)]
+    pub fn members(&mut self, member: impl FnMut(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
+        self.elements(*b"{}", member)
+    }
+
+    /// Reads a key and its colon. `long_key` holds a key that is long or has escapes.
+    #[inline(always)]
+    pub fn key<'k>(&mut self, long_key: &'k mut Option<Cow<'t, [u8]>>) -> Result<&'k [u8], Error> {
+        let key = match self.short_string() {
+            Some(ShortString { window, length }) => &window[..length],
+            None => &**long_key.insert(self.string()?),
+        };
+        if self.eat(b':') { Ok(key) } else { Err(self.expected("a colon")) }
     }
 
     /// Calls `item` for each item of an array. It must read or skip the item.
     #[inline(always)]
-    pub fn array(&mut self, mut item: impl FnMut(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
-        let mut has_more = self.enter(*b"[]")?;
-        while has_more {
-            item(self)?;
-            has_more = self.eat(b',');
-        }
-        self.leave(b']')
+    pub fn array(&mut self, item: impl FnMut(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
+        self.elements(*b"[]", item)
     }
 
     /// Reads the next value if it is a short string without escapes, and not near the end of the input.
@@ -159,6 +165,20 @@ impl<'t> Scanner<'t> {
             separator = b',';
         }
         None
+    }
+
+    #[inline(always)]
+    fn elements(
+        &mut self,
+        brackets: [u8; 2],
+        mut element: impl FnMut(&mut Self) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut has_more = self.enter(brackets)?;
+        while has_more {
+            element(self)?;
+            has_more = self.eat(b',');
+        }
+        self.leave(brackets[1])
     }
 
     /// Enters an object or array. Returns whether it has elements.

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use api::meta::status::Status;
 use bytes::Bytes;
+use codec::list::Chunk;
 use store::{Batch, KeyValue};
 
 use crate::request::negotiation::Shape;
@@ -55,12 +56,10 @@ impl FrameCache {
 }
 
 /// The items of a protobuf list.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct EncodedList {
     /// The encoding of the first items.
-    pub buffered: Bytes,
-    /// The other items.
-    pub unbuffered: Arc<[Arc<KeyValue>]>,
+    pub buffered: Vec<Chunk>,
     /// The encoded size of all items.
     pub total_bytes: usize,
 }
@@ -68,17 +67,20 @@ pub struct EncodedList {
 /// Encoded list items, kept while a response uses them. Clients that request the same list at once share one buffer.
 #[derive(Default)]
 pub struct ListCache {
-    in_flight: Mutex<Vec<Weak<Items>>>,
+    in_flight: Mutex<Vec<Weak<SharedList>>>,
 }
 
-struct Items {
+pub struct SharedList {
     shape: Shape,
-    /// Held so that their addresses stay unique identities.
-    items: Vec<Arc<KeyValue>>,
-    encoded: OnceLock<EncodedList>,
+    pub items: Vec<Arc<KeyValue>>,
+    pub encoded: OnceLock<EncodedList>,
 }
 
-impl Items {
+impl SharedList {
+    pub fn new(shape: Shape, items: Vec<Arc<KeyValue>>) -> Arc<Self> {
+        Arc::new(SharedList { shape, items, encoded: OnceLock::new() })
+    }
+
     fn matches(&self, items: &[Arc<KeyValue>]) -> bool {
         // Decryption yields a new `Arc` each time, but the copy shares the key's buffer. So the same key address and
         // revision also mean the same item.
@@ -89,37 +91,17 @@ impl Items {
     }
 }
 
-/// Lends a list's encoding to [`Bytes::from_owner`], so that the cache entry lives as long as the response.
-struct SharedItems(Arc<Items>);
-
-impl AsRef<[u8]> for SharedItems {
-    fn as_ref(&self) -> &[u8] {
-        self.0.encoded.get().map(|list| &list.buffered[..]).unwrap_or_default()
-    }
-}
-
 impl ListCache {
-    /// Returns the cached encoding of these items, or creates it with `write`.
-    pub fn get(
-        &self,
-        shape: Shape,
-        items: Vec<Arc<KeyValue>>,
-        write: impl FnOnce(&[Arc<KeyValue>]) -> EncodedList,
-    ) -> EncodedList {
-        let entry = {
-            let mut entries = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
-            entries.retain(|entry| entry.strong_count() > 0);
-            let existing =
-                entries.iter().filter_map(Weak::upgrade).find(|entry| entry.shape == shape && entry.matches(&items));
-            existing.unwrap_or_else(|| {
-                let new = Arc::new(Items { shape, items, encoded: OnceLock::new() });
-                entries.push(Arc::downgrade(&new));
-                new
-            })
-        };
-        // Concurrent callers block, which is no slower than encoding it themselves.
-        let list = entry.encoded.get_or_init(|| write(&entry.items));
-        EncodedList { buffered: Bytes::from_owner(SharedItems(entry.clone())), ..list.clone() }
+    /// Returns the list in flight that has these items, or a new one.
+    pub fn get(&self, shape: Shape, items: Vec<Arc<KeyValue>>) -> Arc<SharedList> {
+        let mut lists = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
+        lists.retain(|list| list.strong_count() > 0);
+        let existing = lists.iter().filter_map(Weak::upgrade).find(|list| list.shape == shape && list.matches(&items));
+        existing.unwrap_or_else(|| {
+            let new = SharedList::new(shape, items);
+            lists.push(Arc::downgrade(&new));
+            new
+        })
     }
 }
 
@@ -135,18 +117,15 @@ mod tests {
             Arc::new(KeyValue { key, value, create_revision: 1, mod_revision, version: 1, lease: None })
         };
         let lists = ListCache::default();
-        let get = |items: &[Arc<KeyValue>], text: &'static str| {
-            lists
-                .get(Shape::Object, items.to_vec(), |_| EncodedList { buffered: text.into(), ..EncodedList::default() })
-                .buffered
-        };
-        let first = get(&[kv("a", 1), kv("b", 2)], "one");
-        assert_eq!(get(&[kv("a", 1), kv("b", 2)], "unused on a cache hit"), "one");
-        assert_eq!(get(&[kv("a", 1), kv("b", 3)], "two"), "two", "an item has changed");
-        let metadata = Shape::PartialList(crate::request::negotiation::MetaVersion::V1);
-        assert_eq!(lists.get(metadata, vec![kv("a", 1), kv("b", 2)], |_| EncodedList::default()).buffered, "");
+        let get = |shape, revision| lists.get(shape, vec![kv("a", 1), kv("b", revision)]);
+        let first = get(Shape::Object, 2);
+        first.encoded.get_or_init(EncodedList::default);
+        let is_encoded = |shape, revision| get(shape, revision).encoded.get().is_some();
+        assert!(is_encoded(Shape::Object, 2));
+        assert!(!is_encoded(Shape::Object, 3), "an item has changed");
+        assert!(!is_encoded(Shape::PartialList(crate::request::negotiation::MetaVersion::V1), 2));
         drop(first);
-        assert_eq!(get(&[kv("a", 1), kv("b", 2)], "three"), "three", "a sent list is dropped");
+        assert!(!is_encoded(Shape::Object, 2), "a sent list is dropped");
     }
 
     #[test]

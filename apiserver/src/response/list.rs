@@ -4,7 +4,6 @@ use std::{convert::Infallible, iter, sync::Arc};
 
 use api::meta::{status::Status, table::Header};
 use axum::body::Body;
-use bytes::Bytes;
 use http::{Response, StatusCode};
 use store::KeyValue;
 
@@ -12,7 +11,7 @@ use crate::{
     request::negotiation::{self, Shape},
     response::{
         self, ListMeta, View,
-        encode_cache::{EncodedList, ListCache},
+        encode_cache::{EncodedList, ListCache, SharedList},
         protobuf,
         render::{LIST_TAIL, Renderer},
         stored_bytes,
@@ -33,14 +32,12 @@ pub fn list(view: &View, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta, lists:
     }
     let is_small = stored_bytes(&items, CHUNK_BYTES) < CHUNK_BYTES;
     let body = if protobuf::can_transcode_list(view) {
-        let encode = |items: &[Arc<KeyValue>]| buffer_protobuf(view, items, MAX_BUFFERED_PROTOBUF_BYTES);
-        if is_small {
-            protobuf_chunks(view.clone(), list_meta, encode(&items)).collect::<Vec<_>>().concat().into()
-        } else {
-            stream(protobuf_chunks(view.clone(), list_meta, lists.get(view.form.shape, items, encode)))
-        }
+        let shape = view.form.shape;
+        let list = if is_small { SharedList::new(shape, items) } else { lists.get(shape, items) };
+        let chunks = protobuf_chunks(view.clone(), list_meta, list, MAX_BUFFERED_PROTOBUF_BYTES);
+        if is_small { chunks.collect::<Vec<_>>().concat().into() } else { stream(chunks) }
     } else if view.form.is_compact_json() && !is_small {
-        stream(json_chunks(view, items, list_meta).map(Bytes::from))
+        stream(json_chunks(view, items, list_meta))
     } else {
         let mut chunks = json_chunks(view, items, list_meta);
         let mut json = chunks.next().unwrap_or_default();
@@ -50,7 +47,7 @@ pub fn list(view: &View, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta, lists:
     response::bytes(StatusCode::OK, view.form.content_type(), body)
 }
 
-fn stream(chunks: impl Iterator<Item = Bytes> + Send + 'static) -> Body {
+fn stream(chunks: impl Iterator<Item = Vec<u8>> + Send + 'static) -> Body {
     Body::from_stream(futures_util::stream::iter(chunks.map(Ok::<_, Infallible>)))
 }
 
@@ -78,27 +75,41 @@ fn json_chunks(view: &View, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta) -> 
     })
 }
 
-/// Encodes the first items, and measures the others.
-fn buffer_protobuf(view: &View, mut items: &[Arc<KeyValue>], max_bytes: usize) -> EncodedList {
-    let buffered = protobuf::take_items(view, &mut items, max_bytes);
-    let mut list = EncodedList { total_bytes: buffered.len(), buffered: buffered.into(), unbuffered: items.into() };
-    while !items.is_empty() {
-        list.total_bytes += protobuf::take_items(view, &mut items, CHUNK_BYTES).len();
-    }
-    list
+fn protobuf_chunks(
+    view: View,
+    list_meta: &ListMeta,
+    list: Arc<SharedList>,
+    max_buffered_bytes: usize,
+) -> impl Iterator<Item = Vec<u8>> + use<> {
+    // Concurrent callers block, which is no slower than encoding it themselves.
+    let encoded = list.encoded.get_or_init(|| buffer_protobuf(&view, &list.items, max_buffered_bytes));
+    let head = protobuf::list_head(&view, list_meta, encoded.total_bytes);
+    let mut sent = 0;
+    iter::once(head).chain((0..).map_while(move |index: usize| {
+        let items = Some(&list.items[sent..]).filter(|items| !items.is_empty())?;
+        let chunk = match list.encoded.get()?.buffered.get(index) {
+            Some(chunk) => chunk,
+            None => &protobuf::encode_chunk(&view, items),
+        };
+        sent += chunk.object_count();
+        let objects: Vec<&[u8]> = items[..chunk.object_count()].iter().map(|kv| &kv.value[..]).collect();
+        Some(chunk.expand(&objects))
+    }))
 }
 
-fn protobuf_chunks(view: View, list_meta: &ListMeta, list: EncodedList) -> impl Iterator<Item = Bytes> + use<> {
-    let EncodedList { buffered, unbuffered, total_bytes } = list;
-    let head = protobuf::list_head(&view, list_meta, total_bytes);
-    let mut sent = 0;
-    let rest = iter::from_fn(move || {
-        let mut items = Some(&unbuffered[sent..]).filter(|items| !items.is_empty())?;
-        let chunk = protobuf::take_items(&view, &mut items, CHUNK_BYTES);
-        sent = unbuffered.len() - items.len();
-        Some(Bytes::from(chunk))
-    });
-    [head.into(), buffered].into_iter().chain(rest)
+/// Encodes the first items, and measures the others.
+fn buffer_protobuf(view: &View, mut items: &[Arc<KeyValue>], max_bytes: usize) -> EncodedList {
+    let (mut list, mut memory_bytes) = (EncodedList::default(), 0);
+    while !items.is_empty() {
+        let chunk = protobuf::encode_chunk(view, items);
+        items = &items[chunk.object_count()..];
+        list.total_bytes += chunk.expanded_bytes();
+        memory_bytes += chunk.memory_bytes();
+        if memory_bytes <= max_bytes {
+            list.buffered.push(chunk);
+        }
+    }
+    list
 }
 
 #[cfg(test)]
@@ -114,7 +125,8 @@ mod tests {
         assert!(protobuf::can_transcode_list(&view));
         let items = vec![kv("a", 1, 10), kv("b", 2, 10)];
         let list_meta = ListMeta { revision: 9, continue_token: Some("t".into()), remaining_item_count: Some(3) };
-        let direct: Vec<_> = protobuf_chunks(view.clone(), &list_meta, buffer_protobuf(&view, &items, 1)).collect();
+        let direct: Vec<_> =
+            protobuf_chunks(view.clone(), &list_meta, SharedList::new(view.form.shape, items.clone()), 1).collect();
         let json: Vec<_> = json_chunks(&view, items, &list_meta).collect();
         let [direct, through_json] = [direct.concat(), codec::protobuf::transcode(&json.concat()).unwrap()]
             .map(|encoded| api::protobuf::decode(&encoded).unwrap());
@@ -127,12 +139,15 @@ mod tests {
         let view = &view(PROTOBUF);
         let items: Vec<_> = (1..=500).map(|i| kv(&format!("c{i}"), i, 1000)).collect();
         let list_meta = ListMeta { revision: 999, continue_token: None, remaining_item_count: None };
-        let [partly_buffered, fully_buffered] = [10_000, 1_000_000].map(|max_bytes| {
-            let list = buffer_protobuf(view, &items, max_bytes);
-            assert!(list.buffered.len() <= max_bytes);
-            protobuf_chunks(view.clone(), &list_meta, list).collect::<Vec<_>>().concat()
-        });
-        assert!(partly_buffered == fully_buffered);
+        let list = || SharedList::new(Shape::Object, items.clone());
+        let encode =
+            |list, max_bytes| Vec::from_iter(protobuf_chunks(view.clone(), &list_meta, list, max_bytes)).concat();
+        let fully_buffered = encode(list(), usize::MAX);
         assert!(fully_buffered.len() > 500 * 1000);
+        for (max_bytes, chunks) in [(0, 0), (protobuf::encode_chunk(view, &items).memory_bytes(), 1)] {
+            let list = list();
+            assert!(encode(list.clone(), max_bytes) == fully_buffered);
+            assert_eq!(list.encoded.get().unwrap().buffered.len(), chunks);
+        }
     }
 }

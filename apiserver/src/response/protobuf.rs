@@ -1,27 +1,27 @@
 //! Transcodes stored objects to protobuf, which typed Go clients request because it is cheaper to decode.
 
-use std::{ptr::NonNull, sync::Arc};
+use std::sync::Arc;
 
 use api::{kind::Kind, protobuf::encode};
-use codec::protobuf::{self, ItemEncoder};
-use nix::sys::mman::{MmapAdvise, madvise};
+use codec::{
+    list::{Chunk, ChunkEncoder, Part},
+    protobuf,
+};
 use store::KeyValue;
 
 use crate::{
     request::negotiation::{Format, MetaVersion, Shape},
-    response::{ListMeta, View, stored_bytes},
-    storage::codec::MAX_SPLICE_BYTES,
+    response::{ListMeta, View},
 };
 
-/// Field numbers of `resourceVersion` and `items`.
+/// The field number of `resourceVersion`.
 const RESOURCE_VERSION: u32 = 6;
-const ITEMS: u32 = 2;
 
 /// The length prefix, type and tags of a watch event.
 const MAX_EVENT_OVERHEAD_BYTES: usize = 32;
 
-/// The usual size of a transparent huge page, in bytes.
-const HUGE_PAGE: usize = 2 << 20;
+/// Fields are reused only within a chunk, and each response in flight holds one expanded chunk.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Encodes a stored object with its envelope.
 pub fn object(kind: &Kind, value: &[u8], revision: u64) -> Result<Vec<u8>, codec::Error> {
@@ -49,41 +49,24 @@ pub fn can_transcode_list(view: &View) -> bool {
     view.is_protobuf() || (view.form.format == Format::Protobuf && is_metadata_only && has_stored_metadata)
 }
 
-/// Removes list items from the front of `items` and encodes them: at least one, and then as many as fit in `max_bytes`.
-pub fn take_items(view: &View, items: &mut &[Arc<KeyValue>], max_bytes: usize) -> Vec<u8> {
-    // Protobuf is rarely longer than the JSON.
-    let mut out = Vec::with_capacity(stored_bytes(items, max_bytes));
-    advise_huge_pages(&mut out);
-    let mut encoder = ItemEncoder::new(&view.kind.schema, items.len());
-    let transcode = if view.form.shape == Shape::Object { ItemEncoder::fields } else { ItemEncoder::metadata_field };
-    while let [kv, rest @ ..] = *items
-        && (out.is_empty() || out.len() + kv.value.len() + MAX_SPLICE_BYTES <= max_bytes)
-    {
-        *items = rest;
-        let start = encode::begin(&mut out, ITEMS);
-        match transcode(&mut encoder, &kv.value, &mut out) {
-            Ok(()) => put_revision(&mut out, kv.mod_revision),
-            // Skip the object rather than fail the list.
-            Err(error) => {
-                tracing::error!(key = %String::from_utf8_lossy(&kv.key), %error, "failed to encode a stored object as protobuf");
-                out.truncate(start);
-            }
+/// Encodes the first of `items`, until the chunk is full.
+pub fn encode_chunk(view: &View, items: &[Arc<KeyValue>]) -> Chunk {
+    let part = if view.form.shape == Shape::Object { Part::Object } else { Part::Metadata };
+    let mut encoder = ChunkEncoder::new(&view.kind.schema, part, items.len());
+    let mut revision = Vec::new();
+    for kv in items {
+        revision.clear();
+        put_revision(&mut revision, kv.mod_revision);
+        // Skip the object rather than fail the list.
+        if let Err(error) = encoder.push(&kv.value, &revision) {
+            let key = String::from_utf8_lossy(&kv.key);
+            tracing::error!(%key, %error, "failed to encode a stored object as protobuf");
         }
-        encode::end(&mut out, start);
+        if encoder.expanded_bytes() >= CHUNK_BYTES {
+            break;
+        }
     }
-    out
-}
-
-/// Asks the kernel to back the buffer with huge pages. With normal pages, page faults cost an eighth of a large list's
-/// encoding time.
-fn advise_huge_pages(out: &mut Vec<u8>) {
-    let spare = out.spare_capacity_mut();
-    let Some(aligned) = spare.get_mut(spare.as_ptr().align_offset(HUGE_PAGE)..) else { return };
-    let length = aligned.len() / HUGE_PAGE * HUGE_PAGE;
-    if length > 0 {
-        // SAFETY: the vector owns the memory, and this advice does not change its content. The kernel may refuse it.
-        let _ = unsafe { madvise(NonNull::from(aligned).cast(), length, MmapAdvise::MADV_HUGEPAGE) };
-    }
+    encoder.finish()
 }
 
 /// Encodes what precedes a list's items, given their size in bytes.
