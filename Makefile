@@ -11,8 +11,8 @@ export MINIK8S_CONFIG ?= /dev/null
 # Plain cargo only warns if it cannot bundle the web console.
 export MINIK8S_REQUIRE_CONSOLE := 1
 
-# To link, and to route; then, what the tests' hosts, images and clients are made of.
-BUILD_PACKAGES := build-essential libseccomp-dev nftables
+# To build, and to route; then, what the tests' hosts, images and clients are made of.
+BUILD_PACKAGES := build-essential libseccomp-dev protobuf-compiler libprotobuf-dev nftables
 TEST_PACKAGES := iproute2 util-linux e2fsprogs procps curl openssl docker-registry skopeo busybox-static nginx-light dnsutils python3-venv
 TEST_PACKAGES += containernetworking-plugins iptables crun dnsmasq-base
 BROWSER_PACKAGES := chromium fonts-liberation
