@@ -159,8 +159,9 @@ fn start_logging(default_level: &str) {
 fn parse_log_filter(filter: &str) -> (Targets, Option<ParseError>) {
     /// Logs two `info` lines per DNS query, which are only useful for debugging.
     const DNS_SERVER: &str = "hickory_server";
-    /// These warn about routine input, such as a client's TLS alert or a netlink attribute of a newer kernel.
-    const NOISY_LIBRARIES: [&str; 3] = ["rustls", "netlink_", "sled"];
+    /// These warn about routine input, such as a client's TLS alert, a netlink attribute of a newer kernel, or a
+    /// host without a time zone.
+    const NOISY_LIBRARIES: [&str; 5] = ["rustls", "netlink_", "sled", "jiff", "rustic_core"];
     let (targets, error) = match filter.parse::<Targets>() {
         Ok(targets) if targets.default_level() == Some(LevelFilter::INFO) && !filter.contains(DNS_SERVER) => {
             (targets.with_target(DNS_SERVER, LevelFilter::WARN), None)
@@ -196,6 +197,8 @@ mod tests {
             ("warn,node=info", query, Level::INFO, false),
             ("", "netlink_packet_route::link", Level::WARN, false),
             ("", "rustls::conn", Level::ERROR, true),
+            ("", "jiff::tz::timezone", Level::WARN, false),
+            ("info", "rustic_core::repository", Level::INFO, false),
             ("warn,rustls=debug", "rustls::conn", Level::DEBUG, true),
             ("debug", "rustls::conn", Level::DEBUG, true),
         ] {

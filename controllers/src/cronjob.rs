@@ -6,7 +6,10 @@ use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use api::util::cron::Schedule;
 use client::{DeleteOptions, Propagation, object};
-use jiff::{Timestamp, tz::TimeZone};
+use jiff::{
+    Timestamp,
+    tz::{TimeZone, TimeZoneDatabase},
+};
 use k8s_openapi::{
     api::batch::v1::{CronJob, Job},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
@@ -199,7 +202,9 @@ fn latest(schedule: &Schedule, zone: &TimeZone, begin: i64, end: i64) -> Option<
 }
 
 fn zone(cron: &CronJob) -> TimeZone {
-    cron.spec.time_zone.as_deref().and_then(|name| TimeZone::get(name).ok()).unwrap_or(TimeZone::UTC)
+    // Servers must agree on a schedule, whatever rules their hosts have.
+    let zones = TimeZoneDatabase::bundled();
+    cron.spec.time_zone.as_deref().and_then(|name| zones.get(name).ok()).unwrap_or(TimeZone::UTC)
 }
 
 /// The outcome for a due time.

@@ -208,7 +208,7 @@ mod tests {
     #[test]
     fn computes_next_run_in_time_zone() {
         let next = |schedule: &str, zone: &str, after: &str| {
-            let zone = TimeZone::get(zone).expect("a zone");
+            let zone = jiff::tz::TimeZoneDatabase::bundled().get(zone).expect("a zone");
             let after = time::parse(after).expect("a time");
             Schedule::parse(schedule).expect("a schedule").next(after, &zone).map(time::rfc3339)
         };

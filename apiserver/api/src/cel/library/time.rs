@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::LazyLock};
 
-use jiff::{SignedDuration, Timestamp, civil::DateTime, tz::TimeZone};
+use jiff::{SignedDuration, Timestamp, civil::DateTime, tz::TimeZoneDatabase};
 use regex::Regex;
 
 use crate::cel::{
@@ -80,7 +80,8 @@ impl Time {
             _ if zone.contains(':') => parse_offset(zone),
             _ => {
                 let instant = Timestamp::from_second(self.seconds - self.cycles() * CYCLE_SECONDS).ok()?;
-                let rules = TimeZone::get(zone).ok().filter(|rules| rules.iana_name() == Some(zone))?;
+                let rules =
+                    TimeZoneDatabase::bundled().get(zone).ok().filter(|rules| rules.iana_name() == Some(zone))?;
                 Some(rules.to_offset(instant).seconds())
             }
         }
