@@ -66,12 +66,18 @@ impl Registry {
 /// Returns an OCI layout with the images `busybox`, `demo` (port 3000), `nginx` (responds with
 /// `POD_NAME saw CLIENT_IP`) and `nginx2` (a different response). It is built once per run, next to the test binary.
 pub fn layout() -> Result<&'static Path> {
-    static LAYOUT: OnceLock<PathBuf> = OnceLock::new();
+    static LAYOUT: OnceLock<(PathBuf, fs::File)> = OnceLock::new();
     if LAYOUT.get().is_none() {
         let dir = env::current_exe().context("find this test's own file")?.with_extension("images");
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/images.sh");
-        sh(&format!("rm -rf {0} && {script} {0}", dir.display())).context("make images")?;
-        let _ = LAYOUT.set(dir.join("oci"));
+        // Each run holds a shared lock, so that a concurrent run reuses the images instead of replacing them.
+        let lock = fs::File::create(dir.with_extension("images-lock"))?;
+        if lock.try_lock().is_ok() {
+            sh(&format!("rm -rf {0} && {script} {0}", dir.display())).context("make images")?;
+            lock.unlock()?;
+        }
+        lock.lock_shared()?;
+        let _ = LAYOUT.set((dir.join("oci"), lock));
     }
-    LAYOUT.get().map(PathBuf::as_path).context("the image layout is not initialized")
+    LAYOUT.get().map(|(path, _)| path.as_path()).context("the image layout is not initialized")
 }

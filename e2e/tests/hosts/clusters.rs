@@ -11,11 +11,10 @@ use e2e::{
     Cluster,
     cluster::condition,
     host::{Host, binary, sh},
+    traffic::Traffic,
     wait::{seconds, wait},
 };
 use serde_json::Value;
-
-use crate::faults::Traffic;
 
 const WEB_APP: &str = include_str!("../../manifests/web-app.yaml");
 

@@ -2,60 +2,17 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
-    },
-    thread,
     time::Instant,
 };
 
 use anyhow::{Context, Result, ensure};
-use e2e::{
-    Cluster,
-    cluster::condition,
-    host::{Host, sh},
-    wait::seconds,
-};
+use e2e::{Cluster, cluster::condition, host::sh, traffic::Traffic, wait::seconds};
 use serde_json::Value;
 
 const WEB_APP: &str = include_str!("../../manifests/web-app.yaml");
 
 fn string_at<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
-}
-
-/// Sends requests to a Service continuously from a host, and counts the failures.
-pub struct Traffic {
-    stop: Arc<AtomicBool>,
-    failed: Arc<AtomicUsize>,
-    thread: thread::JoinHandle<usize>,
-}
-
-impl Traffic {
-    pub fn start(host: &Host, url: String) -> Traffic {
-        let (stop, failed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let (host, stopped, failures) = (host.clone(), Arc::clone(&stop), Arc::clone(&failed));
-        let thread = thread::spawn(move || {
-            let mut sent = 0;
-            while !stopped.load(Ordering::Relaxed) {
-                sent += 1;
-                if let Err(error) = host.curl(&url) {
-                    eprintln!("request {sent} failed: {error:#}");
-                    failures.fetch_add(1, Ordering::Relaxed);
-                }
-            }
-            sent
-        });
-        Traffic { stop, failed, thread }
-    }
-
-    /// Stops the traffic. Returns how many requests were sent, and how many of them failed.
-    pub fn finish(self) -> Result<(usize, usize)> {
-        self.stop.store(true, Ordering::Relaxed);
-        let sent = self.thread.join().map_err(|_| anyhow::anyhow!("the traffic thread panicked"))?;
-        Ok((sent, self.failed.load(Ordering::Relaxed)))
-    }
 }
 
 /// Concurrent creates, each on its own connection.

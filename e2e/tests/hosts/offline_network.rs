@@ -3,10 +3,12 @@
 use std::{fs, os::unix::fs::PermissionsExt};
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Cluster, wait::seconds};
+use e2e::{
+    Cluster,
+    objects::{ingress, web_server},
+    wait::seconds,
+};
 use serde_json::json;
-
-use crate::access_guards::{ingress, web_server};
 
 const NETWORK_STATE: &str = "a/network/last-known-state";
 const INGRESS_STATE: &str = "a/agent/last-known-ingress";
