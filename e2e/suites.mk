@@ -96,6 +96,17 @@ differential: $(SUITE_RELEASE) $(E2E)/bin/kubectl $(REFERENCE_CONTROL_PLANE)
 cel-differential: $(SUITE_RELEASE) $(E2E)/bin/kubectl $(REFERENCE_CONTROL_PLANE)
 	$(WITH_KUBECTL) e2e/cel/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
 
+# Backups, certificates, datastores, upgrades and migration. ARGS selects tests by name.
+
+LIFECYCLE_PACKAGES := pebble postgresql-15 restic
+
+.PHONY: lifecycle
+lifecycle: $(SUITE_RELEASE) build-setup $(REFERENCE_CONTROL_PLANE) | suite-setup
+	@.ci/packages $(TEST_PACKAGES) $(LIFECYCLE_PACKAGES)
+	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
+	@.ci/tools minio
+	MINIK8S_BIN=$(SUITE_BINARY) cargo test --locked --workspace --test lifecycle -- --test-threads=1 --nocapture $(ARGS)
+
 # The host matrix. ARGS selects scenarios by name. Without ARGS, `hosts` runs all, and then `hosts-conformance`.
 
 $(E2E)/hosts/root.img: e2e/hosts/rootfs.sh | suite-setup

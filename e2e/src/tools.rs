@@ -2,9 +2,10 @@
 
 use std::{env, path::PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 const TOOLS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools/bin");
+const REFERENCE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/e2e/reference/bin");
 
 /// Returns the path of a program, from `target/tools/bin` or the `PATH`. A missing program fails the test that needs
 /// it.
@@ -12,5 +13,15 @@ pub fn find(program: &str) -> Result<String> {
     let path = env::var_os("PATH").unwrap_or_default();
     let directories = [PathBuf::from(TOOLS_DIR)].into_iter().chain(env::split_paths(&path));
     let found = directories.map(|directory| directory.join(program)).find(|file| file.is_file());
-    Ok(found.with_context(|| format!("{program} is not installed: run `make tools`"))?.display().to_string())
+    Ok(found
+        .with_context(|| format!("{program} is not installed: run `make tools`, or this suite's make target"))?
+        .display()
+        .to_string())
+}
+
+/// Returns the path of a program of the reference cluster, such as `etcd`.
+pub fn reference(program: &str) -> Result<String> {
+    let path = PathBuf::from(REFERENCE_DIR).join(program);
+    ensure!(path.is_file(), "{program} is not built: run `make reference`");
+    Ok(path.display().to_string())
 }

@@ -1,0 +1,1 @@
+//! Long tests of backups, certificates, datastores, upgrades and migration. `make lifecycle` runs them.
