@@ -249,7 +249,8 @@ impl Cluster {
         self.path(name).display().to_string()
     }
 
-    fn spawn(&self, host: &Host, name: &str, args: &[&str]) -> Result<Child> {
+    /// Runs the binary on a host, with its output in `NAME.log`.
+    pub fn spawn(&self, host: &Host, name: &str, args: &[&str]) -> Result<Child> {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.path(&format!("{name}.log")))?;
         let mut command = host.command(self.binary.to_str().context("a path in UTF-8")?);
         command.args(args).env("MINIK8S_LOG", "info").stdout(log.try_clone()?).stderr(log);

@@ -3,6 +3,7 @@
 //! - [`host`]: hosts and the bridge that connects them
 //! - [`images`]: a registry, and images built locally from Debian packages
 //! - [`cluster`]: a server, agents and kubectl
+//! - [`servers`]: further servers of a cluster
 //! - [`objects`], [`traffic`]: a web server with its Ingress, and background requests
 //! - [`wait`]: polling with a deadline, the only way that tests wait
 //! - [`tools`]: the programs that `make tools` installs
@@ -19,6 +20,7 @@ pub mod host;
 pub mod images;
 pub mod objects;
 pub mod policies;
+pub mod servers;
 pub mod tools;
 pub mod traffic;
 pub mod wait;
