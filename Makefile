@@ -123,4 +123,5 @@ include cmd/packaging/dist.mk
 include e2e/suites.mk
 include e2e/cni/suite.mk
 include e2e/install/suite.mk
+include e2e/migration/suite.mk
 include e2e/envtest/suite.mk

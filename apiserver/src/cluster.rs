@@ -8,6 +8,7 @@ pub mod members;
 pub mod node_join;
 pub mod peers;
 pub mod raft_transport;
+pub mod restored_nodes;
 pub mod shared_secrets;
 pub mod snapshot;
 

@@ -87,6 +87,7 @@ pub use authn::TokenOptions;
 pub use cluster::join_tokens::derive_for_one_day as derive_one_day_token;
 pub use cluster::members::{ServerJoinRequest, ServerJoinResponse, save_join_response};
 pub use cluster::peers::Peers;
+pub use cluster::restored_nodes::open_node_names;
 pub use cluster::snapshot::{Snapshot, SnapshotArchive, Snapshots};
 pub use config::{AccessControlFiles, Config, DEFAULT_CLUSTER_DOMAIN, advertise_address, outgoing_address};
 pub use error::Error;

@@ -2,12 +2,14 @@
 //!
 //! - [`cli`]: flags, config file parsing, help texts, and log and error formatting
 //! - [`commands`]: one module per subcommand; `server`, `agent` and `dev` are the long-running ones
+//! - [`migration`]: selects, cleans and orders objects to copy them between clusters
 //! - [`util`]: the admin API client, rollback of a failed first start, signals and systemd notification
 //!
 //! Exit codes: 0 for success, 1 for failure (with one line on stderr), 2 for a usage error.
 
 mod cli;
 mod commands;
+mod migration;
 mod util;
 
 use std::{io::IsTerminal, process::ExitCode};
@@ -104,6 +106,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Logs(flags) => with_runtime(commands::pods::logs(flags)),
         Command::Volume(action) => volume::run(action),
         Command::Snapshot { action } => with_runtime(snapshot::run(action)),
+        Command::Import(flags) => with_runtime(commands::import::run(*flags)),
+        Command::Export(flags) => with_runtime(commands::export::run(*flags)),
         Command::Encryption { action } => with_runtime(encryption::run(action)),
         Command::Signing { action } => with_runtime(signing::run(action)),
         Command::Check(flags) => with_runtime(check::run(flags)),

@@ -14,8 +14,8 @@ set -euo pipefail
 home=${ORACLE:-$(realpath -m "$(dirname "$0")/../../target/e2e/reference")}
 bin=$home/bin run=$home/run pki=$home/run/pki
 
-# The scripts in ../bench and ../differential enter the namespace by this name.
-readonly NETNS=oracle
+# The scripts in ../bench and ../differential enter the namespace by its default name.
+readonly NETNS=${ORACLE_NETNS:-oracle}
 readonly NODE_IP=10.99.0.1
 # Far more than an idle machine needs, so that a busy one does not fail the run.
 readonly START_TIMEOUT_SECONDS=300
@@ -66,11 +66,11 @@ YAML
 }
 
 create_network() {
-  ip netns add $NETNS
-  ip -n $NETNS link set lo up
-  ip -n $NETNS link add node0 up type bridge
-  ip -n $NETNS addr add $NODE_IP/24 dev node0
-  ip -n $NETNS route add default via 10.99.0.254
+  ip netns add "$NETNS"
+  ip -n "$NETNS" link set lo up
+  ip -n "$NETNS" link add node0 up type bridge
+  ip -n "$NETNS" addr add $NODE_IP/24 dev node0
+  ip -n "$NETNS" route add default via 10.99.0.254
 }
 
 create_pki() {
@@ -204,12 +204,12 @@ down() {
   local signal
   [ -d "$run" ] || return 0
   # By namespace, not by pid file: a file that survived a reboot names an unrelated process.
-  if [ -e /var/run/netns/$NETNS ]; then
+  if [ -e /var/run/netns/"$NETNS" ]; then
     for signal in TERM KILL; do
-      ip netns pids $NETNS | xargs -r kill -$signal 2>/dev/null || true
+      ip netns pids "$NETNS" | xargs -r kill -$signal 2>/dev/null || true
       sleep 0.5
     done
-    ip netns del $NETNS
+    ip netns del "$NETNS"
   fi
   awk -v prefix="$run/" 'index($2, prefix) == 1 { print $2 }' /proc/mounts | sort -r | xargs -r -n1 umount -l
   rm -rf --one-file-system "$run"

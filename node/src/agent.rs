@@ -336,8 +336,16 @@ impl Components {
         let context = Arc::new(self.context(&network, Events::new(recorder.clone())));
         context.events.node(&name, EventNote::normal("Starting", "Starting kubelet."));
         let registration = watch::Sender::new(RegistrationState::Unregistered);
-        let kubelet_state = server::KubeletState {
+        let local_volumes = Arc::new(crate::volumes::backup::capture::NodeVolumes {
             pods: client.cache_with_selectors(ListParams::fields(format!("spec.nodeName={name}"))),
+            runtime: self.runtime.clone(),
+            storage: self.paths.storage(),
+            eviction: self.config.eviction.clone(),
+            capture_lock: tokio::sync::Mutex::default(),
+        });
+        let kubelet_state = server::KubeletState {
+            pods: Arc::clone(&local_volumes.pods),
+            local_volumes,
             runtime: Arc::clone(&context.runtime),
             images: self.runtime.images().clone(),
             paths: self.paths.clone(),

@@ -9,6 +9,7 @@
 //! - `port_forward`: `GET /portforward/..`
 //! - `stats`: `GET /metrics/resource`, `/metrics/cadvisor` and `/stats/summary`
 //! - `images`: `POST /images/import` and `GET /images/shared/..`
+//! - `volume_transfer`: `POST /volumes/transfer`, for backups
 //! - [`auth`]: bearer token authentication and authorization
 //!
 //! `/healthz` reports stalled components, `/metrics` adds network and ingress metrics, `/pods` lists the pods,
@@ -31,6 +32,7 @@ mod remote_command;
 mod reverse_tunnel;
 mod spdy;
 mod stats;
+mod volume_transfer;
 
 use std::{
     net::SocketAddr,
@@ -90,6 +92,7 @@ pub struct KubeletState {
     pub tokens: Arc<TokenAuth>,
     pub network: Network,
     pub volumes: Arc<VolumeStats>,
+    pub local_volumes: Arc<volumes::backup::capture::NodeVolumes>,
     pub start_metrics: Arc<StartMetrics>,
     pub ingress: Arc<ingress::IngressMetrics>,
     /// Earlier usage readings, from which `/stats/summary` computes rates.
@@ -152,6 +155,7 @@ fn router(kubelet: KubeletState) -> Router {
         .route("/trace", get(trace))
         .route("/healthz", get(healthz))
         .merge(images::routes(kubelet.images.clone()))
+        .merge(volume_transfer::routes(Arc::clone(&kubelet.local_volumes)))
         .route_layer(axum::middleware::from_fn_with_state(kubelet.clone(), authorize))
         .with_state(kubelet);
     catch_panics(routes)

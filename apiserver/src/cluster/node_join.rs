@@ -1,8 +1,9 @@
 //! Node join: a machine presents the join token, its node secret and a CSR, and gets certificates for its name. Renewal
 //! needs only the current certificate.
 //!
-//! Invariant: while a Node exists, only the machine that owns its name gets certificates for that name. The one
-//! exception is a server's embedded node, which may take over the name once that machine is dead.
+//! Invariant: while a Node exists, only the machine that owns its name gets certificates for that name. There are
+//! two exceptions: a server's embedded node may take over the name once that machine is dead, and any machine with a
+//! token may after a backup was restored (see `restored_nodes`).
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -153,11 +154,12 @@ async fn claim_name(app: &App, name: &str, request: &NameRequest<'_>) -> Result<
             // changes constantly.
             txn.compare.push(Compare::ModRevision { key: node_key.clone(), equals: 0 });
         }
+        let lease_revision = snapshot.get(&lease_key)?.map_or(0, |kv| kv.mod_revision);
+        let is_open = request.credentials != Credentials::Certificate
+            && super::restored_nodes::is_open(&app.cluster.data_dir, equals.max(lease_revision), request.now);
+        let (claim, node) = if is_open { (None, None) } else { (claim, node) };
         let liveness = match request.credentials {
-            Credentials::Server => {
-                let lease_revision = snapshot.get(&lease_key)?.map_or(0, |kv| kv.mod_revision);
-                app.cluster.local_node.observe(name, lease_revision, clock::instant())
-            }
+            Credentials::Server => app.cluster.local_node.observe(name, lease_revision, clock::instant()),
             Credentials::Token | Credentials::Certificate | Credentials::Both => Liveness::default(),
         };
         let record = claim.as_ref().map(|kv| serde_json::from_slice::<Record>(&kv.value));

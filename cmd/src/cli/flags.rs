@@ -11,6 +11,7 @@ mod image_command;
 mod images;
 mod install;
 mod kubelet;
+pub mod migration;
 mod networks;
 mod node_resources;
 mod pod_network;
@@ -118,6 +119,10 @@ pub enum Command {
         #[command(subcommand)]
         action: SnapshotAction,
     },
+    /// Copy the workloads of another cluster, such as k3s, kubeadm or kind, without volume data.
+    Import(Box<migration::Import>),
+    /// Write the workloads as manifests that apply to any other cluster, without volume data.
+    Export(Box<migration::Export>),
     /// Manage encryption at rest for Secrets and other resources.
     Encryption {
         #[command(subcommand)]

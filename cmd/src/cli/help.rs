@@ -60,6 +60,12 @@ const ORDER: &[(&str, &str)] = &[
         "  minik8s snapshot save cluster.tar\n  \
          minik8s snapshot restore --data-dir /var/lib/minik8s cluster.tar",
     ),
+    (
+        "import",
+        "  minik8s import --kubeconfig k3s.yaml --dry-run\n  \
+         minik8s import --kubeconfig k3s.yaml -n shop --storage-class longhorn=local",
+    ),
+    ("export", "  minik8s export manifests/"),
     ("encryption", ""),
     ("signing", ""),
     ("ps", "  minik8s ps -n shop\n  minik8s ps -a -o json"),

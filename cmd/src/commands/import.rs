@@ -1,0 +1,110 @@
+//! `minik8s import`: copies the workloads of another cluster into this one.
+
+mod apply;
+
+use std::{
+    collections::BTreeSet,
+    io::{IsTerminal, Write},
+};
+
+use anyhow::{Context, Result, ensure};
+use api::{kinds::networking::ingress_class, meta};
+
+use crate::{
+    cli::{
+        flags::{RunningServer, migration::Import},
+        output::escape,
+    },
+    migration::{
+        ObjectId, classes,
+        cluster::Cluster,
+        plan::{Action, Plan, Step, Target},
+        report::{self, count},
+        source::{self, Source},
+    },
+    util::admin_client::AdminClient,
+};
+
+pub async fn run(flags: Import) -> Result<()> {
+    let options = flags.copy.options()?;
+    let source = AdminClient::for_user(&flags.source()).context("--kubeconfig")?;
+    let target = AdminClient::find(RunningServer { cluster: flags.target, kubeconfig: flags.target_kubeconfig });
+    // The lookup suggests --kubeconfig, which names the source here.
+    let target = target
+        .map_err(|error| anyhow::Error::msg(format!("{error:#}").replace(" --kubeconfig", " --target-kubeconfig")))?;
+    let source = Cluster::connect(source).await.context("source cluster")?;
+    let target = Cluster::connect(target).await.context("target cluster")?;
+    check_direction(&source, &target).await?;
+    println!("Import from {} into {}", escape(source.admin.server()), escape(target.admin.server()));
+
+    let Source { objects, unread } = Source::read(&source, &options.namespaces).await?;
+    let mut plan = Plan::import(objects, &options);
+    plan.compare(observe(&target, &plan).await?);
+    println!("{}", report::render(&plan, "Create", &unread, flags.copy.verbose));
+
+    let writes: Vec<&Step> = plan.steps.iter().filter(|step| step.action.is_write()).collect();
+    if flags.copy.dry_run {
+        println!("Dry run: would import {}.", count(writes.len()));
+    } else if writes.is_empty() {
+        println!("Nothing to import.");
+    } else {
+        if !flags.yes {
+            confirm(writes.len())?;
+        }
+        let failed = apply::apply(target, &writes).await.context("the import stopped; run it again to continue")?;
+        println!("Imported {}. `minik8s doctor` shows what does not run yet.", count(writes.len() - failed));
+        ensure!(failed == 0, "{} failed: fix the causes above, and run the import again", count(failed));
+    }
+    let remaining = plan.steps.iter().filter(|step| matches!(step.action, Action::Conflict | Action::Unserved)).count();
+    if remaining > 0 {
+        println!("Not copied: {}, as listed above.", count(remaining));
+    }
+    ensure!(unread.is_empty(), "the import is incomplete: parts of the source cannot be read, as listed above");
+    Ok(())
+}
+
+/// Keeps swapped flags or a stale KUBECONFIG from causing writes to the cluster that the user is leaving.
+async fn check_direction(source: &Cluster, target: &Cluster) -> Result<()> {
+    let mut class = ingress_class::built_in_class();
+    class["apiVersion"] = "networking.k8s.io/v1".into();
+    class["kind"] = "IngressClass".into();
+    ensure!(
+        target.get(&class).await?.is_some(),
+        "the target at {} is not a minik8s cluster: select one with --data-dir, --name or --target-kubeconfig",
+        target.admin.server()
+    );
+    let system = source::namespace("kube-system");
+    // The source's user may have rights in some namespaces only.
+    if let (Ok(Some(theirs)), Some(ours)) = (source.get(&system).await, target.get(&system).await?) {
+        ensure!(
+            meta::uid(&theirs) != meta::uid(&ours),
+            "the source and the target are the same cluster: --kubeconfig must name the cluster to copy from"
+        );
+    }
+    Ok(())
+}
+
+async fn observe(cluster: &Cluster, plan: &Plan) -> Result<Target> {
+    let planned: BTreeSet<_> = plan.steps.iter().map(Step::version_kind).collect();
+    let mut target = Target::default();
+    for resource in &cluster.resources {
+        let version_kind = (resource.api_version.clone(), resource.kind.clone());
+        let is_class = classes::REFERENCES.iter().any(|(kind, _)| *kind == resource.group_kind());
+        if planned.contains(&version_kind) || (is_class && resource.api_version.ends_with("/v1")) {
+            let objects = cluster.list(resource, "").await?;
+            target.objects.extend(objects.into_iter().map(|object| (ObjectId::of(&object), object)));
+        }
+        target.served.insert(version_kind);
+    }
+    Ok(target)
+}
+
+fn confirm(objects: usize) -> Result<()> {
+    ensure!(std::io::stdin().is_terminal(), "nothing was imported: add --yes to confirm");
+    print!("Import {}? The workloads start at once, and keep running in the source. [y/N] ", count(objects));
+    std::io::stdout().flush().context("write the prompt")?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).context("read the answer")?;
+    ensure!(matches!(answer.trim(), "y" | "Y" | "yes"), "cancelled; nothing was imported");
+    Ok(())
+}

@@ -1,0 +1,21 @@
+//! Copies objects from one cluster to another.
+//!
+//! [`cluster`] and [`source`] do the I/O. The rest is pure: [`plan`] combines [`select`], [`clean`], [`classes`] and
+//! [`order`], and [`report`] formats the result. Every object has its `apiVersion` and `kind`.
+
+pub mod classes;
+pub mod clean;
+pub mod cluster;
+mod distribution;
+mod object;
+pub mod order;
+pub mod plan;
+pub mod report;
+mod scope;
+pub mod select;
+pub mod source;
+#[cfg(test)]
+mod tests;
+mod warnings;
+
+pub use object::{CRD, ObjectId, group_kind};

@@ -1,0 +1,155 @@
+use serde_json::{Value, json};
+
+use super::{
+    ObjectId, classes, clean,
+    plan::{Action, Options, Plan, Step, Target},
+    report, select,
+};
+
+/// Builds an object from `API_VERSION KIND [NAMESPACE/]NAME [FIELDS IN YAML]`.
+fn object(text: &str) -> Value {
+    let words: Vec<&str> = text.splitn(4, ' ').collect();
+    let fields = format!("{{{}}}", words.get(3).unwrap_or(&""));
+    let mut object = input::document(&fields).and_then(|node| node.to_value()).expect(text);
+    let (namespace, name) = words[2].split_once('/').unwrap_or(("", words[2]));
+    object["apiVersion"] = words[0].replace("rbac/", "rbac.authorization.k8s.io/").into();
+    object["kind"] = words[1].into();
+    object["metadata"]["namespace"] = namespace.into();
+    object["metadata"]["name"] = name.into();
+    object
+}
+
+fn objects(texts: &[&str]) -> Vec<Value> {
+    texts.iter().copied().map(object).collect()
+}
+
+fn names(plan: &Plan) -> Vec<&str> {
+    plan.steps.iter().map(|step| step.id.name.as_str()).collect()
+}
+
+const TILLS: &str = "apiextensions.k8s.io/v1 CustomResourceDefinition tills \
+    spec: {group: a.io, names: {kind: Till}, versions: [{name: v1}]}";
+
+#[test]
+fn selects_only_the_users_objects() {
+    let owned = "metadata: {ownerReferences: [{apiVersion: a.io/v1, kind: Till, controller: true}]}";
+    let default = "metadata: {labels: {kubernetes.io/bootstrapping: rbac-defaults}}";
+    let addon = "metadata: {annotations: {objectset.rio.cattle.io/owner-gvk: 'k3s.cattle.io/v1, Kind=Addon', \
+        objectset.rio.cattle.io/owner-name";
+    let kept = objects(&[
+        &format!("v1 Secret a/password {owned}"),
+        &format!("rbac/v1 ClusterRole dashboard {default}"),
+        &format!("apps/v1 Deployment kube-system/mine {addon}: mine}}}}"),
+        "v1 ServiceAccount kube-system/sealed-secrets-controller",
+        "v1 ServiceAccount a/default automountServiceAccountToken: false",
+        "v1 ConfigMap kube-system/coredns-custom",
+        "apps/v1 Deployment a/coredns",
+        "apps/v1 Deployment kube-system/traefik spec: {template: {spec: {containers: [{image: 'traefik:3'}]}}}",
+        "v1 Service a/web spec: {selector: {a: b}}",
+        "v1 Endpoints a/external",
+        "batch/v1 Job a/running",
+    ]);
+    let skipped = objects(&[
+        &format!("apps/v1 StatefulSet a/db {owned}"),
+        &format!(
+            "rbac/v1 ClusterRoleBinding system:controller:x {default}, subjects: [{{namespace: kube-system, name: x}}]"
+        ),
+        &format!("node.k8s.io/v1 RuntimeClass crun {addon}: runtimes}}}}"),
+        "v1 ServiceAccount kube-system/x",
+        "v1 ServiceAccount b/default secrets: [{name: default-token-x7k2p}]",
+        "v1 Secret b/default-token-x7k2p",
+        "v1 Secret kube-system/a.node-password.k3s",
+        "apps/v1 DaemonSet kube-system/kindnet",
+        "rbac/v1 ClusterRoleBinding kubeadm:cluster-admins",
+        "k3s.cattle.io/v1 Addon kube-system/mine",
+        "v1 Endpoints a/web",
+        "batch/v1 Job a/done status: {conditions: [{type: Complete, status: 'True'}]}",
+        "v1 Namespace gone metadata: {deletionTimestamp: now}",
+        "v1 Secret gone/a",
+        "v1 PersistentVolume a metadata: {annotations: {pv.kubernetes.io/provisioned-by: a}}",
+    ]);
+    let selection = select::select([kept, skipped.clone()].concat());
+    let ids: Vec<_> = selection.skipped.into_iter().map(|(id, _)| id).collect();
+    assert_eq!(ids, skipped.iter().map(ObjectId::of).collect::<Vec<_>>());
+}
+
+#[test]
+fn cleans_what_the_cluster_assigned() {
+    for (kind, before, after) in [
+        ("v1 Service", "spec: {clusterIP: 10.43.0.5, ipFamilies: [IPv4]}, status: {}", "spec: {}"),
+        ("v1 Service", "spec: {clusterIP: None}, metadata: {uid: a, finalizers: [a]}", "spec: {clusterIP: None}"),
+        ("v1 Pod", "spec: {nodeName: a, volumes: [{name: kube-api-access-a}]}", "spec: {}"),
+        ("v1 PersistentVolumeClaim", "spec: {volumeName: pvc-1}", "spec: {}"),
+        ("v1 PersistentVolumeClaim", "spec: {volumeName: nfs}", "spec: {volumeName: nfs, storageClassName: ''}"),
+        ("batch/v1 Job", "spec: {selector: {}}, metadata: {labels: {controller-uid: a}}", "spec: {}"),
+        ("a.io/v1 Service", "spec: {clusterIP: a}", "spec: {clusterIP: a}"),
+    ] {
+        let mut cleaned = object(&format!("{kind} a/b {before}"));
+        clean::clean(&mut cleaned);
+        assert_eq!(cleaned, object(&format!("{kind} a/b {after}")));
+    }
+}
+
+#[test]
+fn orders_a_namespace_after_what_it_needs() {
+    let source = objects(&[
+        "admissionregistration.k8s.io/v1 ValidatingWebhookConfiguration hook",
+        "a.io/v1 Till a/till",
+        "v1 Pod a/pod",
+        "v1 Secret b/other",
+        "rbac/v1 RoleBinding a/binding roleRef: {kind: ClusterRole, name: role}",
+        "rbac/v1 ClusterRole role",
+        "v1 Namespace a",
+        TILLS,
+    ]);
+    let plan = Plan::import(source.clone(), &Options::default());
+    assert_eq!(names(&plan), ["tills", "a", "role", "binding", "other", "pod", "till", "hook"]);
+    let plan = Plan::import(source, &Options { namespaces: vec!["a".into()], ..Options::default() });
+    assert_eq!(names(&plan), ["tills", "a", "role", "binding", "pod", "till"]);
+}
+
+#[test]
+fn maps_classes() {
+    let source = objects(&[
+        "storage.k8s.io/v1 StorageClass local-path provisioner: rancher.io/local-path, reclaimPolicy: Retain",
+        "storage.k8s.io/v1 StorageClass local provisioner: local.minik8s.io",
+        "apps/v1 StatefulSet a/db spec: {volumeClaimTemplates: [{spec: {storageClassName: local}}]}",
+        "networking.k8s.io/v1 Ingress a/web metadata: {annotations: {kubernetes.io/ingress.class: old}}",
+    ]);
+    let renames = [(ObjectId::new(classes::INGRESS, "", "old"), "new".to_owned())].into();
+    let plan = Plan::import(source.clone(), &Options { renames, ..Options::default() });
+    assert_eq!(plan.steps[0].object["provisioner"], "local.minik8s.io");
+    assert_eq!(plan.steps[0].object["reclaimPolicy"], "Retain");
+    assert_eq!(plan.steps[2].object["metadata"]["annotations"], json!({"kubernetes.io/ingress.class": "new"}));
+    assert!(plan.missing_classes.contains(&ObjectId::new(classes::INGRESS, "", "new")));
+    let plan = Plan::export(source, Options::default());
+    assert_eq!(plan.steps[1].object["spec"]["volumeClaimTemplates"], json!([{"spec": {}}]));
+}
+
+#[test]
+fn never_overwrites_the_target() {
+    let cases = [
+        (TILLS, Action::Create),
+        ("v1 Namespace default metadata: {labels: {a: b}}", Action::Configure),
+        ("v1 Secret a/different data: {a: hunter2}", Action::Conflict),
+        ("v1 Secret a/interrupted", Action::Resume),
+        ("v1 Secret a/same data: {a: b}", Action::Unchanged),
+        ("v1 Service a/web spec: {ports: [{nodePort: 30001}, {nodePort: 30002}]}", Action::Create),
+        ("a.io/v1 Till a/till", Action::Create),
+        ("traefik.io/v1 Middleware a/\u{1b}auth", Action::Unserved),
+    ];
+    let existing = objects(&[
+        "v1 Namespace default",
+        "v1 Secret a/different data: {a: b}",
+        "v1 Secret a/interrupted metadata: {managedFields: [{manager: minik8s-import}]}",
+        "v1 Secret a/same data: {a: b}, type: Opaque",
+        "v1 Service a/other spec: {ports: [{nodePort: 30001}]}",
+    ]);
+    let mut plan = Plan::import(objects(&cases.map(|(text, _)| text)), &Options::default());
+    let served = plan.steps[..6].iter().map(Step::version_kind).collect();
+    plan.compare(Target { served, objects: existing.into_iter().map(|it| (ObjectId::of(&it), it)).collect() });
+    assert_eq!(plan.steps.iter().map(|step| step.action).collect::<Vec<_>>(), cases.map(|(_, action)| action));
+    assert_eq!(plan.steps[5].object["spec"]["ports"], json!([{}, {"nodePort": 30002}]));
+    let text = report::render(&plan, "Create", &[], true);
+    assert!(text.contains("node port 30001") && text.contains(r"a/\u{1b}auth") && !text.contains("hunter2"), "{text}");
+}

@@ -1,0 +1,56 @@
+//! What the copy of an object lacks, or does differently from the original. Pure.
+
+use api::{
+    meta,
+    validation::field::{entries, items},
+};
+use serde_json::Value;
+
+use super::{
+    clean::TOKEN_SECRET_TYPE,
+    object::{group_kind, pod_spec},
+};
+
+/// Returns the warnings about a cleaned object.
+pub fn about(object: &Value) -> Vec<&'static str> {
+    let (kind, spec, pod) = (group_kind(object), &object["spec"], pod_spec(object));
+    let is_volume = kind == ("", "PersistentVolume");
+    let is_on_node = spec["local"].is_object() || spec["hostPath"].is_object();
+    let rules = [
+        (
+            kind == ("", "PersistentVolumeClaim") && spec["volumeName"].is_null(),
+            "volume data is not copied; the claim gets an empty volume",
+        ),
+        (is_volume && is_on_node, "volume data is not copied; check the volume's path and node affinity"),
+        (is_volume && !is_on_node, "both clusters will use the same storage; stop its pods in the source first"),
+        (
+            items(pod, "volumes").iter().any(|volume| volume["hostPath"].is_object()),
+            "the data of hostPath volumes is not copied",
+        ),
+        (selects_nodes(pod), "selects nodes by name or label; nodes and their labels are not copied"),
+        (kind == ("batch", "Job"), "has not finished, and will run from the start"),
+        (kind == ("batch", "CronJob") && spec["suspend"] != true, "will run in both clusters until you suspend one"),
+        (kind == ("", "Service") && spec["type"] == "LoadBalancer", "the external address may change"),
+        (kind == ("", "Secret") && object["type"] == TOKEN_SECRET_TYPE, "gets a new token; give it to its clients"),
+        (
+            kind == ("admissionregistration.k8s.io", "MutatingWebhookConfiguration") && intercepts_pods(object),
+            "is created last; restart the pods that it should change",
+        ),
+        (
+            meta::annotation(object, "traefik.ingress.kubernetes.io/router.middlewares").is_some(),
+            "uses Traefik middlewares, for which the built-in ingress returns 500",
+        ),
+    ];
+    rules.into_iter().filter_map(|(applies, warning)| applies.then_some(warning)).collect()
+}
+
+fn selects_nodes(pod: &Value) -> bool {
+    pod["nodeName"].is_string()
+        || entries(pod, "nodeSelector").any(|(label, _)| !matches!(label, "kubernetes.io/os" | "kubernetes.io/arch"))
+        || pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"].is_object()
+}
+
+fn intercepts_pods(configuration: &Value) -> bool {
+    let rules = items(configuration, "webhooks").iter().flat_map(|webhook| items(webhook, "rules"));
+    rules.flat_map(|rule| items(rule, "resources")).any(|it| matches!(it.as_str(), Some("pods" | "*" | "*/*")))
+}
