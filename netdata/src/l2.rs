@@ -1,17 +1,20 @@
 //! Layer 2 announcement of LoadBalancer IPs from the address pool, like MetalLB's L2 mode. For each IP, one node
 //! responds to ARP or neighbor solicitations.
 //!
-//! `plan` (which IPs concern this node), `election` and `packets` are pure; `sockets` does the I/O.
+//! `plan` (which IPs concern this node), `election` and `packets` are pure; `interfaces` and `sockets` do the I/O.
+//! `vip` runs the same election for the API server's virtual IP.
 //!
 //! Invariants:
-//! - The IPs are not assigned to any interface, so they expose no host process. Every node has the rules for them;
+//! - Pool IPs are not assigned to any interface, so they expose no host process. Every node has the rules for them;
 //!   holding one only means responding for it.
 //! - While no Service has such an IP, no socket is open and no timer runs.
 
 mod election;
+mod interfaces;
 mod packets;
 mod plan;
 mod sockets;
+pub mod vip;
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -31,23 +34,20 @@ use client::{
     events::{EventNote, Recorder},
     lock, object, watchdog,
 };
-use futures_util::{FutureExt, TryStreamExt};
 use k8s_openapi::api::core::v1::Node;
-use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkLayerType, LinkMessage};
 use tokio::{
     sync::watch,
-    time::{MissedTickBehavior, interval, sleep, timeout},
+    time::{MissedTickBehavior, interval},
 };
 
 use crate::{
     Config,
     error::{Error, Result},
-    host::monitor,
-    podnet::{self, links::Links},
+    podnet::links::Links,
     status::{NetworkComponent, NetworkHealth},
     trace::{NextHop, Target, TraceRequest, TraceResult},
 };
-use election::{Election, NodeId, TICK, TickActions};
+use election::{Election, NodeId, TICK};
 use plan::{Host, Input, Link};
 use shared::views::{
     endpoint_slice::EndpointSlice,
@@ -161,7 +161,7 @@ impl Announcer {
             // Run concurrently so that a slow API server or netlink call cannot delay a tick.
             tokio::select! {
                 () = self.run_elections(host, &recorder) => {}
-                () = self.observe(observed) => {}
+                () = interfaces::observe(&self.links, self.config.cluster_cidr.families(), observed) => {}
                 () = recording => {}
             }
         }
@@ -238,31 +238,14 @@ impl Announcer {
     fn handle_packet(&self, all_sockets: &SocketsByLink, link: Link, received: Received) {
         let mut elections = lock(&self.elections);
         let (Some(election), Some(sockets)) = (elections.get_mut(&link), all_sockets.get(&link)) else { return };
-        match received {
-            Received::Advertisement(advertisement) => election.receive(&advertisement),
-            Received::Query(query, sender) if election.holder(query.target) == Some(self.node_id) => {
-                // If the socket is full, the client retries.
-                sockets.neighbours.send(&packets::reply(query, sender, link.mac)).now_or_never();
-            }
-            Received::Query(..) | Received::Other => {}
-        }
+        sockets.handle(received, election);
     }
 
     async fn tick(&self, all_sockets: &SocketsByLink, recorder: &Recorder) {
         for (link, sockets) in all_sockets {
-            let actions = lock(&self.elections).get_mut(link).map(Election::tick);
-            let TickActions { advertise, announce, acquired } = actions.unwrap_or_default();
-            let send = async {
-                for packet in advertise.iter().flat_map(packets::encode_advertisement).collect::<Vec<_>>() {
-                    sockets.election.send(&packet).await;
-                }
-                for ip in announce {
-                    sockets.neighbours.send(&packets::announcement(ip, link.mac)).await;
-                }
-            };
-            // A blocked link must not delay the others; everything is sent again later.
-            let _ = timeout(TICK / 2, send).await;
-            self.record_events(&acquired, recorder, |node, ip| {
+            let actions = lock(&self.elections).get_mut(link).map(Election::tick).unwrap_or_default();
+            sockets.send_tick(&actions).await;
+            self.record_events(&actions.acquired, recorder, |node, ip| {
                 EventNote::normal("Announcing", format!("Node {node} announces {ip}"))
             });
         }
@@ -296,36 +279,6 @@ impl Announcer {
                 recorder.record("load-balancer", object::reference(&*service), note(&self.config.node_name, *ip));
             }
         }
-    }
-
-    /// Publishes the host's interfaces whenever they change. Never returns.
-    async fn observe(&self, observed: watch::Sender<Result<Host>>) {
-        let mut changes = monitor::subscribe(self.config.cluster_cidr.families(), podnet::affects_routes);
-        loop {
-            let host = self.host().await;
-            let has_failed = host.is_err();
-            observed.send_modify(|observed| *observed = host);
-            tokio::select! {
-                Some(()) = changes.recv() => {}
-                () = sleep(RETRY_INTERVAL), if has_failed => {}
-                else => return std::future::pending().await,
-            }
-        }
-    }
-
-    async fn host(&self) -> Result<Host> {
-        let addresses = self.links.addresses().await?;
-        let _guard = self.links.dump_lock.lock().await;
-        let messages = self.links.handle.link().get().execute().try_collect();
-        let messages: Vec<LinkMessage> = messages.await.map_err(Error::netlink("list", "interfaces"))?;
-        let mac = |LinkMessage { header, attributes, .. }| {
-            let is_up = header.link_layer_type == LinkLayerType::Ether && header.flags.contains(LinkFlags::LowerUp);
-            let mac = attributes
-                .into_iter()
-                .find_map(|it| if let LinkAttribute::Address(mac) = it { Some(mac) } else { None });
-            Some((header.index, mac.filter(|_| is_up)?.try_into().ok()?))
-        };
-        Ok(Host { addresses, macs: messages.into_iter().filter_map(mac).collect() })
     }
 }
 

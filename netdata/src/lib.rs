@@ -7,7 +7,7 @@
 //! - `nft`: nftables commands, encodings and netlink queries.
 //! - `netlink`: the request and dump client for netfilter and WireGuard.
 //! - `dns`: cluster DNS.
-//! - `l2`: ARP and NDP announcement of load balancer IPs.
+//! - `l2`: ARP and NDP announcement of load balancer IPs and of the API's virtual IP.
 //! - `host`: sysctls, listening ports and netlink notifications.
 //! - `connectivity`, `trace`, `status`, `preflight`: diagnostics.
 //! - `dev`: the node bridge and the loopback ports of `minik8s dev`.
@@ -74,7 +74,6 @@ pub use api::net::{
     ip_family::{Dual, Family},
 };
 
-pub use crate::error::{Error, Result};
 use crate::{
     connectivity::prober::Prober,
     host::listeners,
@@ -98,6 +97,10 @@ use crate::{
     status::NetworkHealth,
     sync::{FamilyConfig, ServiceProxy},
     trace::{Host, Listeners, Packet, TraceRequest, TraceResult},
+};
+pub use crate::{
+    error::{Error, Result},
+    l2::vip,
 };
 
 /// How long a pod waits for a new node's podCIDR.

@@ -69,6 +69,10 @@ pub fn decode(data: Bytes) -> Result<StateImage, DecodeError> {
     }
     let split = data.len() - 4;
     let mut input = Reader { data: data.slice(..split) };
+    let [name @ .., format] = MAGIC;
+    if input.data.strip_prefix(name).and_then(|rest| rest.first()).is_some_and(|found| found > format) {
+        return Err(DecodeError("it has the format of a newer release of minik8s: use that release"));
+    }
     if input.data.len() < MAGIC.len() || input.data.split_to(MAGIC.len()) != MAGIC[..] {
         return Err(DecodeError("unknown format"));
     }

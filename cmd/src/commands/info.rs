@@ -7,6 +7,9 @@ use clap::CommandFactory;
 
 use crate::cli::flags::Cli;
 
+/// Identifies a release. The package version alone does not: several releases share it.
+pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+", env!("BUILD_COMMIT"));
+
 /// Prints a 24-hour join token, derived from the one in the server's data directory.
 pub fn token(data_dir: &Path) -> Result<()> {
     let path = data_dir.join("token");

@@ -1,12 +1,16 @@
-//! `minik8s status` and `minik8s remove`: lists and removes the cluster's servers.
+//! `minik8s status` and `minik8s remove`: lists the cluster's machines, and removes servers.
 //!
 //! The server may be an older release, so this reads the status by the deprecated keys that every release sends:
 //! `heard` for `reachable`, and `standingStill` for `stalled`.
 
-use std::net::SocketAddr;
+mod versions;
+mod vips;
+
+use std::{net::SocketAddr, time::Duration};
 
 use anyhow::Result;
 use apiserver::request::paths;
+use netdata::Dual;
 use reqwest::Method;
 use serde_json::Value;
 
@@ -15,21 +19,33 @@ use crate::{
         flags::{Networks, RunningServer},
         output,
     },
-    commands::server::join,
+    commands::server::{join, vip},
     util::admin_client::AdminClient,
 };
 
-/// A list request that shows whether the cluster has any node.
-const ONE_NODE: &str = "/api/v1/nodes?limit=1";
+/// Served without a read barrier, so also without quorum.
+const CACHED_NODES: &str = "/api/v1/nodes?resourceVersion=0";
+/// How long `--json` waits for the nodes before it prints the status without them.
+const NODES_TIMEOUT: Duration = Duration::from_secs(5);
 const NODES: &str = "/api/v1/nodes";
 
 pub async fn fetch_status(server: &AdminClient) -> Result<Value> {
     server.request_json(Method::GET, paths::STATUS, "get the cluster status").await
 }
 
+async fn fetch_nodes(server: &AdminClient) -> Result<Vec<Value>> {
+    let mut list: Value = server.request_json(Method::GET, CACHED_NODES, "list nodes").await?;
+    Ok(list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default())
+}
+
 /// Prints the full status as JSON.
 pub async fn status_as_json(server: RunningServer) -> Result<()> {
-    let status = fetch_status(&AdminClient::find(server)?).await?;
+    let admin = AdminClient::find(server)?;
+    let mut status = fetch_status(&admin).await?;
+    let nodes = tokio::time::timeout(NODES_TIMEOUT, fetch_nodes(&admin)).await;
+    if let (Ok(Ok(nodes)), Some(status)) = (nodes, status.as_object_mut()) {
+        status.insert("nodes".to_owned(), nodes.iter().filter_map(versions::summarize).collect());
+    }
     println!("{}", serde_json::to_string_pretty(&status)?);
     Ok(())
 }
@@ -39,8 +55,10 @@ pub async fn status(server: RunningServer) -> Result<()> {
     let admin = AdminClient::find(server)?;
     let status = fetch_status(&admin).await?;
     print!("{}{}", table(&status), warnings(&status, &join::token_file(&data_dir)));
-    let nodes: Value = admin.request_json(Method::GET, ONE_NODE, "list nodes").await?;
-    if nodes["items"].as_array().is_some_and(Vec::is_empty) {
+    let nodes = fetch_nodes(&admin).await?;
+    let machines: Vec<Value> = nodes.iter().filter_map(versions::summarize).collect();
+    print!("{}", versions::describe(&status, &machines));
+    if nodes.is_empty() {
         println!(
             "the cluster has no nodes to run pods: start a server with `minik8s server --node`, or join one with `minik8s agent`"
         );
@@ -91,16 +109,20 @@ fn members(status: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn text(value: &Value) -> String {
-    value.as_str().unwrap_or("?").to_owned()
+    output::escape(value.as_str().unwrap_or("?"))
 }
 
 /// Formats one line per problem, followed by the command that adds a server.
 fn warnings(status: &Value, token_file: &str) -> String {
-    let mut lines = problems(status);
+    let mut lines = [vips::describe(status), problems(status)].concat();
     let leader = members(status).find(|member| member["id"] == status["leader"]);
-    if let Some(url) = leader.and_then(|leader| leader["url"].as_str()) {
-        let server = format!("minik8s server{}", networks(status));
-        lines.push(format!("add a server:  {}", join::command(&server, url, token_file)));
+    if let Some(leader) = leader
+        && let Some(url) = leader["url"].as_str()
+    {
+        let server =
+            format!("minik8s server{}{}", networks(status), vip::flag(Dual::from_values(vips::of_member(leader))));
+        let url = vips::url(leader).unwrap_or_else(|| url.to_owned());
+        lines.push(format!("add a server:  {}", join::command(&server, &url, token_file)));
     }
     lines.iter().map(|line| format!("{line}\n")).collect()
 }
@@ -191,9 +213,10 @@ fn table(status: &Value) -> String {
             role.to_owned(),
             reachable.to_owned(),
             text(&member["id"]),
+            text(&member["version"]),
         ]);
     }
-    output::table(["NAME", "ADDRESS", "ROLE", "REACHABLE", "ID"], rows)
+    output::table(["NAME", "ADDRESS", "ROLE", "REACHABLE", "ID", "VERSION"], rows)
 }
 
 #[cfg(test)]
@@ -205,12 +228,12 @@ mod tests {
     #[test]
     fn table_has_one_row_per_server() {
         let status = json!({"leader": "01", "members": [
-            {"id": "01", "name": "a", "url": "https://10.0.0.1:6443", "voter": true, "heard": true},
+            {"id": "01", "name": "a", "url": "https://10.0.0.1:6443", "voter": true, "heard": true, "version": "1"},
             {"id": "0f", "name": null, "url": null, "voter": false, "heard": false},
         ]});
         assert_eq!(
             table(&status),
-            "NAME   ADDRESS                 ROLE      REACHABLE   ID\na      https://10.0.0.1:6443   leader    yes         01\n?      ?                       learner   no          0f\n"
+            "NAME   ADDRESS                 ROLE      REACHABLE   ID   VERSION\na      https://10.0.0.1:6443   leader    yes         01   1\n?      ?                       learner   no          0f   ?\n"
         );
     }
 

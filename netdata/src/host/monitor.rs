@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use rtnetlink::{MulticastGroup, packet_core::NetlinkPayload, packet_route::RouteNetlinkMessage};
 use tokio::{sync::mpsc, time::sleep};
 
-use crate::nft::netlink::Deletions;
+use crate::{nft::netlink::Deletions, vip::lease};
 
 /// Lets a burst of changes finish: the default route follows a new address within this time.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
@@ -37,6 +37,10 @@ pub fn subscribe(
                 let connection_task = tokio::spawn(connection);
                 while let Some((message, _)) = messages.next().await {
                     let NetlinkPayload::InnerMessage(message) = message.payload else { continue };
+                    // The API's virtual IP is renewed several times a second.
+                    if matches!(&message, RouteNetlinkMessage::NewAddress(address) if lease::is_lease(address)) {
+                        continue;
+                    }
                     if is_relevant(&message) && sender.try_send(()) == Err(mpsc::error::TrySendError::Closed(())) {
                         break;
                     }

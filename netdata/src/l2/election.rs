@@ -171,6 +171,10 @@ impl Election {
         self.addresses.contains_key(&ip)
     }
 
+    pub fn holds(&self, ip: IpAddr) -> bool {
+        self.holder(ip) == Some(self.node_id)
+    }
+
     /// Returns the holder of `ip` as far as this node knows.
     pub fn holder(&self, ip: IpAddr) -> Option<NodeId> {
         match self.addresses.get(&ip)?.1 {

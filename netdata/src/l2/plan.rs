@@ -78,7 +78,7 @@ pub fn off_subnet(host: &Host, services: &[Arc<Service>], node_name: &str, nodes
 impl Host {
     /// Returns the link whose subnet contains `ip`, or `None` for the host's own addresses, for which the kernel
     /// responds.
-    fn link(&self, ip: IpAddr) -> Option<Link> {
+    pub fn link(&self, ip: IpAddr) -> Option<Link> {
         let candidates = self
             .same_subnet(ip)
             .filter_map(|address| Some((Reverse(address.prefix), address.index, *self.macs.get(&address.index)?)));
@@ -87,7 +87,7 @@ impl Host {
     }
 
     /// Returns the host addresses whose subnets contain `ip`.
-    fn same_subnet(&self, ip: IpAddr) -> impl Iterator<Item = &Address> {
+    pub fn same_subnet(&self, ip: IpAddr) -> impl Iterator<Item = &Address> {
         self.addresses
             .iter()
             .filter(move |address| Cidr::containing(address.ip, address.prefix).is_some_and(|it| it.contains(ip)))

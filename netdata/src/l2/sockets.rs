@@ -9,6 +9,7 @@ use std::{
 };
 
 use api::net::ip_family::Family;
+use futures_util::FutureExt;
 use nix::{
     errno::Errno,
     libc,
@@ -16,10 +17,13 @@ use nix::{
         AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, SockaddrLike, bind, recvfrom, sendto, socket,
     },
 };
-use tokio::io::{Interest, unix::AsyncFd};
+use tokio::{
+    io::{Interest, unix::AsyncFd},
+    time::timeout,
+};
 
 use super::{
-    election::Advertisement,
+    election::{Advertisement, Election, TICK, TickActions},
     packets::{
         self, ELECTION_ETHER_TYPE, ICMPV6, Mac, NEXT_HEADER_OFFSET, NeighborQuery, PAYLOAD_OFFSET, Packet, SOLICITATION,
     },
@@ -33,9 +37,9 @@ const GROUPS_PER_SOCKET: usize = 128;
 
 pub struct LinkSockets {
     link: Link,
-    pub election: Socket,
+    election: Socket,
     /// For ARP or neighbor discovery, depending on the link's IP family.
-    pub neighbours: Socket,
+    neighbours: Socket,
     /// The solicited-node multicast groups that have been joined.
     groups: BTreeSet<Ipv6Addr>,
     /// Hold the multicast memberships, so that the interface and snooping switches deliver `groups`.
@@ -80,6 +84,32 @@ impl LinkSockets {
             Vec::from_iter(&groups).chunks(GROUPS_PER_SOCKET).map(join).collect::<io::Result<_>>()?;
         self.groups = groups;
         Ok(())
+    }
+
+    /// Passes an advertisement to the election, or responds to a query for an IP that this host holds.
+    pub fn handle(&self, received: Received, election: &mut Election) {
+        match received {
+            Received::Advertisement(advertisement) => election.receive(&advertisement),
+            Received::Query(query, sender) if election.holds(query.target) => {
+                // If the socket is full, the client retries.
+                self.neighbours.send(&packets::reply(query, sender, self.link.mac)).now_or_never();
+            }
+            Received::Query(..) | Received::Other => {}
+        }
+    }
+
+    /// Sends the packets of one tick.
+    pub async fn send_tick(&self, actions: &TickActions) {
+        let send = async {
+            for packet in actions.advertise.iter().flat_map(packets::encode_advertisement).collect::<Vec<_>>() {
+                self.election.send(&packet).await;
+            }
+            for ip in &actions.announce {
+                self.neighbours.send(&packets::announcement(*ip, self.link.mac)).await;
+            }
+        };
+        // A blocked link must not delay the others; everything is sent again later.
+        let _ = timeout(TICK / 2, send).await;
     }
 
     /// Polls the election socket first, so that an ARP flood cannot make the holder appear silent.

@@ -39,6 +39,7 @@ use crate::{
     host::sysctl,
     names::{DEV_LINK_PREFIX, fnv},
     podnet::ipam,
+    vip::lease,
 };
 
 /// Used when a link's MTU is unknown.
@@ -48,7 +49,7 @@ pub const DEFAULT_MTU: u32 = 1500;
 pub(crate) const POD_LINK: &str = "eth0";
 
 /// The loopback interface is the first in every namespace.
-const LOOPBACK_INDEX: u32 = 1;
+pub(crate) const LOOPBACK_INDEX: u32 = 1;
 
 /// A route netlink client for interfaces, addresses and routes, in the network namespace of the thread that opened it.
 #[derive(Debug)]
@@ -171,12 +172,15 @@ impl Links {
         Ok(())
     }
 
-    /// Lists the host's addresses, except IPv6 link-local ones.
+    /// Lists the host's addresses, except IPv6 link-local ones and the API's virtual IP.
     pub async fn addresses(&self) -> Result<Vec<Address>> {
         let _guard = self.dump_lock.lock().await;
         let mut entries = self.handle.address().get().execute();
         let mut found = Vec::new();
         while let Some(message) = entries.try_next().await.map_err(Error::netlink("list", "addresses"))? {
+            if lease::is_lease(&message) {
+                continue;
+            }
             let find = |read: fn(&AddressAttribute) -> Option<IpAddr>| message.attributes.iter().find_map(read);
             let local = find(|it| if let AddressAttribute::Local(ip) = it { Some(*ip) } else { None });
             // IPv6 has `Local` only on point-to-point links.

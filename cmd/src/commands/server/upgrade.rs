@@ -1,0 +1,153 @@
+//! The first start with another build: refuses data of a newer format, and takes a snapshot to roll back to.
+//!
+//! Invariant: the snapshot is on disk before the record names this build, and both precede any write to the store. So a
+//! server that crashes in a loop neither skips its snapshot nor replaces it with one of migrated data.
+
+mod record;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result, bail};
+use apiserver::{DATA_FORMAT, SnapshotArchive};
+use record::Record;
+
+use super::store_dir;
+use crate::{
+    cli::output,
+    commands::{
+        info::VERSION,
+        snapshot::{self, passphrase::Passphrase},
+    },
+};
+
+/// Apart from the scheduled snapshots, whose retention would soon delete these.
+const SNAPSHOT_DIR: &str = "snapshots/pre-upgrade";
+/// Enough to go back past an upgrade and two attempts to fix it.
+const MAX_SNAPSHOTS: usize = 3;
+/// Keeps file names within the file system's limit.
+const MAX_VERSION_CHARS: usize = 64;
+/// The version of every release that kept no record.
+const UNRECORDED_VERSION: &str = "0.1.0";
+
+#[derive(Clone, Default)]
+pub struct Options {
+    pub skips_snapshot: bool,
+    pub passphrase: Option<Passphrase>,
+}
+
+/// Makes an existing store ready for this build. Call it before the store is opened.
+pub fn prepare(data_dir: &Path, options: &Options) -> Result<()> {
+    let previous = check_format(data_dir)?;
+    let store_dir = store_dir(data_dir);
+    if !store::store_exists(&store_dir) || previous == Some(Record::of_this_build()) || options.skips_snapshot {
+        return Ok(());
+    }
+    let exported = store::export_offline(&store::Config::new(store_dir.clone()));
+    let exported = exported.with_context(|| format!("open the store in --data-dir {}", data_dir.display()))?;
+    // An interrupted first start or join has left nothing to go back to.
+    let Some((revision, image)) = exported else { return Ok(()) };
+    let version = previous.as_ref().map_or(UNRECORDED_VERSION, |record| &record.version);
+    let saved = SnapshotArchive::of_existing_files(data_dir, revision, &image)
+        .map_err(anyhow::Error::msg)
+        .and_then(|archive| save(data_dir, &archive, version, options.passphrase.as_ref()));
+    let file = saved.with_context(|| {
+        format!(
+            "cannot take the snapshot that precedes the first start of minik8s {VERSION}; the store is unchanged. \
+             Remove the cause, or start without a way back with `minik8s server --skip-upgrade-snapshot`"
+        )
+    })?;
+    println!("snapshot for rolling back to minik8s {}: {}", output::escape(version), file.display());
+    Record::of_this_build().write(&store_dir)
+}
+
+/// Fails if a release with a newer data format has used the store. Otherwise returns the store's record.
+pub fn check_format(data_dir: &Path) -> Result<Option<Record>> {
+    match Record::read(&store_dir(data_dir))? {
+        Some(Record { format, version, .. }) if format > DATA_FORMAT => bail!(
+            "{} has data format {format} of the newer minik8s {}, and minik8s {VERSION} reads only up to format \
+             {DATA_FORMAT}; nothing was changed. Run the newer release, or roll back with `minik8s snapshot restore \
+             --in-place` and a snapshot from {}",
+            data_dir.display(),
+            output::escape(&version),
+            data_dir.join(SNAPSHOT_DIR).display()
+        ),
+        record => Ok(record),
+    }
+}
+
+/// Records that this build has created or opened the store. A server must start even on a full disk, and a missing
+/// record only costs a snapshot, so a failure is logged.
+pub fn record_build(data_dir: &Path) {
+    let (store_dir, current) = (store_dir(data_dir), Record::of_this_build());
+    if Record::read(&store_dir).ok().flatten().as_ref() != Some(&current)
+        && let Err(error) = current.write(&store_dir)
+    {
+        tracing::warn!("failed to record the version of the store: {error:#}");
+    }
+}
+
+/// Lists the pre-upgrade snapshots, oldest first.
+pub fn snapshots(data_dir: &Path) -> Result<Vec<PathBuf>> {
+    snapshot::list_dir(&data_dir.join(SNAPSHOT_DIR), "snapshot")
+}
+
+fn save(data_dir: &Path, archive: &SnapshotArchive, version: &str, passphrase: Option<&Passphrase>) -> Result<PathBuf> {
+    let dir = data_dir.join(SNAPSHOT_DIR);
+    apiserver::create_private_dir(&dir)?;
+    let file = dir.join(file_name(archive.revision, version));
+    snapshot::save(&file, &archive.archive, passphrase)?;
+    for path in surplus(snapshots(data_dir)?, &file).into_iter().chain(snapshot::list_dir(&dir, "draft")?) {
+        fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
+    }
+    Ok(file)
+}
+
+/// Has no time in it, so that an interrupted attempt and its repetition write the same file.
+fn file_name(revision: store::Revision, version: &str) -> String {
+    let safe = |c: char| if c.is_ascii_alphanumeric() || matches!(c, '.' | '+') { c } else { '-' };
+    let version: String = version.chars().take(MAX_VERSION_CHARS).map(safe).collect();
+    format!("{revision:020}-{version}.snapshot")
+}
+
+/// Returns the snapshots to delete. `newest` stays even if a restore has given it the lowest revision.
+fn surplus(mut files: Vec<PathBuf>, newest: &Path) -> Vec<PathBuf> {
+    files.retain(|file| file != newest);
+    files.truncate(files.len().saturating_sub(MAX_SNAPSHOTS - 1));
+    files
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_cannot_leave_the_snapshot_directory() {
+        assert_eq!(file_name(7, "0.1.0+ab12"), "00000000000000000007-0.1.0+ab12.snapshot");
+        assert_eq!(file_name(7, "/../x\n"), "00000000000000000007--..-x-.snapshot");
+    }
+
+    #[test]
+    fn retention_keeps_the_snapshot_just_taken() {
+        let paths = |names: &str| -> Vec<PathBuf> { names.split_whitespace().map(PathBuf::from).collect() };
+        for (files, newest, deleted) in [("1 2 3", "3", ""), ("1 2 3 4 5", "5", "1 2"), ("1 2 3 4", "1", "2")] {
+            assert_eq!(surplus(paths(files), Path::new(newest)), paths(deleted));
+        }
+    }
+
+    #[test]
+    fn refuses_newer_and_damaged_records_even_without_a_snapshot() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(store_dir(dir.path())).unwrap();
+        record_build(dir.path());
+        assert_eq!(check_format(dir.path()).unwrap(), Some(Record::of_this_build()));
+        let newer = r#"{"format": 999, "version": "9.0.0", "unknown": true}"#;
+        for (content, expected) in [(newer, "format 999 of the newer minik8s 9.0.0"), ("{", "is damaged")] {
+            fs::write(store_dir(dir.path()).join(record::FILE), content).unwrap();
+            let error = prepare(dir.path(), &Options { skips_snapshot: true, passphrase: None }).unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! The versions of the cluster's nodes and servers. Pure.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::{members, text};
+use crate::cli::output;
+
+/// Reduces a Node to its entry in the status. Returns `None` for a hollow node, which is not a machine.
+pub fn summarize(node: &Value) -> Option<Value> {
+    let runtime = node["status"]["nodeInfo"]["containerRuntimeVersion"].as_str().unwrap_or_default();
+    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+    let is_ready = conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+    let version = runtime.strip_prefix("minik8s://");
+    (!runtime.starts_with("hollow://"))
+        .then(|| json!({"name": node["metadata"]["name"], "ready": is_ready, "version": version}))
+}
+
+/// Formats one row per node, and a warning if the machines' versions differ.
+pub fn describe(status: &Value, nodes: &[Value]) -> String {
+    let row = |node: &Value| {
+        let ready = if node["ready"] == true { "Ready" } else { "NotReady" };
+        [text(&node["name"]), ready.to_owned(), text(&node["version"])]
+    };
+    let mut out = String::new();
+    if !nodes.is_empty() {
+        out = format!("\n{}", output::table(["NODE", "STATUS", "VERSION"], nodes.iter().map(row)));
+    }
+    let versions: BTreeSet<&str> =
+        members(status).chain(nodes).filter_map(|machine| machine["version"].as_str()).collect();
+    if versions.len() > 1 {
+        out += &format!("the machines run {} versions: upgrade the servers first, then the agents\n", versions.len());
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_real_nodes_and_warns_about_mixed_versions() {
+        let node = |runtime: &str| json!({"metadata": {"name": "a"}, "status": {"nodeInfo": {"containerRuntimeVersion": runtime}}});
+        let nodes: Vec<Value> = ["minik8s://0.1.0", "hollow://0.1.0"].map(node).iter().filter_map(summarize).collect();
+        let with_server = |version: &str| describe(&json!({"members": [{"version": version}, {}]}), &nodes);
+        assert_eq!(with_server("0.1.0"), "\nNODE   STATUS     VERSION\na      NotReady   0.1.0\n");
+        assert!(with_server("0.1.0+ab12").contains("the machines run 2 versions"));
+    }
+}
