@@ -46,6 +46,7 @@ pub struct ClusterState {
     pub raft_thread: StoreThread,
     pub local_node: LocalNode,
     shared_secrets: shared_secrets::Verifiers,
+    report: members::report::LocalReport,
     /// Serializes membership changes.
     membership_lock: Mutex<()>,
     /// The URL of a peer that reported a newer cluster generation: the cluster was restored or recovered without this
@@ -79,6 +80,7 @@ impl ClusterState {
             raft_thread,
             local_node: LocalNode::new(&pki.join_token.ca_hash, config.node_monitor_grace),
             shared_secrets: shared_secrets::Verifiers::new(&config.access.shared_secrets, pki),
+            report: Default::default(),
             membership_lock: Mutex::default(),
             superseded_by: watch::Sender::new(None),
             partitioned: watch::Sender::new(false),

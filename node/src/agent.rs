@@ -144,6 +144,9 @@ impl Agent {
         let mut properties =
             NodeProperties::gather(&config.node_name, node_ips, &labels, taints, config.data_dir.clone());
         properties.port = config.port;
+        if let Some(version) = config.version {
+            properties.info.container_runtime_version = format!("minik8s://{version}");
+        }
         let NodeResources { capacity, allocatable, ceiling } = resources;
         (properties.capacity, properties.allocatable) = (capacity, allocatable);
         properties.flags = labels::FlagChange { previous: labels::load(&paths.agent_dir())?, current: current_flags };

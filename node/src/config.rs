@@ -14,6 +14,8 @@ use crate::{
 /// Settings of an agent.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
+    /// The release with its commit, for the Node's `containerRuntimeVersion`.
+    pub version: Option<&'static str>,
     /// Server URLs (`https://host:port`). Previously discovered servers are also tried.
     pub server_urls: Vec<String>,
     /// The server in this process, if any. Tried first.

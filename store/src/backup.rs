@@ -56,6 +56,17 @@ impl Store {
     }
 }
 
+/// Like [`Store::export`], for a closed store with its whole log applied. Returns `None` if it has no keys.
+pub fn export_offline(config: &Config) -> Result<Option<(Revision, Vec<u8>)>, Error> {
+    let member_id = members::joined_member_id(&config.dir)?.unwrap_or(config.member_id);
+    if !config.dir.join("log").exists() {
+        return Ok(None);
+    }
+    let image = raft::read_offline(config, member_id)?.image;
+    let SnapshotSummary { revision, keys } = SnapshotSummary::from_image(&image);
+    Ok((keys > 0).then(|| (revision, snapshot::encode(&image))))
+}
+
 /// A store's revision and generation (see [`GENERATION`]). A store that replaces it must reuse neither.
 #[derive(Debug, Clone, Copy, Default)]
 struct Counters {

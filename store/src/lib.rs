@@ -49,7 +49,7 @@ mod txn_validation;
 mod types;
 mod watch;
 
-pub use backup::{Recovered, SnapshotSummary, known_peers, recover, replace, restore, set_aside};
+pub use backup::{Recovered, SnapshotSummary, export_offline, known_peers, recover, replace, restore, set_aside};
 pub use config::{Config, DEFAULT_QUOTA_BYTES};
 pub use disk_full::Priority;
 pub use error::{Error, WatchError};

@@ -56,6 +56,7 @@ use crate::{
 
 pub mod etcd;
 pub mod reconcile;
+pub mod report;
 
 /// Long enough to span an election.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -382,6 +383,7 @@ fn describe_stalled(component: &ComponentHealth) -> Value {
 /// Reports this server's status and the members. Peer liveness comes from the leader.
 pub async fn status(app: &App, headers: &HeaderMap) -> Response<Body> {
     let active = active_members(&app.cluster, headers).await;
+    let reports = report::collect(&app.cluster, headers, active.as_ref()).await;
     let (status, membership) =
         (app.storage.store.raw().status(), app.storage.store.raw().membership().borrow().clone());
     let members = app.storage.store.raw().snapshot().members();
@@ -395,6 +397,8 @@ pub async fn status(app: &App, headers: &HeaderMap) -> Response<Body> {
             "name": info.map(|info| info.name.as_str()),
             "url": addresses.get(&id),
             "voter": membership.voters.contains(&id),
+            "version": reports.get(&id).map(|report| &report["version"]),
+            "apiVIPs": reports.get(&id).map(|report| &report["apiVIPs"]),
             "reachable": reachable,
             // The deprecated name of `reachable`. Older releases read it, and so does `active_members`.
             "heard": reachable,

@@ -24,6 +24,11 @@ use crate::{
 const FILES: [&str; 6] = SHARED_FILES;
 /// Missing from archives of releases without encryption at rest, or without support for several servers.
 const OPTIONAL_FILES: [&str; 2] = [ENCRYPTION_KEY, SERVER_TOKEN];
+/// The format of data directories and snapshots. Increment it when the previous release would misread them.
+pub const DATA_FORMAT: u32 = 1;
+/// From format 2 on, an archive must begin with this entry, which holds the number. Format 1 omits it, because earlier
+/// releases reject unknown entries.
+const FORMAT_ENTRY: &str = "format";
 /// Written last, so that a truncated archive lacks it.
 const IMAGE_ENTRY: &str = "store";
 /// Far more than a certificate or key has.
@@ -45,9 +50,13 @@ impl Snapshot {
         for entry in tar::Archive::new(archive).entries().map_err(unreadable)? {
             let mut entry = entry.map_err(unreadable)?;
             let name = entry.path().map_err(unreadable)?.to_string_lossy().into_owned();
+            if name == FORMAT_ENTRY {
+                check_format(&io::read_to_string(entry).map_err(unreadable)?)?;
+                continue;
+            }
             let known_file = FILES.into_iter().find(|file| *file == name);
             if name != IMAGE_ENTRY && (known_file.is_none() || entry.size() > MAX_FILE_BYTES) {
-                return Err(format!("{name:?} does not belong in a snapshot"));
+                return Err(format!("{name:?} does not belong in a snapshot, unless a newer release wrote it"));
             }
             let mut content = Vec::new();
             entry.read_to_end(&mut content).map_err(unreadable)?;
@@ -62,6 +71,17 @@ impl Snapshot {
             return Err(missing(file));
         }
         Ok(Snapshot { image: image.ok_or_else(|| missing(IMAGE_ENTRY))?, files })
+    }
+}
+
+fn check_format(entry: &str) -> Result<(), String> {
+    match entry.trim().parse::<u32>() {
+        Ok(format) if format <= DATA_FORMAT => Ok(()),
+        Ok(format) => Err(format!(
+            "the snapshot has format {format} of a newer release, and this one reads only up to format {DATA_FORMAT}: \
+             use the release that wrote it"
+        )),
+        Err(_) => Err("not a snapshot: its format is not a number".to_owned()),
     }
 }
 
@@ -95,6 +115,14 @@ pub struct SnapshotArchive {
     pub revision: Revision,
     /// For [`Snapshot::read`].
     pub archive: Vec<u8>,
+}
+
+impl SnapshotArchive {
+    /// Packs a data directory that another release has written. It adds no file, so that release can restore it.
+    pub fn of_existing_files(data_dir: &Path, revision: Revision, image: &[u8]) -> Result<SnapshotArchive, String> {
+        let files: Vec<&str> = FILES.into_iter().filter(|name| data_dir.join(name).exists()).collect();
+        Ok(SnapshotArchive { revision, archive: pack_files(data_dir, &files, image)? })
+    }
 }
 
 fn pack(data_dir: &Path, image: &[u8]) -> Result<Vec<u8>, String> {

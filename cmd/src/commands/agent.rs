@@ -241,6 +241,7 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         None => flags.node_ip,
     };
     Ok(node::Config {
+        version: Some(super::info::VERSION),
         server_urls: Vec::new(),
         local_server: None,
         token: None,

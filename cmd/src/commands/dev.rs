@@ -34,7 +34,7 @@ use crate::{
     },
     commands::{
         agent,
-        server::{Config, StopReason},
+        server::{Config, StopReason, upgrade},
     },
     util::{
         rollback::{self, Rollback},
@@ -108,6 +108,7 @@ async fn prepare(mut flags: flags::Dev) -> Result<(Cluster, Rollback)> {
 
     let mut rollback = config.track_first_start(Some(&node))?;
     process::lock(&data_dir, &mut rollback)?;
+    upgrade::prepare(&data_dir, &upgrade::Options::default())?;
     allocation.map_or(Ok(()), |allocation| allocation.write(&mut rollback))?;
     if flags.detach {
         detach::redirect_output(&data_dir, &mut rollback)?;

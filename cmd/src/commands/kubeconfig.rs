@@ -18,7 +18,7 @@ use crate::cli::flags::Kubeconfig;
 pub fn run(flags: &Kubeconfig) -> Result<()> {
     let server = flags.server.as_deref().map(url).transpose()?;
     let mut access = read_admin(&flags.cluster.data_dir())?;
-    if let Some(server) = server {
+    if let Some(server) = server.or_else(|| super::server::vip::recorded_url(&flags.cluster.data_dir())) {
         access.cluster["server"] = server.into();
     }
     if !flags.merge {

@@ -6,6 +6,8 @@ pub mod join;
 mod kubeconfig_copy;
 mod recover;
 mod secrets;
+pub mod upgrade;
+pub mod vip;
 
 use std::{
     io::IsTerminal,
@@ -48,6 +50,8 @@ pub async fn run(flags: flags::Server) -> Result<()> {
     let access = flags.access.resolve(&flags.data.data_dir).map_err(anyhow::Error::msg)?;
     let advertises_interface = flags.node.node_interface.is_some() && flags.bind.ip().is_unspecified();
     let interface_ips = node.as_ref().and_then(|node| node.node_ips).filter(|_| advertises_interface);
+    let passphrase = flags.snapshot_passphrase_file.as_deref().map(Passphrase::read).transpose()?;
+    let upgrade = upgrade::Options { skips_snapshot: flags.skip_upgrade_snapshot, passphrase };
     let mut config = Config {
         cluster_name: "minik8s".to_owned(),
         node: node.as_ref().map(|node| node.node_name.clone()),
@@ -67,7 +71,7 @@ pub async fn run(flags: flags::Server) -> Result<()> {
         snapshots: (!flags.snapshot_interval.is_zero()).then_some(Schedule {
             interval: flags.snapshot_interval,
             keep: flags.snapshot_keep as usize,
-            passphrase: flags.snapshot_passphrase_file.as_deref().map(Passphrase::read).transpose()?,
+            passphrase: upgrade.passphrase.clone(),
         }),
     };
     match flags.action {
@@ -82,7 +86,9 @@ pub async fn run(flags: flags::Server) -> Result<()> {
         None => {}
     }
     agent::reject_k3s_data_dir(&config.data_dir)?;
+    upgrade::check_format(&config.data_dir)?;
     let after_start = AfterStart {
+        api_vip: flags.api_vip,
         kubeconfig_copy: KubeconfigCopy::from_flags(flags.kubeconfig)?,
         ingress: ingress_class::Settings {
             is_disabled: flags.disable_ingress,
@@ -94,6 +100,11 @@ pub async fn run(flags: flags::Server) -> Result<()> {
         node.validate()?;
     }
     config.validate().await?;
+    if let Some(ips) = flags.api_vip {
+        vip::validate(ips, &config, node.as_ref()).await?;
+        config.tls_sans.extend(ips.iter().map(|ip| ip.to_string()));
+    }
+    upgrade::prepare(&config.data_dir, &upgrade)?;
     let mut rollback = config.track_first_start(node.as_ref())?;
     // Keep one signal listener across restarts, so that no signal is lost.
     let mut shutdown = pin!(signals::shutdown_requested());
@@ -141,6 +152,7 @@ fn read_secrets(flags: &flags::Server) -> Result<(Option<String>, SharedSecrets)
 
 /// The settings that take effect through a running API server.
 struct AfterStart {
+    api_vip: Option<netdata::Dual<IpAddr>>,
     kubeconfig_copy: Option<KubeconfigCopy>,
     ingress: ingress_class::Settings,
 }
@@ -195,6 +207,9 @@ async fn run_server(
     };
     rollback.commit();
     super::dev::state::disown(&data_dir)?;
+    let api_vip = after_start.api_vip.map(|ips| vip::ApiVip::start(ips, &control_plane)).transpose()?;
+    let join_url = control_plane.server.join_url();
+    vip::record_url(&data_dir, api_vip.is_some().then_some(join_url.as_str()));
     let mut tasks = after_start.apply(&control_plane.server);
     let copy = after_start.kubeconfig_copy.as_ref().map(|copy| copy.path.clone());
     println!("kubeconfig: {}", copy.unwrap_or_else(|| control_plane.server.kubeconfig_path()).display());
@@ -203,8 +218,8 @@ async fn run_server(
         if is_token_new || std::io::stdout().is_terminal() { TokenDisplay::Inline } else { TokenDisplay::ByCommand };
     println!("{}", control_plane.join_instructions(token_display, &data_dir));
     let command = if node.is_some() { SERVER_WITH_NODE } else { "minik8s server" };
-    let command = format!("{command}{network_flags}");
-    println!("add a server:  {}", join::command(&command, &control_plane.url(), &join::token_file(&data_dir)));
+    let command = format!("{command}{network_flags}{}", vip::flag(after_start.api_vip));
+    println!("add a server:  {}", join::command(&command, &join_url, &join::token_file(&data_dir)));
     sd_notify::ready();
     let result = match node {
         Some(node) => run_with_node(&mut control_plane, node, shutdown).await,
@@ -214,7 +229,10 @@ async fn run_server(
         }
     };
     tasks.shutdown().await;
-    let stopped = control_plane.stop().await;
+    let stopped = match api_vip {
+        Some(api_vip) => api_vip.release_during(control_plane.stop()).await,
+        None => control_plane.stop().await,
+    };
     result.and_then(|result| stopped.map(|()| result))
 }
 

@@ -1,1 +1,3 @@
 //! Long tests of backups, certificates, datastores, upgrades and migration. `make lifecycle` runs them.
+mod api_vip;
+mod upgrade;

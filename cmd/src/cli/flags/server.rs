@@ -90,6 +90,10 @@ pub struct Server {
     /// one, and is otherwise detected automatically.
     #[arg(long, env = "MINIK8S_ADVERTISE_ADDRESS", value_name = "IP", value_parser = unicast_ip)]
     pub advertise_address: Option<IpAddr>,
+    /// Unused address in the servers' subnet, or one per IP family, that a server with quorum holds as a virtual IP for
+    /// the API. It is in the certificate, printed kubeconfigs and join commands. Use the same value on all servers.
+    #[arg(long, env = "MINIK8S_API_VIP", value_name = "IP")]
+    pub api_vip: Option<netdata::Dual<IpAddr>>,
     /// Join an existing cluster as an additional server, through these comma-separated server URLs
     /// (`https://HOST:6443`). Ignored after the server has joined.
     #[arg(long, env = "MINIK8S_JOIN", value_name = "URL", value_delimiter = ',', requires = "some_token")]
@@ -129,6 +133,9 @@ pub struct Server {
     /// Number of automatic snapshots to keep.
     #[arg(long, env = "MINIK8S_SNAPSHOT_KEEP", default_value = "5", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub snapshot_keep: u32,
+    /// Do not take a snapshot to roll back to before the first start with another version.
+    #[arg(long, env = "MINIK8S_SKIP_UPGRADE_SNAPSHOT")]
+    pub skip_upgrade_snapshot: bool,
     #[command(flatten)]
     pub encrypt: Encrypt,
     #[command(flatten)]

@@ -80,6 +80,9 @@ impl ControlPlane {
         let store_config = store::Config { quota_bytes: config.quota_bytes, ..store::Config::new(store_dir.clone()) };
         let opened = Store::open_in_cluster(store_config, settings.peers.clone()).await;
         let store = opened.with_context(|| format!("open the store in --data-dir {}", config.data_dir.display()))?;
+        if standalone.is_none() {
+            super::upgrade::record_build(&config.data_dir);
+        }
         let starting = apiserver::Server::start_with(settings, store.clone(), standalone);
         let server = tokio::select! {
             server = starting => server.context("start the API server"),
@@ -96,6 +99,7 @@ impl ControlPlane {
         let mut tasks = JoinSet::new();
         let controllers = config.controllers.config(&config.networks, server.ca_pem())?;
         let service = |user: &str| server.service(apiserver::Identity::master(user));
+        server.register_version(crate::commands::info::VERSION);
         let watchdog = Watchdog::default();
         let (for_health, for_metrics) = (watchdog.clone(), watchdog.clone());
         server.register_components(apiserver::ComponentProbes {
@@ -151,7 +155,7 @@ impl ControlPlane {
         match token_display {
             TokenDisplay::Inline => {
                 let token = apiserver::derive_one_day_token(&self.server.join_token());
-                format!("join with:  minik8s agent --join {} --token {token}", self.url())
+                format!("join with:  minik8s agent --join {} --token {token}", self.server.join_url())
             }
             TokenDisplay::ByCommand => format!(
                 "to get a join command, run:  minik8s token create --print-join-command --data-dir {}",

@@ -64,7 +64,7 @@ impl KubeconfigCopy {
     }
 
     fn update(&self, source: &Path, copied: &mut Vec<u8>) -> Result<()> {
-        let content = fs::read(source)?;
+        let content = super::vip::read_kubeconfig(source)?;
         if content != *copied {
             let dir = self.path.parent().unwrap_or(Path::new("/"));
             DirBuilder::new().recursive(true).mode(0o755).create(dir)?;

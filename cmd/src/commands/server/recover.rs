@@ -6,7 +6,7 @@ use anyhow::Result;
 use reqwest::Method;
 use tokio::time::timeout;
 
-use super::{SERVER_WITH_NODE, store_dir};
+use super::{SERVER_WITH_NODE, store_dir, upgrade};
 use crate::util::admin_client;
 
 /// Timeout for probing a peer, which is most likely down.
@@ -22,6 +22,7 @@ pub fn warning(data_dir: &Path) -> anyhow::Error {
 
 /// Turns this server's store into a single-member cluster, unless a peer still has a leader.
 pub async fn run(data_dir: &Path) -> Result<()> {
+    upgrade::check_format(data_dir)?;
     let config = store::Config::new(store_dir(data_dir));
     if let Some(url) = peer_with_leader(data_dir, &config).await {
         anyhow::bail!(
@@ -34,6 +35,7 @@ pub async fn run(data_dir: &Path) -> Result<()> {
         }
         error => anyhow::Error::new(error).context("recover the store"),
     })?;
+    upgrade::record_build(data_dir);
     println!("recovered {} keys as of revision {}", recovered.keys, recovered.revision);
     if recovered.unconfirmed_entries > 0 {
         println!("kept {} changes that were not known to be committed", recovered.unconfirmed_entries);

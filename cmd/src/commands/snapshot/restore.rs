@@ -69,6 +69,7 @@ pub fn restore(data_dir: &Path, snapshot: Snapshot, target: Target) -> Result<Re
     };
     let restored = restored.map_err(|error| explain_store_error(error, data_dir))?;
     rollback.commit();
+    crate::commands::server::upgrade::record_build(data_dir);
     Ok(restored)
 }
 
