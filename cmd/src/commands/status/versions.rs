@@ -41,7 +41,10 @@ mod tests {
 
     #[test]
     fn lists_real_nodes_and_warns_about_mixed_versions() {
-        let node = |runtime: &str| json!({"metadata": {"name": "a"}, "status": {"nodeInfo": {"containerRuntimeVersion": runtime}}});
+        let node = |runtime: &str| {
+            let info = json!({"containerRuntimeVersion": runtime});
+            json!({"metadata": {"name": "a"}, "status": {"nodeInfo": info}})
+        };
         let nodes: Vec<Value> = ["minik8s://0.1.0", "hollow://0.1.0"].map(node).iter().filter_map(summarize).collect();
         let with_server = |version: &str| describe(&json!({"members": [{"version": version}, {}]}), &nodes);
         assert_eq!(with_server("0.1.0"), "\nNODE   STATUS     VERSION\na      NotReady   0.1.0\n");
