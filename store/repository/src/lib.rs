@@ -1,1 +1,32 @@
-//! Backup repositories.
+//! Backup repositories in restic's format, in a directory or an S3 bucket. Every call blocks.
+//!
+//! `rustic_core` implements the format. This crate adds the storage, streams, locks and errors that users can act on.
+
+mod backup;
+mod entry;
+mod error;
+mod lock;
+mod read_ahead;
+mod reader;
+mod repository;
+mod retention;
+mod session;
+mod storage;
+#[cfg(test)]
+mod tests;
+mod verify;
+mod writer;
+
+pub use backup::{Backup, Listing, NewBackup};
+pub use entry::{Entry, Kind};
+pub use error::{Error, Result};
+pub use reader::{Reader, Visitor};
+pub use repository::Repository;
+pub use rusty_s3::Credentials;
+pub use storage::{
+    Object, Storage,
+    location::{BucketPath, Location},
+    s3::{BucketLookup, S3Config},
+};
+pub use verify::Verification;
+pub use writer::Writer;

@@ -1,0 +1,52 @@
+//! The crate's errors. They never contain a credential or a signed URL.
+
+use std::path::PathBuf;
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// A setting, or the choice of a backup, is not valid.
+    #[error("{0}")]
+    Invalid(String),
+    #[error("there is no backup repository in {0}: check the location, or create one with `minik8s backup create`")]
+    NoRepository(String),
+    #[error("wrong passphrase for the repository {0}: use the one that it was created with")]
+    WrongPassphrase(String),
+    #[error("cannot reach the S3 endpoint {endpoint}: {reason}")]
+    Unreachable { endpoint: String, reason: String },
+    #[error("no space left in {0}: free some space, or raise its quota")]
+    Full(String),
+    #[error("cannot {operation} {location}: {reason}")]
+    Storage { operation: &'static str, location: String, reason: String },
+    #[error("the repository is damaged: {object} {problem}")]
+    Damaged { object: String, problem: &'static str },
+    #[error("another process has locked the repository {0}: try again later")]
+    Locked(String),
+    #[error("the lock on the repository {0} was not renewed in time: try again")]
+    LockExpired(String),
+    #[error("the backup does not contain {0:?}")]
+    PathNotFound(PathBuf),
+    #[error("cannot {operation} {path:?}: {reason}")]
+    Entry { operation: &'static str, path: PathBuf, reason: String },
+    #[error("the backup is incomplete, and was not saved")]
+    Incomplete,
+}
+
+impl Error {
+    pub(crate) fn missing(object: impl Into<String>) -> Error {
+        Error::Damaged { object: object.into(), problem: "is missing" }
+    }
+
+    pub(crate) fn corrupt(object: impl Into<String>) -> Error {
+        Error::Damaged { object: object.into(), problem: "does not match its checksum" }
+    }
+}
+
+/// Separates damage, which affects only some backups, from the errors that end an operation.
+pub(crate) fn catch_damage<T>(result: Result<T>) -> Result<Result<T>> {
+    match result {
+        Err(error) if !matches!(error, Error::Damaged { .. }) => Err(error),
+        result => Ok(result),
+    }
+}

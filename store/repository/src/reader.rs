@@ -1,0 +1,140 @@
+//! Reads a backup as a stream of entries. Needs no lock, and so no write access.
+
+use std::{
+    io::{self, Read},
+    path::Path,
+    slice,
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use rustic_core::{
+    DataId, FileType, Id, IndexedFullStatus, TreeId,
+    repofile::{BlobType, Node, NodeType, Tree},
+};
+
+use crate::{
+    Backup, Entry, Error, Repository, Result,
+    repository::Library,
+    session::{Session, hash, key},
+};
+
+/// Receives an entry and its content.
+pub type Visitor<'a> = dyn FnMut(&Entry, &mut dyn Read) -> io::Result<()> + 'a;
+
+pub struct Reader {
+    blobs: Blobs,
+    root: TreeId,
+}
+
+impl Repository {
+    pub fn reader(&self, backup: &Backup) -> Result<Reader> {
+        Ok(Reader { blobs: self.blobs()?, root: backup.tree })
+    }
+
+    pub(crate) fn blobs(&self) -> Result<Blobs> {
+        let (session, library) = self.load_index(None, |session, library| {
+            library.to_indexed().map_err(|error| session.explain(&error, "the index"))
+        })?;
+        Ok(Blobs { session, library })
+    }
+}
+
+impl Reader {
+    /// Reads one file into memory.
+    pub fn read(&self, path: &Path) -> Result<Vec<u8>> {
+        let mut all = Vec::new();
+        for chunk in self.find(path)?.content.ok_or_else(|| Error::PathNotFound(path.to_owned()))? {
+            all.extend_from_slice(&self.blobs.read(&chunk)?);
+        }
+        Ok(all)
+    }
+
+    /// Visits `path` and all below it, in the order in which they were added. The empty path is the root.
+    pub fn walk(&self, path: &Path, visit: &mut Visitor<'_>) -> Result<()> {
+        let mut pending = vec![(path.to_owned(), self.find(path)?)];
+        while let Some((path, node)) = pending.pop() {
+            let invalid = || Error::Damaged { object: format!("{path:?}"), problem: "is not valid" };
+            let entry = Entry::from_node(path.clone(), &node).ok_or_else(invalid)?;
+            let chunks = node.content.as_deref().unwrap_or_default().iter();
+            let mut content = Content { blobs: &self.blobs, chunks, current: Bytes::new(), failure: None };
+            let visited = visit(&entry, &mut content);
+            content.failure.map_or(Ok(()), Err)?;
+            visited.map_err(|it| Error::Entry { operation: "restore", path: entry.path, reason: it.to_string() })?;
+            for child in self.children(&node)?.into_iter().rev() {
+                let name = child.name().into_owned();
+                if Path::new(&name).file_name() != Some(name.as_os_str()) {
+                    return Err(invalid());
+                }
+                pending.push((path.join(name), child));
+            }
+        }
+        Ok(())
+    }
+
+    fn find(&self, path: &Path) -> Result<Node> {
+        let root = Node { node_type: NodeType::Dir, subtree: Some(self.root), ..Node::default() };
+        path.iter().try_fold(root, |parent, name| {
+            let child = self.children(&parent)?.into_iter().find(|child| child.name() == name);
+            child.ok_or_else(|| Error::PathNotFound(path.to_owned()))
+        })
+    }
+
+    fn children(&self, node: &Node) -> Result<Vec<Node>> {
+        node.subtree.filter(|_| node.is_dir()).map_or(Ok(Vec::new()), |tree| self.blobs.tree(&tree))
+    }
+}
+
+/// The chunks and trees of a repository, by their hashes.
+pub(crate) struct Blobs {
+    pub session: Arc<Session>,
+    pub library: Library<IndexedFullStatus>,
+}
+
+impl Blobs {
+    pub fn read(&self, id: &Id) -> Result<Bytes> {
+        let (blob_type, pack) = self.locate(id)?;
+        let content = self.library.cat_blob(blob_type, id.to_hex().as_str());
+        let content = content.map_err(|error| self.session.explain(&error, &key(FileType::Pack, &pack)))?;
+        if hash(&content) == *id { Ok(content) } else { Err(Error::corrupt(key(FileType::Pack, &pack))) }
+    }
+
+    pub fn tree(&self, id: &Id) -> Result<Vec<Node>> {
+        let tree = serde_json::from_slice::<Tree>(&self.read(id)?);
+        Ok(tree.map_err(|_| Error::Damaged { object: format!("tree {id}"), problem: "is not valid" })?.nodes)
+    }
+
+    /// Returns a blob's type and pack. If a chunk equals a tree, the library may store only one of the two.
+    pub fn locate(&self, id: &Id) -> Result<(BlobType, Id)> {
+        let as_chunk = self.library.get_index_entry(&DataId::from(*id)).map(|entry| (BlobType::Data, *entry.pack));
+        as_chunk
+            .or_else(|_| self.library.get_index_entry(&TreeId::from(*id)).map(|entry| (BlobType::Tree, *entry.pack)))
+            .map_err(|_| Error::Damaged { object: "an index file".to_owned(), problem: "is missing or not valid" })
+    }
+}
+
+struct Content<'a> {
+    blobs: &'a Blobs,
+    chunks: slice::Iter<'a, DataId>,
+    current: Bytes,
+    /// Ends the walk, whatever the visitor makes of it.
+    failure: Option<Error>,
+}
+
+impl Read for Content<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.current.is_empty() {
+            if let Some(error) = &self.failure {
+                return Err(io::Error::other(error.clone()));
+            }
+            match self.chunks.next().map(|chunk| self.blobs.read(chunk)) {
+                Some(Ok(content)) => self.current = content,
+                Some(Err(error)) => self.failure = Some(error),
+                None => return Ok(0),
+            }
+        }
+        let part = self.current.split_to(buffer.len().min(self.current.len()));
+        buffer[..part.len()].copy_from_slice(&part);
+        Ok(part.len())
+    }
+}

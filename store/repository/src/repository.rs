@@ -1,0 +1,133 @@
+//! Creates and opens a repository, and lists its backups.
+
+use std::sync::Arc;
+
+use rustic_core::{
+    ConfigOptions, Credentials, FileType, KeyOptions, OpenStatus,
+    repofile::{Chunker, SnapshotFile},
+};
+
+use crate::{
+    Backup, Error, Listing, Result, Storage,
+    backup::TAG,
+    error::catch_damage,
+    lock::{self, Lock, Mode},
+    session::{CONFIG, Session, key},
+};
+
+/// Databases overwrite aligned pages of 4 to 16 KiB all over their files.
+const CHUNK_SIZE: &str = "16 KiB";
+/// A backup holds a few packs in memory.
+const PACK_SIZE: &str = "8 MiB";
+/// Each damaged index file restarts the loading of the index.
+const MAX_DAMAGED_INDEX_FILES: usize = 100;
+
+pub(crate) type Library<Status = OpenStatus> = rustic_core::Repository<Status>;
+
+pub struct Repository {
+    pub(crate) storage: Storage,
+    /// Deriving it from the passphrase is slow by design, so that happens once.
+    master_key: Credentials,
+}
+
+impl Repository {
+    pub fn open(storage: &Storage, passphrase: &str) -> Result<Repository> {
+        let session = Session::new(storage, None, Vec::new());
+        if !exists(&session)? {
+            return Err(Error::NoRepository(storage.to_string()));
+        }
+        match session.library().and_then(|library| library.open(&Credentials::Password(passphrase.to_owned()))) {
+            Ok(library) => Ok(Repository::new(storage, &library)),
+            Err(error) if !error.is_incorrect_password() => Err(session.explain(&error, CONFIG)),
+            Err(_) if session.files(FileType::Key)?.is_empty() => Err(Error::missing("the key file")),
+            Err(_) => Err(Error::WrongPassphrase(storage.to_string())),
+        }
+    }
+
+    pub fn open_or_init(storage: &Storage, passphrase: &str) -> Result<Repository> {
+        lock::retry(storage, || match Repository::open(storage, passphrase) {
+            Err(Error::NoRepository(_)) => Repository::init(storage, &Credentials::Password(passphrase.to_owned())),
+            opened => opened.map(Some),
+        })
+    }
+
+    pub fn list(&self) -> Result<Listing> {
+        let (session, library) = self.session(None, Vec::new())?;
+        let mut listing = Listing::default();
+        for (id, _) in session.files(FileType::Snapshot)? {
+            let key = key(FileType::Snapshot, &id);
+            let snapshot = library.get_file::<SnapshotFile>(&id.into());
+            match catch_damage(snapshot.map_err(|error| session.explain(&error, &key)))? {
+                Ok(snapshot) if !snapshot.tags.contains(TAG) => {}
+                Ok(snapshot) => listing.backups.push(Backup::of(SnapshotFile { id: id.into(), ..snapshot })),
+                // It expired after it was listed.
+                Err(error) if error == Error::missing(&key) => {}
+                Err(_) => listing.damaged.push(id.to_hex().as_str().to_owned()),
+            }
+        }
+        listing.backups.sort_unstable_by_key(|backup| backup.time);
+        Ok(listing)
+    }
+
+    /// Finds a backup by the start of its ID, or else the latest one of `cluster`, or of the only cluster.
+    pub fn find(&self, id: Option<&str>, cluster: Option<&str>) -> Result<Backup> {
+        let listing = self.list()?;
+        id.map_or_else(|| listing.latest(cluster), |id| listing.by_id(id)).cloned()
+    }
+
+    /// Returns `None` if another process is creating the repository, or has just done so.
+    pub(crate) fn init(storage: &Storage, credentials: &Credentials) -> Result<Option<Repository>> {
+        let Some(lock) = Lock::try_acquire(storage, Mode::Exclusive)? else { return Ok(None) };
+        let session = Session::new(storage, Some(&lock), Vec::new());
+        if exists(&session)? {
+            return Ok(None);
+        }
+        // The key of an interrupted creation would match the passphrase, but decrypt nothing.
+        for (id, _) in session.files(FileType::Key)? {
+            storage.delete(&key(FileType::Key, &id))?;
+        }
+        let mut config = ConfigOptions::default().set_chunker(Chunker::FixedSize);
+        config.set_chunk_size = CHUNK_SIZE.parse().ok();
+        config.set_datapack_size_limit = PACK_SIZE.parse().ok();
+        let library = session.library().and_then(|library| library.init(credentials, &KeyOptions::default(), &config));
+        Ok(Some(Repository::new(storage, &library.map_err(|error| session.explain(&error, CONFIG))?)))
+    }
+
+    pub(crate) fn session(&self, lock: Option<&Lock>, hidden: Vec<String>) -> Result<(Arc<Session>, Library)> {
+        let session = Session::new(&self.storage, lock, hidden);
+        let library = session.library().and_then(|library| library.open(&self.master_key));
+        let library = library.map_err(|error| session.explain(&error, CONFIG))?;
+        Ok((session, library))
+    }
+
+    /// Loads the index without its damaged files, so that they affect only the backups that need them. This also
+    /// starts over if a prune replaces a file in the meantime.
+    pub(crate) fn load_index<T>(
+        &self,
+        lock: Option<&Lock>,
+        load: fn(&Session, Library) -> Result<T>,
+    ) -> Result<(Arc<Session>, T)> {
+        let mut hidden = Vec::new();
+        loop {
+            let (session, library) = self.session(lock, hidden.clone())?;
+            let may_retry = hidden.len() < MAX_DAMAGED_INDEX_FILES;
+            match load(&session, library) {
+                Err(Error::Damaged { object, .. }) if may_retry && object.starts_with("index/") => hidden.push(object),
+                loaded => return Ok((session, loaded?)),
+            }
+        }
+    }
+
+    fn new(storage: &Storage, library: &Library) -> Repository {
+        Repository { storage: storage.clone(), master_key: Credentials::Masterkey(library.key()) }
+    }
+}
+
+/// Fails for a repository that has lost its `config`, which must not be created again with a new key.
+fn exists(session: &Session) -> Result<bool> {
+    let has = |file_type| session.files(file_type).map(|files| !files.is_empty());
+    if has(FileType::Config)? {
+        return Ok(true);
+    }
+    if has(FileType::Snapshot)? || has(FileType::Pack)? { Err(Error::missing(CONFIG)) } else { Ok(false) }
+}

@@ -1,0 +1,202 @@
+//! The storage as `rustic_core` sees it during one operation.
+//!
+//! The library skips what it cannot read, and loses causes between its threads. So a session records the first failure,
+//! refuses all writes after it, and holds back the snapshot file, which is what makes a backup exist.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use ring::digest::{SHA256, digest};
+use rustic_core::{
+    BytesList, ErrorKind, FileType, Id, ReadBackend, RepositoryBackends, RepositoryOptions, RusticError, RusticResult,
+    WriteBackend,
+};
+
+use crate::{
+    Error, Result, Storage,
+    lock::{Expiry, Lock},
+    read_ahead::ReadAhead,
+};
+
+pub const CONFIG: &str = "config";
+
+pub struct Session {
+    storage: Storage,
+    lock: Option<Expiry>,
+    /// The keys of damaged index files, which are left out of listings.
+    hidden: Vec<String>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    failure: Option<Error>,
+    snapshot: Option<(Id, Bytes)>,
+    /// The packs written since the last index file. Nothing refers to them.
+    unindexed: Vec<Id>,
+    read_ahead: ReadAhead,
+}
+
+impl Session {
+    pub fn new(storage: &Storage, lock: Option<&Lock>, hidden: Vec<String>) -> Arc<Session> {
+        Arc::new(Session { storage: storage.clone(), lock: lock.map(Lock::expiry), hidden, state: Mutex::default() })
+    }
+
+    pub fn library(self: &Arc<Self>) -> RusticResult<rustic_core::Repository<()>> {
+        let backends = RepositoryBackends::new(self.clone(), None);
+        rustic_core::Repository::new(&RepositoryOptions::default().no_cache(true), &backends)
+    }
+
+    /// Records a failure, and returns the first one.
+    pub fn fail(&self, error: Error) -> Error {
+        self.state().failure.get_or_insert(error).clone()
+    }
+
+    pub fn check(&self) -> Result<()> {
+        self.state().failure.clone().map_or(Ok(()), Err)
+    }
+
+    /// Replaces an error of the library with its cause. If the storage did not fail, `object` is at fault.
+    pub fn explain(&self, error: &RusticError, object: &str) -> Error {
+        tracing::debug!(object, "{}", error.display_log());
+        let damaged = || Error::Damaged { object: object.to_owned(), problem: "is not valid" };
+        // Only a reader may continue after a failure.
+        if self.lock.is_some() { self.fail(damaged()) } else { self.state().failure.take().unwrap_or_else(damaged) }
+    }
+
+    /// Writes the snapshot file that was held back.
+    pub fn publish(&self) -> Result<()> {
+        self.check_writable()?;
+        let (id, content) = self.state().snapshot.take().ok_or(Error::Incomplete)?;
+        self.storage.put(&key(FileType::Snapshot, &id), content)
+    }
+
+    /// Frees space after a failure.
+    pub fn delete_unindexed_packs(&self) -> Result<()> {
+        let packs = std::mem::take(&mut self.state().unindexed);
+        packs.iter().try_for_each(|pack| self.storage.delete(&key(FileType::Pack, pack)))
+    }
+
+    /// Lists the IDs and sizes of the files of a type.
+    pub fn files(&self, file_type: FileType) -> Result<Vec<(Id, u32)>> {
+        if file_type == FileType::Config {
+            return Ok(Vec::from_iter(self.storage.get(CONFIG)?.map(|config| (Id::default(), config.len() as u32))));
+        }
+        let files = self.storage.list(file_type.dirname())?.into_iter().filter_map(|object| {
+            let id = object.key.rsplit('/').next()?.parse().ok()?;
+            let is_listed = object.key == key(file_type, &id) && !self.hidden.contains(&object.key);
+            is_listed.then_some((id, object.size as u32))
+        });
+        Ok(files.collect())
+    }
+
+    /// Reads a whole file, and checks it against its name.
+    pub fn read(&self, file_type: FileType, id: &Id) -> Result<Bytes> {
+        let key = key(file_type, id);
+        let content = self.storage.get(&key)?.ok_or_else(|| Error::missing(&key))?;
+        if file_type == FileType::Pack {
+            self.state().read_ahead.insert(*id, 0, content.clone());
+        }
+        if file_type == FileType::Config || hash(&content) == *id { Ok(content) } else { Err(Error::corrupt(key)) }
+    }
+
+    fn read_range(&self, file_type: FileType, id: &Id, offset: u64, length: usize) -> Result<Bytes> {
+        let range = offset..offset + length as u64;
+        if let Some(content) = self.state().read_ahead.get(id, &range) {
+            return Ok(content);
+        }
+        let (key, window) = (key(file_type, id), self.state().read_ahead.widen(id, &range));
+        let content = self.storage.get_range(&key, window)?.ok_or_else(|| Error::missing(&key))?;
+        if content.len() < length {
+            return Err(Error::corrupt(key));
+        }
+        self.state().read_ahead.insert(*id, offset, content.clone());
+        Ok(content.slice(..length))
+    }
+
+    fn write(&self, file_type: FileType, id: &Id, content: Bytes) -> Result<()> {
+        if file_type == FileType::Snapshot {
+            self.state().snapshot = Some((*id, content));
+            return Ok(());
+        }
+        if file_type == FileType::Index {
+            let mut state = self.state();
+            // Even a write that seems to fail may take effect.
+            if state.failure.is_none() {
+                state.unindexed.clear();
+            }
+        }
+        self.check_writable()?;
+        self.storage.put(&key(file_type, id), content)?;
+        if file_type == FileType::Pack {
+            self.state().unindexed.push(*id);
+        }
+        Ok(())
+    }
+
+    fn check_writable(&self) -> Result<()> {
+        self.check()?;
+        if self.lock.as_ref().is_none_or(Expiry::has_passed) {
+            return Err(Error::LockExpired(self.storage.to_string()));
+        }
+        Ok(())
+    }
+
+    fn record<T>(&self, result: Result<T>) -> RusticResult<T> {
+        result.map_err(|error| RusticError::with_source(ErrorKind::Backend, "The storage failed.", self.fail(error)))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ReadBackend for Session {
+    fn location(&self) -> String {
+        self.storage.to_string()
+    }
+
+    fn list_with_size(&self, file_type: FileType) -> RusticResult<Vec<(Id, u32)>> {
+        self.record(self.files(file_type))
+    }
+
+    fn read_full(&self, file_type: FileType, id: &Id) -> RusticResult<Bytes> {
+        self.record(self.read(file_type, id))
+    }
+
+    fn read_partial(&self, file_type: FileType, id: &Id, _: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
+        self.record(self.read_range(file_type, id, offset.into(), length as usize))
+    }
+
+    fn warmup_path(&self, file_type: FileType, id: &Id) -> String {
+        key(file_type, id)
+    }
+}
+
+impl WriteBackend for Session {
+    fn write_bytes(&self, file_type: FileType, id: &Id, _: bool, content: BytesList) -> RusticResult<()> {
+        let content: Vec<u8> = content.into_vec().concat();
+        self.record(self.write(file_type, id, content.into()))
+    }
+
+    fn remove(&self, file_type: FileType, id: &Id, _: bool) -> RusticResult<()> {
+        self.record(self.check_writable().and_then(|()| self.storage.delete(&key(file_type, id))))
+    }
+}
+
+/// The key of a file in restic's layout.
+pub fn key(file_type: FileType, id: &Id) -> String {
+    let hex = id.to_hex();
+    let (folder, name) = (file_type.dirname(), hex.as_str());
+    match file_type {
+        FileType::Config => CONFIG.to_owned(),
+        FileType::Pack => format!("{folder}/{}/{name}", &name[..2]),
+        _ => format!("{folder}/{name}"),
+    }
+}
+
+pub fn hash(content: &[u8]) -> Id {
+    let mut id = [0; 32];
+    id.copy_from_slice(digest(&SHA256, content).as_ref());
+    Id::new(id)
+}
