@@ -1,7 +1,8 @@
 //! `minik8s snapshot`: saves, lists and restores cluster snapshots. Also runs the server's snapshot schedule.
 
 pub mod passphrase;
-mod restore;
+pub mod restore;
+pub mod s3;
 
 use std::{
     borrow::Cow,
@@ -18,6 +19,7 @@ use store::SnapshotSummary;
 use self::{
     passphrase::Passphrase,
     restore::{Restored, Target},
+    s3::RemoteFile,
 };
 use crate::{
     cli::{
@@ -42,7 +44,8 @@ pub struct Schedule {
 
 pub async fn run(action: SnapshotAction) -> Result<()> {
     match action {
-        SnapshotAction::Save { server, secret, file } => {
+        SnapshotAction::Save { server, secret, s3, file } => {
+            let remote = RemoteFile::parse(&file, &s3)?;
             let is_piped = file == Path::new("-");
             ensure!(is_piped || !file.exists(), "{} already exists: choose another name", file.display());
             ensure!(
@@ -56,13 +59,16 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
             if is_piped {
                 return write_verified(&mut std::io::stdout().lock(), archive, passphrase.as_ref());
             }
-            let (contents, bytes) =
-                Progress::during("writing and verifying the snapshot", || save(&file, &archive, passphrase.as_ref()))?;
+            let (contents, bytes) = Progress::during("writing and verifying the snapshot", || match remote {
+                Some(remote) => remote.save(archive, passphrase.as_ref()),
+                None => save(&file, &archive, passphrase.as_ref()),
+            })?;
             println!("{}: {}", file.display(), describe(contents, bytes));
         }
-        SnapshotAction::Ls { cluster, secret } => {
+        SnapshotAction::Ls { s3, folder: Some(folder), .. } => s3::list(folder, &s3)?,
+        SnapshotAction::Ls { cluster, secret, folder: None, .. } => {
             let (passphrase, dir) = (passphrase_to_decrypt(&secret)?, dir(&cluster.data_dir()));
-            let found = list_dir(&dir, EXTENSION)?;
+            let found = [list_dir(&dir, EXTENSION)?, super::server::upgrade::snapshots(&cluster.data_dir())?].concat();
             if found.is_empty() {
                 println!("there are no snapshots in {}", dir.display());
             }
@@ -76,10 +82,14 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
                 }
             }
         }
-        SnapshotAction::Restore { in_place, cluster, secret, file } => {
+        SnapshotAction::Restore { in_place, cluster, secret, s3, file } => {
             let data_dir = cluster.data_dir();
             let passphrase = passphrase_to_decrypt(&secret)?;
-            let (snapshot, _) = Progress::during("reading the snapshot", || read(&file, passphrase.as_ref()))?;
+            let remote = RemoteFile::parse(&file, &s3)?;
+            let snapshot = Progress::during("reading the snapshot", || match remote {
+                Some(remote) => remote.read(passphrase.as_ref()),
+                None => read(&file, passphrase.as_ref()).map(|(snapshot, _)| snapshot),
+            })?;
             // `image` is the serialized store, not a container image. Summarizing it also verifies it.
             let verified = Progress::during("verifying the snapshot", || SnapshotSummary::of(snapshot.image.clone()));
             verified.map_err(anyhow::Error::msg).with_context(|| format!("the store in {}", file.display()))?;
@@ -127,7 +137,7 @@ fn write_verified(out: &mut impl Write, archive: Vec<u8>, passphrase: Option<&Pa
 }
 
 /// Writes an archive and verifies it by reading it back.
-fn save(file: &Path, archive: &[u8], passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
+pub fn save(file: &Path, archive: &[u8], passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
     let sealed = passphrase.map(|passphrase| passphrase::seal(passphrase, archive)).transpose()?;
     write_private(file, sealed.as_deref().unwrap_or(archive)).with_context(|| format!("write {}", file.display()))?;
     let inspected = inspect(file, passphrase);
@@ -175,7 +185,7 @@ fn dir(data_dir: &Path) -> PathBuf {
 }
 
 /// Lists snapshots, oldest first. Names start with the revision, because the clock may have been set back.
-fn list_dir(dir: &Path, extension: &str) -> Result<Vec<PathBuf>> {
+pub fn list_dir(dir: &Path, extension: &str) -> Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -61,6 +61,11 @@ impl Passphrase {
         Ok(passphrase)
     }
 
+    /// A repository's passphrase must be text, so that restic can use it too.
+    pub fn text(&self) -> Result<&str> {
+        str::from_utf8(&self.bytes).ok().context("the passphrase is not text: create one with `openssl rand -hex 16`")
+    }
+
     fn content(file: &Path) -> Result<Vec<u8>> {
         fs::read(file).with_context(|| format!("read the passphrase in {}", file.display()))
     }

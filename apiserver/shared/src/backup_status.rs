@@ -1,0 +1,81 @@
+//! The state of a backup schedule, in the annotations of a ConfigMap that the servers write and the doctor reads. Pure.
+
+use std::collections::BTreeMap;
+
+use api::meta::time;
+
+pub const NAMESPACE: &str = "kube-system";
+/// The ConfigMap of scheduled backups.
+pub const BACKUPS: &str = "minik8s-backup";
+/// The ConfigMap of scheduled snapshots in S3.
+pub const S3_SNAPSHOTS: &str = "minik8s-s3-snapshot";
+const PREFIX: &str = "schedule.minik8s.io/";
+/// With a very short interval, a run may take longer than the interval without being overdue.
+const MIN_SLACK_SECONDS: i64 = 60;
+
+/// Times are Unix seconds, and 0 means never.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BackupStatus {
+    pub interval_seconds: i64,
+    pub enabled_at: i64,
+    /// When the last successful run began.
+    pub last_success: i64,
+    pub last_failure: i64,
+    /// Failed runs since the last successful one.
+    pub failures: i64,
+    /// Why the last run failed. Without `failures`, why it could not delete what has expired.
+    pub error: String,
+    /// Identifies the run in progress, if there is one.
+    pub holder: String,
+    pub renewed_at: i64,
+}
+
+impl BackupStatus {
+    pub fn parse(annotations: &BTreeMap<String, String>) -> BackupStatus {
+        let text = |name: &str| annotations.get(&format!("{PREFIX}{name}")).cloned().unwrap_or_default();
+        let number = |name: &str| text(name).parse::<u32>().map_or(0, i64::from);
+        let time = |name: &str| time::parse(&text(name)).unwrap_or(0);
+        BackupStatus {
+            interval_seconds: number("interval-seconds"),
+            enabled_at: time("enable-time"),
+            last_success: time("last-success-time"),
+            last_failure: time("last-failure-time"),
+            failures: number("failures"),
+            error: text("error"),
+            holder: text("holder"),
+            renewed_at: time("renew-time"),
+        }
+    }
+
+    pub fn write(&self, annotations: &mut BTreeMap<String, String>) {
+        let time = |seconds: i64| if seconds == 0 { String::new() } else { time::rfc3339(seconds) };
+        for (name, value) in [
+            ("interval-seconds", self.interval_seconds.to_string()),
+            ("enable-time", time(self.enabled_at)),
+            ("last-success-time", time(self.last_success)),
+            ("last-failure-time", time(self.last_failure)),
+            ("failures", self.failures.to_string()),
+            ("error", self.error.clone()),
+            ("holder", self.holder.clone()),
+            ("renew-time", time(self.renewed_at)),
+        ] {
+            let key = format!("{PREFIX}{name}");
+            if value.is_empty() {
+                annotations.remove(&key);
+            } else {
+                annotations.insert(key, value);
+            }
+        }
+    }
+
+    /// Since when changes are in no backup.
+    pub fn unprotected_since(&self) -> i64 {
+        if self.last_success == 0 { self.enabled_at } else { self.last_success }
+    }
+
+    /// Whether no run has succeeded for two intervals.
+    pub fn is_overdue(&self, now: i64) -> bool {
+        let interval = self.interval_seconds;
+        interval > 0 && now - self.unprotected_since() > interval + interval.max(MIN_SLACK_SECONDS)
+    }
+}

@@ -1,0 +1,32 @@
+//! Scheduled backups, or snapshots to S3, fail or are overdue.
+
+use shared::backup_status::{BACKUPS, BackupStatus, NAMESPACE, S3_SNAPSHOTS};
+
+use crate::{
+    diagnosis::{Diagnosis, Problem},
+    index::Index,
+    text,
+    views::{Time, View},
+};
+
+pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    for (name, noun, flag) in [(BACKUPS, "backup", "--backup-repository"), (S3_SNAPSHOTS, "S3 snapshot", "--etcd-s3")] {
+        let Some(object) = index.cluster.config_maps.get(NAMESPACE, name) else { continue };
+        let status = BackupStatus::parse(&object.metadata.annotations);
+        let is_overdue = status.is_overdue(index.cluster.now);
+        let cause = if is_overdue {
+            let elapsed = index.elapsed(Time(status.unprotected_since()));
+            format!("The scheduled {noun} is overdue: none has succeeded for {elapsed}")
+        } else if status.failures > 0 {
+            format!("The last scheduled {noun} failed")
+        } else if !status.error.is_empty() {
+            format!("Expired {noun}s cannot be deleted")
+        } else {
+            continue;
+        };
+        let hint = format!("Check that a server runs with {flag}. If you ended the schedule, delete this ConfigMap");
+        let evidence = if status.error.is_empty() { &hint } else { &status.error };
+        let problem = Problem::new(object.id(), cause).warning_if(!is_overdue).evidence(evidence);
+        diagnosis.report(problem.next(text::kubectl("describe", object.id())));
+    }
+}

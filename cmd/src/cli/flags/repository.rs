@@ -1,0 +1,92 @@
+//! The flags that select a backup repository or an S3 endpoint.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Args;
+use repository::{Location, Repository, Storage};
+
+use super::Output;
+use crate::{commands::snapshot::passphrase::Passphrase, util::s3::S3Settings};
+
+#[derive(Args, Debug, Clone)]
+pub struct RepositoryArgs {
+    /// Backup repository: a directory, or s3://BUCKET/PATH.
+    #[arg(long, env = "MINIK8S_REPOSITORY", value_name = "LOCATION")]
+    pub repository: Location,
+    /// File whose first line is the passphrase that encrypts the repository.
+    #[arg(long, env = "MINIK8S_PASSPHRASE_FILE", value_name = "FILE")]
+    pub passphrase_file: PathBuf,
+    #[command(flatten)]
+    pub s3: S3Args,
+}
+
+#[derive(Args, Debug, Clone)]
+pub struct S3Args {
+    /// S3 endpoint, such as https://nas.example.org:9000. Defaults to AWS_ENDPOINT_URL, then to Amazon S3.
+    #[arg(long, env = "MINIK8S_S3_ENDPOINT", value_name = "URL")]
+    s3_endpoint: Option<String>,
+    /// Region of the S3 bucket. Defaults to AWS_REGION, then to us-east-1.
+    #[arg(long, env = "MINIK8S_S3_REGION", value_name = "NAME")]
+    s3_region: Option<String>,
+    /// CA certificates of the S3 endpoint, as PEM. Defaults to AWS_CA_BUNDLE, then to those of the system.
+    #[arg(long, env = "MINIK8S_S3_CA_FILE", value_name = "FILE")]
+    s3_ca_file: Option<PathBuf>,
+    /// S3 keys, in the format of ~/.aws/credentials. Defaults to AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+    #[arg(long, env = "MINIK8S_S3_CREDENTIALS_FILE", value_name = "FILE")]
+    s3_credentials_file: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+pub struct ListBackups {
+    #[command(flatten)]
+    pub repository: RepositoryArgs,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
+    pub output: Output,
+}
+
+#[derive(Args, Debug)]
+pub struct VerifyBackups {
+    #[command(flatten)]
+    pub repository: RepositoryArgs,
+    /// Backup to verify, as shown by `backup ls`. Defaults to the whole repository.
+    pub id: Option<String>,
+}
+
+impl RepositoryArgs {
+    /// Blocks.
+    pub fn open(&self) -> Result<Repository> {
+        Ok(Repository::open(&self.storage()?, Passphrase::read_to_decrypt(&self.passphrase_file)?.text()?)?)
+    }
+
+    /// Blocks.
+    pub fn open_or_init(&self) -> Result<Repository> {
+        Ok(Repository::open_or_init(&self.storage()?, Passphrase::read(&self.passphrase_file)?.text()?)?)
+    }
+
+    /// Checks the flags and their files, without accessing the repository.
+    pub fn validate(&self) -> Result<()> {
+        Passphrase::read(&self.passphrase_file)?.text()?;
+        self.storage().map(drop)
+    }
+
+    fn storage(&self) -> Result<Storage> {
+        match self.repository.clone() {
+            Location::Directory(path) => Ok(Storage::directory(path)),
+            Location::S3(path) => self.s3.settings().storage(path),
+        }
+    }
+}
+
+impl S3Args {
+    pub fn settings(&self) -> S3Settings {
+        S3Settings {
+            endpoint: self.s3_endpoint.clone(),
+            region: self.s3_region.clone(),
+            ca_file: self.s3_ca_file.clone(),
+            credentials_file: self.s3_credentials_file.clone(),
+            ..S3Settings::default()
+        }
+    }
+}

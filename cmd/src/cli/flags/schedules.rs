@@ -1,0 +1,149 @@
+//! The server's flags for scheduled backups, and k3s' flags for snapshots in S3.
+
+use std::{path::PathBuf, time::Duration};
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::{Args, value_parser};
+use repository::{BucketLookup, BucketPath, Credentials, Location};
+
+use super::{
+    Server,
+    repository::{RepositoryArgs, S3Args},
+    values::duration,
+};
+use crate::{
+    commands::{
+        backup::schedule::{Job, Schedule},
+        snapshot::{passphrase::Passphrase, s3::Destination},
+    },
+    util::s3::S3Settings,
+};
+
+#[derive(Args, Debug)]
+pub struct Schedules {
+    /// Back up the store and all local volumes regularly to this directory or s3://BUCKET/PATH.
+    #[arg(long, env = "MINIK8S_BACKUP_REPOSITORY", value_name = "LOCATION")]
+    backup_repository: Option<Location>,
+    /// File whose first line is the passphrase that encrypts --backup-repository.
+    #[arg(long, env = "MINIK8S_BACKUP_PASSPHRASE_FILE", value_name = "FILE", requires = "backup_repository")]
+    backup_passphrase_file: Option<PathBuf>,
+    /// Interval between scheduled backups, such as 6h or 7d. 0 disables them.
+    #[arg(long, env = "MINIK8S_BACKUP_INTERVAL", default_value = "24h", value_name = "TIME", value_parser = duration)]
+    #[arg(requires = "backup_repository")]
+    backup_interval: Duration,
+    /// Number of this cluster's scheduled backups to keep.
+    #[arg(long, env = "MINIK8S_BACKUP_KEEP", default_value = "7", value_name = "N", requires = "backup_repository")]
+    #[arg(value_parser = value_parser!(u32).range(1..))]
+    backup_keep: u32,
+    #[command(flatten)]
+    s3: S3Args,
+    /// Also upload a snapshot to S3 every --snapshot-interval.
+    #[arg(long, env = "MINIK8S_ETCD_S3")]
+    etcd_s3: bool,
+    /// S3 bucket for snapshots.
+    #[arg(long, env = "MINIK8S_ETCD_S3_BUCKET", value_name = "NAME")]
+    etcd_s3_bucket: Option<String>,
+    /// Folder in --etcd-s3-bucket.
+    #[arg(long, env = "MINIK8S_ETCD_S3_FOLDER", value_name = "NAME")]
+    etcd_s3_folder: Option<String>,
+    /// Number of this cluster's snapshots to keep in S3. Defaults to --snapshot-keep.
+    #[arg(long, env = "MINIK8S_ETCD_S3_RETENTION", value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    etcd_s3_retention: Option<u32>,
+    /// Replaces --s3-endpoint for snapshots.
+    #[arg(long, env = "MINIK8S_ETCD_S3_ENDPOINT", value_name = "HOST")]
+    etcd_s3_endpoint: Option<String>,
+    /// Connect to --etcd-s3-endpoint with plain HTTP.
+    #[arg(long, env = "MINIK8S_ETCD_S3_INSECURE")]
+    etcd_s3_insecure: bool,
+    /// Replaces --s3-ca-file for snapshots.
+    #[arg(long, env = "MINIK8S_ETCD_S3_ENDPOINT_CA", value_name = "FILE")]
+    etcd_s3_endpoint_ca: Option<PathBuf>,
+    /// Replaces --s3-region for snapshots.
+    #[arg(long, env = "MINIK8S_ETCD_S3_REGION", value_name = "NAME")]
+    etcd_s3_region: Option<String>,
+    /// Whether URLs have --etcd-s3-bucket in the host name or in the path.
+    #[arg(long, env = "MINIK8S_ETCD_S3_BUCKET_LOOKUP_TYPE", default_value = "auto", value_name = "TYPE")]
+    #[arg(value_parser = ["auto", "dns", "path"])]
+    etcd_s3_bucket_lookup_type: String,
+    /// Access key for snapshots. Replaces --s3-credentials-file.
+    #[arg(long, env = "MINIK8S_ETCD_S3_ACCESS_KEY", hide_env_values = true, value_name = "KEY")]
+    etcd_s3_access_key: Option<String>,
+    /// Secret key of --etcd-s3-access-key. Set it in the config file.
+    #[arg(long, env = "MINIK8S_ETCD_S3_SECRET_KEY", hide_env_values = true, value_name = "KEY")]
+    etcd_s3_secret_key: Option<String>,
+    /// Session token of --etcd-s3-access-key. Set it in the config file.
+    #[arg(long, env = "MINIK8S_ETCD_S3_SESSION_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    etcd_s3_session_token: Option<String>,
+}
+
+impl Schedules {
+    /// The values that the server must hide from its command line.
+    pub fn secrets(&self) -> impl Iterator<Item = &str> {
+        self.etcd_s3_secret_key.iter().chain(&self.etcd_s3_session_token).map(String::as_str)
+    }
+
+    /// Validates the flags and their files. Sends no request, because a server must start while its bucket is down.
+    pub fn resolve(&self, server: &Server) -> Result<Vec<Schedule>> {
+        let backups = self.backups().context("--backup-repository")?;
+        Ok(backups.into_iter().chain(self.snapshots(server).context("--etcd-s3")?).collect())
+    }
+
+    fn backups(&self) -> Result<Option<Schedule>> {
+        let Some(repository) = self.backup_repository.clone().filter(|_| !self.backup_interval.is_zero()) else {
+            return Ok(None);
+        };
+        ensure!(!matches!(&repository, Location::Directory(path) if path.is_relative()), "the path must be absolute");
+        let passphrase_file = self.backup_passphrase_file.clone().context("also set --backup-passphrase-file")?;
+        let args = RepositoryArgs { repository, passphrase_file, s3: self.s3.clone() };
+        args.validate()?;
+        Ok(Some(Schedule::new(Job::Backup(args), self.backup_interval, self.backup_keep)))
+    }
+
+    fn snapshots(&self, server: &Server) -> Result<Option<Schedule>> {
+        if !self.etcd_s3 || server.snapshot_interval.is_zero() {
+            if self.etcd_s3 || self.etcd_s3_bucket.is_some() {
+                tracing::warn!("no snapshots are uploaded to S3: that needs --etcd-s3 and a --snapshot-interval");
+            }
+            return Ok(None);
+        }
+        let bucket = self.etcd_s3_bucket.as_deref().context("also set --etcd-s3-bucket")?;
+        let path = BucketPath::new(bucket, self.etcd_s3_folder.as_deref().unwrap_or_default());
+        let destination = Destination {
+            path: path.context("--etcd-s3-bucket or --etcd-s3-folder")?,
+            settings: self.snapshot_settings()?,
+            passphrase: server.snapshot_passphrase_file.as_deref().map(Passphrase::read).transpose()?,
+        };
+        destination.storage()?;
+        if destination.passphrase.is_none() {
+            tracing::warn!("snapshots in S3 contain the cluster's keys: encrypt them with --snapshot-passphrase-file");
+        }
+        let keep = self.etcd_s3_retention.unwrap_or(server.snapshot_keep);
+        Ok(Some(Schedule::new(Job::S3Snapshot(Box::new(destination)), server.snapshot_interval, keep)))
+    }
+
+    fn snapshot_settings(&self) -> Result<S3Settings> {
+        let shared = self.s3.settings();
+        let endpoint = match self.etcd_s3_endpoint.clone().or(shared.endpoint) {
+            Some(host) if self.etcd_s3_insecure && !host.contains("://") => Some(format!("http://{host}")),
+            endpoint => endpoint,
+        };
+        let credentials = match (&self.etcd_s3_access_key, &self.etcd_s3_secret_key, &self.etcd_s3_session_token) {
+            (Some(key), Some(secret), Some(token)) => Some(Credentials::new_with_token(key, secret, token)),
+            (Some(key), Some(secret), None) => Some(Credentials::new(key, secret)),
+            (None, None, None) => None,
+            _ => bail!("set both --etcd-s3-access-key and --etcd-s3-secret-key"),
+        };
+        Ok(S3Settings {
+            endpoint,
+            region: self.etcd_s3_region.clone().or(shared.region),
+            ca_file: self.etcd_s3_endpoint_ca.clone().or(shared.ca_file),
+            credentials,
+            credentials_file: shared.credentials_file,
+            lookup: match self.etcd_s3_bucket_lookup_type.as_str() {
+                "dns" => BucketLookup::Dns,
+                "path" => BucketLookup::Path,
+                _ => BucketLookup::Auto,
+            },
+        })
+    }
+}

@@ -1,0 +1,73 @@
+//! Runs scheduled backups and S3 snapshots once per cluster, and reports on them.
+//!
+//! Every server that has a schedule competes for each run by updating its ConfigMap. So a schedule works whichever
+//! server is the leader, also if only one server has the flags or the directory.
+
+mod job;
+mod plan;
+mod runner;
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use api::metrics::{MetricType, MetricsPage};
+use client::{Client, events::Recorder};
+use jiff::Timestamp;
+use shared::backup_status::BackupStatus;
+use tokio::task::JoinSet;
+
+pub use self::job::Job;
+use self::{job::LocalServer, runner::Runner};
+
+#[derive(Clone)]
+pub struct Schedule {
+    job: Job,
+    interval_seconds: u32,
+    keep: usize,
+    /// The status as this server last saw it.
+    observed: Arc<Mutex<Option<BackupStatus>>>,
+}
+
+impl Schedule {
+    pub fn new(job: Job, interval: Duration, keep: u32) -> Schedule {
+        let interval_seconds = u32::try_from(interval.as_secs().max(1)).unwrap_or(u32::MAX);
+        Schedule { job, interval_seconds, keep: keep as usize, observed: Arc::default() }
+    }
+}
+
+/// Starts a task for each schedule. The tasks never return.
+pub fn spawn(schedules: &[Schedule], server: &apiserver::Server, tasks: &mut JoinSet<&'static str>) {
+    for schedule in schedules {
+        let client = Client::in_process(server.service(apiserver::Identity::master("system:apiserver")));
+        let (events, event_writer) = Recorder::new(client.clone(), None);
+        let server = LocalServer { client, kubeconfig: server.kubeconfig_path(), snapshots: server.snapshots() };
+        let runner = Runner::new(schedule.clone(), server, events);
+        tasks.spawn(async move {
+            tokio::join!(runner.run(), event_writer);
+            "the backup scheduler"
+        });
+    }
+}
+
+pub fn write_metrics(schedules: &[Schedule], page: &mut MetricsPage) {
+    let observed = |schedule: &Schedule| Some((schedule.job.names().label, client::lock(&schedule.observed).clone()?));
+    let statuses = Vec::from_iter(schedules.iter().filter_map(observed));
+    if statuses.is_empty() {
+        return;
+    }
+    let mut gauge = |name: &'static str, help: &'static str, value: fn(&BackupStatus) -> i64| {
+        page.family(name, MetricType::Gauge, help);
+        for (label, status) in &statuses {
+            page.sample(name, &[("schedule", *label)], value(status) as f64);
+        }
+    };
+    gauge("minik8s_backup_last_success_timestamp_seconds", "Start of the last successful run.", |it| it.last_success);
+    gauge("minik8s_backup_consecutive_failures", "Failed runs since the last successful one.", |it| it.failures);
+    gauge("minik8s_backup_overdue", "1 if no run has succeeded for two intervals.", |it| it.is_overdue(now()).into());
+}
+
+fn now() -> i64 {
+    Timestamp::now().as_second()
+}

@@ -1,0 +1,78 @@
+//! Decides when a schedule runs, and how a run changes its status. Pure.
+
+use shared::backup_status::BackupStatus;
+
+/// A run whose server has not renewed it for this long was interrupted.
+const HOLD_SECONDS: i64 = 60;
+/// Doubles with each failure, because every attempt freezes pods.
+const FIRST_RETRY_SECONDS: i64 = 60;
+const MAX_RETRY_DOUBLINGS: i64 = 6;
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Step {
+    Wait,
+    Start,
+    RecordInterruption,
+}
+
+pub fn next_step(status: &BackupStatus, interval: i64, now: i64) -> Step {
+    // A time far in the future, from a wrong clock, must not stop the schedule.
+    let has_passed = |since: i64, seconds: i64| since == 0 || (now - since).abs() >= seconds;
+    if !status.holder.is_empty() {
+        return if has_passed(status.renewed_at, HOLD_SECONDS) { Step::RecordInterruption } else { Step::Wait };
+    }
+    let is_due = if status.failures == 0 {
+        has_passed(status.last_success, interval)
+    } else {
+        let delay = FIRST_RETRY_SECONDS << (status.failures - 1).min(MAX_RETRY_DOUBLINGS);
+        has_passed(status.last_failure, delay.min(interval))
+    };
+    if is_due { Step::Start } else { Step::Wait }
+}
+
+/// `error` says why expired backups were not deleted, or is empty.
+pub fn succeeded(status: BackupStatus, started: i64, error: String) -> BackupStatus {
+    BackupStatus { last_success: started, failures: 0, error, ..released(status) }
+}
+
+pub fn failed(status: BackupStatus, now: i64, error: String) -> BackupStatus {
+    BackupStatus { last_failure: now, failures: status.failures + 1, error, ..released(status) }
+}
+
+fn released(status: BackupStatus) -> BackupStatus {
+    BackupStatus { holder: String::new(), renewed_at: 0, ..status }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    const DAY: i64 = 86_400;
+    const THEN: i64 = 1_800_000_000;
+
+    #[test]
+    fn runs_once_per_interval_and_backs_off() {
+        let running = BackupStatus { holder: "a".into(), renewed_at: THEN, ..BackupStatus::default() };
+        let done = succeeded(running.clone(), THEN, String::new());
+        let failing = |count: u32| (0..count).fold(running.clone(), |status, _| failed(status, THEN, "down".into()));
+        for (status, elapsed, step) in [
+            (BackupStatus::default(), 0, Step::Start),
+            (running.clone(), 59, Step::Wait),
+            (running.clone(), 60, Step::RecordInterruption),
+            (done.clone(), DAY - 1, Step::Wait),
+            (done.clone(), DAY, Step::Start),
+            (done.clone(), -5, Step::Wait),
+            (done, -9 * DAY, Step::Start),
+            (failing(1), 60, Step::Start),
+            (failing(2), 119, Step::Wait),
+            (failing(99), 3840, Step::Start),
+        ] {
+            let mut annotations = BTreeMap::new();
+            status.write(&mut annotations);
+            assert_eq!(BackupStatus::parse(&annotations), status);
+            assert_eq!(next_step(&status, DAY, THEN + elapsed), step, "{status:?} {elapsed}");
+        }
+    }
+}
