@@ -3,6 +3,7 @@
 mod api_service_unavailable;
 mod autoscaler;
 mod backend_missing;
+mod backup_schedule;
 mod certificate;
 mod claim_missing;
 mod claim_single_node;
@@ -61,6 +62,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("store-space", store_space::check),
     ("component-stalled", component_stalled::check),
     ("snapshot-old", snapshot_old::check),
+    ("backup-schedule", backup_schedule::check),
     ("node-down", node_down::check),
     ("node-pressure", node_pressure::check),
     ("pod-network", pod_network::check),

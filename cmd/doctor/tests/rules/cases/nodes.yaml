@@ -92,3 +92,34 @@
   - PersistentVolumeClaim: {metadata: {deletionTimestamp: 9s ago, finalizers: [kubernetes.io/pvc-protection]}}
   - Pod: {spec: {volumes: [persistentVolumeClaim: {claimName: web}]}}
   findings: [finalizer-stuck .. pod web uses]
+- name: a recent backup
+  objects:
+  - ConfigMap:
+      metadata:
+        namespace: kube-system
+        name: minik8s-backup
+        annotations:
+          schedule.minik8s.io/interval-seconds: "3600"
+          schedule.minik8s.io/last-success-time: 7000s ago
+- name: a failed backup
+  objects:
+  - ConfigMap:
+      metadata:
+        namespace: kube-system
+        name: minik8s-backup
+        annotations:
+          schedule.minik8s.io/interval-seconds: "3600"
+          schedule.minik8s.io/last-success-time: 4000s ago
+          schedule.minik8s.io/failures: "1"
+          schedule.minik8s.io/error: no space left
+  findings: [Warning backup-schedule .. backup failed .. no space left]
+- name: no snapshot has ever reached S3
+  objects:
+  - ConfigMap:
+      metadata:
+        namespace: kube-system
+        name: minik8s-s3-snapshot
+        annotations:
+          schedule.minik8s.io/interval-seconds: "3600"
+          schedule.minik8s.io/enable-time: 8000s ago
+  findings: [Error backup-schedule .. overdue .. --etcd-s3]
