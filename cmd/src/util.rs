@@ -3,5 +3,6 @@
 pub mod admin_client;
 pub mod progress;
 pub mod rollback;
+pub mod s3;
 pub mod sd_notify;
 pub mod signals;

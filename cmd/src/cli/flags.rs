@@ -16,6 +16,8 @@ mod networks;
 mod node_resources;
 mod pod_network;
 mod pods;
+pub mod repository;
+mod schedules;
 mod server;
 mod storage;
 mod values;
@@ -271,7 +273,9 @@ pub enum SnapshotAction {
         server: RunningServer,
         #[command(flatten)]
         secret: PassphraseFile,
-        /// File to create, or - for standard output.
+        #[command(flatten)]
+        s3: repository::S3Args,
+        /// File or s3://BUCKET/PATH/FILE to create, or - for standard output.
         file: PathBuf,
     },
     /// List and verify the server's automatic snapshots.
@@ -280,6 +284,10 @@ pub enum SnapshotAction {
         cluster: LocalCluster,
         #[command(flatten)]
         secret: PassphraseFile,
+        #[command(flatten)]
+        s3: repository::S3Args,
+        /// List the snapshots below s3://BUCKET/PATH instead, without verifying them.
+        folder: Option<::repository::BucketPath>,
     },
     /// Restore a snapshot into an empty data directory, or with --in-place over a stopped server's store.
     Restore {
@@ -291,7 +299,9 @@ pub enum SnapshotAction {
         cluster: LocalCluster,
         #[command(flatten)]
         secret: PassphraseFile,
-        /// Snapshot file to restore, or - for standard input.
+        #[command(flatten)]
+        s3: repository::S3Args,
+        /// Snapshot file or s3://BUCKET/PATH/FILE to restore, or - for standard input.
         file: PathBuf,
     },
 }

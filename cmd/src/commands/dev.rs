@@ -185,5 +185,6 @@ fn server_config(flags: &flags::Dev, node: &node::Config) -> Result<Config> {
         networks: flags.networks.clone(),
         encrypt: flags.encrypt.encrypt.clone(),
         snapshots: None,
+        schedules: Vec::new(),
     })
 }

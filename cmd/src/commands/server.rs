@@ -42,6 +42,8 @@ pub async fn run(flags: flags::Server) -> Result<()> {
     if let Some(secret) = &flags.agent_token.agent_token {
         hide_secrets::hide(secret);
     }
+    flags.schedules.secrets().for_each(hide_secrets::hide);
+    let schedules = flags.schedules.resolve(&flags)?;
     let node = match flags.node().map_err(anyhow::Error::msg)? {
         Some(node) => Some(agent::config(flags.data.data_dir.clone(), node)?),
         None => None,
@@ -68,6 +70,7 @@ pub async fn run(flags: flags::Server) -> Result<()> {
         tls_sans: flags.tls_san,
         networks: flags.networks,
         encrypt: flags.encrypt.encrypt,
+        schedules,
         snapshots: (!flags.snapshot_interval.is_zero()).then_some(Schedule {
             interval: flags.snapshot_interval,
             keep: flags.snapshot_keep as usize,
@@ -325,6 +328,8 @@ pub struct Config {
     pub controllers: flags::Controllers,
     /// `None` disables scheduled snapshots.
     pub snapshots: Option<Schedule>,
+    /// Backups, and snapshots in S3.
+    pub schedules: Vec<super::backup::schedule::Schedule>,
 }
 
 impl Config {

@@ -54,7 +54,6 @@ const FLANNEL: Rule = Refuse("the pod network is built in; to run Flannel itself
 const VPN: Rule = Refuse("start the VPN yourself and name its interface with --node-interface, or use --wireguard");
 const NODE_DNS: Rule = Refuse("nodes report no DNS names; use --node-ip or --node-external-ip");
 const DATASTORE: Rule = Refuse("the store is built in; for high availability, run three servers with --join");
-const S3: Rule = Refuse("upload <data-dir>/snapshots yourself, or pipe `minik8s snapshot save -` into an S3 client");
 const ROLES: Rule = Refuse("every server runs the whole control plane; use `minik8s agent` on other machines");
 const METRICS: Rule = Refuse("scrape /metrics of the API server and of the nodes");
 const ONE_PORT: Rule = Refuse("a server listens on and advertises one port; set it with --bind");
@@ -142,22 +141,10 @@ pub(super) const SERVER: &[Flag] = &[
     value("etcd-snapshot-name", Refuse("snapshots are named by time; `minik8s snapshot save FILE` takes a name")),
     switch("etcd-snapshot-compress", Refuse("pipe `minik8s snapshot save -` into gzip")),
     value("etcd-snapshot-reconcile-interval", Refuse("`minik8s snapshot ls` reads the directory itself; remove it")),
-    switch("etcd-s3", S3),
-    value("etcd-s3-endpoint", S3),
-    value("etcd-s3-endpoint-ca", S3),
-    switch("etcd-s3-skip-ssl-verify", S3),
-    value("etcd-s3-access-key", S3),
-    value("etcd-s3-secret-key", S3),
-    value("etcd-s3-session-token", S3),
-    value("etcd-s3-bucket", S3),
-    value("etcd-s3-bucket-lookup-type", S3),
-    value("etcd-s3-region", S3),
-    value("etcd-s3-folder", S3),
-    value("etcd-s3-retention", S3),
-    value("etcd-s3-proxy", S3),
-    value("etcd-s3-config-secret", S3),
-    switch("etcd-s3-insecure", S3),
-    value("etcd-s3-timeout", S3),
+    switch("etcd-s3-skip-ssl-verify", Refuse("set --etcd-s3-endpoint-ca to the endpoint's CA certificate")),
+    value("etcd-s3-proxy", Refuse("set HTTPS_PROXY in the server's environment")),
+    value("etcd-s3-config-secret", Refuse("use the other --etcd-s3 flags, and --s3-credentials-file")),
+    value("etcd-s3-timeout", Refuse("the timeout grows with the snapshot's size; remove it")),
     // The network
     switch("flannel-ipv6-masq", AlreadyTrue),
     switch("flannel-external-ip", Refuse("pod traffic uses --node-ip; give each node one that the others reach")),

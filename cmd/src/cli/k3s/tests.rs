@@ -48,7 +48,7 @@ fn translates_flags_and_variables() {
 
 #[test]
 fn reports_all_refusals_without_their_values() {
-    let line = "K3S_DATASTORE_ENDPOINT=hunter2 server --docker --etcd-s3-secret-key hunter2 --tokn hunter2 \
+    let line = "K3S_DATASTORE_ENDPOINT=hunter2 server --docker --etcd-s3-proxy hunter2 --tokn hunter2 \
                 --disable coredns --kube-apiserver-arg oidc-client-id=hunter2 --kubelet-arg max-pods=x";
     let error = translated(line).expect_err("refused");
     for part in ["7 settings", "K3S_DATASTORE_ENDPOINT", "--runtime-handler", "mean --token", "--authentication-config"]

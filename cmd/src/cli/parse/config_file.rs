@@ -14,7 +14,15 @@ use super::{
 };
 
 /// Their values stay as written, even if they look like numbers.
-const VERBATIM_KEYS: [&str; 4] = ["token", "agent-token", "cluster-secret", "write-kubeconfig-mode"];
+const VERBATIM_KEYS: [&str; 7] = [
+    "etcd-s3-access-key",
+    "etcd-s3-secret-key",
+    "etcd-s3-session-token",
+    "token",
+    "agent-token",
+    "cluster-secret",
+    "write-kubeconfig-mode",
+];
 
 /// Paths with their content, in the order in which they apply.
 pub struct ConfigFiles(Vec<(PathBuf, io::Result<String>)>);

@@ -16,7 +16,8 @@ const ALTERNATIVES: [[&str; 2]; 4] =
     [["token", "token-file"], ["agent-token", "agent-token-file"], ["join", "server"], ["node", "disable-agent"]];
 
 pub fn is_secret(key: &str) -> bool {
-    ["token", "agent-token", "cluster-secret"].contains(&key.trim_end_matches('+'))
+    ["token", "agent-token", "cluster-secret", "etcd-s3-secret-key", "etcd-s3-session-token"]
+        .contains(&key.trim_end_matches('+'))
 }
 
 pub fn has_any_key(text: &str, keys: &[&str]) -> bool {

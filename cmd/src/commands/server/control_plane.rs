@@ -14,7 +14,11 @@ use store::{Membership, Store};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
 use super::{Config, join, store_dir};
-use crate::{cli::flags::EtcdListen, commands::snapshot, util::rollback::Rollback};
+use crate::{
+    cli::flags::EtcdListen,
+    commands::{backup, snapshot},
+    util::rollback::Rollback,
+};
 
 /// Whether to print the join token, or a command that creates one.
 pub(super) enum TokenDisplay {
@@ -102,9 +106,14 @@ impl ControlPlane {
         server.register_version(crate::commands::info::VERSION);
         let watchdog = Watchdog::default();
         let (for_health, for_metrics) = (watchdog.clone(), watchdog.clone());
+        let schedules = config.schedules;
+        backup::schedule::spawn(&schedules, &server, &mut tasks);
         server.register_components(apiserver::ComponentProbes {
             health: Box::new(move || for_health.components()),
-            write_metrics: Box::new(move |page| for_metrics.write_metrics(page)),
+            write_metrics: Box::new(move |page| {
+                for_metrics.write_metrics(page);
+                backup::schedule::write_metrics(&schedules, page);
+            }),
         });
         tasks.spawn(run_as_leader(
             store.membership(),
@@ -343,6 +352,7 @@ mod tests {
             profiles: Profiles::default(),
             controllers: flags::Controllers::default(),
             snapshots: None,
+            schedules: Vec::new(),
         }
     }
 
