@@ -11,6 +11,7 @@
 //! - Persistence: `log/` (write-ahead log), `snapshot`, `checkpoint/`, `disk/`, `backup`
 //! - Space limits: `quota`, `disk_full`
 //! - `etcd/`: the etcd v3 gRPC API
+//! - `external/`: the other backend, which replaces Raft and the disk with an external etcd
 //! - `sim/` (tests only): deterministic simulation of a cluster
 //!
 //! Invariants:
@@ -31,6 +32,7 @@ mod disk;
 mod disk_full;
 mod error;
 pub mod etcd;
+pub mod external;
 mod input;
 mod lease;
 mod log;

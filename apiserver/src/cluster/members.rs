@@ -89,6 +89,9 @@ pub struct ServerJoinRequest {
     pub cluster_domain: String,
     #[serde(default = "default_node_port_range")]
     pub service_node_port_range: String,
+    /// The ID of the cluster that it found in its external etcd. `None` with the embedded store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub datastore: Option<String>,
 }
 
 /// Releases without `--cluster-domain` and `--service-node-port-range` omit both fields, and use the defaults.
@@ -113,6 +116,7 @@ impl ServerJoinRequest {
             load_balancer_pool: config.load_balancer_pool.clone(),
             cluster_domain: config.cluster_domain.clone(),
             service_node_port_range: config.node_ports.to_string(),
+            datastore: None,
         }
     }
 }
@@ -135,6 +139,7 @@ impl ServerJoinRequest {
             load_balancer_pool: cluster.load_balancer_pool.clone(),
             cluster_domain: cluster.domain.clone(),
             service_node_port_range: cluster.node_ports.to_string(),
+            datastore: cluster.store.raw().datastore().map(|datastore| datastore.cluster_id),
         }
     }
 }
@@ -279,6 +284,12 @@ fn is_local_host(host: &str) -> bool {
 
 fn check_cluster_flags(cluster: &ClusterState, join_request: &ServerJoinRequest) -> Result<(), Status> {
     let ours = ServerJoinRequest::of_cluster(cluster);
+    if ours.datastore != join_request.datastore {
+        return Err(Status::bad_request(match ours.datastore {
+            Some(_) => "this cluster is in an external etcd: use the same --datastore-endpoint and --datastore-prefix",
+            None => "this cluster uses the embedded store: remove --datastore-endpoint",
+        }));
+    }
     for (flag, ours, theirs) in [
         ("cluster-cidr", ours.cluster_cidr, &join_request.cluster_cidr),
         ("service-cidr", ours.service_cidr, &join_request.service_cidr),
@@ -418,6 +429,7 @@ pub async fn status(app: &App, headers: &HeaderMap) -> Response<Body> {
             "bytes": status.bytes,
             "quotaBytes": status.quota_bytes,
             "diskFull": status.is_disk_full,
+            "datastore": app.storage.store.raw().datastore(),
             "networks": {
                 "clusterCIDR": app.cluster.network.pods.to_string(),
                 "serviceCIDR": app.cluster.network.ranges.services.to_string(),
@@ -643,6 +655,7 @@ fn classify_failure(error: store::Error) -> Result<AttemptEffect, Status> {
         | Error::Disk { .. }
         | Error::Corrupt { .. }
         | Error::Exists { .. }
+        | Error::External { .. }
         | Error::InUse { .. } => Err(store_failure(error)),
     }
 }

@@ -4,6 +4,7 @@ mod agent;
 mod cgroups;
 mod console;
 mod controllers;
+mod datastore;
 mod dev;
 pub mod doctor;
 mod envtest;

@@ -185,6 +185,7 @@ fn server_config(flags: &flags::Dev, node: &node::Config) -> Result<Config> {
         networks: flags.networks.clone(),
         encrypt: flags.encrypt.encrypt.clone(),
         snapshots: None,
+        datastore: None,
         schedules: Vec::new(),
     })
 }

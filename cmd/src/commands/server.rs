@@ -66,6 +66,7 @@ pub async fn run(flags: flags::Server) -> Result<()> {
         join: flags.join,
         token,
         etcd: flags.etcd_listen,
+        datastore: flags.datastore.resolve(flags.etcd_listen)?,
         quota_bytes: flags.store_quota,
         tls_sans: flags.tls_san,
         networks: flags.networks,
@@ -83,6 +84,9 @@ pub async fn run(flags: flags::Server) -> Result<()> {
                 "there is no server in {}: set --data-dir to a server's data directory",
                 data.data_dir.display()
             )
+        }
+        Some(ServerAction::Recover { data, .. }) if store::external::is_external(&store_dir(&data.data_dir)) => {
+            anyhow::bail!("this server uses an external etcd: recover etcd's quorum, or restore a snapshot")
         }
         Some(ServerAction::Recover { data, force: true }) => return recover::run(&data.data_dir).await,
         Some(ServerAction::Recover { data, force: false }) => return Err(recover::warning(&data.data_dir)),
@@ -221,7 +225,8 @@ async fn run_server(
         if is_token_new || std::io::stdout().is_terminal() { TokenDisplay::Inline } else { TokenDisplay::ByCommand };
     println!("{}", control_plane.join_instructions(token_display, &data_dir));
     let command = if node.is_some() { SERVER_WITH_NODE } else { "minik8s server" };
-    let command = format!("{command}{network_flags}{}", vip::flag(after_start.api_vip));
+    let datastore_flags = if control_plane.store.datastore().is_some() { " DATASTORE-FLAGS" } else { "" };
+    let command = format!("{command}{datastore_flags}{network_flags}{}", vip::flag(after_start.api_vip));
     println!("add a server:  {}", join::command(&command, &join_url, &join::token_file(&data_dir)));
     sd_notify::ready();
     let result = match node {
@@ -317,6 +322,8 @@ pub struct Config {
     pub token: Option<String>,
     /// `None` serves the etcd API on the default loopback port, unless that port is in use.
     pub etcd: Option<EtcdListen>,
+    /// `None` selects the embedded store.
+    pub datastore: Option<store::external::Datastore>,
     /// The maximum size of the store.
     pub quota_bytes: usize,
     pub tls_sans: Vec<String>,

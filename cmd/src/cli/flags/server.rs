@@ -121,6 +121,8 @@ pub struct Server {
     /// allowed only on a loopback address.
     #[arg(long, env = "MINIK8S_ETCD_LISTEN", value_name = "URL", value_parser = etcd_listen)]
     pub etcd_listen: Option<EtcdListen>,
+    #[command(flatten)]
+    pub datastore: super::datastore::DatastoreArgs,
     /// Maximum size of the store, such as 2Gi or 512Mi (at least 16MiB). A full store accepts no writes except deletes.
     #[arg(long, env = "MINIK8S_STORE_QUOTA", default_value = "2GiB", value_name = "SIZE", value_parser = quota_size)]
     pub store_quota: usize,

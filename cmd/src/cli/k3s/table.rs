@@ -53,7 +53,6 @@ const RUNTIME: Rule = Refuse("the container runtime is built in; add OCI runtime
 const FLANNEL: Rule = Refuse("the pod network is built in; to run Flannel itself, use --cni-conf");
 const VPN: Rule = Refuse("start the VPN yourself and name its interface with --node-interface, or use --wireguard");
 const NODE_DNS: Rule = Refuse("nodes report no DNS names; use --node-ip or --node-external-ip");
-const DATASTORE: Rule = Refuse("the store is built in; for high availability, run three servers with --join");
 const ROLES: Rule = Refuse("every server runs the whole control plane; use `minik8s agent` on other machines");
 const METRICS: Rule = Refuse("scrape /metrics of the API server and of the nodes");
 const ONE_PORT: Rule = Refuse("a server listens on and advertises one port; set it with --bind");
@@ -126,11 +125,7 @@ pub(super) const SERVER: &[Flag] = &[
     // The store
     switch("secrets-encryption", Add("encrypt", "secrets")),
     value("secrets-encryption-provider", Refuse("the cipher is fixed; select resources with --encrypt")),
-    value("datastore-endpoint", DATASTORE),
-    value("datastore-cafile", DATASTORE),
-    value("datastore-certfile", DATASTORE),
-    value("datastore-keyfile", DATASTORE),
-    switch("kine-tls", DATASTORE),
+    switch("kine-tls", Refuse("SQL datastores are not supported; use the embedded store or an external etcd")),
     value("etcd-arg", Convert(values::etcd_arg)),
     switch("etcd-expose-metrics", METRICS),
     // Snapshots

@@ -48,11 +48,10 @@ fn translates_flags_and_variables() {
 
 #[test]
 fn reports_all_refusals_without_their_values() {
-    let line = "K3S_DATASTORE_ENDPOINT=hunter2 server --docker --etcd-s3-proxy hunter2 --tokn hunter2 \
+    let line = "server --kine-tls --docker --etcd-s3-proxy hunter2 --tokn hunter2 \
                 --disable coredns --kube-apiserver-arg oidc-client-id=hunter2 --kubelet-arg max-pods=x";
     let error = translated(line).expect_err("refused");
-    for part in ["7 settings", "K3S_DATASTORE_ENDPOINT", "--runtime-handler", "mean --token", "--authentication-config"]
-    {
+    for part in ["7 settings", "SQL datastores", "--runtime-handler", "mean --token", "--authentication-config"] {
         assert!(error.contains(part) && !error.contains("hunter2"), "{part}: {error}");
     }
 }

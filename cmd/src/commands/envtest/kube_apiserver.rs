@@ -124,6 +124,7 @@ fn config(mut flags: Flags, storage: &Storage, controllers: Controllers) -> Resu
         access: flags.access.resolve(&data_dir).map_err(anyhow::Error::msg)?,
         profiles: Default::default(),
         snapshots: None,
+        datastore: None,
         schedules: Vec::new(),
         controllers,
         data_dir,

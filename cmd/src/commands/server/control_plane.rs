@@ -64,12 +64,16 @@ impl ControlPlane {
         let mut settings = config.api_server()?;
         let server_token = config.take_server_token(&mut settings)?;
         let is_address_detected = config.advertise_address.is_none() && config.bind.ip().is_unspecified();
-        let etcd = listen_for_etcd(config.etcd, &mut settings).await?;
+        let etcd_listen = if config.datastore.is_some() { Some(EtcdListen::Disabled) } else { config.etcd };
+        let etcd = listen_for_etcd(etcd_listen, &mut settings).await?;
         let store_dir = store_dir(&config.data_dir);
         // A server that has a store is already a member.
         if let Some(token) = server_token.filter(|_| !store::store_exists(&store_dir)) {
-            let join_request =
+            let mut join_request =
                 apiserver::ServerJoinRequest { node: config.node, ..apiserver::ServerJoinRequest::of(&settings) };
+            if let Some(datastore) = &config.datastore {
+                join_request.datastore = Some(store::external::cluster_id(datastore).await?);
+            }
             join::join(&config.join, &token, &config.data_dir, &store_dir, join_request).await?;
             rollback.commit();
         }
@@ -82,7 +86,11 @@ impl ControlPlane {
             store_dir.display()
         );
         let store_config = store::Config { quota_bytes: config.quota_bytes, ..store::Config::new(store_dir.clone()) };
-        let opened = Store::open_in_cluster(store_config, settings.peers.clone()).await;
+        let opened = match config.datastore.clone() {
+            // Once etcd has the cluster, only this data directory can start it.
+            Some(datastore) => Store::open_external(store_config, datastore).await.inspect(|_| rollback.commit()),
+            None => Store::open_in_cluster(store_config, settings.peers.clone()).await,
+        };
         let store = opened.with_context(|| format!("open the store in --data-dir {}", config.data_dir.display()))?;
         if standalone.is_none() {
             super::upgrade::record_build(&config.data_dir);
@@ -352,6 +360,7 @@ mod tests {
             profiles: Profiles::default(),
             controllers: flags::Controllers::default(),
             snapshots: None,
+            datastore: None,
             schedules: Vec::new(),
         }
     }
