@@ -149,7 +149,7 @@ fn check_membership(data_dir: &Path, force: bool) -> Result<Option<Membership>> 
 enum Membership {
     /// The only server of its cluster, so uninstalling it removes the cluster.
     Alone,
-    /// Already removed from a cluster that still exists.
+    /// The cluster goes on without it: it was removed, or the cluster is in an external etcd.
     Removed,
     /// One of several members. Holds the names and addresses of the others.
     Member(String),
@@ -160,7 +160,7 @@ fn membership(data_dir: &Path) -> Result<Option<Membership>> {
     if !store::store_exists(&dir) {
         return Ok(None);
     }
-    match store::known_peers(&store::Config::new(dir)) {
+    match store::known_peers(&store::Config::new(&dir)) {
         Ok(None) => Ok(Some(Membership::Removed)),
         Ok(Some(peers)) if peers.is_empty() => Ok(Some(Membership::Alone)),
         Ok(Some(peers)) => {
@@ -169,6 +169,10 @@ fn membership(data_dir: &Path) -> Result<Option<Membership>> {
         }
         Err(store::Error::InUse { .. }) => {
             bail!("the server in {} is running: stop it first, then uninstall it", data_dir.display())
+        }
+        Err(_) if store::external::is_external(&dir) => {
+            println!("the cluster's data stays in the external etcd; only another server or a snapshot can run it");
+            Ok(Some(Membership::Removed))
         }
         // A corrupt store can be uninstalled too, but its peers are unknown.
         Err(error) => Ok(Some(Membership::Member(format!("any other servers (cannot list them: {error})")))),

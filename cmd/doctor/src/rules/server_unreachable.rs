@@ -26,7 +26,10 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let (total, reachable) = (voters().count(), voters().filter(|member| member.reachable == Some(true)).count());
     for member in servers.status.members.iter().filter(|member| member.reachable == Some(false)) {
         let cause = format!("The leader cannot reach the server at {}", member.url.as_deref().unwrap_or("its address"));
-        let quorum = format!("{reachable} of {total} voting servers are reachable; quorum needs {}", total / 2 + 1);
+        let quorum = match servers.status.datastore {
+            Some(_) => format!("{reachable} of {total} servers are connected to the external etcd; one is enough"),
+            None => format!("{reachable} of {total} voting servers are reachable; quorum needs {}", total / 2 + 1),
+        };
         let problem = Problem::new(Id::server(member.name.as_ref().unwrap_or(&member.id)), cause);
         diagnosis.report(problem.warning().evidence(&quorum).next("minik8s status"));
     }

@@ -33,6 +33,8 @@ pub struct ServerStatus {
     pub bytes: u64,
     pub quota_bytes: u64,
     pub disk_full: bool,
+    /// Set if the cluster is in an external etcd.
+    pub datastore: Option<serde::de::IgnoredAny>,
     pub alarms: Vec<String>,
     #[serde(rename = "standingStill")]
     pub stalled: Vec<Stalled>,
