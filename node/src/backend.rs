@@ -1,7 +1,12 @@
 //! Traits for the container runtime and the pod network, the counterparts of CRI and CNI. [`crate::runtime::Runtime`]
 //! and `netdata` implement them; tests use fakes that inject faults.
 
-use std::{net::IpAddr, path::PathBuf, pin::Pin, time::Duration};
+use std::{
+    net::IpAddr,
+    path::PathBuf,
+    pin::Pin,
+    time::{Duration, Instant},
+};
 
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::{LinuxContainerUser, Pod};
@@ -64,6 +69,10 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     /// A directory for small files that are removed with the pod's sandbox.
     fn sandbox_dir(&self, _pod_uid: &str) -> Option<PathBuf> {
         None
+    }
+    /// Whether a backup has kept the pod frozen at any time since `start`.
+    fn was_frozen_since(&self, _pod_uid: &str, _start: Instant) -> bool {
+        false
     }
     /// Updates the limits of running containers and of their pod.
     fn resize<'a>(
@@ -155,6 +164,10 @@ impl ContainerRuntime for Runtime {
 
     fn sandbox_dir(&self, pod_uid: &str) -> Option<PathBuf> {
         Some(self.pod_dir(pod_uid))
+    }
+
+    fn was_frozen_since(&self, pod_uid: &str, start: Instant) -> bool {
+        Runtime::was_frozen_since(self, pod_uid, start)
     }
 
     fn events(&self) -> broadcast::Receiver<RuntimeEvent> {

@@ -82,8 +82,12 @@ pub async fn run(spec: ProbeSpec, runtime: Arc<dyn ContainerRuntime>, reports: m
     let mut due = started + delay;
     loop {
         tokio::time::sleep_until(due).await;
-        let result = check::attempt(&spec, runtime.as_ref(), timeout).await;
+        // A pod that a backup has frozen cannot respond, which says nothing about its health.
+        let attempt_started = Instant::now().into_std();
+        let was_frozen = || runtime.was_frozen_since(&spec.id.pod_uid, attempt_started);
+        let result = if was_frozen() { None } else { Some(check::attempt(&spec, runtime.as_ref(), timeout).await) };
         due = (due + period).max(Instant::now());
+        let Some(result) = result.filter(|result| result.is_ok() || !was_frozen()) else { continue };
         if let (Err(_), Some(retry_delay)) = (&result, fast_retry_delay.filter(|_| started.elapsed() < period)) {
             // These early attempts do not count: a slow start must not look like a failure.
             let retry_at = Instant::now() + retry_delay;

@@ -42,6 +42,8 @@ pub const SHM_DIR: &str = "shm";
 /// The first argument when the shim binary runs as a hook for a container that mounts its own `/dev`. It is followed by
 /// the container's root and pairs of (staged, target) paths, outermost first.
 pub const DEV_MOUNTS_FLAG: &str = "--cover";
+/// The first argument of a shim process that only holds pods frozen.
+pub const FREEZE_FLAG: &str = "--freeze";
 /// The [`BindSource`]s, in the bundle of a container with a user namespace.
 pub const BIND_SOURCES_FILE: &str = "bind-sources.json";
 /// In a bundle: the seccomp profile of its `config.json` as a BPF program. Without this file, and in earlier releases,

@@ -1,6 +1,6 @@
 //! The container runtime inside the agent: the image store, and one shim process per pod.
 //!
-//! - API: `types`, `error`, `sandbox`, `container`, `exec`, `shim_client`
+//! - API: `types`, `error`, `sandbox`, `container`, `exec`, `freeze`, `shim_client`
 //! - OCI config: `oci` (pure), `cdi_specs`, `cdi_edits`, `apparmor`, `seccomp`, `user`, `sysctl`, `mount_points`
 //! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `device_mounts`, `features`, `id_pool`, `sealed_exe`,
 //!   `seccomp_cache`
@@ -20,6 +20,7 @@ mod error;
 mod exec;
 mod external_mounts;
 mod features;
+mod freeze;
 pub(crate) mod handlers;
 mod id_pool;
 pub(crate) mod inspect;
@@ -38,10 +39,11 @@ pub mod sysctl;
 mod types;
 mod user;
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Instant;
 
 use client::lock;
 use tokio::sync::{Semaphore, SemaphorePermit, broadcast};
@@ -95,6 +97,8 @@ struct Inner {
     operation_permits: Semaphore,
     /// Held from the choice of a free ID range until the sandbox file records it.
     id_allocation: Mutex<()>,
+    /// When each recently frozen pod was thawed; `None` while it is frozen.
+    thawed_at: Mutex<HashMap<String, Option<Instant>>>,
 }
 
 impl Runtime {
@@ -133,8 +137,10 @@ impl Runtime {
             unleased_images: Mutex::default(),
             operation_permits,
             id_allocation: Mutex::default(),
+            thawed_at: Mutex::default(),
         };
         let runtime = Runtime { inner: Arc::new(inner) };
+        runtime.thaw_all();
         runtime.restore_leases()?;
         Ok(runtime)
     }

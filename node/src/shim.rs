@@ -8,6 +8,7 @@
 //! - `exec`: processes in running containers; `executor`: the last steps before `execve`
 //! - `seccomp`: compiled filters; `capability_sets`: the capabilities of this process
 //! - `log`: container logs; `error_capture`: libcontainer's errors
+//! - `freezer`: a separate process that holds pods frozen for a backup
 //!
 //! Invariants: always single-threaded, because libcontainer forks and changes directory. Nothing grows without bound.
 //! Every exit is on disk before it is reported. An agent recovers missed events with `Status`.
@@ -20,6 +21,7 @@ mod error_capture;
 mod exec;
 mod executor;
 mod external_runtime;
+mod freezer;
 pub(crate) mod log;
 mod namespaces;
 mod seccomp;
@@ -40,7 +42,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 use self::executor::SpawnError;
 use crate::{
     host::cgroup::Cgroups,
-    protocol::{APPARMOR_MARKER_FILE, DEV_MOUNTS_FLAG, LOG_FILE, PID_FILE, SANDBOX_FILE, SandboxSpec},
+    protocol::{APPARMOR_MARKER_FILE, DEV_MOUNTS_FLAG, FREEZE_FLAG, LOG_FILE, PID_FILE, SANDBOX_FILE, SandboxSpec},
 };
 
 /// A shim is small and its pod dies with it, so the OOM killer should pick something else.
@@ -62,6 +64,9 @@ fn run(args: impl Iterator<Item = OsString>) -> io::Result<()> {
     let mut args = args.peekable();
     if args.next_if(|flag| flag.to_str() == Some(DEV_MOUNTS_FLAG)).is_some() {
         return dev_mounts::move_staged(args);
+    }
+    if args.next_if(|flag| flag.to_str() == Some(FREEZE_FLAG)).is_some() {
+        return freezer::run(args);
     }
     let (dir, cgroup) = parse(args)?;
     let listener = take_listener()?;

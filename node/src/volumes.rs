@@ -8,10 +8,12 @@
 //! - [`local`], `local_provisioner`, `storage_path`: local PersistentVolumes
 //! - `nfs`, `mount_options`: NFS mounts and `mountOptions`
 //! - `stats`: volume usage
+//! - [`backup`]: captures and restores local volumes
 //!
 //! Invariant: every path from a pod spec is a single validated name or is opened beneath a root.
 
 pub mod atomic_writer;
+pub mod backup;
 mod block_device;
 mod empty_dir;
 pub mod local;

@@ -35,6 +35,12 @@ const PRIVATE_HEADERS: &[&str] = &["authorization", "host", "impersonate-user", 
 const HOP_BY_HOP_HEADERS: &[&str] =
     &["connection", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"];
 
+/// The kubelet paths that reach the images or the data of any pod, so that permission for `nodes/proxy` is not enough.
+const ADMIN_NODE_PATHS: [(&str, &str); 2] = [
+    ("/images/import", "importing images requires cluster-admin"),
+    ("/volumes/transfer", "backing up and restoring volumes requires cluster-admin"),
+];
+
 /// A proxy target such as `https:web:443`.
 #[derive(Debug, PartialEq, Eq)]
 struct ProxyTarget<'a> {
@@ -111,10 +117,9 @@ pub async fn proxy(context: RequestContext) -> Result<Response<Body>, Status> {
     Ok(rewrite::rewrite_response(forward(outgoing, stream, &backend).await?, &prefix, &backend).await)
 }
 
-/// Every request reaches the kubelet as a GET, except an image import. That replaces the images of any pod, so
-/// permission for `nodes/proxy` is not enough.
+/// Every request reaches the kubelet as a GET, except those for [`ADMIN_NODE_PATHS`].
 async fn proxy_to_node(context: RequestContext, name: &str, path: &str) -> Result<Response<Body>, Status> {
-    if path.split('?').next() == Some("/images/import") {
+    if let Some((_, denial)) = ADMIN_NODE_PATHS.iter().find(|(known, _)| path.split('?').next() == Some(known)) {
         let everything = Attributes::Resource {
             verb: "*",
             group: "*",
@@ -125,7 +130,7 @@ async fn proxy_to_node(context: RequestContext, name: &str, path: &str) -> Resul
             name: "",
         };
         if !authz::is_allowed(&context.app.authz, &context.identity, &everything).await? {
-            return Err(Status::forbidden(&context.target.kind, name, "importing images requires cluster-admin"));
+            return Err(Status::forbidden(&context.target.kind, name, denial));
         }
         if context.parts.method == Method::POST {
             return node::post(&context.app.egress, name, path, context.body).await;

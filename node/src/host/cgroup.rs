@@ -184,7 +184,7 @@ impl Cgroups {
     }
 
     pub fn thaw(&self, path: &str) {
-        let Ok(freezer) = self.freezer(path) else { return };
+        let Some(freezer) = self.freezer(path).ok().filter(|freezer| freezer.control.exists()) else { return };
         if let Err(error) = fs::write(&freezer.control, freezer.thaw) {
             tracing::error!(path = %freezer.control.display(), %error, "failed to thaw cgroup");
         }

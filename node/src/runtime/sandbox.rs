@@ -185,8 +185,11 @@ impl Runtime {
                 _ => None,
             }
         };
+        let started = std::time::Instant::now();
         match tokio::time::timeout(ADOPT_TIMEOUT, attempt).await {
             Ok(Some(())) => SandboxState::Ready,
+            // A shim that starts a process in a frozen pod waits for the thaw.
+            Err(_) if self.was_frozen_since(uid, started) => SandboxState::Ready,
             _ => SandboxState::Dead,
         }
     }

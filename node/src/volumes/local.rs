@@ -39,8 +39,8 @@ pub enum Error {
     #[error("volumeHandle {0}")]
     Handle(#[from] UnsafeName),
     #[error(
-        "the directory of persistentvolume {volume:?} is missing: move its data back to {path}, or run `mkdir -m 777 \
-         {path}` on the node to continue with an empty volume",
+        "the directory of persistentvolume {volume:?} is missing: move its data back to {path}, run `minik8s backup \
+         restore --volumes`, or run `mkdir -m 777 {path}` on the node to continue with an empty volume",
         path = path.display()
     )]
     Missing { volume: String, path: PathBuf },
@@ -111,6 +111,20 @@ pub fn sync(storage: &StorageDirs, volume: &PersistentVolume) -> Result<bool, Er
     Ok(ensure(storage, volume, None)?.0 != State::NotCreated)
 }
 
+/// Returns where a volume's directory is or belongs.
+pub fn directory(storage: &StorageDirs, handle: &str) -> Result<PathBuf, Error> {
+    Ok(locate(storage, component(handle)?))
+}
+
+/// Returns the directories that hold volumes.
+pub(super) fn parent_dirs(storage: &StorageDirs) -> BTreeSet<PathBuf> {
+    let handles = handles(storage).unwrap_or_default();
+    let dirs = handles.iter().map(|handle| locate(storage, handle));
+    let dirs = dirs.flat_map(|dir| [dir.canonicalize().ok(), Some(dir)]).flatten();
+    let parents = dirs.filter_map(|dir| dir.parent().map(Path::to_owned));
+    parents.chain([storage.default_dir.clone()]).chain(storage.configured_dir.clone()).collect()
+}
+
 /// Deletes a volume's data, and then its record.
 pub fn remove(storage: &StorageDirs, handle: &str) -> Result<(), Error> {
     let (dir, record) = (locate(storage, component(handle)?), storage.default_dir.join(record_name(handle)));
@@ -121,6 +135,7 @@ pub fn remove(storage: &StorageDirs, handle: &str) -> Result<(), Error> {
 
 /// Deletes the volumes whose directories are outside the storage directory.
 pub fn remove_external(storage: &StorageDirs) -> Result<(), Error> {
+    super::backup::staging::remove_abandoned(storage);
     for handle in handles(storage)? {
         let dir = locate(storage, &handle);
         if !dir.starts_with(&storage.default_dir) {

@@ -14,7 +14,10 @@ use shared::storage::{
 };
 use tokio::task::{JoinError, spawn_blocking};
 
-use crate::{paths::Paths, volumes::local};
+use crate::{
+    paths::Paths,
+    volumes::{backup::staging, local},
+};
 
 pub const WATCHDOG_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 /// The delay before the next pass after a failure on disk or at the API server.
@@ -37,6 +40,8 @@ pub fn local_volumes_cache(client: &Client, node: &str) -> Arc<Cache<PersistentV
 
 /// Runs until dropped.
 pub async fn run(client: Client, node: String, paths: Paths, heartbeat: Arc<Heartbeat>) {
+    let storage = paths.storage();
+    spawn_blocking(move || staging::remove_abandoned(&storage));
     let volumes = local_volumes_cache(&client, &node);
     let mut changes = volumes.subscribe();
     heartbeat.while_waiting(volumes.synced()).await;

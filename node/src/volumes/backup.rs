@@ -1,0 +1,50 @@
+//! Captures local volumes for backups, and restores them. A node never sees the repository or its credentials.
+//!
+//! - [`protocol`]: the requests and the stream of files; [`pipe`]: connects blocking code to HTTP bodies
+//! - `capture`: the passes over the volumes, and the freeze; `hooks`: the commands that replace a freeze
+//! - `mirror`: the staged copy of one volume; `file_copy`: of one file; `staging`: its directory and disk space
+//! - [`unpack`]: writes a restored volume
+//! - `tree`: opens files without following symlinks
+//!
+//! Invariant: no symlink in a volume is followed. A restored volume appears whole or not at all.
+
+pub(crate) mod capture;
+mod file_copy;
+mod hooks;
+mod mirror;
+pub mod pipe;
+pub mod protocol;
+pub(crate) mod staging;
+#[cfg(test)]
+mod tests;
+mod tree;
+pub mod unpack;
+
+use std::{io, path::PathBuf};
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// Pods choose file names, so the path is escaped.
+    #[error("cannot {operation} {path:?}: {cause}")]
+    Io { operation: &'static str, path: PathBuf, cause: io::Error },
+    #[error(transparent)]
+    Volume(#[from] super::local::Error),
+    #[error("pod {pod}: {problem}")]
+    Pod { pod: String, problem: String },
+    #[error("cannot keep the pods frozen: {0}")]
+    Freeze(io::Error),
+    #[error("the transfer failed: {0}")]
+    Transfer(io::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
+impl Error {
+    fn io(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Error {
+        move |cause| Error::Io { operation, path: path.into(), cause }
+    }
+
+    pub(crate) fn pod(pod: &k8s_openapi::api::core::v1::Pod, problem: impl Into<String>) -> Error {
+        Error::Pod { pod: client::Key::of(pod).to_string(), problem: problem.into() }
+    }
+}

@@ -1,0 +1,143 @@
+//! The messages between `minik8s backup` and a node, which may be of different releases.
+//!
+//! Each direction is a series of frames: a length (u32, big endian) and JSON. The content of a file follows its entry.
+//! Only [`Frame::End`] completes a stream, so a lost connection cannot pass for a smaller volume.
+
+use std::{
+    ffi::OsString,
+    io::{self, Read, Write},
+    path::{Component, Path},
+};
+
+use serde::{Deserialize, Serialize};
+
+/// The path in the kubelet API.
+pub const PATH: &str = "/volumes/transfer";
+/// Holds a path and a megabyte of extended attributes.
+const MAX_FRAME_BYTES: usize = 8 << 20;
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Frame {
+    /// The first frame of a client.
+    Request(Request),
+    /// The node is still working.
+    Heartbeat,
+    Entry(Entry),
+    Error(String),
+    End(Summary),
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// Asks whether a volume's directory exists.
+    Status { handle: String },
+    /// Asks for the files of volumes, as of one instant. Their paths begin with the handle. Missing volumes are omitted.
+    Capture(Vec<Volume>),
+    /// The volume's entries follow, with paths relative to its root.
+    Restore(Restore),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Volume {
+    pub handle: String,
+    pub namespace: String,
+    /// Empty if the volume is not bound.
+    pub claim: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restore {
+    pub volume: Volume,
+    pub quota_bytes: u64,
+    pub overwrite: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Summary {
+    /// For [`Request::Status`].
+    pub exists: bool,
+    /// For [`Request::Capture`], if it froze pods.
+    pub frozen_millis: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    pub path: OsString,
+    pub kind: Kind,
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    /// Seconds since the epoch, and non-negative nanoseconds.
+    pub mtime: (i64, i64),
+    pub xattrs: Vec<(String, Vec<u8>)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    Directory,
+    /// With its size.
+    File(u64),
+    Symlink(OsString),
+    /// With the path of an earlier file.
+    HardLink(OsString),
+    Fifo,
+    CharDevice(u64),
+    BlockDevice(u64),
+}
+
+/// Receives an entry and its content.
+pub type Visitor<'a> = dyn FnMut(Entry, &mut dyn Read) -> io::Result<()> + 'a;
+
+impl Frame {
+    pub fn encode(&self) -> Vec<u8> {
+        let json = serde_json::to_vec(self).unwrap_or_default();
+        [&u32::try_from(json.len()).unwrap_or(u32::MAX).to_be_bytes()[..], &json].concat()
+    }
+
+    pub fn read(input: &mut dyn Read) -> io::Result<Frame> {
+        let mut length = [0; 4];
+        input.read_exact(&mut length)?;
+        let length = u32::from_be_bytes(length) as usize;
+        if length > MAX_FRAME_BYTES {
+            return Err(io::Error::other(format!("a frame is larger than {MAX_FRAME_BYTES} bytes")));
+        }
+        let mut json = vec![0; length];
+        input.read_exact(&mut json)?;
+        Ok(serde_json::from_slice(&json)?)
+    }
+}
+
+impl Entry {
+    pub fn size(&self) -> u64 {
+        if let Kind::File(size) = self.kind { size } else { 0 }
+    }
+
+    pub fn write(self, content: &mut dyn Read, out: &mut dyn Write) -> io::Result<()> {
+        let size = self.size();
+        out.write_all(&Frame::Entry(self).encode())?;
+        if io::copy(&mut content.take(size), out)? == size { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    }
+
+    fn has_relative_paths(&self) -> bool {
+        let is_relative = |path: &OsString| Path::new(path).components().all(|it| matches!(it, Component::Normal(_)));
+        is_relative(&self.path) && !matches!(&self.kind, Kind::HardLink(target) if !is_relative(target))
+    }
+}
+
+/// Reads a stream to its end. `visit` must consume the content of each entry.
+pub fn read_entries(input: &mut dyn Read, visit: &mut Visitor<'_>) -> io::Result<Summary> {
+    loop {
+        match Frame::read(input)? {
+            Frame::Heartbeat => {}
+            Frame::Entry(entry) if entry.has_relative_paths() => {
+                let mut content = Read::take(&mut *input, entry.size());
+                visit(entry, &mut content)?;
+            }
+            Frame::Entry(entry) => return Err(io::Error::other(format!("{:?} leads out of the volume", entry.path))),
+            Frame::Request(_) => return Err(io::Error::other("unexpected request")),
+            Frame::Error(message) => return Err(io::Error::other(message)),
+            Frame::End(summary) => return Ok(summary),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Temporary directories beside the volumes. On the same file system, reflinks and renames work.
+
+use std::{
+    fs::{self, DirBuilder, File},
+    io,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use crate::{
+    eviction::{self, Signal},
+    paths::StorageDirs,
+    util::fs_tree,
+    volumes::local,
+};
+
+/// No volume handle begins with a dot.
+const PREFIX: &str = ".staging-";
+/// The distance that is kept from an eviction threshold, as a divisor of the threshold: pods write too.
+const HEADROOM_DIVISOR: u64 = 5;
+
+/// A private directory, which is removed on drop.
+pub struct Staging {
+    pub dir: PathBuf,
+    /// Tells [`remove_abandoned`] that the directory is in use. Several nodes may share a storage path.
+    lock: File,
+    eviction: eviction::Config,
+}
+
+impl Staging {
+    pub fn beside(volume_dir: &Path, eviction: &eviction::Config) -> io::Result<Staging> {
+        static SERIAL: AtomicU64 = AtomicU64::new(0);
+        let (time, serial) = (jiff::Timestamp::now().as_nanosecond(), SERIAL.fetch_add(1, Ordering::Relaxed));
+        let dir = volume_dir.with_file_name(format!("{PREFIX}{time}-{serial}"));
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        let lock = File::open(&dir)?;
+        lock.lock()?;
+        Ok(Staging { dir, lock, eviction: eviction.clone() })
+    }
+
+    /// Fails if the disk is nearly full. A backup must not get pods evicted, or make their writes fail.
+    pub fn check_space(&self) -> io::Result<()> {
+        let disk = rustix::fs::fstatvfs(&self.lock)?;
+        let bytes = self.reserve([Signal::NodeFsAvailable, Signal::ImageFsAvailable], disk.f_blocks * disk.f_frsize);
+        let inodes = self.reserve([Signal::NodeFsInodesFree, Signal::ImageFsInodesFree], disk.f_files);
+        if disk.f_bavail * disk.f_frsize >= bytes && disk.f_favail >= inodes {
+            return Ok(());
+        }
+        let message = format!(
+            "not enough disk space in {} for a copy of the volume, since {} MiB and {inodes} inodes must stay free",
+            self.dir.parent().unwrap_or(&self.dir).display(),
+            bytes >> 20
+        );
+        Err(io::Error::new(io::ErrorKind::StorageFull, message))
+    }
+
+    fn reserve(&self, signals: [Signal; 2], capacity: u64) -> u64 {
+        let hard = signals.iter().filter_map(|signal| self.eviction.hard.get(signal));
+        let soft = signals.iter().filter_map(|signal| Some(&self.eviction.soft.get(signal)?.amount));
+        // Without a threshold, one percent still keeps the pods' writes from failing.
+        let threshold = hard.chain(soft).map(|amount| amount.of(capacity)).max().unwrap_or(capacity / 100);
+        threshold.saturating_add(threshold / HEADROOM_DIVISOR)
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        remove(&self.dir);
+    }
+}
+
+/// Removes the directories that a killed process has left.
+pub fn remove_abandoned(storage: &StorageDirs) {
+    for entry in local::parent_dirs(storage).iter().flat_map(fs::read_dir).flatten().flatten() {
+        let is_staging = entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes());
+        if is_staging && File::open(entry.path()).is_ok_and(|dir| dir.try_lock().is_ok()) {
+            remove(&entry.path());
+        }
+    }
+}
+
+fn remove(dir: &Path) {
+    if let Err(error) = fs_tree::remove(dir) {
+        tracing::warn!(dir = %dir.display(), %error, "failed to remove a staging directory");
+    }
+}

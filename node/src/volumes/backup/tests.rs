@@ -1,0 +1,139 @@
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use super::{
+    file_copy::Version,
+    mirror::{Mirror, Pass},
+    protocol::{Entry, Frame, Kind, Restore, Summary, Volume, read_entries},
+    unpack::Unpacker,
+};
+use crate::{
+    eviction::{self, Amount, Signal},
+    paths::StorageDirs,
+};
+
+fn keeping_free(bytes: u64) -> eviction::Config {
+    eviction::Config { hard: [(Signal::NodeFsAvailable, Amount::Units(bytes))].into(), ..Default::default() }
+}
+
+/// Returns a storage directory, and the volume `v` in it.
+fn storage() -> (tempfile::TempDir, PathBuf) {
+    let storage = tempfile::tempdir().expect("a directory");
+    let volume = storage.path().join("v");
+    fs::create_dir(&volume).expect("created");
+    (storage, volume)
+}
+
+fn sh(dir: &Path, script: &str) -> String {
+    let output = Command::new("sh").args(["-ec", script]).current_dir(dir).output().expect("a shell");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn finish(mut mirror: Mirror) -> Vec<u8> {
+    let mut stream = Vec::new();
+    mirror.update(Pass::Final, &|| Ok(())).expect("copied");
+    mirror.send(&mut stream).expect("sent");
+    [stream, Frame::End(Summary::default()).encode()].concat()
+}
+
+/// Restores into the volume `restored`.
+fn restore(storage: &Path, mut stream: &[u8], overwrite: bool) -> io::Result<()> {
+    let dirs = StorageDirs { default_dir: storage.to_owned(), configured_dir: None };
+    let volume = Volume { handle: "restored".to_owned(), ..Volume::default() };
+    let request = Restore { volume, quota_bytes: 0, overwrite };
+    let mut unpacker = Unpacker::new(&dirs, &request, &keeping_free(0)).expect("staged");
+    read_entries(&mut stream, &mut |entry, content| unpacker.add(entry, content).map_err(io::Error::other))?;
+    unpacker.commit(&|| Ok(())).map_err(io::Error::other)
+}
+
+#[test]
+fn restored_volume_equals_the_source_at_the_final_pass() {
+    const LIST: &str = r"find . -printf '%p %y %m %U:%G %n %T@ %l\n' | sort; find . -type f -exec cksum {} + | sort";
+    let (storage, volume) = storage();
+    sh(&volume, "mkdir a b; echo 1 >a/f; echo 2 >gone; yes | head -c 600000 >big; echo 3 >a.same; ln -s .. out");
+    let mut mirror = Mirror::new("v", &volume, &keeping_free(0)).expect("staged");
+    mirror.update(Pass::Live, &|| Ok(())).expect("copied");
+    sh(&volume, "rm gone; mv a c; ln c/f b/link; chown 7:8 c/f b; chmod 4750 c/f; echo 4 >a.same; mkfifo fifo");
+    sh(&volume, r"truncate -s 10 big; truncate -s 700000 big; touch $(printf '\377')");
+    restore(storage.path(), &finish(mirror), false).expect("restored");
+    assert_eq!(sh(&storage.path().join("restored/v"), LIST), sh(&volume, LIST));
+    assert_eq!(sh(storage.path(), "ls -A"), "restored\nv\n");
+}
+
+#[test]
+fn write_to_a_dirty_mapped_page_is_captured() {
+    use nix::sys::mman::{MapFlags, ProtFlags, mmap};
+    let (storage, volume) = storage();
+    fs::write(volume.join("f"), "0").expect("written");
+    let file = fs::File::options().read(true).write(true).open(volume.join("f")).expect("opened");
+    let length = std::num::NonZeroUsize::MIN;
+    // SAFETY: the kernel chooses an unused address.
+    let page = unsafe { mmap(None, length, ProtFlags::PROT_WRITE, MapFlags::MAP_SHARED, &file, 0) }.expect("mapped");
+    // SAFETY: the byte is mapped for writing, and is never unmapped.
+    let write = |byte: u8| unsafe { page.cast::<u8>().write_volatile(byte) };
+    write(b'1');
+    let version = Version::of(&file.metadata().expect("found"));
+    let is_settled = || Ok(version.is_settled(jiff::Timestamp::now().as_nanosecond()).then_some(()));
+    e2e::wait::wait("settled file", e2e::wait::seconds(30), is_settled).expect("settled");
+    let mut mirror = Mirror::new("v", &volume, &keeping_free(0)).expect("staged");
+    mirror.update(Pass::Live, &|| Ok(())).expect("copied");
+    write(b'2');
+    restore(storage.path(), &finish(mirror), false).expect("restored");
+    assert_eq!(sh(storage.path(), "cat restored/v/f"), "2");
+}
+
+#[test]
+fn recent_change_times_are_not_trusted() {
+    for (changed_millis, now_millis, expected) in
+        [(1001, 1010, false), (1001, 1500, true), (1000, 1500, false), (1000, 3500, true), (9001, 1000, false)]
+    {
+        let version = Version { size: 0, changed_at: changed_millis * 1_000_000 };
+        assert_eq!(version.is_settled(now_millis * 1_000_000), expected, "{changed_millis} {now_millis}");
+    }
+}
+
+#[test]
+fn copy_stops_before_the_eviction_threshold() {
+    let (_storage, volume) = storage();
+    sh(&volume, "echo 1 >f");
+    let mut mirror = Mirror::new("v", &volume, &keeping_free(u64::MAX)).expect("staged");
+    let error = mirror.update(Pass::Live, &|| Ok(())).expect_err("full");
+    assert!(error.to_string().contains("not enough disk space"), "{error}");
+}
+
+#[test]
+fn existing_data_is_replaced_only_on_request_and_by_a_complete_stream() {
+    let (storage, volume) = storage();
+    sh(storage.path(), "mkdir restored; touch restored/old");
+    let stream = finish(Mirror::new("v", &volume, &keeping_free(0)).expect("staged"));
+    for (cut, overwrite, expected) in [(0, false, "old\n"), (1, true, "old\n"), (0, true, "v\n")] {
+        assert_eq!(restore(storage.path(), &stream[..stream.len() - cut], overwrite).is_ok(), expected == "v\n");
+        assert_eq!(sh(storage.path(), "ls restored"), expected);
+    }
+}
+
+#[test]
+fn entries_never_lead_out_of_the_volume() {
+    let (storage, outside) = storage();
+    sh(&outside, "touch f");
+    let frame = |path: &str, kind| {
+        let entry = Entry { path: path.into(), kind, mode: 0o777, uid: 0, gid: 0, mtime: (0, 0), xattrs: Vec::new() };
+        Frame::Entry(entry).encode()
+    };
+    for (path, kind) in [
+        ("link/new", Kind::File(0)),
+        ("link", Kind::Directory),
+        ("../../v/new", Kind::File(0)),
+        ("new", Kind::HardLink("link/f".into())),
+        ("new", Kind::HardLink(outside.join("f").into())),
+    ] {
+        let link = frame("link", Kind::Symlink(outside.clone().into()));
+        let stream = [link, frame(path, kind), Frame::End(Summary::default()).encode()].concat();
+        assert!(restore(storage.path(), &stream, false).is_err(), "{path}");
+        assert_eq!(sh(storage.path(), "find ."), ".\n./v\n./v/f\n");
+    }
+}
