@@ -1,6 +1,7 @@
 //! One module for each subcommand.
 
 pub mod agent;
+pub mod backup;
 pub mod check;
 pub mod console;
 pub mod dev;

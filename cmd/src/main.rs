@@ -104,6 +104,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Image(flags) => with_runtime(image::run(flags)),
         Command::Ps(flags) => with_runtime(commands::pods::ps(flags)),
         Command::Logs(flags) => with_runtime(commands::pods::logs(flags)),
+        Command::Backup(action) => with_runtime(commands::backup::run(action)),
         Command::Volume(action) => volume::run(action),
         Command::Snapshot { action } => with_runtime(snapshot::run(action)),
         Command::Import(flags) => with_runtime(commands::import::run(*flags)),

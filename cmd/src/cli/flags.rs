@@ -1,6 +1,7 @@
 //! Subcommands and their flags. The doc comments on clap types are the `--help` text.
 
 mod agent;
+pub mod backup;
 mod cgroups;
 mod console;
 mod controllers;
@@ -117,7 +118,10 @@ pub enum Command {
     /// List local persistent volumes on this node.
     #[command(subcommand)]
     Volume(VolumeAction),
-    /// Save, list and restore cluster snapshots (backups).
+    /// Create, list, verify and restore backups of the store and the local volumes.
+    #[command(subcommand)]
+    Backup(backup::BackupAction),
+    /// Save, list and restore cluster snapshots, which have no volume data.
     Snapshot {
         #[command(subcommand)]
         action: SnapshotAction,

@@ -56,6 +56,13 @@ const ORDER: &[(&str, &str)] = &[
     ),
     ("remove", "  minik8s remove 10.0.0.3"),
     (
+        "backup",
+        "  minik8s backup create --repository /mnt/backups --passphrase-file FILE\n  \
+         minik8s backup restore ...                    # the whole cluster, on a new machine\n  \
+         minik8s backup restore ... --volumes          # the volumes that nodes lack\n  \
+         minik8s backup restore ... --namespace shop   # into a running cluster",
+    ),
+    (
         "snapshot",
         "  minik8s snapshot save cluster.tar\n  \
          minik8s snapshot restore --data-dir /var/lib/minik8s cluster.tar",

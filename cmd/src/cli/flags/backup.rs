@@ -1,0 +1,74 @@
+//! The flags of `minik8s backup`.
+
+use std::path::PathBuf;
+
+use api::validation::names;
+use clap::{ArgGroup, Args, Subcommand};
+
+use super::{
+    RunningServer,
+    repository::{ListBackups, RepositoryArgs, VerifyBackups},
+    values::node_name,
+};
+
+#[derive(Subcommand, Debug)]
+pub enum BackupAction {
+    /// Back up the store and the local volumes of all nodes. Creates the repository if there is none.
+    Create(CreateBackup),
+    /// List the backups in a repository.
+    Ls(ListBackups),
+    /// Read backups back, and report damaged data.
+    Verify(VerifyBackups),
+    /// Restore a cluster onto a new machine, or volumes or a namespace into a running cluster.
+    Restore(Box<RestoreBackup>),
+}
+
+#[derive(Args, Debug)]
+pub struct CreateBackup {
+    #[command(flatten)]
+    pub repository: RepositoryArgs,
+    #[command(flatten)]
+    pub server: RunningServer,
+}
+
+#[derive(Args, Debug)]
+#[command(group(ArgGroup::new("running").args(["volumes", "namespace"])))]
+pub struct RestoreBackup {
+    /// ID of the backup, as shown by `backup ls`. Defaults to the latest.
+    pub id: Option<String>,
+    #[command(flatten)]
+    pub repository: RepositoryArgs,
+    #[command(flatten)]
+    pub server: RunningServer,
+    /// Restore the volumes that the nodes of the running cluster lack.
+    #[arg(long)]
+    pub volumes: bool,
+    /// Restore the missing objects and volumes of this namespace into the running cluster.
+    #[arg(long, short, value_name = "NAME", value_parser = object_name)]
+    pub namespace: Option<String>,
+    /// Restore only this PersistentVolumeClaim of --namespace.
+    #[arg(long, value_name = "NAME", requires = "namespace", conflicts_with = "volumes", value_parser = object_name)]
+    pub claim: Option<String>,
+    /// Restore --claim under this name, beside the original.
+    #[arg(long, value_name = "NAME", requires = "claim", conflicts_with = "volumes", value_parser = object_name)]
+    pub to_claim: Option<String>,
+    /// With --namespace, replace the data of existing volumes. No pod may use them.
+    #[arg(long, requires = "namespace", conflicts_with = "volumes")]
+    pub overwrite: bool,
+    /// Restore the volumes of node OLD onto node NEW. With --volumes, also delete the node OLD, which must be down. Can
+    /// be repeated.
+    #[arg(long, value_name = "OLD=NEW", requires = "running", value_parser = node_mapping)]
+    pub map_node: Vec<(String, String)>,
+    /// The server's --default-local-storage-path, when restoring a cluster.
+    #[arg(long, value_name = "DIR", conflicts_with = "running")]
+    pub default_local_storage_path: Option<PathBuf>,
+}
+
+fn object_name(text: &str) -> Result<String, String> {
+    names::dns1123_subdomain(text).into_iter().next().map_or_else(|| Ok(text.to_owned()), Err)
+}
+
+fn node_mapping(text: &str) -> Result<(String, String), String> {
+    let (old, new) = text.split_once('=').filter(|(old, new)| old != new).ok_or("expected two different node names")?;
+    Ok((node_name(old)?, node_name(new)?))
+}

@@ -1,0 +1,92 @@
+//! Transfers volumes to and from a node, through the API server's node proxy.
+
+use std::{
+    io::{self, Read, Write},
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, bail};
+use futures_util::{StreamExt, TryStreamExt};
+use node::volumes::backup::{
+    pipe::{self, Chunks},
+    protocol::{self, Frame, Request, Summary},
+};
+use repository::Reader;
+use reqwest::{Body, Method, StatusCode};
+use serde_json::Value;
+use tokio::{task::spawn_blocking, time::timeout};
+
+use super::{entries, manifest::SavedVolume};
+use crate::util::{
+    admin_client::{AdminClient, Transport},
+    progress::Progress,
+};
+
+/// A working node sends heartbeats. Longer than the server's own timeouts, whose errors say more.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub struct NodeClient<'a> {
+    pub server: &'a AdminClient,
+    pub node: &'a str,
+}
+
+impl NodeClient<'_> {
+    /// Sends a request, and reads the response on a blocking thread. Dropping the future makes those reads fail.
+    pub async fn call<T: Send + 'static>(
+        &self,
+        body: Body,
+        read: impl FnOnce(&mut dyn Read) -> io::Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let mut chunks = self.open(body).await?;
+        let (mut input, feed) = pipe::incoming(&mut chunks, STALL_TIMEOUT);
+        let (result, ()) = tokio::join!(spawn_blocking(move || read(&mut input)), feed);
+        Ok(result??)
+    }
+
+    pub async fn has_volume(&self, volume: &SavedVolume) -> Result<bool> {
+        let request = Frame::Request(Request::Status { handle: volume.id().handle });
+        Ok(self.call(request.encode().into(), read_summary).await?.exists)
+    }
+
+    pub async fn restore(&self, reader: &Arc<Reader>, volume: &SavedVolume, overwrite: bool) -> Result<()> {
+        let progress = Progress::start(&format!("restoring {volume}"), volume.bytes);
+        let (reader, volume, done) = (Arc::clone(reader), volume.clone(), Arc::clone(&progress.done));
+        let (sender, chunks) = pipe::outgoing();
+        // Holds the body open, so that a repository's error is reported and not the node's about a short stream.
+        let body = sender.clone();
+        let upload = spawn_blocking(move || {
+            let mut out = pipe::writer(sender);
+            out.write_all(&Frame::Request(Request::Restore(volume.restore_request(overwrite))).encode())?;
+            entries::load(&reader, &volume, &done, &mut |entry, content| entry.write(content, &mut out))?;
+            out.write_all(&Frame::End(Summary::default()).encode())?;
+            out.flush()
+        });
+        let repository_error = async move { upload.await.ok()?.err().filter(|_| !body.is_closed()) };
+        tokio::select! {
+            result = self.call(Body::wrap_stream(chunks), read_summary) => result.map(drop),
+            Some(error) = repository_error => Err(error.into()),
+        }
+    }
+
+    async fn open(&self, body: Body) -> Result<Chunks> {
+        let path = format!("/api/v1/nodes/{}/proxy{}", self.node, protocol::PATH);
+        let request = self.server.with_transport(Transport::Streams)?.request(Method::POST, &path).body(body);
+        let response = timeout(STALL_TIMEOUT, request.send()).await.ok().context("the node does not respond")?;
+        let response = response.map_err(reqwest::Error::without_url).context("the server does not respond")?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response.bytes_stream().map_err(io::Error::other).boxed());
+        }
+        let body: Value = serde_json::from_slice(&response.bytes().await?).unwrap_or_default();
+        let message = body["message"].as_str().unwrap_or(status.as_str());
+        if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].iter().any(|it| message.ends_with(&it.to_string())) {
+            bail!("the node or the server is of an earlier release: upgrade both");
+        }
+        bail!("{message}")
+    }
+}
+
+fn read_summary(input: &mut dyn Read) -> io::Result<Summary> {
+    protocol::read_entries(input, &mut |_, _| Err(io::Error::other("the node sent an unexpected file")))
+}

@@ -1,0 +1,121 @@
+//! Restores of a whole cluster onto new machines.
+
+use anyhow::{Result, ensure};
+use e2e::{
+    Cluster,
+    host::{Host, sh},
+    wait::seconds,
+};
+use serde_json::{Value, json};
+
+use super::{Backups, exec, stateful_set};
+use crate::s3::S3;
+
+/// The write-ahead log has a volume of its own, so the database starts only if both are of the same instant.
+fn postgres() -> Value {
+    let script = "[ -s $PGDATA/PG_VERSION ] || initdb --auth=trust --locale=C --waldir=/wal/db; exec postgres -k /tmp";
+    let mut set = stateful_set("db", &["data", "wal"], script);
+    let pod = &mut set["spec"]["template"]["spec"];
+    (pod["nodeSelector"], pod["securityContext"]) = (json!({"role": "db"}), json!({"runAsUser": 999}));
+    let env = [("PATH", "/usr/lib/postgresql/15/bin:/bin"), ("PGDATA", "/data/db"), ("PGHOST", "/tmp")];
+    pod["containers"][0]["env"] = json!(env.map(|(name, value)| json!({"name": name, "value": value})));
+    pod["containers"][0]["image"] = "postgres".into();
+    set
+}
+
+fn sql(cluster: &Cluster, query: &str) -> Result<String> {
+    exec(cluster, "db-0", &format!("psql -qAtc \"{query}\""))
+}
+
+fn wipe(cluster: &Cluster, host: &Host, name: &str) -> Result<()> {
+    let (binary, dir) = (cluster.binary.display(), cluster.path(name));
+    host.sh(&format!("{binary} uninstall --yes --data-dir {0} && rm -rf {0}", dir.display())).map(drop)
+}
+
+fn replace_server_host(cluster: &mut Cluster) -> Result<()> {
+    cluster.kill_server()?;
+    wipe(cluster, &cluster.server_host, "m")?;
+    cluster.server_host = cluster.network.host(&cluster.test, "m2", "10.77.0.2")?;
+    Ok(())
+}
+
+#[test]
+fn postgres_has_every_committed_row_on_new_machines() -> Result<()> {
+    let mut cluster = Cluster::start("backup-pg", &["a role=db", "b"])?;
+    sh(&format!("{}/images.sh {} postgres", env!("CARGO_MANIFEST_DIR"), cluster.path("images").display()))?;
+    cluster.registry.push(&cluster.path("images/oci"), "postgres", "library/postgres:latest")?;
+    let s3 = S3::start(&cluster.client_host)?;
+    let backups = Backups::new(&cluster, &format!("s3://backups/cluster {}", s3.flags()))?;
+    let mut files = stateful_set("files", &["data"], "sleep 9999");
+    files["spec"]["template"]["spec"]["nodeSelector"] = json!({"role": "files"});
+    cluster.kubectl(&["label", "node", "b", "role=files"])?;
+    cluster.kubectl(&["create", "secret", "generic", "encrypted", "--from-literal=key=value"])?;
+    cluster.create(&[postgres(), files])?;
+    exec(&cluster, "files-0", "echo kept >/data/file")?;
+    sql(&cluster, "create table t (id serial primary key, pad text); create extension amcheck")?;
+    let write = "insert into t (pad) select repeat('x', 200) from generate_series(1, 20); select pg_sleep(0.01)";
+    exec(&cluster, "db-0", &format!("(yes \"{write}; checkpoint;\" | psql) >/dev/null 2>&1 &"))?;
+    let wait_for_more = |rows: u64| {
+        cluster.wait("more rows", seconds(120), || {
+            Ok(Some(sql(&cluster, "select count(*) from t")?.parse::<u64>()?).filter(|count| *count > rows))
+        })
+    };
+    let committed = wait_for_more(1000)?;
+    ensure!(backups.run(&cluster, "create")?.contains("frozen for"));
+    wait_for_more(wait_for_more(committed)?)?;
+
+    for index in [1, 0] {
+        cluster.kill_agent(index)?;
+        wipe(&cluster, &cluster.workers[index].host, &cluster.workers[index].name)?;
+        cluster.workers.pop();
+    }
+    replace_server_host(&mut cluster)?;
+    ensure!(backups.run(&cluster, "restore")?.contains("--volumes"));
+    cluster.start_server()?;
+    // One node returns under its old name, and one under another.
+    for (worker, host, address) in [("b", "b2", "10.77.0.21"), ("c role=db", "c", "10.77.0.22")] {
+        let host = cluster.network.host("backup-pg", host, address)?;
+        cluster.join(worker, host)?;
+        let health = format!("/api/v1/nodes/{}/proxy/healthz", &worker[..1]);
+        cluster.wait("joined node", seconds(90), || cluster.kubectl(&["get", "--raw", &health]).map(Some))?;
+    }
+    cluster.wait_for_events("files-0", "FailedMount")?;
+    backups.fails(&cluster, "create", "cannot back up claim")?;
+    backups.fails(&cluster, "restore --volumes", "--map-node a=NODE")?;
+    backups.fails(&cluster, "restore --volumes --map-node b=c", "node b is running")?;
+    backups.run(&cluster, "restore --volumes --map-node a=c")?;
+
+    assert_eq!(sql(&cluster, &format!("select count(*) from t where id <= {committed}"))?, committed.to_string());
+    sql(&cluster, "select bt_index_check('t_pkey', true)")?;
+    eprintln!("{committed} rows before the backup, {} restored", sql(&cluster, "select count(*) from t")?);
+    assert_eq!(exec(&cluster, "files-0", "cat /data/file")?, "kept");
+    assert_eq!(cluster.get("secret encrypted")?[0]["data"]["key"], "dmFsdWU=");
+    backups.run(&cluster, "create").map(drop)
+}
+
+#[test]
+fn single_machine_is_restored_by_one_command() -> Result<()> {
+    let mut cluster = Cluster::start("backup-one", &[])?;
+    cluster.stop_server()?;
+    let dir = cluster.dir.path().display();
+    let flags = format!("--node --node-name backup-one --run-dir {dir}/m-run --registries {dir}/registries.yaml");
+    cluster.server_flags = flags.leak().split(' ').collect();
+    cluster.start_server()?;
+    let mut lose_and_restore = || {
+        let backups = Backups::in_directory(&cluster)?;
+        cluster.create(&[stateful_set("files", &["data"], "sleep 9999")])?;
+        exec(&cluster, "files-0", "echo kept >/data/file")?;
+        backups.run(&cluster, "create")?;
+        backups.fails(&cluster, "restore", "already has a server")?;
+        replace_server_host(&mut cluster)?;
+        backups.run(&cluster, "restore")?;
+        cluster.start_server()?;
+        exec(&cluster, "files-0", "cat /data/file")
+    };
+    let content = lose_and_restore();
+    // The cluster cleans up only after its agents.
+    let _ = cluster.kill_server();
+    let wiped = wipe(&cluster, &cluster.server_host, "m");
+    assert_eq!(content?, "kept");
+    wiped
+}
