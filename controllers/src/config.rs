@@ -16,6 +16,8 @@ pub const DEFAULT_HELM_JOB_IMAGE: &str =
 #[derive(Clone, Debug)]
 pub struct Config {
     pub controllers: Selection,
+    /// `None` without `--acme-email`.
+    pub acme: Option<crate::acme::Config>,
     /// The image of Helm Jobs, for a HelmChart without `spec.jobImage`.
     pub helm_job_image: String,
     /// The ranges from which node pod CIDRs are allocated.

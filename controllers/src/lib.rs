@@ -7,7 +7,7 @@
 //! - workloads: [`replicaset`], [`deployment`], [`statefulset`], [`daemonset`], [`job`], [`cronjob`], `hpa`,
 //!   [`disruption`], `helm`
 //! - storage and devices: [`persistentvolume`], `attachdetach`, `vacprotection`, `resourceclaim`, `devicetaint`
-//! - networking: [`endpoints`], `servicecidr`, [`loadbalancer`], [`networkpolicy`], [`ingress`], [`gateway`]
+//! - networking: [`endpoints`], `servicecidr`, [`loadbalancer`], [`networkpolicy`], [`ingress`], [`gateway`], [`acme`]
 //! - cluster: [`node`], [`namespace`], [`serviceaccount`], [`resourcequota`], [`garbagecollector`]
 //! - API machinery: [`crd`], `storagemigration`, [`clusterroleaggregation`], `flowschema`, `admissionpolicy`
 //! - `manager` starts the controllers that `selection` enables; `sim` and `testing` are test support
@@ -25,6 +25,7 @@
 mod config;
 pub mod framework;
 
+pub mod acme;
 mod admissionpolicy;
 mod attachdetach;
 pub mod clusterroleaggregation;

@@ -6,8 +6,8 @@ use client::{Client, events::Recorder};
 use tokio::{sync::mpsc, task::JoinSet};
 
 use crate::{
-    Config, admissionpolicy, attachdetach, clusterroleaggregation, crd, cronjob, daemonset, deployment, devicetaint,
-    disruption, endpoints, flowschema,
+    Config, acme, admissionpolicy, attachdetach, clusterroleaggregation, crd, cronjob, daemonset, deployment,
+    devicetaint, disruption, endpoints, flowschema,
     framework::{builder::ControllerBuilder, caches::Caches, executor::Executor, runner::Enqueue},
     garbagecollector::{self, graph::Graph},
     gateway, helm, hpa, ingress, job, loadbalancer, namespace, networkpolicy, node, persistentvolume, replicaset,
@@ -67,6 +67,7 @@ pub async fn start(client: Client, config: Config) -> JoinSet<()> {
     for (_, start) in MODULES.iter().filter(|(ids, _)| is_any_enabled(ids)) {
         start(&mut builder, &config);
     }
+    acme::controller::start(&mut builder, config.acme.as_ref());
     let graph =
         is_any_enabled(METADATA_CONSUMERS).then(|| Arc::new(Mutex::new(Graph::new(client.catalog().borrow().clone()))));
     // In Kubernetes the CRD controllers belong to the API server, so they cannot be disabled.

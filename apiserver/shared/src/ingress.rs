@@ -1,6 +1,7 @@
 //! Selects the Ingresses that the built-in controller serves, and parses their annotations. Pure, including its
 //! submodules.
 
+pub mod acme;
 mod guards;
 mod nginx_annotations;
 

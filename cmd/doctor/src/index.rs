@@ -1,5 +1,6 @@
 //! Lookups that the rules share, built once so that no rule scans a table for each object.
 
+mod acme;
 mod containers;
 mod failures;
 mod pod_groups;

@@ -59,7 +59,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
 }
 
 /// Returns the plurals of the served Gateway API kinds.
-fn served_plurals(catalog: &Catalog) -> Vec<&'static str> {
+pub fn served_plurals(catalog: &Catalog) -> Vec<&'static str> {
     let is_served = |kind: &&Arc<Kind>| catalog.by_plural(&kind.group, &kind.version, &kind.plural).is_some();
     kinds().iter().filter(is_served).map(|kind| &*kind.plural).collect()
 }

@@ -271,6 +271,7 @@ fn build_table(
     if let Some(objects) = gateway_objects {
         gateway::add(&mut table, GatewayGraph { objects, namespaces: &namespaces.list() }, gateway_services);
     }
+    routing::acme::add(&mut table, ingresses, classes, gateway_objects);
     Arc::new(table.sorted())
 }
 

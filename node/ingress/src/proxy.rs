@@ -218,6 +218,9 @@ async fn route_request(
     let ((mut parts, body), table) = (request.into_parts(), state.table());
     let (body, host_header) = (ClientBody::new(body, parts.version), host(&parts));
     let host = host_header.to_str().unwrap_or_default();
+    if let Some(key_authorization) = table.acme.key_authorization(host, parts.uri.path()) {
+        return Ok(Response::new(ResponseBody::buffered(Bytes::from(key_authorization.to_owned()))));
+    }
     let routes = table.ports.get(&downstream.port).ok_or(ProxyError::NoRoute)?;
     let (listener, Route { matcher, rule }) = routes.find(downstream.sni.as_deref(), host, &parts)?;
     let backend = rule.backend_for(&parts.headers, state.backends.next_counter());

@@ -1,5 +1,6 @@
 //! Builds the route table from Ingress and Gateway API objects.
 
+pub mod acme;
 pub mod annotations;
 pub mod canary;
 pub mod filters;

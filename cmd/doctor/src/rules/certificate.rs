@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use api::meta::time::{human_duration, rfc3339};
 use base64::{Engine, prelude::BASE64_STANDARD};
+use shared::ingress::acme::ISSUER_LABEL;
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -14,7 +15,7 @@ use crate::{
 };
 
 const WARNING_SECONDS: i64 = 14 * 24 * 3600;
-/// cert-manager renews with a third of the lifetime left, however short that is.
+/// Like the ACME controller, cert-manager renews with a third of the lifetime left, however short that is.
 const MANAGED_ANNOTATION: &str = "cert-manager.io/certificate-name";
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
@@ -31,8 +32,11 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     for secret in index.cluster.tls_secrets.live() {
         let pem = BASE64_STANDARD.decode(secret.data.certificate.as_deref().unwrap_or_default()).unwrap_or_default();
         let (id, is_managed) = (secret.id(), secret.metadata.annotations.contains_key(MANAGED_ANNOTATION));
+        let is_acme = !is_managed && secret.metadata.labels.contains_key(ISSUER_LABEL) && !index.is_acme_disabled();
+        let users = is_acme.then(|| index.tls_references().filter(|(_, used)| *used == id));
+        let requester = users.and_then(|mut users| users.find_map(|(user, _)| index.acme_requester(user)));
         let problem = match validity(&pem) {
-            Some(validity) => expiry(index, id, "TLS", validity, is_managed),
+            Some(validity) => expiry(index, id, "TLS", validity, is_managed || requester.is_some()),
             None => used.contains(&id).then(|| {
                 Problem::new(id, "The TLS Secret has no valid certificate")
                     .evidence("tls.crt is not an X.509 certificate in PEM")
@@ -43,7 +47,10 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
                 "create secret tls {} --cert=FILE --key=FILE --dry-run=client -o yaml | kubectl apply -f -",
                 text::quote(id.name)
             );
-            let next = text::kubectl_in(id.namespace, if is_managed { "describe certificates" } else { &replace });
+            let next = match requester {
+                Some(requester) => text::kubectl("describe", requester.id()),
+                None => text::kubectl_in(id.namespace, if is_managed { "describe certificates" } else { &replace }),
+            };
             diagnosis.report(problem.warning_if(!used.contains(&id)).next(next));
         }
     }

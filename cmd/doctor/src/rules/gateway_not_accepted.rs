@@ -29,7 +29,9 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let all = status.entries.iter().map(|entry| &entry.conditions).chain([&status.conditions]);
         let mut failed =
             all.flat_map(|it| ["Accepted", "ResolvedRefs", "Programmed"].map(|kind| it.if_false(kind))).flatten();
-        if let Some(condition) = failed.find(|it| it.reason != "Pending").filter(|_| !diagnosis.is_explained(id)) {
+        let awaits_certificate = index.awaits_certificate(id);
+        let condition = failed.find(|it| it.reason != "Pending" && (it.r#type == "Accepted" || !awaits_certificate));
+        if let Some(condition) = condition.filter(|_| !diagnosis.is_explained(id)) {
             let cause = format!("The {}'s condition {} is False: {}", id.kind, condition.r#type, condition.reason);
             diagnosis.report(Problem::new(id, cause).evidence(&condition.message));
         }

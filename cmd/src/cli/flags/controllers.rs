@@ -4,6 +4,8 @@ use anyhow::Context;
 use clap::Args;
 use controllers::{DEFAULT_HELM_JOB_IMAGE, Selection, SelectionError};
 
+use super::acme::Acme;
+
 const ALL: &str = "*";
 
 #[derive(Args, Clone, Debug)]
@@ -17,11 +19,17 @@ pub struct Controllers {
     #[arg(long, env = "MINIK8S_HELM_JOB_IMAGE", default_value = DEFAULT_HELM_JOB_IMAGE, value_name = "IMAGE")]
     #[arg(value_parser = image_name)]
     pub helm_job_image: String,
+    #[command(flatten)]
+    pub acme: Acme,
 }
 
 impl Default for Controllers {
     fn default() -> Controllers {
-        Controllers { controllers: vec![ALL.to_owned()], helm_job_image: DEFAULT_HELM_JOB_IMAGE.to_owned() }
+        Controllers {
+            controllers: vec![ALL.to_owned()],
+            helm_job_image: DEFAULT_HELM_JOB_IMAGE.to_owned(),
+            acme: Acme::default(),
+        }
     }
 }
 
@@ -34,6 +42,7 @@ impl Controllers {
     pub fn config(&self, networks: &super::Networks, root_ca_pem: &str) -> anyhow::Result<controllers::Config> {
         Ok(controllers::Config {
             controllers: Selection::parse(&self.controllers).context("--controllers")?,
+            acme: self.acme.config()?,
             helm_job_image: self.helm_job_image.clone(),
             cluster_cidr: networks.cluster_cidr.parse().context("--cluster-cidr")?,
             load_balancer_pool: networks.pool().map_err(anyhow::Error::msg)?,

@@ -15,6 +15,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 use serde::{Deserialize, Serialize};
+use shared::ingress::acme::DISABLED_MESSAGE;
 use x509_parser::extensions::GeneralName;
 
 use crate::routing::table::{NamespacedName, RouteTable};
@@ -85,6 +86,13 @@ impl Certificates {
                 Some(cached) => Ok(cached.clone()),
                 None => match client.get::<Secret>(namespace, name).await {
                     Ok(secret) => load_secret(&secret),
+                    Err(error) if error.is_not_found() && table.acme.requested.contains(secret) => {
+                        if table.acme.is_enabled {
+                            // The ACME controller reports on the Secrets that it has yet to create.
+                            continue;
+                        }
+                        Err(format!("it does not exist. {DISABLED_MESSAGE}"))
+                    }
                     // Keep the previous certificate while the API server is unreachable.
                     Err(error) => cached.filter(|_| !error.is_not_found()).cloned().ok_or_else(|| with_causes(&error)),
                 },

@@ -19,6 +19,7 @@ use crate::{
     access::{client_certificate::ClientPolicy, rate_limit::IngressLimits, secrets::SecretRef},
     error::ProxyError,
     routing::{
+        acme::Acme,
         canary::CanarySelector,
         filters::CompactFilters,
         path_forms::{decoded, normalized},
@@ -44,6 +45,7 @@ pub struct RouteTable {
     pub ingress_certificates: Vec<NamespacedName>,
     pub default_certificate: Option<NamespacedName>,
     pub auth_secrets: BTreeSet<SecretRef>,
+    pub acme: Acme,
 }
 
 /// The listeners of one port, by [`host_key`].

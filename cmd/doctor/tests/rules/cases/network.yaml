@@ -41,6 +41,19 @@
 - name: unreadable references are not missing
   forbidden: [IngressClass, Service, Secret]
   objects: *ingress
+- name: a certificate is being ordered
+  forbidden: [Service]
+  objects:
+    - &acme {Ingress: {metadata: {annotations: {minik8s.io/acme: "true"}}, spec: {tls: [secretName: web]}}}
+  findings: [Warning tls-secret-missing .. being ordered .. describe]
+- name: an order has failed
+  forbidden: [Service]
+  objects: [*acme, Event: {involvedObject: {kind: Ingress}, reason: CertificateFailed, message: NXDOMAIN}]
+  findings: [Error tls-secret-missing .. NXDOMAIN .. describe]
+- name: the servers do not order certificates
+  forbidden: [Service]
+  objects: [*acme, IngressClass: {metadata: {name: minik8s}, spec: {controller: minik8s.io/ingress}}]
+  findings: [Error tls-secret-missing .. --acme-email]
 - name: another controller serves the legacy annotation
   objects:
   - Ingress:

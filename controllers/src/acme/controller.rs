@@ -1,0 +1,185 @@
+//! The ACME controller's loop. It runs only with `--acme-email`, and has one order in flight at a time.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicI64, Ordering},
+    },
+    time::Duration,
+};
+
+use api::{meta::time::rfc3339, net::gateway::GatewayGraph};
+use client::{Heartbeat, events::EventNote, watchdog::CONTROLLER_STALL_TIMEOUT};
+use shared::ingress::acme::{CHALLENGE_PORT, challenges, is_enabled};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    Config,
+    backoff::Backoff,
+    certificate::Certificate,
+    error::Error,
+    order, plan,
+    requests::{self, Event, Request},
+    solver::{self, Solver},
+    storage::Storage,
+    transport::Transport,
+    watches::Watches,
+};
+use crate::{
+    ControllerId,
+    framework::{builder::ControllerBuilder, executor::Executor, runner},
+    loadbalancer::listening_addresses,
+};
+
+const NAME: &str = "acme-controller";
+/// Lets one `kubectl apply` finish, so that objects that share a Secret cause one order.
+const DEBOUNCE: Duration = Duration::from_secs(1);
+const API_RETRY_SECONDS: i64 = 10;
+const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
+/// Events expire after an hour, so lasting warnings are repeated. This is also the longest sleep, because timers stand
+/// still while a machine is suspended.
+const REPEAT_SECONDS: i64 = 20 * 60;
+
+pub fn start(builder: &mut ControllerBuilder<'_>, config: Option<&Config>) {
+    let executor = builder.executor.clone();
+    let Some(config) = config else {
+        // That controller has the cache of IngressClasses anyway.
+        if builder.enabled.contains(ControllerId::Ingress) {
+            builder.tasks.spawn(mark_disabled(executor));
+        }
+        return;
+    };
+    let heartbeat = executor.client.watchdog().register(format!("controller/{NAME}"), CONTROLLER_STALL_TIMEOUT);
+    let storage = Storage::new(executor.client.clone(), config.issuer());
+    let controller = AcmeController { executor, config: config.clone(), storage };
+    builder.tasks.spawn(async move {
+        client::supervise(&heartbeat, || controller.run(&heartbeat)).await;
+    });
+}
+
+/// Removes what an earlier leader with `--acme-email` left on the IngressClass.
+async fn mark_disabled(Executor { client, caches, .. }: Executor) {
+    let classes = caches.ingress_classes.synced().await;
+    while is_enabled(&classes.list()) && solver::reset(&client, false).await.is_err() {
+        sleep(Duration::from_secs(API_RETRY_SECONDS.unsigned_abs())).await;
+    }
+}
+
+struct AcmeController {
+    executor: Executor,
+    config: Config,
+    storage: Storage,
+}
+
+/// When each current warning was last recorded, by its object's UID and its message.
+type Reported = BTreeMap<(Option<String>, String), i64>;
+
+impl AcmeController {
+    async fn run(&self, heartbeat: &Heartbeat) {
+        let (mut watches, mut reported) = (Watches::start(&self.executor), Reported::new());
+        loop {
+            let result = heartbeat.while_waiting(Box::pin(self.reconcile(&mut watches, &mut reported))).await;
+            let seconds = result.unwrap_or_else(|error| {
+                tracing::warn!(controller = NAME, %error, "failed to reconcile; retrying");
+                API_RETRY_SECONDS
+            });
+            let delay = Duration::from_secs(seconds.clamp(0, REPEAT_SECONDS).unsigned_abs());
+            if heartbeat.while_waiting(timeout(delay, watches.changed())).await.is_ok() {
+                sleep(DEBOUNCE).await;
+            }
+        }
+    }
+
+    /// Returns the seconds until the next reconcile.
+    async fn reconcile(&self, watches: &mut Watches, reported: &mut Reported) -> client::Result<i64> {
+        let Executor { client, caches, .. } = &self.executor;
+        // Without the Gateways, their hosts would seem unused.
+        let Some(objects) = watches.observe(client) else { return Ok(REPEAT_SECONDS) };
+        let classes = caches.ingress_classes.synced().await.list();
+        // An interrupted order leaves its challenges behind.
+        if !is_enabled(&classes) || !challenges(&classes).is_empty() {
+            solver::reset(client, true).await?;
+        }
+        let ingresses = caches.ingresses.synced().await.list();
+        let requests = requests::collect(&ingresses, &classes, GatewayGraph { objects: &objects, namespaces: &[] });
+        watches.track(requests.by_secret.keys().chain([&self.storage.state_key]).cloned().collect());
+        let mut states = Vec::new();
+        for request in requests.by_secret.values() {
+            states.push((request, self.storage.secret_state(&request.secret).await?));
+        }
+        let backoff = self.storage.backoff().await?;
+        let plan = plan::plan(&states, &backoff, now());
+        self.warn([requests.refusals, plan.warnings].concat(), reported);
+        match plan.order {
+            Some(request) => self.attempt(request, backoff).await.map(|()| 0),
+            None => Ok(plan.wake_at.map_or(REPEAT_SECONDS, |time| time - now())),
+        }
+    }
+
+    /// Runs an order and stores its outcome. The next plan turns a failure into events.
+    async fn attempt(&self, request: &Request, mut backoff: Backoff) -> client::Result<()> {
+        backoff.begin(request, now());
+        self.storage.save_backoff(&backoff).await?;
+        let (name, retry_after) = (&request.secret.name, Arc::new(AtomicI64::new(0)));
+        self.inform(request, "CertificateOrdered", format!("Ordering a certificate for Secret {name:?}"));
+        match self.issue(request, &mut backoff, Arc::clone(&retry_after)).await {
+            Ok(certificate) => {
+                backoff.succeed(request);
+                let message = format!("Secret {name:?} has a certificate until {}", rfc3339(certificate.not_after));
+                self.inform(request, "CertificateIssued", message);
+            }
+            Err(error) => {
+                tracing::warn!(secret = %request.secret, %error, "failed to get a certificate");
+                backoff.fail(request, &error.to_string(), retry_after.load(Ordering::Relaxed), now());
+            }
+        }
+        self.storage.save_backoff(&backoff).await?;
+        // Last, because this change also makes the nodes load a new Secret.
+        solver::reset(&self.executor.client, true).await
+    }
+
+    async fn issue(
+        &self,
+        request: &Request,
+        backoff: &mut Backoff,
+        retry_after: Arc<AtomicI64>,
+    ) -> Result<Certificate, Error> {
+        let unexpected = |text: &str| Error::Unexpected(text.to_owned());
+        let nodes = self.executor.caches.nodes.synced().await.list();
+        let node_addresses = listening_addresses(&nodes, &BTreeSet::from([CHALLENGE_PORT]));
+        let solver = Solver { client: &self.executor.client, config: &self.config, node_addresses };
+        let order = Box::pin(order::run(request, Transport::new(&self.config, retry_after)?, &self.storage, &solver));
+        let pair =
+            timeout(ORDER_TIMEOUT, order).await.map_err(|_| unexpected("did not complete the order in time"))??;
+        let certificate = pair.certificate().filter(|certificate| request.hosts.is_subset(&certificate.hosts));
+        let certificate = certificate.ok_or_else(|| unexpected("sent a certificate that does not match the order"))?;
+        backoff.count_issued(request, certificate.renew_at, now());
+        self.storage.save_certificate(&request.secret, &pair).await?;
+        if certificate.renew_at <= now() {
+            return Err(unexpected("sent a certificate that is already due for renewal; check the server's clock"));
+        }
+        Ok(certificate)
+    }
+
+    fn inform(&self, request: &Request, reason: &'static str, message: String) {
+        for (object, note) in request.events(&EventNote::normal(reason, message)) {
+            self.executor.recorder.record(NAME, object, note);
+        }
+    }
+
+    fn warn(&self, warnings: Vec<Event>, reported: &mut Reported) {
+        let (previous, now) = (std::mem::take(reported), now());
+        for (object, note) in warnings {
+            let key = (object.uid.clone(), note.message.clone());
+            let recent = previous.get(&key).copied().filter(|time| now - time < REPEAT_SECONDS);
+            if reported.insert(key, recent.unwrap_or(now)).is_none() && recent.is_none() {
+                self.executor.recorder.record(NAME, object, note);
+            }
+        }
+    }
+}
+
+fn now() -> i64 {
+    runner::now().as_second()
+}

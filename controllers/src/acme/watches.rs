@@ -1,0 +1,102 @@
+//! Watches the ACME controller's inputs.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use api::{
+    catalog::{Catalog, core},
+    kind::Kind,
+    net::gateway::Objects,
+};
+use client::{Client, DynamicEvent, Key, Metadata, Subscription};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use shared::gateway::GatewayCache;
+use tokio::{
+    sync::{Notify, mpsc, watch},
+    task::JoinSet,
+};
+
+use crate::{framework::executor::Executor, gateway::controller::served_plurals};
+
+/// Capacity of the channel of Secret and ConfigMap changes.
+const EVENT_BUFFER: usize = 256;
+
+pub struct Watches {
+    ingresses: Subscription<Ingress>,
+    classes: Subscription<IngressClass>,
+    catalog: watch::Receiver<Arc<Catalog>>,
+    /// The resources that `gateways` watches.
+    gateway_plurals: Vec<&'static str>,
+    gateways: GatewayCache,
+    tracked: watch::Sender<BTreeSet<Key>>,
+    tracked_changed: Arc<Notify>,
+    _tasks: JoinSet<()>,
+}
+
+impl Watches {
+    pub fn start(Executor { client, caches, .. }: &Executor) -> Watches {
+        let (mut tasks, (sender, events)) = (JoinSet::new(), mpsc::channel(EVENT_BUFFER));
+        for plural in ["secrets", "configmaps"] {
+            let (client, sender) = (client.clone(), sender.clone());
+            tasks.spawn(async move { client.watch_kind::<Metadata>(Arc::clone(core(plural)), sender).await });
+        }
+        let (tracked, tracked_changed) = (watch::Sender::new(BTreeSet::new()), Arc::new(Notify::new()));
+        tasks.spawn(filter_events(events, tracked.subscribe(), Arc::clone(&tracked_changed)));
+        Watches {
+            ingresses: caches.ingresses.subscribe(),
+            classes: caches.ingress_classes.subscribe(),
+            catalog: client.catalog(),
+            gateway_plurals: Vec::new(),
+            gateways: GatewayCache::start(client, &[]),
+            tracked,
+            tracked_changed,
+            _tasks: tasks,
+        }
+    }
+
+    /// Marks the caches' changes as seen, and returns the Gateway API objects once they have synced.
+    pub fn observe(&mut self, client: &Client) -> Option<Arc<Objects>> {
+        self.ingresses.skip();
+        self.classes.skip();
+        let plurals = served_plurals(&self.catalog.borrow_and_update());
+        if plurals != self.gateway_plurals {
+            self.gateways = GatewayCache::start(client, &plurals);
+            self.gateway_plurals = plurals;
+        }
+        if self.gateway_plurals.is_empty() { Some(Arc::default()) } else { self.gateways.snapshot() }
+    }
+
+    /// Sets the Secrets and ConfigMaps whose changes matter. Call it before reading them.
+    pub fn track(&self, keys: BTreeSet<Key>) {
+        self.tracked.send_replace(keys);
+    }
+
+    pub async fn changed(&mut self) {
+        tokio::select! {
+            Some(_) = self.ingresses.next() => {}
+            Some(_) = self.classes.next() => {}
+            Ok(()) = self.catalog.changed() => {}
+            () = self.gateways.changed() => {}
+            () = self.tracked_changed.notified() => {}
+        }
+    }
+}
+
+/// A task of its own, so that the watches do not stall during an order.
+async fn filter_events(
+    mut events: mpsc::Receiver<(Arc<Kind>, DynamicEvent)>,
+    tracked: watch::Receiver<BTreeSet<Key>>,
+    changed: Arc<Notify>,
+) {
+    while let Some((_, event)) = events.recv().await {
+        let is_relevant = match event {
+            DynamicEvent::Put(object) | DynamicEvent::Deleted(object) => {
+                tracked.borrow().contains(&Key::new(object.namespace, object.name))
+            }
+            DynamicEvent::Listed(_) => true,
+            DynamicEvent::ListFailed => false,
+        };
+        if is_relevant {
+            changed.notify_one();
+        }
+    }
+}
