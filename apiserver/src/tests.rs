@@ -105,6 +105,7 @@ impl Cluster {
         let client = client::Client::in_process(service.clone()).with_catalog(service.catalog());
         let settings = controllers::Config {
             controllers: controllers::Selection::parse(&["*", "-helm"]).expect("known names"),
+            acme: None,
             helm_job_image: controllers::DEFAULT_HELM_JOB_IMAGE.to_owned(),
             load_balancer_pool: Default::default(),
             cluster_cidr: "10.244.0.0/16".parse().unwrap(),

@@ -46,6 +46,7 @@ fn harness() -> Harness {
     let mut tasks = JoinSet::new();
     let config = Config {
         controllers: crate::Selection::parse(&["*", "-helm"]).expect("known names"),
+        acme: None,
         helm_job_image: crate::DEFAULT_HELM_JOB_IMAGE.to_owned(),
         cluster_cidr: "10.244.0.0/16".parse().expect("a range"),
         load_balancer_pool: Pool { ranges: vec!["10.0.0.1-10.0.0.20".parse().expect("a range")] },

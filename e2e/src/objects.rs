@@ -22,3 +22,34 @@ pub fn ingress(name: &str, path: &str, annotations: Value) -> Value {
     json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": name, "annotations": annotations},
         "spec": {"rules": [{"host": "web.test", "http": {"paths": [path]}}]}})
 }
+
+/// Minimal Gateway API CRDs. Users install the upstream ones.
+pub fn gateway_crds() -> String {
+    let kinds = [
+        ("GatewayClass", "gatewayclasses", "Cluster"),
+        ("Gateway", "gateways", "Namespaced"),
+        ("HTTPRoute", "httproutes", "Namespaced"),
+    ];
+    let crd = |(kind, plural, scope): (&str, &str, &str)| {
+        format!(
+            "
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: {plural}.gateway.networking.k8s.io
+  annotations: {{api-approved.kubernetes.io: unapproved}}
+spec:
+  group: gateway.networking.k8s.io
+  scope: {scope}
+  names: {{kind: {kind}, plural: {plural}}}
+  versions:
+    - name: v1
+      served: true
+      storage: true
+      subresources: {{status: {{}}}}
+      schema: {{openAPIV3Schema: {{type: object, x-kubernetes-preserve-unknown-fields: true}}}}
+"
+        )
+    };
+    kinds.map(crd).join("---")
+}

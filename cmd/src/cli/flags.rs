@@ -1,5 +1,6 @@
 //! Subcommands and their flags. The doc comments on clap types are the `--help` text.
 
+mod acme;
 mod agent;
 pub mod backup;
 mod cgroups;

@@ -343,6 +343,7 @@ impl Config {
     /// Validates the flags and the files that they name, and at a first start the port. Writes nothing.
     pub async fn validate(&self) -> Result<()> {
         self.controllers.validate().map_err(anyhow::Error::msg).context("--controllers")?;
+        self.controllers.acme.config()?;
         let mut settings = self.api_server()?;
         self.take_server_token(&mut settings)?;
         settings.validate()?;

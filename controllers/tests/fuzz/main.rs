@@ -87,6 +87,7 @@ async fn harness_with(stored: &[(&'static str, String)]) -> Harness {
     let client = Client::in_process(server.service(apiserver::Identity::master("tester")));
     let config = Config {
         controllers: controllers::Selection::parse(&["*", "-helm"]).expect("known names"),
+        acme: None,
         helm_job_image: controllers::DEFAULT_HELM_JOB_IMAGE.to_owned(),
         cluster_cidr: "10.244.0.0/16".parse().expect("a range"),
         load_balancer_pool: Default::default(),

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Cluster, cluster::condition, host::binary, wait::seconds};
+use e2e::{Cluster, cluster::condition, host::binary, objects::gateway_crds, wait::seconds};
 
 const INDEXED_JOB: &str = "
 apiVersion: batch/v1
@@ -484,37 +484,6 @@ fn ingress_routing(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["delete", "ingress", "shop"])?;
     cluster
         .wait("closed ingress port", seconds(20), || Ok(fetch("http", "shop.example.com", "/").is_err().then_some(())))
-}
-
-/// Minimal Gateway API CRDs. Users install the upstream ones.
-fn gateway_crds() -> String {
-    let kinds = [
-        ("GatewayClass", "gatewayclasses", "Cluster"),
-        ("Gateway", "gateways", "Namespaced"),
-        ("HTTPRoute", "httproutes", "Namespaced"),
-    ];
-    let crd = |(kind, plural, scope): (&str, &str, &str)| {
-        format!(
-            "
-apiVersion: apiextensions.k8s.io/v1
-kind: CustomResourceDefinition
-metadata:
-  name: {plural}.gateway.networking.k8s.io
-  annotations: {{api-approved.kubernetes.io: unapproved}}
-spec:
-  group: gateway.networking.k8s.io
-  scope: {scope}
-  names: {{kind: {kind}, plural: {plural}}}
-  versions:
-    - name: v1
-      served: true
-      storage: true
-      subresources: {{status: {{}}}}
-      schema: {{openAPIV3Schema: {{type: object, x-kubernetes-preserve-unknown-fields: true}}}}
-"
-        )
-    };
-    kinds.map(crd).join("---")
 }
 
 /// A Gateway on the nodes' addresses, with a route to the Services from the Ingress test.

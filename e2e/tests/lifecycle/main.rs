@@ -1,4 +1,5 @@
 //! Long tests of backups, certificates, datastores, upgrades and migration. `make lifecycle` runs them.
+mod acme;
 mod api_vip;
 mod backup;
 mod upgrade;

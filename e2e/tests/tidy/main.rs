@@ -38,7 +38,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     ("store", "store", &[]),
     ("store/repository", "repository", &[]),
     ("scheduler", "scheduler", &["api", "client", "shared"]),
-    ("controllers", "controllers", &["api", "client", "shared"]),
+    ("controllers", "controllers", &["api", "client", "shared", "tls-verify"]),
     ("node", "node", &["api", "client", "ingress", "input", "netdata", "shared", "tls-verify"]),
     ("node/ingress", "ingress", &["api", "client", "netdata", "shared", "tls-verify"]),
     ("netdata", "netdata", &["api", "client", "input", "shared"]),
