@@ -203,7 +203,7 @@ async fn connect(app: &App, remote: &AggregatedApi) -> Result<Box<dyn Stream>, S
     let fail = |detail: &dyn std::fmt::Display| {
         Status::service_unavailable(format!("{}: {detail}", service_address(&remote.spec)))
     };
-    let client_cert = app.pki.front_proxy_certificate(clock::seconds()).map_err(|error| fail(&error))?;
+    let client_cert = app.pki().front_proxy_certificate(clock::seconds()).map_err(|error| fail(&error))?;
     let config = match is_true(&remote.spec, "insecureSkipTLSVerify") {
         true => util::tls::insecure_config(Some(client_cert)),
         false => util::tls::bundle(&remote.spec).and_then(|bundle| util::tls::config(&bundle, Some(client_cert))),

@@ -6,6 +6,7 @@ use crate::{
     admission::Admission, audit::Audit, authn::Authentication, authz::Authorization, cluster::ClusterState,
     crd_watch::ServedKinds, egress::Egress, flowcontrol::FlowControl, metrics::Metrics, pki::Pki,
     response::caches::ResponseCaches, server::lifecycle::Lifecycle, standalone::Standalone, storage::Storage,
+    trust::Trust,
 };
 
 /// The state of each subsystem. Only code that spans several of them, such as the filter chain, handlers and write
@@ -13,7 +14,7 @@ use crate::{
 pub struct App {
     pub storage: Arc<Storage>,
     pub kinds: Arc<ServedKinds>,
-    pub pki: Pki,
+    pub trust: Trust,
     pub cluster: ClusterState,
     pub authn: Authentication,
     pub authz: Authorization,
@@ -26,4 +27,11 @@ pub struct App {
     pub lifecycle: Lifecycle,
     /// `None` for a server of a cluster.
     pub standalone: Option<Standalone>,
+}
+
+impl App {
+    /// The current certificates. Renewals, revocations and CA rotations replace them.
+    pub fn pki(&self) -> Arc<Pki> {
+        self.trust.pki.borrow().clone()
+    }
 }

@@ -78,7 +78,7 @@ impl ClusterState {
             tls,
             peers: config.peers.clone(),
             raft_thread,
-            local_node: LocalNode::new(&pki.join_token.ca_hash, config.node_monitor_grace),
+            local_node: LocalNode::new(config.node_monitor_grace),
             shared_secrets: shared_secrets::Verifiers::new(&config.access.shared_secrets, pki),
             report: Default::default(),
             membership_lock: Mutex::default(),

@@ -16,6 +16,7 @@
 //! - `aggregator`, `crd_watch`: APIServices and CustomResourceDefinitions
 //! - `egress`: connections to kubelets, pods and webhooks
 //! - `cluster`: bootstrap objects, joining of nodes and servers, the Raft transport, snapshots
+//! - `trust`: certificate revocation and CA rotation
 //! - `metrics`: health checks, Prometheus metrics and the resource metrics API
 //! - `standalone`: the options of a server that stands in for a lone kube-apiserver
 //! - `app`, `config`, `cidrs`, `pki`, `util`: shared state, configuration, certificates and helpers
@@ -71,6 +72,7 @@ mod response;
 mod standalone;
 mod storage;
 mod subresource;
+mod trust;
 mod util;
 mod watch_fanout;
 
@@ -92,6 +94,7 @@ pub use cluster::snapshot::{DATA_FORMAT, Snapshot, SnapshotArchive, Snapshots};
 pub use config::{AccessControlFiles, Config, DEFAULT_CLUSTER_DOMAIN, advertise_address, outgoing_address};
 pub use error::Error;
 pub use metrics::ComponentProbes;
+pub use pki::trust_file::former_ca_hashes;
 pub use registry::node_port_range::NodePortRange;
 pub use request::user::Identity;
 pub use standalone::{AuthorizationModes, CredentialFiles, Standalone};
@@ -148,14 +151,14 @@ impl Server {
         let address = listener.local_addr().map_err(|source| Error::Listen { address: config.bind, source })?;
         let advertised = AdvertisedAddress { address: advertise_ip, port: address.port() };
         let network = Network { ranges, pods: pod_cidrs, advertised };
-        let (mut pki, mut tls) = cert_rotation::load(&config, &network)?;
+        let store = Arc::new(EncryptedStore::new(store, &config.data_dir, &config.encrypt)?);
+        let (mut pki, mut tls) = cert_rotation::load(&config, &network, &store)?;
         if let Some(standalone) = &standalone {
             tls.serving = pki.use_external(&standalone.credentials)?;
         }
         let (raft_guard, raft_stop) = oneshot::channel::<Infallible>();
-        let raft_thread = StoreThread::start(&store, "store-wire", async { drop(raft_stop.await) });
+        let raft_thread = StoreThread::start(store.raw(), "store-wire", async { drop(raft_stop.await) });
         let raft_thread = raft_thread.map_err(|source| Error::Thread { source })?;
-        let store = Arc::new(EncryptedStore::new(store, &config.data_dir, &config.encrypt)?);
         let storage = Arc::new(Storage::new(store.clone()));
         let (tls_sender, tls) = watch::channel(tls);
         let (stop_sender, stop) = watch::channel(false);
@@ -172,7 +175,7 @@ impl Server {
             caches: ResponseCaches::default(),
             lifecycle: Lifecycle::new(stop.clone()),
             storage,
-            pki,
+            trust: trust::Trust::new(pki),
             standalone,
         };
         if let Some(standalone) = &app.standalone {
@@ -186,7 +189,8 @@ impl Server {
         let stop = stop_sender;
         let mut server = Self { app, address, stop, listener_task, tasks: JoinSet::new(), _raft_guard: raft_guard };
         if !is_standalone {
-            server.tasks.spawn(cert_rotation::renew(config, network, tls_sender).boxed());
+            server.tasks.spawn(cert_rotation::renew(server.app.clone(), config, tls_sender).boxed());
+            server.tasks.spawn(trust::publish::run(server.app.clone()).boxed());
         }
         server.tasks.spawn(raft_transport::run(server.app.clone()).boxed());
         server.tasks.spawn(members::reconcile::watch_for_removal(server.app.clone()).boxed());
@@ -259,7 +263,9 @@ impl Server {
     /// Returns a getter for the etcd API's current TLS configuration.
     pub fn etcd_tls(&self) -> impl Fn() -> store::etcd::Tls + use<> {
         let tls = self.app.cluster.tls.clone();
-        move || tls.borrow().etcd.clone()
+        let sessions = self.app.trust.sessions.clone();
+        let authorize = Arc::new(move |der: &[u8]| sessions.admit(der).filter(|_| pki::is_allowed_on_etcd(der)));
+        move || store::etcd::Tls { config: tls.borrow().etcd.clone(), authorize: authorize.clone() }
     }
 
     /// Returns an in-process client service that acts as `identity`.
@@ -283,20 +289,20 @@ impl Server {
 
     /// The token with which another server joins, in the format of [`Server::join_token`].
     pub fn server_token(&self) -> String {
-        self.app.pki.server_token.to_string()
+        self.app.pki().server_token.to_string()
     }
 
     /// The permanent agent token: `m8s1.<sha256 of the CA>.<secret>`. Users are shown a [one-day
     /// token](derive_one_day_token).
     pub fn join_token(&self) -> String {
-        join_tokens::permanent_token(&self.app.storage.store, &self.app.pki)
-            .unwrap_or_else(|_| self.app.pki.join_token.clone())
+        join_tokens::permanent_token(&self.app.storage.store, &self.app.pki())
+            .unwrap_or_else(|_| self.app.pki().join_token.clone())
             .to_string()
     }
 
     /// The embedded node's join token, which may take over a dead node's name.
     pub fn local_node_token(&self) -> String {
-        self.app.cluster.local_node.token.to_string()
+        self.app.cluster.local_node.token(&self.app.pki().join_token.ca_hash)
     }
 
     /// Keeps the embedded node labelled as control plane while polled. Call only after it has joined and owns the name.
@@ -304,14 +310,19 @@ impl Server {
         bootstrap::node_role_label::maintain_role_label(self.app.clone(), node.to_owned()).boxed()
     }
 
-    /// The cluster CA certificate, in PEM.
-    pub fn ca_pem(&self) -> &str {
-        &self.app.pki.ca_pem
+    /// The cluster CA certificates, in PEM.
+    pub fn ca_pem(&self) -> String {
+        self.app.pki().ca_pem.clone()
+    }
+
+    /// Follows [`Server::ca_pem`]. The receiver is also notified when only the admin kubeconfig may have changed.
+    pub fn watch_ca_pem(&self) -> watch::Receiver<String> {
+        self.app.trust.ca_bundle.subscribe()
     }
 
     /// The administrator's kubeconfig.
     pub fn kubeconfig_path(&self) -> PathBuf {
-        self.app.pki.kubeconfig.clone()
+        self.app.pki().kubeconfig.clone()
     }
 
     /// Returns a snapshot handle, valid while the store is open.

@@ -2,6 +2,7 @@
 
 pub mod agent;
 pub mod backup;
+pub mod certificate;
 pub mod check;
 pub mod console;
 pub mod dev;

@@ -110,6 +110,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Import(flags) => with_runtime(commands::import::run(*flags)),
         Command::Export(flags) => with_runtime(commands::export::run(*flags)),
         Command::Encryption { action } => with_runtime(encryption::run(action)),
+        Command::Certificate { action } => with_runtime(commands::certificate::run(action)),
         Command::Signing { action } => with_runtime(signing::run(action)),
         Command::Check(flags) => with_runtime(check::run(flags)),
         Command::Version => info::version(),

@@ -83,7 +83,7 @@ async fn harness() -> Harness {
         helm_job_image: controllers::DEFAULT_HELM_JOB_IMAGE.to_owned(),
         cluster_cidr: "10.244.0.0/16".parse().expect("a range"),
         load_balancer_pool: Default::default(),
-        root_ca_pem: server.ca_pem().to_owned(),
+        root_ca_pem: server.ca_pem(),
         node_monitor_grace: controllers::NODE_MONITOR_GRACE,
     };
     let mut tasks = JoinSet::new();

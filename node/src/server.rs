@@ -54,7 +54,6 @@ use futures_util::FutureExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::trace::TraceRequest;
-use rustls::ServerConfig;
 use serde_json::{Value, json};
 use tokio::{
     net::TcpListener,
@@ -122,7 +121,7 @@ pub async fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
 pub async fn run(
     listener: TcpListener,
     servers: ApiServers,
-    config: watch::Receiver<Arc<ServerConfig>>,
+    config: watch::Receiver<tls::ServingConfig>,
     kubelet: KubeletState,
 ) {
     // A capacity of 1 is enough, since the listener takes each tunneled connection at once.

@@ -102,7 +102,7 @@ impl Client {
     /// Creates a client that connects to API servers over HTTPS.
     pub fn https(config: &HttpsConfig) -> Result<HttpsClient> {
         let transport = HttpsTransport::new(config)?;
-        let (credentials, servers) = (transport.credentials(config), transport.servers());
+        let (credentials, servers) = (transport.credentials(), transport.servers());
         Ok(HttpsClient { client: Client::new(transport), credentials, servers })
     }
 

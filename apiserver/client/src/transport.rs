@@ -75,15 +75,14 @@ pub struct HttpsConfig {
 
 /// A handle for rotating the client certificate.
 pub struct Credentials {
-    ca: Vec<u8>,
     connections: Connections,
 }
 
 impl Credentials {
-    /// Uses a new PEM certificate and key for all future requests. Running requests and watches finish on their
-    /// existing connections.
-    pub fn replace(&self, identity: &[u8]) -> Result<()> {
-        let next = build_pools(&self.ca, identity)?;
+    /// Uses a new CA bundle, certificate and key for all future requests. Running requests and watches finish on
+    /// their existing connections.
+    pub fn replace(&self, ca: &[u8], identity: &[u8]) -> Result<()> {
+        let next = build_pools(ca, identity)?;
         *self.connections.write().unwrap_or_else(PoisonError::into_inner) = next;
         Ok(())
     }
@@ -143,8 +142,8 @@ impl HttpsTransport {
         Ok(HttpsTransport { connections, servers })
     }
 
-    pub(crate) fn credentials(&self, config: &HttpsConfig) -> Credentials {
-        Credentials { ca: config.ca.clone(), connections: Arc::clone(&self.connections) }
+    pub(crate) fn credentials(&self) -> Credentials {
+        Credentials { connections: Arc::clone(&self.connections) }
     }
 
     pub(crate) fn servers(&self) -> ApiServers {

@@ -111,6 +111,7 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         Route::Remote(info) => Verdict::allow_if(identity.node().is_some() && info.resource.is_empty()),
         // Nodes may create token and access reviews, to authenticate and authorize clients that read their metrics.
         Route::Review(_) => Verdict::allow_if(identity.node().is_some()),
+        Route::NodeTrust => Verdict::allow_if(identity.node().is_some()),
         Route::Root
         | Route::Metrics
         | Route::Issuer
@@ -120,6 +121,8 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         | Route::RotateEncryption
         | Route::Signing
         | Route::RotateSigning
+        | Route::Certificates
+        | Route::Ca
         | Route::SigningKey { .. }
         | Route::Settings
         | Route::Status

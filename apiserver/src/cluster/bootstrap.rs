@@ -137,7 +137,7 @@ async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(),
         let class = json!({"metadata": {"name": name}, "value": value, "description": description});
         ensure(app, "scheduling.k8s.io", "priorityclasses", "", class)
     });
-    ensure(app, "", "configmaps", "kube-system", aggregator::authentication_config_map(&app.pki)).await?;
+    ensure(app, "", "configmaps", "kube-system", aggregator::authentication_config_map(&app.pki())).await?;
     if app.standalone.is_none() {
         ensure(app, "networking.k8s.io", "ingressclasses", "", ingress_class::built_in_class()).await?;
         ensure(app, "storage.k8s.io", "storageclasses", "", storage_class::local()).await?;

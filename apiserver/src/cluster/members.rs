@@ -162,13 +162,13 @@ pub struct ServerJoinResponse {
 
 /// Handles a server's request to join.
 pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
-    let server_token = app.pki.server_token.to_string();
+    let server_token = app.pki().server_token.to_string();
     let presented = bearer(request.headers());
     let role = shared_secrets::role(app, presented).await?;
     let is_server_token = presented.is_some_and(|presented| same_secret(presented, &server_token));
     if !is_server_token && role != Some(Role::Server) && !identity.in_group(MASTERS) {
         let is_agent_token = match presented {
-            Some(presented) => join_tokens::authenticate(&app.storage, &app.pki, presented).await.is_ok(),
+            Some(presented) => join_tokens::authenticate(&app.storage, &app.pki(), presented).await.is_ok(),
             None => false,
         };
         let explanation = if role == Some(Role::Agent) {
@@ -189,6 +189,8 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
     if let Some(node) = &join_request.node {
         check_node(app, node).await?;
     }
+    // During a CA rotation, the files must be those of its current step.
+    crate::trust::settled(app).await?;
     // Read the files before adding the member. Otherwise a read failure would add another member on every retry of the
     // join.
     let files = data_dir::shared_files(&app.cluster.data_dir).map_err(Status::internal)?;

@@ -33,6 +33,7 @@ use crate::{
     request::{body, negotiation::Form, user::Identity},
     response,
     storage::{self, encryption::PlainSnapshot, keys},
+    trust::{confirmations, inventory},
     util::clock,
 };
 
@@ -73,8 +74,8 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
     };
     validate_node(&app.cluster, node_name, *node_ip)?;
     // Sign first, so that a bad CSR stores nothing.
-    let certificates = app
-        .pki
+    let pki = app.pki();
+    let certificates = pki
         .sign_node(csr, node_name, *node_ip, clock::seconds())
         .map_err(|e| Status::bad_request(format!("the certificate request cannot be signed: {e}")))?;
     claim_name(
@@ -83,11 +84,13 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
         &NameRequest { credentials, secret, address: *node_ip, source_address: client_address, now: clock::seconds() },
     )
     .await?;
+    inventory::record(app, pki.describe_client_pem(&certificates.client).as_slice()).await?;
     tracing::info!(node = node_name, address = %node_ip, "signed a node's certificates");
     let body = json!({
         "certificate": certificates.client,
         "servingCertificate": certificates.serving,
-        "ca": app.pki.ca_pem,
+        "ca": pki.ca_pem,
+        "trust": confirmations::for_nodes(&pki),
         "clusterCIDR": app.cluster.network.pods.to_string(),
         "serviceCIDR": app.cluster.network.ranges.services.to_string(),
         "clusterDNS": app.cluster.network.ranges.dns.to_string(),
@@ -106,7 +109,7 @@ async fn authenticate(app: &App, identity: &Identity, token: Option<&str>) -> Re
         return Ok(Credentials::Token);
     }
     let rejection = match token {
-        Some(presented) => match join_tokens::authenticate(&app.storage, &app.pki, presented).await {
+        Some(presented) => match join_tokens::authenticate(&app.storage, &app.pki(), presented).await {
             Ok(()) => return Ok(Credentials::Token),
             Err(rejection) => rejection,
         },

@@ -24,6 +24,7 @@ use crate::{
     },
     request_context::RequestContext,
     response,
+    trust::{confirmations, revocation, rotation},
 };
 
 pub mod access_review;
@@ -74,6 +75,13 @@ pub async fn handle(
         Route::Signing => signing_keys::status(&app.storage, &app.authn).await,
         Route::RotateSigning => signing_keys::rotate(&app.storage, &app.authn).await,
         Route::SigningKey { id } => signing_keys::forget(&app.storage, &app.authn, &id).await,
+        Route::Certificates if request.method() == http::Method::POST => {
+            Box::pin(revocation::revoke(&app, &identity, request)).await
+        }
+        Route::Certificates => revocation::list(&app).await,
+        Route::Ca if request.method() == http::Method::POST => Box::pin(rotation::step(&app, request)).await,
+        Route::Ca => rotation::status(&app).await,
+        Route::NodeTrust => confirmations::sync_node(&app, &identity, request).await,
         Route::Settings => Ok(response::value(StatusCode::OK, form, &settings(&app))),
         Route::Status => Ok(members::status(&app, headers).await),
         Route::Servers => members::join(&app, &identity, request).await,

@@ -45,6 +45,12 @@ pub enum Route {
     SigningKey {
         id: String,
     },
+    /// Lists or revokes client certificates.
+    Certificates,
+    /// Reports or advances a CA rotation.
+    Ca,
+    /// Gives a node the trusted CAs and the revocations.
+    NodeTrust,
     /// Security-relevant settings.
     Settings,
     /// This server's status and the member list.
@@ -259,13 +265,14 @@ pub fn parse(catalog: &Catalog, method: &Method, path: &str, query: &Query) -> R
         | Route::Review(_)
         | Route::RotateEncryption
         | Route::RotateSigning
+        | Route::NodeTrust
         | Route::RotateToken
         | Route::Servers
         | Route::Raft
         | Route::RaftSnapshot => &[Method::POST],
         Route::Server { .. } => &[Method::DELETE, Method::POST, Method::PUT],
         Route::Token { .. } | Route::SigningKey { .. } => &[Method::DELETE],
-        Route::Tokens => &[Method::GET, Method::HEAD, Method::POST],
+        Route::Tokens | Route::Certificates | Route::Ca => &[Method::GET, Method::HEAD, Method::POST],
         _ => &[Method::GET, Method::HEAD],
     };
     if allowed.contains(method) { Ok(route) } else { Err(method_not_allowed()) }
@@ -302,6 +309,9 @@ fn minik8s_route(path: &str) -> Option<Route> {
         paths::ROTATE_ENCRYPTION => Route::RotateEncryption,
         paths::SIGNING => Route::Signing,
         paths::ROTATE_SIGNING => Route::RotateSigning,
+        paths::CERTIFICATES => Route::Certificates,
+        paths::CA => Route::Ca,
+        paths::NODE_TRUST => Route::NodeTrust,
         paths::SETTINGS => Route::Settings,
         paths::STATUS => Route::Status,
         paths::SERVERS => Route::Servers,

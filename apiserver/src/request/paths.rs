@@ -10,6 +10,11 @@ pub const ENCRYPTION: &str = "/minik8s/v1/encryption";
 pub const ROTATE_ENCRYPTION: &str = "/minik8s/v1/encryption/rotate";
 pub const SIGNING: &str = "/minik8s/v1/signing";
 pub const ROTATE_SIGNING: &str = "/minik8s/v1/signing/rotate";
+/// A GET lists client certificates, and a POST revokes some.
+pub const CERTIFICATES: &str = "/minik8s/v1/certificates";
+/// A GET reports on the CA and its rotation, and a POST takes the next step.
+pub const CA: &str = "/minik8s/v1/ca";
+pub const NODE_TRUST: &str = "/minik8s/v1/trust";
 pub const SETTINGS: &str = "/minik8s/v1/settings";
 pub const STATUS: &str = "/minik8s/v1/status";
 pub const SERVERS: &str = "/minik8s/v1/servers";

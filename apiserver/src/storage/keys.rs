@@ -24,6 +24,15 @@ pub const JOIN_TOKEN_ROTATION: &str = "/minik8s/join-token";
 /// The service account signing key record.
 pub const TOKEN_KEYS: &str = "/minik8s/token-keys";
 
+/// The revocations and the CAs of a rotation, wrapped by the key encryption key.
+pub const TRUST_STATE: &str = "/minik8s/trust/state";
+
+/// The prefix of the records of which servers and nodes have applied [`TRUST_STATE`].
+pub const TRUST_CONFIRMATIONS: &str = "/minik8s/trust/confirmed/";
+
+/// The prefix of the known client certificates, by serial number.
+pub const CERTIFICATES: &str = "/minik8s/certificates/";
+
 /// Written by each new leader, so that the writes of the previous leader's controllers fail: see `leader_fence`.
 pub const TERM: &str = "/minik8s/term";
 

@@ -3,7 +3,10 @@
 //!
 //! rustls' default verifier is not enough. Users expect what Go accepts, such as a self-signed CA certificate as the
 //! server's own or a P-521 key, and a BackendTLSPolicy names other identities than the server name.
+//!
+//! [`clients`] is for the other direction: the revocation of client certificates.
 
+pub mod clients;
 mod ecdsa_p521;
 
 use std::sync::Arc;

@@ -3,6 +3,7 @@
 mod acme;
 mod agent;
 pub mod backup;
+pub mod certificate;
 mod cgroups;
 mod console;
 mod controllers;
@@ -135,6 +136,11 @@ pub enum Command {
     Encryption {
         #[command(subcommand)]
         action: EncryptionAction,
+    },
+    /// List and revoke client certificates, and rotate the cluster CA.
+    Certificate {
+        #[command(subcommand)]
+        action: certificate::CertificateAction,
     },
     /// Manage the signing keys for service account tokens.
     Signing {

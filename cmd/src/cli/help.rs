@@ -74,6 +74,11 @@ const ORDER: &[(&str, &str)] = &[
     ),
     ("export", "  minik8s export manifests/"),
     ("encryption", ""),
+    (
+        "certificate",
+        "  minik8s certificate revoke --file leaked-kubeconfig.yaml\n  \
+         minik8s certificate rotate-ca",
+    ),
     ("signing", ""),
     ("ps", "  minik8s ps -n shop\n  minik8s ps -a -o json"),
     ("logs", "  minik8s logs -n shop web-0 -c nginx --tail 20 -f\n  minik8s logs shop/web-0 --previous"),

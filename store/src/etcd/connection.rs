@@ -13,7 +13,7 @@ use http::Request;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
-    sync::watch as signal,
+    sync::{oneshot, watch as signal},
     task::JoinSet,
     time::{MissedTickBehavior, interval, sleep},
 };
@@ -49,9 +49,11 @@ const MAX_PONG_DELAY: Duration = Duration::from_millis(5);
 pub struct Tls {
     /// Must offer ALPN `h2`, which gRPC clients require.
     pub config: Arc<rustls::ServerConfig>,
-    /// Authorizes a client certificate that `config` has verified.
-    pub authorize: fn(&[u8]) -> bool,
+    pub authorize: Arc<Authorize>,
 }
+
+/// Authorizes a client certificate that TLS has verified. The connection is closed when the receiver resolves.
+type Authorize = dyn Fn(&[u8]) -> Option<oneshot::Receiver<()>> + Send + Sync;
 
 /// Authenticates a client and serves it until it disconnects.
 pub async fn connect(api: Arc<Api>, stream: TcpStream, tls: Option<Tls>, mut stopped: signal::Receiver<bool>) {
@@ -65,10 +67,14 @@ pub async fn connect(api: Arc<Api>, stream: TcpStream, tls: Option<Tls>, mut sto
         Some(tls) => match handshake_step(TlsAcceptor::from(tls.config).accept(stream), &mut stopped).await {
             Some(Ok(stream)) => {
                 let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-                if !certificate.is_some_and(|der| (tls.authorize)(der)) {
-                    return tracing::warn!("rejected an etcd API client: its certificate is not an administrator's");
+                let Some(revoked) = certificate.and_then(|der| (tls.authorize)(der)) else {
+                    return tracing::warn!("rejected an etcd API client: its certificate is revoked or not an admin's");
+                };
+                tokio::select! {
+                    biased;
+                    _ = revoked => Ok(()),
+                    served = serve(api, stream, stopped) => served,
                 }
-                serve(api, stream, stopped).await
             }
             Some(Err(error)) => return tracing::info!(%error, "TLS handshake with an etcd API client failed"),
             None => return tracing::info!("TLS handshake with an etcd API client did not finish"),

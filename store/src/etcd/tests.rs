@@ -456,7 +456,12 @@ mod tls {
         let store = Store::in_memory(Config::new("")).await.unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let admits = |der: &[u8]| der.windows(5).any(|part| part == b"admin");
+        let open = std::sync::Mutex::new(Vec::new());
+        let admits = Arc::new(move |der: &[u8]| {
+            let (sender, revoked) = tokio::sync::oneshot::channel::<()>();
+            open.lock().unwrap().push(sender);
+            der.windows(5).any(|part| part == b"admin").then_some(revoked)
+        });
         let tls = Tls { config: Arc::new(server), authorize: admits };
         let server =
             serve(store, Arc::new(SingleMember), None, listener, move || Some(tls.clone()), std::future::pending());

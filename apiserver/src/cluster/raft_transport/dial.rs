@@ -38,6 +38,7 @@ use crate::{
     },
     pki,
     request::paths,
+    server::cert_rotation::TlsConfigs,
     util::clock::{self, LogThrottle},
 };
 
@@ -231,6 +232,8 @@ impl Outbox {
 /// The body of the long-lived request that streams Raft messages. It shares the queue, which is reused after a
 /// reconnect.
 struct MessageStreamBody {
+    /// The stream ends when the certificates change. A peer that retires the old CA would cut it, and lose messages.
+    tls: watch::Receiver<TlsConfigs>,
     outbox: Arc<Mutex<Outbox>>,
 }
 
@@ -239,6 +242,9 @@ impl http_body::Body for MessageStreamBody {
     type Error = Infallible;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        if self.tls.has_changed().unwrap_or(false) {
+            return Poll::Ready(None);
+        }
         // Only one connection uses the queue at a time.
         let Ok(mut outbox) = self.outbox.try_lock() else { return Poll::Ready(None) };
         outbox.poll_chunk(context).map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk))))
@@ -302,11 +308,17 @@ async fn stream_messages(
     outbox: &Arc<Mutex<Outbox>>,
 ) -> Result<(), StreamEnd> {
     let broken = |error: io::Error| StreamEnd::Broken(error.to_string());
-    let mut config = ClientConfig::clone(&cluster.tls.borrow().peer_client);
-    config.alpn_protocols.insert(0, pki::RAFT_ALPN.to_vec());
-    let connection = connect_with(Arc::new(config), url).await.map_err(broken)?;
-    let body = MessageStreamBody { outbox: outbox.clone() };
-    let response = connection.to(id).send(cluster, Method::POST, paths::RAFT, body).await.map_err(broken)?;
+    let mut tls = cluster.tls.clone();
+    let response = loop {
+        let mut config = ClientConfig::clone(&tls.borrow_and_update().peer_client);
+        config.alpn_protocols.insert(0, pki::RAFT_ALPN.to_vec());
+        let connection = connect_with(Arc::new(config), url).await.map_err(broken)?;
+        let body = MessageStreamBody { tls: tls.clone(), outbox: outbox.clone() };
+        let response = connection.to(id).send(cluster, Method::POST, paths::RAFT, body).await.map_err(broken)?;
+        if !(response.status().is_success() && tls.has_changed().unwrap_or(false)) {
+            break response;
+        }
+    };
     let code = response.status();
     if code.is_success() {
         return Ok(());

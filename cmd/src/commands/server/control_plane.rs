@@ -109,7 +109,7 @@ impl ControlPlane {
             }
         };
         let mut tasks = JoinSet::new();
-        let controllers = config.controllers.config(&config.networks, server.ca_pem())?;
+        let controllers = config.controllers.config(&config.networks, &server.ca_pem())?;
         let service = |user: &str| server.service(apiserver::Identity::master(user));
         server.register_version(crate::commands::info::VERSION);
         let watchdog = Watchdog::default();
@@ -128,6 +128,7 @@ impl ControlPlane {
             service("system:kube-controller-manager"),
             service("system:kube-scheduler"),
             controllers,
+            server.watch_ca_pem(),
             has_scheduler.then_some(config.profiles),
             watchdog,
         ));
@@ -260,6 +261,7 @@ async fn run_as_leader(
     controllers: Service,
     scheduler: Service,
     settings: controllers::Config,
+    mut ca_pem: watch::Receiver<String>,
     profiles: Option<Profiles>,
     watchdog: Watchdog,
 ) -> &'static str {
@@ -285,7 +287,10 @@ async fn run_as_leader(
                 "the scheduler"
             });
         }
-        let settings = settings.clone();
+        let published = ca_pem.borrow().clone();
+        let settings = controllers::Config { root_ca_pem: published.clone(), ..settings.clone() };
+        let ca_changed = async { ca_pem.wait_for(|current| *current != published).await.is_ok() };
+        let mut reason = "lost leadership; pausing";
         components.spawn(async move {
             controllers::run(manager, settings).await;
             "the controllers"
@@ -293,12 +298,13 @@ async fn run_as_leader(
         tokio::select! {
             wait_result = membership.wait_for(|membership| !membership.is_leader()) => if wait_result.is_err() { return "the store" },
             () = term.ended() => {}
+            true = ca_changed => reason = "the cluster CA has changed; restarting",
             Some(result) = components.join_next() => match result {
                 Ok(component) => return component,
                 Err(panic) => std::panic::resume_unwind(panic.into_panic()),
             },
         }
-        tracing::info!("lost leadership; pausing the scheduler and controllers on this server");
+        tracing::info!("{reason} the scheduler and controllers on this server");
         components.shutdown().await;
     }
 }

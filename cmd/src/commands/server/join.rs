@@ -73,8 +73,9 @@ pub fn check(servers: &[String], token: &str, data_dir: &Path) -> Result<Credent
     validate_urls(servers)?;
     let credential = Credential::parse(token).context("--token")?;
     if let (Credential::Token(token), Some(pem)) = (&credential, stored_ca(data_dir)?) {
+        let token = Token::parse(token)?;
         ensure!(
-            Token::parse(token)?.matches_ca(&pem),
+            token.matches_ca(&pem) || token.pins_any(&apiserver::former_ca_hashes(data_dir)?),
             "{} belongs to another cluster than --token: remove that cluster with `minik8s uninstall`, or join with an empty --data-dir",
             data_dir.join(CA_FILE).display()
         );

@@ -8,13 +8,16 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use apiserver::{Snapshot, create_private_dir, write_private};
+use node::registration::bootstrap::ca_hash;
 use store::SnapshotSummary;
 
 use crate::util::rollback::Rollback;
 
 /// The file that identifies a cluster.
 const CA: &str = "tls/ca.crt";
-/// The only file that may differ from the snapshot's copy, because the token may have been rotated since. If the
+/// What a CA rotation replaces. A restore keeps the newer files, because the nodes trust only the newer CA.
+const ROTATED_FILES: [&str; 3] = [CA, "tls/ca.key", "server-token"];
+/// This file may always differ from the snapshot's copy, because the token may have been rotated since. If the
 /// restored store records a rotation, the server overwrites this file at startup.
 const JOIN_TOKEN: &str = "token";
 
@@ -75,11 +78,14 @@ pub fn restore(data_dir: &Path, snapshot: Snapshot, target: Target) -> Result<Re
 
 /// The snapshot's files that the data directory lacks. Fails if it has the keys of another cluster.
 fn missing_files<'a>(data_dir: &Path, files: &'a [(&'static str, Vec<u8>)]) -> Result<Vec<(PathBuf, &'a [u8])>> {
+    let ca = files.iter().find(|(name, _)| *name == CA).and_then(|(_, pem)| ca_hash(&String::from_utf8_lossy(pem)));
+    let predates_rotation = apiserver::former_ca_hashes(data_dir)?.into_iter().any(|former| Some(former) == ca);
     let mut missing = Vec::new();
     for (name, content) in files {
         let path = data_dir.join(name);
         match fs::read(&path) {
             Ok(current) if current == *content || *name == JOIN_TOKEN => {}
+            Ok(_) if predates_rotation && ROTATED_FILES.contains(name) => {}
             Ok(_) if *name == CA => bail!(
                 "the snapshot is of another cluster than {}: their certificate authorities differ. Use a snapshot of \
                  this cluster, or restore into an empty --data-dir",
