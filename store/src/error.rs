@@ -53,6 +53,9 @@ pub enum Error {
     Exists { path: PathBuf },
     #[error("{} is in use by another process", path.display())]
     InUse { path: PathBuf },
+    /// The external etcd, or its settings, need the operator's attention.
+    #[error("{reason}")]
+    External { reason: String },
 }
 
 impl Error {

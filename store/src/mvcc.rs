@@ -6,7 +6,8 @@
 //!
 //! Invariant: base + history = map, revision and leases.
 //!
-//! Invariant: revisions in the history are consecutive, and the first is `base.revision + 1`.
+//! Invariant: the history has every revision after `base.revision`. They are consecutive, except in a mirror of an
+//! external etcd.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -303,14 +304,22 @@ impl State {
         Applied::without_events(CommandOutput::Lease { id, ttl_ms })
     }
 
-    /// Compacts up to `revision`. Fails only for a future revision, or one at or below an earlier explicit compaction.
-    /// Automatic trimming does not count as a compaction.
-    fn compact(&mut self, revision: Revision) -> Applied {
+    /// Fails only for a future revision, or one at or below an earlier explicit compaction. Automatic trimming does not
+    /// count as a compaction.
+    pub fn check_compaction(&self, revision: Revision) -> Result<(), ApplyError> {
         if revision > self.revision {
-            return Applied::rejected(ApplyError::Future { requested: revision, current: self.revision });
+            return Err(ApplyError::Future { requested: revision, current: self.revision });
         }
         if self.requested_compaction.is_some_and(|requested_compaction| revision <= requested_compaction) {
-            return Applied::rejected(ApplyError::Compacted { requested: revision, oldest: self.oldest_readable });
+            return Err(ApplyError::Compacted { requested: revision, oldest: self.oldest_readable });
+        }
+        Ok(())
+    }
+
+    /// Compacts up to `revision`.
+    fn compact(&mut self, revision: Revision) -> Applied {
+        if let Err(error) = self.check_compaction(revision) {
+            return Applied::rejected(error);
         }
         self.requested_compaction = Some(revision);
         self.oldest_readable = self.oldest_readable.max(revision);
@@ -489,7 +498,10 @@ fn size_of_change(change: &Change) -> usize {
     OVERHEAD + events.iter().map(|event| event.kv.key.len() + event.kv.value.len()).sum::<usize>()
 }
 
+mod mirrored;
 mod txn;
+
+pub use mirrored::MirroredEvent;
 
 #[cfg(test)]
 mod tests;

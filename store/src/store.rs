@@ -13,6 +13,7 @@ use crate::{
     command::{self, Command, Proposal},
     disk::{Disk, RealDisk, memory::MemoryDisk},
     disk_full::{self, ReserveSpace},
+    external::{self, Datastore, DatastoreStatus},
     input::{Input, ProposalRequest, Waiter},
     log::disk_error,
     members,
@@ -56,7 +57,7 @@ pub struct Status {
 pub struct Store {
     shared: Arc<Shared>,
     inbox: Arc<Inbox>,
-    runner: Arc<Runner>,
+    backend: Backend,
     /// If set, inputs notify this instead of waking the runner, so that the caller's thread drives the store.
     inline_notify: Option<Arc<Notify>>,
     /// Bounds the proposals in flight, in units of `PERMIT_BYTES`.
@@ -66,6 +67,13 @@ pub struct Store {
     segment_bytes: u64,
     /// `None` for an in-memory store.
     dir: Option<Arc<Path>>,
+}
+
+/// What consumes the inbox and maintains the shared state.
+#[derive(Debug, Clone)]
+enum Backend {
+    Embedded(Arc<Runner>),
+    External(Arc<external::Backend>),
 }
 
 /// Stops the store when the last handle is dropped.
@@ -90,7 +98,41 @@ impl Store {
         Store::open_with_transport(config, Box::new(EncodingTransport(peers))).await
     }
 
+    /// Opens a store that keeps its keys in an external etcd, and only its identity in `config.dir`. A first start
+    /// creates the cluster there, with the contents of a store that [`crate::restore`] has left in the directory, if
+    /// any. Later starts wait for etcd without a time limit.
+    pub async fn open_external(config: Config, datastore: Datastore) -> Result<Store, Error> {
+        datastore.validate()?;
+        let attached = external::attach(&config, &datastore).await?;
+        let backend = external::Backend::start(&config, datastore, attached)?;
+        let store = Store {
+            shared: backend.shared.clone(),
+            inbox: Arc::new(Inbox(backend.inbox.clone())),
+            member_id: backend.member_id,
+            backend: Backend::External(backend),
+            inline_notify: None,
+            permits: Arc::new(Semaphore::new(TOTAL_PERMITS)),
+            quota_bytes: config.quota_bytes,
+            segment_bytes: 0,
+            dir: Some(config.dir.into()),
+        };
+        let (mut membership, stopped) = (store.membership(), store.stopped());
+        tokio::select! {
+            _ = membership.wait_for(|membership| membership.leader_id != 0) => Ok(store),
+            error = stopped => Err(error),
+        }
+    }
+
+    /// Describes the external etcd. Returns `None` for the embedded store.
+    pub fn datastore(&self) -> Option<DatastoreStatus> {
+        match &self.backend {
+            Backend::Embedded(_) => None,
+            Backend::External(backend) => Some(backend.status()),
+        }
+    }
+
     async fn open_with_transport(config: Config, transport: Box<dyn Transport>) -> Result<Store, Error> {
+        external::require_embedded(&config.dir)?;
         RealDisk.create_dir_all(&config.dir).map_err(disk_error("create", &config.dir))?;
         // A member that joined does not bootstrap a cluster.
         let joined = members::joined_member_id(&config.dir)?;
@@ -132,7 +174,7 @@ impl Store {
         let store = Store {
             shared,
             inbox,
-            runner,
+            backend: Backend::Embedded(runner),
             inline_notify: None,
             permits,
             member_id,
@@ -150,9 +192,11 @@ impl Store {
     /// while it is polled. This saves the two thread wakeups of a handoff to the runner and back, which take as long as
     /// a write to a fast disk.
     pub(crate) fn on_this_thread(&self) -> (Store, impl Future<Output = Infallible> + Send + use<>) {
-        let (inline_notify, runner) = (Arc::new(Notify::new()), self.runner.clone());
-        let store = Store { inline_notify: Some(inline_notify.clone()), ..self.clone() };
+        let (inline_notify, backend) = (Arc::new(Notify::new()), self.backend.clone());
+        let is_inline = matches!(backend, Backend::Embedded(_));
+        let store = Store { inline_notify: is_inline.then(|| inline_notify.clone()), ..self.clone() };
         let work = async move {
+            let Backend::Embedded(runner) = backend else { return std::future::pending::<Infallible>().await };
             let mut next_wait = None;
             loop {
                 match next_wait {
@@ -171,7 +215,9 @@ impl Store {
     }
 
     pub(crate) fn image(&self) -> StateImage {
-        self.shared.state().image()
+        let mut image = self.shared.state().image();
+        external::keys::remove_bookkeeping(&mut image.map);
+        image
     }
 
     /// Returns the state at `revision`.

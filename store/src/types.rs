@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use crate::map::Map;
 
-/// The number of a committed change to the keys. An empty store is at 1, and every such change adds one.
+/// The number of a committed change to the keys. An empty store is at 1, and every such change adds one. With an
+/// external etcd the numbers have gaps.
 pub type Revision = u64;
 
 /// A lease's ID: chosen by the client, or derived from the log index of its grant so that all members agree. Never 0.

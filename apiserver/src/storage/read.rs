@@ -66,6 +66,12 @@ impl Storage {
 
     /// Converts a store error to an API status.
     pub fn failure(&self, error: store::Error) -> Status {
+        let is_outage = matches!(error, store::Error::Unavailable | store::Error::Timeout { .. });
+        if is_outage && !self.has_leader() && self.store.raw().datastore().is_some() {
+            return Status::service_unavailable(format!(
+                "this server cannot reach a majority of the external etcd's members, see its log: {error}"
+            ));
+        }
         let leader = if self.has_leader() { Leader::Present } else { Leader::Missing };
         failure(error, leader, self.store.raw().membership().borrow().ids().count())
     }

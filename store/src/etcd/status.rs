@@ -89,6 +89,7 @@ impl From<Error> for Status {
             | Error::Disk { .. }
             | Error::Corrupt { .. }
             | Error::Exists { .. }
+            | Error::External { .. }
             | Error::InUse { .. } => Status { code: Code::Unknown, message: error.to_string().into() },
         }
     }

@@ -177,7 +177,7 @@ impl State {
         events.push(Event { kind: EventKind::Delete, kv: Arc::new(last), previous: Some(kv.clone()) });
     }
 
-    fn detach(&mut self, kv: Option<&KeyValue>) {
+    pub(super) fn detach(&mut self, kv: Option<&KeyValue>) {
         if let Some(kv) = kv
             && let Some(lease) = kv.lease.and_then(|id| self.leases.get_mut(&id))
         {

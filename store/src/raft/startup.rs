@@ -230,6 +230,7 @@ pub struct OfflineState {
 pub fn read_offline(config: &Config, member_id: u64) -> Result<OfflineState, Error> {
     let lock_path = config.dir.join("lock");
     let _lock = lock(&lock_path)?;
+    crate::external::require_embedded(&config.dir)?;
     let parts = MemberParts {
         member_id,
         voters: Vec::new(),

@@ -39,10 +39,13 @@ pub async fn reconcile_until_done(app: Arc<App>) {
     }
 }
 
-/// Creates the missing default roles and bindings in one transaction, and repairs the existing ones.
+/// Below the 128 that an external etcd accepts by default. The embedded store takes all roles in one transaction.
+const MAX_EXTERNAL_COMPARES: usize = 100;
+
+/// Creates the missing default roles and bindings, and repairs the existing ones.
 pub async fn reconcile_once(app: &App) -> Result<(), Error> {
     let (mut txn, state) = (Txn::default(), app.storage.store.snapshot());
-    let failed = |status: Status| Error::Bootstrap { object: "roles".into(), problem: status.message };
+    let is_external = app.storage.store.raw().datastore().is_some();
     let now = clock::seconds();
     for DefaultObject { plural, namespace, mut object } in default_objects() {
         let kind = kind_of(GROUP, plural);
@@ -62,7 +65,18 @@ pub async fn reconcile_once(app: &App) -> Result<(), Error> {
         txn.compare.push(Compare::ModRevision { key: key.clone(), equals: 0 });
         txn.compare.extend(sealed.guard);
         txn.then.push(Op::Put { key, value: sealed.value, lease: None });
+        if is_external && txn.compare.len() >= MAX_EXTERNAL_COMPARES {
+            commit(app, std::mem::take(&mut txn)).await?;
+        }
     }
+    commit(app, txn).await
+}
+
+fn failed(status: Status) -> Error {
+    Error::Bootstrap { object: "roles".into(), problem: status.message }
+}
+
+async fn commit(app: &App, txn: Txn) -> Result<(), Error> {
     if txn.then.is_empty() {
         return Ok(());
     }
