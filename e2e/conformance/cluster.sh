@@ -8,12 +8,14 @@
 #
 # VM_ROOTFS names a directory from ../hosts/rootfs.sh. With it, the only node is a virtual machine, and the command runs
 # on the server's host.
+# EXTERNAL_ETCD names an etcd binary. With it, three etcd members are the datastore of two servers.
 set -euo pipefail
-[ $# -ge 4 ] || { sed -n '2,10s/^# \?//p' "$0" >&2; exit 2; }
+[ $# -ge 4 ] || { sed -n '2,11s/^# \?//p' "$0" >&2; exit 2; }
 [ -x "$1" ] || { echo "$1 is not an executable: run 'make release'" >&2; exit 2; }
 binary=$(realpath "$1") images=$(realpath "$2") logs=$(realpath -m "$3")
 
-readonly REGISTRY=10.77.0.9 SERVER=10.77.0.1 ROUTER=10.77.0.254
+readonly REGISTRY=10.77.0.9 SERVER=10.77.0.1 SECOND_SERVER=10.77.0.2 ROUTER=10.77.0.254
+declare -rA ETCD_MEMBERS=([etcd-1]=10.77.0.21 [etcd-2]=10.77.0.22 [etcd-3]=10.77.0.23)
 declare -rA NODES=([node-1]=10.77.0.11 [node-2]=10.77.0.12 [vm]=10.77.0.13)
 # The host IDs for the user namespaces of the virtual machine's 110 pods.
 readonly SUBORDINATE_IDS=kubelet:$((1000 * 65536)):$((110 * 65536))
@@ -101,10 +103,30 @@ YAML
   done <"$images/names.txt"
 }
 
-start_server() {
-  add_host server $SERVER
-  start server "$binary" server --data-dir "$CLUSTER_DIR/server" --advertise-address $SERVER
-  wait_for server on server kubectl get --raw /readyz
+start_server() { # NAME ADDRESS FLAG...
+  add_host "$1" "$2"
+  start "$1" "$binary" server --data-dir "$CLUSTER_DIR/$1" --advertise-address "$2" "${@:3}"
+  wait_for "$1" on "$1" kubectl --server "https://$2:6443" get --raw /readyz
+}
+
+start_servers_on_etcd() {
+  local name url peers='' endpoints=''
+  for name in "${!ETCD_MEMBERS[@]}"; do
+    add_host "$name" "${ETCD_MEMBERS[$name]}"
+    peers+=,$name=http://${ETCD_MEMBERS[$name]}:2380
+    endpoints+=,http://${ETCD_MEMBERS[$name]}:2379
+  done
+  for name in "${!ETCD_MEMBERS[@]}"; do
+    url=http://${ETCD_MEMBERS[$name]}
+    start "$name" "$EXTERNAL_ETCD" --name "$name" --data-dir "$CLUSTER_DIR/$name" --initial-cluster "${peers#,}" \
+      --{listen,advertise}-client-urls="$url:2379" --{listen,initial-advertise}-peer-urls="$url:2380"
+  done
+  wait_for "$name" on "$name" curl --fail --max-time 5 "$url:2379/health"
+  start_server server $SERVER --datastore-endpoint "${endpoints#,}"
+  start_server server-2 $SECOND_SERVER --datastore-endpoint "${endpoints#,}" \
+    --join "https://$SERVER:6443" --token-file "$CLUSTER_DIR/server/server-token"
+  # The tests use the second server, and the controllers run on the first.
+  KUBECONFIG=$CLUSTER_DIR/server-2/kubeconfig.yaml
 }
 
 start_node() { # NAME
@@ -144,7 +166,11 @@ ip link add switch up type bridge
 ip addr add $ROUTER/24 dev switch
 
 start_registry
-start_server
+if [ -n "${EXTERNAL_ETCD:-}" ]; then
+  start_servers_on_etcd
+else
+  start_server server $SERVER
+fi
 if [ -n "${VM_ROOTFS:-}" ]; then
   start_vm_node
   on server "$@"

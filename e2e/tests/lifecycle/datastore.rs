@@ -1,0 +1,8 @@
+//! An external etcd as the datastore.
+
+mod contract;
+mod etcd;
+mod failures;
+mod fixture;
+mod mirror;
+mod servers;
