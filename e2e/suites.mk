@@ -84,6 +84,11 @@ conformance: $(SUITE_RELEASE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kubectl) $
 	$(WITH_KUBECTL) e2e/conformance/cluster.sh $(SUITE_BINARY) $(E2E)/images/conformance $(E2E)/results/$@ \
 		e2e/conformance/run.sh --out $(E2E)/results/$@ $(ARGS)
 
+# The same on two servers, with three etcd members as their datastore.
+.PHONY: conformance-etcd
+conformance-etcd: $(REFERENCE)/etcd
+	EXTERNAL_ETCD=$(abspath $<) $(MAKE) conformance
+
 gateway-conformance: $(SUITE_RELEASE) $(addprefix $(E2E)/bin/,gateway.test kubectl) $(E2E)/images/gateway/index.json
 	go -C e2e/conformance/gateway mod download sigs.k8s.io/gateway-api && $(WITH_KUBECTL) \
 		e2e/conformance/cluster.sh $(SUITE_BINARY) $(E2E)/images/gateway $(E2E)/results/$@ \

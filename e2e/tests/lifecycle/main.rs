@@ -2,4 +2,5 @@
 mod acme;
 mod api_vip;
 mod backup;
+mod datastore;
 mod upgrade;
