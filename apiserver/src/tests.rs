@@ -22,6 +22,7 @@ mod admission;
 mod aggregation;
 mod apply;
 mod audit_log;
+mod certificates;
 mod conversion;
 mod crd;
 mod deletes;

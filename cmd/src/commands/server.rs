@@ -171,7 +171,7 @@ impl AfterStart {
         let client = client::Client::in_process(server.service(apiserver::Identity::master("system:apiserver")));
         tasks.spawn(ingress_class::record(client, self.ingress.clone()));
         if let Some(copy) = &self.kubeconfig_copy {
-            tasks.spawn(copy.clone().maintain(server.kubeconfig_path()));
+            tasks.spawn(copy.clone().maintain(server.kubeconfig_path(), server.watch_ca_pem()));
         }
         tasks
     }

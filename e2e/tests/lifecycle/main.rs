@@ -2,5 +2,6 @@
 mod acme;
 mod api_vip;
 mod backup;
+mod certificates;
 mod datastore;
 mod upgrade;

@@ -11,10 +11,11 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use nix::unistd::Group;
 use tempfile::NamedTempFile;
+use tokio::sync::watch;
 
 use crate::cli::flags::{DEFAULT_KUBECONFIG_COPY, WriteKubeconfig};
 
-/// The admin certificate is renewed long before it expires, so the copy may lag.
+/// For retries. A new admin certificate is copied at once.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Clone)]
@@ -44,7 +45,7 @@ impl KubeconfigCopy {
 
     /// Writes the copy now, and returns the task that follows renewals of `source`. A failure does not stop the server,
     /// which may count towards quorum.
-    pub fn maintain(self, source: PathBuf) -> impl Future<Output = ()> {
+    pub fn maintain(self, source: PathBuf, mut renewals: watch::Receiver<String>) -> impl Future<Output = ()> {
         let mut copied = Vec::new();
         let mut refresh = move || {
             if let Err(error) = self.update(&source, &mut copied) {
@@ -57,7 +58,10 @@ impl KubeconfigCopy {
         refresh();
         async move {
             loop {
-                tokio::time::sleep(REFRESH_INTERVAL).await;
+                tokio::select! {
+                    () = tokio::time::sleep(REFRESH_INTERVAL) => {}
+                    Ok(()) = renewals.changed() => {}
+                }
                 refresh();
             }
         }
