@@ -1,8 +1,8 @@
 //! The cluster CA and the certificates it signs, stored under `<data-dir>`.
 //!
 //! Everything is generated at first start and reused later. Leaf certificates are reissued when their SANs change or
-//! two thirds of their lifetime have passed. Files are replaced atomically, so a power cut leaves the old or the new
-//! one.
+//! two thirds of their lifetime have passed, and after a revocation or a CA rotation. Files are replaced atomically, so
+//! a power cut leaves the old or the new one.
 
 use std::{
     collections::BTreeSet,
@@ -17,14 +17,16 @@ use base64::{
     prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD},
 };
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, SerialNumber,
+    CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, SerialNumber,
 };
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, UnparsedPublicKey,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, pem::PemObject};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use tls_verify::clients::ClientPolicy;
 
 use crate::{
     error::Error,
@@ -36,15 +38,21 @@ use crate::{
     },
 };
 
+mod authority;
 mod csr;
 mod derived;
+mod describe;
 mod external;
 mod front_proxy;
+pub mod trust_file;
+mod trust_state;
 
 pub use csr::{ParsedCsr, Signer, SigningOptions};
+pub use describe::fingerprint;
 pub use front_proxy::FRONT_PROXY_CLIENT;
+pub use trust_state::TrustState;
 
-use derived::{Derived, DerivedCa};
+use authority::LoadedCa;
 
 /// The ALPN protocol of Raft connections, which routes them straight to the Raft thread.
 pub const RAFT_ALPN: &[u8] = b"minik8s-wire";
@@ -70,17 +78,17 @@ const EARLIEST_PLAUSIBLE_TIME: i64 = 1_767_225_600;
 
 /// One server's certificates, keys and tokens.
 pub struct Pki {
-    /// What clients verify the server with.
+    /// What clients verify the server with. During a CA rotation it has two certificates, of which the first signs.
     pub ca_pem: String,
     /// What the server verifies clients with.
     pub client_ca_pem: String,
-    ca_der: CertificateDer<'static>,
-    ca: Issuer<'static, KeyPair>,
-    derived: Derived,
-    /// Signs kubelet serving certificates. Only servers trust it.
-    kubelet_ca: DerivedCa,
-    /// Signs front-proxy client certificates.
-    front_proxy_ca: DerivedCa,
+    /// The revocations and the CA rotation that these certificates reflect.
+    pub state: TrustState,
+    ca: LoadedCa,
+    /// The second trusted CA during a rotation.
+    other_ca: Option<LoadedCa>,
+    /// The client certificates in this server's data directory.
+    pub own_clients: [String; 3],
     server: Leaf,
     /// The client certificate for kubelets and peers.
     pub kubelet_client: Leaf,
@@ -118,7 +126,7 @@ pub struct NodeCertificates {
 }
 
 /// A certificate with its key, as PEM.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leaf {
     pub certificate: String,
     pub key: String,
@@ -191,47 +199,36 @@ impl Pki {
         create_dir(inputs.data_dir)?;
         create_dir(&tls_dir)?;
 
-        let (ca_pem, ca) = load_ca(&tls_dir, inputs.now)?;
-        let ca_der =
-            parse_certificate(&ca_pem).map_err(|problem| Error::Damaged { path: tls_dir.join("ca.crt"), problem })?;
-        let ca_hash = hex::encode(&Sha256::digest(&ca_der));
+        let state = trust_file::load(inputs.data_dir)?;
+        let (ca, other_ca) = authority::load(&tls_dir, &state, inputs.now)?;
+        let ca_pem: String = [&ca].into_iter().chain(&other_ca).map(|ca| ca.stored.root.certificate.as_str()).collect();
 
-        let ca_key = tls_dir.join("ca.key");
-        let derived = Derived::of(&read(&ca_key)?.unwrap_or_default());
-        let derived = derived.map_err(|problem| Error::Damaged { path: ca_key, problem })?;
-        let issue_error = |source| Error::Issue { subject: "the kubelet serving CA".into(), source };
-        let kubelet_ca = derived.kubelet_serving_ca().map_err(issue_error)?;
-        let issue_error = |source| Error::Issue { subject: "the front-proxy CA".into(), source };
-        let front_proxy_ca = derived.front_proxy_ca().map_err(issue_error)?;
-
-        let server = load_or_issue_leaf(&tls_dir, "server", &ca, inputs.now, &Profile::server(inputs.sans.clone()))?;
-        let admin = load_or_issue_leaf(&tls_dir, "admin", &ca, inputs.now, &Profile::client("minik8s-admin"))?;
-        let kubelet_client = load_or_issue_leaf(
-            &tls_dir,
-            "apiserver-node-client",
-            &ca,
-            inputs.now,
-            &Profile::client(SERVER_CLIENT_USER),
-        )?;
+        let policy = state.leaf_policy();
+        let leaf = |name: &str, profile: Profile| {
+            load_or_issue_leaf(&tls_dir, name, &ca.issuer, &policy, inputs.now, &profile)
+        };
+        let server = leaf("server", Profile::server(inputs.sans.clone()))?;
+        let admin = leaf("admin", Profile::client("minik8s-admin"))?;
+        let kubelet_client = leaf("apiserver-node-client", Profile::client(SERVER_CLIENT_USER))?;
         // The server does not use this certificate. It is written to disk for `etcdctl`.
-        load_or_issue_leaf(&tls_dir, "etcd-client", &ca, inputs.now, &Profile::client("minik8s-etcd-client"))?;
+        let etcd_client = leaf("etcd-client", Profile::client("minik8s-etcd-client"))?;
         let service_account_key = Arc::new(token_key(&tls_dir)?);
-        let server_token = token(&inputs.data_dir.join(SERVER_TOKEN), &ca_hash, None)?;
-        let join_token = token(&inputs.data_dir.join(JOIN_TOKEN), &ca_hash, inputs.token)?;
+        let server_token = token(inputs.data_dir, SERVER_TOKEN, &ca, state.former(), None)?;
+        let join_token = token(inputs.data_dir, JOIN_TOKEN, &ca, state.former(), inputs.token)?;
         if join_token.secret == server_token.secret {
             return Err(server_token_misuse_error());
         }
 
         let kubeconfig = inputs.data_dir.join("kubeconfig.yaml");
-        write_if_changed(&kubeconfig, kubeconfig_text(inputs, &ca_pem, &admin).as_bytes())?;
+        let first_ca = state.authorities.as_ref().map_or(&ca_pem, |authorities| &authorities.first);
+        write_if_changed(&kubeconfig, kubeconfig_text(inputs, first_ca, &ca_pem, &admin).as_bytes())?;
         Ok(Self {
             client_ca_pem: ca_pem.clone(),
             ca_pem,
-            ca_der,
+            state,
             ca,
-            derived,
-            kubelet_ca,
-            front_proxy_ca,
+            other_ca,
+            own_clients: [admin.certificate, kubelet_client.certificate.clone(), etcd_client.certificate],
             server,
             kubelet_client,
             service_account_key,
@@ -240,6 +237,10 @@ impl Pki {
             server_token,
             kubeconfig,
         })
+    }
+
+    fn trusted(&self) -> impl Iterator<Item = &LoadedCa> {
+        [&self.ca].into_iter().chain(&self.other_ca)
     }
 
     /// The listener's TLS configuration. Client certificates are optional.
@@ -253,20 +254,24 @@ impl Pki {
         let tls_error = |e: &dyn std::fmt::Display| Error::Tls { problem: e.to_string() };
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut roots = rustls::RootCertStore::empty();
-        roots.add(self.ca_der.clone()).map_err(|e| tls_error(&e))?;
+        for ca in self.trusted() {
+            roots.add(ca.der.clone()).map_err(|e| tls_error(&e))?;
+        }
         let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
         let verifier = match client_auth {
             ClientAuthMode::Optional => verifier.allow_unauthenticated(),
             ClientAuthMode::Required => verifier,
         };
         let verifier = verifier.build().map_err(|e| tls_error(&e))?;
-        let certificate = parse_certificate(&self.server.certificate).map_err(|e| tls_error(&e))?;
+        // The cross-certificates are for clients that know only an earlier CA, such as long-running pods.
+        let chain = [&self.server.certificate].into_iter().chain(&self.ca.stored.cross_certificates);
+        let chain = chain.map(|pem| parse_certificate(pem)).collect::<Result<_, _>>().map_err(|e| tls_error(&e))?;
         let key = PrivateKeyDer::from_pem_slice(self.server.key.as_bytes()).map_err(|e| tls_error(&e))?;
         rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|e| tls_error(&e))?
             .with_client_cert_verifier(verifier)
-            .with_single_cert(vec![certificate], key)
+            .with_single_cert(chain, key)
             .map_err(|e| tls_error(&e))
     }
 
@@ -279,13 +284,13 @@ impl Pki {
 
     /// The TLS configuration for connections to peers.
     pub fn peer_client_config(&self) -> Result<Arc<rustls::ClientConfig>, Error> {
-        self.client_config([&self.ca_der])
+        self.client_config(self.trusted().map(|ca| &ca.der))
     }
 
     /// The TLS configuration for connections to kubelets. Also trusts the cluster CA, which signed kubelet serving
     /// certificates before the kubelet serving CA existed, so callers must check [`is_node`].
     pub fn kubelet_client_config(&self) -> Result<Arc<rustls::ClientConfig>, Error> {
-        self.client_config([&self.kubelet_ca.certificate, &self.ca_der])
+        self.client_config(self.trusted().flat_map(|ca| [&ca.kubelet.certificate, &ca.der]))
     }
 
     fn client_config<'a>(
@@ -324,14 +329,14 @@ impl Pki {
         };
         let sans = BTreeSet::from([node.to_owned(), ip.to_string()]);
         Ok(NodeCertificates {
-            client: sign(profile(BTreeSet::new(), ExtendedKeyUsagePurpose::ClientAuth), &self.ca)?,
-            serving: sign(profile(sans, ExtendedKeyUsagePurpose::ServerAuth), &self.kubelet_ca.issuer)?,
+            client: sign(profile(BTreeSet::new(), ExtendedKeyUsagePurpose::ClientAuth), &self.ca.issuer)?,
+            serving: sign(profile(sans, ExtendedKeyUsagePurpose::ServerAuth), &self.ca.kubelet.issuer)?,
         })
     }
 
     /// Derives the permanent join token from the stored nonce of a token rotation.
     pub fn rotated(&self, rotation: &str) -> JoinToken {
-        JoinToken { ca_hash: self.join_token.ca_hash.clone(), secret: self.derived.token_secret(rotation) }
+        JoinToken { ca_hash: self.join_token.ca_hash.clone(), secret: self.ca.derived.token_secret(rotation) }
     }
 }
 
@@ -415,47 +420,19 @@ fn set_validity(params: &mut CertificateParams, now: i64, validity: Duration) {
     params.serial_number = Some(SerialNumber::from_slice(&serial));
 }
 
-fn load_ca(tls_dir: &Path, now: i64) -> Result<(String, Issuer<'static, KeyPair>), Error> {
-    let (certificate, key) = (tls_dir.join("ca.crt"), tls_dir.join("ca.key"));
-    let damaged = |path: &Path, e: rcgen::Error| Error::Damaged { path: path.to_owned(), problem: e.to_string() };
-    if let Some(key_pem) = read(&key)? {
-        let pair = KeyPair::from_pem(&key_pem).map_err(|e| damaged(&key, e))?;
-        if let Some(pem) = read(&certificate)? {
-            let issuer = Issuer::from_ca_cert_pem(&pem, pair).map_err(|e| damaged(&certificate, e))?;
-            return Ok((pem, issuer));
-        }
-        return Err(Error::Damaged { path: certificate, problem: "it is missing while ca.key exists".into() });
-    }
-    let issue_error = |source| Error::Issue { subject: "the cluster's certificate authority".into(), source };
-    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue_error)?;
-    let mut params = CertificateParams::default();
-    params.distinguished_name = rcgen::DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, "minik8s-ca");
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
-    set_validity(&mut params, now, CA_VALIDITY);
-    // Valid from 1970: if the clock is ahead now and is corrected later, a CA dated by it would not be valid yet, and
-    // it cannot be reissued.
-    params.not_before = rcgen::date_time_ymd(1970, 1, 1);
-    let pem = params.self_signed(&pair).map_err(issue_error)?.pem();
-    // Write the key last: its presence implies both files.
-    write(&certificate, pem.as_bytes())?;
-    write(&key, pair.serialize_pem().as_bytes())?;
-    let issuer = Issuer::from_ca_cert_pem(&pem, pair).map_err(issue_error)?;
-    Ok((pem, issuer))
-}
-
 fn load_or_issue_leaf(
     tls_dir: &Path,
     name: &str,
     ca: &Issuer<'_, KeyPair>,
+    policy: &ClientPolicy,
     now: i64,
     profile: &Profile,
 ) -> Result<Leaf, Error> {
     let (certificate_path, key_path) = (tls_dir.join(format!("{name}.crt")), tls_dir.join(format!("{name}.key")));
     let mut previous_start = None;
     if let (Some(certificate), Some(key)) = (read(&certificate_path)?, read(&key_path)?) {
-        if is_current(&certificate, &key, now, profile) {
+        let is_accepted = parse_certificate(&certificate).is_ok_and(|der| policy.accepts(&der));
+        if is_accepted && is_current(&certificate, &key, now, profile) {
             return Ok(Leaf { certificate, key });
         }
         previous_start = validity_of(&certificate).map(|(not_before, _)| not_before);
@@ -527,17 +504,26 @@ fn token_key(tls_dir: &Path) -> Result<TokenKey, Error> {
 }
 
 /// Returns the requested token, else the one on disk, else a new one, and writes it.
-fn token(path: &Path, ca_hash: &str, flag_value: Option<&str>) -> Result<JoinToken, Error> {
+fn token(
+    data_dir: &Path,
+    file: &str,
+    ca: &LoadedCa,
+    former_cas: &[String],
+    flag_value: Option<&str>,
+) -> Result<JoinToken, Error> {
+    let (path, ca_hash) = (&data_dir.join(file), hex::encode(&Sha256::digest(&ca.der)));
     let on_disk = read(path)?;
     let secret = match (flag_value, on_disk) {
-        (Some(flag_value), _) => parse_token_flag(flag_value, ca_hash)?,
+        (Some(flag_value), _) => parse_token_flag(flag_value, &ca_hash, former_cas)?,
         (None, Some(text)) => match text.trim().split('.').collect::<Vec<_>>()[..] {
+            // A CA rotation replaces the secret too, or the old server token would fetch the new CA's key.
+            ["m8s1", hash, _] if former_cas.iter().any(|former| former == hash) => ca.derived.token_secret(file),
             ["m8s1", _, secret] if !secret.is_empty() => secret.to_owned(),
             _ => return Err(Error::Damaged { path: path.to_owned(), problem: "the file contains no token".into() }),
         },
         (None, None) => hex::encode(&util::random::bytes::<16>()),
     };
-    let token = JoinToken { ca_hash: ca_hash.to_owned(), secret };
+    let token = JoinToken { ca_hash, secret };
     write_if_changed(path, format!("{token}\n").as_bytes())?;
     Ok(token)
 }
@@ -559,7 +545,8 @@ pub fn check_token(data_dir: &Path, flag_value: &str) -> Result<(), Error> {
         .map(|pem| parse_certificate(&pem))
         .transpose()
         .map_err(|problem| Error::Damaged { path, problem })?;
-    let secret = parse_token_flag(flag_value, &ca.map(|der| hex::encode(&Sha256::digest(&der))).unwrap_or_default())?;
+    let ca_hash = ca.map(|der| hex::encode(&Sha256::digest(&der))).unwrap_or_default();
+    let secret = parse_token_flag(flag_value, &ca_hash, &trust_file::former_ca_hashes(data_dir)?)?;
     let server_token = read(&data_dir.join(SERVER_TOKEN))?.unwrap_or_default();
     if server_token.trim().rsplit('.').next() == Some(secret.as_str()) {
         return Err(server_token_misuse_error());
@@ -573,12 +560,12 @@ fn server_token_misuse_error() -> Error {
     Error::Token { problem: problem.to_owned() }
 }
 
-/// A full token must match this cluster's CA; a value without dots is the bare secret.
-fn parse_token_flag(flag_value: &str, ca_hash: &str) -> Result<String, Error> {
+/// A full token must match this cluster's CA or a former one; a value without dots is the bare secret.
+fn parse_token_flag(flag_value: &str, ca_hash: &str, former_cas: &[String]) -> Result<String, Error> {
     let reject = |problem: &str| Error::Token { problem: problem.to_owned() };
     let secret = match flag_value.split('.').collect::<Vec<_>>()[..] {
         [secret] => secret,
-        ["m8s1", hash, secret] if hash == ca_hash => secret,
+        ["m8s1", hash, secret] if hash == ca_hash || former_cas.iter().any(|former| former == hash) => secret,
         ["m8s1", hash, _, ..] if hash != ca_hash => {
             return Err(reject(
                 "belongs to another cluster: to add this server to that cluster, add --join https://HOST:6443 with the \
@@ -593,10 +580,15 @@ fn parse_token_flag(flag_value: &str, ca_hash: &str) -> Result<String, Error> {
     Ok(secret.to_owned())
 }
 
-fn kubeconfig_text(PkiInputs { cluster_name, url, .. }: &PkiInputs<'_>, ca: &str, admin: &Leaf) -> String {
+fn kubeconfig_text(
+    PkiInputs { cluster_name, url, .. }: &PkiInputs<'_>,
+    first_ca: &str,
+    ca: &str,
+    admin: &Leaf,
+) -> String {
     let data = |pem: &str| BASE64_STANDARD.encode(pem);
-    // Unique per cluster, because kubectl merges kubeconfigs by name.
-    let name = format!("{cluster_name}-{}", hex::encode(&Sha256::digest(ca)[..4]));
+    // Unique per cluster and kept across CA rotations, because kubectl merges kubeconfigs by name.
+    let name = format!("{cluster_name}-{}", hex::encode(&Sha256::digest(first_ca)[..4]));
     format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: {name}\nclusters:\n- name: {name}\n  cluster:\n    server: {url}\n    \
          certificate-authority-data: {}\ncontexts:\n- name: {name}\n  context:\n    cluster: {name}\n    user: \
@@ -711,6 +703,31 @@ mod tests {
     }
 
     #[test]
+    fn servers_derive_the_same_new_tokens_from_a_rotated_ca() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let load = |index: usize| Pki::load(&inputs(dirs[index].path(), &["a"], None, NOW)).unwrap();
+        let old = load(0);
+        fs::copy(dirs[0].path().join(SERVER_TOKEN), dirs[1].path().join(SERVER_TOKEN)).unwrap();
+        let mut state = old.begin_rotation(NOW).unwrap();
+        state.advance();
+        for dir in &dirs {
+            trust_file::update(dir.path(), &state).unwrap();
+        }
+        let (new, peer) = (load(0), load(1));
+        assert!(new.server_token == peer.server_token);
+        assert_ne!(new.server_token.secret, old.server_token.secret);
+        assert_ne!(new.join_token.secret, old.join_token.secret);
+        assert_ne!(new.server.certificate, old.server.certificate);
+        assert!(check_token(dirs[0].path(), &old.join_token.to_string()).is_ok(), "a configured --token still starts");
+
+        // As after a crash between the writes of the key and the certificate.
+        let ca_file = dirs[0].path().join("tls/ca.crt");
+        fs::write(&ca_file, &old.ca_pem).unwrap();
+        assert_eq!(load(0).server.certificate, new.server.certificate);
+        assert_eq!(fs::read_to_string(ca_file).unwrap() + &old.ca_pem, new.ca_pem);
+    }
+
+    #[test]
     fn validates_token_flag() {
         let dir = tempfile::tempdir().unwrap();
         let first = Pki::load(&inputs(dir.path(), &[], Some("open-sesame"), NOW)).unwrap().join_token;
@@ -756,7 +773,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let pki = Pki::load(&inputs(dir.path(), &["10.85.0.1"], None, NOW)).unwrap();
         let mut roots = rustls::RootCertStore::empty();
-        roots.add(pki.ca_der.clone()).unwrap();
+        roots.add(pki.ca.der.clone()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier =
             rustls::client::WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build().unwrap();

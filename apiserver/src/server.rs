@@ -17,6 +17,7 @@ use nix::sys::{
     socket::{setsockopt, sockopt},
 };
 use rustls::{ServerConfig, server::Acceptor};
+use tls_verify::clients::Revocable;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
@@ -42,6 +43,7 @@ use crate::{
     },
     response,
     server::cert_rotation::TlsConfigs,
+    trust::inventory,
     util::{clock, write_coalescing::CoalescingStream},
 };
 
@@ -216,6 +218,12 @@ impl Accepted {
         let stream = hello.into_stream(self.tls.clone());
         let Some(stream) = self.handshake_step(timeout_at(deadline, stream)).await else { return };
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        let revocation = certificate.and_then(|der| app.trust.sessions.admit(der));
+        // A revoked certificate counts as none, so that its requests are audited and get a 401.
+        let certificate = certificate.filter(|_| revocation.is_some());
+        if let Some(der) = certificate {
+            inventory::observe(&app, der);
+        }
         let peer = Peer::Tls(certificate.and_then(|der| Identity::from_certificate(der)).map(Arc::new));
         let is_raft = stream.get_ref().1.alpn_protocol() == Some(pki::RAFT_ALPN);
         if is_raft && !matches!(&peer, Peer::Tls(Some(identity)) if identity.in_group(MASTERS)) {
@@ -226,7 +234,7 @@ impl Accepted {
             // The handshake is over: the connection counts as idle and unauthenticated until its first request.
             _ => self.slot.end_activity(),
         }
-        let slot = self.slot.clone();
+        let (slot, stream) = (self.slot.clone(), Revocable::new(stream, revocation));
         let reply = move |mut request: Request<Body>| {
             let (app, peer, guard) = (app.clone(), peer.clone(), slot.request());
             request.extensions_mut().insert(slot.clone());
@@ -254,14 +262,14 @@ impl Accepted {
 
 /// Serves the negotiated HTTP version. After `stop`, running requests finish.
 async fn serve_http<F>(
-    stream: TlsStream<TcpStream>,
+    stream: Revocable<TlsStream<TcpStream>>,
     mut stop: watch::Receiver<bool>,
     reply: impl Fn(Request<Body>) -> F,
 ) -> Result<(), axum::BoxError>
 where
     F: Future<Output = Response<Body>> + Send + 'static,
 {
-    if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
+    if stream.get_ref().get_ref().1.alpn_protocol() == Some(b"h2") {
         return Ok(http2::serve(CoalescingStream::new(stream), http2::PINGS, stopped(&mut stop), reply).await?);
     }
     let service = service_fn(move |request: Request<Incoming>| reply(request.map(Body::new)).map(Ok::<_, Infallible>));

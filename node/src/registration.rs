@@ -10,3 +10,4 @@ pub mod node_id;
 pub(crate) mod node_ip;
 pub mod node_status;
 pub mod server_list;
+pub mod trust;

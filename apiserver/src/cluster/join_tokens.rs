@@ -157,7 +157,7 @@ pub async fn create(app: &App, request: Request<Body>) -> Result<Response<Body>,
         return Err(Status::too_many_requests("the generated token ID is already in use, please try again", 1));
     }
     tracing::info!(token = id, "created a join token");
-    let token = format!("m8s1.{}.{id}.{secret}", app.pki.join_token.ca_hash);
+    let token = format!("m8s1.{}.{id}.{secret}", app.pki().join_token.ca_hash);
     let mut body = describe(&id, &record, now);
     body["token"] = token.into();
     body["server"] = app.cluster.url().into();
@@ -211,7 +211,7 @@ pub async fn remove(storage: &Storage, id: &str) -> Result<Response<Body>, Statu
 
 /// Rotates the permanent token. Joined nodes are unaffected.
 pub async fn rotate(app: &App) -> Result<Response<Body>, Status> {
-    if app.pki.token_from_flag {
+    if app.pki().token_from_flag {
         return Err(Status::bad_request(
             "this server was started with --token, which fixes the join token: restart it with another token, or without the flag",
         ));
@@ -219,7 +219,7 @@ pub async fn rotate(app: &App) -> Result<Response<Body>, Status> {
     let rotation = hex::encode(&util::random::bytes::<16>());
     let then = vec![Op::Put { key: keys::JOIN_TOKEN_ROTATION.into(), value: rotation.clone().into(), lease: None }];
     app.storage.store.txn(Txn { then, ..Txn::default() }).await.map_err(|error| app.storage.failure(error))?;
-    let token = app.pki.rotated(&rotation);
+    let token = app.pki().rotated(&rotation);
     // Write the token file now, because local clients read it as soon as this request returns. Other servers update
     // theirs in [`sync_token_file`].
     pki::write_token(&app.cluster.data_dir, &token).map_err(Status::internal)?;
@@ -232,7 +232,7 @@ pub async fn rotate(app: &App) -> Result<Response<Body>, Status> {
 /// derives from it.
 async fn forget_rotation(store: &EncryptedStore) {
     let delete = Op::Delete { start: keys::JOIN_TOKEN_ROTATION.into(), end: None };
-    while store.raw().is_sole_leader()
+    while store.raw().membership().borrow().ids().count() == 1
         && let Err(error) = store.txn(Txn { then: vec![delete.clone()], ..Txn::default() }).await
     {
         tracing::debug!(%error, "failed to delete the previous join token; retrying");
@@ -242,14 +242,15 @@ async fn forget_rotation(store: &EncryptedStore) {
 
 /// Keeps the token file in sync with the store until shutdown.
 pub async fn sync_token_file(app: Arc<App>) {
-    if app.pki.token_from_flag {
+    if app.pki().token_from_flag {
         return forget_rotation(&app.storage.store).await;
     }
     let range = keys::Range::key(keys::JOIN_TOKEN_ROTATION.into());
+    let mut certificates = app.trust.pki.subscribe();
     loop {
         // Watch before reading, so that no change is missed.
         let Ok(mut watcher) = app.storage.store.watch(range.start.clone(), range.end.clone(), 0) else { return };
-        let written = permanent_token(&app.storage.store, &app.pki).map_err(|status| status.message);
+        let written = permanent_token(&app.storage.store, &app.pki()).map_err(|status| status.message);
         let written =
             written.and_then(|token| pki::write_token(&app.cluster.data_dir, &token).map_err(|e| e.to_string()));
         if let Err(error) = written {
@@ -257,8 +258,10 @@ pub async fn sync_token_file(app: Arc<App>) {
             tokio::time::sleep(RETRY_INTERVAL).await;
             continue;
         }
-        if let Err(WatchError::Closed) = watcher.next().await {
-            return;
+        tokio::select! {
+            event = watcher.next() => if let Err(WatchError::Closed) = event { return },
+            // The token derives from the CA.
+            _ = certificates.changed() => {}
         }
     }
 }

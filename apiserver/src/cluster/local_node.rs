@@ -23,7 +23,7 @@ use crate::{
 const MAX_OBSERVATION_GAP: Duration = Duration::from_secs(20);
 
 pub struct LocalNode {
-    pub token: JoinToken,
+    secret: String,
     /// A node that does not renew its Lease for this long is dead.
     pub grace: Duration,
     observation: Mutex<Option<Observation>>,
@@ -43,13 +43,16 @@ struct Observation {
 }
 
 impl LocalNode {
-    pub fn new(ca_hash: &str, grace: Duration) -> LocalNode {
-        let token = JoinToken { ca_hash: ca_hash.to_owned(), secret: hex::encode(&util::random::bytes::<16>()) };
-        LocalNode { token, grace, observation: Mutex::default() }
+    pub fn new(grace: Duration) -> LocalNode {
+        LocalNode { secret: hex::encode(&util::random::bytes::<16>()), grace, observation: Mutex::default() }
+    }
+
+    pub fn token(&self, ca_hash: &str) -> String {
+        JoinToken { ca_hash: ca_hash.to_owned(), secret: self.secret.clone() }.to_string()
     }
 
     pub fn is_own_token(&self, token: &str) -> bool {
-        same_secret(token, &self.token.to_string())
+        token.rsplit_once('.').is_some_and(|(_, secret)| same_secret(secret, &self.secret))
     }
 
     /// Records the Lease's revision and returns the node's liveness.
@@ -85,7 +88,7 @@ mod tests {
 
     #[test]
     fn node_is_dead_only_after_observed_grace_period() {
-        let local = LocalNode::new("ab", Duration::from_secs(40));
+        let local = LocalNode::new(Duration::from_secs(40));
         let start = crate::util::clock::instant();
         // (second, name, revision, expected liveness)
         for (second, name, revision, want) in [
@@ -109,8 +112,8 @@ mod tests {
 
     #[test]
     fn accepts_only_its_own_token() {
-        let [first, second] = [(); 2].map(|()| LocalNode::new("ab", Duration::ZERO));
-        assert!(first.is_own_token(&first.token.to_string()));
-        assert!(!first.is_own_token(&second.token.to_string()) && !first.is_own_token(""));
+        let [first, second] = [(); 2].map(|()| LocalNode::new(Duration::ZERO));
+        assert!(first.is_own_token(&first.token("ab")));
+        assert!(!first.is_own_token(&second.token("ab")) && !first.is_own_token(""));
     }
 }

@@ -165,7 +165,7 @@ impl Pki {
             params.not_before += SHORT_BACKDATE - REQUESTED_LIFETIME_BACKDATE;
         }
         // Nodes choose their serving SANs, so those are signed by a CA that only servers trust.
-        let issuer = if options.signer == Signer::KubeletServing { &self.kubelet_ca.issuer } else { &self.ca };
+        let issuer = if options.signer == Signer::KubeletServing { &self.ca.kubelet.issuer } else { &self.ca.issuer };
         let draft = params.signed_by(&csr.key, issuer).map_err(|error| error.to_string())?;
         let der = with_subject(draft.der(), &csr.subject, issuer.key()).ok_or("the certificate cannot be signed")?;
         // 48 bytes make one PEM line of 64 characters.

@@ -21,12 +21,12 @@ impl Pki {
             Profile { common_name: FRONT_PROXY_CLIENT.into(), organization: None, sans: BTreeSet::new(), usages };
         let mut params = profile.params(now)?;
         set_validity(&mut params, now, Duration::from_secs(DAY_SECONDS));
-        let certificate = params.signed_by(&pair, &self.front_proxy_ca.issuer)?.der().clone();
+        let certificate = params.signed_by(&pair, &self.ca.front_proxy.issuer)?.der().clone();
         Ok((certificate, PrivatePkcs8KeyDer::from(pair.serialize_der()).into()))
     }
 
-    /// The front-proxy CA certificate, which extension servers get as `requestheader-client-ca-file`.
+    /// The front-proxy CA certificates, which extension servers get as `requestheader-client-ca-file`.
     pub fn front_ca_pem(&self) -> String {
-        certificate_pem(&self.front_proxy_ca.certificate)
+        self.trusted().map(|ca| certificate_pem(&ca.front_proxy.certificate)).collect()
     }
 }

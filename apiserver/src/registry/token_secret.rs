@@ -57,7 +57,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     // Guard against the key being removed before this Secret exists.
     change.claims.compare.push(keys.guard());
     let data = object_mut(&mut change.new, "data");
-    for (key, value) in [("token", &token), ("ca.crt", &app.pki.ca_pem), ("namespace", &namespace)] {
+    for (key, value) in [("token", &token), ("ca.crt", &app.pki().ca_pem), ("namespace", &namespace)] {
         data[key] = BASE64_STANDARD.encode(value).into();
     }
     meta::set_annotation(&mut change.new, SERVICE_ACCOUNT_UID_ANNOTATION, &uid);

@@ -8,13 +8,17 @@ use std::{
 
 use api::net::ip_family::Family;
 use rustls::{ClientConfig, ServerConfig};
+use store::WatchError;
 use tokio::sync::watch;
 
 use crate::{
+    app::App,
     cidrs::Network,
     config::{Config, hostname},
     error::Error,
-    pki::{self, Pki},
+    pki::{self, Pki, trust_file},
+    storage::{encryption::EncryptedStore, keys},
+    trust,
     util::clock,
 };
 
@@ -32,11 +36,15 @@ pub struct TlsConfigs {
     pub serving: Arc<ServerConfig>,
     pub peer_client: Arc<ClientConfig>,
     pub kubelet_client: Arc<ClientConfig>,
-    pub etcd: store::etcd::Tls,
+    pub etcd: Arc<ServerConfig>,
 }
 
-/// Loads the certificates, issuing those that are missing or near expiry.
-pub fn load(config: &Config, network: &Network) -> Result<(Pki, TlsConfigs), Error> {
+/// Loads the certificates, issuing those that are missing, near expiry, revoked or of a replaced CA.
+pub fn load(config: &Config, network: &Network, store: &EncryptedStore) -> Result<(Pki, TlsConfigs), Error> {
+    // An unreadable record means a missing or wrong encryption key, which bootstrap reports.
+    if let Ok((state, _)) = trust::stored(store) {
+        trust_file::update(&config.data_dir, &state)?;
+    }
     let mut sans: Vec<String> =
         ["localhost", "kubernetes", "kubernetes.default", "kubernetes.default.svc"].map(str::to_owned).to_vec();
     // The token issuer's URL has the default domain in every cluster.
@@ -72,12 +80,11 @@ pub fn load(config: &Config, network: &Network) -> Result<(Pki, TlsConfigs), Err
         now: clock::seconds(),
     };
     let pki = Pki::load(&inputs)?;
-    let etcd = store::etcd::Tls { config: pki.etcd_config()?, authorize: pki::is_allowed_on_etcd };
     let tls = TlsConfigs {
         serving: pki.server_config()?,
         peer_client: pki.peer_client_config()?,
         kubelet_client: pki.kubelet_client_config()?,
-        etcd,
+        etcd: pki.etcd_config()?,
     };
     Ok((pki, tls))
 }
@@ -93,21 +100,33 @@ fn local_addresses(network: &Network) -> Vec<String> {
         .collect()
 }
 
-/// Renews certificates until the server is dropped.
-pub async fn renew(config: Config, network: Network, tls: watch::Sender<TlsConfigs>) {
+/// Renews certificates, and applies revocations and CA rotations, until the store closes.
+pub async fn renew(app: Arc<App>, config: Config, tls: watch::Sender<TlsConfigs>) {
+    let (network, store, key) = (app.cluster.network, &app.storage.store, keys::Range::key(keys::TRUST_STATE.into()));
     let mut last_check = Observation { time: clock::seconds(), addresses: local_addresses(&network) };
     loop {
-        tokio::time::sleep(CHANGE_CHECK_INTERVAL).await;
-        let now = Observation { time: clock::seconds(), addresses: local_addresses(&network) };
-        if !is_due(&last_check, &now) {
-            continue;
+        // Watch before reading, so that no change is missed.
+        let Ok(mut watcher) = store.watch(key.start.clone(), key.end.clone(), 0) else { return };
+        let applied = app.pki();
+        let stored = trust::stored(store).ok().map(|(state, _)| state);
+        let changed = stored.filter(|state| state.version >= applied.state.version && *state != applied.state);
+        if let Some(state) = &changed {
+            // First, because it works on a full disk too.
+            app.trust.sessions.enforce(state.client_policy());
         }
-        match load(&config, &network) {
-            Ok((_, renewed)) => {
-                tls.send_replace(renewed);
-                last_check = now;
+        let now = Observation { time: clock::seconds(), addresses: local_addresses(&network) };
+        if changed.is_some() || is_due(&last_check, &now) {
+            match load(&config, &network, store) {
+                Ok((pki, renewed)) => {
+                    tls.send_replace(renewed);
+                    app.trust.replace(pki);
+                    last_check = now;
+                }
+                Err(error) => tracing::error!(%error, "failed to renew certificates; retrying in a minute"),
             }
-            Err(error) => tracing::error!(%error, "failed to renew certificates; retrying in a minute"),
+        }
+        if let Ok(Err(WatchError::Closed)) = tokio::time::timeout(CHANGE_CHECK_INTERVAL, watcher.next()).await {
+            return;
         }
     }
 }

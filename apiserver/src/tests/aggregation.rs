@@ -79,7 +79,7 @@ async fn proxies_to_extension_api_server() {
     assert_eq!(admin.body, json!({"path": THINGS, "user": "eve", "groups": "system:masters", "token": ""}));
 
     // After a refused upgrade, further bytes must not reach the extension server: CVE-2018-1002105.
-    let mut client = tls(&cluster, Some(&cluster.server.app.pki.kubelet_client), &[]).await.into_inner();
+    let mut client = tls(&cluster, Some(&cluster.server.app.pki().kubelet_client), &[]).await.into_inner();
     let upgrade = format!("GET {THINGS} HTTP/1.1\r\nhost: h\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n");
     client.write_all(upgrade.as_bytes()).await.unwrap();
     let mut received = Vec::new();

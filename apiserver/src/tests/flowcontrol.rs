@@ -180,7 +180,7 @@ async fn unread_lists(accept: &str) {
 async fn slow_unauthenticated_connections_are_evicted() {
     let cluster = Cluster::start().await;
     let get = |uri: &str| Request::get(uri).header("host", "h").body(Body::empty()).unwrap();
-    let mut admin = https(&cluster, Some(&cluster.server.app.pki.kubelet_client)).await;
+    let mut admin = https(&cluster, Some(&cluster.server.app.pki().kubelet_client)).await;
     let mut slow = Vec::new();
     let first_evicted = async {
         loop {
@@ -202,7 +202,7 @@ async fn slow_unauthenticated_connections_are_evicted() {
     let _ = tokio::time::timeout(TIMEOUT, newest.read_to_end(&mut reply)).await.unwrap();
     assert!(reply.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&reply));
     assert_eq!(admin.send_request(get(PODS)).await.unwrap().status(), 200, "an authenticated connection stays open");
-    let mut new_client = https(&cluster, Some(&cluster.server.app.pki.kubelet_client)).await;
+    let mut new_client = https(&cluster, Some(&cluster.server.app.pki().kubelet_client)).await;
     assert_eq!(new_client.send_request(get(PODS)).await.unwrap().status(), 200, "and a new one is admitted");
 }
 
@@ -219,7 +219,7 @@ const GET_PODS: &[u8] = b"\x82\x87\x04\x0c/api/v1/pods\x01\x01h";
 async fn send_frames(cluster: &Cluster, frames: impl Iterator<Item = Vec<u8>>) -> String {
     let preface = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(4, 0, 0, b"")];
     let flood: Vec<u8> = preface.into_iter().chain(frames).flatten().collect();
-    let mut stream = tls(cluster, Some(&cluster.server.app.pki.kubelet_client), &[b"h2"]).await.into_inner();
+    let mut stream = tls(cluster, Some(&cluster.server.app.pki().kubelet_client), &[b"h2"]).await.into_inner();
     let _ = stream.write_all(&flood).await;
     let mut raw = Vec::new();
     let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut raw)).await.expect("it is closed");
@@ -313,7 +313,8 @@ async fn unread_small_responses_are_bounded() {
 async fn shutdown_waits_only_for_complete_requests() {
     let mut cluster = Cluster::start().await;
     let app = cluster.server.app.clone();
-    let admin = Some(&app.pki.kubelet_client);
+    let pki = app.pki();
+    let admin = Some(&pki.kubelet_client);
     // Holding this lock keeps the OpenAPI request below in flight.
     let build_guard = app.caches.documents.build_lock.lock().await;
     let mut client = https(&cluster, admin).await;

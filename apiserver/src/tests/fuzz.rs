@@ -368,7 +368,7 @@ fn read_token(input: &[u8]) {
 }
 
 fn certificates() -> Vec<Vec<u8>> {
-    let pki = &server().1.app.pki;
+    let pki = &server().1.app.pki();
     let der = |pem: &String| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap().to_vec();
     [&pki.ca_pem, &pki.kubelet_client.certificate].map(der).into()
 }
@@ -400,7 +400,7 @@ fn read_csr(input: &[u8]) {
     if let Ok(csr) = pki::ParsedCsr::read(&pem) {
         let options =
             pki::SigningOptions { signer: pki::Signer::ApiClient, usages: &["client auth"], expiration_seconds: None };
-        let _ = server().1.app.pki.sign(csr, &options, 1_900_000_000);
+        let _ = server().1.app.pki().sign(csr, &options, 1_900_000_000);
     }
     let spec = json!({"request": BASE64_STANDARD.encode(pem), "signerName": "kubernetes.io/kube-apiserver-client",
         "usages": ["client auth"]});

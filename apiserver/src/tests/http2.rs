@@ -7,7 +7,7 @@ use super::{flowcontrol::wait_until, network::tls, *};
 
 /// Connects as an administrator, with this stream window size.
 pub async fn connect(cluster: &Cluster, window: u32) -> SendRequest<Body> {
-    let io = tls(cluster, Some(&cluster.server.app.pki.kubelet_client), &[b"h2"]).await;
+    let io = tls(cluster, Some(&cluster.server.app.pki().kubelet_client), &[b"h2"]).await;
     let client = Builder::new(TokioExecutor::new()).initial_stream_window_size(window).handshake(io).await;
     let (sender, connection) = client.unwrap();
     tokio::spawn(connection);

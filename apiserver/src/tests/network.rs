@@ -33,7 +33,7 @@ pub async fn tls(
 ) -> hyper_util::rt::TokioIo<tokio_rustls::client::TlsStream<tokio::net::TcpStream>> {
     use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(cluster.server.app.pki.ca_pem.as_bytes()).unwrap()).unwrap();
+    roots.add(CertificateDer::from_pem_slice(cluster.server.app.pki().ca_pem.as_bytes()).unwrap()).unwrap();
     let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
     let mut config = match leaf {
@@ -54,7 +54,7 @@ pub async fn tls(
 #[tokio::test]
 async fn client_certificate_authenticates() {
     let cluster = Cluster::start().await;
-    let mut admin = https(&cluster, Some(&cluster.server.app.pki.kubelet_client)).await;
+    let mut admin = https(&cluster, Some(&cluster.server.app.pki().kubelet_client)).await;
     let get = |uri: &str| Request::get(uri).header("host", "cluster.example").body(Body::empty()).unwrap();
     let pods = read(admin.send_request(get(PODS)).await.unwrap().map(Body::new)).await;
     assert_eq!((pods.code, pods.body["kind"].as_str()), (200, Some("PodList")));
@@ -97,7 +97,8 @@ async fn raft_connections_accept_only_peer_messages() {
     let cluster = Cluster::start().await;
     let get = |uri: &str| Request::get(uri).header("host", "cluster.example").body(Body::empty()).unwrap();
     let post = || Request::post(paths::RAFT).header("host", "cluster.example").body(Body::empty()).unwrap();
-    let admin = Some(&cluster.server.app.pki.kubelet_client);
+    let pki = cluster.server.app.pki();
+    let admin = Some(&pki.kubelet_client);
     let protocols: [&[u8]; 2] = [pki::RAFT_ALPN, b"http/1.1"];
     for request in [get(PODS), get("/readyz"), post()] {
         let mut raft = https_as(&cluster, admin, &protocols).await;
@@ -157,7 +158,7 @@ async fn node_join_requires_token() {
             }
             // The node cannot read Secrets, and an administrator's certificate is no join credential.
             assert_eq!(node.send_request(get("/api/v1/secrets")).await.unwrap().status(), 403);
-            let mut admin = https(&cluster, Some(&cluster.server.app.pki.kubelet_client)).await;
+            let mut admin = https(&cluster, Some(&cluster.server.app.pki().kubelet_client)).await;
             let reply = admin.send_request(join_request(String::new(), "a", csr)).await.unwrap();
             assert_eq!(reply.status(), 401, "an administrator is not a node");
         }
@@ -165,7 +166,7 @@ async fn node_join_requires_token() {
     // A node that joined under a release without node secrets has only its Node and its certificate.
     let created = cluster.call("POST", "/api/v1/nodes", json!({"metadata": {"name": "old"}})).await;
     assert_eq!(created.code, 201, "{}", created.body);
-    let signed = cluster.server.app.pki.sign_node(&csr, "old", "10.0.0.8".parse().unwrap(), clock::seconds());
+    let signed = cluster.server.app.pki().sign_node(&csr, "old", "10.0.0.8".parse().unwrap(), clock::seconds());
     let leaf = pki::Leaf { certificate: signed.unwrap().client, key: key.serialize_pem() };
     for (leaf, code) in [(None, 403), (Some(&leaf), 200)] {
         let mut client = https(&cluster, leaf).await;
@@ -180,7 +181,7 @@ async fn fake_node(cluster: &Cluster) -> u16 {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     let ip = "127.0.0.1".parse().unwrap();
-    let certificate = cluster.server.app.pki.sign_node(&csr, "n", ip, clock::seconds()).unwrap().serving;
+    let certificate = cluster.server.app.pki().sign_node(&csr, "n", ip, clock::seconds()).unwrap().serving;
     serve_with(&pki::Leaf { certificate, key: key.serialize_pem() }).await
 }
 
@@ -279,7 +280,7 @@ async fn refused_upgrade_does_not_leak_connection_to_pod() {
         let request = Request::get(format!("{PODS}/p/proxy/{path}")).header("host", "h");
         request.header("connection", "Upgrade").header("upgrade", "websocket").body(Body::empty()).unwrap()
     };
-    let mut client = https(&cluster, Some(&cluster.server.app.pki.kubelet_client)).await;
+    let mut client = https(&cluster, Some(&cluster.server.app.pki().kubelet_client)).await;
     for (path, code) in [("rude", 404), ("containerLogs/a/b/c", 200), ("evil", 302)] {
         let rejected = client.send_request(upgrade(path)).await.unwrap();
         assert_eq!(rejected.status(), code);
@@ -360,7 +361,7 @@ async fn logs_and_exec_are_proxied_to_kubelet() {
         "p/attach?container=evil&stdin=true",
         "evil/portforward?ports=80",
     ] {
-        let mut client = https(&cluster, Some(&cluster.server.app.pki.kubelet_client)).await;
+        let mut client = https(&cluster, Some(&cluster.server.app.pki().kubelet_client)).await;
         let mut request = exec("");
         *request.uri_mut() = format!("{PODS}/{path}").parse().unwrap();
         let rejected = client.send_request(request).await.unwrap();
@@ -374,7 +375,7 @@ async fn logs_and_exec_are_proxied_to_kubelet() {
             "this server answers the next one, not the node"
         );
     }
-    let mut client = https(&cluster, Some(&cluster.server.app.pki.kubelet_client)).await;
+    let mut client = https(&cluster, Some(&cluster.server.app.pki().kubelet_client)).await;
     let mut response = client.send_request(exec("c")).await.unwrap();
     assert_eq!(
         (response.status().as_u16(), &response.headers()["sec-websocket-protocol"]),
@@ -402,7 +403,7 @@ async fn logs_and_exec_are_proxied_to_kubelet() {
             vec![(1, "{\"type\":\"ADDED\",".into())],
         ),
     ] {
-        let mut client = https(&cluster, Some(&cluster.server.app.pki.kubelet_client)).await;
+        let mut client = https(&cluster, Some(&cluster.server.app.pki().kubelet_client)).await;
         let response = client.send_request(socket(uri, protocol)).await.unwrap();
         assert_eq!(response.status(), 101);
         let messages = messages(response).await;
@@ -420,9 +421,9 @@ async fn logs_and_exec_are_proxied_to_kubelet() {
             .body(Body::empty())
             .unwrap()
     };
-    let mut client = https(&cluster, Some(&cluster.server.app.pki.kubelet_client)).await;
+    let mut client = https(&cluster, Some(&cluster.server.app.pki().kubelet_client)).await;
     assert_eq!(client.send_request(exec("h2c")).await.unwrap().status(), 400, "unsupported upgrade protocol");
-    let mut client = https(&cluster, Some(&cluster.server.app.pki.kubelet_client)).await;
+    let mut client = https(&cluster, Some(&cluster.server.app.pki().kubelet_client)).await;
     let mut response = client.send_request(exec("SPDY/3.1")).await.unwrap();
     let header = |name: &str| response.headers()[name].to_str().unwrap();
     assert_eq!(

@@ -528,7 +528,7 @@ async fn server_connects_only_to_valid_node_addresses() {
 async fn kubelet_certificate_must_match_node() {
     let cluster = Cluster::start_with(advertise_loopback).await;
     let token = cluster.server.join_token();
-    let pki = &cluster.server.app.pki;
+    let pki = &cluster.server.app.pki();
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     let sign = |name: &str| pki.sign_node(&csr, name, "127.0.0.1".parse().unwrap(), clock::seconds()).unwrap();

@@ -106,7 +106,7 @@ async fn csr_keeps_multiple_groups_and_p384_key() {
     let (approval, csr) = approved(cluster.call("POST", CSRS, csr).await.body);
     let der = certificate(&cluster.call("PUT", &approval, csr).await).expect("a certificate");
     assert_eq!(Identity::from_certificate(&der).unwrap().groups, ["g1", "g2", "g3", "system:authenticated"]);
-    let ca = x509_parser::pem::parse_x509_pem(cluster.server.app.pki.ca_pem.as_bytes()).unwrap().1;
+    let ca = x509_parser::pem::parse_x509_pem(cluster.server.app.pki().ca_pem.as_bytes()).unwrap().1;
     let signed = x509_parser::parse_x509_certificate(&der).unwrap().1;
     assert_eq!(signed.verify_signature(Some(ca.parse_x509().unwrap().public_key())), Ok(()));
     let curve = signed.public_key().algorithm.parameters.as_ref().unwrap().as_oid().unwrap();
@@ -310,7 +310,7 @@ async fn trust_bundle_requires_attest() {
     for (name, signer, code) in
         [("a", "", 201), ("mine.org:s:a", "mine.org/s", 201), ("yours.org:s:a", "yours.org/s", 403)]
     {
-        let spec = json!({"signerName": signer, "trustBundle": cluster.server.app.pki.ca_pem});
+        let spec = json!({"signerName": signer, "trustBundle": cluster.server.app.pki().ca_pem});
         let bundle = json!({"metadata": {"name": name}, "spec": spec});
         let created =
             cluster.request_as(&robot, "POST", &format!("/apis/{group}/v1/clustertrustbundles"), bundle).await;

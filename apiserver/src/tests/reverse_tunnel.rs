@@ -25,7 +25,7 @@ impl Agent {
     fn new(cluster: &Cluster, name: &str) -> Agent {
         let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
-        let signed = cluster.server.app.pki.sign_node(&csr, name, [127, 0, 0, 1].into(), clock::seconds()).unwrap();
+        let signed = cluster.server.app.pki().sign_node(&csr, name, [127, 0, 0, 1].into(), clock::seconds()).unwrap();
         let leaf = |certificate| pki::Leaf { certificate, key: key.serialize_pem() };
         Agent { client: leaf(signed.client), serving: leaf(signed.serving) }
     }
@@ -117,7 +117,7 @@ async fn dial_id_is_resent_on_new_control_stream() {
 #[tokio::test]
 async fn accepts_tunnel_connection_only_from_dialled_node() {
     let (cluster, agent) = Cluster::with_node_at(CLOSED_PORT).await;
-    let (other, admin) = (Agent::new(&cluster, "other"), &cluster.server.app.pki.kubelet_client);
+    let (other, admin) = (Agent::new(&cluster, "other"), &cluster.server.app.pki().kubelet_client);
     let role = json!({"metadata": {"name": "all"}, "rules": [{"nonResourceURLs": ["*"], "verbs": ["*"]}]});
     let binding = json!({"metadata": {"name": "all"}, "roleRef": {"kind": "ClusterRole", "name": "all"},
         "subjects": [{"kind": "User", "name": "system:node:n"}]});

@@ -191,7 +191,7 @@ async fn token_is_limited_by_audience_and_expiry() {
     let mut claims: authn::Claims = serde_json::from_value(jwt::Jwt::read(&for_api).unwrap().claims).unwrap();
     for (expires, code) in [(claims.exp, 200), (clock::seconds() - 1, 401)] {
         claims.exp = expires;
-        let token = authn::sign(&cluster.server.app.pki.service_account_key, &claims);
+        let token = authn::sign(&cluster.server.app.pki().service_account_key, &claims);
         assert_eq!(get_with_token(&cluster, &token, "/api").await.code, code);
     }
 }

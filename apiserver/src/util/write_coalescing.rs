@@ -18,6 +18,7 @@ use bytes::Bytes;
 use hyper::upgrade::{Parts, Upgraded};
 use hyper_util::rt::TokioIo;
 use nix::sys::socket::{setsockopt, sockopt};
+use tls_verify::clients::Revocable;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
@@ -118,13 +119,15 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
     }
 }
 
+type ClientStream = CoalescingStream<Revocable<TlsStream<TcpStream>>>;
+
 /// Returns the stream under an upgraded connection, and the bytes that hyper has already read from it. Disables
 /// `TCP_USER_TIMEOUT`, since a client whose user is paging through output may stop reading for a long time.
-pub fn tunnel(client: Upgraded) -> Option<(CoalescingStream<TlsStream<TcpStream>>, Bytes)> {
-    let Parts { io, read_buf, .. } = client.downcast::<TokioIo<CoalescingStream<TlsStream<TcpStream>>>>().ok()?;
+pub fn tunnel(client: Upgraded) -> Option<(ClientStream, Bytes)> {
+    let Parts { io, read_buf, .. } = client.downcast::<TokioIo<ClientStream>>().ok()?;
     let stream = io.into_inner();
     // Keepalives still detect a dead peer.
-    let _ = setsockopt(stream.get_ref().get_ref().0, sockopt::TcpUserTimeout, &0);
+    let _ = setsockopt(stream.get_ref().get_ref().get_ref().0, sockopt::TcpUserTimeout, &0);
     Some((stream, read_buf))
 }
 

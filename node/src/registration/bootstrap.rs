@@ -27,7 +27,7 @@ use crate::{
     Config, Error,
     image::hex,
     paths::Paths,
-    registration::server_list,
+    registration::{server_list, trust::Trust},
     util::{state_files, tls},
 };
 
@@ -75,6 +75,11 @@ impl Token {
         is_unexpired.then(|| Token { text: String::new(), ca_hash: hex(&Sha256::digest(&ca)) })
     }
 
+    /// Whether the token pins one of the CAs with these hashes.
+    pub fn pins_any(&self, ca_hashes: &[String]) -> bool {
+        ca_hashes.contains(&self.ca_hash)
+    }
+
     /// Whether the token pins this PEM CA.
     pub fn matches_ca(&self, ca_pem: &str) -> bool {
         ca_hash(ca_pem).is_some_and(|hash| hash == self.ca_hash)
@@ -95,11 +100,20 @@ pub struct Identity {
     #[serde(rename = "servingCertificate")]
     pub serving: Option<String>,
     pub key: String,
+    /// The trusted CAs. The first one has signed `certificate`.
     pub ca: String,
+    #[serde(default)]
+    pub trust: Trust,
     pub cluster: Cluster,
 }
 
 impl Identity {
+    /// Whether the first CA has signed the client certificate.
+    pub fn is_of_signing_ca(&self) -> bool {
+        let both = first_der(&self.certificate).zip(first_der(&self.ca));
+        both.is_some_and(|(certificate, ca)| tls_verify::clients::is_issued_by(&certificate, &ca))
+    }
+
     /// Returns the serving certificate.
     fn serving(&self) -> &str {
         self.serving.as_deref().unwrap_or(&self.certificate)
@@ -140,6 +154,8 @@ struct JoinResponse {
     #[serde(rename = "servingCertificate")]
     serving: Option<String>,
     ca: String,
+    #[serde(default)]
+    trust: Trust,
     #[serde(flatten)]
     cluster: Cluster,
     /// All servers, as `https://HOST:PORT`. Servers of earlier releases omit it.
@@ -206,8 +222,10 @@ fn agent_name_of(node: &str) -> &str {
 /// Returns the servers to join through. Stored ones are included unless the token is for another cluster.
 pub fn servers(config: &Config, dir: &Path) -> Result<Vec<String>, Error> {
     let token = config.token.as_deref().map(Token::parse).transpose()?;
+    let is_pinned =
+        |stored: &Identity, token: &Token| token.matches_ca(&stored.ca) || token.pins_any(&stored.trust.former_cas);
     let stored_servers = match load(dir)? {
-        Some(stored) if token.as_ref().is_none_or(|token| token.matches_ca(&stored.ca)) => server_list::load(dir)?,
+        Some(stored) if token.as_ref().is_none_or(|token| is_pinned(&stored, token)) => server_list::load(dir)?,
         Some(_) | None => Vec::new(),
     };
     // The local server first: stored ones may be unreachable after this machine has moved to another network.
@@ -224,6 +242,8 @@ pub fn servers(config: &Config, dir: &Path) -> Result<Vec<String>, Error> {
 pub async fn load_or_join(join_params: &JoinParams<'_>) -> Result<Identity, Error> {
     let token = join_params.token.map(Token::parse).transpose()?;
     let current_identity = load(&join_params.dir)?.filter(|stored| is_for_node(stored, join_params.node_name));
+    // A token from before a CA rotation stays in the agent's configuration, but is of no use.
+    let token = token.filter(|token| current_identity.as_ref().is_none_or(|it| !token.pins_any(&it.trust.former_cas)));
     if let Some(stored) = &current_identity
         && is_usable(stored, join_params, token.as_ref(), Timestamp::now())
     {
@@ -256,8 +276,8 @@ pub async fn load_or_join(join_params: &JoinParams<'_>) -> Result<Identity, Erro
 /// Keeps the stored network settings when rejoining the same cluster, since the node has no pod CIDR for a family added
 /// later. Pure.
 fn keep_cluster_settings(before: Option<Identity>, identity: Identity) -> Identity {
-    let same_cluster =
-        before.filter(|before| first_der(&before.ca).is_some_and(|ca| first_der(&identity.ca) == Some(ca)));
+    let is_of_cluster = |hash: String| identity.trust.former_cas.contains(&hash) || ca_hash(&identity.ca) == Some(hash);
+    let same_cluster = before.filter(|before| ca_hash(&before.ca).is_some_and(is_of_cluster));
     match same_cluster {
         Some(Identity { cluster, .. }) => Identity { cluster, ..identity },
         None => identity,
@@ -341,8 +361,8 @@ pub async fn renew(client: &client::Client, node_name: &str, node_ip: IpAddr, di
 }
 
 fn split_response(response: JoinResponse, key: &KeyPair) -> (Identity, Vec<String>) {
-    let JoinResponse { certificate, serving, ca, cluster, servers } = response;
-    (Identity { certificate, serving, key: key.serialize_pem(), ca, cluster }, servers)
+    let JoinResponse { certificate, serving, ca, trust, cluster, servers } = response;
+    (Identity { certificate, serving, key: key.serialize_pem(), ca, trust, cluster }, servers)
 }
 
 /// Whether a stored certificate is for this node name.
@@ -440,8 +460,8 @@ async fn post_verified(
     let UnverifiedCa { der, hash, .. } = fetch_ca(server, "").await.map_err(JoinFailure::Retryable)?;
     if hash != token.ca_hash {
         return Err(JoinFailure::WrongCluster(format!(
-            "{server} belongs to a different cluster than the token: its CA has the hash {hash}, the token wants {}. Take the token \
-             from that server, or correct --join",
+            "{server} belongs to a different cluster than the token, or has rotated its CA: its CA has the hash \
+             {hash}, the token wants {}. Take the token from that server, or correct --join",
             token.ca_hash
         )));
     }
@@ -558,7 +578,14 @@ fn load(dir: &Path) -> Result<Option<Identity>, Error> {
         return Ok(None);
     };
     let serving = read(LEGACY_SERVING_FILE)?;
-    Ok(serde_json::from_str(&cluster).ok().map(|cluster| Identity { certificate, serving, key, ca, cluster }))
+    Ok(serde_json::from_str(&cluster).ok().map(|cluster| Identity {
+        certificate,
+        serving,
+        key,
+        ca,
+        trust: Trust::default(),
+        cluster,
+    }))
 }
 
 pub fn save(dir: &Path, identity: &Identity) -> Result<(), Error> {

@@ -1,29 +1,36 @@
 //! Certificate rotation: renews the node's certificate in the last third of its lifetime, authenticating with the
-//! current one.
+//! current one. Also applies the cluster's revocations and CA rotations.
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use client::{Client, Credentials, with_causes};
 use jiff::Timestamp;
-use rustls::ServerConfig;
+use k8s_openapi::api::core::v1::Namespace;
 use tokio::sync::watch;
 
 use crate::{
     Error,
-    registration::bootstrap::{self, Identity},
+    registration::{
+        bootstrap::{self, Identity},
+        trust::{self, TrustUpdate},
+    },
+    util::tls::ServingConfig,
 };
 
 /// Bounds a sleep, since the wall clock can jump and keeps running during suspend.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
 /// The delay after every renewal attempt, since it may have failed or yielded a certificate that is already due.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// Backoff bounds for following a revocation or a CA rotation, for which an administrator is waiting.
+const SYNC_BACKOFF_MIN: Duration = Duration::from_millis(250);
+const SYNC_BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// The API client and the kubelet server's TLS configuration, which use the node's certificates, and the inputs for
 /// renewing those.
 pub struct Renewal {
     pub client: Client,
     pub credentials: Credentials,
-    pub serving_config: watch::Sender<Arc<ServerConfig>>,
+    pub serving_config: watch::Sender<ServingConfig>,
     pub identity: Identity,
     pub node_name: String,
     pub node_ip: IpAddr,
@@ -39,8 +46,14 @@ impl Renewal {
             Some(_) => renewal_delay(bootstrap::renewal_time(&self.identity.certificate), Timestamp::now()),
             None => self.obtain_serving_certificate().await,
         };
+        let (namespaces, mut announced) = (self.client.cache::<Namespace>(), None::<String>);
         loop {
-            tokio::time::sleep(delay).await;
+            let announcement = trust::next_announcement(&namespaces, announced.as_deref());
+            let announcement = tokio::time::timeout(delay, announcement).await;
+            if let Ok(version) = announcement {
+                announced = version;
+                self.sync_trust().await;
+            }
             delay = renewal_delay(bootstrap::renewal_time(&self.identity.certificate), Timestamp::now());
             if !delay.is_zero() {
                 continue;
@@ -66,16 +79,64 @@ impl Renewal {
         RETRY_DELAY
     }
 
+    /// Retries until the node has applied and confirmed the cluster's trust state.
+    async fn sync_trust(&mut self) {
+        let mut backoff = SYNC_BACKOFF_MIN;
+        while let Err(error) = self.try_sync_trust().await {
+            // No server supports it. The certificate must still be renewed.
+            if matches!(&error, Error::Renewal(cause) if cause.is_not_found()) && backoff == SYNC_BACKOFF_MAX {
+                return;
+            }
+            tracing::warn!(error = with_causes(&error), "failed to follow a revocation or CA rotation; retrying");
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(SYNC_BACKOFF_MAX);
+        }
+    }
+
+    async fn try_sync_trust(&mut self) -> Result<(), Error> {
+        loop {
+            let applied = TrustUpdate { ca: self.identity.ca.clone(), trust: self.identity.trust.clone() };
+            let current = trust::exchange(&self.client, &applied).await?;
+            if current == applied {
+                return Ok(());
+            }
+            let next = Identity { ca: current.ca, trust: current.trust, ..self.identity.clone() };
+            let next = if next.is_of_signing_ca() { next } else { self.with_new_certificate(next).await? };
+            self.install(next)?;
+            tracing::info!(version = self.identity.trust.version, "applied the cluster's CAs and revocations");
+        }
+    }
+
     async fn renew(&mut self) -> Result<(), Error> {
+        let next = self.with_new_certificate(self.identity.clone()).await?;
+        self.install(next)
+    }
+
+    async fn with_new_certificate(&self, identity: Identity) -> Result<Identity, Error> {
         let response = bootstrap::renew(&self.client, &self.node_name, self.node_ip, &self.dir).await?;
-        // Keep the CA that the token pinned, and the network settings that the node's pod CIDRs came from.
-        let Identity { ca, cluster, .. } = self.identity.clone();
-        let next = Identity { ca, cluster, ..response };
-        let config = next.tls()?;
-        self.credentials.replace(&next.pem()).map_err(Error::Client)?;
-        self.serving_config.send_replace(Arc::new(config));
+        // Keep the trusted CAs, and the network settings that the node's pod CIDRs came from.
+        let Identity { ca, trust, cluster, .. } = identity;
+        let next = Identity { ca, trust, cluster, ..response };
+        if !next.is_of_signing_ca() {
+            return Err(Error::Refused("the server is at another step of a CA rotation than this node".to_owned()));
+        }
+        Ok(next)
+    }
+
+    /// Uses an identity at once, even on a full disk. It becomes `self.identity`, which the node confirms to the
+    /// servers, only once it would survive a crash.
+    fn install(&mut self, next: Identity) -> Result<(), Error> {
+        let tls = Arc::new(next.tls()?);
+        if (&next.ca, &next.certificate) != (&self.identity.ca, &self.identity.certificate) {
+            self.credentials.replace(next.ca.as_bytes(), &next.pem()).map_err(Error::Client)?;
+        }
+        self.serving_config.send_modify(|config| {
+            config.tls = tls;
+            config.sessions.enforce(next.trust.client_policy(&next.ca));
+        });
+        bootstrap::save(&self.dir, &next)?;
         self.identity = next;
-        bootstrap::save(&self.dir, &self.identity)
+        Ok(())
     }
 }
 
@@ -134,6 +195,7 @@ pub(crate) mod tests {
             serving: None,
             key: key.serialize_pem(),
             ca: ca.pem(),
+            trust: trust::Trust::default(),
             cluster: serde_json::from_value(cluster()).expect("a cluster"),
         }
     }
@@ -198,14 +260,14 @@ pub(crate) mod tests {
         let https = HttpsConfig { servers, preferred: None, ca: old.ca.clone().into_bytes(), identity: old.pem() };
         let client::HttpsClient { client, credentials, .. } = Client::https(&https).expect("a client");
         let config = tls::config(&old.certificate, &old.key, &old.ca).expect("a configuration");
-        let (server, served) = watch::channel(Arc::new(config));
+        let (server, served) = watch::channel(ServingConfig::new(config));
         let tmp = tempfile::tempdir().expect("a directory");
         let dir = tmp.path().to_owned();
         let node_ip = IpAddr::from([127, 0, 0, 1]);
         let (node_name, identity) = ("n1".to_owned(), old.clone());
         let mut renewal =
             Renewal { client: client.clone(), credentials, serving_config: server, identity, node_name, node_ip, dir };
-        assert!(renewal.credentials.replace(b"nonsense").is_err(), "an invalid PEM is rejected");
+        assert!(renewal.credentials.replace(old.ca.as_bytes(), b"nonsense").is_err(), "an invalid PEM is rejected");
         renewal.renew().await.expect("a renewal");
         let new = renewal.identity.clone();
         assert!(served.has_changed().expect("a sender"), "the kubelet server gets the new certificate");

@@ -10,6 +10,7 @@ use tokio::{sync::watch, task::JoinSet};
 use crate::{
     Config, Error,
     registration::{bootstrap, cert_rotation::Renewal, server_list},
+    util::tls::ServingConfig,
 };
 
 pub struct JoinedNode {
@@ -47,7 +48,8 @@ impl JoinedNode {
         let preferred = config.local_server.clone().or_else(|| server_list::preferred(&servers, &config.node_name));
         let https = HttpsConfig { preferred, servers, ca: identity.ca.clone().into_bytes(), identity: identity.pem() };
         let HttpsClient { client, credentials, servers } = Client::https(&https).map_err(Error::Client)?;
-        let serving_config = watch::Sender::new(Arc::new(identity.tls()?));
+        let serving_config = watch::Sender::new(ServingConfig::new(identity.tls()?));
+        serving_config.borrow().sessions.enforce(identity.trust.client_policy(&identity.ca));
         let node_name = node_name.to_owned();
         let renewal = Renewal { client, credentials, serving_config, identity, node_name, node_ip, dir };
         Ok(JoinedNode { renewal, servers, configured, stored })

@@ -8,7 +8,7 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
-use rustls::ServerConfig;
+use tls_verify::clients::Revocable;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpListener,
@@ -18,7 +18,7 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-use crate::util::tls::{self, Caller};
+use crate::util::tls::{self, Caller, ServingConfig};
 
 /// Connection limits and timeouts.
 #[derive(Clone, Copy)]
@@ -66,7 +66,7 @@ impl ConnectionSources {
 /// Serves until dropped. The newest configuration applies to each new connection, so certificates can be renewed.
 pub async fn serve(
     mut sources: ConnectionSources,
-    config: watch::Receiver<Arc<ServerConfig>>,
+    config: watch::Receiver<ServingConfig>,
     router: Router,
     limits: ConnectionLimits,
 ) {
@@ -91,19 +91,20 @@ pub async fn serve(
         if pending_handshakes.len() > limits.max_pending_handshakes {
             pending_handshakes.pop_front();
         }
-        let acceptor = TlsAcceptor::from(Arc::clone(&config.borrow()));
-        connections.spawn(serve_connection(stream, acceptor, evicted, slots.clone(), limits, router.clone()));
+        let config = config.borrow().clone();
+        connections.spawn(serve_connection(stream, config, evicted, slots.clone(), limits, router.clone()));
     }
 }
 
 async fn serve_connection(
     stream: Box<dyn Io>,
-    acceptor: TlsAcceptor,
+    config: ServingConfig,
     evicted: oneshot::Receiver<()>,
     slots: Arc<[Semaphore; 2]>,
     limits: ConnectionLimits,
     router: Router,
 ) {
+    let acceptor = TlsAcceptor::from(config.tls);
     let handshake = tokio::select! {
         handshake = timeout(limits.handshake_timeout, acceptor.accept(stream)) => handshake,
         _ = evicted => return,
@@ -113,7 +114,10 @@ async fn serve_connection(
         Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake failed"),
         Err(_) => return,
     };
-    let caller = tls::caller(&tls);
+    let certificate = tls.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+    let revocation = certificate.and_then(|der| config.sessions.admit(der));
+    let caller = if revocation.is_some() { tls::caller(&tls) } else { Caller::Anonymous };
+    let tls = Revocable::new(tls, revocation);
     let [masters, others] = &*slots;
     let pool = match caller {
         Caller::Master => masters,
@@ -171,7 +175,7 @@ mod tests {
             let config = tls::config(&certificate, &key, &ca.pem()).expect("a configuration");
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
             let address = listener.local_addr().expect("an address");
-            let (sender, config) = watch::channel(Arc::new(config));
+            let (sender, config) = watch::channel(ServingConfig::new(config));
             tokio::spawn(async move {
                 let _sender = sender;
                 let sources = ConnectionSources { listener, tunneled: mpsc::channel(1).1 };

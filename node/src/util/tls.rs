@@ -7,6 +7,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::WebPkiClientVerifier,
 };
+use tls_verify::clients::ClientSessions;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::server::TlsStream;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -25,6 +26,20 @@ pub enum Caller {
     Other,
     /// A client without a certificate.
     Anonymous,
+}
+
+/// What the listener needs for a new connection.
+#[derive(Clone)]
+pub struct ServingConfig {
+    pub tls: Arc<ServerConfig>,
+    /// Kept when `tls` is replaced.
+    pub sessions: Arc<ClientSessions>,
+}
+
+impl ServingConfig {
+    pub fn new(tls: ServerConfig) -> ServingConfig {
+        ServingConfig { tls: Arc::new(tls), sessions: Arc::default() }
+    }
 }
 
 /// A certificate or key cannot be used.

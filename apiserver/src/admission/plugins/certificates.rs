@@ -21,6 +21,7 @@ use crate::{
     pki::{ParsedCsr, Pki, Signer, SigningOptions},
     registry::change::{Change, WriteOp},
     request::user::MASTERS,
+    trust::inventory,
     util::clock,
 };
 
@@ -74,7 +75,11 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
             return Err(Status::forbidden(kind, &name, &message));
         }
         if verb == "approve" && app.standalone.is_none() {
-            sign(&app.pki, &signer, &mut change.new);
+            let pki = app.pki();
+            sign(&pki, &signer, &mut change.new);
+            let pem = BASE64_STANDARD.decode(str_field(&change.new["status"], "certificate")).unwrap_or_default();
+            let issued = pki.describe_client_pem(&String::from_utf8_lossy(&pem));
+            change.claims.ops.extend(issued.as_ref().map(inventory::put));
         }
         Ok(())
     })

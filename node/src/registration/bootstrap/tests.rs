@@ -35,6 +35,7 @@ fn issued(name: &str, ip: &str) -> Identity {
         serving: None,
         key: key.serialize_pem(),
         ca: ca.pem(),
+        trust: Trust::default(),
         cluster: Cluster {
             cluster_cidr: "10.244.0.0/16".to_owned(),
             service_cidr: "10.96.0.0/16".to_owned(),

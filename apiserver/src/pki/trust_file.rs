@@ -1,0 +1,33 @@
+//! A server's copy of the [`TrustState`]. It needs one to reach its peers, before its replica has caught up.
+
+use std::path::Path;
+
+use super::TrustState;
+use crate::{
+    error::Error,
+    util::data_dir::{create_dir, read, write},
+};
+
+const FILE: &str = "tls/trust.json";
+
+pub fn load(data_dir: &Path) -> Result<TrustState, Error> {
+    let path = data_dir.join(FILE);
+    let Some(text) = read(&path)? else { return Ok(TrustState::default()) };
+    // The parser's message could quote a key.
+    serde_json::from_str(&text).map_err(|_| Error::Damaged { path, problem: "it cannot be parsed".into() })
+}
+
+/// Replaces the copy, unless it is newer than `state`.
+pub fn update(data_dir: &Path, state: &TrustState) -> Result<(), Error> {
+    let current = load(data_dir)?;
+    if current == *state || current.version > state.version {
+        return Ok(());
+    }
+    create_dir(&data_dir.join("tls"))?;
+    write(&data_dir.join(FILE), &serde_json::to_vec(state).expect("the state is plain data"))
+}
+
+/// Returns the hashes of the CAs that a server's cluster had before its current one.
+pub fn former_ca_hashes(data_dir: &Path) -> Result<Vec<String>, Error> {
+    Ok(load(data_dir)?.former().to_vec())
+}

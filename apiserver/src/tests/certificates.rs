@@ -1,0 +1,69 @@
+//! Certificate revocation and CA rotation on one server.
+
+use super::{network::https, *};
+use crate::request::paths;
+
+fn admin(cluster: &Cluster) -> pki::Leaf {
+    let dir = cluster.server.kubeconfig_path().with_file_name("tls");
+    let file = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
+    pki::Leaf { certificate: file("admin.crt"), key: file("admin.key") }
+}
+
+async fn get_as(cluster: &Cluster, leaf: &pki::Leaf, uri: &str) -> Response<Body> {
+    let request = Request::get(uri).header("host", "h").body(Body::empty()).unwrap();
+    https(cluster, Some(leaf)).await.send_request(request).await.unwrap().map(Body::new)
+}
+
+async fn is_cut_off(watch: Response<Body>) -> bool {
+    tokio::time::timeout(Duration::from_secs(30), watch.into_body().collect()).await.unwrap().is_err()
+}
+
+/// Polls a path until its response meets a condition.
+async fn wait_for(cluster: &Cluster, path: &str, condition: fn(&Value) -> bool) -> Value {
+    let poll = async {
+        loop {
+            let body = cluster.get(path, "application/json").await.body;
+            if condition(&body) {
+                return body;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), poll).await.unwrap()
+}
+
+async fn confirmed_status(cluster: &Cluster) -> Value {
+    wait_for(cluster, paths::CA, |status| status["pending"]["servers"] == json!([])).await
+}
+
+#[tokio::test]
+async fn revocation_ends_watches_and_reissues_the_admin_certificate() {
+    let cluster = Cluster::start().await;
+    let leaked = admin(&cluster);
+    let watch = get_as(&cluster, &leaked, "/api/v1/pods?watch=true").await;
+    wait_for(&cluster, paths::CERTIFICATES, |list| list[0]["user"] == "minik8s-admin").await;
+    let revoked = cluster.call("POST", paths::CERTIFICATES, json!({"user": "minik8s-admin"})).await;
+    assert_eq!(revoked.code, 200, "{}", revoked.body);
+    assert!(is_cut_off(watch).await);
+    confirmed_status(&cluster).await;
+    assert_eq!(get_as(&cluster, &leaked, PODS).await.status(), 401);
+    assert_eq!(get_as(&cluster, &admin(&cluster), PODS).await.status(), 200);
+}
+
+#[tokio::test]
+async fn rotation_waits_for_nodes_and_ends_connections_of_the_old_ca() {
+    let cluster = Cluster::start().await;
+    assert_eq!(cluster.call("POST", "/api/v1/nodes", json!({"metadata": {"name": "off"}})).await.code, 201);
+    let watch = get_as(&cluster, &admin(&cluster), "/api/v1/pods?watch=true").await;
+    assert_eq!(cluster.call("POST", paths::CA, json!({"version": 0})).await.code, 200);
+    for step in ["trust", "sign", "retire"] {
+        let status = confirmed_status(&cluster).await;
+        assert_eq!(status["step"], step);
+        assert_eq!(cluster.call("POST", paths::CA, json!({"version": status["version"]})).await.code, 429);
+        let request = json!({"version": status["version"], "skipNodes": ["off"]});
+        assert_eq!(cluster.call("POST", paths::CA, request.clone()).await.code, 200);
+        assert_eq!(cluster.call("POST", paths::CA, request).await.code, 429, "a repeated request takes no step");
+    }
+    assert!(is_cut_off(watch).await);
+    assert_eq!(get_as(&cluster, &admin(&cluster), PODS).await.status(), 200);
+}

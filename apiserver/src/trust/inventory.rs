@@ -1,0 +1,77 @@
+//! The known client certificates. One is recorded when it is issued, or else when it is first used.
+
+use std::sync::Arc;
+
+use api::meta::{status::Status, time::rfc3339};
+use bytes::Bytes;
+use store::{Op, Revision, Txn};
+use tls_verify::clients::serial;
+
+use super::write_if_current;
+use crate::{app::App, pki::Pki, request::certificates::Certificate, storage::keys, util::clock};
+
+/// Below etcd's default limit of operations in a transaction.
+const PRUNE_BATCH: usize = 100;
+
+pub fn put(certificate: &Certificate) -> Op {
+    let value = serde_json::to_vec(certificate).expect("a record is plain data").into();
+    Op::Put { key: key(&certificate.serial), value, lease: None }
+}
+
+/// Records those of the certificates that are not known yet.
+pub async fn record(app: &App, certificates: &[Certificate]) -> Result<(), Status> {
+    let then: Vec<Op> = certificates.iter().filter(|it| !is_known(app, &it.serial)).map(put).collect();
+    if !then.is_empty() {
+        app.storage.store.txn(Txn { then, ..Txn::default() }).await.map_err(|error| app.storage.failure(error))?;
+    }
+    Ok(())
+}
+
+/// Records a connection's certificate in the background, if an earlier release or another tool issued it.
+pub fn observe(app: &Arc<App>, der: &[u8]) {
+    let is_new = || x509_parser::parse_x509_certificate(der).is_ok_and(|(_, it)| !is_known(app, &serial(&it)));
+    if app.standalone.is_none()
+        && app.lifecycle.is_ready()
+        && is_new()
+        && let Ok(certificate) = app.pki().describe_client(der)
+    {
+        let app = app.clone();
+        // After a failure, the next connection tries again.
+        tokio::spawn(async move { drop(record(&app, &[certificate]).await) });
+    }
+}
+
+/// Lists the unexpired certificates of the trusted CAs, by user and expiry.
+pub fn list(app: &App, pki: &Pki) -> Result<Vec<Certificate>, Status> {
+    let (mut current, _) = current_and_obsolete(app, pki)?;
+    current.sort_by(|a, b| (&a.user, &a.expires).cmp(&(&b.user, &b.expires)));
+    Ok(current)
+}
+
+/// Deletes the records of certificates that have expired, or whose CA is retired as of `revision`.
+pub async fn prune(app: &App, pki: &Pki, revision: Revision) -> Result<(), Status> {
+    let (_, obsolete) = current_and_obsolete(app, pki)?;
+    for batch in obsolete.chunks(PRUNE_BATCH) {
+        let deletes = batch.iter().map(|it| Op::Delete { start: key(&it.serial), end: None }).collect();
+        write_if_current(app, revision, deletes).await?;
+    }
+    Ok(())
+}
+
+fn current_and_obsolete(app: &App, pki: &Pki) -> Result<(Vec<Certificate>, Vec<Certificate>), Status> {
+    let (snapshot, range) = (app.storage.store.snapshot(), keys::Range::prefix(keys::CERTIFICATES.to_owned()));
+    let (now, authorities, mut all) = (rfc3339(clock::seconds()), pki.authorities(), Vec::new());
+    for kv in snapshot.range(&range.start, &range.end) {
+        let certificate: Certificate = serde_json::from_slice(&kv?.value).map_err(Status::internal)?;
+        all.push(Certificate { revoked: pki.state.revoked.contains_key(&certificate.serial), ..certificate });
+    }
+    Ok(all.into_iter().partition(|it| it.expires >= now && authorities.iter().any(|ca| ca.fingerprint == it.issuer)))
+}
+
+fn is_known(app: &App, serial: &str) -> bool {
+    app.storage.store.snapshot().sealed(&key(serial)).is_some()
+}
+
+fn key(serial: &str) -> Bytes {
+    format!("{}{serial}", keys::CERTIFICATES).into()
+}

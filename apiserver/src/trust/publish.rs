@@ -1,0 +1,134 @@
+//! Follows up on each change that this server has applied: updates the API objects that contain the CA, notifies the
+//! nodes, and confirms the change.
+
+use std::{sync::Arc, time::Duration};
+
+use api::{
+    catalog::core,
+    kinds::core::secret::LEGACY_TOKEN_TYPE,
+    meta::{
+        self,
+        status::{Reason, Status},
+    },
+};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use serde_json::Value;
+
+use super::{commit, confirmations, inventory, settled, stored};
+use crate::{
+    aggregator,
+    app::App,
+    pki::Pki,
+    request::info::{RequestInfo, Verb},
+    storage::{codec, keys},
+    util::clock::LogThrottle,
+    write::{Payload, Write, WriteOp},
+};
+
+/// On the `kube-system` Namespace, which nodes watch anyway. It only tells them when to ask a server for the state.
+const VERSION_ANNOTATION: &str = "minik8s.io/trust-version";
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// All servers make the same updates at once, so a conflict is common and its retry finds nothing left to do.
+const MAX_ATTEMPTS: usize = 4;
+
+/// Runs until the server is dropped.
+pub async fn run(app: Arc<App>) {
+    let (mut applied, mut log_throttle) = (app.trust.pki.subscribe(), LogThrottle::default());
+    loop {
+        applied.mark_unchanged();
+        if let Err(status) = reconcile(&app).await {
+            if app.lifecycle.is_ready() && log_throttle.is_due(LOG_INTERVAL) {
+                tracing::warn!(error = status.message, "failed to publish this server's certificates; retrying");
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        } else if applied.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn reconcile(app: &App) -> Result<(), Status> {
+    restore_newer_state(app).await?;
+    let (pki, revision) = settled(app).await?;
+    let own: Vec<_> = pki.own_clients.iter().filter_map(|pem| pki.describe_client_pem(pem)).collect();
+    inventory::record(app, &own).await?;
+    if pki.state.version != 0 {
+        app.lifecycle.wait_until_ready().await;
+        let version = pki.state.version.to_string();
+        update(app, "namespaces", "", "kube-system", &|it| meta::set_annotation(it, VERSION_ANNOTATION, &version))
+            .await?;
+        if pki.state.authorities.is_some() {
+            update_ca_bundles(app, &pki).await?;
+        }
+        confirmations::confirm_server(app, revision).await?;
+    }
+    inventory::prune(app, &pki, revision).await
+}
+
+/// Writes this server's state back to a store that was restored from an older snapshot. Otherwise the restore would
+/// revive revoked certificates, and a CA that the nodes no longer trust.
+async fn restore_newer_state(app: &App) -> Result<(), Status> {
+    let mut local = app.pki().state.clone();
+    app.storage.read_barrier().await?;
+    let (restored, revision) = stored(&app.storage.store)?;
+    if restored.version >= local.version {
+        return Ok(());
+    }
+    local.revoked.extend(restored.revoked);
+    commit(app, local, revision, Vec::new()).await
+}
+
+/// Updates the copies of the CA other than `kube-root-ca.crt`, which a controller maintains.
+async fn update_ca_bundles(app: &App, pki: &Pki) -> Result<(), Status> {
+    let desired = aggregator::authentication_config_map(pki);
+    update(app, "configmaps", "kube-system", meta::name(&desired), &|it| it["data"] = desired["data"].clone()).await?;
+    let bundle = BASE64_STANDARD.encode(&pki.ca_pem);
+    for (namespace, name) in token_secrets(app) {
+        let result =
+            update(app, "secrets", &namespace, &name, &|it| it["data"]["ca.crt"] = bundle.as_str().into()).await;
+        // One user's Secret, which may be immutable, must not hold up the cluster.
+        if let Err(status) = result {
+            tracing::warn!(namespace, name, error = status.message, "failed to update the CA in a token Secret");
+        }
+    }
+    Ok(())
+}
+
+/// The namespaces and names of the service account token Secrets.
+fn token_secrets(app: &App) -> Vec<(String, String)> {
+    let (snapshot, range) = (app.storage.store.snapshot(), keys::collection(core("secrets"), ""));
+    let secrets = snapshot.range(&range.start, &range.end).flatten();
+    let secrets = secrets.filter_map(|kv| serde_json::from_slice::<Value>(&kv.value).ok());
+    let tokens = secrets.filter(|secret| secret["type"] == LEGACY_TOKEN_TYPE);
+    tokens.map(|secret| (meta::namespace(&secret).to_owned(), meta::name(&secret).to_owned())).collect()
+}
+
+/// Changes an object of the core group, if it exists.
+async fn update(
+    app: &App,
+    plural: &'static str,
+    namespace: &str,
+    name: &str,
+    change: &(dyn Fn(&mut Value) + Sync),
+) -> Result<(), Status> {
+    let kind = core(plural);
+    for _ in 0..MAX_ATTEMPTS {
+        let current: Value = match app.storage.store.snapshot().get(&keys::object(kind, namespace, name))? {
+            Some(kv) => codec::decode(&kv.value, kv.mod_revision).map_err(Status::internal)?,
+            None => return Ok(()),
+        };
+        let mut changed = current.clone();
+        change(&mut changed);
+        if changed == current {
+            return Ok(());
+        }
+        let (namespace, name) = (namespace.to_owned(), name.to_owned());
+        let target = RequestInfo { kind: kind.clone(), verb: Verb::Update, namespace, name, subresource_spec: None };
+        match app.write(&Write::internal(target, WriteOp::Replace(Payload::Value(changed)))).await {
+            Err(status) if status.reason == Reason::Conflict => {}
+            result => return result.map(drop),
+        }
+    }
+    Err(super::conflict())
+}

@@ -1,0 +1,92 @@
+//! Reports the progress of a CA rotation, and takes its steps on request.
+
+use api::{
+    catalog::core,
+    meta::{self, status::Status, time},
+    validation::field::{items, str_field},
+};
+use axum::body::Body;
+use http::{Request, Response};
+use serde_json::{Value, json};
+
+use super::{commit, confirmations, conflict, decode, delete_prefix, respond, settled};
+use crate::{
+    app::App,
+    pki::Pki,
+    request::certificates::{CaStatus, Pending, RotateRequest, Step},
+    storage::keys,
+    util::clock,
+};
+
+const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
+
+pub async fn status(app: &App) -> Result<Response<Body>, Status> {
+    let (pki, _) = settled(app).await?;
+    let (version, step) = (pki.state.version, pki.state.step());
+    respond(&CaStatus { version, step, authorities: pki.authorities(), pending: pending(app, &pki)? })
+}
+
+pub async fn step(app: &App, request: Request<Body>) -> Result<Response<Body>, Status> {
+    let request: RotateRequest = decode(request).await?;
+    let (pki, revision) = settled(app).await?;
+    let mut state = pki.state.clone();
+    if request.version != state.version {
+        return Err(conflict());
+    }
+    if request.abort {
+        if !state.abort() {
+            return Err(Status::bad_request("a rotation can be aborted only before the new CA signs"));
+        }
+    } else if state.step() == Step::Done {
+        state = pki.begin_rotation(clock::seconds()).map_err(Status::internal)?;
+    } else {
+        let mut pending = pending(app, &pki)?;
+        pending.waive(&request);
+        if let Some(pending) = pending.describe() {
+            return Err(Status::too_many_requests(format!("the rotation is waiting for {pending}"), 1));
+        }
+        state.advance();
+    }
+    let step = state.step();
+    // Join tokens end with the CA that they pin. Otherwise their secrets would work with the new CA's hash.
+    let ops = if step == Step::Sign { vec![delete_prefix(keys::TOKENS)] } else { Vec::new() };
+    commit(app, state, revision, ops).await?;
+    tracing::info!(?step, aborted = request.abort, "the CA rotation has reached a new step");
+    respond(&json!({"step": step}))
+}
+
+fn pending(app: &App, pki: &Pki) -> Result<Pending, Status> {
+    let mut pending = confirmations::pending(app);
+    let Some(rotation) = pki.state.authorities.as_ref().filter(|it| it.step == Step::Trust) else { return Ok(pending) };
+    let (snapshot, namespaces) = (app.storage.store.snapshot(), keys::collection(core("namespaces"), ""));
+    for kv in snapshot.range(&namespaces.start, &namespaces.end) {
+        let kv = kv?;
+        let namespace = app.storage.parse_cache.of(&kv);
+        let config_map = app.storage.find(core("configmaps"), meta::name(&namespace), ROOT_CA_CONFIG_MAP)?;
+        let is_outdated = config_map.is_some_and(|it| str_field(&it["data"], "ca.crt") != pki.ca_pem);
+        if is_outdated && meta::deletion_timestamp(&namespace).is_none() {
+            pending.namespaces.push(meta::name(&namespace).to_owned());
+        }
+    }
+    if !pki.can_cross_sign() {
+        let pods = keys::collection(core("pods"), "");
+        for kv in snapshot.range(&pods.start, &pods.end) {
+            let kv = kv?;
+            let pod = app.storage.parse_cache.of(&kv);
+            if mounted_ca_before(&pod, rotation.started) {
+                pending.pods.push(format!("{}/{}", meta::namespace(&pod), meta::name(&pod)));
+            }
+        }
+    }
+    Ok(pending)
+}
+
+/// Whether a running pod may have read its CA bundle before a rotation began. Pure.
+fn mounted_ca_before(pod: &Value, started: i64) -> bool {
+    let is_ca = |source: &Value| source["configMap"]["name"] == ROOT_CA_CONFIG_MAP;
+    let has_ca = |volume: &Value| is_ca(volume) || items(&volume["projected"], "sources").iter().any(is_ca);
+    pod["status"]["phase"] == "Running"
+        && meta::deletion_timestamp(pod).is_none()
+        && time::parse(meta::creation_timestamp(pod)).is_none_or(|created| created <= started)
+        && items(&pod["spec"], "volumes").iter().any(has_ca)
+}

@@ -1,0 +1,134 @@
+//! `minik8s certificate rotate-ca`. All progress is in the cluster, so the command resumes wherever it stopped.
+
+use std::{pin::pin, time::Duration};
+
+use anyhow::{Result, bail, ensure};
+use apiserver::request::{
+    certificates::{CaStatus, Pending, RotateRequest, Step},
+    paths,
+};
+use reqwest::Method;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::connection::{Connection, POLL_INTERVAL, is_transient};
+use crate::cli::{
+    flags::certificate::{PauseAfter, RotateCa},
+    output::escape,
+};
+
+const ACTION: &str = "rotate the CA";
+/// For what cannot confirm a step: pods' volumes, extension API servers, and requests on earlier connections.
+const SETTLE_DELAY: Duration = Duration::from_secs(3);
+
+pub async fn run(flags: RotateCa) -> Result<()> {
+    let connection = Connection::new(flags.server)?;
+    ensure!(
+        matches!(connection, Connection::Local(_)),
+        "the rotation would end the kubeconfig in use: run the command on a server, without --kubeconfig"
+    );
+    let CaStatus { version, mut step, .. } = connection.client()?.request_json(Method::GET, paths::CA, ACTION).await?;
+    let request =
+        RotateRequest { version, abort: flags.abort, skip_nodes: flags.skip_node, ignore_pods: flags.ignore_pods };
+    if flags.abort {
+        ensure!(step != Step::Done, "--abort: no CA rotation is in progress");
+        connection.client()?.post::<Value>(paths::CA, json!(request), "abort the rotation").await?;
+        println!("aborted the rotation; the CA is unchanged");
+        return Ok(());
+    }
+    let pause_after = match flags.until {
+        Some(PauseAfter::Trust) => Step::Trust,
+        Some(PauseAfter::Sign) => Step::Sign,
+        None => Step::Done,
+    };
+    let rotation = Rotation { connection, request, pause_after, timeout: flags.timeout };
+    let mut status = loop {
+        if step != Step::Done {
+            println!("{}", title(step));
+        }
+        let status = rotation.complete(step).await?;
+        if status.step == step {
+            println!("paused; `minik8s certificate rotate-ca` continues");
+            return Ok(());
+        }
+        if status.step == Step::Done {
+            ensure!(step != Step::Trust, "another command has aborted or finished the rotation");
+            break status;
+        }
+        step = status.step;
+    };
+    println!("rotated the CA; earlier kubeconfigs and join tokens no longer work");
+    println!("get new ones with `minik8s kubeconfig` and `minik8s token`, and take a new snapshot");
+    status.pending.nodes.retain(|node| rotation.request.skip_nodes.contains(node));
+    for node in &status.pending.nodes {
+        println!("node {} was skipped: start its agent with a new --token", escape(node));
+    }
+    Ok(())
+}
+
+pub fn title(step: Step) -> &'static str {
+    match step {
+        Step::Trust => "step 1 of 3 (trust): distributing the new CA",
+        Step::Sign => "step 2 of 3 (sign): replacing the certificates of servers and nodes",
+        Step::Retire | Step::Done => "step 3 of 3 (retire): removing the old CA",
+    }
+}
+
+struct Rotation {
+    connection: Connection,
+    request: RotateRequest,
+    pause_after: Step,
+    timeout: Duration,
+}
+
+impl Rotation {
+    /// Waits until `step` is confirmed, and takes the next one unless the rotation pauses here.
+    async fn complete(&self, step: Step) -> Result<CaStatus> {
+        let is_pausing = step != Step::Done && step >= self.pause_after;
+        let mut deadline = pin!(sleep(self.timeout));
+        loop {
+            let mut status = self.connection.status().await?;
+            if status.step != step {
+                return Ok(status);
+            }
+            status.pending.waive(&self.request);
+            let pods = Pending { pods: std::mem::take(&mut status.pending.pods), ..Pending::default() };
+            let problem = match (status.pending.describe().filter(|_| step != Step::Done), pods.describe()) {
+                (Some(pending), _) => format!("still waiting for {pending}. {}", advice(&status.pending)),
+                (None, _) if is_pausing => return Ok(status),
+                (None, Some(pods)) => bail!(
+                    "the old CA cannot cross-sign the new one, so a pod that read its CA only at startup would lose \
+                     the API server: {pods}. Recreate those that use the API, then run this command again; add \
+                     --ignore-pods to keep the others"
+                ),
+                (None, None) => match self.advance(&status).await {
+                    Ok(()) => return self.connection.status().await,
+                    Err(error) if is_transient(&error) => format!("{error:#}"),
+                    Err(error) => return Err(error),
+                },
+            };
+            tokio::select! {
+                () = &mut deadline => bail!("the rotation is paused, and this command resumes it: {problem}"),
+                () = sleep(POLL_INTERVAL) => {}
+            }
+        }
+    }
+
+    async fn advance(&self, status: &CaStatus) -> Result<()> {
+        if status.step < Step::Retire {
+            sleep(SETTLE_DELAY).await;
+        }
+        let request = RotateRequest { version: status.version, ..self.request.clone() };
+        self.connection.client()?.post::<Value>(paths::CA, json!(request), ACTION).await.map(drop)
+    }
+}
+
+fn advice(pending: &Pending) -> &'static str {
+    if !pending.servers.is_empty() {
+        "Start or upgrade each server, or remove it with `minik8s remove`"
+    } else if !pending.nodes.is_empty() {
+        "Start or upgrade each node, or leave it behind with --skip-node NAME"
+    } else {
+        "Check that the serviceaccount controller runs, or add --ignore-pods"
+    }
+}
