@@ -23,14 +23,13 @@ mod pods;
 pub mod repository;
 mod schedules;
 mod server;
+mod snapshot;
 mod storage;
+mod token;
 mod values;
 mod volume;
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::path::{Path, PathBuf};
 
 pub use agent::Agent;
 use clap::{Args, Parser, Subcommand};
@@ -44,7 +43,8 @@ pub use kubelet::*;
 pub use networks::Networks;
 pub use pods::{Logs, Ps};
 pub use server::*;
-use values::duration;
+pub use snapshot::SnapshotAction;
+pub use token::{Token, TokenAction};
 #[cfg(test)]
 pub use values::node_name;
 pub use values::{EtcdListen, TraceDestination, TracePeer, trace_destination, trace_peer};
@@ -224,45 +224,6 @@ pub struct Kubeconfig {
 }
 
 #[derive(Args, Debug)]
-#[command(args_conflicts_with_subcommands = true)]
-pub struct Token {
-    #[command(flatten)]
-    pub cluster: LocalCluster,
-    #[command(subcommand)]
-    pub action: Option<TokenAction>,
-}
-
-#[derive(Subcommand, Debug)]
-pub enum TokenAction {
-    /// Create and print a revocable join token that expires after --ttl.
-    Create {
-        #[command(flatten)]
-        server: RunningServer,
-        /// How long the token is valid, such as 30m, 24h or 7d. At most 365d.
-        #[arg(long, default_value = "24h", value_name = "TIME", value_parser = duration)]
-        ttl: Duration,
-        /// Description of the token, shown by `token ls`.
-        #[arg(long, default_value = "", value_name = "TEXT")]
-        note: String,
-        /// Print the full `minik8s agent` command instead of only the token.
-        #[arg(long)]
-        print_join_command: bool,
-    },
-    /// List the tokens created by `token create`.
-    Ls(RunningServer),
-    /// Revoke a token by the ID shown by `token ls`. Nodes that have already joined are not affected.
-    Rm {
-        #[command(flatten)]
-        server: RunningServer,
-        id: String,
-    },
-    /// Replace the permanent agent token in <data-dir>/token and print the new one. This also revokes the 24-hour
-    /// tokens that the server and `minik8s token` print. Tokens from `token create` and nodes that have already joined
-    /// are not affected.
-    Rotate(RunningServer),
-}
-
-#[derive(Args, Debug)]
 pub struct Uninstall {
     #[command(flatten)]
     pub cluster: LocalCluster,
@@ -275,47 +236,6 @@ pub struct Uninstall {
     /// Uninstall even if this server may still be a member of a multi-server cluster.
     #[arg(long)]
     pub force: bool,
-}
-
-#[derive(Subcommand, Debug)]
-pub enum SnapshotAction {
-    /// Save a snapshot from a running server to a file. It contains all Secrets and keys, so store it securely.
-    Save {
-        #[command(flatten)]
-        server: RunningServer,
-        #[command(flatten)]
-        secret: PassphraseFile,
-        #[command(flatten)]
-        s3: repository::S3Args,
-        /// File or s3://BUCKET/PATH/FILE to create, or - for standard output.
-        file: PathBuf,
-    },
-    /// List and verify the server's automatic snapshots.
-    Ls {
-        #[command(flatten)]
-        cluster: LocalCluster,
-        #[command(flatten)]
-        secret: PassphraseFile,
-        #[command(flatten)]
-        s3: repository::S3Args,
-        /// List the snapshots below s3://BUCKET/PATH instead, without verifying them.
-        folder: Option<::repository::BucketPath>,
-    },
-    /// Restore a snapshot into an empty data directory, or with --in-place over a stopped server's store.
-    Restore {
-        /// Replace the store of a stopped server, keeping its node, images and volumes. The old store is kept as a
-        /// backup.
-        #[arg(long)]
-        in_place: bool,
-        #[command(flatten)]
-        cluster: LocalCluster,
-        #[command(flatten)]
-        secret: PassphraseFile,
-        #[command(flatten)]
-        s3: repository::S3Args,
-        /// Snapshot file or s3://BUCKET/PATH/FILE to restore, or - for standard input.
-        file: PathBuf,
-    },
 }
 
 #[derive(Args, Debug)]

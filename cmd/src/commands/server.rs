@@ -1,5 +1,6 @@
 //! `minik8s server`: store, API server, scheduler and controllers in one process.
 
+mod config;
 pub mod control_plane;
 mod ingress_class;
 pub mod join;
@@ -11,29 +12,28 @@ pub mod vip;
 
 use std::{
     io::IsTerminal,
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
     path::{Path, PathBuf},
     pin::{Pin, pin},
 };
 
 use anyhow::{Context, Result};
 use apiserver::request::shared_secret::SharedSecrets;
+pub use config::Config;
 pub use control_plane::ControlPlane;
 use control_plane::TokenDisplay;
 use kubeconfig_copy::KubeconfigCopy;
-use scheduler::profile::Profiles;
 use secrets::TokenFlags;
 use tokio::task::JoinSet;
 
 use crate::{
     cli::{
-        flags::{self, EtcdListen, ServerAction},
+        flags::{self, ServerAction},
         hide_secrets,
     },
     commands::{
         agent,
         snapshot::{Schedule, passphrase::Passphrase},
-        token::credential::Credential,
     },
     util::{rollback::Rollback, sd_notify, signals},
 };
@@ -78,19 +78,8 @@ pub async fn run(flags: flags::Server) -> Result<()> {
             passphrase: upgrade.passphrase.clone(),
         }),
     };
-    match flags.action {
-        Some(ServerAction::Recover { data, .. }) if !store::store_exists(&store_dir(&data.data_dir)) => {
-            anyhow::bail!(
-                "there is no server in {}: set --data-dir to a server's data directory",
-                data.data_dir.display()
-            )
-        }
-        Some(ServerAction::Recover { data, .. }) if store::external::is_external(&store_dir(&data.data_dir)) => {
-            anyhow::bail!("this server uses an external etcd: recover etcd's quorum, or restore a snapshot")
-        }
-        Some(ServerAction::Recover { data, force: true }) => return recover::run(&data.data_dir).await,
-        Some(ServerAction::Recover { data, force: false }) => return Err(recover::warning(&data.data_dir)),
-        None => {}
+    if let Some(ServerAction::Recover { data, force }) = flags.action {
+        return recover::command(&data.data_dir, force).await;
     }
     agent::reject_k3s_data_dir(&config.data_dir)?;
     upgrade::check_format(&config.data_dir)?;
@@ -305,88 +294,4 @@ const NO_NODE_HINT: &str = "this server does not run pods: restart it with --nod
 
 fn store_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("store")
-}
-
-/// The configuration of a control plane.
-#[derive(Clone)]
-pub struct Config {
-    /// The cluster's name in kubeconfigs.
-    pub cluster_name: String,
-    /// The name of the embedded node. It is also the server's member name, which otherwise is the host name.
-    pub node: Option<String>,
-    pub data_dir: PathBuf,
-    pub bind: SocketAddr,
-    pub advertise_address: Option<IpAddr>,
-    /// URLs of the servers to join. If there are any, `token` is the server token.
-    pub join: Vec<String>,
-    pub token: Option<String>,
-    /// `None` serves the etcd API on the default loopback port, unless that port is in use.
-    pub etcd: Option<EtcdListen>,
-    /// `None` selects the embedded store.
-    pub datastore: Option<store::external::Datastore>,
-    /// The maximum size of the store.
-    pub quota_bytes: usize,
-    pub tls_sans: Vec<String>,
-    pub networks: flags::Networks,
-    /// Resources to encrypt at rest.
-    pub encrypt: Vec<String>,
-    pub access: apiserver::AccessControlFiles,
-    pub profiles: Profiles,
-    pub controllers: flags::Controllers,
-    /// `None` disables scheduled snapshots.
-    pub snapshots: Option<Schedule>,
-    /// Backups, and snapshots in S3.
-    pub schedules: Vec<super::backup::schedule::Schedule>,
-}
-
-impl Config {
-    /// Validates the flags and the files that they name, and at a first start the port. Writes nothing.
-    pub async fn validate(&self) -> Result<()> {
-        self.controllers.validate().map_err(anyhow::Error::msg).context("--controllers")?;
-        self.controllers.acme.config()?;
-        let mut settings = self.api_server()?;
-        self.take_server_token(&mut settings)?;
-        settings.validate()?;
-        // Check the port only at a first start. Otherwise a busy port probably means that this server is already
-        // running, and opening its store reports that more clearly.
-        if self.is_first_start() {
-            settings.check_port().await?;
-        }
-        Ok(())
-    }
-
-    /// Begins to track what a first start creates. Tracks nothing for an existing server.
-    pub fn track_first_start(&self, node: Option<&node::Config>) -> Result<Rollback> {
-        let mut rollback = Rollback::default();
-        if self.is_first_start() {
-            rollback.track_server(&self.data_dir)?;
-            if let Some(audit) = &self.access.audit {
-                rollback.track_file(&audit.log);
-            }
-            node.map_or(Ok(()), |node| rollback.track_node(node))?;
-        }
-        Ok(rollback)
-    }
-
-    fn is_first_start(&self) -> bool {
-        !store::store_exists(&store_dir(&self.data_dir))
-    }
-
-    /// If a rejoin is pending, replaces `join` and `token` with its URL and the stored server token.
-    fn resume_join(&mut self) -> Result<()> {
-        if let Some((join, token)) = join::pending_rejoin(&self.data_dir)? {
-            (self.join, self.token) = (join, Some(token));
-        }
-        Ok(())
-    }
-
-    /// With `--join`, moves the token out of `settings` and parses it. It is then the server token, and must not become
-    /// the agents' join token. Returns `None` without `--join`.
-    fn take_server_token(&self, settings: &mut apiserver::Config) -> Result<Option<Credential>> {
-        if self.join.is_empty() {
-            return Ok(None);
-        }
-        let token = settings.token.take().context("--join requires the cluster's server token in --token")?;
-        join::check(&self.join, &token, &self.data_dir).map(Some)
-    }
 }

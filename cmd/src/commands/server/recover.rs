@@ -12,6 +12,18 @@ use crate::util::admin_client;
 /// Timeout for probing a peer, which is most likely down.
 const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Without `force`, only explains what a recovery would do.
+pub async fn command(data_dir: &Path, force: bool) -> Result<()> {
+    let store_dir = store_dir(data_dir);
+    if !store::store_exists(&store_dir) {
+        anyhow::bail!("there is no server in {}: set --data-dir to a server's data directory", data_dir.display());
+    }
+    if store::external::is_external(&store_dir) {
+        anyhow::bail!("this server uses an external etcd: recover etcd's quorum, or restore a snapshot");
+    }
+    if force { run(data_dir).await } else { Err(warning(data_dir)) }
+}
+
 /// The data-loss warning that is shown without `--force`.
 pub fn warning(data_dir: &Path) -> anyhow::Error {
     anyhow::anyhow!(
