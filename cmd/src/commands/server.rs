@@ -79,7 +79,7 @@ pub async fn run(flags: flags::Server) -> Result<()> {
         }),
     };
     if let Some(ServerAction::Recover { data, force }) = flags.action {
-        return recover::command(&data.data_dir, force).await;
+        return recover::run(&data.data_dir, force).await;
     }
     agent::reject_k3s_data_dir(&config.data_dir)?;
     upgrade::check_format(&config.data_dir)?;

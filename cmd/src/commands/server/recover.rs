@@ -13,7 +13,7 @@ use crate::util::admin_client;
 const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Without `force`, only explains what a recovery would do.
-pub async fn command(data_dir: &Path, force: bool) -> Result<()> {
+pub async fn run(data_dir: &Path, force: bool) -> Result<()> {
     let store_dir = store_dir(data_dir);
     if !store::store_exists(&store_dir) {
         anyhow::bail!("there is no server in {}: set --data-dir to a server's data directory", data_dir.display());
@@ -21,11 +21,11 @@ pub async fn command(data_dir: &Path, force: bool) -> Result<()> {
     if store::external::is_external(&store_dir) {
         anyhow::bail!("this server uses an external etcd: recover etcd's quorum, or restore a snapshot");
     }
-    if force { run(data_dir).await } else { Err(warning(data_dir)) }
+    if force { recover(data_dir).await } else { Err(warning(data_dir)) }
 }
 
 /// The data-loss warning that is shown without `--force`.
-pub fn warning(data_dir: &Path) -> anyhow::Error {
+fn warning(data_dir: &Path) -> anyhow::Error {
     anyhow::anyhow!(
         "this turns the store in {} into a single-server cluster, and writes that were not replicated to it are lost. If you can restore quorum by restarting the other servers, do that instead. To proceed, add --force",
         store_dir(data_dir).display()
@@ -33,7 +33,7 @@ pub fn warning(data_dir: &Path) -> anyhow::Error {
 }
 
 /// Turns this server's store into a single-member cluster, unless a peer still has a leader.
-pub async fn run(data_dir: &Path) -> Result<()> {
+async fn recover(data_dir: &Path) -> Result<()> {
     upgrade::check_format(data_dir)?;
     let config = store::Config::new(store_dir(data_dir));
     if let Some(url) = peer_with_leader(data_dir, &config).await {
