@@ -1,5 +1,6 @@
 //! Every flag of `k3s server` and `k3s agent`, except those that minik8s has by the same name independently of k3s,
-//! such as `--tls-san` and `--node-label`. Any flag in this table makes a server use k3s' defaults.
+//! such as `--tls-san`, `--datastore-endpoint` and `--etcd-s3`. Any flag in this table makes a server use k3s'
+//! defaults.
 
 use Rule::{Add, AlreadyTrue, Convert, Listener, Only, Own, Refuse, Rename, Set};
 
@@ -218,6 +219,5 @@ pub const COMMANDS: &[(&str, &str)] = &[
     ("ctr", "use `minik8s image import`, `minik8s image ls` and `minik8s ps`"),
     ("etcd-snapshot", "use `minik8s snapshot save`, `ls` and `restore`"),
     ("secrets-encrypt", "use `minik8s encryption status` and `rotate`"),
-    ("certificate", "certificates are renewed automatically; for service account keys, use `minik8s signing`"),
     ("check-config", "use `minik8s check`"),
 ];
