@@ -103,7 +103,7 @@ cel-differential: $(SUITE_RELEASE) $(E2E)/bin/kubectl $(REFERENCE_CONTROL_PLANE)
 
 # Backups, certificates, datastores, upgrades and migration. ARGS selects tests by name.
 
-LIFECYCLE_PACKAGES := pebble postgresql-15 restic
+LIFECYCLE_PACKAGES := attr pebble postgresql-15 restic xfsprogs
 
 .PHONY: lifecycle
 lifecycle: $(SUITE_RELEASE) build-setup $(REFERENCE_CONTROL_PLANE) | suite-setup
