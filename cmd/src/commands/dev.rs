@@ -108,7 +108,7 @@ async fn prepare(mut flags: flags::Dev) -> Result<(Cluster, Rollback)> {
 
     let mut rollback = config.track_first_start(Some(&node))?;
     process::lock(&data_dir, &mut rollback)?;
-    upgrade::prepare(&data_dir, &upgrade::Options::default())?;
+    upgrade::prepare(&data_dir, None, &upgrade::Options::default()).await?;
     allocation.map_or(Ok(()), |allocation| allocation.write(&mut rollback))?;
     if flags.detach {
         detach::redirect_output(&data_dir, &mut rollback)?;

@@ -100,7 +100,7 @@ pub async fn run(flags: flags::Server) -> Result<()> {
         vip::validate(ips, &config, node.as_ref()).await?;
         config.tls_sans.extend(ips.iter().map(|ip| ip.to_string()));
     }
-    upgrade::prepare(&config.data_dir, &upgrade)?;
+    upgrade::prepare(&config.data_dir, config.datastore.as_ref(), &upgrade).await?;
     let mut rollback = config.track_first_start(node.as_ref())?;
     // Keep one signal listener across restarts, so that no signal is lost.
     let mut shutdown = pin!(signals::shutdown_requested());
