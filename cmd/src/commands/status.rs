@@ -114,24 +114,43 @@ fn text(value: &Value) -> String {
 
 /// Formats one line per problem, followed by the command that adds a server.
 fn warnings(status: &Value, token_file: &str) -> String {
-    let mut lines = [vips::describe(status), problems(status)].concat();
+    let mut lines = vips::describe(status);
+    lines.extend(datastore(status));
+    lines.extend(problems(status));
     let leader = members(status).find(|member| member["id"] == status["leader"]);
     if let Some(leader) = leader
         && let Some(url) = leader["url"].as_str()
     {
         let server =
             format!("minik8s server{}{}", networks(status), vip::flag(Dual::from_values(vips::of_member(leader))));
+        let server = if is_external(status) { format!("{server} DATASTORE-FLAGS") } else { server };
         let url = vips::url(leader).unwrap_or_else(|| url.to_owned());
         lines.push(format!("add a server:  {}", join::command(&server, &url, token_file)));
     }
     lines.iter().map(|line| format!("{line}\n")).collect()
 }
 
+/// Whether the cluster is kept in an external etcd, where the servers do not vote.
+fn is_external(status: &Value) -> bool {
+    status["datastore"].is_object()
+}
+
+fn datastore(status: &Value) -> Option<String> {
+    let endpoints: Vec<String> = status["datastore"]["endpoints"].as_array()?.iter().map(text).collect();
+    let connected = output::escape(status["datastore"]["connectedTo"].as_str().unwrap_or("none of them"));
+    Some(format!("datastore: etcd at {}, connected to {connected}", endpoints.join(",")))
+}
+
 pub fn problems(status: &Value) -> Vec<String> {
     let mut lines = Vec::new();
     // An ID of all zeros means that there is no leader.
     if status["leader"].as_str().is_none_or(|leader| leader.trim_matches('0').is_empty()) {
-        lines.push("no leader: a majority of the voting servers must be running (quorum)".to_owned());
+        let cause = if is_external(status) {
+            "this server cannot reach a majority of etcd's members"
+        } else {
+            "a majority of the voting servers must be running (quorum)"
+        };
+        lines.push(format!("no leader: {cause}"));
     } else if members(status).any(|member| member["heard"].is_null()) {
         lines.push("server reachability is unknown: the leader did not report it".to_owned());
     }
@@ -158,7 +177,7 @@ pub fn problems(status: &Value) -> Vec<String> {
         ));
     }
     let voters = members(status).filter(|member| member["voter"] == true).count();
-    if voters > 0 && voters % 2 == 0 {
+    if voters > 0 && voters % 2 == 0 && !is_external(status) {
         let (one_fewer, one_more, tolerated_with_one_more) = (voters - 1, voters + 1, voters / 2);
         let tolerated = match tolerated_with_one_more - 1 {
             0 => "none".to_owned(),
@@ -199,6 +218,7 @@ fn table(status: &Value) -> String {
     for member in members(status) {
         let role = match (member["id"] == status["leader"], member["voter"] == true) {
             (true, _) => "leader",
+            (false, _) if is_external(status) => "follower",
             (false, true) => "voter",
             (false, false) => "learner",
         };

@@ -13,6 +13,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use apiserver::{DATA_FORMAT, SnapshotArchive};
 use record::Record;
+use store::{Revision, Store, external::Datastore};
 
 use super::store_dir;
 use crate::{
@@ -39,13 +40,13 @@ pub struct Options {
 }
 
 /// Makes an existing store ready for this build. Call it before the store is opened.
-pub fn prepare(data_dir: &Path, options: &Options) -> Result<()> {
+pub async fn prepare(data_dir: &Path, datastore: Option<&Datastore>, options: &Options) -> Result<()> {
     let previous = check_format(data_dir)?;
     let store_dir = store_dir(data_dir);
     if !store::store_exists(&store_dir) || previous == Some(Record::of_this_build()) || options.skips_snapshot {
         return Ok(());
     }
-    let exported = store::export_offline(&store::Config::new(store_dir.clone()));
+    let exported = export(store::Config::new(store_dir.clone()), datastore).await;
     let exported = exported.with_context(|| format!("open the store in --data-dir {}", data_dir.display()))?;
     // An interrupted first start or join has left nothing to go back to.
     let Some((revision, image)) = exported else { return Ok(()) };
@@ -94,6 +95,17 @@ pub fn snapshots(data_dir: &Path) -> Result<Vec<PathBuf>> {
     snapshot::list_dir(&data_dir.join(SNAPSHOT_DIR), "snapshot")
 }
 
+async fn export(config: store::Config, datastore: Option<&Datastore>) -> Result<Option<(Revision, Vec<u8>)>> {
+    let Some(datastore) = datastore.filter(|_| store::external::is_external(&config.dir)) else {
+        return Ok(store::export_offline(&config)?);
+    };
+    let store = Store::open_external(config, datastore.clone()).await?;
+    // Without members, no server has ever started on it.
+    let exported = (!store.snapshot().members().is_empty()).then(|| store.export());
+    store.shutdown().await?;
+    Ok(exported)
+}
+
 fn save(data_dir: &Path, archive: &SnapshotArchive, version: &str, passphrase: Option<&Passphrase>) -> Result<PathBuf> {
     let dir = data_dir.join(SNAPSHOT_DIR);
     apiserver::create_private_dir(&dir)?;
@@ -106,7 +118,7 @@ fn save(data_dir: &Path, archive: &SnapshotArchive, version: &str, passphrase: O
 }
 
 /// Has no time in it, so that an interrupted attempt and its repetition write the same file.
-fn file_name(revision: store::Revision, version: &str) -> String {
+fn file_name(revision: Revision, version: &str) -> String {
     let safe = |c: char| if c.is_ascii_alphanumeric() || matches!(c, '.' | '+') { c } else { '-' };
     let version: String = version.chars().take(MAX_VERSION_CHARS).map(safe).collect();
     format!("{revision:020}-{version}.snapshot")
@@ -137,8 +149,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn refuses_newer_and_damaged_records_even_without_a_snapshot() {
+    #[tokio::test]
+    async fn refuses_newer_and_damaged_records_even_without_a_snapshot() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(store_dir(dir.path())).unwrap();
         record_build(dir.path());
@@ -146,7 +158,8 @@ mod tests {
         let newer = r#"{"format": 999, "version": "9.0.0", "unknown": true}"#;
         for (content, expected) in [(newer, "format 999 of the newer minik8s 9.0.0"), ("{", "is damaged")] {
             fs::write(store_dir(dir.path()).join(record::FILE), content).unwrap();
-            let error = prepare(dir.path(), &Options { skips_snapshot: true, passphrase: None }).unwrap_err();
+            let error =
+                prepare(dir.path(), None, &Options { skips_snapshot: true, passphrase: None }).await.unwrap_err();
             assert!(error.to_string().contains(expected), "{error}");
         }
     }
