@@ -90,7 +90,8 @@ fill_source() {
   inside helm install web "$CHART" -n shop
   reference apply --server-side -f "$here/source.yaml" -f "$dir/applications.yaml"
   config_maps | reference create --validate=false -f -
-  owner=$(reference -n shop get till web -o json | jq '{apiVersion, kind, controller: true} + (.metadata | {name, uid})')
+  owner=$(reference -n shop get till web -o json |
+    jq '{apiVersion, kind, controller: true} + (.metadata | {name, uid})')
   reference -n shop patch secret password -p "{\"metadata\": {\"ownerReferences\": [$owner]}}"
   eventually reference -n shop wait --for=condition=Complete job/finished
   eventually reference -n shop wait --for='jsonpath={.status.phase}=Bound' pvc --all

@@ -17,6 +17,7 @@ const ASSIGNED_ANNOTATIONS: &[&str] = &[
     "deprecated.daemonset.template.generation",
     "helmcharts.cattle.io/managed-by",
     "kubernetes.io/service-account.uid",
+    "minik8s.io/trust-version",
     "objectset.rio.cattle.io/*",
     "pv.kubernetes.io/bind-completed",
     "pv.kubernetes.io/bound-by-controller",
