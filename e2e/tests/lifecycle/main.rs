@@ -4,4 +4,6 @@ mod api_vip;
 mod backup;
 mod certificates;
 mod datastore;
+mod repository;
+mod s3;
 mod upgrade;

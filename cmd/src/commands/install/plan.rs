@@ -145,6 +145,7 @@ fn validate(command: Command) -> Result<Daemon> {
     let (data_dir, node, servers) = match command {
         Command::Server(server) => {
             join::validate_urls(&server.join)?;
+            server.schedules.resolve(&server)?;
             (server.data.data_dir.clone(), server.node().map_err(anyhow::Error::msg)?, Vec::new())
         }
         Command::Agent(agent) => {
