@@ -160,7 +160,7 @@ pub async fn create(app: &App, request: Request<Body>) -> Result<Response<Body>,
     let token = format!("m8s1.{}.{id}.{secret}", app.pki().join_token.ca_hash);
     let mut body = describe(&id, &record, now);
     body["token"] = token.into();
-    body["server"] = app.cluster.url().into();
+    body["server"] = app.cluster.join_url().into();
     Ok(response::value(StatusCode::CREATED, Form::JSON, &body))
 }
 

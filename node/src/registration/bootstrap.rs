@@ -621,6 +621,8 @@ pub async fn source_address(servers: &[String]) -> Result<IpAddr, Error> {
         match source_for(address) {
             // With a server on this host, prefer the address that other hosts would use.
             Ok(ip) if ip.is_loopback() => return Ok(default_route_source(Family::of(ip)).unwrap_or(ip)),
+            // The API's virtual IP is this host's only while its server holds it.
+            Ok(ip) if ip == address.ip() => return Ok(netdata::vip::permanent_address(ip).await),
             Ok(ip) => return Ok(ip),
             Err(error) => {
                 reason = format!("this machine has no address towards the server {target} ({error}): give --node-ip");
