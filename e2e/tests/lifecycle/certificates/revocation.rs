@@ -38,7 +38,7 @@ fn revocation_ends_open_connections_on_every_listener() -> Result<()> {
     println!("{}", certificate(&cluster, "revoke --file old.yaml")?);
 
     SERVERS.iter().try_for_each(|server| fails_with(use_old_kubeconfig(&cluster, server), "logged in"))?;
-    fails_with(shell(&cluster, &kubelet), "401")?;
+    fails_with(shell(&cluster, &kubelet), "error: 403")?;
     let _ = shell(&cluster, &format!("{etcd} -m 10 >refused"));
     ensure!(fs::read(cluster.path("refused"))?.is_empty(), "the etcd API accepted a revoked certificate");
     for (line, stream) in &mut streams {
@@ -58,7 +58,7 @@ fn revocation_ends_open_connections_on_every_listener() -> Result<()> {
         Ok((!certificate(&cluster, "ls")?.contains("not up to date")).then_some(()))
     })?;
     fails_with(use_old_kubeconfig(&cluster, SERVERS[2]), "logged in")?;
-    fails_with(shell(&cluster, &kubelet), "401")?;
+    fails_with(shell(&cluster, &kubelet), "error: 403")?;
     shell(&cluster, "kubectl --kubeconfig s2/kubeconfig.yaml get nodes").map(drop)
 }
 
