@@ -59,7 +59,7 @@ application_manifests() {
 config_maps() {
   jq -n --argjson count $CONFIG_MAPS '
     ["", "y", "off", "0755", "1_000", "1e3", "1:30", "2001-01-01", "~", "<<", "=", "a: b #c", " a\nb\n\n", "\n", "\n a",
-      "a\n---\nb", "\ta\n", "a\r\n", "\u0085", "\u2028", "\u007f", "\ufeff", "\ud83d\ude00", "a  b " * 40] as $texts
+      "a\n---\nb", "\ta\n", "a\r\n", "\u2028", "\ufeff", "\ud83d\ude00", "a  b " * 40] as $texts
     | range($count)
     | {apiVersion: "v1", kind: "ConfigMap", metadata: {namespace: "texts", name: "text-\(.)"},
       data: {on: $texts[. % ($texts | length)]}}'
@@ -69,7 +69,7 @@ config_maps() {
 content() { # CLUSTER
   {
     "$1" get -f "$dir/applications.yaml" --ignore-not-found -o json
-    "$1" -n texts get configmaps -o json
+    "$1" -n texts get configmaps,serviceaccounts -o json
     "$1" -n shop get statefulset/db service/{db,web} ingress/web secret/password sa/default till/web job/running -o json
   } | jq -S '.items[] | select(.metadata.name | test("^((system:)?coredns|kube-dns|kube-root-ca.crt)$") | not)
     | .metadata |= {namespace, name, labels}
@@ -122,12 +122,25 @@ changes_nothing_without_confirmation() {
   expect '' field target namespace/shop .kind
 }
 
+continues_after_a_kill() {
+  local pid
+  nsenter "--net=/var/run/netns/$ORACLE_NETNS" "$binary" import --yes -n texts --data-dir "$dir/data" \
+    --kubeconfig "$dir/reader.kubeconfig" >/dev/null 2>&1 &
+  pid=$!
+  eventually target -n texts wait --for=create configmap/text-0
+  # A fast machine has finished by now.
+  { kill -KILL $pid && wait $pid; } 2>/dev/null || true
+  prints 0 'Already in the target' import --yes -n texts
+  expect '' target -n texts get configmaps -o 'jsonpath={..managedFields[?(@.manager=="minik8s-import")]}'
+  expect '' field target namespace/shop .kind
+}
+
 continues_after_a_refused_object() {
   target create namespace shop >/dev/null
   target -n shop create quota full --hard=services.nodeports=0 >/dev/null
   eventually target -n shop wait --for='jsonpath={.status.used}' quota/full
   prints 1 'cannot create Service shop/web' import --yes
-  grep -v texts/text- "$dir/output"
+  cat "$dir/output"
   target -n shop delete quota full >/dev/null
   prints 0 'Imported 1 object.' import --yes
 }
@@ -141,7 +154,7 @@ imports_the_applications() {
   expect local.minik8s.io field target storageclass/local-path .provisioner
   expect minik8s.io/ingress field target ingressclass/traefik .spec.controller
   expect "$(field target till/web .metadata.uid)" field target secret/password '.metadata.ownerReferences[0].uid'
-  eventually target -n shop wait --for='jsonpath={.status.phase}=Bound' pvc/media
+  eventually target -n shop wait --for='jsonpath={.status.phase}=Bound' pvc/media pvc/data-db-0
   eventually target -n shop wait --for=condition=Available deploy/web
   eventually target -n shop wait --for='jsonpath={.data.token}' secret/token
   [ "$(field target secret/token .data.token)" != "$(field reference secret/token .data.token)" ] || fail "same token"
@@ -151,9 +164,17 @@ imports_the_applications() {
 
 exports_private_files() {
   prints 0 Exported minik8s export "$dir/export"
-  grep -v texts/text- "$dir/output" | sed -n '/^Leave out/,$p'
+  sed -n '/^Leave out/,$p' "$dir/output"
   expect '' find "$dir/export" -perm /077
   prints 1 'not empty' minik8s export "$dir/export"
+}
+
+# With `create`, because kube-apiserver rejects or changes these characters in any server-side apply.
+exports_control_characters() {
+  local text=$'a\x7f\xc2\x85b'
+  target -n kube-public create configmap controls "--from-literal=text=$text" >/dev/null
+  prints 0 'Exported 1 object ' minik8s export "$dir/controls" -n kube-public
+  expect "$text" reference create -f "$dir/controls" -o 'jsonpath={.data.text}'
 }
 
 keeps_a_helm_upgrade() {
@@ -181,8 +202,9 @@ ln -s "$programs" "$ORACLE/bin"
 "$CLUSTER" up
 fill_source >/dev/null
 start_target
-for check in changes_nothing_without_confirmation continues_after_a_refused_object imports_the_applications \
-  exports_private_files keeps_a_helm_upgrade export_applies_to_the_source export_applies_to_an_empty_cluster; do
+for check in changes_nothing_without_confirmation continues_after_a_kill continues_after_a_refused_object \
+  imports_the_applications exports_private_files exports_control_characters keeps_a_helm_upgrade \
+  export_applies_to_the_source export_applies_to_an_empty_cluster; do
   $check
   echo "ok: $check (at $SECONDS s)"
 done

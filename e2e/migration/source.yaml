@@ -98,3 +98,8 @@ apiVersion: batch/v1
 kind: Job
 metadata: {name: running, namespace: shop}
 spec: {template: {spec: {restartPolicy: Never, containers: [{name: job, image: busybox}]}}}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: default, namespace: texts}
+automountServiceAccountToken: false
