@@ -20,8 +20,8 @@ impl Fixture {
         let mut network = Network::new(test)?;
         let netns = File::open(format!("/var/run/netns/{}", network.host(test, "store", "10.77.0.1")?.netns))?;
         let mut fixture = Fixture { etcd: Etcd::start(&mut network, test, 1)?, network };
-        // The stores' threads inherit the namespace of this one.
-        let on_host = move || -> Result<()> {
+        // The stores' threads inherit this one's namespace. The fixture stays outside, to be able to delete it.
+        let on_host = || -> Result<()> {
             setns(&netns, CloneFlags::CLONE_NEWNET)?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let limited = async { tokio::time::timeout(seconds(240), body(&mut fixture)).await };
