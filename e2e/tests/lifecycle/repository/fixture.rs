@@ -35,7 +35,7 @@ impl Fixture {
         self.cluster.create(&[("PersistentVolumeClaim", claim), ("Pod", pod)].map(object))?;
         self.cluster.pods_ready("app=app", 1, seconds(120))?;
         let volumes = self.cluster.get("pv")?;
-        Ok(volumes[0]["spec"]["local"]["path"].as_str().context("a local volume")?.into())
+        Ok(self.cluster.path("a/agent/storage").join(volumes[0]["metadata"]["name"].as_str().context("a volume")?))
     }
 
     pub fn sh(&self, line: &str) -> Result<String> {
@@ -77,7 +77,7 @@ pub fn fails_with(result: Result<String>, expected: &str) -> Result<String> {
     let output = text.split_once(": exit status: 1\n").with_context(|| text.clone())?.1;
     print!("{output}");
     ensure!(output.contains(expected), "no {expected:?} in {text}");
-    for unwanted in [SECRET_KEY, PASSPHRASE, "X-Amz", "rustic", "panicked"] {
+    for unwanted in [SECRET_KEY, PASSPHRASE, "X-Amz", "rustic", "rustls", "panicked"] {
         ensure!(!output.contains(unwanted), "{unwanted:?} in {text}");
     }
     Ok(output.to_owned())

@@ -5,13 +5,13 @@ use std::{collections::BTreeSet, fs};
 use anyhow::{Context, Result, ensure};
 use e2e::{servers::Server, wait::seconds};
 
-use super::fixture::{Fixture, fails_with};
+use super::fixture::{Fixture, fails_with, random};
 use crate::s3::{ACCESS_KEY, S3, SECRET_KEY};
 
 #[test]
 fn scheduled_backups_expire_and_report_failures() -> Result<()> {
     let mut fixture = Fixture::start("repo-sched", &["a"])?;
-    fs::write(fixture.volume()?.join("file"), "data")?;
+    let file = fixture.volume()?.join("file");
     let mut s3 = S3::start(&fixture.s3_host)?;
     let repository = format!("s3://backups/scheduled {}", s3.flags());
     fixture.backup("create", &repository)?;
@@ -19,20 +19,27 @@ fn scheduled_backups_expire_and_report_failures() -> Result<()> {
         "--backup-repository {repository} --backup-interval 5s --backup-keep 2 --backup-passphrase-file {}",
         fixture.cluster.path("passphrase").display()
     );
+    fs::write(&file, random(0, 4 << 20))?;
     restart_server(&mut fixture, flags)?;
-    let mut seen = BTreeSet::new();
+    wait_for_event(&fixture, "BackupSucceeded")?;
+    // The prune must move what remains of the file out of a mostly unused pack.
+    fs::write(&file, random(0, 200_000))?;
     fixture.cluster.wait("expiry of a scheduled backup", seconds(300), || {
         let backups = fixture.backups(&repository)?;
-        seen.extend(backups.iter().map(|backup| backup["id"].to_string()));
+        let are_small = backups.iter().all(|backup| backup["bytes"].as_u64() < Some(4 << 20));
         let scheduled = Vec::from_iter(backups.iter().map(|backup| backup["scheduled"] == true));
-        Ok((seen.len() > 3 && scheduled == [false, true, true]).then_some(()))
+        Ok((are_small && scheduled == [false, true, true]).then_some(()))
+    })?;
+    let keys = format!("AWS_ACCESS_KEY_ID={ACCESS_KEY} AWS_SECRET_ACCESS_KEY={SECRET_KEY}");
+    let restic = format!("{keys} {}", fixture.restic(&format!("s3:{}/backups/scheduled", s3.endpoint))?);
+    fixture.cluster.wait("index without the file's 256 chunks", seconds(300), || {
+        Ok((fixture.sh(&format!("{restic} --no-lock list blobs"))?.lines().count() < 256).then_some(()))
     })?;
 
     s3.kill();
     wait_for_metric(&fixture, "minik8s_backup_overdue{schedule=\"backup\"} 1")?;
-    for reason in ["BackupSucceeded", "BackupFailed", "BackupOverdue"] {
-        fixture.cluster.wait_for_events("minik8s-backup", reason)?;
-    }
+    wait_for_event(&fixture, "BackupFailed")?;
+    wait_for_event(&fixture, "BackupOverdue")?;
     let report = fails_with(fixture.minik8s("", "doctor"), "The scheduled backup is overdue")?;
     ensure!(report.contains("cannot reach the S3 endpoint"), "{report}");
 
@@ -41,9 +48,8 @@ fn scheduled_backups_expire_and_report_failures() -> Result<()> {
     ensure!(!fixture.minik8s("", "doctor")?.contains("backup"));
     fixture.cluster.stop_server()?;
     fixture.backup("verify", &repository)?;
-    let keys = format!("AWS_ACCESS_KEY_ID={ACCESS_KEY} AWS_SECRET_ACCESS_KEY={SECRET_KEY}");
-    let restic = fixture.restic(&format!("s3:{}/backups/scheduled", s3.endpoint))?;
-    fixture.sh(&format!("{keys} {restic} check --read-data")).map(drop)
+    fixture.sh(&format!("{restic} check --read-data && {restic} prune"))?;
+    fixture.backup("verify", &repository).map(drop)
 }
 
 #[test]
@@ -101,6 +107,11 @@ fn restart_server(fixture: &mut Fixture, flags: String) -> Result<()> {
     fixture.cluster.stop_server()?;
     fixture.cluster.server_flags = flags.leak().split_whitespace().collect();
     fixture.cluster.start_server()
+}
+
+fn wait_for_event(Fixture { cluster, .. }: &Fixture, reason: &str) -> Result<()> {
+    let query = format!("events -n kube-system --field-selector=involvedObject.name=minik8s-backup,reason={reason}");
+    cluster.wait(reason, seconds(300), || Ok(cluster.get(&query)?.pop())).map(drop)
 }
 
 fn wait_for_metric(Fixture { cluster, .. }: &Fixture, sample: &str) -> Result<()> {
