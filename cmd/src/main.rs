@@ -179,6 +179,9 @@ fn parse_log_filter(filter: &str) -> (Targets, Option<ParseError>) {
     if targets.default_level().is_none_or(|level| ![LevelFilter::WARN, LevelFilter::INFO].contains(&level)) {
         return (targets, error);
     }
+    // It logs each certificate error that it also returns.
+    let verifier = (!filter.contains("rustls")).then_some(("rustls_platform_verifier", LevelFilter::OFF));
+    let targets = targets.with_targets(verifier);
     let unconfigured = NOISY_LIBRARIES.into_iter().filter(|library| !filter.contains(library));
     (targets.with_targets(unconfigured.map(|library| (library, LevelFilter::ERROR))), error)
 }

@@ -18,7 +18,8 @@ fn revocation_ends_open_connections_on_every_listener() -> Result<()> {
     fs::write(cluster.path("watch.bin"), ETCD_WATCH)?;
     let kubelet = format!("{CURL} https://10.77.0.11:10250/containerLogs/default/web-a/c");
     let etcd = format!(
-        "{CURL} -H content-type:application/grpc --data-binary @watch.bin https://127.0.0.1:2379/etcdserverpb.Watch/Watch"
+        "{CURL} -H content-type:application/grpc --data-binary @watch.bin \
+         https://127.0.0.1:2379/etcdserverpb.Watch/Watch"
     );
     let mut lines = SERVERS.map(|server| format!("{CURL} {server}/api/v1/namespaces?watch=1")).to_vec();
     lines.push(format!("kubectl --kubeconfig old.yaml -s {} exec web-a -- sh -c 'echo in; sleep 900'", SERVERS[1]));
