@@ -48,10 +48,19 @@ impl fmt::Display for Reason {
 }
 
 pub fn select(objects: Vec<Value>) -> Selection {
+    select_without(objects, |_| true)
+}
+
+/// Selects among the objects of a minik8s cluster. There, the user has installed what other distributions package.
+pub fn select_with_add_ons(objects: Vec<Value>) -> Selection {
+    select_without(objects, |owner| ["Kubernetes", "minik8s"].contains(&owner))
+}
+
+fn select_without(objects: Vec<Value>, is_packaged: fn(&str) -> bool) -> Selection {
     let context = Context::of(&objects);
     let mut selection = Selection::default();
     for object in objects {
-        match context.skip_reason(&object) {
+        match context.skip_reason(&object, is_packaged) {
             Some(reason) => selection.skipped.push((ObjectId::of(&object), reason)),
             None => selection.kept.push(object),
         }
@@ -121,10 +130,10 @@ impl Context {
         Context { distribution: Distribution::of(objects), terminating_namespaces, generated }
     }
 
-    fn skip_reason(&self, object: &Value) -> Option<Reason> {
+    fn skip_reason(&self, object: &Value, is_packaged: fn(&str) -> bool) -> Option<Reason> {
         if is_cluster_state(group_kind(object)) {
             Some(Reason::ClusterState)
-        } else if let Some(owner) = self.distribution.owner(object) {
+        } else if let Some(owner) = self.distribution.owner(object).filter(|owner| is_packaged(owner)) {
             Some(Reason::Distribution(owner))
         } else if meta::deletion_timestamp(object).is_some()
             || self.terminating_namespaces.contains(meta::namespace(object))

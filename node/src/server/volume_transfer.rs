@@ -1,6 +1,6 @@
 //! Sends local volumes to `minik8s backup`, and receives restored ones.
 //!
-//! The route takes only POST, which an API server forwards only for administrators, and one of an earlier release never.
+//! The route takes only POST, which an API server forwards only for administrators. Earlier releases never do.
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 

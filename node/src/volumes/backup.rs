@@ -33,7 +33,7 @@ pub enum Error {
     Pod { pod: String, problem: String },
     #[error("cannot keep the pods frozen: {0}")]
     Freeze(io::Error),
-    #[error("the transfer failed: {0}")]
+    #[error(transparent)]
     Transfer(io::Error),
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),

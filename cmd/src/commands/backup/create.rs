@@ -125,7 +125,9 @@ async fn list_objects(cluster: &Cluster) -> Result<Objects> {
         let (group, kind) = resource.group_kind();
         let is_saved = resource.is_namespaced && !is_cluster_state((group, kind)) || (group, kind) == ("", "Namespace");
         let is_planned = group.is_empty() && grouping::KINDS.contains(&kind);
-        if !(is_saved || is_planned) || !seen.insert((group, kind)) {
+        // A kind is listed once, in its preferred version.
+        let is_needed = (is_saved || is_planned) && seen.insert((group, kind));
+        if !is_needed {
             continue;
         }
         let mut list = match cluster.list(resource, "").await {

@@ -62,6 +62,14 @@ fn namespace_and_claim_are_restored_without_losing_newer_data() -> Result<()> {
     backups.run(cluster, "restore --volumes")?;
     assert_eq!(describe("data-files-0")?, saved);
 
+    // Only the object with this file's data is that large.
+    in_volume("data-files-0", "head -c 3M /dev/urandom >random")?;
+    backups.run(cluster, "create")?;
+    let damage = "-size +1500k -exec dd if=/dev/zero of={} bs=1k seek=1000 count=1 conv=notrunc ';'";
+    cluster.server_host.sh(&format!("find {} {damage}", cluster.path("repository/data").display()))?;
+    backups.fails(cluster, &format!("{CLAIM} --to-claim damaged"), "the repository is damaged")?;
+    ensure!(!volume_dir(cluster, "-n shop damaged")?.exists(), "a volume is half restored");
+
     kubectl("create clusterrole proxy --verb=* --resource=nodes/proxy")?;
     kubectl("create clusterrolebinding proxy --clusterrole=proxy --user=monitor")?;
     let denied = kubectl("--as monitor create --raw /api/v1/nodes/a/proxy/volumes/transfer -f /dev/null");

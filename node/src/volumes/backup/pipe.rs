@@ -26,8 +26,8 @@ pub fn writer(sender: Sender) -> impl Write {
     BufWriter::with_capacity(CHUNK_BYTES, Writer(sender))
 }
 
-/// Returns a reader of an incoming body, and the future that feeds it. The future ends when the reader is dropped or the
-/// body has ended. The protocol marks its own end, so reading past the body's is an error.
+/// Returns a reader of an incoming body, and the future that feeds it. The future ends when the reader is dropped or
+/// the body has ended. The protocol marks its own end, so reading past the body's is an error.
 pub fn incoming(chunks: &mut Chunks, idle_timeout: Duration) -> (Reader, impl Future<Output = ()> + Send + '_) {
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_CHUNKS);
     let feed = async move {

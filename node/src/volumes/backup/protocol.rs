@@ -31,7 +31,7 @@ pub enum Frame {
 pub enum Request {
     /// Asks whether a volume's directory exists.
     Status { handle: String },
-    /// Asks for the files of volumes, as of one instant. Their paths begin with the handle. Missing volumes are omitted.
+    /// Asks for the files of volumes, as of one instant. Paths begin with the handle. Missing volumes are omitted.
     Capture(Vec<Volume>),
     /// The volume's entries follow, with paths relative to its root.
     Restore(Restore),

@@ -98,7 +98,7 @@ async fn restore_claim(restorer: &Restorer, scope: &Scope, saved_claim: &Value, 
     if !restorer.fill(&target, scope.overwrite).await? && saved.path.is_some() {
         ensure!(
             scope.claim.is_none(),
-            "{target} has a volume: replace its data with --overwrite, or restore a copy with --to-claim NAME"
+            "{name} already has a volume: replace its data with --overwrite, or restore a copy with --to-claim NAME"
         );
         println!("{target}: not restored, since it has a volume; --overwrite replaces its data");
     }
@@ -106,9 +106,9 @@ async fn restore_claim(restorer: &Restorer, scope: &Scope, saved_claim: &Value, 
 }
 
 async fn create_missing(cluster: &Cluster, objects: Vec<Value>) -> Result<()> {
-    let selection = select::select(objects);
+    let selection = select::select_with_add_ons(objects);
     for (id, reason) in &selection.skipped {
-        if matches!(reason, Reason::Distribution(_) | Reason::Terminating | Reason::Storage) {
+        if matches!(reason, Reason::Terminating | Reason::Storage) {
             println!("{}: skipped ({reason})", output::escape(&id.to_string()));
         }
     }

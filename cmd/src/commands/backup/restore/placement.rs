@@ -45,7 +45,7 @@ impl Placement {
     }
 }
 
-/// Returns a volume like `template` on `node`. Its directory counts as created, so the node never provides an empty one.
+/// Returns a volume like `template` on `node`. Its directory counts as created, so no pod gets an empty one.
 pub fn volume_on(node: &Value, template: &Value, name: &str, claim: Option<&Value>) -> Value {
     let metadata = &template["metadata"];
     let metadata = json!({"name": name, "labels": metadata["labels"], "annotations": metadata["annotations"]});
