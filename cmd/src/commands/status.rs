@@ -23,6 +23,8 @@ use crate::{
     util::admin_client::AdminClient,
 };
 
+/// A consistent read that shows whether the cluster has any node.
+const ONE_NODE: &str = "/api/v1/nodes?limit=1";
 /// Served without a read barrier, so also without quorum.
 const CACHED_NODES: &str = "/api/v1/nodes?resourceVersion=0";
 /// How long `--json` waits for the nodes before it prints the status without them.
@@ -58,7 +60,9 @@ pub async fn status(server: RunningServer) -> Result<()> {
     let nodes = fetch_nodes(&admin).await?;
     let machines: Vec<Value> = nodes.iter().filter_map(versions::summarize).collect();
     print!("{}", versions::describe(&status, &machines));
-    if nodes.is_empty() {
+    // Fails without quorum. Scripts that wait for a server rely on that exit code.
+    let page: Value = admin.request_json(Method::GET, ONE_NODE, "list nodes").await?;
+    if page["items"].as_array().is_some_and(Vec::is_empty) {
         println!(
             "the cluster has no nodes to run pods: start a server with `minik8s server --node`, or join one with `minik8s agent`"
         );
