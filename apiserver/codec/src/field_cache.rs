@@ -1,5 +1,5 @@
-//! Predicts each field of a list item from the items before it. Adjacent objects are mostly replicas, and even unrelated
-//! ones share their defaults. Comparing is much faster than parsing.
+//! Predicts each field of a list item from the items before it. Adjacent objects are mostly replicas, and even
+//! unrelated ones share their defaults. Comparing is much faster than parsing.
 
 use std::ptr;
 

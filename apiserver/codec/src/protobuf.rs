@@ -79,8 +79,8 @@ pub(crate) struct Writer<'a, 't> {
     position: Position,
 }
 
-/// Lets a writer refer to fields that it wrote before. Those must never move, so every message's length is padded to two
-/// bytes, which protobuf allows. The caller discards an item that is longer than [`MAX_PADDED_LENGTH`].
+/// Lets a writer refer to fields that it wrote before. Those must never move, so every message's length is padded to
+/// two bytes, which protobuf allows. The caller discards an item that is longer than [`MAX_PADDED_LENGTH`].
 pub(crate) struct History<'a, 't> {
     pub cache: &'a mut FieldCache<'t>,
     pub references: &'a mut References,
@@ -115,7 +115,7 @@ impl<'a, 't> Writer<'a, 't> {
         })
     }
 
-    /// The hot loop. A field's position derives from the field before it, so that a cached one is found without parsing.
+    /// The hot loop. A field's position derives from the field before it, so a cached one is found without parsing.
     fn members(&mut self, message: &'t Message, scanner: &mut Scanner<'t>) -> Result<(), Error> {
         let find_field = message.own_field_finder();
         let (parent, mut number, mut long_key) = (self.position, 0, None);

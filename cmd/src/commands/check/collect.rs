@@ -61,7 +61,7 @@ pub async fn collect_facts(server: RunningServer) -> Facts {
         false => None,
     };
     // The empty name is the data directory itself.
-    let server_dirs = ["", "store", "tls", "snapshots"];
+    let server_dirs = ["", "store", "tls", "snapshots", "snapshots/pre-upgrade"];
     Facts { server: has_server.then(|| Server { files: files(&data_dir, &server_dirs) }), node, cluster }
 }
 
