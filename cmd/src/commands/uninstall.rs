@@ -172,6 +172,7 @@ fn membership(data_dir: &Path) -> Result<Option<Membership>> {
         }
         Err(_) if store::external::is_external(&dir) => {
             println!("the cluster's data stays in the external etcd; only another server or a snapshot can run it");
+            println!("if another server still lists this one in `minik8s status`, run `minik8s remove` there");
             Ok(Some(Membership::Removed))
         }
         // A corrupt store can be uninstalled too, but its peers are unknown.

@@ -48,6 +48,10 @@ pub async fn run(app: Arc<App>) {
 
 /// Repairs records left by an interrupted membership change.
 async fn repair_records(cluster: &ClusterState) -> Result<(), Status> {
+    // With an external etcd the membership derives from the records, and briefly lags behind a new one.
+    if cluster.store.raw().datastore().is_some() {
+        return Ok(());
+    }
     let _guard = cluster.membership_lock.lock().await;
     catch_up(&cluster.store).await?;
     let membership = cluster.store.raw().membership().borrow().clone();
