@@ -37,7 +37,7 @@ impl<'a> Id<'a> {
     }
 
     /// References to one object may use different versions of its group.
-    fn group(self) -> &'a str {
+    pub fn group(self) -> &'a str {
         self.api_version.split_once('/').map_or("", |(group, _)| group)
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     graph::Id,
     views::{
         Port, Reference, View,
-        network::{Ingress, Service},
+        network::{Ingress, Service, ServicePort},
     },
 };
 
@@ -23,6 +23,13 @@ pub struct RouteBackend<'a> {
 }
 
 impl RouteBackend<'_> {
+    /// Returns the port that gets the requests. As in ingress-nginx, an Ingress may name a target port's number.
+    pub fn service_port<'s>(&self, service: &'s Service) -> Option<&'s ServicePort> {
+        let may_be_target = self.route.kind == "Ingress" && matches!(self.port, Port::Number(_));
+        let by_target = || service.spec.ports.iter().find(|port| may_be_target && port.target() == self.port);
+        service.port(&self.port).or_else(by_target)
+    }
+
     /// Whether requests come from the built-in ingress. For a route, that is certain only if no other class exists.
     pub fn is_built_in(&self, index: &Index<'_>) -> bool {
         match self.route.kind {

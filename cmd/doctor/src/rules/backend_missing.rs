@@ -5,7 +5,7 @@ use crate::{
     graph::Id,
     index::Index,
     text,
-    views::{Port, network::Service},
+    views::Port,
 };
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
@@ -16,20 +16,12 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         if matches!(port, Port::Name(name) if name == "use-annotation") {
             continue;
         }
-        // Like ingress-nginx, the ingress also accepts the number of a target port.
-        let is_target = |service: &Service| {
-            backend.route.kind == "Ingress"
-                && matches!(port, Port::Number(_))
-                && service.spec.ports.iter().any(|it| it.target() == *port)
-        };
         let (cause, evidence) = match services.get(namespace, name) {
             None if services.covers(namespace) => (
                 format!("The backend Service {name:?} does not exist"),
                 format!("Services in namespace {namespace}: {}", services.names(namespace)),
             ),
-            Some(service)
-                if service.spec.r#type != "ExternalName" && service.port(port).is_none() && !is_target(service) =>
-            {
+            Some(service) if service.spec.r#type != "ExternalName" && backend.service_port(service).is_none() => {
                 let ports = service.spec.ports.iter().map(|it| text::port(it.port, &it.name));
                 (
                     format!("The backend Service {name:?} has no port {port}"),

@@ -49,7 +49,8 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             );
             let next = match requester {
                 Some(requester) => text::kubectl("describe", requester.id()),
-                None => text::kubectl_in(id.namespace, if is_managed { "describe certificates" } else { &replace }),
+                None if is_managed => text::kubectl_in(id.namespace, "describe certificates.cert-manager.io"),
+                None => text::kubectl_in(id.namespace, &replace),
             };
             diagnosis.report(problem.warning_if(!used.contains(&id)).next(next));
         }

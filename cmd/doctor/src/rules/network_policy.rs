@@ -89,7 +89,7 @@ impl<'g, 'a> Target<'g, 'a> {
     fn blocked_route(&self) -> Option<Problem<'a>> {
         let routes = self.index.routes_to(self.service).iter().filter(|_| self.index.cluster.nodes.iter().len() > 1);
         routes.filter(|backend| backend.is_built_in(self.index)).find_map(|backend| {
-            let to = self.destination(self.service.port(&backend.port)?)?;
+            let to = self.destination(backend.service_port(self.service)?)?;
             let policy = self.policies.blocking_ingress("kube-system", &self.ingress_labels, to)?;
             let cause =
                 format!("The NetworkPolicy blocks the ingress of other nodes from Service {}", self.service.name());

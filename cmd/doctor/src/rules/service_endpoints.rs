@@ -26,7 +26,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             continue;
         }
         // A route to a port that the Service lacks sends it no traffic, and `backend-missing` reports that.
-        let routes = index.routes_to(service).iter().filter(|backend| service.port(&backend.port).is_some());
+        let routes = index.routes_to(service).iter().filter(|backend| backend.service_port(service).is_some());
         let is_routed = routes.clone().next().is_some();
         let targets: Vec<_> = routes.map(|backend| backend.route).chain([service.id()]).collect();
         if !service.selects_pods() && slices.covers(service.namespace()) {

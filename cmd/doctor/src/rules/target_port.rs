@@ -125,7 +125,7 @@ fn is_routed<'a>(index: &Index<'a>, service: &'a Service, port: &ServicePort) ->
     index
         .routes_to(service)
         .iter()
-        .any(|backend| service.port(&backend.port).is_some_and(|used| used.port == port.port))
+        .any(|backend| backend.service_port(service).is_some_and(|used| used.port == port.port))
 }
 
 /// Whether the pod declares ports, but not this one.

@@ -74,7 +74,7 @@
   findings: [load-balancer-pending .. "cloud"]
 - name: a route without its Gateway and backend
   objects: [HTTPRoute: {spec: {parentRefs: [name: main], rules: [backendRefs: [{name: web, port: 80}]]}}]
-  findings: [backend-missing HTTPRoute, gateway-not-accepted .. "main"]
+  findings: [backend-missing HTTPRoute .. httproute.gateway.networking.k8s.io/web, gateway-not-accepted .. "main"]
 - name: a default deny without Services
   objects: [Pod: {}, NetworkPolicy: {}]
 - name: a default deny with an allow rule
@@ -115,6 +115,11 @@
   objects: *idle
 - name: a routed Service without a selector
   objects: [&manual {Service: {}, selector: false}, Ingress: {}]
+  findings: [service-endpoints Service .. no selector]
+- name: a Service without a selector that is routed by its target port
+  objects:
+  - *manual
+  - Ingress: {spec: {rules: [{http: {paths: [{backend: {service: {name: web, port: {number: 8080}}}}]}}]}}
   findings: [service-endpoints Service .. no selector]
 - name: an unrouted Service without a selector
   objects: [*manual]
