@@ -16,7 +16,7 @@ use ring::hmac;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use store::{Compare, Op, Txn, WatchError};
+use store::{Compare, Op, Revision, Txn, WatchError};
 
 use crate::{
     app::App,
@@ -95,6 +95,15 @@ pub async fn authenticate(storage: &Storage, pki: &Pki, presented: &str) -> Resu
         return Err(invalid_token());
     }
     if now < record.expires { Ok(()) } else { Err(expired()) }
+}
+
+/// Returns the revision at which `token create` stored a token; `None` for any other token. Ignores its expiry.
+pub fn creation_revision(storage: &Storage, pki: &Pki, presented: &str) -> Result<Option<Revision>, Status> {
+    let Some((id, secret)) = id_and_secret(presented, &pki.join_token.ca_hash) else { return Ok(None) };
+    let snapshot = storage.store.snapshot();
+    let Some(kv) = snapshot.get(&keys::token(id))? else { return Ok(None) };
+    let record: Record = serde_json::from_slice(&kv.value).map_err(Status::internal)?;
+    Ok(same_secret(&digest(secret), &record.secret).then_some(kv.create_revision))
 }
 
 fn expired() -> Status {

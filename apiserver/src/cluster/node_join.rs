@@ -2,8 +2,8 @@
 //! needs only the current certificate.
 //!
 //! Invariant: while a Node exists, only the machine that owns its name gets certificates for that name. There are
-//! two exceptions: a server's embedded node may take over the name once that machine is dead, and any machine with a
-//! token may after a backup was restored (see `restored_nodes`).
+//! two exceptions: a server's embedded node may take over the name once that machine is dead, and so may a machine
+//! whose token was created after a backup was restored (see `restored_nodes`).
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -18,7 +18,7 @@ use axum::body::Body;
 use http::{Request, Response, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
-use store::{Compare, Op, Txn};
+use store::{Compare, Op, Revision, Txn};
 
 use crate::{
     app::App,
@@ -27,7 +27,7 @@ use crate::{
         node_identity::{self, Credentials, Liveness, NameRejection, NameRequest, NameState, Record},
     },
     authz,
-    cluster::{ClusterState, bootstrap, join_tokens, shared_secrets},
+    cluster::{ClusterState, bootstrap, join_tokens, restored_nodes, shared_secrets},
     egress,
     flowcontrol::connection_limits::ClientAddress,
     request::{body, negotiation::Form, user::Identity},
@@ -58,6 +58,8 @@ struct NodeJoinRequest {
 
 pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
     let credentials = authenticate(app, identity, bearer(request.headers())).await?;
+    let token = bearer(request.headers()).unwrap_or_default();
+    let token_revision = join_tokens::creation_revision(&app.storage, &app.pki(), token)?;
     let client_address = request.extensions().get::<ClientAddress>().map(|ClientAddress(address)| *address);
     let bytes = body::read(request.into_body()).await?;
     let join_request: NodeJoinRequest =
@@ -82,6 +84,7 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
         app,
         node_name,
         &NameRequest { credentials, secret, address: *node_ip, source_address: client_address, now: clock::seconds() },
+        token_revision,
     )
     .await?;
     inventory::record(app, pki.describe_client_pem(&certificates.client).as_slice()).await?;
@@ -139,7 +142,12 @@ fn validate_node(cluster: &ClusterState, name: &str, address: IpAddr) -> Result<
 }
 
 /// Records the machine as the owner of the name.
-async fn claim_name(app: &App, name: &str, request: &NameRequest<'_>) -> Result<(), Status> {
+async fn claim_name(
+    app: &App,
+    name: &str,
+    request: &NameRequest<'_>,
+    token_revision: Option<Revision>,
+) -> Result<(), Status> {
     let nodes = core("nodes");
     let (claim_key, node_key) = (keys::node_claim(name), keys::object(nodes, "", name));
     let lease_key = keys::object(leases(), authz::node::NODE_LEASE_NAMESPACE, name);
@@ -158,9 +166,10 @@ async fn claim_name(app: &App, name: &str, request: &NameRequest<'_>) -> Result<
             txn.compare.push(Compare::ModRevision { key: node_key.clone(), equals: 0 });
         }
         let lease_revision = snapshot.get(&lease_key)?.map_or(0, |kv| kv.mod_revision);
-        let is_open = request.credentials != Credentials::Certificate
-            && super::restored_nodes::is_open(&app.cluster.data_dir, equals.max(lease_revision), request.now);
-        let (claim, node) = if is_open { (None, None) } else { (claim, node) };
+        let restored = restored_nodes::open_since(&app.cluster.data_dir, equals.max(lease_revision), request.now);
+        let takes_over = restored
+            .is_some_and(|restored| restored_nodes::may_take_over(request.credentials, token_revision, restored));
+        let (claim, node) = if takes_over { (None, None) } else { (claim, node) };
         let liveness = match request.credentials {
             Credentials::Server => app.cluster.local_node.observe(name, lease_revision, clock::instant()),
             Credentials::Token | Credentials::Certificate | Credentials::Both => Liveness::default(),
@@ -188,6 +197,9 @@ async fn claim_name(app: &App, name: &str, request: &NameRequest<'_>) -> Result<
             {
                 is_unreachable = true;
                 continue;
+            }
+            (Err(NameRejection::Taken), _) if restored.is_some() => {
+                return Err(Status::new(Reason::Forbidden, restored_nodes::new_token_required_message(name)));
             }
             (decision, _) => decision.map_err(|rejection| rejection_status(&app.cluster, nodes, name, rejection))?,
         };

@@ -1,5 +1,7 @@
 //! Restores of a whole cluster onto new machines.
 
+use std::fs;
+
 use anyhow::{Result, ensure};
 use e2e::{
     Cluster,
@@ -76,6 +78,17 @@ fn postgres_has_every_committed_row_on_new_machines() -> Result<()> {
     for (worker, host, address) in [("b", "b2", "10.77.0.21"), ("c role=db", "c", "10.77.0.22")] {
         let host = cluster.network.host("backup-pg", host, address)?;
         cluster.join(worker, host)?;
+        if worker == "b" {
+            cluster.wait("refusal of the backup's token", seconds(90), || {
+                Ok(fs::read_to_string(cluster.path("b.log"))?.contains("was restored from a backup").then_some(()))
+            })?;
+            cluster.kill_agent(0)?;
+            let create =
+                format!("{} token create --data-dir {}", cluster.binary.display(), cluster.path("m").display());
+            // Agents are started with the token in this file.
+            fs::write(cluster.path("m/token"), cluster.server_host.sh(&create)?)?;
+            cluster.start_agent(0)?;
+        }
         let health = format!("/api/v1/nodes/{}/proxy/healthz", &worker[..1]);
         cluster.wait("joined node", seconds(90), || cluster.kubectl(&["get", "--raw", &health]).map(Some))?;
     }

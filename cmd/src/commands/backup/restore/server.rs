@@ -69,6 +69,7 @@ impl Target {
         println!("restored {} keys as of revision {}", contents.keys, contents.revision);
         let node_flags = own_node.map(|node| format!(" --node --node-name {node}")).unwrap_or_default();
         println!("start the server with its previous flags:  minik8s server{node_flags} --data-dir {data_dir}");
+        println!("for 24 hours, new machines can join under the old agents' names:  minik8s token create");
         if !other_nodes.is_empty() {
             println!("then join the nodes that had volumes: {}", Vec::from_iter(other_nodes).join(", "));
             println!("and run, with the same flags as now:  minik8s backup restore {} --volumes", source.id);
