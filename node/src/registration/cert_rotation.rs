@@ -47,12 +47,22 @@ impl Renewal {
             None => self.obtain_serving_certificate().await,
         };
         let (namespaces, mut announced) = (self.client.cache::<Namespace>(), None::<String>);
+        let mut backoff = SYNC_BACKOFF_MIN;
         loop {
             let announcement = trust::next_announcement(&namespaces, announced.as_deref());
             let announcement = tokio::time::timeout(delay, announcement).await;
             if let Ok(version) = announcement {
-                announced = version;
-                self.sync_trust().await;
+                // A server of an earlier release fails this until it is upgraded, which must not hold up a renewal.
+                if let Err(error) = self.sync_trust().await {
+                    tracing::warn!(
+                        error = with_causes(&error),
+                        "failed to follow a revocation or CA rotation; retrying"
+                    );
+                    tokio::time::sleep(backoff).await;
+                    backoff = (backoff * 2).min(SYNC_BACKOFF_MAX);
+                } else {
+                    (announced, backoff) = (version, SYNC_BACKOFF_MIN);
+                }
             }
             delay = renewal_delay(bootstrap::renewal_time(&self.identity.certificate), Timestamp::now());
             if !delay.is_zero() {
@@ -79,21 +89,8 @@ impl Renewal {
         RETRY_DELAY
     }
 
-    /// Retries until the node has applied and confirmed the cluster's trust state.
-    async fn sync_trust(&mut self) {
-        let mut backoff = SYNC_BACKOFF_MIN;
-        while let Err(error) = self.try_sync_trust().await {
-            // No server supports it. The certificate must still be renewed.
-            if matches!(&error, Error::Renewal(cause) if cause.is_not_found()) && backoff == SYNC_BACKOFF_MAX {
-                return;
-            }
-            tracing::warn!(error = with_causes(&error), "failed to follow a revocation or CA rotation; retrying");
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(SYNC_BACKOFF_MAX);
-        }
-    }
-
-    async fn try_sync_trust(&mut self) -> Result<(), Error> {
+    /// Applies and confirms the cluster's trust state.
+    async fn sync_trust(&mut self) -> Result<(), Error> {
         loop {
             let applied = TrustUpdate { ca: self.identity.ca.clone(), trust: self.identity.trust.clone() };
             let current = trust::exchange(&self.client, &applied).await?;
