@@ -108,8 +108,11 @@ pub enum Route {
 impl Route {
     /// Whether the route is for joining, or for traffic among nodes and servers.
     pub fn is_cluster_internal(&self) -> bool {
-        use Route::{CaCerts, ControlStream, Join, Raft, RaftSnapshot, Servers, TunnelConnection};
-        matches!(self, Join | ControlStream | TunnelConnection { .. } | Servers | CaCerts | Raft | RaftSnapshot)
+        use Route::{CaCerts, ControlStream, Join, NodeTrust, Raft, RaftSnapshot, Servers, TunnelConnection};
+        matches!(
+            self,
+            Join | NodeTrust | ControlStream | TunnelConnection { .. } | Servers | CaCerts | Raft | RaftSnapshot
+        )
     }
 }
 
