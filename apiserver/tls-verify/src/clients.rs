@@ -79,6 +79,8 @@ impl ClientSessions {
         }
         if open.len() == open.capacity() {
             open.retain(|(_, connection)| !connection.is_closed());
+            // Otherwise a nearly full list would be scanned for every connection.
+            open.reserve(open.len());
         }
         let (sender, receiver) = oneshot::channel();
         open.push((der.to_vec(), sender));
@@ -134,6 +136,18 @@ impl<S: AsyncRead + Unpin> AsyncRead for Revocable<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for Revocable<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.get_mut().checked(cx)?.poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut().checked(cx)?.poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
