@@ -206,7 +206,7 @@ impl Step {
             Action::Conflict
         } else if items(&existing["metadata"], "managedFields").iter().any(|entry| entry["manager"] == FIELD_MANAGER) {
             Action::Resume
-        } else if is_subset(&self.object, existing, group_kind(existing) == ("", "Pod")) {
+        } else if is_equivalent(&self.object, existing) {
             Action::Unchanged
         } else if select::is_unmodified_default(existing) {
             Action::Configure
@@ -216,11 +216,19 @@ impl Step {
     }
 }
 
+fn is_equivalent(desired: &Value, actual: &Value) -> bool {
+    let kind = group_kind(actual);
+    // An additional rule or selector changes what a NetworkPolicy allows.
+    is_subset(desired, actual, kind == ("", "Pod"))
+        && (kind != ("networking.k8s.io", "NetworkPolicy") || is_subset(&actual["spec"], &desired["spec"], false))
+}
+
 /// Whether `actual` has everything in `desired`. Defaults and admission add fields, and append to the lists of a pod.
 fn is_subset(desired: &Value, actual: &Value, lists_can_grow: bool) -> bool {
     match desired {
         Value::Null => true,
         Value::Object(fields) => fields.iter().all(|(key, value)| is_subset(value, &actual[key], lists_can_grow)),
+        Value::Array(items) if actual.as_array().map_or(0, Vec::len) < items.len() => false,
         Value::Array(items) if !lists_can_grow && !actual[items.len()].is_null() => false,
         Value::Array(items) => {
             items.iter().enumerate().all(|(index, item)| is_subset(item, &actual[index], lists_can_grow))

@@ -153,3 +153,16 @@ fn never_overwrites_the_target() {
     let text = report::render(&plan, "Create", &[], true);
     assert!(text.contains("node port 30001") && text.contains(r"a/\u{1b}auth") && !text.contains("hunter2"), "{text}");
 }
+
+#[test]
+fn network_policy_that_allows_more_is_a_conflict() {
+    let policy = |spec: &str| object(&format!("networking.k8s.io/v1 NetworkPolicy a/b spec: {spec}"));
+    let plan = Plan::import(vec![policy("{podSelector: {}}")], &Options::default());
+    for (spec, action) in [
+        ("{podSelector: {}}", Action::Unchanged),
+        ("{podSelector: {}, ingress: [{}]}", Action::Conflict),
+        ("{podSelector: {matchLabels: {a: b}}}", Action::Conflict),
+    ] {
+        assert_eq!(plan.steps[0].action_for(&policy(spec)), action, "{spec}");
+    }
+}
