@@ -73,9 +73,12 @@ pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled
         writer = capture(&cluster, writer, index, &mut group, scheduled).await?;
         manifest.volumes.extend(group);
     }
-    if !scheduled {
-        for volume in &plan.unsupported {
-            eprintln!("warning: the data of {volume} is not backed up: it is not of the local provisioner");
+    for volume in &plan.unsupported {
+        let warning = format!("the data of {volume} is not backed up: it is not of the local provisioner");
+        if scheduled {
+            tracing::warn!("{warning}");
+        } else {
+            eprintln!("warning: {warning}");
         }
     }
     let _progress = (!scheduled).then(|| Progress::start("completing the backup", 0));
