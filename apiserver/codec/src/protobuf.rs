@@ -273,7 +273,7 @@ impl<'a, 't> Writer<'a, 't> {
         fill(self)?;
         if is_padded {
             let length = self.expanded_bytes() - expanded_start;
-            self.out[start - 1..=start].copy_from_slice(&[length as u8 | 0x80, (length >> 7) as u8]);
+            (self.out[start - 1], self.out[start]) = (length as u8 | 0x80, (length >> 7) as u8);
         } else {
             encode::end(self.out, start);
         }
