@@ -34,7 +34,7 @@ pub fn routes(volumes: Arc<NodeVolumes>) -> Router<KubeletState> {
 
 /// Responds at once, because a transfer takes longer than the API server waits for headers.
 async fn transfer(State(node): State<Arc<NodeVolumes>>, body: Body) -> Body {
-    let (response, chunks) = pipe::outgoing();
+    let (response, chunks) = pipe::outgoing_with_timeout(IDLE_TIMEOUT);
     tokio::spawn(async move {
         let mut body = body.into_data_stream().map_err(io::Error::other).fuse().boxed();
         let (input, feed) = pipe::incoming(&mut body, IDLE_TIMEOUT);

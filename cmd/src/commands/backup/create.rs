@@ -3,7 +3,7 @@
 //! Invariant: a backup is complete or does not exist. So the latest one can always be restored, and retention never
 //! replaces the last copy of a lost node's volumes with backups that lack them.
 
-use std::{collections::BTreeSet, path::Path, sync::Arc};
+use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use api::meta;
@@ -13,14 +13,15 @@ use node::volumes::backup::protocol::{Frame, Request};
 use repository::{Backup, Entry, NewBackup, Repository, Writer};
 use reqwest::Method;
 use serde_json::Value;
-use shared::storage::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED};
 use store::SnapshotSummary;
 use tokio::task::spawn_blocking;
 
 use super::{
     entries,
-    grouping::{self, EXCLUDE_ANNOTATION},
-    manifest::{MANIFEST_FILE, Manifest, OBJECTS_FILE, SNAPSHOT_FILE, SavedVolume, VOLUMES_DIR, is_reclaimed},
+    grouping::{self, EXCLUDE_ANNOTATION, Plan, was_created},
+    manifest::{
+        MANIFEST_FILE, Manifest, OBJECTS_FILE, SNAPSHOT_FILE, SavedVolume, VOLUME, VOLUMES_DIR, is_reclaimed, reference,
+    },
     node_client::NodeClient,
 };
 use crate::{
@@ -33,25 +34,37 @@ use crate::{
 };
 
 const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
+/// A cluster that provisions volumes all the time must still get its backup.
+const MAX_SNAPSHOT_ATTEMPTS: usize = 3;
+/// Enough for a node to create a new volume's directory.
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+pub struct Created {
+    pub backup: Backup,
+    /// The volumes without data in the backup: first those of other provisioners, then the excluded local ones.
+    pub left_out: Vec<String>,
+    /// The volumes whose data is saved, but which the snapshot may lack.
+    pub late: Vec<String>,
+}
 
 pub async fn run(CreateBackup { repository, server }: CreateBackup) -> Result<()> {
     let server = AdminClient::find(server)?;
     // Creates no repository for a cluster that cannot be reached.
     cluster_id(&server).await?;
     let repository = spawn_blocking(move || repository.open_or_init()).await??;
-    let backup = create(&server, Arc::new(repository), false).await?;
+    let backup = create(&server, Arc::new(repository), false).await?.backup;
     println!("created backup {}: {}, {} uploaded", backup.short_id(), size(backup.bytes), size(backup.added_bytes));
     Ok(())
 }
 
 /// Prints nothing if `scheduled`. Dropping the future aborts the backup.
-pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled: bool) -> Result<Backup> {
+pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled: bool) -> Result<Created> {
     let progress = (!scheduled).then(|| Progress::start("backing up the store", 0));
     let new = NewBackup { cluster: cluster_id(server).await?, time: Timestamp::now(), scheduled };
     let cluster = Cluster::connect(server.clone()).await?;
-    let snapshot = server.fetch(Method::GET, paths::SNAPSHOT, "take a snapshot").await?;
-    let Objects { lines, for_plan, unlisted } = list_objects(&cluster).await?;
-    let plan = grouping::plan(&for_plan);
+    let State { snapshot, objects, plan, late_uids } = read_state(&cluster).await?;
+    let Objects { lines, for_plan, unlisted } = objects;
+    let left_out: Vec<String> = plan.unsupported.iter().chain(&plan.excluded).map(ToString::to_string).collect();
     let servers = for_plan.into_iter().filter(|it| it["kind"] == "Node" && meta::label(it, SERVER_LABEL).is_some());
     let server_nodes = servers.map(|node| meta::name(&node).to_owned()).collect();
     let mut manifest = Manifest { volumes: plan.excluded, server_nodes, unlisted };
@@ -74,18 +87,20 @@ pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled
         manifest.volumes.extend(group);
     }
     for volume in &plan.unsupported {
-        let warning = format!("the data of {volume} is not backed up: it is not of the local provisioner");
-        if scheduled {
-            tracing::warn!("{warning}");
-        } else {
-            eprintln!("warning: {warning}");
+        warn(scheduled, &format!("the data of {volume} is not backed up: it is not of the local provisioner"));
+    }
+    let mut late = Vec::new();
+    for volume in &manifest.volumes {
+        if volume.path.is_some() && late_uids.contains(meta::uid(&volume.persistent_volume)) {
+            warn(scheduled, &format!("{volume} is newer than the snapshot: restore it with --claim and --overwrite"));
+            late.push(volume.to_string());
         }
     }
     let _progress = (!scheduled).then(|| Progress::start("completing the backup", 0));
     spawn_blocking(move || {
         let mut writer = writer.into_inner();
         add_file(&mut writer, MANIFEST_FILE, &serde_json::to_vec(&manifest)?)?;
-        Ok(writer.commit()?)
+        Ok(Created { backup: writer.commit()?, left_out, late })
     })
     .await?
 }
@@ -111,6 +126,33 @@ impl Drop for IdleWriter {
         if let Some(writer) = self.0.take() {
             std::thread::spawn(move || drop(writer));
         }
+    }
+}
+
+struct State {
+    snapshot: Vec<u8>,
+    objects: Objects,
+    plan: Plan,
+    /// The planned volumes that were provisioned too late even for the last snapshot.
+    late_uids: BTreeSet<String>,
+}
+
+/// Repeats the snapshot until it records the directory of every planned volume. A restored cluster would otherwise
+/// provision an empty one, which `backup restore --volumes` keeps.
+async fn read_state(cluster: &Cluster) -> Result<State> {
+    let volumes = cluster.resource(&reference(VOLUME, "", ""))?;
+    let mut attempts = 0;
+    loop {
+        let earlier = cluster.list(volumes, "").await?;
+        let snapshot = cluster.admin.fetch(Method::GET, paths::SNAPSHOT, "take a snapshot").await?;
+        let objects = list_objects(cluster).await?;
+        let plan = grouping::plan(&objects.for_plan);
+        let late_uids = plan.provisioned_since(&earlier);
+        attempts += 1;
+        if late_uids.is_empty() || attempts == MAX_SNAPSHOT_ATTEMPTS {
+            return Ok(State { snapshot, objects, plan, late_uids });
+        }
+        tokio::time::sleep(SNAPSHOT_RETRY_DELAY).await;
     }
 }
 
@@ -158,7 +200,7 @@ async fn list_objects(cluster: &Cluster) -> Result<Objects> {
 async fn check_available(cluster: &Cluster, volume: &SavedVolume) -> Result<()> {
     let exists = NodeClient { server: &cluster.admin, node: volume.node() }.has_volume(volume).await?;
     ensure!(
-        exists || !was_created(volume) || is_deleted(cluster, volume).await?,
+        exists || !was_created(&volume.persistent_volume) || is_deleted(cluster, volume).await?,
         "its directory is missing on node {}: run `minik8s backup restore --volumes`",
         volume.node()
     );
@@ -192,7 +234,7 @@ async fn capture(
             (volume.path, volume.bytes) = (None, 0);
         } else {
             ensure!(
-                volume.path.is_some() || !was_created(&volume),
+                volume.path.is_some() || !was_created(&volume.persistent_volume),
                 "cannot back up {volume}: its directory is missing"
             );
         }
@@ -206,8 +248,12 @@ async fn capture(
     Ok(writer)
 }
 
-fn was_created(volume: &SavedVolume) -> bool {
-    meta::annotation(&volume.persistent_volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_CREATED)
+fn warn(scheduled: bool, warning: &str) {
+    if scheduled {
+        tracing::warn!("{warning}");
+    } else {
+        eprintln!("warning: {warning}");
+    }
 }
 
 async fn is_deleted(cluster: &Cluster, volume: &SavedVolume) -> Result<bool> {

@@ -1,6 +1,6 @@
 //! Decides which volumes a backup covers, and which of them are captured in one freeze. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
     meta,
@@ -8,6 +8,7 @@ use api::{
     validation::field::{items, str_field},
 };
 use serde_json::Value;
+use shared::storage::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED};
 
 use super::manifest::{CLAIM, SavedVolume, VOLUME, is_ephemeral, is_reclaimed, local_handle, node_of};
 
@@ -24,6 +25,20 @@ pub struct Plan {
     pub excluded: Vec<SavedVolume>,
     /// Volumes of other types, unless they are annotated as excluded.
     pub unsupported: Vec<SavedVolume>,
+}
+
+impl Plan {
+    /// Returns the UIDs of the volumes to capture that had no directory yet in an earlier list of PersistentVolumes.
+    pub fn provisioned_since(&self, earlier: &[Value]) -> BTreeSet<String> {
+        let known: BTreeSet<&str> = earlier.iter().filter(|volume| was_created(volume)).map(meta::uid).collect();
+        let uids = self.groups.iter().flatten().map(|volume| meta::uid(&volume.persistent_volume));
+        uids.filter(|uid| !known.contains(uid)).map(str::to_owned).collect()
+    }
+}
+
+/// Whether a PersistentVolume's node has reported its directory.
+pub fn was_created(volume: &Value) -> bool {
+    meta::annotation(volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_CREATED)
 }
 
 pub fn plan(objects: &[Value]) -> Plan {
@@ -65,6 +80,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn volume_is_new_unless_it_had_its_directory_earlier() {
+        let volume =
+            |uid: &str, state: &str| json!({"metadata": {"uid": uid, "annotations": {DIRECTORY_ANNOTATION: state}}});
+        let group = ["a", "b", "c"]
+            .map(|uid| SavedVolume { persistent_volume: volume(uid, DIRECTORY_CREATED), ..SavedVolume::default() });
+        let plan = Plan { groups: vec![group.to_vec()], ..Plan::default() };
+        let new = plan.provisioned_since(&[volume("a", DIRECTORY_CREATED), volume("b", "pending")]);
+        assert_eq!(Vec::from_iter(new), ["b", "c"]);
+    }
 
     #[test]
     fn volumes_that_pods_connect_are_captured_together() {

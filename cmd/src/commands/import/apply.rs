@@ -1,6 +1,7 @@
-//! Makes the writes of an import. An object that fails does not stop the others.
+//! Makes the writes of an import. An object that fails does not stop the others, except that a NetworkPolicy holds
+//! back the workloads of its namespace.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
 use api::{
@@ -11,7 +12,7 @@ use reqwest::StatusCode;
 use serde_json::{Value, json};
 
 use crate::{
-    cli::output::one_line,
+    cli::output::{escape, one_line},
     migration::{
         CRD,
         cluster::{Cluster, status_of},
@@ -45,18 +46,20 @@ struct Importer {
     cluster: Cluster,
     retries: usize,
     failures: usize,
+    /// The namespaces in which a NetworkPolicy failed.
+    unprotected: BTreeSet<String>,
 }
 
 /// Returns the number of objects that failed. Fails if the server stops responding.
 pub async fn apply(cluster: Cluster, steps: &[&Step]) -> Result<usize> {
-    let mut importer = Importer { cluster, retries: 0, failures: 0 };
+    let mut importer = Importer { cluster, retries: 0, failures: 0, unprotected: BTreeSet::new() };
     let mut done = 0_usize;
     // Dependents are updated after their owners exist, but before a new webhook can refuse that.
     let (early, late) = steps.split_at(steps.partition_point(|step| order::stage(&step.object) < Stage::Admission));
     for batch in [early, late] {
         let mut dependents = Vec::new();
         for step in batch {
-            let exists = importer.run(Operation::Create, step).await?
+            let exists = importer.create_unless_held_back(step).await?
                 && (group_kind(&step.object) != CRD || importer.run(Operation::AwaitDefinition, step).await?);
             if exists && step.owners.is_empty() {
                 importer.run(Operation::RestoreOwnership, step).await?;
@@ -68,6 +71,8 @@ pub async fn apply(cluster: Cluster, steps: &[&Step]) -> Result<usize> {
                 eprintln!("{done} of {}", count(steps.len()));
             }
         }
+        // Their owners may be held back. The next run resumes the objects that are left unfinished here.
+        dependents.retain(|step| !importer.unprotected.contains(&step.id.namespace));
         for step in dependents {
             importer.run(Operation::RestoreOwnership, step).await?;
         }
@@ -76,6 +81,21 @@ pub async fn apply(cluster: Cluster, steps: &[&Step]) -> Result<usize> {
 }
 
 impl Importer {
+    /// Returns whether the object exists, and prints the cause if not.
+    async fn create_unless_held_back(&mut self, step: &Step) -> Result<bool> {
+        if step.action == Action::Create && is_held_back(&step.object, &self.unprotected) {
+            let id = escape(&step.id.to_string());
+            eprintln!("error: {id} is not created, since a NetworkPolicy of its namespace failed");
+            self.failures += 1;
+            return Ok(false);
+        }
+        let exists = self.run(Operation::Create, step).await?;
+        if !exists && group_kind(&step.object) == ("networking.k8s.io", "NetworkPolicy") {
+            self.unprotected.insert(step.id.namespace.clone());
+        }
+        Ok(exists)
+    }
+
     /// Returns whether the operation succeeded, and prints the cause if not.
     async fn run(&mut self, operation: Operation, step: &Step) -> Result<bool> {
         let limit = MAX_RETRIES.min(self.retries + MAX_RETRIES_PER_OBJECT);
@@ -158,6 +178,11 @@ impl Importer {
     }
 }
 
+/// Custom resources count as workloads, because their operators start pods.
+fn is_held_back(object: &Value, unprotected: &BTreeSet<String>) -> bool {
+    unprotected.contains(meta::namespace(object)) && matches!(order::stage(object), Stage::Workloads | Stage::Custom)
+}
+
 fn is_disconnected(error: &anyhow::Error) -> bool {
     error.is::<reqwest::Error>() || error.downcast_ref::<RequestError>().is_some_and(|error| error.status.is_none())
 }
@@ -169,4 +194,24 @@ fn is_transient(error: &anyhow::Error) -> bool {
             StatusCode::FORBIDDEN => error.to_string().contains("service account"),
             status => status == StatusCode::CONFLICT || status.is_server_error(),
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_network_policy_holds_back_the_workloads_of_its_namespace() {
+        let unprotected = BTreeSet::from(["shop".to_owned()]);
+        for (api_version, kind, namespace, expected) in [
+            ("v1", "Pod", "shop", true),
+            ("apps/v1", "Deployment", "shop", true),
+            ("example.org/v1", "Database", "shop", true),
+            ("apps/v1", "Deployment", "other", false),
+            ("networking.k8s.io/v1", "NetworkPolicy", "shop", false),
+        ] {
+            let object = json!({"apiVersion": api_version, "kind": kind, "metadata": {"namespace": namespace}});
+            assert_eq!(is_held_back(&object, &unprotected), expected, "{kind} in {namespace}");
+        }
+    }
 }

@@ -22,6 +22,25 @@ pub fn outgoing() -> (Sender, Chunks) {
     (sender, stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok).boxed())
 }
 
+/// Like [`outgoing`], but the sender is closed once the peer has accepted nothing for `idle_timeout`.
+pub fn outgoing_with_timeout(idle_timeout: Duration) -> (Sender, Chunks) {
+    let (sender, mut receiver) = mpsc::channel::<Bytes>(1);
+    let (body, chunks) = outgoing();
+    tokio::spawn(async move {
+        loop {
+            let next = tokio::select! {
+                next = receiver.recv() => next,
+                () = body.closed() => return,
+            };
+            let Some(chunk) = next else { return };
+            if body.send_timeout(chunk, idle_timeout).await.is_err() {
+                return;
+            }
+        }
+    });
+    (sender, chunks)
+}
+
 pub fn writer(sender: Sender) -> impl Write {
     BufWriter::with_capacity(CHUNK_BYTES, Writer(sender))
 }
@@ -80,4 +99,17 @@ impl Write for Writer {
 
 pub(super) fn connection_lost() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the connection was lost")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn sending_fails_when_the_peer_stops_reading() {
+        let (sender, chunks) = outgoing_with_timeout(Duration::from_millis(10));
+        let send = async { while sender.send(Bytes::from_static(b"x")).await.is_ok() {} };
+        timeout(Duration::from_secs(60), send).await.expect("the sender is closed");
+        assert_eq!(chunks.count().await, MAX_QUEUED_CHUNKS);
+    }
 }

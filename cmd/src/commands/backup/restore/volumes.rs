@@ -1,5 +1,7 @@
 //! Restores volumes onto the nodes of a running cluster.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use api::{
     meta,
@@ -22,6 +24,12 @@ use crate::{
     util::admin_client::AdminClient,
 };
 
+/// The duration of a node's Lease, in which a running node renews it four times.
+const LEASE_DURATION: Duration = Duration::from_secs(40);
+/// Marks a ConfigMap that holds the replacement of a PersistentVolume until that is created.
+const RECORD_LABEL: &str = "backup.minik8s.io/volume-replacement";
+const RECORD_NAMESPACE: &str = "kube-system";
+
 pub struct Restorer {
     pub cluster: Cluster,
     pub(super) source: Source,
@@ -42,9 +50,8 @@ impl Restorer {
 
     /// Restores the data that existing volumes lack, and deletes the nodes that `--map-node` replaces.
     pub async fn restore_missing(&self) -> Result<()> {
-        for old in self.placement.mapping.keys() {
-            self.check_down(old).await?;
-        }
+        self.resume_replacements().await?;
+        self.check_mapped_nodes_down().await?;
         let mut errors = Vec::new();
         for saved in &self.source.manifest.volumes {
             errors
@@ -108,6 +115,7 @@ impl Restorer {
             println!("{saved}: skipped, since the cluster no longer has its volume");
             return Ok(());
         };
+        let old_uid = meta::uid(&current).to_owned();
         let moved = self.placement.mapped(node_of(&current));
         let moved = moved.map(|node| volume_on(node, &current, meta::name(&current), None));
         let target = SavedVolume { persistent_volume: moved.clone().unwrap_or(current), ..saved.clone() };
@@ -115,22 +123,72 @@ impl Restorer {
             println!("{target}: kept the data on node {}", target.node());
         }
         match moved {
-            Some(volume) => self.replace_volume(&volume).await,
+            Some(volume) => self.replace_volume(&old_uid, &volume).await,
             None => Ok(()),
         }
     }
 
     /// A volume's node affinity is immutable. Its claim is Lost for a moment, and then binds again.
-    async fn replace_volume(&self, volume: &Value) -> Result<()> {
-        let name = meta::name(volume);
-        self.delete(&format!("persistentvolumes/{name}")).await?;
-        ignore_not_found(self.cluster.merge_patch(volume, &json!({"metadata": {"finalizers": null}})).await)?;
-        ensure!(self.cluster.create(volume).await?, "the volume {name} is still being deleted");
+    async fn replace_volume(&self, old_uid: &str, volume: &Value) -> Result<()> {
+        let record = replacement_record(old_uid, volume);
+        ensure!(self.cluster.create(&record).await?, "another restore is moving its volume");
+        self.delete(&format!("persistentvolumes/{}", meta::name(volume))).await?;
+        self.finish_replacement(&record).await
+    }
+
+    async fn resume_replacements(&self) -> Result<()> {
+        let path = format!("/api/v1/namespaces/{RECORD_NAMESPACE}/configmaps?labelSelector={RECORD_LABEL}%3Dtrue");
+        let records: Value = self.cluster.admin.request_json(Method::GET, &path, "list ConfigMaps").await?;
+        for record in items(&records, "items") {
+            let name = meta::name(record);
+            let failed = || format!("cannot create the volume in the ConfigMap {RECORD_NAMESPACE}/{name}");
+            self.finish_replacement(record).await.with_context(failed)?;
+        }
         Ok(())
     }
 
-    /// A node that runs has newer data than the backup. Its Ready condition may be as old as the backup.
-    async fn check_down(&self, node: &str) -> Result<()> {
+    /// Only deletes the record if the old volume was never deleted, or is already replaced.
+    async fn finish_replacement(&self, record: &Value) -> Result<()> {
+        let (volume, old_uid) = (recorded_volume(record)?, str_field(&record["data"], "oldUID"));
+        let current = self.cluster.get(&volume).await?;
+        if current.is_none_or(|it| meta::uid(&it) == old_uid && meta::deletion_timestamp(&it).is_some()) {
+            ignore_not_found(self.cluster.merge_patch(&volume, &json!({"metadata": {"finalizers": null}})).await)?;
+            ensure!(self.cluster.create(&volume).await?, "the volume {} is still being deleted", meta::name(&volume));
+        }
+        self.delete(&format!("namespaces/{RECORD_NAMESPACE}/configmaps/{}", meta::name(record))).await
+    }
+
+    /// A node that runs has newer data than the backup, even if the server cannot reach it. Its Ready condition may be
+    /// as old as the backup, and its clock may be wrong, so only a change of its Lease counts.
+    async fn check_mapped_nodes_down(&self) -> Result<()> {
+        let mut observed = Vec::new();
+        for node in self.placement.mapping.keys() {
+            self.check_unreachable(node).await?;
+            if self.placement.node(node).is_some() {
+                observed.push((node, self.lease_renew_time(node).await?));
+            }
+        }
+        if !observed.is_empty() {
+            println!("waiting {} s to confirm that the replaced nodes are down", LEASE_DURATION.as_secs());
+            tokio::time::sleep(LEASE_DURATION).await;
+        }
+        for (node, earlier) in observed {
+            let latest = self.lease_renew_time(node).await?;
+            ensure!(
+                latest.is_none() || latest == earlier,
+                "--map-node: node {node} is running, since it renews its Lease: shut it down first"
+            );
+        }
+        Ok(())
+    }
+
+    async fn lease_renew_time(&self, node: &str) -> Result<Option<String>> {
+        let mut lease = reference("Lease", "kube-node-lease", node);
+        lease["apiVersion"] = "coordination.k8s.io/v1".into();
+        Ok(self.cluster.get(&lease).await?.map(|it| str_field(&it["spec"], "renewTime").to_owned()))
+    }
+
+    async fn check_unreachable(&self, node: &str) -> Result<()> {
         let path = format!("/api/v1/nodes/{node}/proxy/healthz");
         match self.cluster.admin.fetch(Method::GET, &path, &format!("check that node {node} is down")).await {
             Err(error) if status_of(&error) == Some(StatusCode::SERVICE_UNAVAILABLE) => Ok(()),
@@ -161,6 +219,35 @@ impl Restorer {
     }
 }
 
+fn replacement_record(old_uid: &str, volume: &Value) -> Value {
+    let mut record = reference("ConfigMap", RECORD_NAMESPACE, &format!("minik8s-restore-{old_uid}"));
+    record["metadata"]["labels"] = json!({RECORD_LABEL: "true"});
+    record["data"] = json!({"oldUID": old_uid, "volume": volume.to_string()});
+    record
+}
+
+/// Accepts only a local volume, since the object is created with an administrator's permissions.
+fn recorded_volume(record: &Value) -> Result<Value> {
+    let volume: Value = serde_json::from_str(str_field(&record["data"], "volume")).unwrap_or_default();
+    let is_local = volume["apiVersion"] == "v1" && volume["kind"] == VOLUME && local_handle(&volume).is_some();
+    ensure!(is_local, "it is not a PersistentVolume of the local provisioner: delete the ConfigMap");
+    Ok(volume)
+}
+
 fn ignore_not_found(result: Result<()>) -> Result<()> {
     result.or_else(|error| if status_of(&error) == Some(StatusCode::NOT_FOUND) { Ok(()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_yields_only_a_local_volume() {
+        let template = json!({"spec": {"csi": {"driver": "local.minik8s.io"}}});
+        let mut volume = volume_on(&reference("Node", "", "n"), &template, "v", None);
+        assert_eq!(recorded_volume(&replacement_record("u", &volume)).expect("valid"), volume);
+        volume["kind"] = "Pod".into();
+        assert!(recorded_volume(&replacement_record("u", &volume)).is_err());
+    }
 }

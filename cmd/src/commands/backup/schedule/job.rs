@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use apiserver::Snapshots;
 use client::Client;
 use k8s_openapi::api::core::v1::Namespace;
+use repository::{Location, Repository};
 use shared::backup_status::{BACKUPS, S3_SNAPSHOTS};
 use tokio::sync::oneshot;
 
@@ -14,6 +15,9 @@ use crate::{
     commands::{backup::create, snapshot::s3::Destination},
     util::{admin_client, progress::size},
 };
+
+/// Keeps an event's message short.
+const MAX_NAMED_VOLUMES: usize = 5;
 
 #[derive(Clone)]
 pub enum Job {
@@ -46,20 +50,42 @@ impl Job {
         }
     }
 
-    pub(super) async fn run(self, server: &LocalServer, keep: usize) -> Result<Saved> {
+    pub(super) async fn run(self, server: &LocalServer, keep: usize, has_succeeded: bool) -> Result<Saved> {
         match self {
-            Job::Backup(args) => back_up(args, server, keep).await,
+            Job::Backup(args) => back_up(args, server, keep, has_succeeded).await,
             Job::S3Snapshot(destination) => upload_snapshot(*destination, server, keep).await,
         }
     }
 }
 
-async fn back_up(args: RepositoryArgs, server: &LocalServer, keep: usize) -> Result<Saved> {
-    let repository = Arc::new(on_thread(move || args.open_or_init()).await?);
-    let backup = create::create(&admin_client::open(&server.kubeconfig)?, repository.clone(), true).await?;
+async fn back_up(args: RepositoryArgs, server: &LocalServer, keep: usize, has_succeeded: bool) -> Result<Saved> {
+    let repository = Arc::new(on_thread(move || open_repository(&args, has_succeeded)).await?);
+    let create::Created { backup, left_out, late } =
+        create::create(&admin_client::open(&server.kubeconfig)?, repository.clone(), true).await?;
     let (total, added) = (size(backup.bytes), size(backup.added_bytes));
     let message = format!("Saved backup {} of {total}, which added {added} to the repository", backup.short_id());
+    let message = [message, volume_note("Left out", &left_out), volume_note("Newer than the snapshot", &late)].concat();
     Ok(Saved { message, retention: on_thread(move || Ok(repository.retain(&backup, keep)?)).await })
+}
+
+/// A directory that has lost its repository is probably an empty mount point, on the disk that is to be backed up.
+fn open_repository(args: &RepositoryArgs, has_succeeded: bool) -> Result<Repository> {
+    if !has_succeeded || matches!(args.repository, Location::S3(_)) {
+        return args.open_or_init();
+    }
+    args.open().map_err(|error| match error.downcast_ref::<repository::Error>() {
+        Some(repository::Error::NoRepository(_)) => error.context("the repository's file system may not be mounted"),
+        _ => error,
+    })
+}
+
+/// Returns a sentence to append to an event's message, or nothing if there are no volumes.
+fn volume_note(heading: &str, volumes: &[String]) -> String {
+    match volumes.split_at(volumes.len().min(MAX_NAMED_VOLUMES)) {
+        ([], _) => String::new(),
+        (named, []) => format!(". {heading}: {}", named.join(", ")),
+        (named, rest) => format!(". {heading}: {} and {} more", named.join(", "), rest.len()),
+    }
 }
 
 async fn upload_snapshot(destination: Destination, server: &LocalServer, keep: usize) -> Result<Saved> {
@@ -78,4 +104,17 @@ async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 
     let (sender, receiver) = oneshot::channel();
     std::thread::Builder::new().name("backup".to_owned()).spawn(move || drop(sender.send(work())))?;
     receiver.await.ok().context("the backup thread panicked: see the server's log")?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn note_names_the_first_volumes_and_counts_the_rest() {
+        let volumes = ["a", "b", "c", "d", "e", "f", "g"].map(str::to_owned);
+        assert_eq!(volume_note("Left out", &[]), "");
+        assert_eq!(volume_note("Left out", &volumes[..2]), ". Left out: a, b");
+        assert_eq!(volume_note("Left out", &volumes), ". Left out: a, b, c, d, e and 2 more");
+    }
 }

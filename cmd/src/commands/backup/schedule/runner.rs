@@ -71,16 +71,17 @@ impl Runner {
             }
             Step::Start => {
                 let holder = format!("{:016x}", fastrand::u64(..));
+                let has_succeeded = status.last_success != 0;
                 let claimed = BackupStatus { holder: holder.clone(), renewed_at: started, ..status };
                 let object = self.write(object, claimed).await?;
-                self.run_job(&object, &holder, started).await
+                self.run_job(&object, &holder, started, has_succeeded).await
             }
         }
     }
 
-    async fn run_job(&self, object: &ConfigMap, holder: &str, started: i64) -> client::Result<()> {
+    async fn run_job(&self, object: &ConfigMap, holder: &str, started: i64, has_succeeded: bool) -> client::Result<()> {
         let result = tokio::select! {
-            result = self.schedule.job.clone().run(&self.server, self.schedule.keep) => result,
+            result = self.schedule.job.clone().run(&self.server, self.schedule.keep, has_succeeded) => result,
             () = self.renew_until_lost(holder) => return Ok(()),
         };
         let is_saved = result.is_ok();
