@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tls_verify::clients::ClientPolicy;
 
+use self::shared_serial::SharedSerial;
 use crate::{
     error::Error,
     request::user::{Identity, MASTERS, NODES},
@@ -44,6 +45,7 @@ mod derived;
 mod describe;
 mod external;
 mod front_proxy;
+mod shared_serial;
 pub mod trust_file;
 mod trust_state;
 
@@ -315,10 +317,17 @@ impl Pki {
     }
 
     /// Signs a node's CSR. Only its public key is used; the server sets subject, SANs and usages.
-    pub fn sign_node(&self, csr_pem: &str, node: &str, ip: IpAddr, now: i64) -> Result<NodeCertificates, rcgen::Error> {
-        let sign = |profile: Profile, issuer: &Issuer<'static, KeyPair>| {
+    pub fn sign_node(
+        &self,
+        csr_pem: &str,
+        node: &str,
+        ip: IpAddr,
+        now: i64,
+        shared: Option<SharedSerial>,
+    ) -> Result<NodeCertificates, rcgen::Error> {
+        let sign = |params: CertificateParams, issuer: &Issuer<'static, KeyPair>| {
             let mut request = CertificateSigningRequestParams::from_pem(csr_pem)?;
-            request.params = profile.params(now)?;
+            request.params = params;
             Ok::<_, rcgen::Error>(request.signed_by(issuer)?.pem())
         };
         let profile = |sans, usage| Profile {
@@ -328,9 +337,13 @@ impl Pki {
             usages: vec![usage],
         };
         let sans = BTreeSet::from([node.to_owned(), ip.to_string()]);
+        let mut client = profile(BTreeSet::new(), ExtendedKeyUsagePurpose::ClientAuth).params(now)?;
+        if let Some(shared) = shared {
+            shared.apply(&mut client);
+        }
         Ok(NodeCertificates {
-            client: sign(profile(BTreeSet::new(), ExtendedKeyUsagePurpose::ClientAuth), &self.ca.issuer)?,
-            serving: sign(profile(sans, ExtendedKeyUsagePurpose::ServerAuth), &self.ca.kubelet.issuer)?,
+            client: sign(client, &self.ca.issuer)?,
+            serving: sign(profile(sans, ExtendedKeyUsagePurpose::ServerAuth).params(now)?, &self.ca.kubelet.issuer)?,
         })
     }
 
@@ -696,7 +709,7 @@ mod tests {
         let pki = Pki::load(&inputs(dir.path(), &[], None, NOW)).unwrap();
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
         let csr = CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
-        let node = pki.sign_node(&csr, "a", "10.0.0.7".parse().unwrap(), NOW).unwrap();
+        let node = pki.sign_node(&csr, "a", "10.0.0.7".parse().unwrap(), NOW, None).unwrap();
         for pem in [&node.client, &node.serving, &pki.server.certificate] {
             assert!(validity_of(pem).unwrap().0 <= NOW - 14 * 3600, "covers the largest time zone offset");
         }
@@ -748,7 +761,7 @@ mod tests {
         let mut request = CertificateParams::default();
         request.distinguished_name.push(DnType::OrganizationName, "system:masters");
         let csr = request.serialize_request(&key).unwrap().pem().unwrap();
-        let node = pki.sign_node(&csr, "a", "10.0.0.7".parse().unwrap(), NOW).unwrap();
+        let node = pki.sign_node(&csr, "a", "10.0.0.7".parse().unwrap(), NOW, None).unwrap();
         let sans = ["a".to_owned(), "10.0.0.7".to_owned()].into();
         for (pem, expected, client, server) in
             [(&node.client, BTreeSet::new(), true, false), (&node.serving, sans, false, true)]
@@ -787,7 +800,7 @@ mod tests {
         let csr = CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
         // Not even with the server's own address or DNS name.
         for name in ["n", "kubernetes.default.svc", "localhost"] {
-            let node = pki.sign_node(&csr, name, "10.85.0.1".parse().unwrap(), NOW).unwrap();
+            let node = pki.sign_node(&csr, name, "10.85.0.1".parse().unwrap(), NOW, None).unwrap();
             for pem in [&node.client, &node.serving] {
                 assert!(!trusted(pem, "10.85.0.1") && !trusted(pem, name), "{name}");
                 assert!(!is_allowed_on_etcd(&parse_certificate(pem).unwrap()), "{name}");
@@ -821,5 +834,25 @@ mod tests {
             SigningOptions { signer: Signer::ApiClient, usages: &["client auth"], expiration_seconds: Some(3600) };
         let certificate = pki.sign(ParsedCsr::read(&request.pem().unwrap()).unwrap(), &options, NOW).unwrap();
         assert_eq!(validity_of(&certificate), Some((NOW - 300, NOW + 3600)));
+    }
+
+    #[test]
+    fn frequent_renewals_share_a_recent_unrevoked_serial() {
+        let dir = tempfile::tempdir().unwrap();
+        let pki = Pki::load(&inputs(dir.path(), &[], None, NOW)).unwrap();
+        let key = KeyPair::generate().unwrap();
+        let csr = CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
+        let issue = |now: i64, shared: Option<SharedSerial>| {
+            let node = pki.sign_node(&csr, "a", "10.0.0.7".parse().unwrap(), now, shared).unwrap();
+            pki.describe_client_pem(&node.client).unwrap()
+        };
+        let mut known = vec![issue(NOW, None); 16];
+        let next = issue(NOW + 60, pki.shared_serial(&known, "a", NOW + 60));
+        assert_eq!((&next.serial, &next.expires), (&known[0].serial, &known[0].expires));
+        assert!(pki.shared_serial(&known[1..], "a", NOW).is_none());
+        assert!(pki.shared_serial(&known, "b", NOW).is_none());
+        assert!(pki.shared_serial(&known, "a", NOW + 31 * 86_400).is_none());
+        known.iter_mut().for_each(|it| it.revoked = true);
+        assert!(pki.shared_serial(&known, "a", NOW).is_none());
     }
 }

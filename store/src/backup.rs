@@ -18,6 +18,7 @@ use crate::{
     clock::unix_millis,
     command::DecodeError,
     disk::{Disk, RealDisk},
+    external,
     log::{Log, LogDir, Origin, ReplayStart, SEGMENT_BYTES, disk_error},
     members::{self, GENERATION},
     mvcc::{Members, StateImage},
@@ -124,9 +125,12 @@ pub fn restore(config: &Config, data: Bytes) -> Result<SnapshotSummary, Error> {
 /// After an error or a crash the directory holds one of the two stores, intact. On a file system that cannot exchange
 /// two directories atomically, a crash may leave it absent; [`restore`] then completes the work.
 pub fn replace(config: &Config, data: Bytes) -> Result<(SnapshotSummary, PathBuf), Error> {
-    let read = members::store_exists(&config.dir).then(|| raft::read_offline(config, config.member_id));
-    let replaced =
-        read.and_then(Result::ok).map(|offline_state| Counters::of(&offline_state.image)).unwrap_or_default();
+    let replaced = if external::is_external(&config.dir)? {
+        Counters { revision: external::revision_bound(&config.dir), generation: 0 }
+    } else {
+        let read = members::store_exists(&config.dir).then(|| raft::read_offline(config, config.member_id));
+        read.and_then(Result::ok).map(|offline_state| Counters::of(&offline_state.image)).unwrap_or_default()
+    };
     let _lock = raft::lock(&config.dir.join("lock"))?;
     let (summary, staging_dir) = write_staged_store(config, data, replaced)?;
     // Rename the staging directory first. Otherwise the exchange would leave the replaced store under the staging name,

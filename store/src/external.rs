@@ -22,7 +22,7 @@ mod mirror;
 mod requests;
 mod session;
 
-pub(crate) use attach::{attach, require_embedded};
+pub(crate) use attach::{attach, require_embedded, revision_bound};
 pub use attach::{cluster_id, is_external};
 pub(crate) use backend::Backend;
 pub use backend::DatastoreStatus;

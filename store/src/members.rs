@@ -132,7 +132,7 @@ pub fn is_removed(dir: &Path) -> bool {
 /// Whether a directory contains a store. An existing directory is not enough: it may be the mount point of a new disk.
 pub fn store_exists(dir: &Path) -> bool {
     let snapshots = RealDisk.list(&dir.join("snapshot")).unwrap_or_default();
-    crate::external::is_external(dir)
+    crate::external::is_external(dir).unwrap_or_default()
         || member_id_path(dir).exists()
         || snapshots.iter().any(|name| name.ends_with(".snapshot"))
 }

@@ -77,8 +77,9 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
     validate_node(&app.cluster, node_name, *node_ip)?;
     // Sign first, so that a bad CSR stores nothing.
     let pki = app.pki();
+    let shared_serial = pki.shared_serial(&inventory::list(app, &pki)?, node_name, clock::seconds());
     let certificates = pki
-        .sign_node(csr, node_name, *node_ip, clock::seconds())
+        .sign_node(csr, node_name, *node_ip, clock::seconds(), shared_serial)
         .map_err(|e| Status::bad_request(format!("the certificate request cannot be signed: {e}")))?;
     claim_name(
         app,

@@ -27,7 +27,10 @@ impl Pki {
     pub fn describe_client(&self, der: &[u8]) -> Result<Certificate, &'static str> {
         let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(|_| "it is not an X.509 certificate")?;
         let ca = self.trusted().find(|ca| is_issued_by(der, &ca.der));
-        let ca = ca.ok_or("it is not signed by this cluster's CA, so it is not accepted anyway")?;
+        let ca = ca.ok_or(
+            "it is not signed by this cluster's CA directly, so it cannot be revoked. If it is from an intermediate CA \
+             under this cluster's, it may be accepted until you run `minik8s certificate rotate-ca`",
+        )?;
         if parsed.is_ca() || parsed.extended_key_usage().ok().flatten().is_some_and(|usage| !usage.value.client_auth) {
             return Err("it is not a client certificate; `minik8s certificate rotate-ca` replaces the others");
         }

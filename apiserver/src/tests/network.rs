@@ -166,7 +166,7 @@ async fn node_join_requires_token() {
     // A node that joined under a release without node secrets has only its Node and its certificate.
     let created = cluster.call("POST", "/api/v1/nodes", json!({"metadata": {"name": "old"}})).await;
     assert_eq!(created.code, 201, "{}", created.body);
-    let signed = cluster.server.app.pki().sign_node(&csr, "old", "10.0.0.8".parse().unwrap(), clock::seconds());
+    let signed = cluster.server.app.pki().sign_node(&csr, "old", "10.0.0.8".parse().unwrap(), clock::seconds(), None);
     let leaf = pki::Leaf { certificate: signed.unwrap().client, key: key.serialize_pem() };
     for (leaf, code) in [(None, 403), (Some(&leaf), 200)] {
         let mut client = https(&cluster, leaf).await;
@@ -181,7 +181,7 @@ async fn fake_node(cluster: &Cluster) -> u16 {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     let ip = "127.0.0.1".parse().unwrap();
-    let certificate = cluster.server.app.pki().sign_node(&csr, "n", ip, clock::seconds()).unwrap().serving;
+    let certificate = cluster.server.app.pki().sign_node(&csr, "n", ip, clock::seconds(), None).unwrap().serving;
     serve_with(&pki::Leaf { certificate, key: key.serialize_pem() }).await
 }
 

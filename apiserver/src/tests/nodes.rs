@@ -531,7 +531,7 @@ async fn kubelet_certificate_must_match_node() {
     let pki = &cluster.server.app.pki();
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
-    let sign = |name: &str| pki.sign_node(&csr, name, "127.0.0.1".parse().unwrap(), clock::seconds()).unwrap();
+    let sign = |name: &str| pki.sign_node(&csr, name, "127.0.0.1".parse().unwrap(), clock::seconds(), None).unwrap();
     let leaf = |certificate: String| pki::Leaf { certificate, key: key.serialize_pem() };
     let rejoin = async || cluster.join(&token, "n", "127.0.0.1", NODE_SECRETS[0]).await.code;
     assert_eq!(rejoin().await, 200);

@@ -25,7 +25,8 @@ impl Agent {
     fn new(cluster: &Cluster, name: &str) -> Agent {
         let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
-        let signed = cluster.server.app.pki().sign_node(&csr, name, [127, 0, 0, 1].into(), clock::seconds()).unwrap();
+        let signed =
+            cluster.server.app.pki().sign_node(&csr, name, [127, 0, 0, 1].into(), clock::seconds(), None).unwrap();
         let leaf = |certificate| pki::Leaf { certificate, key: key.serialize_pem() };
         Agent { client: leaf(signed.client), serving: leaf(signed.serving) }
     }

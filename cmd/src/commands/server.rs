@@ -53,7 +53,7 @@ pub async fn run(flags: flags::Server) -> Result<()> {
     let advertises_interface = flags.node.node_interface.is_some() && flags.bind.ip().is_unspecified();
     let interface_ips = node.as_ref().and_then(|node| node.node_ips).filter(|_| advertises_interface);
     let passphrase = flags.snapshot_passphrase_file.as_deref().map(Passphrase::read).transpose()?;
-    let upgrade = upgrade::Options { skips_snapshot: flags.skip_upgrade_snapshot, passphrase };
+    let upgrade = upgrade::Options { has_skip_flag: true, skips_snapshot: flags.skip_upgrade_snapshot, passphrase };
     let mut config = Config {
         cluster_name: "minik8s".to_owned(),
         node: node.as_ref().map(|node| node.node_name.clone()),

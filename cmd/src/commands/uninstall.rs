@@ -170,7 +170,7 @@ fn membership(data_dir: &Path) -> Result<Option<Membership>> {
         Err(store::Error::InUse { .. }) => {
             bail!("the server in {} is running: stop it first, then uninstall it", data_dir.display())
         }
-        Err(_) if store::external::is_external(&dir) => {
+        Err(_) if store::external::is_external(&dir)? => {
             println!("the cluster's data stays in the external etcd; only another server or a snapshot can run it");
             println!("if another server still lists this one in `minik8s status`, run `minik8s remove` there");
             Ok(Some(Membership::Removed))

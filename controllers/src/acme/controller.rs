@@ -10,8 +10,8 @@ use std::{
 };
 
 use api::{meta::time::rfc3339, net::gateway::GatewayGraph};
-use client::{Heartbeat, events::EventNote, watchdog::CONTROLLER_STALL_TIMEOUT};
-use shared::ingress::acme::{CHALLENGE_PORT, challenges, is_enabled};
+use client::{Heartbeat, events::EventNote, object, watchdog::CONTROLLER_STALL_TIMEOUT};
+use shared::ingress::acme::{CHALLENGE_PORT, FAILED_REASON, challenges, class_name, is_enabled};
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -97,12 +97,24 @@ impl AcmeController {
         // Without the Gateways, their hosts would seem unused.
         let Some(objects) = watches.observe(client) else { return Ok(REPEAT_SECONDS) };
         let classes = caches.ingress_classes.synced().await.list();
+        let built_in = class_name();
+        let has_class = classes.iter().any(|class| object::name(&**class) == built_in);
         // An interrupted order leaves its challenges behind.
-        if !is_enabled(&classes) || !challenges(&classes).is_empty() {
+        if has_class && (!is_enabled(&classes) || !challenges(&classes).is_empty()) {
             solver::reset(client, true).await?;
         }
         let ingresses = caches.ingresses.synced().await.list();
         let requests = requests::collect(&ingresses, &classes, GatewayGraph { objects: &objects, namespaces: &[] });
+        if !has_class {
+            let message = format!(
+                "Cannot order or renew certificates: IngressClass {built_in:?}, which carries the challenges, is \
+                 missing. If the server does not recreate it, see the server's log"
+            );
+            let (note, mut warnings) = (EventNote::warning(FAILED_REASON, message), requests.refusals);
+            warnings.extend(requests.by_secret.values().flat_map(|request| request.events(&note)));
+            self.warn(warnings, reported);
+            return Ok(REPEAT_SECONDS);
+        }
         watches.track(requests.by_secret.keys().chain([&self.storage.state_key]).cloned().collect());
         let mut states = Vec::new();
         for request in requests.by_secret.values() {

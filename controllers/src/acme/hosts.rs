@@ -3,42 +3,62 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use api::{
-    meta,
+    meta::{self, time::rfc3339},
     net::gateway::{GatewayGraph, listeners},
     validation::field::{items, non_empty_str},
 };
 use client::object;
-use k8s_openapi::api::networking::v1::Ingress;
-use shared::ingress::{Annotations, acme::ALLOW_ANNOTATION};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use shared::ingress::{Annotations, acme::ALLOW_ANNOTATION, is_served};
 
-/// The objects of all classes, by the hosts and wildcards that they name.
 #[derive(Default)]
-pub struct HostUsers<'a>(BTreeMap<String, Vec<Arc<HostUser<'a>>>>);
+pub struct HostUsers<'a> {
+    /// The objects of all classes, by the hosts and wildcards that they name.
+    by_host: BTreeMap<String, Vec<Arc<HostUser<'a>>>>,
+    /// By namespace and host, the creation time of the oldest served object with a rule or listener for it.
+    claims: BTreeMap<&'a str, BTreeMap<&'a str, String>>,
+}
 
 pub struct HostUser<'a> {
     pub kind: &'a str,
     pub namespace: &'a str,
+    /// In RFC 3339 format and UTC, so that times compare as text.
+    created: String,
     /// The namespaces that may get a certificate for its hosts.
     allowed: Vec<&'a str>,
 }
 
 impl<'a> HostUser<'a> {
-    fn new(kind: &'a str, namespace: &'a str, allow_annotation: Option<&'a str>) -> HostUser<'a> {
+    fn new(kind: &'a str, namespace: &'a str, created: String, allow_annotation: Option<&'a str>) -> HostUser<'a> {
         let listed = allow_annotation.into_iter().flat_map(|list| list.split(',')).map(str::trim);
-        HostUser { kind, namespace, allowed: listed.chain([namespace]).collect() }
+        HostUser { kind, namespace, created, allowed: listed.chain([namespace]).collect() }
     }
 }
 
 impl<'a> HostUsers<'a> {
-    pub fn new(ingresses: &'a [Arc<Ingress>], graph: GatewayGraph<'a>) -> HostUsers<'a> {
+    pub fn new(ingresses: &'a [Arc<Ingress>], classes: &[Arc<IngressClass>], graph: GatewayGraph<'a>) -> HostUsers<'a> {
         let mut users = HostUsers::default();
         for ingress in ingresses.iter().map(Arc::as_ref).filter(|ingress| !object::is_deleting(*ingress)) {
-            let user =
-                HostUser::new("Ingress", object::namespace(ingress), object::annotation(ingress, ALLOW_ANNOTATION));
+            let created = ingress.metadata.creation_timestamp.as_ref();
+            let created = created.map(|time| rfc3339(time.0.as_second())).unwrap_or_default();
+            if is_served(ingress, classes) {
+                rule_hosts(ingress).for_each(|host| users.claim(object::namespace(ingress), host, &created));
+            }
+            let user = HostUser::new(
+                "Ingress",
+                object::namespace(ingress),
+                created,
+                object::annotation(ingress, ALLOW_ANNOTATION),
+            );
             users.add(user, ingress_hosts(ingress).iter().map(String::as_str).collect());
         }
-        let user_of =
-            |kind, object| HostUser::new(kind, meta::namespace(object), meta::annotation(object, ALLOW_ANNOTATION));
+        for listener in graph.gateways().into_iter().flat_map(listeners) {
+            users.claim(meta::namespace(listener.gateway), listener.host, meta::creation_timestamp(listener.gateway));
+        }
+        let user_of = |kind, object| {
+            let created = meta::creation_timestamp(object).to_owned();
+            HostUser::new(kind, meta::namespace(object), created, meta::annotation(object, ALLOW_ANNOTATION))
+        };
         for gateway in graph.list_objects("gateways") {
             users.add(user_of("Gateway", gateway), listeners(gateway).iter().map(|listener| listener.host).collect());
         }
@@ -52,21 +72,31 @@ impl<'a> HostUsers<'a> {
         users
     }
 
-    /// Returns a user of the host that does not allow `namespace` a certificate. Age does not matter, because an old
-    /// object can be edited to name any host.
+    /// Returns a user of the host that does not allow `namespace` a certificate. As in routing, an object that is
+    /// newer than the namespace's own claim does not count.
     pub fn conflict(&self, host: &str, namespace: &str) -> Option<&HostUser<'a>> {
+        let claimed = self.claims.get(namespace).and_then(|hosts| hosts.get(host));
+        let is_newer = |created: &str| claimed.is_some_and(|claimed| created > claimed.as_str());
         let wildcards = host.match_indices('.').map(|(offset, _)| format!("*{}", &host[offset..]));
         std::iter::once(host.to_owned()).chain(wildcards).enumerate().find_map(|(wildcard_labels, pattern)| {
             // An Ingress wildcard matches one label, a Gateway API wildcard any number.
-            let mut users = self.0.get(&pattern)?.iter().filter(|user| wildcard_labels <= 1 || user.kind != "Ingress");
-            users.find(|user| !user.allowed.contains(&namespace)).map(Arc::as_ref)
+            let mut users =
+                self.by_host.get(&pattern)?.iter().filter(|user| wildcard_labels <= 1 || user.kind != "Ingress");
+            users.find(|user| !is_newer(&user.created) && !user.allowed.contains(&namespace)).map(Arc::as_ref)
         })
+    }
+
+    fn claim(&mut self, namespace: &'a str, host: &'a str, created: &str) {
+        let hosts = self.claims.entry(namespace).or_default();
+        if hosts.get(host).is_none_or(|oldest| created < oldest.as_str()) {
+            hosts.insert(host, created.to_owned());
+        }
     }
 
     fn add(&mut self, user: HostUser<'a>, hosts: Vec<&str>) {
         let user = Arc::new(user);
         for host in hosts {
-            self.0.entry(host.to_lowercase()).or_default().push(Arc::clone(&user));
+            self.by_host.entry(host.to_lowercase()).or_default().push(Arc::clone(&user));
         }
     }
 }

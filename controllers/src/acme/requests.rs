@@ -78,7 +78,7 @@ pub fn collect(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph:
         let own = source.secrets.iter().filter(|(secret, _)| secret.namespace == source.namespace);
         cert_manager_secrets.extend(own.map(|(secret, _)| (secret, annotation)));
     }
-    let policy = Policy { users: HostUsers::new(ingresses, graph), cert_manager_secrets };
+    let policy = Policy { users: HostUsers::new(ingresses, classes, graph), cert_manager_secrets };
     let mut requests = Requests::default();
     for source in sources.iter().filter(|source| source.annotation.is_some_and(|value| value != "false")) {
         let messages = match source.refusal() {

@@ -44,7 +44,7 @@ impl Solver<'_> {
 /// Withdraws all challenges, and records whether the controller runs.
 pub async fn reset(client: &Client, is_enabled: bool) -> client::Result<()> {
     match annotate(client, is_enabled, None).await {
-        Err(error) if error.is_not_found() => Ok(()),
+        Err(error) if error.is_not_found() && !is_enabled => Ok(()),
         result => result,
     }
 }

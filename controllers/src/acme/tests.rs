@@ -88,6 +88,27 @@ fn host_of_another_namespace_is_refused() {
 }
 
 #[test]
+fn only_the_oldest_routed_claim_gets_a_certificate() {
+    let unserved = |namespace: &str| ingress(namespace, "a.test", json!({"kubernetes.io/ingress.class": "x"}));
+    let mut unrouted = annotated("shop", "b.test");
+    unrouted["spec"]["tls"][0]["hosts"] = json!(["a.test"]);
+    for (mut older, mut newer, expected) in [
+        (annotated("shop", "a.test"), annotated("other", "a.test"), "shop"),
+        (annotated("shop", "a.test"), unserved("other"), "shop"),
+        (annotated("shop", "a.test"), route("*.test", "infra"), "shop"),
+        (gateway("shop", "a.test", "shop"), annotated("other", "a.test"), "shop"),
+        (unserved("shop"), annotated("other", "a.test"), ""),
+        (unrouted, annotated("other", "a.test"), ""),
+    ] {
+        older["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
+        newer["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:01Z");
+        let objects = [newer, older];
+        let granted: String = collect(&objects).by_secret.keys().map(|key| key.namespace.as_str()).collect();
+        assert_eq!(granted, expected, "{objects:?}");
+    }
+}
+
+#[test]
 fn merges_hosts_of_a_secret_and_explains_refusals() {
     let other_class = json!({REQUEST_ANNOTATION: "true", "kubernetes.io/ingress.class": "x"});
     for (second, hosts, refusal) in [

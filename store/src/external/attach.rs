@@ -1,7 +1,7 @@
 //! Binds a store directory to a cluster in etcd at its first start. The directory keeps a copy of the cluster's record,
 //! so that it never serves another cluster, an emptied etcd, or an embedded store.
 
-use std::{collections::BTreeMap, fs, path::Path, time::Duration};
+use std::{collections::BTreeMap, fs, io::ErrorKind, path::Path, time::Duration};
 
 use etcd_client::{Compare, CompareOp, Txn, TxnOp};
 use ring::rand::SystemRandom;
@@ -14,7 +14,7 @@ use super::{
     keyspace::Keyspace,
 };
 use crate::{
-    Config, Error, Snapshot,
+    Config, Error, Revision, Snapshot,
     disk::{Disk, Mode, RealDisk},
     log::disk_error,
     member_key, members,
@@ -28,14 +28,25 @@ const DRAFT_FILE: &str = "external.draft";
 const EMBEDDED_DIRS: [&str; 3] = ["snapshot", "log", "checkpoint"];
 /// At a first start, an etcd that is unreachable for this long probably means a wrong flag.
 const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
+/// More than etcd reaches in 30 years at 1,000 writes a second.
+const MAX_ETCD_REVISION: Revision = 1_000_000_000_000;
 
 /// Whether a store directory belongs to a server with an external etcd.
-pub fn is_external(dir: &Path) -> bool {
-    dir.join(RECORD_FILE).exists()
+pub fn is_external(dir: &Path) -> Result<bool, Error> {
+    match dir.join(RECORD_FILE).try_exists() {
+        Err(cause) if cause.kind() == ErrorKind::NotADirectory => Ok(false),
+        result => result.map_err(disk_error("read", dir)),
+    }
+}
+
+/// An upper bound on the revisions that an external store has served. It needs no etcd, which may be lost. A damaged
+/// record must not prevent a restore, and counts as having no offset.
+pub fn revision_bound(dir: &Path) -> Revision {
+    read_file(&dir.join(RECORD_FILE)).map_or(0, |record| record.revision_offset) + MAX_ETCD_REVISION
 }
 
 pub fn require_embedded(dir: &Path) -> Result<(), Error> {
-    if is_external(dir) {
+    if is_external(dir)? {
         return Err(error(
             "this server keeps its cluster in an external etcd: start it with --datastore-endpoint. To move to the \
              embedded store, save a snapshot and restore it",
@@ -63,10 +74,10 @@ pub async fn attach(config: &Config, datastore: &Datastore) -> Result<Attached, 
     RealDisk.create_dir_all(dir).map_err(disk_error("create", dir))?;
     let joined = members::joined_member_id(dir)?;
     let member_id = joined.unwrap_or(config.member_id);
-    let is_embedded = !is_external(dir) && EMBEDDED_DIRS.iter().any(|name| dir.join(name).exists());
+    let is_embedded = !is_external(dir)? && EMBEDDED_DIRS.iter().any(|name| dir.join(name).exists());
     let restored = is_embedded.then(|| read_restored(config, member_id)).transpose()?;
     let lock = raft::lock(&dir.join("lock"))?;
-    if !is_external(dir) {
+    if !is_external(dir)? {
         let (connection, existing) = first_contact(datastore).await?;
         let first_start = FirstStart { dir, datastore, connection };
         let result = match (&restored, joined) {
@@ -205,4 +216,27 @@ fn not_the_joined_cluster(datastore: &Datastore) -> Error {
          as the other servers",
         datastore.prefix
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_directory_is_not_embedded() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("store");
+        assert!(require_embedded(&dir).is_ok());
+        // Unlike permissions, a symbolic link loop also stops root.
+        std::os::unix::fs::symlink(&dir, &dir).unwrap();
+        assert!(matches!(require_embedded(&dir), Err(Error::Disk { .. })));
+    }
+
+    #[test]
+    fn revision_bound_includes_the_offset() {
+        let dir = tempfile::tempdir().unwrap();
+        let record = ClusterRecord { id: "a".to_owned(), revision_offset: 7, is_importing: false };
+        fs::write(dir.path().join(RECORD_FILE), record.encode()).unwrap();
+        assert_eq!(revision_bound(dir.path()), MAX_ETCD_REVISION + 7);
+    }
 }

@@ -57,8 +57,9 @@ pub async fn run(flags: RotateCa) -> Result<()> {
         }
         step = status.step;
     };
-    println!("rotated the CA; earlier kubeconfigs and join tokens no longer work");
+    println!("rotated the CA; earlier kubeconfigs and generated join tokens no longer work");
     println!("get new ones with `minik8s kubeconfig` and `minik8s token`, and take a new snapshot");
+    println!("secrets set with a server's --token or --agent-token stay valid: change them if they have leaked");
     status.pending.nodes.retain(|node| rotation.request.skip_nodes.contains(node));
     for node in &status.pending.nodes {
         println!("node {} was skipped: start its agent with a new --token", escape(node));

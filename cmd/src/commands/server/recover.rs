@@ -15,11 +15,11 @@ const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Without `force`, only explains what a recovery would do.
 pub async fn run(data_dir: &Path, force: bool) -> Result<()> {
     let store_dir = store_dir(data_dir);
+    if store::external::is_external(&store_dir)? {
+        anyhow::bail!("this server uses an external etcd: recover etcd's quorum, or restore a snapshot");
+    }
     if !store::store_exists(&store_dir) {
         anyhow::bail!("there is no server in {}: set --data-dir to a server's data directory", data_dir.display());
-    }
-    if store::external::is_external(&store_dir) {
-        anyhow::bail!("this server uses an external etcd: recover etcd's quorum, or restore a snapshot");
     }
     if force { recover(data_dir).await } else { Err(warning(data_dir)) }
 }

@@ -35,6 +35,8 @@ const UNRECORDED_VERSION: &str = "0.1.0";
 
 #[derive(Clone, Default)]
 pub struct Options {
+    /// Whether the command has `--skip-upgrade-snapshot`.
+    pub has_skip_flag: bool,
     pub skips_snapshot: bool,
     pub passphrase: Option<Passphrase>,
 }
@@ -54,10 +56,15 @@ pub async fn prepare(data_dir: &Path, datastore: Option<&Datastore>, options: &O
     let saved = SnapshotArchive::of_existing_files(data_dir, revision, &image)
         .map_err(anyhow::Error::msg)
         .and_then(|archive| save(data_dir, &archive, version, options.passphrase.as_ref()));
+    let alternative = if options.has_skip_flag {
+        "start without a way back with `minik8s server --skip-upgrade-snapshot`"
+    } else {
+        "run the previous release"
+    };
     let file = saved.with_context(|| {
         format!(
             "cannot take the snapshot that precedes the first start of minik8s {VERSION}; the store is unchanged. \
-             Remove the cause, or start without a way back with `minik8s server --skip-upgrade-snapshot`"
+             Remove the cause, or {alternative}"
         )
     })?;
     println!("snapshot for rolling back to minik8s {}: {}", output::escape(version), file.display());
@@ -96,7 +103,8 @@ pub fn snapshots(data_dir: &Path) -> Result<Vec<PathBuf>> {
 }
 
 async fn export(config: store::Config, datastore: Option<&Datastore>) -> Result<Option<(Revision, Vec<u8>)>> {
-    let Some(datastore) = datastore.filter(|_| store::external::is_external(&config.dir)) else {
+    let is_external = store::external::is_external(&config.dir)?;
+    let Some(datastore) = datastore.filter(|_| is_external) else {
         return Ok(store::export_offline(&config)?);
     };
     let store = Store::open_external(config, datastore.clone()).await?;
@@ -159,7 +167,7 @@ mod tests {
         for (content, expected) in [(newer, "format 999 of the newer minik8s 9.0.0"), ("{", "is damaged")] {
             fs::write(store_dir(dir.path()).join(record::FILE), content).unwrap();
             let error =
-                prepare(dir.path(), None, &Options { skips_snapshot: true, passphrase: None }).await.unwrap_err();
+                prepare(dir.path(), None, &Options { skips_snapshot: true, ..Options::default() }).await.unwrap_err();
             assert!(error.to_string().contains(expected), "{error}");
         }
     }
