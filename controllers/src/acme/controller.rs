@@ -108,7 +108,7 @@ impl AcmeController {
         if !has_class {
             let message = format!(
                 "Cannot order or renew certificates: IngressClass {built_in:?}, which carries the challenges, is \
-                 missing. If the server does not recreate it, see the server's log"
+                 missing. A server recreates it at its next start, at the latest"
             );
             let (note, mut warnings) = (EventNote::warning(FAILED_REASON, message), requests.refusals);
             warnings.extend(requests.by_secret.values().flat_map(|request| request.events(&note)));
