@@ -122,6 +122,10 @@ async fn create_missing(cluster: &Cluster, objects: Vec<Value>) -> Result<()> {
         }
         match result {
             Ok(is_created) => created += usize::from(is_created),
+            Err(error) if group_kind(object) == ("networking.k8s.io", "NetworkPolicy") => {
+                errors.push(error.context("stopped, so that no workload starts without its NetworkPolicy"));
+                return report(&errors, "objects");
+            }
             Err(error) => errors.push(error),
         }
     }
