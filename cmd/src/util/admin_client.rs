@@ -173,6 +173,11 @@ impl AdminClient {
                 );
                 bail!(RequestError { status: None, message })
             }
+            // In TLS 1.3, a client learns only after the handshake that its certificate was refused.
+            Err(error) if error.is_request() => {
+                let hint = "If this repeats, the server may refuse the client certificate: see `minik8s kubeconfig`";
+                return Err(error).context(format!("cannot {action}: the connection to {server} was closed. {hint}"));
+            }
             response => response.with_context(context)?,
         };
         let status = response.status();

@@ -48,6 +48,9 @@ pub async fn run(flags: Revoke) -> Result<()> {
     if selected.includes_caller {
         println!("the server has a new admin kubeconfig: `minik8s kubeconfig` prints it, and --merge installs it");
     }
+    if selected.certificates.iter().any(|certificate| certificate.user.starts_with("system:node:")) {
+        println!("to bring a node back, delete its agent/identity.json, and restart it with its name and a token");
+    }
     let mut deadline = pin!(sleep(flags.timeout));
     loop {
         let Pending { servers, mut nodes, .. } = connection.status().await?.pending;

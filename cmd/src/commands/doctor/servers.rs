@@ -46,7 +46,10 @@ async fn probe(admin: &AdminClient, cluster: &mut Cluster) -> Result<()> {
     let response = match admin.request(Method::GET, READYZ).timeout(RESPONSE_TIMEOUT).send().await {
         Ok(response) => response,
         Err(error) => {
-            let reason = client::failover::failure_reason(&error);
+            let mut reason = client::failover::failure_reason(&error);
+            if !error.is_connect() && !error.is_timeout() {
+                reason += ", after the TLS handshake: the server may refuse the client certificate";
+            }
             servers.connection_error = Some(format!("Cannot connect to {}: {reason}", servers.url));
             return Ok(());
         }

@@ -67,7 +67,7 @@ impl Passphrase {
     }
 
     fn content(file: &Path) -> Result<Vec<u8>> {
-        fs::read(file).with_context(|| format!("read the passphrase in {}", file.display()))
+        fs::read(file).with_context(|| format!("cannot read the passphrase in {}", file.display()))
     }
 
     fn parse(content: &[u8]) -> Passphrase {
