@@ -113,7 +113,8 @@ fn resumes_after_crashes_and_takes_back_a_node_that_was_off() -> Result<()> {
 
     for (file, path) in [("token", "join"), ("server-token", "servers")] {
         let token = format!("$(cut -d. -f1,2 m/{file}).$(cut -d. -f3 old-{file})");
-        let line = format!("curl -sSfk --oauth2-bearer {token} -d {{}} {}/minik8s/v1/{path}", SERVERS[0]);
+        // No body: curl can report a stream error if an HTTP/2 response comes before it has sent one.
+        let line = format!("curl -sSfk --oauth2-bearer {token} -X POST {}/minik8s/v1/{path}", SERVERS[0]);
         fails_with(shell(&cluster, &line), "error: 401").context("an old secret with the new CA's hash")?;
     }
     Server::join(&mut cluster, "s3", "10.77.0.103").map(drop)
