@@ -86,9 +86,8 @@ impl Connection {
                 None => RequestError::Http(error.into_error()),
             }
         })?;
-        let has_body = !response.body().is_end_stream();
-        message::check_framing(response.headers_mut(), has_body)?;
-        self.is_response_pending = has_body;
+        message::check_framing(response.headers_mut())?;
+        self.is_response_pending = !response.body().is_end_stream();
         // Do not reuse the connection after an early response: the backend may not have read the rest of the body, and
         // would take it for the next request.
         let is_early = upload.is_some_and(|upload| upload.is_in_progress());

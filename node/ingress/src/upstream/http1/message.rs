@@ -7,8 +7,6 @@ use hyper::body::Body;
 /// <https://www.rfc-editor.org/rfc/rfc9112#section-6>
 #[derive(Debug, thiserror::Error)]
 pub enum FramingError {
-    #[error("the backend's response has both Content-Length and Transfer-Encoding")]
-    LengthAndChunked,
     #[error("the backend's response has a transfer coding other than chunked")]
     UnsupportedCoding,
     #[error("the backend's response has a Content-Length that is not one number")]
@@ -37,8 +35,9 @@ pub fn request<B: Body>(parts: &Parts, body: B) -> Request<B> {
     request
 }
 
-/// Rejects ambiguous framing. Leaves at most one Content-Length, and no Transfer-Encoding.
-pub fn check_framing(headers: &mut HeaderMap, has_body: bool) -> Result<(), FramingError> {
+/// Rejects ambiguous framing. Leaves at most one Content-Length, and no Transfer-Encoding. If a response had
+/// both, hyper has removed its Content-Length, as RFC 9112 requires.
+pub fn check_framing(headers: &mut HeaderMap) -> Result<(), FramingError> {
     let mut lengths = headers.get_all(header::CONTENT_LENGTH).iter().map(parse_length);
     let length = lengths.next().transpose()?;
     let mut is_repeated = false;
@@ -55,9 +54,6 @@ pub fn check_framing(headers: &mut HeaderMap, has_body: bool) -> Result<(), Fram
     let Some(coding) = codings.next() else { return Ok(()) };
     if !coding.as_bytes().eq_ignore_ascii_case(b"chunked") || codings.next().is_some() {
         return Err(FramingError::UnsupportedCoding);
-    }
-    if has_body && length.is_some() {
-        return Err(FramingError::LengthAndChunked);
     }
     headers.remove(header::TRANSFER_ENCODING);
     Ok(())
