@@ -123,17 +123,33 @@ pub fn validate_request_ref(errors: &mut Errors, path: &Path<'_>, name: &str, re
 pub fn request(errors: &mut Errors, path: &Path<'_>, request: &Value) {
     match (request.get("exactly"), items(request, "firstAvailable").is_empty()) {
         (None, true) => errors.required(path, "exactly one of `exactly` or `firstAvailable` is required"),
-        (Some(_), false) => {
+        (Some(exactly), false) => {
             errors.invalid_str(
                 path,
                 "",
                 "exactly one of `exactly` or `firstAvailable` is required, but multiple fields are set",
             );
-            ["exactly", "firstAvailable"]
-                .iter()
-                .for_each(|key| errors.nested_errors(&path.child(key), NestedErrors::Suppress));
+            errors.nested_errors(&path.child("exactly.deviceClassName"), NestedErrors::Suppress);
+            keep_declarative_errors(errors, &path.child("exactly"), exactly);
+            for (index, subrequest) in items(request, "firstAvailable").iter().enumerate() {
+                keep_declarative_errors(errors, &path.child("firstAvailable").index(index), subrequest);
+            }
         }
         _ => {}
+    }
+}
+
+/// In a request that sets both alternatives, Kubernetes applies only its declarative validation to them.
+fn keep_declarative_errors(errors: &mut Errors, path: &Path<'_>, request: &Value) {
+    let mut suppress = |path: &Path<'_>| errors.nested_errors(path, NestedErrors::Suppress);
+    for key in ["name", "count", "capacity"] {
+        suppress(&path.child(key));
+    }
+    for index in 0..items(request, "selectors").len() {
+        suppress(&path.child("selectors").index(index));
+    }
+    for index in 0..items(request, "tolerations").len() {
+        suppress(&path.child("tolerations").index(index).child("value"));
     }
 }
 

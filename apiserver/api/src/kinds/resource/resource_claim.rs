@@ -174,6 +174,10 @@ mod tests {
                 json!([{"name": "r", "firstAvailable": [{"name": "a"}]}]),
                 "spec.devices.requests[0].firstAvailable[0].deviceClassName",
             ),
+            (
+                json!([{"name": "r", "exactly": {"count": -1}, "firstAvailable": [{"selectors": [{}]}]}]),
+                "spec.devices.requests[0] spec.devices.requests[0].firstAvailable[0].deviceClassName",
+            ),
         ];
         for (requests, expected) in table {
             assert_eq!(error_fields(&claim(requests.clone(), json!({}))), expected, "{requests}");
