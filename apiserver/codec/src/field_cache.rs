@@ -3,45 +3,76 @@
 
 use std::ptr;
 
-use api::schema::Message;
+use api::schema::{Field, Message};
+use wide::u8x16;
 
-/// Several times the fields in a pod. Positions that map to the same slot evict each other.
-const SLOTS: usize = 2048;
+/// Positions that map to the same slot evict each other, so this is a hundred times the fields in a pod.
+const SLOTS: usize = 1 << 15;
+const EMPTY_SLOT: u16 = u16::MAX;
 
 /// The latest field at each position, within one chunk.
-pub struct FieldCache<'t>(Vec<Option<CachedField<'t>>>);
+pub struct FieldCache<'t> {
+    /// Indexes into `fields`.
+    slots: Vec<u16>,
+    fields: Vec<CachedField<'t>>,
+}
 
 /// A hash of the field numbers and array indexes that lead to a value.
 #[derive(Clone, Copy, Default)]
 pub struct Position(usize);
 
-#[derive(Clone, Copy)]
+/// A field of an object of at most 16 KiB.
 pub struct CachedField<'t> {
     pub message: &'t Message,
-    /// The JSON key and value, and the byte after them, so that a number is not taken for the start of a longer one.
+    /// `None` for a member of an inline field.
+    pub field: Option<&'t Field>,
+    /// The object's JSON from the field's key on.
     pub text: &'t [u8],
+    /// Where the value is in `text`.
+    pub value_start: u16,
+    pub value_end: u16,
     pub number: u32,
     /// Where its encoding is in the expanded chunk.
     pub start: u32,
     pub length: u32,
 }
 
+/// What some JSON has in common with the cached field.
+pub enum Hit<'c, 't> {
+    KeyAndValue(&'c mut CachedField<'t>),
+    Key { field: &'t Field, value_start: u16 },
+}
+
 impl Default for FieldCache<'_> {
     fn default() -> Self {
-        FieldCache(vec![None; SLOTS])
+        FieldCache { slots: vec![EMPTY_SLOT; SLOTS], fields: Vec::new() }
     }
 }
 
 impl<'t> FieldCache<'t> {
-    /// Returns the cached field, if `text` starts with it.
-    #[inline]
-    pub fn get(&mut self, position: Position, message: &Message, text: &[u8]) -> Option<&mut CachedField<'t>> {
-        self.0[position.slot()].as_mut().filter(|field| ptr::eq(field.message, message) && text.starts_with(field.text))
+    #[inline(always)]
+    pub fn get(&mut self, position: Position, message: &Message, text: &[u8]) -> Option<Hit<'_, 't>> {
+        let cached = self.fields.get_mut(usize::from(self.slots[position.slot()]));
+        let cached = cached.filter(|cached| ptr::eq(cached.message, message))?;
+        // The byte after the value must be equal too, so that a number is not taken for the start of a longer one.
+        let needed = usize::from(cached.value_end) + 1;
+        let (equal, value_start) = (common_prefix_len(cached.text, text, needed), cached.value_start);
+        if equal >= needed {
+            return Some(Hit::KeyAndValue(cached));
+        }
+        cached.field.filter(|_| equal >= value_start.into()).map(|field| Hit::Key { field, value_start })
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn set(&mut self, position: Position, field: CachedField<'t>) {
-        self.0[position.slot()] = Some(field);
+        let slot = &mut self.slots[position.slot()];
+        match self.fields.get_mut(usize::from(*slot)) {
+            Some(cached) => *cached = field,
+            None => {
+                *slot = self.fields.len() as u16;
+                self.fields.push(field);
+            }
+        }
     }
 }
 
@@ -55,5 +86,40 @@ impl Position {
     #[inline]
     fn slot(self) -> usize {
         self.0 >> (usize::BITS - SLOTS.ilog2())
+    }
+}
+
+/// May stop counting once it has reached `needed`.
+#[inline(always)]
+pub fn common_prefix_len(lhs: &[u8], rhs: &[u8], needed: usize) -> usize {
+    let mut length = 0;
+    for (lhs, rhs) in lhs.as_chunks::<32>().0.iter().zip(rhs.as_chunks::<32>().0) {
+        let (lhs, rhs) = (lhs.as_chunks().0, rhs.as_chunks().0);
+        let lane = |index: usize| u8x16::new(lhs[index]).cmp_eq(u8x16::new(rhs[index])).move_mask() as u32;
+        let equal = lane(0) | lane(1) << 16;
+        if equal != u32::MAX {
+            return length + equal.trailing_ones() as usize;
+        }
+        length += 32;
+        if length >= needed {
+            return length;
+        }
+    }
+    length + lhs[length..].iter().zip(&rhs[length..]).take_while(|(lhs, rhs)| lhs == rhs).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn common_prefix_ends_at_a_difference_or_with_the_shorter_text() {
+        let text = [b'a'; 100];
+        for index in 0..text.len() {
+            let mut other = text;
+            other[index] = b'b';
+            assert_eq!(common_prefix_len(&text, &other, index + 1), index);
+            assert_eq!(common_prefix_len(&text, &text[..index], index + 1), index);
+        }
     }
 }

@@ -6,6 +6,7 @@ pub use crate::chunk::Chunk;
 use crate::{
     Error,
     field_cache::FieldCache,
+    previous_item::{PreviousItem, is_similar},
     protobuf::{History, MAX_PADDED_LENGTH, Writer},
 };
 
@@ -25,22 +26,30 @@ pub struct ChunkEncoder<'t> {
     part: Part,
     chunk: Chunk,
     cache: Option<FieldCache<'t>>,
+    previous: PreviousItem<'t>,
 }
 
 impl<'t> ChunkEncoder<'t> {
     pub fn new(message: &'t Message, part: Part, item_count: usize) -> Self {
         let cache = (item_count >= MIN_CACHED_ITEMS).then(FieldCache::default);
-        ChunkEncoder { message, part, chunk: Chunk::default(), cache }
+        ChunkEncoder { message, part, chunk: Chunk::default(), cache, previous: PreviousItem::default() }
     }
 
     /// Appends an item: the object's fields, then `extra_fields`, which are already encoded. An error appends nothing.
-    pub fn push(&mut self, object: &'t [u8], extra_fields: &[u8]) -> Result<(), Error> {
+    /// `next_object` is only a hint, and is empty at the end of the list.
+    pub fn push(&mut self, object: &'t [u8], extra_fields: &[u8], next_object: &[u8]) -> Result<(), Error> {
+        prefetch(next_object);
         let (offset, start) = (self.chunk.literals.len(), self.expanded_bytes());
         let object_index = self.chunk.object_count as u32;
         self.chunk.object_count += 1;
+        if self.previous.append_edited(object, extra_fields, &mut self.chunk).is_some() {
+            return Ok(());
+        }
+        self.previous.reset(object, start, extra_fields.len());
         if let Some(cache) = self.cache.as_mut().filter(|_| object.len() <= MAX_PADDED_LENGTH) {
             let history = History { cache, references: &mut self.chunk.references, object_index };
             let mut writer = Writer::new(&mut self.chunk.literals, Some(history));
+            writer.recorded = is_similar(object, next_object).then_some(&mut self.previous);
             // Protobuf can be longer than the JSON.
             if writer.item(self.message, self.part, object, extra_fields).is_ok()
                 && self.chunk.expanded_bytes() - start <= MAX_PADDED_LENGTH
@@ -48,7 +57,7 @@ impl<'t> ChunkEncoder<'t> {
                 return Ok(());
             }
             self.chunk.truncate(offset);
-            *cache = FieldCache::default();
+            (*cache, self.previous) = Default::default();
         }
         let written = Writer::new(&mut self.chunk.literals, None).item(self.message, self.part, object, extra_fields);
         written.inspect_err(|_| self.chunk.truncate(offset))
@@ -64,8 +73,24 @@ impl<'t> ChunkEncoder<'t> {
     }
 }
 
+/// Starts to load an object's first cache lines and its last page. The CPU follows on by itself, but cannot guess where
+/// in memory the next object is.
+#[cfg(target_arch = "x86_64")]
+fn prefetch(object: &[u8]) {
+    use std::arch::x86_64::{_MM_HINT_T1, _mm_prefetch};
+    const LINE_BYTES: usize = 64;
+    const LINES: usize = 12;
+    for byte in object.iter().step_by(LINE_BYTES).take(LINES).chain(object.last()) {
+        // SAFETY: every x86-64 CPU has SSE, and a prefetch changes no memory.
+        unsafe { _mm_prefetch::<_MM_HINT_T1>(std::ptr::from_ref(byte).cast()) };
+    }
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+fn prefetch(_object: &[u8]) {}
+
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use api::{
         protobuf::{decode, encode},
         schema,
@@ -74,14 +99,14 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::protobuf::begin;
+    use crate::{gzip, protobuf::begin};
 
     proptest! {
         /// Few distinct values, so that fields often repeat, move and extend each other.
         #[test]
         fn cached_items_decode_to_their_objects(pods in vec(vec(("[ab]{1,2}", 1..13), 1..4), 1..30)) {
-            let pods: Vec<Value> = pods.iter().map(|containers| pod(containers)).collect();
-            prop_assert_eq!(decoded(&pods, usize::MAX), decoded(&pods, 0));
+            let pods: Vec<String> = pods.iter().map(|containers| pod(containers).to_string()).collect();
+            prop_assert_eq!(decoded(&pods, Part::Object, usize::MAX), decoded(&pods, Part::Object, 0));
         }
     }
 
@@ -96,32 +121,41 @@ mod tests {
         let long_json = with("nodeName", "n".repeat(MAX_PADDED_LENGTH).into());
         let long_protobuf = with("securityContext", json!({"supplementalGroups": vec![-1; 2000]}));
         let invalid = with("priority", json!({}));
-        let pods = [&small, &long_json, &small, &long_protobuf, &small, &invalid, &small].map(Value::clone);
-        let items = decoded(&pods, usize::MAX);
+        let pods = [&small, &long_json, &small, &long_protobuf, &small, &invalid, &small].map(Value::to_string);
+        let items = decoded(&pods, Part::Object, usize::MAX);
         assert_eq!(items.len(), pods.len() - 1);
-        assert!(items == decoded(&pods, 0));
+        assert!(items == decoded(&pods, Part::Object, 0));
     }
 
     #[test]
     fn replicas_are_buffered_in_a_fraction_of_their_size() {
-        let chunk = chunk(&vec![pod(&[("a".repeat(100), 1)]).to_string(); 100], usize::MAX);
+        let chunk = chunk(&vec![pod(&[("a".repeat(100), 1)]).to_string(); 100], Part::Object, usize::MAX);
         assert!(chunk.memory_bytes() * 10 < chunk.expanded_bytes());
     }
 
-    fn chunk(pods: &[String], item_count: usize) -> Chunk {
-        let mut encoder = ChunkEncoder::new(schema::by_kind("v1", "Pod").unwrap(), Part::Object, item_count);
-        for pod in pods {
-            _ = encoder.push(pod.as_bytes(), &[]);
+    /// Extra fields that differ in every item, and sometimes in length.
+    pub fn generation(index: usize) -> Vec<u8> {
+        let mut out = Vec::new();
+        encode::nested(&mut out, 1, |out| encode::varint(out, 7, 120 + index as u64));
+        out
+    }
+
+    pub fn chunk(pods: &[String], part: Part, item_count: usize) -> Chunk {
+        let mut encoder = ChunkEncoder::new(schema::by_kind("v1", "Pod").unwrap(), part, item_count);
+        for (index, pod) in pods.iter().enumerate() {
+            _ = encoder.push(pod.as_bytes(), &generation(index), pod.as_bytes());
         }
         encoder.finish()
     }
 
-    fn decoded(pods: &[Value], item_count: usize) -> Vec<Value> {
-        let pods: Vec<String> = pods.iter().map(Value::to_string).collect();
+    pub fn decoded(pods: &[String], part: Part, item_count: usize) -> Vec<Value> {
         let (mut out, start) = begin("v1", "PodList");
-        out.extend(chunk(&pods, item_count).expand(&Vec::from_iter(pods.iter().map(String::as_bytes))));
+        let chunk = chunk(pods, part, item_count);
+        let expanded = chunk.expand(&Vec::from_iter(pods.iter().map(String::as_bytes)));
+        gzip::tests::round_trip(&expanded, chunk.repetitions());
+        out.extend(expanded);
         encode::end(&mut out, start);
-        decode(&out).unwrap()["items"].as_array().unwrap().clone()
+        decode(&out).unwrap()["items"].as_array().cloned().unwrap_or_default()
     }
 
     fn pod(containers: &[(String, i32)]) -> Value {

@@ -15,9 +15,10 @@ use serde_json::Value;
 use crate::{
     Error,
     chunk::{References, Source},
-    field_cache::{CachedField, FieldCache, Position},
+    field_cache::{CachedField, FieldCache, Hit, Position},
     json,
     list::Part,
+    previous_item::PreviousItem,
     projection,
     scan::{Scanner, ShortString},
 };
@@ -76,6 +77,8 @@ pub fn fields(message: &Message, object: &[u8], out: &mut Vec<u8>) -> Result<(),
 pub(crate) struct Writer<'a, 't> {
     out: &'a mut Vec<u8>,
     history: Option<History<'a, 't>>,
+    /// Records the current item for the next one. Needs `history`.
+    pub recorded: Option<&'a mut PreviousItem<'t>>,
     position: Position,
 }
 
@@ -90,7 +93,7 @@ pub(crate) struct History<'a, 't> {
 
 impl<'a, 't> Writer<'a, 't> {
     pub fn new(out: &'a mut Vec<u8>, history: Option<History<'a, 't>>) -> Self {
-        Writer { out, history, position: Position::default() }
+        Writer { out, history, recorded: None, position: Position::default() }
     }
 
     pub fn item(
@@ -111,29 +114,42 @@ impl<'a, 't> Writer<'a, 't> {
                 }
             }
             writer.out.extend_from_slice(extra_fields);
+            if let Some(item) = &mut writer.recorded {
+                item.json_bytes = scanner.position();
+            }
             Ok(())
         })
     }
 
     /// The hot loop. A field's position derives from the field before it, so a cached one is found without parsing.
     fn members(&mut self, message: &'t Message, scanner: &mut Scanner<'t>) -> Result<(), Error> {
-        let find_field = message.own_field_finder();
         let (parent, mut number, mut long_key) = (self.position, 0, None);
         scanner.members(
             #[inline(always)]
             |scanner| {
                 let (text, start, position) = (scanner.rest(), self.expanded_bytes() as u32, parent.child(number));
-                if let Some(History { cache, references, .. }) = &mut self.history
-                    && let Some(cached) = cache.get(position, message, text)
-                {
-                    let source = Source::Earlier { distance: start - cached.start };
-                    references.push(self.out.len() as u32, cached.length, source);
-                    scanner.advance(cached.text.len() - 1);
-                    (cached.start, number) = (start, cached.number);
-                    return Ok(());
-                }
-                let name = scanner.key(&mut long_key)?;
-                let field = find_field(name);
+                let hit = self.history.as_mut().and_then(
+                    #[inline(always)]
+                    |history| Some((history.cache.get(position, message, text)?, &mut history.references)),
+                );
+                let (name, field) = match hit {
+                    Some((Hit::KeyAndValue(cached), references)) => {
+                        let source = Source::Earlier { distance: start - cached.start };
+                        references.push(self.out.len() as u32, cached.length, source);
+                        scanner.advance(cached.value_end.into());
+                        (cached.start, number) = (start, cached.number);
+                        return Ok(());
+                    }
+                    Some((Hit::Key { field, value_start }, _)) => {
+                        scanner.advance(value_start.into());
+                        (field.name.as_bytes(), Some(field))
+                    }
+                    None => {
+                        let name = scanner.key(&mut long_key)?;
+                        (name, message.own_field_finder()(name))
+                    }
+                };
+                let value_start = (text.len() - scanner.rest().len()) as u16;
                 // Any number that differs from its neighbors' serves for an inline field.
                 number = field.map_or(!(name.len() as u32), |field| field.number);
                 self.position = parent.child(number);
@@ -141,11 +157,15 @@ impl<'a, 't> Writer<'a, 't> {
                     Some(field) => self.field(field, scanner)?,
                     None => self.member(message, name, scanner)?,
                 }
-                let length = self.expanded_bytes() as u32 - start;
-                if let Some(history) = &mut self.history
-                    && let Some(text) = text.get(..=text.len() - scanner.rest().len())
-                {
-                    history.cache.set(position, CachedField { message, text, number, start, length });
+                let end = self.expanded_bytes();
+                if let Some(history) = &mut self.history {
+                    let (value_end, length) = ((text.len() - scanner.rest().len()) as u16, end as u32 - start);
+                    let cached = CachedField { message, field, text, value_start, value_end, number, start, length };
+                    history.cache.set(position, cached);
+                    if let (Some(item), Some(field)) = (&mut self.recorded, field) {
+                        let json = scanner.position() - usize::from(value_end - value_start)..scanner.position();
+                        item.record_field(field, json, start as usize..end);
+                    }
                 }
                 Ok(())
             },
@@ -154,7 +174,7 @@ impl<'a, 't> Writer<'a, 't> {
 
     /// Handles the most common values itself, since a call would cost as much as the work.
     #[inline(always)]
-    fn field(&mut self, field: &'t Field, scanner: &mut Scanner<'t>) -> Result<(), Error> {
+    pub fn field(&mut self, field: &'t Field, scanner: &mut Scanner<'t>) -> Result<(), Error> {
         if let Type::String = field.ty
             && let Some(ShortString { window, length }) = scanner.short_string()
         {
@@ -265,15 +285,17 @@ impl<'a, 't> Writer<'a, 't> {
     #[inline(always)]
     fn nested(&mut self, number: u32, fill: impl FnOnce(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
         let start = encode::begin(self.out, number);
-        let is_padded = self.history.is_some();
-        if is_padded {
+        if self.history.is_some() {
             self.out.push(0);
         }
         let expanded_start = self.expanded_bytes();
         fill(self)?;
-        if is_padded {
-            let length = self.expanded_bytes() - expanded_start;
-            (self.out[start - 1], self.out[start]) = (length as u8 | 0x80, (length >> 7) as u8);
+        let content = expanded_start..self.expanded_bytes();
+        if self.history.is_some() {
+            [self.out[start - 1], self.out[start]] = padded_length(content.end - content.start);
+            if let Some(item) = &mut self.recorded {
+                item.record_message(content);
+            }
         } else {
             encode::end(self.out, start);
         }
@@ -284,6 +306,11 @@ impl<'a, 't> Writer<'a, 't> {
     fn expanded_bytes(&self) -> usize {
         self.out.len() + self.history.as_ref().map_or(0, |history| history.references.bytes())
     }
+}
+
+#[inline(always)]
+pub(crate) fn padded_length(length: usize) -> [u8; 2] {
+    [length as u8 | 0x80, (length >> 7) as u8]
 }
 
 /// Encodes a JSON string. Returns `None` if it is invalid for the type.

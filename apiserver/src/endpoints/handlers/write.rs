@@ -290,7 +290,8 @@ pub async fn delete_collection(mut context: RequestContext) -> Result<Response<B
             }
         }
     }
-    let mut response = response::list(&view, items, &list_meta, &context.app.caches.list_bodies);
+    let mut response =
+        response::list(&view, items, &list_meta, &context.app.caches.list_bodies, &context.parts.headers);
     response::warn(&mut response, options.warning(&context.target.kind).as_slice());
     Ok(response)
 }
