@@ -9,6 +9,7 @@ use wide::u8x16;
 /// Positions that map to the same slot evict each other, so this is a hundred times the fields in a pod.
 const SLOTS: usize = 1 << 15;
 const EMPTY_SLOT: u16 = u16::MAX;
+const _: () = assert!(SLOTS <= EMPTY_SLOT as usize);
 
 /// The latest field at each position, within one chunk.
 pub struct FieldCache<'t> {

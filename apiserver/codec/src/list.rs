@@ -73,7 +73,7 @@ impl<'t> ChunkEncoder<'t> {
     }
 }
 
-/// Starts to load an object's first cache lines and its last page. The CPU follows on by itself, but cannot guess where
+/// Starts to load an object's first cache lines and its last one. The CPU follows on by itself, but cannot guess where
 /// in memory the next object is.
 #[cfg(target_arch = "x86_64")]
 fn prefetch(object: &[u8]) {
@@ -143,7 +143,7 @@ pub(crate) mod tests {
     pub fn chunk(pods: &[String], part: Part, item_count: usize) -> Chunk {
         let mut encoder = ChunkEncoder::new(schema::by_kind("v1", "Pod").unwrap(), part, item_count);
         for (index, pod) in pods.iter().enumerate() {
-            _ = encoder.push(pod.as_bytes(), &generation(index), pod.as_bytes());
+            _ = encoder.push(pod.as_bytes(), &generation(index), pods.get(index + 1).map_or(&[], String::as_bytes));
         }
         encoder.finish()
     }

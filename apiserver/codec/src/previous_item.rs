@@ -111,7 +111,7 @@ impl<'t> PreviousItem<'t> {
                 return None;
             }
             let (mut json, mut encoded) = (shifted(&leaf.json, json_growth), shifted(&leaf.encoded, growth));
-            // A number can differ only after its old end.
+            // The end counts, because that is where a longer number first differs.
             if difference <= leaf.json.end {
                 let (mut scanner, start) = (Scanner::new(&object[json.start..]), self.edits.bytes.len());
                 Writer::new(&mut self.edits.bytes, None).field(leaf.field, &mut scanner).ok()?;
@@ -142,7 +142,8 @@ impl<'t> PreviousItem<'t> {
         for content in &mut self.messages {
             let new = moved(content.start)..moved(content.end);
             if new.len() != content.len() {
-                self.edits.push(content.start - 2..content.start, &padded_length(new.len()));
+                let length = padded_length(new.len());
+                self.edits.push(content.start - length.len()..content.start, &length);
             }
             *content = new;
         }
@@ -192,8 +193,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn edited_items_decode_to_their_objects(changes in vec(vec((0..9usize, 0..5usize), 0..4), 1..40)) {
-            let mut choices = [0; 9];
+        fn edited_items_decode_to_their_objects(changes in vec(vec((0..12usize, 0..5usize), 0..4), 1..40)) {
+            let mut choices = [0; 12];
             let pods = Vec::from_iter(changes.iter().map(|changes| {
                 changes.iter().for_each(|&(index, choice)| choices[index] = choice);
                 pod(choices)
@@ -219,7 +220,7 @@ mod tests {
     }
 
     /// The values extend each other, are empty, have escapes, cross a varint's size, or have the wrong type.
-    fn pod(choices: [usize; 9]) -> String {
+    fn pod(choices: [usize; 12]) -> String {
         let text = json!(["a", "ab", "", "a\"}", null]);
         let long = json!([125, 126, 127, 128, 129].map(|length| "l".repeat(length)));
         let time = json!(["2026-01-01T00:00:00Z", "2026-01-01T00:00:01Z", "1970-01-01T00:00:01Z", null, "now"]);
@@ -231,7 +232,10 @@ mod tests {
         let managed = json!([{"fieldsV1": pick(&map), "manager": pick(&text), "time": pick(&time)}]);
         let probe = json!({"httpGet": {"port": pick(&port)}});
         let container = json!({"args": pick(&list), "image": pick(&long), "livenessProbe": probe, "name": pick(&text)});
-        let spec = json!({"containers": [container], "nodeName": pick(&text)});
+        let mut spec = json!({"containers": [container], "nodeName": pick(&text)});
+        spec["activeDeadlineSeconds"] = pick(&json!([1, 12, 1234, -1, 0]));
+        spec["hostNetwork"] = pick(&json!([true, false, null, true, false]));
+        spec["overhead"] = json!({"cpu": pick(&json!(["1", "10m", 1, 12, null]))});
         json!({"metadata": {"labels": pick(&map), "managedFields": managed}, "spec": spec}).to_string()
     }
 }

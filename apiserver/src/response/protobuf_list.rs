@@ -46,16 +46,18 @@ impl ProtobufList {
         iter::once(self.head.clone()).chain(iter::from_fn(move || self.next_chunk(|_, expanded| expanded)))
     }
 
-    pub fn gzipped(mut self) -> impl Iterator<Item = Vec<u8>> {
+    pub fn gzipped(self) -> impl Iterator<Item = Vec<u8>> {
         let (mut encoder, mut out) = (GzipEncoder::default(), Vec::new());
         encoder.encode(&mut out, &self.head, []);
-        let mut unfinished = Some(encoder);
+        let mut unfinished = Some((self, encoder));
         iter::from_fn(move || {
-            let encoder = unfinished.as_mut()?;
+            let (list, encoder) = unfinished.as_mut()?;
             out.reserve(2 * MIN_GZIPPED_CHUNK_BYTES);
             while out.len() < MIN_GZIPPED_CHUNK_BYTES {
-                if self.next_chunk(|chunk, bytes| encoder.encode(&mut out, &bytes, chunk.repetitions())).is_none() {
-                    unfinished.take()?.finish(&mut out);
+                if list.next_chunk(|chunk, bytes| encoder.encode(&mut out, &bytes, chunk.repetitions())).is_none() {
+                    // The last chunk may be too small to be charged, so it must not keep the list in memory.
+                    let (_, encoder) = unfinished.take()?;
+                    encoder.finish(&mut out);
                     break;
                 }
             }

@@ -11,6 +11,9 @@ use crate::{
     },
 };
 
+/// Bounds the work for a request that is rejected anyway.
+const MAX_SUPPRESSED_ITEMS: usize = 32;
+
 const DOMAIN_LIMIT: usize = names::LABEL_LIMIT;
 /// The maximum length of a qualified name's identifier: `model` in `example.com/model`.
 const ID_LIMIT: usize = 32;
@@ -129,10 +132,11 @@ pub fn request(errors: &mut Errors, path: &Path<'_>, request: &Value) {
                 "",
                 "exactly one of `exactly` or `firstAvailable` is required, but multiple fields are set",
             );
+            // Only a subrequest has a declarative rule for this field.
             errors.nested_errors(&path.child("exactly.deviceClassName"), NestedErrors::Suppress);
-            keep_declarative_errors(errors, &path.child("exactly"), exactly);
-            for (index, subrequest) in items(request, "firstAvailable").iter().enumerate() {
-                keep_declarative_errors(errors, &path.child("firstAvailable").index(index), subrequest);
+            suppress_handwritten_errors(errors, &path.child("exactly"), exactly);
+            for (index, subrequest) in items(request, "firstAvailable").iter().enumerate().take(MAX_SUPPRESSED_ITEMS) {
+                suppress_handwritten_errors(errors, &path.child("firstAvailable").index(index), subrequest);
             }
         }
         _ => {}
@@ -140,15 +144,18 @@ pub fn request(errors: &mut Errors, path: &Path<'_>, request: &Value) {
 }
 
 /// In a request that sets both alternatives, Kubernetes applies only its declarative validation to them.
-fn keep_declarative_errors(errors: &mut Errors, path: &Path<'_>, request: &Value) {
+fn suppress_handwritten_errors(errors: &mut Errors, path: &Path<'_>, request: &Value) {
+    if errors.is_full() {
+        return;
+    }
     let mut suppress = |path: &Path<'_>| errors.nested_errors(path, NestedErrors::Suppress);
     for key in ["name", "count", "capacity"] {
         suppress(&path.child(key));
     }
-    for index in 0..items(request, "selectors").len() {
+    for index in 0..items(request, "selectors").len().min(MAX_SUPPRESSED_ITEMS) {
         suppress(&path.child("selectors").index(index));
     }
-    for index in 0..items(request, "tolerations").len() {
+    for index in 0..items(request, "tolerations").len().min(MAX_SUPPRESSED_ITEMS) {
         suppress(&path.child("tolerations").index(index).child("value"));
     }
 }
