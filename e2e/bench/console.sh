@@ -54,4 +54,6 @@ for _ in 1 2 3 4 5; do
 done
 echo "minik8s doctor, median of 5: $(median <"$dir/doctor.ms") ms"
 
-MINIK8S_BINARY=$bin in_ns npm --prefix "$(dirname "$0")/../../cmd/console" run -s benchmark -- "$kubeconfig" "$pods"
+# Playwright has no deadline for a script that waits for animation frames.
+MINIK8S_BINARY=$bin in_ns timeout --verbose 5m \
+  npm --prefix "$(dirname "$0")/../../cmd/console" run -s benchmark -- "$kubeconfig" "$pods"
