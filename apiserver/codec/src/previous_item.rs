@@ -12,7 +12,7 @@ use crate::{
     scan::Scanner,
 };
 
-/// Objects whose sizes differ by more rarely have the same structure.
+/// In bytes of JSON. A larger difference usually means added or removed fields, which an edit cannot express.
 const MAX_SIZE_DIFFERENCE: usize = 32;
 
 /// The last item of a chunk. Offsets into its encoding count from its start.
@@ -28,7 +28,7 @@ pub struct PreviousItem<'t> {
     leaves: Vec<Leaf<'t>>,
     /// The content of the messages around the leaves. Each follows its padded length.
     messages: Vec<Range<usize>>,
-    /// Kept only for their capacity.
+    /// Scratch space, reused between items to avoid allocations.
     edits: Edits,
 }
 
