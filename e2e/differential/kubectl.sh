@@ -20,8 +20,9 @@ mask() {
   perl -0777 -pe 's/^( *)managedFields:\n(\1(- |  ).*\n)+//mg; s/^( *)"managedFields": \[\n.*?^\1\],?\n//msg; s/\e\[[\d;]*m//g' | perl -pe '
     s/\d{4}-\d\d-\d\dT[\d:.]+Z/TIME/g; s/([A-Z][a-z]{2}, \d\d [A-Z][a-z]{2} \d{4}|\d{4}-\d\d-\d\d) [\d:]+ \+0000( UTC)?/TIME/g;
     s/[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}/UID/g;
-    s/((resourceVersion|Resource Version)"?: *)"?\d+"?/$1N/g; s/\b\d+(m|s|ms|h|d)(\d+(s|m|h))?\b( ago)?/AGE/g; s/<unknown>|<invalid>/AGE/g;
+    # Generated names come before ages, because a suffix such as 2456s looks like one.
     s/\b([0-9a-f]{8,10}|[bcdf-hj-np-tv-xz2-9]{8,10})-[a-z0-9]{5}\b/HASH-ID/g; s/(?<=-)[bcdf-hj-np-tv-xz2-9]{5}\b/ID/g;
+    s/((resourceVersion|Resource Version)"?: *)"?\d+"?/$1N/g; s/\b\d+(m|s|ms|h|d)(\d+(s|m|h))?\b( ago)?/AGE/g; s/<unknown>|<invalid>/AGE/g;
     s/\b10\.\d+\.\d+\.\d+\b/ADDRESS/g; s/\b3[0-2]\d{3}\b/PORT/g; s/eyJ[\w.-]+/TOKEN/g; s/127\.0\.0\.1:\d+/SERVER/g;
     s/[ \t]+/ /g; s/ $//; s/-{3,}/---/g; s/(pod-template-hash[=:]) ?"?[a-z0-9]+"?/$1H/g;
     s/kubectl[\w.]*-edit-\w+\.yaml/FILE/g; s/^[EW]\d{4} [\d:.]+ +\d+ \S+\] //;
