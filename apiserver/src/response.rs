@@ -4,7 +4,6 @@ pub mod caches;
 pub mod encode_cache;
 mod list;
 pub mod protobuf;
-mod protobuf_list;
 pub mod render;
 pub mod stream_sender;
 
@@ -248,8 +247,7 @@ mod tests {
         for count in [0, 1, 2, 500] {
             let items: Vec<_> = (0..count).map(|i| kv(&format!("c{i}"), 10 + i, 1000)).collect();
             let list_meta = ListMeta { revision: 99, continue_token: Some("t".into()), remaining_item_count: Some(3) };
-            let rendered =
-                read(list(&view(""), items, &list_meta, &ListCache::default(), &http::HeaderMap::new())).await;
+            let rendered = read(list(&view(""), items, &list_meta, &ListCache::default())).await;
             assert_eq!(rendered["kind"], "ConfigMapList");
             assert_eq!(
                 rendered["metadata"],
@@ -273,7 +271,6 @@ mod tests {
             vec![kv("a", 5, 1)],
             &list_meta,
             &ListCache::default(),
-            &http::HeaderMap::new(),
         );
         let table = read(table).await;
         assert_eq!((table["kind"].as_str(), table["rows"][0]["cells"][0].as_str()), (Some("Table"), Some("a")));

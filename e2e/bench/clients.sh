@@ -64,5 +64,5 @@ registry_up
 measure_minik8s minik8s-tenth $((n / 10))
 measure_minik8s minik8s "$n"
 [ -z "$oracle" ] || measure_kubernetes
-printf '### Recorded requests, %s pods\n\nOnly Kubernetes gzips large JSON lists, which is part of its CPU.\n\n' "$n"
+printf '### Recorded requests, %s pods\n\nOnly Kubernetes gzips large lists, which is part of its CPU.\n\n' "$n"
 python3 "$here/clients_table.py" "$dir"/{minik8s,minik8s-tenth}.results ${oracle:+"$dir/kubernetes.results"}

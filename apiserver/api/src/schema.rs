@@ -268,16 +268,14 @@ impl Message {
     /// The field with this JSON name, or the inline field whose type has it.
     #[inline(always)]
     pub fn field_or_inline_parent(&self, name: &[u8]) -> Option<&Field> {
-        self.own_field_finder()(name).or_else(|| self.inline_field_containing(name))
+        self.own_field(name).or_else(|| self.inline_field_containing(name))
     }
 
-    /// Returns a function that finds a field by its JSON name, but not in inline fields. For loops over many names.
+    /// Finds a field by its JSON name, but not in inline fields.
     #[inline(always)]
-    pub fn own_field_finder<'m>(&'m self) -> impl Fn(&[u8]) -> Option<&'m Field> {
+    pub fn own_field(&self, name: &[u8]) -> Option<&Field> {
         let fields = self.fields();
-        let names = self.names.get_or_init(|| FieldIndex::new(fields));
-        #[inline(always)]
-        move |name: &[u8]| names.find(fields, name)
+        self.names.get_or_init(|| FieldIndex::new(fields)).find(fields, name)
     }
 
     fn inline_field_containing(&self, name: &[u8]) -> Option<&Field> {

@@ -1,8 +1,6 @@
 //! A part of an encoded list, which refers to bytes that are already in memory instead of copying them. A large list
 //! thus waits for its client in a fraction of its size.
 
-use crate::gzip::Repetition;
-
 #[derive(Default)]
 pub struct Chunk {
     /// The encoding without the referenced bytes.
@@ -63,22 +61,6 @@ impl Chunk {
         }
         out.extend_from_slice(&self.literals[offset..]);
         out
-    }
-
-    /// Returns where the encoding repeats itself.
-    pub fn repetitions(&self) -> impl Iterator<Item = Repetition> {
-        let mut referenced_bytes = 0;
-        self.references.entries.iter().filter_map(move |reference| {
-            let (start, length) = (reference.offset as usize + referenced_bytes, reference.length as usize);
-            referenced_bytes += length;
-            let Source::Earlier { distance } = reference.source else { return None };
-            Some(Repetition { start, length, distance: distance as usize })
-        })
-    }
-
-    /// Returns how much of the encoding gzip replaces with matches.
-    pub fn compressible_bytes(&self) -> usize {
-        self.repetitions().filter(Repetition::is_compressible).map(|repetition| repetition.length).sum()
     }
 
     /// Removes the literals from `offset` on, and the references that follow any of them.

@@ -9,7 +9,6 @@
 //! - [`rename`]: renames its top-level fields
 //! - [`protobuf`]: transcodes it to protobuf responses
 //! - [`list`], `previous_item`, `field_cache`, `chunk`: do so for list items, and reuse the fields that repeat
-//! - [`gzip`]: compresses a list by those repetitions
 //!
 //! Invariant: only JSON that a server wrote is scanned here. Client input is parsed by `serde_json`, which also handles
 //! the rare cases here: escapes and floats.
@@ -18,7 +17,6 @@ mod brackets;
 mod chunk;
 pub mod custom_resource;
 mod field_cache;
-pub mod gzip;
 pub mod json;
 pub mod list;
 pub mod managed_fields;

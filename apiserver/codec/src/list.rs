@@ -99,7 +99,7 @@ pub(crate) mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::{gzip, protobuf::begin};
+    use crate::protobuf::begin;
 
     proptest! {
         /// Few distinct values, so that fields often repeat, move and extend each other.
@@ -150,10 +150,7 @@ pub(crate) mod tests {
 
     pub fn decoded(pods: &[String], part: Part, item_count: usize) -> Vec<Value> {
         let (mut out, start) = begin("v1", "PodList");
-        let chunk = chunk(pods, part, item_count);
-        let expanded = chunk.expand(&Vec::from_iter(pods.iter().map(String::as_bytes)));
-        gzip::tests::round_trip(&expanded, chunk.repetitions());
-        out.extend(expanded);
+        out.extend(chunk(pods, part, item_count).expand(&Vec::from_iter(pods.iter().map(String::as_bytes))));
         encode::end(&mut out, start);
         decode(&out).unwrap()["items"].as_array().cloned().unwrap_or_default()
     }

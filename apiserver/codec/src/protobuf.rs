@@ -146,7 +146,7 @@ impl<'a, 't> Writer<'a, 't> {
                     }
                     None => {
                         let name = scanner.key(&mut long_key)?;
-                        (name, message.own_field_finder()(name))
+                        (name, message.own_field(name))
                     }
                 };
                 let value_start = (text.len() - scanner.rest().len()) as u16;

@@ -12,11 +12,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::{
-    request::negotiation::{accepts_gzip, header_text},
-    response,
-    util::hex,
-};
+use crate::{request::negotiation::header_text, response, util::hex};
 
 /// A cached document with its ETag.
 #[derive(Clone)]
@@ -50,10 +46,11 @@ impl Document {
     }
 
     pub fn respond(&self, content_type: &'static str, headers: &HeaderMap) -> Result<Response<Body>, Status> {
-        let is_unmodified = header_text(headers, header::IF_NONE_MATCH).split(',').any(|etag| etag.trim() == self.etag);
-        let send_gzipped = self.encoding == BodyEncoding::Gzipped && accepts_gzip(headers);
+        let header_contains =
+            |name, expected: &str| header_text(headers, name).split(',').any(|value| value.trim() == expected);
+        let send_gzipped = self.encoding == BodyEncoding::Gzipped && header_contains(header::ACCEPT_ENCODING, "gzip");
         let (code, body) = match self.encoding {
-            _ if is_unmodified => (StatusCode::NOT_MODIFIED, Bytes::new()),
+            _ if header_contains(header::IF_NONE_MATCH, &self.etag) => (StatusCode::NOT_MODIFIED, Bytes::new()),
             BodyEncoding::Gzipped if !send_gzipped => {
                 let unpacked = openapi::gunzip(&self.body).map_err(Status::internal)?;
                 (StatusCode::OK, unpacked.into())

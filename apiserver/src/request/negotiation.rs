@@ -149,11 +149,6 @@ pub fn body(content_type: &str) -> Result<BodyFormat, Status> {
     }
 }
 
-/// Whether `Accept-Encoding` lists gzip. As in Kubernetes, `*` and entries with a weight do not count.
-pub fn accepts_gzip(headers: &HeaderMap) -> bool {
-    header_text(headers, header::ACCEPT_ENCODING).split(',').any(|coding| coding.trim() == "gzip")
-}
-
 pub fn media_type(content_type: &str) -> &str {
     content_type.split(';').next().unwrap_or_default().trim()
 }

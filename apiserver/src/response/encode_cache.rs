@@ -62,8 +62,6 @@ pub struct EncodedList {
     pub buffered: Vec<Chunk>,
     /// The encoded size of all items.
     pub total_bytes: usize,
-    /// How much of that gzip would replace with matches.
-    pub compressible_bytes: usize,
 }
 
 /// Encoded list items, kept while a response uses them. Clients that request the same list at once share one buffer.

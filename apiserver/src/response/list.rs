@@ -4,16 +4,15 @@ use std::{convert::Infallible, iter, sync::Arc};
 
 use api::meta::{status::Status, table::Header};
 use axum::body::Body;
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use http::{Response, StatusCode};
 use store::KeyValue;
 
 use crate::{
     request::negotiation::{self, Shape},
     response::{
         self, ListMeta, View,
-        encode_cache::{ListCache, SharedList},
+        encode_cache::{EncodedList, ListCache, SharedList},
         protobuf,
-        protobuf_list::ProtobufList,
         render::{LIST_TAIL, Renderer},
         stored_bytes,
     },
@@ -27,13 +26,7 @@ const CHUNK_BYTES: usize = 128 << 10;
 /// measure it, and once to send it.
 const MAX_BUFFERED_PROTOBUF_BYTES: usize = 32 << 20;
 
-pub fn list(
-    view: &View,
-    items: Vec<Arc<KeyValue>>,
-    list_meta: &ListMeta,
-    lists: &ListCache,
-    request_headers: &HeaderMap,
-) -> Response<Body> {
+pub fn list(view: &View, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta, lists: &ListCache) -> Response<Body> {
     if let Shape::Partial(_) = view.form.shape {
         return response::failure(&Status::not_acceptable(negotiation::RESPONSE_MEDIA_TYPES));
     }
@@ -41,11 +34,8 @@ pub fn list(
     let body = if protobuf::can_transcode_list(view) {
         let shape = view.form.shape;
         let list = if is_small { SharedList::new(shape, items) } else { lists.get(shape, items) };
-        let list = ProtobufList::new(view.clone(), list_meta, list, MAX_BUFFERED_PROTOBUF_BYTES);
-        if !is_small && negotiation::accepts_gzip(request_headers) && list.is_compressible() {
-            return gzipped(view, list);
-        }
-        if is_small { Vec::from_iter(list.plain()).concat().into() } else { stream(list.plain()) }
+        let chunks = protobuf_chunks(view.clone(), list_meta, list, MAX_BUFFERED_PROTOBUF_BYTES);
+        if is_small { chunks.collect::<Vec<_>>().concat().into() } else { stream(chunks) }
     } else if view.form.is_compact_json() && !is_small {
         stream(json_chunks(view, items, list_meta))
     } else {
@@ -55,13 +45,6 @@ pub fn list(
         return response::transcoded(StatusCode::OK, view.form, json);
     };
     response::bytes(StatusCode::OK, view.form.content_type(), body)
-}
-
-fn gzipped(view: &View, list: ProtobufList) -> Response<Body> {
-    let mut response = response::bytes(StatusCode::OK, view.form.content_type(), stream(list.gzipped()));
-    response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
-    response
 }
 
 fn stream(chunks: impl Iterator<Item = Vec<u8>> + Send + 'static) -> Body {
@@ -92,11 +75,45 @@ fn json_chunks(view: &View, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta) -> 
     })
 }
 
+fn protobuf_chunks(
+    view: View,
+    list_meta: &ListMeta,
+    list: Arc<SharedList>,
+    max_buffered_bytes: usize,
+) -> impl Iterator<Item = Vec<u8>> + use<> {
+    // Concurrent callers block, which is no slower than encoding it themselves.
+    let encoded = list.encoded.get_or_init(|| buffer_protobuf(&view, &list.items, max_buffered_bytes));
+    let head = protobuf::list_head(&view, list_meta, encoded.total_bytes);
+    let mut sent = 0;
+    iter::once(head).chain((0..).map_while(move |index: usize| {
+        let items = Some(&list.items[sent..]).filter(|items| !items.is_empty())?;
+        let chunk = match list.encoded.get()?.buffered.get(index) {
+            Some(chunk) => chunk,
+            None => &protobuf::encode_chunk(&view, items),
+        };
+        sent += chunk.object_count();
+        let objects: Vec<&[u8]> = items[..chunk.object_count()].iter().map(|kv| &kv.value[..]).collect();
+        Some(chunk.expand(&objects))
+    }))
+}
+
+/// Encodes the first items, and measures the others.
+fn buffer_protobuf(view: &View, mut items: &[Arc<KeyValue>], max_bytes: usize) -> EncodedList {
+    let (mut list, mut memory_bytes) = (EncodedList::default(), 0);
+    while !items.is_empty() {
+        let chunk = protobuf::encode_chunk(view, items);
+        items = &items[chunk.object_count()..];
+        list.total_bytes += chunk.expanded_bytes();
+        memory_bytes += chunk.memory_bytes();
+        if memory_bytes <= max_bytes {
+            list.buffered.push(chunk);
+        }
+    }
+    list
+}
+
 #[cfg(test)]
 mod tests {
-    use api::openapi::gunzip;
-    use http_body_util::BodyExt;
-
     use super::*;
     use crate::response::tests::{kv, view};
 
@@ -109,36 +126,12 @@ mod tests {
         let items = vec![kv("a", 1, 10), kv("b", 2, 10)];
         let list_meta = ListMeta { revision: 9, continue_token: Some("t".into()), remaining_item_count: Some(3) };
         let direct: Vec<_> =
-            ProtobufList::new(view.clone(), &list_meta, SharedList::new(view.form.shape, items.clone()), 1)
-                .plain()
-                .collect();
+            protobuf_chunks(view.clone(), &list_meta, SharedList::new(view.form.shape, items.clone()), 1).collect();
         let json: Vec<_> = json_chunks(&view, items, &list_meta).collect();
         let [direct, through_json] = [direct.concat(), codec::protobuf::transcode(&json.concat()).unwrap()]
             .map(|encoded| api::protobuf::decode(&encoded).unwrap());
         assert_eq!(direct, through_json);
         assert_eq!(direct["items"][1]["metadata"]["resourceVersion"], "2");
-    }
-
-    #[tokio::test]
-    async fn gzips_only_large_repetitive_lists_for_clients_that_accept_it() {
-        let similar: Vec<_> = (1..=500).map(|i| kv(&format!("c{i}"), i, 1000)).collect();
-        let different: Vec<_> = (1..=500).map(|i| kv(&format!("c{i}"), i, 1000 + i as usize)).collect();
-        let list_meta = ListMeta { revision: 999, continue_token: None, remaining_item_count: None };
-        for (items, accepted, is_gzipped) in [
-            (&similar[..], "gzip", true),
-            (&similar[..], "br, gzip", true),
-            (&similar[..], "gzip;q=0", false),
-            (&similar[..], "", false),
-            (&similar[..20], "gzip", false),
-            (&different[..], "gzip", false),
-        ] {
-            let headers = HeaderMap::from_iter([(header::ACCEPT_ENCODING, HeaderValue::from_static(accepted))]);
-            let response = list(&view(PROTOBUF), items.to_vec(), &list_meta, &ListCache::default(), &headers);
-            assert_eq!(response.headers().contains_key(header::CONTENT_ENCODING), is_gzipped, "{accepted}");
-            let body = response.into_body().collect().await.unwrap().to_bytes();
-            let body = if is_gzipped { gunzip(&body).unwrap() } else { body.into() };
-            assert_eq!(api::protobuf::decode(&body).unwrap()["items"].as_array().unwrap().len(), items.len());
-        }
     }
 
     #[test]
@@ -147,14 +140,13 @@ mod tests {
         let items: Vec<_> = (1..=500).map(|i| kv(&format!("c{i}"), i, 1000)).collect();
         let list_meta = ListMeta { revision: 999, continue_token: None, remaining_item_count: None };
         let list = || SharedList::new(Shape::Object, items.clone());
-        let encode = |list, max_bytes| ProtobufList::new(view.clone(), &list_meta, list, max_bytes);
-        let fully_buffered = Vec::from_iter(encode(list(), usize::MAX).plain()).concat();
+        let encode =
+            |list, max_bytes| Vec::from_iter(protobuf_chunks(view.clone(), &list_meta, list, max_bytes)).concat();
+        let fully_buffered = encode(list(), usize::MAX);
         assert!(fully_buffered.len() > 500 * 1000);
         for (max_bytes, chunks) in [(0, 0), (protobuf::encode_chunk(view, &items).memory_bytes(), 1)] {
             let list = list();
-            assert!(Vec::from_iter(encode(list.clone(), max_bytes).plain()).concat() == fully_buffered);
-            let gzipped = Vec::from_iter(encode(list.clone(), max_bytes).gzipped()).concat();
-            assert!(gunzip(&gzipped).unwrap() == fully_buffered);
+            assert!(encode(list.clone(), max_bytes) == fully_buffered);
             assert_eq!(list.encoded.get().unwrap().buffered.len(), chunks);
         }
     }

@@ -39,7 +39,6 @@ pub fn respond(context: &RequestContext) -> Result<Response<Body>, Status> {
             items,
             &ListMeta { revision, continue_token: None, remaining_item_count: None },
             &app.caches.list_bodies,
-            &context.parts.headers,
         ));
     }
     let kv = items.pop().ok_or_else(|| Status::not_found(kind, requested_name))?;

@@ -48,7 +48,7 @@ pub async fn list(context: RequestContext) -> Result<Response<Body>, Status> {
     };
     let (items, list_meta) =
         read_page(&context.app.storage, &context.app.egress, &view, &filter, &list_options, &snapshot).await?;
-    Ok(response::list(&view, items, &list_meta, &context.app.caches.list_bodies, &context.parts.headers))
+    Ok(response::list(&view, items, &list_meta, &context.app.caches.list_bodies))
 }
 
 /// Reads one page, converted to the requested version, with its list metadata.

@@ -290,8 +290,7 @@ pub async fn delete_collection(mut context: RequestContext) -> Result<Response<B
             }
         }
     }
-    let mut response =
-        response::list(&view, items, &list_meta, &context.app.caches.list_bodies, &context.parts.headers);
+    let mut response = response::list(&view, items, &list_meta, &context.app.caches.list_bodies);
     response::warn(&mut response, options.warning(&context.target.kind).as_slice());
     Ok(response)
 }
