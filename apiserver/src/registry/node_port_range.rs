@@ -2,6 +2,11 @@
 
 use std::{fmt, str::FromStr};
 
+/// As in Kubernetes, the static band is a 32nd of the range, within these bounds.
+const STATIC_BAND_DIVISOR: u16 = 32;
+const MIN_STATIC_BAND: u16 = 16;
+const MAX_STATIC_BAND: u16 = 128;
+
 /// An inclusive, non-empty range of ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodePortRange {
@@ -14,11 +19,17 @@ impl NodePortRange {
         (self.first..=self.last).contains(&port)
     }
 
-    /// Lists every port once, from a start that `random` selects.
+    /// Lists every port once, from a start that `random` selects. The lowest ports, the static band, come last, so that
+    /// they stay free for Services that set `nodePort`.
     pub fn candidates(self, random: u64) -> impl Iterator<Item = u16> {
-        let count = u64::from(self.last - self.first) + 1;
-        let start = self.first + (random % count) as u16;
-        (start..=self.last).chain(self.first..start)
+        let count = self.last - self.first + 1;
+        let band = match count {
+            ..=MIN_STATIC_BAND => 0,
+            _ => (count / STATIC_BAND_DIVISOR).clamp(MIN_STATIC_BAND, MAX_STATIC_BAND),
+        };
+        let first_dynamic = self.first + band;
+        let start = first_dynamic + (random % u64::from(count - band)) as u16;
+        (start..=self.last).chain(first_dynamic..start).chain(self.first..first_dynamic)
     }
 }
 
@@ -67,6 +78,15 @@ mod tests {
         }
         for text in ["", "0-10", "10-9", "1-65536", "65535+1", "a-b", "1-2-3"] {
             assert!(text.parse::<NodePortRange>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn static_band_is_allocated_last() {
+        for (text, band) in [("30000-32767", 30_000..=30_085), ("1-17", 1..=16), ("1-65535", 1..=128)] {
+            let range: NodePortRange = text.parse().unwrap();
+            assert_eq!(range.candidates(0).next(), Some(band.end() + 1), "{text}");
+            assert!(Vec::from_iter(range.candidates(u64::MAX)).ends_with(&Vec::from_iter(band)), "{text}");
         }
     }
 

@@ -314,8 +314,8 @@ mod tests {
         Pool { networks: networks.into(), dns: "10.96.0.10".parse().unwrap(), node_ports: NodePortRange::default() }
     }
 
-    /// Allocates with 5 as the random number, so searches start at node port 30005 and at address 21 of a range: 5 past
-    /// its static band of 16.
+    /// Allocates with 5 as the random number, so searches start at node port 30091 and at address 21 of a range: 5 past
+    /// their static bands of 86 and 16.
     fn run(old: Option<&Value>, mut new: Option<&mut Value>, taken: &[&str]) -> Result<Claims, Status> {
         let kind = api::catalog::core("services");
         if let (Some(old), Some(new)) = (old, &mut new) {
@@ -348,18 +348,18 @@ mod tests {
             s["spec"][HEALTH_CHECK_PORT_FIELD] = port;
             s
         };
-        // The Service's one node port moves the start of the search to 30006, which is taken.
+        // The Service's one node port moves the start of the search to 30092, which is taken.
         let mut new = local(json!(0));
-        let claims = run(None, Some(&mut new), &["/allocations/nodeport/30006"]).unwrap();
-        assert_eq!(new["spec"][HEALTH_CHECK_PORT_FIELD], 30007);
-        assert!(written(&claims).contains(&"+/allocations/nodeport/30007".to_owned()), "{claims:?}");
+        let claims = run(None, Some(&mut new), &["/allocations/nodeport/30092"]).unwrap();
+        assert_eq!(new["spec"][HEALTH_CHECK_PORT_FIELD], 30093);
+        assert!(written(&claims).contains(&"+/allocations/nodeport/30093".to_owned()), "{claims:?}");
         // An update keeps it; changing the policy releases it.
         let mut unchanged = local(json!(0));
-        assert_eq!(run(Some(&new), Some(&mut unchanged), &["/allocations/nodeport/30007"]).unwrap(), Claims::default());
-        assert_eq!(unchanged["spec"][HEALTH_CHECK_PORT_FIELD], 30007);
+        assert_eq!(run(Some(&new), Some(&mut unchanged), &["/allocations/nodeport/30093"]).unwrap(), Claims::default());
+        assert_eq!(unchanged["spec"][HEALTH_CHECK_PORT_FIELD], 30093);
         let mut cluster = new.clone();
         cluster["spec"]["externalTrafficPolicy"] = "Cluster".into();
-        assert_eq!(written(&run(Some(&new), Some(&mut cluster), &[]).unwrap()), ["-/allocations/nodeport/30007"]);
+        assert_eq!(written(&run(Some(&new), Some(&mut cluster), &[]).unwrap()), ["-/allocations/nodeport/30093"]);
         assert_eq!(cluster["spec"].get(HEALTH_CHECK_PORT_FIELD), None);
         for (port, taken_key) in [(80, ""), (-1, ""), (30009, "/allocations/nodeport/30009")] {
             let mut invalid = local(json!(port));
