@@ -9,6 +9,7 @@
 # KUBECTL may name several, of other versions; the newest first when they are written down, as only what differs is kept of the
 # others.
 set -u
+export LC_ALL=C # The recorded output is sorted bytewise.
 ours=$(realpath "$1") theirs=$(realpath "$2") here=$(realpath "$(dirname "$0")") dir=$(mktemp -d /tmp/m8s-kubectl-XXXXXX)
 commands=$(realpath "${3:-$here/kubectl.txt}")
 trap 'rm -rf "$dir"' EXIT

@@ -5,7 +5,6 @@ mod common;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
@@ -46,8 +45,10 @@ impl Registry {
     async fn start_with(tls_dir: Option<&Path>) -> Registry {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let dir = tempfile::tempdir().unwrap();
-        // If another process takes the port first, the registry fails to start and the test reports it.
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        // Keeps the kernel from giving the port to another test, but lets the registry bind it.
+        let reservation = closed_port();
+        reservation.set_reuseaddr(true).unwrap();
+        let port = reservation.local_addr().unwrap().port();
         let root = dir.path().join("store");
         let file = dir.path().join("config.yml");
         let tls = tls_dir

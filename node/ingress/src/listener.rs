@@ -540,7 +540,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
         let listeners = || PortListeners::new(Arc::clone(&proxy), Arc::new(Certificates::new()), dir.path().to_owned());
-        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.and_then(|it| it.local_addr()).expect("a port");
+        // No other test binds this IP address, so none takes the port while it is closed.
+        let address = TcpListener::bind("127.0.80.1:0").await.and_then(|it| it.local_addr()).expect("a port");
         let addresses = BTreeSet::from([address]);
         let mut before = listeners();
         assert!(before.open(&addresses).await.is_empty());
