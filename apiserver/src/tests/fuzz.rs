@@ -177,7 +177,7 @@ fn read_protobuf(input: &[u8]) {
 
 fn patches() -> Vec<Vec<u8>> {
     let cases: Vec<Value> =
-        serde_json::from_str(include_str!("../../api/testdata/patch/strategic.json")).expect("test data is JSON");
+        serde_json::from_str(include_str!("../../../lib/api/testdata/patch/strategic.json")).expect("test data is JSON");
     let operations = json!([{"op": "test", "path": "/metadata/name", "value": "d"},
         {"op": "add", "path": "/spec/template/spec/containers/-", "value": {"name": "e", "image": "i"}},
         {"op": "copy", "from": "/metadata", "path": "/spec/template/metadata"},

@@ -4,7 +4,7 @@
 //
 //	mkdir /tmp/fields && cp main.go /tmp/fields && cd /tmp/fields && go mod init fields
 //	go get k8s.io/api@v0.37.2 k8s.io/apimachinery@v0.37.2 k8s.io/apiextensions-apiserver@v0.37.2 k8s.io/kube-aggregator@v0.37.2
-//	go run . > .../apiserver/api/data/fields.txt
+//	go run . > .../lib/api/data/fields.txt
 package main
 
 import (
