@@ -3,7 +3,7 @@
 use std::{env, path::PathBuf};
 
 use anyhow::{Context, Result};
-use repository::{BucketLookup, BucketPath, Credentials, S3Config, Storage};
+use backup::{BucketLookup, BucketPath, Credentials, S3Config, Storage};
 
 const DEFAULT_REGION: &str = "us-east-1";
 const DEFAULT_PROFILE: &str = "default";

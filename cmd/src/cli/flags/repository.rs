@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
+use backup::{Location, Repository, Storage};
 use clap::Args;
-use repository::{Location, Repository, Storage};
 
 use super::Output;
 use crate::{commands::snapshot::passphrase::Passphrase, util::s3::S3Settings};

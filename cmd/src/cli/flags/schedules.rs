@@ -3,8 +3,8 @@
 use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
+use backup::{BucketLookup, BucketPath, Credentials, Location};
 use clap::{Args, value_parser};
-use repository::{BucketLookup, BucketPath, Credentials, Location};
 
 use super::{
     Server,

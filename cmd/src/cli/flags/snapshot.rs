@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use backup::BucketPath;
 use clap::Subcommand;
-use repository::BucketPath;
 
 use super::{LocalCluster, PassphraseFile, RunningServer, repository::S3Args};
 

@@ -6,9 +6,9 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
+use backup::{Kind as StoredKind, Reader, Writer};
 use jiff::Timestamp;
 use node::volumes::backup::protocol::{self, Entry, Kind, Summary, Visitor};
-use repository::{Kind as StoredKind, Reader, Writer};
 
 use super::manifest::{SavedVolume, local_handle};
 
@@ -44,7 +44,7 @@ pub fn load(reader: &Reader, volume: &SavedVolume, progress: &AtomicU64, visit: 
         .map_err(io::Error::other)
 }
 
-fn to_stored(entry: Entry, dir: &Path) -> repository::Entry {
+fn to_stored(entry: Entry, dir: &Path) -> backup::Entry {
     let Entry { path, kind, mode, uid, gid, mtime: (seconds, nanoseconds), xattrs } = entry;
     let kind = match kind {
         Kind::Directory => StoredKind::Directory,
@@ -57,10 +57,10 @@ fn to_stored(entry: Entry, dir: &Path) -> repository::Entry {
     };
     // A time beyond the year 9999 is not worth a failed backup.
     let mtime = Timestamp::new(seconds, nanoseconds as i32).unwrap_or_default();
-    repository::Entry { path: dir.join(path), kind, mode, uid, gid, mtime, xattrs }
+    backup::Entry { path: dir.join(path), kind, mode, uid, gid, mtime, xattrs }
 }
 
-fn from_stored(entry: &repository::Entry, root: &Path) -> io::Result<Entry> {
+fn from_stored(entry: &backup::Entry, root: &Path) -> io::Result<Entry> {
     const SECOND: i128 = 1_000_000_000;
     let relative = |path: &PathBuf| match path.strip_prefix(root) {
         Ok(path) => Ok(path.as_os_str().to_owned()),
@@ -75,7 +75,7 @@ fn from_stored(entry: &repository::Entry, root: &Path) -> io::Result<Entry> {
         StoredKind::CharDevice { device } => Kind::CharDevice(*device),
         StoredKind::BlockDevice { device } => Kind::BlockDevice(*device),
     };
-    let (time, repository::Entry { mode, uid, gid, .. }) = (entry.mtime.as_nanosecond(), entry);
+    let (time, backup::Entry { mode, uid, gid, .. }) = (entry.mtime.as_nanosecond(), entry);
     let mtime = (time.div_euclid(SECOND) as i64, time.rem_euclid(SECOND) as i64);
     let xattrs = entry.xattrs.clone();
     Ok(Entry { path: relative(&entry.path)?, kind, mode: *mode, uid: *uid, gid: *gid, mtime, xattrs })

@@ -1,7 +1,7 @@
 //! `minik8s backup ls` and `minik8s backup verify`. Neither needs a cluster.
 
 use anyhow::{Result, ensure};
-use repository::{Backup, Listing, Verification};
+use backup::{Backup, Listing, Verification};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 

@@ -7,12 +7,12 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
+use backup::Reader;
 use futures_util::{StreamExt, TryStreamExt};
 use node::volumes::backup::{
     pipe::{self, Chunks},
     protocol::{self, Frame, Request, Summary},
 };
-use repository::Reader;
 use reqwest::{Body, Method, StatusCode};
 use serde_json::Value;
 use tokio::{task::spawn_blocking, time::timeout};

@@ -13,7 +13,7 @@ mod volumes;
 use std::{path::Path, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
-use repository::Reader;
+use backup::Reader;
 use tokio::task::spawn_blocking;
 
 use super::{

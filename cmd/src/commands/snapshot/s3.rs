@@ -4,8 +4,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use apiserver::SnapshotArchive;
+use backup::{BucketPath, Storage};
 use jiff::Timestamp;
-use repository::{BucketPath, Storage};
 use store::SnapshotSummary;
 
 use super::{

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use api::{meta, validation::field::str_field};
-use repository::Reader;
+use backup::Reader;
 use serde_json::{Value, json};
 
 use super::{report, volumes::Restorer};

@@ -4,9 +4,9 @@ use std::{path::PathBuf, sync::Arc};
 
 use anyhow::{Context, Result};
 use apiserver::Snapshots;
+use backup::{Location, Repository};
 use client::Client;
 use k8s_openapi::api::core::v1::Namespace;
-use repository::{Location, Repository};
 use shared::backup_status::{BACKUPS, S3_SNAPSHOTS};
 use tokio::sync::oneshot;
 
@@ -73,8 +73,8 @@ fn open_repository(args: &RepositoryArgs, has_succeeded: bool) -> Result<Reposit
     if !has_succeeded || matches!(args.repository, Location::S3(_)) {
         return args.open_or_init();
     }
-    args.open().map_err(|error| match error.downcast_ref::<repository::Error>() {
-        Some(repository::Error::NoRepository(_)) => error.context("the repository's file system may not be mounted"),
+    args.open().map_err(|error| match error.downcast_ref::<backup::Error>() {
+        Some(backup::Error::NoRepository(_)) => error.context("the repository's file system may not be mounted"),
         _ => error,
     })
 }
