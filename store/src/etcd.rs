@@ -1,13 +1,13 @@
 //! The etcd v3 gRPC API, for `etcdctl`, etcd client libraries and kube-apiserver.
 //!
-//! - Connections: `shards` (worker threads), `connection` (one HTTP/2 connection), `stream` (write coalescing)
-//! - Calls: `method` (routing), `api` (shared context), `grpc` (framing and trailers), `status` (etcd's errors)
+//! - `connection`: TLS and HTTP/2 for one client
+//! - Calls: `method` (routing), `api` (shared context), `grpc` (tonic with etcd's limits), `status` (etcd's errors)
 //! - Services: `kv`, `txn`, `watch`, `lease`, `cluster`, `maintenance`
 //! - `messages`: the generated protobuf types
 //!
 //! Invariants:
 //! - Responses match etcd's, including error codes and messages.
-//! - Long reads run in their own tasks, so they never block other calls on a connection.
+//! - Each call runs in its own task, which ends when the client cancels the call or the connection closes.
 //! - A client that does not read its watches buffers a bounded number of responses.
 
 mod api;
@@ -19,25 +19,15 @@ mod lease;
 mod maintenance;
 mod messages;
 mod method;
-mod shards;
 mod status;
-mod stream;
 mod txn;
 mod watch;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use tokio::{
-    net::TcpListener,
-    runtime::Handle,
-    sync::{OwnedSemaphorePermit, Semaphore, watch as signal},
-};
+use tokio::{net::TcpListener, sync::watch as signal, task::JoinSet};
 
-use self::{
-    api::Api,
-    connection::SHUTDOWN_GRACE,
-    shards::{Accepted, Shards},
-};
+use self::api::Api;
 pub use self::{
     api::{Cluster, ClusterChange, ClusterError, ClusterFuture, SingleMember},
     connection::Tls,
@@ -46,34 +36,33 @@ use crate::{Store, StoreThread};
 
 /// The delay after `accept` fails, which usually means that the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// A connection costs two tasks and some buffers. No cluster has this many clients.
+/// A connection costs a task and some buffers. No cluster has this many clients.
 const MAX_CONNECTIONS: usize = 10_000;
 
 /// Serves the etcd API on `listener` until `stop` resolves. `tls` is called for each connection; without TLS, any
-/// client has full access. `peer_thread` is the thread that receives Raft messages from other members, if there is one.
+/// client has full access.
 pub async fn serve(
     store: Store,
     cluster: Arc<dyn Cluster>,
-    peer_thread: Option<StoreThread>,
+    _peer_thread: Option<StoreThread>,
     listener: TcpListener,
     tls: impl Fn() -> Option<Tls>,
     stop: impl Future<Output = ()>,
 ) {
-    let api = Api { store, cluster, runtime: Handle::current() };
-    let (stopping, stopped) = signal::channel(false);
-    let mut shards = match Shards::start(&api, &stopped, peer_thread) {
-        Ok(shards) => shards,
-        Err(error) => return tracing::error!(%error, "failed to start the etcd API"),
-    };
-    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let stopping = signal::Sender::new(false);
+    let api = Arc::new(Api { store, cluster, stopping: stopping.subscribe() });
+    let mut connections = JoinSet::new();
     tokio::pin!(stop);
     loop {
         let accepted = tokio::select! {
             () = &mut stop => break,
-            accepted = accept(&listener, &permits) => accepted,
+            Some(_) = connections.join_next() => continue,
+            accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => accepted,
         };
         match accepted {
-            Ok((stream, permit)) => shards.assign(Accepted { stream, tls: tls(), permit }),
+            Ok((stream, _)) => {
+                connections.spawn(connection::connect(api.clone(), stream, tls()));
+            }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept an etcd API connection");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
@@ -81,18 +70,9 @@ pub async fn serve(
         }
     }
     drop(listener);
-    // The send fails only if no connection is left to notify.
-    let _ = stopping.send(true);
-    let _ = tokio::time::timeout(SHUTDOWN_GRACE * 2, shards.join()).await;
-}
-
-async fn accept(
-    listener: &TcpListener,
-    permits: &Arc<Semaphore>,
-) -> std::io::Result<(std::net::TcpStream, OwnedSemaphorePermit)> {
-    let permit = permits.clone().acquire_owned().await.map_err(std::io::Error::other)?;
-    let (stream, _) = listener.accept().await?;
-    Ok((stream.into_std()?, permit))
+    stopping.send_replace(true);
+    // Each connection ends within its shutdown grace period.
+    while connections.join_next().await.is_some() {}
 }
 
 #[cfg(test)]

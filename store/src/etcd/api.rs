@@ -3,7 +3,7 @@
 use std::{pin::Pin, sync::Arc};
 
 use bytes::Bytes;
-use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 use super::messages::ResponseHeader;
 use crate::{Revision, Store};
@@ -20,8 +20,8 @@ pub fn storage_version() -> String {
 pub struct Api {
     pub store: Store,
     pub cluster: Arc<dyn Cluster>,
-    /// Runs long work off the connection's thread.
-    pub runtime: Handle,
+    /// Becomes true when the server starts to shut down.
+    pub stopping: watch::Receiver<bool>,
 }
 
 /// "minik8s" in ASCII, then 1. A constant is enough: all members must report the same ID, and clients do not compare it
@@ -41,6 +41,12 @@ impl Api {
     /// Builds a response header with the current revision.
     pub fn current_header(&self) -> Option<ResponseHeader> {
         self.header(self.store.revision())
+    }
+
+    /// Resolves when the server starts to shut down.
+    pub async fn stopped(&self) {
+        // An error means that the server is gone already.
+        let _ = self.stopping.clone().wait_for(|stopping| *stopping).await;
     }
 }
 

@@ -1,17 +1,18 @@
 //! The etcd `Cluster` service, and the `Maintenance` calls `MoveLeader` and `Snapshot`.
 
 use bytes::Bytes;
-use ring::digest::{Context, SHA256};
+use futures_util::{Stream, StreamExt, stream};
+use ring::digest::{SHA256, digest};
+use tonic::Code;
 
 use super::{
     api::{Api, ClusterChange, ClusterError, storage_version},
-    grpc::{Call, frame},
     messages::{
         Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
         MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
-        MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse,
+        MoveLeaderRequest, MoveLeaderResponse, SnapshotResponse,
     },
-    status::{Code, Status},
+    status::Status,
 };
 use crate::MemberInfo;
 
@@ -103,31 +104,15 @@ pub async fn move_leader(api: &Api, request: MoveLeaderRequest) -> Result<MoveLe
 }
 
 /// Streams a snapshot, followed by the SHA-256 digest that clients verify.
-pub async fn snapshot(api: &Api, mut call: Call) {
-    match call.incoming.next::<SnapshotRequest>().await {
-        Ok(Some(_)) => {}
-        Ok(None) => return call.reject(&Status::TRUNCATED),
-        Err(status) => return call.reject(&status),
-    }
-    let archive = match api.cluster.archive().await {
-        Ok(archive) => archive,
-        Err(error) => return call.reject(&error.into()),
+pub async fn snapshot(api: Api) -> Result<impl Stream<Item = tonic::Result<SnapshotResponse>>, Status> {
+    let archive = api.cluster.archive().await?;
+    let checksum = Bytes::copy_from_slice(digest(&SHA256, &archive).as_ref());
+    let mut remaining_bytes = (archive.len() + checksum.len()) as u64;
+    let mut blobs: Vec<Bytes> = archive.chunks(SNAPSHOT_CHUNK_BYTES).map(|chunk| archive.slice_ref(chunk)).collect();
+    blobs.push(checksum);
+    let respond = move |blob: Bytes| {
+        remaining_bytes -= blob.len() as u64;
+        Ok(SnapshotResponse { header: api.current_header(), remaining_bytes, blob, version: storage_version() })
     };
-    let Some((_, mut outgoing)) = call.start_streaming() else { return };
-    let mut digest = Context::new(&SHA256);
-    digest.update(&archive);
-    let digest = Bytes::copy_from_slice(digest.finish().as_ref());
-    let mut remaining = archive.len() + digest.len();
-    let mut archive = archive;
-    while remaining > 0 {
-        let blob =
-            if archive.is_empty() { digest.clone() } else { archive.split_to(SNAPSHOT_CHUNK_BYTES.min(archive.len())) };
-        remaining -= blob.len();
-        let version = storage_version();
-        let chunk = SnapshotResponse { header: api.current_header(), remaining_bytes: remaining as u64, blob, version };
-        if outgoing.send(frame(&chunk)).await.is_err() {
-            return;
-        }
-    }
-    outgoing.end(Ok(()));
+    Ok(stream::iter(blobs).map(respond))
 }

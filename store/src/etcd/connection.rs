@@ -1,30 +1,23 @@
-//! Serves one HTTP/2 connection. Short calls run in the connection's task, so that all responses to one log sync go out
-//! in one write. Long calls run in their own tasks, which end with the connection.
+//! Serves one client's connection: TLS, HTTP/2 and graceful shutdown.
+//!
+//! This drives hyper directly, because tonic's server has no way to close one connection, as a revocation requires.
 
-use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
+use std::{convert::Infallible, io::Cursor, pin::pin, sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use futures_util::{StreamExt, stream::FuturesUnordered};
-use h2::{
-    Ping, RecvStream,
-    server::{Connection, SendResponse},
-};
-use http::Request;
+use hyper::{server::conn::http2, service::service_fn};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite},
     net::TcpStream,
     sync::{oneshot, watch as signal},
-    task::JoinSet,
-    time::{MissedTickBehavior, interval, sleep},
+    time::{sleep, timeout},
 };
 use tokio_rustls::TlsAcceptor;
 
 use super::{
     api::Api,
-    grpc::{Call, Incoming},
-    method::{self, Method},
-    status::Status,
-    stream::Stream,
+    grpc::{Call, Reply},
+    method,
 };
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,8 +34,10 @@ const SEND_BUFFER_BYTES: usize = 1 << 20;
 const MAX_STREAMS: u32 = 10_000;
 /// A client that has not acknowledged a ping by the next one is disconnected.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
-/// How long a ping ACK is held back to share a write with a pending response.
-const MAX_PONG_DELAY: Duration = Duration::from_millis(5);
+/// The limit for a call's metadata. hyper's default of 16 KiB is far below what gRPC servers accept.
+const MAX_HEADER_LIST_BYTES: u32 = 16 << 20;
+/// The length of the preface with which a client starts HTTP/2 (RFC 9113, section 3.4).
+const PREFACE_BYTES: usize = 24;
 
 /// TLS and client authorization.
 #[derive(Clone)]
@@ -56,15 +51,15 @@ pub struct Tls {
 type Authorize = dyn Fn(&[u8]) -> Option<oneshot::Receiver<()>> + Send + Sync;
 
 /// Authenticates a client and serves it until it disconnects.
-pub async fn connect(api: Arc<Api>, stream: TcpStream, tls: Option<Tls>, mut stopped: signal::Receiver<bool>) {
+pub async fn connect(api: Arc<Api>, stream: TcpStream, tls: Option<Tls>) {
     // Responses are small and latency-sensitive.
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "failed to set TCP_NODELAY on an etcd API connection");
         return;
     }
     let served = match tls {
-        None => serve(api, stream, stopped).await,
-        Some(tls) => match handshake_step(TlsAcceptor::from(tls.config).accept(stream), &mut stopped).await {
+        None => serve(api, stream).await,
+        Some(tls) => match handshake_step(&api, TlsAcceptor::from(tls.config).accept(stream)).await {
             Some(Ok(stream)) => {
                 let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
                 let Some(revoked) = certificate.and_then(|der| (tls.authorize)(der)) else {
@@ -73,7 +68,7 @@ pub async fn connect(api: Arc<Api>, stream: TcpStream, tls: Option<Tls>, mut sto
                 tokio::select! {
                     biased;
                     _ = revoked => Ok(()),
-                    served = serve(api, stream, stopped) => served,
+                    served = serve(api, stream) => served,
                 }
             }
             Some(Err(error)) => return tracing::info!(%error, "TLS handshake with an etcd API client failed"),
@@ -86,170 +81,55 @@ pub async fn connect(api: Arc<Api>, stream: TcpStream, tls: Option<Tls>, mut sto
 }
 
 /// Runs a handshake step. Returns `None` on timeout or shutdown.
-async fn handshake_step<T>(step: impl Future<Output = T>, stopped: &mut signal::Receiver<bool>) -> Option<T> {
+async fn handshake_step<T>(api: &Api, step: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
-        done = tokio::time::timeout(HANDSHAKE_TIMEOUT, step) => done.ok(),
-        _ = stopped.wait_for(|stopped| *stopped) => None,
+        done = timeout(HANDSHAKE_TIMEOUT, step) => done.ok(),
+        () = api.stopped() => None,
     }
 }
 
-async fn serve<T>(api: Arc<Api>, stream: T, mut stopped: signal::Receiver<bool>) -> Result<(), h2::Error>
-where
-    T: AsyncRead + AsyncWrite + Unpin,
-{
-    let mut builder = h2::server::Builder::new();
-    builder
-        .initial_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_send_buffer_size(SEND_BUFFER_BYTES)
-        .max_concurrent_streams(MAX_STREAMS);
-    let stream = Stream::new(stream);
-    let handshake = builder.handshake::<_, Bytes>(stream.clone());
-    let Some(connection) = handshake_step(handshake, &mut stopped).await else { return Ok(()) };
-    let mut connection = connection?;
-    let mut keepalive = pin!(keepalive(connection.ping_pong(), &mut stopped));
-    let mut short_calls = FuturesUnordered::new();
-    let mut long_calls = JoinSet::new();
-    let (mut timer, mut timer_armed) = (pin!(sleep(Duration::ZERO)), false);
-    let outcome = poll_fn(|context| {
-        loop {
-            // Accept all new calls first, then poll the handlers. `poll_accept` also flushes, so each round's responses
-            // go out in one write.
-            while let Poll::Ready(accepted) = connection.poll_accept(context) {
-                let (request, respond) = match accepted {
-                    Some(Ok(accepted)) => accepted,
-                    Some(Err(error)) => return Poll::Ready(Err(error)),
-                    None => return Poll::Ready(Ok(CloseReason::Closed)),
-                };
-                let Some((method, call)) = route(&api, request, respond) else { continue };
-                let handler = method::dispatch(api.clone(), method, call);
-                if method.is_long() {
-                    long_calls.spawn(handler);
-                } else {
-                    short_calls.push(handler);
-                }
-            }
-            let mut responded = false;
-            while let Poll::Ready(Some(())) = short_calls.poll_next_unpin(context) {
-                responded = true;
-            }
-            if !responded {
-                break;
-            }
-        }
-        while let Poll::Ready(Some(_)) = long_calls.poll_join_next(context) {}
-        if stream.has_held_bytes() {
-            // `stream` is holding back ping ACKs to send them with the next response. Release them when the timer
-            // expires or no short call is pending. They share one timer, so some go out early, but none late.
-            if !std::mem::replace(&mut timer_armed, true) {
-                timer.set(sleep(MAX_PONG_DELAY));
-            }
-            let expired = timer.as_mut().poll(context).is_ready();
-            timer_armed = !expired;
-            if expired || short_calls.is_empty() {
-                // A write error surfaces when h2 next reads.
-                let _ = stream.release(context);
-            }
-        }
-        keepalive.as_mut().poll(context).map(Ok)
-    })
-    .await?;
-    match outcome {
-        CloseReason::Closed | CloseReason::PingTimeout => Ok(()),
-        CloseReason::Stopped => {
-            stream.stop_holding();
-            drain(connection, short_calls, long_calls).await
-        }
+async fn serve(api: Arc<Api>, stream: impl AsyncRead + AsyncWrite + Send + 'static) -> hyper::Result<()> {
+    // hyper would wait for the preface without a time limit.
+    let (mut reader, writer) = tokio::io::split(stream);
+    let mut preface = [0; PREFACE_BYTES];
+    let Some(Ok(_)) = handshake_step(&api, reader.read_exact(&mut preface)).await else { return Ok(()) };
+    let stream = tokio::io::join(Cursor::new(preface).chain(reader), writer);
+
+    // Each call holds a receiver until its response starts.
+    let running_calls = signal::Sender::new(());
+    let service = service_fn(|call| dispatch(api.clone(), call, running_calls.subscribe()));
+    let mut connection = pin!(http2_server().serve_connection(TokioIo::new(stream), service));
+    tokio::select! {
+        served = &mut connection => return served,
+        () = api.stopped() => {}
     }
-}
 
-/// Why a connection ended.
-enum CloseReason {
-    /// The client closed it.
-    Closed,
-    /// The client did not acknowledge a ping.
-    PingTimeout,
-    /// The server is shutting down.
-    Stopped,
-}
-
-/// Sends keepalive pings and waits for shutdown.
-async fn keepalive(mut ping: Option<h2::PingPong>, stopped: &mut signal::Receiver<bool>) -> CloseReason {
-    let mut ping_ticker = interval(PING_INTERVAL);
-    ping_ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // The first tick completes immediately.
-    ping_ticker.tick().await;
-    let mut awaiting_pong = false;
-    loop {
-        tokio::select! {
-            _ = stopped.wait_for(|stopped| *stopped) => return CloseReason::Stopped,
-            _ = ping_ticker.tick() => {
-                let Some(ping) = &mut ping else { continue };
-                if awaiting_pong {
-                    return CloseReason::PingTimeout;
-                }
-                awaiting_pong = ping.send_ping(Ping::opaque()).is_ok();
-            }
-            () = pong(&mut ping), if awaiting_pong => awaiting_pong = false,
-        }
-    }
-}
-
-async fn pong(ping: &mut Option<h2::PingPong>) {
-    match ping {
-        Some(ping) => drop(poll_fn(|context| ping.poll_pong(context)).await),
-        None => std::future::pending().await,
-    }
-}
-
-/// Shuts down gracefully: finishes the running short calls and rejects new ones.
-async fn drain<T>(
-    mut connection: Connection<T, Bytes>,
-    mut short_calls: FuturesUnordered<impl Future<Output = ()>>,
-    mut long_calls: JoinSet<()>,
-) -> Result<(), h2::Error>
-where
-    T: AsyncRead + AsyncWrite + Unpin,
-{
-    // Streaming calls would never finish. Clients reopen them on another member.
-    long_calls.abort_all();
-    connection.graceful_shutdown();
-    let outcome = async {
-        loop {
-            tokio::select! {
-                biased;
-                Some(()) = short_calls.next() => {}
-                accepted = connection.accept() => match accepted {
-                    None => return Ok(()),
-                    Some(accepted) => {
-                        let (request, respond) = accepted?;
-                        Call::new(request, respond).reject(&Status::STOPPED);
-                    }
-                },
-                () = sleep(IDLE_CLOSE_TIMEOUT), if short_calls.is_empty() => return Ok(()),
-            }
-        }
+    connection.as_mut().graceful_shutdown();
+    let idle = async {
+        running_calls.closed().await;
+        sleep(IDLE_CLOSE_TIMEOUT).await;
     };
-    tokio::time::timeout(SHUTDOWN_GRACE, outcome).await.unwrap_or(Ok(()))
-}
-
-impl Call {
-    fn new(request: Request<RecvStream>, respond: SendResponse<Bytes>) -> Call {
-        Call { incoming: Incoming::new(request.into_body()), respond }
+    tokio::select! {
+        served = connection => served,
+        _ = timeout(SHUTDOWN_GRACE, idle) => Ok(()),
     }
 }
 
-/// Resolves a request's method. Rejects the call if it cannot be served.
-fn route(api: &Api, request: Request<RecvStream>, respond: SendResponse<Bytes>) -> Option<(Method, Call)> {
-    // With `hasleader`, a client prefers failing over to waiting for a leader.
-    let leaderless = api.store.leader() == 0 && request.headers().get("hasleader").is_some_and(|value| value == "true");
-    let method = if leaderless { Err(Status::NO_LEADER) } else { Method::from_path(request.uri().path()) };
-    let call = Call::new(request, respond);
-    match method {
-        Ok(method) => Some((method, call)),
-        Err(status) => {
-            call.reject(&status);
-            None
-        }
-    }
+async fn dispatch(api: Arc<Api>, call: Call, _running: signal::Receiver<()>) -> Result<Reply, Infallible> {
+    Ok(method::dispatch(&api, call).await)
+}
+
+fn http2_server() -> http2::Builder<TokioExecutor> {
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder
+        .timer(TokioTimer::new())
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
+        .max_concurrent_streams(MAX_STREAMS)
+        .max_header_list_size(MAX_HEADER_LIST_BYTES)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_INTERVAL)
+        .auto_date_header(false);
+    builder
 }

@@ -47,24 +47,13 @@ pub async fn compact(api: &Api, request: CompactionRequest) -> Result<Compaction
     Ok(CompactionResponse { header: api.current_header() })
 }
 
-/// Serves a range request. A current read of one key runs inline; others run in their own task, so that they do not
-/// block the connection.
 pub async fn range(api: &Api, request: RangeRequest) -> Result<RangeResponse, Status> {
     check_range(&request)?;
     if !request.serializable {
         api.store.read_barrier().await?;
     }
-    if request.range_end.is_empty() && request.revision <= 0 {
-        return read(api, &request);
-    }
-    let reader = api.clone();
-    let read = api.runtime.spawn(async move { read(&reader, &request) }).await;
-    read.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
-}
-
-fn read(api: &Api, request: &RangeRequest) -> Result<RangeResponse, Status> {
     let (current, snapshot) = snapshot(api, request.revision)?;
-    Ok(RangeResponse { header: api.header(current), ..read_from(&snapshot, request) })
+    Ok(RangeResponse { header: api.header(current), ..read_from(&snapshot, &request) })
 }
 
 /// Returns the current revision, and the state at `revision` (the current one for 0).

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use futures_util::{Stream, stream};
+use tonic::Streaming;
+
 use super::{
     api::Api,
-    grpc::{Call, frame},
     kv::lease_id,
     messages::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesResponse,
@@ -36,27 +38,32 @@ pub async fn revoke(api: &Api, request: LeaseRevokeRequest) -> Result<LeaseRevok
     Ok(LeaseRevokeResponse { header: api.current_header() })
 }
 
-/// Responds to each request with the lease's TTL, or 0 if the lease does not exist.
-pub async fn keep_alive(api: &Api, call: Call) {
-    let Some((mut incoming, mut outgoing)) = call.start_streaming() else { return };
-    let result = loop {
-        let LeaseKeepAliveRequest { id } = match incoming.next().await {
-            Ok(Some(request)) => request,
-            Ok(None) => break Ok(()),
-            Err(status) => break Err(status),
+/// Renews a lease for each request, until the client closes its side or the server stops.
+pub fn keep_alive(
+    api: Api,
+    requests: Streaming<LeaseKeepAliveRequest>,
+) -> impl Stream<Item = tonic::Result<LeaseKeepAliveResponse>> {
+    stream::try_unfold((api, requests), |(api, mut requests)| async move {
+        let request = tokio::select! {
+            request = requests.message() => request?,
+            () = api.stopped() => return Err(tonic::Status::from(Status::STOPPED)),
         };
-        // Read the revision first: the lease may be gone at a later one.
-        let header = api.current_header();
-        let ttl = match api.store.lease_keep_alive(LeaseId(id as u64)).await {
-            Ok(ttl) => ttl.as_secs() as i64,
-            Err(Error::LeaseNotFound { .. }) => 0,
-            Err(error) => break Err(error.into()),
-        };
-        if outgoing.send(frame(&LeaseKeepAliveResponse { header, id, ttl })).await.is_err() {
-            return;
-        }
+        let Some(LeaseKeepAliveRequest { id }) = request else { return Ok(None) };
+        let response = renew(&api, id).await?;
+        Ok(Some((response, (api, requests))))
+    })
+}
+
+/// Responds with the lease's TTL, or 0 if the lease does not exist.
+async fn renew(api: &Api, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+    // Read the revision first: the lease may be gone at a later one.
+    let header = api.current_header();
+    let ttl = match api.store.lease_keep_alive(LeaseId(id as u64)).await {
+        Ok(ttl) => ttl.as_secs() as i64,
+        Err(Error::LeaseNotFound { .. }) => 0,
+        Err(error) => return Err(error.into()),
     };
-    outgoing.end(result);
+    Ok(LeaseKeepAliveResponse { header, id, ttl })
 }
 
 pub async fn time_to_live(api: &Api, request: LeaseTimeToLiveRequest) -> Result<LeaseTimeToLiveResponse, Status> {

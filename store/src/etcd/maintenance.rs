@@ -65,23 +65,23 @@ pub async fn defragment(api: &Api) -> Result<DefragmentResponse, Status> {
 
 pub async fn hash(api: &Api) -> Result<HashResponse, Status> {
     let snapshot = api.store.snapshot();
-    Ok(HashResponse { header: api.header(snapshot.revision()), hash: hash_of(api, &snapshot).await })
+    Ok(HashResponse { header: api.header(snapshot.revision()), hash: hash_of(&snapshot).await })
 }
 
 pub async fn hash_kv(api: &Api, request: HashKvRequest) -> Result<HashKvResponse, Status> {
     let (current_revision, snapshot) = kv::snapshot(api, request.revision)?;
     Ok(HashKvResponse {
         header: api.header(current_revision),
-        hash: hash_of(api, &snapshot).await,
+        hash: hash_of(&snapshot).await,
         compact_revision: api.store.compact_revision().map_or(-1, |revision| revision as i64),
         hash_revision: snapshot.revision() as i64,
     })
 }
 
 /// Hashes the keys. Members agree at the same revision, whatever history each retains.
-async fn hash_of(api: &Api, snapshot: &Snapshot) -> u32 {
+async fn hash_of(snapshot: &Snapshot) -> u32 {
     let snapshot = snapshot.clone();
-    let hashed = api.runtime.spawn_blocking(move || digest(&snapshot)).await;
+    let hashed = tokio::task::spawn_blocking(move || digest(&snapshot)).await;
     hashed.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 

@@ -1,14 +1,13 @@
 //! Routes gRPC method paths to handlers.
 
-use std::sync::Arc;
-
 use super::{
     api::Api,
     cluster,
-    grpc::{Call, unary},
+    grpc::{Call, Reply, reject, server_streaming, streaming, unary},
     kv, lease, maintenance,
     messages::{
-        AuthDisableRequest, AuthStatusRequest, DefragmentRequest, HashRequest, LeaseLeasesRequest, StatusRequest,
+        AuthDisableRequest, AuthStatusRequest, DefragmentRequest, HashRequest, LeaseLeasesRequest, SnapshotRequest,
+        StatusRequest,
     },
     status::Status,
     txn, watch,
@@ -114,62 +113,31 @@ impl Method {
         }
         Err(Status::unimplemented(format!("unknown service {service}")))
     }
-
-    /// Whether the call is streaming or slow, and so needs its own task.
-    pub fn is_long(self) -> bool {
-        match self {
-            Method::Watch
-            | Method::LeaseKeepAlive
-            | Method::Hash
-            | Method::HashKv
-            | Method::Snapshot
-            | Method::MemberAdd
-            | Method::MemberRemove
-            | Method::MemberUpdate
-            | Method::MemberPromote
-            | Method::MoveLeader => true,
-            Method::Range
-            | Method::Put
-            | Method::DeleteRange
-            | Method::Txn
-            | Method::Compact
-            | Method::LeaseGrant
-            | Method::LeaseRevoke
-            | Method::LeaseTimeToLive
-            | Method::LeaseLeases
-            | Method::MemberList
-            | Method::Alarm
-            | Method::Status
-            | Method::Defragment
-            | Method::AuthStatus
-            | Method::AuthNoop
-            | Method::Precondition(_)
-            | Method::Health
-            | Method::Unimplemented(_) => false,
-        }
-    }
 }
 
-/// Handles a call. The Put and Range handlers are not boxed. The others are, to keep this future small.
-pub async fn dispatch(api: Arc<Api>, method: Method, call: Call) {
-    match method {
-        Method::Put => unary(call, |request| kv::put(&api, request)).await,
-        Method::Range => unary(call, |request| kv::range(&api, request)).await,
-        Method::Txn => Box::pin(unary(call, |request| txn::txn(&api, request))).await,
-        _ => Box::pin(dispatch_uncommon(api, method, call)).await,
+/// Handles a call.
+pub async fn dispatch(api: &Api, call: Call) -> Reply {
+    if *api.stopping.borrow() {
+        return reject(Status::STOPPED);
     }
-}
-
-async fn dispatch_uncommon(api: Arc<Api>, method: Method, call: Call) {
-    let api = &*api;
+    // With `hasleader`, a client prefers failing over to waiting for a leader.
+    if api.store.leader() == 0 && call.headers().get("hasleader").is_some_and(|value| value == "true") {
+        return reject(Status::NO_LEADER);
+    }
+    let method = match Method::from_path(call.uri().path()) {
+        Ok(method) => method,
+        Err(status) => return reject(status),
+    };
     match method {
-        Method::Put | Method::Range | Method::Txn => unreachable!("handled inline"),
+        Method::Put => unary(call, |request| kv::put(api, request)).await,
+        Method::Range => unary(call, |request| kv::range(api, request)).await,
+        Method::Txn => unary(call, |request| txn::txn(api, request)).await,
         Method::DeleteRange => unary(call, |request| kv::delete_range(api, request)).await,
         Method::Compact => unary(call, |request| kv::compact(api, request)).await,
-        Method::Watch => watch::watch(api, call).await,
+        Method::Watch => streaming(call, |requests| watch::watch(api.clone(), requests)).await,
         Method::LeaseGrant => unary(call, |request| lease::grant(api, request)).await,
         Method::LeaseRevoke => unary(call, |request| lease::revoke(api, request)).await,
-        Method::LeaseKeepAlive => lease::keep_alive(api, call).await,
+        Method::LeaseKeepAlive => streaming(call, |requests| lease::keep_alive(api.clone(), requests)).await,
         Method::LeaseTimeToLive => unary(call, |request| lease::time_to_live(api, request)).await,
         Method::LeaseLeases => unary(call, |_: LeaseLeasesRequest| lease::leases(api)).await,
         Method::MemberList => unary(call, |request| cluster::list(api, request)).await,
@@ -178,7 +146,7 @@ async fn dispatch_uncommon(api: Arc<Api>, method: Method, call: Call) {
         Method::MemberUpdate => unary(call, |request| cluster::update(api, request)).await,
         Method::MemberPromote => unary(call, |request| cluster::promote(api, request)).await,
         Method::MoveLeader => unary(call, |request| cluster::move_leader(api, request)).await,
-        Method::Snapshot => cluster::snapshot(api, call).await,
+        Method::Snapshot => server_streaming(call, |_: SnapshotRequest| cluster::snapshot(api.clone())).await,
         Method::Alarm => unary(call, |request| maintenance::alarm(api, request)).await,
         Method::Status => unary(call, |_: StatusRequest| maintenance::status(api)).await,
         Method::Defragment => unary(call, |_: DefragmentRequest| maintenance::defragment(api)).await,
@@ -186,24 +154,15 @@ async fn dispatch_uncommon(api: Arc<Api>, method: Method, call: Call) {
         Method::HashKv => unary(call, |request| maintenance::hash_kv(api, request)).await,
         Method::AuthStatus => unary(call, |_: AuthStatusRequest| maintenance::auth_status(api)).await,
         Method::AuthNoop => unary(call, |_: AuthDisableRequest| maintenance::auth_noop(api)).await,
-        Method::Precondition(reason) => call.reject(&Status::precondition(reason)),
+        Method::Precondition(reason) => reject(Status::precondition(reason)),
         Method::Health => unary(call, maintenance::health).await,
-        Method::Unimplemented(reason) => call.reject(&Status::unimplemented(reason)),
+        Method::Unimplemented(reason) => reject(Status::unimplemented(reason)),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// There is one such future per call in flight, and allocations above 1 KiB take malloc's slow path.
-    #[test]
-    fn call_future_is_small() {
-        fn size_of_future<F: Future>(_: fn(Arc<Api>, Method, Call) -> F) -> usize {
-            size_of::<F>()
-        }
-        assert!(size_of_future(dispatch) < 900, "{} bytes", size_of_future(dispatch));
-    }
 
     #[test]
     fn resolves_method_paths() {

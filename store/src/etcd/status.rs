@@ -2,24 +2,11 @@
 
 use std::borrow::Cow;
 
+use tonic::Code;
+
 use crate::Error;
 
-/// The gRPC status codes in use.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Code {
-    Unknown = 2,
-    InvalidArgument = 3,
-    NotFound = 5,
-    PermissionDenied = 7,
-    ResourceExhausted = 8,
-    FailedPrecondition = 9,
-    OutOfRange = 11,
-    Unimplemented = 12,
-    Internal = 13,
-    Unavailable = 14,
-}
-
+/// Unlike [`tonic::Status`], this can be a constant, and can be compared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     pub code: Code,
@@ -55,7 +42,6 @@ impl Status {
     pub const LEADER_CHANGED: Status = static_status(Code::Unavailable, "etcdserver: leader changed");
     pub const STOPPED: Status = static_status(Code::Unavailable, "etcdserver: server stopped");
     pub const TIMEOUT: Status = static_status(Code::Unavailable, "etcdserver: request timed out");
-    pub const TRUNCATED: Status = static_status(Code::Internal, "the request ended within a message");
     pub const COMPRESSED: Status =
         static_status(Code::Unimplemented, "grpc: Decompressor is not installed for the request's encoding");
 
@@ -65,6 +51,12 @@ impl Status {
 
     pub fn unimplemented(reason: impl Into<Cow<'static, str>>) -> Status {
         Status { code: Code::Unimplemented, message: reason.into() }
+    }
+}
+
+impl From<Status> for tonic::Status {
+    fn from(status: Status) -> tonic::Status {
+        tonic::Status::new(status.code, status.message)
     }
 }
 

@@ -14,38 +14,42 @@ use tokio::{
 };
 
 use super::{
-    grpc::frame,
+    connection::SHUTDOWN_GRACE,
     messages::{
         CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, HealthCheckRequest,
         HealthCheckResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-        PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCancelRequest,
-        WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, request_op, watch_request,
+        PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, SnapshotResponse, TxnRequest, TxnResponse,
+        WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, request_op,
+        watch_request,
     },
     status::Status,
     *,
 };
 use crate::Config;
 
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// A client of its own in-memory store.
 struct Client {
     requests: SendRequest<Bytes>,
-    /// Dropping it stops the server.
-    _stop: oneshot::Sender<()>,
+    server: Server,
 }
 
 struct Server {
+    store: Store,
     address: SocketAddr,
+    /// Dropping it stops the server.
     stop: oneshot::Sender<()>,
     serving: JoinHandle<()>,
 }
 
-async fn start() -> Server {
+async fn start(cluster: impl Cluster + 'static) -> Server {
     let store = Store::in_memory(Config::new("")).await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, stopped) = oneshot::channel::<()>();
-    let serving = serve(store, Arc::new(SingleMember), None, listener, || None, async { drop(stopped.await) });
-    Server { address, stop, serving: tokio::spawn(serving) }
+    let serving = serve(store.clone(), Arc::new(cluster), None, listener, || None, async { drop(stopped.await) });
+    Server { store, address, stop, serving: tokio::spawn(serving) }
 }
 
 /// The gRPC code and message of a failed call.
@@ -53,14 +57,17 @@ type CallError = (u16, String);
 
 impl Client {
     async fn new() -> Client {
-        let Server { address, stop, .. } = start().await;
-        let stream = TcpStream::connect(address).await.unwrap();
+        Client::of(start(SingleMember).await).await
+    }
+
+    async fn of(server: Server) -> Client {
+        let stream = TcpStream::connect(server.address).await.unwrap();
         // An unread stream must not block the others.
         let (mut builder, stream_window) = (h2::client::Builder::new(), 1 << 20);
         builder.initial_window_size(stream_window).initial_connection_window_size(64 * stream_window);
         let (requests, connection) = builder.handshake(stream).await.unwrap();
         tokio::spawn(connection);
-        Client { requests, _stop: stop }
+        Client { requests, server }
     }
 
     async fn begin(&self, path: &str) -> (SendStream<Bytes>, h2::client::ResponseFuture) {
@@ -109,8 +116,17 @@ impl Client {
 }
 
 fn error_status(headers: &HeaderMap) -> Option<CallError> {
-    let code = headers.get("grpc-status")?.to_str().unwrap().parse().unwrap();
-    Some((code, headers["grpc-message"].to_str().unwrap().to_owned()))
+    let status = tonic::Status::from_header_map(headers)?;
+    Some((status.code() as u16, status.message().to_owned()))
+}
+
+/// Encodes a message with its gRPC prefix.
+fn frame(message: &impl Message) -> Bytes {
+    let mut out = BytesMut::new();
+    out.put_u8(0);
+    out.put_u32(message.encoded_len() as u32);
+    message.encode(&mut out).unwrap();
+    out.freeze()
 }
 
 struct Streaming {
@@ -138,7 +154,13 @@ impl Streaming {
                 self.buffer.extend_from_slice(&data);
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), next).await.expect("a response in time")
+        tokio::time::timeout(RESPONSE_TIMEOUT, next).await.expect("a response in time")
+    }
+
+    /// Waits for the end of the responses, and returns the status.
+    async fn status(mut self) -> Option<CallError> {
+        let trailers = tokio::time::timeout(RESPONSE_TIMEOUT, self.body.trailers()).await.expect("trailers in time");
+        error_status(&trailers.unwrap().expect("trailers"))
     }
 
     async fn watch(&mut self) -> WatchResponse {
@@ -176,8 +198,8 @@ async fn rejects_malformed_requests() {
         ("/", frame(&put), 12, "unknown service "),
         ("/etcdserverpb.KV/Put", compressed.freeze(), 12, &Status::COMPRESSED.message),
         ("/etcdserverpb.KV/Put", huge.freeze(), 8, "grpc: received message larger than max (3145728 vs. 2097152)"),
-        ("/etcdserverpb.KV/Put", frame(&put).slice(..6), 13, &Status::TRUNCATED.message),
-        ("/etcdserverpb.KV/Put", Bytes::new(), 13, &Status::TRUNCATED.message),
+        ("/etcdserverpb.KV/Put", frame(&put).slice(..6), 13, "Unexpected EOF decoding stream."),
+        ("/etcdserverpb.KV/Put", Bytes::new(), 13, "Missing request message."),
         ("/etcdserverpb.KV/Put", frame(&()), 3, "etcdserver: key is not provided"),
         (
             "/etcdserverpb.KV/Txn",
@@ -200,7 +222,7 @@ async fn rejects_malformed_requests() {
 
 #[tokio::test]
 async fn shutdown_does_not_wait_for_idle_clients() {
-    let Server { address, stop, serving } = start().await;
+    let Server { address, stop, serving, .. } = start(SingleMember).await;
     let _silent = TcpStream::connect(address).await.unwrap();
     // This client sends the HTTP/2 preface and then ignores pings.
     let mut unresponsive = TcpStream::connect(address).await.unwrap();
@@ -208,6 +230,87 @@ async fn shutdown_does_not_wait_for_idle_clients() {
     unresponsive.read_u8().await.unwrap();
     drop(stop);
     tokio::time::timeout(SHUTDOWN_GRACE, serving).await.expect("no grace is needed").unwrap();
+}
+
+#[tokio::test]
+async fn shutdown_ends_streams_with_a_retryable_error() {
+    let client = Client::new().await;
+    let mut watch = client.stream("/etcdserverpb.Watch/Watch").await;
+    watch.create(prefix("a", "b"));
+    assert!(watch.watch().await.created);
+    let keep_alive = client.stream("/etcdserverpb.Lease/LeaseKeepAlive").await;
+    drop(client.server.stop);
+    for stream in [watch, keep_alive] {
+        // Code 14 is Unavailable.
+        assert_eq!(stream.status().await, Some((14, "etcdserver: server stopped".to_owned())));
+    }
+}
+
+#[tokio::test]
+async fn canceling_a_call_ends_its_watches() {
+    let client = Client::new().await;
+    let mut stream = client.stream("/etcdserverpb.Watch/Watch").await;
+    stream.create(prefix("a", "b"));
+    assert!(stream.watch().await.created);
+    // The watch outlives the client's side of the stream.
+    stream.stream.send_data(Bytes::new(), true).unwrap();
+    client.put("a", "v").await;
+    assert_eq!(summary(&stream.watch().await), (0, 2, vec![&b"a"[..]]));
+    assert_eq!(client.server.store.status().watched_ranges, 1);
+    stream.stream.send_reset(h2::Reason::CANCEL);
+    let released = async {
+        while client.server.store.status().watched_ranges > 0 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(RESPONSE_TIMEOUT, released).await.expect("the watch ends");
+}
+
+#[tokio::test]
+async fn limits_requests_but_not_responses() {
+    let client = Client::new().await;
+    let large = PutRequest { key: "k".into(), value: vec![0; grpc::MAX_REQUEST_BYTES].into(), ..Default::default() };
+    let rejected = client.raw("/etcdserverpb.KV/Put", frame(&large)).await;
+    assert_eq!(rejected, Err((3, "etcdserver: request is too large".to_owned())));
+    // Together these exceed gRPC's usual limit of 4 MiB.
+    for key in ["a1", "a2", "a3", "a4", "a5"] {
+        client.put(key, &"v".repeat(1 << 20)).await;
+    }
+    let all = RangeRequest { key: "a".into(), range_end: "b".into(), ..Default::default() };
+    let response: RangeResponse = client.call("/etcdserverpb.KV/Range", &all).await.unwrap();
+    assert_eq!(response.kvs.len(), 5);
+}
+
+/// A cluster that has only an archive.
+struct Archive(Bytes);
+
+impl Cluster for Archive {
+    fn change(&self, change: ClusterChange) -> ClusterFuture<'_, u64> {
+        SingleMember.change(change)
+    }
+
+    fn archive(&self) -> ClusterFuture<'_, Bytes> {
+        Box::pin(async { Ok(self.0.clone()) })
+    }
+}
+
+#[tokio::test]
+async fn snapshot_ends_with_its_digest() {
+    let archive: Bytes = (0..200_000_u32).map(|n| (n % 251) as u8).collect();
+    let client = Client::of(start(Archive(archive.clone())).await).await;
+    let (mut stream, response) = client.begin("/etcdserverpb.Maintenance/Snapshot").await;
+    stream.send_data(frame(&()), true).unwrap();
+    let mut stream = Streaming { stream, body: response.await.unwrap().into_body(), buffer: BytesMut::new() };
+    let digest = ring::digest::digest(&ring::digest::SHA256, &archive);
+    let expected = [&archive[..], digest.as_ref()].concat();
+    let mut received = Vec::new();
+    while received.len() < expected.len() {
+        let chunk: SnapshotResponse = stream.next().await;
+        received.extend_from_slice(&chunk.blob);
+        assert_eq!(chunk.remaining_bytes as usize, expected.len() - received.len());
+    }
+    assert!(received == expected);
+    assert_eq!(stream.status().await, Some((0, String::new())));
 }
 
 #[tokio::test]
@@ -456,10 +559,11 @@ mod tls {
         let store = Store::in_memory(Config::new("")).await.unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let open = std::sync::Mutex::new(Vec::new());
+        let open = Arc::new(parking_lot::Mutex::new(Vec::new()));
+        let sessions = open.clone();
         let admits = Arc::new(move |der: &[u8]| {
             let (sender, revoked) = tokio::sync::oneshot::channel::<()>();
-            open.lock().unwrap().push(sender);
+            open.lock().push(sender);
             der.windows(5).any(|part| part == b"admin").then_some(revoked)
         });
         let tls = Tls { config: Arc::new(server), authorize: admits };
@@ -485,19 +589,26 @@ mod tls {
                 let stream = TlsConnector::from(Arc::new(config)).connect(host, stream).await.ok()?;
                 assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
                 let (requests, connection) = h2::client::handshake(stream).await.ok()?;
-                tokio::spawn(connection);
+                let connection = tokio::spawn(connection);
                 let mut requests = requests.ready().await.ok()?;
                 let request = Request::post("https://localhost/grpc.health.v1.Health/Check").body(()).unwrap();
                 let (response, mut stream) = requests.send_request(request, false).ok()?;
                 stream.send_data(frame(&HealthCheckRequest::default()), true).ok()?;
-                response.await.ok()
+                response.await.ok()?;
+                Some((requests, connection))
             };
             let admitted = has_certificate && is_trusted && name == "admin";
+            let connected = call.await;
             assert_eq!(
-                call.await.is_some(),
+                connected.is_some(),
                 admitted,
                 "has certificate: {has_certificate}, trusted CA: {is_trusted}, name: {name:?}"
             );
+            if let Some((_requests, connection)) = connected {
+                sessions.lock().clear();
+                let closed = tokio::time::timeout(RESPONSE_TIMEOUT, connection).await;
+                assert!(closed.is_ok(), "a revocation closes the connection");
+            }
         }
         serving.abort();
     }

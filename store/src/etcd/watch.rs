@@ -1,8 +1,8 @@
 //! The etcd `Watch` service, which multiplexes watches on one stream.
 //!
-//! Each watch is a task that owns its watcher. The call's task reads client requests, and sends the watches' responses
-//! from one bounded channel. Responses thus stay in order, and a client that does not read pauses its watches, which
-//! later catch up from the history.
+//! Each watch is a task that owns its watcher. Another task reads the client's requests, and all responses go through
+//! one bounded channel. Responses thus stay in order, and a client that does not read pauses its watches, which later
+//! catch up from the history.
 //!
 //! Invariant: all events up to a progress response's revision are queued before that response.
 
@@ -11,21 +11,22 @@ mod events;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
     time::{Interval, MissedTickBehavior, interval},
 };
+use tonic::Streaming;
 
 use self::events::{Events, Options};
 use super::{
     api::Api,
-    grpc::{Call, Disconnected, Incoming, Outgoing, frame},
     kv::range_end,
     messages::{
         WatchCreateRequest, WatchRequest, WatchResponse, watch_create_request::FilterType, watch_request::RequestUnion,
     },
-    status::{Code, Status},
+    status::Status,
 };
 use crate::{Batch, Error, Revision, WatchError, Watcher};
 
@@ -41,42 +42,42 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The watch ID of responses that concern no watch, or all of them.
 const NO_WATCH: i64 = -1;
 
-pub async fn watch(api: &Api, call: Call) {
-    let Some((incoming, outgoing)) = call.start_streaming() else { return };
-    let (sender, responses) = mpsc::channel(RESPONSE_BUFFER);
-    let stream = Stream { api: api.clone(), sender, next_id: 0, watches: BTreeMap::new(), tasks: JoinSet::new() };
-    let writer = write(outgoing, responses);
-    tokio::pin!(writer);
-    tokio::select! {
-        // The client is gone.
-        () = &mut writer => {}
-        result = stream.read(incoming) => {
-            if let Err(status) = result {
-                tracing::debug!(?status, "watch stream ended");
+/// Returns the responses to a stream of requests. Dropping them ends the stream's watches.
+pub fn watch(
+    api: Api,
+    requests: Streaming<WatchRequest>,
+) -> impl futures_util::Stream<Item = tonic::Result<WatchResponse>> {
+    let (sender, mut responses) = mpsc::channel(RESPONSE_BUFFER);
+    let stream = Stream {
+        api: api.clone(),
+        sender: sender.clone(),
+        next_id: 0,
+        watches: BTreeMap::new(),
+        tasks: JoinSet::new(),
+    };
+    tokio::spawn(async move {
+        tokio::select! {
+            // The client is gone.
+            () = sender.closed() => {}
+            () = api.stopped() => {}
+            result = stream.read(requests) => {
+                if let Err(status) = result {
+                    tracing::debug!(?status, "watch stream ended");
+                }
             }
-            // The senders were dropped with the stream. Drain the channel.
-            writer.await;
         }
-    }
+    });
+    // The senders are dropped with the task. Clients retry this error, on another member if there is one.
+    let stopped = stream::iter([Err(Status::STOPPED.into())]);
+    stream::poll_fn(move |context| responses.poll_recv(context)).map(Ok).chain(stopped)
 }
 
-async fn write(mut outgoing: Outgoing, mut responses: mpsc::Receiver<Bytes>) {
-    loop {
-        let response = tokio::select! {
-            biased;
-            response = responses.recv() => response,
-            () = outgoing.closed() => return,
-        };
-        let Some(response) = response else { return outgoing.end(Err(Status::STOPPED)) };
-        if outgoing.send(response).await.is_err() {
-            return;
-        }
-    }
-}
+/// The client has disconnected.
+struct Disconnected;
 
 struct Stream {
     api: Api,
-    sender: mpsc::Sender<Bytes>,
+    sender: mpsc::Sender<WatchResponse>,
     next_id: i64,
     watches: BTreeMap<i64, mpsc::Sender<Control>>,
     /// Aborted when the stream is dropped.
@@ -96,10 +97,10 @@ enum Control {
 }
 
 impl Stream {
-    async fn read(mut self, mut incoming: Incoming) -> Result<(), Status> {
+    async fn read(mut self, mut requests: Streaming<WatchRequest>) -> tonic::Result<()> {
         loop {
-            let request: Option<WatchRequest> = tokio::select! {
-                request = incoming.next() => request?,
+            let request = tokio::select! {
+                request = requests.message() => request?,
                 Some(ended) = self.tasks.join_next() => match ended {
                     Ok(Ended::Watch(id)) => {
                         // Remove the entry only if its channel is closed: a new watch may have reused the ID.
@@ -108,8 +109,8 @@ impl Stream {
                         }
                         continue;
                     }
-                    Ok(Ended::Store) => return Err(Status::STOPPED),
-                    Err(error) => return Err(Status { code: Code::Unknown, message: error.to_string().into() }),
+                    Ok(Ended::Store) => return Err(Status::STOPPED.into()),
+                    Err(error) => return Err(tonic::Status::unknown(error.to_string())),
                 },
             };
             let sent = match request.map(|request| request.request_union) {
@@ -118,7 +119,7 @@ impl Stream {
                 Some(Some(RequestUnion::ProgressRequest(_))) => self.progress().await,
                 // etcd also ignores unknown request types.
                 Some(None) => Ok(()),
-                // The client closed its side but still reads. The writer detects when it disconnects.
+                // The client closed its side but still reads. The channel closes when it disconnects.
                 None => std::future::pending().await,
             };
             if sent.is_err() {
@@ -136,11 +137,11 @@ impl Stream {
             Err(reason) => {
                 let rejected =
                     WatchResponse { watch_id: NO_WATCH, canceled: true, cancel_reason: reason.into(), ..created };
-                return self.send(&rejected).await;
+                return self.send(rejected).await;
             }
         };
         let id = options.id;
-        self.send(&WatchResponse { watch_id: id, ..created }).await?;
+        self.send(WatchResponse { watch_id: id, ..created }).await?;
         let from = match Revision::try_from(request.start_revision) {
             // Start right after the revision in the created response, so that no event is missed.
             Ok(0) | Err(_) => current_revision + 1,
@@ -201,7 +202,7 @@ impl Stream {
                 let compact_revision = if is_compacted { store.oldest_revision() as i64 } else { 0 };
                 // etcd leaves the revision unset here.
                 let header = self.api.header(0);
-                self.send(&WatchResponse { header, ..canceled(options.id, compact_revision) }).await?;
+                self.send(WatchResponse { header, ..canceled(options.id, compact_revision) }).await?;
                 Ok(None)
             }
         }
@@ -227,11 +228,11 @@ impl Stream {
             }
         }
         let header = self.api.header(progress_revision);
-        self.send(&WatchResponse { header, watch_id: NO_WATCH, ..WatchResponse::default() }).await
+        self.send(WatchResponse { header, watch_id: NO_WATCH, ..WatchResponse::default() }).await
     }
 
-    async fn send(&self, response: &WatchResponse) -> Result<(), Disconnected> {
-        self.sender.send(frame(response)).await.map_err(|_| Disconnected)
+    async fn send(&self, response: WatchResponse) -> Result<(), Disconnected> {
+        self.sender.send(response).await.map_err(|_| Disconnected)
     }
 }
 
@@ -245,7 +246,7 @@ struct Watch {
     api: Api,
     options: Options,
     watcher: Watcher,
-    sender: mpsc::Sender<Bytes>,
+    sender: mpsc::Sender<WatchResponse>,
     /// Whether events were sent since the last progress tick.
     sent_events: bool,
 }
@@ -281,7 +282,7 @@ impl Watch {
             Err(StopReason::Disconnected) => return Ended::Watch(id),
         };
         // The stream may be gone.
-        let _ = self.send(&last).await;
+        let _ = self.send(last).await;
         Ended::Watch(id)
     }
 
@@ -310,7 +311,7 @@ impl Watch {
                     if !std::mem::take(&mut self.sent_events) {
                         let header = self.api.header(self.watcher.progress());
                         let watch_id = self.options.id;
-                        self.send(&WatchResponse { header, watch_id, ..WatchResponse::default() }).await?;
+                        self.send(WatchResponse { header, watch_id, ..WatchResponse::default() }).await?;
                     }
                 }
             }
@@ -336,13 +337,13 @@ impl Watch {
         }
         for response in events.responses(&self.api, &self.options) {
             self.sent_events = true;
-            self.send(&response).await?;
+            self.send(response).await?;
         }
         error.map_or(Ok(()), |error| Err(error.into()))
     }
 
-    async fn send(&self, response: &WatchResponse) -> Result<(), Disconnected> {
-        self.sender.send(frame(response)).await.map_err(|_| Disconnected)
+    async fn send(&self, response: WatchResponse) -> Result<(), Disconnected> {
+        self.sender.send(response).await.map_err(|_| Disconnected)
     }
 }
 
