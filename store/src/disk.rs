@@ -8,6 +8,8 @@ use std::{
     path::Path,
 };
 
+use crate::{Error, log::disk_error};
+
 pub mod memory;
 
 pub trait Disk: fmt::Debug + Send + Sync {
@@ -20,6 +22,29 @@ pub trait Disk: fmt::Debug + Send + Sync {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove(&self, path: &Path) -> io::Result<()>;
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+
+    /// Creates or replaces a file durably, so that a crash leaves either the old or the new contents. `write`
+    /// fills a temporary file, which has the extension `draft`.
+    fn write_atomically(
+        &self,
+        path: &Path,
+        write: &mut dyn FnMut(&mut dyn File) -> io::Result<()>,
+    ) -> Result<(), Error> {
+        let temp_path = path.with_extension("draft");
+        let mut file = self.open(&temp_path, Mode::New).map_err(disk_error("create", &temp_path))?;
+        let written = match write(&mut *file) {
+            Ok(()) => file.sync().map_err(disk_error("sync", &temp_path)),
+            Err(error) => Err(disk_error("write", &temp_path)(error)),
+        };
+        if written.as_ref().is_err_and(Error::is_out_of_space) {
+            // A partial file must not keep the disk full. If this fails too, the first error is the one to report.
+            let _ = self.remove(&temp_path);
+        }
+        written?;
+        self.rename(&temp_path, path).map_err(disk_error("rename", &temp_path))?;
+        let dir = path.parent().unwrap_or(path);
+        self.sync_dir(dir).map_err(disk_error("sync", dir))
+    }
 }
 
 pub trait File: fmt::Debug + Send {

@@ -105,14 +105,8 @@ fn member_id_path(dir: &Path) -> PathBuf {
 /// Prepares a store directory to join an existing cluster as member `id`. It stays empty until the leader sends a
 /// snapshot.
 pub fn prepare_join(dir: &Path, id: u64) -> Result<(), Error> {
-    let target = member_id_path(dir);
     RealDisk.create_dir_all(dir).map_err(disk_error("create", dir))?;
-    let temp_path = target.with_extension("draft");
-    let mut file = RealDisk.open(&temp_path, Mode::New).map_err(disk_error("create", &temp_path))?;
-    file.write_at(0, format!("{id:016x}\n").as_bytes()).map_err(disk_error("write", &temp_path))?;
-    file.sync().map_err(disk_error("sync", &temp_path))?;
-    RealDisk.rename(&temp_path, &target).map_err(disk_error("rename", &temp_path))?;
-    RealDisk.sync_dir(dir).map_err(disk_error("sync", dir))
+    RealDisk.write_atomically(&member_id_path(dir), &mut |file| file.write_at(0, format!("{id:016x}\n").as_bytes()))
 }
 
 fn removal_marker(dir: &Path) -> PathBuf {

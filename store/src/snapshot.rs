@@ -16,7 +16,7 @@ use bytes::{BufMut, Bytes};
 use crate::{
     Error, KeyValue, LeaseId,
     command::{DecodeError, Reader, put_bytes, put_varint},
-    disk::{Disk, Mode},
+    disk::Disk,
     log::disk_error,
     map::{Map, key_to_store},
     mvcc::{Base, Members, Position, StateImage},
@@ -151,25 +151,14 @@ fn path(dir: &Path, index: u64) -> PathBuf {
 /// Writes a snapshot file, removes older ones, and returns its size.
 pub fn save(disk: &dyn Disk, dir: &Path, image: &StateImage) -> Result<u64, Error> {
     disk.create_dir_all(dir).map_err(disk_error("create", dir))?;
-    let target = path(dir, image.base.position.index);
-    let temp_path = target.with_extension("draft");
-    let mut file = disk.open(&temp_path, Mode::New).map_err(disk_error("create", &temp_path))?;
     let mut offset = 0;
-    let written = write_chunks(image, |chunk| {
-        file.write_at(offset, chunk)?;
-        offset += chunk.len() as u64;
-        Ok(())
-    });
-    let written = written
-        .map_err(disk_error("write", &temp_path))
-        .and_then(|()| file.sync().map_err(disk_error("sync", &temp_path)));
-    if written.as_ref().is_err_and(Error::is_out_of_space) {
-        // A partial snapshot must not keep the disk full. The next start removes it if this fails.
-        let _ = disk.remove(&temp_path);
-    }
-    written?;
-    disk.rename(&temp_path, &target).map_err(disk_error("rename", &temp_path))?;
-    disk.sync_dir(dir).map_err(disk_error("sync", dir))?;
+    disk.write_atomically(&path(dir, image.base.position.index), &mut |file| {
+        write_chunks(image, |chunk| {
+            file.write_at(offset, chunk)?;
+            offset += chunk.len() as u64;
+            Ok(())
+        })
+    })?;
     for (index, path) in list(disk, dir, ".snapshot")? {
         if index < image.base.position.index {
             disk.remove(&path).map_err(disk_error("remove", &path))?;
