@@ -1,9 +1,8 @@
 //! A cross-thread queue that is drained in batches. It is unbounded; each user documents its own bound.
 
-use std::{
-    sync::{Condvar, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// The most capacity that is preallocated for the next batch.
 const MAX_PREALLOCATED: usize = 256;
@@ -48,7 +47,7 @@ impl<T> Queue<T> {
 
     /// Wakes the consumer if the queue is not empty.
     pub fn wake(&self) {
-        let items = self.lock();
+        let items = self.items.lock();
         if !items.queued.is_empty() {
             self.notify(items);
         }
@@ -56,26 +55,26 @@ impl<T> Queue<T> {
 
     /// Makes the current or next wait return, even if the queue is empty.
     pub fn interrupt(&self) {
-        let mut items = self.lock();
+        let mut items = self.items.lock();
         items.interrupted = true;
         self.notify(items);
     }
 
     pub fn is_empty(&self) -> bool {
-        self.lock().queued.is_empty()
+        self.items.lock().queued.is_empty()
     }
 
     pub fn len(&self) -> usize {
-        self.lock().queued.len()
+        self.items.lock().queued.len()
     }
 
     /// Removes and returns the matching items, in order.
     pub fn take_matching(&self, predicate: impl Fn(&T) -> bool) -> Vec<T> {
-        self.lock().queued.extract_if(.., |item| predicate(item)).collect()
+        self.items.lock().queued.extract_if(.., |item| predicate(item)).collect()
     }
 
     fn enqueue(&self, item: T) -> Option<MutexGuard<'_, Items<T>>> {
-        let mut items = self.lock();
+        let mut items = self.items.lock();
         if items.closed {
             // Drop outside the lock, because a destructor may run arbitrary code.
             drop(items);
@@ -110,29 +109,25 @@ impl<T> Queue<T> {
     }
 
     fn wait_locked(&self, timeout: Duration) -> MutexGuard<'_, Items<T>> {
-        let items = self.lock();
+        let mut items = self.items.lock();
         if timeout.is_zero() {
             return items;
         }
-        let waited = self.not_empty.wait_timeout_while(items, timeout, |items| {
+        let must_wait = |items: &mut Items<T>| {
             // Set `has_waiter` again on every wakeup that finds nothing: `notify` cleared it, and another consumer may
             // have taken the item.
             items.has_waiter = items.queued.is_empty() && !items.interrupted;
             items.has_waiter
-        });
-        let (mut items, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        };
+        self.not_empty.wait_while_for(&mut items, must_wait, timeout);
         items.has_waiter = false;
         items.interrupted = false;
         items
     }
 
-    fn lock(&self) -> MutexGuard<'_, Items<T>> {
-        self.items.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Closes the queue and returns the remaining items.
     pub fn close(&self) -> Vec<T> {
-        let mut items = self.lock();
+        let mut items = self.items.lock();
         items.closed = true;
         std::mem::take(&mut items.queued)
     }

@@ -1,10 +1,8 @@
 //! State shared by the store's threads and its callers.
 
-use std::sync::{
-    PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-    atomic::{AtomicBool, AtomicU64, Ordering},
-};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
 
 use crate::{Error, Membership, mvcc::State, watch::WatchHub};
@@ -25,25 +23,30 @@ pub struct Shared {
 impl Shared {
     pub fn new(state: State) -> Shared {
         let hub = WatchHub::new(state.revision());
-        let (membership, stop_reason) = (watch::Sender::new(Membership::default()), watch::Sender::new(None));
+        let membership = watch::Sender::new(Membership::default());
+        let stop_reason = watch::Sender::new(None);
         let gauges = Gauges::default();
         gauges.set_usage(&state);
         Shared { state: RwLock::new(state), hub, gauges, membership, stop_reason }
     }
 
-    // Poisoning is ignored: a panic stops the store, and until then readers see the last state.
     pub fn state(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 
     pub fn state_mut(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write()
     }
 
     /// Rejects all further requests. The first reason is kept.
     pub fn close(&self, error: Error) {
-        self.stop_reason
-            .send_if_modified(|stop_reason| stop_reason.is_none().then(|| *stop_reason = Some(error)).is_some());
+        self.stop_reason.send_if_modified(|stop_reason| {
+            if stop_reason.is_some() {
+                return false;
+            }
+            *stop_reason = Some(error);
+            true
+        });
         self.gauges.is_sole_leader.store(false, Ordering::Release);
         self.hub.close();
     }

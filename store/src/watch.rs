@@ -12,12 +12,13 @@ use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     ops::Bound,
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
@@ -65,7 +66,7 @@ impl RangeGroup {
     pub fn after(&self, cursor: Revision, hub: &WatchHub) -> Lookup {
         // Load this before locking the ring, so that everything up to it has been pushed.
         let up_to = hub.dispatched.load(Ordering::Acquire);
-        let ring = lock(&self.ring);
+        let ring = self.ring.lock();
         if cursor < ring.floor {
             return Lookup::TooOld;
         }
@@ -93,7 +94,7 @@ impl RangeGroup {
     }
 
     fn push(&self, batch: Arc<Batch>) {
-        let mut ring = lock(&self.ring);
+        let mut ring = self.ring.lock();
         if ring.batches.len() == RING_CAPACITY
             && let Some(oldest) = ring.batches.pop_front()
         {
@@ -104,7 +105,7 @@ impl RangeGroup {
 
     /// Drops batches that have left the history, so that an idle group does not pin old values.
     fn expire(&self, up_to: Revision) {
-        let mut ring = lock(&self.ring);
+        let mut ring = self.ring.lock();
         while let Some(oldest) = ring.batches.front().filter(|batch| batch.revision <= up_to) {
             // Raise the floor only to the dropped batch, so that an idle watcher's old cursor stays valid.
             ring.floor = oldest.revision;
@@ -158,7 +159,7 @@ impl WatchHub {
 
     /// Returns the group of a range, creating it if needed.
     pub fn group(&self, start: &Bytes, end: &Bytes) -> Arc<RangeGroup> {
-        let mut index = lock(&self.index);
+        let mut index = self.index.lock();
         // `dispatch` cannot run while the index is locked, so a new ring will receive every batch after `floor`.
         let floor = self.dispatched.load(Ordering::Acquire);
         let closed = index.closed;
@@ -197,7 +198,7 @@ impl WatchHub {
     pub fn dispatch(&self, batches: &[Arc<Batch>]) -> Wakeups {
         let mut wakeups = Wakeups(Vec::new());
         let Some(last) = batches.last() else { return wakeups };
-        let mut index = lock(&self.index);
+        let mut index = self.index.lock();
         for batch in batches {
             let mut groups: Vec<Arc<RangeGroup>> = Vec::new();
             for event in &batch.events {
@@ -219,16 +220,16 @@ impl WatchHub {
     /// Drops the batches that have left the history.
     pub fn expire(&self, up_to: Revision) {
         self.expired.store(up_to, Ordering::Relaxed);
-        lock(&self.index).for_each_group(|group| group.expire(up_to));
+        self.index.lock().for_each_group(|group| group.expire(up_to));
     }
 
     /// Restarts at `revision` after a snapshot is installed. The events in between are unknown, so all rings are
     /// cleared.
     pub fn reset(&self, revision: Revision) {
-        let mut index = lock(&self.index);
+        let mut index = self.index.lock();
         self.dispatched.store(revision, Ordering::Release);
         index.for_each_group(|group| {
-            let mut ring = lock(&group.ring);
+            let mut ring = group.ring.lock();
             ring.batches.clear();
             ring.floor = revision;
             drop(ring);
@@ -238,7 +239,7 @@ impl WatchHub {
 
     /// Ends every watcher once it has received the remaining events.
     pub fn close(&self) {
-        let mut index = lock(&self.index);
+        let mut index = self.index.lock();
         index.closed = true;
         index.for_each_group(|group| {
             group.closed.store(true, Ordering::Release);
@@ -249,7 +250,7 @@ impl WatchHub {
     /// Returns the number of watched ranges.
     pub fn ranges(&self) -> usize {
         let mut count = 0;
-        lock(&self.index).for_each_group(|_| count += 1);
+        self.index.lock().for_each_group(|_| count += 1);
         count
     }
 }
@@ -405,9 +406,4 @@ impl Watcher {
         }
         Ok(found)
     }
-}
-
-/// Locks a mutex, ignoring poisoning: the panic was already reported, and each update is a single step.
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

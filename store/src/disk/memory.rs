@@ -5,8 +5,10 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
+
+use parking_lot::Mutex;
 
 use super::{Disk, File, Mode};
 
@@ -41,12 +43,6 @@ struct Contents {
     durable: Vec<u8>,
     /// Writes since the last sync, in order, each with its offset.
     unsynced: Vec<(usize, Vec<u8>)>,
-}
-
-impl MemoryDisk {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Inner {
@@ -90,13 +86,13 @@ impl Disk for MemoryDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let inner = self.lock();
+        let inner = self.0.lock();
         let children = inner.names.keys().filter(|path| path.parent() == Some(dir));
         Ok(children.filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned())).collect())
     }
 
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Box<dyn File>> {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         let inode = match (mode, inner.names.get(path).copied()) {
             (Mode::Existing, Some(inode)) => inode,
             (Mode::Existing, None) => return Err(io::ErrorKind::NotFound.into()),
@@ -113,13 +109,13 @@ impl Disk for MemoryDisk {
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let inner = self.lock();
+        let inner = self.0.lock();
         let inode = inner.names.get(path).ok_or(io::ErrorKind::NotFound)?;
         Ok(inner.contents.get(inode).map(|contents| contents.current.clone()).unwrap_or_default())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         inner.count_operation()?;
         let inode = inner.names.remove(from).ok_or(io::ErrorKind::NotFound)?;
         inner.names.insert(to.to_owned(), inode);
@@ -127,13 +123,13 @@ impl Disk for MemoryDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         inner.count_operation()?;
         inner.names.remove(path).map(drop).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         inner.count_operation()?;
         let inner = &mut *inner;
         inner.durable_names.retain(|path, _| path.parent() != Some(dir));
@@ -156,7 +152,7 @@ struct MemoryFile {
 
 impl File for MemoryFile {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut inner = self.disk.lock();
+        let mut inner = self.disk.0.lock();
         inner.check_space(self.inode, offset + bytes.len() as u64)?;
         let outcome = inner.count_operation();
         let contents = inner.contents(self.inode);
@@ -168,7 +164,7 @@ impl File for MemoryFile {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        let mut inner = self.disk.lock();
+        let mut inner = self.disk.0.lock();
         inner.count_operation()?;
         if inner.ignores_syncs {
             return Ok(());
@@ -184,7 +180,7 @@ impl File for MemoryFile {
     }
 
     fn allocate(&mut self, length: u64) -> io::Result<()> {
-        let mut inner = self.disk.lock();
+        let mut inner = self.disk.0.lock();
         inner.count_operation()?;
         inner.check_space(self.inode, length)?;
         inner.contents(self.inode).current.resize(length as usize, 0);

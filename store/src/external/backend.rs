@@ -1,11 +1,8 @@
 //! The backend's state and threads. It has a runtime of its own, so that a busy API server cannot starve its session.
 
-use std::{
-    fs::File,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{fs::File, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::{
     runtime::{Builder, Runtime},
@@ -53,7 +50,7 @@ pub struct Backend {
     pub(super) mirrored: watch::Sender<Revision>,
     /// The highest revision that a request has waited for.
     pub(super) awaited: watch::Sender<Revision>,
-    session: Mutex<Session>,
+    pub(super) session: Mutex<Session>,
 }
 
 /// Why the backend stops, and the caller that waits for it.
@@ -162,9 +159,5 @@ impl Backend {
         let mut receiver = self.connection.subscribe();
         let usable = receiver.wait_for(|current| current.as_ref().is_some_and(Connection::is_usable)).await;
         usable.ok().and_then(|current| current.clone()).expect("the backend holds the sender")
-    }
-
-    pub(super) fn session(&self) -> MutexGuard<'_, Session> {
-        self.session.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

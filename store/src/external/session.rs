@@ -37,7 +37,7 @@ impl Backend {
                 Ok(Err(_)) if !connection.is_usable() => continue,
                 Ok(Err(Failure::LeaseNotFound)) => {
                     tracing::warn!("this server's lease in etcd has expired; acquiring a new one");
-                    *self.session() = Session::default();
+                    *self.session.lock() = Session::default();
                     continue;
                 }
                 Ok(Err(failure)) if !is_reported => {
@@ -52,25 +52,26 @@ impl Backend {
     }
 
     async fn renew(&self, connection: &Connection) -> Result<(), Failure> {
-        let (sent_at, current) = (clock::instant(), self.session().lease);
+        let sent_at = clock::instant();
+        let current = self.session.lock().lease;
         let lease = match current {
             Some(lease) => connection.keep_alive(lease).await.map(|()| lease)?,
             None => connection.grant(None, SESSION_TTL).await?,
         };
-        self.session().lease = Some(lease);
+        self.session.lock().lease = Some(lease);
         let key = keys::session(self.member_id);
         let attached = self.shared.state().snapshot().get(&key).and_then(|kv| kv.lease);
         if attached != Some(lease) {
             self.put(connection, &key, String::new(), Some(lease)).await?;
         }
-        self.session().renewed_at = Some(sent_at);
+        self.session.lock().renewed_at = Some(sent_at);
         self.publish_membership();
         Ok(())
     }
 
     /// Makes this server's session the youngest.
     pub(super) async fn step_down(&self) {
-        let Some(lease) = self.session().lease else { return };
+        let Some(lease) = self.session.lock().lease else { return };
         let key = keys::session(self.member_id);
         let rewrite = async { self.put(&self.connected().await, &key, String::new(), Some(lease)).await };
         // The caller watches the membership for the outcome.
@@ -78,7 +79,8 @@ impl Backend {
     }
 
     pub(super) async fn end_session(&self) {
-        let (lease, connection) = (self.session().lease, self.connection.borrow().clone());
+        let lease = self.session.lock().lease;
+        let connection = self.connection.borrow().clone();
         if let (Some(lease), Some(connection)) = (lease, connection) {
             // If this fails, the lease expires.
             let _ = timeout(PROBE_TIMEOUT, connection.revoke(lease)).await;
@@ -98,7 +100,7 @@ impl Backend {
         let snapshot = self.shared.state().snapshot();
         let mut membership = election::membership(&snapshot, self.member_id);
         // A server that is cut off from etcd has a stale mirror, and knows no leader.
-        if self.session().renewed_at.is_none_or(|renewed_at| renewed_at.elapsed() >= SESSION_TTL) {
+        if self.session.lock().renewed_at.is_none_or(|renewed_at| renewed_at.elapsed() >= SESSION_TTL) {
             membership.leader_id = 0;
             membership.active.clear();
         }

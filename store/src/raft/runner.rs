@@ -6,9 +6,11 @@
 use std::{
     fmt, fs,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 use super::{
     driver::{Driver, Now, StepOutcome},
@@ -32,7 +34,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Runner {
     inbox: Arc<Queue<Input>>,
     log: Arc<Queue<writer::Job>>,
-    /// Locked by the thread that runs the driver. `None` after shutdown.
+    /// Locked by the thread that runs the driver. `None` after shutdown. A step that panics sets `stop_reason` before
+    /// the lock is released, so no thread runs the driver after it.
     state: Mutex<Option<RunnerState>>,
 }
 
@@ -81,13 +84,14 @@ impl Runner {
     pub fn run(&self) {
         // `next` is the delay until the next round, or `None` once the driver has stopped. `is_busy` means that the log
         // is written inline and the last round had enough proposals for group commit.
-        let (mut next, mut is_busy) = (Some(Duration::ZERO), false);
+        let mut next = Some(Duration::ZERO);
+        let mut is_busy = false;
         while let Some(wait) = next {
             self.inbox.wait(wait);
             if is_busy {
                 gather(|| self.inbox.len(), || std::thread::sleep(GATHER_STEP));
             }
-            next = self.lock_state().as_mut().filter(|state| state.stop_reason.is_none()).and_then(|state| {
+            next = self.state.lock().as_mut().filter(|state| state.stop_reason.is_none()).and_then(|state| {
                 let inputs = self.inbox.take(Duration::ZERO);
                 let proposals = inputs.iter().filter(|input| matches!(input, Input::Propose(_))).count();
                 is_busy = state.writer.is_some() && proposals >= GROUP_COMMIT_THRESHOLD;
@@ -101,7 +105,7 @@ impl Runner {
             });
             self.log.wake();
         }
-        let state = self.lock_state().take();
+        let state = self.state.lock().take();
         if let Some(state) = state {
             state.finish();
         }
@@ -122,7 +126,7 @@ impl Runner {
 
     fn try_drive(&self) -> InlineOutcome {
         // If another thread holds the lock, leave the inputs to it: it checks the inbox again before it sleeps.
-        let Ok(mut state) = self.state.try_lock() else { return InlineOutcome::default() };
+        let Some(mut state) = self.state.try_lock() else { return InlineOutcome::default() };
         let call_again_in = state.as_mut().filter(|state| state.may_run_inline()).and_then(RunnerState::inline_rounds);
         let is_leader = state.as_ref().is_some_and(|state| state.driver.is_leader());
         drop(state);
@@ -136,10 +140,6 @@ impl Runner {
         if self.try_drive().call_again_in.is_some() {
             self.inbox.interrupt();
         }
-    }
-
-    fn lock_state(&self) -> MutexGuard<'_, Option<RunnerState>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

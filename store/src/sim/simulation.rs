@@ -2,11 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use fastrand::Rng;
+use parking_lot::Mutex;
 use raft::eraftpb::{Message, MessageType};
 
 use super::{
@@ -188,7 +189,7 @@ struct SimTransport(Arc<Mutex<Vec<Message>>>);
 
 impl Transport for SimTransport {
     fn send(&mut self, message: Message) {
-        self.0.lock().unwrap().push(message);
+        self.0.lock().push(message);
     }
 
     fn send_snapshot(&mut self, snapshot: OutgoingSnapshot) {
@@ -455,7 +456,7 @@ impl Simulation {
     }
 
     fn send(&mut self) {
-        let messages = std::mem::take(&mut *self.outbox.lock().unwrap());
+        let messages = std::mem::take(&mut *self.outbox.lock());
         for mut message in messages {
             self.tamper(&mut message);
             if self.rng.u64(..100) < self.loss_percent {

@@ -1,12 +1,9 @@
 //! Tests when followers learn the commit index and how reads are batched, with three members under a virtual clock.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ::raft::eraftpb::{Message, MessageType};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::put;
@@ -32,7 +29,7 @@ struct Outbox(Arc<Mutex<Vec<Message>>>);
 
 impl Transport for Outbox {
     fn send(&mut self, message: Message) {
-        self.0.lock().unwrap().push(message);
+        self.0.lock().push(message);
     }
 
     fn send_snapshot(&mut self, snapshot: OutgoingSnapshot) {
@@ -129,7 +126,7 @@ impl TestCluster {
                 assert!(member.writer.process(jobs).is_continue());
             }
             first = false;
-            let messages = std::mem::take(&mut *self.outbox.0.lock().unwrap());
+            let messages = std::mem::take(&mut *self.outbox.0.lock());
             for message in messages {
                 self.sent.push(message.get_msg_type());
                 self.enqueue(message.to, Input::Message(Box::new(message)));

@@ -1,6 +1,8 @@
 //! Power cuts at many points, on a disk that loses and tears unsynced writes.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::{bytes, put_into, with_deadline};
 use crate::{
@@ -35,7 +37,7 @@ async fn run(disk: &MemoryDisk) -> Vec<String> {
                 for n in 0..PUTS_PER_CLIENT {
                     let key = format!("{client}/{n}");
                     match put_into(&store, &key, &"v".repeat(100)).await {
-                        Ok(_) => acknowledged.lock().unwrap().push(key),
+                        Ok(_) => acknowledged.lock().push(key),
                         Err(error) => {
                             assert!(matches!(error, Error::Fatal { .. }), "{error}");
                             return;
@@ -51,7 +53,7 @@ async fn run(disk: &MemoryDisk) -> Vec<String> {
     // An error here is the disk failure that the clients already saw.
     let _ = store.shutdown().await;
     work.abort();
-    let acknowledged = acknowledged.lock().unwrap();
+    let acknowledged = acknowledged.lock();
     acknowledged.clone()
 }
 

@@ -2,12 +2,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use ::raft::eraftpb::Message;
 use futures_util::future::select_all;
+use parking_lot::Mutex;
 
 use super::{bytes, contents, put_into, with_deadline};
 use crate::{
@@ -40,7 +41,7 @@ struct TestTransport {
 
 impl Transport for TestTransport {
     fn send(&mut self, message: Message) {
-        let links = self.network.0.lock().unwrap();
+        let links = self.network.0.lock();
         if links.cut.contains(&self.from) || links.cut.contains(&message.to) {
             return;
         }
@@ -70,16 +71,16 @@ impl Network {
         })
         .await
         .unwrap();
-        self.0.lock().unwrap().inboxes.insert(id, store.inbox());
+        self.0.lock().inboxes.insert(id, store.inbox());
         store
     }
 
     pub fn cut(&self, id: u64) {
-        self.0.lock().unwrap().cut.insert(id);
+        self.0.lock().cut.insert(id);
     }
 
     pub fn heal(&self) {
-        self.0.lock().unwrap().cut.clear();
+        self.0.lock().cut.clear();
     }
 }
 

@@ -1,11 +1,9 @@
 //! Fault injection for the in-memory disk.
 
-use std::{
-    path::Path,
-    sync::{Arc, Mutex},
-};
+use std::{path::Path, sync::Arc};
 
 use fastrand::Rng;
+use parking_lot::Mutex;
 
 use super::{Contents, Inner, MemoryDisk, write};
 
@@ -15,33 +13,33 @@ const SECTOR_BYTES: usize = 512;
 impl MemoryDisk {
     /// Lets `operations` more mutations succeed, and fails all later ones.
     pub fn fail_after(&self, operations: u64) {
-        self.lock().fail_after = Some(operations);
+        self.0.lock().fail_after = Some(operations);
     }
 
     /// Whether a failure is scheduled or has occurred.
     pub fn is_failing(&self) -> bool {
-        self.lock().fail_after.is_some()
+        self.0.lock().fail_after.is_some()
     }
 
     /// Makes syncs report success without persisting anything.
     pub fn ignore_syncs(&self) {
-        self.lock().ignores_syncs = true;
+        self.0.lock().ignores_syncs = true;
     }
 
     /// Limits the capacity to the current usage, or removes that limit.
     pub fn set_full(&self, is_full: bool) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         inner.capacity = is_full.then(|| inner.used());
     }
 
     /// Returns the number of mutating operations so far.
     pub fn operations(&self) -> u64 {
-        self.lock().operations
+        self.0.lock().operations
     }
 
     /// Returns a possible state after a power cut. `seed` decides whether each unsynced write is lost, kept or torn.
     pub fn after_power_cut(&self, seed: u64) -> MemoryDisk {
-        let inner = self.lock();
+        let inner = self.0.lock();
         let mut rng = Rng::with_seed(seed);
         let names = if rng.bool() { &inner.durable_names } else { &inner.names };
         let contents = inner.contents.iter().map(|(&inode, contents)| (inode, contents.torn(&mut rng))).collect();
@@ -60,7 +58,7 @@ impl MemoryDisk {
 
     /// Corrupts a file's contents.
     pub fn damage(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         if let Some(contents) = inner.names.get(path).copied().and_then(|inode| inner.contents.get_mut(&inode)) {
             change(&mut contents.current);
             contents.durable = contents.current.clone();
