@@ -4,11 +4,13 @@
 use std::sync::Arc;
 
 use api::{
-    catalog::Catalog,
     cel::{Activation, Program},
-    kind::{Kind, Scope},
+    json::{items, str_field},
     meta::{self, group_resource::NAMESPACES, selector::Selector},
-    validation::field::{items, str_field},
+};
+use kinds::{
+    catalog::Catalog,
+    kind::{Kind, Scope},
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -239,7 +241,7 @@ fn owned_name(object: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use api::catalog::{built_in, core};
+    use kinds::catalog::{built_in, core};
 
     use super::*;
     use crate::request::info::Verb;

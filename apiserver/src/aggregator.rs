@@ -6,19 +6,18 @@ mod autoregister;
 use std::{sync::Arc, time::Duration};
 
 use api::{
-    catalog::{AggregatedApi, built_in},
-    kind::Kind,
-    meta::{
-        self,
-        status::{Reason, Status},
-        time,
-    },
-    validation::field::{is_true, items, str_field},
+    json::{is_true, items, str_field},
+    meta::{self, time},
 };
 use axum::body::Body;
 use futures_util::future::join_all;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Limited};
+use kinds::{
+    catalog::{AggregatedApi, built_in},
+    kind::Kind,
+    status::{Reason, Status},
+};
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 use store::{Event, EventKind, KeyValue, Watcher};

@@ -7,12 +7,11 @@ use std::{
 };
 
 use api::{
+    json::items_mut,
     meta::{
         group_resource::{GroupResource, SECRETS},
-        status::Status,
         time,
     },
-    validation::field::items_mut,
 };
 use axum::body::Body;
 use bytes::Bytes;
@@ -20,6 +19,7 @@ use futures_util::stream;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header, request::Parts};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Collected};
+use kinds::status::Status;
 use serde_json::{Map, Value, json};
 
 use crate::{

@@ -10,12 +10,12 @@ pub mod signing_keys;
 use std::sync::Arc;
 
 use api::{
-    catalog::core,
-    meta::{self, status::Status, time},
-    validation::field::str_field,
+    json::str_field,
+    meta::{self, time},
 };
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use http::HeaderMap;
+use kinds::{catalog::core, status::Status};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -8,7 +8,7 @@ pub mod rbac;
 
 use std::sync::Arc;
 
-use api::meta::status::Status;
+use kinds::status::Status;
 
 use self::{
     config::{Authorizer, Authorizers, Decision},

@@ -2,13 +2,13 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::{
-    catalog::{Catalog, built_in},
-    kind::Kind,
-    meta::status::Status,
-    schema::crd::{ServedCrd, version_priority},
-};
 use bytes::Bytes;
+use kinds::{
+    catalog::{Catalog, built_in},
+    crd::{ServedCrd, version_priority},
+    kind::Kind,
+    status::Status,
+};
 use store::{Batch, EventKind, KeyValue, Revision, WatchError, Watcher};
 use tokio::{sync::watch, time::timeout};
 

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
-use api::meta::status::Status;
+use kinds::status::Status;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

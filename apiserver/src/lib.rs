@@ -38,11 +38,11 @@ use std::{
     task::{Context, Poll},
 };
 
-use api::catalog::Catalog;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{Request, Response};
+use kinds::catalog::Catalog;
 use store::{Store, StoreThread};
 use tokio::{
     sync::{oneshot, watch},
@@ -222,10 +222,8 @@ impl Server {
                 "pods cannot reach the server at {ip}: this machine has no network, or was given that address"
             );
         }
-        let failed = |status: api::meta::status::Status| Error::Bootstrap {
-            object: "definitions".into(),
-            problem: status.message,
-        };
+        let failed =
+            |status: kinds::status::Status| Error::Bootstrap { object: "definitions".into(), problem: status.message };
         let crd_watcher =
             crd_watch::start(server.app.storage.store.clone(), server.app.kinds.clone()).map_err(failed)?;
         server.tasks.spawn(crd_watcher.run().boxed());

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use api::meta::{status::Status, table::IncludeObject};
 use axum::body::Body;
 use http::{header, request::Parts};
+use kinds::{status::Status, table::IncludeObject};
 
 use crate::{
     app::App,

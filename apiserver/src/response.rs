@@ -9,16 +9,14 @@ pub mod stream_sender;
 
 use std::sync::Arc;
 
-use api::{
-    kind::Kind,
-    meta::{
-        status::Status,
-        table::{Header, IncludeObject},
-    },
-};
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
+use kinds::{
+    kind::Kind,
+    status::Status,
+    table::{Header, IncludeObject},
+};
 use serde_json::{Value, json};
 use store::KeyValue;
 
@@ -230,7 +228,7 @@ mod tests {
     }
 
     pub fn view(accept: &str) -> View {
-        let kind = api::catalog::core("configmaps").clone();
+        let kind = kinds::catalog::core("configmaps").clone();
         View {
             kind,
             form: negotiation::response(accept, Indent::Compact, ProtobufSupport::Available).unwrap(),

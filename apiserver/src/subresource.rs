@@ -1,15 +1,17 @@
 //! Subresources (`scale`, `binding` and others): their view of an object, and the effect of writing them. Pure.
 
 use api::{
-    kind::{Kind, Scale, SubresourceAction},
+    json::items,
     meta::{
         self,
         cause::{Cause, CauseReason},
         selector::Selector,
-        status::Status,
         time,
     },
-    validation::field::items,
+};
+use kinds::{
+    kind::{Kind, Scale, SubresourceAction},
+    status::Status,
 };
 use serde_json::{Value, json};
 
@@ -140,7 +142,7 @@ pub fn set_condition(object: &mut Value, condition: Value) {
 
 #[cfg(test)]
 mod tests {
-    use api::catalog::core;
+    use kinds::catalog::core;
 
     use super::*;
 

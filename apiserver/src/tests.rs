@@ -103,7 +103,7 @@ impl Cluster {
     /// Runs the controllers until dropped.
     fn run_controllers(&self) -> JoinSet<()> {
         let service = self.server.service(Identity::master("system:kube-controller-manager"));
-        let client = client::Client::in_process(service.clone()).with_catalog(service.catalog());
+        let client = client::Client::in_process(service.clone());
         let settings = controllers::Config {
             controllers: controllers::Selection::parse(&["*", "-helm"]).expect("known names"),
             acme: None,
@@ -114,7 +114,7 @@ impl Cluster {
             node_monitor_grace: controllers::NODE_MONITOR_GRACE,
         };
         let mut running = JoinSet::new();
-        running.spawn(controllers::run(client, settings));
+        running.spawn(controllers::run(client, service.catalog(), settings));
         running
     }
 

@@ -15,9 +15,9 @@ pub mod rotation;
 
 use std::{sync::Arc, time::Duration};
 
-use api::meta::status::Status;
 use axum::body::Body;
 use http::{Request, Response, StatusCode};
+use kinds::status::Status;
 use serde::{Serialize, de::DeserializeOwned};
 use store::{Compare, Op, Revision, Txn};
 use tls_verify::clients::ClientSessions;

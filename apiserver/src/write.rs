@@ -6,15 +6,12 @@
 
 use std::{mem, time::Duration};
 
-use api::{
-    kind::{Context, SubresourceAction, UpdateScope},
-    meta::{
-        self,
-        status::{Reason, Status},
-    },
-    schema,
-};
+use api::{meta, schema};
 use futures_util::future::BoxFuture;
+use kinds::{
+    kind::{Context, SubresourceAction, UpdateScope},
+    status::{Reason, Status},
+};
 use store::{Compare, Op, Txn};
 use tokio::time::{Instant, timeout_at};
 

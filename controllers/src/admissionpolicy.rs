@@ -5,15 +5,14 @@ pub mod controller;
 use std::{collections::HashMap, sync::Arc};
 
 use api::{
-    catalog::Catalog,
     cel::{Type, compile, type_errors},
-    kind::Kind,
     schema::cel_schema,
 };
 use k8s_openapi::api::admissionregistration::v1::{
     ExpressionWarning, TypeChecking, ValidatingAdmissionPolicy, ValidatingAdmissionPolicySpec,
     ValidatingAdmissionPolicyStatus,
 };
+use kinds::{catalog::Catalog, kind::Kind};
 
 use crate::framework::plan::{Plan, Step, Write, value};
 
@@ -120,7 +119,7 @@ fn kinds<'c>(spec: &ValidatingAdmissionPolicySpec, catalog: &'c Catalog) -> Vec<
 
 #[cfg(test)]
 mod tests {
-    use api::catalog::built_in;
+    use kinds::catalog::built_in;
     use serde_json::{Value, json};
 
     use super::*;

@@ -12,9 +12,9 @@ pub mod slices;
 pub mod subsets;
 
 use api::{
-    kinds::core::pod::is_sidecar,
     meta::selector::{Labels, Selector},
     net::ip_family::Family,
+    pod::is_sidecar,
 };
 use client::object;
 use k8s_openapi::{

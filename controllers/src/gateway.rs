@@ -11,21 +11,21 @@ use std::{
     sync::Arc,
 };
 
+use addresses::AddressInput;
 use api::{
-    kind::Kind,
+    json::{items, non_empty_str, str_field},
     meta,
     net::gateway::{
         CLASS, CONTROLLER, GROUP, GatewayGraph, Listener, Protocol, Reference, Route, ca_config_maps, kind, listeners,
         targets,
     },
-    validation::field::{items, non_empty_str, str_field},
+    resource::ApiResource,
 };
 use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::Service, apimachinery::pkg::apis::meta::v1::Time};
 use serde_json::{Value, json};
 
 use crate::framework::plan::{ObjectRef, Plan, Resource, Step, Subresource, Write, merge_diff, value};
-use addresses::AddressInput;
 
 /// The supported features, by their conformance test names, sorted.
 const FEATURES: &[&str] = &[
@@ -356,7 +356,7 @@ fn message_for(reason: &str) -> &'static str {
 /// Writes this controller's status entries, keeping those of other controllers.
 fn update_controller_entries(
     input: &Input<'_>,
-    kind: &Kind,
+    kind: &ApiResource,
     object: &Value,
     list_field: &str,
     ref_field: &str,
@@ -380,7 +380,7 @@ fn update_controller_entries(
 }
 
 /// Returns the write that sets an object's status, or `None` if it is unchanged.
-fn update_status(kind: &Kind, object: &Value, status: &Value) -> Option<Write> {
+fn update_status(kind: &ApiResource, object: &Value, status: &Value) -> Option<Write> {
     let change = merge_diff(&object["status"], status)?;
     let patch = json!({"metadata": {"resourceVersion": meta::resource_version(object)}, "status": change});
     let target = ObjectRef::named(Resource::of_kind(kind), meta::namespace(object), meta::name(object));

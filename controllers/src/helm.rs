@@ -19,7 +19,7 @@ mod tests;
 
 use std::time::Duration;
 
-use api::validation::field::{int, non_empty_str};
+use api::json::{int, non_empty_str};
 use client::{DeleteOptions, Key, Propagation, object};
 use jiff::Timestamp;
 use k8s_openapi::{

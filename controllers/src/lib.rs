@@ -70,11 +70,16 @@ mod tests;
 pub use config::{Config, DEFAULT_HELM_JOB_IMAGE, NODE_MONITOR_GRACE};
 pub use selection::{ControllerId, Selection, SelectionError};
 
-use client::Client;
+use std::sync::Arc;
 
-/// Runs the enabled controllers until the future is dropped. Only one instance may run per cluster.
-pub async fn run(client: Client, config: Config) {
-    let mut tasks = manager::start(client, config).await;
+use client::Client;
+use kinds::catalog::Catalog;
+use tokio::sync::watch;
+
+/// Runs the enabled controllers until the future is dropped. Only one instance may run per cluster. `catalog` lists
+/// the kinds that the API server serves.
+pub async fn run(client: Client, catalog: watch::Receiver<Arc<Catalog>>, config: Config) {
+    let mut tasks = manager::start(client, catalog, config).await;
     while let Some(result) = tasks.join_next().await {
         if let Err(error) = result {
             // Controllers never return. A panic is a bug, which the other controllers should survive.

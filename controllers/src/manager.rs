@@ -3,7 +3,11 @@
 use std::sync::{Arc, Mutex};
 
 use client::{Client, events::Recorder};
-use tokio::{sync::mpsc, task::JoinSet};
+use kinds::catalog::Catalog;
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinSet,
+};
 
 use crate::{
     Config, acme, admissionpolicy, attachdetach, clusterroleaggregation, crd, cronjob, daemonset, deployment,
@@ -56,11 +60,11 @@ const METADATA_CONSUMERS: &[Id] =
     &[Id::GarbageCollector, Id::EventLimit, Id::Namespace, Id::ResourceQuota, Id::ServiceAccountToken];
 
 /// Starts the enabled controllers. Dropping the set stops them.
-pub async fn start(client: Client, config: Config) -> JoinSet<()> {
+pub async fn start(client: Client, catalog: watch::Receiver<Arc<Catalog>>, config: Config) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     let (recorder, record) = Recorder::new(client.clone(), None);
     tasks.spawn(record);
-    let caches = Caches::new(&client);
+    let caches = Caches::new(&client, catalog);
     let executor = Executor { client: client.clone(), caches: caches.clone(), recorder };
     let mut builder = ControllerBuilder { tasks: &mut tasks, executor: &executor, enabled: &config.controllers };
     let is_any_enabled = |ids: &[Id]| ids.iter().any(|id| config.controllers.contains(*id));
@@ -69,7 +73,7 @@ pub async fn start(client: Client, config: Config) -> JoinSet<()> {
     }
     acme::controller::start(&mut builder, config.acme.as_ref());
     let graph =
-        is_any_enabled(METADATA_CONSUMERS).then(|| Arc::new(Mutex::new(Graph::new(client.catalog().borrow().clone()))));
+        is_any_enabled(METADATA_CONSUMERS).then(|| Arc::new(Mutex::new(Graph::new(caches.catalog().borrow().clone()))));
     // In Kubernetes the CRD controllers belong to the API server, so they cannot be disabled.
     let crds = crd::controller::start(&mut builder, graph.clone());
     if let Some(graph) = graph {

@@ -4,16 +4,14 @@ pub(crate) mod controller;
 
 use std::collections::BTreeMap;
 
-use api::{
-    catalog::Catalog,
-    validation::field::{is_true, items, str_field},
-};
+use api::json::{is_true, items, str_field};
 use client::{Metadata, object};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{Namespace, NamespaceCondition},
     apimachinery::pkg::apis::meta::v1::Time,
 };
+use kinds::catalog::Catalog;
 
 use crate::framework::plan::{ObjectRef, Plan, Resource, Step, Write, value};
 
@@ -200,8 +198,8 @@ fn resource_name(resource: &Resource) -> String {
 mod tests {
     use std::sync::Arc;
 
-    use api::catalog::{AggregatedApi, built_in};
     use k8s_openapi::api::core::v1::{ConfigMap, NamespaceSpec, NamespaceStatus, Pod};
+    use kinds::catalog::{AggregatedApi, built_in};
     use serde_json::json;
 
     use super::*;

@@ -17,7 +17,7 @@ pub mod zones;
 
 pub use api::{
     scheduling::taint::NO_EXECUTE,
-    validation::names::{NOT_READY_TAINT, UNREACHABLE_TAINT},
+    well_known::{NOT_READY_TAINT, UNREACHABLE_TAINT},
 };
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 

@@ -6,8 +6,14 @@ pub(crate) mod controller;
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use api::{
-    kinds::core::persistent_volume_claim::PROTECTION_FINALIZER as PVC_PROTECTION, meta::selector::Labels,
-    scheduling::node_affinity, util::hollow::HOLLOW_AGENT_LABEL,
+    meta::selector::Labels,
+    pod::ephemeral_claim_name,
+    scheduling::node_affinity,
+    util::hollow::HOLLOW_AGENT_LABEL,
+    well_known::{
+        DEFAULT_STORAGE_CLASS_ANNOTATION, DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER,
+        PV_PROTECTION_FINALIZER, PVC_PROTECTION_FINALIZER as PVC_PROTECTION, VOLUME_NODE_LABEL,
+    },
 };
 use client::{Object, object};
 use jiff::Timestamp;
@@ -26,10 +32,8 @@ use serde_json::json;
 use shared::{
     resources,
     storage::{
-        DEFAULT_CLASS, DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER, PROTECTION_FINALIZER,
-        PROVISIONED_BY_ANNOTATION, SELECTED_NODE_ANNOTATION, VOLUME_NODE_LABEL, capacity_bytes, class, data_source,
-        ephemeral_claim_name, fits, has_class, is_bound, is_reclaimable, local_unsupported_reason,
-        matches_node_affinity, volume_name,
+        PROVISIONED_BY_ANNOTATION, SELECTED_NODE_ANNOTATION, capacity_bytes, class, data_source, fits, has_class,
+        is_bound, is_reclaimable, local_unsupported_reason, matches_node_affinity, volume_name,
     },
     views::pod::Pod,
 };
@@ -63,7 +67,8 @@ pub struct ClaimInput<'a> {
 
 /// Returns the default StorageClass: the newest one so annotated. The API server sets it on new claims.
 pub fn default_class_name(classes: &[Arc<StorageClass>]) -> Option<&str> {
-    let defaults = classes.iter().filter(|class| object::annotation(&***class, DEFAULT_CLASS) == Some("true"));
+    let defaults =
+        classes.iter().filter(|class| object::annotation(&***class, DEFAULT_STORAGE_CLASS_ANNOTATION) == Some("true"));
     let newest =
         defaults.max_by_key(|class| (class.metadata.creation_timestamp.clone(), Reverse(object::name(&***class))));
     newest.map(|class| object::name(&**class))
@@ -490,7 +495,7 @@ pub fn plan_volume(input: &VolumeInput<'_>) -> Plan {
             .is_some_and(|name| input.nodes.iter().any(|item| object::name(&**item) == name && has_directories(item)));
         return match (phase, object::is_deleting(volume)) {
             ("Released", _) if is_reclaimable(volume) && node_can_clear => Plan::nothing(),
-            ("Available" | "Released" | "Failed", true) => remove_finalizer(volume, PROTECTION_FINALIZER),
+            ("Available" | "Released" | "Failed", true) => remove_finalizer(volume, PV_PROTECTION_FINALIZER),
             ("Released", false) if is_reclaimable(volume) && node.is_some() => {
                 let options = client::DeleteOptions::unchanged(&volume.metadata);
                 Plan::nothing().then(Step::parallel(vec![Write::delete(ObjectRef::of(volume), options)]))
@@ -706,8 +711,7 @@ mod tests {
         cluster.change::<PersistentVolumeClaim>("c", &json!({"spec": {"resources": {"requests": {"storage": "3Gi"}}}}));
         cluster.settle(reconcile);
         assert_eq!(size(&cluster), "3Gi");
-        let deleted =
-            json!({"metadata": {"finalizers": [PROTECTION_FINALIZER], "deletionTimestamp": crate::testing::time(1)}});
+        let deleted = json!({"metadata": {"finalizers": [PV_PROTECTION_FINALIZER], "deletionTimestamp": crate::testing::time(1)}});
         cluster.change::<PersistentVolume>("pvc-u", &deleted);
         cluster.settle(reconcile);
         assert_eq!(phases(&cluster), (json!("Bound"), json!("Bound")));
@@ -765,8 +769,7 @@ mod tests {
             "an empty class is not defaulted"
         );
         let class = |name: &str, created: i64, is_default: &str| -> Arc<StorageClass> {
-            let metadata =
-                json!({"name": name, "creationTimestamp": time(created), "annotations": {DEFAULT_CLASS: is_default}});
+            let metadata = json!({"name": name, "creationTimestamp": time(created), "annotations": {DEFAULT_STORAGE_CLASS_ANNOTATION: is_default}});
             Arc::new(from_value(json!({"metadata": metadata, "provisioner": "p"})).expect("a class"))
         };
         let classes = [class("old", 0, "true"), class("b", 1, "true"), class("a", 1, "true"), class("c", 2, "false")];

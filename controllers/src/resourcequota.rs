@@ -5,13 +5,13 @@ pub(crate) mod controller;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use api::{
-    kind::Kind,
-    meta::quantity::Quantity,
-    policy::quota::{Amounts, amounts, consumer_of, grace_period_end, matches_scopes, usage},
-};
+use api::meta::quantity::Quantity;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
+use kinds::{
+    kind::Kind,
+    policy::quota::{Amounts, amounts, consumer_of, grace_period_end, matches_scopes, usage},
+};
 use serde_json::{Map, Value, json};
 
 use crate::framework::plan::{Plan, Step, Write, value};
@@ -66,7 +66,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
 
 #[cfg(test)]
 mod tests {
-    use api::catalog::core;
+    use kinds::catalog::core;
 
     use super::*;
     use crate::{framework::plan::Action, testing::at};

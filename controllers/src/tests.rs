@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use api::kinds::core::secret::{SERVICE_ACCOUNT_NAME_ANNOTATION, SERVICE_ACCOUNT_UID_ANNOTATION};
+use api::well_known::{SERVICE_ACCOUNT_NAME_ANNOTATION, SERVICE_ACCOUNT_UID_ANNOTATION};
 use client::{CacheUpdate, Client, DeleteOptions, Object, Patch, Propagation, object};
 use k8s_openapi::{
     api::{
@@ -53,7 +53,8 @@ fn harness() -> Harness {
         root_ca_pem: "PEM".into(),
         node_monitor_grace: GRACE,
     };
-    tasks.spawn(crate::run(fake.client(), config));
+    let catalog = tokio::sync::watch::channel(kinds::catalog::built_in().clone()).1;
+    tasks.spawn(crate::run(fake.client(), catalog, config));
     tasks.spawn(kubelet(fake.client()));
     Harness { fake, client, tasks }
 }

@@ -4,7 +4,7 @@ pub mod controller;
 
 use std::sync::Arc;
 
-use api::kinds::storage::volume_attributes_class::PROTECTION_FINALIZER;
+use api::well_known::VAC_PROTECTION_FINALIZER;
 use client::object;
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim},
@@ -24,11 +24,11 @@ pub fn plan(
         .iter()
         .filter_map(|volume| class_of_volume(volume))
         .chain(claims.iter().flat_map(|claim| classes_of_claim(claim)));
-    match (finalizers.contains(&PROTECTION_FINALIZER), object::is_deleting(class)) {
+    match (finalizers.contains(&VAC_PROTECTION_FINALIZER), object::is_deleting(class)) {
         // Add the missing finalizer: an earlier minik8s release created the class without it, or an update dropped it.
-        (false, false) => finalizers.push(PROTECTION_FINALIZER),
+        (false, false) => finalizers.push(VAC_PROTECTION_FINALIZER),
         (true, true) if !used.any(|name| name == object::name(class)) => {
-            finalizers.retain(|finalizer| *finalizer != PROTECTION_FINALIZER);
+            finalizers.retain(|finalizer| *finalizer != VAC_PROTECTION_FINALIZER);
         }
         _ => return Plan::nothing(),
     }
@@ -80,7 +80,7 @@ mod tests {
             cluster.settle(reconcile);
             assert_eq!(
                 cluster.all::<VolumeAttributesClass>()[0].metadata.finalizers,
-                Some(vec![PROTECTION_FINALIZER.to_owned()])
+                Some(vec![VAC_PROTECTION_FINALIZER.to_owned()])
             );
             cluster.change::<VolumeAttributesClass>("fast", &json!({"metadata": {"deletionTimestamp": time(10)}}));
             cluster.settle(reconcile);

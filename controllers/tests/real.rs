@@ -88,7 +88,7 @@ async fn harness() -> Harness {
     };
     let mut tasks = JoinSet::new();
     let catalog = server.service(apiserver::Identity::master("tester")).catalog();
-    tasks.spawn(controllers::run(Client::in_process(recording_service).with_catalog(catalog), config));
+    tasks.spawn(controllers::run(Client::in_process(recording_service), catalog, config));
     tasks.spawn(kubelet(client()));
     Harness { client: client(), posts, _server: server, _tasks: tasks, _dir: dir }
 }

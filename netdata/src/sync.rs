@@ -16,7 +16,7 @@ use api::{
         cidr::Cidr,
         ip_family::{Dual, Family, HasIpFamily},
     },
-    validation::names::ZONE,
+    well_known::ZONE_LABEL,
 };
 use client::{Cache, CacheUpdate, Client, Heartbeat, Key, ListParams, Subscription, lock, object, watchdog};
 use k8s_openapi::{
@@ -430,7 +430,7 @@ impl ServiceProxy {
     /// Returns this node's zone, if any. The outer `None` means that the Node is missing and the zone is kept.
     fn zone(&self) -> Option<Option<String>> {
         let node = self.nodes.get("", &self.settings.node_name)?;
-        Some(object::label(&*node, ZONE).filter(|zone| !zone.is_empty()).map(str::to_owned))
+        Some(object::label(&*node, ZONE_LABEL).filter(|zone| !zone.is_empty()).map(str::to_owned))
     }
 
     /// Rebuilds the index from the caches and marks all past and present owners dirty.

@@ -324,7 +324,7 @@ pub(crate) fn query(uri: &Uri) -> Vec<(String, String)> {
 
 /// Whether a boolean query parameter is set. Other spellings than `true` count, since Python's client sends `True`.
 pub(crate) fn query_flag(query: &[(String, String)], name: &str) -> bool {
-    query.iter().any(|(key, value)| key == name && api::validation::field::is_truthy(value))
+    query.iter().any(|(key, value)| key == name && api::net::url::is_truthy(value))
 }
 
 pub(crate) fn query_value<'a>(query: &'a [(String, String)], name: &str) -> Option<&'a str> {

@@ -34,7 +34,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::{kinds::core::pod::SUPPORTED_VOLUME_TYPES, meta::quantity};
+use api::{meta::quantity, pod::SUPPORTED_VOLUME_TYPES};
 use client::object;
 use k8s_openapi::api::core::v1::{
     Container, FileKeySelector, HostPathVolumeSource, Pod, Volume, VolumeDevice, VolumeMount,

@@ -215,7 +215,7 @@ fn is_volume_in_use(pod: &PodInfo, snapshot: &Snapshot) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use api::validation::names;
+    use api::well_known;
     use serde_json::{Value, json};
 
     use super::*;
@@ -444,7 +444,7 @@ mod tests {
             json!([{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "r", "controller": true}]);
         let mut snapshot = Snapshot::default();
         for (name, zone) in [("a1", "a"), ("a2", "a"), ("a3", "a"), ("b1", "b"), ("b2", "b")] {
-            let labels = [(names::ZONE.to_owned(), zone.to_owned())].into();
+            let labels = [(well_known::ZONE_LABEL.to_owned(), zone.to_owned())].into();
             snapshot.set_node(NodeFacts { name: name.into(), labels, allocatable_pods: 110, ..NodeFacts::default() });
         }
         let mut zones = String::new();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::{
     scheduling::{host_port::HostPort, node_affinity},
-    validation::names::{NOT_READY_TAINT, ZONE},
+    well_known::{NOT_READY_TAINT, ZONE_LABEL},
 };
 use client::object;
 use k8s_openapi::api::core::v1::{Node, Taint};
@@ -26,7 +26,7 @@ pub struct NodeFacts {
 
 impl NodeFacts {
     pub fn zone(&self) -> Option<&str> {
-        self.labels.get(ZONE).map(String::as_str)
+        self.labels.get(ZONE_LABEL).map(String::as_str)
     }
 
     pub fn as_affinity_node(&self) -> node_affinity::Node<'_> {

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use api::{kinds::core::pod::is_sidecar, meta::selector, scheduling::host_port::HostPort};
+use api::{meta::selector, pod::is_sidecar, scheduling::host_port::HostPort};
 use client::{Key, object};
 use k8s_openapi::api::core::v1::{NodeAffinity, Toleration};
 use shared::{

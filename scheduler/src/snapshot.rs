@@ -330,7 +330,7 @@ pub enum SchedulingImpact {
 
 #[cfg(test)]
 mod tests {
-    use api::{scheduling::host_port::HostPort, validation::names::ZONE};
+    use api::{scheduling::host_port::HostPort, well_known::ZONE_LABEL};
     use proptest::prelude::*;
     use serde_json::{Value, json};
     use shared::resources::Resources;
@@ -374,7 +374,7 @@ mod tests {
         let bit = |index: u16| usize::from(bits >> index & 1);
         let term = |index| {
             let mut term = json!({"labelSelector": {"matchLabels": {"app": bit(index).to_string()}}});
-            term["topologyKey"] = [ZONE, "host"][bit(index + 1)].into();
+            term["topologyKey"] = [ZONE_LABEL, "host"][bit(index + 1)].into();
             term["namespaceSelector"] = [Value::Null, json!({"matchLabels": {"team": "1"}})][bit(index + 2)].clone();
             term
         };
@@ -385,7 +385,7 @@ mod tests {
         let mut spread = term(8);
         spread["whenUnsatisfiable"] = ["DoNotSchedule", "ScheduleAnyway"][bit(11)].into();
         spread["maxSkew"] = 1.into();
-        let selector = [Value::Null, json!({ZONE: "0"})][bit(12)].clone();
+        let selector = [Value::Null, json!({ZONE_LABEL: "0"})][bit(12)].clone();
         let pod = json!({
             "metadata": {"namespace": bit(0).to_string(), "name": name.to_string(), "labels": {"app": bit(1).to_string()}},
             "spec": {"affinity": {"podAffinity": rules(4), "podAntiAffinity": rules(6)},
@@ -405,7 +405,7 @@ mod tests {
             for (step, index, bits) in steps {
                 pending.iter().for_each(|pod| incremental.track_constraints(pod));
                 let (name, value) = (index.to_string(), (bits % 3).to_string());
-                let labels = [(ZONE, &value), ("host", &name), ("team", &value)].into_iter().skip(usize::from(bits >> 15));
+                let labels = [(ZONE_LABEL, &value), ("host", &name), ("team", &value)].into_iter().skip(usize::from(bits >> 15));
                 let labels: Labels = labels.map(|(key, value)| (key.to_owned(), value.clone())).collect();
                 match step {
                     0 | 1 => _ = incremental.set_node(NodeFacts { name, labels, ..NodeFacts::default() }),

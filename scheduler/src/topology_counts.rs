@@ -5,7 +5,7 @@
 
 use std::{collections::HashMap, hash::Hash};
 
-use api::validation::names::ZONE;
+use api::well_known::ZONE_LABEL;
 
 use crate::{
     node_affinity::{selects, untolerated},
@@ -75,7 +75,7 @@ pub struct ExistingTerms {
 impl ExistingTerms {
     pub fn count(&mut self, pod: &PodInfo, node: &NodeFacts, delta: Delta) {
         if let Some(owner) = &pod.owner {
-            add(&mut self.siblings, owner, ZONE, node, delta as i64);
+            add(&mut self.siblings, owner, ZONE_LABEL, node, delta as i64);
         }
         let Some(rules) = &pod.constraints else { return };
         for term in &rules.anti_affinity {

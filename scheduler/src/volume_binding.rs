@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use api::meta::selector::Selector;
+use api::{meta::selector::Selector, well_known::LOCAL_PROVISIONER};
 use client::{CheckedCache, Key, NotSynced, object};
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm},
@@ -14,8 +14,8 @@ use k8s_openapi::api::{
 use shared::{
     resources,
     storage::{
-        LOCAL_PROVISIONER, SELECTED_NODE_ANNOTATION, candidates_for, capacity_bytes, class, csi_source, fits, is_bound,
-        is_in_zone, local_unsupported_reason, matches_node_affinity, storage_bytes, volume_name,
+        SELECTED_NODE_ANNOTATION, candidates_for, capacity_bytes, class, csi_source, fits, is_bound, is_in_zone,
+        local_unsupported_reason, matches_node_affinity, storage_bytes, volume_name,
     },
 };
 

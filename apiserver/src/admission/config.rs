@@ -2,11 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use api::{
-    policy::pod_security::{DefaultStandards, Standard},
-    validation::{field::str_field, names},
-};
+use api::{json::str_field, validation::names};
 use input::Node;
+use kinds::policy::pod_security::{DefaultStandards, Standard};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 

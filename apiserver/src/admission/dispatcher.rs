@@ -4,21 +4,24 @@
 use std::sync::Arc;
 
 use api::{
-    catalog::core,
     cel::{Activation, CelAuthorizer},
-    kind::{Kind, SubresourceAction, api_version},
-    kinds::core::pod,
+    json::str_field,
     meta::{
         self,
         cause::{Cause, CauseReason},
         group_resource::NAMESPACES,
-        status::{Reason, Status},
     },
     patch::{self, PatchKind},
+    resource::api_version,
     schema::{self, Presence},
-    validation::field::str_field,
 };
 use futures_util::future::{BoxFuture, try_join_all};
+use kinds::{
+    built_in::core::pod,
+    catalog::core,
+    kind::{Kind, SubresourceAction},
+    status::{Reason, Status},
+};
 use serde_json::{Value, json};
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{catalog::core, meta::status::Status};
+use kinds::{catalog::core, status::Status};
 use serde_json::Value;
 use store::KeyValue;
 

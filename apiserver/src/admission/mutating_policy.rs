@@ -2,12 +2,11 @@
 
 use api::{
     cel::{Activation, Program},
-    kind::Kind,
-    managed_fields,
+    json::str_field,
     patch::{self, PatchKind},
     schema::{self, decode_error::strict_message},
-    validation::field::str_field,
 };
+use kinds::{kind::Kind, managed_fields, rules};
 use serde_json::Value;
 
 #[derive(Debug)]
@@ -52,14 +51,14 @@ impl Mutation {
                 format!("invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {path}")
             })?,
         };
-        let unknown = schema::decode(message, &mut mutated.clone()).map_err(|error| error.to_string())?;
+        let unknown = rules::decode(message, &mut mutated.clone()).map_err(|error| error.to_string())?;
         strict_message(&unknown, &[]).map_or(Ok(mutated), Err)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use api::catalog::core;
+    use kinds::catalog::core;
     use serde_json::json;
 
     use super::*;

@@ -1,7 +1,8 @@
 //! The built-in admission plugins, named as in kube-apiserver.
 
-use api::meta::{self, group_resource::PODS, status::Status};
+use api::meta::{self, group_resource::PODS};
 use futures_util::future::BoxFuture;
+use kinds::status::Status;
 
 use self::selection::Plugin;
 use crate::{app::App, registry::change::Change};

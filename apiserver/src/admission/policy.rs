@@ -3,11 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use api::{
-    catalog::{Catalog, built_in},
     cel::{Activation, PolicyVariables, Program},
+    json::{items, str_field},
+};
+use kinds::{
+    catalog::{Catalog, built_in},
     kind::Kind,
-    meta::status::Reason,
-    validation::field::{items, str_field},
+    status::Reason,
 };
 use serde_json::{Value, json};
 use store::KeyValue;
@@ -355,7 +357,7 @@ mod tests {
         };
         let (object, request) = (json!({"spec": {"replicas": 7}}), json!({"operation": "CREATE"}));
         let findings_of = |spec: Value, actions: Value| {
-            let kind = api::catalog::core("pods").clone();
+            let kind = kinds::catalog::core("pods").clone();
             let bound_policy = BoundPolicy { policy: policy(spec), binding: binding(actions), kind };
             bound_policy.findings(Activation::new([("object", &object), ("request", &request)]))
         };

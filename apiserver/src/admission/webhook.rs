@@ -3,15 +3,15 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{
-    catalog::{Catalog, built_in},
-    kind::Kind,
-    meta::{
-        cause::{Cause, CauseReason},
-        status::{Reason, Status},
-    },
-    validation::field::{entries, items, str_field},
+    json::{entries, items, str_field},
+    meta::cause::{Cause, CauseReason},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
+use kinds::{
+    catalog::{Catalog, built_in},
+    kind::Kind,
+    status::{Reason, Status},
+};
 use serde_json::{Value, json};
 use store::KeyValue;
 

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use api::{catalog::Catalog, meta};
+use api::meta;
+use kinds::catalog::Catalog;
 use serde_json::{Value, json};
 
 use super::api_service_kind;
@@ -87,7 +88,7 @@ fn changes(catalog: &Catalog, api_services: &[Value]) -> Vec<Change> {
 
 #[cfg(test)]
 mod tests {
-    use api::catalog::built_in;
+    use kinds::catalog::built_in;
 
     use super::*;
 

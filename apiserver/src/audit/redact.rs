@@ -1,6 +1,6 @@
 //! Removes a Secret's values from the request and response bodies in audit events. Pure.
 
-use api::validation::field::str_field;
+use api::json::str_field;
 use serde_json::Value;
 
 const REDACTED: &str = "[redacted]";

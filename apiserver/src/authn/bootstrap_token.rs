@@ -2,8 +2,8 @@
 //! <https://kubernetes.io/docs/reference/access-authn-authz/bootstrap-tokens/>
 
 use api::{
+    json::str_field,
     meta::{self, time},
-    validation::field::str_field,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::Value;

@@ -13,17 +13,17 @@ use std::{
 };
 
 use api::{
-    catalog::core,
-    kinds::core::{pod::TOKEN_TTL_RANGE, secret::LEGACY_TOKEN_TYPE},
-    meta::{
-        self,
-        status::{Reason, Status},
-        time,
-    },
-    validation::field::str_field,
+    json::str_field,
+    meta::{self, time},
+    well_known::LEGACY_TOKEN_TYPE,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
+use kinds::{
+    built_in::core::pod::TOKEN_TTL_RANGE,
+    catalog::core,
+    status::{Reason, Status},
+};
 use serde_json::{Value, json};
 use store::{Compare, Membership, Op, Revision, Txn};
 

@@ -4,8 +4,8 @@ use std::{path::PathBuf, time::Duration};
 
 use api::{
     cel::{Activation, Program, Type, program},
+    json::str_field,
     meta::time,
-    validation::field::str_field,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use api::{meta::status::Status, validation::names};
+use api::validation::names;
 use http::{HeaderMap, HeaderValue};
+use kinds::status::Status;
 use percent_encoding::percent_decode_str;
 
 use crate::{

@@ -9,14 +9,12 @@ pub mod relations;
 use std::borrow::Cow;
 
 use api::{
-    kinds::storage::storage_class::VOLUME_NODE_LABEL,
-    meta::{
-        selector::FieldSelector,
-        status::{Details, Reason, Status},
-    },
+    meta::selector::FieldSelector,
     net::gateway,
     util::hollow::{self, may_act_for},
+    well_known::VOLUME_NODE_LABEL,
 };
+use kinds::status::{Details, Reason, Status};
 
 use crate::{
     authz::{node_graph::ReferenceKind, rbac::Attributes},
@@ -288,7 +286,7 @@ mod tests {
     fn decide(identity: &Identity, method: &str, uri: &str) -> &'static str {
         let uri: http::Uri = uri.parse().unwrap();
         let route = request::info::parse(
-            api::catalog::built_in(),
+            kinds::catalog::built_in(),
             &method.parse().unwrap(),
             uri.path(),
             &Query::parse(uri.query()),
@@ -406,8 +404,8 @@ mod tests {
     #[test]
     fn forbidden_message_matches_kubernetes() {
         let uri: http::Uri = "/api/v1/namespaces/n/pods/p/exec".parse().unwrap();
-        let route =
-            request::info::parse(api::catalog::built_in(), &http::Method::GET, uri.path(), &Query::default()).unwrap();
+        let route = request::info::parse(kinds::catalog::built_in(), &http::Method::GET, uri.path(), &Query::default())
+            .unwrap();
         let Route::Resource(target) = route else { panic!("not a resource") };
         let attributes = Attributes::of(&target, &target.name);
         let status = forbidden(&Identity::anonymous(), &attributes, "");

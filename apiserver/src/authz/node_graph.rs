@@ -2,7 +2,8 @@
 
 use std::collections::HashMap;
 
-use api::{catalog::core, kinds::core::pod::ephemeral_claim_name, validation::field::str_field};
+use api::{json::str_field, pod::ephemeral_claim_name};
+use kinds::catalog::core;
 use serde::Deserialize;
 use serde_json::Value;
 use store::KeyValue;

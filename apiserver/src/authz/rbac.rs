@@ -6,7 +6,7 @@ use std::{
     fmt::{Display, Formatter},
 };
 
-use api::catalog::built_in;
+use kinds::catalog::built_in;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use store::KeyValue;

@@ -9,20 +9,21 @@ use std::{
 };
 
 use api::{
-    catalog::{built_in, core},
-    kind::Kind,
-    kinds::{
-        flowcontrol::{flow_schema, priority_level_configuration},
-        networking::ingress_class,
-        scheduling::priority_class,
-        storage::storage_class,
-    },
-    meta::status::{Reason, Status},
-    net::{cidr::Cidr, ip_family::Dual},
-    validation::names::SERVERS_ANNOTATION,
+    net::{cidr::Cidr, ingress_class, ip_family::Dual},
+    well_known::SERVERS_ANNOTATION,
 };
 use bytes::Bytes;
 use futures_util::future::{try_join_all, try_join3};
+use kinds::{
+    built_in::{
+        flowcontrol::{flow_schema, priority_level_configuration},
+        scheduling::priority_class,
+        storage::storage_class,
+    },
+    catalog::{built_in, core},
+    kind::Kind,
+    status::{Reason, Status},
+};
 use serde_json::{Value, json};
 use store::{MEMBERS, prefix_end};
 

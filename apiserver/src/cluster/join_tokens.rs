@@ -6,12 +6,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::meta::{
-    status::{Reason, Status},
-    time,
-};
+use api::meta::time;
 use axum::body::Body;
 use http::{Request, Response, StatusCode};
+use kinds::status::{Reason, Status};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -11,11 +11,11 @@ use std::{
 };
 
 use api::{
-    managed_fields::{Force, Operation},
+    json::{non_empty_str, str_field},
     meta,
-    validation::field::{non_empty_str, str_field},
 };
 use input::{MANIFEST_EXTENSIONS, Node, SkippedFiles};
+use kinds::managed_fields::{Force, Operation};
 use serde_json::Value;
 
 use crate::{

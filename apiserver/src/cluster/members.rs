@@ -13,14 +13,16 @@ use std::{
 };
 
 use api::{
-    catalog::core,
-    meta::status::{Reason, Status},
     metrics::ComponentHealth,
     net::{cidr::Cidr, ip_family::Dual},
 };
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
+use kinds::{
+    catalog::core,
+    status::{Reason, Status},
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use store::{

@@ -7,15 +7,14 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use api::{
-    catalog::{built_in, core},
-    kind::Kind,
-    meta::status::{Reason, Status},
-    util::hollow,
-    validation::names,
-};
+use api::{util::hollow, validation::names};
 use axum::body::Body;
 use http::{Request, Response, StatusCode};
+use kinds::{
+    catalog::{built_in, core},
+    kind::Kind,
+    status::{Reason, Status},
+};
 use serde::Deserialize;
 use serde_json::json;
 use store::{Compare, Op, Revision, Txn};

@@ -4,13 +4,13 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use api::meta::status::Status;
 use axum::body::Body;
 use futures_util::{
     FutureExt,
     future::{BoxFuture, Shared, join_all},
 };
 use http::{HeaderValue, Response, StatusCode};
+use kinds::status::Status;
 
 use crate::{
     app::App,

@@ -7,10 +7,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::meta::status::{Reason, Status};
 use axum::body::Body;
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use kinds::status::{Reason, Status};
 use store::{Revision, Store};
 
 use crate::{

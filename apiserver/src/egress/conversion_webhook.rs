@@ -4,12 +4,12 @@
 use std::{sync::Arc, time::Duration};
 
 use api::{
+    json::{items, str_field},
+    meta,
+};
+use kinds::{
     kind::Kind,
-    meta::{
-        self,
-        status::{Reason, Status},
-    },
-    validation::field::{items, str_field},
+    status::{Reason, Status},
 };
 use serde::Deserialize;
 use serde_json::{Value, json};

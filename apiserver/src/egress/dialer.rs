@@ -4,12 +4,13 @@
 use std::{io, net::IpAddr, time::Duration};
 
 use api::{
+    json::{items, str_field},
+    meta,
+    net::dial::dial_error_message,
+};
+use kinds::{
     catalog::{built_in, core},
-    meta::{
-        self,
-        status::{Status, dial_error_message},
-    },
-    validation::field::{items, str_field},
+    status::Status,
 };
 use serde_json::Value;
 use tokio::{net::TcpStream, time::timeout};

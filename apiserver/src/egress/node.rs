@@ -14,14 +14,7 @@ use std::{
     time::Duration,
 };
 
-use api::{
-    catalog::core,
-    kind::SubresourceAction,
-    meta::{
-        self,
-        status::{Reason, Status},
-    },
-};
+use api::meta;
 use axum::body::Body;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
@@ -30,6 +23,11 @@ use hyper::{
     upgrade::{OnUpgrade, Upgraded},
 };
 use hyper_util::rt::TokioIo;
+use kinds::{
+    catalog::core,
+    kind::SubresourceAction,
+    status::{Reason, Status},
+};
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 use tokio::{

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use api::{
-    meta::{group_resource::SERVICES, status::Status},
-    validation::field::{items, str_field},
+    json::{items, str_field},
+    meta::group_resource::SERVICES,
 };
 use axum::body::Body;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use hyper::{client::conn::http1, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
+use kinds::status::Status;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 

@@ -13,11 +13,11 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use api::meta::status::{Reason, Status};
 use axum::body::Body;
 use futures_util::{StreamExt, stream};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
+use kinds::status::{Reason, Status};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{

@@ -2,12 +2,13 @@
 
 use std::{fmt::Display, time::Duration};
 
-use api::{meta::status::Reason, validation::field::str_field};
+use api::json::str_field;
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, Uri, header};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::rt::TokioIo;
+use kinds::status::Reason;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 use tokio::time::timeout;

@@ -3,15 +3,18 @@
 use std::sync::Arc;
 
 use api::{
-    catalog::{AggregatedApi, Catalog},
-    kind::{Kind, Subresource, api_version},
-    meta::status::Status,
-    openapi,
-    validation::field::{is_true, str_field},
+    json::{is_true, str_field},
+    resource::api_version,
 };
 use axum::body::Body;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderMap, Response, StatusCode, header};
+use kinds::{
+    catalog::{AggregatedApi, Catalog},
+    kind::{Kind, Subresource},
+    openapi,
+    status::Status,
+};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -412,7 +415,7 @@ pub async fn swagger(
 
 #[cfg(test)]
 mod tests {
-    use api::catalog::built_in;
+    use kinds::catalog::built_in;
 
     use super::*;
 
@@ -444,7 +447,7 @@ mod tests {
         let count: usize =
             v2["items"].as_array().unwrap().iter().flat_map(|g| g["versions"].as_array().unwrap()).map(resources).sum();
         assert_eq!(count, built_in().served().count());
-        let pods = legacy_resources(api::catalog::core("pods"));
+        let pods = legacy_resources(kinds::catalog::core("pods"));
         assert_eq!(pods[0]["storageVersionHash"], "xPOwRZ+Yhw8=", "as in kube-apiserver");
         let eviction = pods.iter().find(|r| r["name"] == "pods/eviction").unwrap();
         assert_eq!((eviction["group"].as_str(), eviction["version"].as_str()), (Some("policy"), Some("v1")));

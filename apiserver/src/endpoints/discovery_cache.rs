@@ -5,10 +5,10 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use api::{catalog::Catalog, meta::status::Status, openapi};
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use kinds::{catalog::Catalog, openapi, status::Status};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 

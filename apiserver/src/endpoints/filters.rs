@@ -2,10 +2,10 @@
 
 use std::{panic::AssertUnwindSafe, pin::pin, sync::Arc};
 
-use api::meta::status::Status;
 use axum::body::Body;
 use futures_util::FutureExt;
 use http::{Request, Response};
+use kinds::status::Status;
 use tracing::Instrument;
 
 use crate::{

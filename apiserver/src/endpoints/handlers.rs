@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use api::{kind::SubresourceAction, meta::status::Status};
 use axum::body::Body;
 use http::{Request, Response, StatusCode, header};
+use kinds::{kind::SubresourceAction, status::Status};
 use serde_json::json;
 
 use crate::{

@@ -1,6 +1,5 @@
 //! WebSocket transport for watches and logs, mainly for browsers. Each event or log chunk is one message.
 
-use api::{kind::SubresourceAction, meta::status::Status};
 use axum::{
     body::{Body, BodyDataStream},
     extract::{
@@ -15,6 +14,7 @@ use base64::{
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+use kinds::{kind::SubresourceAction, status::Status};
 
 use crate::request::{
     info::{RequestInfo, Verb},

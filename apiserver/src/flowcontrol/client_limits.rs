@@ -9,8 +9,8 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
-use api::meta::status::Status;
 use bytes::Bytes;
+use kinds::status::Status;
 
 use crate::{
     flowcontrol::{priority_level::SeatPermit, throttle::ClientThrottle},

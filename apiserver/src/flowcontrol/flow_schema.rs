@@ -3,8 +3,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::{catalog::built_in, kind::Kind, meta};
+use api::meta;
 use http::{HeaderName, HeaderValue, Response};
+use kinds::{catalog::built_in, kind::Kind};
 use serde::Deserialize;
 use serde_json::Value;
 use store::KeyValue;
@@ -249,8 +250,8 @@ impl FlowSchemas {
 
 #[cfg(test)]
 mod tests {
-    use api::kinds::flowcontrol::{flow_schema, priority_level_configuration};
     use bytes::Bytes;
+    use kinds::built_in::flowcontrol::{flow_schema, priority_level_configuration};
     use serde_json::json;
 
     use super::*;

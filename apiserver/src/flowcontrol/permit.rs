@@ -9,9 +9,9 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use api::meta::status::Status;
 use axum::body::Body;
 use http::{Extensions, Request, Response};
+use kinds::status::Status;
 use tokio::time::timeout;
 
 use crate::{

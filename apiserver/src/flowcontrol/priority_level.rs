@@ -9,8 +9,8 @@ use std::{
 };
 
 use api::{
+    json::{int, str_field},
     metrics::{MetricType, MetricsPage},
-    validation::field::{int, str_field},
 };
 use http::HeaderValue;
 use serde_json::Value;

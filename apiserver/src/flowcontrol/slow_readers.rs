@@ -11,11 +11,11 @@ use std::{
     time::Duration,
 };
 
-use api::meta::status::Status;
 use axum::body::Body;
 use bytes::{Buf, Bytes};
 use http::Response;
 use http_body::{Body as _, Frame, SizeHint};
+use kinds::status::Status;
 use tokio::time::Instant;
 
 use crate::{

@@ -1,11 +1,9 @@
 //! The `/livez`, `/readyz` and `/healthz` endpoints in kube-apiserver's format, and `/metrics`.
 
-use api::{
-    meta::status::Status,
-    metrics::{Check, ComponentHealth, MetricType, MetricsPage, verbose},
-};
+use api::metrics::{Check, ComponentHealth, MetricType, MetricsPage, verbose};
 use axum::body::Body;
 use http::{Response, StatusCode};
+use kinds::status::Status;
 
 use crate::{
     app::App,

@@ -150,8 +150,8 @@ impl WebhookMetrics {
 
 #[cfg(test)]
 mod tests {
-    use api::catalog::built_in;
     use http::Method;
+    use kinds::catalog::built_in;
 
     use super::*;
     use crate::request::{self, query::Query};

@@ -8,22 +8,24 @@ use std::{
 };
 
 use api::{
-    catalog::{AggregatedApi, core},
-    kind::Kind,
+    json::{items, str_field},
     meta::{
         self,
         group_resource::PODS,
         selector::{FieldSelector, Selector},
-        status::Status,
         time,
     },
-    validation::field::{items, str_field},
 };
 use axum::body::Body;
 use codec::projection::Projection;
 use futures_util::{StreamExt, stream};
 use http::{Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
+use kinds::{
+    catalog::{AggregatedApi, core},
+    kind::Kind,
+    status::Status,
+};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 

@@ -3,13 +3,12 @@
 
 pub mod node_settings;
 
-use api::{
+use api::{json::items, meta, net::cidr::Cidr};
+use kinds::{
+    built_in::core::service,
     catalog::built_in,
     kind::{Claim, UpdateScope},
-    kinds::core::service,
-    meta::{self, status::Status},
-    net::cidr::Cidr,
-    validation::field::items,
+    status::Status,
 };
 use serde_json::Value;
 use store::{Compare, Op};

@@ -2,13 +2,13 @@
 
 use std::{mem, sync::Arc};
 
-use api::{
+use api::{meta, patch::PatchKind};
+use bytes::Bytes;
+use kinds::{
     kind::{Kind, SubresourceAction, UpdateScope},
     managed_fields::{Force, Manager, Operation},
-    meta::{self, status::Status},
-    patch::PatchKind,
+    status::Status,
 };
-use bytes::Bytes;
 use serde_json::Value;
 use store::{Compare, KeyValue, Op};
 

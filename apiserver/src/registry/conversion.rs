@@ -1,11 +1,9 @@
 //! Webhook conversion for writes, which work on the request's version. Deletes skip it, so a dead webhook cannot block
 //! them.
 
-use api::{
-    kind::Kind,
-    meta::{self, status::Status},
-};
+use api::meta;
 use futures_util::future::BoxFuture;
+use kinds::{kind::Kind, status::Status};
 use serde_json::Value;
 
 use super::change::{Change, WriteOp, WriteOutcome};

@@ -3,12 +3,10 @@
 use std::borrow::Cow;
 
 use api::{
-    meta::{
-        cause::{Cause, CauseReason},
-        status::{Reason, Status},
-    },
+    meta::cause::{Cause, CauseReason},
     patch, schema,
 };
+use kinds::status::{Reason, Status};
 use serde_json::Value;
 
 use super::{

@@ -1,8 +1,9 @@
 //! Graceful deletion: grace periods, finalizers, preconditions and propagation policies. Pure.
 
-use api::{
+use api::meta::{self, time};
+use kinds::{
     kind::{GarbageCollection, Kind},
-    meta::{self, status::Status, time},
+    status::Status,
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -159,7 +160,7 @@ pub fn reject_protected(target: &RequestInfo) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
-    use api::catalog::{built_in, core};
+    use kinds::catalog::{built_in, core};
     use serde_json::json;
 
     use super::*;

@@ -1,6 +1,6 @@
 //! Deletion of corrupt objects, which cannot be decrypted or decoded.
 
-use api::meta::status::Status;
+use kinds::status::Status;
 use serde_json::json;
 use store::{Compare, Op, Txn};
 

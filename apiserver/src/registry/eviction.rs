@@ -1,16 +1,18 @@
 //! The Eviction API. The PodDisruptionBudget is decremented in the transaction that deletes the pod.
 
 use api::{
-    catalog::built_in,
-    kind::SubresourceAction,
+    json::{int, items, str_field},
     meta::{
         self,
         cause::{Cause, CauseReason},
         selector::Selector,
-        status::{Reason, Status},
         time,
     },
-    validation::field::{int, items, str_field},
+};
+use kinds::{
+    catalog::built_in,
+    kind::SubresourceAction,
+    status::{Reason, Status},
 };
 use serde_json::{Value, json};
 

@@ -3,16 +3,19 @@
 use std::borrow::Cow;
 
 use api::{
-    kind::{Kind, SubresourceAction, UpdateScope},
-    managed_fields::{self, Conflict, Force},
+    json::copy_field,
     meta::{
         self,
         cause::{Cause, CauseReason},
-        status::{Reason, Status},
         time,
     },
-    schema,
-    validation::{field::copy_field, names},
+    validation::names,
+};
+use kinds::{
+    kind::{Kind, SubresourceAction, UpdateScope},
+    managed_fields::{self, Conflict, Force},
+    rules,
+    status::{Reason, Status},
 };
 use serde_json::{Value, json};
 
@@ -76,7 +79,7 @@ pub fn apply(change: &mut Change<'_>, expected: &BodyType<'_>, config: &Value, f
     let mut config = config.clone();
     let mut typed = config.clone();
     expected.identify(&mut typed)?;
-    let errors: Vec<(String, String)> = match schema::decode(expected.message, &mut typed) {
+    let errors: Vec<(String, String)> = match rules::decode(expected.message, &mut typed) {
         Ok(unknown) => unknown.into_iter().map(|path| (path, "field not declared in schema".to_owned())).collect(),
         Err(mismatch) => vec![(mismatch.path, format!("expected {}, got {}", mismatch.expected, mismatch.found))],
     };

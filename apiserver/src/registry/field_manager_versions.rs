@@ -3,16 +3,16 @@
 
 use std::sync::Arc;
 
-use api::{
+use futures_util::future::BoxFuture;
+use kinds::{
     kind::Kind,
     managed_fields::{
         ApplyState, FieldSet, VersionDiffs, all_fields, is_equal_except, other_versions, restore,
         update_across_versions,
     },
-    meta::status::Status,
-    schema,
+    rules,
+    status::Status,
 };
-use futures_util::future::BoxFuture;
 use serde_json::Value;
 
 use super::{
@@ -136,7 +136,7 @@ impl<'a> Versions<'a> {
         for (object, converted) in to_convert.into_iter().zip(converted) {
             *object = converted;
             // Validation reports any errors later.
-            let _ = schema::decode(&to.schema, object);
+            let _ = rules::decode(&to.schema, object);
         }
         Ok(objects)
     }

@@ -4,10 +4,13 @@
 use std::collections::HashSet;
 
 use api::{
-    kind::{Context, Kind, UpdateScope},
-    meta::{self, status::Status},
+    json, meta,
     schema::{self, Presence},
-    validation::field::{self, Errors, Path},
+    validation::field::{Errors, Path},
+};
+use kinds::{
+    kind::{Context, Kind, UpdateScope},
+    status::Status,
 };
 use serde_json::{Value, json};
 
@@ -113,7 +116,7 @@ pub fn dedup_owner_references(object: &mut Value) -> Option<String> {
         object.get_mut("metadata")?.get_mut("ownerReferences")?.as_array_mut().filter(|owners| owners.len() > 1)?;
     let mut seen = HashSet::new();
     let repeats = owners.extract_if(.., |owner| !seen.insert(owner.to_string()));
-    let uids: Vec<String> = repeats.map(|owner| field::str_field(&owner, "uid").to_owned()).collect();
+    let uids: Vec<String> = repeats.map(|owner| json::str_field(&owner, "uid").to_owned()).collect();
     (!uids.is_empty())
         .then(|| format!(".metadata.ownerReferences contains duplicate entries; removed those of {}", uids.join(", ")))
 }
@@ -168,7 +171,7 @@ pub fn check_identity(kind: &Kind, new: &Value, old: &Value, body_kind: BodyKind
     if kind.requires_resource_version && matches!(supplied, "" | "0") {
         let mut errors = Errors::new();
         errors.invalid(&Path::root("metadata.resourceVersion"), &0.into(), "must be specified for an update");
-        return Err(Status::invalid(kind, name, errors.0));
+        return Err(Status::invalid(kind, name, errors.causes));
     }
     if !supplied.is_empty() && supplied != "0" && supplied != meta::resource_version(old) {
         return Err(Status::conflict(kind, name));
@@ -208,7 +211,7 @@ pub const EPHEMERAL: &str = "ephemeralContainers";
 /// Takes only the ephemeral containers.
 fn only_ephemeral(mut new: Value, old: &Value) -> Value {
     let mut out = old.clone();
-    field::copy_field(&mut out["spec"], &new["spec"], EPHEMERAL);
+    json::copy_field(&mut out["spec"], &new["spec"], EPHEMERAL);
     take_metadata(&mut out, &mut new, &["managedFields"]);
     out
 }
@@ -232,10 +235,8 @@ fn take_metadata(out: &mut Value, new: &mut Value, keys: &[&str]) {
 
 #[cfg(test)]
 mod tests {
-    use api::{
-        catalog::{built_in, core},
-        schema::{CrdSchema, Message},
-    };
+    use api::schema::{CrdSchema, Message};
+    use kinds::catalog::{built_in, core};
 
     use super::*;
     use crate::registry::delete;

@@ -2,11 +2,10 @@
 //! nodes copy stored values into their writes, and cannot correct them. Pure.
 
 use api::{
-    kind::UpdateScope,
-    kinds::core::pod,
+    json::copy_field,
     meta::{self, cause::Cause, group_resource::PODS},
-    validation::field::copy_field,
 };
+use kinds::{built_in::core::pod, kind::UpdateScope};
 use serde_json::Value;
 
 use super::change::Change;

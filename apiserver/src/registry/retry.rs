@@ -4,7 +4,7 @@
 //! rejection or a no-op commits nothing and gets no such check, so it is final only if the replica had caught up after
 //! the request arrived. Otherwise the write is attempted again after a read barrier.
 
-use api::{kind::Kind, meta::status::Status};
+use kinds::{kind::Kind, status::Status};
 
 use crate::{registry::conflict_queue::ConflictGuard, storage::Storage};
 

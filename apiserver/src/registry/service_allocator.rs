@@ -7,19 +7,18 @@ use std::{
 };
 
 use api::{
-    kind::Kind,
+    json::{int, items, str_field},
     meta::{
         self,
         cause::{Cause, CauseReason},
-        status::Status,
     },
     net::{
         cidr::Cidr,
         ip_family::{Family, HasIpFamily},
     },
-    validation::field::{int, items, str_field},
 };
 use bytes::Bytes;
+use kinds::{kind::Kind, status::Status};
 use serde_json::{Value, json};
 use store::{Compare, Op};
 
@@ -305,7 +304,7 @@ fn node_port(
 
 #[cfg(test)]
 mod tests {
-    use api::kind::{Context, UpdateScope};
+    use kinds::kind::{Context, UpdateScope};
 
     use super::*;
 
@@ -317,7 +316,7 @@ mod tests {
     /// Allocates with 5 as the random number, so searches start at node port 30091 and at address 21 of a range: 5 past
     /// their static bands of 86 and 16.
     fn run(old: Option<&Value>, mut new: Option<&mut Value>, taken: &[&str]) -> Result<Claims, Status> {
-        let kind = api::catalog::core("services");
+        let kind = kinds::catalog::core("services");
         if let (Some(old), Some(new)) = (old, &mut new) {
             let context = Context { now: 0, user: "", uid: "", groups: &[], extra: &[] };
             kind.strategy.prepare_update(new, old, UpdateScope::Main, &context);
@@ -470,7 +469,7 @@ mod tests {
         let first: Cidr = "10.96.0.0/24".parse().unwrap();
         let taken = |key: &[u8]| (0..256).any(|n| keys::cluster_ip(first.nth(n).unwrap()) == key);
         let mut s = service("ClusterIP", "", json!([]));
-        allocate(api::catalog::core("services"), &pool(), None, Some(&mut s), &taken, 0).unwrap();
+        allocate(kinds::catalog::core("services"), &pool(), None, Some(&mut s), &taken, 0).unwrap();
         assert!(s["spec"]["clusterIP"].as_str().unwrap().starts_with("10.97.0."), "{s}");
     }
 
@@ -481,7 +480,7 @@ mod tests {
             pool.networks.insert(0, small.parse().unwrap());
             let mut dual_stack = service("ClusterIP", "", json!([]));
             dual_stack["spec"]["ipFamilies"] = json!(["IPv4", "IPv6"]);
-            allocate(api::catalog::core("services"), &pool, None, Some(&mut dual_stack), &|_| false, random).unwrap();
+            allocate(kinds::catalog::core("services"), &pool, None, Some(&mut dual_stack), &|_| false, random).unwrap();
             let requested = dual_stack["spec"]["clusterIPs"].to_string();
             assert!(requested.contains("10.96.0.") && requested.contains("fd00:96::"), "{small} {requested}");
         }
@@ -490,7 +489,7 @@ mod tests {
     #[test]
     fn dns_address_is_allocated_only_on_request() {
         let all_but_dns = |key: &[u8]| key != b"/allocations/clusterip/10.96.0.10";
-        let kind = api::catalog::core("services");
+        let kind = kinds::catalog::core("services");
         let mut s = service("ClusterIP", "", json!([]));
         assert_eq!(allocate(kind, &pool(), None, Some(&mut s), &all_but_dns, 0).unwrap_err().code, 422);
         let mut dns = service("ClusterIP", "10.96.0.10", json!([]));

@@ -1,12 +1,12 @@
 //! Fills in `kubernetes.io/service-account-token` Secrets (legacy tokens) as they are written.
 
 use api::{
-    catalog::core,
-    kinds::core::secret::{LEGACY_TOKEN_TYPE, SERVICE_ACCOUNT_NAME_ANNOTATION, SERVICE_ACCOUNT_UID_ANNOTATION},
-    meta::{self, group_resource::SECRETS, status::Status},
-    validation::field::{object_mut, str_field},
+    json::{object_mut, str_field},
+    meta::{self, group_resource::SECRETS},
+    well_known::{LEGACY_TOKEN_TYPE, SERVICE_ACCOUNT_NAME_ANNOTATION, SERVICE_ACCOUNT_UID_ANNOTATION},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
+use kinds::{catalog::core, status::Status};
 
 use super::change::{Change, WriteOp};
 use crate::{

@@ -1,12 +1,10 @@
 //! Which writes the store still accepts when its disk is full or its quota is exceeded. Pure.
 
-use api::{
-    kind::UpdateScope,
-    meta::{
-        self,
-        group_resource::{LEASES, NAMESPACES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS},
-    },
+use api::meta::{
+    self,
+    group_resource::{LEASES, NAMESPACES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS},
 };
+use kinds::kind::UpdateScope;
 use store::Priority;
 
 use super::change::{Change, WriteOp, WriteOutcome};

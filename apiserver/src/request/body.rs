@@ -3,8 +3,7 @@
 use std::{fmt, time::Duration};
 
 use api::{
-    kind::{Kind, Subresource, api_version},
-    meta::status::Status,
+    resource::api_version,
     schema::{
         self, Message,
         decode_error::{DecodeError, strict_message, strict_warnings},
@@ -13,6 +12,11 @@ use api::{
 use axum::body::Body;
 use bytes::Bytes;
 use http_body_util::BodyExt;
+use kinds::{
+    kind::{Kind, Subresource},
+    rules,
+    status::Status,
+};
 use serde::de::{DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use tokio::time::timeout;
@@ -130,8 +134,8 @@ impl<'a> BodyType<'a> {
     /// The body type of a subresource.
     pub fn subresource(kind: &'a Kind, subresource: &'a Subresource) -> Result<BodyType<'a>, Status> {
         match subresource.body {
-            api::kind::Body::Object => Ok(BodyType::object(kind)),
-            api::kind::Body::Type { group, version, kind } => BodyType::named(group, version, kind),
+            kinds::kind::Body::Object => Ok(BodyType::object(kind)),
+            kinds::kind::Body::Type { group, version, kind } => BodyType::named(group, version, kind),
         }
     }
 
@@ -169,7 +173,7 @@ impl<'a> BodyType<'a> {
     /// Normalizes a value to its type, and removes and returns unknown fields.
     pub fn decode(&self, value: &mut Value) -> Result<Vec<String>, Status> {
         self.identify(value)?;
-        schema::decode(self.message, value).map_err(|mismatch| self.decode_error(&DecodeError::from(mismatch)))
+        rules::decode(self.message, value).map_err(|mismatch| self.decode_error(&DecodeError::from(mismatch)))
     }
 
     /// Fills in a missing `apiVersion` and `kind`. Fails if the value names another type.
@@ -397,7 +401,7 @@ mod tests {
 
     #[test]
     fn unknown_fields_are_rejected_or_reported() {
-        let kind = api::catalog::core("configmaps");
+        let kind = kinds::catalog::core("configmaps");
         let text = br#"{"metadata": {"name": "a"}, "dat": {}, "data": {"x": "1"}, "data": {"x": "2"}}"#;
         let read = |validation| BodyType::object(kind).read(BodyFormat::Json, text, validation);
         let strict = read(FieldValidation::Strict).unwrap_err();

@@ -2,12 +2,12 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use api::{
+use http::Method;
+use kinds::{
     catalog::{AggregatedApi, Catalog},
     kind::{Kind, Subresource, SubresourceAction},
-    meta::status::Status,
+    status::Status,
 };
-use http::Method;
 
 use crate::request::{
     paths,
@@ -338,7 +338,7 @@ fn minik8s_route(path: &str) -> Option<Route> {
 
 fn method_not_allowed() -> Status {
     Status::new(
-        api::meta::status::Reason::MethodNotAllowed,
+        kinds::status::Reason::MethodNotAllowed,
         "the server does not allow this method on the requested resource",
     )
 }
@@ -431,7 +431,7 @@ mod tests {
 
     fn describe_route(method: &str, uri: &str) -> String {
         let uri: http::Uri = uri.parse().unwrap();
-        match parse(api::catalog::built_in(), &method.parse().unwrap(), uri.path(), &Query::parse(uri.query())) {
+        match parse(kinds::catalog::built_in(), &method.parse().unwrap(), uri.path(), &Query::parse(uri.query())) {
             Ok(Route::Resource(target)) => format!("{target:?}"),
             Ok(other) => format!("{other:?}"),
             Err(status) => status.code.to_string(),

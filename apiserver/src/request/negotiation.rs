@@ -1,7 +1,7 @@
 //! Content negotiation: the `Accept` and `Content-Type` headers. Pure.
 
-use api::meta::status::Status;
 use http::{HeaderMap, header};
+use kinds::status::Status;
 
 /// Media types that a response can have.
 pub const RESPONSE_MEDIA_TYPES: &[&str] = &["application/json", "application/yaml", PROTOBUF];

@@ -1,13 +1,11 @@
 //! Parses and validates the query options of gets, lists, watches and writes. Pure.
 
-use api::{
-    managed_fields::Operation,
-    meta::{
-        cause::{Cause, CauseReason},
-        status::{Reason, Status},
-    },
-};
+use api::meta::cause::{Cause, CauseReason};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use kinds::{
+    managed_fields::Operation,
+    status::{Reason, Status},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::request::query::Query;

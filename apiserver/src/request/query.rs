@@ -24,7 +24,7 @@ impl Query {
 
     /// Whether a flag is set: the bare name, or any value but a spelling of false (`0`, `false`, `f`).
     pub fn flag(&self, name: &str) -> bool {
-        self.0.iter().any(|(n, v)| n == name && api::validation::field::is_truthy(v))
+        self.0.iter().any(|(n, v)| n == name && api::net::url::is_truthy(v))
     }
 }
 

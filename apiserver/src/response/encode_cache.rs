@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
-use api::meta::status::Status;
 use bytes::Bytes;
 use codec::list::Chunk;
+use kinds::status::Status;
 use store::{Batch, KeyValue};
 
 use crate::request::negotiation::Shape;

@@ -2,9 +2,9 @@
 
 use std::{convert::Infallible, iter, sync::Arc};
 
-use api::meta::{status::Status, table::Header};
 use axum::body::Body;
 use http::{Response, StatusCode};
+use kinds::{status::Status, table::Header};
 use store::KeyValue;
 
 use crate::{

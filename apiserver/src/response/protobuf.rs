@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use api::{kind::Kind, protobuf::encode};
+use api::protobuf::encode;
 use codec::{
     list::{Chunk, ChunkEncoder, Part},
     protobuf,
 };
+use kinds::kind::Kind;
 use store::KeyValue;
 
 use crate::{

@@ -2,14 +2,14 @@
 
 use std::{borrow::Cow, io::Write};
 
-use api::{
-    kind::Alias,
-    meta::table::{self, Column, Header, IncludeObject},
-};
 use codec::{
     custom_resource, json,
     projection::{self, Projection},
     rename,
+};
+use kinds::{
+    kind::Alias,
+    table::{self, Column, Header, IncludeObject},
 };
 use serde_json::{Value, json};
 
@@ -155,7 +155,7 @@ fn partial(out: &mut Vec<u8>, value: &[u8], revision: u64, version: MetaVersion)
 mod tests {
     use std::{fs, sync::Arc};
 
-    use api::{catalog, kind::Kind};
+    use kinds::{catalog, kind::Kind};
 
     use super::*;
     use crate::request::negotiation::Form;

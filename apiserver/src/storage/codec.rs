@@ -12,13 +12,13 @@ use std::{
     },
 };
 
-use api::kind::Kind;
 use bytes::Bytes;
 use codec::{
     json,
     managed_fields::{StrippedObject, strip_managed_fields},
     projection,
 };
+use kinds::kind::Kind;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Map, Value, value::RawValue};
 use store::KeyValue;
@@ -338,7 +338,7 @@ mod tests {
             "status": {"replicas": 2, "succeeded": 1}});
         let common = ["metadata.name", "metadata.namespace", "regarding.name", "source", "status.successful", "spec"];
         for object in [full, json!({"metadata": {}})] {
-            for kind in api::catalog::built_in().iter() {
+            for kind in kinds::catalog::built_in().iter() {
                 for path in kind.selectable_fields.iter().map(|path| &**path).chain(common) {
                     assert_eq!(field(kind, &encode(&object), path), kind.field(&object, path), "{} {path}", kind.kind);
                 }

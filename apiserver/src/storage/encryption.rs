@@ -18,12 +18,10 @@ use std::{
     time::Duration,
 };
 
-use api::{
-    catalog::built_in,
-    meta::{status::Status, time},
-};
+use api::meta::time;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
+use kinds::{catalog::built_in, status::Status};
 use store::{Compare, KeyValue, LeaseId, Op, Revision, Snapshot, Store, Txn, TxnResult, Watcher};
 use tokio::sync::Notify;
 

@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
-use api::meta::status::Status;
 use bytes::Bytes;
+use kinds::status::Status;
 use store::{EventKind, KeyValue, WatchError, Watcher};
 use tokio::time::timeout;
 

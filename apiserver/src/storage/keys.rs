@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use api::kind::Kind;
+use api::resource::ApiResource;
 use bytes::Bytes;
+use kinds::kind::Kind;
 use store::prefix_end;
 
 /// The prefix of all API objects.
@@ -66,10 +67,20 @@ pub fn collection(kind: &Arc<Kind>, namespace: &str) -> Range {
     Range::prefix(build(kind, namespace, ""))
 }
 
-/// Builds a key such as `/registry/deployments.apps/default/web`. Avoids `format!` on this hot path.
+/// Like [`collection`], for a resource that need not be in the catalog. It must not be an alias of another.
+pub fn collection_of(resource: &ApiResource, namespace: &str) -> Range {
+    Range::prefix(join(&resource.group, &resource.plural, namespace, ""))
+}
+
 fn build(kind: &Arc<Kind>, namespace: &str, name: &str) -> String {
     let Kind { group, plural, .. } = &**kind.stored();
-    let (dot, slash) = (if group.is_empty() { "" } else { "." }, if namespace.is_empty() { "" } else { "/" });
+    join(group, plural, namespace, name)
+}
+
+/// Builds a key such as `/registry/deployments.apps/default/web`. Avoids `format!` on this hot path.
+fn join(group: &str, plural: &str, namespace: &str, name: &str) -> String {
+    let dot = if group.is_empty() { "" } else { "." };
+    let slash = if namespace.is_empty() { "" } else { "/" };
     [REGISTRY, plural, dot, group, "/", namespace, slash, name].concat()
 }
 
@@ -110,7 +121,7 @@ mod tests {
 
     #[test]
     fn keys_round_trip() {
-        let kind = api::catalog::core;
+        let kind = kinds::catalog::core;
         let key = object(kind("pods"), "a", "b");
         assert_eq!(key, "/registry/pods/a/b");
         assert_eq!(names(kind("pods"), &key), ("a", "b"));

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use api::meta::status::Status;
 use bytes::Bytes;
+use kinds::status::Status;
 use store::{Compare, Op, Revision, Txn, Watcher};
 
 use crate::{

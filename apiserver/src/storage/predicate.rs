@@ -2,14 +2,9 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use api::{
-    kind::Kind,
-    meta::{
-        selector::{FieldSelector, Selector},
-        status::Status,
-    },
-};
+use api::meta::selector::{FieldSelector, Selector};
 use bytes::Bytes;
+use kinds::{kind::Kind, status::Status};
 use store::KeyValue;
 
 use crate::{
@@ -41,7 +36,7 @@ impl Filter {
         let labels = Selector::parse(query.get("labelSelector").unwrap_or_default()).map_err(reject)?;
         let field_text = query.get("fieldSelector").unwrap_or_default();
         let fields = FieldSelector::parse(field_text).map_err(reject)?;
-        fields.check(kind).map_err(reject)?;
+        kind.check_selector(&fields).map_err(reject)?;
 
         let namespace = match target.namespace.as_str() {
             "" if kind.namespaced() => fields.exact("metadata.namespace").unwrap_or_default(),
@@ -103,7 +98,7 @@ impl Filter {
         match &self.fields {
             // The selectable fields of a custom resource can be deeper than the cache parses.
             Some(fields) if self.kind.schema.crd_schema.is_none() => {
-                self.matches_labels(value) && fields.matches(&self.kind, &parse_cache.get_shallow(value, revision))
+                self.matches_labels(value) && self.kind.matches(fields, &parse_cache.get_shallow(value, revision))
             }
             _ => self.matches(value),
         }
@@ -125,8 +120,8 @@ fn selector_key(labels: &str, fields: &str) -> Arc<str> {
 
 #[cfg(test)]
 mod tests {
-    use api::catalog::built_in;
     use http::Method;
+    use kinds::catalog::built_in;
     use serde_json::json;
 
     use super::*;

@@ -2,8 +2,8 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use api::{kind::Kind, meta::status::Status};
 use bytes::Bytes;
+use kinds::{kind::Kind, status::Status};
 use serde_json::Value;
 use store::LeaseId;
 use tokio::{

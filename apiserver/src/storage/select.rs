@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::meta::status::Status;
+use kinds::status::Status;
 use store::KeyValue;
 
 use crate::storage::{Storage, encryption::PlainSnapshot, predicate::Filter};

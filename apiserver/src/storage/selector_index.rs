@@ -11,7 +11,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use api::{kind::Kind, meta::selector::Operator};
+use api::meta::selector::Operator;
+use kinds::kind::Kind;
 use store::{KeyValue, Revision};
 
 use crate::storage::{Storage, codec, encryption::PlainSnapshot, keys, predicate::Filter};

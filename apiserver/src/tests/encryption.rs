@@ -169,7 +169,7 @@ async fn secrets_are_encrypted_transparently() {
 /// Internal reads by authentication and admission decrypt too.
 #[tokio::test]
 async fn anything_can_be_encrypted() {
-    let resources: Vec<String> = api::catalog::built_in().iter().map(|kind| kind.resource()).collect();
+    let resources: Vec<String> = kinds::catalog::built_in().iter().map(|kind| kind.resource()).collect();
     let resources: Vec<&str> = resources.iter().map(String::as_str).collect();
     let cluster = start(tempfile::tempdir().unwrap(), store().await, &resources).await;
     let registry = keys::Range::prefix(keys::REGISTRY.into());

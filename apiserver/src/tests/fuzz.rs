@@ -3,19 +3,23 @@
 use std::{fs, path::Path, sync::OnceLock};
 
 use api::{
-    catalog::{built_in, core},
     cel::{self, Activation, Program},
-    kind::Kind,
-    managed_fields::{self, Force, Manager, Operation},
+    json::str_field,
     patch::{self, PatchKind},
-    schema::{self, CrdSchema, Message},
-    validation::field::{Errors, str_field},
+    schema::{CrdSchema, Message},
+    validation::field::Errors,
 };
 use base64::{
     Engine,
     prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD},
 };
 use e2e::fuzz::{BoundedAllocator, Target};
+use kinds::{
+    catalog::{built_in, core},
+    kind::Kind,
+    managed_fields::{self, Force, Manager, Operation},
+    rules,
+};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use tokio::runtime::Handle;
 
@@ -176,8 +180,8 @@ fn read_protobuf(input: &[u8]) {
 }
 
 fn patches() -> Vec<Vec<u8>> {
-    let cases: Vec<Value> =
-        serde_json::from_str(include_str!("../../../lib/api/testdata/patch/strategic.json")).expect("test data is JSON");
+    let cases: Vec<Value> = serde_json::from_str(include_str!("../../../lib/api/testdata/patch/strategic.json"))
+        .expect("test data is JSON");
     let operations = json!([{"op": "test", "path": "/metadata/name", "value": "d"},
         {"op": "add", "path": "/spec/template/spec/containers/-", "value": {"name": "e", "image": "i"}},
         {"op": "copy", "from": "/metadata", "path": "/spec/template/metadata"},
@@ -222,8 +226,8 @@ fn read_apply(input: &[u8]) {
     send("PATCH", &uri, "application/apply-patch+yaml", config.to_string().as_bytes());
     // The server calls the functions below only on objects that fit the schema, so skip the others.
     let (schema, mut typed) = (&kind(config).schema, config.clone());
-    if schema::decode(schema, &mut live).is_ok()
-        && schema::decode(schema, &mut typed).is_ok_and(|unknown_fields| unknown_fields.is_empty())
+    if rules::decode(schema, &mut live).is_ok()
+        && rules::decode(schema, &mut typed).is_ok_and(|unknown_fields| unknown_fields.is_empty())
     {
         managed_fields::list_key_error(schema, config);
         let _ = managed_fields::apply(schema, &live, config, &manager("b"), Force::No, NOW);
@@ -329,14 +333,14 @@ fn read_definition(input: &[u8]) {
     let message = Message::for_crd("example.org/v1", "org.example.v1.Widget", CrdSchema::new(bytes, version));
     let read = |key: &str| {
         let (mut object, mut errors) = (case[key].clone(), Errors::new());
-        schema::decode(&message, &mut object).ok()?;
-        schema::apply_defaults(&message, &mut object);
-        schema::check(&mut errors, &message, &object);
+        rules::decode(&message, &mut object).ok()?;
+        rules::apply_defaults(&message, &mut object);
+        rules::check(&mut errors, &message, &object);
         Some((object, errors))
     };
-    let old = read("old").filter(|(_, errors)| errors.0.is_empty()).map(|(old, _)| old);
+    let old = read("old").filter(|(_, errors)| errors.causes.is_empty()).map(|(old, _)| old);
     if let Some((object, mut errors)) = read("object") {
-        schema::check_custom_resource(&mut errors, &message, &object, old.as_ref());
+        rules::check_custom_resource(&mut errors, &message, &object, old.as_ref());
     }
 }
 

@@ -4,8 +4,9 @@
 
 use std::{collections::BTreeSet, env, fs, path::PathBuf};
 
-use api::{catalog::built_in, kind::Kind, kinds::storage::storage_class, meta};
+use api::{meta, well_known};
 use hyper_util::rt::TokioIo;
+use kinds::{catalog::built_in, kind::Kind};
 use tokio::net::UnixStream;
 
 use super::*;
@@ -25,7 +26,8 @@ impl Backend {
                 let cluster = Cluster::start().await;
                 // Unset the default StorageClass, because the Kubernetes cluster that produced the golden data has
                 // none.
-                let patch = json!({"metadata": {"annotations": {storage_class::DEFAULT_CLASS_ANNOTATION: "false"}}});
+                let patch =
+                    json!({"metadata": {"annotations": {well_known::DEFAULT_STORAGE_CLASS_ANNOTATION: "false"}}});
                 let class = "/apis/storage.k8s.io/v1/storageclasses/local";
                 assert_eq!(cluster.patch(class, "merge-patch", patch).await.code, 200);
                 Self::Minik8s(Box::new(cluster))

@@ -76,7 +76,7 @@ async fn advertised_servers(cluster: &Cluster, count: usize) -> Vec<String> {
     loop {
         let object = cluster.get(slice, "").await.body;
         let servers =
-            api::meta::annotation(&object, api::validation::names::SERVERS_ANNOTATION).unwrap_or_default().to_owned();
+            api::meta::annotation(&object, api::well_known::SERVERS_ANNOTATION).unwrap_or_default().to_owned();
         let servers: Vec<String> = servers.split(',').map(str::to_owned).collect();
         if servers.len() == count {
             return servers;

@@ -166,7 +166,7 @@ async fn node_reads_gateway_references() {
         let open_schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
         let definition = json!({
             "metadata": {"name": format!("{plural}.{group}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}},
-            "spec": {"group": group, "scope": if kind.namespaced() { "Namespaced" } else { "Cluster" },
+            "spec": {"group": group, "scope": if kind.namespaced { "Namespaced" } else { "Cluster" },
                 "names": {"plural": plural, "kind": &*kind.kind},
                 "versions": [{"name": &*kind.version, "served": true, "storage": true, "schema": open_schema}]}});
         create_crd(&cluster, definition).await;
@@ -572,7 +572,7 @@ async fn restores_deleted_node_settings_only_for_running_agent() {
         [("running", true, false, true), ("restarted", false, false, false), ("reinstalled", true, true, false)]
     {
         assert_eq!(cluster.join(&token, name, "10.0.0.2", NODE_SECRETS[0]).await.code, 200);
-        let taints = [taint("dedicated"), taint(api::validation::names::UNREACHABLE_TAINT)];
+        let taints = [taint("dedicated"), taint(api::well_known::UNREACHABLE_TAINT)];
         let first = json!({"metadata": {"name": name, "labels": {ROLE: ""}, "annotations": {"a": "b"}},
             "spec": {"unschedulable": true, "taints": taints}});
         let first = cluster.call("POST", NODES, first).await.body;
@@ -582,7 +582,7 @@ async fn restores_deleted_node_settings_only_for_running_agent() {
         }
         let mut next = json!({"metadata": {"name": name}, "spec": {"taints": [taint("flag")]}});
         if has_previous_uid {
-            meta::set_annotation(&mut next, api::validation::names::PREVIOUS_UID_ANNOTATION, meta::uid(&first));
+            meta::set_annotation(&mut next, api::well_known::PREVIOUS_UID_ANNOTATION, meta::uid(&first));
         }
         let mut restricted = next.clone();
         meta::set_label(&mut restricted, ROLE, "");
@@ -590,8 +590,7 @@ async fn restores_deleted_node_settings_only_for_running_agent() {
         let next = cluster.as_node(name, "POST", NODES, next).await;
         assert_eq!(next.code, 201, "{}", next.body);
         let node = &next.body;
-        let has_taint =
-            |key: &str| api::validation::field::items(&node["spec"], "taints").iter().any(|taint| taint["key"] == key);
+        let has_taint = |key: &str| api::json::items(&node["spec"], "taints").iter().any(|taint| taint["key"] == key);
         let kept = [
             meta::label(node, ROLE).is_some(),
             meta::annotation(node, "a").is_some(),
@@ -600,6 +599,6 @@ async fn restores_deleted_node_settings_only_for_running_agent() {
             !has_taint("flag"),
         ];
         assert_eq!(kept, [is_kept; 5], "{node}");
-        assert!(!has_taint(api::validation::names::UNREACHABLE_TAINT), "{node}");
+        assert!(!has_taint(api::well_known::UNREACHABLE_TAINT), "{node}");
     }
 }

@@ -11,8 +11,8 @@ const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ran
 /// The fields that a response names as invalid, joined by spaces.
 fn invalid_fields(response: &TestResponse) -> String {
     assert!([200, 201, 422].contains(&response.code), "{}", response.body);
-    let causes = api::validation::field::items(&response.body["details"], "causes");
-    causes.iter().map(|cause| api::validation::field::str_field(cause, "field")).collect::<Vec<_>>().join(" ")
+    let causes = api::json::items(&response.body["details"], "causes");
+    causes.iter().map(|cause| api::json::str_field(cause, "field")).collect::<Vec<_>>().join(" ")
 }
 
 async fn dry_run(cluster: &Cluster, collection: &str, object: Value) -> TestResponse {
@@ -161,7 +161,7 @@ async fn objects_stored_before_stricter_validation_can_be_updated_and_deleted() 
         let collection = format!("/api/v1/namespaces/default/{plural}");
         let mut object = cluster.call("POST", &collection, valid).await.body;
         json_patch::merge(&mut object, &invalid);
-        let key = keys::object(api::catalog::core(plural), "default", "s");
+        let key = keys::object(kinds::catalog::core(plural), "default", "s");
         let mut txn = store::Txn::default();
         txn.then.push(store::Op::Put { key, value: storage::codec::encode(&object), lease: None });
         cluster.server.app.storage.store.txn(txn).await.unwrap();

@@ -63,7 +63,7 @@ async fn indexed_lists_equal_plain_scans() {
         let full_list = rng.choice(&full_lists).unwrap();
         let (labels, fields) = (Selector::parse(labels).unwrap(), FieldSelector::parse(fields).unwrap());
         let mut expected = full_list["items"].as_array().unwrap().clone();
-        expected.retain(|item| labels.matches_object(item) && fields.matches(api::catalog::core("secrets"), item));
+        expected.retain(|item| labels.matches_object(item) && kinds::catalog::core("secrets").matches(&fields, item));
         let escaped = query.replace(' ', "%20").replace('>', "%3E");
         let found = read_pages(&cluster, &escaped, api::meta::resource_version(full_list)).await;
         assert!(found == expected, "round {round}, {query}: {} items, expected {}", found.len(), expected.len());

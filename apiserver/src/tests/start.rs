@@ -1,6 +1,6 @@
 //! Restarts on an existing data directory.
 
-use api::catalog::{built_in, core};
+use kinds::catalog::{built_in, core};
 use store::{Op, Txn};
 
 use super::*;

@@ -1,6 +1,7 @@
 //! Validation and defaulting: Kubernetes' verdicts, and objects that an earlier release stored under laxer rules.
 
-use api::{catalog::built_in, meta};
+use api::meta;
+use kinds::catalog::built_in;
 
 use super::*;
 use crate::storage::{codec, keys};
@@ -8,7 +9,7 @@ use crate::storage::{codec, keys};
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const REPLICA_SETS: &str = "/apis/apps/v1/namespaces/default/replicasets";
 
-fn kind_of(object: &Value) -> &'static Arc<api::kind::Kind> {
+fn kind_of(object: &Value) -> &'static Arc<kinds::kind::Kind> {
     built_in().by_kind(object["apiVersion"].as_str().unwrap(), object["kind"].as_str().unwrap()).unwrap()
 }
 

@@ -2,10 +2,11 @@
 //!
 //! Invariant: a confirmation is of the current state, because each change deletes them all.
 
-use api::{catalog::core, meta::status::Status, util::hollow};
+use api::util::hollow;
 use axum::body::Body;
 use bytes::Bytes;
 use http::{Request, Response};
+use kinds::{catalog::core, status::Status};
 use serde_json::{Value, json};
 use store::{Op, Revision};
 

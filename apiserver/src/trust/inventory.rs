@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use api::meta::{status::Status, time::rfc3339};
+use api::meta::time::rfc3339;
 use bytes::Bytes;
+use kinds::status::Status;
 use store::{Op, Revision, Txn};
 use tls_verify::clients::serial;
 

@@ -3,15 +3,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::{
-    catalog::core,
-    kinds::core::secret::LEGACY_TOKEN_TYPE,
-    meta::{
-        self,
-        status::{Reason, Status},
-    },
-};
+use api::{meta, well_known::LEGACY_TOKEN_TYPE};
 use base64::{Engine, prelude::BASE64_STANDARD};
+use kinds::{
+    catalog::core,
+    status::{Reason, Status},
+};
 use serde_json::Value;
 
 use super::{commit, confirmations, inventory, settled, stored};

@@ -1,12 +1,10 @@
 //! Lists and revokes client certificates.
 
-use api::meta::{
-    status::{Reason, Status},
-    time::rfc3339,
-};
+use api::meta::time::rfc3339;
 use axum::body::Body;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{Request, Response};
+use kinds::status::{Reason, Status};
 
 use super::{commit, decode, inventory, respond, settled};
 use crate::{

@@ -1,12 +1,12 @@
 //! Reports the progress of a CA rotation, and takes its steps on request.
 
 use api::{
-    catalog::core,
-    meta::{self, status::Status, time},
-    validation::field::{items, str_field},
+    json::{items, str_field},
+    meta::{self, time},
 };
 use axum::body::Body;
 use http::{Request, Response};
+use kinds::{catalog::core, status::Status};
 use serde_json::{Value, json};
 
 use super::{commit, confirmations, conflict, decode, delete_prefix, respond, settled};

@@ -3,7 +3,7 @@
 
 use std::{collections::HashMap, error::Error, hash::Hash, path::PathBuf, sync::Mutex, time::Duration};
 
-use api::validation::field::{items, non_empty_str, str_field};
+use api::json::{items, non_empty_str, str_field};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use input::Numbers;
 use reqwest::{Client, RequestBuilder, Url};

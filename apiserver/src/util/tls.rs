@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use api::validation::field::str_field;
+use api::json::str_field;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rustls::{
     CertificateError, ClientConfig, Error,

@@ -10,7 +10,7 @@ const MAX_LISTED: usize = 6;
 /// `kubectl -n NAMESPACE VERB KIND[.GROUP]/NAME`
 pub fn kubectl(verb: &str, id: Id<'_>) -> String {
     // A custom resource may share its kind with another group, as Knative's Service and Istio's Gateway do.
-    let is_built_in = id.group().is_empty() || api::catalog::built_in().by_kind(id.api_version, id.kind).is_some();
+    let is_built_in = id.group().is_empty() || kinds::catalog::built_in().by_kind(id.api_version, id.kind).is_some();
     let group = if is_built_in { String::new() } else { format!(".{}", id.group()) };
     let object = quote(&format!("{}{group}/{}", id.kind.to_lowercase(), id.name));
     kubectl_in(id.namespace, &format!("{verb} {object}"))

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use api::{kinds::networking::ingress_class, meta};
+use api::{meta, net::ingress_class};
 
 use crate::{
     cli::{

@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
-    kinds::{
-        networking::ingress_class::{self, LEGACY_CLASS_ANNOTATION},
-        storage::storage_class::{self, LOCAL_PROVISIONER},
-    },
+    json::{copy_field, str_field},
     meta,
-    validation::field::{copy_field, str_field},
+    net::ingress_class::{self, LEGACY_CLASS_ANNOTATION},
+    well_known::LOCAL_PROVISIONER,
 };
+use kinds::built_in::storage::storage_class;
 use serde_json::{Value, json};
 
 use super::{

@@ -1,8 +1,8 @@
 //! Removes from an object what its cluster assigned to it, so that another cluster accepts it. Pure.
 
 use api::{
+    json::{items, items_mut, object_mut, set_default, str_field},
     meta,
-    validation::field::{items, items_mut, object_mut, set_default, str_field},
 };
 use serde_json::{Map, Value, json};
 

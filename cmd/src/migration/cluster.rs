@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use api::{
+    json::{items, items_mut, str_field},
     meta,
-    validation::field::{items, items_mut, str_field},
 };
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, RequestBuilder, StatusCode, header::CONTENT_TYPE};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use api::{
-    kinds::storage::storage_class::LOCAL_PROVISIONER,
+    json::{items, str_field},
     meta,
-    validation::field::{items, str_field},
+    well_known::LOCAL_PROVISIONER,
 };
 use serde_json::Value;
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use api::{meta, validation::field::str_field};
+use api::{json::str_field, meta};
 use serde_json::Value;
 
 pub type GroupKind<'a> = (&'a str, &'a str);

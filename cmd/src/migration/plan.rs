@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
+    json::{items, non_empty_str, str_field},
     meta,
-    validation::field::{items, non_empty_str, str_field},
 };
 use serde_json::Value;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use api::{
+    json::{items, str_field},
     meta,
-    validation::field::{items, str_field},
 };
 use serde_json::Value;
 

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, fmt};
 
 use api::{
+    json::{entries, items, str_field},
     meta,
-    validation::field::{entries, items, str_field},
 };
 use serde_json::Value;
 
@@ -86,7 +86,7 @@ pub fn is_cluster_state(kind: GroupKind<'_>) -> bool {
 /// Whether this is a system namespace or a default ServiceAccount, exactly as every cluster creates it.
 pub fn is_unmodified_default(object: &Value) -> bool {
     let is_default = match group_kind(object) {
-        ("", "Namespace") => api::catalog::core("namespaces").protected_names.contains(&meta::name(object)),
+        ("", "Namespace") => kinds::catalog::core("namespaces").protected_names.contains(&meta::name(object)),
         ("", "ServiceAccount") => meta::name(object) == "default",
         _ => false,
     };

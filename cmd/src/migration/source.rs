@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use api::validation::field::{items, str_field};
+use api::json::{items, str_field};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 

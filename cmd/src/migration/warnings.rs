@@ -1,8 +1,8 @@
 //! What the copy of an object lacks, or does differently from the original. Pure.
 
 use api::{
+    json::{entries, items},
     meta,
-    validation::field::{entries, items},
 };
 use serde_json::Value;
 

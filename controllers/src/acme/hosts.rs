@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use api::{
+    json::{items, non_empty_str},
     meta::{self, time::rfc3339},
     net::gateway::{GatewayGraph, listeners},
-    validation::field::{items, non_empty_str},
 };
 use client::object;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};

@@ -2,13 +2,13 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use api::{
-    catalog::{Catalog, core},
-    kind::Kind,
-    net::gateway::Objects,
-};
+use api::net::gateway::Objects;
 use client::{Client, DynamicEvent, Key, Metadata, Subscription};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use kinds::{
+    catalog::{Catalog, core},
+    kind::Kind,
+};
 use shared::gateway::GatewayCache;
 use tokio::{
     sync::{Notify, mpsc, watch},
@@ -37,14 +37,14 @@ impl Watches {
         let (mut tasks, (sender, events)) = (JoinSet::new(), mpsc::channel(EVENT_BUFFER));
         for plural in ["secrets", "configmaps"] {
             let (client, sender) = (client.clone(), sender.clone());
-            tasks.spawn(async move { client.watch_kind::<Metadata>(Arc::clone(core(plural)), sender).await });
+            tasks.spawn(async move { client.watch_kind::<Metadata, _>(Arc::clone(core(plural)), sender).await });
         }
         let (tracked, tracked_changed) = (watch::Sender::new(BTreeSet::new()), Arc::new(Notify::new()));
         tasks.spawn(filter_events(events, tracked.subscribe(), Arc::clone(&tracked_changed)));
         Watches {
             ingresses: caches.ingresses.subscribe(),
             classes: caches.ingress_classes.subscribe(),
-            catalog: client.catalog(),
+            catalog: caches.catalog(),
             gateway_plurals: Vec::new(),
             gateways: GatewayCache::start(client, &[]),
             tracked,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Client, Key, NotSynced};
+use client::{Key, NotSynced};
 use jiff::Timestamp;
 
 use crate::{
@@ -21,11 +21,10 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
     let triggers =
         Triggers::new().on(&caches.admission_policies, "the policy changed", |change| vec![change.key.clone()]);
-    builder.run(Arc::new(PolicyStatusController { client: builder.executor.client.clone(), caches }), triggers);
+    builder.run(Arc::new(PolicyStatusController { caches }), triggers);
 }
 
 struct PolicyStatusController {
-    client: Client,
     caches: Caches,
 }
 
@@ -39,7 +38,7 @@ impl Controller for PolicyStatusController {
 
     async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
         let policy = self.caches.admission_policies.read()?.by_key(&item.key);
-        let catalog = self.client.catalog().borrow().clone();
+        let catalog = self.caches.catalog().borrow().clone();
         Ok(policy.map_or_else(Plan::nothing, |policy| admissionpolicy::plan(&policy, &catalog)))
     }
 }

@@ -100,7 +100,7 @@ impl CrdFinalizerController {
         if !crd.is_established() {
             return Ok(finalizer::Remaining::NeverEstablished);
         }
-        let catalog = self.client.catalog().borrow().clone();
+        let catalog = self.caches.catalog().borrow().clone();
         let spec = &crd.spec;
         // Any served version lists all objects.
         let served = |version: &Version| catalog.by_plural(&spec.group, &version.name, &spec.names.plural);

@@ -99,7 +99,7 @@ fn describe_remaining(objects: &[Metadata]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use api::kind::CowStr;
+    use kinds::kind::CowStr;
     use serde_json::Value;
 
     use super::*;

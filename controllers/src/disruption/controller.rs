@@ -125,7 +125,8 @@ impl DisruptionController {
         let mut sum = 0_i32;
         for controller in controllers.values() {
             let OwnerReference { api_version, kind, name, .. } = controller;
-            match get_scale(&self.client, namespace, api_version, kind, name).await? {
+            let catalog = self.caches.catalog().borrow().clone();
+            match get_scale(&self.client, &catalog, namespace, api_version, kind, name).await? {
                 ScaleLookup::Found { scale, .. } => {
                     let count = scale["spec"]["replicas"].as_i64().and_then(|count| i32::try_from(count).ok());
                     sum = sum.saturating_add(count.unwrap_or(0));

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use api::{net::ip_family::Family, validation::names::ZONE};
+use api::{net::ip_family::Family, well_known::ZONE_LABEL};
 use client::{Cache, Change, Key, NotSynced, Object, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
@@ -100,7 +100,7 @@ fn service_keys<'a>(caches: &Caches, pods: impl IntoIterator<Item = &'a Arc<Pod>
 }
 
 fn zone(node: &Node) -> Option<&str> {
-    object::label(node, ZONE).filter(|zone| !zone.is_empty())
+    object::label(node, ZONE_LABEL).filter(|zone| !zone.is_empty())
 }
 
 fn pods_of(caches: &Caches, service: Option<&k8s_openapi::api::core::v1::Service>) -> Result<Vec<Arc<Pod>>, NotSynced> {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::validation::names::LAST_CHANGE_ANNOTATION;
+use api::well_known::LAST_CHANGE_ANNOTATION;
 use client::{DeleteOptions, object};
 use k8s_openapi::{
     api::{

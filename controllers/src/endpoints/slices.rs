@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::{meta::selector::Labels, net::ip_family::Family, validation::names::LAST_CHANGE_ANNOTATION};
+use api::{meta::selector::Labels, net::ip_family::Family, well_known::LAST_CHANGE_ANNOTATION};
 use client::{DeleteOptions, Key, object};
 use jiff::Timestamp;
 use k8s_openapi::{

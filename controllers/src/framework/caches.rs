@@ -26,7 +26,9 @@ use k8s_openapi::api::{
     storage::v1::{CSIDriver, StorageClass, VolumeAttachment, VolumeAttributesClass},
     storagemigration::v1::StorageVersionMigration,
 };
+use kinds::catalog::Catalog;
 use shared::{storage, views::pod::Pod};
+use tokio::sync::watch;
 
 use crate::{
     crd::Crd,
@@ -95,6 +97,7 @@ pub struct Caches {
     pub flow_schemas: LazyCache<FlowSchema>,
     pub priority_levels: LazyCache<PriorityLevelConfiguration>,
     pub admission_policies: LazyCache<ValidatingAdmissionPolicy>,
+    catalog: watch::Receiver<Arc<Catalog>>,
     /// The caches that have started.
     tracked: Arc<Mutex<Vec<TrackedCache>>>,
 }
@@ -158,9 +161,15 @@ impl CacheFactory<'_> {
 }
 
 impl Caches {
-    pub fn new(client: &Client) -> Caches {
+    /// Returns the kinds that the API server serves, and their updates.
+    pub fn catalog(&self) -> watch::Receiver<Arc<Catalog>> {
+        self.catalog.clone()
+    }
+
+    pub fn new(client: &Client, catalog: watch::Receiver<Arc<Catalog>>) -> Caches {
         let factory = CacheFactory { client, tracked: Arc::default() };
         Caches {
+            catalog,
             pods: factory.indexed::<Pod>(|cache| {
                 cache.add_index(BY_OWNER, owner_term);
                 cache.add_index(BY_LABEL, label_terms);

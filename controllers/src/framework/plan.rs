@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use api::kind::{CowStr, Kind};
+use api::resource::{ApiResource, AsApiResource};
 use client::{DeleteOptions, Object, object, request::ResourcePath};
 pub use client::{events::EventNote, object::reference};
 use k8s_openapi::{api::core::v1::ObjectReference, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use kinds::kind::{CowStr, Kind};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -110,14 +111,9 @@ impl Resource {
         }
     }
 
-    pub fn of_kind(kind: &Kind) -> Resource {
-        Resource {
-            group: kind.group.clone(),
-            version: kind.version.clone(),
-            kind: kind.kind.clone(),
-            plural: kind.plural.clone(),
-            namespaced: kind.namespaced(),
-        }
+    pub fn of_kind(kind: &impl AsApiResource) -> Resource {
+        let ApiResource { group, version, kind, plural, namespaced, .. } = kind.api_resource();
+        Resource { group, version, kind, plural, namespaced }
     }
 
     /// Returns whether a catalog entry is the same resource, in any version.
@@ -229,7 +225,7 @@ impl Write {
     }
 
     /// Creates an object of any kind from JSON.
-    pub fn create_dynamic(kind: &Kind, object: Value) -> Write {
+    pub fn create_dynamic(kind: &impl AsApiResource, object: Value) -> Write {
         Write::plain(Action::Create { resource: Resource::of_kind(kind), object })
     }
 

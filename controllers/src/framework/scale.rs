@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use api::{
+use client::Client;
+use http::Method;
+use kinds::{
     catalog::Catalog,
     kind::{Kind, SubresourceAction},
 };
-use client::Client;
-use http::Method;
 use serde_json::Value;
 
 use crate::framework::plan::{ObjectRef, Resource};
@@ -25,13 +25,13 @@ pub enum ScaleLookup {
 
 pub async fn get_scale(
     client: &Client,
+    catalog: &Catalog,
     namespace: &str,
     api_version: &str,
     kind: &str,
     name: &str,
 ) -> client::Result<ScaleLookup> {
-    let catalog = client.catalog().borrow().clone();
-    let Some(kind) = scalable_kind(&catalog, api_version, kind) else { return Ok(ScaleLookup::NotScalable) };
+    let Some(kind) = scalable_kind(catalog, api_version, kind) else { return Ok(ScaleLookup::NotScalable) };
     let target = ObjectRef::named(Resource::of_kind(kind), namespace, name);
     match client.call(Method::GET, target.path() + "/scale", None).await {
         Ok(scale) => Ok(ScaleLookup::Found { target, scale }),
@@ -67,7 +67,7 @@ mod tests {
             ("extensions/v1beta1", "Deployment", None),
             ("apps/v1", "DaemonSet", None),
         ] {
-            let found = scalable_kind(api::catalog::built_in(), api_version, kind).map(|kind| kind.api_version());
+            let found = scalable_kind(kinds::catalog::built_in(), api_version, kind).map(|kind| kind.api_version());
             assert_eq!(found.as_deref(), expected, "{api_version} {kind}");
         }
     }

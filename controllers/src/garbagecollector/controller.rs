@@ -6,10 +6,10 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use api::{catalog::Catalog, kind::Kind};
 use client::{Client, DynamicEvent, Heartbeat, Key, Metadata, NotSynced, lock, object, watchdog};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kinds::{catalog::Catalog, kind::Kind};
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, JoinSet},
@@ -60,9 +60,10 @@ pub fn start(builder: &mut ControllerBuilder<'_>, graph: Arc<Mutex<Graph>>, subs
     let heartbeat = builder.executor.client.watchdog().register("loop/metadata", watchdog::CONTROLLER_STALL_TIMEOUT);
     builder.tasks.spawn(async move { client::supervise(&heartbeat, || watch.run(&heartbeat)).await });
     let client = builder.executor.client.clone();
+    let caches = builder.caches().clone();
     builder.run_if_enabled(
         ControllerId::GarbageCollector,
-        Arc::new(GarbageCollector { client, graph }),
+        Arc::new(GarbageCollector { client, caches, graph }),
         collector_triggers,
     );
     builder.run_if_enabled(ControllerId::EventLimit, Arc::new(EventLimitController { events }), event_limit_triggers);
@@ -142,7 +143,7 @@ impl MetadataWatcher {
     /// A restart relists every kind, which the graph handles like the initial list.
     async fn run(&self, heartbeat: &Heartbeat) {
         let (event_sender, mut event_receiver) = mpsc::channel(EVENT_BUFFER);
-        let mut catalog = self.client.catalog();
+        let mut catalog = self.caches.catalog();
         let mut watched = WatchedKinds::default();
         loop {
             heartbeat.beat();
@@ -292,6 +293,7 @@ impl MetadataWatcher {
 /// Its keys have an object's UID as the name, and no namespace.
 struct GarbageCollector {
     client: Client,
+    caches: Caches,
     graph: Arc<Mutex<Graph>>,
 }
 
@@ -350,7 +352,7 @@ impl GarbageCollector {
 
     /// Fetches an object through a served version. Returns `None` if it is gone or has another UID.
     async fn fetch(&self, target: ObjectRef, uid: &str) -> client::Result<Option<Dependent>> {
-        let (catalog, ObjectRef { resource, namespace, name }) = (self.client.catalog(), target);
+        let (catalog, ObjectRef { resource, namespace, name }) = (self.caches.catalog(), target);
         let served = || kind_of(&catalog.borrow(), &resource.api_version(), &resource.kind).cloned();
         let Some(kind) = served() else { return Ok(None) };
         match self.client.metadata(&kind, &namespace, &name).await {
@@ -373,7 +375,7 @@ impl GarbageCollector {
         let owner_state = |deletion_state: DeletionState| {
             if deletion_state == DeletionState::Foreground { OwnerState::Waiting } else { OwnerState::Alive }
         };
-        let catalog = self.client.catalog().borrow().clone();
+        let catalog = self.caches.catalog().borrow().clone();
         // The API server cannot be asked about a kind that it does not serve, so only the graph can report a deletion.
         let unserved =
             || if lock(&self.graph).is_deleted(&reference.uid) { OwnerState::Gone } else { OwnerState::Unknown };
@@ -392,7 +394,7 @@ impl GarbageCollector {
         let target = ObjectRef::named(Resource::of_kind(kind), namespace, &reference.name);
         Ok(match self.fetch(target, &reference.uid).await? {
             Some(owner) => owner_state(DeletionState::of(&owner.metadata)),
-            None if kind_of(&self.client.catalog().borrow(), &reference.api_version, &reference.kind).is_none() => {
+            None if kind_of(&self.caches.catalog().borrow(), &reference.api_version, &reference.kind).is_none() => {
                 unserved()
             }
             None if in_other_namespace => OwnerState::OtherNamespace,

@@ -6,9 +6,9 @@ use std::{
     sync::Arc,
 };
 
-use api::{catalog::Catalog, kind::Kind};
 use client::{DynamicEvent, Metadata};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kinds::{catalog::Catalog, kind::Kind};
 
 use crate::framework::plan::Resource;
 
@@ -331,7 +331,7 @@ mod tests {
     use crate::testing::time;
 
     fn kind(plural: &str) -> &'static Arc<Kind> {
-        api::catalog::built_in().iter().find(|k| k.plural == plural).expect("a kind")
+        kinds::catalog::built_in().iter().find(|k| k.plural == plural).expect("a kind")
     }
 
     fn reference(api_version: &str, kind: &str, name: &str, uid: &str) -> OwnerReference {
@@ -360,7 +360,7 @@ mod tests {
 
     #[test]
     fn deleted_owner_enqueues_dependents() {
-        let mut graph = Graph::new(api::catalog::built_in().clone());
+        let mut graph = Graph::new(kinds::catalog::built_in().clone());
         let (sets, pods) = (kind("replicasets"), kind("pods"));
         assert!(graph.apply(sets, DynamicEvent::Put(object("set", &[], None))).is_empty());
         assert!(graph.apply(pods, DynamicEvent::Put(object("a", &["set"], None))).is_empty());
@@ -372,7 +372,7 @@ mod tests {
 
     #[test]
     fn deleted_dependent_enqueues_waiting_owner() {
-        let mut graph = Graph::new(api::catalog::built_in().clone());
+        let mut graph = Graph::new(kinds::catalog::built_in().clone());
         let (sets, pods) = (kind("replicasets"), kind("pods"));
         graph.apply(sets, DynamicEvent::Put(object("set", &[], None)));
         graph.apply(pods, DynamicEvent::Put(object("a", &["set"], None)));
@@ -384,7 +384,7 @@ mod tests {
 
     #[test]
     fn relist_detects_missed_deletions() {
-        let mut graph = Graph::new(api::catalog::built_in().clone());
+        let mut graph = Graph::new(kinds::catalog::built_in().clone());
         let (sets, pods) = (kind("replicasets"), kind("pods"));
         graph.apply(pods, DynamicEvent::Listed(vec![object("a", &["set"], None), object("free", &[], None)]));
         graph.apply(sets, DynamicEvent::Listed(vec![object("set", &[], None)]));
@@ -397,7 +397,7 @@ mod tests {
 
     #[test]
     fn owner_must_match_uid_kind_and_name() {
-        let mut graph = Graph::new(api::catalog::built_in().clone());
+        let mut graph = Graph::new(kinds::catalog::built_in().clone());
         graph.apply(kind("replicasets"), DynamicEvent::Put(object("set", &[], None)));
         let node = Metadata { namespace: String::new(), ..object("node", &[], None) };
         graph.apply(kind("nodes"), DynamicEvent::Put(node));
@@ -429,13 +429,13 @@ mod tests {
 
     /// Serves and watches only these custom resources.
     fn serve(graph: &mut Graph, kinds: &[Arc<Kind>]) {
-        graph.set_catalog(Arc::new(api::catalog::built_in().with_crd_kinds(kinds.to_vec())), kinds);
+        graph.set_catalog(Arc::new(kinds::catalog::built_in().with_crd_kinds(kinds.to_vec())), kinds);
     }
 
     #[test]
     fn unserved_objects_are_not_treated_as_deleted() {
         let (mut graph, first, second) =
-            (Graph::new(api::catalog::built_in().clone()), [widgets("v1")], [widgets("v2")]);
+            (Graph::new(kinds::catalog::built_in().clone()), [widgets("v1")], [widgets("v2")]);
         let owned = object("a", &["set"], None);
         serve(&mut graph, &first);
         graph.apply(&first[0], DynamicEvent::Listed(vec![owned.clone(), object("b", &[], None)]));
@@ -460,7 +460,7 @@ mod tests {
 
     #[test]
     fn deleted_set_is_bounded_but_keeps_owners() {
-        let (mut graph, custom) = (Graph::new(api::catalog::built_in().clone()), widgets("v1"));
+        let (mut graph, custom) = (Graph::new(kinds::catalog::built_in().clone()), widgets("v1"));
         graph.apply(&custom, DynamicEvent::Deleted(object("owner", &[], None)));
         graph.apply(kind("pods"), DynamicEvent::Put(object("late", &["owner"], None)));
         for number in 0..3 * MAX_DELETED {
@@ -473,7 +473,7 @@ mod tests {
     fn detects_foreground_deletion_cycles() {
         let sets = kind("replicasets");
         let ring = |finalizers: [Option<&str>; 3]| {
-            let mut graph = Graph::new(api::catalog::built_in().clone());
+            let mut graph = Graph::new(kinds::catalog::built_in().clone());
             for (uid, owner, state) in [("a", "c", finalizers[0]), ("b", "a", finalizers[1]), ("c", "b", finalizers[2])]
             {
                 graph.apply(sets, DynamicEvent::Put(object(uid, &[owner], state)));
@@ -488,7 +488,7 @@ mod tests {
             !ring([foreground, Some(""), foreground]).waits_for_itself("a"),
             "b is terminating without the foreground finalizer"
         );
-        let mut self_owned = Graph::new(api::catalog::built_in().clone());
+        let mut self_owned = Graph::new(kinds::catalog::built_in().clone());
         self_owned.apply(sets, DynamicEvent::Put(object("a", &["a"], foreground)));
         self_owned.apply(sets, DynamicEvent::Put(object("b", &["a"], foreground)));
         assert!(self_owned.waits_for_itself("a") && !self_owned.waits_for_itself("b"));

@@ -9,16 +9,16 @@ use std::{
 };
 
 use api::{
-    catalog::core,
+    json::entries,
     meta,
     net::gateway::{GROUP, Protocol, hostnames_intersect, listeners},
-    validation::field::entries,
 };
 use client::{DeleteOptions, object};
 use k8s_openapi::api::{
     core::v1::{Node, ObjectReference, Service, ServicePort},
     discovery::v1::{Endpoint, EndpointConditions, EndpointSlice},
 };
+use kinds::catalog::core;
 use serde_json::{Value, json};
 
 use crate::{

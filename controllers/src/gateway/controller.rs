@@ -6,13 +6,16 @@ use std::{
 };
 
 use api::{
-    catalog::{Catalog, core},
-    kind::Kind,
     net::gateway::{GatewayGraph, kinds},
+    resource::ApiResource,
 };
 use client::{Change, Client, DynamicEvent, Key, Metadata, NotSynced, lock, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use kinds::{
+    catalog::{Catalog, core},
+    kind::Kind,
+};
 use shared::gateway::{GatewayCache, owner_uid};
 use tokio::sync::mpsc;
 
@@ -36,7 +39,7 @@ const EVENT_BUFFER: usize = 256;
 pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
     let (executor, pool) = (builder.executor.clone(), config.load_balancer_pool.clone());
     builder.tasks.spawn(async move {
-        let mut catalog = executor.client.catalog();
+        let mut catalog = executor.caches.catalog();
         loop {
             let served_kinds = served_plurals(&catalog.borrow_and_update());
             let kinds_changed = async {
@@ -60,7 +63,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
 
 /// Returns the plurals of the served Gateway API kinds.
 pub fn served_plurals(catalog: &Catalog) -> Vec<&'static str> {
-    let is_served = |kind: &&Arc<Kind>| catalog.by_plural(&kind.group, &kind.version, &kind.plural).is_some();
+    let is_served = |kind: &&Arc<ApiResource>| catalog.by_plural(&kind.group, &kind.version, &kind.plural).is_some();
     kinds().iter().filter(is_served).map(|kind| &*kind.plural).collect()
 }
 

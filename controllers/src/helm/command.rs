@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
+    json::{get, is_true, items, non_empty_str, str_field},
     meta::time,
-    validation::field::{get, is_true, items, non_empty_str, str_field},
 };
 use client::object;
 use k8s_openapi::{

@@ -5,11 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use api::{
-    catalog::{Catalog, core},
-    kind::Kind,
-    meta,
-};
+use api::meta;
 use client::{Change, Client, DeleteOptions, DynamicEvent, Key, ListParams, Metadata, NotSynced, Object, lock, object};
 use http::Method;
 use jiff::Timestamp;
@@ -20,6 +16,10 @@ use k8s_openapi::{
         core::v1::{ConfigMap, Secret},
         rbac::v1::ClusterRoleBinding,
     },
+};
+use kinds::{
+    catalog::{Catalog, core},
+    kind::Kind,
 };
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
@@ -130,7 +130,7 @@ impl Controller for HelmController {
             return Ok(super::remove_finalizer(&input));
         }
         // An unserved HelmChartConfig would look deleted. All keys are enqueued once it is served.
-        if !object::is_deleting(&input.chart) && served_kinds(&self.client.catalog().borrow()).is_none() {
+        if !object::is_deleting(&input.chart) && served_kinds(&self.caches.catalog().borrow()).is_none() {
             return Ok(Plan::nothing());
         }
         let namespace = self.caches.namespaces.read()?.get("", &key.namespace);
@@ -231,7 +231,7 @@ impl HelmController {
     }
 
     async fn watch_while_served(self: Arc<Self>, queue: mpsc::Sender<Enqueue>) {
-        let mut catalog = self.client.catalog();
+        let mut catalog = self.caches.catalog();
         loop {
             let kinds = served_kinds(&catalog.borrow_and_update());
             let is_served = kinds.is_some();
@@ -246,7 +246,7 @@ impl HelmController {
 
     async fn watch(&self, [charts, configs]: [Arc<Kind>; 2], queue: &mpsc::Sender<Enqueue>) {
         let (sender, mut events) = mpsc::channel(EVENT_BUFFER);
-        let watch_kind = |kind| self.client.watch_kind::<Metadata>(kind, sender.clone());
+        let watch_kind = |kind| self.client.watch_kind::<Metadata, _>(kind, sender.clone());
         let watch_sources = async {
             // The sender lives in `self`, so the wait can only end by success.
             let _ = self.has_references.subscribe().wait_for(|has_references| *has_references).await;

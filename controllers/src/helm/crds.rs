@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::validation::field::non_empty_str;
+use api::json::non_empty_str;
 use client::object;
 use k8s_openapi::{Metadata, NamespaceResourceScope, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! Builds the Job that runs Helm and the objects that it needs, and reads its result.
 
-use api::validation::field::{get, is_true};
+use api::json::{get, is_true};
 use client::{Key, object};
 use jiff::Timestamp;
 use k8s_openapi::api::{

@@ -1,6 +1,6 @@
 //! The status of a HelmChart, and the events for its changes.
 
-use api::validation::field::items;
+use api::json::items;
 use client::object;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};

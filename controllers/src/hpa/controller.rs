@@ -110,20 +110,27 @@ impl HpaController {
     ) -> client::Result<Result<(Target, Option<Selector>), String>> {
         let target_ref = &autoscaler.spec.scale_target_ref;
         let version = target_ref.api_version.as_deref().unwrap_or("v1");
-        let (resource, response) =
-            match get_scale(&self.client, object::namespace(autoscaler), version, &target_ref.kind, &target_ref.name)
-                .await?
-            {
-                ScaleLookup::Found { target, scale } => (target, scale),
-                ScaleLookup::NotFound(Resource { group, plural, .. }) => {
-                    let dot = if group.is_empty() { "" } else { "." };
-                    return Ok(Err(format!("{plural}{dot}{group} {:?} not found", target_ref.name)));
-                }
-                ScaleLookup::NotScalable => {
-                    let kind = &target_ref.kind;
-                    return Ok(Err(format!("kind {kind:?} in {version:?} does not exist or has no scale subresource")));
-                }
-            };
+        let catalog = self.caches.catalog().borrow().clone();
+        let (resource, response) = match get_scale(
+            &self.client,
+            &catalog,
+            object::namespace(autoscaler),
+            version,
+            &target_ref.kind,
+            &target_ref.name,
+        )
+        .await?
+        {
+            ScaleLookup::Found { target, scale } => (target, scale),
+            ScaleLookup::NotFound(Resource { group, plural, .. }) => {
+                let dot = if group.is_empty() { "" } else { "." };
+                return Ok(Err(format!("{plural}{dot}{group} {:?} not found", target_ref.name)));
+            }
+            ScaleLookup::NotScalable => {
+                let kind = &target_ref.kind;
+                return Ok(Err(format!("kind {kind:?} in {version:?} does not exist or has no scale subresource")));
+            }
+        };
         let replicas = response["spec"]["replicas"].as_i64().and_then(|count| i32::try_from(count).ok()).unwrap_or(0);
         let selector = Selector::parse(response["status"]["selector"].as_str().unwrap_or_default());
         let resource_version = response["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_owned();
@@ -169,7 +176,7 @@ impl HpaController {
         }
         let source = metric.object.as_ref()?;
         let (described, name) = (&source.described_object, &source.metric.name);
-        let catalog = self.client.catalog().borrow().clone();
+        let catalog = self.caches.catalog().borrow().clone();
         let kind = versions_of(&catalog, described.api_version.as_deref().unwrap_or("v1"), &described.kind).pop();
         let resource = kind.map_or_else(|| format!("{}s", described.kind.to_lowercase()), |kind| kind.resource());
         let path = match &*resource {

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use api::kinds::core::pod::is_sidecar;
+use api::pod::is_sidecar;
 use client::object;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::kinds::networking::ingress_class::LEGACY_CLASS_ANNOTATION;
+use api::net::ingress_class::LEGACY_CLASS_ANNOTATION;
 use client::object;
 use jiff::Timestamp;
 use k8s_openapi::{

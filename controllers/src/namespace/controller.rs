@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::validation::field::items;
+use api::json::items;
 use client::{Client, Key, Metadata, NotSynced, object};
 use http::Method;
 use jiff::Timestamp;
@@ -54,7 +54,7 @@ impl Controller for NamespaceController {
         let namespace = self.caches.namespaces.read()?.by_key(&item.key);
         let Some(namespace) = namespace.filter(|n| object::is_deleting(&**n)) else { return Ok(Plan::nothing()) };
         let mut remaining: Vec<namespace::RemainingObjects> = Vec::new();
-        let catalog = self.client.catalog().borrow().clone();
+        let catalog = self.caches.catalog().borrow().clone();
         for kind in catalog.iter().filter(|k| k.namespaced() && k.alias.is_none() && k.verbs.contains(&"list")) {
             // All versions of a kind serve the same objects.
             if remaining.iter().any(|remaining| remaining.resource.is_of(kind)) {

@@ -3,7 +3,7 @@
 //! A static pod stops when its mirror pod is deleted. So the garbage collector leaves mirror pods to the pod garbage
 //! collector, which waits for the node to return, and then makes the new Node their owner.
 
-use api::validation::names::{MIRROR_POD_ANNOTATION, PREVIOUS_UID_ANNOTATION};
+use api::well_known::{MIRROR_POD_ANNOTATION, PREVIOUS_UID_ANNOTATION};
 use client::{DeleteOptions, object};
 use k8s_openapi::{api::core::v1::Node, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use serde_json::json;

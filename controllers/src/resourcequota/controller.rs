@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use api::{catalog::Catalog, kind::Kind, policy::quota::depends_on_content};
 use client::{Client, Key, NotSynced, object};
 use http::Method;
 use jiff::Timestamp;
+use kinds::{catalog::Catalog, kind::Kind, policy::quota::depends_on_content};
 use serde_json::Value;
 use shared::views::pod::Pod;
 use tokio::sync::mpsc;
@@ -68,7 +68,7 @@ impl Controller for ResourceQuotaController {
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let Some(quota) = self.caches.quotas.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        let catalog = self.client.catalog().borrow().clone();
+        let catalog = self.caches.catalog().borrow().clone();
         let mut objects = Vec::new();
         for (group, plural) in resourcequota::counted_resources(&quota) {
             // A resource that is not served has no objects.

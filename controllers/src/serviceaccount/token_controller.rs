@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::kinds::core::secret::LEGACY_TOKEN_TYPE;
+use api::well_known::LEGACY_TOKEN_TYPE;
 use client::{Client, Key, ListParams, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};

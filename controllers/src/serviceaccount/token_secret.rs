@@ -1,6 +1,6 @@
 //! Long-lived ServiceAccount token Secrets: populated once their account exists, and deleted with it. Pure.
 
-use api::kinds::core::secret::{SERVICE_ACCOUNT_NAME_ANNOTATION, SERVICE_ACCOUNT_UID_ANNOTATION};
+use api::well_known::{SERVICE_ACCOUNT_NAME_ANNOTATION, SERVICE_ACCOUNT_UID_ANNOTATION};
 use client::{DeleteOptions, object};
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use serde_json::json;

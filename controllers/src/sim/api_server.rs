@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::{catalog::core, meta::selector::Selector, policy::quota::usage};
+use api::{meta::selector::Selector, well_known::PV_PROTECTION_FINALIZER};
 use client::{DeleteOptions, Key, Propagation};
+use kinds::{catalog::core, policy::quota::usage};
 use serde_json::{Value, json};
-use shared::storage::PROTECTION_FINALIZER;
 
 use crate::{
     framework::{
@@ -136,7 +136,7 @@ impl SimApiServer {
                 merge(labels, &name_label);
             }
             "persistentvolumeclaims" => object["metadata"]["finalizers"] = json!(["kubernetes.io/pvc-protection"]),
-            "persistentvolumes" => object["metadata"]["finalizers"] = json!([PROTECTION_FINALIZER]),
+            "persistentvolumes" => object["metadata"]["finalizers"] = json!([PV_PROTECTION_FINALIZER]),
             _ => {}
         }
         Ok(self.put(&id, object))

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use api::{catalog::core, policy::quota::usage};
+use kinds::{catalog::core, policy::quota::usage};
 use serde_json::Value;
 
 use super::{

@@ -1,8 +1,8 @@
 //! The objects that simulated users create and edit.
 
+use api::well_known::LOCAL_PROVISIONER;
 use fastrand::Rng;
 use serde_json::{Value, json};
-use shared::storage::LOCAL_PROVISIONER;
 
 use super::{
     api_server::{NAMESPACE, uid},

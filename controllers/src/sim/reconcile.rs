@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{catalog::core, meta::selector::Selector};
+use api::meta::selector::Selector;
 use client::{Key, Metadata, object};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -15,6 +15,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use kinds::catalog::core;
 use serde_json::Value;
 use shared::{
     storage::{claim_ref, class},

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use api::well_known::VOLUME_NODE_LABEL;
 use client::{DeleteOptions, Key, Propagation, object};
 use fastrand::Rng;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
@@ -20,7 +21,7 @@ use scheduler::{
 };
 use serde_json::{Value, json};
 use shared::{
-    storage::{SELECTED_NODE_ANNOTATION, VOLUME_NODE_LABEL, is_bound, volume_name},
+    storage::{SELECTED_NODE_ANNOTATION, is_bound, volume_name},
     views::pod::Pod,
 };
 

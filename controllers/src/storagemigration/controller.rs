@@ -2,11 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::kind::Kind;
 use client::{Client, Key, Metadata, NotSynced, Patch, RequestContent};
 use http::Method;
 use jiff::Timestamp;
 use k8s_openapi::api::storagemigration::v1::StorageVersionMigration as Migration;
+use kinds::kind::Kind;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -62,7 +62,7 @@ impl Controller for StorageMigrationController {
             return Ok(Plan::nothing());
         };
         let target = resource(&migration);
-        let catalog = self.client.catalog().borrow().clone();
+        let catalog = self.caches.catalog().borrow().clone();
         let is_target = |kind: &&Arc<Kind>| {
             let supports = |verb: &'static str| kind.verbs.contains(&verb);
             *kind.group == *target.group && *kind.plural == *target.resource && supports("list") && supports("patch")

@@ -8,12 +8,12 @@ use std::{
     time::Duration,
 };
 
-use api::{catalog::built_in, kind::Kind};
 use bytes::Bytes;
 use client::Client;
 use futures_util::{StreamExt, stream};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
+use kinds::{catalog::built_in, kind::Kind};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 

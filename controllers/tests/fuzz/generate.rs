@@ -3,11 +3,9 @@
 
 use std::sync::LazyLock;
 
-use api::{
-    kind::Kind,
-    schema::{Form, Message, Type},
-};
+use api::schema::{Form, Message, Type};
 use fastrand::Rng;
+use kinds::kind::Kind;
 use serde_json::{Map, Value, json};
 
 /// How deep generated values nest below the field they are for.

@@ -15,23 +15,22 @@ use std::{
     time::Duration,
 };
 
-use api::{catalog::built_in, kind::Kind};
 use bytes::Bytes;
 use client::{Cache, Client, Object, RequestContent, object};
 use controllers::Config;
+use generate::Generator;
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use k8s_openapi::api::{
     core::v1::{ConfigMap, Endpoints, Node, Service},
     discovery::v1::EndpointSlice,
 };
+use kinds::{catalog::built_in, kind::Kind};
 use serde_json::{Value, json};
 use store::{Op, Store, Txn};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tower::ServiceExt;
-
-use generate::Generator;
 
 /// The timeout for test conditions.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -95,7 +94,8 @@ async fn harness_with(stored: &[(&'static str, String)]) -> Harness {
         node_monitor_grace: controllers::NODE_MONITOR_GRACE,
     };
     let mut tasks = JoinSet::new();
-    tasks.spawn(controllers::run(client.clone(), config));
+    let catalog = tokio::sync::watch::channel(kinds::catalog::built_in().clone()).1;
+    tasks.spawn(controllers::run(client.clone(), catalog, config));
     tasks.spawn(scheduler::run(client.clone(), Default::default()));
     Harness { store, server, client, _tasks: tasks, _dir: dir }
 }

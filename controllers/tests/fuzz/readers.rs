@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use api::kind::Kind;
 use client::{Cache, Cached, Client, Key, ListParams, Object};
 use hickory_proto::rr::{Name, RecordType};
 use jiff::Timestamp;
@@ -41,6 +40,7 @@ use k8s_openapi::{
     apiextensions_apiserver::pkg::apis::apiextensions::v1 as apiextensions,
     kube_aggregator::pkg::apis::apiregistration::v1 as apiregistration,
 };
+use kinds::kind::Kind;
 use netdata::{
     Family,
     dns::resolve::Zone,

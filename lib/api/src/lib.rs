@@ -1,19 +1,13 @@
-//! The Kubernetes API model: kinds, defaulting, validation, selectors and patches. No I/O, no clock, no randomness.
+//! The parts of the Kubernetes API that every component needs. The rules of each kind are in the `kinds` crate.
 //! Pure, including its submodules.
 //!
-//! Objects pass through the server as JSON values in canonical form (what a client would read back). Typed
-//! `k8s-openapi` structs are used only where code looks deep into a kind. Reading order:
-//!
-//! - [`kind`]: the descriptor and strategy that drive all generic code
-//! - [`catalog`]: the kinds being served; [`kinds`]: the built-in ones, a folder per API group
-//! - [`schema`]: the field table, strict decoding, declarative rules and CRD structural schemas
-//! - [`validation`]: JSON accessors, field paths, error lists, and name and format rules
-//! - [`meta`]: object metadata, `Status`, selectors, quantities, times and tables
+//! - [`json`], [`meta`]: accessors for objects that are JSON values; selectors, quantities and times
+//! - [`well_known`], [`pod`]: well-known keys; pod predicates
+//! - [`resource`]: what a client must know about a resource
+//! - [`schema`]: the field table, strict decoding and CRD structural schemas
+//! - [`patch`], [`protobuf`]: patch types and the protobuf encoding, both derived from the schema
+//! - [`validation`]: field paths, error lists, and name and format rules
 //! - [`cel`]: the CEL type checker, interpreter and Kubernetes libraries
-//! - [`managed_fields`]: field ownership and server-side apply
-//! - [`patch`], [`protobuf`], [`openapi`]: patch types, the protobuf encoding and OpenAPI documents, all derived from
-//!   the schema
-//! - [`policy`]: LimitRanger, ResourceQuota and Pod Security checks
 //! - [`scheduling`]: taints, node affinity, host ports and pod requests
 //! - [`net`]: IP families, CIDRs, URLs and Gateway API types
 //! - [`metrics`]: Prometheus metrics types
@@ -21,26 +15,20 @@
 //!
 //! Invariant: nothing here reads the time or draws a random number; both are arguments.
 
-pub mod catalog;
-pub mod kind;
-pub mod net;
-pub mod policy;
-pub mod scheduling;
-pub mod util;
-pub mod validation;
-
-pub mod kinds;
-
+pub mod cel;
+pub mod json;
 pub mod meta;
 pub mod metrics;
-
-pub mod cel;
-pub mod schema;
-
-pub mod managed_fields;
-pub mod openapi;
+pub mod net;
 pub mod patch;
+pub mod pod;
 pub mod protobuf;
+pub mod resource;
+pub mod scheduling;
+pub mod schema;
+pub mod util;
+pub mod validation;
+pub mod well_known;
 
 /// The version that all components report: the Kubernetes release, then minik8s's own.
 pub const VERSION: &str = concat!("v1.37.0+minik8s.", env!("CARGO_PKG_VERSION"));

@@ -1,18 +1,14 @@
 //! `metadata` of objects that are JSON values.
 
 pub mod cause;
-pub mod column;
 pub mod group_resource;
 pub mod quantity;
 pub mod selector;
-pub mod status;
-pub mod table;
 pub mod time;
-pub(crate) mod validation;
 
 use serde_json::{Map, Value};
 
-use crate::validation::field::{copy_field, get, int, items, member, object_mut, str_field};
+use crate::json::{copy_field, get, int, items, member, object_mut, str_field};
 
 /// Random characters that `generateName` adds.
 pub const GENERATED_SUFFIX_LEN: usize = 5;

@@ -11,7 +11,7 @@ use serde_json::{Map, Number, Value};
 use crate::schema::{self, Field, Form, Message, Presence, Type};
 
 pub mod encode;
-pub(crate) mod wire;
+pub mod wire;
 
 use wire::{Reader, Wire};
 
@@ -66,11 +66,11 @@ impl<'a> Unknown<'a> {
     fn read(body: &'a [u8]) -> Result<Self, wire::Error> {
         let mut unknown = Unknown::default();
         let mut reader = Reader::new(body);
-        while let Some((number, wire)) = reader.next()? {
+        while let Some((number, wire)) = reader.next_field()? {
             match number {
                 1 => {
                     let mut reader = Reader::new(wire.bytes()?);
-                    while let Some((number, wire)) = reader.next()? {
+                    while let Some((number, wire)) = reader.next_field()? {
                         match number {
                             1 => unknown.api_version = wire.text()?.to_owned(),
                             2 => unknown.kind = wire.text()?.to_owned(),
@@ -128,7 +128,7 @@ impl Decoder {
         // A field with a higher number than any so far cannot be in `object` yet. Clients write fields in order, so
         // this saves most lookups.
         let mut highest_number = if object.is_empty() { 0 } else { u32::MAX };
-        while let Some((number, wire)) = reader.next().map_err(|e| e.with_location(&*message.short_name))? {
+        while let Some((number, wire)) = reader.next_field().map_err(|e| e.with_location(&*message.short_name))? {
             // Skip fields from newer API versions.
             let Some(field) = message.field_by_number(number) else { continue };
             if let (true, Type::Message(inner)) = (field.is_inline(), &field.ty) {
@@ -212,7 +212,7 @@ impl Decoder {
     ) -> Result<(String, Value), Error> {
         let (mut key, mut value) = (String::new(), None);
         let mut reader = Reader::new(wire.bytes().map_err(|e| e.with_location(location()))?);
-        while let Some((number, wire)) = reader.next().map_err(|e| e.with_location(location()))? {
+        while let Some((number, wire)) = reader.next_field().map_err(|e| e.with_location(location()))? {
             match number {
                 1 => key = wire.text().map_err(|e| e.with_location(location()))?.to_owned(),
                 2 => value = Some(self.value(ty, wire, None, depth, location)?),
@@ -254,7 +254,7 @@ impl Decoder {
     fn raw(&mut self, wire: Wire<'_>, depth: usize, location: &dyn Fn() -> String) -> Result<Value, Error> {
         let mut raw: &[u8] = &[];
         let mut reader = Reader::new(wire.bytes().map_err(|e| e.with_location(location()))?);
-        while let Some((number, wire)) = reader.next().map_err(|e| e.with_location(location()))? {
+        while let Some((number, wire)) = reader.next_field().map_err(|e| e.with_location(location()))? {
             if number == 1 {
                 raw = wire.bytes().map_err(|e| e.with_location(location()))?;
             }
@@ -321,7 +321,7 @@ fn scalar(ty: &Type, wire: Wire<'_>) -> Result<Value, wire::Error> {
         Type::Quantity => {
             let mut text = "0";
             let mut reader = Reader::new(wire.bytes()?);
-            while let Some((number, wire)) = reader.next()? {
+            while let Some((number, wire)) = reader.next_field()? {
                 if number == 1 {
                     text = wire.text()?;
                 }
@@ -340,7 +340,7 @@ fn time(ty: &Type, bytes: &[u8]) -> Result<Value, wire::Error> {
     }
     let (mut seconds, mut nanos) = (0, 0);
     let mut reader = Reader::new(bytes);
-    while let Some((number, wire)) = reader.next()? {
+    while let Some((number, wire)) = reader.next_field()? {
         match number {
             1 => seconds = wire.varint()? as i64,
             2 => nanos = wire.varint()? as i32,
@@ -362,7 +362,7 @@ fn time(ty: &Type, bytes: &[u8]) -> Result<Value, wire::Error> {
 fn duration(bytes: &[u8]) -> Result<Value, wire::Error> {
     let mut nanos = 0;
     let mut reader = Reader::new(bytes);
-    while let Some((number, wire)) = reader.next()? {
+    while let Some((number, wire)) = reader.next_field()? {
         if number == 1 {
             nanos = wire.varint()? as i64;
         }
@@ -395,7 +395,7 @@ fn duration(bytes: &[u8]) -> Result<Value, wire::Error> {
 fn int_or_string(bytes: &[u8]) -> Result<Value, wire::Error> {
     let (mut is_string, mut int, mut text) = (false, 0, "");
     let mut reader = Reader::new(bytes);
-    while let Some((number, wire)) = reader.next()? {
+    while let Some((number, wire)) = reader.next_field()? {
         match number {
             1 => is_string = wire.varint()? != 0,
             2 => int = wire.varint()? as i32,

@@ -7,17 +7,14 @@ use std::{
     time::Duration,
 };
 
-use api::catalog::{Catalog, built_in};
 use bytes::{Bytes, BytesMut};
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use k8s_openapi::{
-    api::core::v1::Binding,
-    api::core::v1::ObjectReference,
+    api::core::v1::{Binding, ObjectReference},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Status},
 };
 use serde::{Serialize, de::DeserializeOwned};
-use tokio::sync::watch;
 use tower::Service;
 
 use crate::{
@@ -47,7 +44,6 @@ pub struct Client {
     transport: Arc<dyn Transport>,
     informers: Arc<Mutex<Informers>>,
     watchdog: Watchdog,
-    catalog: watch::Receiver<Arc<Catalog>>,
 }
 
 /// An HTTPS client, with handles to update its credentials and its server list.
@@ -59,23 +55,12 @@ pub struct HttpsClient {
 
 impl Client {
     pub fn new(transport: impl Transport) -> Client {
-        let catalog = watch::Sender::new(built_in().clone()).subscribe();
-        Client { transport: Arc::new(transport), informers: Arc::default(), watchdog: Watchdog::default(), catalog }
+        Client { transport: Arc::new(transport), informers: Arc::default(), watchdog: Watchdog::default() }
     }
 
     /// Makes the client's informers register their heartbeats with `watchdog`.
     pub fn with_watchdog(self, watchdog: &Watchdog) -> Client {
         Client { watchdog: watchdog.clone(), ..self }
-    }
-
-    /// Makes the client use the resource catalog of an API server in this process.
-    pub fn with_catalog(self, catalog: watch::Receiver<Arc<Catalog>>) -> Client {
-        Client { catalog, ..self }
-    }
-
-    /// Returns the resource catalog and its updates. Without an in-process API server it has only the built-in kinds.
-    pub fn catalog(&self) -> watch::Receiver<Arc<Catalog>> {
-        self.catalog.clone()
     }
 
     /// Returns the watchdog with which this client's users register their heartbeats.

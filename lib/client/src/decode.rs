@@ -4,8 +4,8 @@
 //! API and the decode is retried. An object that still fails is reported by name and skipped.
 
 use api::{
+    json::str_field,
     schema::{self, Message},
-    validation::field::str_field,
 };
 use codec::managed_fields::{self, StrippedObject};
 use serde::de::{DeserializeOwned, Error as _};

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use api::kind::Kind;
+use api::resource::{ApiResource, AsApiResource};
 use http::Method;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use serde::Deserialize;
@@ -32,8 +32,8 @@ pub enum DynamicEvent<T = Metadata> {
     ListFailed,
 }
 
-/// Receives the events of several kinds.
-type EventSender<T> = mpsc::Sender<(Arc<Kind>, DynamicEvent<T>)>;
+/// Receives the events of several kinds, each with the description that its watch was started with.
+type EventSender<K, T> = mpsc::Sender<(Arc<K>, DynamicEvent<T>)>;
 
 /// The form in which a dynamic watch decodes objects: metadata only, or the full JSON.
 pub trait DynamicObject: Sized + Send + 'static {
@@ -104,15 +104,15 @@ fn decode_metadata_list(list: &[u8]) -> serde_json::Result<List<Metadata>> {
 }
 
 /// Returns the path of a collection, or of one object.
-fn resource_path<'a>(kind: &'a Kind, namespace: &'a str, name: &'a str) -> ResourcePath<'a> {
-    let namespace = if kind.namespaced() { namespace } else { "" };
+fn resource_path<'a>(kind: &'a ApiResource, namespace: &'a str, name: &'a str) -> ResourcePath<'a> {
+    let namespace = if kind.namespaced { namespace } else { "" };
     ResourcePath { group: &kind.group, version: &kind.version, namespace, plural: &kind.plural, name }
 }
 
 /// Chooses the `Accept` header. Asks for full objects, which are cheaper for the server. If the kind has a conversion
 /// webhook and metadata is enough, asks for metadata, which works while the webhook is down.
-fn accept_header<T: DynamicObject>(kind: &Kind, accept_metadata: &'static str) -> &'static str {
-    if T::IS_METADATA_ONLY && kind.converter.is_some() { accept_metadata } else { ACCEPT_JSON }
+fn accept_header<T: DynamicObject>(kind: &ApiResource, accept_metadata: &'static str) -> &'static str {
+    if T::IS_METADATA_ONLY && kind.has_conversion_webhook { accept_metadata } else { ACCEPT_JSON }
 }
 
 impl Client {
@@ -121,18 +121,19 @@ impl Client {
         self.exchange(ACCEPT_METADATA_LIST, Method::DELETE, url, Some(RequestContent::json(options)?)).await.map(drop)
     }
 
-    pub async fn metadata(&self, kind: &Kind, namespace: &str, name: &str) -> Result<Metadata> {
+    pub async fn metadata(&self, kind: &impl AsApiResource, namespace: &str, name: &str) -> Result<Metadata> {
+        let kind = &kind.api_resource();
         let url = resource_path(kind, namespace, name).to_string();
         let body =
             self.exchange(accept_header::<Metadata>(kind, ACCEPT_METADATA), Method::GET, url.clone(), None).await?;
         decode_metadata(&body).map_err(|source| Error::Decode { operation: format!("GET {url}"), source })
     }
 
-    pub async fn list_metadata(&self, kind: &Kind, namespace: &str) -> Result<List<Metadata>> {
-        self.list_kind(kind, namespace).await
+    pub async fn list_metadata(&self, kind: &impl AsApiResource, namespace: &str) -> Result<List<Metadata>> {
+        self.list_kind(&kind.api_resource(), namespace).await
     }
 
-    async fn list_kind<T: DynamicObject>(&self, kind: &Kind, namespace: &str) -> Result<List<T>> {
+    async fn list_kind<T: DynamicObject>(&self, kind: &ApiResource, namespace: &str) -> Result<List<T>> {
         let url = resource_path(kind, namespace, "").to_string();
         let body =
             self.exchange(accept_header::<T>(kind, ACCEPT_METADATA_LIST), Method::GET, url.clone(), None).await?;
@@ -141,12 +142,18 @@ impl Client {
 
     /// Sends a list of all objects of a kind and then each change, until the receiver is dropped. A slow receiver slows
     /// the watch; if the server then ends it, the kind is listed again.
-    pub async fn watch_kind<T: DynamicObject>(&self, kind: Arc<Kind>, sender: EventSender<T>) {
-        let heartbeat = self.watchdog().register(format!("watch/{}", kind.resource()), watch::STALL_TIMEOUT);
+    pub async fn watch_kind<T: DynamicObject, K: AsApiResource>(&self, kind: Arc<K>, sender: EventSender<K, T>) {
+        let heartbeat =
+            self.watchdog().register(format!("watch/{}", kind.api_resource().qualified_name()), watch::STALL_TIMEOUT);
         supervise(&heartbeat, || self.run_watch(&kind, &sender, &heartbeat)).await;
     }
 
-    async fn run_watch<T: DynamicObject>(&self, kind: &Arc<Kind>, sender: &EventSender<T>, heartbeat: &Heartbeat) {
+    async fn run_watch<T: DynamicObject, K: AsApiResource>(
+        &self,
+        kind: &Arc<K>,
+        sender: &EventSender<K, T>,
+        heartbeat: &Heartbeat,
+    ) {
         let (mut backoff, mut revision) = (WatchBackoff::new(), None);
         while !sender.is_closed() {
             let previous_revision = revision;
@@ -156,7 +163,7 @@ impl Client {
                 backoff.reset();
             }
             if let Err(error) = attempt {
-                watch::log_failure(&kind.kind, &error, heartbeat);
+                watch::log_failure(&kind.api_resource().kind, &error, heartbeat);
                 if error.is_expired() || error.is_revision_too_large() || matches!(error, Error::Decode { .. }) {
                     revision = None;
                 }
@@ -166,17 +173,18 @@ impl Client {
     }
 
     /// Lists if necessary, then runs one watch until it ends.
-    async fn list_and_watch<T: DynamicObject>(
+    async fn list_and_watch<T: DynamicObject, K: AsApiResource>(
         &self,
-        kind: &Arc<Kind>,
+        kind: &Arc<K>,
         revision: &mut Option<u64>,
-        sender: &EventSender<T>,
+        sender: &EventSender<K, T>,
         heartbeat: &Heartbeat,
     ) -> Result<()> {
+        let resource = &kind.api_resource();
         let from = match *revision {
             Some(revision) => revision,
             None => {
-                let list = self.list_kind(kind, "").await;
+                let list = self.list_kind(resource, "").await;
                 // Report a list that got no response or could not be decoded as failed, just like one that the server
                 // keeps rejecting.
                 if list.as_ref().is_err_and(|error| error.status().is_none() || error.needs_operator()) {
@@ -188,12 +196,12 @@ impl Client {
             }
         };
         let query = watch::query(from);
-        let url = with_query(resource_path(kind, "", "").to_string(), &query);
-        let mut stream = Watch::open(self, accept_header::<T>(kind, ACCEPT_METADATA), url).await?;
+        let url = with_query(resource_path(resource, "", "").to_string(), &query);
+        let mut stream = Watch::open(self, accept_header::<T>(resource, ACCEPT_METADATA), url).await?;
         heartbeat.beat();
         while let Some(line) = stream.next().await? {
             heartbeat.beat();
-            let (event_revision, event) = decode(kind, &line)?;
+            let (event_revision, event) = decode(resource, &line)?;
             *revision = Some(event_revision.max(from));
             if let Some(event) = event
                 && sender.send((kind.clone(), event)).await.is_err()
@@ -206,7 +214,7 @@ impl Client {
 }
 
 /// Decodes a watch line into its revision and its event. A bookmark has no event.
-fn decode<T: DynamicObject>(kind: &Kind, line: &[u8]) -> Result<(u64, Option<DynamicEvent<T>>)> {
+fn decode<T: DynamicObject>(kind: &ApiResource, line: &[u8]) -> Result<(u64, Option<DynamicEvent<T>>)> {
     let decode_error = |source| Error::Decode { operation: format!("watch {}", kind.plural), source };
     let line = Line::read(line).map_err(decode_error)?;
     if line.kind == "ERROR" {
@@ -229,7 +237,7 @@ mod tests {
 
     #[test]
     fn decodes_only_metadata() {
-        let kind = api::catalog::core("pods");
+        let kind = api::net::gateway::kind("gateways");
         let line =
             br#"{"type":"MODIFIED","object":{"kind":"Pod","spec":{"x":[1]},"metadata":{"name":"a","namespace":"b",
             "uid":"u","resourceVersion":"7","managedFields":[{}],"finalizers":["f"]}}}"#;

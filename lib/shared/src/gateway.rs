@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use api::{
-    kind::Kind,
+    json::{items, str_field},
     meta,
     net::gateway::{GROUP, Objects, kind, kinds},
-    validation::field::{items, str_field},
+    resource::ApiResource,
 };
 use client::{
     Client,
@@ -36,7 +36,7 @@ pub async fn served_resources(client: &Client) -> Result<Vec<&'static str>> {
         };
         let list: Value = serde_json::from_slice(&body)
             .map_err(|source| Error::Decode { operation: format!("GET {url}"), source })?;
-        let is_served = |kind: &&Arc<Kind>| {
+        let is_served = |kind: &&Arc<ApiResource>| {
             kind.version == version
                 && items(&list, "resources").iter().any(|resource| str_field(resource, "name") == kind.plural)
         };
@@ -85,7 +85,7 @@ impl GatewayCache {
 }
 
 async fn publish_snapshots(
-    mut receiver: mpsc::Receiver<(Arc<Kind>, DynamicEvent<Value>)>,
+    mut receiver: mpsc::Receiver<(Arc<ApiResource>, DynamicEvent<Value>)>,
     kind_count: usize,
     publisher: watch::Sender<Option<Arc<Objects>>>,
 ) {
@@ -101,7 +101,7 @@ async fn publish_snapshots(
     }
 }
 
-fn apply_event(objects: &mut Objects, kind: &Kind, event: DynamicEvent<Value>) {
+fn apply_event(objects: &mut Objects, kind: &ApiResource, event: DynamicEvent<Value>) {
     let key = |object: &Value| (meta::namespace(object).to_owned(), meta::name(object).to_owned());
     let strip = |mut object: Value| {
         meta::unset(&mut object, "managedFields");

@@ -7,7 +7,7 @@ mod nginx_annotations;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use api::kinds::networking::ingress_class;
+use api::net::ingress_class;
 use client::object;
 use k8s_openapi::api::{
     core::v1::Node,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use api::{kinds::core::service::SOURCE_RANGES_ANNOTATION, net::cidr::Cidr};
+use api::{net::cidr::Cidr, well_known::SOURCE_RANGES_ANNOTATION};
 use client::object;
 use k8s_openapi::api::core::v1::{Node, Service};
 

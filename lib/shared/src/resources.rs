@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use api::{
-    kinds::core::pod::is_sidecar,
     meta::quantity::Quantity as Amount,
+    pod::is_sidecar,
     scheduling::pod_requests::{Amounts, ContainerAmounts, pod_total},
 };
 use k8s_openapi::{api::core::v1 as full, apimachinery::pkg::api::resource::Quantity};

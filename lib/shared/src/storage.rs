@@ -2,18 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-pub use api::kinds::{
-    core::{persistent_volume::PROTECTION_FINALIZER, pod::ephemeral_claim_name},
-    storage::storage_class::{
-        DEFAULT_CLASS_ANNOTATION as DEFAULT_CLASS, DIRECTORY_ANNOTATION, DIRECTORY_CREATED, DIRECTORY_PENDING,
-        LOCAL_PROVISIONER, VOLUME_NODE_LABEL,
-    },
-};
 use api::{
-    kinds::core::persistent_volume_claim::CLASS_ANNOTATION,
     meta::selector::{Labels, Selector},
+    pod::ephemeral_claim_name,
     scheduling::node_affinity::Node,
-    validation::names::{REGION, ZONE},
+    well_known::{LOCAL_PROVISIONER, REGION_LABEL, STORAGE_CLASS_ANNOTATION, ZONE_LABEL},
 };
 use client::{Cache, CheckedCache, Key, Object, object};
 use k8s_openapi::{
@@ -43,11 +36,11 @@ pub fn class(claim: &PersistentVolumeClaim) -> &str {
 /// Whether a claim specifies a storage class, even an empty one.
 pub fn has_class(claim: &PersistentVolumeClaim) -> bool {
     let has_class_field = claim.spec.as_ref().is_some_and(|spec| spec.storage_class_name.is_some());
-    has_class_field || object::annotation(claim, CLASS_ANNOTATION).is_some()
+    has_class_field || object::annotation(claim, STORAGE_CLASS_ANNOTATION).is_some()
 }
 
 fn class_of<'a, K: Object>(object: &'a K, class_field: &'a Option<String>) -> &'a str {
-    object::annotation(object, CLASS_ANNOTATION).or(class_field.as_deref()).unwrap_or_default()
+    object::annotation(object, STORAGE_CLASS_ANNOTATION).or(class_field.as_deref()).unwrap_or_default()
 }
 
 pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
@@ -152,10 +145,10 @@ pub fn matches_node_affinity(volume: &PersistentVolume, node: Node<'_>) -> bool 
 
 /// The topology labels of a volume, each paired with its non-deprecated name.
 const TOPOLOGY_LABELS: [(&str, &str); 4] = [
-    (ZONE, ZONE),
-    (REGION, REGION),
-    ("failure-domain.beta.kubernetes.io/zone", ZONE),
-    ("failure-domain.beta.kubernetes.io/region", REGION),
+    (ZONE_LABEL, ZONE_LABEL),
+    (REGION_LABEL, REGION_LABEL),
+    ("failure-domain.beta.kubernetes.io/zone", ZONE_LABEL),
+    ("failure-domain.beta.kubernetes.io/region", REGION_LABEL),
 ];
 
 /// Whether a volume's zone and region labels match a node's (the VolumeZone filter). Multiple zones are separated by

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::validation::names::CUSTOM_DNS;
+use api::well_known::CUSTOM_DNS;
 use client::{
     Client,
     events::{EventNote, Recorder},

@@ -8,8 +8,8 @@ use std::{
 };
 
 use api::{
-    kinds::core::pod::is_sidecar,
     net::ip_family::{Family, HasIpFamily},
+    pod::is_sidecar,
 };
 use k8s_openapi::api::core::v1::{ContainerPort, Pod, PodSpec};
 

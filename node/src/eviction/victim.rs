@@ -135,7 +135,7 @@ pub fn priority(pod: &Pod) -> i32 {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use api::validation::names::MIRROR_POD_ANNOTATION;
+    use api::well_known::MIRROR_POD_ANNOTATION;
     use serde_json::json;
 
     use super::*;

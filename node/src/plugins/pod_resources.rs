@@ -3,7 +3,7 @@
 
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
-use api::kinds::core::pod::is_sidecar;
+use api::pod::is_sidecar;
 use bytes::Bytes;
 use client::{Cache, object};
 use k8s_openapi::api::core::v1::Pod;

@@ -1,6 +1,6 @@
 //! Container roles and restart policies, derived from the spec alone. Pure.
 
-use api::kinds::core::pod::is_sidecar;
+use api::pod::is_sidecar;
 use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, Pod};
 
 use crate::podenv::ephemeral_containers;

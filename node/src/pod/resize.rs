@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use api::{
-    kinds::core::pod::is_sidecar,
     meta::quantity,
+    pod::is_sidecar,
     scheduling::pod_requests::{ContainerAmounts, pod_total},
 };
 use client::events::EventNote;

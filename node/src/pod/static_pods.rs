@@ -12,9 +12,9 @@ use std::{
 };
 
 use api::{
-    catalog::core,
-    meta,
-    validation::{field, names::MIRROR_POD_ANNOTATION},
+    json, meta,
+    schema::{self, decode_error::DecodeError},
+    well_known::MIRROR_POD_ANNOTATION,
 };
 use client::{Cache, Client, DeleteOptions, Heartbeat, Key, object, watchdog::CONTROLLER_STALL_TIMEOUT, with_causes};
 use input::{MANIFEST_EXTENSIONS, Numbers, SkippedFiles};
@@ -199,7 +199,7 @@ fn parse(text: &str, node: &Node) -> Result<Manifest, String> {
         return Err("the file is empty".to_owned());
     }
     for (name, expected) in [("apiVersion", "v1"), ("kind", "Pod")] {
-        let found = field::str_field(&manifest, name);
+        let found = json::str_field(&manifest, name);
         if found != expected {
             return Err(document.locate(&format!("{name}: expected {expected:?}, got {found:?}")));
         }
@@ -224,7 +224,7 @@ fn parse(text: &str, node: &Node) -> Result<Manifest, String> {
     let mut spec = manifest["spec"].clone();
     spec["nodeName"] = node_name.into();
     // A static pod tolerates every NoExecute taint.
-    field::push(&mut spec, "tolerations", json!({"operator": "Exists", "effect": "NoExecute"}));
+    json::push(&mut spec, "tolerations", json!({"operator": "Exists", "effect": "NoExecute"}));
     let mut pod = json!({"metadata": {
         "name": format!("{}-{node_name}", meta::name(&manifest)),
         "namespace": Some(meta::namespace(&manifest)).filter(|it| !it.is_empty()).unwrap_or("default"),
@@ -233,10 +233,11 @@ fn parse(text: &str, node: &Node) -> Result<Manifest, String> {
         "ownerReferences": [
             {"apiVersion": "v1", "kind": "Node", "name": node_name, "uid": object::uid(node), "controller": true}],
     }, "spec": spec});
-    let pods = core("pods");
-    let unknown = pods.decode(&mut pod).map_err(|error| document.locate(&error.to_string()))?;
+    let pods = schema::by_kind("v1", "Pod").expect("Pod is a built-in kind");
+    let unknown =
+        schema::decode(pods, &mut pod).map_err(|error| document.locate(&DecodeError::from(error).to_string()))?;
     let warnings = unknown.iter().map(|path| document.locate(&format!("{path}: unknown field is ignored"))).collect();
-    api::schema::normalize_nulls(&pods.schema, &mut pod);
+    schema::normalize_nulls(pods, &mut pod);
     // Discard serde's error, which would quote a value from the manifest in the log.
     let pod = object::from_value(&pod).map_err(|_| "it is not a valid Pod".to_owned())?;
     Ok(Manifest { pod, warnings })

@@ -79,10 +79,7 @@ fn status_patch(pod: &Pod, status: &PodStatus) -> Result<Patch, serde_json::Erro
 
 #[cfg(test)]
 mod tests {
-    use api::{
-        catalog::core,
-        patch::{self, PatchKind},
-    };
+    use api::patch::{self, PatchKind};
     use k8s_openapi::api::core::v1::PodCondition;
 
     use super::*;
@@ -95,8 +92,13 @@ mod tests {
         let status = PodStatus { conditions: Some(vec![ready]), ..PodStatus::default() };
         let Ok(Patch::Strategic(patch)) = status_patch(&Pod::default(), &status) else { panic!("a strategic patch") };
         for before in [&["a.example.org/b", RESIZE_IN_PROGRESS, RESIZE_PENDING][..], &["a.example.org/b"]] {
-            let after =
-                patch::apply(PatchKind::Strategic, &core("pods").schema, pod_with_conditions(before), &patch).unwrap();
+            let after = patch::apply(
+                PatchKind::Strategic,
+                api::schema::by_kind("v1", "Pod").unwrap(),
+                pod_with_conditions(before),
+                &patch,
+            )
+            .unwrap();
             let conditions = after["status"]["conditions"].as_array().unwrap();
             let mut kinds: Vec<&str> = conditions.iter().filter_map(|condition| condition["type"].as_str()).collect();
             kinds.sort_unstable();
@@ -115,7 +117,8 @@ mod tests {
         let (before, desired) = (status("False", "10.0.0.1", Some("NodeNotReady")), status("True", "10.0.0.2", None));
         let Ok(Patch::Strategic(patch)) = status_patch(&Pod::default(), &desired) else { panic!("a strategic patch") };
         for stored in [json!({}), json!({"status": before})] {
-            let mut after = patch::apply(PatchKind::Strategic, &core("pods").schema, stored, &patch).unwrap();
+            let mut after =
+                patch::apply(PatchKind::Strategic, api::schema::by_kind("v1", "Pod").unwrap(), stored, &patch).unwrap();
             assert_eq!(after["status"].take(), object::to_value(&desired).unwrap());
         }
     }

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use api::{meta::quantity, validation::names::PREVIOUS_UID_ANNOTATION};
+use api::{meta::quantity, well_known::PREVIOUS_UID_ANNOTATION};
 use client::{Cache, Client, Heartbeat, Patch, lock};
 use jiff::Timestamp;
 use k8s_openapi::{

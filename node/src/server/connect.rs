@@ -3,7 +3,7 @@
 
 use std::{io, net::IpAddr, time::Duration};
 
-use api::meta::status::dial_error_message;
+use api::net::dial::dial_error_message;
 use axum::{
     extract::{Path, Request},
     http::{StatusCode, header},

@@ -1,6 +1,6 @@
 //! Shared accessors for Pod objects.
 
-use api::validation::names::MIRROR_POD_ANNOTATION;
+use api::well_known::MIRROR_POD_ANNOTATION;
 use client::object;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus};
 

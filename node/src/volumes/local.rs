@@ -15,12 +15,11 @@ use std::{
     sync::Mutex,
 };
 
+use api::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER};
 use client::{lock, object};
 use k8s_openapi::api::core::v1::{ContainerStatus, PersistentVolume, Pod};
 use serde::{Deserialize, Serialize};
-use shared::storage::{
-    DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER, PROVISIONED_BY_ANNOTATION, claim_ref,
-};
+use shared::storage::{PROVISIONED_BY_ANNOTATION, claim_ref};
 
 use crate::{
     host::{mounts, project_quota},

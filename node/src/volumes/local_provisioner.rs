@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use api::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, PV_PROTECTION_FINALIZER, VOLUME_NODE_LABEL};
 use client::{
     Cache, Client, DeleteOptions, Heartbeat, ListParams, Patch, object,
     watchdog::{CONTROLLER_STALL_TIMEOUT, HEARTBEAT_INTERVAL},
@@ -9,9 +10,7 @@ use client::{
 };
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::json;
-use shared::storage::{
-    DIRECTORY_ANNOTATION, DIRECTORY_CREATED, PROTECTION_FINALIZER, VOLUME_NODE_LABEL, is_reclaimable,
-};
+use shared::storage::is_reclaimable;
 use tokio::task::{JoinError, spawn_blocking};
 
 use crate::{
@@ -100,7 +99,7 @@ async fn delete(client: &Client, volume: &PersistentVolume, handle: Option<&str>
         let (storage, handle) = (paths.storage(), handle.to_owned());
         spawn_blocking(move || local::remove(&storage, &handle)).await??;
     }
-    if let Some(finalizers) = object::finalizers_without(volume, PROTECTION_FINALIZER) {
+    if let Some(finalizers) = object::finalizers_without(volume, PV_PROTECTION_FINALIZER) {
         let patch = Patch::Merge(json!({"metadata": {"uid": object::uid(volume), "finalizers": finalizers}}));
         client.patch::<PersistentVolume>("", name, &patch).await?;
     }
@@ -109,7 +108,7 @@ async fn delete(client: &Client, volume: &PersistentVolume, handle: Option<&str>
 
 #[cfg(test)]
 mod tests {
-    use shared::storage::LOCAL_PROVISIONER;
+    use api::well_known::LOCAL_PROVISIONER;
 
     use super::*;
 

@@ -6,9 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use api::well_known::LOCAL_PROVISIONER;
 use client::object;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
-use shared::storage::{LOCAL_PROVISIONER, capacity_bytes, is_block};
+use shared::storage::{capacity_bytes, is_block};
 
 use super::{block_device::BlockDevice, fs_group, host_path, local, mount_options, nfs};
 use crate::{

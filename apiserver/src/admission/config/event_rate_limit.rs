@@ -7,13 +7,8 @@ use std::{
     time::Duration,
 };
 
-use api::{
-    meta::{
-        self,
-        status::{Reason, Status},
-    },
-    validation::field::str_field,
-};
+use api::{json::str_field, meta};
+use kinds::status::{Reason, Status};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;

@@ -2,9 +2,10 @@
 
 use api::{
     cel::{Activation, CelAuthorizer},
-    meta::{selector::Selector, status::Status},
-    validation::field::{non_empty_str, str_field},
+    json::{non_empty_str, str_field},
+    meta::selector::Selector,
 };
+use kinds::status::Status;
 use serde_json::Value;
 
 use super::{AdmissionObjects, cel_authorizer};

@@ -2,16 +2,18 @@
 //! CSRs for built-in signers are signed on approval.
 
 use api::{
-    kind::{Kind, SubresourceAction},
+    json::{items, non_empty_str, str_field},
     meta::{
         self,
         group_resource::{CERTIFICATE_SIGNING_REQUESTS, CLUSTER_TRUST_BUNDLES},
-        status::Status,
     },
-    validation::field::{items, non_empty_str, str_field},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use futures_util::future::BoxFuture;
+use kinds::{
+    kind::{Kind, SubresourceAction},
+    status::Status,
+};
 use serde_json::{Value, json};
 
 use super::rbac_escalation::only_gc_fields_changed;

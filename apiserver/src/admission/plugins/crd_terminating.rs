@@ -1,7 +1,8 @@
 //! Rejects new custom resources while their CRD is terminating. They would outlive it and reappear with the next CRD of
 //! that name.
 
-use api::meta::{self, status::Status};
+use api::meta;
+use kinds::status::Status;
 use store::Compare;
 
 use crate::{

@@ -2,11 +2,8 @@
 
 use std::cmp::Reverse;
 
-use api::{
-    catalog::built_in,
-    kinds::{networking::ingress_class, storage::storage_class},
-    meta::{self, status::Status},
-};
+use api::{meta, net::ingress_class, well_known};
+use kinds::{catalog::built_in, status::Status};
 use serde_json::Value;
 
 use super::selection::Plugin;
@@ -35,7 +32,7 @@ const KINDS_WITH_CLASS: [KindWithClass; 2] = [
         field: "storageClassName",
         legacy_annotation: "volume.beta.kubernetes.io/storage-class",
         classes: ("storage.k8s.io", "storageclasses"),
-        default_annotation: storage_class::DEFAULT_CLASS_ANNOTATION,
+        default_annotation: well_known::DEFAULT_STORAGE_CLASS_ANNOTATION,
     },
     KindWithClass {
         plugin: Plugin::DefaultIngressClass,

@@ -1,9 +1,11 @@
 //! The namespace check for admin access to DRA devices.
 
 use api::{
-    meta::{self, status::Status},
-    validation::field::{Errors, Path, is_true, items},
+    json::{is_true, items},
+    meta,
+    validation::field::{Errors, Path},
 };
+use kinds::status::Status;
 use serde_json::Value;
 
 use crate::{admission::lookup, app::App, registry::change::Change};
@@ -26,13 +28,13 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
         let message = format!("admin access to devices requires the `{LABEL}: true` label on the containing namespace");
         errors.forbidden(&Path::root(&path), &message);
     }
-    if errors.0.is_empty() {
+    if errors.causes.is_empty() {
         return Ok(());
     }
     let namespace = lookup::namespace(&app.storage, change)?;
     match meta::label(&namespace, LABEL) {
         Some("true") => Ok(()),
-        _ => Err(Status::invalid(change.kind, meta::name(&change.new), errors.0)),
+        _ => Err(Status::invalid(change.kind, meta::name(&change.new), errors.causes)),
     }
 }
 

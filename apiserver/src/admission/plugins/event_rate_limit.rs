@@ -1,6 +1,7 @@
 //! The EventRateLimit admission plugin.
 
-use api::meta::{group_resource::CORE_EVENTS, status::Status};
+use api::meta::group_resource::CORE_EVENTS;
+use kinds::status::Status;
 
 use crate::{
     app::App,

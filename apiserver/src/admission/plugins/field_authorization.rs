@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use api::{
-    kind::UpdateScope,
-    meta::{self, status::Status},
-    validation::field::{Errors, Path, items, non_empty_str, str_field},
+    json::{items, non_empty_str, str_field},
+    meta,
+    validation::field::{Errors, Path},
 };
 use futures_util::future::BoxFuture;
+use kinds::{kind::UpdateScope, status::Status};
 use serde_json::Value;
 
 use crate::{
@@ -75,7 +76,11 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
                 errors.forbidden(&Path::root(field), &message);
             }
         }
-        if errors.0.is_empty() { Ok(()) } else { Err(Status::invalid(change.kind, meta::name(&change.new), errors.0)) }
+        if errors.causes.is_empty() {
+            Ok(())
+        } else {
+            Err(Status::invalid(change.kind, meta::name(&change.new), errors.causes))
+        }
     })
 }
 

@@ -1,11 +1,7 @@
 //! The LimitRanger admission plugin, for pods and PersistentVolumeClaims.
 
-use api::{
-    catalog::core,
-    kind::SubresourceAction,
-    meta::{self, group_resource::PODS, status::Status},
-    policy::limit_range,
-};
+use api::meta::{self, group_resource::PODS};
+use kinds::{catalog::core, kind::SubresourceAction, policy::limit_range, status::Status};
 use serde_json::Value;
 
 use crate::{

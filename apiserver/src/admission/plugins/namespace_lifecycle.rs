@@ -1,13 +1,10 @@
 //! The NamespaceLifecycle admission plugin.
 
-use api::{
-    catalog::core,
-    meta::{
-        self,
-        cause::{Cause, CauseReason},
-        status::Status,
-    },
+use api::meta::{
+    self,
+    cause::{Cause, CauseReason},
 };
+use kinds::{catalog::core, status::Status};
 use store::Compare;
 
 use crate::{

@@ -4,23 +4,19 @@
 //! owner references and finalizers.
 
 use api::{
-    catalog::core,
-    kind::Kind,
-    kinds::storage::storage_class::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED},
+    json::{is_true, items, non_empty_str, str_field},
     meta::{
         self,
         group_resource::{
             CSI_NODES, LEASES, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, POD_CERTIFICATE_REQUESTS, PODS,
             RESOURCE_SLICES,
         },
-        status::Status,
     },
     util::hollow::may_act_for,
-    validation::{
-        field::{is_true, items, non_empty_str, str_field},
-        names,
-    },
+    validation::names,
+    well_known::{self, DIRECTORY_ANNOTATION, DIRECTORY_CREATED},
 };
+use kinds::{catalog::core, kind::Kind, status::Status};
 use serde_json::Value;
 
 use crate::{app::App, authz::node_graph::references, registry::change::Change};
@@ -88,10 +84,10 @@ fn check_mirror_pod(node: &str, kind: &Kind, pod: &Value, node_object: &Value) -
         let identity = ["apiVersion", "kind", "name", "uid"].map(|field| str_field(owner, field));
         identity == ["v1", "Node", node, meta::uid(node_object)] && !is_true(owner, "blockOwnerDeletion")
     };
-    let reason = if meta::annotation(pod, names::MIRROR_POD_ANNOTATION).is_none() {
+    let reason = if meta::annotation(pod, well_known::MIRROR_POD_ANNOTATION).is_none() {
         format!(
             "pod does not have {:?} annotation, node {node:?} can only create mirror pods",
-            names::MIRROR_POD_ANNOTATION
+            well_known::MIRROR_POD_ANNOTATION
         )
     } else if str_field(spec, "nodeName") != node {
         format!("node {node:?} can only create pods with spec.nodeName set to itself")
@@ -231,7 +227,7 @@ fn is_empty(value: &Value) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use api::catalog::built_in;
+    use kinds::catalog::built_in;
     use serde_json::json;
 
     use super::*;
@@ -273,7 +269,7 @@ mod tests {
     fn node_creates_only_mirror_pods() {
         let node_object = json!({"metadata": {"name": "a", "uid": "n"}});
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "a", "uid": "n", "controller": true});
-        let valid_pod = json!({"metadata": {"name": "p-a", "annotations": {names::MIRROR_POD_ANNOTATION: "x"}, "ownerReferences": [owner]},
+        let valid_pod = json!({"metadata": {"name": "p-a", "annotations": {well_known::MIRROR_POD_ANNOTATION: "x"}, "ownerReferences": [owner]},
             "spec": {"nodeName": "a", "containers": [{"name": "c"}], "volumes": [{"name": "h", "hostPath": {"path": "/"}}]}});
         let volumes = json!([{"name": "s", "secret": {"secretName": "s"}}]);
         for (pointer, value, fragment) in [
@@ -381,7 +377,7 @@ mod tests {
 
     #[test]
     fn restricts_pvc_status_updates() {
-        let (kind, old) = (api::catalog::core("persistentvolumeclaims"), json!({"status": {"phase": "Bound"}}));
+        let (kind, old) = (kinds::catalog::core("persistentvolumeclaims"), json!({"status": {"phase": "Bound"}}));
         for (new, is_allowed) in [
             (json!({"status": {"phase": "Bound", "capacity": {"storage": "2Gi"}}}), true),
             (json!({"status": {"phase": "Lost"}}), false),

@@ -2,10 +2,11 @@
 //! the deletion of its owner, so it needs the permission to do that directly.
 
 use api::{
-    meta::{self, group_resource::PODS, status::Status},
-    validation::field::str_field,
+    json::str_field,
+    meta::{self, group_resource::PODS},
 };
 use futures_util::future::BoxFuture;
+use kinds::status::Status;
 use serde_json::Value;
 
 use super::selection::Plugin;

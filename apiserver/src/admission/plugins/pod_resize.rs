@@ -2,16 +2,18 @@
 //! decides whether it fits right now.
 
 use api::{
-    catalog::core,
-    kind::SubresourceAction,
+    json::str_field,
     meta::{
         self,
         cause::{Cause, CauseReason},
         quantity::Quantity,
-        status::Status,
     },
+};
+use kinds::{
+    catalog::core,
+    kind::SubresourceAction,
     policy::quota::{amounts, pod_totals},
-    validation::field::str_field,
+    status::Status,
 };
 use serde_json::Value;
 

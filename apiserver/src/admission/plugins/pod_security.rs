@@ -1,15 +1,18 @@
 //! The PodSecurity admission plugin.
 
 use api::{
-    catalog::core,
-    kind::{Scope, UpdateScope},
+    json::is_true,
     meta::{
         self,
         group_resource::{NAMESPACES, PODS},
-        status::Status,
     },
+    validation::field::Errors,
+};
+use kinds::{
+    catalog::core,
+    kind::{Scope, UpdateScope},
     policy::pod_security::{Mode, Standard, Violation, check_labels},
-    validation::field::{Errors, is_true},
+    status::Status,
 };
 use serde_json::Value;
 
@@ -88,8 +91,8 @@ fn is_unchanged(new: &Value, old: &Value) -> bool {
 fn check_namespace(admission: &Admission, change: &mut Change<'_>) -> Result<(), Status> {
     let (name, mut errors) = (meta::name(&change.new).to_owned(), Errors::new());
     check_labels(&mut errors, &change.new, &change.old);
-    if !errors.0.is_empty() {
-        return Err(Status::invalid(change.kind, &name, errors.0));
+    if !errors.causes.is_empty() {
+        return Err(Status::invalid(change.kind, &name, errors.causes));
     }
     let settings = admission.plugin_config.current();
     let [old_standard, standard] = [&change.old, &change.new]

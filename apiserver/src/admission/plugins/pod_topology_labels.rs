@@ -1,14 +1,11 @@
 //! The PodTopologyLabels admission plugin.
 
 use api::{
-    catalog::core,
-    kind::SubresourceAction,
-    meta::{self, group_resource::PODS, status::Status},
-    validation::{
-        field::str_field,
-        names::{REGION, ZONE},
-    },
+    json::str_field,
+    meta::{self, group_resource::PODS},
+    well_known::{REGION_LABEL, ZONE_LABEL},
 };
+use kinds::{catalog::core, kind::SubresourceAction, status::Status};
 use serde_json::Value;
 
 use crate::{
@@ -27,7 +24,7 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
     // A missing node is not an error here.
     let node = if node.is_empty() { None } else { change.state.get(&keys::object(core("nodes"), "", node))? };
     let labels = node.map(|kv| storage::codec::labels(&kv.value)).unwrap_or_default();
-    for label in [ZONE, REGION] {
+    for label in [ZONE_LABEL, REGION_LABEL] {
         if let Some(value) = labels.get(label).and_then(Value::as_str) {
             meta::set_label(&mut change.new, label, value);
         }

@@ -1,7 +1,8 @@
 //! Keeps the fields of disabled plugins as the client sent them. A kind's strategy sets these fields on every new
 //! object, because it does not know which plugins are enabled. Pure.
 
-use api::{kind::Kind, validation::field::object_mut};
+use api::json::object_mut;
+use kinds::kind::Kind;
 use serde_json::Value;
 
 use super::selection::{AdmissionPlugins, Plugin};

@@ -3,12 +3,10 @@
 use std::sync::{Arc, LazyLock};
 
 use api::{
-    catalog::built_in,
-    kind::Kind,
-    kinds::scheduling::priority_class,
-    meta::{self, status::Status},
-    validation::field::{copy_field, is_true, non_empty_str, object_mut},
+    json::{copy_field, is_true, non_empty_str, object_mut},
+    meta,
 };
+use kinds::{built_in::scheduling::priority_class, catalog::built_in, kind::Kind, status::Status};
 use serde_json::Value;
 
 use crate::{

@@ -1,10 +1,10 @@
 //! The PersistentVolumeClaimResize admission plugin.
 
 use api::{
-    catalog::built_in,
-    meta::{self, group_resource::PERSISTENT_VOLUME_CLAIMS, quantity::Quantity, status::Status},
-    validation::field::{is_true, str_field},
+    json::{is_true, str_field},
+    meta::{self, group_resource::PERSISTENT_VOLUME_CLAIMS, quantity::Quantity},
 };
+use kinds::{catalog::built_in, status::Status};
 use serde_json::Value;
 
 use crate::{app::App, registry::change::Change};

@@ -1,10 +1,8 @@
 //! RBAC privilege escalation prevention: users grant only permissions they hold, unless they may `escalate` or `bind`.
 
-use api::{
-    meta::{self, status::Status},
-    validation::field::str_field,
-};
+use api::{json::str_field, meta};
 use futures_util::future::BoxFuture;
+use kinds::status::Status;
 use serde_json::{Value, json};
 
 use crate::{
@@ -84,7 +82,7 @@ async fn check(authz: &Authorization, change: &Change<'_>) -> Result<(), Status>
     let ((granted, held), _) = authz.rbac.query(&authz.storage.store, lookup).await?;
     let Some(granted) = granted else {
         let message = format!("{resource}.{GROUP} \"{role_name}\" not found");
-        return Err(Status::new(api::meta::status::Reason::NotFound, message));
+        return Err(Status::new(kinds::status::Reason::NotFound, message));
     };
     let missing: Vec<String> = missing(&held, &granted).iter().map(Rule::to_string).collect();
     if missing.is_empty() {

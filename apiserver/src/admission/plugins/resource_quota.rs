@@ -1,16 +1,16 @@
 //! The ResourceQuota admission plugin. Usage is charged in the transaction that writes the object, so concurrent writes
 //! cannot overshoot. The quota controller releases usage.
 
-use api::{
+use api::meta::{
+    self,
+    group_resource::{GroupResource, PERSISTENT_VOLUME_CLAIMS, PODS, SERVICES},
+    quantity::Quantity,
+};
+use kinds::{
     catalog::core,
     kind::{Kind, SubresourceAction},
-    meta::{
-        self,
-        group_resource::{GroupResource, PERSISTENT_VOLUME_CLAIMS, PODS, SERVICES},
-        quantity::Quantity,
-        status::Status,
-    },
     policy::quota::{Amounts, amounts, consumer_of, matches_scopes, missing_compute_resources, usage},
+    status::Status,
 };
 use serde_json::Value;
 

@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use api::{
-    catalog::built_in,
-    kind::Kind,
-    kinds::node::runtime_class,
-    meta::{self, status::Status},
-    validation::field::{non_empty_str, str_field},
+    json::{non_empty_str, str_field},
+    meta,
 };
+use kinds::{built_in::node::runtime_class, catalog::built_in, kind::Kind, status::Status};
 
 use crate::{
     admission::{

@@ -6,13 +6,10 @@ use std::{
 };
 
 use api::{
-    catalog::core,
-    meta::{self, status::Status},
-    validation::{
-        field::{items, items_mut, object_mut, push, str_field},
-        names,
-    },
+    json::{items, items_mut, object_mut, push, str_field},
+    meta, well_known,
 };
+use kinds::{catalog::core, status::Status};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -34,7 +31,7 @@ const DEFAULT_ACCOUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Gives a new pod its ServiceAccount's token and pull secrets. Fails if the account is missing.
 pub async fn admit(storage: &Storage, change: &mut Change<'_>) -> Result<(), Status> {
-    if meta::annotation(&change.new, names::MIRROR_POD_ANNOTATION).is_some() {
+    if meta::annotation(&change.new, well_known::MIRROR_POD_ANNOTATION).is_some() {
         return Ok(());
     }
     let (namespace, name) = (&change.write.target.namespace, account_name(&change.new));

@@ -1,12 +1,11 @@
 //! The TaintNodesByCondition admission plugin: a new Node starts with the `not-ready` taint.
 
 use api::{
-    meta::{group_resource::NODES, status::Status},
-    validation::{
-        field::{items, object_mut, push},
-        names::NOT_READY_TAINT,
-    },
+    json::{items, object_mut, push},
+    meta::group_resource::NODES,
+    well_known::NOT_READY_TAINT,
 };
+use kinds::status::Status;
 use serde_json::json;
 
 use crate::{app::App, registry::change::Change};

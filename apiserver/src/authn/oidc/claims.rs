@@ -2,7 +2,7 @@
 
 use api::{
     cel::{Activation, Program, Type, program},
-    validation::field::{items, non_empty_str, str_field},
+    json::{items, non_empty_str, str_field},
 };
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use api::validation::field::{items, non_empty_str, str_field};
+use api::json::{items, non_empty_str, str_field};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use reqwest::Client;
 use ring::signature::{

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use api::{
-    catalog::built_in,
-    kind::Kind,
-    kinds::networking::ingress_class,
-    meta::{self, status::Status},
-    net::gateway::{self, GatewayGraph, Listener, Objects, Reference},
-    validation::field::{items, non_empty_str, str_field},
+    json::{items, non_empty_str, str_field},
+    meta,
+    net::{
+        gateway::{self, GatewayGraph, Listener, Objects, Reference},
+        ingress_class,
+    },
+    resource::AsApiResource,
 };
+use kinds::{catalog::built_in, status::Status};
 use serde_json::Value;
 
 use crate::{
@@ -92,7 +94,8 @@ pub fn is_gateway_reference(storage: &Storage, object: &ReferencedObject) -> Res
 }
 
 /// Lists a kind in one namespace, or in all if it is empty.
-fn list_stored(storage: &Storage, kind: &Arc<Kind>, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
-    let (range, state) = (keys::collection(kind, namespace), storage.store.snapshot());
+fn list_stored(storage: &Storage, kind: &impl AsApiResource, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
+    let range = keys::collection_of(&kind.api_resource(), namespace);
+    let state = storage.store.snapshot();
     state.range(&range.start, &range.end).map(|kv| kv.map(|kv| storage.parse_cache.of(&kv))).collect()
 }

@@ -1,12 +1,12 @@
 //! Resolves the Node authorizer's conditional verdicts against the store.
 
 use api::{
-    catalog::core,
-    kinds::storage::storage_class::VOLUME_NODE_LABEL,
-    meta::{self, status::Status},
+    json::str_field,
+    meta,
     util::hollow,
-    validation::{field::str_field, names::CUSTOM_DNS},
+    well_known::{CUSTOM_DNS, VOLUME_NODE_LABEL},
 };
+use kinds::{catalog::core, status::Status};
 use serde_json::Value;
 
 use crate::{

@@ -2,13 +2,10 @@
 
 use std::sync::Arc;
 
-use api::{
+use api::{meta, patch::PatchKind};
+use kinds::{
     catalog::core,
-    meta::{
-        self,
-        status::{Reason, Status},
-    },
-    patch::PatchKind,
+    status::{Reason, Status},
 };
 use serde_json::json;
 use store::WatchError;

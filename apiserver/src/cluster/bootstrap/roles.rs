@@ -2,10 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::{
-    meta::{self, status::Status},
-    validation::field::items,
-};
+use api::{json::items, meta};
+use kinds::status::Status;
 use serde_json::{Value, json};
 use store::{Compare, Op, Txn};
 

@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::meta::status::{Reason, Status};
 use bytes::Bytes;
 use http::Method;
+use kinds::status::{Reason, Status};
 use store::{
     MemberInfo,
     etcd::{Cluster, ClusterChange, ClusterError, ClusterFuture},

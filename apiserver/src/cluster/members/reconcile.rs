@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::meta::status::Status;
+use kinds::status::Status;
 use store::{MemberChange, MemberInfo, Membership};
 use tokio::sync::watch;
 

@@ -12,13 +12,13 @@ use std::{
     time::Duration,
 };
 
-use api::meta::status::{Reason, Status};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{Method, Request, Response, StatusCode, Uri, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{body::Incoming, client::conn::http1::SendRequest};
 use hyper_util::rt::TokioIo;
+use kinds::status::{Reason, Status};
 use nix::sys::socket::{setsockopt, sockopt};
 use rustls::{ClientConfig, pki_types::ServerName};
 use serde_json::Value;

@@ -2,11 +2,11 @@
 
 use std::{cmp::Ordering, str::FromStr, time::Duration};
 
-use api::meta::status::{Reason, Status};
 use axum::body::Body;
 use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, Request, Response, StatusCode};
 use http_body_util::BodyExt;
+use kinds::status::{Reason, Status};
 use tokio::time::timeout;
 
 use crate::{

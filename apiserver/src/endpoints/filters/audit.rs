@@ -1,8 +1,8 @@
 //! The audit filter: records a request's arrival, its body and its response.
 
-use api::meta::status::Status;
 use axum::body::Body;
 use http::{Request, Response, StatusCode, request::Parts};
+use kinds::status::Status;
 
 use crate::{
     audit::{Audit, AuditId, Record},

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use api::meta::status::Status;
 use http::HeaderMap;
+use kinds::status::Status;
 
 use crate::{
     authn::{self, Authentication, Peer},

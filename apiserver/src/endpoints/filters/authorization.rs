@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::meta::status::Status;
+use kinds::status::Status;
 
 use crate::{
     audit::Record,

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use api::meta::{
-    status::{Reason, Status},
-    time,
-};
+use api::meta::time;
+use kinds::status::{Reason, Status};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{

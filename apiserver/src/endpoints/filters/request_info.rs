@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use api::meta::status::Status;
 use http::request::Parts;
+use kinds::status::Status;
 
 use crate::{
     authz::{node::name_of, rbac::Attributes},

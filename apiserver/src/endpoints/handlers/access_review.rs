@@ -4,17 +4,19 @@
 use std::sync::Arc;
 
 use api::{
-    catalog::Catalog,
-    kind::{Kind, Review},
+    json::{items, str_field},
     meta::{
         self,
         cause::{Cause, CauseReason},
-        status::Status,
     },
-    validation::field::{items, str_field},
 };
 use axum::body::Body;
 use http::{Request, Response, StatusCode, header};
+use kinds::{
+    catalog::Catalog,
+    kind::{Kind, Review},
+    status::Status,
+};
 use serde_json::{Value, json};
 
 use crate::{

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use api::meta::status::Status;
 use axum::body::Body;
 use http::{Response, StatusCode};
+use kinds::status::Status;
 use serde_json::json;
 use store::KeyValue;
 

@@ -1,9 +1,9 @@
 //! Handlers for `minik8s encryption status` and `rotate`.
 
-use api::meta::status::Status;
 use axum::body::Body;
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
+use kinds::status::Status;
 
 use crate::{
     cluster::{ClusterState, members::forward_to_leader},

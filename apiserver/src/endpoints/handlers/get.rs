@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use api::meta::status::{Reason, Status};
 use axum::body::Body;
 use http::{Response, StatusCode};
+use kinds::status::{Reason, Status};
 use store::KeyValue;
 
 use crate::{

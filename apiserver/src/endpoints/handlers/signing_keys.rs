@@ -1,8 +1,8 @@
 //! Handlers for `minik8s signing status`, `rotate` and `forget`.
 
-use api::meta::status::Status;
 use axum::body::Body;
 use http::{Response, StatusCode};
+use kinds::status::Status;
 
 use crate::{authn::Authentication, request::negotiation::Form, response, storage::Storage, util::clock};
 

@@ -1,19 +1,17 @@
 //! The TokenRequest API. A token bound to a Pod, Secret or Node is valid only while that object exists.
 
 use api::{
-    catalog::core,
-    kinds::core::pod::TOKEN_TTL_RANGE,
+    json::str_field as text_of,
     meta::{
         self,
         cause::{Cause, CauseReason},
         group_resource::{NODES, SECRETS},
-        status::Status,
         time,
     },
-    validation::field::str_field as text_of,
 };
 use axum::body::Body;
 use http::{Response, StatusCode};
+use kinds::{built_in::core::pod::TOKEN_TTL_RANGE, catalog::core, status::Status};
 use serde_json::{Value, json};
 
 use crate::{

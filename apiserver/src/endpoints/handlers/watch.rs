@@ -2,15 +2,11 @@
 
 use std::{convert::Infallible, pin::Pin, sync::Arc, time::Duration};
 
-use api::{
-    catalog::Catalog,
-    kind::Kind,
-    meta::{status::Status, table::Header},
-};
 use axum::body::Body;
 use bytes::Bytes;
 use codec::protobuf;
 use http::{Response, StatusCode};
+use kinds::{catalog::Catalog, kind::Kind, status::Status, table::Header};
 use serde_json::{Value, json};
 use store::{Batch, Event, EventKind, KeyValue, WatchError, Watcher};
 use tokio::time::{Instant, Sleep, sleep_until};

@@ -3,21 +3,20 @@
 use std::sync::Arc;
 
 use api::{
-    catalog::core,
-    kind::SubresourceAction,
-    managed_fields::{Force, Operation},
-    meta::{
-        self,
-        cause::CauseReason,
-        group_resource::BINDINGS,
-        status::{self, Reason, Status},
-    },
+    meta::{self, cause::CauseReason, group_resource::BINDINGS},
     patch::PatchKind,
     schema,
 };
 use axum::body::Body;
 use futures_util::future::join_all;
 use http::{Response, StatusCode, header};
+use kinds::{
+    catalog::core,
+    kind::SubresourceAction,
+    managed_fields::{Force, Operation},
+    rules,
+    status::{self, Reason, Status},
+};
 use serde_json::Value;
 use store::KeyValue;
 
@@ -212,7 +211,7 @@ fn delete_options(format: BodyFormat, bytes: &[u8], query: &Query) -> Result<Del
         };
         // Decode by the schema first, which gives errors in API terms.
         if let Some(message) = schema::message(DELETE_OPTIONS) {
-            schema::decode(message, &mut value).map_err(|error| invalid(&error))?;
+            rules::decode(message, &mut value).map_err(|error| invalid(&error))?;
         }
         serde_json::from_value(value).map_err(|error| invalid(&error))?
     };

@@ -6,13 +6,11 @@
 //! nothing.
 
 use api::{
-    kind::Claim,
-    meta::{self, status::Status},
-    validation::{
-        field::{items, member, object_mut, str_field},
-        names::{NOT_READY_TAINT, PREVIOUS_UID_ANNOTATION, UNREACHABLE_TAINT},
-    },
+    json::{items, member, object_mut, str_field},
+    meta,
+    well_known::{NOT_READY_TAINT, PREVIOUS_UID_ANNOTATION, UNREACHABLE_TAINT},
 };
+use kinds::{kind::Claim, status::Status};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use store::{Compare, Op};

@@ -5,9 +5,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::meta::status::{Reason, Status};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::join_all};
+use kinds::status::{Reason, Status};
 use store::{Compare, KeyValue, Op, Revision, Snapshot, Txn};
 use tokio::time::sleep;
 

@@ -2,8 +2,8 @@
 
 use std::{borrow::Cow, iter, sync::Arc};
 
-use api::meta::status::Status;
 use bytes::Bytes;
+use kinds::status::Status;
 use store::{Compare, KeyValue, Revision, Snapshot};
 
 use super::{

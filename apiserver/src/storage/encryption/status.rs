@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::PoisonError};
 
-use api::meta::status::Status;
+use kinds::status::Status;
 use serde_json::{Value, json};
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use api::kinds::networking::ingress_class;
+use api::net::ingress_class;
 
 use super::Index;
 use crate::{

@@ -1,6 +1,6 @@
 //! A ReadWriteMany claim has a local volume, which only one node can mount.
 
-use api::kinds::storage::storage_class::LOCAL_PROVISIONER;
+use api::well_known::LOCAL_PROVISIONER;
 use shared::storage::PROVISIONED_BY_ANNOTATION;
 
 use crate::{

@@ -1,6 +1,6 @@
 //! Services, Ingresses, the Gateway API and NetworkPolicies.
 
-use api::kinds::networking::ingress_class::LEGACY_CLASS_ANNOTATION;
+use api::net::ingress_class::LEGACY_CLASS_ANNOTATION;
 use serde::{Deserialize, de::IgnoredAny};
 
 use super::{Conditions, LabelSelector, Labels, Meta, Object, Port, Reference, Status};

@@ -35,7 +35,7 @@ pub fn cluster(objects: &[Value], forbidden: &[String]) -> Cluster {
 }
 
 fn expand(description: &Value, Resource { api_version, kind, .. }: Resource<'_>, defaults: &Value) -> Value {
-    let is_namespaced = api::catalog::built_in().by_kind(api_version, kind).is_none_or(|kind| kind.namespaced());
+    let is_namespaced = kinds::catalog::built_in().by_kind(api_version, kind).is_none_or(|kind| kind.namespaced());
     let namespace = if is_namespaced { "shop" } else { "" };
     let mut object = json!({"metadata": {"name": "web", "namespace": namespace, "creationTimestamp": "100s ago"}});
     merge(&mut object, &defaults[kind]);

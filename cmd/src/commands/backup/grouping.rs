@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
+    json::{items, str_field},
     meta,
     util::hollow::HOLLOW_AGENT_LABEL,
-    validation::field::{items, str_field},
+    well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED},
 };
 use serde_json::Value;
-use shared::storage::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED};
 
 use super::manifest::{CLAIM, SavedVolume, VOLUME, is_ephemeral, is_reclaimed, local_handle, node_of};
 

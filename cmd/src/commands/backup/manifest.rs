@@ -2,11 +2,13 @@
 
 use std::path::PathBuf;
 
-use api::meta::{self, quantity::Quantity};
+use api::{
+    meta::{self, quantity::Quantity},
+    well_known::{LOCAL_PROVISIONER, VOLUME_NODE_LABEL},
+};
 use node::volumes::backup::protocol::{Restore, Volume};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use shared::storage::{LOCAL_PROVISIONER, VOLUME_NODE_LABEL};
 
 /// Namespaces and their objects, one per line. A running cluster could not read them from the snapshot.
 pub const OBJECTS_FILE: &str = "objects.jsonl";

@@ -1,6 +1,6 @@
 //! CIS benchmark sections 1 to 3: control plane components, etcd, authentication and audit logging. Pure.
 
-use api::validation::field::{items, str_field};
+use api::json::{items, str_field};
 use serde_json::Value;
 
 use super::facts::{

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use api::validation::field::str_field;
+use api::json::str_field;
 use serde_json::Value;
 
 /// One or more benchmark items with the same requirement.

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use api::validation::field::{is_true, items, non_empty_str, str_field};
+use api::json::{is_true, items, non_empty_str, str_field};
 use serde_json::Value;
 
 use super::facts::{

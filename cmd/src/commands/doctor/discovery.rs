@@ -44,7 +44,7 @@ impl Discovery {
                 for version in items(&group["versions"]) {
                     resources.extend(items(&version["resources"]).map(|resource| ApiResource {
                         group: name.clone(),
-                        api_version: api::kind::api_version(&name, &text(&version["version"])),
+                        api_version: api::resource::api_version(&name, &text(&version["version"])),
                         kind: text(&resource["responseKind"]["kind"]),
                         plural: text(&resource["resource"]),
                         is_namespaced: resource["scope"] == "Namespaced",
@@ -65,7 +65,7 @@ impl Discovery {
     /// Resolves `NAME`, `NAME.GROUP` or `NAME.VERSION.GROUP`, as kubectl does.
     pub fn by_name(&self, text: &str) -> Option<&ApiResource> {
         let (name, suffix) = text.split_once('.').unwrap_or((text, ""));
-        let api_version = suffix.split_once('.').map(|(version, group)| api::kind::api_version(group, version));
+        let api_version = suffix.split_once('.').map(|(version, group)| api::resource::api_version(group, version));
         self.resources.iter().find(|resource| {
             (resource.group.starts_with(suffix) || api_version.as_ref() == Some(&resource.api_version))
                 && resource

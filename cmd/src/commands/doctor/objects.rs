@@ -80,7 +80,7 @@ async fn collect_others<'a>(
     for api in others {
         let selector = match scope {
             Scope::Object(object) if object.kind == api.kind => format!("metadata.name={}", object.name),
-            _ if api::catalog::built_in().by_kind(&api.api_version, &api.kind).is_some() => continue,
+            _ if kinds::catalog::built_in().by_kind(&api.api_version, &api.kind).is_some() => continue,
             _ => String::new(),
         };
         lists.push(async move {

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
 use api::{
+    json::{items, str_field},
     meta,
-    validation::field::{items, str_field},
 };
 use reqwest::StatusCode;
 use serde_json::{Value, json};
@@ -146,7 +146,7 @@ impl Importer {
         let pending = || NotEstablished(meta::name(crd).to_owned());
         ensure!(items(&current["status"], "conditions").iter().any(is_established), pending());
         for version in items(&crd["spec"], "versions").iter().filter(|version| version["served"] == true) {
-            let api_version = api::kind::api_version(str_field(&crd["spec"], "group"), str_field(version, "name"));
+            let api_version = api::resource::api_version(str_field(&crd["spec"], "group"), str_field(version, "name"));
             self.cluster.discover(&api_version).await.with_context(pending)?;
             let instance = json!({"apiVersion": api_version, "kind": crd["spec"]["names"]["kind"]});
             ensure!(self.cluster.resource(&instance).is_ok(), pending());

@@ -277,8 +277,8 @@ async fn run_as_leader(
         // informer caches sync after this point, so they include all writes of the previous leader.
         let (controllers, scheduler) = (controllers.fenced_to(&term), scheduler.fenced_to(&term));
         let mut components = JoinSet::new();
-        let manager =
-            Client::in_process(controllers.clone()).with_catalog(controllers.catalog()).with_watchdog(&watchdog);
+        let manager = Client::in_process(controllers.clone()).with_watchdog(&watchdog);
+        let catalog = controllers.catalog();
         if let Some(profiles) = &profiles {
             let scheduler = Client::in_process(scheduler).with_caches_of(&manager).with_watchdog(&watchdog);
             let scheduler = scheduler::run(scheduler, profiles.clone());
@@ -292,7 +292,7 @@ async fn run_as_leader(
         let ca_changed = async { ca_pem.wait_for(|current| *current != published).await.is_ok() };
         let mut reason = "lost leadership; pausing";
         components.spawn(async move {
-            controllers::run(manager, settings).await;
+            controllers::run(manager, catalog, settings).await;
             "the controllers"
         });
         tokio::select! {

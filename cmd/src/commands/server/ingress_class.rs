@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::kinds::networking::ingress_class;
+use api::net::ingress_class;
 use client::{Client, Patch, RequestContent};
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use api::{
+    json::items,
     meta::{self, selector::Selector},
-    validation::field::items,
 };
 use netdata::nft::frontend::Protocol;
 use serde_json::Value;

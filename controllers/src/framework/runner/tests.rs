@@ -49,7 +49,14 @@ async fn cluster_with_unlistable_services() -> (FakeServer, Executor) {
     client.create(&namespace).await.expect("created");
     client.create(&service).await.expect("created");
     let (recorder, _) = Recorder::new(client.clone(), None);
-    (fake, Executor { caches: Caches::new(&client), client, recorder })
+    (
+        fake,
+        Executor {
+            caches: Caches::new(&client, tokio::sync::watch::channel(kinds::catalog::built_in().clone()).1),
+            client,
+            recorder,
+        },
+    )
 }
 
 async fn within_deadline<T>(next: impl Future<Output = Option<T>>) -> T {

@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::value::Cel;
 use crate::{
+    json::str_field,
     schema::{self, Form, Message, Presence, Type},
-    validation::field::str_field,
 };
 
 /// Converts an object. In a built-in kind, an unset field that Kubernetes always serializes is null, such as the

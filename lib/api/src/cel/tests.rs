@@ -56,7 +56,7 @@ fn type_checks_admission_expressions() {
         let mut errors = Errors::new();
         let env = if expected == mutation { &mutation_env } else { &env };
         env.check(&mut errors, &Path::root("x"), expression, expected);
-        assert_eq!(errors.0.len(), error_count, "{expression}: {:?}", errors.0);
+        assert_eq!(errors.causes.len(), error_count, "{expression}: {:?}", errors.causes);
     }
     for (expression, error_count) in [
         ("device.driver == 'a.example.com' && device.attributes['a.example.com'].model == 'b'", 0),
@@ -69,7 +69,7 @@ fn type_checks_admission_expressions() {
     ] {
         let mut errors = Errors::new();
         validate_device_selector(&mut errors, &Path::root("x"), &expression.into());
-        assert_eq!(errors.0.len(), error_count, "{expression}: {:?}", errors.0);
+        assert_eq!(errors.causes.len(), error_count, "{expression}: {:?}", errors.causes);
     }
 }
 
@@ -84,7 +84,7 @@ fn variable_type_depth_is_bounded() {
         env.add(&format!("v{}", level + 1), &found);
     }
     let found = env.check(&mut errors, &Path::root("x"), "variables.v100", &[]);
-    assert_eq!((found.to_string().as_str(), errors.0.len()), ("list(list(list(list(list(dyn)))))", 0));
+    assert_eq!((found.to_string().as_str(), errors.causes.len()), ("list(list(list(list(list(dyn)))))", 0));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::{collections::HashMap, fmt, sync::Arc};
 use serde_json::Value;
 
 use super::fields::{additional_properties, property_by_cel_name, resource_property};
-use crate::validation::field::{is_true, str_field};
+use crate::json::{is_true, str_field};
 
 pub const OPTIONAL: &str = "optional_type";
 

@@ -5,11 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::{Map, Value};
 
-use crate::{
-    kind::Kind,
-    meta,
-    validation::{field, names},
-};
+use crate::{json, meta, validation::names};
 
 /// Labels or annotations, of typed objects.
 pub type Labels = BTreeMap<String, String>;
@@ -101,14 +97,14 @@ impl Selector {
         if !selector.is_object() {
             return Ok(Self::nothing());
         }
-        let pairs = field::entries(selector, "matchLabels");
+        let pairs = json::entries(selector, "matchLabels");
         let mut requirements: Vec<Requirement> = pairs.map(|(key, value)| equals(key, value)).collect();
-        for expression in field::items(selector, "matchExpressions") {
-            let values = field::items(expression, "values").iter().filter_map(Value::as_str);
+        for expression in json::items(selector, "matchExpressions") {
+            let values = json::items(expression, "values").iter().filter_map(Value::as_str);
             let values = values.map(str::to_owned).collect();
             requirements.push(expression_requirement(
-                field::str_field(expression, "key"),
-                field::str_field(expression, "operator"),
+                json::str_field(expression, "key"),
+                json::str_field(expression, "operator"),
                 values,
             )?);
         }
@@ -350,9 +346,9 @@ impl FieldSelector {
         self.terms.is_empty()
     }
 
-    /// Checks that the kind supports every selected field.
-    pub fn check(&self, kind: &Kind) -> Result<(), Error> {
-        match self.terms.iter().find(|term| kind.field(&Value::Null, &term.path).is_none()) {
+    /// Checks that every selected field is supported.
+    pub fn check(&self, is_supported: impl Fn(&str) -> bool) -> Result<(), Error> {
+        match self.terms.iter().find(|term| !is_supported(&term.path)) {
             Some(term) => Err(Error::UnknownField { path: term.path.clone() }),
             None => Ok(()),
         }
@@ -368,12 +364,7 @@ impl FieldSelector {
         self.terms.iter().filter(|term| !term.negated).map(|term| (&term.path[..], &term.value[..]))
     }
 
-    /// Matches an object. Unsupported fields never match.
-    pub fn matches(&self, kind: &Kind, object: &Value) -> bool {
-        self.matches_with(|path| kind.field(object, path))
-    }
-
-    /// Like [`FieldSelector::matches`], with a function that reads a field.
+    /// Matches an object, given a function that reads its fields. Unsupported fields never match.
     pub fn matches_with(&self, field: impl Fn(&str) -> Option<String>) -> bool {
         self.terms.iter().all(|term| field(&term.path).is_some_and(|value| (value == term.value) != term.negated))
     }
@@ -412,7 +403,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::catalog::built_in;
 
     #[test]
     fn label_selectors_match() {
@@ -476,31 +466,5 @@ mod tests {
         let map = BTreeMap::from([("a".to_owned(), "b".to_owned())]);
         assert!(Selector::from_map(&map).matches(Some(&map)));
         assert!(!Selector::from_map(&BTreeMap::new()).matches(Some(&map)));
-    }
-
-    #[test]
-    fn field_selectors_match() {
-        let pods = built_in().by_plural("", "v1", "pods").expect("pods are served");
-        let pod = json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"nodeName": "a"},
-            "status": {"phase": "Running"}});
-        let table = [
-            ("", true),
-            ("metadata.name=p", true),
-            ("metadata.name==p,metadata.namespace=n", true),
-            ("metadata.namespace!=n", false),
-            ("spec.nodeName=a,status.phase!=Succeeded,status.phase!=Failed", true),
-            ("spec.nodeName=", false),
-            ("spec.hostNetwork=false", true),
-        ];
-        for (text, expected) in table {
-            let selector = FieldSelector::parse(text).unwrap_or_else(|error| panic!("{error}"));
-            assert_eq!(selector.check(pods), Ok(()));
-            assert_eq!(selector.matches(pods, &pod), expected, "{text}");
-        }
-        let unknown = FieldSelector::parse("spec.foo=1").expect("parses");
-        assert_eq!(unknown.check(pods), Err(Error::UnknownField { path: "spec.foo".to_owned() }));
-        assert!(FieldSelector::parse("metadata.name").is_err());
-        let escaped = FieldSelector::parse("metadata.name=a\\,b\\=c").expect("parses");
-        assert_eq!(escaped.exact("metadata.name"), Some("a,b=c"));
     }
 }

@@ -10,18 +10,14 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use bytes::Bytes;
 use k8s_openapi::api::core::v1::Namespace;
 use serde_json::Value;
 
 use crate::{
-    kind::{Kind, Scope},
+    json::{int, items, non_empty_str, str_field},
     meta::{self, selector::Selector},
-    schema::{CrdSchema, Message},
-    validation::{
-        self,
-        field::{int, items, non_empty_str, str_field},
-    },
+    resource::ApiResource,
+    validation,
 };
 
 pub const GROUP: &str = "gateway.networking.k8s.io";
@@ -45,21 +41,26 @@ const KINDS: [(&str, &str, &str); 7] = [
     ("BackendTLSPolicy", "backendtlspolicies", "v1"),
 ];
 
-static KIND_DESCRIPTORS: LazyLock<Vec<Arc<Kind>>> = LazyLock::new(|| {
+static KIND_DESCRIPTORS: LazyLock<Vec<Arc<ApiResource>>> = LazyLock::new(|| {
     let kind = |(kind, plural, version): (&'static str, &'static str, &'static str)| {
-        let schema = Message::for_crd(&format!("{GROUP}/{version}"), kind, CrdSchema::new(Bytes::new(), version));
-        let scope = if kind == "GatewayClass" { Scope::Cluster } else { Scope::Namespaced };
-        Arc::new(Kind { version: version.into(), scope, ..Kind::new(GROUP, kind, plural, schema) })
+        Arc::new(ApiResource {
+            group: GROUP.into(),
+            version: version.into(),
+            kind: kind.into(),
+            plural: plural.into(),
+            namespaced: kind != "GatewayClass",
+            has_conversion_webhook: false,
+        })
     };
     KINDS.into_iter().map(kind).collect()
 });
 
-/// Returns minimal descriptors of the Gateway API kinds, enough to list and watch them.
-pub fn kinds() -> &'static [Arc<Kind>] {
+/// Returns the Gateway API resources that are read.
+pub fn kinds() -> &'static [Arc<ApiResource>] {
     &KIND_DESCRIPTORS
 }
 
-pub fn kind(plural: &str) -> &'static Arc<Kind> {
+pub fn kind(plural: &str) -> &'static Arc<ApiResource> {
     let found = KIND_DESCRIPTORS.iter().find(|kind| kind.plural == plural);
     found.unwrap_or_else(|| panic!("{plural} is not a Gateway API resource"))
 }
@@ -77,7 +78,7 @@ pub struct GatewayGraph<'a> {
 /// A route of any kind.
 #[derive(Clone, Copy)]
 pub struct Route<'a> {
-    pub kind: &'static Arc<Kind>,
+    pub kind: &'static Arc<ApiResource>,
     pub object: &'a Value,
 }
 

@@ -103,3 +103,8 @@ fn escapes(text: &str) -> impl Iterator<Item = Option<u8>> {
 fn is_port(text: &str) -> bool {
     text.is_empty() || text.strip_prefix(':').is_some_and(|port| port.bytes().all(|byte| byte.is_ascii_digit()))
 }
+
+/// Parses a boolean query parameter: anything but a spelling of false is true.
+pub fn is_truthy(text: &str) -> bool {
+    !matches!(text, "0" | "false" | "False" | "FALSE" | "f" | "F")
+}

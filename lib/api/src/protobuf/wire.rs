@@ -58,7 +58,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The next field's number and value.
-    pub fn next(&mut self) -> Result<Option<(u32, Wire<'a>)>, Error> {
+    pub fn next_field(&mut self) -> Result<Option<(u32, Wire<'a>)>, Error> {
         if self.rest.is_empty() {
             return Ok(None);
         }

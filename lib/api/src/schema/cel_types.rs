@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::{Form, Message, Type};
-use crate::validation::field::set_default;
+use crate::json::set_default;
 
 pub fn cel_schema(message: &Message) -> Value {
     let mut schema = object_schema(message, &[]);

@@ -34,7 +34,16 @@ const SECRET: &str = "io.k8s.api.core.v1.Secret";
 /// quantities. Also drops unknown fields and returns their paths (`spec.containers[0].imagee`) for the caller to
 /// reject, warn about or ignore.
 pub fn decode(message: &Message, value: &mut Value) -> Result<Vec<String>, Mismatch> {
-    let mut decoder = Decoder { unknown: Vec::new(), embedded_error: None };
+    decode_keeping(message, value, |_, _| false)
+}
+
+/// Like [`decode`], but keeps an empty list if `is_required` returns true for its struct type and field name.
+pub fn decode_keeping(
+    message: &Message,
+    value: &mut Value,
+    is_required: fn(&Message, &str) -> bool,
+) -> Result<Vec<String>, Mismatch> {
+    let mut decoder = Decoder { unknown: Vec::new(), embedded_error: None, is_required };
     let redact = |error: Mismatch| if message.name() == SECRET { error.without_value() } else { error };
     decoder.message(&Path::whole(), message, value).map_err(redact)?;
     decoder.embedded_error.map_or(Ok(decoder.unknown), Err)
@@ -53,6 +62,7 @@ struct Decoder {
     unknown: Vec<String>,
     /// The first error in an embedded resource's metadata.
     embedded_error: Option<Mismatch>,
+    is_required: fn(&Message, &str) -> bool,
 }
 
 impl Decoder {
@@ -98,7 +108,7 @@ impl Decoder {
             }
             let is_omitted = field.presence == Presence::UnlessEmpty && is_empty(&field.ty, value);
             // Keep an empty required list, so that validation rejects it instead of defaulting filling it in.
-            if value.is_null() || is_omitted && !(value.is_array() && message.requires(name)) {
+            if value.is_null() || is_omitted && !(value.is_array() && (self.is_required)(message, name)) {
                 to_remove.push(name.clone());
             }
         }
@@ -241,7 +251,7 @@ pub(crate) fn write_time(ty: &Type, time: Timestamp) -> String {
 }
 
 /// Returns whether a value is empty in the sense of Go's `omitempty`.
-pub(crate) fn is_empty(ty: &Type, value: &Value) -> bool {
+pub fn is_empty(ty: &Type, value: &Value) -> bool {
     match value {
         Value::Null => true,
         _ if matches!(ty, Type::Raw) => false,
@@ -254,7 +264,7 @@ pub(crate) fn is_empty(ty: &Type, value: &Value) -> bool {
     }
 }
 
-pub(crate) fn zero(ty: &Type) -> Value {
+pub fn zero(ty: &Type) -> Value {
     match ty {
         Type::String | Type::Bytes => Value::String(String::new()),
         Type::Int32 | Type::Int64 | Type::Double | Type::IntOrString => Value::from(0),

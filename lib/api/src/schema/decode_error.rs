@@ -1,4 +1,4 @@
-//! Errors and warnings for request bodies that do not match their kind: see [`crate::kind::Kind::decode`].
+//! Errors and warnings for request bodies that do not match their kind.
 
 use crate::schema;
 
@@ -38,7 +38,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::catalog::built_in;
 
     #[test]
     fn type_error_includes_field_path() {
@@ -54,29 +53,29 @@ mod tests {
                 "spec.template.spec.containers[0].resources.limits.cpu: expected quantity, got string \"lots\"",
             ),
         ];
-        let kind = built_in().by_plural("apps", "v1", "deployments").expect("deployments are served");
+        let kind = schema::by_kind("apps/v1", "Deployment").expect("deployments are served");
         for (mut object, message) in table {
-            let error = kind.decode(&mut object).expect_err("the type is wrong");
+            let error = DecodeError::from(schema::decode(kind, &mut object).expect_err("the type is wrong"));
             assert_eq!(error.to_string(), message);
         }
     }
 
     #[test]
     fn kind_of_a_nested_object_must_be_a_string() {
-        let kind = built_in().by_plural("apps", "v1", "statefulsets").expect("StatefulSets are served");
+        let kind = schema::by_kind("apps/v1", "StatefulSet").expect("StatefulSets are served");
         for (value, is_valid) in [(json!("PersistentVolumeClaim"), true), (json!({"a": "b"}), false)] {
             let mut object = json!({"spec": {"volumeClaimTemplates": [{"kind": value}]}});
-            assert_eq!(kind.decode(&mut object).is_ok(), is_valid, "{value}");
+            assert_eq!(schema::decode(kind, &mut object).is_ok(), is_valid, "{value}");
         }
     }
 
     #[test]
     fn unknown_fields_are_named_and_removed() {
-        let kind = built_in().by_plural("", "v1", "pods").expect("pods are served");
+        let kind = schema::by_kind("v1", "Pod").expect("pods are served");
         let mut object = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "a", "creationTimestamp": null},
             "spec": {"foo": 1, "volumes": null, "containers": [{"name": "c", "imagee": "x",
                 "resources": {"limits": {"cpu": 0.5, "memory": "1024Mi"}}}]}});
-        let unknown = kind.decode(&mut object).expect("decodes");
+        let unknown = schema::decode(kind, &mut object).expect("decodes");
         assert_eq!(unknown, ["spec.containers[0].imagee", "spec.foo"]);
         assert_eq!(
             object,

@@ -16,7 +16,7 @@ use serde_json::{Map, Value};
 
 use self::{cel_rules::Rules, constraints::Constraints};
 use super::ListType;
-use crate::validation::field::{is_true, items, non_empty_str};
+use crate::json::{is_true, items, non_empty_str};
 pub use prune::PruneVisitor;
 
 mod cel_rules;
@@ -214,7 +214,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::schema::{self, Message, check_custom_resource};
+    use crate::schema::{self, Message};
 
     /// Returns a custom resource type with this `spec` schema.
     fn kind(spec: &Value) -> std::sync::Arc<Message> {
@@ -222,6 +222,10 @@ mod tests {
         let versions = json!([{"name": "v1", "schema": {"openAPIV3Schema": schema}}]);
         let crd = json!({"spec": {"versions": versions}}).to_string();
         Message::for_crd("example.org/v1", "org.example.v1.Widget", CrdSchema::new(crd.into(), "v1"))
+    }
+
+    fn structure(message: &Message) -> &StructuralSchema {
+        message.structure().expect("a custom resource")
     }
 
     #[test]
@@ -259,7 +263,7 @@ mod tests {
         for (spec, input, expected, unknown) in table {
             let (message, mut object) = (kind(spec), json!({"spec": input}));
             assert_eq!(schema::decode(&message, &mut object).expect("the object decodes").join(" "), unknown, "{spec}");
-            schema::apply_defaults(&message, &mut object);
+            structure(&message).apply_defaults(&mut object);
             assert_eq!(object["spec"], expected, "{spec}");
         }
         let mut invalid = json!({"spec": {"metadata": {"name": "n", "labels": {"a": 1}}}});
@@ -306,8 +310,8 @@ mod tests {
         ];
         for (spec, value, expected) in table {
             let mut errors = crate::validation::field::Errors::new();
-            check_custom_resource(&mut errors, &kind(&spec), &json!({ "spec": value }), None);
-            let causes = errors.0.iter().map(|cause| format!("{:?} {}", cause.reason, cause.field));
+            structure(&kind(&spec)).check(&mut errors, &json!({ "spec": value }), None);
+            let causes = errors.causes.iter().map(|cause| format!("{:?} {}", cause.reason, cause.field));
             assert_eq!(causes.collect::<Vec<_>>().join(" ").replace("FieldValue", ""), expected, "{spec} {value}");
         }
     }
@@ -316,7 +320,7 @@ mod tests {
     fn defaulting_is_bounded() {
         let item = json!({"type": "object", "properties": {"a": {"type": "string", "default": "x".repeat(1 << 20)}}});
         let mut object = json!({"spec": vec![json!({}); 100]});
-        schema::apply_defaults(&kind(&json!({"type": "array", "items": item})), &mut object);
+        structure(&kind(&json!({"type": "array", "items": item}))).apply_defaults(&mut object);
         let filled = object["spec"].as_array().into_iter().flatten().filter(|item| item.get("a").is_some());
         // Eight defaults of 1 MiB use up `MAX_DEFAULTED_BYTES`.
         assert_eq!(filled.count(), 8);
@@ -334,8 +338,8 @@ mod tests {
         let old = json!({"spec": entries});
         entries[49_999]["size"] = 0.into();
         let mut errors = crate::validation::field::Errors::new();
-        check_custom_resource(&mut errors, &kind(&list), &json!({"spec": entries}), Some(&old));
-        assert_eq!(errors.0.iter().map(|cause| &*cause.field).collect::<Vec<_>>(), ["spec[49999]"]);
+        structure(&kind(&list)).check(&mut errors, &json!({"spec": entries}), Some(&old));
+        assert_eq!(errors.causes.iter().map(|cause| &*cause.field).collect::<Vec<_>>(), ["spec[49999]"]);
     }
 
     #[test]
@@ -353,8 +357,12 @@ mod tests {
             (json!([item("c", 0)]), ""),
         ] {
             let mut errors = crate::validation::field::Errors::new();
-            check_custom_resource(&mut errors, &kind(&list), &json!({ "spec": new }), Some(&old));
-            assert_eq!(errors.0.iter().map(|cause| &*cause.field).collect::<Vec<_>>().join(" "), expected, "{new}");
+            structure(&kind(&list)).check(&mut errors, &json!({ "spec": new }), Some(&old));
+            assert_eq!(
+                errors.causes.iter().map(|cause| &*cause.field).collect::<Vec<_>>().join(" "),
+                expected,
+                "{new}"
+            );
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use serde_json::Value;
 
-use crate::{meta, validation::field::str_field};
+use crate::{json::str_field, meta};
 
 /// Labels hollow nodes with their agent's name. The same key is also a field selector on pods, which selects those that
 /// the agent must start or stop: see [`pending_agent`].

@@ -1,4 +1,4 @@
-//! Field paths and error lists, like Kubernetes' `field` package, and accessors for JSON objects.
+//! Field paths and error lists, like Kubernetes' `field` package.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -71,10 +71,16 @@ impl std::fmt::Display for Path<'_> {
     }
 }
 
-/// A list of validation errors. The fields are: the errors so far; the overrides set by [`Errors::nested_errors`], by
-/// path; the errors' total size in bytes; and the rules that apply.
+/// A list of validation errors.
 #[derive(Debug, Default)]
-pub struct Errors(pub Vec<Cause>, Vec<(String, NestedErrors)>, usize, Strictness);
+pub struct Errors {
+    pub causes: Vec<Cause>,
+    /// The overrides set by [`Errors::nested_errors`], by path.
+    overrides: Vec<(String, NestedErrors)>,
+    /// The total size of the errors.
+    bytes: usize,
+    strictness: Strictness,
+}
 
 /// Which validation rules apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -103,12 +109,12 @@ impl Errors {
     }
 
     pub fn with_strictness(strictness: Strictness) -> Self {
-        Self(Vec::new(), Vec::new(), 0, strictness)
+        Self { strictness, ..Self::default() }
     }
 
     /// Guards each pod rule that a stored template may break, unless the rule protects the node: see [`Strictness`].
     pub fn is_strict(&self) -> bool {
-        self.3 == Strictness::Strict
+        self.strictness == Strictness::Strict
     }
 
     // Cold: there are many callers and errors are rare, so this must not be inlined.
@@ -130,13 +136,13 @@ impl Errors {
     }
 
     fn push(&mut self, cause: Cause) {
-        self.2 += cause.message.len() + cause.field.len();
-        self.0.push(cause);
+        self.bytes += cause.message.len() + cause.field.len();
+        self.causes.push(cause);
     }
 
     /// Whether further errors are discarded.
     pub fn is_full(&self) -> bool {
-        self.0.len() >= MAX_ERRORS || self.2 >= MAX_ERROR_BYTES
+        self.causes.len() >= MAX_ERRORS || self.bytes >= MAX_ERROR_BYTES
     }
 
     #[cold]
@@ -253,19 +259,19 @@ impl Errors {
     /// Overrides whether schema rule errors at or below a path are reported. By default they are, unless the path
     /// itself is forbidden or has too many items.
     pub fn nested_errors(&mut self, field_path: &Path<'_>, mode: NestedErrors) {
-        self.1.push((field_path.to_string(), mode));
+        self.overrides.push((field_path.to_string(), mode));
     }
 
     /// Counts the errors at or below a path.
     pub fn count_under(&self, field_path: &Path<'_>) -> usize {
-        if self.0.is_empty() {
+        if self.causes.is_empty() {
             return 0;
         }
         let field_path = field_path.to_string();
         let is_under = |field: &str| {
             field.strip_prefix(&field_path).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
         };
-        self.0.iter().filter(|cause| is_under(&cause.field)).count()
+        self.causes.iter().filter(|cause| is_under(&cause.field)).count()
     }
 
     /// Drops the errors in `range` that are below a forbidden, oversized or suppressed path. Returns how many of them
@@ -276,12 +282,12 @@ impl Errors {
             return range.len();
         }
         let suppressing_reasons = [CauseReason::FieldValueForbidden, CauseReason::FieldValueTooMany];
-        let suppressing = self.0.iter().filter(|cause| suppressing_reasons.contains(&cause.reason));
+        let suppressing = self.causes.iter().filter(|cause| suppressing_reasons.contains(&cause.reason));
         let mut modes: HashMap<&str, NestedErrors> =
             suppressing.map(|cause| (&*cause.field, NestedErrors::Suppress)).collect();
-        modes.extend(self.1.iter().map(|(prefix, mode)| (&**prefix, *mode)));
+        modes.extend(self.overrides.iter().map(|(prefix, mode)| (&**prefix, *mode)));
         let is_suppressed = |prefix: &str| modes.get(prefix) == Some(&NestedErrors::Suppress);
-        let explicit = self.1.iter().filter(|(_, mode)| *mode == NestedErrors::Suppress);
+        let explicit = self.overrides.iter().filter(|(_, mode)| *mode == NestedErrors::Suppress);
         let explicit: HashSet<&str> = explicit.map(|(prefix, _)| &**prefix).collect();
         // Keep the error that forbids a path; only an explicit override drops errors at the path itself.
         let is_dropped = |field: &str| {
@@ -289,14 +295,14 @@ impl Errors {
                 || explicit.contains(field)
         };
         let dropped: Vec<bool> = self
-            .0
+            .causes
             .iter()
             .enumerate()
             .map(|(index, cause)| range.contains(&index) && is_dropped(&cause.field))
             .collect();
         let remaining = range.len() - dropped.iter().filter(|dropped| **dropped).count();
         let mut dropped = dropped.into_iter();
-        self.0.retain(|_| dropped.next() != Some(true));
+        self.causes.retain(|_| dropped.next() != Some(true));
         remaining
     }
 
@@ -337,120 +343,6 @@ pub fn quoted(text: &str) -> String {
     Value::from(text).to_string()
 }
 
-/// Like [`Value::get`] with a string key, but without the function calls of its generic `Index` dispatch.
-pub fn get<'v>(value: &'v Value, key: &str) -> Option<&'v Value> {
-    value.as_object()?.get(key)
-}
-
-fn get_mut<'v>(value: &'v mut Value, key: &str) -> Option<&'v mut Value> {
-    value.as_object_mut()?.get_mut(key)
-}
-
-/// Returns a field, or null if it is unset.
-pub fn member<'v>(value: &'v Value, key: &str) -> &'v Value {
-    get(value, key).unwrap_or(&Value::Null)
-}
-
-/// Returns a string field, or an empty string if it is unset or has another type.
-pub fn str_field<'v>(value: &'v Value, key: &str) -> &'v str {
-    get(value, key).and_then(Value::as_str).unwrap_or_default()
-}
-
-/// Returns a string field that is set and not empty.
-pub fn non_empty_str<'v>(value: &'v Value, key: &str) -> Option<&'v str> {
-    get(value, key).and_then(Value::as_str).filter(|text| !text.is_empty())
-}
-
-pub fn int(value: &Value, key: &str) -> Option<i64> {
-    get(value, key).and_then(Value::as_i64)
-}
-
-/// Whether a boolean field is set to true.
-pub fn is_true(value: &Value, key: &str) -> bool {
-    get(value, key).and_then(Value::as_bool).unwrap_or_default()
-}
-
-/// Returns a list field's items, or none if it is unset.
-pub fn items<'v>(value: &'v Value, key: &str) -> &'v [Value] {
-    get(value, key).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
-}
-
-pub fn items_mut<'v>(value: &'v mut Value, key: &str) -> &'v mut [Value] {
-    get_mut(value, key).and_then(Value::as_array_mut).map(Vec::as_mut_slice).unwrap_or_default()
-}
-
-/// Parses a boolean query parameter: anything but a spelling of false is true.
-pub fn is_truthy(text: &str) -> bool {
-    !matches!(text, "0" | "false" | "False" | "FALSE" | "f" | "F")
-}
-
-/// Iterates over a string map field in key order.
-pub fn entries<'v>(value: &'v Value, key: &str) -> impl Iterator<Item = (&'v str, &'v str)> {
-    let map = get(value, key).and_then(Value::as_object);
-    map.into_iter().flatten().map(|(key, text)| (key.as_str(), text.as_str().unwrap_or_default()))
-}
-
-/// Sets a field that is unset.
-pub fn set_default(value: &mut Value, key: &str, default: impl Into<Value>) {
-    if let Some(fields) = value.as_object_mut()
-        && !fields.contains_key(key)
-    {
-        fields.insert(key.to_owned(), default.into());
-    }
-}
-
-/// Sets a string field that is unset or empty.
-pub fn set_default_str(value: &mut Value, key: &str, default: &str) {
-    if str_field(value, key).is_empty()
-        && let Some(fields) = value.as_object_mut()
-    {
-        fields.insert(key.to_owned(), default.into());
-    }
-}
-
-/// Returns an object field, creating it if it is unset.
-pub fn object_mut<'v>(value: &'v mut Value, key: &str) -> &'v mut Value {
-    if !value.is_object() {
-        *value = Value::Object(serde_json::Map::new());
-    }
-    if member(value, key).is_null() {
-        value[key] = Value::Object(serde_json::Map::new());
-    }
-    get_mut(value, key).expect("the field was just inserted")
-}
-
-/// Appends to a list field, creating it if it is unset.
-pub fn push(value: &mut Value, key: &str, item: Value) {
-    match get_mut(value, key) {
-        Some(Value::Array(items)) => items.push(item),
-        _ => value[key] = vec![item].into(),
-    }
-}
-
-/// Syncs a singular field with the first item of its plural, such as `podCIDR` and `podCIDRs`. If both are set and
-/// differ, the singular replaces the whole list.
-pub fn sync_singular_field(object: &mut Value, single: &str, list: &str) {
-    let first = items(object, list).first().and_then(Value::as_str).unwrap_or_default().to_owned();
-    match non_empty_str(object, single).map(str::to_owned) {
-        Some(singular_value) if singular_value != first => object[list] = [singular_value].as_slice().into(),
-        None if !first.is_empty() => object[single] = first.into(),
-        _ => {}
-    }
-}
-
-/// Copies a field, or its absence.
-pub fn copy_field(to: &mut Value, from: &Value, key: &str) {
-    match (to.as_object_mut(), get(from, key)) {
-        (Some(fields), Some(value)) => {
-            fields.insert(key.to_owned(), value.clone());
-        }
-        (Some(fields), None) => {
-            fields.remove(key);
-        }
-        (None, _) => {}
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -462,7 +354,7 @@ mod tests {
             let mut errors = Errors::new();
             errors.nested_errors(&parent, NestedErrors::Suppress);
             (0..limit + 5).for_each(|index| errors.invalid_str(&parent.index(index), value, ""));
-            assert_eq!(errors.0.len(), limit);
+            assert_eq!(errors.causes.len(), limit);
             assert_eq!(errors.drop_suppressed(0..limit), limit, "a truncated list is not filtered");
         }
     }
@@ -479,7 +371,7 @@ mod tests {
         errors.not_supported(&first.child("p"), "x", &["b", "a"]);
         errors.invalid(&spec.child("replicas"), &(-1).into(), "must be greater than or equal to 0");
         errors.immutable(&spec.child("selector"), Some(&serde_json::json!({"a": 1})), None);
-        let messages: Vec<String> = errors.0.iter().map(Cause::to_string).collect();
+        let messages: Vec<String> = errors.causes.iter().map(Cause::to_string).collect();
         assert_eq!(
             messages,
             [

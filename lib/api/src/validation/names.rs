@@ -1,33 +1,11 @@
-//! Syntax validation for names, labels and annotations, and well-known keys. Each validator returns error messages;
-//! none means valid.
+//! Syntax validation for names, labels and annotations. Each validator returns error messages; none means valid.
 
 use std::net::IpAddr;
 
-use crate::net::cidr;
-
-/// An annotation of the EndpointSlice `default/kubernetes`: all API servers as comma-separated `https://HOST:PORT`,
-/// including those that are not ready or use another port.
-pub const SERVERS_ANNOTATION: &str = "minik8s.io/servers";
-
-/// The taints of nodes that report not ready, and of those that do not report.
-pub const NOT_READY_TAINT: &str = "node.kubernetes.io/not-ready";
-pub const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";
-
-/// Topology labels of nodes and volumes.
-pub const ZONE: &str = "topology.kubernetes.io/zone";
-pub const REGION: &str = "topology.kubernetes.io/region";
-
-/// The time of the change that triggered an endpoints update.
-pub const LAST_CHANGE_ANNOTATION: &str = "endpoints.kubernetes.io/last-change-trigger-time";
-
-/// Marks the mirror pod of a static pod. Mirror pods have no service account.
-pub const MIRROR_POD_ANNOTATION: &str = "kubernetes.io/config.mirror";
-
-/// Set on a Node that its running kubelet re-created after a deletion. The value is the UID of the deleted Node.
-pub const PREVIOUS_UID_ANNOTATION: &str = "minik8s.io/previous-uid";
-
-/// The namespace and name of the ConfigMap with stub domains for cluster DNS, the same as in k3s.
-pub const CUSTOM_DNS: (&str, &str) = ("kube-system", "coredns-custom");
+use crate::{
+    net::cidr,
+    well_known::{REGION_LABEL, ZONE_LABEL},
+};
 
 /// The maximum bytes of a DNS label, a label value, and the name part of a label key.
 pub const LABEL_LIMIT: usize = 63;
@@ -44,8 +22,8 @@ const KUBELET_LABELS: &[&str] = &[
     "beta.kubernetes.io/arch",
     "beta.kubernetes.io/instance-type",
     "node.kubernetes.io/instance-type",
-    ZONE,
-    REGION,
+    ZONE_LABEL,
+    REGION_LABEL,
     "failure-domain.beta.kubernetes.io/zone",
     "failure-domain.beta.kubernetes.io/region",
 ];

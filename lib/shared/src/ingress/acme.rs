@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::kinds::networking::ingress_class;
+use api::net::ingress_class;
 use client::object;
 use k8s_openapi::api::networking::v1::IngressClass;
 

@@ -12,7 +12,7 @@ use std::{
 
 use api::{
     net::ip_family::Family,
-    validation::names::{LAST_CHANGE_ANNOTATION, SERVERS_ANNOTATION},
+    well_known::{LAST_CHANGE_ANNOTATION, SERVERS_ANNOTATION},
 };
 use client::{
     Cached, IdentityRef,

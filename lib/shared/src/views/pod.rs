@@ -6,7 +6,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::meta::quantity::{self, Quantity as Amount};
+use api::{
+    meta::quantity::{self, Quantity as Amount},
+    pod,
+};
 use client::object;
 use k8s_openapi::{
     Metadata, NamespaceResourceScope, Resource,
@@ -21,7 +24,7 @@ use k8s_openapi::{
 };
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::{storage, views::intern::ListInterner};
+use crate::views::intern::ListInterner;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -259,7 +262,7 @@ impl Pod {
         let volumes = self.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         let name = move |volume: &Volume| match &volume.persistent_volume_claim {
             Some(claim) => claim.claim_name.clone(),
-            None => storage::ephemeral_claim_name(object::name(self), &volume.name),
+            None => pod::ephemeral_claim_name(object::name(self), &volume.name),
         };
         volumes.map(name)
     }
@@ -269,7 +272,7 @@ impl Pod {
         let volumes = self.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         volumes
             .filter(|volume| volume.ephemeral.is_some())
-            .map(|volume| storage::ephemeral_claim_name(object::name(self), &volume.name))
+            .map(|volume| pod::ephemeral_claim_name(object::name(self), &volume.name))
     }
 }
 

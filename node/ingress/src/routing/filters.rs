@@ -2,7 +2,7 @@
 
 use std::{ops::Deref, sync::LazyLock};
 
-use api::validation::field::{int, is_true, items, non_empty_str, str_field};
+use api::json::{int, is_true, items, non_empty_str, str_field};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use regex::Regex;
 use serde_json::Value;

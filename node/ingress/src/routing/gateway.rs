@@ -3,14 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{
+    json::{int, items, non_empty_str, str_field},
     meta::{self, time::duration},
     net::gateway::{
         GatewayGraph, Listener, Protocol, anchored_pattern, ca_config_maps, hostnames_intersect, listeners, targets,
     },
-    validation::{
-        field::{int, items, non_empty_str, str_field},
-        regex::Budget,
-    },
+    validation::regex::Budget,
 };
 use client::Key;
 use serde_json::Value;

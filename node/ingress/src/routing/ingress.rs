@@ -7,7 +7,7 @@ mod hosts;
 
 use std::sync::Arc;
 
-use api::{kinds::networking::ingress_class::LEGACY_CLASS_ANNOTATION, net::gateway::Protocol};
+use api::net::{gateway::Protocol, ingress_class::LEGACY_CLASS_ANNOTATION};
 use client::{Key, object};
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressRule};
 use shared::ingress::{AuthServer, BackendProtocol, Cookie, Ports, VerifyClient, default_certificate, is_served};

@@ -268,7 +268,7 @@ fn nodes_spread_over_servers() {
 #[test]
 fn rejects_invalid_server_annotation() {
     let slice = |text: Option<&str>| -> EndpointSlice {
-        let annotations = text.map(|text| serde_json::json!({api::validation::names::SERVERS_ANNOTATION: text}));
+        let annotations = text.map(|text| serde_json::json!({api::well_known::SERVERS_ANNOTATION: text}));
         serde_json::from_value(serde_json::json!({"metadata": {"annotations": annotations}})).expect("a slice")
     };
     let valid = "https://10.0.0.1:6443,https://[fd00::1]:7443";

@@ -3,7 +3,7 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use api::{meta, validation::field::str_field};
+use api::{json::str_field, meta};
 use backup::Reader;
 use serde_json::{Value, json};
 

@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
-use api::{meta, validation::field::items};
+use api::{
+    json::items,
+    meta,
+    well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, VOLUME_NODE_LABEL},
+};
 use serde_json::{Value, json};
-use shared::storage::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, VOLUME_NODE_LABEL};
 
 use crate::commands::backup::manifest::{CLAIM, VOLUME};
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use api::{
+    json::{items, str_field},
     meta,
-    validation::field::{items, str_field},
 };
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};

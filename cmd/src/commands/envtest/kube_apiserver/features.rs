@@ -17,7 +17,7 @@ pub fn check_gate(entry: &str) -> Result<(), String> {
 
 pub fn check_api(entry: &str) -> Result<(), String> {
     let Some((name, requested)) = parse(entry)? else { return Ok(()) };
-    let is_served = api::catalog::built_in().served().any(|kind| match name.strip_prefix("api/").unwrap_or(name) {
+    let is_served = kinds::catalog::built_in().served().any(|kind| match name.strip_prefix("api/").unwrap_or(name) {
         "all" | "ga" => true,
         stage @ ("alpha" | "beta") => kind.version.contains(stage),
         name => name == kind.api_version() || name == format!("{}/{}", kind.api_version(), kind.plural),

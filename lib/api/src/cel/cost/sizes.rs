@@ -12,7 +12,7 @@ use crate::{
         fields::{additional_properties, is_reserved, property_by_cel_name, resource_property},
         types::Type,
     },
-    validation::field::{is_true, items, str_field},
+    json::{is_true, items, str_field},
 };
 
 const MAX_REQUEST_BYTES: u64 = 3 << 20;

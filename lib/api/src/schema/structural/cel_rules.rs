@@ -7,9 +7,10 @@ use serde_json::Value;
 use super::{JsonType, StructuralSchema};
 use crate::{
     cel::{Activation, Cel, Program, Type},
+    json::{is_true, items, non_empty_str, str_field},
     meta::cause::{Cause, CauseReason},
     util::json_path::JsonPath,
-    validation::field::{Errors, Path, is_true, items, non_empty_str, str_field},
+    validation::field::{Errors, Path},
 };
 
 /// A longer result of a `messageExpression` is replaced by the rule's `message`, as in Kubernetes.
@@ -78,13 +79,13 @@ impl StructuralSchema {
     pub fn ratcheting_warnings(&self, value: &Value, old: &Value) -> Vec<String> {
         let mut errors = Errors::new();
         Walk::run(&mut errors, Selection::Ratcheted, &Path::whole(), Node { schema: self, value, old: Some(old) });
-        errors.0.iter().map(Cause::to_string).collect()
+        errors.causes.iter().map(Cause::to_string).collect()
     }
 
     /// A default must pass the rules both when it is first set and when it stays.
     pub(super) fn check_default_rules(&self, errors: &mut Errors, path: &Path<'_>, value: &Value) {
         for old in [None, Some(value)] {
-            if errors.0.is_empty() {
+            if errors.causes.is_empty() {
                 Walk::run(errors, Selection::Enforced, path, Node { schema: self, value, old });
             }
         }
@@ -277,7 +278,7 @@ mod tests {
     fn messages(schema: &Value, value: &Value, old: Option<&Value>) -> String {
         let mut errors = Errors::new();
         StructuralSchema::read(schema).check_rules(&mut errors, value, old);
-        errors.0.iter().map(|cause| cause.message.as_str()).collect::<Vec<_>>().join("; ")
+        errors.causes.iter().map(|cause| cause.message.as_str()).collect::<Vec<_>>().join("; ")
     }
 
     #[test]
@@ -363,7 +364,7 @@ mod tests {
                 "properties": {"map": {"type": "object", "additionalProperties": {"type": "integer"}}}});
             let mut errors = Errors::new();
             StructuralSchema::read(&schema).check_rules(&mut errors, &json!({"map": {}}), None);
-            assert_eq!(errors.0.iter().map(Cause::to_string).collect::<Vec<_>>(), [expected]);
+            assert_eq!(errors.causes.iter().map(Cause::to_string).collect::<Vec<_>>(), [expected]);
         }
     }
 

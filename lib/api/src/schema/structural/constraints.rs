@@ -9,9 +9,9 @@ use regex::Regex;
 use serde_json::Value;
 
 use super::StructuralSchema;
-use crate::validation::{
-    self,
-    field::{is_true, items, non_empty_str},
+use crate::{
+    json::{is_true, items, non_empty_str},
+    validation,
 };
 
 #[derive(Debug, Default)]

@@ -57,7 +57,7 @@ mod tests {
         let schema = StructuralSchema::read(&json!({"type": "object", "properties": {"spec": spec}}));
         let mut errors = Errors::new();
         schema.check(&mut errors, &json!({"spec": new, "other": 1}), Some(&json!({"spec": old})));
-        errors.0.iter().map(|cause| &*cause.field).collect::<Vec<_>>().join(" ")
+        errors.causes.iter().map(|cause| &*cause.field).collect::<Vec<_>>().join(" ")
     }
 
     fn with_rule(rule: &str) -> Value {

@@ -16,17 +16,17 @@ impl StructuralSchema {
         }
         let mut default_errors = Errors::new();
         self.check_value(&mut default_errors, field_path, default, None);
-        if default_errors.0.is_empty() {
+        if default_errors.causes.is_empty() {
             self.check_default_rules(&mut default_errors, field_path, default);
         }
         // Errors about the root have no path, so give them the default's.
         let root_path = Path::whole().to_string();
         default_errors
-            .0
+            .causes
             .iter_mut()
             .filter(|cause| cause.field == root_path)
             .for_each(|cause| cause.field = field_path.to_string());
-        errors.extend(default_errors.0);
+        errors.extend(default_errors.causes);
     }
 }
 

@@ -6,10 +6,11 @@ use serde_json::Value;
 
 use super::{JsonType, StructuralSchema, constraints::Constraints};
 use crate::{
+    json::non_empty_str,
     meta::cause::{Cause, CauseReason},
     schema::ListType,
     validation::{
-        field::{Errors, Path, non_empty_str},
+        field::{Errors, Path},
         formats::has_format,
     },
 };
@@ -42,7 +43,7 @@ impl StructuralSchema {
         let duplicates_in = |object: &Value| {
             let mut duplicates = Errors::new();
             self.check_lists(&mut duplicates, &Path::whole(), object);
-            duplicates.0
+            duplicates.causes
         };
         // As in Kubernetes, one stored duplicate lifts this check for the whole object.
         let duplicates = duplicates_in(object);
@@ -144,7 +145,7 @@ impl StructuralSchema {
 }
 
 fn is_blocked(errors: &Errors) -> bool {
-    errors.0.iter().any(|cause| BLOCKING_REASONS.contains(&cause.reason))
+    errors.causes.iter().any(|cause| BLOCKING_REASONS.contains(&cause.reason))
 }
 
 impl Constraints {
@@ -203,7 +204,7 @@ impl Constraints {
         let errors_of = |subschema: &StructuralSchema| {
             let mut errors = Errors::new();
             subschema.check_value(&mut errors, field_path, value, None);
-            errors.0
+            errors.causes
         };
         // Only the errors of the alternative that came closest to matching are reported.
         let closest = |alternatives: Vec<Vec<Cause>>| alternatives.into_iter().min_by_key(Vec::len).unwrap_or_default();

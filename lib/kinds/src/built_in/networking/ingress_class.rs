@@ -1,0 +1,112 @@
+//! IngressClass: selects the controller for Ingresses.
+
+use api::{
+    json::{non_empty_str, str_field},
+    meta,
+    net::ingress_class::IS_DEFAULT_CLASS_ANNOTATION,
+    validation::{
+        field::{Errors, Path},
+        names,
+    },
+};
+use serde_json::Value;
+
+use crate::{
+    built_in::printer,
+    kind::{Kind, Scope, Strategy},
+    table::{Cell, Column},
+};
+
+pub fn kind() -> Kind {
+    Kind {
+        scope: Scope::Cluster,
+        columns: vec![
+            Column { cell: Cell::Computed, ..Column::name() },
+            Column::string("Controller", "The controller that implements this class.").string_at("/spec/controller"),
+            Column::string("Parameters", "The controller's configuration resource."),
+            Column::age(),
+        ],
+        strategy: &IngressClasses,
+        ..Kind::built_in("networking.k8s.io", "IngressClass", "ingressclasses")
+    }
+}
+
+struct IngressClasses;
+
+impl Strategy for IngressClasses {
+    fn validate(&self, errors: &mut Errors, object: &Value) {
+        let (path, spec) = (Path::root("spec"), &object["spec"]);
+        if let Some(controller) = non_empty_str(spec, "controller") {
+            errors.invalid_each(&path.child("controller"), controller, self::controller_errors(controller));
+        }
+        let Some(parameters) = spec.get("parameters") else { return };
+        let path = path.child("parameters");
+        let namespace_path = path.child("namespace");
+        match (str_field(parameters, "scope"), parameters.get("namespace").and_then(Value::as_str)) {
+            ("Namespace", None) => errors.required(&namespace_path, "`scope` is Namespace"),
+            ("Namespace", Some(namespace)) => {
+                errors.invalid_each(&namespace_path, namespace, names::dns1123_label(namespace))
+            }
+            ("Cluster", Some(_)) => errors.forbidden(&namespace_path, "`scope` is Cluster"),
+            _ => {}
+        }
+    }
+
+    fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+        let is_default = meta::annotation(object, IS_DEFAULT_CLASS_ANNOTATION) == Some("true");
+        let name = format!("{}{}", meta::name(object), if is_default { " (default)" } else { "" });
+        let parameters = object["spec"].get("parameters").map(|parameters| {
+            let group = non_empty_str(parameters, "apiGroup").map(|group| format!(".{group}")).unwrap_or_default();
+            format!("{}{group}/{}", str_field(parameters, "kind"), str_field(parameters, "name"))
+        });
+        vec![name.into(), printer::or_none(parameters.unwrap_or_default()).into()]
+    }
+}
+
+/// Validates a controller name such as `example.com/ingress`.
+fn controller_errors(name: &str) -> Vec<String> {
+    let Some((domain, path)) = name.split_once('/').filter(|(domain, path)| !domain.is_empty() && !path.is_empty())
+    else {
+        return vec!["must be a domain and a path (such as example.com/ingress)".to_owned()];
+    };
+    let mut messages = names::dns1123_subdomain(domain);
+    if !path.bytes().all(|b| b.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&b)) {
+        messages.push("must have a valid HTTP path".to_owned());
+    }
+    messages
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::table;
+
+    #[test]
+    fn validates_controller_and_parameters() {
+        let with_parameters = |parameters: Value| json!({"controller": "a.b/c", "parameters": parameters});
+        let table = [
+            (json!({"controller": "a.b/c"}), ""),
+            (json!({}), "spec.controller"),
+            (json!({"controller": "a"}), "spec.controller"),
+            (json!({"controller": "A/b c"}), "spec.controller spec.controller"),
+            (with_parameters(json!({"kind": "K", "name": "n"})), ""),
+            (with_parameters(json!({"kind": "K", "name": "n", "namespace": "a"})), "spec.parameters.namespace"),
+            (with_parameters(json!({"kind": "K", "name": "n", "scope": "Namespace"})), "spec.parameters.namespace"),
+            (
+                with_parameters(json!({"kind": "K", "name": "a/b", "scope": "x"})),
+                "spec.parameters.name spec.parameters.scope",
+            ),
+        ];
+        for (spec, expected) in table {
+            let mut object = json!({"metadata": {"name": "a"}, "spec": spec});
+            kind().default(&mut object);
+            let fields: Vec<String> = kind().validate(&object).into_iter().map(|cause| cause.field).collect();
+            assert_eq!(fields.join(" "), expected, "{spec}");
+        }
+        let object = json!({"metadata": {"name": "a", "annotations": {IS_DEFAULT_CLASS_ANNOTATION: "true"}},
+            "spec": {"controller": "a.b/c", "parameters": {"apiGroup": "x.y", "kind": "K", "name": "n"}}});
+        assert_eq!(json!(table::cells(&kind(), &object, 0)), json!(["a (default)", "a.b/c", "K.x.y/n", "<unknown>"]));
+    }
+}
