@@ -98,7 +98,7 @@ pub use pki::trust_file::former_ca_hashes;
 pub use registry::node_port_range::NodePortRange;
 pub use request::user::Identity;
 pub use standalone::{AuthorizationModes, CredentialFiles, Standalone};
-pub use util::data_dir::{create_dir as create_private_dir, write_private};
+pub use util::data_dir::create_dir as create_private_dir;
 // For the model of the API server in the controller tests, so that it uses the same logic.
 pub use admission::plugins::resource_quota::charge as charge_quota;
 pub use registry::eviction::consume_budget;

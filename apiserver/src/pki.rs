@@ -35,7 +35,6 @@ use crate::{
     util::{
         self,
         data_dir::{JOIN_TOKEN, SERVER_TOKEN, create_dir, read, write, write_if_changed},
-        hex,
     },
 };
 
@@ -524,7 +523,7 @@ fn token(
     former_cas: &[String],
     flag_value: Option<&str>,
 ) -> Result<JoinToken, Error> {
-    let (path, ca_hash) = (&data_dir.join(file), hex::encode(&Sha256::digest(&ca.der)));
+    let (path, ca_hash) = (&data_dir.join(file), hex::encode(Sha256::digest(&ca.der)));
     let on_disk = read(path)?;
     let secret = match (flag_value, on_disk) {
         (Some(flag_value), _) => parse_token_flag(flag_value, &ca_hash, former_cas)?,
@@ -534,7 +533,7 @@ fn token(
             ["m8s1", _, secret] if !secret.is_empty() => secret.to_owned(),
             _ => return Err(Error::Damaged { path: path.to_owned(), problem: "the file contains no token".into() }),
         },
-        (None, None) => hex::encode(&util::random::bytes::<16>()),
+        (None, None) => hex::encode(util::random::bytes::<16>()),
     };
     let token = JoinToken { ca_hash, secret };
     write_if_changed(path, format!("{token}\n").as_bytes())?;
@@ -558,7 +557,7 @@ pub fn check_token(data_dir: &Path, flag_value: &str) -> Result<(), Error> {
         .map(|pem| parse_certificate(&pem))
         .transpose()
         .map_err(|problem| Error::Damaged { path, problem })?;
-    let ca_hash = ca.map(|der| hex::encode(&Sha256::digest(&der))).unwrap_or_default();
+    let ca_hash = ca.map(|der| hex::encode(Sha256::digest(&der))).unwrap_or_default();
     let secret = parse_token_flag(flag_value, &ca_hash, &trust_file::former_ca_hashes(data_dir)?)?;
     let server_token = read(&data_dir.join(SERVER_TOKEN))?.unwrap_or_default();
     if server_token.trim().rsplit('.').next() == Some(secret.as_str()) {

@@ -3,7 +3,6 @@
 pub mod clock;
 pub mod connection_pool;
 pub mod data_dir;
-pub mod hex;
 pub mod io;
 pub mod kubeconfig_client;
 pub mod random;

@@ -16,6 +16,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
 use shared::views::pod::Pod;
+use utils::backoff::exponential;
 
 use self::deletion_order::PodsPerNode;
 use crate::framework::{
@@ -156,8 +157,8 @@ fn failure_backoff(owned: &[Arc<Pod>], replicas: i32, now: Timestamp) -> Option<
     let recent: Vec<Timestamp> = created.filter(|created| now.duration_since(*created) < FAILURE_WINDOW).collect();
     // One round is as many failed pods as the set has replicas.
     let rounds = recent.len() / usize::try_from(replicas).ok()?.max(1);
-    let doublings = u32::try_from(rounds.checked_sub(1)?).ok()?.min(16);
-    let backoff = (INITIAL_BACKOFF * 2_i32.pow(doublings)).min(MAX_BACKOFF);
+    let doublings = u32::try_from(rounds.checked_sub(1)?).ok()?;
+    let backoff = exponential(INITIAL_BACKOFF, doublings, MAX_BACKOFF);
     pod_util::remaining(recent.into_iter().max()?, backoff.try_into().ok()?, now)
 }
 

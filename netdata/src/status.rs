@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use client::with_causes;
 use tokio::sync::watch;
+use utils::with_causes;
 
 use crate::error::{Error, Result};
 

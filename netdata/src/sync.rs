@@ -31,6 +31,7 @@ use tokio::{
     sync::{mpsc, watch},
     time::{Instant, sleep, sleep_until, timeout},
 };
+use utils::Backoff;
 
 use crate::{
     dns::{self, SharedIndex},
@@ -133,7 +134,7 @@ struct SyncState {
     trigger_times: HashMap<Key, Timestamp>,
     /// Whether the kernel's tables are known to match `rulesets`.
     table_state: TableState,
-    retry_delay: Duration,
+    backoff: Backoff,
     /// Set after a failure. No rules are applied until then.
     retry_at: Option<Instant>,
     /// When to check the tables next; `None` if due. Other events do not postpone it.
@@ -155,7 +156,7 @@ impl SyncState {
             dirty: HashSet::new(),
             trigger_times: HashMap::new(),
             table_state: TableState::Unknown,
-            retry_delay: INITIAL_BACKOFF,
+            backoff: Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF),
             retry_at: None,
             next_table_check: None,
             flows: EndpointsByFrontend::new(),
@@ -487,7 +488,7 @@ impl ServiceProxy {
         let result = result.and_then(|()| if has_v4 { sysctl::enable_route_localnet() } else { Ok(()) });
         self.settings.network_health.record(NetworkComponent::Rules, &result);
         if result.is_ok() {
-            state.retry_delay = INITIAL_BACKOFF;
+            state.backoff.reset();
             *lock(&self.last_synced) = Some(Timestamp::now());
             if has_changes {
                 let (elapsed, now) = (started.elapsed(), Timestamp::now());
@@ -500,8 +501,7 @@ impl ServiceProxy {
         self.syncs.record_failure();
         // The kernel's state is unknown, so the next attempt replaces everything.
         state.table_state = TableState::Unknown;
-        state.retry_at = Some(Instant::now() + state.retry_delay);
-        state.retry_delay = (state.retry_delay * 2).min(MAX_BACKOFF);
+        state.retry_at = Some(Instant::now() + state.backoff.next_delay());
     }
 
     #[tracing::instrument(name = "sync", level = "debug", skip_all, fields(services = state.dirty.len()))]

@@ -11,12 +11,13 @@ use std::{
 use client::{
     ApiServers, Cache, Client, Heartbeat, ListParams,
     events::{EventNote, Recorder},
-    lock, with_causes,
+    lock,
 };
 use futures_util::{FutureExt, future::BoxFuture};
 use k8s_openapi::api::core::v1::{Node, Taint};
 use netdata::podnet::reservations::HeldClaim;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::timeout};
+use utils::with_causes;
 
 use crate::{
     Config, Error,

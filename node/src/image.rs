@@ -63,12 +63,3 @@ pub struct Settings {
     /// Whether the node neither serves image content to other nodes nor fetches it from them.
     pub is_sharing_disabled: bool,
 }
-
-/// Lower-case hexadecimal.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut out, b| {
-        let _ = write!(out, "{b:02x}");
-        out
-    })
-}

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Client, with_causes};
+use client::Client;
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{
@@ -19,6 +19,7 @@ use netdata::{
     },
 };
 use tokio::sync::watch;
+use utils::{Backoff, with_causes};
 
 use crate::{
     Config, Error,
@@ -240,7 +241,7 @@ pub async fn bring_up(
     events: Events,
     publisher: NetworkPublisher,
 ) {
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     let mut last_error = None;
     let network = loop {
         match Netdata::start(settings.clone(), Arc::clone(&claim), client.clone()).await {
@@ -254,8 +255,7 @@ pub async fn bring_up(
                 }
             }
         }
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(BACKOFF_MAX);
+        backoff.sleep().await;
     };
     if last_error.is_some() {
         tracing::warn!("the pod network is up now");

@@ -12,11 +12,11 @@ mod syscalls;
 
 use std::{fs, path::Path, sync::OnceLock};
 
-use client::with_causes;
 use netdata::{
     Family,
     preflight::{self as network, KernelFeature},
 };
+use utils::with_causes;
 
 pub use report::{check_user_namespaces, report};
 

@@ -49,7 +49,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use client::{ApiServers, Cache, Watchdog, lock, object, with_causes};
+use client::{ApiServers, Cache, Watchdog, lock, object};
 use futures_util::FutureExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -59,6 +59,7 @@ use tokio::{
     net::TcpListener,
     sync::{mpsc, watch},
 };
+use utils::with_causes;
 
 use self::{
     auth::TokenAuth,

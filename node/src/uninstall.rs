@@ -6,12 +6,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use client::with_causes;
 use futures_util::{StreamExt, stream};
 use netdata::{
     Netdata,
     podnet::{cni::Attachments, reservations::PriorState},
 };
+use utils::with_causes;
 
 use crate::{
     Config, Error,

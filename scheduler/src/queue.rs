@@ -8,6 +8,7 @@ use std::{
 };
 
 use client::Key;
+use utils::backoff::exponential;
 
 use crate::{filter::RequeueOn, pod_info::PodInfo};
 
@@ -131,7 +132,7 @@ impl SchedulingQueue {
     /// Retries a pod with backoff after a failed binding.
     pub fn retry(&mut self, key: &Key, now: Instant) {
         if let Some(entry) = self.entries.get_mut(key).filter(|e| e.state == State::InFlight) {
-            let wait = INITIAL_BACKOFF.saturating_mul(1 << entry.failures.min(10)).min(MAX_BACKOFF);
+            let wait = exponential(INITIAL_BACKOFF, entry.failures, MAX_BACKOFF);
             entry.failures += 1;
             entry.state = State::Retrying(now + wait);
             self.retrying.insert((now + wait, entry.position), key.clone());

@@ -14,8 +14,9 @@ use serde::Serialize;
 use serde_json::{Map, Value, value::RawValue};
 use tokio::{
     sync::{mpsc, oneshot},
-    time::{sleep, timeout, timeout_at},
+    time::{timeout, timeout_at},
 };
+use utils::Backoff;
 
 use crate::util::{
     clock,
@@ -149,7 +150,7 @@ struct EventList<'a> {
 async fn send_batch(config: &Reloadable<AuditWebhookConfig>, batch: &[String]) {
     let items = batch.iter().filter_map(|line| serde_json::from_str(line).ok()).collect();
     let events = EventList { kind: "EventList", api_version: "audit.k8s.io/v1", metadata: Map::new(), items };
-    let mut backoff = INITIAL_BACKOFF;
+    let mut backoff = Backoff::new(INITIAL_BACKOFF, Duration::MAX);
     for attempt in 1..=MAX_ATTEMPTS {
         let config = config.current();
         let Some(endpoint) = &config.0 else { return };
@@ -158,10 +159,7 @@ async fn send_batch(config: &Reloadable<AuditWebhookConfig>, batch: &[String]) {
             Err(error) if attempt == MAX_ATTEMPTS => {
                 tracing::error!(error, requests = batch.len(), "failed to send events to the audit webhook");
             }
-            Err(_) => {
-                sleep(backoff).await;
-                backoff *= 2;
-            }
+            Err(_) => backoff.sleep().await,
         }
     }
 }

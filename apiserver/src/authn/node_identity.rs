@@ -7,8 +7,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::util::hex;
-
 /// Agents generate 64 characters; a much shorter secret could be guessed from its digest.
 const MIN_SECRET_LEN: usize = 32;
 const MAX_SECRET_LEN: usize = 256;
@@ -145,7 +143,7 @@ fn by_certificate(
 }
 
 fn digest(secret: &str) -> String {
-    hex::encode(&Sha256::digest(secret.as_bytes()))
+    hex::encode(Sha256::digest(secret.as_bytes()))
 }
 
 /// The error message for a name that is taken.

@@ -22,7 +22,7 @@ use crate::{
     request::{body, negotiation::Form},
     response,
     storage::{Storage, encryption::EncryptedStore, keys},
-    util::{self, clock, hex},
+    util::{self, clock},
 };
 
 /// The limit on stored expiring tokens. It stops a runaway script from filling the store.
@@ -114,7 +114,7 @@ fn id_and_secret<'a>(token: &'a str, ca_hash: &str) -> Option<(&'a str, &'a str)
 }
 
 fn digest(secret: &str) -> String {
-    hex::encode(&Sha256::digest(secret.as_bytes()))
+    hex::encode(Sha256::digest(secret.as_bytes()))
 }
 
 pub fn invalid_token() -> Status {
@@ -154,7 +154,7 @@ pub async fn create(app: &App, request: Request<Body>) -> Result<Response<Body>,
         let message = format!("there are {} tokens already: remove some with `minik8s token rm`", existing.len());
         return Err(Status::new(Reason::Forbidden, message));
     }
-    let (id, secret) = (hex::encode(&util::random::bytes::<3>()), hex::encode(&util::random::bytes::<16>()));
+    let (id, secret) = (hex::encode(util::random::bytes::<3>()), hex::encode(util::random::bytes::<16>()));
     let record = Record { secret: digest(&secret), created: now, expires: now + ttl_seconds, note };
     let key = keys::token(&id);
     txn.compare.push(Compare::ModRevision { key: key.clone(), equals: 0 });
@@ -223,7 +223,7 @@ pub async fn rotate(app: &App) -> Result<Response<Body>, Status> {
             "this server was started with --token, which fixes the join token: restart it with another token, or without the flag",
         ));
     }
-    let rotation = hex::encode(&util::random::bytes::<16>());
+    let rotation = hex::encode(util::random::bytes::<16>());
     let then = vec![Op::Put { key: keys::JOIN_TOKEN_ROTATION.into(), value: rotation.clone().into(), lease: None }];
     app.storage.store.txn(Txn { then, ..Txn::default() }).await.map_err(|error| app.storage.failure(error))?;
     let token = app.pki().rotated(&rotation);

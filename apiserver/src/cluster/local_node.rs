@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::{
     authn::node_identity::Liveness,
     pki::{JoinToken, same_secret},
-    util::{self, hex},
+    util,
 };
 
 /// A longer gap between two checks of the Lease restarts the observation: there may have been no leader, so the node
@@ -44,7 +44,7 @@ struct Observation {
 
 impl LocalNode {
     pub fn new(grace: Duration) -> LocalNode {
-        LocalNode { secret: hex::encode(&util::random::bytes::<16>()), grace, observation: Mutex::default() }
+        LocalNode { secret: hex::encode(util::random::bytes::<16>()), grace, observation: Mutex::default() }
     }
 
     pub fn token(&self, ca_hash: &str) -> String {

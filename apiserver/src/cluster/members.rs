@@ -29,6 +29,7 @@ use store::{
     Compare, MEMBERS, MemberChange, MemberInfo, Membership, Op, Operand, Relation, Txn, member_key, prefix_end,
 };
 use tokio::time::Instant;
+use utils::AtomicFile;
 
 use crate::{
     NodePortRange,
@@ -693,7 +694,7 @@ pub fn save_join_response(data_dir: &Path, joined: &ServerJoinResponse) -> Resul
         }
         let path = data_dir.join(name);
         if name == data_dir::JOIN_TOKEN {
-            let result = data_dir::write_private(&path, content.as_bytes());
+            let result = AtomicFile::new(&path).write(content.as_bytes());
             result.map_err(|error| format!("write {}: {error}", path.display()))?;
             continue;
         }
@@ -706,7 +707,8 @@ fn write_once(path: &Path, content: &str) -> Result<(), String> {
     match fs::read_to_string(path) {
         Ok(present) if present == content => Ok(()),
         Ok(_) => Err(format!("{} belongs to another cluster: join with an empty --data-dir", path.display())),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => data_dir::write_private(path, content.as_bytes())
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => AtomicFile::new(path)
+            .write(content.as_bytes())
             .map_err(|error| format!("write {}: {error}", path.display())),
         Err(error) => Err(format!("read {}: {error}", path.display())),
     }

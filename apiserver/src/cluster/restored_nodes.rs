@@ -7,8 +7,9 @@
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use store::Revision;
+use utils::AtomicFile;
 
-use crate::{authn::node_identity::Credentials, util::data_dir::write_private};
+use crate::authn::node_identity::Credentials;
 
 /// Holds the revision of the restored snapshot.
 const FILE: &str = "restored-revision";
@@ -16,7 +17,7 @@ const OPEN_SECONDS: i64 = 24 * 3600;
 
 /// Opens the names of all nodes in a data directory that was restored as of `revision`.
 pub fn open_node_names(data_dir: &Path, revision: Revision) -> io::Result<()> {
-    write_private(&data_dir.join(FILE), revision.to_string().as_bytes())
+    AtomicFile::new(&data_dir.join(FILE)).write(revision.to_string().as_bytes())
 }
 
 /// Returns the restored revision if the name of a node is open. `last_seen` is the latest revision of its Lease and of

@@ -168,8 +168,7 @@ fn pod_target(
 fn authority(backend: &DialTarget) -> String {
     match backend {
         DialTarget::Node { address, port, .. } => std::net::SocketAddr::new(*address, *port).to_string(),
-        DialTarget::Host(host, port) if host.contains(':') => format!("[{host}]:{port}"),
-        DialTarget::Host(host, port) => format!("{host}:{port}"),
+        DialTarget::Host(host, port) => api::net::join_host_port(host, port),
     }
 }
 

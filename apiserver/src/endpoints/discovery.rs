@@ -24,7 +24,6 @@ use crate::{
     endpoints::discovery_cache::Document,
     request::negotiation::{self, Form, header_text},
     response::{self, caches::ResponseCaches},
-    util::hex,
 };
 
 /// Forms of `/api` and `/apis`.

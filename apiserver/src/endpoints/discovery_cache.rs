@@ -12,7 +12,7 @@ use kinds::{catalog::Catalog, openapi, status::Status};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::{request::negotiation::header_text, response, util::hex};
+use crate::{request::negotiation::header_text, response};
 
 /// A cached document with its ETag.
 #[derive(Clone)]

@@ -17,7 +17,7 @@ use crate::{
     error::Error,
     util::{
         data_dir::{read, write, write_if_changed},
-        hex, random,
+        random,
     },
 };
 
@@ -52,7 +52,7 @@ impl Pki {
     /// Generates the next CA, and returns the state in which the rotation to it has begun.
     pub fn begin_rotation(&self, now: i64) -> Result<TrustState, rcgen::Error> {
         // Some clients look for an issuer by its name alone.
-        let name = format!("{COMMON_NAME}-{}", hex::encode(&random::bytes::<4>()));
+        let name = format!("{COMMON_NAME}-{}", hex::encode(random::bytes::<4>()));
         let (pair, root) = generate(&name, now)?;
         let mut cross = params(&name, now);
         cross.use_authority_key_identifier_extension = true;

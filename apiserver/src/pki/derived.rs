@@ -9,8 +9,6 @@ use rcgen::{
 use ring::hkdf;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, pem::PemObject};
 
-use crate::util::hex;
-
 /// HKDF salt and labels. Changing them changes every derived secret.
 const SALT: &[u8] = b"minik8s, of the key of the cluster's CA";
 const KUBELET_CA_LABEL: &[u8] = b"the authority of nodes' servers";

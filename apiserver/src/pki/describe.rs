@@ -5,12 +5,9 @@ use sha2::{Digest, Sha256};
 use tls_verify::clients::{is_issued_by, serial};
 
 use super::{Pki, parse_certificate, validity_of};
-use crate::{
-    request::{
-        certificates::{Authority, Certificate},
-        user::{AUTHENTICATED, Identity},
-    },
-    util::hex,
+use crate::request::{
+    certificates::{Authority, Certificate},
+    user::{AUTHENTICATED, Identity},
 };
 
 impl Pki {
@@ -58,5 +55,5 @@ pub fn fingerprint(pem: &str) -> Option<String> {
 }
 
 fn digest(der: &[u8]) -> String {
-    hex::encode(&Sha256::digest(der))
+    hex::encode(Sha256::digest(der))
 }

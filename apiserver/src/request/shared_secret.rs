@@ -5,7 +5,7 @@ use std::{fmt, num::NonZeroU32};
 
 use ring::{hmac, pbkdf2};
 
-use crate::{pki::same_secret, util::hex};
+use crate::pki::same_secret;
 
 /// The query parameter of `/cacerts` that asks for proofs.
 pub const PROOF_PARAMETER: &str = "proof";

@@ -3,8 +3,6 @@
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::util::hex;
-
 /// The issuer and the default audience of service-account tokens.
 pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 pub const MASTERS: &str = "system:masters";
@@ -48,7 +46,7 @@ impl Identity {
         let organizations = certificate.subject().iter_organization();
         let mut groups: Vec<String> = organizations.filter_map(|o| Some(o.as_str().ok()?.to_owned())).collect();
         groups.push(AUTHENTICATED.into());
-        let credential = format!("X509SHA256={}", hex::encode(&Sha256::digest(der)));
+        let credential = format!("X509SHA256={}", hex::encode(Sha256::digest(der)));
         Some(Self { user, groups, extra: vec![(CREDENTIAL.into(), vec![credential])], ..Self::default() })
     }
 

@@ -2,13 +2,15 @@
 //! or the new content.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs::{self, OpenOptions},
+    collections::BTreeMap,
+    fs,
     io::Write,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
-    path::{Path, PathBuf},
-    sync::{Condvar, Mutex, MutexGuard, PoisonError},
+    path::Path,
+    sync::PoisonError,
 };
+
+use utils::AtomicFile;
 
 use crate::error::Error;
 
@@ -55,78 +57,11 @@ pub fn write_if_changed(path: &Path, content: &[u8]) -> Result<(), Error> {
     write(path, content)
 }
 
-/// Like [`write_private`], with an actionable error.
-pub fn write(path: &Path, content: &[u8]) -> Result<(), Error> {
-    write_private(path, content).map_err(|source| Error::File { action: "write", path: path.to_owned(), source })
-}
-
 /// Atomically writes a file with mode 0600. Its directory must exist.
-pub fn write_private(path: &Path, content: &[u8]) -> std::io::Result<()> {
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // Append the suffix instead of replacing the extension, so that `ca.crt` and `ca.key` get different temporary
-    // files.
-    let mut temp_path = path.to_owned();
-    temp_path.as_mut_os_string().push(".draft");
-    // Concurrent writers of one file would remove or half-publish each other's temporary file.
-    let _lock = TempFileLock::acquire(&temp_path);
-    let attempt = || {
-        match fs::remove_file(&temp_path) {
-            Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(e),
-            _ => {}
-        }
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(&temp_path, path)?;
-        fs::File::open(dir)?.sync_all()
-    };
-    attempt().inspect_err(|_| {
-        // Do not leave a partial file on a full disk.
-        let _ = fs::remove_file(&temp_path);
+pub fn write(path: &Path, content: &[u8]) -> Result<(), Error> {
+    AtomicFile::new(path).write(content).map_err(|source| Error::File {
+        action: "write",
+        path: path.to_owned(),
+        source,
     })
-}
-
-/// The temporary files being written, and a condition variable that is notified when one is released.
-static TEMP_FILES: (Mutex<BTreeSet<PathBuf>>, Condvar) = (Mutex::new(BTreeSet::new()), Condvar::new());
-
-/// An in-process lock on a temporary file.
-struct TempFileLock<'a>(&'a Path);
-
-impl TempFileLock<'_> {
-    fn acquire(path: &Path) -> TempFileLock<'_> {
-        let guard = TEMP_FILES.1.wait_while(Self::locked_paths(), |paths| paths.contains(path));
-        guard.unwrap_or_else(PoisonError::into_inner).insert(path.to_owned());
-        TempFileLock(path)
-    }
-
-    fn locked_paths() -> MutexGuard<'static, BTreeSet<PathBuf>> {
-        TEMP_FILES.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for TempFileLock<'_> {
-    fn drop(&mut self) {
-        Self::locked_paths().remove(self.0);
-        TEMP_FILES.1.notify_all();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn concurrent_writes_are_atomic() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("token");
-        std::thread::scope(|scope| {
-            for letter in b'a'..b'i' {
-                let path = &path;
-                scope.spawn(move || (0..5).for_each(|_| write(path, &[letter; 5000]).expect("written")));
-            }
-        });
-        let text = read(&path).expect("readable").expect("there");
-        assert!(text.len() == 5000 && text.bytes().all(|byte| byte == text.as_bytes()[0]), "{text}");
-        assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 1, "no temporary file remains");
-    }
 }

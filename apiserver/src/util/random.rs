@@ -2,8 +2,6 @@
 
 use ring::rand::{SecureRandom, SystemRandom};
 
-use crate::util::hex;
-
 /// # Panics
 /// When the operating system has no random source, as nothing here can be safe then.
 pub fn bytes<const N: usize>() -> [u8; N] {
@@ -24,7 +22,7 @@ pub fn uid() -> String {
     // Set the version and variant bits (RFC 9562).
     octets[6] = octets[6] & 0x0f | 0x40;
     octets[8] = octets[8] & 0x3f | 0x80;
-    let digits = hex::encode(&octets);
+    let digits = hex::encode(octets);
     format!("{}-{}-{}-{}-{}", &digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..])
 }
 

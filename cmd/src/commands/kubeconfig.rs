@@ -5,13 +5,14 @@ pub mod destination;
 use std::{
     fs,
     io::Write,
-    os::unix::fs::{MetadataExt, OpenOptionsExt, chown},
+    os::unix::fs::{MetadataExt, OpenOptionsExt, fchown},
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context, Result, bail, ensure};
 use destination::Destination;
 use serde_json::{Map, Value, json};
+use utils::AtomicFile;
 
 use crate::cli::flags::Kubeconfig;
 
@@ -285,17 +286,13 @@ fn merge_into(file: &Path, access: &ClusterAccess, select: Select) -> Result<(St
 
 /// Replaces a file atomically, with mode 0600.
 fn replace(file: &Path, text: &str) -> std::io::Result<()> {
-    let new = with_suffix(file, ".new");
-    // Left over from an interrupted run.
-    let _ = fs::remove_file(&new);
-    let mut temp_file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
-    temp_file.write_all(text.as_bytes())?;
-    if let Ok(old) = fs::metadata(file) {
-        // Keep the owner when run with sudo. If that is not permitted, the user is the owner already.
-        let _ = chown(&new, Some(old.uid()), Some(old.gid()));
-    }
-    temp_file.sync_all()?;
-    fs::rename(&new, file)
+    AtomicFile::new(file).write_with(|new| {
+        if let Ok(old) = fs::metadata(file) {
+            // Keep the owner when run with sudo. If that is not permitted, the user is the owner already.
+            let _ = fchown(&*new, Some(old.uid()), Some(old.gid()));
+        }
+        new.write_all(text.as_bytes())
+    })
 }
 
 fn with_suffix(file: &Path, suffix: &str) -> PathBuf {

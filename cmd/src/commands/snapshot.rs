@@ -13,8 +13,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use apiserver::{SnapshotArchive, Snapshots, create_private_dir, request::paths, write_private};
+use apiserver::{SnapshotArchive, Snapshots, create_private_dir, request::paths};
 use store::SnapshotSummary;
+use utils::AtomicFile;
 
 use self::{
     passphrase::Passphrase,
@@ -139,7 +140,9 @@ fn write_verified(out: &mut impl Write, archive: Vec<u8>, passphrase: Option<&Pa
 /// Writes an archive and verifies it by reading it back.
 pub fn save(file: &Path, archive: &[u8], passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
     let sealed = passphrase.map(|passphrase| passphrase::seal(passphrase, archive)).transpose()?;
-    write_private(file, sealed.as_deref().unwrap_or(archive)).with_context(|| format!("write {}", file.display()))?;
+    AtomicFile::new(file)
+        .write(sealed.as_deref().unwrap_or(archive))
+        .with_context(|| format!("write {}", file.display()))?;
     let inspected = inspect(file, passphrase);
     if inspected.is_err() {
         // Do not leave a corrupt file that looks like a valid backup.
@@ -239,8 +242,8 @@ fn time_until_due(newest: Option<SystemTime>, started: SystemTime, now: SystemTi
 /// Writes a scheduled snapshot, and removes the oldest ones beyond `keep`.
 fn save_and_prune(dir: &Path, snapshot_archive: &SnapshotArchive, schedule: &Schedule) -> Result<()> {
     create_private_dir(dir)?;
-    // `write_private` names its temporary files `*.draft`.
-    for temp_file in list_dir(dir, "draft")? {
+    // `AtomicFile` names its temporary files `*.next`, and earlier releases `*.draft`.
+    for temp_file in [list_dir(dir, "next")?, list_dir(dir, "draft")?].concat() {
         // Left behind by a crash.
         fs::remove_file(&temp_file).with_context(|| format!("remove {}", temp_file.display()))?;
     }
@@ -293,6 +296,7 @@ mod tests {
             fs::write(path_of(name), "").expect("written");
         }
         fs::write(path_of("x.snapshot.draft"), "").expect("written");
+        fs::write(path_of("x.snapshot.next"), "").expect("written");
         // An unreadable snapshot is discarded and does not evict a valid one.
         let schedule = Schedule { interval: Duration::from_secs(1), keep: 2, passphrase: None };
         let snapshot_archive = SnapshotArchive { revision: 9, archive: b"nothing".to_vec() };

@@ -1,6 +1,7 @@
 //! Why an order failed. The messages become events.
 
-use client::{Key, with_causes};
+use client::Key;
+use utils::with_causes;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

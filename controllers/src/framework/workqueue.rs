@@ -8,6 +8,7 @@ use std::{
 
 use client::Key;
 use jiff::Timestamp;
+use utils::backoff::exponential;
 
 /// A stale cache catches up within this many retries. Further conflicts have another cause, such as an unrelated object
 /// with the same name.
@@ -154,7 +155,7 @@ impl WorkQueue {
 }
 
 fn backoff_delay(failures: u32) -> Duration {
-    INITIAL_BACKOFF.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(MAX_BACKOFF)
+    exponential(INITIAL_BACKOFF, failures.saturating_sub(1), MAX_BACKOFF)
 }
 
 fn saturating_add(now: Timestamp, after: Duration) -> Timestamp {

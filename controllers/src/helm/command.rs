@@ -119,7 +119,7 @@ impl Builder {
     }
 
     fn finish(self) -> Command {
-        Command { input_hash: hex(&self.hash.finalize()), ..self.command }
+        Command { input_hash: hex::encode(self.hash.finalize()), ..self.command }
     }
 
     fn add_chart(&mut self, spec: &Value) -> Result<(), String> {
@@ -278,8 +278,4 @@ fn check_fields<T: Serialize + DeserializeOwned>(spec: &Value, field: &str) -> R
         Some(unknown) => Err(format!("spec.{field}: unknown or empty fields: {unknown}")),
         None => Ok(()),
     }
-}
-
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

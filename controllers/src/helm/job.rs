@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 
 use super::{
     Input,
-    command::{self, CREDENTIALS, Command, INPUT_DIR},
+    command::{CREDENTIALS, Command, INPUT_DIR},
     release::RUN_LABEL,
 };
 use crate::framework::plan::{Action, EventNote, ObjectRef, Plan, Resource, Step, Write, reference};
@@ -56,7 +56,7 @@ pub fn jobs(chart: &Key) -> [ObjectRef; 2] {
     ["install", "delete"].map(|action| {
         let mut name = format!("helm-{action}-{}", chart.name);
         if name.len() > MAX_NAME_BYTES {
-            let suffix = command::hex(&Sha256::digest(&name)[..4]);
+            let suffix = hex::encode(&Sha256::digest(&name)[..4]);
             name.truncate(MAX_NAME_BYTES - suffix.len());
             name += &suffix;
         }

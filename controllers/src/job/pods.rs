@@ -17,6 +17,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use shared::views::pod::Pod;
+use utils::backoff::exponential;
 
 use super::{TRACKING_FINALIZER, policy};
 use crate::{
@@ -102,7 +103,7 @@ impl PodBackoff {
     pub fn remaining_delay(&self, now: Timestamp) -> Option<Duration> {
         let recent = self.failures.values().filter(|ended| self.last_success.is_none_or(|success| **ended > success));
         let doublings = u32::try_from(recent.clone().count()).ok()?.checked_sub(1)?;
-        pod_util::remaining(*recent.max()?, (INITIAL_BACKOFF * 2_u32.pow(doublings)).min(MAX_BACKOFF), now)
+        pod_util::remaining(*recent.max()?, exponential(INITIAL_BACKOFF, doublings, MAX_BACKOFF), now)
     }
 }
 

@@ -7,7 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Each crate's directory, its name, and the workspace crates that it may depend on. There are no cycles.
+/// Each crate's directory, its name, and the workspace crates that it may depend on besides `utils`. There are no
+/// cycles.
 const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     (
         "cmd",
@@ -37,6 +38,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     ("lib/kinds", "kinds", &["api"]),
     ("lib/shared", "shared", &["api", "client"]),
     ("lib/tls-verify", "tls-verify", &[]),
+    ("lib/utils", "utils", &[]),
     ("store", "store", &[]),
     ("lib/backup", "backup", &[]),
     ("scheduler", "scheduler", &["api", "client", "shared"]),
@@ -76,7 +78,10 @@ fn crates_have_only_allowed_dependencies() {
             manifest.split("[dependencies]").nth(1).and_then(|d| d.split("\n[").next()).unwrap_or_default();
         for line in dependencies.lines() {
             let used = line.split(['.', ' ', '=']).next().unwrap_or_default();
-            assert!(!workspace_crates.contains(&used) || allowed.contains(&used), "{name} must not use {used}");
+            assert!(
+                !workspace_crates.contains(&used) || used == "utils" || allowed.contains(&used),
+                "{name} must not use {used}"
+            );
         }
     }
 }

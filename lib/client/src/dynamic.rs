@@ -16,7 +16,7 @@ use crate::{
     object::parse_revision,
     partial_metadata::{Metadata, MetadataOnly, decode_metadata},
     request::{DeleteOptions, List, ResourcePath, with_query},
-    watch::{self, Line, Watch, WatchBackoff},
+    watch::{self, Line, Watch},
     watchdog::{Heartbeat, supervise},
 };
 
@@ -154,7 +154,8 @@ impl Client {
         sender: &EventSender<K, T>,
         heartbeat: &Heartbeat,
     ) {
-        let (mut backoff, mut revision) = (WatchBackoff::new(), None);
+        let mut backoff = watch::BACKOFF;
+        let mut revision = None;
         while !sender.is_closed() {
             let previous_revision = revision;
             let attempt = self.list_and_watch(kind, &mut revision, sender, heartbeat).await;
@@ -168,7 +169,7 @@ impl Client {
                     revision = None;
                 }
             }
-            tokio::time::sleep(backoff.next()).await;
+            backoff.sleep().await;
         }
     }
 

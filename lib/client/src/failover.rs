@@ -15,6 +15,7 @@ use std::{
 use http::StatusCode;
 use rustls::CertificateError;
 use tokio::{sync::watch, task::JoinSet, time::sleep};
+use utils::Backoff;
 
 use crate::transport::BoxError;
 
@@ -186,7 +187,7 @@ fn trim_url(server: &str) -> &str {
 
 /// Probes until a server is ready or the client is dropped.
 async fn search(inner: Weak<Inner>, mut suspect: Option<Suspect>) {
-    let mut backoff = INITIAL_BACKOFF;
+    let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
     loop {
         let Some((known, first_choice, client)) = inner.upgrade().map(|inner| {
             let state = inner.state.borrow();
@@ -230,8 +231,7 @@ async fn search(inner: Weak<Inner>, mut suspect: Option<Suspect>) {
             }
         }
         drop(inner);
-        sleep(backoff).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        backoff.sleep().await;
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{
     object::Key,
     request::{self, ListParams, Pages},
     type_info::{AnyChange, AnyObject, TypeInfo},
-    watch::{self, Event, Watch, WatchBackoff},
+    watch::{self, Event, Watch},
     watchdog::{Heartbeat, supervise},
 };
 
@@ -378,7 +378,7 @@ fn component_name(kind: &TypeInfo, params: &ListParams) -> String {
 
 /// Keeps the cache current until the informer is dropped.
 async fn run(client: Client, params: ListParams, shared: Arc<Shared>, heartbeat: Arc<Heartbeat>) {
-    let mut backoff = WatchBackoff::new();
+    let mut backoff = watch::BACKOFF;
     // Whether the next attempt can skip the list and resume the watch.
     let mut listed = false;
     loop {
@@ -400,7 +400,7 @@ async fn run(client: Client, params: ListParams, shared: Arc<Shared>, heartbeat:
                     && !matches!(error, Error::Decode { .. });
             }
         }
-        tokio::time::sleep(backoff.next()).await;
+        backoff.sleep().await;
     }
 }
 

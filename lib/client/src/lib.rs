@@ -1,6 +1,6 @@
 //! The API client that all components use to read, watch and write objects (client-go's role).
 //!
-//! - Requests: [`Client`] (HTTPS or in-process), [`request`], [`transport`], [`failover`], [`error`], `error_chain`
+//! - Requests: [`Client`] (HTTPS or in-process), [`request`], [`transport`], [`failover`], [`error`]
 //! - Informers: [`cache`] (typed, one per kind and client), [`informer`] (type-erased), `indexer`, `watch`,
 //!   `type_info`, [`checked_cache`] (readable only once synced)
 //! - Kinds known at run time: [`dynamic`], `partial_metadata`
@@ -9,7 +9,7 @@
 //! - [`events`]: the Event recorder
 //! - [`state_file`]: saves cached objects, so that a node can start while no server is reachable
 //! - [`watchdog`]: heartbeats, and restarts of stalled components
-//! - Runtime helpers: `runtime_thread`, `mutex`
+//! - Runtime helpers: `mutex`
 //!
 //! Invariant: there is one cache per cached type and set of selectors. All callers of [`Client::cache`] share it, as do
 //! clients joined by [`Client::with_caches_of`].
@@ -18,7 +18,6 @@
 //! that existed.
 
 mod client;
-mod error_chain;
 
 pub mod cache;
 pub mod checked_cache;
@@ -34,7 +33,6 @@ mod mutex;
 pub mod object;
 mod partial_metadata;
 pub mod request;
-mod runtime_thread;
 pub mod state_file;
 pub mod transport;
 mod type_info;
@@ -47,14 +45,12 @@ pub use client::{Client, HttpsClient, RequestContent};
 pub use decode::Undecodable;
 pub use dynamic::DynamicEvent;
 pub use error::{Error, Result};
-pub use error_chain::with_causes;
 pub use failover::ApiServers;
 pub use informer::Informer;
 pub use mutex::lock;
 pub use object::{Key, Object};
 pub use partial_metadata::Metadata;
 pub use request::{DeleteOptions, List, ListParams, Patch, Preconditions, Propagation};
-pub use runtime_thread::RuntimeThread;
 pub use transport::{Credentials, HttpsConfig, Transport};
 pub use type_info::{AnyChange, Cached, Change, IdentityRef};
 pub use watchdog::{Heartbeat, Watchdog, supervise};

@@ -5,7 +5,7 @@
 //! fatal: each is logged.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::{self, ErrorKind, Read, Write},
     os::unix::fs::OpenOptionsExt,
     path::PathBuf,
@@ -16,6 +16,7 @@ use std::{
 use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
+use utils::AtomicFile;
 
 use crate::mutex::lock;
 
@@ -107,15 +108,10 @@ impl Inner {
         if self.header.as_ref() == Some(&header) {
             return Ok(());
         }
-        let temporary = self.path.with_extension("next");
-        let write = || {
-            let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+        AtomicFile::new(&self.path).write_with(|file| {
             file.write_all(header.as_bytes())?;
-            file.write_all(json)?;
-            file.sync_all()?;
-            fs::rename(&temporary, &self.path)
-        };
-        write().inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+            file.write_all(json)
+        })?;
         self.header = Some(header);
         Ok(())
     }

@@ -8,6 +8,7 @@ use http_body_util::BodyExt;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use utils::Backoff;
 
 use crate::{
     client::Client,
@@ -38,28 +39,7 @@ pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(200);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reconnect quickly at first, and then at least every five seconds.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
-
-/// Exponential backoff between list or watch attempts.
-pub(crate) struct WatchBackoff(Duration);
-
-impl WatchBackoff {
-    pub(crate) fn new() -> WatchBackoff {
-        WatchBackoff(INITIAL_BACKOFF)
-    }
-
-    /// Resets the delay after progress.
-    pub(crate) fn reset(&mut self) {
-        self.0 = INITIAL_BACKOFF;
-    }
-
-    pub(crate) fn next(&mut self) -> Duration {
-        let delay = self.0;
-        self.0 = (delay * 2).min(MAX_BACKOFF);
-        delay
-    }
-}
+pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
 
 /// Logs a failed list or watch. Warns once about errors that need an operator; other interruptions are normal.
 pub(crate) fn log_failure(kind: &str, error: &Error, heartbeat: &Heartbeat) {
@@ -246,14 +226,5 @@ mod tests {
             assert_eq!(Line::read(text.as_bytes()).expect("a line"), line, "{text}");
         }
         assert!(Line::read(br#"{"type":"ADDED"}"#).is_err());
-    }
-
-    #[test]
-    fn backoff_doubles_until_reset() {
-        let mut backoff = WatchBackoff::new();
-        let waits: Vec<u128> = (0..9).map(|_| backoff.next().as_millis()).collect();
-        assert_eq!(waits, [50, 100, 200, 400, 800, 1600, 3200, 5000, 5000]);
-        backoff.reset();
-        assert_eq!(backoff.next(), INITIAL_BACKOFF);
     }
 }

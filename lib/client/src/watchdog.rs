@@ -15,6 +15,7 @@ use std::{
 use api::metrics::{ComponentHealth, MetricType, MetricsPage};
 use futures_util::FutureExt;
 use tokio::time::Instant;
+use utils::Backoff;
 
 /// The first delay after a panic. It doubles up to the component's stall timeout.
 const INITIAL_RESTART_DELAY: Duration = Duration::from_millis(100);
@@ -184,7 +185,7 @@ impl Watchdog {
 /// Runs a component until it returns. If it panics or stalls, drops its future and calls `start` again, so the future
 /// must be safe to cancel and restart.
 pub async fn supervise<F: Future<Output = ()>>(heartbeat: &Heartbeat, mut start: impl FnMut() -> F) {
-    let mut delay = INITIAL_RESTART_DELAY;
+    let mut backoff = Backoff::new(INITIAL_RESTART_DELAY, heartbeat.stall_timeout);
     let mut was_stalled = false;
     loop {
         let last_beat = heartbeat.last_beat_millis.load(Ordering::Relaxed);
@@ -207,8 +208,10 @@ pub async fn supervise<F: Future<Output = ()>>(heartbeat: &Heartbeat, mut start:
             continue;
         }
         tracing::error!(part, "component panicked; restarting it");
-        delay = if made_progress { INITIAL_RESTART_DELAY } else { (delay * 2).min(heartbeat.stall_timeout) };
-        tokio::time::sleep(delay).await;
+        if made_progress {
+            backoff.reset();
+        }
+        backoff.sleep().await;
     }
 }
 

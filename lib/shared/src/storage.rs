@@ -120,7 +120,7 @@ pub fn is_block(volume: &PersistentVolume) -> bool {
 /// Returns the name of the VolumeAttachment for a volume and a node.
 pub fn attachment_name(volume: &CSIPersistentVolumeSource, node: &str) -> String {
     let digest = Sha256::digest([&volume.volume_handle, &volume.driver, node].concat());
-    format!("csi-{}", digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+    format!("csi-{}", hex::encode(digest))
 }
 
 /// Returns the name of a CSI volume in a Node's `status.volumesInUse`.

@@ -12,7 +12,7 @@ use std::{
 };
 
 use api::net::ip_family::Family;
-use client::{Cache, CacheUpdate, Client, Heartbeat, Subscription, events::EventNote, with_causes};
+use client::{Cache, CacheUpdate, Client, Heartbeat, Subscription, events::EventNote};
 use futures_util::{TryFutureExt, future::join_all};
 use k8s_openapi::api::core::v1::Node;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
@@ -20,6 +20,7 @@ use tokio::{
     net::{TcpStream, UdpSocket},
     time::{Instant, interval, sleep_until, timeout},
 };
+use utils::with_causes;
 
 use crate::{
     connectivity::plan::{self, Fallback, ProbeResult, Target},

@@ -7,7 +7,6 @@ use api::net::{
     cidr::Cidr,
     ip_family::{Dual, Family, HasIpFamily},
 };
-use client::with_causes;
 use rtnetlink::{
     LinkMessageBuilder, LinkUnspec, LinkVeth,
     packet_route::{
@@ -16,6 +15,7 @@ use rtnetlink::{
     },
 };
 use tokio::time::sleep;
+use utils::with_causes;
 
 use super::{netns::Netns, subnet};
 use crate::{

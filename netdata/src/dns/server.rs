@@ -10,7 +10,7 @@ use std::{
 
 use api::metrics::MetricsPage;
 use async_trait::async_trait;
-use client::{Client, RuntimeThread, events::Recorder, state_file::StateFile};
+use client::{Client, events::Recorder, state_file::StateFile};
 use hickory_proto::{
     op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode},
     rr::{DNSClass, Name, RData, Record, RecordType},
@@ -28,6 +28,7 @@ use tokio::{
     net::{TcpListener, UdpSocket},
     time::{sleep, timeout},
 };
+use utils::RuntimeThread;
 
 use super::{
     LISTEN_PORT,

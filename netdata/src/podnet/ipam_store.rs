@@ -12,6 +12,7 @@ use std::{
 use api::net::{cidr::Cidr, ip_family::Dual};
 use nix::sys::statfs::{FsType, statfs};
 use serde::{Deserialize, Serialize};
+use utils::AtomicFile;
 
 use crate::{
     error::{Error, Result},
@@ -46,8 +47,12 @@ impl IpamStore {
         let path = self.dir.join(ip.to_string());
         let temp = self.dir.join(format!(".{ip}"));
         let bytes = serde_json::to_vec(record).unwrap_or_default();
-        fs::write(&temp, bytes).map_err(Error::file("write", &temp))?;
-        fs::rename(&temp, &path).map_err(Error::file("rename to", &path))
+        AtomicFile::new(&path)
+            .temp_path(temp)
+            .mode(0o644)
+            .without_sync()
+            .write(bytes)
+            .map_err(Error::file("write", &path))
     }
 
     pub fn get(&self, ip: IpAddr) -> Option<IpRecord> {

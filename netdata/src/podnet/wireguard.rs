@@ -15,18 +15,21 @@ mod socket;
 use std::{
     collections::BTreeSet,
     fs::{self, File},
-    io::{self, Read, Write},
+    io::{self, Read},
     net::{IpAddr, Ipv4Addr, UdpSocket},
-    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use api::net::ip_family::{Dual, Family, HasIpFamily};
 use k8s_openapi::api::core::v1::Node;
+use messages::Request;
 use nix::{errno::Errno, libc};
+use plan::Identity;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkWireguard, packet_route::route::RouteAttribute};
+use socket::Socket;
 use tokio::task::spawn_blocking;
+use utils::AtomicFile;
 
 use crate::{
     Config,
@@ -39,9 +42,6 @@ use crate::{
         links::{Links, is_errno, route_to},
     },
 };
-use messages::Request;
-use plan::Identity;
-use socket::Socket;
 
 /// The default WireGuard port.
 pub const PORT: u16 = 51820;
@@ -199,12 +199,9 @@ fn set_peers(config: &Config, other_nodes: &[Arc<Node>]) -> Result<(Identity, BT
 /// Reads or generates the private key. Any 32 bytes are valid, since the kernel clamps them.
 fn private_key(path: &Path) -> io::Result<[u8; 32]> {
     if !path.exists() {
-        let (mut key, new) = ([0; 32], path.with_extension("new"));
+        let mut key = [0; 32];
         File::open("/dev/urandom")?.read_exact(&mut key)?;
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        file.write_all(&key)?;
-        file.sync_all()?;
-        fs::rename(new, path)?;
+        AtomicFile::new(path).write(key)?;
     }
     fs::read(path)?
         .try_into()

@@ -40,6 +40,7 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::TlsAcceptor;
+use utils::AtomicFile;
 
 use self::{
     request_target::{EscapingStream, RawQueries},
@@ -164,8 +165,8 @@ impl PortListeners {
         let open: String = self.accept_loops.keys().map(|address| format!("{address}\n")).collect();
         if open != self.saved_addresses_text {
             // Write atomically. No fsync is needed, since no client waits through a power loss.
-            let (file, next) = (self.dir.join(ADDRESSES_FILE), self.dir.join(format!("{ADDRESSES_FILE}.next")));
-            if let Err(error) = fs::write(&next, &open).and_then(|()| fs::rename(&next, file)) {
+            let file = self.dir.join(ADDRESSES_FILE);
+            if let Err(error) = AtomicFile::new(&file).mode(0o644).without_sync().write(&open) {
                 tracing::warn!(%error, "failed to save the listening addresses; clients will be refused during an agent restart");
             }
             self.saved_addresses_text = open;

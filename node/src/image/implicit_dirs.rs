@@ -5,17 +5,20 @@
 //! the overlay. Each layer therefore records its implicit directories, and an affected image gets an extra top layer
 //! with only the corrected directories: the fix-up layer.
 
-use std::collections::BTreeSet;
-use std::fs;
-use std::io;
-use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt},
+    path::{Path, PathBuf},
+};
 
 use sha2::{Digest, Sha256};
 
-use super::manifest::Layer;
-use super::store::{ImageStore, TempEntry};
-use super::{ImageError, hex};
+use super::{
+    ImageError,
+    manifest::Layer,
+    store::{ImageStore, TempEntry},
+};
 
 /// An unpacked layer and its implicit directories.
 struct StackedLayer {
@@ -122,7 +125,7 @@ fn fixup_digest(layers: &[Layer]) -> String {
     let mut hash = Sha256::new();
     hash.update("implied directories of\n");
     layers.iter().for_each(|l| hash.update(format!("{}\n", l.digest)));
-    format!("sha256:{}", hex(&hash.finalize()))
+    format!("sha256:{}", hex::encode(hash.finalize()))
 }
 
 /// How a layer's entry at a path affects lower layers.
@@ -214,7 +217,7 @@ mod tests {
             tar.append_data(&mut header, path, io::empty()).unwrap();
         }
         let bytes = tar.into_inner().unwrap();
-        let digest = format!("sha256:{}", hex(&Sha256::digest(name)));
+        let digest = format!("sha256:{}", hex::encode(Sha256::digest(name)));
         let layer = Layer { digest, size: bytes.len() as u64, diff_id: None, content: Content::Archive };
         let file = store.root().join("layer.tar");
         fs::write(&file, &bytes).unwrap();

@@ -1,17 +1,21 @@
 //! Imports images from `docker save` and OCI layout tar files.
 
-use std::fs;
-use std::io::{self, Seek};
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    fs,
+    io::{self, Seek},
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use nix::fcntl::OFlag;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
 use super::{
-    Image, ImageError, ImageStore, Reference, go_json, hex,
+    Image, ImageError, ImageStore, Reference, go_json,
     leases::LayerPin,
     manifest::{ConfigFile, Descriptor, Layer, MAX_INDEX_DEPTH, Manifest},
     pull_authorization::Access,
@@ -256,7 +260,7 @@ impl Import<'_> {
         let mut file = fs::File::from(self.open(path)?);
         let mut hash = Sha256::new();
         let size = io::copy(&mut file, &mut hash).map_err(|e| import_error(self.name, format!("{path}: {e}")))?;
-        Ok((format!("sha256:{}", hex(&hash.finalize())), size))
+        Ok((format!("sha256:{}", hex::encode(hash.finalize())), size))
     }
 
     fn document(&self, path: &str) -> Result<Vec<u8>, ImageError> {
@@ -278,7 +282,7 @@ fn blob_path(digest: &str) -> String {
 }
 
 pub(super) fn bytes_digest(bytes: &[u8]) -> String {
-    format!("sha256:{}", hex(&Sha256::digest(bytes)))
+    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }
 
 pub(super) fn import_error(name: &str, message: String) -> ImageError {

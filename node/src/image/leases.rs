@@ -7,16 +7,21 @@
 //!
 //! Invariant: a lease is written while garbage collection is blocked, before anything relies on its layers.
 
-use std::collections::BTreeSet;
-use std::fs;
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{self, Write},
+    path::{Path, PathBuf},
+};
 
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
+use utils::AtomicFile;
 
-use super::store::{file_name_of, list_dir, remove_tree};
-use super::{Image, ImageError, ImageStore};
+use super::{
+    Image, ImageError, ImageStore,
+    store::{file_name_of, list_dir, remove_tree},
+};
 use crate::host::mounts::is_mounted;
 
 const PULLS_DIR: &str = "pulls";
@@ -111,13 +116,9 @@ impl ImageStore {
             fs::create_dir_all(dir).map_err(ImageError::io("create directory", dir))?;
         }
         let text = encode(lease, path)?;
-        // Renamed into place for atomicity. No fsync: mounts do not survive a power failure either.
-        let tmp = self.tmp_path("use");
-        let written = fs::write(&tmp, text).and_then(|()| fs::rename(&tmp, path));
-        written.map_err(|e| {
-            let _ = fs::remove_file(&tmp);
-            ImageError::io("write", path)(e)
-        })
+        // No fsync: mounts do not survive a power failure either.
+        let file = AtomicFile::new(path).temp_path(self.tmp_path("use")).mode(0o644).without_sync();
+        file.write(text).map_err(ImageError::io("write", path))
     }
 
     /// Releases a container's lease after its rootfs is unmounted.

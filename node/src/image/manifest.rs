@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use super::{ImageConfig, go_json, hex, is_digest};
+use super::{ImageConfig, go_json, is_digest};
 
 /// The maximum nesting of indexes.
 pub(super) const MAX_INDEX_DEPTH: usize = 3;
@@ -157,7 +157,8 @@ impl Descriptor {
         let layer = Layer { digest: self.digest.clone(), size: self.size, diff_id: None, content: Content::Archive };
         match self.annotations.get(TITLE_ANNOTATION) {
             Some(name) if !is_packed => {
-                let digest = format!("sha256:{}", hex(&Sha256::digest(format!("{} called {name}", self.digest))));
+                let digest =
+                    format!("sha256:{}", hex::encode(Sha256::digest(format!("{} called {name}", self.digest))));
                 let content = Content::File { blob: self.digest.clone(), name: name.clone() };
                 Some(Layer { digest, content, ..layer })
             }

@@ -2,19 +2,22 @@
 
 mod errors;
 
-use std::collections::BTreeSet;
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::{
+    collections::BTreeSet,
+    path::Path,
+    sync::{Arc, atomic::Ordering},
+};
 
-use futures_util::future::FutureExt;
-use futures_util::stream::{self, StreamExt, TryStreamExt};
+use futures_util::{
+    future::FutureExt,
+    stream::{self, StreamExt, TryStreamExt},
+};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncWriteExt, BufWriter};
 
 use super::{
     Access, BlobKind, Endpoint, Image, ImageCache, ImageConfig, ImageError, ImageStore, PullPolicy, PullSecret,
-    Reference, hex,
+    Reference,
     inflight::{Progress, ProgressCounter},
     manifest::{self, ConfigFile, Content, Descriptor, Layer, MAX_INDEX_DEPTH, Manifest},
     registry::{MAX_DOCUMENT_BYTES, NOT_TLS, Registry, RegistryError},
@@ -298,7 +301,7 @@ impl<'a> EndpointPull<'a> {
             None => self.registry.manifest(selector).await.map_err(|error| self.request_failed(&error, ""))?,
         };
         // Compute the digest instead of trusting the registry's.
-        let digest = format!("sha256:{}", hex(&Sha256::digest(&bytes)));
+        let digest = format!("sha256:{}", hex::encode(Sha256::digest(&bytes)));
         match expected {
             Some(expected) if expected != digest => Err(ImageError::corrupt(&self.name, "manifest", expected, &digest)),
             _ => Ok((bytes, digest)),
@@ -409,7 +412,7 @@ impl<'a> EndpointPull<'a> {
         if received < size {
             return Err(ImageError::corrupt(&self.name, digest, &format!("{size} bytes"), &received.to_string()));
         }
-        Ok(format!("sha256:{}", hex(&hash.finalize())))
+        Ok(format!("sha256:{}", hex::encode(hash.finalize())))
     }
 
     fn request_failed(&self, error: &RegistryError, prefix: &str) -> ImageError {

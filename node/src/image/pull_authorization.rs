@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::{Auth, hex};
+use super::Auth;
 
 /// Secrets recorded per image. An evicted secret must pull again.
 const MAX_SECRETS: usize = 256;
@@ -29,7 +29,7 @@ impl PullSecret {
             Auth::Bearer(token) => ["bearer", token, ""],
             Auth::Identity(token) => ["identity", token, ""],
         };
-        hex(&Sha256::digest(parts.join("\0")))
+        hex::encode(Sha256::digest(parts.join("\0")))
     }
 }
 

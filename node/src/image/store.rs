@@ -7,17 +7,21 @@
 //! Invariant: nothing that a lease lists is ever removed. A second lock (`pull.lock`), held no longer than a mount
 //! takes, serializes garbage collection with new leases.
 
-use std::collections::BTreeSet;
-use std::fs;
-use std::io;
-use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime};
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    os::fd::OwnedFd,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, SystemTime},
+};
 
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
+use utils::AtomicFile;
 
 use super::{
     BlobKind, GcOutcome, GcScope, Image, ImageConfig, ImageError, Reference, Registries, Sharing, inflight::Pulls,
@@ -370,19 +374,8 @@ impl ImageStore {
 
     /// Writes a file atomically and durably.
     pub(super) fn write_file(&self, path: &Path, bytes: &[u8]) -> Result<(), ImageError> {
-        use std::io::Write;
-        let tmp = self.tmp_path("file");
-        let write = || -> io::Result<()> {
-            let mut file = fs::File::create(&tmp)?;
-            file.write_all(bytes)?;
-            file.sync_all()?;
-            fs::rename(&tmp, path)?;
-            fs::File::open(path.parent().unwrap_or(path))?.sync_all()
-        };
-        write().map_err(|e| {
-            let _ = fs::remove_file(&tmp);
-            ImageError::io("write", path)(e)
-        })
+        let file = AtomicFile::new(path).temp_path(self.tmp_path("file")).mode(0o644);
+        file.write(bytes).map_err(ImageError::io("write", path))
     }
 }
 

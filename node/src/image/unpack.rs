@@ -3,26 +3,35 @@
 //! The archive is untrusted: the kernel resolves every path beneath the destination, sizes and counts are capped, and
 //! whiteout devices and overlayfs attributes are rejected or dropped.
 
-use std::collections::BTreeSet;
-use std::ffi::{CStr, CString, OsStr};
-use std::fs;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
-
-use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag, openat};
-use nix::sys::stat::{
-    FchmodatFlags, Mode, SFlag, UtimensatFlags, fchmod, fchmodat, futimens, makedev, mkdirat, mknodat, utimensat,
+use std::{
+    collections::BTreeSet,
+    ffi::{CStr, CString, OsStr},
+    fs,
+    io::{self, BufRead, BufReader, Read, Write},
+    os::{
+        fd::{AsFd, AsRawFd, OwnedFd},
+        unix::ffi::OsStrExt,
+    },
+    path::{Path, PathBuf},
 };
-use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, fchownat, linkat, symlinkat, unlinkat};
+
+use nix::{
+    errno::Errno,
+    fcntl::{AtFlags, OFlag, openat},
+    sys::{
+        stat::{
+            FchmodatFlags, Mode, SFlag, UtimensatFlags, fchmod, fchmodat, futimens, makedev, mkdirat, mknodat,
+            utimensat,
+        },
+        time::TimeSpec,
+    },
+    unistd::{Gid, Uid, UnlinkatFlags, fchown, fchownat, linkat, symlinkat, unlinkat},
+};
 use sha2::{Digest, Sha256};
 use tar::EntryType;
 
 use super::{
-    hex, is_in_user_namespace,
+    is_in_user_namespace,
     overlay_xattrs::opaque_attribute,
     rooted_fs::{Root, split},
     size_limits::{Budget, DiskGuard},
@@ -58,7 +67,10 @@ pub(super) fn unpack(layer: impl Read, budget: &Budget, dest: &Path) -> Result<U
     unpacker.finish()?;
     // Padding behind the archive's end is part of what the digest covers. What was buffered is already hashed.
     io::copy(&mut source, &mut io::sink()).map_err(|e| format!("read: {e}"))?;
-    Ok(Unpacked { digest: format!("sha256:{}", hex(&source.hash.finalize())), implicit_dirs: unpacker.implicit_dirs })
+    Ok(Unpacked {
+        digest: format!("sha256:{}", hex::encode(source.hash.finalize())),
+        implicit_dirs: unpacker.implicit_dirs,
+    })
 }
 
 /// Whether the data starts with a tar header, after decompression.

@@ -15,7 +15,7 @@ use std::{
 };
 
 use api::meta::quantity;
-use client::{Client, Patch, object, with_causes};
+use client::{Client, Patch, object};
 use k8s_openapi::api::{
     core::v1::{Node, Pod, Secret, SecretReference, Volume},
     storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment},
@@ -23,11 +23,12 @@ use k8s_openapi::api::{
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest, Sha256};
+use shared::storage::{attachment_name, csi_source, is_block, unique_volume_name};
 use tokio::sync::watch;
+use utils::{AtomicFile, Backoff, with_causes};
 
 use crate::{
     host::mounts,
-    image::hex,
     paths::{KubeletDirs, component},
     plugins::{
         grpc::GrpcClient,
@@ -45,7 +46,6 @@ use crate::{
     },
     util::fs_tree,
 };
-use shared::storage::{attachment_name, csi_source, is_block, unique_volume_name};
 
 pub use drivers::{Driver, Drivers};
 
@@ -112,7 +112,7 @@ impl CsiVolume {
             });
             return Some(CsiVolume {
                 driver: source.driver.clone(),
-                handle: format!("csi-{}", hex(&Sha256::digest([object::uid(pod), &volume.name].concat()))),
+                handle: format!("csi-{}", hex::encode(Sha256::digest([object::uid(pod), &volume.name].concat()))),
                 name: volume.name.clone(),
                 attributes: source.volume_attributes.clone().unwrap_or_default(),
                 mount: MountVolume { fs_type: source.fs_type.clone().unwrap_or_default(), ..MountVolume::default() },
@@ -322,7 +322,8 @@ async fn wait_reported_in_use(
     volume: &CsiVolume,
     node: &str,
 ) -> Result<(), String> {
-    let (name, mut backoff) = (unique_volume_name(&volume.driver, &volume.handle), POLL_MIN);
+    let name = unique_volume_name(&volume.driver, &volume.handle);
+    let mut backoff = Backoff::new(POLL_MIN, POLL_MAX);
     loop {
         let node_object: Node = client.get("", node).await.map_err(|error| with_causes(&error))?;
         let volumes_in_use = node_object.status.and_then(|status| status.volumes_in_use).unwrap_or_default();
@@ -330,19 +331,13 @@ async fn wait_reported_in_use(
             return Ok(());
         }
         drivers.in_use_changed.send_replace(());
-        back_off(&mut backoff).await;
+        backoff.sleep().await;
     }
-}
-
-/// Sleeps with exponential backoff.
-async fn back_off(backoff: &mut Duration) {
-    tokio::time::sleep(*backoff).await;
-    *backoff = (*backoff * 2).min(POLL_MAX);
 }
 
 /// Waits for the VolumeAttachment and returns its publish context.
 async fn wait_attached(client: &Client, volume: &CsiVolume, node: &str) -> Result<BTreeMap<String, String>, String> {
-    let mut backoff = POLL_MIN;
+    let mut backoff = Backoff::new(POLL_MIN, POLL_MAX);
     let source = volume.bound_claim.as_ref().and_then(|bound_claim| csi_source(&bound_claim.volume));
     let name = source.map(|source| attachment_name(source, node)).unwrap_or_default();
     loop {
@@ -359,22 +354,20 @@ async fn wait_attached(client: &Client, volume: &CsiVolume, node: &str) -> Resul
         if let Some(reason) = status.attach_error.and_then(|error| error.message) {
             return Err(format!("failed to attach the volume to this node: {reason}"));
         }
-        back_off(&mut backoff).await;
+        backoff.sleep().await;
     }
 }
 
 /// Returns the staging path, unique per driver and volume.
 fn staging_path(volume: &CsiVolume) -> String {
-    let digest = hex(&Sha256::digest(&volume.handle));
+    let digest = hex::encode(Sha256::digest(&volume.handle));
     format!("/var/lib/kubelet/plugins/kubernetes.io/csi/{}/{digest}/globalmount", volume.driver)
 }
 
 fn write_record(target: &Path, record: &VolumeRecord) -> io::Result<()> {
     let dir = target.parent().unwrap_or(target);
     fs::create_dir_all(dir)?;
-    let (temp_path, path) = (dir.join(".new"), dir.join(RECORD_FILE));
-    fs::write(&temp_path, serde_json::to_vec(record)?)?;
-    fs::rename(temp_path, path)
+    AtomicFile::new(&dir.join(RECORD_FILE)).mode(0o644).without_sync().write(serde_json::to_vec(record)?)
 }
 
 async fn secrets(client: &Client, secret_ref: Option<&SecretReference>) -> Result<BTreeMap<String, String>, String> {

@@ -20,9 +20,10 @@ use std::{
     time::Duration,
 };
 
+use allocate::{DeviceAllocation, PodAllocations, choose, find_candidates};
 use api::{meta::quantity, validation::names};
 use bytes::Bytes;
-use client::{Heartbeat, lock, object, watchdog, with_causes};
+use client::{Heartbeat, lock, object, watchdog};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use prost::Message;
 use tokio::{
@@ -31,6 +32,7 @@ use tokio::{
     task::{AbortHandle, JoinSet},
 };
 use tonic::Code;
+use utils::with_causes;
 
 use crate::{
     paths::{KubeletDirs, Paths, component},
@@ -49,7 +51,6 @@ use crate::{
     runtime::{CdiMount, DeviceNode, Edits, cdi_specs},
     util::{keyed_mutex::KeyedMutex, state_files},
 };
-use allocate::{DeviceAllocation, PodAllocations, choose, find_candidates};
 
 pub const WATCHDOG_TIMEOUT: Duration = watchdog::CONTROLLER_STALL_TIMEOUT;
 /// The directory of the kubelet's and the plugins' sockets.

@@ -2,7 +2,7 @@
 
 use std::{io, net::IpAddr, path::Path, sync::Arc, time::Duration};
 
-use client::{events::EventNote, with_causes};
+use client::events::EventNote;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, LinuxContainerUser, Pod};
 use netdata::podnet::cni::NetworkMode;
@@ -10,6 +10,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncSeekExt},
     sync::{Semaphore, watch},
 };
+use utils::with_causes;
 
 use super::{
     ephemeral_storage::{self, StoragePaths, Usage},

@@ -7,7 +7,7 @@ use std::{
 };
 
 use api::meta::selector::Selector;
-use client::{Client, ListParams, object, with_causes};
+use client::{Client, ListParams, object};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     ByteString,
@@ -20,6 +20,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
+use utils::with_causes;
 
 use crate::{podenv::env::IssuedCertificate, volumes::payload};
 

@@ -1,13 +1,12 @@
 //! Checkpoints pods on disk, so that the agent can restore them without an API server.
 
 use std::{
-    fs,
-    io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
+    fs, io,
     path::{Path, PathBuf},
 };
 
 use k8s_openapi::api::core::v1::Pod;
+use utils::AtomicFile;
 
 const FILE: &str = "pod.json";
 
@@ -16,10 +15,7 @@ const FILE: &str = "pod.json";
 /// Swapping two files would be cheaper, but ext4 flushes promptly only on replace-by-rename.
 pub fn save(pod_dir: &Path, pod: &Pod) -> io::Result<()> {
     fs::create_dir_all(pod_dir)?;
-    let temp_path = pod_dir.join("pod.json.next");
-    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
-    file.write_all(&serde_json::to_vec(pod)?)?;
-    fs::rename(temp_path, pod_dir.join(FILE))
+    AtomicFile::new(&pod_dir.join(FILE)).without_sync().write(serde_json::to_vec(pod)?)
 }
 
 /// Loads every pod directory; `None` where the checkpoint is missing or unreadable.

@@ -6,9 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
-    io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
+    fs, io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -18,6 +16,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use shared::views::service::Service;
+use utils::AtomicFile;
 
 use crate::{
     context::Context,
@@ -95,10 +94,7 @@ impl Inputs {
         if fs::read(&path).is_ok_and(|saved| saved == bytes) {
             return Ok(());
         }
-        let temp_path = path.with_extension("json.next");
-        let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
-        file.write_all(&bytes)?;
-        fs::rename(temp_path, path)
+        AtomicFile::new(&path).without_sync().write(bytes)
     }
 
     /// None if the file is missing or damaged: the pod then waits for an API server.

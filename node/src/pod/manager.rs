@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Cache, Heartbeat, Object, lock, object, with_causes};
+use client::{Cache, Heartbeat, Object, lock, object};
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{Cidr, Dual};
@@ -25,6 +25,7 @@ use tokio::{
     task::{Id, JoinSet},
     time::Instant,
 };
+use utils::with_causes;
 
 use super::{
     actions,

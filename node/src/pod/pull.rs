@@ -2,9 +2,10 @@
 
 use std::{path::Path, time::Duration};
 
-use client::{events::EventNote, object, with_causes};
+use client::{events::EventNote, object};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
+use utils::with_causes;
 
 use crate::{
     context::Context,

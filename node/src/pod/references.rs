@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Cache, Client, Object, object, with_causes};
+use client::{Cache, Client, Object, object};
 use futures_util::future::try_join_all;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
@@ -18,6 +18,7 @@ use shared::{
     storage::{claim_of, is_bound, volume_name},
     views::service::Service,
 };
+use utils::with_causes;
 
 use super::{certificates, pull_secrets, spec};
 use crate::{

@@ -2,9 +2,10 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use client::{events::EventNote, with_causes};
+use client::events::EventNote;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::podnet::cni::PodNetworkStatus;
+use utils::with_causes;
 
 use super::actions::{Outcome, uid, within_pod_cidrs};
 use crate::{context::Context, runtime::SandboxState};

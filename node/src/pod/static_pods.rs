@@ -16,13 +16,12 @@ use api::{
     schema::{self, decode_error::DecodeError},
     well_known::MIRROR_POD_ANNOTATION,
 };
-use client::{Cache, Client, DeleteOptions, Heartbeat, Key, object, watchdog::CONTROLLER_STALL_TIMEOUT, with_causes};
+use client::{Cache, Client, DeleteOptions, Heartbeat, Key, object, watchdog::CONTROLLER_STALL_TIMEOUT};
 use input::{MANIFEST_EXTENSIONS, Numbers, SkippedFiles};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::json;
 use sha2::{Digest, Sha256};
-
-use crate::image::hex;
+use utils::with_causes;
 
 pub const WATCHDOG_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -213,7 +212,7 @@ fn parse(text: &str, node: &Node) -> Result<Manifest, String> {
     let node_name = object::name(node);
     // Hash `cpu: 1.0` as a float, as earlier releases did. A different hash would restart the pod after an upgrade.
     let hashed = document.to_value_with(Numbers::KeepFloats).map_err(|error| error.to_string())?;
-    let hash = hex(&Sha256::digest(format!("{node_name}\n{hashed}")));
+    let hash = hex::encode(Sha256::digest(format!("{node_name}\n{hashed}")));
     let hash = &hash[..HASH_DIGITS];
     let mut annotations = meta::annotations(&manifest).cloned().unwrap_or_default();
     for (key, value) in

@@ -5,6 +5,7 @@
 use client::{events::EventNote, object};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
+use utils::backoff::exponential;
 
 use super::{
     allocation::RESIZE_PENDING,
@@ -168,7 +169,7 @@ impl StatusSync {
             }
             WriteResult::NotFound => None,
             WriteResult::Failed => {
-                let delay = WRITE_RETRY_MIN.saturating_mul(1 << self.failures.min(16)).min(WRITE_RETRY_MAX);
+                let delay = exponential(WRITE_RETRY_MIN, self.failures, WRITE_RETRY_MAX);
                 self.failures += 1;
                 self.retry_at = Some(now + delay);
                 return;

@@ -90,7 +90,7 @@ pub async fn exec_check(
 ) -> Result<(), ProbeError> {
     let output = runtime.exec_sync(id, command, timeout).await.map_err(|error| match error {
         Error::Timeout { .. } => ProbeError::Failed(timed_out(command, timeout)),
-        error => ProbeError::Errored(client::with_causes(&error)),
+        error => ProbeError::Errored(utils::with_causes(&error)),
     })?;
     if output.status.code == 0 {
         return Ok(());

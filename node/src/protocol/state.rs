@@ -1,11 +1,10 @@
 //! Container state, and the exit record that a shim persists for later agents.
 
-use std::fs;
-use std::io;
-use std::path::Path;
+use std::{fs, io, path::Path};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use utils::AtomicFile;
 
 /// The exit record's file name in a container's directory.
 const EXIT_FILE: &str = "exit.json";
@@ -34,7 +33,5 @@ pub fn read_exit(dir: &Path) -> Option<Exit> {
 }
 
 pub fn write_exit(dir: &Path, exit: &Exit) -> io::Result<()> {
-    let tmp = dir.join("exit.tmp");
-    fs::write(&tmp, serde_json::to_vec(exit)?)?;
-    fs::rename(&tmp, dir.join(EXIT_FILE))
+    AtomicFile::new(&dir.join(EXIT_FILE)).mode(0o644).without_sync().write(serde_json::to_vec(exit)?)
 }

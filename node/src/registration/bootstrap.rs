@@ -21,11 +21,11 @@ use rustls::{
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use utils::Backoff;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::{
     Config, Error,
-    image::hex,
     paths::Paths,
     registration::{server_list, trust::Trust},
     util::{state_files, tls},
@@ -72,7 +72,7 @@ impl Token {
         let (der, ca) = (first_der(&stored.certificate)?, first_der(&stored.ca)?);
         let (_, certificate) = X509Certificate::from_der(&der).ok()?;
         let is_unexpired = now.as_second() < lifetime(&certificate).end;
-        is_unexpired.then(|| Token { text: String::new(), ca_hash: hex(&Sha256::digest(&ca)) })
+        is_unexpired.then(|| Token { text: String::new(), ca_hash: hex::encode(Sha256::digest(&ca)) })
     }
 
     /// Whether the token pins one of the CAs with these hashes.
@@ -88,7 +88,7 @@ impl Token {
 
 /// Returns the hash by which a token pins this PEM CA.
 pub fn ca_hash(ca_pem: &str) -> Option<String> {
-    first_der(ca_pem).map(|der| hex(&Sha256::digest(&der)))
+    first_der(ca_pem).map(|der| hex::encode(Sha256::digest(&der)))
 }
 
 /// The result of joining, stored in `<data-dir>/agent/identity.json`.
@@ -287,7 +287,7 @@ fn keep_cluster_settings(before: Option<Identity>, identity: Identity) -> Identi
 /// Whether a stored identity matches the node IP and the token's CA, and its validity period allows reusing it.
 fn is_usable(stored: &Identity, join_params: &JoinParams<'_>, token: Option<&Token>, now: Timestamp) -> bool {
     let Some(ca) = first_der(&stored.ca) else { return false };
-    if token.is_some_and(|token| token.ca_hash != hex(&Sha256::digest(&ca))) {
+    if token.is_some_and(|token| token.ca_hash != hex::encode(Sha256::digest(&ca))) {
         return false;
     }
     let Some(der) = first_der(&stored.certificate) else { return false };
@@ -381,7 +381,7 @@ async fn join(
     secret: &str,
 ) -> Result<(Identity, Vec<String>), Error> {
     let JoinRequest { key, body } = join_request(join_params.node_name, join_params.node_ip, secret)?;
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     let mut logged = String::new();
     loop {
         let (mut errors, mut wrong_cluster_count) = (Vec::new(), 0);
@@ -411,8 +411,7 @@ async fn join(
             tracing::warn!("failed to join the cluster, retrying: {errors}");
             logged = errors;
         }
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(BACKOFF_MAX);
+        backoff.sleep().await;
     }
 }
 
@@ -511,7 +510,7 @@ pub async fn fetch_ca(server: &str, query: &str) -> Result<UnverifiedCa, String>
     let headers = response.headers().clone();
     let der = first_der(&body(response).await.map_err(failed)?);
     let der = der.ok_or_else(|| format!("{server} returned no CA certificate: is it minik8s?"))?;
-    Ok(UnverifiedCa { hash: hex(&Sha256::digest(&der)), der, headers })
+    Ok(UnverifiedCa { hash: hex::encode(Sha256::digest(&der)), der, headers })
 }
 
 fn request_failure(server: &str, error: &reqwest::Error) -> String {
@@ -561,7 +560,7 @@ fn secret(dir: &Path) -> Result<String, Error> {
     }
     // A throwaway key is a good source of randomness.
     let key = KeyPair::generate().map_err(|error| Error::Internal(format!("make a secret: {error}")))?;
-    let secret = hex(&Sha256::digest(key.serialize_der()));
+    let secret = hex::encode(Sha256::digest(key.serialize_der()));
     // Persist it before any server sees it.
     state_files::write(dir, SECRET_FILE, &secret)?;
     Ok(secret)

@@ -3,10 +3,11 @@
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use client::{Client, Credentials, with_causes};
+use client::{Client, Credentials};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
 use tokio::sync::watch;
+use utils::{Backoff, with_causes};
 
 use crate::{
     Error,
@@ -47,7 +48,7 @@ impl Renewal {
             None => self.obtain_serving_certificate().await,
         };
         let (namespaces, mut announced) = (self.client.cache::<Namespace>(), None::<String>);
-        let mut backoff = SYNC_BACKOFF_MIN;
+        let mut backoff = Backoff::new(SYNC_BACKOFF_MIN, SYNC_BACKOFF_MAX);
         loop {
             let announcement = trust::next_announcement(&namespaces, announced.as_deref());
             let announcement = tokio::time::timeout(delay, announcement).await;
@@ -58,10 +59,10 @@ impl Renewal {
                         error = with_causes(&error),
                         "failed to follow a revocation or CA rotation; retrying"
                     );
-                    tokio::time::sleep(backoff).await;
-                    backoff = (backoff * 2).min(SYNC_BACKOFF_MAX);
+                    backoff.sleep().await;
                 } else {
-                    (announced, backoff) = (version, SYNC_BACKOFF_MIN);
+                    announced = version;
+                    backoff.reset();
                 }
             }
             delay = renewal_delay(bootstrap::renewal_time(&self.identity.certificate), Timestamp::now());

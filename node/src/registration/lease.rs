@@ -11,6 +11,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta},
 };
+use utils::Backoff;
 
 const NAMESPACE: &str = "kube-node-lease";
 /// The lease duration as a multiple of the renewal interval.
@@ -40,13 +41,14 @@ impl LeaseTerms<'_> {
 /// reachable.
 pub async fn run(client: Client, node: String, nodes: Arc<Cache<Node>>, heartbeat: Arc<Heartbeat>) {
     let mut exists = false;
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     let mut changes = nodes.subscribe();
     loop {
         match renew(&client, &LeaseTerms { node: &node, renew_interval: RENEW_INTERVAL }, &nodes, exists).await {
             Ok(()) => {
                 heartbeat.beat();
-                (exists, backoff) = (true, BACKOFF_MIN);
+                exists = true;
+                backoff.reset();
                 tokio::select! {
                     () = tokio::time::sleep(RENEW_INTERVAL) => {}
                     // Renew at once for a re-created Node: the Lease was deleted with the old Node, and a node without
@@ -59,8 +61,7 @@ pub async fn run(client: Client, node: String, nodes: Arc<Cache<Node>>, heartbea
                     exists = false;
                 }
                 tracing::debug!(%error, "failed to renew the node lease");
-                tokio::time::sleep(backoff).await;
-                backoff = (backoff * 2).min(BACKOFF_MAX);
+                backoff.sleep().await;
             }
         }
     }

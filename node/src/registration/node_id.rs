@@ -8,11 +8,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use client::with_causes;
 use netdata::names;
 use sha2::{Digest, Sha256};
+use utils::with_causes;
 
-use crate::{Error, image::hex, paths, util::state_files};
+use crate::{Error, paths, util::state_files};
 
 /// The ID file in the identity directory.
 pub(crate) const FILE: &str = "id";
@@ -69,7 +69,7 @@ fn derive(IdInputs { ca, node_name, data_dir }: &IdInputs<'_>) -> NodeId {
         hash.update(part.len().to_le_bytes());
         hash.update(part);
     }
-    let mut id = hex(&hash.finalize());
+    let mut id = hex::encode(hash.finalize());
     id.truncate(names::ID_DIGITS);
     NodeId { cgroup: format!("{node_name}-{id}"), id }
 }

@@ -23,6 +23,7 @@ use k8s_openapi::{
 };
 use netdata::Dual;
 use tokio::{sync::watch, time::Instant};
+use utils::Backoff;
 
 use crate::{
     events::Events,
@@ -372,7 +373,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
     } = status_loop;
     let mut device_changes = devices.changes();
     let mut changes = nodes.subscribe();
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     // The status that was last written, and when.
     let mut sent: Option<(NodeStatus, Instant)> = None;
     let mut registered = false;
@@ -432,7 +433,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
             match work.await {
                 Ok(revision) => {
                     registered = true;
-                    backoff = BACKOFF_MIN;
+                    backoff.reset();
                     registration.send_replace(match ready {
                         Ok(()) => RegistrationState::Ready,
                         Err(cause) => RegistrationState::NotReady(cause.to_string()),
@@ -453,8 +454,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
                         registered = false;
                     }
                     tracing::debug!(%error, "failed to update node status");
-                    tokio::time::sleep(backoff).await;
-                    backoff = (backoff * 2).min(BACKOFF_MAX);
+                    backoff.sleep().await;
                     continue;
                 }
             }

@@ -5,7 +5,9 @@
 mod settings;
 mod tree;
 
-use std::{fs, io, path::PathBuf};
+use std::{io, path::PathBuf};
+
+use utils::AtomicFile;
 
 pub use settings::{AllocatableLimits, CgroupSettings, SwapBehavior};
 pub(super) use tree::CgroupTree;
@@ -76,8 +78,7 @@ impl Runtime {
             // restarted agent reads too.
             let resized = SandboxSpec { resources: pod.clone(), ..sandbox.clone() };
             let file = self.pod_dir(pod_uid).join(SANDBOX_FILE);
-            fs::write(file.with_extension("tmp"), serde_json::to_vec(&resized)?)?;
-            fs::rename(file.with_extension("tmp"), file)?;
+            AtomicFile::new(&file).mode(0o644).without_sync().write(serde_json::to_vec(&resized)?)?;
             self.update_qos_weights()
         };
         resize().map_err(|error: io::Error| Error::Invalid { subject: pod_uid.to_owned(), message: error.to_string() })

@@ -153,7 +153,7 @@ impl ContainerId {
     /// container.
     pub fn hex(&self) -> String {
         use sha2::{Digest, Sha256};
-        crate::image::hex(&Sha256::digest(self.to_string().as_bytes()))
+        hex::encode(Sha256::digest(self.to_string().as_bytes()))
     }
 
     /// Its name within the pod's directories.

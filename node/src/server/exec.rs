@@ -8,12 +8,12 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use client::with_causes;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     time::timeout,
 };
+use utils::with_causes;
 
 use super::{
     KubeletState, NamedPath, TargetContainer, query, query_flag,

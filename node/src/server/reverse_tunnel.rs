@@ -14,6 +14,7 @@ use tokio::{
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep, timeout},
 };
+use utils::Backoff;
 
 use super::listener::Io;
 
@@ -65,22 +66,21 @@ impl ControlStream {
     /// Failures are logged at debug level: most nodes never need the tunnel, and a server that does reports the
     /// problem.
     async fn maintain(self) {
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             // Reset the backoff only after a stream that lasted, so that one that ends at once backs off like a
             // failure.
             let started = Instant::now();
             let result = self.listen().await;
             if started.elapsed() > BACKOFF_MAX {
-                backoff = BACKOFF_MIN;
+                backoff.reset();
             }
             match result {
                 Ok(StatusCode::NOT_FOUND) => sleep(UNSUPPORTED_RETRY_DELAY).await,
                 Ok(code) => tracing::debug!(url = self.url, %code, "reverse tunnel control stream ended"),
                 Err(error) => tracing::debug!(url = self.url, error, "reverse tunnel control stream failed"),
             }
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            backoff.sleep().await;
         }
     }
 

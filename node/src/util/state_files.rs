@@ -7,6 +7,8 @@ use std::{
     path::Path,
 };
 
+use utils::AtomicFile;
+
 use crate::Error;
 
 /// Reads a file; `None` if it does not exist.
@@ -23,19 +25,12 @@ pub fn read(dir: &Path, name: &str) -> Result<Option<String>, Error> {
 pub fn write(dir: &Path, name: &str, text: &str) -> Result<(), Error> {
     fs::create_dir_all(dir).map_err(Error::io("create", dir))?;
     fs::set_permissions(dir, fs::Permissions::from_mode(0o700)).map_err(Error::io("protect", dir))?;
+    let path = dir.join(name);
     // Skip unchanged content, so that the agent can start on a full disk.
-    if fs::read(dir.join(name)).is_ok_and(|current| current == text.as_bytes()) {
+    if fs::read(&path).is_ok_and(|current| current == text.as_bytes()) {
         return Ok(());
     }
-    let temp_path = dir.join(format!("{name}.next"));
-    let _ = fs::remove_file(&temp_path);
-    let opened = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path);
-    let written = opened.and_then(|mut file| {
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
-    });
-    written.map_err(Error::io("write", &temp_path))?;
-    fs::rename(&temp_path, dir.join(name)).map_err(Error::io("write", &temp_path))
+    AtomicFile::new(&path).write(text).map_err(Error::io("write", &path))
 }
 
 #[cfg(test)]

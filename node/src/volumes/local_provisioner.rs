@@ -6,12 +6,12 @@ use api::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, PV_PROTECTION_FIN
 use client::{
     Cache, Client, DeleteOptions, Heartbeat, ListParams, Patch, object,
     watchdog::{CONTROLLER_STALL_TIMEOUT, HEARTBEAT_INTERVAL},
-    with_causes,
 };
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::json;
 use shared::storage::is_reclaimable;
 use tokio::task::{JoinError, spawn_blocking};
+use utils::with_causes;
 
 use crate::{
     paths::Paths,

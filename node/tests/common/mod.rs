@@ -185,7 +185,7 @@ pub async fn wait_until(description: &str, condition: impl Fn() -> bool) {
 }
 
 pub fn digest(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().fold("sha256:".to_owned(), |s, b| s + &format!("{b:02x}"))
+    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }
 
 /// Builds a layer with a minimal busybox root filesystem.

@@ -1,14 +1,11 @@
 //! What a development cluster remembers between starts, and whether its data directory belongs to `dev`.
 
-use std::{
-    fs,
-    io::{ErrorKind, Write},
-    path::Path,
-};
+use std::{fs, io::ErrorKind, path::Path};
 
 use anyhow::{Context, Result};
 use netdata::{Cidr, Dual};
 use serde::{Deserialize, Serialize};
+use utils::AtomicFile;
 
 use super::instance;
 
@@ -87,12 +84,8 @@ pub fn siblings(data_dir: &Path) -> Vec<State> {
 
 /// Atomically replaces a file with one that only its owner can read.
 pub fn write_private(path: &Path, text: &str) -> Result<()> {
-    let write = || -> std::io::Result<()> {
-        let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
-        file.write_all(text.as_bytes())?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        Ok(())
-    };
-    write().with_context(|| format!("write {}", path.display()))
+    AtomicFile::new(path)
+        .unique_temp_in(path.parent().unwrap_or(path))
+        .write(text)
+        .with_context(|| format!("write {}", path.display()))
 }

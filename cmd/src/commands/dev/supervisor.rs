@@ -22,6 +22,7 @@ use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
+use utils::Backoff;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 /// Also how long an agent must have run for the backoff to be reset.
@@ -54,7 +55,7 @@ impl Supervisor {
     /// Keeps the agent running until `stop` is set. Must be polled on the main thread: the kernel kills the agent when
     /// the thread that started it exits.
     pub async fn run(&self, mut stop: watch::Receiver<bool>) {
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             let started = Instant::now();
             let result = self.run_agent(&mut stop).await;
@@ -62,18 +63,18 @@ impl Supervisor {
                 return;
             }
             if started.elapsed() > BACKOFF_MAX {
-                backoff = BACKOFF_MIN;
+                backoff.reset();
             }
             let cause = result.map_or_else(|error| format!("{error:#}"), |status| status.to_string());
-            tracing::warn!(cause, "the agent of node {} has stopped; restarting it in {backoff:?}", self.name);
+            let delay = backoff.next_delay();
+            tracing::warn!(cause, "the agent of node {} has stopped; restarting it in {delay:.1?}", self.name);
             self.progress.send_modify(|progress| {
                 let message = progress.message.strip_prefix("minik8s: ").map_or(cause, str::to_owned);
                 *progress = Progress { is_ready: false, exits: progress.exits.saturating_add(1), message };
             });
-            if timeout(backoff, stop.changed()).await.is_ok() {
+            if timeout(delay, stop.changed()).await.is_ok() {
                 return;
             }
-            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 

@@ -38,8 +38,8 @@ impl Archive {
             size += count as u64;
             progress.add(count);
         }
-        let hex: Vec<String> = hash.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        Ok(Archive { file: spool.unwrap_or(source), digest: format!("sha256:{}", hex.concat()), size })
+        let digest = format!("sha256:{}", hex::encode(hash.finish()));
+        Ok(Archive { file: spool.unwrap_or(source), digest, size })
     }
 
     /// A path that opens the archive at its start.

@@ -79,7 +79,7 @@ impl Upload<'_> {
 }
 
 async fn send(request: RequestBuilder) -> Result<Value, UploadError> {
-    let failed = |error: reqwest::Error| UploadError::Failed(client::with_causes(&error.without_url()));
+    let failed = |error: reqwest::Error| UploadError::Failed(utils::with_causes(&error.without_url()));
     let response = request.send().await.map_err(failed)?;
     let status = response.status();
     let body: Value = serde_json::from_slice(&response.bytes().await.map_err(failed)?).unwrap_or_default();

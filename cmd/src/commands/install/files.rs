@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use utils::AtomicFile;
 
 /// The new content of a file.
 pub struct Replacement {
@@ -53,12 +54,10 @@ pub fn write(path: &str, mode: u32, mut content: impl Read) -> Result<()> {
     let dir = Path::new(path).parent().context("the file has no directory")?;
     let mut write = || -> io::Result<()> {
         fs::create_dir_all(dir)?;
-        let mut file = tempfile::NamedTempFile::new_in(dir)?;
-        io::copy(&mut content, file.as_file_mut())?;
-        file.as_file().set_permissions(fs::Permissions::from_mode(mode))?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        fs::File::open(dir)?.sync_all()
+        AtomicFile::new(Path::new(path)).unique_temp_in(dir).write_with(|file| {
+            io::copy(&mut content, file)?;
+            file.set_permissions(fs::Permissions::from_mode(mode))
+        })
     };
     write().with_context(|| format!("cannot write {path}"))
 }

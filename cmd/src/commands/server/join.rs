@@ -11,6 +11,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use apiserver::{ServerJoinRequest, ServerJoinResponse, request::paths, save_join_response};
 use node::registration::bootstrap::{JoinFailure, Token, ca_hash, post_with_token};
+use utils::AtomicFile;
 
 use crate::commands::token::credential::Credential;
 
@@ -55,7 +56,7 @@ pub fn pending_rejoin(data_dir: &Path) -> Result<Option<(Vec<String>, String)>> 
 /// Records the URL to rejoin through.
 pub fn record_rejoin(data_dir: &Path, url: &str) -> Result<()> {
     let path = rejoin_file(data_dir);
-    apiserver::write_private(&path, url.as_bytes()).with_context(|| format!("write {}", path.display()))
+    AtomicFile::new(&path).write(url.as_bytes()).with_context(|| format!("write {}", path.display()))
 }
 
 /// Validates the `--join` URLs.

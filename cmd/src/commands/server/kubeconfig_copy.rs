@@ -12,6 +12,7 @@ use anyhow::{Context, Result, ensure};
 use nix::unistd::Group;
 use tempfile::NamedTempFile;
 use tokio::sync::watch;
+use utils::AtomicFile;
 
 use crate::cli::flags::{DEFAULT_KUBECONFIG_COPY, WriteKubeconfig};
 
@@ -39,7 +40,11 @@ impl KubeconfigCopy {
             group: group.as_deref().map(group_id).transpose()?,
         };
         let existing_dir = copy.path.ancestors().skip(1).find(|dir| dir.exists()).unwrap_or(Path::new("/"));
-        copy.temp_file(existing_dir).with_context(|| format!("--write-kubeconfig {}", copy.path.display()))?;
+        let check = || {
+            copy.ensure_replaceable()?;
+            copy.set_access(NamedTempFile::new_in(existing_dir)?.as_file()).context("set its group and mode")
+        };
+        check().with_context(|| format!("--write-kubeconfig {}", copy.path.display()))?;
         Ok(Some(copy))
     }
 
@@ -72,22 +77,25 @@ impl KubeconfigCopy {
         if content != *copied {
             let dir = self.path.parent().unwrap_or(Path::new("/"));
             DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
-            let mut file = self.temp_file(dir)?;
-            file.write_all(&content)?;
-            file.persist(&self.path)?;
+            self.ensure_replaceable()?;
+            AtomicFile::new(&self.path).unique_temp_in(dir).write_with(|file| {
+                self.set_access(file)?;
+                file.write_all(&content)
+            })?;
             *copied = content;
         }
         Ok(())
     }
 
-    /// Creates an empty file with the final group and mode.
-    fn temp_file(&self, dir: &Path) -> Result<NamedTempFile> {
+    fn ensure_replaceable(&self) -> Result<()> {
         let is_replaceable = fs::symlink_metadata(&self.path).ok().is_none_or(|existing| existing.is_file());
         ensure!(is_replaceable, "it exists and is not a regular file");
-        let file = NamedTempFile::new_in(dir)?;
-        fchown(file.as_file(), None, self.group).context("set its group")?;
-        file.as_file().set_permissions(Permissions::from_mode(self.mode))?;
-        Ok(file)
+        Ok(())
+    }
+
+    fn set_access(&self, file: &fs::File) -> std::io::Result<()> {
+        fchown(file, None, self.group)?;
+        file.set_permissions(Permissions::from_mode(self.mode))
     }
 }
 

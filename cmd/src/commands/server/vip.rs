@@ -21,6 +21,7 @@ use tokio::{
     task::{JoinSet, spawn_blocking},
     time::{sleep, timeout},
 };
+use utils::AtomicFile;
 pub use validation::validate;
 
 use super::ControlPlane;
@@ -110,7 +111,7 @@ pub fn flag(ips: Option<Dual<IpAddr>>) -> String {
 pub fn record_url(data_dir: &Path, url: Option<&str>) {
     let path = data_dir.join(URL_FILE);
     let result = match url {
-        Some(url) => apiserver::write_private(&path, url.as_bytes()),
+        Some(url) => AtomicFile::new(&path).write(url.as_bytes()),
         None => fs::remove_file(&path),
     };
     if let Some(error) = result.err().filter(|error| error.kind() != ErrorKind::NotFound) {

@@ -7,9 +7,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use apiserver::{Snapshot, create_private_dir, write_private};
+use apiserver::{Snapshot, create_private_dir};
 use node::registration::bootstrap::ca_hash;
 use store::SnapshotSummary;
+use utils::AtomicFile;
 
 use crate::util::rollback::Rollback;
 
@@ -58,7 +59,7 @@ pub fn restore(data_dir: &Path, snapshot: Snapshot, target: Target) -> Result<Re
     create_private_dir(&data_dir.join("tls"))?;
     for (path, content) in missing {
         rollback.track_file(&path);
-        write_private(&path, content).with_context(|| format!("write {}", path.display()))?;
+        AtomicFile::new(&path).write(content).with_context(|| format!("write {}", path.display()))?;
     }
     // If the store directory is a symbolic link, restore into its target, so that the store stays on the same disk.
     let is_link = store_dir.is_symlink();

@@ -10,8 +10,7 @@ pub fn dial_error_message(host: &str, port: u16, error: &io::Error) -> String {
         _ if error.kind() == io::ErrorKind::TimedOut => "i/o timeout".to_owned(),
         _ => description,
     };
-    let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-    format!("dial tcp {host}:{port}: {detail}")
+    format!("dial tcp {}: {detail}", super::join_host_port(host, port))
 }
 
 #[cfg(test)]

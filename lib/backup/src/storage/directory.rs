@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tempfile::NamedTempFile;
+use utils::AtomicFile;
 
 use super::{Backend, Object, PENDING};
 use crate::{Error, Result};
@@ -62,11 +62,7 @@ impl Directory {
         let pending = self.root.join(PENDING);
         create_dir(&pending)?;
         create_dir(parent(path))?;
-        let mut file = NamedTempFile::new_in(pending)?;
-        file.as_file_mut().write_all(content)?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        sync_parent(path)
+        AtomicFile::new(path).unique_temp_in(&pending).write(content)
     }
 
     fn error(&self, operation: &'static str, key: &str, error: &io::Error) -> Error {

@@ -8,6 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use utils::AtomicFile;
+
 use super::{
     calls::{Attachment, PORT_MAPPINGS},
     plugin,
@@ -87,15 +89,10 @@ impl Attachments {
 
     /// Writes an attachment atomically and durably.
     pub(super) async fn put(&self, attachment: &Attachment) -> Result<()> {
-        let (dir, uid, bytes) = (self.dir.clone(), attachment.uid.clone(), serde_json::to_vec(attachment));
-        let write = move || -> io::Result<()> {
-            let temp = dir.join(format!(".{uid}"));
-            let mut file = fs::File::create(&temp)?;
-            file.write_all(&bytes?)?;
-            file.sync_all()?;
-            fs::rename(temp, dir.join(uid))?;
-            fs::File::open(dir)?.sync_all()
-        };
+        let path = self.dir.join(&attachment.uid);
+        let temp_path = self.dir.join(format!(".{}", attachment.uid));
+        let bytes = serde_json::to_vec(attachment);
+        let write = move || AtomicFile::new(&path).temp_path(temp_path).mode(0o644).write(bytes?);
         let written = tokio::task::spawn_blocking(write).await.map_err(|_| Error::Thread { task: "writes a file" })?;
         written.map_err(Error::file("write", self.dir.join(&attachment.uid)))
     }

@@ -5,10 +5,11 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use client::{Client, Key, lock, with_causes};
+use client::{Client, Key, lock};
 use k8s_openapi::{ByteString, api::core::v1::Secret};
 use serde::{Deserialize, Serialize};
 use shared::ingress::{BasicAuth, ClientAuth};
+use utils::with_causes;
 
 use super::{basic_auth::Users, client_certificate::ClientCa};
 

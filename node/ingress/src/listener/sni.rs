@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, PoisonError, RwLock},
 };
 
-use client::{Client, with_causes};
+use client::Client;
 use k8s_openapi::{ByteString, api::core::v1::Secret};
 use rustls::{
     crypto::CryptoProvider,
@@ -16,6 +16,7 @@ use rustls::{
 };
 use serde::{Deserialize, Serialize};
 use shared::ingress::acme::DISABLED_MESSAGE;
+use utils::with_causes;
 use x509_parser::extensions::GeneralName;
 
 use crate::routing::table::{NamespacedName, RouteTable};

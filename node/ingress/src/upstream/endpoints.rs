@@ -10,13 +10,16 @@ use std::{
     },
 };
 
-use client::{Cache, Client, Key, with_causes};
+use client::{Cache, Client, Key};
 use k8s_openapi::api::core::v1::ConfigMap;
-use shared::ingress::BackendProtocol;
-use shared::views::{
-    endpoint_slice::{EndpointSlice, EndpointState},
-    service::{self, Service, ServiceKind},
+use shared::{
+    ingress::BackendProtocol,
+    views::{
+        endpoint_slice::{EndpointSlice, EndpointState},
+        service::{self, Service, ServiceKind},
+    },
 };
+use utils::with_causes;
 
 use crate::{
     error::ProxyError,

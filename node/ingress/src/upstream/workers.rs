@@ -3,8 +3,9 @@
 
 use std::{num::NonZero, ptr, sync::Mutex, thread::available_parallelism};
 
-use client::{RuntimeThread, lock};
+use client::lock;
 use tokio::runtime::Handle;
+use utils::RuntimeThread;
 
 /// Identifies a live thread. Unlike `ThreadId`, it is ordered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

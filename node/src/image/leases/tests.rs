@@ -11,7 +11,7 @@ fn open(dir: &Path) -> ImageStore {
 
 fn digest(content: &str) -> String {
     use sha2::Digest;
-    format!("sha256:{}", super::super::hex(&sha2::Sha256::digest(content)))
+    format!("sha256:{}", hex::encode(sha2::Sha256::digest(content)))
 }
 
 /// Records an image with the named layers, as a pull would.

@@ -12,7 +12,7 @@ use crate::image::{
 };
 
 fn digest(text: &str) -> String {
-    format!("sha256:{}", hex(&Sha256::digest(text)))
+    format!("sha256:{}", hex::encode(Sha256::digest(text)))
 }
 
 /// A registry that serves one image under every name and path.

@@ -7,6 +7,7 @@ use reqwest::{
     StatusCode,
     header::{HeaderMap, RETRY_AFTER},
 };
+use utils::backoff::exponential;
 
 /// Few, because another endpoint may work, and the pod's back-off repeats the whole pull.
 pub(super) const MAX_RETRIES: u32 = 3;
@@ -17,7 +18,8 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(30);
 /// far.
 pub(super) fn pause(retries: u32, backoff: Duration, retry_after: Option<Duration>) -> Option<Duration> {
     let requested = retry_after.unwrap_or_default();
-    (retries < MAX_RETRIES && requested <= MAX_RETRY_AFTER).then(|| requested.max(backoff * (1 << retries)))
+    (retries < MAX_RETRIES && requested <= MAX_RETRY_AFTER)
+        .then(|| requested.max(exponential(backoff, retries, Duration::MAX)))
 }
 
 pub(super) fn is_transient(status: StatusCode) -> bool {

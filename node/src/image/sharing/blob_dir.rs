@@ -13,7 +13,7 @@ use std::{
 use sha2::{Digest, Sha256};
 
 use crate::image::{
-    hex, is_digest,
+    is_digest,
     registry::MAX_DOCUMENT_BYTES,
     size_limits::Budget,
     store::{TempEntry, file_name_of, run_blocking},
@@ -49,7 +49,7 @@ impl BlobDir {
         let copy = move || -> io::Result<()> {
             let (path, mut hash) = (self.path(&digest)?, Sha256::new());
             io::copy(&mut self.open(&digest)?, &mut hash)?;
-            if format!("sha256:{}", hex(&hash.finalize())) != digest {
+            if format!("sha256:{}", hex::encode(hash.finalize())) != digest {
                 tracing::warn!(path = %path.display(), "removing a blob that does not match its digest");
                 fs::remove_file(&path)?;
                 return Err(io::ErrorKind::InvalidData.into());

@@ -24,7 +24,7 @@ use tokio::{
 
 use super::{BlobKind, Peers, warn_on_failure};
 use crate::image::{
-    Image, ImageError, ImageStore, Reference, hex,
+    Image, ImageError, ImageStore, Reference,
     import::{ImportOptions, import, import_error},
     size_limits::Budget,
     store::{TempEntry, run_blocking},
@@ -57,7 +57,7 @@ pub struct ClusterImport {
 impl ClusterImport {
     /// Returns the ConfigMap key for a normalized image name, which is not a valid key itself.
     pub fn key(image: &str) -> String {
-        hex(&Sha256::digest(image))
+        hex::encode(Sha256::digest(image))
     }
 }
 
@@ -83,7 +83,7 @@ impl ImageStore {
             file.write_all(&chunk).await.map_err(ImageError::io("write", &archive.0))?;
         }
         file.flush().await.map_err(ImageError::io("write", &archive.0))?;
-        if format!("sha256:{}", hex(&hash.finalize())) != upload.digest {
+        if format!("sha256:{}", hex::encode(hash.finalize())) != upload.digest {
             return Err(failed("the upload was interrupted, or the file changed during it".to_owned()));
         }
         let store = self.clone();

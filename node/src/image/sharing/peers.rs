@@ -12,7 +12,7 @@ use std::{
 };
 
 use api::util::hollow::HOLLOW_AGENT_LABEL;
-use client::{Client, lock, object, with_causes};
+use client::{Client, lock, object};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use k8s_openapi::api::core::v1::Node;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
@@ -21,10 +21,11 @@ use tokio::{
     io::AsyncWriteExt,
     time::{Instant, timeout, timeout_at},
 };
+use utils::with_causes;
 
 use super::{BlobKind, cluster_import::KnownImports};
 use crate::{
-    image::{Reference, hex, size_limits::Budget},
+    image::{Reference, size_limits::Budget},
     registration::bootstrap,
 };
 
@@ -161,7 +162,7 @@ async fn receive(
             (at_window_start, deadline) = (received, Instant::now() + window);
         }
     }
-    let is_intact = received == size && format!("sha256:{}", hex(&hash.finalize())) == digest;
+    let is_intact = received == size && format!("sha256:{}", hex::encode(hash.finalize())) == digest;
     if is_intact { Ok(()) } else { Err("the content does not match its digest".to_owned()) }
 }
 

@@ -126,7 +126,7 @@ fn unpacks_regular_layer() {
     layer.member("bin/su", b'0', "", b"", 0o4755, (0, 0));
     layer.member("dev/zero", b'3', "", b"", 0o666, (1, 5));
     let bytes = layer.add("run/pipe", b'6', "", b"").file("./etc/dot", "C").end();
-    let digest = format!("sha256:{}", hex(&Sha256::digest(&bytes)));
+    let digest = format!("sha256:{}", hex::encode(Sha256::digest(&bytes)));
     assert_eq!(dest.unpack(&gzip(&bytes)), Ok(digest));
     let path_in = |p: &str| dest.inside().join(p);
     assert_eq!(fs::read_to_string(path_in("etc/longer-name")).unwrap(), "B");
@@ -298,7 +298,7 @@ fn content_and_digest_are_intact_across_buffer_boundaries() {
         let content: Vec<u8> = (0..251).cycle().take(size).collect();
         let mut bytes = Tar::default().add("first", b'0', "", &content).file("second", "B").end();
         bytes.resize(bytes.len() + BUFFER_BYTES, 0);
-        let digest = format!("sha256:{}", hex(&Sha256::digest(&bytes)));
+        let digest = format!("sha256:{}", hex::encode(Sha256::digest(&bytes)));
         for layer in [gzip(&bytes), bytes] {
             let dest = UnpackDir::new();
             assert_eq!(dest.unpack(&layer).unwrap(), digest, "{size}");

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Mutex};
 
-use client::{Client, Patch, lock, object, with_causes};
+use client::{Client, Patch, lock, object};
 use k8s_openapi::{
     api::{
         core::v1::Node,
@@ -12,6 +12,7 @@ use k8s_openapi::{
 };
 use serde_json::json;
 use tokio::sync::watch;
+use utils::with_causes;
 
 use crate::{
     paths::KubeletDirs,

@@ -3,8 +3,8 @@
 
 use std::{fs, io, path::Path};
 
-use client::with_causes;
 use serde::{Serialize, de::DeserializeOwned};
+use utils::with_causes;
 
 use crate::util::state_files;
 

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Client, DeleteOptions, ListParams, lock, object, with_causes};
+use client::{Client, DeleteOptions, ListParams, lock, object};
 use k8s_openapi::api::{
     core::v1::{Container, Pod},
     resource::v1::{DeviceRequestAllocationResult, ResourceClaim, ResourceSlice},
@@ -22,6 +22,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use shared::resource_claim::{is_reserved_for, name_of};
 use tokio::time::Instant;
+use utils::with_causes;
 
 use super::checkpoint;
 use crate::{

@@ -53,7 +53,7 @@ fn reuses_stored_certificate_while_usable() {
     let mode = fs::metadata(tmp.path().join(IDENTITY_FILE)).expect("a file").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     let stored = load(tmp.path()).expect("readable").expect("a complete identity");
-    let hash = hex(&Sha256::digest(first_der(&stored.ca).expect("a CA")));
+    let hash = hex::encode(Sha256::digest(first_der(&stored.ca).expect("a CA")));
     let matching = Token { text: String::new(), ca_hash: hash };
     let other = Token { text: String::new(), ca_hash: "00".repeat(32) };
     // (name, address, token, now, usable). The certificate is valid during 2026, and due for renewal from September.
@@ -196,7 +196,8 @@ async fn serve_requiring_client_cert(ca: &Issuer) -> String {
 async fn reports_join_outcomes() {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let (ca, other) = (issuer(), issuer());
-    let token = |ca: &Issuer| format!("m8s1.{}.secret", hex(&Sha256::digest(first_der(&ca.pem()).expect("a CA"))));
+    let token =
+        |ca: &Issuer| format!("m8s1.{}.secret", hex::encode(Sha256::digest(first_der(&ca.pem()).expect("a CA"))));
     let servers = [serve_requiring_client_cert(&ca).await, serve_requiring_client_cert(&ca).await];
     let [tmp, new, moved, renamed] = [(); 4].map(|()| tempfile::tempdir().expect("a directory"));
     for dir in [&tmp, &moved] {

@@ -18,7 +18,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use client::{Client, HttpsClient, HttpsConfig, ListParams, with_causes};
+use client::{Client, HttpsClient, HttpsConfig, ListParams};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto::Builder,
@@ -31,6 +31,7 @@ use tokio::{
     sync::{Notify, watch},
     time::timeout,
 };
+use utils::with_causes;
 
 use super::*;
 use crate::{

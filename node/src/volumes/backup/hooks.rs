@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use client::{object, with_causes};
+use client::object;
 use k8s_openapi::api::core::v1::Pod;
+use utils::with_causes;
 
 use super::Error;
 use crate::{backend::ContainerRuntime, runtime::RunState, util::pod_object::containers};

@@ -94,7 +94,7 @@ impl Digest {
 
 impl From<ring::digest::Digest> for Digest {
     fn from(digest: ring::digest::Digest) -> Digest {
-        Digest(digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
+        Digest(hex::encode(digest))
     }
 }
 

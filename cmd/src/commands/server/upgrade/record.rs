@@ -5,6 +5,7 @@ use std::{fs, io::ErrorKind, path::Path};
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
+use utils::AtomicFile;
 
 use crate::commands::info::VERSION;
 
@@ -42,6 +43,6 @@ impl Record {
 
     pub fn write(&self, store_dir: &Path) -> Result<()> {
         let path = store_dir.join(FILE);
-        apiserver::write_private(&path, &serde_json::to_vec(self)?).with_context(|| format!("write {}", path.display()))
+        AtomicFile::new(&path).write(&serde_json::to_vec(self)?).with_context(|| format!("write {}", path.display()))
     }
 }

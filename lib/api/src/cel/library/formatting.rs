@@ -62,7 +62,6 @@ pub fn formatted(text: &str, values: &[Cel]) -> Result<String, String> {
 }
 
 fn clause(verb: char, precision: usize, value: &Cel) -> Option<String> {
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     Some(match (verb, value) {
         ('s', Cel::Bytes(bytes)) => str::from_utf8(bytes).ok()?.to_owned(),
         ('s', Cel::String(_) | Cel::Double(_) | Cel::Time(_) | Cel::Duration(_))
@@ -72,8 +71,8 @@ fn clause(verb: char, precision: usize, value: &Cel) -> Option<String> {
         ('b', Cel::Uint(number)) => format!("{number:b}"),
         ('o', Cel::Uint(number)) => format!("{number:o}"),
         ('x', Cel::Uint(number)) => format!("{number:x}"),
-        ('x', Cel::String(text)) => hex(text.as_bytes()),
-        ('x', Cel::Bytes(bytes)) => hex(bytes),
+        ('x', Cel::String(text)) => hex::encode(text.as_bytes()),
+        ('x', Cel::Bytes(bytes)) => hex::encode(bytes),
         ('b' | 'o' | 'x', Cel::Int(number)) => {
             let sign = if *number < 0 { "-" } else { "" };
             format!("{sign}{}", clause(verb, precision, &Cel::Uint(number.unsigned_abs()))?)

@@ -15,6 +15,7 @@ use tokio::{
     runtime::{self, Handle, Runtime},
     time::timeout,
 };
+use utils::backoff;
 
 use crate::{Error, Result};
 
@@ -116,7 +117,7 @@ impl Transport {
             if retries >= max_retries || result.as_ref().is_ok_and(|response| !response.is_transient()) {
                 return result.map_err(|reason| Error::Unreachable { endpoint: self.endpoint.clone(), reason });
             }
-            std::thread::sleep(FIRST_RETRY_DELAY * 2u32.pow(retries));
+            std::thread::sleep(backoff::jitter(backoff::exponential(FIRST_RETRY_DELAY, retries, Duration::MAX)));
             retries += 1;
         }
     }

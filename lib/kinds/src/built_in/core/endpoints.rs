@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use api::{
     json::{int, items, str_field},
+    net::join_host_port,
     validation::field::{Errors, Path},
 };
 use serde_json::Value;
@@ -81,17 +82,13 @@ fn ready_addresses(object: &Value) -> String {
         }
         for port in ports {
             let port = int(port, "port").unwrap_or_default();
-            endpoints.extend(addresses.iter().map(|address| host_and_port(str_field(address, "ip"), port)));
+            endpoints.extend(addresses.iter().map(|address| join_host_port(str_field(address, "ip"), port)));
         }
     }
     let hidden_count = endpoints.len().saturating_sub(MAX_ADDRESSES_SHOWN);
     endpoints.truncate(MAX_ADDRESSES_SHOWN);
     let text = printer::or_none(endpoints.join(","));
     if hidden_count == 0 { text } else { format!("{text} + {hidden_count} more...") }
-}
-
-fn host_and_port(ip: &str, port: i64) -> String {
-    if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }
 }
 
 #[cfg(test)]

@@ -18,7 +18,8 @@ pub struct RuntimeThread {
 
 impl RuntimeThread {
     pub fn start(name: &str) -> io::Result<RuntimeThread> {
-        let ((stop, stopped), (handle_tx, handle_rx)) = (oneshot::channel(), mpsc::sync_channel(1));
+        let (stop, stopped) = oneshot::channel();
+        let (handle_tx, handle_rx) = mpsc::sync_channel(1);
         // Build the runtime on the new thread. If the spawn failed, it would otherwise be dropped inside another
         // runtime, which panics.
         thread::Builder::new().name(name.to_owned()).spawn(move || {
@@ -27,7 +28,9 @@ impl RuntimeThread {
                     let _ = handle_tx.send(Ok(runtime.handle().clone()));
                     let _ = runtime.block_on(stopped);
                 }
-                Err(error) => drop(handle_tx.send(Err(error))),
+                Err(error) => {
+                    let _ = handle_tx.send(Err(error));
+                }
             }
         })?;
         Ok(RuntimeThread { handle: handle_rx.recv().map_err(io::Error::other)??, _stop: stop })

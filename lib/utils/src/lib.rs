@@ -1,0 +1,11 @@
+//! Helpers that know nothing of Kubernetes, like `k8s.io/utils`.
+
+mod atomic_file;
+pub mod backoff;
+mod error_chain;
+mod runtime_thread;
+
+pub use atomic_file::AtomicFile;
+pub use backoff::Backoff;
+pub use error_chain::with_causes;
+pub use runtime_thread::RuntimeThread;
