@@ -3,7 +3,7 @@
 use std::{
     cell::RefCell,
     net::IpAddr,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, OnceLock},
 };
 
 use api::{
@@ -20,6 +20,7 @@ use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header, reques
 use http_body::Body as _;
 use http_body_util::{BodyExt, Collected};
 use kinds::status::Status;
+use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
 use crate::{
@@ -229,9 +230,7 @@ pub struct Record {
 
 impl Record {
     fn set(&self, field: &str, value: Value) {
-        if let Ok(mut event) = self.event.lock() {
-            event[field] = value;
-        }
+        self.event.lock()[field] = value;
     }
 
     /// Records the authorization decision.
@@ -244,7 +243,7 @@ impl Record {
 
     /// Adds the created object's name and the annotations to the event, without overwriting existing values.
     pub fn add(&self, AuditContext { annotations, name }: AuditContext) {
-        let Ok(mut event) = self.event.lock() else { return };
+        let mut event = self.event.lock();
         if let Some((name, object_ref)) = name.zip(event.get_mut("objectRef").and_then(Value::as_object_mut)) {
             object_ref.entry("name").or_insert(name.into());
         }
@@ -260,7 +259,7 @@ impl Record {
         if self.decision.omitted_stages.contains(&stage) {
             return None;
         }
-        let mut event = self.event.lock().ok()?;
+        let mut event = self.event.lock();
         event["stage"] = json!(stage);
         event["stageTimestamp"] = time::rfc3339_micro(clock::micros()).into();
         Some(format!("{event}\n"))

@@ -5,12 +5,10 @@ pub mod requests;
 pub mod resource_api;
 pub mod resource_usage;
 
-use std::{
-    sync::{Mutex, OnceLock},
-    time::Duration,
-};
+use std::{sync::OnceLock, time::Duration};
 
 use api::metrics::{ComponentHealth, MetricsPage};
+use parking_lot::Mutex;
 
 use crate::{
     metrics::{
@@ -38,7 +36,7 @@ pub struct Metrics {
 impl Metrics {
     /// Whether a failed request may be logged now.
     pub fn should_log_failure(&self) -> bool {
-        self.failure_log.lock().is_ok_and(|mut throttle| throttle.is_due(FAILURE_LOG_INTERVAL))
+        self.failure_log.lock().is_due(FAILURE_LOG_INTERVAL)
     }
 }
 

@@ -9,14 +9,15 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use store::{Batch, Revision, WatchError, Watcher};
 use tokio::{sync::oneshot, task::coop};
 
-use crate::{flowcontrol::client_limits::lock, response::stream_sender::StreamSender, storage::keys};
+use crate::{response::stream_sender::StreamSender, storage::keys};
 
 /// Event bytes per chunk. Bounds the memory of a watch whose client does not read: its stream buffers one chunk beyond
 /// the HTTP/2 flow control window.
@@ -51,7 +52,7 @@ impl WatchGroups {
 
     /// Joins the group of watches with the same range and `encoding_key`.
     pub fn subscribe(&self, range: &keys::Range, encoding_key: &Arc<str>, sender: StreamSender) -> WatchSubscriber {
-        let mut registry = lock(&self.0);
+        let mut registry = self.0.lock();
         if registry.groups.len() >= registry.prune_at {
             registry.groups.retain(|_, group| group.strong_count() > 0);
             registry.prune_at = (2 * registry.groups.len()).max(Self::MIN_PRUNE_SIZE);
@@ -66,10 +67,10 @@ impl WatchGroups {
 
     #[cfg(test)]
     pub fn parked_count(&self) -> usize {
-        let groups: Vec<_> = lock(&self.0).groups.values().filter_map(Weak::upgrade).collect();
+        let groups: Vec<_> = self.0.lock().groups.values().filter_map(Weak::upgrade).collect();
         groups
             .iter()
-            .map(|group| lock(&group.members).parked.values().filter(|member| member.wake_on_drop.is_some()).count())
+            .map(|group| group.members.lock().parked.values().filter(|member| member.wake_on_drop.is_some()).count())
             .sum()
     }
 }
@@ -164,7 +165,7 @@ impl WatchSubscriber {
     fn park<'a>(&'a self, watcher: &'a mut Watcher) -> Option<(Parked<'a>, oneshot::Receiver<()>)> {
         let (member_id, after) =
             (MemberId { connection: self.sender.connection()?, subscriber: self.id }, watcher.cursor());
-        let mut members = lock(&self.group.members);
+        let mut members = self.group.members.lock();
         if members.parked.is_empty() {
             members.delivered = after;
         }
@@ -191,14 +192,14 @@ impl Parked<'_> {
     /// wakes them all, so that each runs into the error itself and reports it to its client.
     async fn read_for_all(&mut self, mut encode: impl FnMut(&Arc<Batch>) -> Option<Bytes>) {
         let _guard = self.group.reader_lock.lock().await;
-        self.watcher.seek(lock(&self.group.members).delivered);
+        self.watcher.seek(self.group.members.lock().delivered);
         while let Ok(batch) = self.watcher.next().await
             && let Some((last, chunk)) = self.coalesce(&batch, &mut encode)
         {
-            lock(&self.group.members).deliver(batch.revision, last, &chunk);
+            self.group.members.lock().deliver(batch.revision, last, &chunk);
             coop::consume_budget().await;
         }
-        let Members { parked, delivered } = &mut *lock(&self.group.members);
+        let Members { parked, delivered } = &mut *self.group.members.lock();
         parked.values_mut().for_each(|member| member.wake(*delivered));
     }
 
@@ -222,7 +223,7 @@ impl Parked<'_> {
 
 impl Drop for Parked<'_> {
     fn drop(&mut self) {
-        let mut members = lock(&self.group.members);
+        let mut members = self.group.members.lock();
         if let Some(mut member) = members.parked.remove(&self.member_id) {
             member.wake(members.delivered);
             self.watcher.seek(member.after);

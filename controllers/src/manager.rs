@@ -1,9 +1,10 @@
 //! Creates the shared caches and starts the enabled controllers.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use client::{Client, events::Recorder};
 use kinds::catalog::Catalog;
+use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,

@@ -2,10 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "tests read caches outside a reconcile")]
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use client::{CacheUpdate, Client, DeleteOptions, ListParams, Object, Patch, Propagation, RequestContent, object};
@@ -23,6 +20,7 @@ use k8s_openapi::{
     },
     apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
 };
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use shared::resource_claim::allocated_devices;
 use tempfile::TempDir;
@@ -72,7 +70,7 @@ async fn harness() -> Harness {
         let (inner, posts) = (server.service(apiserver::Identity::master("tester")), Arc::clone(&posts));
         tower::service_fn(move |request: http::Request<Full<Bytes>>| {
             if request.method() == http::Method::POST {
-                posts.lock().expect("no panic").push(request.uri().path().to_owned());
+                posts.lock().push(request.uri().path().to_owned());
             }
             inner.clone().oneshot(request)
         })
@@ -115,7 +113,7 @@ async fn kubelet(client: Client) {
 
 impl Harness {
     fn creates(&self) -> Vec<String> {
-        self.posts.lock().expect("no panic").clone()
+        self.posts.lock().clone()
     }
 
     async fn create<K: Object>(&self, object: Value) -> K {

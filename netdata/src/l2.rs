@@ -20,7 +20,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     future::poll_fn,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex},
+    sync::Arc,
     task::Poll,
     time::Duration,
 };
@@ -32,9 +32,17 @@ use api::{
 use client::{
     Cache, CacheUpdate, Client, Heartbeat, Key,
     events::{EventNote, Recorder},
-    lock, object, watchdog,
+    object, watchdog,
 };
+use election::{Election, NodeId, TICK};
 use k8s_openapi::api::core::v1::Node;
+use parking_lot::Mutex;
+use plan::{Host, Input, Link};
+use shared::views::{
+    endpoint_slice::EndpointSlice,
+    service::{Service, TrafficPolicy},
+};
+use sockets::{LinkSockets, Received};
 use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval},
@@ -47,13 +55,6 @@ use crate::{
     status::{NetworkComponent, NetworkHealth},
     trace::{NextHop, Target, TraceRequest, TraceResult},
 };
-use election::{Election, NodeId, TICK};
-use plan::{Host, Input, Link};
-use shared::views::{
-    endpoint_slice::EndpointSlice,
-    service::{Service, TrafficPolicy},
-};
-use sockets::{LinkSockets, Received};
 
 /// Name and only key of the index of Services with pool IPs.
 const POOL_IP_INDEX: &str = "pooled";
@@ -136,7 +137,7 @@ impl Announcer {
 
     /// Returns the holder of an IP, if any. The outer `None` means that the IP is on none of this node's links.
     fn holder(&self, ip: IpAddr) -> Option<Option<NodeId>> {
-        lock(&self.elections).values().find(|election| election.contains(ip)).map(|election| election.holder(ip))
+        self.elections.lock().values().find(|election| election.contains(ip)).map(|election| election.holder(ip))
     }
 
     fn services_with_pool_ips(&self) -> Vec<Arc<Service>> {
@@ -147,7 +148,7 @@ impl Announcer {
         let synced = async { tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced()) };
         self.heartbeat.while_waiting(synced).await;
         loop {
-            lock(&self.elections).clear();
+            self.elections.lock().clear();
             let mut services = self.services.subscribe();
             while self.services_with_pool_ips().is_empty() {
                 self.heartbeat.beat();
@@ -219,7 +220,7 @@ impl Announcer {
         };
         let desired = plan::plan(&Input { host, node: node.as_deref(), services, slices: &slices });
         all_sockets.retain(|link, _| desired.contains_key(link));
-        lock(&self.elections).retain(|link, _| desired.contains_key(link));
+        self.elections.lock().retain(|link, _| desired.contains_key(link));
         let mut results = Vec::new();
         for (link, roles) in &desired {
             let sockets = match all_sockets.entry(*link) {
@@ -227,7 +228,7 @@ impl Announcer {
                 Entry::Vacant(entry) => LinkSockets::open(*link).map(|sockets| entry.insert(sockets)),
             };
             let listening = sockets.and_then(|sockets| {
-                lock(&self.elections).entry(*link).or_insert_with(|| Election::new(self.node_id)).set_roles(roles);
+                self.elections.lock().entry(*link).or_insert_with(|| Election::new(self.node_id)).set_roles(roles);
                 sockets.listen_for(roles.keys().copied())
             });
             results.push(listening.map_err(Error::system("listen on interface", link.index.to_string())));
@@ -236,14 +237,14 @@ impl Announcer {
     }
 
     fn handle_packet(&self, all_sockets: &SocketsByLink, link: Link, received: Received) {
-        let mut elections = lock(&self.elections);
+        let mut elections = self.elections.lock();
         let (Some(election), Some(sockets)) = (elections.get_mut(&link), all_sockets.get(&link)) else { return };
         sockets.handle(received, election);
     }
 
     async fn tick(&self, all_sockets: &SocketsByLink, recorder: &Recorder) {
         for (link, sockets) in all_sockets {
-            let actions = lock(&self.elections).get_mut(link).map(Election::tick).unwrap_or_default();
+            let actions = self.elections.lock().get_mut(link).map(Election::tick).unwrap_or_default();
             sockets.send_tick(&actions).await;
             self.record_events(&actions.acquired, recorder, |node, ip| {
                 EventNote::normal("Announcing", format!("Node {node} announces {ip}"))

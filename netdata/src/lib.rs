@@ -48,7 +48,7 @@ use std::{
     fs, io,
     net::IpAddr,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::Duration,
 };
 
@@ -56,12 +56,13 @@ use api::{metrics::MetricsPage, net::ip_family::HasIpFamily};
 use client::{
     Cache, Client,
     events::{EventNote, Recorder},
-    lock, object,
+    object,
     state_file::StateFile,
     watchdog,
 };
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
+use parking_lot::{Mutex, MutexGuard};
 use shared::network_policy::Direction;
 use tokio::{
     sync::watch,
@@ -414,7 +415,7 @@ impl Netdata {
         }
         let (links, addresses) = (Arc::clone(&self.links), Arc::clone(&self.addresses));
         let ifb = allocation.map(|(network, ip)| self.config.names.pod_ifb(network.pod_cidrs.first(), ip));
-        let mut deletions = lock(&self.deletions);
+        let mut deletions = self.deletions.lock();
         while deletions.try_join_next().is_some() {}
         deletions.spawn(async move {
             // Delete by index: a pod reconnected in the meantime has a link with the same name.
@@ -439,12 +440,12 @@ impl Netdata {
 
     /// Stops the control loops and DNS. Links, routes and rules remain, so pod traffic continues.
     pub async fn stop(&self) {
-        let mut loops = std::mem::take(&mut *lock(&self.loops));
+        let mut loops = std::mem::take(&mut *self.loops.lock());
         loops.shutdown().await;
         self.last_known.save().await;
-        let mut deletions = std::mem::take(&mut *lock(&self.deletions));
+        let mut deletions = std::mem::take(&mut *self.deletions.lock());
         while deletions.join_next().await.is_some() {}
-        let dns = lock(&self.dns).take();
+        let dns = self.dns.lock().take();
         if let Some(dns) = dns {
             dns.stop().await;
         }
@@ -511,7 +512,7 @@ impl Netdata {
     pub async fn metrics(&self) -> String {
         let (services, policies) = (Arc::clone(&self.services), Arc::clone(&self.policies));
         let mut page = MetricsPage::default();
-        if let Some(dns) = &*lock(&self.dns) {
+        if let Some(dns) = &*self.dns.lock() {
             dns.write_metrics(&mut page);
         }
         self.announcer.write_metrics(&mut page);
@@ -539,7 +540,7 @@ impl Netdata {
 
 impl Addresses {
     fn lock(&self) -> MutexGuard<'_, Option<Allocator>> {
-        lock(&self.allocator)
+        self.allocator.lock()
     }
 
     /// Loads the records on first use and after a podCIDR change.

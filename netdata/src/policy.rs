@@ -7,7 +7,7 @@ pub mod ingress_peer;
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     net::IpAddr,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -15,12 +15,13 @@ use api::{
     metrics::{MetricType, MetricsPage},
     net::ip_family::{Dual, Family},
 };
-use client::{Cache, CacheUpdate, Client, Heartbeat, Key, ListParams, Subscription, lock, object, watchdog};
+use client::{Cache, CacheUpdate, Client, Heartbeat, Key, ListParams, Subscription, object, watchdog};
 use futures_util::FutureExt;
 use k8s_openapi::api::{
     core::v1::{Namespace, Node, Pod},
     networking::v1::NetworkPolicy,
 };
+use parking_lot::Mutex;
 use shared::{
     network_policy::Direction,
     views::{endpoint_slice::EndpointSlice, service::Service},
@@ -78,7 +79,7 @@ impl Default for PolicyGate {
 impl PolicyGate {
     /// Waits until the pod's rules are applied, or times out.
     async fn wait(&self, pod_uid: &str, ips: Dual<IpAddr>) -> Result<()> {
-        lock(&self.pod_ips).insert(pod_uid.to_owned(), ips);
+        self.pod_ips.lock().insert(pod_uid.to_owned(), ips);
         let mut ticket = 0;
         self.requested.send_modify(|requested| {
             *requested += 1;
@@ -90,7 +91,7 @@ impl PolicyGate {
     }
 
     pub fn remove(&self, pod_uid: &str) {
-        lock(&self.pod_ips).remove(pod_uid);
+        self.pod_ips.lock().remove(pod_uid);
     }
 }
 
@@ -206,7 +207,7 @@ impl PolicyController {
     }
 
     fn dropped_packets(&self) -> PacketCounts {
-        let dropped = lock(&self.dropped);
+        let dropped = self.dropped.lock();
         let mut totals = dropped.carried_over.clone();
         for (family, counters) in &dropped.current {
             // A missing table has dropped nothing.
@@ -226,7 +227,7 @@ impl PolicyController {
     async fn replace(&self, tables: &[CompiledPolicies]) -> Result<()> {
         let mut carried_over = self.dropped_packets();
         carried_over.retain(|(_, policy), _| self.policies.exists(policy));
-        let store_counts = |current| *lock(&self.dropped) = DropCounts { carried_over: carried_over.clone(), current };
+        let store_counts = |current| *self.dropped.lock() = DropCounts { carried_over: carried_over.clone(), current };
         // The old counters are now in `carried_over`, so a scrape during the replacement must not add them again.
         store_counts(Vec::new());
         let script: String = tables.iter().map(|table| &*table.script).collect();
@@ -307,7 +308,7 @@ impl PolicyController {
     }
 
     fn local_pods(&self, family: Family) -> Vec<LocalPod> {
-        let pod_ips = lock(&self.gate.pod_ips);
+        let pod_ips = self.gate.pod_ips.lock();
         // Prefer the IPs allocated by this agent. An IP from a pod's status may predate the node's last restart, so
         // ignore it if it is now allocated to another pod.
         let taken: HashSet<IpAddr> = pod_ips.values().filter_map(|ips| ips.get(family)).collect();
@@ -401,11 +402,11 @@ mod tests {
         let mut requested = gate.requested.subscribe();
         requested.wait_for(|requested| *requested == 1).await.unwrap();
         assert!(!waiter.is_finished());
-        assert_eq!(lock(&gate.pod_ips)["u"].first(), IpAddr::from([10, 244, 1, 2]));
+        assert_eq!(gate.pod_ips.lock()["u"].first(), IpAddr::from([10, 244, 1, 2]));
         gate.enforced.send_replace(1);
         waiter.await.unwrap().unwrap();
         gate.remove("u");
-        assert!(lock(&gate.pod_ips).is_empty());
+        assert!(gate.pod_ips.lock().is_empty());
     }
 
     struct Unreachable;

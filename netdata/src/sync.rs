@@ -6,7 +6,7 @@ use std::{
     fs,
     net::IpAddr,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard},
+    sync::Arc,
     time::Duration,
 };
 
@@ -18,11 +18,12 @@ use api::{
     },
     well_known::ZONE_LABEL,
 };
-use client::{Cache, CacheUpdate, Client, Heartbeat, Key, ListParams, Subscription, lock, object, watchdog};
+use client::{Cache, CacheUpdate, Client, Heartbeat, Key, ListParams, Subscription, object, watchdog};
 use k8s_openapi::{
     api::core::v1::{Namespace, Node, Pod},
     jiff::Timestamp,
 };
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use shared::{
     network_policy::Direction,
     views::{endpoint_slice::EndpointSlice, service::Service},
@@ -215,7 +216,7 @@ impl ServiceProxy {
     fn reset(&self) -> SyncState {
         let mut state = SyncState::initial(&self.settings.configs);
         let empty = self.settings.configs.iter().map(|_| Ruleset::default()).collect();
-        *self.rulesets.write().unwrap_or_else(PoisonError::into_inner) = empty;
+        *self.rulesets.write() = empty;
         self.relist(&mut state);
         state
     }
@@ -256,7 +257,7 @@ impl ServiceProxy {
     }
 
     fn rulesets(&self) -> RwLockReadGuard<'_, Vec<Ruleset>> {
-        self.rulesets.read().unwrap_or_else(PoisonError::into_inner)
+        self.rulesets.read()
     }
 
     pub fn write_metrics(&self, page: &mut MetricsPage) {
@@ -272,7 +273,7 @@ impl ServiceProxy {
 
     pub fn health(&self) -> ProxyHealth {
         ProxyHealth {
-            last_synced: *lock(&self.last_synced),
+            last_synced: *self.last_synced.lock(),
             is_failing: self.settings.network_health.not_ready_message().is_some(),
             node: self.nodes.get("", &self.settings.node_name),
         }
@@ -288,7 +289,7 @@ impl ServiceProxy {
     ) -> TraceResult {
         // Work on copies, so that a slow trace blocks neither DNS nor rule syncs.
         let rulesets = self.rulesets().clone();
-        let index = self.settings.index.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let index = self.settings.index.read().clone();
         let Some(index) = &index else {
             return TraceResult::failure("this node has not synced its Services yet".to_owned());
         };
@@ -450,11 +451,11 @@ impl ServiceProxy {
         state.dirty.extend(fresh.services().cloned().map(Owner::Service));
         state.dirty.extend(self.pods.list().iter().map(|pod| Owner::Pod(Key::of(&**pod))));
         state.dirty.extend(self.rulesets().iter().flat_map(Ruleset::owners).cloned());
-        *self.settings.index.write().unwrap_or_else(PoisonError::into_inner) = Some(fresh);
+        *self.settings.index.write() = Some(fresh);
     }
 
     fn with_index<T>(&self, change: impl FnOnce(&mut Index) -> T) -> T {
-        let mut index = self.settings.index.write().unwrap_or_else(PoisonError::into_inner);
+        let mut index = self.settings.index.write();
         change(index.get_or_insert_default())
     }
 
@@ -489,7 +490,7 @@ impl ServiceProxy {
         self.settings.network_health.record(NetworkComponent::Rules, &result);
         if result.is_ok() {
             state.backoff.reset();
-            *lock(&self.last_synced) = Some(Timestamp::now());
+            *self.last_synced.lock() = Some(Timestamp::now());
             if has_changes {
                 let (elapsed, now) = (started.elapsed(), Timestamp::now());
                 // With clock skew, a future trigger time counts as now.
@@ -530,9 +531,9 @@ impl ServiceProxy {
         let dirty: Vec<Owner> = BTreeSet::from_iter(std::mem::take(&mut state.dirty)).into_iter().collect();
         let is_incremental = state.table_state == TableState::Known;
         let mut changes = Vec::new();
-        let mut rulesets = self.rulesets.write().unwrap_or_else(PoisonError::into_inner);
+        let mut rulesets = self.rulesets.write();
         for (config, ruleset) in self.settings.configs.iter().zip(&mut *rulesets) {
-            let index = self.settings.index.read().unwrap_or_else(PoisonError::into_inner);
+            let index = self.settings.index.read();
             let zone = state.zone.as_deref();
             for owners in dirty.chunks(if is_incremental { usize::MAX } else { CHUNK_SIZE }) {
                 let compiled =

@@ -4,18 +4,18 @@ use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use client::{
     ApiServers, Cache, Client, Heartbeat, ListParams,
     events::{EventNote, Recorder},
-    lock,
 };
 use futures_util::{FutureExt, future::BoxFuture};
 use k8s_openapi::api::core::v1::{Node, Taint};
 use netdata::podnet::reservations::HeldClaim;
+use parking_lot::Mutex;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::timeout};
 use utils::with_causes;
 
@@ -252,14 +252,14 @@ impl Agent {
     /// Closes the ingress listeners and briefly drains in-flight requests.
     async fn close(&self) {
         self.closing.send_replace(true);
-        let mut listeners = std::mem::take(&mut *lock(&self.listeners));
+        let mut listeners = std::mem::take(&mut *self.listeners.lock());
         let _ = timeout(DRAIN_TIMEOUT, async { while listeners.join_next().await.is_some() {} }).await;
         listeners.shutdown().await;
     }
 }
 
 async fn abort_tasks(tasks: &Mutex<JoinSet<()>>) {
-    let mut tasks = std::mem::take(&mut *lock(tasks));
+    let mut tasks = std::mem::take(&mut *tasks.lock());
     tasks.shutdown().await;
 }
 

@@ -39,13 +39,15 @@ pub mod sysctl;
 mod types;
 mod user;
 
-use std::collections::{BTreeSet, HashMap, HashSet};
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Instant;
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Instant,
+};
 
-use client::lock;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, SemaphorePermit, broadcast};
 
 pub use cdi_edits::{CdiMount, DeviceNode, Edits};
@@ -173,7 +175,7 @@ impl Runtime {
     }
 
     fn watched_pods(&self) -> MutexGuard<'_, HashSet<String>> {
-        lock(&self.inner.watched_pods)
+        self.inner.watched_pods.lock()
     }
 
     async fn permit(&self) -> Option<SemaphorePermit<'_>> {
@@ -183,7 +185,7 @@ impl Runtime {
 
     /// Logs a host limitation once, not per pod.
     fn warn_once(&self, setting: &'static str, detail: &str) {
-        if lock(&self.inner.warned_settings).insert(setting) {
+        if self.inner.warned_settings.lock().insert(setting) {
             tracing::warn!(setting, detail, "the host rejects this setting; continuing without it");
         }
     }

@@ -34,11 +34,7 @@ mod spdy;
 mod stats;
 mod volume_transfer;
 
-use std::{
-    net::SocketAddr,
-    panic::AssertUnwindSafe,
-    sync::{Arc, Mutex},
-};
+use std::{net::SocketAddr, panic::AssertUnwindSafe, sync::Arc};
 
 use api::metrics::{self, Check, ComponentHealth, MetricsPage};
 use axum::{
@@ -49,11 +45,12 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use client::{ApiServers, Cache, Watchdog, lock, object};
+use client::{ApiServers, Cache, Watchdog, object};
 use futures_util::FutureExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::trace::TraceRequest;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{
     net::TcpListener,
@@ -186,13 +183,13 @@ async fn summary(State(kubelet): State<KubeletState>) -> Response {
         kubelet.tokens.node(),
         &host_stats,
         &pod_stats,
-        &mut lock(&kubelet.readings),
+        &mut kubelet.readings.lock(),
         Timestamp::now(),
     ))
 }
 
 async fn history(State(kubelet): State<KubeletState>) -> Response {
-    let mut history = lock(&kubelet.usage_history);
+    let mut history = kubelet.usage_history.lock();
     // Otherwise only some nodes would have a sample for the current interval, and their sum would be too low.
     history.update();
     json_response(&json!({"samples": history.samples()}))

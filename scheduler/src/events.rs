@@ -2,7 +2,7 @@
 
 use std::{
     collections::{HashMap, VecDeque},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use client::{
@@ -10,6 +10,7 @@ use client::{
     events::{EventNote, Recorder},
 };
 use k8s_openapi::{api::core::v1::ObjectReference, apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use shared::views::pod::Pod;
 use tokio::sync::Notify;
@@ -67,13 +68,13 @@ impl Reporter {
     }
 
     fn update_pending(&self, change: impl FnOnce(&mut Pending)) {
-        change(&mut self.pending.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.pending.lock());
         self.arrived.notify_one();
     }
 
     /// Returns the next report. Taking one at a time lets the queued ones be withdrawn.
     fn next(&self) -> Option<Report> {
-        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.pending.lock();
         if let Some(key) = pending.unschedulable.keys().next().cloned() {
             let (pod, message) = pending.unschedulable.remove(&key)?;
             return Some(Report::Unschedulable(pod, message));

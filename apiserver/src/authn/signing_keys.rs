@@ -6,11 +6,7 @@
 //!
 //! Invariant: a key is stored before it signs, so a server that meets an unknown key finds it there.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, PoisonError, RwLock},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{
     json::str_field,
@@ -24,6 +20,7 @@ use kinds::{
     catalog::core,
     status::{Reason, Status},
 };
+use parking_lot::RwLock;
 use serde_json::{Value, json};
 use store::{Compare, Membership, Op, Revision, Txn};
 
@@ -99,7 +96,7 @@ impl SigningKeys {
 
     /// Returns the keys from the local replica.
     pub fn ring(&self) -> Result<Arc<KeyRing>, Status> {
-        let cached = self.cached.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let cached = self.cached.read().clone();
         let snapshot = self.store.raw().snapshot();
         let Some(kv) = snapshot.get(keys::TOKEN_KEYS.as_bytes()).filter(|kv| kv.mod_revision > cached.revision) else {
             return Ok(cached);
@@ -122,7 +119,7 @@ impl SigningKeys {
             return Err(corrupt(&"the record has no keys"));
         }
         let loaded = Arc::new(KeyRing { revision: kv.mod_revision, record, signing_keys });
-        let mut current = self.cached.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.cached.write();
         if current.revision < loaded.revision {
             *current = loaded;
         }

@@ -4,11 +4,9 @@
 //! Invariant: a node counts as dead only after this server has seen its Lease go unrenewed for the whole grace period.
 //! The Lease's own timestamp is not used: clocks differ, and a restored Lease is as old as its snapshot.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use store::Revision;
 use tokio::time::Instant;
 
@@ -57,7 +55,7 @@ impl LocalNode {
 
     /// Records the Lease's revision and returns the node's liveness.
     pub fn observe(&self, name: &str, revision: Revision, now: Instant) -> Liveness {
-        let mut observation = self.observation.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut observation = self.observation.lock();
         let next = advance(observation.take(), name, revision, now);
         let state = liveness(&next, self.grace);
         *observation = Some(next);

@@ -5,13 +5,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName};
+use parking_lot::{Mutex, MutexGuard};
 use store::{MemberInfo, OutgoingSnapshot, PeerTransport};
 use tokio::{
     sync::{mpsc, watch},
@@ -86,7 +87,7 @@ impl PeerTransport for Peers {
 
 impl Peers {
     pub(crate) fn links(&self) -> MutexGuard<'_, HashMap<u64, Link>> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+        self.links.lock()
     }
 
     pub fn disconnect_all(&self) {

@@ -2,8 +2,6 @@
 //!
 //! Invariant: each secret is derived at most once per server start and CA, however many clients ask or disconnect.
 
-use std::sync::{Mutex, PoisonError};
-
 use axum::body::Body;
 use futures_util::{
     FutureExt,
@@ -11,6 +9,7 @@ use futures_util::{
 };
 use http::{HeaderValue, Response, StatusCode};
 use kinds::status::Status;
+use parking_lot::Mutex;
 
 use crate::{
     app::App,
@@ -45,7 +44,7 @@ impl Verifiers {
     }
 
     fn bound_to(&self, pki: &Pki) -> Derivations {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         if current.join_token.ca_hash != pki.join_token.ca_hash {
             *current = Derivations::new(&self.secrets, pki);
         }

@@ -10,7 +10,6 @@ use std::{
     collections::{HashMap, VecDeque},
     convert::Infallible,
     io,
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use axum::body::Body;
@@ -18,6 +17,7 @@ use futures_util::{StreamExt, stream};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use kinds::status::{Reason, Status};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
@@ -156,7 +156,7 @@ impl ReverseTunnels {
 
     /// Nothing panics under the lock, so poisoning can be ignored.
     fn nodes(&self) -> MutexGuard<'_, HashMap<String, NodeTunnels>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,14 +1,12 @@
 //! Caches discovery and OpenAPI documents per catalog generation.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use kinds::{catalog::Catalog, openapi, status::Status};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -88,7 +86,7 @@ struct Cache {
 impl Documents {
     /// Locks the cache, clearing it if the catalog is newer.
     fn lock_for(&self, catalog: &Catalog) -> MutexGuard<'_, Cache> {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         if cache.generation < catalog.generation {
             *cache = Cache { generation: catalog.generation, ..Cache::default() };
         }

@@ -6,11 +6,12 @@
 use std::{
     any::Any,
     collections::{HashMap, hash_map::Entry},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
 use bytes::Bytes;
 use kinds::status::Status;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     flowcontrol::{priority_level::SeatPermit, throttle::ClientThrottle},
@@ -87,11 +88,6 @@ struct Usage {
     bytes: usize,
 }
 
-/// Locks a mutex, ignoring poisoning: nothing panics under these locks.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Clients {
     const MIN_PRUNE_SIZE: usize = 64;
 
@@ -121,18 +117,18 @@ impl ClientLimiter {
 
     #[cfg(test)]
     pub fn long_running(&self, user: &str) -> usize {
-        lock(&lock(&self.clients).get(user).usage).long_running
+        self.clients.lock().get(user).usage.lock().long_running
     }
 
     #[cfg(test)]
     pub fn requests(&self, user: &str) -> usize {
         // Excluding this reference and the map's.
-        Arc::strong_count(&lock(&self.clients).get(user)) - 2
+        Arc::strong_count(&self.clients.lock().get(user)) - 2
     }
 
     /// Admits a request, or fails with 429.
     pub fn enter(self: &Arc<Self>, user: &str) -> Result<RequestUsage, Status> {
-        let client = lock(&self.clients).get(user);
+        let client = self.clients.lock().get(user);
         // Excluding this reference and the map's.
         let requests = Arc::strong_count(&client) - 2;
         if requests >= self.limits.requests {
@@ -168,7 +164,7 @@ impl RequestSlot {
     pub fn charge_chunk(self: &Arc<Self>, bytes: Bytes) -> Result<Bytes, Status> {
         let span = (bytes.len() > SMALL_BODY_BYTES).then(|| (bytes.as_ptr() as usize, bytes.len()));
         if let Some(key) = span {
-            let mut chunks = lock(&self.client.chunks);
+            let mut chunks = self.client.chunks.lock();
             if !chunks.contains_key(&key) {
                 self.hold(bytes.len(), 0)?;
             }
@@ -179,7 +175,7 @@ impl RequestSlot {
 
     /// Locks the client's usage and the total.
     fn lock_usage(&self) -> [MutexGuard<'_, Usage>; 2] {
-        [lock(&self.client.usage), lock(&self.limiter.total_usage)]
+        [self.client.usage.lock(), self.limiter.total_usage.lock()]
     }
 
     /// Charges `bytes`, or fails if that exceeds the client's or the total limit. `already_held` is what this request
@@ -226,7 +222,7 @@ impl AsRef<[u8]> for Chunk {
 impl Drop for Chunk {
     fn drop(&mut self) {
         let Some(key) = self.span else { return };
-        if let Entry::Occupied(mut ref_count) = lock(&self.slot.client.chunks).entry(key) {
+        if let Entry::Occupied(mut ref_count) = self.slot.client.chunks.lock().entry(key) {
             *ref_count.get_mut() -= 1;
             if *ref_count.get() == 0 {
                 ref_count.remove();
@@ -334,7 +330,7 @@ mod tests {
         drop(a);
         assert_eq!(code(y.mark_long_running()), 200);
         drop((b, c, x, y));
-        assert_eq!((limiter.requests("a"), *lock(&limiter.total_usage)), (0, Usage::default()));
+        assert_eq!((limiter.requests("a"), *limiter.total_usage.lock()), (0, Usage::default()));
     }
 
     #[test]
@@ -359,7 +355,7 @@ mod tests {
         assert!(sent.iter().all(|chunk| *chunk == shared));
         sent.push(slot().charge_chunk(Bytes::from(vec![b'y'; large])).unwrap());
         assert_eq!(
-            (limiter.requests("a"), lock(&limiter.total_usage).bytes),
+            (limiter.requests("a"), limiter.total_usage.lock().bytes),
             (4, 2 * large),
             "a shared chunk is charged once"
         );
@@ -367,9 +363,9 @@ mod tests {
         assert!(slot().charge_chunk(Bytes::from_static(b"small")).is_ok());
         assert_eq!(slot().wrap_chunk(shared.clone()), shared, "an already charged chunk is not rejected");
         sent.truncate(1);
-        assert_eq!((limiter.requests("a"), lock(&limiter.total_usage).bytes), (1, large));
+        assert_eq!((limiter.requests("a"), limiter.total_usage.lock().bytes), (1, large));
         drop(sent);
-        assert_eq!((limiter.requests("a"), *lock(&limiter.total_usage)), (0, Usage::default()));
+        assert_eq!((limiter.requests("a"), *limiter.total_usage.lock()), (0, Usage::default()));
     }
 
     #[test]
@@ -379,7 +375,7 @@ mod tests {
         for i in 0..10 * Clients::MIN_PRUNE_SIZE {
             drop(limiter.enter(&format!("idle {i}")).unwrap());
         }
-        assert!(lock(&limiter.clients).by_user.len() <= Clients::MIN_PRUNE_SIZE);
+        assert!(limiter.clients.lock().by_user.len() <= Clients::MIN_PRUNE_SIZE);
         assert_eq!(limiter.requests("active"), 1);
         drop(active);
     }

@@ -11,12 +11,13 @@ use std::{
     collections::{BTreeSet, HashMap},
     net::IpAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep_until},
@@ -78,7 +79,7 @@ impl ConnectionLimiter {
 
     /// Nothing panics under the lock, so poisoning can be ignored.
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Admits a connection, possibly evicting another. Returns `None` if there is no capacity.
@@ -106,7 +107,7 @@ impl ConnectionLimiter {
     }
 
     fn warn_full(&self, address: IpAddr) {
-        let mut log_throttle = self.log_throttle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut log_throttle = self.log_throttle.lock();
         if log_throttle.is_due(LOG_INTERVAL) {
             tracing::warn!(
                 %address,

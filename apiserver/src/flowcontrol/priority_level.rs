@@ -4,7 +4,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -13,6 +13,7 @@ use api::{
     metrics::{MetricType, MetricsPage},
 };
 use http::HeaderValue;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::{sync::oneshot, time::timeout};
 
@@ -296,7 +297,7 @@ impl SeatDispatcher {
 
     /// Nothing panics under the lock, so poisoning can be ignored.
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Waits for a seat.

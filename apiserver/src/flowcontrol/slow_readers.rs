@@ -6,7 +6,7 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -16,11 +16,12 @@ use bytes::{Buf, Bytes};
 use http::Response;
 use http_body::{Body as _, Frame, SizeHint};
 use kinds::status::Status;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::{
     flowcontrol::{
-        client_limits::{Access, RequestSlot, RequestUsage, SMALL_BODY_BYTES, lock},
+        client_limits::{Access, RequestSlot, RequestUsage, SMALL_BODY_BYTES},
         connection_limits::ConnectionSlot,
     },
     response::stream_sender::StreamSender,
@@ -83,7 +84,7 @@ impl SlowReaders {
 
     /// Nothing panics under the lock, so poisoning can be ignored.
     fn readers(&self) -> MutexGuard<'_, Vec<Weak<Reader>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -101,11 +102,11 @@ struct Reader {
 
 impl Reader {
     fn unread_since(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.unread_since.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unread_since.lock()
     }
 
     fn is_stalled(&self, now: Instant) -> bool {
-        let mut blocked = lock(&self.blocked);
+        let mut blocked = self.blocked.lock();
         let blocked_at = self.sender.as_ref().and_then(StreamSender::blocked_at);
         *blocked =
             blocked_at.map(|position| blocked.filter(|(previous, _)| *previous == position).unwrap_or((position, now)));

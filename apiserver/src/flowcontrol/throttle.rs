@@ -4,14 +4,10 @@
 //! runtime, which favors the client with the most connections. So a client's requests start one at a time, and while
 //! other clients are active, it pauses for as long as it kept the server busy.
 
-use std::{
-    sync::Mutex,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::{task::yield_now, time::sleep};
-
-use crate::flowcontrol::client_limits::lock;
 
 /// How long one client's requests run back to back; bounds the delay for others.
 const TIME_SLICE: Duration = Duration::from_micros(200);
@@ -30,7 +26,7 @@ type ThrottleId = usize;
 
 impl RecentClients {
     fn record(&self, client: ThrottleId, now: Instant) {
-        let [last, previous] = &mut *lock(&self.0);
+        let [last, previous] = &mut *self.0.lock();
         *previous = last.replace((client, now)).filter(|(other, _)| *other != client).or(*previous);
     }
 
@@ -43,7 +39,7 @@ impl RecentClients {
         *slice_start = None;
         let is_active =
             |&(other, last_seen): &(ThrottleId, Instant)| other != client && now - last_seen < ACTIVE_WINDOW;
-        lock(&self.0).iter().flatten().any(is_active).then_some(busy.min(MAX_PAUSE))
+        self.0.lock().iter().flatten().any(is_active).then_some(busy.min(MAX_PAUSE))
     }
 }
 
@@ -120,11 +116,11 @@ mod tests {
             let shared = shared.clone();
             async move {
                 shared.0[client].wait(&shared.1).await;
-                lock(&shared.2).push(client);
+                shared.2.lock().push(client);
             }
         });
         requests.collect::<JoinSet<_>>().join_all().await;
-        let served = lock(&shared.2);
+        let served = shared.2.lock();
         assert!(served.len() == 21 && served[..2].contains(&1), "{served:?}");
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, RwLock,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -13,6 +13,7 @@ use api::{
     metrics::{MetricType, MetricsPage, histogram::Histogram},
     schema::CowStr,
 };
+use parking_lot::{Mutex, RwLock};
 
 use crate::request::info::{Route, Verb};
 
@@ -69,9 +70,9 @@ impl RequestMetrics {
         let verb = Verb::ALL.iter().position(|verb| *verb == target.verb)?;
         let kind = &target.kind;
         let name = (kind.plural.clone(), kind.group.clone(), kind.version.clone());
-        let existing = self.0.read().unwrap_or_else(PoisonError::into_inner).get(&name).cloned();
+        let existing = self.0.read().get(&name).cloned();
         let by_verb = existing.unwrap_or_else(|| {
-            let mut by_resource = self.0.write().unwrap_or_else(PoisonError::into_inner);
+            let mut by_resource = self.0.write();
             by_resource.entry(name).or_default().clone()
         });
         Some(RequestSeries { by_verb, verb_index: verb })
@@ -80,7 +81,7 @@ impl RequestMetrics {
     pub fn write(&self, page: &mut MetricsPage) {
         let name = "apiserver_request_total";
         page.family(name, MetricType::Counter, "Number of resource requests by verb, resource and status code.");
-        let kinds = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let kinds = self.0.read();
         let series = kinds.iter().flat_map(|((plural, group, version), by_verb)| {
             let labels = |verb| [("verb", label(verb)), ("group", group), ("version", version), ("resource", plural)];
             Verb::ALL.into_iter().map(labels).zip(by_verb.iter())
@@ -129,7 +130,7 @@ pub struct WebhookMetrics(Mutex<BTreeMap<WebhookLabels, Histogram>>);
 
 impl WebhookMetrics {
     pub fn count(&self, call: WebhookLabels, latency: Duration) {
-        let mut series = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut series = self.0.lock();
         if series.len() > MAX_WEBHOOK_SERIES {
             series.clear();
         }
@@ -139,7 +140,7 @@ impl WebhookMetrics {
     pub fn write(&self, page: &mut MetricsPage) {
         let name = "apiserver_admission_webhook_admission_duration_seconds";
         page.family(name, MetricType::Histogram, "Admission webhook latency, in seconds.");
-        for (call, latency) in &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        for (call, latency) in &*self.0.lock() {
             let rejected = if call.is_rejected { "true" } else { "false" };
             let labels =
                 [("name", &*call.name), ("operation", &call.operation), ("rejected", rejected), ("type", call.phase)];

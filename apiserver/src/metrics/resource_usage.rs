@@ -1,11 +1,8 @@
 //! Kubelet resource samples, and CPU rates derived from them. Pure but for the lock.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -93,7 +90,7 @@ pub struct UsageSamples(Mutex<HashMap<String, Vec<Arc<UsageSample>>>>);
 impl UsageSamples {
     /// Returns cached usage if it is fresh.
     pub fn current(&self, node: &str, time: Instant) -> Option<NodeUsage> {
-        let by_node = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_node = self.0.lock();
         let (latest, previous) = by_node.get(node)?.split_last()?;
         let is_fresh =
             time - latest.time < MIN_WINDOW && previous.iter().any(|sample| latest.time - sample.time >= MIN_WINDOW);
@@ -102,13 +99,13 @@ impl UsageSamples {
 
     /// Forgets the nodes without a recent sample, such as deleted ones.
     pub fn remove_expired(&self, time: Instant) {
-        let mut by_node = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_node = self.0.lock();
         by_node.retain(|_, history| history.last().is_some_and(|last| time - last.time < MAX_AGE));
     }
 
     /// Adds a sample. Returns the usage if there is an earlier one to compare with.
     pub fn add(&self, node: &str, sample: UsageSample) -> Option<NodeUsage> {
-        let (mut by_node, latest) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Arc::new(sample));
+        let (mut by_node, latest) = (self.0.lock(), Arc::new(sample));
         let history = by_node.entry(node.to_owned()).or_default();
         history.retain(|old| latest.time - old.time < MAX_AGE);
         let previous = history.clone();

@@ -1,10 +1,11 @@
 //! Caches encoded watch events and large lists, so that identical concurrent responses are encoded once.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use codec::list::Chunk;
 use kinds::status::Status;
+use parking_lot::Mutex;
 use store::{Batch, KeyValue};
 
 use crate::request::negotiation::Shape;
@@ -42,7 +43,7 @@ impl FrameCache {
     ) -> Result<Bytes, Status> {
         let slot = &self.slots[batch.revision as usize % FRAME_SLOTS];
         // Nothing panics under the lock, so poisoning can be ignored.
-        if let Some(frame) = slot.lock().unwrap_or_else(PoisonError::into_inner).as_ref()
+        if let Some(frame) = slot.lock().as_ref()
             && Arc::ptr_eq(&frame.batch, batch)
             && frame.selectors == *selectors
         {
@@ -50,7 +51,7 @@ impl FrameCache {
         }
         let lines = write()?;
         let frame = Frame { batch: batch.clone(), selectors: selectors.clone(), lines: lines.clone() };
-        *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(frame);
+        *slot.lock() = Some(frame);
         Ok(lines)
     }
 }
@@ -94,7 +95,7 @@ impl SharedList {
 impl ListCache {
     /// Returns the list in flight that has these items, or a new one.
     pub fn get(&self, shape: Shape, items: Vec<Arc<KeyValue>>) -> Arc<SharedList> {
-        let mut lists = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = self.in_flight.lock();
         lists.retain(|list| list.strong_count() > 0);
         let existing = lists.iter().filter_map(Weak::upgrade).find(|list| list.shape == shape && list.matches(&items));
         existing.unwrap_or_else(|| {

@@ -1,14 +1,15 @@
 //! Lets another task write directly into a response's HTTP/2 stream, for watch fan-out.
 
 use std::sync::{
-    Arc, Mutex, OnceLock,
+    Arc, OnceLock,
     atomic::{AtomicUsize, Ordering},
 };
 
 use bytes::Bytes;
 use h2::SendStream;
+use parking_lot::Mutex;
 
-use crate::flowcontrol::client_limits::{RequestSlot, SEND_BUFFER_BYTES, SMALL_BODY_BYTES, lock};
+use crate::flowcontrol::client_limits::{RequestSlot, SEND_BUFFER_BYTES, SMALL_BODY_BYTES};
 
 /// A handle for writing to a response's stream, carried as a response extension. The HTTP/2 server opens it; on other
 /// transports it stays closed.
@@ -61,7 +62,7 @@ impl StreamSender {
     pub fn offer(&self, bytes: &Bytes) -> bool {
         let Shared { stream, backlog } = &*self.0;
         let Some((_, stream)) = stream.get() else { return false };
-        let mut stream = lock(stream);
+        let mut stream = stream.lock();
         let waiting =
             backlog.queued_bytes.load(Ordering::Relaxed).wrapping_sub(backlog.sent_bytes.load(Ordering::Relaxed));
         // Use our own byte counts, because asking the stream for its capacity would wake the task that sends the body.

@@ -5,10 +5,7 @@
 use std::{
     future::{pending, poll_fn},
     pin::{Pin, pin},
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     task::{Context, Poll, ready},
     time::{Duration, UNIX_EPOCH},
 };
@@ -19,13 +16,14 @@ use h2::{Ping, PingPong, Reason, RecvStream, SendStream, server::SendResponse};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt;
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     time::{sleep, timeout},
 };
 
 use crate::{
-    flowcontrol::client_limits::{SEND_BUFFER_BYTES, lock},
+    flowcontrol::client_limits::SEND_BUFFER_BYTES,
     response::stream_sender::StreamSender,
     util::{self, clock},
 };
@@ -208,21 +206,23 @@ async fn send(stream: &Mutex<SendStream<Bytes>>, mut body: Body) -> Result<(), h
         let frame = tokio::select! {
             biased;
             frame = body.frame() => frame,
-            reason = poll_fn(|cx| lock(stream).poll_reset(cx)) => return Err(reason?.into()),
+            reason = poll_fn(|cx| stream.lock().poll_reset(cx)) => return Err(reason?.into()),
         };
         let chunk = match frame.map(|frame| frame.map(Frame::into_data)) {
             Some(Ok(Ok(chunk))) => chunk,
-            Some(Ok(Err(trailers))) => return lock(stream).send_trailers(trailers.into_trailers().unwrap_or_default()),
+            Some(Ok(Err(trailers))) => {
+                return stream.lock().send_trailers(trailers.into_trailers().unwrap_or_default());
+            }
             Some(Err(_)) => return Err(Reason::INTERNAL_ERROR.into()),
-            None => return lock(stream).send_data(Bytes::new(), true),
+            None => return stream.lock().send_data(Bytes::new(), true),
         };
         if !chunk.is_empty() {
             // Reserve only with data ready: capacity held by an idle stream is lost to the others.
-            lock(stream).reserve_capacity(1);
-            poll_fn(|cx| poll_capacity(&mut lock(stream), cx)).await?;
+            stream.lock().reserve_capacity(1);
+            poll_fn(|cx| poll_capacity(&mut stream.lock(), cx)).await?;
         }
         let is_last = body.is_end_stream();
-        lock(stream).send_data(chunk, is_last)?;
+        stream.lock().send_data(chunk, is_last)?;
         if is_last {
             return Ok(());
         }

@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
 };
@@ -19,6 +19,7 @@ use codec::{
     projection,
 };
 use kinds::kind::Kind;
+use parking_lot::Mutex;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Map, Value, value::RawValue};
 use store::KeyValue;
@@ -225,8 +226,7 @@ impl Default for Slots {
 impl Slots {
     fn get(&self, value: &Bytes, revision: u64, read: impl FnOnce() -> Value) -> Arc<Value> {
         let slot = &self.slots[revision as usize % PARSED_SLOTS];
-        if let Ok(guard) = slot.lock()
-            && let Some(entry) = guard.as_ref()
+        if let Some(entry) = slot.lock().as_ref()
             && entry.revision == revision
             && entry.value.as_ptr() == value.as_ptr()
         {
@@ -244,11 +244,10 @@ impl Slots {
 
     fn put(&self, slot: &Mutex<Option<Entry>>, entry: Option<Entry>) {
         let length = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
-        if let Ok(mut guard) = slot.lock() {
-            self.cached_bytes.fetch_add(length(&entry), Ordering::Relaxed);
-            self.cached_bytes.fetch_sub(length(&guard), Ordering::Relaxed);
-            *guard = entry;
-        }
+        let mut guard = slot.lock();
+        self.cached_bytes.fetch_add(length(&entry), Ordering::Relaxed);
+        self.cached_bytes.fetch_sub(length(&guard), Ordering::Relaxed);
+        *guard = entry;
     }
 }
 

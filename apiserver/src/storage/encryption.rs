@@ -14,7 +14,7 @@ use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, OnceLock, PoisonError, RwLock},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -22,6 +22,7 @@ use api::meta::time;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use kinds::{catalog::built_in, status::Status};
+use parking_lot::{Mutex, RwLock};
 use store::{Compare, KeyValue, LeaseId, Op, Revision, Snapshot, Store, Txn, TxnResult, Watcher};
 use tokio::sync::Notify;
 
@@ -198,7 +199,7 @@ impl EncryptedStore {
     }
 
     fn cached_keyring(&self) -> Arc<Keyring> {
-        self.keyring.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.keyring.read().clone()
     }
 
     /// Returns the keys as of a snapshot or later.
@@ -218,7 +219,7 @@ impl EncryptedStore {
         let mut keys = cached.keys.clone();
         keys.extend(unwrapped.into_iter().map(|(id, key)| (id, Arc::new(key))));
         let loaded = Arc::new(Keyring { revision: kv.mod_revision, record, keys });
-        let mut current = self.keyring.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.keyring.write();
         if current.revision < loaded.revision {
             *current = loaded;
         }
@@ -356,7 +357,7 @@ impl DecryptCache {
     ) -> Result<Cow<'a, Arc<KeyValue>>, Status> {
         let slot = &self.slots[kv.mod_revision as usize % CACHE_SLOTS];
         // Nothing panics under the lock, so poisoning can be ignored.
-        if let Some(pair) = slot.lock().unwrap_or_else(PoisonError::into_inner).as_ref()
+        if let Some(pair) = slot.lock().as_ref()
             && Arc::ptr_eq(&pair.sealed, kv)
         {
             return Ok(Cow::Owned(pair.plain.clone()));
@@ -364,7 +365,7 @@ impl DecryptCache {
         let plain = open()?;
         if plain.value.len() <= MAX_CACHED_VALUE_BYTES {
             let pair = Pair { sealed: kv.clone(), plain: plain.clone() };
-            *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(pair);
+            *slot.lock() = Some(pair);
         }
         Ok(Cow::Owned(plain))
     }

@@ -103,7 +103,8 @@ impl<I: Index> WatchedIndex<I> {
         state
     }
 
-    /// A panic under the lock has already been reported; the index is then rebuilt.
+    /// A panic under the lock has already been reported; the index is then rebuilt. That takes the standard
+    /// library's mutex, which is poisoned by a panic.
     fn lock(&self) -> MutexGuard<'_, Option<State<I>>> {
         self.state.lock().unwrap_or_else(|poisoned| {
             self.state.clear_poison();

@@ -8,11 +8,12 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     slice,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use api::meta::selector::Operator;
 use kinds::kind::Kind;
+use parking_lot::Mutex;
 use store::{KeyValue, Revision};
 
 use crate::storage::{Storage, codec, encryption::PlainSnapshot, keys, predicate::Filter};
@@ -79,7 +80,7 @@ impl SelectorIndexes {
     }
 
     fn index(&self, filter: &Filter, attributes: Vec<Attribute>) -> Arc<SelectorIndex> {
-        let mut indexes = self.indexes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut indexes = self.indexes.lock();
         let position = indexes.iter().position(|index| {
             Arc::ptr_eq(&index.kind, &filter.kind) && index.range == filter.range && index.attributes == attributes
         });
@@ -105,7 +106,7 @@ impl IndexQuery {
     ) -> Option<Vec<Box<[u8]>>> {
         let index = &self.index;
         // The state is taken out for its update, so a panic cannot leave it half updated.
-        let mut slot = index.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = index.state.lock();
         let updated = slot.take().and_then(|state| index.update(storage, state, snapshot));
         let state = slot.insert(updated.or_else(|| index.build(snapshot))?);
         // If the index is ahead of the snapshot, any object that has changed since may have matched.

@@ -1,15 +1,12 @@
 //! OIDC, authentication and authorization webhooks, and audit backends.
 
-use std::{
-    fs,
-    path::Path,
-    sync::{Mutex, OnceLock},
-};
+use std::{fs, path::Path, sync::OnceLock};
 
 use base64::{
     Engine,
     prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD},
 };
+use parking_lot::Mutex;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 
 use super::{webhooks::serve, *};
@@ -235,7 +232,7 @@ async fn requests_are_audited() {
     let (mut tasks, received) = (JoinSet::new(), Arc::new(Mutex::new(Vec::new())));
     let sink = received.clone();
     let (client_config, _) = serve(&mut tasks, move |_, list| {
-        sink.lock().unwrap().extend(list["items"].as_array().unwrap().iter().cloned());
+        sink.lock().extend(list["items"].as_array().unwrap().iter().cloned());
         Value::Null
     })
     .await;
@@ -282,7 +279,7 @@ async fn requests_are_audited() {
     let conflict = events.iter().find(|event| event["responseStatus"]["code"] == 409).unwrap();
     assert_eq!(conflict["responseStatus"]["reason"], "AlreadyExists");
     let all_received = async {
-        while !events.iter().all(|event| received.lock().unwrap().contains(event)) {
+        while !events.iter().all(|event| received.lock().contains(event)) {
             cluster.server.app.audit.close().await;
         }
     };

@@ -191,10 +191,10 @@ async fn recursive_webhook_times_out() {
 #[tokio::test]
 async fn conversion_errors_name_webhook_and_cause() {
     let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
-    let behavior = Arc::new(std::sync::Mutex::new(""));
+    let behavior = Arc::new(parking_lot::Mutex::new(""));
     let current_behavior = behavior.clone();
     let (client_config, _) = respond(&mut tasks, move |_, incoming_review: Value| {
-        let (behavior, uid) = (*current_behavior.lock().unwrap(), &incoming_review["request"]["uid"]);
+        let (behavior, uid) = (*current_behavior.lock(), &incoming_review["request"]["uid"]);
         let success = |objects: Value| json!({"response": {"uid": uid, "result": {"status": "Success"}, "convertedObjects": objects}});
         let body = match behavior {
             "garbage" => "<html>".to_owned(),
@@ -218,7 +218,7 @@ async fn conversion_errors_name_webhook_and_cause() {
         ("unconverted", "invalid apiVersion at index 0: expected \"example.org/v2\""),
         ("refuse", "unsupported version"),
     ] {
-        *behavior.lock().unwrap() = mode;
+        *behavior.lock() = mode;
         let rejected = cluster.get(&format!("{}/a", places("v2")), "").await;
         let message = rejected.body["message"].as_str().unwrap();
         assert!(message.starts_with("conversion webhook for example.org/v2, Kind=Place failed: "), "{message}");

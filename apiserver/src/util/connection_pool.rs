@@ -1,14 +1,11 @@
 //! A pool of idle HTTP/1.1 connections.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::client::conn::http1;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::util::clock;
@@ -25,7 +22,7 @@ pub struct ConnectionPool(Mutex<HashMap<String, Vec<(Instant, Sender)>>>);
 impl ConnectionPool {
     pub fn take(&self, key: &str) -> Option<Sender> {
         let now = clock::instant();
-        let mut backends = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut backends = self.0.lock();
         backends.retain(|_, idle| {
             idle.retain(|(idle_since, sender)| now - *idle_since < IDLE_TIMEOUT && !sender.is_closed());
             !idle.is_empty()
@@ -34,7 +31,7 @@ impl ConnectionPool {
     }
 
     pub fn put(&self, key: String, sender: Sender) {
-        let mut backends = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut backends = self.0.lock();
         let idle = backends.entry(key).or_default();
         if idle.len() < MAX_IDLE_PER_BACKEND {
             idle.push((clock::instant(), sender));

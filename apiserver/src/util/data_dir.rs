@@ -7,7 +7,6 @@ use std::{
     io::Write,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::Path,
-    sync::PoisonError,
 };
 
 use utils::AtomicFile;

@@ -1,11 +1,12 @@
 //! HTTP clients for external endpoints named in configuration files (OIDC issuers and kubeconfig webhooks), and a TTL
 //! cache for their responses.
 
-use std::{collections::HashMap, error::Error, hash::Hash, path::PathBuf, sync::Mutex, time::Duration};
+use std::{collections::HashMap, error::Error, hash::Hash, path::PathBuf, time::Duration};
 
 use api::json::{items, non_empty_str, str_field};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use input::Numbers;
+use parking_lot::Mutex;
 use reqwest::{Client, RequestBuilder, Url};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use serde::Serialize;
@@ -172,12 +173,13 @@ impl<K, A> Default for TtlCache<K, A> {
 
 impl<K: Eq + Hash, A: Clone> TtlCache<K, A> {
     pub fn get(&self, key: &K) -> Option<A> {
-        let entries = self.0.lock().ok()?;
+        let entries = self.0.lock();
         entries.get(key).filter(|(expires_at, _)| clock::instant() < *expires_at).map(|(_, response)| response.clone())
     }
 
     pub fn put(&self, key: K, response: A, ttl: Duration) {
-        let (Ok(mut entries), now) = (self.0.lock(), clock::instant()) else { return };
+        let mut entries = self.0.lock();
+        let now = clock::instant();
         if entries.len() >= MAX_CACHE_ENTRIES {
             entries.retain(|_, (expires_at, _)| now < *expires_at);
         }

@@ -5,11 +5,12 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use input::Node;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
@@ -104,7 +105,7 @@ impl<S: ConfigFile> Reloadable<S> {
             let referenced = config.files().into_iter().map(|path| fs::read(path).unwrap_or_default());
             [text.clone().into_bytes()].into_iter().chain(referenced).collect::<Vec<_>>()
         };
-        let mut contents = self.contents.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut contents = self.contents.lock();
         if *contents == read_contents(&self.current()) {
             return Ok(false);
         }

@@ -22,12 +22,13 @@ use std::{
     io::BufRead,
     net::{SocketAddr, TcpListener},
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::{SigSet, Signal};
+use parking_lot::{Mutex, MutexGuard};
 use reqwest::StatusCode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -120,7 +121,7 @@ impl Console {
     }
 
     fn logins(&self) -> MutexGuard<'_, Logins> {
-        self.logins.lock().unwrap_or_else(PoisonError::into_inner)
+        self.logins.lock()
     }
 
     fn websocket_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {

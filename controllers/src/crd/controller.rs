@@ -1,13 +1,10 @@
 //! The CRD naming and finalizer controllers.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use client::{Client, Key, NotSynced, lock, object};
+use client::{Client, Key, NotSynced, object};
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::{
@@ -87,7 +84,7 @@ impl Controller for CrdFinalizerController {
         // Wait until the garbage collector's graph has exactly the remaining objects. It must see each object and its
         // deletion while the resource is still served, because afterwards it cannot check whether an owner is gone.
         // Each event that it sees triggers another reconcile here.
-        if matches!(&remaining, finalizer::Remaining::Objects(kind, objects) if !lock(graph).has_exactly(kind, objects))
+        if matches!(&remaining, finalizer::Remaining::Objects(kind, objects) if !graph.lock().has_exactly(kind, objects))
         {
             return Ok(Plan::nothing());
         }

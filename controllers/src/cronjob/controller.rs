@@ -1,13 +1,11 @@
 //! The CronJob controller.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::HashMap, sync::Arc};
 
-use client::{Key, NotSynced, lock, object};
+use client::{Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::CronJob;
+use parking_lot::Mutex;
 
 use crate::{
     cronjob,
@@ -43,7 +41,7 @@ type ScheduleSpec = (String, Option<String>);
 impl CronJobController {
     fn schedule_changed_at(&self, cron: &CronJob, now: Timestamp) -> Option<Timestamp> {
         let current: ScheduleSpec = (cron.spec.schedule.clone(), cron.spec.time_zone.clone());
-        let mut schedules = lock(&self.schedules);
+        let mut schedules = self.schedules.lock();
         let last_seen = schedules.entry(Key::of(cron)).or_insert_with(|| (current.clone(), None));
         if last_seen.0 != current {
             *last_seen = (current, Some(now));
@@ -62,7 +60,7 @@ impl Controller for CronJobController {
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let Some(cron) = self.caches.cron_jobs.read()?.by_key(&item.key) else {
-            lock(&self.schedules).remove(&item.key);
+            self.schedules.lock().remove(&item.key);
             return Ok(Plan::nothing());
         };
         let (jobs, since) =

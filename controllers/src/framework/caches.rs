@@ -2,11 +2,11 @@
 
 use std::{
     ops::Deref,
-    sync::{Arc, LazyLock, Mutex},
+    sync::{Arc, LazyLock},
 };
 
 use api::meta::selector::Selector;
-use client::{Cache, CheckedCache, Client, Informer, Key, ListParams, NotSynced, Object, lock, object};
+use client::{Cache, CheckedCache, Client, Informer, Key, ListParams, NotSynced, Object, object};
 use k8s_openapi::api::{
     admissionregistration::v1::ValidatingAdmissionPolicy,
     apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet},
@@ -27,6 +27,7 @@ use k8s_openapi::api::{
     storagemigration::v1::StorageVersionMigration,
 };
 use kinds::catalog::Catalog;
+use parking_lot::Mutex;
 use shared::{storage, views::pod::Pod};
 use tokio::sync::watch;
 
@@ -147,7 +148,7 @@ impl CacheFactory<'_> {
         let (client, tracked) = (self.client.clone(), Arc::clone(&self.tracked));
         let start: StartCache<K> = Box::new(move || {
             // Locked first, so that every write is either in the informer's first list or waited for.
-            let mut tracked = lock(&tracked);
+            let mut tracked = tracked.lock();
             let cache: CheckedCache<K> = match name {
                 Some(name) => client.checked_cache_with_selectors(ListParams::fields(format!("metadata.name={name}"))),
                 None => client.checked_cache(),
@@ -299,7 +300,7 @@ impl Caches {
         let holds_target = |tracked: &&TrackedCache| {
             tracked.resource == *resource && tracked.name.is_none_or(|cached_name| cached_name == name)
         };
-        let cache = lock(&self.tracked).iter().find(holds_target).map(|tracked| Arc::clone(&tracked.cache));
+        let cache = self.tracked.lock().iter().find(holds_target).map(|tracked| Arc::clone(&tracked.cache));
         let Some(cache) = cache else { return };
         match &written.expectation {
             Expectation::At(revision) => cache.wait_for(*revision).await,

@@ -3,13 +3,14 @@
 
 use std::{
     collections::{HashMap, HashSet, hash_map::Entry},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
-use client::{Client, DynamicEvent, Heartbeat, Key, Metadata, NotSynced, lock, object, watchdog};
+use client::{Client, DynamicEvent, Heartbeat, Key, Metadata, NotSynced, object, watchdog};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kinds::{catalog::Catalog, kind::Kind};
+use parking_lot::Mutex;
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, JoinSet},
@@ -156,7 +157,7 @@ impl MetadataWatcher {
                 let kinds_removed = watched.stop_removed(&kinds);
                 let mut added = watched.start_watches(&kinds, start_watch);
                 added.retain(|kind| !kind.is_event());
-                lock(&self.graph).set_catalog(kinds, &added);
+                self.graph.lock().set_catalog(kinds, &added);
                 // Objects of a removed kind no longer block deletions or count against quotas.
                 if kinds_removed && watched.unsynced.is_empty() {
                     for sender in [&self.collector_queue, &self.subscribers.namespaces, &self.subscribers.quotas] {
@@ -203,7 +204,7 @@ impl MetadataWatcher {
         // Keep Event objects out of the graph, by recording their kind as listed and empty. They neither own objects
         // nor have owners.
         let event = if kind.is_event() { DynamicEvent::Listed(Vec::new()) } else { event };
-        lock(&self.graph).apply(kind, event)
+        self.graph.lock().apply(kind, event)
     }
 
     async fn enqueue(&self, sender: &mpsc::Sender<Enqueue>, requests: Vec<Enqueue>) {
@@ -273,13 +274,13 @@ impl MetadataWatcher {
         let key = |m: &Metadata| Key::new(&m.namespace, &m.name);
         let touched = match event {
             DynamicEvent::Deleted(metadata) => {
-                lock(&self.events).remove(&key(metadata));
+                self.events.lock().remove(&key(metadata));
                 Vec::new()
             }
-            DynamicEvent::Put(metadata) => lock(&self.events).put(key(metadata)).into_iter().collect(),
+            DynamicEvent::Put(metadata) => self.events.lock().put(key(metadata)).into_iter().collect(),
             DynamicEvent::ListFailed => Vec::new(),
             DynamicEvent::Listed(objects) => {
-                let mut events = lock(&self.events);
+                let mut events = self.events.lock();
                 events.retain(&objects.iter().map(key).collect::<HashSet<Key>>());
                 objects.iter().for_each(|m| drop(events.put(key(m))));
                 events.surplus().cloned().collect()
@@ -302,12 +303,12 @@ impl Controller for GarbageCollector {
     const WORKERS: usize = 16;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
-        Ok(lock(&self.graph).candidates().into_iter().map(|uid| Key::new("", uid)).collect())
+        Ok(self.graph.lock().candidates().into_iter().map(|uid| Key::new("", uid)).collect())
     }
 
     async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
         let uid = &item.key.name;
-        let Some(node) = lock(&self.graph).node(uid).cloned() else { return Ok(Plan::nothing()) };
+        let Some(node) = self.graph.lock().node(uid).cloned() else { return Ok(Plan::nothing()) };
         let target = ObjectRef::named(node.resource.clone(), &node.namespace, &node.name);
         // The graph only selects candidates. Decisions use fresh state from the API server.
         let Some(Dependent { target, metadata }) = self.fetch(target, uid).await? else { return Ok(Plan::nothing()) };
@@ -325,7 +326,7 @@ impl Controller for GarbageCollector {
         let needs_dependents = matches!(deletion_state, DeletionState::Foreground | DeletionState::Orphaning)
             || owners.contains(&OwnerState::Waiting);
         let dependents = if needs_dependents { self.dependents(uid, &target.namespace).await? } else { Vec::new() };
-        let wait_graph = if lock(&self.graph).waits_for_itself(uid) { WaitGraph::Cyclic } else { WaitGraph::Acyclic };
+        let wait_graph = if self.graph.lock().waits_for_itself(uid) { WaitGraph::Cyclic } else { WaitGraph::Acyclic };
         Ok(garbagecollector::plan(&garbagecollector::Input {
             target,
             metadata: &metadata,
@@ -378,13 +379,13 @@ impl GarbageCollector {
         let catalog = self.caches.catalog().borrow().clone();
         // The API server cannot be asked about a kind that it does not serve, so only the graph can report a deletion.
         let unserved =
-            || if lock(&self.graph).is_deleted(&reference.uid) { OwnerState::Gone } else { OwnerState::Unknown };
+            || if self.graph.lock().is_deleted(&reference.uid) { OwnerState::Gone } else { OwnerState::Unknown };
         let Some(kind) = kind_of(&catalog, &reference.api_version, &reference.kind) else { return Ok(unserved()) };
         if kind.namespaced() && namespace.is_empty() {
             return Ok(OwnerState::Unresolvable);
         }
         let in_other_namespace = {
-            let graph = lock(&self.graph);
+            let graph = self.graph.lock();
             if graph.lookup_owner(reference, namespace) == OwnerLookup::Matches {
                 return Ok(graph.node(&reference.uid).map_or(OwnerState::Alive, |n| owner_state(n.state)));
             }
@@ -406,7 +407,7 @@ impl GarbageCollector {
     /// orphaned would later be collected.
     async fn dependents(&self, uid: &str, namespace: &str) -> client::Result<Vec<Dependent>> {
         let (known_dependents, unlisted_kinds): (Vec<(String, ObjectRef)>, _) = {
-            let graph = lock(&self.graph);
+            let graph = self.graph.lock();
             let nodes = graph.dependents(uid).into_iter().filter_map(|id| Some((graph.node(&id)?.clone(), id)));
             (
                 nodes.map(|(n, id)| (id, ObjectRef::named(n.resource.clone(), &n.namespace, &n.name))).collect(),
@@ -443,10 +444,10 @@ impl Controller for EventLimitController {
     const WORKERS: usize = 4;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
-        Ok(lock(&self.events).surplus().cloned().collect())
+        Ok(self.events.lock().surplus().cloned().collect())
     }
 
     async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
-        Ok(lock(&self.events).plan(&item.key))
+        Ok(self.events.lock().plan(&item.key))
     }
 }

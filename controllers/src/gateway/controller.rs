@@ -2,20 +2,21 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use api::{
     net::gateway::{GatewayGraph, kinds},
     resource::ApiResource,
 };
-use client::{Change, Client, DynamicEvent, Key, Metadata, NotSynced, lock, object};
+use client::{Change, Client, DynamicEvent, Key, Metadata, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kinds::{
     catalog::{Catalog, core},
     kind::Kind,
 };
+use parking_lot::Mutex;
 use shared::gateway::{GatewayCache, owner_uid};
 use tokio::sync::mpsc;
 
@@ -129,7 +130,7 @@ struct GatewayController {
 impl GatewayController {
     /// Returns whether the event concerns a referenced Secret or ConfigMap.
     fn is_referenced(&self, kind: &Kind, event: &DynamicEvent<Metadata>) -> bool {
-        let referenced = lock(&self.referenced);
+        let referenced = self.referenced.lock();
         let matches_reference = |object: &Metadata| {
             referenced.iter().any(|(ref_kind, namespace, name)| {
                 (*ref_kind, namespace, name) == (&*kind.kind, &object.namespace, &object.name)
@@ -188,7 +189,7 @@ impl Controller for GatewayController {
         let graph = GatewayGraph { objects: &objects, namespaces: &namespaces };
         let certificate_refs = gateway::certificate_refs(graph);
         // Record the references before reading them, so that no change is missed.
-        *lock(&self.referenced) = certificate_refs.clone();
+        *self.referenced.lock() = certificate_refs.clone();
         let valid = self.valid_refs(&certificate_refs).await?;
         let (service_cache, slice_cache) = (caches.services.read()?, caches.slices.read()?);
         let (nodes, services) = (caches.nodes.read()?.list(), service_cache.list());

@@ -2,11 +2,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use api::meta;
-use client::{Change, Client, DeleteOptions, DynamicEvent, Key, ListParams, Metadata, NotSynced, Object, lock, object};
+use client::{Change, Client, DeleteOptions, DynamicEvent, Key, ListParams, Metadata, NotSynced, Object, object};
 use http::Method;
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -21,6 +21,7 @@ use kinds::{
     catalog::{Catalog, core},
     kind::Kind,
 };
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 
@@ -108,7 +109,7 @@ impl Controller for HelmController {
 
     /// The empty key stands for the HelmCharts that no longer exist.
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
-        Ok(lock(&self.charts).keys().cloned().chain([Key::default()]).collect())
+        Ok(self.charts.lock().keys().cloned().chain([Key::default()]).collect())
     }
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
@@ -175,7 +176,7 @@ impl HelmController {
         input.config = config.map(|mut config| config["spec"].take()).unwrap_or_default();
         let references = command::references(&input.chart.spec, &input.config);
         // Record the references before reading them, so that no change is missed.
-        lock(&self.charts).entry(key.clone()).and_modify(|recorded| recorded.clone_from(&references));
+        self.charts.lock().entry(key.clone()).and_modify(|recorded| recorded.clone_from(&references));
         for source in references {
             self.has_references.send_replace(true);
             let files: Option<Files> = match &source {
@@ -266,7 +267,7 @@ impl HelmController {
     /// Keeps `charts` current, and returns what the event affects.
     fn on_event(&self, kind: &Kind, event: &DynamicEvent) -> Vec<Enqueue> {
         let key_of = |metadata: &Metadata| Key::new(&metadata.namespace, &metadata.name);
-        let (mut charts, is_chart) = (lock(&self.charts), kind.plural == CHARTS);
+        let (mut charts, is_chart) = (self.charts.lock(), kind.plural == CHARTS);
         let changed = match event {
             DynamicEvent::Put(metadata) | DynamicEvent::Deleted(metadata) => key_of(metadata),
             DynamicEvent::ListFailed => return Vec::new(),

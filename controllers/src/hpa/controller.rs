@@ -1,15 +1,13 @@
 //! The HorizontalPodAutoscaler controller. It polls, because metrics cannot be watched.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use api::meta::{quantity::Quantity, selector::Selector, time};
-use client::{Client, Key, NotSynced, lock, object, request::with_query};
+use client::{Client, Key, NotSynced, object, request::with_query};
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricIdentifier, MetricSpec};
+use parking_lot::Mutex;
 use serde_json::Value;
 use shared::views::pod::Pod;
 
@@ -59,10 +57,10 @@ impl Controller for HpaController {
     }
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
-        let take_history = || lock(&self.histories).remove(&item.key);
+        let take_history = || self.histories.lock().remove(&item.key);
         let Some(autoscaler) = self.caches.autoscalers.read()?.by_key(&item.key) else {
             drop(take_history());
-            lock(&self.selectors).remove(&item.key);
+            self.selectors.lock().remove(&item.key);
             return Ok(Plan::nothing());
         };
         let namespace = &item.key.namespace;
@@ -96,7 +94,7 @@ impl Controller for HpaController {
         let input =
             Input { hpa: &autoscaler, target, pods: &pods, selector_error, usage: resource_usage, custom_metrics, now };
         let plan = hpa::plan(&input, &mut history);
-        lock(&self.histories).insert(item.key.clone(), history);
+        self.histories.lock().insert(item.key.clone(), history);
         Ok(plan)
     }
 }
@@ -140,7 +138,7 @@ impl HpaController {
 
     /// Records this HPA's selector. Returns an error message if another HPA also selects some of these pods.
     fn find_overlap(&self, key: &Key, selector: &Selector, pods: &[Arc<Pod>]) -> Option<String> {
-        let mut selectors = lock(&self.selectors);
+        let mut selectors = self.selectors.lock();
         selectors.insert(key.clone(), selector.clone());
         let selects_any = |selector: &Selector| pods.iter().any(|pod| selector.matches(pod.metadata.labels.as_ref()));
         let namespace_peers = selectors.iter().filter(|(other, _)| other.namespace == key.namespace && *other != key);

@@ -1,14 +1,12 @@
 //! The Job controller.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use api::meta::selector::Selector;
-use client::{Change, Key, NotSynced, lock, object};
+use client::{Change, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
+use parking_lot::Mutex;
 use shared::views::pod::Pod;
 
 use crate::{
@@ -58,7 +56,7 @@ struct JobController {
 impl JobController {
     fn backoff(&self, job: &Job, pods: &[Arc<Pod>]) -> PodBackoff {
         let (key, uid) = (Key::of(job), object::uid(job));
-        let mut backoffs = lock(&self.backoffs);
+        let mut backoffs = self.backoffs.lock();
         let stored = backoffs.remove(&key).filter(|(stored_uid, _)| stored_uid == uid);
         let mut backoff = stored.map(|(_, backoff)| backoff).unwrap_or_default();
         let controlled = pods.iter().filter(|pod| object::controller(&***pod).is_some_and(|owner| owner.uid == uid));
@@ -103,7 +101,7 @@ impl Controller for JobController {
         });
         let plan = Plan::nothing().then(job::remove_finalizers(&leftover_pods));
         let Some(job) = &job else {
-            lock(&self.backoffs).remove(&item.key);
+            self.backoffs.lock().remove(&item.key);
             return Ok(plan);
         };
         let pods = owned_or_matching(self.caches.pods.read()?, namespace, object::uid(&**job), &selector);

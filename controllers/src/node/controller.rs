@@ -1,21 +1,18 @@
 //! The node IPAM, node lifecycle, taint eviction and pod garbage collection controllers.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use api::{
     net::{cidr::Cidr, ip_family::Dual},
     util::hollow::HOLLOW_AGENT_LABEL,
 };
-use client::{Change, Client, Key, NotSynced, lock, object};
+use client::{Change, Client, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     coordination::v1::Lease,
     core::v1::{Node, Taint},
 };
+use parking_lot::Mutex;
 use shared::views::pod::Pod;
 
 use crate::{
@@ -171,7 +168,7 @@ impl Controller for NodeLifecycleController {
 
 impl NodeLifecycleController {
     fn last_heartbeat(&self, node: &str) -> Timestamp {
-        lock(&self.last_heartbeats).get(node).copied().unwrap_or(self.started).max(self.started)
+        self.last_heartbeats.lock().get(node).copied().unwrap_or(self.started).max(self.started)
     }
 
     fn grace(&self, node: &str) -> Result<Duration, NotSynced> {
@@ -204,7 +201,7 @@ impl NodeLifecycleController {
         if renewal(&change.old) == renewal(&change.new) {
             return Ok(Vec::new());
         }
-        lock(&self.last_heartbeats).insert(change.key.name.clone(), runner::now());
+        self.last_heartbeats.lock().insert(change.key.name.clone(), runner::now());
         let key = Key::new("", &change.key.name);
         let is_unknown = self.caches.nodes.read()?.by_key(&key).is_some_and(|n| node::readiness(&n) == "Unknown");
         Ok(if is_unknown { vec![key] } else { Vec::new() })
@@ -212,7 +209,7 @@ impl NodeLifecycleController {
 
     fn node_changed(&self, change: &Change<Node>) -> Result<Vec<Key>, NotSynced> {
         let Some(new) = &change.new else {
-            lock(&self.last_heartbeats).remove(&change.key.name);
+            self.last_heartbeats.lock().remove(&change.key.name);
             return self.unhealthy_keys();
         };
         let heartbeat_time = |n: &Node| node::condition(n, "Ready").and_then(|c| c.last_heartbeat_time.clone());
@@ -222,10 +219,10 @@ impl NodeLifecycleController {
             change.old.as_ref().is_none_or(|old| heartbeat_time(old) != heartbeat_time(new)) || readiness_changed;
         // A change to `Unknown` is this controller's own write, so it does not count as a heartbeat.
         if reported && node::readiness(new) != "Unknown" {
-            lock(&self.last_heartbeats).insert(change.key.name.clone(), runner::now());
+            self.last_heartbeats.lock().insert(change.key.name.clone(), runner::now());
         } else if change.old.is_none() {
             // A new node gets a full grace period.
-            lock(&self.last_heartbeats).entry(change.key.name.clone()).or_insert_with(runner::now);
+            self.last_heartbeats.lock().entry(change.key.name.clone()).or_insert_with(runner::now);
         }
         let taints_differ = change.old.as_ref().is_none_or(|old| {
             node::taints(old) != node::taints(new) || node::condition_taints(old) != node::condition_taints(new)
@@ -296,7 +293,7 @@ impl Controller for TaintEvictionController {
         let Some(node) = self.caches.nodes.read()?.get("", name) else { return Ok(Plan::nothing()) };
         let mut taints = Vec::new();
         for taint in node::no_execute_taints(&node) {
-            taints.push((taint, lock(&self.taint_times).since(name, taint, now)));
+            taints.push((taint, self.taint_times.lock().since(name, taint, now)));
         }
         Ok(taint_eviction::plan(&taint_eviction::Input { pod: &pod, taints: &taints, now }))
     }
@@ -312,7 +309,7 @@ impl TaintEvictionController {
         if old == new {
             return Ok(Vec::new());
         }
-        lock(&self.taint_times).retain(&change.key.name, &new);
+        self.taint_times.lock().retain(&change.key.name, &new);
         Ok(self.caches.pods_on(&change.key.name)?.iter().map(|p| Key::of(&**p)).collect())
     }
 }
@@ -344,7 +341,7 @@ impl Controller for PodGcController {
         let is_out_of_service = cached.is_some_and(|node| node::is_out_of_service(&node));
         let node_exists = node.is_empty() || self.caches.nodes.read()?.exists(&Key::new("", node));
         let node_missing_since =
-            (!node_exists).then(|| *lock(&self.missing_since).entry(node.to_owned()).or_insert(now));
+            (!node_exists).then(|| *self.missing_since.lock().entry(node.to_owned()).or_insert(now));
         Ok(pod_gc::plan(&pod_gc::Input { pod: &pod, node_missing_since, is_out_of_service, now }))
     }
 }
@@ -359,8 +356,8 @@ impl PodGcController {
                 return Ok(Vec::new());
             }
             (Some(_), Some(_)) => None,
-            (_, None) => lock(&self.missing_since).insert(change.key.name.clone(), runner::now()),
-            (None, _) => lock(&self.missing_since).remove(&change.key.name),
+            (_, None) => self.missing_since.lock().insert(change.key.name.clone(), runner::now()),
+            (None, _) => self.missing_since.lock().remove(&change.key.name),
         };
         Ok(self.caches.pods_on(&change.key.name)?.iter().map(|p| Key::of(&**p)).collect())
     }

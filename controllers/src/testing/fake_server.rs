@@ -1,12 +1,7 @@
 //! A fake API server for testing running controllers: in-memory objects, lists, watches, and the metadata rules that
 //! controllers rely on. It does no defaulting or validation.
 
-use std::{
-    collections::BTreeMap,
-    convert::Infallible,
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use client::Client;
@@ -14,6 +9,7 @@ use futures_util::{StreamExt, stream};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use kinds::{catalog::built_in, kind::Kind};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -61,7 +57,7 @@ impl FakeServer {
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("the lock is not poisoned")
+        self.state.lock()
     }
 
     /// Waits until the state satisfies a condition.

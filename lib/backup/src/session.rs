@@ -3,9 +3,10 @@
 //! The library skips what it cannot read, and loses causes between its threads. So a session records the first failure,
 //! refuses all writes after it, and holds back the snapshot file, which is what makes a backup exist.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use ring::digest::{SHA256, digest};
 use rustic_core::{
     BytesList, ErrorKind, FileType, Id, ReadBackend, RepositoryBackends, RepositoryOptions, RusticError, RusticResult,
@@ -147,7 +148,7 @@ impl Session {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -4,13 +4,14 @@ use std::{
     collections::HashMap,
     io::{self, Cursor, Read},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         mpsc::{self, Receiver, SyncSender},
     },
     thread::{self, JoinHandle},
 };
 
 use jiff::tz::TimeZone;
+use parking_lot::Mutex;
 use rustic_core::{
     BackupOptions, FileType, IndexedIdsStatus, ParentOptions, ReadSource, ReadSourceEntry, RusticResult,
     repofile::{IndexFile, SnapshotFile},
@@ -165,7 +166,7 @@ impl ReadSource for Source {
     }
 
     fn entries(&self) -> Self::Iter {
-        Box::new(self.0.lock().unwrap_or_else(PoisonError::into_inner).take().into_iter().flatten())
+        Box::new(self.0.lock().take().into_iter().flatten())
     }
 }
 

@@ -1,11 +1,6 @@
 //! The typed API client (client-go's clientset).
 
-use std::{
-    any::TypeId,
-    collections::HashMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{any::TypeId, collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use http::{Method, Request, Response, StatusCode, header};
@@ -14,6 +9,7 @@ use k8s_openapi::{
     api::core::v1::{Binding, ObjectReference},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Status},
 };
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tower::Service;
 
@@ -93,7 +89,7 @@ impl Client {
 
     /// Returns the shared informer for a kind and selectors. Starts it on first use.
     pub(crate) fn informer(&self, kind: TypeInfo, params: ListParams) -> Arc<Informer> {
-        let mut informers = self.informers.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut informers = self.informers.lock();
         let entry = informers.entry((kind.id, params.clone())).or_insert_with(|| {
             // Give the informer a client with an empty informer map. Sharing this map would create a reference cycle.
             let reader = Client { informers: Arc::default(), ..self.clone() };

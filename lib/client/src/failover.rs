@@ -8,11 +8,12 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, PoisonError, RwLock, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use http::StatusCode;
+use parking_lot::RwLock;
 use rustls::CertificateError;
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 use utils::Backoff;
@@ -114,7 +115,7 @@ impl ApiServers {
     /// Returns a client that opens a dedicated connection per request, with the current certificate. Such a connection
     /// can be upgraded and costs nothing while idle.
     pub fn dedicated(&self) -> reqwest::Client {
-        self.0.connections.read().unwrap_or_else(PoisonError::into_inner).dedicated.clone()
+        self.0.connections.read().dedicated.clone()
     }
 
     /// Returns the selected server, or `None` before the first selection.
@@ -192,7 +193,7 @@ async fn search(inner: Weak<Inner>, mut suspect: Option<Suspect>) {
         let Some((known, first_choice, client)) = inner.upgrade().map(|inner| {
             let state = inner.state.borrow();
             let first_choice = state.current.clone().or_else(|| state.preferred.clone());
-            let client = inner.connections.read().unwrap_or_else(PoisonError::into_inner).shared.clone();
+            let client = inner.connections.read().shared.clone();
             (state.known.clone(), first_choice.filter(|f| state.known.contains(f)), client)
         }) else {
             return;

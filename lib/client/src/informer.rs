@@ -4,11 +4,12 @@
 use std::{
     collections::{HashMap, HashSet},
     sync::{
-        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
 
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::{
     sync::{mpsc, watch as latest},
     task::JoinHandle,
@@ -232,18 +233,18 @@ impl Shared {
 
     // Poisoning is harmless: every change is a single insert or remove.
     fn read(&self) -> RwLockReadGuard<'_, Indexer> {
-        self.objects.read().unwrap_or_else(PoisonError::into_inner)
+        self.objects.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Indexer> {
-        self.objects.write().unwrap_or_else(PoisonError::into_inner)
+        self.objects.write()
     }
 
     fn subscribe(&self) -> ChangeStream {
         // The channel allocates on demand, so only subscribers that lag use memory.
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_CHANGES);
         let missed = Arc::new(AtomicBool::new(false));
-        let mut listeners = self.listeners.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut listeners = self.listeners.lock();
         // Prune here too, because a kind that never changes would keep closed subscribers forever.
         listeners.retain(|listener| !listener.sender.is_closed());
         listeners.push(Listener { sender, missed: Arc::clone(&missed) });
@@ -356,7 +357,7 @@ impl Shared {
 
     fn broadcast(&self, key: Key, old: Option<AnyObject>, new: Option<AnyObject>) {
         let change = (self.kind.new_change)(key, old, new);
-        self.listeners.lock().unwrap_or_else(PoisonError::into_inner).retain(|listener| listener.notify(&change));
+        self.listeners.lock().retain(|listener| listener.notify(&change));
     }
 
     /// Advances the revision. Call it after applying the change, so that waiters see the change.

@@ -9,7 +9,6 @@
 //! - [`events`]: the Event recorder
 //! - [`state_file`]: saves cached objects, so that a node can start while no server is reachable
 //! - [`watchdog`]: heartbeats, and restarts of stalled components
-//! - Runtime helpers: `mutex`
 //!
 //! Invariant: there is one cache per cached type and set of selectors. All callers of [`Client::cache`] share it, as do
 //! clients joined by [`Client::with_caches_of`].
@@ -29,7 +28,6 @@ pub mod events;
 pub mod failover;
 mod indexer;
 pub mod informer;
-mod mutex;
 pub mod object;
 mod partial_metadata;
 pub mod request;
@@ -47,7 +45,6 @@ pub use dynamic::DynamicEvent;
 pub use error::{Error, Result};
 pub use failover::ApiServers;
 pub use informer::Informer;
-pub use mutex::lock;
 pub use object::{Key, Object};
 pub use partial_metadata::Metadata;
 pub use request::{DeleteOptions, List, ListParams, Patch, Preconditions, Propagation};

@@ -9,16 +9,15 @@ use std::{
     io::{self, ErrorKind, Read, Write},
     os::unix::fs::OpenOptionsExt,
     path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 use utils::AtomicFile;
-
-use crate::mutex::lock;
 
 const FORMAT: &str = "minik8s-state-v1";
 /// Enough for 50,000 Services with ten endpoints each.
@@ -52,7 +51,7 @@ impl StateFile {
     pub async fn load<T: DeserializeOwned + Send + 'static>(&self) -> Option<T> {
         let inner = Arc::clone(&self.0);
         let load = move || {
-            let mut inner = lock(&inner);
+            let mut inner = inner.lock();
             match inner.read() {
                 Ok(state) => Some(state),
                 Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -70,7 +69,7 @@ impl StateFile {
     pub async fn save<T: Serialize + Send + 'static>(&self, state: T) -> Duration {
         let inner = Arc::clone(&self.0);
         let save = move || {
-            let mut inner = lock(&inner);
+            let mut inner = inner.lock();
             let mut json = LimitedBuffer { bytes: Vec::new(), max_bytes: inner.max_bytes };
             let result = match serde_json::to_writer(&mut json, &state) {
                 Ok(()) => inner.write(&json.bytes),
@@ -187,7 +186,7 @@ mod tests {
     async fn oversized_state_removes_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = StateFile::new(dir.path().join("state"));
-        lock(&file.0).max_bytes = 8;
+        file.0.lock().max_bytes = 8;
         file.save("small").await;
         assert_eq!(file.load::<String>().await.as_deref(), Some("small"));
         file.save("much too large").await;

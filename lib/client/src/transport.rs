@@ -3,7 +3,7 @@
 use std::{
     future::Future,
     pin::Pin,
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -12,6 +12,7 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, Uri};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
+use parking_lot::RwLock;
 use tower::{Service, ServiceExt};
 
 use crate::{
@@ -83,7 +84,7 @@ impl Credentials {
     /// their existing connections.
     pub fn replace(&self, ca: &[u8], identity: &[u8]) -> Result<()> {
         let next = build_pools(ca, identity)?;
-        *self.connections.write().unwrap_or_else(PoisonError::into_inner) = next;
+        *self.connections.write() = next;
         Ok(())
     }
 }
@@ -158,7 +159,7 @@ impl Transport for HttpsTransport {
             let mut attempts = 1;
             loop {
                 let server = servers.pick().await?;
-                let client = connections.read().unwrap_or_else(PoisonError::into_inner).shared.clone();
+                let client = connections.read().shared.clone();
                 let failed = match attempt(&client, &servers, &server, &request).await {
                     Ok(response) => return Ok(response),
                     Err(failed) => failed,

@@ -6,7 +6,7 @@ use std::{
     panic::AssertUnwindSafe,
     pin::pin,
     sync::{
-        Arc, LazyLock, Mutex, PoisonError, Weak,
+        Arc, LazyLock, Weak,
         atomic::{AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
@@ -14,6 +14,7 @@ use std::{
 
 use api::metrics::{ComponentHealth, MetricType, MetricsPage};
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use utils::Backoff;
 
@@ -122,7 +123,7 @@ impl Watchdog {
             last_reported,
             restarts: AtomicU64::new(0),
         });
-        let mut components = self.components.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut components = self.components.lock();
         components.retain(|component| component.strong_count() > 0);
         components.push(Arc::downgrade(&heartbeat));
         heartbeat
@@ -131,7 +132,7 @@ impl Watchdog {
     /// Registers a Prometheus gauge with one label, until it is dropped.
     pub fn gauge(&self, name: &'static str, label: (&'static str, &str)) -> Gauge {
         let value = Gauge::default();
-        let mut gauges = self.gauges.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gauges = self.gauges.lock();
         gauges.retain(|gauge| gauge.value.strong_count() > 0);
         gauges.push(GaugeEntry { name, label: (label.0, label.1.to_owned()), value: Arc::downgrade(&value) });
         value
@@ -139,7 +140,7 @@ impl Watchdog {
 
     /// Returns the state of all components, sorted by name.
     pub fn components(&self) -> Vec<ComponentHealth> {
-        let components = self.components.lock().unwrap_or_else(PoisonError::into_inner);
+        let components = self.components.lock();
         let live = components.iter().filter_map(Weak::upgrade);
         let mut health: Vec<ComponentHealth> = live
             .map(|p| ComponentHealth {
@@ -165,7 +166,7 @@ impl Watchdog {
         let name = "minik8s_unreadable_objects_total";
         page.family(name, MetricType::Counter, "Objects that this process could not decode and skipped.");
         page.sample(name, &[], crate::decode_errors::undecodable_count() as f64);
-        let gauges = self.gauges.lock().unwrap_or_else(PoisonError::into_inner);
+        let gauges = self.gauges.lock();
         let mut live: Vec<(&'static str, &(&'static str, String), i64)> = gauges
             .iter()
             .filter_map(|n| Some((n.name, &n.label, n.value.upgrade()?.load(Ordering::Relaxed))))

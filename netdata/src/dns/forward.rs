@@ -6,13 +6,12 @@ use std::{
     net::{IpAddr, SocketAddr, SocketAddrV6},
     path::PathBuf,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
-use client::lock;
 use futures_util::{
     FutureExt,
     future::{BoxFuture, Shared},
@@ -21,6 +20,7 @@ use hickory_proto::{
     op::{Message, ResponseCode},
     rr::{Name, RecordType},
 };
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpStream, UdpSocket},
@@ -95,7 +95,7 @@ struct InFlightGuard {
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        lock(&self.forwarder.in_flight).remove(&self.key);
+        self.forwarder.in_flight.lock().remove(&self.key);
     }
 }
 
@@ -116,30 +116,30 @@ impl Forwarder {
     }
 
     pub fn configure(&self, corefile: Corefile) {
-        *lock(&self.corefile) = corefile;
+        *self.corefile.lock() = corefile;
         // Cached responses may come from upstreams that no longer apply.
-        *lock(&self.cache) = Cache::default();
+        *self.cache.lock() = Cache::default();
     }
 
     /// Applies the `rewrite` and `template` rules.
     pub fn apply_rules(&self, name: &Name, kind: RecordType) -> RuleOutcome {
-        lock(&self.corefile).apply_rules(name, kind)
+        self.corefile.lock().apply_rules(name, kind)
     }
 
     /// Returns the static `hosts` addresses for `name`.
     pub fn static_hosts(&self, name: &Name) -> Option<Vec<IpAddr>> {
-        lock(&self.corefile).addresses(&name.to_ascii()).map(<[IpAddr]>::to_vec)
+        self.corefile.lock().addresses(&name.to_ascii()).map(<[IpAddr]>::to_vec)
     }
 
     pub fn cache_len(&self) -> usize {
-        lock(&self.cache).len()
+        self.cache.lock().len()
     }
 
     /// Resolves a query from the cache or upstream. Falls back to a stale response if upstream is slow or fails.
     /// `question` is the whole query message in wire format, starting with its ID.
     pub async fn resolve(self: &Arc<Forwarder>, question: &[u8], transport: Transport) -> Option<Message> {
         let count = |counter: &AtomicU64| counter.fetch_add(1, Ordering::Relaxed);
-        let found = lock(&self.cache).get(question.get(ID_LEN..)?, now().into_std());
+        let found = self.cache.lock().get(question.get(ID_LEN..)?, now().into_std());
         let stale = match found {
             Some(CacheHit::Fresh(response)) => {
                 count(&self.metrics.hits);
@@ -168,7 +168,7 @@ impl Forwarder {
     /// Starts an upstream query or joins an identical one in flight.
     fn start_query(self: &Arc<Forwarder>, question: &[u8], transport: Transport) -> PendingResponse {
         let key: QueryKey = (transport, question[ID_LEN..].into());
-        let mut in_flight = lock(&self.in_flight);
+        let mut in_flight = self.in_flight.lock();
         if let Some(response) = in_flight.get(&key) {
             return response.clone();
         }
@@ -189,7 +189,7 @@ impl Forwarder {
         let _permit = self.permits.try_acquire().ok()?;
         let queries = Message::from_vec(question).ok()?.queries;
         let stub_upstreams: Option<Vec<SocketAddr>> = queries.first().and_then(|query| {
-            let stubs = lock(&self.corefile);
+            let stubs = self.corefile.lock();
             Some(
                 stubs
                     .upstreams(&query.name.to_ascii())?
@@ -204,7 +204,7 @@ impl Forwarder {
             // Read on every query: the file is small, and DHCP may change it at any time.
             None => parse_resolv_conf(&tokio::fs::read_to_string(&self.resolv_conf).await.ok()?, self.own_ip),
         };
-        let servers = order_upstreams(servers, &mut lock(&self.unresponsive), now());
+        let servers = order_upstreams(servers, &mut self.unresponsive.lock(), now());
         let mut error_response = None;
         for server in servers {
             let exchange = async {
@@ -214,15 +214,15 @@ impl Forwarder {
                 }
             };
             let Ok(Some(response)) = timeout(UPSTREAM_TIMEOUT, exchange).await else {
-                lock(&self.unresponsive).insert(server, now());
+                self.unresponsive.lock().insert(server, now());
                 continue;
             };
-            lock(&self.unresponsive).remove(&server);
+            self.unresponsive.lock().remove(&server);
             if !is_upstream_error(response.metadata.response_code) {
                 self.upstreams_down.store(false, Ordering::Relaxed);
                 // Do not cache a response whose question section differs from the query's.
                 if queries == response.queries {
-                    lock(&self.cache).put(&question[ID_LEN..], &response, now().into_std());
+                    self.cache.lock().put(&question[ID_LEN..], &response, now().into_std());
                 }
                 return Some(response);
             }
@@ -368,7 +368,7 @@ mod tests {
             }
         });
         let forwarder = Arc::new(Forwarder::new([10, 96, 0, 10].into(), PathBuf::new()));
-        *lock(&forwarder.corefile) = Corefile::parse([("a.server", &*format!("example {{\nforward . {upstream}\n}}"))]);
+        *forwarder.corefile.lock() = Corefile::parse([("a.server", &*format!("example {{\nforward . {upstream}\n}}"))]);
         let lookup = async |kind| {
             let mut question = Message::query();
             question.add_query(Query::query(Name::from_ascii("a.example.").unwrap(), kind));
@@ -387,7 +387,7 @@ mod tests {
             (Some(1), 2),
             "another type is a cache miss"
         );
-        assert!(lock(&forwarder.in_flight).is_empty());
+        assert!(forwarder.in_flight.lock().is_empty());
     }
 
     #[tokio::test]
@@ -396,7 +396,7 @@ mod tests {
         let (question, mut response) = (Message::query().to_vec().unwrap(), Message::query());
         response.add_answer(Record::from_rdata(Name::root(), 60, RData::A(A::new(192, 0, 2, 1))));
         let cached_at = now() - Duration::from_secs(61);
-        lock(&forwarder.cache).put(&question[ID_LEN..], &response, cached_at.into_std());
+        forwarder.cache.lock().put(&question[ID_LEN..], &response, cached_at.into_std());
         let _permits = forwarder.waiters.try_acquire_many(u32::try_from(MAX_WAITERS).unwrap()).unwrap();
         let stale_response = forwarder.resolve(&question, Transport::Udp).await;
         assert_eq!(stale_response.map(|response| response.answers.len()), Some(1));

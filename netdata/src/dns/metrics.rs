@@ -2,16 +2,13 @@
 
 use std::{
     collections::HashMap,
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
 use api::metrics::{MetricType, MetricsPage, histogram::Histogram};
-use client::lock;
 use hickory_proto::{op::ResponseCode, rr::RecordType};
+use parking_lot::Mutex;
 
 use super::forward::Transport;
 
@@ -47,15 +44,15 @@ impl Default for DnsMetrics {
 impl DnsMetrics {
     pub fn record(&self, transport: Transport, kind: Option<RecordType>, code: ResponseCode, duration: Duration) {
         let key = (transport, kind.filter(|kind| !matches!(kind, RecordType::Unknown(_))));
-        *lock(&self.requests).entry(key).or_default() += 1;
-        *lock(&self.responses).entry(code).or_default() += 1;
+        *self.requests.lock().entry(key).or_default() += 1;
+        *self.responses.lock().entry(code).or_default() += 1;
         self.duration.observe(duration);
     }
 
     pub fn write(&self, page: &mut MetricsPage, cache_entries: usize) {
         let name = "coredns_dns_requests_total";
         page.family(name, MetricType::Counter, "DNS requests by transport and type.");
-        for ((transport, kind), count) in &*lock(&self.requests) {
+        for ((transport, kind), count) in &*self.requests.lock() {
             let transport = match transport {
                 Transport::Udp => "udp",
                 Transport::Tcp => "tcp",
@@ -65,7 +62,7 @@ impl DnsMetrics {
         }
         let name = "coredns_dns_responses_total";
         page.family(name, MetricType::Counter, "DNS responses by response code.");
-        for (code, count) in &*lock(&self.responses) {
+        for (code, count) in &*self.responses.lock() {
             let code = format!("{code:?}").to_uppercase();
             page.sample(name, &[SERVER, ("zone", "."), ("rcode", &code)], *count as f64);
         }

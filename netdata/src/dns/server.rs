@@ -4,7 +4,7 @@ use std::{
     io::ErrorKind,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
     time::Duration,
 };
 
@@ -23,6 +23,7 @@ use hickory_server::{
     zone_handler::{MessageResponseBuilder, Queries},
 };
 use nix::libc::{BPF_ABS, BPF_B, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET};
+use parking_lot::RwLock;
 use socket2::{SockFilter, SockRef};
 use tokio::{
     net::{TcpListener, UdpSocket},
@@ -363,7 +364,7 @@ impl Handler {
     }
 
     fn resolve_local(&self, name: &Name, kind: RecordType) -> Resolution {
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let index = self.index.read();
         match self.zone.resolve(index.as_ref(), name, kind) {
             Resolution::OutOfZone => {
                 let static_ips = self.forwarder.static_hosts(name);

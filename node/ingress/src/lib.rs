@@ -22,7 +22,7 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -277,7 +277,7 @@ fn build_table(
 
 /// Routes requests by a new table, and listens on its ports.
 async fn publish(settings: &Settings, proxy: &ProxyState, listeners: &mut PortListeners, table: &Arc<RouteTable>) {
-    *proxy.table.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(table);
+    *proxy.table.write() = Arc::clone(table);
     proxy.metrics.retain(table.meters().chain([&proxy.unrouted]));
     let ports = table.ports.keys().copied();
     let addresses = ports.flat_map(|port| settings.node_ips.iter().map(move |ip| SocketAddr::new(ip, port)));

@@ -597,7 +597,7 @@ mod tests {
         let (table, certificates) = (Arc::new(table), Arc::new(Certificates::new()));
         assert_eq!(certificates.load(&api, &table, true).await, BTreeMap::new());
         let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
-        *proxy.table.write().expect("a table") = table;
+        *proxy.table.write() = table;
 
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let address = listener.local_addr().expect("an address");

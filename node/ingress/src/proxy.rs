@@ -7,7 +7,7 @@ pub mod external_auth;
 use std::{
     net::IpAddr,
     pin::{Pin, pin},
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -20,6 +20,7 @@ use hyper::{
     upgrade::OnUpgrade,
 };
 use hyper_util::rt::TokioIo;
+use parking_lot::RwLock;
 use shared::ingress::Cookie;
 use tokio::{
     io::{AsyncWriteExt, copy_bidirectional},
@@ -177,7 +178,7 @@ impl ProxyState {
     }
 
     pub fn table(&self) -> Arc<RouteTable> {
-        Arc::clone(&self.table.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.table.read())
     }
 }
 

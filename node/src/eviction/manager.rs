@@ -1,11 +1,9 @@
 //! The eviction manager: publishes the pressure conditions, and picks one pod at a time for eviction.
 
-use std::{
-    sync::Mutex,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use client::{events::EventNote, lock, object};
+use client::{events::EventNote, object};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::{
@@ -82,7 +80,7 @@ impl EvictionManager {
 
     /// Whether a threshold for disk space or inodes was met, and past its grace period, at the last check.
     pub fn is_disk_low(&self) -> bool {
-        lock(&self.state).image_gc_deadline.is_some()
+        self.state.lock().image_gc_deadline.is_some()
     }
 
     /// Waits until the disk becomes low.
@@ -92,7 +90,7 @@ impl EvictionManager {
 
     /// Reports that no more images can be removed, so that pods are evicted if the disk is still low.
     pub fn finish_image_gc(&self, now: Instant) {
-        if let Some(deadline) = &mut lock(&self.state).image_gc_deadline {
+        if let Some(deadline) = &mut self.state.lock().image_gc_deadline {
             *deadline = now.min(*deadline);
         }
     }
@@ -100,7 +98,7 @@ impl EvictionManager {
     /// Checks the thresholds. The caller fills in the disk usage of `pods`; their memory and PID usage is read here,
     /// and only if a pod must be evicted.
     pub fn check(&self, mut pods: Vec<ActivePod>, now: Instant) -> Plan {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let ceiling_event = self.ensure_ceiling(&mut state);
         let is_stopping = |uid: &str| pods.iter().any(|it| it.is_evicted && object::uid(&*it.pod) == uid);
         state.last_victim.take_if(|(uid, deadline)| now >= *deadline || !is_stopping(uid));
@@ -200,7 +198,7 @@ mod tests {
 
     impl Stats for FakeStats {
         fn observe(&self) -> Vec<Observation> {
-            if let Some(available) = lock(&self.0).free_inodes {
+            if let Some(available) = self.0.lock().free_inodes {
                 return vec![Observation {
                     signal: Signal::NodeFsInodesFree,
                     scope: Scope::Node,
@@ -208,7 +206,7 @@ mod tests {
                     capacity: 1000,
                 }];
             }
-            let values = &mut lock(&self.0).available_mib;
+            let values = &mut self.0.lock().available_mib;
             let mib = if values.len() > 1 { Some(values.remove(0)) } else { values.first().copied() };
             let (signal, scope, capacity) = (Signal::MemoryAvailable, Scope::Pods, 1000 * MIB);
             mib.map(|mib| Observation { signal, scope, available: mib * MIB, capacity }).into_iter().collect()
@@ -219,7 +217,7 @@ mod tests {
         }
 
         fn set_ceiling(&self) -> io::Result<()> {
-            let mut host = lock(&self.0);
+            let mut host = self.0.lock();
             host.ceiling_attempts += 1;
             if host.ceiling_attempts > host.ceiling_faults { Ok(()) } else { Err(io::ErrorKind::ResourceBusy.into()) }
         }
@@ -260,7 +258,7 @@ mod tests {
             (44, 500, "a ccc!", None, "", 10),
             (343, 500, "a", None, "NodeHasSufficientMemory", 10),
         ] {
-            lock(&stats.0).available_mib = vec![available];
+            stats.0.lock().available_mib = vec![available];
             let plan = manager.check(pods(names), start + Duration::from_secs(second));
             let reasons = plan.events.iter().map(|note| note.reason).collect::<Vec<_>>().join(" ");
             let evicted = plan.evict.as_ref().map(|(uid, _)| uid.as_str());
@@ -300,7 +298,7 @@ mod tests {
             (50, false, 10, true),
         ] {
             let now = start + Duration::from_secs(second);
-            lock(&stats.0).free_inodes = Some(free_inodes);
+            stats.0.lock().free_inodes = Some(free_inodes);
             if has_finished {
                 manager.finish_image_gc(now);
             }
@@ -313,6 +311,6 @@ mod tests {
     fn sets_the_ceiling_until_it_succeeds() {
         let (manager, stats) = manager(FakeHost { ceiling_faults: 2, ..FakeHost::default() });
         (0..5).for_each(|_| drop(manager.check(Vec::new(), Instant::now())));
-        assert_eq!(lock(&stats.0).ceiling_attempts, 3);
+        assert_eq!(stats.0.lock().ceiling_attempts, 3);
     }
 }

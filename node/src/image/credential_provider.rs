@@ -9,11 +9,10 @@ use std::{
     cmp::Reverse,
     fmt,
     path::Path,
-    sync::Mutex,
     time::{Duration, Instant},
 };
 
-use client::lock;
+use parking_lot::Mutex;
 
 use self::{cache::Cache, config::Plugin, exec::Credentials};
 use super::{Auth, PullSecret, Reference, match_length};
@@ -78,12 +77,12 @@ impl Provider {
     async fn cached_or_run(&self, image: &Reference) -> Result<Credentials, String> {
         let name = image.name();
         let _run = self.runs.acquire(&name).await;
-        let cached = lock(&self.cache).get(image, Instant::now());
+        let cached = self.cache.lock().get(image, Instant::now());
         if let Some(credentials) = cached {
             return Ok(credentials);
         }
         let response = exec::run(&self.plugin, &name).await?;
-        lock(&self.cache).insert(image, &response, Instant::now());
+        self.cache.lock().insert(image, &response, Instant::now());
         Ok(response.credentials)
     }
 }

@@ -1,11 +1,15 @@
 //! Deduplicates concurrent pulls of the same image.
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
-use client::lock;
 use futures_util::future::{BoxFuture, FutureExt, Shared, WeakShared};
+use parking_lot::Mutex;
 
 use super::{Image, ImageError, PullSecret};
 
@@ -39,7 +43,7 @@ pub(super) struct Pulls {
 impl Pulls {
     /// Joins the matching in-flight pull, or starts one with `begin`.
     pub fn join(&self, key: Key, begin: impl FnOnce(Arc<ProgressCounter>) -> Pull) -> Shared<Pull> {
-        let mut running = lock(&self.running);
+        let mut running = self.running.lock();
         running.retain(|_, (pull, _)| pull.upgrade().is_some());
         if let Some(shared) = running.get(&key).and_then(|(pull, _)| pull.upgrade()) {
             return shared;
@@ -54,7 +58,7 @@ impl Pulls {
 
     /// Returns the progress of the furthest pull of an image.
     pub fn progress(&self, image: &str) -> Option<Progress> {
-        let running = lock(&self.running);
+        let running = self.running.lock();
         let matching = running.iter().filter(|((name, _), (pull, _))| name == image && pull.upgrade().is_some());
         let read = |counter: &ProgressCounter| Progress {
             done: counter.done.load(Ordering::Relaxed),

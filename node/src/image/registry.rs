@@ -6,14 +6,16 @@
 mod retry;
 mod tls;
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use base64::Engine;
-use client::lock;
 use jiff::Timestamp;
-use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, RANGE, WWW_AUTHENTICATE};
-use reqwest::{Method, Response, StatusCode, Url, redirect};
+use parking_lot::Mutex;
+use reqwest::{
+    Method, Response, StatusCode, Url,
+    header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, RANGE, WWW_AUTHENTICATE},
+    redirect,
+};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
@@ -182,7 +184,7 @@ impl Registry {
             url.query_pairs_mut().append_pair("ns", namespace);
         }
         let mut challenged = false;
-        let mut authorization = lock(&self.authorization).clone();
+        let mut authorization = self.authorization.lock().clone();
         loop {
             let mut request = self.http.request(method.clone(), url.clone());
             if let Some((name, value)) = &header {
@@ -196,7 +198,7 @@ impl Registry {
                 challenged = true;
                 if response.url().origin() == self.base.origin() {
                     authorization = self.authorize(response.headers(), self.auth.as_ref()).await?;
-                    lock(&self.authorization).clone_from(&authorization);
+                    self.authorization.lock().clone_from(&authorization);
                 } else {
                     authorization = self.authorize(response.headers(), None).await?;
                     // A redirect to another origin drops the Authorization header, so go there directly.

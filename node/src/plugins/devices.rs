@@ -16,15 +16,16 @@ use std::{
     collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use allocate::{DeviceAllocation, PodAllocations, choose, find_candidates};
 use api::{meta::quantity, validation::names};
 use bytes::Bytes;
-use client::{Heartbeat, lock, object, watchdog};
+use client::{Heartbeat, object, watchdog};
 use k8s_openapi::api::core::v1::{Container, Pod};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::{
     net::UnixListener,
@@ -395,7 +396,7 @@ impl Devices {
             pre_start_required: plugin.options.pre_start_required,
             ..self.convert_response(response)
         };
-        let _checkpoint_guard = lock(&self.checkpoint_lock);
+        let _checkpoint_guard = self.checkpoint_lock.lock();
         // Reread: the pod may have got other allocations meanwhile.
         let mut allocations: PodAllocations = checkpoint::read(&dir, CHECKPOINT_FILE)?;
         allocations.entry(container.to_owned()).or_default().insert(resource.to_owned(), allocation.clone());

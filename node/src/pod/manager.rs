@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Cache, Heartbeat, Object, lock, object};
+use client::{Cache, Heartbeat, Object, object};
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{Cidr, Dual};
@@ -350,7 +350,7 @@ impl Manager {
     fn check_pressure(&self) -> Duration {
         let Context { eviction, events, .. } = &*self.context;
         let active_pod = |Handle { desired, signals }: &Handle| {
-            let Footprint { disk, is_measuring, stopped_at, is_torn_down } = *lock(&signals.footprint);
+            let Footprint { disk, is_measuring, stopped_at, is_torn_down } = *signals.footprint.lock();
             (!is_torn_down).then(|| ActivePod {
                 pod: Arc::clone(&desired.borrow().pod),
                 usage: PodUsage { disk_bytes: disk.bytes, inodes: disk.inodes, ..PodUsage::default() },

@@ -2,15 +2,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
 
 use api::metrics::{MetricType, MetricsPage};
-use client::lock;
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 
 use super::{
     containers::{Role, pod_containers},
@@ -66,7 +63,7 @@ impl StartMetrics {
                 Role::Ephemeral => "ephemeral_container",
             };
             let termination = Termination { container_type, exit_code: exit.code, reason: exit.reason.clone() };
-            *lock(&self.terminations).entry(termination).or_default() += 1;
+            *self.terminations.lock().entry(termination).or_default() += 1;
         }
         result
     }
@@ -91,7 +88,7 @@ impl StartMetrics {
         }
         let name = "kubelet_terminated_containers_total";
         page.family(name, MetricType::Counter, "Containers that have terminated.");
-        for (Termination { container_type, exit_code, reason }, count) in lock(&self.terminations).iter() {
+        for (Termination { container_type, exit_code, reason }, count) in self.terminations.lock().iter() {
             let exit_code = exit_code.to_string();
             let labels =
                 [("container_type", *container_type), ("exit_code", exit_code.as_str()), ("reason", reason.as_str())];

@@ -6,17 +6,18 @@ use std::{
     collections::HashMap,
     pin::pin,
     sync::{
-        Arc, Mutex, OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
 };
 
-use client::{events::EventNote, lock};
+use client::events::EventNote;
 use futures_util::FutureExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use nix::sys::signal::Signal;
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, oneshot, watch},
     task::{JoinError, JoinSet},
@@ -401,7 +402,7 @@ impl Worker {
             }
             Outcome::Measured { usage, elapsed } => {
                 self.state.apply_disk_usage(&self.pod, &usage, elapsed, now);
-                lock(&self.signals.footprint).disk = TreeUsage { bytes: usage.total(), inodes: usage.inodes };
+                self.signals.footprint.lock().disk = TreeUsage { bytes: usage.total(), inodes: usage.inodes };
             }
             Outcome::StatusWritten(result) => self.status_sync.apply_result(result, now),
         }
@@ -435,7 +436,7 @@ impl Worker {
             self.apply_signals();
             let plan = plan(&self.pod, &self.state, now);
             if plan.actions.is_empty() {
-                let mut footprint = lock(&self.signals.footprint);
+                let mut footprint = self.signals.footprint.lock();
                 (footprint.is_measuring, footprint.is_torn_down) = (disk_usage::is_pending(&self.state), plan.clean);
                 footprint.stopped_at = footprint.stopped_at.or_else(|| plan.stopped.then(Instant::now));
                 return plan;

@@ -146,8 +146,6 @@ fn renewal_delay(renew_at: Option<Timestamp>, now: Timestamp) -> Duration {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::sync::Mutex;
-
     use axum::{Extension, Router, routing::post};
     use client::{HttpsConfig, ListParams};
     use hyper_util::{
@@ -156,6 +154,7 @@ pub(crate) mod tests {
         service::TowerToHyperService,
     };
     use k8s_openapi::api::core::v1::Node;
+    use parking_lot::Mutex;
     use rcgen::{
         BasicConstraints, CertificateParams, CertificateSigningRequestParams, CertifiedIssuer, DnType, IsCa, KeyPair,
     };
@@ -223,7 +222,7 @@ pub(crate) mod tests {
         let record_request = move |Extension(client_cert): Extension<Vec<u8>>,
                                    request: axum::extract::Request,
                                    next: axum::middleware::Next| {
-            requests.lock().expect("unpoisoned").push((request.uri().path().to_owned(), client_cert));
+            requests.lock().push((request.uri().path().to_owned(), client_cert));
             next.run(request)
         };
         let list = || async { json!({"metadata": {"resourceVersion": "1"}, "items": []}).to_string() };
@@ -276,7 +275,7 @@ pub(crate) mod tests {
             CertificateDer::from_pem_slice(identity.certificate.as_bytes()).expect("a certificate").to_vec()
         };
         let expected = [("/minik8s/v1/join".to_owned(), der(&old)), ("/api/v1/nodes".to_owned(), der(&new))];
-        let mut requests = requests.lock().expect("unpoisoned").clone();
+        let mut requests = requests.lock().clone();
         requests.retain(|(path, _)| !path.starts_with("/readyz"));
         assert_eq!(requests, expected);
         assert_ne!(der(&old), der(&new));

@@ -1,15 +1,9 @@
 //! Registers the Node and keeps its status up to date.
 
-use std::{
-    collections::BTreeMap,
-    net::IpAddr,
-    path::PathBuf,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use api::{meta::quantity, well_known::PREVIOUS_UID_ANNOTATION};
-use client::{Cache, Client, Heartbeat, Patch, lock};
+use client::{Cache, Client, Heartbeat, Patch};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
@@ -22,6 +16,7 @@ use k8s_openapi::{
     },
 };
 use netdata::Dual;
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 use utils::Backoff;
 
@@ -381,7 +376,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
     let mut resync_ticks = tokio::time::interval(RESYNC_INTERVAL);
     loop {
         heartbeat.beat();
-        lock(&usage_history).update();
+        usage_history.lock().update();
         let observed = nodes.get("", &properties.name);
         if let Some(node) = &observed {
             properties.previous_uid.clone_from(&node.metadata.uid);

@@ -1,8 +1,8 @@
 //! Selects a container's AppArmor profile, and loads the default one.
 
-use std::{io, path::Path, sync::Mutex};
+use std::{io, path::Path};
 
-use client::lock;
+use parking_lot::Mutex;
 
 use super::{AppArmor, Security};
 use crate::host::apparmor::{self, AppArmorHost, Status};
@@ -58,7 +58,7 @@ impl Profiles {
 
     /// Loads the default profile on first use, and again if it was removed, as by `aa-remove-unknown`.
     fn load_default(&self) -> io::Result<()> {
-        let mut has_loaded = lock(&self.has_loaded_default);
+        let mut has_loaded = self.has_loaded_default.lock();
         if !(*has_loaded && self.host.is_loaded(DEFAULT_PROFILE_NAME)?) {
             let abi = if self.host.has_include(ABI) { format!("abi <{ABI}>,\n") } else { String::new() };
             self.host.load(&format!("{abi}{DEFAULT_PROFILE}"))?;

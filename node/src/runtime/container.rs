@@ -1,12 +1,12 @@
 //! Container lifecycle: prepares OCI bundles and sends requests to the shim.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
-use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    os::fd::AsRawFd,
+    path::{Path, PathBuf},
+};
 
-use client::lock;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::LinuxContainerUser;
 use nix::mount::MsFlags;
@@ -383,7 +383,7 @@ impl Runtime {
     /// Returns images in use that have no lease, which garbage collection must spare. That happens when an agent adopts
     /// the containers of an earlier release, which wrote no leases, on a full disk.
     pub fn unleased_images(&self) -> BTreeSet<String> {
-        lock(&self.inner.unleased_images).clone()
+        self.inner.unleased_images.lock().clone()
     }
 
     /// Reconciles image leases with existing containers: earlier releases wrote none, and a killed agent may have left
@@ -404,7 +404,7 @@ impl Runtime {
                     images.acquire_lease(holder, format!("{}/{}", sandbox.namespace, sandbox.name), &image)
                 {
                     tracing::warn!(container = %id, %error, "failed to record the container's image lease");
-                    lock(&self.inner.unleased_images).insert(image.id);
+                    self.inner.unleased_images.lock().insert(image.id);
                 }
             }
         }

@@ -9,7 +9,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use client::lock;
 use tokio::{
     io::AsyncReadExt,
     process::{Child, Command},
@@ -40,7 +39,7 @@ impl Runtime {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()?;
-        lock(&self.inner.thawed_at).extend(uids.iter().map(|uid| (uid.clone(), None)));
+        self.inner.thawed_at.lock().extend(uids.iter().map(|uid| (uid.clone(), None)));
         let mut frozen = FrozenPods { runtime: self.clone(), uids, freezer };
         let mut stdout = frozen.freezer.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
         match stdout.read_u8().await {
@@ -51,7 +50,7 @@ impl Runtime {
 
     /// Whether a pod was frozen at any time since `start`.
     pub(crate) fn was_frozen_since(&self, pod_uid: &str, start: Instant) -> bool {
-        lock(&self.inner.thawed_at).get(pod_uid).is_some_and(|thawed| thawed.is_none_or(|time| time >= start))
+        self.inner.thawed_at.lock().get(pod_uid).is_some_and(|thawed| thawed.is_none_or(|time| time >= start))
     }
 
     pub(crate) fn has_processes(&self, pod_uid: &str) -> bool {
@@ -90,7 +89,7 @@ impl Drop for FrozenPods {
         for cgroup in self.uids.iter().filter_map(|uid| self.runtime.pod_cgroup(uid)) {
             self.runtime.inner.host_features.cgroups.thaw(&cgroup);
         }
-        let mut thawed_at = lock(&self.runtime.inner.thawed_at);
+        let mut thawed_at = self.runtime.inner.thawed_at.lock();
         thawed_at.retain(|_, thawed| thawed.is_none_or(|time| time.elapsed() < THAW_RETENTION));
         thawed_at.extend(self.uids.drain(..).map(|uid| (uid, Some(Instant::now()))));
     }

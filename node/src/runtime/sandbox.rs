@@ -64,7 +64,7 @@ impl Runtime {
     fn write_spec(&self, dir: &Path, spec: &SandboxSpec) -> Result<SandboxSpec, Error> {
         let invalid = |message| Error::Invalid { subject: format!("pod {}/{}", spec.namespace, spec.name), message };
         let external_runtime = self.handlers().program(&spec.runtime_handler).map_err(invalid)?;
-        let _allocation = spec.user_namespace.then(|| client::lock(&self.inner.id_allocation));
+        let _allocation = spec.user_namespace.then(|| self.inner.id_allocation.lock());
         let id_range = spec.user_namespace.then(|| self.free_id_range(&spec.uid)).transpose();
         let id_range = id_range.map_err(|cause| invalid(format!("cannot apply hostUsers: false: {cause}")))?;
         let spec = SandboxSpec { external_runtime, id_range, ..spec.clone() };

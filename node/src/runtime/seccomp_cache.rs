@@ -5,12 +5,11 @@ use std::{
     error::Error,
     fs::File,
     io::{self, Read, Seek},
-    sync::Mutex,
 };
 
-use client::lock;
 use libseccomp::{ScmpAction, ScmpArgCompare, ScmpCompareOp, ScmpFilterContext, ScmpSyscall};
 use nix::sys::memfd::{MFdFlags, memfd_create};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -29,7 +28,7 @@ impl SeccompCache {
     pub fn program(&self, profile: &Value) -> io::Result<Vec<u8>> {
         let json = serde_json::to_string(profile)?;
         // Held while compiling, so that a burst of pods compiles once.
-        let mut programs = lock(&self.0);
+        let mut programs = self.0.lock();
         if let Some(program) = programs.get(&json) {
             return Ok(program.clone());
         }
@@ -117,7 +116,7 @@ mod tests {
         let program = |capability| cache.program(&profile(capability)).unwrap();
         assert_ne!(program("CAP_SYS_ADMIN"), program("CAP_CHOWN"));
         assert_eq!(program("CAP_KILL"), program("CAP_CHOWN"));
-        assert_eq!(lock(&cache.0).len(), 2);
+        assert_eq!(cache.0.lock().len(), 2);
     }
 
     /// Runs a program on a `seccomp_data`, and returns its action.

@@ -1,10 +1,11 @@
 //! Webhook authentication and authorization of bearer tokens, such as those of metrics scrapers, through TokenReview
 //! and SubjectAccessReview.
 
-use std::{collections::HashMap, sync::Mutex, time::Duration};
+use std::{collections::HashMap, time::Duration};
 
 use axum::http::{HeaderMap, StatusCode, header};
-use client::{Client, RequestContent, lock};
+use client::{Client, RequestContent};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::{sync::Semaphore, time::Instant};
@@ -60,7 +61,7 @@ impl TokenAuth {
             .ok_or(StatusCode::UNAUTHORIZED)?;
         let key = (Sha256::digest(token.as_bytes()).into(), *subresource);
         let cached = || {
-            let cache = lock(&self.cache);
+            let cache = self.cache.lock();
             cache.get(&key).filter(|(until, _)| Instant::now() < *until).map(|(_, result)| *result)
         };
         if let Some(result) = cached() {
@@ -73,7 +74,7 @@ impl TokenAuth {
         }
         let result = self.review_token(token, subresource).await;
         if result != Err(StatusCode::SERVICE_UNAVAILABLE) {
-            let mut cache = lock(&self.cache);
+            let mut cache = self.cache.lock();
             if cache.len() >= CACHE_SIZE {
                 cache.clear();
             }

@@ -2,11 +2,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
-use client::lock;
+use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedMutexGuard, Semaphore},
     time::timeout,
@@ -19,7 +19,7 @@ pub struct KeyedMutex(Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>);
 impl KeyedMutex {
     pub async fn acquire(&self, name: &str) -> OwnedMutexGuard<()> {
         let mutex = {
-            let mut locks = lock(&self.0);
+            let mut locks = self.0.lock();
             locks.retain(|_, mutex| mutex.strong_count() > 0);
             let mutex = locks.get(name).and_then(Weak::upgrade).unwrap_or_default();
             locks.insert(name.to_owned(), Arc::downgrade(&mutex));

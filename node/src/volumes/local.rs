@@ -12,12 +12,12 @@ use std::{
     fs, io,
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
-    sync::Mutex,
 };
 
 use api::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER};
-use client::{lock, object};
+use client::object;
 use k8s_openapi::api::core::v1::{ContainerStatus, PersistentVolume, Pod};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shared::storage::{PROVISIONED_BY_ANNOTATION, claim_ref};
 
@@ -243,7 +243,7 @@ fn has_run(pod: &Pod) -> bool {
 /// Returns the state of a volume's directory, and its path.
 fn ensure(storage: &StorageDirs, volume: &PersistentVolume, pod: Option<&Pod>) -> Result<(State, PathBuf), Error> {
     let handle = component(handle(volume).unwrap_or_default())?;
-    let _writer = lock(&WRITE_LOCK);
+    let _writer = WRITE_LOCK.lock();
     let dir = locate(storage, handle);
     let old = read_record(storage, handle).map(|file| file.record);
     let mut state = State::Present;

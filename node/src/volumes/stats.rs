@@ -7,17 +7,18 @@ use std::{
     collections::{BTreeMap, HashMap},
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use client::{
     Cache, Heartbeat, Key,
     events::EventNote,
-    lock, object,
+    object,
     watchdog::{CONTROLLER_STALL_TIMEOUT, HEARTBEAT_INTERVAL},
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use parking_lot::Mutex;
 use shared::storage::{capacity_bytes, claim_of, is_block};
 use tokio::{
     sync::{Notify, Semaphore},
@@ -91,14 +92,14 @@ impl VolumeStats {
         });
         let mounted: Vec<MountedClaim> = mounted.collect();
         if !mounted.is_empty() {
-            lock(&self.mounted).insert(object::uid(pod).to_owned(), mounted);
+            self.mounted.lock().insert(object::uid(pod).to_owned(), mounted);
             self.changed.notify_one();
         }
     }
 
     /// Returns a pod's measured volumes.
     pub fn for_pod(&self, pod: &Pod) -> Vec<(MountedClaim, FsStats)> {
-        let (mounted, stats) = (lock(&self.mounted).get(object::uid(pod)).cloned(), lock(&self.stats));
+        let (mounted, stats) = (self.mounted.lock().get(object::uid(pod)).cloned(), self.stats.lock());
         let measured = |mounted: MountedClaim| stats.get(&mounted.claim_uid).copied().map(|stats| (mounted, stats));
         mounted.into_iter().flatten().filter_map(measured).collect()
     }
@@ -112,14 +113,14 @@ impl VolumeStats {
 
     /// Returns the volumes of non-terminal pods by PVC UID, and forgets the rest.
     fn in_use(&self, pods: &[Arc<Pod>]) -> HashMap<String, MountedClaim> {
-        let mut mounted = lock(&self.mounted);
+        let mut mounted = self.mounted.lock();
         let running = || pods.iter().filter(|pod| !pod.status.as_ref().is_some_and(is_terminal));
         mounted.retain(|uid, _| running().any(|pod| object::uid(&**pod) == uid));
         let mut claims = HashMap::new();
         for volume in pods.iter().filter_map(|pod| mounted.get(object::uid(&**pod))).flatten() {
             claims.entry(volume.claim_uid.clone()).or_insert_with(|| volume.clone());
         }
-        lock(&self.stats).retain(|uid, _| claims.contains_key(uid));
+        self.stats.lock().retain(|uid, _| claims.contains_key(uid));
         claims
     }
 }
@@ -178,7 +179,7 @@ impl VolumeStatsLoop {
             });
             match measured.await.map_err(io::Error::other).flatten() {
                 Ok(stats) => {
-                    lock(&self.stats.stats).insert(mounted.claim_uid.clone(), stats);
+                    self.stats.stats.lock().insert(mounted.claim_uid.clone(), stats);
                     if let Some(note) = over_capacity_event(&stats) {
                         self.events.claim(&mounted.claim, &mounted.claim_uid, note);
                     }
@@ -281,9 +282,9 @@ mod tests {
         for uid in ["a", "b"] {
             let (name, claim_uid, volume) = ("data".to_owned(), "u".to_owned(), "v".to_owned());
             let mounted = MountedClaim { name, claim: claim.clone(), claim_uid, volume, path: uid.into() };
-            lock(&volume_stats.mounted).insert(uid.to_owned(), vec![mounted]);
+            volume_stats.mounted.lock().insert(uid.to_owned(), vec![mounted]);
         }
-        lock(&volume_stats.stats).insert("u".to_owned(), DISK);
+        volume_stats.stats.lock().insert("u".to_owned(), DISK);
         let paths =
             |pods: &[Arc<Pod>]| volume_stats.in_use(pods).into_values().map(|entry| entry.path).collect::<Vec<_>>();
         let both_pods = [pod("a", "Running"), pod("b", "Running")];

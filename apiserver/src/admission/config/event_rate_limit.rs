@@ -3,12 +3,12 @@
 use std::{
     collections::{BTreeMap, HashMap},
     hash::BuildHasher,
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
 use api::{json::str_field, meta};
 use kinds::status::{Reason, Status};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -101,7 +101,7 @@ impl Limits {
         for limit in &self.0 {
             let (key, now) = (limit.limit_type.key(user, event), clock::instant().duration_since(limit.created));
             // Poisoning is harmless: nothing panics while the lock is held.
-            let mut buckets = limit.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut buckets = limit.buckets.lock();
             if !buckets.take(&key, now) {
                 reached.push(format!("limit reached on type {:?} for key {key}", limit.limit_type));
             }

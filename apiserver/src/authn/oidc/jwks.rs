@@ -1,12 +1,10 @@
 //! Fetches and caches an OIDC issuer's signing keys (JWKS).
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use api::json::{items, non_empty_str, str_field};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use parking_lot::Mutex;
 use reqwest::Client;
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384,
@@ -49,7 +47,7 @@ impl Keys {
     /// Verifies a token's signature, refreshing the keys if none matches.
     pub async fn verify(&self, token: &Jwt<'_>) -> Result<bool, String> {
         let is_verified = || {
-            let keys = self.cached.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let keys = self.cached.lock().clone();
             keys.iter().any(|key| key.verify(token))
         };
         if is_verified() {
@@ -59,7 +57,7 @@ impl Keys {
         if last_refresh.is_none_or(|refreshed| clock::instant() - refreshed >= MIN_REFRESH_INTERVAL) {
             let found = self.fetch().await;
             *last_refresh = Some(clock::instant());
-            *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(found?);
+            *self.cached.lock() = Arc::new(found?);
         }
         Ok(is_verified())
     }

@@ -110,7 +110,7 @@ impl EncryptedStore {
         if let Some(failure) = failure {
             tracing::error!(error = %failure.message, "encryption key rotation failed; retrying in {} s", RETRY_INTERVAL.as_secs());
         }
-        let mut last_error = self.last_error.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut last_error = self.last_error.lock();
         *last_error = failure.map(|status| status.message.clone());
     }
 

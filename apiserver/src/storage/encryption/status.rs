@@ -1,6 +1,6 @@
 //! The status of encryption at rest.
 
-use std::{collections::BTreeMap, sync::PoisonError};
+use std::collections::BTreeMap;
 
 use kinds::status::Status;
 use serde_json::{Value, json};
@@ -33,7 +33,7 @@ impl EncryptedStore {
         }
         let key = |key: &super::key_ring::DataKey| json!({"id": key.id, "created": key.created, "values": value_counts.get(&key.id).unwrap_or(&0)});
         let remaining = rotate::outdated(&snapshot, &ring, target_resources).count();
-        let last_error = self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let last_error = self.last_error.lock().clone();
         Ok(json!({
             "resources": configured,
             "phase": phase,

@@ -7,14 +7,12 @@ mod job;
 mod plan;
 mod runner;
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use api::metrics::{MetricType, MetricsPage};
 use client::{Client, events::Recorder};
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use shared::backup_status::BackupStatus;
 use tokio::task::JoinSet;
 
@@ -52,7 +50,7 @@ pub fn spawn(schedules: &[Schedule], server: &apiserver::Server, tasks: &mut Joi
 }
 
 pub fn write_metrics(schedules: &[Schedule], page: &mut MetricsPage) {
-    let observed = |schedule: &Schedule| Some((schedule.job.names().label, client::lock(&schedule.observed).clone()?));
+    let observed = |schedule: &Schedule| Some((schedule.job.names().label, schedule.observed.lock().clone()?));
     let statuses = Vec::from_iter(schedules.iter().filter_map(observed));
     if statuses.is_empty() {
         return;

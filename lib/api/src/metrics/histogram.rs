@@ -1,10 +1,8 @@
 //! Prometheus histograms of durations.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
+
+use parking_lot::Mutex;
 
 use crate::metrics::{Labels, MetricType, MetricsPage};
 
@@ -50,7 +48,7 @@ impl Histogram {
 
     pub fn observe(&self, duration: Duration) {
         let bucket = self.bounds.partition_point(|bound| *bound < duration.as_secs_f64());
-        let mut observations = self.observations.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut observations = self.observations.lock();
         observations.counts[bucket] += 1;
         observations.sum += duration;
         if let Some(native) = observations.native.as_mut().filter(|_| !duration.is_zero()) {
@@ -66,7 +64,7 @@ impl Histogram {
 
     /// Writes the samples into a family that is already started.
     pub fn write_samples(&self, page: &mut MetricsPage, name: &str, labels: Labels<'_>) {
-        let observations = self.observations.lock().unwrap_or_else(PoisonError::into_inner);
+        let observations = self.observations.lock();
         if let Some(encoder) = &mut page.protobuf {
             return encoder.histogram(labels, self.bounds, &observations);
         }

@@ -3,12 +3,7 @@
 //! Every node caches all slices. A full endpoint decodes to about 600 bytes, mostly its pod reference; this one takes
 //! 32.
 
-use std::{
-    collections::BTreeSet,
-    iter,
-    net::IpAddr,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeSet, iter, net::IpAddr, sync::Arc};
 
 use api::{
     net::ip_family::Family,
@@ -17,13 +12,13 @@ use api::{
 use client::{
     Cached, IdentityRef,
     decode::ObjectIdentity,
-    lock,
     object::{self, Key},
 };
 use k8s_openapi::{
     api::discovery::v1::{self as full, EndpointConditions},
     jiff::Timestamp,
 };
+use parking_lot::Mutex;
 use serde::Deserialize;
 
 use crate::{
@@ -166,7 +161,7 @@ impl Endpoint {
         Some(Endpoint {
             ip,
             state: EndpointState::of(full.conditions.as_ref()),
-            details: lock(&DETAILS).intern(details),
+            details: DETAILS.lock().intern(details),
         })
     }
 

@@ -1,11 +1,8 @@
 //! Interns lists that many objects have in common, such as the containers of replicas.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex},
-};
+use std::{collections::VecDeque, sync::Arc};
 
-use client::lock;
+use parking_lot::Mutex;
 
 /// Replicas are created and updated together, so few distinct lists are in use at a time.
 const CAPACITY: usize = 16;
@@ -20,7 +17,7 @@ impl<T: PartialEq> ListInterner<T> {
 
     /// Returns an equal cached list, or caches this one.
     pub fn intern(&self, list: Vec<T>) -> Arc<[T]> {
-        let mut recent = lock(&self.0);
+        let mut recent = self.0.lock();
         let cached = recent.iter().position(|cached| **cached == *list).and_then(|index| recent.remove(index));
         let shared = cached.unwrap_or_else(|| list.into());
         recent.truncate(CAPACITY - 1);

@@ -1,10 +1,6 @@
 //! Just enough of an API server for caches: list and watch over a map, and patches of Node annotations.
 
-use std::{
-    collections::BTreeMap,
-    convert::Infallible,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
 use bytes::Bytes;
 use client::{
@@ -14,6 +10,7 @@ use client::{
 use futures_util::stream;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full, StreamBody};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -49,7 +46,7 @@ impl Api {
 
     fn write(&self, collection: &str, mut object: Value, kind: &str) {
         let revision = {
-            let mut state = self.state.lock().unwrap();
+            let mut state = self.state.lock();
             let revision = state.log.len() + 1;
             object["metadata"]["resourceVersion"] = json!(revision.to_string());
             let meta = &object["metadata"];
@@ -67,9 +64,9 @@ impl Api {
 
     /// Applies the annotations of a merge patch, and returns the Node.
     fn annotate_node(&self, name: &str, patch: &Value) -> Value {
-        let _guard = self.patching.lock().unwrap();
+        let _guard = self.patching.lock();
         let key = (NODES.to_owned(), format!("null/\"{name}\""));
-        let mut node = self.state.lock().unwrap().objects[&key].clone();
+        let mut node = self.state.lock().objects[&key].clone();
         let mut annotations = node["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
         annotations.extend(patch["metadata"]["annotations"].as_object().cloned().unwrap());
         annotations.retain(|_, value| !value.is_null());
@@ -79,7 +76,7 @@ impl Api {
     }
 
     fn list(&self, collection: &str) -> Value {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         let items: Vec<&Value> = state.objects.iter().filter(|((c, _), _)| c == collection).map(|(_, o)| o).collect();
         json!({"kind": "List", "apiVersion": "v1", "items": items,
             "metadata": {"resourceVersion": state.log.len().max(1).to_string()}})
@@ -87,7 +84,7 @@ impl Api {
 
     /// Returns a collection's events after `revision`, and the current revision.
     fn events_after(&self, collection: &str, revision: usize) -> (String, usize) {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         let new = state.log.iter().skip(revision).filter(|(c, _)| c == collection);
         (new.map(|(_, line)| line.as_str()).collect(), state.log.len())
     }

@@ -1,13 +1,10 @@
 //! HTTP basic authentication. <https://www.rfc-editor.org/rfc/rfc7617>
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use client::lock;
 use http::{HeaderMap, header};
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
@@ -79,7 +76,7 @@ impl Users {
         let Some((name, password)) = credentials(headers) else { return Ok(false) };
         let Some(user) = self.by_name.get(&name) else { return Ok(false) };
         let fingerprint = digest(&SHA256, &password).as_ref().to_vec();
-        let was_accepted = || *lock(&user.accepted) == fingerprint;
+        let was_accepted = || *user.accepted.lock() == fingerprint;
         if was_accepted() {
             return Ok(true);
         }
@@ -96,7 +93,7 @@ impl Users {
         });
         let is_valid = verification.await.unwrap_or(false);
         if is_valid {
-            *lock(&user.accepted) = fingerprint;
+            *user.accepted.lock() = fingerprint;
         }
         Ok(is_valid)
     }

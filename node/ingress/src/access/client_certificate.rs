@@ -3,12 +3,12 @@
 //! The handshake only proves that the client has its certificate's key. Each request then checks the certificate
 //! against the CA of its own route, so the choice of a TLS server name gains a client nothing.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use api::validation::regex::Budget;
 use base64::{Engine, prelude::BASE64_STANDARD};
-use client::lock;
 use http::{HeaderMap, HeaderValue};
+use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use regex::Regex;
 use rustls::{
@@ -163,7 +163,7 @@ impl PeerCertificate {
 
     fn is_trusted(&self, ca: &Arc<ClientCa>, max_intermediates: u32, now: UnixTime) -> bool {
         let (mut verified, intermediates) =
-            (lock(&self.verified), self.intermediates.len().min(max_intermediates as usize));
+            (self.verified.lock(), self.intermediates.len().min(max_intermediates as usize));
         if let Some(last) = &*verified
             && Arc::ptr_eq(&last.ca, ca)
             && last.intermediates == intermediates

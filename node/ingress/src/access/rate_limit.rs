@@ -3,11 +3,12 @@
 use std::{
     collections::HashMap,
     net::IpAddr,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use client::{Key, lock};
+use client::Key;
+use parking_lot::Mutex;
 use shared::ingress::RateLimits;
 
 use crate::error::ProxyError;
@@ -45,7 +46,7 @@ impl RateLimiter {
         if limits.exempt.iter().any(|range| range.contains(client)) {
             return Ok(None);
         }
-        let mut clients = lock(&self.0);
+        let mut clients = self.0.lock();
         if clients.len() >= MAX_CLIENTS {
             clients.retain(|_, usage| usage.in_progress() > 0);
         }
@@ -70,7 +71,7 @@ impl RateLimiter {
 
     /// Frees the entries that no longer limit their client.
     pub fn prune(&self, now: Instant) {
-        let mut clients = lock(&self.0);
+        let mut clients = self.0.lock();
         clients.retain(|_, usage| usage.in_progress() > 0 || usage.empty_at.iter().any(|empty_at| *empty_at > now));
         clients.shrink_to_fit();
     }

@@ -2,11 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
-use client::{Client, Key, lock};
+use client::{Client, Key};
 use k8s_openapi::{ByteString, api::core::v1::Secret};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shared::ingress::{BasicAuth, ClientAuth};
 use utils::with_causes;
@@ -79,14 +80,14 @@ impl SecretRef {
 
 impl AuthSecrets {
     pub fn users(&self, auth: &BasicAuth) -> Option<Arc<Users>> {
-        match &lock(&self.0).get(&SecretRef::users(auth))?.content {
+        match &self.0.lock().get(&SecretRef::users(auth))?.content {
             Content::Users(users) => Some(Arc::clone(users)),
             Content::ClientCa(_) => None,
         }
     }
 
     pub fn client_ca(&self, auth: &ClientAuth) -> Option<Arc<ClientCa>> {
-        match &lock(&self.0).get(&SecretRef::client_ca(auth)?)?.content {
+        match &self.0.lock().get(&SecretRef::client_ca(auth)?)?.content {
             Content::ClientCa(ca) => Some(Arc::clone(ca)),
             Content::Users(_) => None,
         }
@@ -101,7 +102,7 @@ impl AuthSecrets {
     ) -> BTreeMap<SecretRef, String> {
         let (mut all, mut errors) = (BTreeMap::new(), BTreeMap::new());
         for secret in secrets {
-            let cached = lock(&self.0).get(secret).cloned();
+            let cached = self.0.lock().get(secret).cloned();
             let result = match cached {
                 Some(cached) if !refresh => Ok(cached),
                 cached => secret.fetch(client, cached).await,
@@ -117,17 +118,17 @@ impl AuthSecrets {
             }));
             all.extend(result.map(|loaded| (secret.clone(), loaded)));
         }
-        *lock(&self.0) = all;
+        *self.0.lock() = all;
         errors
     }
 
     pub fn to_saved(&self) -> Vec<(SecretRef, Arc<SecretData>)> {
-        lock(&self.0).iter().map(|(secret, loaded)| (secret.clone(), Arc::clone(&loaded.data))).collect()
+        self.0.lock().iter().map(|(secret, loaded)| (secret.clone(), Arc::clone(&loaded.data))).collect()
     }
 
     /// Like [`AuthSecrets::load`], with saved data in place of a server.
     pub fn restore(&self, saved: Vec<(SecretRef, Arc<SecretData>)>) {
-        *lock(&self.0) =
+        *self.0.lock() =
             saved.into_iter().filter_map(|(secret, data)| Some((secret.clone(), secret.parse(data).ok()?))).collect();
     }
 }

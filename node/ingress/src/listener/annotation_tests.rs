@@ -91,7 +91,7 @@ async fn start(ingresses: &[Value], secrets: Value) -> (SocketAddr, SocketAddr) 
     proxy.backends.prepare(&client, &table, true).await;
     proxy.auth_secrets.load(&client, &table.auth_secrets, true).await;
     proxy.auth_secrets.restore(from_value(json!(proxy.auth_secrets.to_saved())).expect("saved secrets"));
-    *proxy.table.write().expect("a table") = table;
+    *proxy.table.write() = table;
     let (listeners, http, https) =
         (PortListeners::new(proxy, certificates, PathBuf::new()), listen().await, listen().await);
     tokio::spawn(serve(http.0, Arc::new(listeners.port_state(80))));

@@ -9,13 +9,13 @@ use std::{
     collections::VecDeque,
     io::{self, IoSlice},
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
 use bytes::{Buf, Bytes};
-use client::lock;
 use http::Request;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use self::scanner::{Scanner, Step};
@@ -54,7 +54,7 @@ impl RawQuery {
 impl RawQueries {
     pub fn attach<B>(&self, request: &mut Request<B>) {
         let Some(query) = request.uri().query() else { return };
-        let mut queries = lock(&self.0);
+        let mut queries = self.0.lock();
         let position = queries.iter().position(|known| known.escaped == query.as_bytes());
         if let Some(raw) = position.and_then(|position| queries.remove(position)) {
             request.extensions_mut().insert(raw);
@@ -67,7 +67,7 @@ impl RawQueries {
             return None;
         }
         let (path, query) = target.split_at(memchr::memchr(b'?', target).map_or(target.len(), |mark| mark + 1));
-        let (escaped, mut queries) = (escape(query, b"\"<>"), lock(&self.0));
+        let (escaped, mut queries) = (escape(query, b"\"<>"), self.0.lock());
         let new = [&escape(path, b"<>`")[..], &escaped].concat();
         let bytes = escaped.len() + queries.iter().map(|known| known.escaped.len()).sum::<usize>();
         if escaped != query && queries.len() < MAX_RAW_QUERIES && bytes <= READ_AHEAD_BYTES {

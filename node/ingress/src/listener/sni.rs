@@ -3,11 +3,12 @@
 use std::{
     collections::BTreeMap,
     fmt::{Debug, Formatter},
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
 };
 
 use client::Client;
 use k8s_openapi::{ByteString, api::core::v1::Secret};
+use parking_lot::RwLock;
 use rustls::{
     crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, pem::PemObject},
@@ -79,7 +80,7 @@ impl Certificates {
         table: &Arc<RouteTable>,
         refresh: bool,
     ) -> BTreeMap<NamespacedName, String> {
-        let previous = self.loaded.read().unwrap_or_else(PoisonError::into_inner).keys.clone();
+        let previous = self.loaded.read().keys.clone();
         let (mut keys, mut errors) = (BTreeMap::new(), BTreeMap::new());
         for secret in table.certificates() {
             let ((namespace, name), cached) = (secret, previous.get(secret));
@@ -108,20 +109,20 @@ impl Certificates {
                 }
             }
         }
-        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = LoadedCertificates::new(table, keys);
+        *self.loaded.write() = LoadedCertificates::new(table, keys);
         errors
     }
 
     /// The key pairs in use, by Secret.
     pub fn key_pairs(&self) -> Vec<(NamespacedName, Arc<KeyPair>)> {
-        let current = self.loaded.read().unwrap_or_else(PoisonError::into_inner);
+        let current = self.loaded.read();
         current.keys.iter().map(|(secret, loaded)| (secret.clone(), Arc::clone(&loaded.pem))).collect()
     }
 
     /// Like [`Certificates::load`], with saved key pairs in place of a server.
     pub fn restore(&self, table: &Arc<RouteTable>, pairs: Vec<(NamespacedName, Arc<KeyPair>)>) {
         let keys = pairs.into_iter().filter_map(|(secret, pem)| Some((secret, parse(pem).ok()?))).collect();
-        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = LoadedCertificates::new(table, keys);
+        *self.loaded.write() = LoadedCertificates::new(table, keys);
     }
 }
 
@@ -214,7 +215,7 @@ fn certified(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -
 
 impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let current = self.certificates.loaded.read().unwrap_or_else(PoisonError::into_inner);
+        let current = self.certificates.loaded.read();
         let host = hello.server_name().unwrap_or_default().to_lowercase();
         current.select(self.port, &host).map(|loaded| &loaded.key).or(self.certificates.fallback.as_ref()).cloned()
     }

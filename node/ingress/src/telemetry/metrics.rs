@@ -5,14 +5,15 @@
 use std::{
     collections::{BTreeMap, HashSet},
     sync::{
-        Arc, Mutex, OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use api::metrics::{MetricType, MetricsPage, histogram::Histogram};
-use client::{Key, lock};
+use client::Key;
+use parking_lot::Mutex;
 
 /// ingress-nginx's buckets, in seconds.
 const DURATION_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
@@ -89,18 +90,18 @@ impl IngressMetrics {
             })
         };
         meter.counts.get_or_init(|| {
-            Arc::clone(lock(&self.series).entry(RouteLabels::clone(&meter.route_labels)).or_insert_with_key(new))
+            Arc::clone(self.series.lock().entry(RouteLabels::clone(&meter.route_labels)).or_insert_with_key(new))
         })
     }
 
     /// Removes the series that none of `meters` uses.
     pub fn retain<'m>(&self, meters: impl Iterator<Item = &'m Meter>) {
         let in_use: HashSet<&RouteLabels> = meters.map(|meter| &*meter.route_labels).collect();
-        lock(&self.series).retain(|route_labels, _| in_use.contains(route_labels));
+        self.series.lock().retain(|route_labels, _| in_use.contains(route_labels));
     }
 
     pub fn write(&self, page: &mut MetricsPage) {
-        let series: Vec<Arc<Counts>> = lock(&self.series).values().cloned().collect();
+        let series: Vec<Arc<Counts>> = self.series.lock().values().cloned().collect();
         if series.is_empty() {
             return;
         }

@@ -5,13 +5,14 @@ use std::{
     net::SocketAddr,
     ptr,
     sync::{
-        Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 use client::{Cache, Client, Key};
 use k8s_openapi::api::core::v1::ConfigMap;
+use parking_lot::RwLock;
 use shared::{
     ingress::BackendProtocol,
     views::{
@@ -175,7 +176,7 @@ impl BackendResolver {
             ),
             None => Arc::clone(&self.plaintext_pool),
             Some(backend_tls) => {
-                let tls_pools = read(&self.tls_pools);
+                let tls_pools = self.tls_pools.read();
                 let cached = tls_pools.get(&backend_tls.policy).filter(|cached| cached.backend_tls == *backend_tls);
                 // Never fall back to plaintext if the CA bundle is missing.
                 Arc::clone(&cached.ok_or(ProxyError::BackendUnavailable)?.pool)
@@ -190,11 +191,11 @@ impl BackendResolver {
 
     /// Marks an endpoint as unreachable, so that it is tried last until the next refresh by `prepare`.
     pub fn avoid(&self, address: SocketAddr) {
-        write(&self.avoided).insert(address);
+        self.avoided.write().insert(address);
     }
 
     fn pick(&self, addresses: &[SocketAddr], sticky_hash: Option<u64>) -> Option<SocketAddr> {
-        let (first, avoided) = (spread(self.next_counter(), addresses.len() as u64) as usize, read(&self.avoided));
+        let (first, avoided) = (spread(self.next_counter(), addresses.len() as u64) as usize, self.avoided.read());
         let (before, after) = addresses.split_at(first);
         let mut reachable = after.iter().chain(before).filter(|address| !avoided.contains(*address));
         let sticky = sticky_hash
@@ -204,14 +205,14 @@ impl BackendResolver {
 
     fn endpoints(&self, service: &Arc<Service>, port: &service::Port) -> Arc<[SocketAddr]> {
         let (revision, key) = (self.slices.revision(), ptr::from_ref(port).addr());
-        let cached = read(&self.endpoints);
+        let cached = self.endpoints.read();
         if let Some((_, addresses)) = cached.by_port.get(&key).filter(|_| cached.revision == revision) {
             return Arc::clone(addresses);
         }
         drop(cached);
         let slices = self.slices.by_index(BY_SERVICE, &service.identity.key.to_string());
         let addresses: Arc<[SocketAddr]> = serving_endpoints(&slices, &port.name).into();
-        let mut cached = write(&self.endpoints);
+        let mut cached = self.endpoints.write();
         if cached.revision != revision {
             *cached = Endpoints { revision, by_port: BTreeMap::new() };
         }
@@ -221,7 +222,7 @@ impl BackendResolver {
 
     /// The CA bundles in use, by BackendTLSPolicy.
     pub fn ca_bundles(&self) -> Vec<(NamespacedName, Option<String>)> {
-        read(&self.tls_pools).iter().map(|(policy, tls_pool)| (policy.clone(), tls_pool.ca_bundle.clone())).collect()
+        self.tls_pools.read().iter().map(|(policy, tls_pool)| (policy.clone(), tls_pool.ca_bundle.clone())).collect()
     }
 
     /// Like `prepare`, with saved CA bundles in place of the API server.
@@ -233,7 +234,7 @@ impl BackendResolver {
             let pool = Arc::new(ConnectionPool::new(Some(Tls::new(backend_tls, ca_bundle.as_deref()).ok()?)));
             Some((backend_tls.policy.clone(), TlsPool { backend_tls: Arc::clone(backend_tls), ca_bundle, pool }))
         });
-        *write(&self.tls_pools) = restored.collect();
+        *self.tls_pools.write() = restored.collect();
     }
 
     fn index_slices(&self, table: &RouteTable) {
@@ -246,7 +247,7 @@ impl BackendResolver {
     /// bundles, closes idle connections, and forgets which endpoints were unreachable.
     pub async fn prepare(&self, client: &Client, table: &RouteTable, refresh: bool) -> BTreeMap<String, String> {
         self.index_slices(table);
-        let previous = read(&self.tls_pools).clone();
+        let previous = self.tls_pools.read().clone();
         let (mut pools_by_policy, mut errors) = (BTreeMap::new(), BTreeMap::new());
         for backend_tls in table.backend_tls.values().flat_map(BTreeMap::values) {
             let cached = previous.get(&backend_tls.policy).filter(|cached| cached.backend_tls == *backend_tls);
@@ -267,9 +268,9 @@ impl BackendResolver {
                 .chain([&self.plaintext_pool])
                 .chain(self.unverified_tls_pool.get())
                 .for_each(|pool| pool.close_idle());
-            write(&self.avoided).clear();
+            self.avoided.write().clear();
         }
-        *write(&self.tls_pools) = pools_by_policy;
+        *self.tls_pools.write() = pools_by_policy;
         errors
             .into_iter()
             .map(|((namespace, name), error)| (format!("BackendTLSPolicy {namespace}/{name}"), error))
@@ -329,14 +330,6 @@ fn serving_endpoints(slices: &[Arc<EndpointSlice>], port: &str) -> Vec<SocketAdd
         }
     }
     if ready.is_empty() { terminating } else { ready }
-}
-
-fn read<T>(shared: &RwLock<T>) -> RwLockReadGuard<'_, T> {
-    shared.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn write<T>(shared: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
-    shared.write().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn load_tls_pool(

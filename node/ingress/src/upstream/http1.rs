@@ -5,10 +5,9 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use client::lock;
 use http::{Response, StatusCode, Version, request::Parts};
 use hyper::{
     body::{Body as _, Incoming},
@@ -16,6 +15,7 @@ use hyper::{
     upgrade::OnUpgrade,
 };
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 use self::{
@@ -78,7 +78,7 @@ impl Connection {
     /// Sends a request and waits for the response head. After an early response, the task sends the rest of the body.
     pub async fn send_request(&mut self, parts: &Parts, body: RequestBody) -> Result<Response<Incoming>, RequestError> {
         let upload = body.watch_upload();
-        *lock(&self.exchange) = Exchange::new(parts);
+        *self.exchange.lock() = Exchange::new(parts);
         (self.is_response_pending, self.is_reusable) = (true, false);
         let mut response = self.sender.try_send_request(message::request(parts, body)).await.map_err(|mut error| {
             match error.take_message() {

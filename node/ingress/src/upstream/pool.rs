@@ -5,11 +5,10 @@ use std::{
     io, iter, mem,
     net::SocketAddr,
     os::fd::AsFd,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
-use client::lock;
 use http::{
     Request, Response, Uri, Version, header,
     request::Parts,
@@ -18,6 +17,7 @@ use http::{
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use nix::sys::socket::{setsockopt, sockopt};
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -233,14 +233,14 @@ impl ConnectionPool {
 
     /// Takes the most recently used idle connection.
     fn take_idle(&self, key: PoolKey) -> Option<Connection> {
-        let mut http1 = lock(&self.http1);
+        let mut http1 = self.http1.lock();
         let idle = http1.get_mut(&key)?;
         iter::from_fn(|| idle.pop()).map(|last| last.connection).find(Connection::is_idle)
     }
 
     fn put_idle(&self, key: PoolKey, mut connection: Connection) {
         connection.finish_response();
-        let mut http1 = lock(&self.http1);
+        let mut http1 = self.http1.lock();
         let idle = http1.entry(key).or_default();
         if idle.len() < MAX_IDLE_CONNECTIONS {
             idle.push(IdleHttp1 { connection, is_old: false });
@@ -256,7 +256,7 @@ impl ConnectionPool {
         let has_capacity = |connection: &&mut Http2Connection| {
             !connection.sender.is_closed() && Arc::strong_count(&connection.stream_slot) <= MAX_H2_STREAMS
         };
-        let existing = lock(&self.http2).get_mut(&to.address).and_then(|connections| {
+        let existing = self.http2.lock().get_mut(&to.address).and_then(|connections| {
             let existing = connections.iter_mut().find(has_capacity)?;
             existing.is_old = false;
             Some((existing.sender.clone(), Arc::clone(&existing.stream_slot)))
@@ -284,17 +284,17 @@ impl ConnectionPool {
         });
         let slot = StreamSlot::default();
         let new = Http2Connection { sender: sender.clone(), stream_slot: Arc::clone(&slot), is_old: false };
-        lock(&self.http2).entry(to.address).or_default().push(new);
+        self.http2.lock().entry(to.address).or_default().push(new);
         Ok((sender, slot))
     }
 
     /// Closes the connections unused since the previous call.
     pub fn close_idle(&self) {
-        lock(&self.http1).retain(|_, connections| {
+        self.http1.lock().retain(|_, connections| {
             connections.retain_mut(|idle| idle.connection.is_idle() && !mem::replace(&mut idle.is_old, true));
             !connections.is_empty()
         });
-        lock(&self.http2).retain(|_, connections| {
+        self.http2.lock().retain(|_, connections| {
             let is_used = |connection: &Http2Connection| Arc::strong_count(&connection.stream_slot) > 1;
             connections.retain_mut(|connection| {
                 !connection.sender.is_closed() && (is_used(connection) || !mem::replace(&mut connection.is_old, true))
@@ -398,9 +398,9 @@ mod tests {
             assert_eq!(actual, (has_response, connections_opened), "{method}");
         }
         pool.close_idle();
-        assert_eq!(lock(&pool.http1).len(), 1);
+        assert_eq!(pool.http1.lock().len(), 1);
         pool.close_idle();
-        assert_eq!(lock(&pool.http1).len(), 0, "the idle connection is closed");
+        assert_eq!(pool.http1.lock().len(), 0, "the idle connection is closed");
     }
 
     #[tokio::test]

@@ -1,9 +1,9 @@
 //! Worker threads for client connections, one per CPU. A connection stays on its thread and uses that thread's backend
 //! connections.
 
-use std::{num::NonZero, ptr, sync::Mutex, thread::available_parallelism};
+use std::{num::NonZero, ptr, thread::available_parallelism};
 
-use client::lock;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use utils::RuntimeThread;
 
@@ -34,7 +34,7 @@ impl WorkerPool {
     /// Returns the runtime for the next connection, round-robin. Falls back to the caller's if no thread can be
     /// started.
     pub fn next(&self) -> Handle {
-        let (workers, count) = &mut *lock(&self.state);
+        let (workers, count) = &mut *self.state.lock();
         if workers.len() < self.max_threads {
             workers.extend(
                 RuntimeThread::start("ingress")

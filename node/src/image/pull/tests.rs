@@ -1,8 +1,6 @@
 //! Whole pulls from mock registries.
 
-use std::sync::Mutex;
-
-use client::lock;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::*;
@@ -31,15 +29,15 @@ impl Mock {
         let (log, current) = (Arc::clone(&requests), Arc::clone(&version));
         let (host, _) = fake_registry(move |head| {
             let request = head.split(" HTTP/").next().unwrap();
-            lock(&log).push(request.to_owned());
-            (intercept(head).unwrap_or_else(|| serve(request, *lock(&current))), 0)
+            log.lock().push(request.to_owned());
+            (intercept(head).unwrap_or_else(|| serve(request, *current.lock())), 0)
         })
         .await;
         Mock { host, requests, version }
     }
 
     fn take_requests(&self) -> Vec<String> {
-        std::mem::take(&mut *lock(&self.requests))
+        std::mem::take(&mut *self.requests.lock())
     }
 }
 
@@ -85,7 +83,7 @@ async fn present_image_costs_one_head_request() {
     pull_always(&store, &format!("{}/b:latest", registry.host)).await.unwrap();
     assert_eq!(registry.take_requests()[0], "GET /v2/b/manifests/latest");
 
-    *lock(&registry.version) = 1;
+    *registry.version.lock() = 1;
     let moved = pull_always(&store, &name).await.unwrap();
     assert_eq!(moved.config.user, "1");
     std::fs::remove_dir(&store.layer_dirs(&moved)[0]).unwrap();
@@ -99,7 +97,7 @@ async fn falls_back_to_get_if_head_gives_no_digest() {
         let (_dir, store) = open("");
         let name = format!("{}/a", registry.host);
         pull_always(&store, &name).await.unwrap();
-        *lock(&registry.version) = 1;
+        *registry.version.lock() = 1;
         assert_eq!(pull_always(&store, &name).await.unwrap().config.user, "1", "{status}");
     }
 }

@@ -189,7 +189,7 @@ async fn challenge_from_another_origin_gets_an_anonymous_token() {
     let registry = Registry { auth: Some(Auth::Identity("refresh".to_owned())), ..registry(&host) };
     assert_eq!(registry.manifest("x").await.unwrap(), b"abc");
     assert_eq!(requests.load(Ordering::SeqCst), 1);
-    assert!(lock(&registry.authorization).is_none(), "the token is not for the registry");
+    assert!(registry.authorization.lock().is_none(), "the token is not for the registry");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,8 +1,8 @@
 //! Keeps the registry configuration in step with its file.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use client::lock;
+use parking_lot::Mutex;
 
 use super::Registries;
 use crate::image::ImageError;
@@ -22,7 +22,7 @@ impl RegistriesFile {
     }
 
     pub fn current(&self) -> Arc<Registries> {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         let Some(path) = state.registries.path.clone() else { return Arc::clone(&state.registries) };
         let loaded = Registries::load(&path);
         let previous_error = std::mem::replace(&mut state.error, loaded.as_ref().err().cloned());

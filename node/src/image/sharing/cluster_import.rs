@@ -6,15 +6,15 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
-use client::lock;
 use futures_util::{Stream, StreamExt};
 use k8s_openapi::api::core::v1::ConfigMap;
 use nix::fcntl::FlockArg;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::{
@@ -102,15 +102,15 @@ impl ImageStore {
         }
         let lost =
             || import_error(&name, "no reachable node has its archive; run `minik8s image import` again".to_owned());
-        lock(&peers.lost_archives).retain(|_, time| time.elapsed() < LOST_ARCHIVE_TTL);
-        if lock(&peers.lost_archives).contains_key(&latest.digest) {
+        peers.lost_archives.lock().retain(|_, time| time.elapsed() < LOST_ARCHIVE_TTL);
+        if peers.lost_archives.lock().contains_key(&latest.digest) {
             return Err(lost());
         }
         let archive = TempEntry(self.tmp_path("archive"));
         if !self.shared_blobs(BlobKind::Archive).copy_verified(&latest.digest, &archive.0).await
             && !peers.download(&reference, BlobKind::Archive, &latest.digest, latest.size, &archive.0).await
         {
-            lock(&peers.lost_archives).insert(latest.digest.clone(), Instant::now());
+            peers.lost_archives.lock().insert(latest.digest.clone(), Instant::now());
             return Err(lost());
         }
         let store = self.clone();
@@ -164,11 +164,11 @@ impl ImageStore {
 
 /// The ConfigMap is read and not watched, because servers of earlier releases deny access to it.
 async fn latest_import(peers: &Peers, image: &str, max_age: Duration) -> Option<ClusterImport> {
-    let is_fresh = lock(&peers.known_imports).as_ref().is_some_and(|(time, _)| time.elapsed() < max_age);
+    let is_fresh = peers.known_imports.lock().as_ref().is_some_and(|(time, _)| time.elapsed() < max_age);
     if !is_fresh {
         let (namespace, name) = IMPORTS_CONFIG_MAP;
         let response = timeout(LOOKUP_TIMEOUT, peers.client.get::<ConfigMap>(namespace, name)).await;
-        let mut known = lock(&peers.known_imports);
+        let mut known = peers.known_imports.lock();
         let data = match response {
             Ok(Ok(config_map)) => config_map.data,
             Ok(Err(error)) if error.is_not_found() => None,
@@ -176,5 +176,5 @@ async fn latest_import(peers: &Peers, image: &str, max_age: Duration) -> Option<
         };
         *known = Some((Instant::now(), data.unwrap_or_default()));
     }
-    serde_json::from_str(lock(&peers.known_imports).as_ref()?.1.get(&ClusterImport::key(image))?).ok()
+    serde_json::from_str(peers.known_imports.lock().as_ref()?.1.get(&ClusterImport::key(image))?).ok()
 }

@@ -7,14 +7,15 @@ use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use api::util::hollow::HOLLOW_AGENT_LABEL;
-use client::{Client, lock, object};
+use client::{Client, object};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use k8s_openapi::api::core::v1::Node;
+use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use sha2::{Digest, Sha256};
 use tokio::{
@@ -83,7 +84,7 @@ impl Peers {
         let mut peers = candidates(&nodes.list(), &self.node, &image.name());
         peers.truncate(MAX_CANDIDATES);
         {
-            let mut failed_at = lock(&self.failed_at);
+            let mut failed_at = self.failed_at.lock();
             failed_at.retain(|_, time| time.elapsed() < BACKOFF);
             peers.retain(|peer| kind == BlobKind::Archive || !failed_at.contains_key(peer));
         }
@@ -120,7 +121,7 @@ impl Peers {
     }
 
     fn back_off(&self, peer: SocketAddr) {
-        lock(&self.failed_at).insert(peer, Instant::now());
+        self.failed_at.lock().insert(peer, Instant::now());
     }
 
     /// Reads the node's certificate each time, because it is rotated.

@@ -1,8 +1,8 @@
 //! Registered CSI drivers, published in the CSINode.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Mutex};
+use std::{collections::BTreeMap, path::PathBuf};
 
-use client::{Client, Patch, lock, object};
+use client::{Client, Patch, object};
 use k8s_openapi::{
     api::{
         core::v1::Node,
@@ -10,6 +10,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::watch;
 use utils::with_causes;
@@ -72,18 +73,18 @@ impl Drivers {
     }
 
     pub fn find(&self, name: &str) -> Result<Driver, String> {
-        let registered = lock(&self.registered).get(name).cloned();
+        let registered = self.registered.lock().get(name).cloned();
         registered.ok_or_else(|| format!("driver name {name} not found in the list of registered CSI drivers"))
     }
 
     /// Replaces the set of drivers. [`Drivers::publish`] writes it to the CSINode.
     pub fn set_drivers(&self, drivers: Vec<Driver>) {
-        *lock(&self.registered) = drivers.into_iter().map(|driver| (driver.name.clone(), driver)).collect();
+        *self.registered.lock() = drivers.into_iter().map(|driver| (driver.name.clone(), driver)).collect();
     }
 
     /// Writes the registered drivers to the CSINode, unless it has them already.
     pub async fn publish(&self, client: &Client, node: &str) {
-        let registered = lock(&self.registered).clone();
+        let registered = self.registered.lock().clone();
         // Publish again whenever the Node's resource version changes: deleting the Node also deletes the CSINode, and a
         // snapshot restore may revert it.
         let version = match registered.is_empty() {
@@ -91,9 +92,9 @@ impl Drivers {
             false => client.cache::<Node>().get("", node).and_then(|node| node.metadata.resource_version.clone()),
         };
         let desired = (version.unwrap_or_default(), registered.clone());
-        if *lock(&self.published) != desired {
+        if *self.published.lock() != desired {
             match update_csi_node(client, node, &registered).await {
-                Ok(()) => *lock(&self.published) = desired,
+                Ok(()) => *self.published.lock() = desired,
                 Err(error) => {
                     tracing::warn!(error = with_causes(&error), "failed to update the CSINode");
                 }

@@ -1,7 +1,7 @@
 //! Tests with a tmpfs-backed fake driver and a fake API server.
 
 use std::sync::{
-    Arc, Mutex,
+    Arc,
     atomic::{AtomicUsize, Ordering},
 };
 
@@ -9,6 +9,7 @@ use axum::{Router, http::StatusCode, routing::get};
 use bytes::Bytes;
 use futures_util::stream;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use parking_lot::Mutex;
 use prost::Message;
 use serde_json::from_value;
 use tokio::net::UnixListener;
@@ -44,7 +45,7 @@ impl FakeDriver {
     }
 
     fn handle(&self, method: &str, body: Bytes) -> Vec<u8> {
-        self.calls.lock().expect("not poisoned").push(method.to_owned());
+        self.calls.lock().push(method.to_owned());
         let path = |well_known: &str| self.kubelet.resolve(Path::new(well_known));
         match method {
             "GetInfo" => {
@@ -83,7 +84,7 @@ impl FakeDriver {
     }
 
     fn calls(&self) -> String {
-        std::mem::take(&mut *self.calls.lock().expect("not poisoned")).join(" ")
+        std::mem::take(&mut *self.calls.lock()).join(" ")
     }
 }
 

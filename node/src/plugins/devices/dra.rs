@@ -6,18 +6,16 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
-use client::{Client, DeleteOptions, ListParams, lock, object};
+use client::{Client, DeleteOptions, ListParams, object};
 use k8s_openapi::api::{
     core::v1::{Container, Pod},
     resource::v1::{DeviceRequestAllocationResult, ResourceClaim, ResourceSlice},
 };
+use parking_lot::Mutex;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use shared::resource_claim::{is_reserved_for, name_of};
@@ -134,7 +132,7 @@ impl Drivers {
             match node_slices(client, node).await {
                 Ok(slices) => {
                     let drivers = slices.into_iter().map(|slice| (slice.spec.driver, Instant::now()));
-                    lock(&self.missing_since).extend(drivers);
+                    self.missing_since.lock().extend(drivers);
                     self.seeded.store(true, Ordering::Release);
                 }
                 Err(error) => tracing::debug!(%error, "failed to list ResourceSlices"),
@@ -142,9 +140,9 @@ impl Drivers {
         }
         let current: BTreeMap<String, Driver> =
             registered.into_iter().map(|driver| (driver.name.clone(), driver)).collect();
-        let previous = std::mem::replace(&mut *lock(&self.registered), current.clone());
+        let previous = std::mem::replace(&mut *self.registered.lock(), current.clone());
         let expired: Vec<String> = {
-            let mut missing_since = lock(&self.missing_since);
+            let mut missing_since = self.missing_since.lock();
             missing_since.extend(
                 previous.into_keys().filter(|name| !current.contains_key(name)).map(|name| (name, Instant::now())),
             );
@@ -157,7 +155,7 @@ impl Drivers {
         };
         for driver in expired {
             match delete_slices(client, node, &driver).await {
-                Ok(()) => drop(lock(&self.missing_since).remove(&driver)),
+                Ok(()) => drop(self.missing_since.lock().remove(&driver)),
                 Err(error) => {
                     tracing::debug!(driver, %error, "failed to delete the ResourceSlices of a removed driver")
                 }
@@ -166,7 +164,7 @@ impl Drivers {
     }
 
     fn find(&self, name: &str) -> Result<Driver, String> {
-        let registered = lock(&self.registered).get(name).cloned();
+        let registered = self.registered.lock().get(name).cloned();
         registered.ok_or_else(|| format!("DRA driver {name} is not registered"))
     }
 

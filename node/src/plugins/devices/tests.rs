@@ -1,6 +1,6 @@
 //! Tests with a fake device plugin (three devices, one unhealthy) and a fake DRA driver.
 
-use std::sync::Mutex as Shared;
+use parking_lot::Mutex as Shared;
 
 use futures_util::{StreamExt, stream};
 use serde_json::{from_value, json};
@@ -26,7 +26,7 @@ fn listen(socket: &Path, calls: CallLog) -> JoinSet<()> {
     let mut plugin = JoinSet::new();
     plugin.spawn(testing::serve(listener, move |method, body| {
         let (reply, arguments) = respond(method, body);
-        calls.lock().expect("not poisoned").push(format!("{method} {arguments}").trim_end().to_owned());
+        calls.lock().push(format!("{method} {arguments}").trim_end().to_owned());
         // Keep the `ListAndWatch` stream open.
         let rest = stream::pending().take(usize::from(method == "ListAndWatch"));
         stream::iter([reply]).chain(rest)
@@ -140,7 +140,7 @@ async fn allocations_survive_agent_restart() {
     let plugin_dir = paths.kubelet().resolve(Path::new(PLUGIN_DIR));
     let (devices, manager_task) = start_manager(&paths).await;
     let calls = CallLog::default();
-    let take_calls = || std::mem::take(&mut *calls.lock().expect("not poisoned")).join("; ");
+    let take_calls = || std::mem::take(&mut *calls.lock()).join("; ");
     let plugin = listen(&plugin_dir.join("gpu.sock"), Arc::clone(&calls));
     let error = register(&plugin_dir.join(SOCKET), "gpu").await.expect_err("the registration is rejected").to_string();
     assert!(error.starts_with("gRPC status 3: the ResourceName \"gpu\" is invalid"), "{error}");
@@ -208,7 +208,7 @@ fn serve_dra(socket: &Path, calls: CallLog) -> JoinSet<()> {
     driver.spawn(testing::serve(listener, move |method, body| {
         // Both requests have the same fields.
         let claim = messages::dra::NodePrepareResourcesRequest::decode(body).expect("claims").claims.remove(0);
-        calls.lock().expect("not poisoned").push(format!("{method} {}", claim.name));
+        calls.lock().push(format!("{method} {}", claim.name));
         let device = |name: &str| messages::dra::Device {
             request_names: vec![name.to_owned()],
             cdi_device_ids: vec![format!("v.com/gpu={name}")],
@@ -233,7 +233,7 @@ fn serve_dra(socket: &Path, calls: CallLog) -> JoinSet<()> {
 async fn unprepares_claim_after_last_pod() {
     let tmp = tempfile::tempdir().expect("a directory");
     let (paths, calls) = (Paths::new(tmp.path()), CallLog::default());
-    let take_calls = || std::mem::take(&mut *calls.lock().expect("not poisoned")).join("; ");
+    let take_calls = || std::mem::take(&mut *calls.lock()).join("; ");
     let drivers = dra::Drivers::new(paths.clone());
     let result = |request: &str| json!({"request": request, "driver": "v.com", "pool": "p", "device": request});
     let users = ["1", "2"].map(|uid| json!({"resource": "pods", "name": uid, "uid": uid}));

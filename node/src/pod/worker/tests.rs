@@ -4,7 +4,6 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     net::IpAddr,
     path::{Path, PathBuf},
-    sync::Mutex,
     time::Duration,
 };
 
@@ -13,6 +12,7 @@ use client::{Client, Transport, events::Recorder, transport::ResponseFuture};
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full};
 use netdata::{Cidr, Dual};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{sync::broadcast, task::JoinHandle, time::timeout};
 
@@ -91,7 +91,7 @@ impl FakeRuntime {
 
     pub(crate) fn run(&self, name: &str) {
         let running = RunState::Running { started_at: Timestamp::now() };
-        self.fake_state.lock().expect("unpoisoned").containers.insert((name.to_owned(), 0), running);
+        self.fake_state.lock().containers.insert((name.to_owned(), 0), running);
     }
 
     /// Fails with an injected fault, or records the call and returns the locked state.
@@ -99,8 +99,8 @@ impl FakeRuntime {
         &self,
         operation: &'static str,
         subject: &str,
-    ) -> Result<std::sync::MutexGuard<'_, FakeRuntimeState>, Error> {
-        let mut fake_state = self.fake_state.lock().expect("unpoisoned");
+    ) -> Result<parking_lot::MutexGuard<'_, FakeRuntimeState>, Error> {
+        let mut fake_state = self.fake_state.lock();
         if let Some(remaining) = fake_state.faults.get_mut(operation).filter(|remaining| **remaining > 0) {
             *remaining -= 1;
             let source = std::io::Error::other("injected failure");
@@ -112,7 +112,7 @@ impl FakeRuntime {
     }
 
     pub(crate) fn exit_container(&self, name: &str, code: i32) {
-        let mut fake_state = self.fake_state.lock().expect("unpoisoned");
+        let mut fake_state = self.fake_state.lock();
         let current = fake_state.containers.iter_mut().filter(|((n, _), _)| n == name).last();
         let ((_, attempt), state) = current.expect("a container");
         *state = RunState::Exited(crate::runtime::Exit {
@@ -127,7 +127,7 @@ impl FakeRuntime {
     }
 
     fn count(&self, call: &str) -> usize {
-        self.fake_state.lock().expect("unpoisoned").calls.iter().filter(|calls| calls.as_str() == call).count()
+        self.fake_state.lock().calls.iter().filter(|calls| calls.as_str() == call).count()
     }
 
     async fn wait_for(&self, call: &str, times: usize) {
@@ -169,7 +169,7 @@ impl ContainerRuntime for FakeRuntime {
     }
 
     fn image(&self, _: &str) -> Option<Image> {
-        self.fake_state.lock().expect("unpoisoned").image.clone()
+        self.fake_state.lock().image.clone()
     }
 
     fn mount_image<'a>(&'a self, mount: ImageMount<'a>) -> BackendFuture<'a, ()> {
@@ -249,7 +249,7 @@ impl ContainerRuntime for FakeRuntime {
 
     fn status<'a>(&'a self, pod_uid: &'a str) -> BackendFuture<'a, Vec<ContainerState>> {
         Box::pin(async move {
-            let mut fake_state = self.fake_state.lock().expect("unpoisoned");
+            let mut fake_state = self.fake_state.lock();
             fake_state.panic_after = fake_state.panic_after.and_then(|remaining| remaining.checked_sub(1));
             if fake_state.panic_after == Some(0) {
                 drop(fake_state);
@@ -312,7 +312,7 @@ impl Api {
     async fn status(&self, predicate: impl Fn(&Value) -> bool) -> Value {
         loop {
             let changed = self.0.changed.notified();
-            let status = self.0.status.lock().expect("unpoisoned").clone();
+            let status = self.0.status.lock().clone();
             if predicate(&status) {
                 return status;
             }
@@ -331,15 +331,15 @@ impl Transport for Api {
             let path = request.uri().path().to_owned();
             let pod = json!({"metadata": {"name": "p", "namespace": "ns"}, "spec": {"containers": []}});
             let body = if *request.method() == Method::PATCH && path.ends_with("/status") {
-                let mut faults = api.faults.lock().expect("unpoisoned");
+                let mut faults = api.faults.lock();
                 if *faults > 0 {
                     *faults -= 1;
                     return Err("injected connection failure".into());
                 }
                 let patch: Value = serde_json::from_slice(request.body())?;
                 assert_eq!(patch["metadata"]["uid"], "u");
-                *api.status.lock().expect("unpoisoned") = patch["status"].clone();
-                let mut writes = api.writes.lock().expect("unpoisoned");
+                *api.status.lock() = patch["status"].clone();
+                let mut writes = api.writes.lock();
                 *writes += 1;
                 let meta = json!({"name": "p", "namespace": "ns", "resourceVersion": (INITIAL_REVISION * (1 + *writes)).to_string()});
                 json!({"metadata": meta, "spec": {"containers": []}, "status": patch["status"]})
@@ -452,8 +452,8 @@ impl Fixture {
             Ok(status) => status,
             Err(_) => panic!(
                 "{description} is not reached: {:#}\n{:?}",
-                self.api.0.status.lock().expect("unpoisoned"),
-                self.runtime.fake_state.lock().expect("unpoisoned").calls
+                self.api.0.status.lock(),
+                self.runtime.fake_state.lock().calls
             ),
         }
     }
@@ -498,13 +498,13 @@ async fn runs_and_deletes_pod() {
     assert_eq!((&status["phase"], &status["podIP"]), (&json!("Running"), &json!("10.244.0.9")));
     assert_eq!(status["containerStatuses"][0]["imageID"], "docker.io/library/x@sha256:2");
     assert!(fixture.tmp.path().join("agent/pods/u/pod.json").exists());
-    assert!(*fixture.api.0.writes.lock().expect("unpoisoned") <= 2, "a quick start costs few writes");
+    assert!(*fixture.api.0.writes.lock() <= 2, "a quick start costs few writes");
     fixture.delete(30);
     fixture.deleted().await;
     assert_eq!(fixture.runtime.count("signal c 15"), 1);
     let (removed, listed) = (fixture.runtime.count("remove_sandbox u"), fixture.runtime.count("list sandboxes"));
     assert_eq!((removed, listed), (1, 0), "teardown must not trigger a sandbox check");
-    let last = fixture.api.0.status.lock().expect("unpoisoned").clone();
+    let last = fixture.api.0.status.lock().clone();
     assert_eq!(
         (&last["phase"], &last["containerStatuses"][0]["state"]["terminated"]["exitCode"]),
         (&json!("Failed"), &json!(143))
@@ -512,7 +512,7 @@ async fn runs_and_deletes_pod() {
     fixture.handle.desired.send_replace(DesiredPod { pod: Arc::new(fixture.pod.clone()), is_gone: true });
     timeout(DEADLINE, &mut fixture.task).await.expect("the worker exits").expect("no panic");
     assert!(!fixture.tmp.path().join("agent/pods/u").exists());
-    assert!(fixture.runtime.fake_state.lock().expect("unpoisoned").sandboxes.is_empty());
+    assert!(fixture.runtime.fake_state.lock().sandboxes.is_empty());
 }
 
 #[tokio::test]
@@ -546,7 +546,7 @@ async fn start_failure_terminates_container() {
 
 #[tokio::test]
 async fn retries_status_writes() {
-    let fixture = Fixture::new(basic_spec(), |_, api| *api.0.faults.lock().expect("unpoisoned") = 4);
+    let fixture = Fixture::new(basic_spec(), |_, api| *api.0.faults.lock() = 4);
     fixture.ready().await;
     fixture.runtime.exit_container("c", 3);
     let status = fixture.status("the restart", |s| s["containerStatuses"][0]["restartCount"] == 1).await;
@@ -561,12 +561,12 @@ async fn retries_status_writes() {
 async fn rewrites_overwritten_status() {
     let mut fixture = Fixture::new(basic_spec(), |_, _| {});
     let mut status = fixture.ready().await;
-    let writes = || *fixture.api.0.writes.lock().expect("unpoisoned");
+    let writes = || *fixture.api.0.writes.lock();
     let before = writes();
     for condition in status["conditions"].as_array_mut().into_iter().flatten().filter(|c| c["type"] == "Ready") {
         condition["status"] = json!("False");
     }
-    *fixture.api.0.status.lock().expect("unpoisoned") = Value::Null;
+    *fixture.api.0.status.lock() = Value::Null;
     fixture.pod.status = serde_json::from_value(status).expect("a status");
     let overwritten_revision = INITIAL_REVISION * (1 + before) + 1;
     fixture.pod.metadata.resource_version = Some(overwritten_revision.to_string());

@@ -9,9 +9,9 @@
 //!     besteffort/podUID/CONTAINER_ID
 //! ```
 
-use std::{io, sync::Mutex};
+use std::io;
 
-use client::lock;
+use parking_lot::Mutex;
 
 use super::settings::{AllocatableLimits, CgroupSettings, SwapBehavior, limited_swap_bytes};
 use crate::{
@@ -82,7 +82,7 @@ impl CgroupTree {
 
     pub fn set_ceiling(&self, ceiling: &AllocatableLimits) -> io::Result<()> {
         let signed = |amount: u64| i64::try_from(amount).unwrap_or(i64::MAX);
-        *lock(&self.ceiling) = Resources {
+        *self.ceiling.lock() = Resources {
             cpu_shares: Some(Resources::cpu_shares_for(signed(ceiling.milli_cpu))),
             memory_limit: Some(signed(ceiling.memory_bytes)),
             pids_limit: ceiling.pids.map(signed).or(self.default_pid_limit),
@@ -94,7 +94,7 @@ impl CgroupTree {
 
     /// Writes the ceiling. Repeated for each pod, because on cgroup v1 systemd may remove cgroups while they are empty.
     pub fn apply_ceiling(&self) -> io::Result<()> {
-        let ceiling = lock(&self.ceiling);
+        let ceiling = self.ceiling.lock();
         let used = self.cgroups.usage(&self.node).map_or(0, |usage| usage.unreclaimable_bytes());
         let limited = if ceiling.memory_limit.is_some_and(|limit| used > limit.unsigned_abs()) {
             // cgroup v2 would kill containers to meet the limit. Eviction lowers the usage, in order of priority.
@@ -108,13 +108,13 @@ impl CgroupTree {
     }
 
     pub fn pid_limit(&self) -> Option<u64> {
-        let limit = lock(&self.ceiling).pids_limit.filter(|_| self.cgroups.supports("pids"));
+        let limit = self.ceiling.lock().pids_limit.filter(|_| self.cgroups.supports("pids"));
         limit.and_then(|limit| u64::try_from(limit).ok())
     }
 
     /// Gives the Burstable class the sum of its pods' CPU shares, and the BestEffort class the minimum.
     pub fn set_qos_weights(&self, list_pods: impl FnOnce() -> Vec<SandboxSpec>) -> io::Result<()> {
-        let _guard = lock(&self.qos_update);
+        let _guard = self.qos_update.lock();
         let burstable = list_pods().into_iter().filter(|pod| pod.qos == Qos::Burstable);
         self.set_class_weight(Qos::Burstable, burstable.filter_map(|pod| pod.resources.cpu_shares).sum())?;
         self.set_class_weight(Qos::BestEffort, Resources::MIN_CPU_SHARES)

@@ -2,12 +2,13 @@
 
 use std::{
     io::{self, Write},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use client::{Cache, lock, object};
+use client::{Cache, object};
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 use shared::storage::claim_of;
 use tokio::task::spawn_blocking;
 
@@ -69,7 +70,7 @@ impl Capture {
         for volume in volumes {
             let dir = local::directory(&node.storage, &volume.handle)?;
             if dir.try_exists().map_err(Error::io("read", &dir))? {
-                lock(&self.mirrors).push(Mirror::new(&volume.handle, &dir, &node.eviction)?);
+                self.mirrors.lock().push(Mirror::new(&volume.handle, &dir, &node.eviction)?);
             }
         }
         for _ in 0..LIVE_PASSES {
@@ -94,7 +95,7 @@ impl Capture {
     /// Sends the staged volumes. Blocks.
     pub fn send(&self) -> Result<(), Error> {
         let mut out = pipe::writer(self.response.clone());
-        let sent = lock(&self.mirrors).iter().try_for_each(|mirror| mirror.send(&mut out));
+        let sent = self.mirrors.lock().iter().try_for_each(|mirror| mirror.send(&mut out));
         sent.and_then(|()| out.flush()).map_err(Error::Transfer)
     }
 
@@ -145,6 +146,6 @@ impl Capture {
             }
             if response.is_closed() { Err(pipe::connection_lost()) } else { Ok(()) }
         };
-        spawn_blocking(move || lock(&mirrors).iter_mut().try_for_each(|mirror| mirror.update(pass, &check))).await?
+        spawn_blocking(move || mirrors.lock().iter_mut().try_for_each(|mirror| mirror.update(pass, &check))).await?
     }
 }

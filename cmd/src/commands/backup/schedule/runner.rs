@@ -171,7 +171,7 @@ impl Runner {
             let elapsed = human_duration(now - status.unprotected_since());
             self.warn(object, "BackupOverdue", &format!("no run has succeeded for {elapsed}"));
         }
-        *client::lock(&self.schedule.observed) = Some(status);
+        *self.schedule.observed.lock() = Some(status);
     }
 
     fn warn(&self, object: &ConfigMap, reason: &'static str, message: &str) {

@@ -11,12 +11,12 @@ use std::{
     collections::HashMap,
     io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use axum::body::Body;
 use futures_util::StreamExt;
+use parking_lot::{Mutex, MutexGuard};
 use tempfile::{NamedTempFile, TempPath};
 use tokio::{fs, io::AsyncWriteExt};
 
@@ -150,7 +150,7 @@ impl Storage {
     }
 
     fn idle_uploads(&self) -> MutexGuard<'_, HashMap<UploadId, Upload>> {
-        self.idle_uploads.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle_uploads.lock()
     }
 
     async fn write(&self, destination: &Path, text: &str) -> io::Result<()> {

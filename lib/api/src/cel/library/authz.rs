@@ -2,11 +2,9 @@
 //! authorizes the pending checks and evaluates again.
 //! <https://kubernetes.io/docs/reference/using-api/cel/#kubernetes-authorizer-library>
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
 use crate::cel::value::{CallResult, Cel};
@@ -44,7 +42,7 @@ const REQUEST_RESOURCE: &str = "requestResource";
 
 impl CelAuthorizer {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Option<bool>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the undecided checks: the verb, the target, and the service account if it is not the requesting user.

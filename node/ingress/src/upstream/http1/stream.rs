@@ -4,12 +4,12 @@
 use std::{
     io::{self, ErrorKind, IoSlice},
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
-use client::lock;
 use http::request::Parts;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{listener::request_target::RawQuery, upstream::pool::Stream};
@@ -112,7 +112,7 @@ impl AsyncRead for BackendStream {
         let start = buffer.filled().len();
         match ready!(Pin::new(&mut self.stream).poll_read(context, buffer)) {
             Ok(()) if buffer.filled().len() > start => {
-                let length = lock(&self.exchange).trim_status_line(&mut buffer.filled_mut()[start..]);
+                let length = self.exchange.lock().trim_status_line(&mut buffer.filled_mut()[start..]);
                 buffer.set_filled(start + length);
                 if length > 0 {
                     return Poll::Ready(Ok(()));
@@ -139,7 +139,7 @@ impl AsyncWrite for BackendStream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.allow_reads(context);
-        let request_line = lock(&self.exchange).request_line.take();
+        let request_line = self.exchange.lock().request_line.take();
         if let Some((line, mut raw)) = request_line
             && slices.first().is_some_and(|head| head.starts_with(line.as_bytes()))
         {
@@ -148,7 +148,7 @@ impl AsyncWrite for BackendStream {
                     Poll::Ready(Some(0)) => return Poll::Ready(Ok(0)),
                     Poll::Ready(written) => drop(raw.drain(..written.unwrap_or(raw.len()))),
                     Poll::Pending => {
-                        lock(&self.exchange).request_line = Some((line, raw));
+                        self.exchange.lock().request_line = Some((line, raw));
                         return Poll::Pending;
                     }
                 }

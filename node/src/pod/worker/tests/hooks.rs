@@ -8,7 +8,7 @@ fn with_post_start(hook: Value) -> Fixture {
 async fn post_start_command_has_no_time_limit() {
     let fixture = with_post_start(json!({"exec": {"command": ["sleep", "630"]}}));
     fixture.ready().await;
-    assert_eq!(lock(&fixture.runtime.fake_state).exec_timeout, Duration::MAX);
+    assert_eq!(fixture.runtime.fake_state.lock().exec_timeout, Duration::MAX);
 }
 
 #[tokio::test]
