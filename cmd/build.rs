@@ -10,18 +10,7 @@ fn main() -> std::io::Result<()> {
     println!("cargo::rerun-if-env-changed=MINIK8S_COMMIT");
     let commit = std::env::var("MINIK8S_COMMIT").ok().or_else(checked_out_commit);
     println!("cargo::rustc-env=BUILD_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
-    if supports_packed_relocations() {
-        println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
-    }
     console::embed()
-}
-
-/// Packed relocations make the binary 3% smaller. A static binary applies them itself, which glibc can do since 2.36.
-fn supports_packed_relocations() -> bool {
-    let is_native = std::env::var("HOST") == std::env::var("TARGET");
-    let version = output("getconf", &["GNU_LIBC_VERSION"]);
-    let minor: Option<u32> = version.and_then(|version| version.strip_prefix("glibc 2.")?.parse().ok());
-    is_native && minor >= Some(36)
 }
 
 fn checked_out_commit() -> Option<String> {
@@ -36,10 +25,6 @@ fn checked_out_commit() -> Option<String> {
 }
 
 fn git(args: &[&str]) -> Option<String> {
-    output("git", args)
-}
-
-fn output(program: &str, args: &[&str]) -> Option<String> {
-    let output = Command::new(program).args(args).output().ok().filter(|output| output.status.success())?;
+    let output = Command::new("git").args(args).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }

@@ -74,7 +74,7 @@ pub async fn listen(address: SocketAddr) -> Result<TcpListener, Error> {
 
 /// Serves until `stop` turns true, then drains. `tls` changes when certificates are renewed.
 ///
-/// Not `async`: the code would be generated in the calling crate, which is optimized for size rather than speed.
+/// Not `async`: the calling crate would then compile this code again after each of its changes.
 pub fn start(
     listener: TcpListener,
     tls: watch::Receiver<TlsConfigs>,

@@ -1,6 +1,5 @@
 //! The host's cgroups, mounts, disks and other kernel interfaces.
 
-pub mod allocator;
 pub mod apparmor;
 pub(crate) mod capabilities;
 pub(crate) mod cgroup;

@@ -55,12 +55,11 @@ pub fn encode_chunk(view: &View, items: &[Arc<KeyValue>]) -> Chunk {
     let part = if view.form.shape == Shape::Object { Part::Object } else { Part::Metadata };
     let mut encoder = ChunkEncoder::new(&view.kind.schema, part, items.len());
     let mut revision = Vec::new();
-    for (index, kv) in items.iter().enumerate() {
-        let next_object = items.get(index + 1).map_or(&[][..], |next| &next.value);
+    for kv in items {
         revision.clear();
         put_revision(&mut revision, kv.mod_revision);
         // Skip the object rather than fail the list.
-        if let Err(error) = encoder.push(&kv.value, &revision, next_object) {
+        if let Err(error) = encoder.push(&kv.value, &revision) {
             let key = String::from_utf8_lossy(&kv.key);
             tracing::error!(%key, %error, "failed to encode a stored object as protobuf");
         }

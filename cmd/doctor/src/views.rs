@@ -1,4 +1,4 @@
-//! The fields of API objects that the rules read. Decoding only these keeps large clusters fast and the binary small.
+//! The fields of API objects that the rules read. Decoding only these keeps large clusters fast.
 
 pub mod event;
 pub mod extension;

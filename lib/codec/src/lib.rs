@@ -8,7 +8,7 @@
 //! - [`managed_fields`]: strips `managedFields` from it
 //! - [`rename`]: renames its top-level fields
 //! - [`protobuf`]: transcodes it to protobuf responses
-//! - [`list`], `previous_item`, `field_cache`, `chunk`: do so for list items, and reuse the fields that repeat
+//! - [`list`], `field_cache`, `chunk`: do so for list items, and reuse the fields that repeat
 //!
 //! Invariant: only JSON that a server wrote is scanned here. Client input is parsed by `serde_json`, which also handles
 //! the rare cases here: escapes and floats.
@@ -20,7 +20,6 @@ mod field_cache;
 pub mod json;
 pub mod list;
 pub mod managed_fields;
-mod previous_item;
 pub mod projection;
 pub mod protobuf;
 pub mod rename;

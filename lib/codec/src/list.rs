@@ -6,7 +6,6 @@ pub use crate::chunk::Chunk;
 use crate::{
     Error,
     field_cache::FieldCache,
-    previous_item::{PreviousItem, is_similar},
     protobuf::{History, MAX_PADDED_LENGTH, Writer},
 };
 
@@ -26,30 +25,23 @@ pub struct ChunkEncoder<'t> {
     part: Part,
     chunk: Chunk,
     cache: Option<FieldCache<'t>>,
-    previous: PreviousItem<'t>,
 }
 
 impl<'t> ChunkEncoder<'t> {
     pub fn new(message: &'t Message, part: Part, item_count: usize) -> Self {
         let cache = (item_count >= MIN_CACHED_ITEMS).then(FieldCache::default);
-        ChunkEncoder { message, part, chunk: Chunk::default(), cache, previous: PreviousItem::default() }
+        ChunkEncoder { message, part, chunk: Chunk::default(), cache }
     }
 
     /// Appends an item: the object's fields, then `extra_fields`, which are already encoded. An error appends nothing.
-    /// `next_object` is only a hint, and is empty at the end of the list.
-    pub fn push(&mut self, object: &'t [u8], extra_fields: &[u8], next_object: &[u8]) -> Result<(), Error> {
-        prefetch(next_object);
-        let (offset, start) = (self.chunk.literals.len(), self.expanded_bytes());
+    pub fn push(&mut self, object: &'t [u8], extra_fields: &[u8]) -> Result<(), Error> {
+        let offset = self.chunk.literals.len();
+        let start = self.expanded_bytes();
         let object_index = self.chunk.object_count as u32;
         self.chunk.object_count += 1;
-        if self.previous.append_edited(object, extra_fields, &mut self.chunk).is_some() {
-            return Ok(());
-        }
-        self.previous.reset(object, start, extra_fields.len());
         if let Some(cache) = self.cache.as_mut().filter(|_| object.len() <= MAX_PADDED_LENGTH) {
             let history = History { cache, references: &mut self.chunk.references, object_index };
             let mut writer = Writer::new(&mut self.chunk.literals, Some(history));
-            writer.recorded = is_similar(object, next_object).then_some(&mut self.previous);
             // Protobuf can be longer than the JSON.
             if writer.item(self.message, self.part, object, extra_fields).is_ok()
                 && self.chunk.expanded_bytes() - start <= MAX_PADDED_LENGTH
@@ -57,7 +49,7 @@ impl<'t> ChunkEncoder<'t> {
                 return Ok(());
             }
             self.chunk.truncate(offset);
-            (*cache, self.previous) = Default::default();
+            *cache = FieldCache::default();
         }
         let written = Writer::new(&mut self.chunk.literals, None).item(self.message, self.part, object, extra_fields);
         written.inspect_err(|_| self.chunk.truncate(offset))
@@ -73,24 +65,8 @@ impl<'t> ChunkEncoder<'t> {
     }
 }
 
-/// Starts to load an object's first cache lines and its last one. The CPU follows on by itself, but cannot guess where
-/// in memory the next object is.
-#[cfg(target_arch = "x86_64")]
-fn prefetch(object: &[u8]) {
-    use std::arch::x86_64::{_MM_HINT_T1, _mm_prefetch};
-    const LINE_BYTES: usize = 64;
-    const LINES: usize = 12;
-    for byte in object.iter().step_by(LINE_BYTES).take(LINES).chain(object.last()) {
-        // SAFETY: every x86-64 CPU has SSE, and a prefetch changes no memory.
-        unsafe { _mm_prefetch::<_MM_HINT_T1>(std::ptr::from_ref(byte).cast()) };
-    }
-}
-
-#[cfg(not(target_arch = "x86_64"))]
-fn prefetch(_object: &[u8]) {}
-
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use api::{
         protobuf::{decode, encode},
         schema,
@@ -108,6 +84,25 @@ pub(crate) mod tests {
             let pods: Vec<String> = pods.iter().map(|containers| pod(containers).to_string()).collect();
             prop_assert_eq!(decoded(&pods, Part::Object, usize::MAX), decoded(&pods, Part::Object, 0));
         }
+
+        #[test]
+        fn similar_items_decode_to_their_objects(changes in vec(vec((0..12usize, 0..5usize), 0..4), 1..40)) {
+            let mut choices = [0; 12];
+            let pods = Vec::from_iter(changes.iter().map(|changes| {
+                changes.iter().for_each(|&(index, choice)| choices[index] = choice);
+                varied_pod(choices)
+            }));
+            for part in [Part::Object, Part::Metadata] {
+                prop_assert_eq!(decoded(&pods, part, usize::MAX), decoded(&pods, part, 0));
+            }
+        }
+    }
+
+    #[test]
+    fn items_grow_past_the_largest_padded_length() {
+        let lengths = MAX_PADDED_LENGTH - 50..MAX_PADDED_LENGTH + 50;
+        let pods = Vec::from_iter(lengths.map(|length| json!({"spec": {"nodeName": "n".repeat(length)}}).to_string()));
+        assert!(decoded(&pods, Part::Object, usize::MAX) == decoded(&pods, Part::Object, 0));
     }
 
     #[test]
@@ -134,21 +129,21 @@ pub(crate) mod tests {
     }
 
     /// Extra fields that differ in every item, and sometimes in length.
-    pub fn generation(index: usize) -> Vec<u8> {
+    fn generation(index: usize) -> Vec<u8> {
         let mut out = Vec::new();
         encode::nested(&mut out, 1, |out| encode::varint(out, 7, 120 + index as u64));
         out
     }
 
-    pub fn chunk(pods: &[String], part: Part, item_count: usize) -> Chunk {
+    fn chunk(pods: &[String], part: Part, item_count: usize) -> Chunk {
         let mut encoder = ChunkEncoder::new(schema::by_kind("v1", "Pod").unwrap(), part, item_count);
         for (index, pod) in pods.iter().enumerate() {
-            _ = encoder.push(pod.as_bytes(), &generation(index), pods.get(index + 1).map_or(&[], String::as_bytes));
+            _ = encoder.push(pod.as_bytes(), &generation(index));
         }
         encoder.finish()
     }
 
-    pub fn decoded(pods: &[String], part: Part, item_count: usize) -> Vec<Value> {
+    fn decoded(pods: &[String], part: Part, item_count: usize) -> Vec<Value> {
         let (mut out, start) = begin("v1", "PodList");
         out.extend(chunk(pods, part, item_count).expand(&Vec::from_iter(pods.iter().map(String::as_bytes))));
         encode::end(&mut out, start);
@@ -162,5 +157,25 @@ pub(crate) mod tests {
             json!({"args": [text], "command": [text], "livenessProbe": probe, "readinessProbe": probe})
         }));
         json!({"metadata": metadata, "spec": {"containers": containers, "initContainers": containers}})
+    }
+
+    /// The values extend each other, are empty, have escapes, cross a varint's size, or have the wrong type.
+    fn varied_pod(choices: [usize; 12]) -> String {
+        let text = json!(["a", "ab", "", "a\"}", null]);
+        let long = json!([125, 126, 127, 128, 129].map(|length| "l".repeat(length)));
+        let time = json!(["2026-01-01T00:00:00Z", "2026-01-01T00:00:01Z", "1970-01-01T00:00:01Z", null, "now"]);
+        let map = json!([{"a": "b"}, {"a": "bc"}, {"a": "b", "c": ""}, {}, null]);
+        let list = json!([["a"], ["a", "b"], [""], [], ["b"]]);
+        let port = json!([1, 12, 1234, -1, "http"]);
+        let mut choices = choices.into_iter();
+        let mut pick = |values: &Value| values[choices.next().unwrap()].clone();
+        let managed = json!([{"fieldsV1": pick(&map), "manager": pick(&text), "time": pick(&time)}]);
+        let probe = json!({"httpGet": {"port": pick(&port)}});
+        let container = json!({"args": pick(&list), "image": pick(&long), "livenessProbe": probe, "name": pick(&text)});
+        let mut spec = json!({"containers": [container], "nodeName": pick(&text)});
+        spec["activeDeadlineSeconds"] = pick(&json!([1, 12, 1234, -1, 0]));
+        spec["hostNetwork"] = pick(&json!([true, false, null, true, false]));
+        spec["overhead"] = json!({"cpu": pick(&json!(["1", "10m", 1, 12, null]))});
+        json!({"metadata": {"labels": pick(&map), "managedFields": managed}, "spec": spec}).to_string()
     }
 }

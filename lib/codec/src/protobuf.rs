@@ -18,7 +18,6 @@ use crate::{
     field_cache::{CachedField, FieldCache, Hit, Position},
     json,
     list::Part,
-    previous_item::PreviousItem,
     projection,
     scan::{Scanner, ShortString},
 };
@@ -77,8 +76,6 @@ pub fn fields(message: &Message, object: &[u8], out: &mut Vec<u8>) -> Result<(),
 pub(crate) struct Writer<'a, 't> {
     out: &'a mut Vec<u8>,
     history: Option<History<'a, 't>>,
-    /// Records the current item for the next one. Needs `history`.
-    pub recorded: Option<&'a mut PreviousItem<'t>>,
     position: Position,
 }
 
@@ -93,7 +90,7 @@ pub(crate) struct History<'a, 't> {
 
 impl<'a, 't> Writer<'a, 't> {
     pub fn new(out: &'a mut Vec<u8>, history: Option<History<'a, 't>>) -> Self {
-        Writer { out, history, recorded: None, position: Position::default() }
+        Writer { out, history, position: Position::default() }
     }
 
     pub fn item(
@@ -114,9 +111,6 @@ impl<'a, 't> Writer<'a, 't> {
                 }
             }
             writer.out.extend_from_slice(extra_fields);
-            if let Some(item) = &mut writer.recorded {
-                item.json_bytes = scanner.position();
-            }
             Ok(())
         })
     }
@@ -162,10 +156,6 @@ impl<'a, 't> Writer<'a, 't> {
                     let (value_end, length) = ((text.len() - scanner.rest().len()) as u16, end as u32 - start);
                     let cached = CachedField { message, field, text, value_start, value_end, number, start, length };
                     history.cache.set(position, cached);
-                    if let (Some(item), Some(field)) = (&mut self.recorded, field) {
-                        let json = scanner.position() - usize::from(value_end - value_start)..scanner.position();
-                        item.record_field(field, json, start as usize..end);
-                    }
                 }
                 Ok(())
             },
@@ -293,9 +283,6 @@ impl<'a, 't> Writer<'a, 't> {
         let content = expanded_start..self.expanded_bytes();
         if self.history.is_some() {
             [self.out[start - 1], self.out[start]] = padded_length(content.end - content.start);
-            if let Some(item) = &mut self.recorded {
-                item.record_message(content);
-            }
         } else {
             encode::end(self.out, start);
         }

@@ -96,7 +96,7 @@ pub struct Settings {
 
 /// Serves until shutdown, then drains in-flight requests.
 ///
-/// Not an `async fn`, whose code would be generated in the caller's crate, which is optimized for size.
+/// Not an `async fn`, whose code the calling crate would compile again after each of its changes.
 pub fn run(settings: Arc<Settings>, heartbeat: Arc<Heartbeat>) -> BoxFuture<'static, ()> {
     Box::pin(serve_and_close(settings, heartbeat))
 }
