@@ -1,13 +1,7 @@
 //! Files in the data directory. Writes go to a temporary file that is synced and renamed, so a power cut leaves the old
 //! or the new content.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    io::Write,
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
-    path::Path,
-};
+use std::{collections::BTreeMap, fs, os::unix::fs::DirBuilderExt, path::Path};
 
 use utils::AtomicFile;
 

@@ -3,7 +3,7 @@
 use std::{
     fmt,
     fs::{self, DirBuilder, File},
-    io::{self, ErrorKind, Read, Seek, SeekFrom, Write},
+    io::{self, ErrorKind, Read, Seek, SeekFrom},
     ops::Range,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
