@@ -1,6 +1,6 @@
 # `make dev` and `make test` are the two commands of the README: each does all set-up on a fresh Debian 12 with cargo and root.
-.PHONY: dev test simulate compat docs vagrant lint lint-rust lint-scripts tools build quick release
-.PHONY: build-setup browser-setup console-test lint-console
+.PHONY: dev check test simulate compat docs openapi-schemas vagrant tools build quick suite-build release
+.PHONY: lint lint-rust lint-scripts lint-dependencies advisories build-setup nextest-setup browser-setup console-test lint-console
 
 HOST := $(shell rustc --print host-tuple)
 LIBRARIES := $(firstword $(wildcard /usr/lib/$(shell uname -m)-linux-gnu) /usr/lib)
@@ -20,6 +20,11 @@ BROWSER_PACKAGES := chromium fonts-liberation
 VAGRANT_PACKAGES := vagrant vagrant-libvirt libvirt-daemon-system qemu-system-x86 qemu-utils dnsmasq-base iproute2
 VAGRANT_PACKAGES += mmdebstrap fdisk mtools syslinux syslinux-common e2fsprogs busybox-static nginx-light curl
 
+NEXTEST := cargo nextest run --locked --workspace
+# The optimized binary that the suites test. Benchmarks and `dist` use the release.
+SUITE_BUILD := target/$(HOST)/suite/minik8s
+RELEASE_BUILD := target/$(HOST)/release/minik8s
+
 # npm writes this file at the end of an installation.
 CONSOLE_MODULES := cmd/console/node_modules/.package-lock.json
 CONSOLE_TEST = cd cmd/console && MINIK8S_BINARY=$(abspath $(or $(BINARY),target/$(HOST)/debug/minik8s)) npm test
@@ -28,17 +33,23 @@ dev: quick
 	./target/$(HOST)/quick/minik8s dev
 
 # The same seeds of the simulation each time: `simulate` takes other ones.
-test: export SIM_SEED ?= 1
-test: export SIM_SEEDS ?= 200
-test: export MODEL_SEED ?= 1
-test: export MODEL_SEEDS ?= 100
-# And the same random user, who never meets quite the same cluster.
+check test: export SIM_SEED ?= 1
+check test: export SIM_SEEDS ?= 200
+check test: export MODEL_SEED ?= 1
+check test: export MODEL_SEEDS ?= 100
+
+# What a contributor runs first. It needs no root, and leaves out the tests that nothing has affected since it last
+# passed; ALL=1 runs them too.
+check: lint-rust nextest-setup
+	.ci/check $(if $(ALL),--all)
+
+# The same random user, who never meets quite the same cluster.
 test: export USER_SEED ?= 7
 # The Rust tests compile while the browser tests wait for their cluster. The second cargo command shows any errors.
 test: tools build
 	nice -n 19 cargo test --locked --workspace --no-run >/dev/null 2>&1 & \
 		($(CONSOLE_TEST)); console=$$?; wait; \
-		cargo test --locked --workspace --no-fail-fast && \
+		$(NEXTEST) $(ARGS) && \
 		{ test $$console = 0 || { echo 'the console tests failed: see above, or run `make console-test`' >&2; false; }; }
 
 # The web console's unit and browser tests. BINARY names the binary to test.
@@ -46,31 +57,37 @@ console-test: browser-setup $(if $(BINARY),,build)
 	$(CONSOLE_TEST)
 
 # About three minutes of seeds that derive from the commit; a failure prints the command that replays it.
-# --workspace shares the build with `test`: a single package would be built again with other features.
 simulate: export SIM_SEED ?= $(shell .ci/seed)
 simulate: export SIM_SEEDS ?= 6000
 simulate: export MODEL_SEED ?= $(SIM_SEED)
 simulate: export MODEL_SEEDS ?= 1000
-simulate: build-setup
-	cargo test --locked --workspace --no-fail-fast --lib seeds_run_clean -- --nocapture
+simulate: nextest-setup
+	cargo nextest run --locked --package store --package controllers --lib --success-output final seeds_run_clean
 
 # Builds each release in e2e/testdata/releases, and upgrades a running cluster from it. BINARY names the new binary.
-compat: build-setup $(if $(BINARY),,release)
+compat: build-setup $(if $(BINARY),,suite-build)
 	@.ci/packages $(TEST_PACKAGES)
-	cargo build --locked --workspace --example compat
+	cargo build --locked --package e2e --example compat
 	set -e; for release in $$(ls e2e/testdata/releases); do \
 		e2e/compat/build.sh $$release; \
 		target/$(HOST)/debug/examples/compat upgrade --from target/compat/$$release/minik8s \
-			--to $(or $(BINARY),target/$(HOST)/release/minik8s); \
+			--to $(or $(BINARY),$(SUITE_BUILD)); \
 	done
 
 # Regenerates docs/reference/cli.md. `test` fails while that page is outdated.
 docs: build-setup
-	UPDATE_DOCS=1 cargo test --locked --workspace --bins cli_reference_is_current
+	UPDATE_DOCS=1 cargo test --locked --package minik8s cli_reference_is_current
+
+# Regenerates the OpenAPI schemas of the built-in types, after an update of k8s-openapi.
+OPENAPI := lib/kinds/data/openapi
+openapi-schemas:
+	mkdir -p target
+	cargo run --locked --manifest-path $(OPENAPI)/Cargo.toml --target-dir target/openapi-schemas >target/schemas.txt
+	mv target/schemas.txt $(OPENAPI)/schemas.txt
 
 # By hand: a server and two workers as virtual machines. The box is made once, of Debian's packages.
-vagrant: export BINARY ?= $(CURDIR)/target/$(HOST)/release/minik8s
-vagrant: $(if $(BINARY),,release)
+vagrant: export BINARY ?= $(CURDIR)/$(SUITE_BUILD)
+vagrant: $(if $(BINARY),,suite-build)
 	@.ci/packages $(VAGRANT_PACKAGES)
 	test -e target/bookworm.box || e2e/vagrant/box.sh target/bookworm.box
 	e2e/vagrant/isolated.sh target/bookworm.box e2e/vagrant/test.sh
@@ -86,6 +103,10 @@ quick: build-setup
 		echo "The first build takes about $$((13 / $$(nproc) + 2)) minutes on this machine's $$(nproc) CPUs."
 	cargo build --locked --profile quick --package minik8s
 
+suite-build: build-setup
+	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
+	cargo build --locked --profile suite --package minik8s
+
 release: build-setup
 	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
 	cargo build --locked --release --package minik8s
@@ -93,6 +114,9 @@ release: build-setup
 build-setup:
 	@.ci/packages $(BUILD_PACKAGES)
 	@.ci/tools node
+
+nextest-setup: build-setup
+	@.ci/tools nextest
 
 browser-setup: $(CONSOLE_MODULES)
 	@.ci/packages $(TEST_PACKAGES) $(BROWSER_PACKAGES)
@@ -102,16 +126,27 @@ browser-setup: $(CONSOLE_MODULES)
 $(CONSOLE_MODULES): cmd/console/package.json cmd/console/package-lock.json | build-setup
 	cd cmd/console && npm ci --include=dev --prefer-offline
 
-tools: build-setup browser-setup
+tools: nextest-setup browser-setup
 	@.ci/packages $(TEST_PACKAGES) git
 	@command -v runc >/dev/null || .ci/packages runc
 	@.ci/tools go helm kubectl linters
 
-lint: lint-rust lint-scripts lint-console
+lint: lint-rust lint-dependencies lint-scripts lint-console
 
 lint-rust: build-setup
 	cargo fmt --all --check
+	rustfmt --check --edition 2024 $(OPENAPI)/main.rs
 	cargo clippy --locked --workspace --all-targets -- -D warnings
+
+# The licences, sources and duplicate versions of the crates in Cargo.lock: see .cargo/deny.toml.
+lint-dependencies:
+	@.ci/tools deny
+	cargo deny --locked check --hide-inclusion-graph licenses sources bans
+
+# Known vulnerabilities. This downloads RustSec's database, so CI does not run it.
+advisories:
+	@.ci/tools deny
+	cargo deny --locked check advisories
 
 lint-scripts: tools
 	.ci/lint-scripts

@@ -1,11 +1,11 @@
 # The suites that are too slow for `make test`; see README.md beside this file. Each target installs and builds what it needs.
-#   BINARY=PATH  tests this binary instead of building a release
+#   BINARY=PATH  tests this binary instead of building one
 #   ARGS=...     is passed to the suite's script
 .PHONY: conformance gateway-conformance differential hosts hosts-conformance scenarios bench reference suite-setup
 
 E2E := $(CURDIR)/target/e2e
-SUITE_BINARY = $(abspath $(or $(BINARY),target/$(HOST)/release/minik8s))
-SUITE_RELEASE := $(if $(BINARY),,release)
+SUITE_BINARY = $(abspath $(or $(BINARY),$(SUITE_BUILD)))
+SUITE_PREREQUISITE := $(if $(BINARY),,suite-build)
 SUITE_PACKAGES := build-essential nftables iproute2 util-linux procps curl openssl perl python3
 SUITE_PACKAGES += docker-registry skopeo busybox-static nginx-light
 # Scripts find kubectl on the PATH, and Debian's is too old for them.
@@ -80,7 +80,7 @@ $(E2E)/images/gateway/index.json: $(E2E)/bin/echo-basic e2e/conformance/gateway/
 	e2e/conformance/gateway/images.sh $(E2E)/bin $(@D).new
 	mv $(@D).new $(@D)
 
-conformance: $(SUITE_RELEASE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kubectl) $(E2E)/images/conformance/index.json
+conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kubectl) $(E2E)/images/conformance/index.json
 	$(WITH_KUBECTL) e2e/conformance/cluster.sh $(SUITE_BINARY) $(E2E)/images/conformance $(E2E)/results/$@ \
 		e2e/conformance/run.sh --out $(E2E)/results/$@ $(ARGS)
 
@@ -89,28 +89,36 @@ conformance: $(SUITE_RELEASE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kubectl) $
 conformance-etcd: $(REFERENCE)/etcd
 	EXTERNAL_ETCD=$(abspath $<) $(MAKE) conformance
 
-gateway-conformance: $(SUITE_RELEASE) $(addprefix $(E2E)/bin/,gateway.test kubectl) $(E2E)/images/gateway/index.json
+gateway-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,gateway.test kubectl) $(E2E)/images/gateway/index.json
 	go -C e2e/conformance/gateway mod download sigs.k8s.io/gateway-api && $(WITH_KUBECTL) \
 		e2e/conformance/cluster.sh $(SUITE_BINARY) $(E2E)/images/gateway $(E2E)/results/$@ \
 		e2e/conformance/gateway/run.sh $(E2E)/results/$@ $(ARGS)
 
-differential: $(SUITE_RELEASE) $(E2E)/bin/kubectl $(REFERENCE_CONTROL_PLANE)
+differential: $(SUITE_PREREQUISITE) $(E2E)/bin/kubectl $(REFERENCE_CONTROL_PLANE)
 	$(WITH_KUBECTL) e2e/differential/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
 
 .PHONY: cel-differential
-cel-differential: $(SUITE_RELEASE) $(E2E)/bin/kubectl $(REFERENCE_CONTROL_PLANE)
+cel-differential: $(SUITE_PREREQUISITE) $(E2E)/bin/kubectl $(REFERENCE_CONTROL_PLANE)
 	$(WITH_KUBECTL) e2e/cel/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
+
+# Controllers written with client-go, controller-runtime and kube-rs.
+
+.PHONY: clients
+clients: $(SUITE_PREREQUISITE) build-setup | suite-setup
+	@.ci/packages $(TEST_PACKAGES)
+	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
+	MINIK8S_BIN=$(SUITE_BINARY) cargo test --locked --package e2e --test clients -- $(ARGS)
 
 # Backups, certificates, datastores, upgrades and migration. ARGS selects tests by name.
 
 LIFECYCLE_PACKAGES := attr pebble postgresql-15 restic xfsprogs
 
 .PHONY: lifecycle
-lifecycle: $(SUITE_RELEASE) build-setup $(REFERENCE_CONTROL_PLANE) | suite-setup
+lifecycle: $(SUITE_PREREQUISITE) build-setup $(REFERENCE_CONTROL_PLANE) | suite-setup
 	@.ci/packages $(TEST_PACKAGES) $(LIFECYCLE_PACKAGES)
 	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
 	@.ci/tools minio
-	MINIK8S_BIN=$(SUITE_BINARY) cargo test --locked --workspace --test lifecycle -- --test-threads=1 --nocapture $(ARGS)
+	MINIK8S_BIN=$(SUITE_BINARY) cargo test --locked --package e2e --test lifecycle -- --test-threads=1 --nocapture $(ARGS)
 
 # The host matrix. ARGS selects scenarios by name. Without ARGS, `hosts` runs all, and then `hosts-conformance`.
 
@@ -118,7 +126,7 @@ $(E2E)/hosts/root.img: e2e/hosts/rootfs.sh | suite-setup
 	@.ci/packages mmdebstrap e2fsprogs
 	e2e/hosts/rootfs.sh $(@D)
 
-hosts: $(SUITE_RELEASE) $(E2E)/bin/kubectl $(E2E)/hosts/root.img
+hosts: $(SUITE_PREREQUISITE) $(E2E)/bin/kubectl $(E2E)/hosts/root.img
 	@.ci/packages qemu-system-x86 e2fsprogs
 	$(WITH_KUBECTL) e2e/hosts/run.sh $(SUITE_BINARY) $(E2E)/hosts $(E2E)/results/$@ $(ARGS)
 	$(if $(ARGS),,$(MAKE) --no-print-directory BINARY=$(SUITE_BINARY) hosts-conformance)
@@ -126,7 +134,7 @@ hosts: $(SUITE_RELEASE) $(E2E)/bin/kubectl $(E2E)/hosts/root.img
 # The conformance area `node`, AppArmor and user namespaces. The AppArmor tests skip unless the node is said to be Ubuntu.
 HOST_TESTS := --set 'sig-node || sig-storage' --focus '\[Conformance\]|\] AppArmor |\[Feature:UserNamespacesSupport\]'
 
-hosts-conformance: $(SUITE_RELEASE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kubectl) \
+hosts-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kubectl) \
 		$(E2E)/images/conformance/index.json $(E2E)/hosts/root.img
 	@.ci/packages qemu-system-x86 e2fsprogs uidmap
 	$(WITH_KUBECTL) VM_ROOTFS=$(E2E)/hosts \
@@ -139,12 +147,12 @@ hosts-conformance: $(SUITE_RELEASE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kube
 SCENARIOS ?= stateful streams webhooks abuse informers etcdctl etcd-control-plane csi
 BENCHMARKS ?= start everyday clients load pods pull flip definitions schedule hollow etcd ingress rolling dns services console
 
-scenarios: $(SUITE_RELEASE)
+scenarios: $(SUITE_PREREQUISITE)
 	@$(MAKE) --no-print-directory --keep-going --jobs=1 BINARY=$(SUITE_BINARY) $(SCENARIOS:%=script-%)
-bench: $(SUITE_RELEASE)
-	@$(MAKE) --no-print-directory --keep-going --jobs=1 BINARY=$(SUITE_BINARY) $(BENCHMARKS:%=script-%)
+bench: $(if $(BINARY),,release)
+	@$(MAKE) --no-print-directory --keep-going --jobs=1 BINARY=$(abspath $(or $(BINARY),$(RELEASE_BUILD))) $(BENCHMARKS:%=script-%)
 
-script-%: $(SUITE_RELEASE) $(E2E)/bin/kubectl | suite-setup
+script-%: $(SUITE_PREREQUISITE) $(E2E)/bin/kubectl | suite-setup
 	@.ci/packages $(SCRIPT_PACKAGES)
 	$(WITH_KUBECTL) $(or $(SCRIPT),e2e/bench/$*.sh) $(SUITE_BINARY) $(SCRIPT_ARGS)
 

@@ -6,7 +6,7 @@
 #   LOGS     a directory for the logs of the hosts and of Flannel
 set -euo pipefail
 [ $# = 3 ] || { sed -n '2,6s/^# \?//p' "$0" >&2; exit 2; }
-[ -x "$1" ] || { echo "$1 is not an executable: run 'make release'" >&2; exit 2; }
+[ -x "$1" ] || { echo "$1 is not an executable: run 'make suite-build'" >&2; exit 2; }
 binary=$(realpath "$1") flannel=$(realpath "$2") logs=$(realpath -m "$3") here=$(dirname "$(realpath "$0")")
 . "$here/cluster.sh"
 

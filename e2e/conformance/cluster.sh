@@ -11,7 +11,7 @@
 # EXTERNAL_ETCD names an etcd binary. With it, three etcd members are the datastore of two servers.
 set -euo pipefail
 [ $# -ge 4 ] || { sed -n '2,11s/^# \?//p' "$0" >&2; exit 2; }
-[ -x "$1" ] || { echo "$1 is not an executable: run 'make release'" >&2; exit 2; }
+[ -x "$1" ] || { echo "$1 is not an executable: run 'make suite-build'" >&2; exit 2; }
 binary=$(realpath "$1") images=$(realpath "$2") logs=$(realpath -m "$3")
 
 readonly REGISTRY=10.77.0.9 SERVER=10.77.0.1 SECOND_SERVER=10.77.0.2 ROUTER=10.77.0.254

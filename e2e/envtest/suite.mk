@@ -9,5 +9,5 @@ ENVTEST_REFERENCE ?= $(REFERENCE)
 $(E2E)/bin/envtest.test: e2e/envtest/go.mod $(wildcard e2e/envtest/*.go) | suite-setup
 	$(call go-test,e2e/envtest)
 
-envtest: $(SUITE_RELEASE) $(E2E)/bin/envtest.test $(addprefix $(ENVTEST_REFERENCE)/,etcd kube-apiserver kubectl)
+envtest: $(SUITE_PREREQUISITE) $(E2E)/bin/envtest.test $(addprefix $(ENVTEST_REFERENCE)/,etcd kube-apiserver kubectl)
 	e2e/envtest/run.sh $(SUITE_BINARY) $(E2E)/bin/envtest.test $(ENVTEST_REFERENCE) $(ARGS)

@@ -9,7 +9,7 @@
 # SCENARIO_TIMEOUT (default 1h) limits each scenario.
 set -euo pipefail
 [ $# -ge 3 ] || { sed -n '2,9s/^# \?//p' "$0" >&2; exit 2; }
-[ -x "$1" ] || { echo "$1 is not an executable: run 'make release'" >&2; exit 2; }
+[ -x "$1" ] || { echo "$1 is not an executable: run 'make suite-build'" >&2; exit 2; }
 here=$(dirname "$(realpath "$0")")
 binary=$1 rootfs=$2 logs=$3 scenarios=("${@:4}")
 

@@ -5,7 +5,6 @@ use std::{
     io::Write,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::{Mutex, MutexGuard, PoisonError},
     thread,
     time::Duration,
 };
@@ -22,10 +21,6 @@ use crate::{
 
 /// How long a process may take to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Serializes the tests, because two cores run only one cluster well. Clusters are otherwise isolated, even with equal
-/// node names.
-static CLUSTER_LOCK: Mutex<()> = Mutex::new(());
 
 /// The IP families of a cluster. Its hosts always have IPv4 addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,8 +59,6 @@ pub struct Cluster {
     pub dir: TempDir,
     // Declared last, so that the namespaces are dropped after everything that runs in them.
     pub network: Network,
-    /// Holds `CLUSTER_LOCK`. `None` for a test's second cluster, which runs under the first one's lock.
-    _lock: Option<MutexGuard<'static, ()>>,
 }
 
 pub struct Worker {
@@ -89,32 +82,28 @@ impl Cluster {
 
     /// Starts a cluster that runs another binary, such as an earlier release.
     pub fn start_binary(test: &str, workers: &[&str], binary: PathBuf) -> Result<Cluster> {
-        let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        Cluster::launch(test, workers, IpFamilies::V4, Some(lock), binary, &[])
+        Cluster::launch(test, workers, IpFamilies::V4, binary, &[])
     }
 
     /// Starts a cluster with the given IP families.
     pub fn start_with(test: &str, workers: &[&str], families: IpFamilies) -> Result<Cluster> {
-        let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        Cluster::launch(test, workers, families, Some(lock), binary()?, &[])
+        Cluster::launch(test, workers, families, binary()?, &[])
     }
 
     /// Starts a cluster with server flags that must be set from the first start.
     pub fn start_with_server_flags(test: &str, workers: &[&str], flags: &[&'static str]) -> Result<Cluster> {
-        let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        Cluster::launch(test, workers, IpFamilies::V4, Some(lock), binary()?, flags)
+        Cluster::launch(test, workers, IpFamilies::V4, binary()?, flags)
     }
 
     /// Starts a second cluster on hosts of its own, with the same server flags and no link to this one.
     pub fn start_second(&self, test: &str, workers: &[&str]) -> Result<Cluster> {
-        Cluster::launch(test, workers, IpFamilies::V4, None, binary()?, &self.server_flags)
+        Cluster::launch(test, workers, IpFamilies::V4, binary()?, &self.server_flags)
     }
 
     fn launch(
         test: &str,
         workers: &[&str],
         families: IpFamilies,
-        lock: Option<MutexGuard<'static, ()>>,
         binary: PathBuf,
         server_flags: &[&'static str],
     ) -> Result<Cluster> {
@@ -145,7 +134,6 @@ impl Cluster {
             server: None,
             dir,
             network,
-            _lock: lock,
         };
         cluster.push_images()?;
         fs::write(

@@ -1,6 +1,7 @@
 //! Simulated hosts. Each is a network namespace, connected by a veth pair to a bridge in a separate namespace.
 
 use std::{
+    fs::File,
     path::PathBuf,
     process::{Child, Command, Output, Stdio},
 };
@@ -11,12 +12,17 @@ use anyhow::{Context, Result, bail};
 pub struct Network {
     name: String,
     hosts: Vec<String>,
+    /// Tests run side by side. This makes a test wait for another that has the same name, as in a second checkout.
+    _name_lock: File,
 }
 
 impl Network {
     /// Creates the bridges of two subnets in a namespace named after the test.
     pub fn new(name: &str) -> Result<Network> {
-        let network = Network { name: format!("m8s-{name}-sw"), hosts: Vec::new() };
+        let lock_path = format!("/run/m8s-{name}.lock");
+        let name_lock = File::create(&lock_path).with_context(|| format!("create {lock_path}, which needs root"))?;
+        name_lock.lock()?;
+        let network = Network { name: format!("m8s-{name}-sw"), hosts: Vec::new(), _name_lock: name_lock };
         // An aborted run may have left the namespace behind.
         let _ = delete(&network.name);
         sh(&format!("ip netns add {}", network.name))?;

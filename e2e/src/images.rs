@@ -2,6 +2,7 @@
 
 use std::{
     env, fs,
+    hash::{DefaultHasher, Hash, Hasher},
     path::{Path, PathBuf},
     sync::OnceLock,
 };
@@ -64,20 +65,30 @@ impl Registry {
 }
 
 /// Returns an OCI layout with the images `busybox`, `demo` (port 3000), `nginx` (responds with
-/// `POD_NAME saw CLIENT_IP`) and `nginx2` (a different response). It is built once per run, next to the test binary.
+/// `POD_NAME saw CLIENT_IP`) and `nginx2` (a different response). It is built next to the test binaries, and again
+/// only when its script or the installed packages have changed.
 pub fn layout() -> Result<&'static Path> {
-    static LAYOUT: OnceLock<(PathBuf, fs::File)> = OnceLock::new();
-    if LAYOUT.get().is_none() {
-        let dir = env::current_exe().context("find this test's own file")?.with_extension("images");
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/images.sh");
-        // Each run holds a shared lock, so that a concurrent run reuses the images instead of replacing them.
-        let lock = fs::File::create(dir.with_extension("images-lock"))?;
-        if lock.try_lock().is_ok() {
-            sh(&format!("rm -rf {0} && {script} {0}", dir.display())).context("make images")?;
-            lock.unlock()?;
-        }
-        lock.lock_shared()?;
-        let _ = LAYOUT.set((dir.join("oci"), lock));
+    static LAYOUT: OnceLock<PathBuf> = OnceLock::new();
+    if let Some(layout) = LAYOUT.get() {
+        return Ok(layout);
     }
-    LAYOUT.get().map(|(path, _)| path.as_path()).context("the image layout is not initialized")
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/images.sh");
+    let mut inputs = DefaultHasher::new();
+    fs::read(script)?.hash(&mut inputs);
+    for program in ["/bin/busybox", "/usr/bin/curl", "/usr/sbin/nginx"] {
+        fs::metadata(program)
+            .with_context(|| format!("read {program}: run `make tools`"))?
+            .modified()?
+            .hash(&mut inputs);
+    }
+    let test_binary = env::current_exe().context("find this test's own file")?;
+    let dir = test_binary.with_file_name(format!("images-{:016x}", inputs.finish()));
+    // One test builds the images while the others wait.
+    let lock = fs::File::create(dir.with_extension("lock"))?;
+    lock.lock()?;
+    if !dir.exists() {
+        let line = format!("rm -rf {0}.new && {script} {0}.new && mv {0}.new {0}", dir.display());
+        sh(&line).context("make images")?;
+    }
+    Ok(LAYOUT.get_or_init(|| dir.join("oci")))
 }

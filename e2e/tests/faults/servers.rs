@@ -5,7 +5,6 @@ use std::{
     os::unix::process::ExitStatusExt,
     path::PathBuf,
     process::{Child, Command, ExitStatus, Output, Stdio},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -34,9 +33,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 const FAILED_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of log lines to print.
 const TAIL_LINES: usize = 30;
-
-/// Serializes the tests, because two CPUs run only one cluster well.
-static CLUSTER_LOCK: Mutex<()> = Mutex::new(());
 
 pub struct Server {
     pub name: String,
@@ -229,7 +225,6 @@ pub struct Servers {
     token: String,
     _directory: Directory,
     _network: Network,
-    _lock: MutexGuard<'static, ()>,
 }
 
 impl Servers {
@@ -244,7 +239,6 @@ impl Servers {
 
     /// Creates all hosts, and starts only the first server.
     pub fn start_first(test: &str, count: usize) -> Result<Servers> {
-        let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let mut network = Network::new(test)?;
         // The name is fixed per test, so that the next run cleans up after an aborted one.
         let directory = Directory(std::env::temp_dir().join(format!("m8s-{test}")));
@@ -277,7 +271,6 @@ impl Servers {
             token: String::new(),
             _directory: directory,
             _network: network,
-            _lock: lock,
         };
         wait("first server that is ready", READY_TIMEOUT, || servers.ready(0).map(Some))?;
         if count > 1 {

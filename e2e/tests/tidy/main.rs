@@ -46,6 +46,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     ("node", "node", &["api", "client", "ingress", "input", "netdata", "shared", "tls-verify"]),
     ("node/ingress", "ingress", &["api", "client", "netdata", "shared", "tls-verify"]),
     ("netdata", "netdata", &["api", "client", "input", "shared"]),
+    ("lib/workspace-hack", "workspace-hack", &[]),
     ("e2e", "e2e", &[]),
 ];
 
@@ -68,16 +69,44 @@ fn files(path: &Path, extension: &str) -> Vec<PathBuf> {
         .collect()
 }
 
+/// Returns the lines of one table of a manifest, without comments.
+fn table(folder: &str, name: &str) -> Vec<String> {
+    let manifest = fs::read_to_string(root().join(folder).join("Cargo.toml")).expect("a manifest");
+    let lines = manifest.lines().skip_while(|line| *line != format!("[{name}]")).skip(1);
+    let lines = lines.take_while(|line| !line.starts_with('['));
+    lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned).collect()
+}
+
+fn key(line: &str) -> &str {
+    line.split(['.', ' ', '=']).next().unwrap_or_default()
+}
+
+/// Otherwise `cargo test -p NAME` compiles libraries again, with other features than the workspace's.
+#[test]
+fn every_crate_is_tested_with_the_same_library_features() {
+    let hack = "lib/workspace-hack";
+    let listed = [table(hack, "dependencies"), table(hack, "build-dependencies")].concat();
+    let libraries = table(".", "workspace.dependencies");
+    assert!(!libraries.is_empty());
+    for library in libraries.iter().filter(|line| !line.contains("path =")).map(|line| key(line)) {
+        assert!(listed.iter().any(|line| key(line) == library), "add {library} to {hack}/Cargo.toml");
+    }
+    for (folder, name, _) in ALLOWED_DEPENDENCIES.iter().filter(|(folder, ..)| *folder != hack) {
+        let for_tests = table(folder, "dev-dependencies");
+        assert!(for_tests.iter().any(|line| key(line) == "workspace-hack"), "{name} must test with workspace-hack");
+        for line in [table(folder, "dependencies"), table(folder, "build-dependencies"), for_tests].concat() {
+            assert!(line.ends_with(".workspace = true"), "{name}: declare `{line}` in the root Cargo.toml");
+        }
+    }
+}
+
 #[test]
 fn crates_have_only_allowed_dependencies() {
     let workspace_crates: Vec<&str> = ALLOWED_DEPENDENCIES.iter().map(|(_, name, _)| *name).collect();
     for (folder, name, allowed) in ALLOWED_DEPENDENCIES {
-        let manifest = fs::read_to_string(root().join(folder).join("Cargo.toml")).expect("a manifest");
         // Dev-dependencies are unrestricted.
-        let dependencies =
-            manifest.split("[dependencies]").nth(1).and_then(|d| d.split("\n[").next()).unwrap_or_default();
-        for line in dependencies.lines() {
-            let used = line.split(['.', ' ', '=']).next().unwrap_or_default();
+        for line in table(folder, "dependencies") {
+            let used = key(&line);
             assert!(
                 !workspace_crates.contains(&used) || used == "utils" || allowed.contains(&used),
                 "{name} must not use {used}"

@@ -11,10 +11,9 @@ const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/client-go");
 fn client_go_controllers_work_with_leader_election() -> Result<()> {
     let built = Path::new(env!("CARGO_TARGET_TMPDIR")).join("client-go");
     let built = built.to_str().context("a path in UTF-8")?;
-    // The first build takes minutes, so it yields to other tests. Its flags are those of the other Go builds and of
-    // `go vet`, which share the compiled packages with it.
-    let mut build = Command::new("nice");
-    build.arg(tools::find("go")?).args(["build", "-ldflags=-s -w", "-o", built]).env("CGO_ENABLED", "0");
+    // The flags are those of the other Go builds, which share the compiled packages with this one.
+    let mut build = Command::new(tools::find("go")?);
+    build.args(["build", "-ldflags=-s -w", "-o", built]).env("CGO_ENABLED", "0");
     stdout_of(build.current_dir(CLIENT).output().context("run go")?, "go build")?;
     let cluster = Cluster::start("go", &[])?;
     let mut command = cluster.client_host.command(built);
