@@ -13,8 +13,10 @@ use crate::{
     request::user::{AUTHENTICATED, ISSUER, Identity},
     util::{
         clock,
-        kubeconfig_client::{self, Endpoint, TtlCache},
+        http_client,
+        kubeconfig_client::Endpoint,
         reloadable_file::{self, ConfigFile},
+        ttl_cache::TtlCache,
     },
 };
 
@@ -128,7 +130,7 @@ impl Issuer {
             (_, "MatchAny") | (1, "") => {}
             _ => return Err("issuer.audienceMatchPolicy: with several audiences it must be MatchAny".to_owned()),
         }
-        let http = kubeconfig_client::client(certificate_authority.as_bytes());
+        let http = http_client::with_ca(certificate_authority.as_bytes());
         let http = http.map_err(|error| format!("issuer.certificateAuthority: {error}"))?;
         let discovery = match discovery_url.as_str() {
             "" => format!("{}/.well-known/openid-configuration", url.trim_end_matches('/')),

@@ -1,61 +1,22 @@
-//! HTTP clients for external endpoints named in configuration files (OIDC issuers and kubeconfig webhooks), and a TTL
-//! cache for their responses.
+//! The client for a webhook that a kubeconfig describes: authentication, authorization or audit.
 
-use std::{collections::HashMap, error::Error, hash::Hash, path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
-use api::json::{items, non_empty_str, str_field};
-use base64::{Engine, prelude::BASE64_STANDARD};
-use input::Numbers;
-use parking_lot::Mutex;
+use input::kubeconfig::{self, Cluster, Kubeconfig, User};
 use reqwest::{Client, RequestBuilder, Url};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use serde::Serialize;
 use serde_json::Value;
-use tokio::time::Instant;
 
 use crate::util::{
-    clock,
+    http_client::{self, fetch_json, reason},
     tls::{self, ClientIdentity},
 };
 
-const MAX_RESPONSE_BYTES: usize = 1 << 20;
-const MAX_CACHE_ENTRIES: usize = 4096;
-
-/// Builds a client that trusts these PEM certificates, or the system's if there are none.
-pub fn client(ca_pem: &[u8]) -> Result<Client, String> {
-    build((*tls::config(ca_pem, None)?).clone())
-}
-
-fn build(tls: rustls::ClientConfig) -> Result<Client, String> {
-    let client = Client::builder().tls_backend_preconfigured(tls).user_agent("minik8s");
-    client.build().map_err(|error| reason(&error))
-}
-
-/// Sends a request and parses its JSON response.
-pub async fn fetch_json(request: RequestBuilder, timeout: Duration) -> Result<Value, String> {
-    let response = request.timeout(timeout).send().await.and_then(reqwest::Response::error_for_status);
-    let mut response = response.map_err(|error| reason(&error))?;
-    let mut bytes = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| reason(&error))? {
-        bytes.extend_from_slice(&chunk);
-        if bytes.len() > MAX_RESPONSE_BYTES {
-            return Err(format!("the response exceeds {MAX_RESPONSE_BYTES} bytes"));
-        }
-    }
-    serde_json::from_slice(&bytes).map_err(|error| format!("the response is not valid JSON: {error}"))
-}
-
-/// Returns the root cause; the outer errors only say that the request failed.
-fn reason(error: &reqwest::Error) -> String {
-    if error.is_timeout() {
-        return "request timed out".to_owned();
-    }
-    let mut cause: &dyn Error = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
-    }
-    cause.to_string()
-}
+const REFUSED_USER_FIELDS: [&str; 3] = ["exec", "auth-provider", "username"];
 
 /// A webhook endpoint from a kubeconfig.
 pub struct Endpoint {
@@ -67,50 +28,36 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
+    /// Reads the current context, which needs no user. Relative paths are relative to the working directory.
     pub fn read(kubeconfig: &str) -> Result<Endpoint, String> {
-        let config = input::document(kubeconfig).and_then(|document| document.to_value_with(Numbers::Strings));
-        let config = config.map_err(|error| error.to_string())?;
-        let find_entry = |list: &str, field: &str, name: &str| {
-            let found = items(&config, list).iter().find(|entry| str_field(entry, "name") == name);
-            found.map(|entry| entry[field].clone()).ok_or_else(|| format!("{list}: no entry is named {name:?}"))
-        };
-        let context = find_entry("contexts", "context", str_field(&config, "current-context"))?;
-        let cluster = find_entry("clusters", "cluster", str_field(&context, "cluster"))?;
-        let user = match str_field(&context, "user") {
-            "" => Value::Null,
-            name => find_entry("users", "user", name)?,
-        };
-        if let Some(method) =
-            ["exec", "auth-provider", "username"].into_iter().find(|method| user.get(method).is_some())
-        {
-            return Err(format!("users: {method} is not supported: use a token or a certificate"));
-        }
-        // The URL may contain a password, so errors do not quote it.
-        let url: Url = str_field(&cluster, "server").parse().map_err(|error| format!("clusters: server: {error}"))?;
-        if url.scheme() != "https" {
-            return Err("clusters: server: it must be https://".to_owned());
-        }
-        let identity = client_certificate(&user)?;
-        let tls = match cluster["insecure-skip-tls-verify"] == true {
-            true => tls::insecure_config(identity)?,
-            false => tls::config(&pem(&cluster, "certificate-authority")?, identity)?,
-        };
-        let token = match non_empty_str(&user, "tokenFile") {
-            Some(path) => {
-                let text = input::read(path.as_ref()).map_err(|error| format!("{path}: {error}"))?;
-                Some(input::first_line(&text).to_owned())
+        let config = Kubeconfig::parse(kubeconfig, Path::new("")).map_err(|error| error.to_string())?;
+        let context = config.context(config.current_context().unwrap_or_default()).map_err(describe)?;
+        let cluster = config.cluster(context.cluster).map_err(describe)?;
+        let url = https_url(&cluster)?;
+        let mut files = cluster.files();
+        let mut credentials = Credentials::default();
+        let mut unused_fields = cluster.unsupported_fields();
+        if !context.user.is_empty() {
+            let user = config.user(context.user).map_err(describe)?;
+            credentials = Credentials::read(&user)?;
+            files.extend(user.files());
+            unused_fields.extend(user.unsupported_fields());
+            if user.impersonates() {
+                unused_fields.push("as");
             }
-            None => non_empty_str(&user, "token").map(str::to_owned),
+        }
+        let tls = if cluster.skips_tls_verify() {
+            tls::insecure_config(credentials.identity)?
+        } else {
+            let ca_pem = cluster.certificate_authority().map_err(describe)?;
+            tls::config(&ca_pem.unwrap_or_default(), credentials.identity)?
         };
-        let file_fields = [
-            (&cluster, "certificate-authority"),
-            (&user, "client-certificate"),
-            (&user, "client-key"),
-            (&user, "tokenFile"),
-        ];
-        let files =
-            file_fields.iter().filter_map(|(section, name)| non_empty_str(section, name)).map(PathBuf::from).collect();
-        Ok(Endpoint { http: build((*tls).clone())?, url, token, files })
+        // An error would keep a server with such a file from starting after an upgrade.
+        for field in unused_fields {
+            let webhook = without_credentials(&url);
+            tracing::warn!(field, webhook, "a field of a webhook's kubeconfig is not supported, and has no effect");
+        }
+        Ok(Endpoint { http: http_client::with_tls((*tls).clone())?, url, token: credentials.token, files })
     }
 
     fn post(&self, body: &impl Serialize) -> RequestBuilder {
@@ -137,58 +84,52 @@ impl Endpoint {
     }
 }
 
-/// Reads a PEM field, inline or from its file.
-fn pem(section: &Value, name: &str) -> Result<Vec<u8>, String> {
-    match (non_empty_str(section, &format!("{name}-data")), non_empty_str(section, name)) {
-        (Some(data), _) => {
-            let bytes = BASE64_STANDARD.decode(data).map_err(|_| format!("{name}-data: not valid base64"))?;
-            Ok(input::to_utf8(&bytes).map_err(|error| format!("{name}-data: {error}"))?.into_owned())
+#[derive(Default)]
+struct Credentials {
+    identity: ClientIdentity,
+    token: Option<String>,
+}
+
+impl Credentials {
+    fn read(user: &User<'_>) -> Result<Credentials, String> {
+        if let Some(field) = REFUSED_USER_FIELDS.into_iter().find(|field| user.has_key(field)) {
+            return Err(format!("users: {field} is not supported: use a token or a certificate"));
         }
-        (None, Some(path)) => input::read_bytes(path.as_ref()).map_err(|error| format!("{name} {path}: {error}")),
-        (None, None) => Ok(Vec::new()),
+        let identity = client_certificate(user)?;
+        let token = match user.token_file() {
+            Some(path) => {
+                let text = input::read(&path).map_err(|error| format!("tokenFile {}: {error}", path.display()))?;
+                Some(input::first_line(&text).to_owned())
+            }
+            None => user.token().map(str::to_owned),
+        };
+        Ok(Credentials { identity, token })
     }
 }
 
-fn client_certificate(user: &Value) -> Result<ClientIdentity, String> {
-    let (certificate, key) = (pem(user, "client-certificate")?, pem(user, "client-key")?);
+fn client_certificate(user: &User<'_>) -> Result<ClientIdentity, String> {
+    let certificate = user.client_certificate().map_err(describe)?.unwrap_or_default();
+    let key = user.client_key().map_err(describe)?.unwrap_or_default();
     if certificate.is_empty() && key.is_empty() {
         return Ok(None);
     }
     let certificate =
         CertificateDer::from_pem_slice(&certificate).map_err(|_| "client-certificate: not a PEM certificate")?;
-    Ok(Some((
-        certificate,
-        PrivateKeyDer::from_pem_slice(&key).map_err(|_| "client-key: not an unencrypted PEM private key")?,
-    )))
+    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|_| "client-key: not an unencrypted PEM private key")?;
+    Ok(Some((certificate, key)))
 }
 
-/// A bounded cache. Each entry is stored with its expiry time.
-pub struct TtlCache<K, A>(Mutex<HashMap<K, (Instant, A)>>);
-
-impl<K, A> Default for TtlCache<K, A> {
-    fn default() -> Self {
-        Self(Mutex::default())
+/// The URL may contain a password, so errors do not quote it.
+fn https_url(cluster: &Cluster<'_>) -> Result<Url, String> {
+    let url = Url::parse(cluster.server().unwrap_or_default()).map_err(|error| format!("clusters: server: {error}"))?;
+    if url.scheme() != "https" {
+        return Err("clusters: server: it must be https://".to_owned());
     }
+    Ok(url)
 }
 
-impl<K: Eq + Hash, A: Clone> TtlCache<K, A> {
-    pub fn get(&self, key: &K) -> Option<A> {
-        let entries = self.0.lock();
-        entries.get(key).filter(|(expires_at, _)| clock::instant() < *expires_at).map(|(_, response)| response.clone())
-    }
-
-    pub fn put(&self, key: K, response: A, ttl: Duration) {
-        let mut entries = self.0.lock();
-        let now = clock::instant();
-        if entries.len() >= MAX_CACHE_ENTRIES {
-            entries.retain(|_, (expires_at, _)| now < *expires_at);
-        }
-        // Still full of unexpired entries: drop them all, so that the new one can be cached.
-        if entries.len() >= MAX_CACHE_ENTRIES {
-            entries.clear();
-        }
-        entries.insert(key, (now + ttl, response));
-    }
+fn describe(error: kubeconfig::Error) -> String {
+    utils::with_causes(&error)
 }
 
 /// Drops the user, password and query, any of which may be a secret.
@@ -204,5 +145,24 @@ mod tests {
     fn errors_quote_no_credentials() {
         let url = "https://user:secret@hook.example:8443/review?token=secret".parse().unwrap();
         assert_eq!(without_credentials(&url), "https://hook.example:8443/review");
+    }
+
+    #[test]
+    fn refuses_plain_http_and_unsupported_credentials() {
+        for (server, user, expected) in [
+            ("http://ann:hunter2@hook.example", "token: hunter2", "clusters: server: it must be https://"),
+            ("https://hook.example", "exec: null", "users: exec is not supported"),
+            ("https://hook.example", "username: ann, password: hunter2", "users: username is not supported"),
+            ("https://hook.example", "client-key-data: a2V5", "client-certificate: not a PEM certificate"),
+            ("https://hook.example", "token: hunter2, tokenFile: no-such-file", "tokenFile no-such-file: "),
+        ] {
+            let kubeconfig = format!(
+                "contexts: [{{context: {{cluster: c, user: u}}}}]\n\
+                 clusters: [{{name: c, cluster: {{server: '{server}'}}}}]\n\
+                 users: [{{name: u, user: {{{user}}}}}]"
+            );
+            let error = Endpoint::read(&kubeconfig).err().expect("an error");
+            assert!(error.starts_with(expected) && !error.contains("hunter2"), "{error}");
+        }
     }
 }

@@ -1,9 +1,10 @@
 //! The reader for files that people write: manifests, configuration, kubeconfigs, tokens and PEM files.
 //!
-//! - [`read`], [`read_bytes`]: a file to UTF-8, with a size limit. The only I/O in this crate.
+//! - [`read`], [`read_bytes`]: a file to UTF-8, with a size limit. All I/O goes through them.
 //! - [`decode`], [`to_utf8`]: bytes to UTF-8, without a byte order mark
 //! - [`document`], [`documents`]: YAML or JSON text to [`Node`]s, which know their lines
 //! - [`Node::to_value`]: the JSON that kubectl would send; [`Node::deserialize`]: a typed configuration
+//! - [`kubeconfig`]: the contexts, clusters and users of kubeconfig files
 //!
 //! Invariant: an [`Error`] gives the line, the field and the cause, but never a value, which may be a password. The
 //! caller adds the file name.
@@ -11,6 +12,7 @@
 mod de;
 mod error;
 mod file;
+pub mod kubeconfig;
 mod node;
 mod scalar;
 mod text;

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::{
     authn::jwt::Jwt,
-    util::{clock, kubeconfig_client},
+    util::{clock, http_client},
 };
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,7 +64,7 @@ impl Keys {
 
     async fn fetch(&self) -> Result<Vec<Key>, String> {
         let get = async |url: &str| {
-            let response = kubeconfig_client::fetch_json(self.http.get(url), FETCH_TIMEOUT).await;
+            let response = http_client::fetch_json(self.http.get(url), FETCH_TIMEOUT).await;
             response.map_err(|error| format!("Get \"{url}\": {error}"))
         };
         let discovery = get(&self.discovery_url).await?;
