@@ -18,4 +18,4 @@ pub mod source;
 mod tests;
 mod warnings;
 
-pub use object::{CRD, ObjectId, group_kind};
+pub use object::{CRD, ObjectId, group_kind, served_kind};

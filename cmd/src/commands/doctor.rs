@@ -2,7 +2,6 @@
 
 mod attachments;
 mod bundle;
-mod discovery;
 mod listeners;
 mod objects;
 mod print;
@@ -16,7 +15,10 @@ use std::{io::Write, process::ExitCode};
 use anyhow::{Context, Result};
 use doctor::{Cluster, Report, Scope, Skipped};
 
-use self::{bundle::Bundle, discovery::Discovery, reader::Reader};
+use self::{
+    bundle::Bundle,
+    reader::{Discovery, Reader},
+};
 use crate::{
     cli::flags::{Output, doctor::Doctor},
     util::admin_client::AdminClient,
@@ -25,7 +27,8 @@ use crate::{
 pub async fn run(flags: Doctor) -> Result<ExitCode> {
     let admin = AdminClient::for_user(&flags.server)?;
     let bundle = flags.bundle.as_deref().map(Bundle::create).transpose()?;
-    let (reader, mut cluster) = (Reader::new(&admin), Cluster::default());
+    let reader = Reader::new(&admin);
+    let mut cluster = Cluster::default();
     cluster.servers.snapshot_times = servers::snapshot_times(&admin, &flags.server);
     let outcome = examine(&reader, cluster, flags.namespace.as_deref(), flags.target.as_deref()).await?;
     let text = match flags.output {
@@ -70,7 +73,8 @@ async fn examine(
             }
             Err(error) => {
                 // A leader takes a few seconds to notice that it has lost its quorum.
-                (cluster, skipped) = (Cluster::default(), Vec::new());
+                cluster = Cluster::default();
+                skipped.clear();
                 if servers::collect(reader, &mut cluster, &mut skipped).await? {
                     return Err(error);
                 }
@@ -88,7 +92,7 @@ async fn examine_objects(
     namespace: Option<&str>,
     target: Option<&str>,
 ) -> Result<Outcome> {
-    let discovery = Discovery::fetch(reader).await?;
+    let discovery = Discovery::aggregated(reader).await?;
     let scope = target::resolve(reader, &discovery, namespace, target).await?;
     let mut skipped = objects::collect(reader, &discovery, &scope, cluster).await?;
     skipped.extend(listeners::collect(reader, &scope, cluster).await);

@@ -20,6 +20,7 @@ use crate::{
         cluster::Cluster,
         plan::{Action, Plan, Step, Target},
         report::{self, count},
+        served_kind,
         source::{self, Source},
     },
     util::admin_client::AdminClient,
@@ -88,9 +89,9 @@ async fn observe(cluster: &Cluster, plan: &Plan) -> Result<Target> {
     let planned: BTreeSet<_> = plan.steps.iter().map(Step::version_kind).collect();
     let mut target = Target::default();
     for resource in &cluster.resources {
-        let version_kind = (resource.api_version.clone(), resource.kind.clone());
-        let is_class = classes::REFERENCES.iter().any(|(kind, _)| *kind == resource.group_kind());
-        if planned.contains(&version_kind) || (is_class && resource.api_version.ends_with("/v1")) {
+        let version_kind = (resource.api_version(), resource.kind.to_string());
+        let is_class = classes::REFERENCES.iter().any(|(kind, _)| *kind == served_kind(resource));
+        if planned.contains(&version_kind) || (is_class && resource.version == "v1") {
             let objects = cluster.list(resource, "").await?;
             target.objects.extend(objects.into_iter().map(|object| (ObjectId::of(&object), object)));
         }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use api::{json::str_field, meta};
+use api::{json::str_field, meta, resource::ApiResource};
 use serde_json::Value;
 
 pub type GroupKind<'a> = (&'a str, &'a str);
@@ -40,6 +40,11 @@ impl fmt::Display for ObjectId {
 /// Returns the type of an object or of an owner reference.
 pub fn group_kind(object: &Value) -> GroupKind<'_> {
     (str_field(object, "apiVersion").split_once('/').map_or("", |(group, _)| group), str_field(object, "kind"))
+}
+
+/// Returns the type of a resource's objects.
+pub fn served_kind(resource: &ApiResource) -> GroupKind<'_> {
+    (&resource.group, &resource.kind)
 }
 
 /// Returns the type that a CRD defines.

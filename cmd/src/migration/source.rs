@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use api::json::{items, str_field};
+use api::{
+    json::{items, str_field},
+    resource::ApiResource,
+};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
 use super::{
-    cluster::{Cluster, Resource, status_of},
-    object::{CRD, defined_kind, group_kind},
+    cluster::Cluster,
+    object::{CRD, defined_kind, group_kind, served_kind},
     scope, select,
 };
-use crate::cli::output::one_line;
+use crate::{cli::output::one_line, util::admin_client::status_of};
 
 #[derive(Default)]
 pub struct Source {
@@ -26,9 +29,9 @@ impl Source {
     pub async fn read(cluster: &Cluster, namespaces: &[String]) -> Result<Source> {
         let mut source = Source::default();
         // The metrics APIs store nothing.
-        let unavailable = cluster.unavailable.iter().filter(|(version, _)| !version.contains("metrics.k8s.io/"));
-        source.unread.extend(unavailable.map(|(_, error)| one_line(error)));
-        if let Some(definitions) = cluster.resources.iter().find(|resource| resource.group_kind() == CRD) {
+        let unavailable = cluster.unavailable.iter().filter(|it| !it.api_version.contains("metrics.k8s.io/"));
+        source.unread.extend(unavailable.map(|it| one_line(&it.error)));
+        if let Some(definitions) = cluster.resources.iter().find(|resource| served_kind(resource) == CRD) {
             source.list(cluster, definitions, "").await?;
         }
         for name in namespaces {
@@ -36,9 +39,9 @@ impl Source {
             source.objects.push(found.with_context(|| format!("--namespace: the source has no namespace {name}"))?);
         }
         for resource in choose_versions(&cluster.resources, &source.objects) {
-            if namespaces.is_empty() || (!resource.is_namespaced && scope::can_be_needed(resource.group_kind())) {
+            if namespaces.is_empty() || (!resource.namespaced && scope::can_be_needed(served_kind(resource))) {
                 source.list(cluster, resource, "").await?;
-            } else if resource.is_namespaced {
+            } else if resource.namespaced {
                 for name in namespaces {
                     source.list(cluster, resource, name).await?;
                 }
@@ -47,7 +50,7 @@ impl Source {
         Ok(source)
     }
 
-    async fn list(&mut self, cluster: &Cluster, resource: &Resource, namespace: &str) -> Result<()> {
+    async fn list(&mut self, cluster: &Cluster, resource: &ApiResource, namespace: &str) -> Result<()> {
         match cluster.list(resource, namespace).await {
             Ok(objects) => self.objects.extend(objects),
             Err(error) => match status_of(&error) {
@@ -69,13 +72,13 @@ pub fn namespace(name: &str) -> Value {
 
 /// Picks one version of each kind to read. For a custom resource that is the storage version, which the target accepts
 /// before the conversion webhook runs.
-fn choose_versions<'a>(resources: &'a [Resource], objects: &[Value]) -> Vec<&'a Resource> {
+fn choose_versions<'a>(resources: &'a [ApiResource], objects: &[Value]) -> Vec<&'a ApiResource> {
     let mut chosen = BTreeMap::new();
-    for resource in resources.iter().filter(|it| it.group_kind() != CRD && !select::is_cluster_state(it.group_kind())) {
-        let kind = resource.group_kind();
+    for resource in resources.iter().filter(|it| served_kind(it) != CRD && !select::is_cluster_state(served_kind(it))) {
+        let kind = served_kind(resource);
         let crd = objects.iter().find(|object| group_kind(object) == CRD && defined_kind(object) == kind);
         let stored = crd.and_then(|crd| items(&crd["spec"], "versions").iter().find(|it| it["storage"] == true));
-        let is_stored = stored.map(|it| str_field(it, "name")) == resource.api_version.rsplit('/').next();
+        let is_stored = stored.is_some_and(|it| str_field(it, "name") == resource.version);
         if is_stored || !chosen.contains_key(&kind) {
             chosen.insert(kind, resource);
         }

@@ -52,6 +52,11 @@ pub struct RequestError {
     message: String,
 }
 
+/// Returns the status with which the server refused a request.
+pub fn status_of(error: &anyhow::Error) -> Option<StatusCode> {
+    error.downcast_ref::<RequestError>()?.status
+}
+
 impl AdminClient {
     pub fn new(context: KubeContext) -> Result<AdminClient> {
         let client = build_client(&context, Transport::Requests)?;
@@ -66,7 +71,8 @@ impl AdminClient {
     /// Creates a client for the cluster and the user that kubectl would use, or fails.
     pub fn for_user(flags: &UserCluster) -> Result<AdminClient> {
         let files = lookup::for_user(flags)?;
-        let (context, files) = (KubeContext::load(&files, flags.context.as_deref())?, kube_context::display(&files));
+        let context = KubeContext::load(&files, flags.context.as_deref())?;
+        let files = kube_context::display(&files);
         if let Some(field) = context.unsupported_field {
             bail!(
                 "cannot use {files}: `{field}` is not supported: select a context without it, \
@@ -82,7 +88,8 @@ impl AdminClient {
 
     /// Creates a client with a node's certificate.
     pub fn as_node(identity: &node::registration::bootstrap::Identity, server: &str) -> Result<AdminClient> {
-        let (ca_pem, identity_pem) = (Some(identity.ca.as_bytes().to_vec()), Some(identity.pem()));
+        let ca_pem = Some(identity.ca.as_bytes().to_vec());
+        let identity_pem = Some(identity.pem());
         AdminClient::new(KubeContext { server: server.to_owned(), ca_pem, identity_pem, ..KubeContext::default() })
     }
 

@@ -103,8 +103,8 @@ fn decode_metadata_list(list: &[u8]) -> serde_json::Result<List<Metadata>> {
     Ok(List { items, revision: parse_revision(metadata.resource_version.as_deref()) })
 }
 
-/// Returns the path of a collection, or of one object.
-fn resource_path<'a>(kind: &'a ApiResource, namespace: &'a str, name: &'a str) -> ResourcePath<'a> {
+/// Returns the path of one object, or of a collection if `name` is empty. An empty `namespace` means all.
+pub fn resource_path<'a>(kind: &'a ApiResource, namespace: &'a str, name: &'a str) -> ResourcePath<'a> {
     let namespace = if kind.namespaced { namespace } else { "" };
     ResourcePath { group: &kind.group, version: &kind.version, namespace, plural: &kind.plural, name }
 }

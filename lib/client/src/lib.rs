@@ -4,6 +4,7 @@
 //! - Informers: [`cache`] (typed, one per kind and client), [`informer`] (type-erased), `indexer`, `watch`,
 //!   `type_info`, [`checked_cache`] (readable only once synced)
 //! - Kinds known at run time: [`dynamic`], `partial_metadata`
+//! - Any Kubernetes API server, for commands: [`discovery`], [`api_reader`] (paged lists)
 //! - Decoding: [`decode`], [`decode_errors`]
 //! - [`object`]: keys, and accessors for any object's metadata
 //! - [`events`]: the Event recorder
@@ -18,10 +19,12 @@
 
 mod client;
 
+pub mod api_reader;
 pub mod cache;
 pub mod checked_cache;
 pub mod decode;
 pub mod decode_errors;
+pub mod discovery;
 pub mod dynamic;
 pub mod error;
 pub mod events;
@@ -37,10 +40,12 @@ mod type_info;
 mod watch;
 pub mod watchdog;
 
+pub use api_reader::ApiReader;
 pub use cache::{Cache, CacheUpdate, Subscription};
 pub use checked_cache::{CheckedCache, NotSynced};
 pub use client::{Client, HttpsClient, RequestContent};
 pub use decode::Undecodable;
+pub use discovery::Discovery;
 pub use dynamic::DynamicEvent;
 pub use error::{Error, Result};
 pub use failover::ApiServers;

@@ -1,11 +1,13 @@
 //! Adds log lines and key names to the evidence of findings.
 
 use anyhow::Result;
+use client::request::{ResourcePath, with_query};
 use doctor::{Attachment, Finding, Skipped};
 use futures_util::future::join_all;
 use serde_json::Value;
 
-use super::reader::{JSON, Reader, encode, reason, relayed, status_of};
+use super::reader::{JSON, Reader, reason, relayed};
+use crate::util::admin_client::status_of;
 
 /// More findings than anyone reads at once.
 const MAX_ATTACHMENTS: usize = 30;
@@ -24,14 +26,16 @@ pub async fn fetch(reader: &Reader, findings: &mut [Finding]) -> Option<Skipped>
 
 async fn attach(reader: &Reader, finding: &mut Finding) -> Result<()> {
     let object = &finding.object;
-    let namespace = format!("/api/v1/namespaces/{}", encode(object.namespace.as_deref().unwrap_or_default()));
+    let namespace = object.namespace.as_deref().unwrap_or_default();
     match &finding.attachment {
         Some(Attachment::Log { pod, container, previous }) => {
-            let path = format!(
-                "{namespace}/pods/{}/log?container={}&tailLines={LOG_LINES}&limitBytes={MAX_LOG_BYTES}",
-                encode(pod),
-                encode(container)
-            );
+            let pod = ResourcePath { group: "", version: "v1", namespace, plural: "pods", name: pod };
+            let query = [
+                ("container", container.clone()),
+                ("tailLines", LOG_LINES.to_string()),
+                ("limitBytes", MAX_LOG_BYTES.to_string()),
+            ];
+            let path = with_query(format!("{pod}/log"), &query);
             let log = match reader.get(&format!("{path}&previous={previous}"), "*/*", "read a log").await {
                 Ok(log) if *previous || !log.is_empty() => log,
                 Err(error) if status_of(&error) != Some(reqwest::StatusCode::BAD_REQUEST) => return Err(error),
@@ -45,7 +49,9 @@ async fn attach(reader: &Reader, finding: &mut Finding) -> Result<()> {
             finding.evidence.extend(lines.map(|line| format!("log: {}", shorten(&line.replace('\t', "  ")))));
         }
         Some(Attachment::Keys) => {
-            let path = format!("{namespace}/{}s/{}", object.kind.to_lowercase(), encode(&object.name));
+            let plural = format!("{}s", object.kind.to_lowercase());
+            let path =
+                ResourcePath { group: "", version: "v1", namespace, plural: &plural, name: &object.name }.to_string();
             let content: Value = serde_json::from_slice(&reader.get(&path, JSON, "read keys").await?)?;
             let maps = ["data", "binaryData"].into_iter().filter_map(|field| content[field].as_object());
             let keys = maps.flat_map(|map| map.keys().map(String::as_str)).collect::<Vec<_>>().join(", ");

@@ -1,11 +1,12 @@
 //! Asks nodes whether pods listen on their Services' target ports. No packet is sent to a pod.
 
 use anyhow::Result;
+use client::request::{ResourcePath, with_query};
 use doctor::{Cluster, Listener, ListenerQuery, Scope, Skipped};
 use futures_util::future::join_all;
 use netdata::trace::TraceResult;
 
-use super::reader::{JSON, Reader, encode, reason, relayed};
+use super::reader::{JSON, Reader, reason, relayed};
 
 /// Each query costs a node a few milliseconds.
 const MAX_QUERIES: usize = 200;
@@ -16,7 +17,8 @@ pub async fn collect(reader: &Reader, scope: &Scope, cluster: &mut Cluster) -> O
     queries.truncate(MAX_QUERIES);
     let requests: Vec<_> = queries.iter().map(|query| relayed(ask(reader, query))).collect();
     let results = join_all(requests).await;
-    let (mut unchecked, mut why) = (total, format!("one run checks {MAX_QUERIES}; use -n"));
+    let mut unchecked = total;
+    let mut why = format!("one run checks {MAX_QUERIES}; use -n");
     for (query, result) in queries.into_iter().zip(results) {
         match result {
             Ok(listener) => {
@@ -32,7 +34,9 @@ pub async fn collect(reader: &Reader, scope: &Scope, cluster: &mut Cluster) -> O
 
 /// Returns `None` if the trace fails for another reason, as when the pod has just gone.
 async fn ask(reader: &Reader, ListenerQuery { node, ip, port, protocol }: &ListenerQuery) -> Result<Option<Listener>> {
-    let path = format!("/api/v1/nodes/{}/proxy/trace?to={}&port={port}&protocol={protocol}", encode(node), encode(ip));
+    let node = ResourcePath { group: "", version: "v1", namespace: "", plural: "nodes", name: node };
+    let query = [("to", ip.clone()), ("port", port.to_string()), ("protocol", protocol.clone())];
+    let path = with_query(format!("{node}/proxy/trace"), &query);
     let trace: TraceResult = serde_json::from_slice(&reader.get(&path, JSON, "query a node").await?)?;
     Ok(match trace.failure {
         None => Some(Listener::Listening),

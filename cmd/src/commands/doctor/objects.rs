@@ -3,14 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::Result;
+use api::resource::ApiResource;
 use doctor::{Cluster, Coverage, Load, Resource, Scope, Skipped};
 use futures_util::future::join_all;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 
-use super::{
-    discovery::{ApiResource, Discovery},
-    reader::{Reader, is_forbidden, reason, relayed},
-};
+use super::reader::{Discovery, Reader, is_forbidden, reason, relayed};
 
 /// Custom resources can be large and many, and only two general rules read them.
 const MAX_CUSTOM_OBJECTS: usize = 500;
@@ -24,7 +22,9 @@ pub async fn collect(
     scope: &Scope,
     cluster: &mut Cluster,
 ) -> Result<Vec<Skipped>> {
-    let (mut loads, mut listed, mut unread) = (Vec::new(), HashSet::new(), Unread::new());
+    let mut loads = Vec::new();
+    let mut listed = HashSet::new();
+    let mut unread = Unread::new();
     for (resource, table) in cluster.tables() {
         // The Gateway API is optional.
         let Some(api) = discovery.by_kind(resource.api_version, resource.kind) else { continue };
@@ -50,8 +50,13 @@ pub async fn collect(
             }
         }
     }
-    let others =
-        discovery.resources.iter().filter(|api| api.is_stored && listed.insert((&api.group, &api.kind))).collect();
+    // Only stored objects can be deleted, unlike reviews and metrics.
+    let mut others = Vec::new();
+    for api in discovery.with_verbs(&["delete"]) {
+        if listed.insert((&api.group, &api.kind)) {
+            others.push(api);
+        }
+    }
     collect_others(reader, others, scope, cluster.other_objects(), &mut unread).await;
     Ok(unread.into_iter().map(|(reason, names)| Skipped { check: Vec::from_iter(names).join(", "), reason }).collect())
 }
@@ -80,13 +85,14 @@ async fn collect_others<'a>(
     for api in others {
         let selector = match scope {
             Scope::Object(object) if object.kind == api.kind => format!("metadata.name={}", object.name),
-            _ if kinds::catalog::built_in().by_kind(&api.api_version, &api.kind).is_some() => continue,
+            _ if kinds::catalog::built_in().by_kind(&api.api_version(), &api.kind).is_some() => continue,
             _ => String::new(),
         };
         lists.push(async move {
-            let resource = Resource::new(&api.api_version, &api.kind).only(&selector);
+            let api_version = api.api_version();
+            let resource = Resource::new(&api_version, &api.kind).only(&selector);
             let list = async {
-                match scope.namespace().filter(|_| api.is_namespaced) {
+                match scope.namespace().filter(|_| api.namespaced) {
                     // Objects of other namespaces would use up the limit.
                     Some(namespace) => reader.list(api, resource, Some(namespace), MAX_CUSTOM_OBJECTS).await,
                     None => Ok(reader.list_visible(api, resource, scope, MAX_CUSTOM_OBJECTS).await?.0),
@@ -96,7 +102,8 @@ async fn collect_others<'a>(
         });
     }
     for (api, result) in join_all(lists).await {
-        let resource = Resource::new(&api.api_version, &api.kind);
+        let api_version = api.api_version();
+        let resource = Resource::new(&api_version, &api.kind);
         if result.as_deref().is_ok_and(has_next_page) {
             let reason = format!("only the first {MAX_CUSTOM_OBJECTS} objects were read");
             unread.entry(reason).or_default().insert(&api.plural);

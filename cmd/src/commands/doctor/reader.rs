@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use api::resource::ApiResource;
+use client::{ApiReader, dynamic::resource_path, request::with_query};
 use doctor::{Coverage, Resource, Scope};
 use reqwest::{Method, StatusCode, header::ACCEPT};
+use serde_json::Value;
 use tokio::sync::Semaphore;
 
-use super::discovery::ApiResource;
-use crate::util::admin_client::{AdminClient, RequestError};
+use crate::util::admin_client::{AdminClient, status_of};
 
 /// Leaves a small server room for its other clients.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
@@ -20,6 +22,8 @@ const RELAYED_TIMEOUT: Duration = Duration::from_secs(5);
 pub const JSON: &str = "application/json";
 pub const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
 const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+
+pub type Discovery = client::Discovery<anyhow::Error>;
 
 pub struct Reader {
     pub admin: AdminClient,
@@ -45,9 +49,11 @@ impl Reader {
         namespace: Option<&str>,
         limit: usize,
     ) -> Result<Vec<u8>> {
-        let path = format!("{}?fieldSelector={}&limit={limit}", api.path(namespace), encode(resource.field_selector));
-        self.get(&path, if resource.metadata_only { METADATA_LIST } else { JSON }, &format!("list {}", api.plural))
-            .await
+        let path = resource_path(api, namespace.unwrap_or_default(), "").to_string();
+        let url =
+            with_query(path, &[("fieldSelector", resource.field_selector.to_owned()), ("limit", limit.to_string())]);
+        let accept = if resource.metadata_only { METADATA_LIST } else { JSON };
+        self.get(&url, accept, &format!("list {}", api.plural)).await
     }
 
     /// Lists in all namespaces, since a cause can be outside the scope. If that is forbidden, lists in one.
@@ -59,7 +65,7 @@ impl Reader {
         limit: usize,
     ) -> Result<(Vec<u8>, Coverage)> {
         match self.list(api, resource, None, limit).await {
-            Err(error) if api.is_namespaced && is_forbidden(&error) => {
+            Err(error) if api.namespaced && is_forbidden(&error) => {
                 let namespace = scope.namespace().unwrap_or(self.default_namespace());
                 Ok((self.list(api, resource, Some(namespace), limit).await?, Coverage::Namespace(namespace.to_owned())))
             }
@@ -72,13 +78,21 @@ impl Reader {
     }
 }
 
+impl ApiReader for Reader {
+    type Error = anyhow::Error;
+
+    async fn get_json(&self, url: &str, accept: &str, action: &str) -> Result<Value> {
+        serde_json::from_slice(&self.get(url, accept, action).await?).with_context(|| format!("cannot {action}"))
+    }
+
+    fn status_of(error: &anyhow::Error) -> Option<StatusCode> {
+        status_of(error)
+    }
+}
+
 /// Limits a request to [`RELAYED_TIMEOUT`], including its wait for a turn, so that a batch takes no longer either.
 pub async fn relayed<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::time::timeout(RELAYED_TIMEOUT, request).await.ok().context("no response in time")?
-}
-
-pub fn status_of(error: &anyhow::Error) -> Option<StatusCode> {
-    error.downcast_ref::<RequestError>()?.status
 }
 
 pub fn is_forbidden(error: &anyhow::Error) -> bool {
@@ -93,9 +107,4 @@ pub fn reason(error: &anyhow::Error) -> String {
         None if error.is::<serde_json::Error>() => "the response cannot be decoded".to_owned(),
         None => "no response".to_owned(),
     }
-}
-
-/// Escapes a path segment or a query value.
-pub fn encode(text: &str) -> String {
-    form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
 }

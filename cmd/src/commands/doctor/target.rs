@@ -1,14 +1,14 @@
 //! Resolves `KIND/NAME` and `--namespace`. A mistyped name is an error, so that it is not taken for a healthy object.
 
 use anyhow::{Context, Result, bail, ensure};
+use api::{resource::ApiResource, validation::names};
+use client::dynamic::resource_path;
 use doctor::{Ref, Resource, Scope};
 use reqwest::StatusCode;
 use serde_json::Value;
 
-use super::{
-    discovery::{ApiResource, Discovery},
-    reader::{METADATA, Reader, encode, is_forbidden, status_of},
-};
+use super::reader::{Discovery, METADATA, Reader, is_forbidden};
+use crate::util::admin_client::status_of;
 
 pub fn split(target: &str) -> Result<(&str, &str)> {
     let is_valid =
@@ -20,8 +20,8 @@ pub fn split(target: &str) -> Result<(&str, &str)> {
 }
 
 pub fn check_namespace(name: &str) -> Result<()> {
-    let is_valid = !name.is_empty() && name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-');
-    ensure!(is_valid, "a namespace's name consists of lowercase letters, digits and '-'");
+    let problems = names::dns1123_label(name);
+    ensure!(problems.is_empty(), "a namespace's name {}", problems.join("; "));
     Ok(())
 }
 
@@ -41,14 +41,15 @@ pub(super) async fn resolve(
         .by_name(kind)
         .with_context(|| format!("unknown kind {kind:?} in KIND/NAME: see `kubectl api-resources`"))?;
     let is_namespace = api.group.is_empty() && api.kind == "Namespace";
-    let namespace = api.is_namespaced.then(|| namespace.unwrap_or(reader.default_namespace()));
+    let namespace = api.namespaced.then(|| namespace.unwrap_or(reader.default_namespace()));
     let object = Ref {
-        api_version: api.api_version.clone(),
-        kind: api.kind.clone(),
+        api_version: api.api_version(),
+        kind: api.kind.to_string(),
         namespace: namespace.map(str::to_owned),
         name: name.to_owned(),
     };
-    match reader.get(&format!("{}/{}", api.path(namespace), encode(name)), METADATA, &format!("get {object}")).await {
+    let path = resource_path(api, namespace.unwrap_or_default(), name).to_string();
+    match reader.get(&path, METADATA, &format!("get {object}")).await {
         Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => {
             match other_namespace(reader, api, name).await {
                 Some(other) => bail!("{object} not found, but there is one in another namespace: use -n {other}"),
@@ -64,7 +65,8 @@ pub(super) async fn resolve(
 
 async fn other_namespace(reader: &Reader, api: &ApiResource, name: &str) -> Option<String> {
     let selector = format!("metadata.name={name}");
-    let resource = Resource::new(&api.api_version, &api.kind).metadata().only(&selector);
+    let api_version = api.api_version();
+    let resource = Resource::new(&api_version, &api.kind).metadata().only(&selector);
     let list: Value = serde_json::from_slice(&reader.list(api, resource, None, 0).await.ok()?).ok()?;
     list["items"][0]["metadata"]["namespace"].as_str().map(str::to_owned)
 }

@@ -15,13 +15,13 @@ use crate::{
     cli::output::{escape, one_line},
     migration::{
         CRD,
-        cluster::{Cluster, status_of},
+        cluster::Cluster,
         group_kind,
         order::{self, Stage},
         plan::{Action, FIELD_MANAGER, Step},
         report::count,
     },
-    util::admin_client::RequestError,
+    util::admin_client::{RequestError, status_of},
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -20,8 +20,8 @@ use crate::{
         manifest::{CLAIM, SavedVolume, VOLUME, is_reclaimed, local_handle, node_of, reference},
         node_client::NodeClient,
     },
-    migration::cluster::{Cluster, status_of},
-    util::admin_client::AdminClient,
+    migration::cluster::Cluster,
+    util::admin_client::{AdminClient, status_of},
 };
 
 /// The duration of a node's Lease, in which a running node renews it four times.
