@@ -1,4 +1,14 @@
-//! Finds the kubeconfig that a command uses.
+//! Finds the kubeconfig that a command uses. There are two orders, on purpose:
+//!
+//! | | [`for_user`] | [`for_admin`] |
+//! |---|---|---|
+//! | 1 | `--kubeconfig` | `--kubeconfig` |
+//! | 2 | the server of `--data-dir` or `--name` | the server of `--data-dir` or `--name` |
+//! | 3 | KUBECONFIG, or if that is unset, `~/.kube/config` | this machine's server |
+//! | 4 | this machine's server | the first existing file of KUBECONFIG |
+//!
+//! So on a server whose kubectl points elsewhere, the two select different clusters. `docs/install/cluster-access.md`
+//! tells users so.
 
 use std::{
     env,
@@ -6,12 +16,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, bail, ensure};
 
 use crate::cli::flags::{LocalCluster, UserCluster};
 
-/// Picks the files that kubectl would read, unless a flag selects a cluster. The local server comes last, so that its
-/// admin never replaces a configured user.
+/// For commands that stand beside kubectl, such as `doctor`: they see its cluster, as its user. The local server comes
+/// last, so that its admin never replaces a configured user.
 pub fn for_user(flags: &UserCluster) -> Result<Vec<PathBuf>> {
     if let Some(file) = &flags.kubeconfig {
         return Ok(vec![file.clone()]);
@@ -33,6 +43,34 @@ pub fn for_user(flags: &UserCluster) -> Result<Vec<PathBuf>> {
     Ok(vec![file])
 }
 
+/// For commands that operate a server, such as `token`. The local server comes first, so that a command that runs on a
+/// server never changes the cluster that kubectl happens to point to.
+pub fn for_admin(local_cluster: &LocalCluster, explicit_path: Option<PathBuf>) -> Result<PathBuf> {
+    if let Some(file) = explicit_path {
+        return Ok(file);
+    }
+    let data_dir = local_cluster.data_dir();
+    let local_file = data_dir.join("kubeconfig.yaml");
+    let has_local_file = local_file.try_exists();
+    if matches!(has_local_file, Ok(true)) {
+        return Ok(local_file);
+    }
+    // Never fall back to another cluster if the user selected one.
+    if !local_cluster.is_non_default()
+        && let Some(variable) = env::var_os("KUBECONFIG")
+        && let Some(file) = env::split_paths(&variable).find(|file| file.is_file())
+    {
+        return Ok(file);
+    }
+    let data_dir = data_dir.display();
+    match has_local_file {
+        Ok(_) => {
+            bail!("no server found in {data_dir}: run this on a server, or set --data-dir, --name or --kubeconfig")
+        }
+        Err(error) => bail!("cannot read {data_dir}: {error}. Run this as root, or set --kubeconfig"),
+    }
+}
+
 fn kubectl_files(variable: &OsStr, home: Option<&Path>) -> Result<Vec<PathBuf>> {
     if variable.is_empty() {
         return Ok(home.map(|home| home.join(".kube/config")).into_iter().filter(|file| may_exist(file)).collect());
@@ -45,30 +83,6 @@ fn kubectl_files(variable: &OsStr, home: Option<&Path>) -> Result<Vec<PathBuf>> 
 /// An inaccessible file counts, so that reading it reports the cause.
 fn may_exist(file: &Path) -> bool {
     file.try_exists().unwrap_or(true)
-}
-
-/// Picks the kubeconfig: `--kubeconfig`, then the one in the data directory, then KUBECONFIG.
-pub fn for_admin(local_cluster: &LocalCluster, explicit_path: Option<PathBuf>) -> Result<PathBuf> {
-    let data_dir = local_cluster.data_dir();
-    let data_dir_kubeconfig = data_dir.join("kubeconfig.yaml");
-    match explicit_path {
-        Some(path) => Ok(path),
-        None if data_dir_kubeconfig.exists() => Ok(data_dir_kubeconfig),
-        // KUBECONFIG is a list. Like kubectl, skip files that do not exist.
-        None => env::var_os("KUBECONFIG")
-            // Never fall back to another cluster if the user selected one.
-            .filter(|_| !local_cluster.is_non_default())
-            .and_then(|paths| env::split_paths(&paths).find(|path| path.is_file()))
-            .with_context(|| {
-                let display_path = data_dir.display();
-                match data_dir_kubeconfig.try_exists() {
-                    Ok(_) => format!(
-                        "no server found in {display_path}: run this on a server, or set --data-dir, --name or --kubeconfig"
-                    ),
-                    Err(error) => format!("cannot read {display_path}: {error}. Run this as root, or set --kubeconfig"),
-                }
-            }),
-    }
 }
 
 #[cfg(test)]
