@@ -79,7 +79,9 @@ impl Cluster {
         rollback: &mut Rollback,
         parent: &mut Option<Parent>,
     ) -> Result<StopReason> {
-        let (server, data_dir, name) = (&control_plane.server, &self.node.data_dir, &self.node.node_name);
+        let server = &control_plane.server;
+        let data_dir = &self.node.data_dir;
+        let name = &self.node.node_name;
         let client = Client::in_process(server.service(apiserver::Identity::master(USER)));
         let node = agent::embedded_config(server, self.node.clone());
         let role_label_task = server.maintain_role_label(name);
@@ -94,15 +96,12 @@ impl Cluster {
         self.state.save(data_dir)?;
         workers::delete_surplus(data_dir, self.state.nodes, &client).await?;
         let mut end = pin!(server::wait_for_stop(control_plane, shutdown));
-        let started = tokio::select! {
-            started = self.start_embedded(node) => started.map_err(Err),
-            stop_reason = &mut end => Err(stop_reason),
-        };
-        let agent = match started {
-            Ok(agent) => agent,
-            // The pods of an earlier run still need the bridge.
-            Err(stop_reason) if workers::are_up(data_dir)? => return stop_reason,
-            Err(stop_reason) => return self.tear_down_workers(stop_reason).await,
+        let agent = tokio::select! {
+            started = self.start_embedded(node) => match started {
+                Ok(agent) => agent,
+                Err(error) => return self.abandon_start(Err(error)).await,
+            },
+            stop_reason = &mut end => return self.abandon_start(stop_reason).await,
         };
         rollback.commit();
         if parent.is_none() {
@@ -124,6 +123,15 @@ impl Cluster {
             None => NodeBridge::remove(&self.state.id).await.context("remove the node bridge")?,
         }
         node::Agent::start(node).await.context("start the node")
+    }
+
+    /// Cleans up when the embedded node has failed to start, or the cluster was stopped before it had.
+    async fn abandon_start(&self, stop_reason: Result<StopReason>) -> Result<StopReason> {
+        // The pods of an earlier run still need the bridge.
+        if workers::are_up(&self.node.data_dir)? {
+            return stop_reason;
+        }
+        self.tear_down_workers(stop_reason).await
     }
 
     /// Runs the workers and the loopback services until `end`, or until the cluster has failed to become ready.
