@@ -1,10 +1,12 @@
 //! Authorization: runs the Node, RBAC and webhook authorizers in order.
 
 pub mod config;
+pub mod denial;
 pub mod impersonation;
 pub mod node;
 pub mod node_graph;
 pub mod rbac;
+mod routes;
 
 use std::sync::Arc;
 
@@ -12,7 +14,7 @@ use kinds::status::Status;
 
 use self::{
     config::{Authorizer, Authorizers, Decision},
-    node::forbidden,
+    denial::forbidden,
     node_graph::NodeGraph,
     rbac::{Attributes, RbacIndex},
 };

@@ -11,6 +11,7 @@ pub mod raft_transport;
 pub mod restored_nodes;
 pub mod shared_secrets;
 pub mod snapshot;
+pub mod status;
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -46,7 +47,7 @@ pub struct ClusterState {
     pub raft_thread: StoreThread,
     pub local_node: LocalNode,
     shared_secrets: shared_secrets::Verifiers,
-    report: members::report::LocalReport,
+    report: status::report::LocalReport,
     /// Serializes membership changes.
     membership_lock: Mutex<()>,
     /// The URL of a peer that reported a newer cluster generation: the cluster was restored or recovered without this

@@ -13,8 +13,11 @@ use api::net::{
 };
 
 use crate::{
-    NodePortRange, audit::AuditOptions, cidrs::ServiceRanges, cluster::peers::Peers, error::Error,
-    request::shared_secret::SharedSecrets,
+    NodePortRange,
+    audit::AuditOptions,
+    cidrs::ServiceRanges,
+    cluster::{peers::Peers, shared_secrets::proof::SharedSecrets},
+    error::Error,
 };
 
 pub const DEFAULT_CLUSTER_DOMAIN: &str = "cluster.local";

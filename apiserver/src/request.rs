@@ -7,5 +7,4 @@ pub(crate) mod negotiation;
 pub(crate) mod options;
 pub mod paths;
 pub(crate) mod query;
-pub mod shared_secret;
 pub(crate) mod user;

@@ -47,7 +47,7 @@ use crate::{
         labels::{self, NodeFlags},
         lease, node_id, node_ip,
         node_status::{self, NodeProperties, RegistrationState},
-        server_list,
+        server_list, source_address,
     },
     runtime::{AllocatableLimits, Handlers, Runtime, RuntimeConfig, sysctl::AllowedSysctls},
     server, uninstall,
@@ -184,13 +184,13 @@ impl Agent {
         }
         let (dir, configured) = (self.paths.agent_dir(), self.config.servers());
         let servers = || server_list::merged(&configured, &server_list::load(&dir).unwrap_or_default());
-        let find_node_ip = async || bootstrap::source_address(&servers()).await.ok();
+        let find_node_ip = async || source_address::for_servers(&servers()).await.ok();
         // Watches the secondary IP. Never completes in a single-stack cluster.
         let secondary = async {
             match self.secondary_ip {
                 Some(from) => {
                     netdata::host::monitor::wait_for_address_change(from, async || {
-                        bootstrap::other_family_address(self.node_ip)
+                        source_address::other_family_address(self.node_ip)
                     })
                     .await
                 }
@@ -309,7 +309,7 @@ impl Prepared {
 async fn listen(config: &Config, servers: &[String]) -> Result<(IpAddr, TcpListener), Error> {
     let node_ip = match config.node_ips {
         Some(ips) => ips.first(),
-        None => bootstrap::source_address(servers).await?,
+        None => source_address::for_servers(servers).await?,
     };
     let address = SocketAddr::new(node_ip, config.port);
     let listener = server::bind(address).await.map_err(|source| Error::Listen { address, source })?;

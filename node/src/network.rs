@@ -26,10 +26,7 @@ use crate::{
     backend::{BackendFuture, PodNetwork},
     events::Events,
     paths::Paths,
-    registration::{
-        bootstrap::{self, Cluster},
-        node_id,
-    },
+    registration::{bootstrap::Cluster, node_id, source_address},
 };
 
 /// How long a pod waits for the network to come up. After this, its network setup fails with an event and is retried.
@@ -153,7 +150,7 @@ pub fn node_ips(config: &Config, join_ip: IpAddr, cluster: &Cluster) -> Result<D
     }
     let Some(second) = second else { return Ok(join_ip.into()) };
     let configured = config.node_ips.map(|ips| ips.get(second));
-    match configured.unwrap_or_else(|| bootstrap::other_family_address(join_ip)) {
+    match configured.unwrap_or_else(|| source_address::other_family_address(join_ip)) {
         Some(other) => Ok(Dual::from_values([join_ip, other]).unwrap_or(join_ip.into())),
         None => {
             tracing::warn!(

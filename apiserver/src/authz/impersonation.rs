@@ -8,7 +8,7 @@ use kinds::status::Status;
 use percent_encoding::percent_decode_str;
 
 use crate::{
-    authz::{Authorization, is_allowed, node::forbidden, rbac::Attributes},
+    authz::{Authorization, denial::forbidden, is_allowed, rbac::Attributes},
     request::user::{AUTHENTICATED, Identity, SERVICE_ACCOUNTS, UNAUTHENTICATED},
 };
 

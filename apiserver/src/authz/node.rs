@@ -1,4 +1,4 @@
-//! The Node authorizer, and the fixed rules for built-in routes. Pure.
+//! The Node authorizer. Pure.
 //!
 //! Nodes get the kubelet's permissions, plus what the service proxy, DNS and the pod network need. [`relations`]
 //! resolves conditional verdicts. NodeRestriction admission limits what a write may change.
@@ -14,15 +14,12 @@ use api::{
     util::hollow::{self, may_act_for},
     well_known::VOLUME_NODE_LABEL,
 };
-use kinds::status::{Details, Reason, Status};
 
 use crate::{
-    authz::{node_graph::ReferenceKind, rbac::Attributes},
-    pki::SERVER_CLIENT_USER,
+    authz::node_graph::ReferenceKind,
     request::{
-        info::{RequestInfo, Route, Verb},
+        info::{RequestInfo, Verb},
         query::Query,
-        user::{Identity, MASTERS},
     },
 };
 
@@ -51,11 +48,11 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    fn deny() -> Verdict {
+    pub fn deny() -> Verdict {
         Verdict::Deny(String::new())
     }
 
-    fn allow_if(condition: bool) -> Verdict {
+    pub fn allow_if(condition: bool) -> Verdict {
         if condition { Verdict::Allow } else { Verdict::deny() }
     }
 }
@@ -78,69 +75,8 @@ const NODE_READABLE_RESOURCES: &[&str] = &[
 /// The namespace of node Leases.
 pub const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 
-pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
-    match route {
-        // Only servers may speak Raft; even an administrator could corrupt it.
-        Route::Raft | Route::RaftSnapshot if identity.user == SERVER_CLIENT_USER && identity.in_group(MASTERS) => {
-            return Verdict::Allow;
-        }
-        Route::Raft | Route::RaftSnapshot => return Verdict::deny(),
-        // Reverse tunnel routes act on the calling node, so administrators are denied too.
-        Route::ControlStream | Route::TunnelConnection { .. } if identity.node().is_some() => return Verdict::Allow,
-        Route::ControlStream | Route::TunnelConnection { .. } => return Verdict::deny(),
-        _ if identity.in_group(MASTERS) => return Verdict::Allow,
-        _ => {}
-    }
-    match route {
-        // Individual health checks are for administrators.
-        Route::Health(health) if !health.check.is_empty() => Verdict::deny(),
-        Route::Health(_) | Route::CaCerts | Route::Join | Route::Servers => Verdict::Allow,
-        // Nodes may always use discovery, so that they keep working if the default roles are changed. For other users,
-        // RBAC decides.
-        Route::Version
-        | Route::CoreDiscovery
-        | Route::GroupsDiscovery
-        | Route::GroupDiscovery { .. }
-        | Route::VersionDiscovery { .. }
-        | Route::Swagger
-        | Route::OpenApiIndex
-        | Route::OpenApi { .. } => Verdict::allow_if(identity.node().is_some()),
-        // Discovery of an aggregated API.
-        Route::Remote(info) => Verdict::allow_if(identity.node().is_some() && info.resource.is_empty()),
-        // Nodes may create token and access reviews, to authenticate and authorize clients that read their metrics.
-        Route::Review(_) => Verdict::allow_if(identity.node().is_some()),
-        Route::NodeTrust => Verdict::allow_if(identity.node().is_some()),
-        Route::Root
-        | Route::Metrics
-        | Route::Issuer
-        | Route::TokenKeys
-        | Route::Snapshot
-        | Route::Encryption
-        | Route::RotateEncryption
-        | Route::Signing
-        | Route::RotateSigning
-        | Route::Certificates
-        | Route::Ca
-        | Route::SigningKey { .. }
-        | Route::Settings
-        | Route::Status
-        | Route::Server { .. }
-        | Route::Tokens
-        | Route::RotateToken
-        | Route::Token { .. }
-        | Route::ControlStream
-        | Route::TunnelConnection { .. }
-        | Route::Raft
-        | Route::RaftSnapshot => Verdict::deny(),
-        Route::Resource(target) => match identity.node() {
-            Some(node) => authorize_node(node, target, query),
-            None => Verdict::deny(),
-        },
-    }
-}
-
 /// A node reads what its pods need. It writes Events, and objects that belong to it or its pods.
-fn authorize_node(node: &str, target: &RequestInfo, query: &Query) -> Verdict {
+pub fn authorize(node: &str, target: &RequestInfo, query: &Query) -> Verdict {
     use Verb::{Create, Delete, Get, List, Patch, Update, Watch};
     let resource = target.kind.resource();
     match (resource.as_str(), target.subresource(), target.verb) {
@@ -252,86 +188,20 @@ fn own_lease(node: &str, target: &RequestInfo) -> Verdict {
     }
 }
 
-/// The 403 for a request that is not authorized, in Kubernetes' words.
-pub fn forbidden(identity: &Identity, attributes: &Attributes<'_>, reason: &str) -> Status {
-    let (user, verb) = (&identity.user, attributes.verb());
-    let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-    match *attributes {
-        Attributes::NonResource { path, .. } => {
-            Status::new(Reason::Forbidden, format!("forbidden: User \"{user}\" cannot {verb} path \"{path}\"{reason}"))
-        }
-        Attributes::Resource { group, resource, subresource, namespace, name, .. } => {
-            let qualified = if group.is_empty() { resource.to_owned() } else { format!("{resource}.{group}") };
-            let subject = if name.is_empty() { qualified } else { format!("{qualified} \"{name}\"") };
-            let path = if subresource.is_empty() { resource.to_owned() } else { format!("{resource}/{subresource}") };
-            let scope = match namespace {
-                "" => "at the cluster scope".to_owned(),
-                namespace => format!("in the namespace \"{namespace}\""),
-            };
-            let action = format!("{verb} resource \"{path}\" in API group \"{group}\" {scope}");
-            let message = format!("{subject} is forbidden: User \"{user}\" cannot {action}{reason}");
-            let mut status = Status::new(Reason::Forbidden, message);
-            *status.details =
-                Details { name: name.into(), group: group.into(), kind: resource.into(), ..Details::default() };
-            status
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::request::{self, query::Query, user::NODES};
-
-    fn decide(identity: &Identity, method: &str, uri: &str) -> &'static str {
-        let uri: http::Uri = uri.parse().unwrap();
-        let route = request::info::parse(
-            kinds::catalog::built_in(),
-            &method.parse().unwrap(),
-            uri.path(),
-            &Query::parse(uri.query()),
-        )
-        .unwrap();
-        match authorize(identity, &route, &Query::parse(uri.query())) {
-            Verdict::Allow => "yes",
-            Verdict::Deny(_) => "no",
-            Verdict::IfPodOnNode(_) => "if pod on node",
-            Verdict::IfOwnedByNode(_) => "if owned by node",
-            Verdict::IfVolumeReleased(_) => "if volume released",
-            Verdict::IfVolumeUsed(_) => "if volume used",
-            Verdict::IfReferenced { name, .. } if name == "x" => "if x referenced",
-            Verdict::IfReferenced { .. } => "if referenced",
-        }
-    }
+    use crate::{
+        authz::routes::tests::{decide, user},
+        request::user::NODES,
+    };
 
     #[test]
-    fn verdicts_by_user_and_route() {
-        let user =
-            |user: &str, group: &str| Identity { user: user.into(), groups: vec![group.into()], ..Identity::default() };
-        let (master, anonymous) = (Identity::master("admin"), Identity::anonymous());
+    fn verdicts_by_node_and_resource() {
         let node = user("system:node:a", NODES);
-        let account = user("system:serviceaccount:n:a", "system:authenticated");
         // Only the first of an agent's hollow (simulated) nodes may act for the others.
-        let (hollow, second) = (user("system:node:hollow-0.a", NODES), user("system:node:hollow-1.a", NODES));
+        let hollow = user("system:node:hollow-0.a", NODES);
+        let second = user("system:node:hollow-1.a", NODES);
         for (identity, method, uri, want) in [
-            (&master, "DELETE", "/api/v1/nodes/a", "yes"),
-            (&anonymous, "GET", "/readyz", "yes"),
-            (&anonymous, "GET", "/readyz/etcd", "no"),
-            (&account, "GET", "/", "no"),
-            (&anonymous, "GET", "/metrics", "no"),
-            (&anonymous, "POST", "/minik8s/v1/join", "yes"),
-            (&anonymous, "GET", "/minik8s/v1/snapshot", "no"),
-            (&master, "POST", "/minik8s/v1/encryption/rotate", "yes"),
-            (&node, "POST", "/minik8s/v1/encryption/rotate", "no"),
-            (&account, "GET", "/minik8s/v1/encryption", "no"),
-            (&anonymous, "GET", "/apis", "no"),
-            (&anonymous, "GET", "/api/v1/pods", "no"),
-            (&account, "GET", "/apis", "no"),
-            (&anonymous, "GET", "/version", "no"),
-            (&node, "GET", "/apis", "yes"),
-            (&account, "GET", "/api/v1/namespaces/n/pods", "no"),
-            (&node, "POST", "/minik8s/v1/tokens", "no"),
-            (&anonymous, "GET", "/minik8s/v1/tokens", "no"),
             (&node, "GET", "/api/v1/services?watch=1", "yes"),
             (&node, "GET", "/api/v1/pods?watch=1", "no"),
             (&node, "GET", "/api/v1/pods", "no"),
@@ -399,20 +269,5 @@ mod tests {
         ] {
             assert_eq!(decide(identity, method, uri), want, "{} {method} {uri}", identity.user);
         }
-    }
-
-    #[test]
-    fn forbidden_message_matches_kubernetes() {
-        let uri: http::Uri = "/api/v1/namespaces/n/pods/p/exec".parse().unwrap();
-        let route = request::info::parse(kinds::catalog::built_in(), &http::Method::GET, uri.path(), &Query::default())
-            .unwrap();
-        let Route::Resource(target) = route else { panic!("not a resource") };
-        let attributes = Attributes::of(&target, &target.name);
-        let status = forbidden(&Identity::anonymous(), &attributes, "");
-        let want = "pods \"p\" is forbidden: User \"system:anonymous\" cannot get resource \"pods/exec\" in API group \"\" in the \
-                    namespace \"n\"";
-        assert_eq!((status.code, status.message.as_str()), (403, want));
-        let status = forbidden(&Identity::anonymous(), &attributes, "because");
-        assert_eq!(status.message, format!("{want}: because"));
     }
 }

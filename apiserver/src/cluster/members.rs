@@ -5,26 +5,23 @@
 //! Invariant: each address has at most one member.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fs,
     net::{IpAddr, SocketAddr},
     path::Path,
     time::Duration,
 };
 
-use api::{
-    metrics::ComponentHealth,
-    net::{cidr::Cidr, ip_family::Dual},
-};
+use api::net::{cidr::Cidr, ip_family::Dual};
 use axum::body::Body;
 use bytes::Bytes;
-use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http::{Method, Request, Response, StatusCode};
 use kinds::{
     catalog::core,
     status::{Reason, Status},
 };
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 use store::{
     Compare, MEMBERS, MemberChange, MemberInfo, Membership, Op, Operand, Relation, Txn, member_key, prefix_end,
 };
@@ -37,14 +34,13 @@ use crate::{
     authn::{bearer, node_identity},
     cluster::{
         ClusterState, join_tokens,
-        peers::{REMOVED_MESSAGE, is_from_peer},
+        peers::REMOVED_MESSAGE,
         raft_transport,
         shared_secrets::{self, Role},
     },
     config::{self, Config},
     egress,
     error::{Error, store_failure},
-    metrics::healthz,
     pki::same_secret,
     request::{
         body,
@@ -59,12 +55,9 @@ use crate::{
 
 pub mod etcd;
 pub mod reconcile;
-pub mod report;
 
 /// Long enough to span an election.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a follower waits for the leader's status. Shorter than the timeout of the client that asked the follower.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Between retries, and between checks of a learner.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Attempts to update a member record. Records rarely change, so this many conflicts in a row mean a real problem.
@@ -388,92 +381,6 @@ async fn promote_learner(store: &EncryptedStore, id: u64) -> Result<(), Status> 
 fn host(url: &str) -> Option<&str> {
     let authority = url.strip_prefix("https://")?;
     Some(authority.rsplit_once(':')?.0.trim_matches(['[', ']']))
-}
-
-fn describe_stalled(component: &ComponentHealth) -> Value {
-    let ComponentHealth { name, heartbeat_age, restarts, .. } = component;
-    // `part` is the deprecated name of `component`.
-    json!({"component": name, "part": name, "seconds": heartbeat_age.as_secs(), "restarts": restarts})
-}
-
-/// Reports this server's status and the members. Peer liveness comes from the leader.
-pub async fn status(app: &App, headers: &HeaderMap) -> Response<Body> {
-    let active = active_members(&app.cluster, headers).await;
-    let reports = report::collect(&app.cluster, headers, active.as_ref()).await;
-    let (status, membership) =
-        (app.storage.store.raw().status(), app.storage.store.raw().membership().borrow().clone());
-    let members = app.storage.store.raw().snapshot().members();
-    let addresses = app.cluster.peers.addresses(&members);
-    let stalled: Vec<Value> = healthz::stalled_components(&app.metrics).iter().map(describe_stalled).collect();
-    let member = |id: u64| {
-        let info = members.get(&id);
-        let reachable = active.as_ref().map(|active| active.contains(&format!("{id:016x}")));
-        json!({
-            "id": format!("{id:016x}"),
-            "name": info.map(|info| info.name.as_str()),
-            "url": addresses.get(&id),
-            "voter": membership.voters.contains(&id),
-            "version": reports.get(&id).map(|report| &report["version"]),
-            "apiVIPs": reports.get(&id).map(|report| &report["apiVIPs"]),
-            "reachable": reachable,
-            // The deprecated name of `reachable`. Older releases read it, and so does `active_members`.
-            "heard": reachable,
-        })
-    };
-    response::value(
-        StatusCode::OK,
-        Form::JSON,
-        &json!({
-            "id": format!("{:016x}", status.member_id),
-            "leader": format!("{:016x}", status.leader_id),
-            "term": status.term,
-            "revision": status.revision,
-            "appliedIndex": status.applied_index,
-            "keys": status.keys,
-            "logBytes": status.log_bytes,
-            "bytes": status.bytes,
-            "quotaBytes": status.quota_bytes,
-            "diskFull": status.is_disk_full,
-            "datastore": app.storage.store.raw().datastore(),
-            "networks": {
-                "clusterCIDR": app.cluster.network.pods.to_string(),
-                "serviceCIDR": app.cluster.network.ranges.services.to_string(),
-                "clusterDNS": app.cluster.network.ranges.dns,
-                "loadBalancerPool": app.cluster.load_balancer_pool,
-                "clusterDomain": app.cluster.domain,
-                "serviceNodePortRange": app.cluster.node_ports.to_string(),
-            },
-            "alarms": app.storage.store.raw().alarms().iter().map(|id| format!("{id:016x}")).collect::<Vec<_>>(),
-            "ready": app.lifecycle.is_ready(),
-            "stalled": stalled,
-            // The deprecated name of `stalled`.
-            "standingStill": stalled,
-            "members": membership.ids().map(member).collect::<Vec<_>>(),
-        }),
-    )
-}
-
-/// Returns the IDs of the leader and of the members that it has heard from recently, or `None` if unknown.
-async fn active_members(cluster: &ClusterState, headers: &HeaderMap) -> Option<BTreeSet<String>> {
-    let membership = cluster.store.raw().membership().borrow().clone();
-    if membership.is_leader() {
-        let present = membership.active.iter().chain([&membership.member_id]);
-        return Some(present.map(|id| format!("{id:016x}")).collect());
-    }
-    // Never forward twice: two servers may each take the other for the leader.
-    if is_from_peer(headers) {
-        return None;
-    }
-    let pending = forward_to_leader(cluster, Method::GET, paths::STATUS, Bytes::new());
-    let forwarded = tokio::time::timeout(STATUS_TIMEOUT, pending).await.ok()?.ok()??;
-    let status: Value = serde_json::from_slice(&forwarded).ok()?;
-    // The response has no liveness if that server has lost leadership.
-    let members: Vec<(&str, bool)> = status["members"]
-        .as_array()?
-        .iter()
-        .map(|member| Some((member["id"].as_str()?, member["heard"].as_bool()?)))
-        .collect::<Option<_>>()?;
-    Some(members.into_iter().filter(|(_, active)| *active).map(|(id, _)| id.to_owned()).collect())
 }
 
 /// Forwards a request to the leader. Returns `None` if this server leads.

@@ -15,12 +15,13 @@ use crate::{
     app::App,
     cluster::join_tokens,
     pki::{JoinToken, Pki, same_secret},
-    request::{
-        query::Query,
-        shared_secret::{BoundSecret, PROOF_HEADER, PROOF_PARAMETER, SharedSecrets, TOKEN_ID},
-    },
+    request::query::Query,
     response,
 };
+
+pub mod proof;
+
+use proof::{BoundSecret, PROOF_HEADER, PROOF_PARAMETER, SharedSecrets, TOKEN_ID};
 
 /// What a token may join as.
 #[derive(Clone, Copy, PartialEq, Eq)]

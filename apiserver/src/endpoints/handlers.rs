@@ -12,7 +12,7 @@ use crate::{
     aggregator,
     app::App,
     authz,
-    cluster::{join_tokens, members, node_join, raft_transport, shared_secrets, snapshot},
+    cluster::{join_tokens, members, node_join, raft_transport, shared_secrets, snapshot, status},
     egress::{self, proxy},
     endpoints::discovery,
     metrics::{healthz, resource_api},
@@ -83,7 +83,7 @@ pub async fn handle(
         Route::Ca => rotation::status(&app).await,
         Route::NodeTrust => confirmations::sync_node(&app, &identity, request).await,
         Route::Settings => Ok(response::value(StatusCode::OK, form, &settings(&app))),
-        Route::Status => Ok(members::status(&app, headers).await),
+        Route::Status => Ok(status::respond(&app, headers).await),
         Route::Servers => members::join(&app, &identity, request).await,
         Route::Server { member: member_ref } if request.method() == http::Method::POST => {
             members::promote(&app.cluster, &member_ref).await

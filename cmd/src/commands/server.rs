@@ -18,7 +18,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use apiserver::request::shared_secret::SharedSecrets;
+use apiserver::SharedSecrets;
 pub use config::Config;
 pub use control_plane::ControlPlane;
 use control_plane::TokenDisplay;

@@ -14,10 +14,11 @@ use crate::{
     authz::{
         Authorization,
         node::{
-            Verdict, authorize,
+            Verdict,
             ingress::{is_gateway_reference, is_ingress_secret},
         },
         node_graph::{ReferenceKind, ReferencedObject},
+        routes,
     },
     request::{
         info::{Route, Verb},
@@ -37,7 +38,7 @@ pub async fn denial_reason(
     route: &Route,
     query: &Query,
 ) -> Result<Option<String>, Status> {
-    let (node, related) = match (authorize(identity, route, query), route) {
+    let (node, related) = match (routes::authorize(identity, route, query), route) {
         (Verdict::Allow, _) => return Ok(None),
         (Verdict::Deny(reason), _) => return Ok(Some(reason)),
         (Verdict::IfPodOnNode(node), Route::Resource(target)) => {

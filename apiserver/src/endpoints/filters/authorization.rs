@@ -6,7 +6,7 @@ use kinds::status::Status;
 
 use crate::{
     audit::Record,
-    authz::{self, Authorization, node::forbidden, rbac::Attributes},
+    authz::{self, Authorization, denial::forbidden, rbac::Attributes},
     endpoints::filters::{authentication::Users, request_info::requires_member_certificate},
     request::{
         info::Route,

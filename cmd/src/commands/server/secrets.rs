@@ -3,7 +3,7 @@
 //! Invariant: a secret that this server knows as an agents' secret never joins servers.
 
 use anyhow::{Context, Result, bail, ensure};
-use apiserver::request::shared_secret::SharedSecrets;
+use apiserver::SharedSecrets;
 
 use crate::commands::token::credential::{Credential, reject_k3s_token};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use apiserver::request::shared_secret::{BoundSecret, PROOF_HEADER, PROOF_PARAMETER};
+use apiserver::{BoundSecret, PROOF_HEADER, PROOF_PARAMETER};
 use node::registration::bootstrap::{self, Token};
 
 /// Delay after all servers have been tried.

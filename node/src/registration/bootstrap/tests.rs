@@ -240,10 +240,3 @@ fn node_secret_is_stable() {
     assert_eq!(mode & 0o777, 0o600);
     assert_ne!(secret(&tmp.path().join("other")).expect("a secret"), first);
 }
-
-#[tokio::test]
-async fn source_address_uses_default_route_for_loopback_server() {
-    let found = source_address(&["https://127.0.0.1:6443".to_owned()]).await.expect("an address");
-    assert_eq!(found, default_route_source(Family::V4).unwrap_or(IpAddr::from([127, 0, 0, 1])));
-    assert!(source_address(&["nonsense".to_owned()]).await.is_err());
-}

@@ -1,0 +1,134 @@
+//! The fixed rules for built-in routes, which need no RBAC role. Pure.
+
+use crate::{
+    authz::node::{self, Verdict},
+    pki::SERVER_CLIENT_USER,
+    request::{
+        info::Route,
+        query::Query,
+        user::{Identity, MASTERS},
+    },
+};
+
+/// Leaves a node's requests for resources to the Node authorizer.
+pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
+    match route {
+        // Only servers may speak Raft; even an administrator could corrupt it.
+        Route::Raft | Route::RaftSnapshot if identity.user == SERVER_CLIENT_USER && identity.in_group(MASTERS) => {
+            return Verdict::Allow;
+        }
+        Route::Raft | Route::RaftSnapshot => return Verdict::deny(),
+        // Reverse tunnel routes act on the calling node, so administrators are denied too.
+        Route::ControlStream | Route::TunnelConnection { .. } if identity.node().is_some() => return Verdict::Allow,
+        Route::ControlStream | Route::TunnelConnection { .. } => return Verdict::deny(),
+        _ if identity.in_group(MASTERS) => return Verdict::Allow,
+        _ => {}
+    }
+    match route {
+        // Individual health checks are for administrators.
+        Route::Health(health) if !health.check.is_empty() => Verdict::deny(),
+        Route::Health(_) | Route::CaCerts | Route::Join | Route::Servers => Verdict::Allow,
+        // Nodes may always use discovery, so that they keep working if the default roles are changed. For other users,
+        // RBAC decides.
+        Route::Version
+        | Route::CoreDiscovery
+        | Route::GroupsDiscovery
+        | Route::GroupDiscovery { .. }
+        | Route::VersionDiscovery { .. }
+        | Route::Swagger
+        | Route::OpenApiIndex
+        | Route::OpenApi { .. } => Verdict::allow_if(identity.node().is_some()),
+        // Discovery of an aggregated API.
+        Route::Remote(info) => Verdict::allow_if(identity.node().is_some() && info.resource.is_empty()),
+        // Nodes may create token and access reviews, to authenticate and authorize clients that read their metrics.
+        Route::Review(_) => Verdict::allow_if(identity.node().is_some()),
+        Route::NodeTrust => Verdict::allow_if(identity.node().is_some()),
+        Route::Root
+        | Route::Metrics
+        | Route::Issuer
+        | Route::TokenKeys
+        | Route::Snapshot
+        | Route::Encryption
+        | Route::RotateEncryption
+        | Route::Signing
+        | Route::RotateSigning
+        | Route::Certificates
+        | Route::Ca
+        | Route::SigningKey { .. }
+        | Route::Settings
+        | Route::Status
+        | Route::Server { .. }
+        | Route::Tokens
+        | Route::RotateToken
+        | Route::Token { .. }
+        | Route::ControlStream
+        | Route::TunnelConnection { .. }
+        | Route::Raft
+        | Route::RaftSnapshot => Verdict::deny(),
+        Route::Resource(target) => match identity.node() {
+            Some(node) => node::authorize(node, target, query),
+            None => Verdict::deny(),
+        },
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::request::{self, user::NODES};
+
+    pub fn decide(identity: &Identity, method: &str, uri: &str) -> &'static str {
+        let uri: http::Uri = uri.parse().unwrap();
+        let route = request::info::parse(
+            kinds::catalog::built_in(),
+            &method.parse().unwrap(),
+            uri.path(),
+            &Query::parse(uri.query()),
+        )
+        .unwrap();
+        match authorize(identity, &route, &Query::parse(uri.query())) {
+            Verdict::Allow => "yes",
+            Verdict::Deny(_) => "no",
+            Verdict::IfPodOnNode(_) => "if pod on node",
+            Verdict::IfOwnedByNode(_) => "if owned by node",
+            Verdict::IfVolumeReleased(_) => "if volume released",
+            Verdict::IfVolumeUsed(_) => "if volume used",
+            Verdict::IfReferenced { name, .. } if name == "x" => "if x referenced",
+            Verdict::IfReferenced { .. } => "if referenced",
+        }
+    }
+
+    pub fn user(user: &str, group: &str) -> Identity {
+        Identity { user: user.into(), groups: vec![group.into()], ..Identity::default() }
+    }
+
+    #[test]
+    fn verdicts_by_user_and_route() {
+        let master = Identity::master("admin");
+        let anonymous = Identity::anonymous();
+        let node = user("system:node:a", NODES);
+        let account = user("system:serviceaccount:n:a", "system:authenticated");
+        for (identity, method, uri, want) in [
+            (&master, "DELETE", "/api/v1/nodes/a", "yes"),
+            (&anonymous, "GET", "/readyz", "yes"),
+            (&anonymous, "GET", "/readyz/etcd", "no"),
+            (&account, "GET", "/", "no"),
+            (&anonymous, "GET", "/metrics", "no"),
+            (&anonymous, "POST", "/minik8s/v1/join", "yes"),
+            (&anonymous, "GET", "/minik8s/v1/snapshot", "no"),
+            (&master, "POST", "/minik8s/v1/encryption/rotate", "yes"),
+            (&node, "POST", "/minik8s/v1/encryption/rotate", "no"),
+            (&account, "GET", "/minik8s/v1/encryption", "no"),
+            (&anonymous, "GET", "/apis", "no"),
+            (&anonymous, "GET", "/api/v1/pods", "no"),
+            (&account, "GET", "/apis", "no"),
+            (&anonymous, "GET", "/version", "no"),
+            (&node, "GET", "/apis", "yes"),
+            (&account, "GET", "/api/v1/namespaces/n/pods", "no"),
+            (&node, "POST", "/minik8s/v1/tokens", "no"),
+            (&anonymous, "GET", "/minik8s/v1/tokens", "no"),
+        ] {
+            assert_eq!(decide(identity, method, uri), want, "{} {method} {uri}", identity.user);
+        }
+    }
+}

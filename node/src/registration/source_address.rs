@@ -1,0 +1,120 @@
+//! Selects the addresses that a node uses if `--node-ip` gives none.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr, UdpSocket},
+    os::fd::AsRawFd,
+};
+
+use netdata::Family;
+use nix::{libc, sys::socket::SockaddrStorage};
+
+use crate::Error;
+
+/// Returns the source address for the first routable server. Connecting a UDP socket selects a route without sending
+/// anything.
+pub async fn for_servers(servers: &[String]) -> Result<IpAddr, Error> {
+    let mut reason = "no server is given".to_owned();
+    for server in servers {
+        let Some(target) = host_and_port(server) else {
+            reason = format!("{server:?} is not of the form https://HOST:PORT");
+            continue;
+        };
+        let address = match tokio::net::lookup_host(&target).await.map(|mut found| found.next()) {
+            Ok(Some(address)) => address,
+            Ok(None) => {
+                reason = format!("the server {target} has no address");
+                continue;
+            }
+            Err(error) => {
+                reason = format!("the server {target} cannot be found: {error}");
+                continue;
+            }
+        };
+        match source_for(address) {
+            // With a server on this host, prefer the address that other hosts would use.
+            Ok(ip) if ip.is_loopback() => return Ok(default_route_source(Family::of(ip)).unwrap_or(ip)),
+            // The API's virtual IP is this host's only while its server holds it.
+            Ok(ip) if ip == address.ip() => return Ok(netdata::vip::permanent_address(ip).await),
+            Ok(ip) => return Ok(ip),
+            Err(error) => {
+                reason = format!("this machine has no address towards the server {target} ({error}): give --node-ip");
+            }
+        }
+    }
+    Err(Error::Refused(reason))
+}
+
+/// Returns the source address of a family's default route.
+fn default_route_source(family: Family) -> io::Result<IpAddr> {
+    // Any port works, since nothing is sent; 9 is the discard port.
+    source_for((family.documentation_address(), 9).into())
+}
+
+/// Returns the host's address in the other family: that of its default route, or else one on the same interface.
+pub fn other_family_address(primary_ip: IpAddr) -> Option<IpAddr> {
+    let family = Family::of(primary_ip).other();
+    let is_routable = |ip: &IpAddr| match ip {
+        IpAddr::V4(ip) => !ip.is_link_local(),
+        IpAddr::V6(ip) => !ip.is_unicast_link_local(),
+    };
+    if let Ok(ip) = default_route_source(family)
+        && is_routable(&ip)
+        && !ip.is_loopback()
+    {
+        return Some(ip);
+    }
+    let interfaces = nix::ifaddrs::getifaddrs().ok()?;
+    let ip = |address: SockaddrStorage| -> Option<IpAddr> {
+        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
+        v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
+    };
+    let interfaces: Vec<(String, IpAddr)> =
+        interfaces.filter_map(|interface| Some((interface.interface_name, ip(interface.address?)?))).collect();
+    let link = &interfaces.iter().find(|(_, ip)| *ip == primary_ip)?.0;
+    let mut others =
+        interfaces.iter().filter(|(name, ip)| name == link && Family::of(*ip) == family && is_routable(ip));
+    others.next().map(|(_, ip)| *ip)
+}
+
+fn source_for(target: SocketAddr) -> io::Result<IpAddr> {
+    let family = Family::of(target.ip());
+    let socket = UdpSocket::bind((family.unspecified(), 0))?;
+    if family == Family::V6 {
+        prefer_stable(&socket);
+    }
+    socket.connect(target)?;
+    Ok(socket.local_addr()?.ip())
+}
+
+/// Prefers a stable IPv6 source address to temporary ones (RFC 8981). Best effort.
+fn prefer_stable(socket: &UdpSocket) {
+    let preference = libc::IPV6_PREFER_SRC_PUBLIC;
+    // SAFETY: the descriptor is open as long as the socket is borrowed, and the value is an int that outlives the call.
+    unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            libc::IPPROTO_IPV6,
+            libc::IPV6_ADDR_PREFERENCES,
+            (&raw const preference).cast(),
+            size_of_val(&preference) as libc::socklen_t,
+        );
+    }
+}
+
+fn host_and_port(server: &str) -> Option<String> {
+    let url = reqwest::Url::parse(server).ok()?;
+    Some(format!("{}:{}", url.host_str()?, url.port_or_known_default()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn source_address_uses_default_route_for_loopback_server() {
+        let found = for_servers(&["https://127.0.0.1:6443".to_owned()]).await.expect("an address");
+        assert_eq!(found, default_route_source(Family::V4).unwrap_or(IpAddr::from([127, 0, 0, 1])));
+        assert!(for_servers(&["nonsense".to_owned()]).await.is_err());
+    }
+}
