@@ -7,6 +7,7 @@ use std::{
 };
 
 use api::{
+    cluster_api::AuditSettings,
     json::items_mut,
     meta::{
         group_resource::{GroupResource, SECRETS},
@@ -159,12 +160,15 @@ impl Audit {
         tokio::join!(self.policy.watch_for_changes(), self.webhook_config.watch_for_changes());
     }
 
-    /// Describes log retention, and under `missed` the sensitive requests that the policy never logs. Null if auditing
-    /// is off.
-    pub fn describe(&self) -> Value {
-        let Some(options) = &self.options else { return Value::Null };
-        let missed = self.policy.current().unaudited_requests();
-        json!({"log": options.log, "megabytes": options.max_bytes >> 20, "keep": options.max_backups, "missed": missed})
+    /// Returns `None` if auditing is off.
+    pub fn describe(&self) -> Option<AuditSettings> {
+        let options = self.options.as_ref()?;
+        Some(AuditSettings {
+            log: options.log.display().to_string(),
+            megabytes: options.max_bytes >> 20,
+            keep: options.max_backups,
+            missed: self.policy.current().unaudited_requests(),
+        })
     }
 
     /// Flushes pending events.

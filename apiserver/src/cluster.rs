@@ -15,6 +15,7 @@ pub mod status;
 
 use std::{path::PathBuf, sync::Arc};
 
+use api::cluster_api::NetworkFlags;
 use store::StoreThread;
 use tokio::sync::{Mutex, watch};
 
@@ -91,5 +92,16 @@ impl ClusterState {
     /// The URL at which peers reach this server.
     pub fn url(&self) -> String {
         format!("https://{}", self.network.advertised.authority())
+    }
+
+    fn network_flags(&self) -> NetworkFlags {
+        NetworkFlags {
+            cluster_cidr: self.network.pods.to_string(),
+            service_cidr: self.network.ranges.services.to_string(),
+            cluster_dns: self.network.ranges.dns,
+            load_balancer_pool: self.load_balancer_pool.clone(),
+            cluster_domain: self.domain.clone(),
+            service_node_port_range: self.node_ports.to_string(),
+        }
     }
 }

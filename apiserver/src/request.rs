@@ -1,10 +1,8 @@
 //! Parses a request into its route, user, options, media types and body.
 
-pub(crate) mod body;
-pub mod certificates;
-pub(crate) mod info;
-pub(crate) mod negotiation;
-pub(crate) mod options;
-pub mod paths;
-pub(crate) mod query;
-pub(crate) mod user;
+pub mod body;
+pub mod info;
+pub mod negotiation;
+pub mod options;
+pub mod query;
+pub mod user;

@@ -17,6 +17,7 @@ use kinds::{
     status::Status,
     table::{Header, IncludeObject},
 };
+use serde::Serialize;
 use serde_json::{Value, json};
 use store::KeyValue;
 
@@ -99,6 +100,11 @@ pub fn value(code: StatusCode, form: Form, value: &Value) -> Response<Body> {
         };
     }
     bytes(code, form.content_type(), write(form, value))
+}
+
+/// Responds with a message of [`api::cluster_api`], which is always JSON.
+pub fn message(code: StatusCode, message: &impl Serialize) -> Result<Response<Body>, Status> {
+    Ok(value(code, Form::JSON, &serde_json::to_value(message).map_err(Status::internal)?))
 }
 
 fn write(form: Form, value: &Value) -> Vec<u8> {

@@ -7,6 +7,7 @@ pub mod preflight;
 
 use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
+use api::cluster_api::paths;
 use axum::body::Body;
 use futures_util::FutureExt;
 use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
@@ -37,10 +38,7 @@ use crate::{
         connection_limits::{ClientAddress, ConnectionSlot},
     },
     pki,
-    request::{
-        paths,
-        user::{Identity, MASTERS},
-    },
+    request::user::{Identity, MASTERS},
     response,
     server::cert_rotation::TlsConfigs,
     trust::inventory,

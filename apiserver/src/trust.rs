@@ -16,9 +16,9 @@ pub mod rotation;
 use std::{sync::Arc, time::Duration};
 
 use axum::body::Body;
-use http::{Request, Response, StatusCode};
+use http::Request;
 use kinds::status::Status;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 use store::{Compare, Op, Revision, Txn};
 use tls_verify::clients::ClientSessions;
 use tokio::sync::watch;
@@ -27,7 +27,6 @@ use crate::{
     app::App,
     pki::{Pki, TrustState},
     request::body,
-    response,
     storage::{encryption::EncryptedStore, keys},
 };
 
@@ -114,9 +113,4 @@ fn delete_prefix(prefix: &str) -> Op {
 async fn decode<T: DeserializeOwned>(request: Request<Body>) -> Result<T, Status> {
     let bytes = body::read(request.into_body()).await?;
     serde_json::from_slice(&bytes).map_err(|error| Status::bad_request(format!("invalid request: {error}")))
-}
-
-fn respond(message: &impl Serialize) -> Result<Response<Body>, Status> {
-    let json = serde_json::to_string(message).map_err(Status::internal)?;
-    Ok(response::bytes(StatusCode::OK, "application/json", json))
 }

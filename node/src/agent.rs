@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use api::cluster_api::NodeNetwork;
 use client::{
     ApiServers, Cache, Client, Heartbeat, ListParams,
     events::{EventNote, Recorder},
@@ -156,7 +157,7 @@ impl Agent {
     }
 
     /// Runs the preflight checks for joining `cluster`, without joining it or keeping any lock or port.
-    pub async fn check(config: &Config, cluster: &bootstrap::Cluster) -> Result<(), Error> {
+    pub async fn check(config: &Config, cluster: &NodeNetwork) -> Result<(), Error> {
         config.network.validate()?;
         preflight::check().await?;
         preflight::check_families(network::families(cluster)?).await?;

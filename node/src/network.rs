@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use api::cluster_api::NodeNetwork;
 use client::Client;
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
@@ -26,7 +27,7 @@ use crate::{
     backend::{BackendFuture, PodNetwork},
     events::Events,
     paths::Paths,
-    registration::{bootstrap::Cluster, node_id, source_address},
+    registration::{node_id, source_address},
 };
 
 /// How long a pod waits for the network to come up. After this, its network setup fails with an event and is retried.
@@ -134,12 +135,12 @@ fn parse_cidrs(text: &str) -> Result<Dual<Cidr>, Error> {
 }
 
 /// Returns the cluster's IP families, primary first.
-pub fn families(cluster: &Cluster) -> Result<impl Iterator<Item = Family>, Error> {
+pub fn families(cluster: &NodeNetwork) -> Result<impl Iterator<Item = Family>, Error> {
     Ok(parse_cidrs(&cluster.cluster_cidr)?.families())
 }
 
 /// Returns the node's IP for each cluster family, primary first, given the IP that it joined with.
-pub fn node_ips(config: &Config, join_ip: IpAddr, cluster: &Cluster) -> Result<Dual<IpAddr>, Error> {
+pub fn node_ips(config: &Config, join_ip: IpAddr, cluster: &NodeNetwork) -> Result<Dual<IpAddr>, Error> {
     let mut families = families(cluster)?;
     let (primary, second) = (families.next(), families.next());
     if let Some(primary) = primary.filter(|primary| *primary != Family::of(join_ip)) {
@@ -167,7 +168,7 @@ pub fn node_ips(config: &Config, join_ip: IpAddr, cluster: &Cluster) -> Result<D
 pub fn settings(
     config: &Config,
     node_ips: Option<Dual<IpAddr>>,
-    cluster: &Cluster,
+    cluster: &NodeNetwork,
     id: &str,
 ) -> Result<netdata::Config, Error> {
     let cluster_cidr = parse_cidrs(&cluster.cluster_cidr)?;
@@ -189,7 +190,7 @@ pub fn settings(
 }
 
 /// Checks for conflicts with other nodes on this host.
-pub async fn check_conflicts(config: &Config, cluster: &Cluster) -> Result<(), Error> {
+pub async fn check_conflicts(config: &Config, cluster: &NodeNetwork) -> Result<(), Error> {
     check_wireguard(config).await?;
     let settings = settings(config, None, cluster, &stored_node_id(config))?;
     let checked = reservations::check(Path::new(reservations::DIR), &settings.claim(), settings.prior_state()).await;

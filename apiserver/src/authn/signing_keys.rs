@@ -9,6 +9,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{
+    cluster_api::{SigningKey, SigningStatus},
     json::str_field,
     meta::{self, time},
     well_known::LEGACY_TOKEN_TYPE,
@@ -21,7 +22,7 @@ use kinds::{
     status::{Reason, Status},
 };
 use parking_lot::RwLock;
-use serde_json::{Value, json};
+use serde_json::Value;
 use store::{Compare, Membership, Op, Revision, Txn};
 
 use crate::{
@@ -245,20 +246,19 @@ impl SigningKeys {
     }
 
     /// Reports key status, newest first.
-    pub fn describe(&self, now: i64) -> Result<Value, Status> {
-        let (ring, secrets) = (self.ring()?, self.token_secrets_by_key()?);
+    pub fn describe(&self, now: i64) -> Result<SigningStatus, Status> {
+        let ring = self.ring()?;
+        let secrets = self.token_secrets_by_key()?;
         let signer = ring.record.signer_index(now);
-        let key = |(index, key): (usize, &Entry)| {
-            json!({
-                "id": key.id,
-                "signs": index == signer,
-                "created": time::rfc3339(key.created),
-                "replaced": key.replaced.map(time::rfc3339),
-                "ends": key.removable_at().map(time::rfc3339),
-                "secrets": secrets.get(&key.id).map_or(&[][..], Vec::as_slice),
-            })
+        let key = |(index, key): (usize, &Entry)| SigningKey {
+            id: key.id.clone(),
+            signs: index == signer,
+            created: time::rfc3339(key.created),
+            replaced: key.replaced.map(time::rfc3339),
+            ends: key.removable_at().map(time::rfc3339),
+            secrets: secrets.get(&key.id).cloned().unwrap_or_default(),
         };
-        Ok(json!({"keys": ring.record.keys.iter().enumerate().rev().map(key).collect::<Vec<_>>()}))
+        Ok(SigningStatus { keys: ring.record.keys.iter().enumerate().rev().map(key).collect() })
     }
 
     /// Replaces the record of `ring`. Returns false on conflict.

@@ -6,20 +6,22 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::meta::time;
+use api::{
+    cluster_api::{CreateTokenRequest, CreatedToken, RemovedToken, RotatedToken, TokenInfo, TokenList},
+    meta::time,
+};
 use axum::body::Body;
 use http::{Request, Response, StatusCode};
 use kinds::status::{Reason, Status};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use store::{Compare, Op, Revision, Txn, WatchError};
 
 use crate::{
     app::App,
     pki::{self, JoinToken, Pki, same_secret},
-    request::{body, negotiation::Form},
+    request::body,
     response,
     storage::{Storage, encryption::EncryptedStore, keys},
     util::{self, clock},
@@ -121,14 +123,6 @@ pub fn invalid_token() -> Status {
     Status::new(Reason::Unauthorized, "the join token is wrong: take the one that `minik8s token` prints on the server")
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct CreateTokenRequest {
-    ttl_seconds: i64,
-    #[serde(default)]
-    note: String,
-}
-
 /// Creates an expiring token. Its secret appears only in this response.
 pub async fn create(app: &App, request: Request<Body>) -> Result<Response<Body>, Status> {
     let bytes = body::read(request.into_body()).await?;
@@ -165,10 +159,8 @@ pub async fn create(app: &App, request: Request<Body>) -> Result<Response<Body>,
     }
     tracing::info!(token = id, "created a join token");
     let token = format!("m8s1.{}.{id}.{secret}", app.pki().join_token.ca_hash);
-    let mut body = describe(&id, &record, now);
-    body["token"] = token.into();
-    body["server"] = app.cluster.join_url().into();
-    Ok(response::value(StatusCode::CREATED, Form::JSON, &body))
+    let body = CreatedToken { info: describe(&id, &record, now), token, server: app.cluster.join_url() };
+    response::message(StatusCode::CREATED, &body)
 }
 
 fn list_records(store: &EncryptedStore) -> Result<Vec<(String, Record)>, Status> {
@@ -182,23 +174,22 @@ fn list_records(store: &EncryptedStore) -> Result<Vec<(String, Record)>, Status>
     tokens.collect()
 }
 
-fn describe(id: &str, record: &Record, now: i64) -> Value {
-    json!({
-        "id": id,
-        "created": time::rfc3339(record.created),
-        "expires": time::rfc3339(record.expires),
-        "expired": record.expires <= now,
-        "note": record.note,
-    })
+fn describe(id: &str, record: &Record, now: i64) -> TokenInfo {
+    TokenInfo {
+        id: id.to_owned(),
+        created: time::rfc3339(record.created),
+        expires: time::rfc3339(record.expires),
+        expired: record.expires <= now,
+        note: record.note.clone(),
+    }
 }
 
 /// Lists expiring tokens without their secrets.
 pub async fn list(storage: &Storage) -> Result<Response<Body>, Status> {
     storage.read_barrier().await?;
     let now = clock::seconds();
-    let tokens: Vec<Value> =
-        list_records(&storage.store)?.iter().map(|(id, record)| describe(id, record, now)).collect();
-    Ok(response::value(StatusCode::OK, Form::JSON, &json!({"tokens": tokens})))
+    let tokens = list_records(&storage.store)?.iter().map(|(id, record)| describe(id, record, now)).collect();
+    response::message(StatusCode::OK, &TokenList { tokens })
 }
 
 /// Revokes a token. Joined nodes are unaffected.
@@ -213,7 +204,7 @@ pub async fn remove(storage: &Storage, id: &str) -> Result<Response<Body>, Statu
     }
     let then = vec![Op::Delete { start: key, end: None }];
     storage.store.txn(Txn { then, ..Txn::default() }).await.map_err(|error| storage.failure(error))?;
-    Ok(response::value(StatusCode::OK, Form::JSON, &json!({"id": id})))
+    response::message(StatusCode::OK, &RemovedToken { id: id.to_owned() })
 }
 
 /// Rotates the permanent token. Joined nodes are unaffected.
@@ -231,7 +222,7 @@ pub async fn rotate(app: &App) -> Result<Response<Body>, Status> {
     // theirs in [`sync_token_file`].
     pki::write_token(&app.cluster.data_dir, &token).map_err(Status::internal)?;
     tracing::info!("the join token has been rotated");
-    Ok(response::value(StatusCode::OK, Form::JSON, &json!({"token": token.to_string()})))
+    response::message(StatusCode::OK, &RotatedToken { token: token.to_string() })
 }
 
 /// Deletes the stored rotation nonce when the server runs with `--token`. Otherwise the next start without the flag

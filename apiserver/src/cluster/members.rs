@@ -12,7 +12,10 @@ use std::{
     time::Duration,
 };
 
-use api::net::{cidr::Cidr, ip_family::Dual};
+use api::{
+    cluster_api::{MemberResponse, NetworkFlags, ServerJoinRequest, ServerJoinResponse, paths},
+    net::{cidr::Cidr, ip_family::Dual},
+};
 use axum::body::Body;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
@@ -20,8 +23,6 @@ use kinds::{
     catalog::core,
     status::{Reason, Status},
 };
-use serde::{Deserialize, Serialize};
-use serde_json::json;
 use store::{
     Compare, MEMBERS, MemberChange, MemberInfo, Membership, Op, Operand, Relation, Txn, member_key, prefix_end,
 };
@@ -29,7 +30,6 @@ use tokio::time::Instant;
 use utils::AtomicFile;
 
 use crate::{
-    NodePortRange,
     app::App,
     authn::{bearer, node_identity},
     cluster::{
@@ -44,8 +44,6 @@ use crate::{
     pki::same_secret,
     request::{
         body,
-        negotiation::Form,
-        paths,
         user::{Identity, MASTERS},
     },
     response,
@@ -63,57 +61,22 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Attempts to update a member record. Records rarely change, so this many conflicts in a row mean a real problem.
 const MAX_CONFLICTS: usize = 8;
 
-/// A server's request to join.
-#[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
-#[serde(rename_all = "camelCase")]
-pub struct ServerJoinRequest {
-    pub name: String,
-    pub url: String,
-    /// The name of its embedded node.
-    #[serde(default)]
-    pub node: Option<String>,
-    /// Cluster-wide flags, which must match on every server.
-    #[serde(rename = "clusterCIDR")]
-    pub cluster_cidr: String,
-    #[serde(rename = "serviceCIDR")]
-    pub service_cidr: String,
-    #[serde(rename = "clusterDNS")]
-    pub cluster_dns: String,
-    #[serde(default)]
-    pub load_balancer_pool: String,
-    #[serde(default = "default_cluster_domain")]
-    pub cluster_domain: String,
-    #[serde(default = "default_node_port_range")]
-    pub service_node_port_range: String,
-    /// The ID of the cluster that it found in its external etcd. `None` with the embedded store.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub datastore: Option<String>,
-}
-
-/// Releases without `--cluster-domain` and `--service-node-port-range` omit both fields, and use the defaults.
-fn default_cluster_domain() -> String {
-    config::DEFAULT_CLUSTER_DOMAIN.to_owned()
-}
-
-fn default_node_port_range() -> String {
-    NodePortRange::default().to_string()
-}
-
-impl ServerJoinRequest {
-    pub fn of(config: &Config) -> ServerJoinRequest {
-        let address = config::advertise_address(config);
-        ServerJoinRequest {
-            name: config::name(config),
-            url: format!("https://{}", SocketAddr::new(address, config.bind.port())),
-            node: None,
+/// Builds the request with which a server of this configuration joins.
+pub fn server_join_request(config: &Config) -> ServerJoinRequest {
+    let address = config::advertise_address(config);
+    ServerJoinRequest {
+        name: config::name(config),
+        url: format!("https://{}", SocketAddr::new(address, config.bind.port())),
+        node: None,
+        networks: NetworkFlags {
             cluster_cidr: normalize_cidrs(&config.cluster_cidr),
             service_cidr: normalize_cidrs(&config.service_cidr),
-            cluster_dns: config.cluster_dns.to_string(),
+            cluster_dns: config.cluster_dns,
             load_balancer_pool: config.load_balancer_pool.clone(),
             cluster_domain: config.cluster_domain.clone(),
             service_node_port_range: config.node_ports.to_string(),
-            datastore: None,
-        }
+        },
+        datastore: None,
     }
 }
 
@@ -122,38 +85,13 @@ fn normalize_cidrs(ranges: &str) -> String {
     ranges.parse::<Dual<Cidr>>().map_or_else(|_| ranges.to_owned(), |ranges| ranges.to_string())
 }
 
-impl ServerJoinRequest {
-    /// Fills in only the cluster-wide settings.
-    fn of_cluster(cluster: &ClusterState) -> ServerJoinRequest {
-        ServerJoinRequest {
-            name: String::new(),
-            url: String::new(),
-            node: None,
-            cluster_cidr: cluster.network.pods.to_string(),
-            service_cidr: cluster.network.ranges.services.to_string(),
-            cluster_dns: cluster.network.ranges.dns.to_string(),
-            load_balancer_pool: cluster.load_balancer_pool.clone(),
-            cluster_domain: cluster.domain.clone(),
-            service_node_port_range: cluster.node_ports.to_string(),
-            datastore: cluster.store.raw().datastore().map(|datastore| datastore.cluster_id),
-        }
-    }
+/// Builds a request for the server at `url`, with this cluster's settings.
+fn request_for(cluster: &ClusterState, name: String, url: String) -> ServerJoinRequest {
+    ServerJoinRequest { name, url, node: None, networks: cluster.network_flags(), datastore: datastore_id(cluster) }
 }
 
-/// The part of the join response that forwarding servers need.
-#[derive(Deserialize)]
-struct JoinedMember {
-    member: String,
-}
-
-/// The response to a joining server.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct ServerJoinResponse {
-    /// In hexadecimal, because JSON numbers cannot hold 64 bits.
-    pub member: String,
-    /// The cluster's keys and certificates, by path under the data directory.
-    pub files: BTreeMap<String, String>,
+fn datastore_id(cluster: &ClusterState) -> Option<String> {
+    cluster.store.raw().datastore().map(|datastore| datastore.cluster_id)
 }
 
 /// Handles a server's request to join.
@@ -192,7 +130,7 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
     let files = data_dir::shared_files(&app.cluster.data_dir).map_err(Status::internal)?;
     let id = add_member(&app.cluster, join_request).await?;
     let joined = ServerJoinResponse { member: format!("{id:016x}"), files };
-    Ok(response::value(StatusCode::OK, Form::JSON, &json!(joined)))
+    response::message(StatusCode::OK, &joined)
 }
 
 /// Updates the address of a member that no peer has reached yet.
@@ -219,16 +157,12 @@ pub async fn update_address(
         Ok(MemberInfo { name: name.clone(), peer_urls: vec![url.clone()], ..info })
     };
     update_record(&cluster.store, id, with_new_address).await??;
-    Ok(response::value(StatusCode::OK, Form::JSON, &json!({"member": member_ref})))
+    response::message(StatusCode::OK, &MemberResponse { member: member_ref.to_owned() })
 }
 
 /// Reports this server's address to its `--join` servers. Returns the last transient error.
 pub async fn report_address(cluster: &ClusterState) -> Result<Option<String>, Error> {
-    let join_request = ServerJoinRequest {
-        name: cluster.member_name.clone(),
-        url: cluster.url(),
-        ..ServerJoinRequest::of_cluster(cluster)
-    };
+    let join_request = request_for(cluster, cluster.member_name.clone(), cluster.url());
     let body = Bytes::from(serde_json::to_vec(&join_request).unwrap_or_default());
     let path = paths::server(&format!("{:016x}", cluster.store.raw().status().member_id));
     let mut last_error = None;
@@ -281,20 +215,22 @@ fn is_local_host(host: &str) -> bool {
 }
 
 fn check_cluster_flags(cluster: &ClusterState, join_request: &ServerJoinRequest) -> Result<(), Status> {
-    let ours = ServerJoinRequest::of_cluster(cluster);
-    if ours.datastore != join_request.datastore {
-        return Err(Status::bad_request(match ours.datastore {
+    let datastore = datastore_id(cluster);
+    if datastore != join_request.datastore {
+        return Err(Status::bad_request(match datastore {
             Some(_) => "this cluster is in an external etcd: use the same --datastore-endpoint and --datastore-prefix",
             None => "this cluster uses the embedded store: remove --datastore-endpoint",
         }));
     }
+    let ours = cluster.network_flags();
+    let theirs = &join_request.networks;
     for (flag, ours, theirs) in [
-        ("cluster-cidr", ours.cluster_cidr, &join_request.cluster_cidr),
-        ("service-cidr", ours.service_cidr, &join_request.service_cidr),
-        ("cluster-dns", ours.cluster_dns, &join_request.cluster_dns),
-        ("load-balancer-pool", ours.load_balancer_pool, &join_request.load_balancer_pool),
-        ("cluster-domain", ours.cluster_domain, &join_request.cluster_domain),
-        ("service-node-port-range", ours.service_node_port_range, &join_request.service_node_port_range),
+        ("cluster-cidr", ours.cluster_cidr, &theirs.cluster_cidr),
+        ("service-cidr", ours.service_cidr, &theirs.service_cidr),
+        ("cluster-dns", ours.cluster_dns.to_string(), &theirs.cluster_dns.to_string()),
+        ("load-balancer-pool", ours.load_balancer_pool, &theirs.load_balancer_pool),
+        ("cluster-domain", ours.cluster_domain, &theirs.cluster_domain),
+        ("service-node-port-range", ours.service_node_port_range, &theirs.service_node_port_range),
     ] {
         if ours != *theirs {
             let [ours, theirs] = [&ours, theirs].map(|value| if value.is_empty() { "none" } else { value });
@@ -360,7 +296,7 @@ async fn try_remove(cluster: &ClusterState, member_ref: &str) -> Result<Response
         return Err(Status::bad_request(explanation));
     }
     remove_member(&cluster.store, id).await?;
-    Ok(response::value(StatusCode::OK, Form::JSON, &json!({"member": format!("{id:016x}")})))
+    response::message(StatusCode::OK, &MemberResponse { member: format!("{id:016x}") })
 }
 
 /// Promotes a learner by ID.
@@ -371,7 +307,7 @@ pub async fn promote(cluster: &ClusterState, member_ref: &str) -> Result<Respons
     }
     let id = parse_member_id(member_ref)?;
     promote_learner(&cluster.store, id).await?;
-    Ok(response::value(StatusCode::OK, Form::JSON, &json!({"member": member_ref})))
+    response::message(StatusCode::OK, &MemberResponse { member: member_ref.to_owned() })
 }
 
 async fn promote_learner(store: &EncryptedStore, id: u64) -> Result<(), Status> {

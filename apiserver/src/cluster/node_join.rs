@@ -7,7 +7,11 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use api::{util::hollow, validation::names};
+use api::{
+    cluster_api::{NodeJoinRequest, NodeJoinResponse, NodeNetwork},
+    util::hollow,
+    validation::names,
+};
 use axum::body::Body;
 use http::{Request, Response, StatusCode};
 use kinds::{
@@ -15,8 +19,6 @@ use kinds::{
     kind::Kind,
     status::{Reason, Status},
 };
-use serde::Deserialize;
-use serde_json::json;
 use store::{Compare, Op, Revision, Txn};
 
 use crate::{
@@ -29,7 +31,7 @@ use crate::{
     cluster::{ClusterState, bootstrap, join_tokens, restored_nodes, shared_secrets},
     egress,
     flowcontrol::connection_limits::ClientAddress,
-    request::{body, negotiation::Form, user::Identity},
+    request::{body, user::Identity},
     response,
     storage::{self, encryption::PlainSnapshot, keys},
     trust::{confirmations, inventory},
@@ -42,18 +44,6 @@ const MAX_ATTEMPTS: usize = 8;
 /// `PRUNE_BATCH` of those whose Node does not exist.
 const MAX_NAME_RECORDS: usize = 10_000;
 const PRUNE_BATCH: usize = 100;
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct NodeJoinRequest {
-    node_name: String,
-    #[serde(rename = "nodeIP")]
-    node_ip: IpAddr,
-    csr: String,
-    /// The node secret, which identifies the machine when it rejoins.
-    #[serde(default)]
-    secret: String,
-}
 
 pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
     let credentials = authenticate(app, identity, bearer(request.headers())).await?;
@@ -89,18 +79,20 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
     .await?;
     inventory::record(app, pki.describe_client_pem(&certificates.client).as_slice()).await?;
     tracing::info!(node = node_name, address = %node_ip, "signed a node's certificates");
-    let body = json!({
-        "certificate": certificates.client,
-        "servingCertificate": certificates.serving,
-        "ca": pki.ca_pem,
-        "trust": confirmations::for_nodes(&pki),
-        "clusterCIDR": app.cluster.network.pods.to_string(),
-        "serviceCIDR": app.cluster.network.ranges.services.to_string(),
-        "clusterDNS": app.cluster.network.ranges.dns.to_string(),
-        "clusterDomain": app.cluster.domain,
-        "servers": bootstrap::server_urls(&app.cluster),
-    });
-    Ok(response::value(StatusCode::OK, Form::JSON, &body))
+    let body = NodeJoinResponse {
+        certificate: certificates.client,
+        serving_certificate: Some(certificates.serving),
+        ca: pki.ca_pem.clone(),
+        trust: confirmations::for_nodes(&pki),
+        network: NodeNetwork {
+            cluster_cidr: app.cluster.network.pods.to_string(),
+            service_cidr: app.cluster.network.ranges.services.to_string(),
+            cluster_dns: app.cluster.network.ranges.dns,
+            cluster_domain: app.cluster.domain.clone(),
+        },
+        servers: bootstrap::server_urls(&app.cluster),
+    };
+    response::message(StatusCode::OK, &body)
 }
 
 /// Determines which valid credentials the requester presented.

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use api::cluster_api::Settings;
 use axum::body::Body;
 use http::{Request, Response, StatusCode, header};
 use kinds::{kind::SubresourceAction, status::Status};
@@ -82,8 +83,11 @@ pub async fn handle(
         Route::Ca if request.method() == http::Method::POST => Box::pin(rotation::step(&app, request)).await,
         Route::Ca => rotation::status(&app).await,
         Route::NodeTrust => confirmations::sync_node(&app, &identity, request).await,
-        Route::Settings => Ok(response::value(StatusCode::OK, form, &settings(&app))),
-        Route::Status => Ok(status::respond(&app, headers).await),
+        Route::Settings => {
+            let settings = serde_json::to_value(settings(&app)).map_err(Status::internal)?;
+            Ok(response::value(StatusCode::OK, form, &settings))
+        }
+        Route::Status => status::respond(&app, headers).await,
         Route::Servers => members::join(&app, &identity, request).await,
         Route::Server { member: member_ref } if request.method() == http::Method::POST => {
             members::promote(&app.cluster, &member_ref).await
@@ -174,21 +178,16 @@ async fn dispatch(context: RequestContext) -> Result<Response<Body>, Status> {
 }
 
 /// Reports security-relevant settings, for `minik8s check`.
-fn settings(app: &App) -> serde_json::Value {
+fn settings(app: &App) -> Settings {
     let plugins = app.admission.plugin_config.current();
-    let has_event_rate_limit = !plugins.event_rate_limits.is_empty();
-    let has_user_authenticator =
-        !app.authn.config_file.current().has_no_issuers() || app.authn.token_webhook.current().is_configured();
-    json!({
-        "userAuthentication": has_user_authenticator,
-        "eventRateLimit": has_event_rate_limit,
-        // The same values under their deprecated names. `minik8s check` still reads `knowsPeople`.
-        "knowsPeople": has_user_authenticator,
-        "limitsEvents": has_event_rate_limit,
-        "audit": app.audit.describe(),
-        "podSecurity": plugins.pod_security.defaults.enforce.to_string(),
-        "etcd": app.cluster.etcd_urls,
-    })
+    let has_issuers = !app.authn.config_file.current().has_no_issuers();
+    Settings {
+        user_authentication: has_issuers || app.authn.token_webhook.current().is_configured(),
+        event_rate_limit: !plugins.event_rate_limits.is_empty(),
+        audit: app.audit.describe(),
+        pod_security: plugins.pod_security.defaults.enforce.to_string(),
+        etcd: app.cluster.etcd_urls.clone(),
+    }
 }
 
 /// The `/version` response. Clients compare `major` and `minor` with their own.

@@ -1,14 +1,14 @@
 //! Describes the cluster's CAs and the client certificates that they have signed.
 
-use api::meta::time::rfc3339;
+use api::{
+    cluster_api::{Authority, Certificate},
+    meta::time::rfc3339,
+};
 use sha2::{Digest, Sha256};
 use tls_verify::clients::{is_issued_by, serial};
 
 use super::{Pki, parse_certificate, validity_of};
-use crate::request::{
-    certificates::{Authority, Certificate},
-    user::{AUTHENTICATED, Identity},
-};
+use crate::request::user::{AUTHENTICATED, Identity};
 
 impl Pki {
     /// The trusted CAs. The first one signs.

@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
+use api::cluster_api::Certificate;
 use rcgen::{CertificateParams, SerialNumber};
 
 use super::{EARLIEST_PLAUSIBLE_TIME, LEAF_VALIDITY, Pki, node_user};
-use crate::request::certificates::Certificate;
 
 /// Far more than the scheduled renewals of a certificate's lifetime.
 const MAX_UNSHARED_SERIALS: usize = 16;

@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, iter, mem};
 
+use api::cluster_api::Step;
 use serde::{Deserialize, Serialize};
 use tls_verify::clients::ClientPolicy;
 
 use super::{Leaf, fingerprint};
-use crate::request::certificates::Step;
 
 /// A client that knows only an older CA needs one cross-certificate per rotation since. rustls follows at most six.
 const MAX_CROSS_CERTIFICATES: usize = 4;

@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, sync::Arc};
 
+use api::cluster_api::paths;
 use http::Method;
 use kinds::{
     catalog::{AggregatedApi, Catalog},
@@ -9,10 +10,7 @@ use kinds::{
     status::Status,
 };
 
-use crate::request::{
-    paths,
-    query::{Query, decode},
-};
+use crate::request::query::{Query, decode};
 
 #[derive(Debug, PartialEq)]
 pub enum Route {

@@ -1,7 +1,8 @@
 //! Certificate revocation and CA rotation on one server.
 
+use api::cluster_api::paths;
+
 use super::{network::https, *};
-use crate::request::paths;
 
 fn admin(cluster: &Cluster) -> pki::Leaf {
     let dir = cluster.server.kubeconfig_path().with_file_name("tls");

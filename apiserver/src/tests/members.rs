@@ -7,13 +7,12 @@ use ::store::{
     etcd::{Cluster as _, ClusterChange, ClusterError},
 };
 
+use api::cluster_api::paths;
+
 use super::*;
-use crate::{
-    cluster::members::{
-        etcd::{EtcdCluster, with_peer_urls},
-        update_record,
-    },
-    request::paths,
+use crate::cluster::members::{
+    etcd::{EtcdCluster, with_peer_urls},
+    update_record,
 };
 
 const URL_A: &str = "https://192.0.2.1:6443";

@@ -1,13 +1,11 @@
 //! Tests over real connections: client certificates, joining, and tunnels to nodes.
 
+use api::cluster_api::paths;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rustls::{ClientConfig, ServerConfig};
 
 use super::*;
-use crate::{
-    request::paths,
-    util::{self, clock},
-};
+use crate::util::{self, clock};
 
 /// A client over the network, with an optional client certificate. Tests pass the server's own `pki.kubelet_client`
 /// certificate to act as an administrator.

@@ -1,13 +1,13 @@
 //! The Node authorizer, NodeRestriction and node join: what node credentials and the join token allow.
 
-use api::meta;
+use api::{cluster_api::paths, meta};
 
 use super::{
     crd::create_crd,
     network::{advertise_loopback, serve_with},
     *,
 };
-use crate::{flowcontrol::connection_limits, request::paths, util::clock};
+use crate::{flowcontrol::connection_limits, util::clock};
 
 fn node(name: &str) -> Identity {
     let groups = vec!["system:nodes".to_owned(), "system:authenticated".to_owned()];

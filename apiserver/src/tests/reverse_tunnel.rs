@@ -1,6 +1,7 @@
 //! Reverse tunnels to nodes that the server cannot dial. The server writes a dial ID to the agent's control stream,
 //! and the agent opens a tunnel connection with an upgrade request that carries this ID.
 
+use api::cluster_api::paths;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use tokio::{net::TcpListener, time::timeout};
@@ -9,7 +10,7 @@ use super::{
     network::{acceptor, advertise_loopback, https, serve_over, serve_with},
     *,
 };
-use crate::{egress::reverse_tunnel::DialMethod, request::paths, util::clock};
+use crate::{egress::reverse_tunnel::DialMethod, util::clock};
 
 const LOG_URI: &str = "/api/v1/namespaces/default/pods/p/log";
 const EXPECTED_LOG: &str = "/containerLogs/default/p/c?\n";

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use api::cluster_api::paths;
 use store::{MemberInfo, Op, Txn, member_key};
 
 use super::*;
-use crate::{cluster::peers, request::paths};
+use crate::cluster::peers;
 
 /// A body that never yields or ends.
 fn endless() -> Body {

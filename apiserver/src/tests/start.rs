@@ -1,12 +1,12 @@
 //! Restarts on an existing data directory.
 
+use api::cluster_api::paths;
 use kinds::catalog::{built_in, core};
 use store::{Op, Txn};
 
 use super::*;
 use crate::{
     cluster::bootstrap,
-    request::paths,
     storage::{self, keys},
 };
 

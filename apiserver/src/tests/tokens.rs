@@ -1,6 +1,6 @@
 //! Join tokens and service account tokens.
 
-use api::meta;
+use api::{cluster_api::paths, meta};
 
 use super::{
     encryption::{peer_data_dir, start},
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     authn::{self, jwt},
-    request::{self, paths},
+    request,
     storage::keys,
     util::clock,
 };

@@ -2,38 +2,39 @@
 //!
 //! Invariant: a confirmation is of the current state, because each change deletes them all.
 
-use api::util::hollow;
+use api::{
+    cluster_api::{Pending, Trust, TrustUpdate},
+    util::hollow,
+};
 use axum::body::Body;
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use kinds::{catalog::core, status::Status};
-use serde_json::{Value, json};
 use store::{Op, Revision};
 
-use super::{conflict, decode, respond, settled, write_if_current};
-use crate::{
-    app::App,
-    pki::Pki,
-    request::{certificates::Pending, user::Identity},
-    storage::keys,
-};
+use super::{conflict, decode, settled, write_if_current};
+use crate::{app::App, pki::Pki, request::user::Identity, response, storage::keys};
 
 /// What a node needs of the state.
-pub fn for_nodes(pki: &Pki) -> Value {
-    let revoked: Vec<&String> = pki.state.revoked.keys().collect();
-    json!({"version": pki.state.version, "revoked": revoked, "formerCAs": pki.state.former()})
+pub fn for_nodes(pki: &Pki) -> Trust {
+    Trust {
+        version: pki.state.version,
+        revoked: pki.state.revoked.keys().cloned().collect(),
+        former_cas: pki.state.former().to_vec(),
+    }
 }
 
 /// Returns the current state to a node. If the node has sent that same state, records its confirmation.
 pub async fn sync_node(app: &App, identity: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
     let node = identity.node().ok_or_else(Status::unauthorized)?;
-    let applied: Value = decode(request).await?;
+    // JSON of another shape confirms nothing, but still gets the current state.
+    let applied = serde_json::from_value::<TrustUpdate>(decode(request).await?).ok();
     let (pki, revision) = settled(app).await?;
-    let current = json!({"ca": pki.ca_pem, "trust": for_nodes(&pki)});
-    if applied == current {
+    let current = TrustUpdate { ca: pki.ca_pem.clone(), trust: for_nodes(&pki) };
+    if applied.as_ref() == Some(&current) {
         confirm(app, node_key(node), revision).await?;
     }
-    respond(&current)
+    response::message(StatusCode::OK, &current)
 }
 
 pub async fn confirm_server(app: &App, revision: Revision) -> Result<(), Status> {

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use api::meta::time::rfc3339;
+use api::{cluster_api::Certificate, meta::time::rfc3339};
 use bytes::Bytes;
 use kinds::status::Status;
 use store::{Op, Revision, Txn};
 use tls_verify::clients::serial;
 
 use super::write_if_current;
-use crate::{app::App, pki::Pki, request::certificates::Certificate, storage::keys, util::clock};
+use crate::{app::App, pki::Pki, storage::keys, util::clock};
 
 /// Below etcd's default limit of operations in a transaction.
 const PRUNE_BATCH: usize = 100;

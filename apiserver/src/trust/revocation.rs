@@ -1,19 +1,20 @@
 //! Lists and revokes client certificates.
 
-use api::meta::time::rfc3339;
+use api::{
+    cluster_api::{Certificate, RevokeRequest, RevokeResponse},
+    meta::time::rfc3339,
+};
 use axum::body::Body;
 use base64::{Engine, prelude::BASE64_STANDARD};
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use kinds::status::{Reason, Status};
 
-use super::{commit, decode, inventory, respond, settled};
+use super::{commit, decode, inventory, settled};
 use crate::{
     app::App,
     pki::SERVER_CLIENT_USER,
-    request::{
-        certificates::{Certificate, RevokeRequest, RevokeResponse},
-        user::{Identity, MASTERS},
-    },
+    request::user::{Identity, MASTERS},
+    response,
     util::clock,
 };
 
@@ -24,7 +25,7 @@ const RETENTION_SECONDS: i64 = 30 * 24 * 3600;
 
 pub async fn list(app: &App) -> Result<Response<Body>, Status> {
     let (pki, _) = settled(app).await?;
-    respond(&inventory::list(app, &pki)?)
+    response::message(StatusCode::OK, &inventory::list(app, &pki)?)
 }
 
 pub async fn revoke(app: &App, caller: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
@@ -52,7 +53,7 @@ pub async fn revoke(app: &App, caller: &Identity, request: Request<Body>) -> Res
     }
     let mut credentials = caller.extra.iter().flat_map(|(_, values)| values);
     let includes_caller = credentials.any(|id| certificates.iter().any(|it| has_id(it, id)));
-    respond(&RevokeResponse { certificates, includes_caller })
+    response::message(StatusCode::OK, &RevokeResponse { certificates, includes_caller })
 }
 
 /// Resolves a request to certificates. Fails if any part of it matches nothing. Pure.

@@ -1,29 +1,31 @@
 //! Reports the progress of a CA rotation, and takes its steps on request.
 
 use api::{
+    cluster_api::{CaStatus, Pending, RotateRequest, RotateResponse, Step},
     json::{items, str_field},
     meta::{self, time},
 };
 use axum::body::Body;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use kinds::{catalog::core, status::Status};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::{commit, confirmations, conflict, decode, delete_prefix, respond, settled};
-use crate::{
-    app::App,
-    pki::Pki,
-    request::certificates::{CaStatus, Pending, RotateRequest, Step},
-    storage::keys,
-    util::clock,
-};
+use super::{commit, confirmations, conflict, decode, delete_prefix, settled};
+use crate::{app::App, pki::Pki, response, storage::keys, util::clock};
 
 const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 
 pub async fn status(app: &App) -> Result<Response<Body>, Status> {
     let (pki, _) = settled(app).await?;
-    let (version, step) = (pki.state.version, pki.state.step());
-    respond(&CaStatus { version, step, authorities: pki.authorities(), pending: pending(app, &pki)? })
+    response::message(
+        StatusCode::OK,
+        &CaStatus {
+            version: pki.state.version,
+            step: pki.state.step(),
+            authorities: pki.authorities(),
+            pending: pending(app, &pki)?,
+        },
+    )
 }
 
 pub async fn step(app: &App, request: Request<Body>) -> Result<Response<Body>, Status> {
@@ -52,7 +54,7 @@ pub async fn step(app: &App, request: Request<Body>) -> Result<Response<Body>, S
     let ops = if step == Step::Sign { vec![delete_prefix(keys::TOKENS)] } else { Vec::new() };
     commit(app, state, revision, ops).await?;
     tracing::info!(?step, aborted = request.abort, "the CA rotation has reached a new step");
-    respond(&json!({"step": step}))
+    response::message(StatusCode::OK, &RotateResponse { step })
 }
 
 fn pending(app: &App, pki: &Pki) -> Result<Pending, Status> {

@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use api::cluster_api::NodeNetwork;
 use netdata::Family;
 use node::registration::node_status::RegistrationState;
 
@@ -161,8 +162,8 @@ pub async fn check(node: &node::Config, bind: SocketAddr, networks: &flags::Netw
     node::Agent::check(&node, &cluster(networks)).await.context("cannot run a node on this server")
 }
 
-fn cluster(networks: &flags::Networks) -> node::registration::bootstrap::Cluster {
-    node::registration::bootstrap::Cluster {
+fn cluster(networks: &flags::Networks) -> NodeNetwork {
+    NodeNetwork {
         cluster_cidr: networks.cluster_cidr.clone(),
         service_cidr: networks.service_cidr.clone(),
         cluster_dns: networks.cluster_dns,

@@ -5,10 +5,7 @@ mod revoke;
 mod rotate;
 
 use anyhow::Result;
-use apiserver::request::{
-    certificates::{CaStatus, Certificate, Step},
-    paths,
-};
+use api::cluster_api::{CaStatus, Certificate, Step, paths};
 use reqwest::Method;
 use serde_json::json;
 

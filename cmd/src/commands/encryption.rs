@@ -1,9 +1,8 @@
 //! `minik8s encryption`: status and key rotation for encryption at rest.
 
 use anyhow::Result;
-use apiserver::request::paths;
+use api::cluster_api::{EncryptionPhase, EncryptionStatus, paths};
 use reqwest::Method;
-use serde_json::Value;
 
 use crate::{cli::flags::EncryptionAction, util::admin_client::AdminClient};
 
@@ -19,21 +18,17 @@ pub async fn run(action: EncryptionAction) -> Result<()> {
 }
 
 /// Formats the encryption status as text.
-fn describe(status: &Value) -> String {
-    let list = |name: &str| status[name].as_array().map(Vec::as_slice).unwrap_or_default();
-    let resources: Vec<&str> = list("resources").iter().filter_map(Value::as_str).collect();
-    let resources = if resources.is_empty() { "nothing".to_owned() } else { resources.join(", ") };
+fn describe(status: &EncryptionStatus) -> String {
+    let resources = if status.resources.is_empty() { "nothing".to_owned() } else { status.resources.join(", ") };
     let mut out = format!("encrypted: {resources}\n");
-    for key in list("keys") {
-        let state = if key["id"] == status["primary"] { "in use" } else { "replaced" };
-        let created = key["created"].as_str().unwrap_or_default();
-        out += &format!("key {}: {state}, created {created}, {} values\n", key["id"], key["values"]);
+    for key in &status.keys {
+        let state = if key.id == status.primary { "in use" } else { "replaced" };
+        out += &format!("key {}: {state}, created {}, {} values\n", key.id, key.created, key.values);
     }
-    // `left` is the deprecated name of `remaining`. Read it, because older servers send only that name.
-    let remaining = &status["left"];
-    out += &match status["phase"].as_str() {
-        Some("Rewriting") => format!("rotation: {remaining} values remain to be re-encrypted\n"),
-        Some("Retiring") => {
+    let remaining = status.remaining;
+    out += &match status.phase {
+        EncryptionPhase::Rewriting => format!("rotation: {remaining} values remain to be re-encrypted\n"),
+        EncryptionPhase::Retiring => {
             "rotation: all values are re-encrypted; old keys are deleted once no watch or list needs them\n".to_owned()
         }
         _ if remaining == 0 => "rotation: not in progress\n".to_owned(),
@@ -41,8 +36,7 @@ fn describe(status: &Value) -> String {
             "rotation: not in progress; {remaining} values do not match the current settings: run `minik8s encryption rotate`\n"
         ),
     };
-    // `trouble` is the deprecated name of `lastError`. Read it, because older servers send only that name.
-    if let Some(error) = status["trouble"].as_str() {
+    if let Some(error) = &status.last_error {
         out += &format!("error: {error}\n");
     }
     out
@@ -50,12 +44,13 @@ fn describe(status: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
     #[test]
     fn formats_status() {
+        let describe = |status: &Value| describe(&serde_json::from_value(status.clone()).unwrap());
         let key = |id: u64, values: u64| json!({"id": id, "created": "2030-01-01T00:00:00Z", "values": values});
         let settled = json!({"resources": ["configmaps", "secrets"], "phase": "Settled", "primary": 1, "keys": [key(1, 3)], "left": 0, "trouble": null});
         assert_eq!(

@@ -1,9 +1,8 @@
 //! `minik8s signing`: status, rotation and revocation of service account token signing keys.
 
 use anyhow::Result;
-use apiserver::request::paths;
+use api::cluster_api::{SigningStatus, paths};
 use reqwest::Method;
-use serde_json::Value;
 
 use crate::{cli::flags::SigningAction, util::admin_client::AdminClient};
 
@@ -22,23 +21,22 @@ pub async fn run(action: SigningAction) -> Result<()> {
 }
 
 /// Formats one line per key, newest first.
-fn describe(status: &Value) -> String {
-    let keys = status["keys"].as_array().map(Vec::as_slice).unwrap_or_default();
+fn describe(status: &SigningStatus) -> String {
     let mut out = String::new();
-    for key in keys {
-        let text = |field: &str| key[field].as_str().unwrap_or_default();
-        out += &format!("key {}: created {}, ", text("id"), text("created"));
-        let secrets: Vec<&str> = key["secrets"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-        // `replaced` is when the next key takes over, and may be in the future. `ends` is when this key can be removed.
-        out += &match (key["signs"] == true, key["replaced"].as_str()) {
+    for key in &status.keys {
+        out += &format!("key {}: created {}, ", key.id, key.created);
+        out += &match (key.signs, &key.replaced) {
             (true, None) => "active\n".to_owned(),
             (true, Some(next)) => format!("active until {next}\n"),
             (false, None) => "pending activation\n".to_owned(),
-            (false, Some(replaced)) if secrets.is_empty() => {
-                format!("replaced {replaced}, verifies tokens until {}\n", text("ends"))
+            (false, Some(replaced)) if key.secrets.is_empty() => {
+                format!("replaced {replaced}, verifies tokens until {}\n", key.ends.as_deref().unwrap_or_default())
             }
             (false, Some(replaced)) => {
-                format!("replaced {replaced}, kept while these Secrets contain its tokens: {}\n", secrets.join(", "))
+                format!(
+                    "replaced {replaced}, kept while these Secrets contain its tokens: {}\n",
+                    key.secrets.join(", ")
+                )
             }
         };
     }
@@ -61,7 +59,7 @@ mod tests {
         let status = json!({"keys": [key("e", None, &[]), key("d", Some("N"), &[]), key("c", None, &["n/x"]),
             key("b", Some("B"), &["n/s", "n/t"]), key("a", Some("B"), &[])]});
         assert_eq!(
-            describe(&status),
+            describe(&serde_json::from_value(status).unwrap()),
             "key e: created A, pending activation\nkey d: created A, active until N\nkey c: created A, active\nkey b: created A, replaced B, kept while these Secrets contain its tokens: n/s, n/t\nkey a: created A, replaced B, verifies tokens until C\n"
         );
     }

@@ -13,7 +13,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use apiserver::{SnapshotArchive, Snapshots, create_private_dir, request::paths};
+use api::cluster_api::paths;
+use apiserver::{SnapshotArchive, Snapshots, create_private_dir};
 use store::SnapshotSummary;
 use utils::AtomicFile;
 

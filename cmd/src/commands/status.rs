@@ -1,7 +1,4 @@
 //! `minik8s status` and `minik8s remove`: lists the cluster's machines, and removes servers.
-//!
-//! The server may be an older release, so this reads the status by the deprecated keys that every release sends:
-//! `heard` for `reachable`, and `standingStill` for `stalled`.
 
 mod versions;
 mod vips;
@@ -9,9 +6,10 @@ mod vips;
 use std::{net::SocketAddr, time::Duration};
 
 use anyhow::Result;
-use apiserver::request::paths;
+use api::cluster_api::{ClusterStatus, Datastore, Member, StalledComponent, paths};
 use netdata::Dual;
 use reqwest::Method;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::{
@@ -31,7 +29,8 @@ const CACHED_NODES: &str = "/api/v1/nodes?resourceVersion=0";
 const NODES_TIMEOUT: Duration = Duration::from_secs(5);
 const NODES: &str = "/api/v1/nodes";
 
-pub async fn fetch_status(server: &AdminClient) -> Result<Value> {
+/// `T` is [`ClusterStatus`], or [`Value`] to pass on exactly the keys that the server's release sends.
+pub async fn fetch_status<T: DeserializeOwned>(server: &AdminClient) -> Result<T> {
     server.request_json(Method::GET, paths::STATUS, "get the cluster status").await
 }
 
@@ -43,7 +42,7 @@ async fn fetch_nodes(server: &AdminClient) -> Result<Vec<Value>> {
 /// Prints the full status as JSON.
 pub async fn status_as_json(server: RunningServer) -> Result<()> {
     let admin = AdminClient::find(server)?;
-    let mut status = fetch_status(&admin).await?;
+    let mut status: Value = fetch_status(&admin).await?;
     let nodes = tokio::time::timeout(NODES_TIMEOUT, fetch_nodes(&admin)).await;
     if let (Ok(Ok(nodes)), Some(status)) = (nodes, status.as_object_mut()) {
         status.insert("nodes".to_owned(), nodes.iter().filter_map(versions::summarize).collect());
@@ -55,7 +54,7 @@ pub async fn status_as_json(server: RunningServer) -> Result<()> {
 pub async fn status(server: RunningServer) -> Result<()> {
     let data_dir = server.cluster.data_dir();
     let admin = AdminClient::find(server)?;
-    let status = fetch_status(&admin).await?;
+    let status: ClusterStatus = fetch_status(&admin).await?;
     print!("{}{}", table(&status), warnings(&status, &join::token_file(&data_dir)));
     let nodes = fetch_nodes(&admin).await?;
     let machines: Vec<Value> = nodes.iter().filter_map(versions::summarize).collect();
@@ -73,7 +72,7 @@ pub async fn status(server: RunningServer) -> Result<()> {
 pub async fn remove(server: RunningServer, target: String) -> Result<()> {
     let server = AdminClient::find(server)?;
     // Fetch both before the removal: it drops the member's address, and may remove the server that we query.
-    let status = fetch_status(&server).await?;
+    let status: ClusterStatus = fetch_status(&server).await?;
     let nodes: Value = server.request_json(Method::GET, NODES, "list nodes").await?;
     server.fetch(Method::DELETE, &paths::server(&target), &format!("remove {target}")).await?;
     println!("removed server {target} from the cluster");
@@ -86,18 +85,15 @@ pub async fn remove(server: RunningServer, target: String) -> Result<()> {
 }
 
 /// Returns the nodes that have the same IP address as the server identified by `target`.
-fn nodes_of(status: &Value, target: &str, nodes: &Value) -> Vec<String> {
-    let host = |url: &Value| {
-        url.as_str()?.strip_prefix("https://")?.parse::<SocketAddr>().ok().map(|endpoint| endpoint.ip().to_string())
+fn nodes_of(status: &ClusterStatus, target: &str, nodes: &Value) -> Vec<String> {
+    let host = |member: &Member| endpoint(member).map(|endpoint| endpoint.ip().to_string());
+    let is_target = |member: &&Member| {
+        member.name.as_deref() == Some(target)
+            || member.id == target
+            || member.url.as_deref() == Some(target)
+            || host(member).as_deref() == Some(target)
     };
-    let is_target = |member: &&Value| {
-        let url = member["url"].as_str().unwrap_or_default();
-        member["name"] == target
-            || member["id"] == target
-            || url == target
-            || host(&member["url"]).as_deref() == Some(target)
-    };
-    let Some(address) = members(status).find(is_target).and_then(|member| host(&member["url"])) else {
+    let Some(address) = status.members.iter().find(is_target).and_then(host) else {
         return Vec::new();
     };
     let has_address = |node: &&Value| {
@@ -105,25 +101,25 @@ fn nodes_of(status: &Value, target: &str, nodes: &Value) -> Vec<String> {
         addresses.any(|entry| entry["type"] == "InternalIP" && entry["address"] == *address)
     };
     let nodes = nodes["items"].as_array().into_iter().flatten();
-    nodes.filter(has_address).map(|node| text(&node["metadata"]["name"])).collect()
+    nodes.filter(has_address).map(|node| text(node["metadata"]["name"].as_str())).collect()
 }
 
-fn members(status: &Value) -> impl Iterator<Item = &Value> {
-    status["members"].as_array().into_iter().flatten()
+fn endpoint(member: &Member) -> Option<SocketAddr> {
+    member.url.as_deref()?.strip_prefix("https://")?.parse().ok()
 }
 
-fn text(value: &Value) -> String {
-    output::escape(value.as_str().unwrap_or("?"))
+fn text(value: Option<&str>) -> String {
+    output::escape(value.unwrap_or("?"))
 }
 
 /// Formats one line per problem, followed by the command that adds a server.
-fn warnings(status: &Value, token_file: &str) -> String {
+fn warnings(status: &ClusterStatus, token_file: &str) -> String {
     let mut lines = vips::describe(status);
-    lines.extend(datastore(status));
+    lines.extend(status.datastore.as_ref().map(describe_datastore));
     lines.extend(problems(status));
-    let leader = members(status).find(|member| member["id"] == status["leader"]);
+    let leader = status.members.iter().find(|member| member.id == status.leader);
     if let Some(leader) = leader
-        && let Some(url) = leader["url"].as_str()
+        && let Some(url) = leader.url.as_deref()
     {
         let server =
             format!("minik8s server{}{}", networks(status), vip::flag(Dual::from_values(vips::of_member(leader))));
@@ -135,54 +131,55 @@ fn warnings(status: &Value, token_file: &str) -> String {
 }
 
 /// Whether the cluster is kept in an external etcd, where the servers do not vote.
-fn is_external(status: &Value) -> bool {
-    status["datastore"].is_object()
+fn is_external(status: &ClusterStatus) -> bool {
+    status.datastore.is_some()
 }
 
-fn datastore(status: &Value) -> Option<String> {
-    let endpoints: Vec<String> = status["datastore"]["endpoints"].as_array()?.iter().map(text).collect();
-    let connected = output::escape(status["datastore"]["connectedTo"].as_str().unwrap_or("none of them"));
-    Some(format!("datastore: etcd at {}, connected to {connected}", endpoints.join(",")))
+fn describe_datastore(datastore: &Datastore) -> String {
+    let endpoints = output::escape(&datastore.endpoints.join(","));
+    let connected = output::escape(datastore.connected_to.as_deref().unwrap_or("none of them"));
+    format!("datastore: etcd at {endpoints}, connected to {connected}")
 }
 
-pub fn problems(status: &Value) -> Vec<String> {
+pub fn problems(status: &ClusterStatus) -> Vec<String> {
     let mut lines = Vec::new();
-    // An ID of all zeros means that there is no leader.
-    if status["leader"].as_str().is_none_or(|leader| leader.trim_matches('0').is_empty()) {
+    if !status.has_leader() {
         let cause = if is_external(status) {
             "this server cannot reach a majority of etcd's members"
         } else {
             "a majority of the voting servers must be running (quorum)"
         };
         lines.push(format!("no leader: {cause}"));
-    } else if members(status).any(|member| member["heard"].is_null()) {
+    } else if status.members.iter().any(|member| member.reachable.is_none()) {
         lines.push("server reachability is unknown: the leader did not report it".to_owned());
     }
-    for member in members(status).filter(|member| member["heard"] == false) {
+    for member in status.members.iter().filter(|member| member.reachable == Some(false)) {
         lines.push(format!(
             "{} is unreachable at {}: if it is running, check its --advertise-address and --bind",
-            text(&member["name"]),
-            text(&member["url"])
+            text(member.name.as_deref()),
+            text(member.url.as_deref())
         ));
     }
-    if status["alarms"].as_array().is_some_and(|alarms| !alarms.is_empty()) {
-        let (bytes, quota) = (&status["bytes"], &status["quotaBytes"]);
-        lines.push(format!("the store is full ({bytes} of {quota} bytes): it accepts no writes except deletes"));
+    if !status.alarms.is_empty() {
+        let ClusterStatus { bytes, quota_bytes, .. } = status;
+        lines.push(format!("the store is full ({bytes} of {quota_bytes} bytes): it accepts no writes except deletes"));
     }
-    if status["diskFull"] == true {
+    if status.disk_full {
         let warning = "this server's disk is full and its store is using reserved space: delete the pods and \
                       PersistentVolumeClaims that fill it, or free space on the server";
         lines.push(warning.to_owned());
     }
-    for component in status["standingStill"].as_array().into_iter().flatten() {
-        let (name, seconds, restarts) = (text(&component["part"]), &component["seconds"], &component["restarts"]);
+    for StalledComponent { component, seconds, restarts } in &status.stalled {
+        let name = output::escape(component);
         lines.push(format!(
             "{name} on this server has been stalled for {seconds} s and was restarted {restarts} times: see the server's log"
         ));
     }
-    let voters = members(status).filter(|member| member["voter"] == true).count();
+    let voters = status.members.iter().filter(|member| member.voter).count();
     if voters > 0 && voters % 2 == 0 && !is_external(status) {
-        let (one_fewer, one_more, tolerated_with_one_more) = (voters - 1, voters + 1, voters / 2);
+        let one_fewer = voters - 1;
+        let one_more = voters + 1;
+        let tolerated_with_one_more = voters / 2;
         let tolerated = match tolerated_with_one_more - 1 {
             0 => "none".to_owned(),
             tolerated => format!("only {tolerated}"),
@@ -195,49 +192,41 @@ pub fn problems(status: &Value) -> Vec<String> {
 }
 
 /// Formats the network flags that an additional server needs. Older servers do not report them.
-fn networks(status: &Value) -> String {
-    let field = |key: &str| status["networks"][key].as_str().map(str::to_owned);
-    let parse_networks = || {
-        let (cluster_cidr, service_cidr) = (field("clusterCIDR")?, field("serviceCIDR")?);
-        let cluster_dns = field("clusterDNS")?.parse().ok()?;
-        let pool = field("loadBalancerPool").unwrap_or_default();
-        let load_balancer_pool = pool.split(',').filter_map(|range| range.parse().ok()).collect();
-        let cluster_domain = field("clusterDomain").unwrap_or_else(|| apiserver::DEFAULT_CLUSTER_DOMAIN.to_owned());
-        let service_node_port_range = field("serviceNodePortRange").and_then(|it| it.parse().ok()).unwrap_or_default();
-        Some(Networks {
-            cluster_cidr,
-            service_cidr,
-            cluster_dns,
-            cluster_domain,
-            service_node_port_range,
-            load_balancer_pool,
-        })
+fn networks(status: &ClusterStatus) -> String {
+    let Some(flags) = &status.networks else { return String::new() };
+    let networks = Networks {
+        cluster_cidr: flags.cluster_cidr.clone(),
+        service_cidr: flags.service_cidr.clone(),
+        cluster_dns: flags.cluster_dns,
+        cluster_domain: flags.cluster_domain.clone(),
+        service_node_port_range: flags.service_node_port_range.parse().unwrap_or_default(),
+        load_balancer_pool: flags.load_balancer_pool.split(',').filter_map(|range| range.parse().ok()).collect(),
     };
-    parse_networks().map_or_else(String::new, |networks| networks.non_default_flags())
+    networks.non_default_flags()
 }
 
 /// Formats a table with one row per server.
-fn table(status: &Value) -> String {
+fn table(status: &ClusterStatus) -> String {
     let mut rows = Vec::new();
-    for member in members(status) {
-        let role = match (member["id"] == status["leader"], member["voter"] == true) {
+    for member in &status.members {
+        let role = match (member.id == status.leader, member.voter) {
             (true, _) => "leader",
             (false, _) if is_external(status) => "follower",
             (false, true) => "voter",
             (false, false) => "learner",
         };
-        let reachable = match member["heard"].as_bool() {
+        let reachable = match member.reachable {
             Some(true) => "yes",
             Some(false) => "no",
             None => "?",
         };
         rows.push([
-            text(&member["name"]),
-            text(&member["url"]),
+            text(member.name.as_deref()),
+            text(member.url.as_deref()),
             role.to_owned(),
             reachable.to_owned(),
-            text(&member["id"]),
-            text(&member["version"]),
+            output::escape(&member.id),
+            text(member.version.as_deref()),
         ]);
     }
     output::table(["NAME", "ADDRESS", "ROLE", "REACHABLE", "ID", "VERSION"], rows)
@@ -249,6 +238,10 @@ mod tests {
 
     use super::*;
 
+    pub fn decode(status: Value) -> ClusterStatus {
+        serde_json::from_value(status).expect("a status")
+    }
+
     #[test]
     fn table_has_one_row_per_server() {
         let status = json!({"leader": "01", "members": [
@@ -256,7 +249,7 @@ mod tests {
             {"id": "0f", "name": null, "url": null, "voter": false, "heard": false},
         ]});
         assert_eq!(
-            table(&status),
+            table(&decode(status)),
             "NAME   ADDRESS                 ROLE      REACHABLE   ID   VERSION\na      https://10.0.0.1:6443   leader    yes         01   1\n?      ?                       learner   no          0f   ?\n"
         );
     }
@@ -267,6 +260,7 @@ mod tests {
             {"id": "02", "name": "b", "url": "https://10.0.0.2:6443"}]});
         let node = |name: &str, ip: &str| json!({"metadata": {"name": name}, "status": {"addresses": [{"type": "InternalIP", "address": ip}]}});
         let nodes = json!({"items": [node("one", "10.0.0.1"), node("two", "10.0.0.2")]});
+        let status = decode(status);
         for target in ["b", "02", "10.0.0.2", "https://10.0.0.2:6443"] {
             assert_eq!(nodes_of(&status, target, &nodes), ["two"], "{target}");
         }
@@ -276,18 +270,18 @@ mod tests {
     #[test]
     fn join_command_repeats_non_default_networks() {
         let status = |cidr: &str| json!({"networks": {"clusterCIDR": cidr, "serviceCIDR": "10.96.0.0/16", "clusterDNS": "10.96.0.10"}});
-        assert_eq!(networks(&status("10.244.0.0/16")), "");
-        assert_eq!(networks(&status("10.1.0.0/16")), " --cluster-cidr 10.1.0.0/16");
+        assert_eq!(networks(&decode(status("10.244.0.0/16"))), "");
+        assert_eq!(networks(&decode(status("10.1.0.0/16"))), " --cluster-cidr 10.1.0.0/16");
         let mut pooled = status("10.244.0.0/16");
         pooled["networks"]["loadBalancerPool"] = "10.0.0.7-10.0.0.9,fd77::1".into();
-        assert_eq!(networks(&pooled), " --load-balancer-pool 10.0.0.7-10.0.0.9,fd77::1");
+        assert_eq!(networks(&decode(pooled)), " --load-balancer-pool 10.0.0.7-10.0.0.9,fd77::1");
     }
 
     #[test]
     fn warns_about_unhealthy_clusters() {
         let member = |id: u64, voter: bool, reachable: Value| json!({"id": id.to_string(), "name": format!("s{id}"), "url": format!("https://h{id}:1"), "voter": voter, "heard": reachable});
         let warnings_for = |leader: &str, members: Value| {
-            warnings(&json!({"leader": leader, "members": members, "alarms": []}), "/d/server-token here")
+            warnings(&decode(json!({"leader": leader, "members": members, "alarms": []})), "/d/server-token here")
         };
         let join_line =
             "add a server:  minik8s server --join https://h1:1 --token TOKEN  (TOKEN is in /d/server-token here)\n";
@@ -304,7 +298,7 @@ mod tests {
         }
         let stalled = json!({"leader": "1", "members": [first], "alarms": [],
             "standingStill": [{"part": "cache/pods", "seconds": 300, "restarts": 1}]});
-        let stalled = warnings(&stalled, "/d/server-token here");
+        let stalled = warnings(&decode(stalled), "/d/server-token here");
         assert!(stalled.starts_with("cache/pods on this server has been stalled for 300 s"), "{stalled}");
         let unknown = warnings_for("1", json!([member(1, true, Value::Null), member(2, false, Value::Null)]));
         assert!(

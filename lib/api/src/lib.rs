@@ -10,12 +10,14 @@
 //! - [`cel`]: the CEL type checker, interpreter and Kubernetes libraries
 //! - [`scheduling`]: taints, node affinity, host ports and pod requests
 //! - [`net`]: IP families, CIDRs, URLs and Gateway API types
+//! - [`cluster_api`]: the paths and messages of minik8s's own API
 //! - [`metrics`]: Prometheus metrics types
 //! - [`util`]: JSONPath, cron schedules and other helpers
 //!
 //! Invariant: nothing here reads the time or draws a random number; both are arguments.
 
 pub mod cel;
+pub mod cluster_api;
 pub mod json;
 pub mod meta;
 pub mod metrics;

@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use api::util::hollow;
+use api::{
+    cluster_api::{NodeJoinRequest, NodeJoinResponse, NodeNetwork, Trust, paths},
+    util::hollow,
+};
 use jiff::Timestamp;
 use rcgen::{CertificateParams, DnType, KeyPair};
 use rustls::{
@@ -18,20 +21,20 @@ use rustls::{
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use tls_verify::clients::ClientPolicy;
 use utils::Backoff;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::{
     Config, Error,
     paths::Paths,
-    registration::{server_list, trust::Trust},
+    registration::server_list,
     util::{state_files, tls},
 };
 
 /// Backoff bounds for retrying the servers.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-const JOIN_PATH: &str = "/minik8s/v1/join";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Short, so that a dead server does not delay the next one.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -101,7 +104,7 @@ pub struct Identity {
     pub ca: String,
     #[serde(default)]
     pub trust: Trust,
-    pub cluster: Cluster,
+    pub cluster: NodeNetwork,
 }
 
 impl Identity {
@@ -109,6 +112,12 @@ impl Identity {
     pub fn is_of_signing_ca(&self) -> bool {
         let both = first_der(&self.certificate).zip(first_der(&self.ca));
         both.is_some_and(|(certificate, ca)| tls_verify::clients::is_issued_by(&certificate, &ca))
+    }
+
+    /// Which clients the kubelet server accepts. Before the first rotation, the issuer needs no check beyond TLS.
+    pub fn client_policy(&self) -> ClientPolicy {
+        let issuers = if self.trust.former_cas.is_empty() { "" } else { self.ca.as_str() };
+        ClientPolicy::new(issuers, self.trust.revoked.clone())
     }
 
     /// Returns the serving certificate.
@@ -125,39 +134,6 @@ impl Identity {
     pub fn tls(&self) -> Result<ServerConfig, Error> {
         tls::config(self.serving(), &self.key, &self.ca).map_err(Error::Tls)
     }
-}
-
-/// The cluster's network settings.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cluster {
-    #[serde(rename = "clusterCIDR")]
-    pub cluster_cidr: String,
-    #[serde(rename = "serviceCIDR")]
-    pub service_cidr: String,
-    #[serde(rename = "clusterDNS")]
-    pub cluster_dns: IpAddr,
-    #[serde(rename = "clusterDomain", default = "default_cluster_domain")]
-    pub cluster_domain: String,
-}
-
-/// The domain to assume when a server of an earlier release reports none.
-fn default_cluster_domain() -> String {
-    "cluster.local".to_owned()
-}
-
-#[derive(Deserialize)]
-struct JoinResponse {
-    certificate: String,
-    #[serde(rename = "servingCertificate")]
-    serving: Option<String>,
-    ca: String,
-    #[serde(default)]
-    trust: Trust,
-    #[serde(flatten)]
-    cluster: Cluster,
-    /// All servers, as `https://HOST:PORT`. Servers of earlier releases omit it.
-    #[serde(default)]
-    servers: Vec<String>,
 }
 
 /// The parameters of a join.
@@ -331,7 +307,7 @@ pub fn renewal_time(certificate: &str) -> Option<Timestamp> {
 /// A join request body with its CSR's private key.
 struct JoinRequest {
     key: KeyPair,
-    body: serde_json::Value,
+    body: NodeJoinRequest,
 }
 
 fn join_request(node_name: &str, node_ip: IpAddr, secret: &str) -> Result<JoinRequest, Error> {
@@ -344,7 +320,7 @@ fn join_request(node_name: &str, node_ip: IpAddr, secret: &str) -> Result<JoinRe
         .serialize_request(&key)
         .and_then(|request| request.pem())
         .map_err(|error| Error::Internal(format!("make a certificate request: {error}")))?;
-    let body = serde_json::json!({"nodeName": node_name, "nodeIP": node_ip, "csr": csr, "secret": secret});
+    let body = NodeJoinRequest { node_name: node_name.to_owned(), node_ip, csr, secret: secret.to_owned() };
     Ok(JoinRequest { key, body })
 }
 
@@ -353,13 +329,16 @@ pub async fn renew(client: &client::Client, node_name: &str, node_ip: IpAddr, di
     let JoinRequest { key, body } = join_request(node_name, node_ip, &secret(dir)?)?;
     let content = client::RequestContent::json(&body).map_err(Error::Client)?;
     let response =
-        client.call(http::Method::POST, JOIN_PATH.to_owned(), Some(content)).await.map_err(Error::Renewal)?;
+        client.call(http::Method::POST, paths::JOIN.to_owned(), Some(content)).await.map_err(Error::Renewal)?;
     Ok(split_response(response, &key).0)
 }
 
-fn split_response(response: JoinResponse, key: &KeyPair) -> (Identity, Vec<String>) {
-    let JoinResponse { certificate, serving, ca, trust, cluster, servers } = response;
-    (Identity { certificate, serving, key: key.serialize_pem(), ca, trust, cluster }, servers)
+fn split_response(response: NodeJoinResponse, key: &KeyPair) -> (Identity, Vec<String>) {
+    let NodeJoinResponse { certificate, serving_certificate, ca, trust, network, servers } = response;
+    (
+        Identity { certificate, serving: serving_certificate, key: key.serialize_pem(), ca, trust, cluster: network },
+        servers,
+    )
 }
 
 /// Whether a stored certificate is for this node name.
@@ -416,13 +395,13 @@ async fn request_certificate(
     server: &str,
     token: &Token,
     current_identity: Option<&Identity>,
-    request: &serde_json::Value,
-) -> Result<JoinResponse, JoinFailure> {
-    let mut response = post_verified(None, server, token, JOIN_PATH, request).await;
+    request: &NodeJoinRequest,
+) -> Result<NodeJoinResponse, JoinFailure> {
+    let mut response = post_verified(None, server, token, paths::JOIN, request).await;
     // If the server refuses, try again with the client certificate: a node that joined before node secrets existed
     // has no other proof. It is not sent at first, since an expired one would fail the TLS handshake.
     if let (Err(JoinFailure::Fatal(_)), Some(current_identity)) = (&response, current_identity) {
-        match post_verified(Some(current_identity), server, token, JOIN_PATH, request).await {
+        match post_verified(Some(current_identity), server, token, paths::JOIN, request).await {
             Err(JoinFailure::Retryable(_)) => {}
             with_certificate => response = with_certificate,
         }
@@ -438,7 +417,7 @@ pub async fn post_with_token(
     server: &str,
     token: &Token,
     path: &str,
-    body: &serde_json::Value,
+    body: &impl Serialize,
 ) -> Result<String, JoinFailure> {
     post_verified(None, server, token, path, body).await
 }
@@ -449,7 +428,7 @@ async fn post_verified(
     server: &str,
     token: &Token,
     path: &str,
-    request: &serde_json::Value,
+    request: &impl Serialize,
 ) -> Result<String, JoinFailure> {
     let retryable = |error| JoinFailure::Retryable(request_failure(server, &error));
     // Nothing secret is sent and nothing is trusted before the CA hash is verified.

@@ -3,6 +3,7 @@
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
+use api::cluster_api::TrustUpdate;
 use client::{Client, Credentials};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
@@ -13,7 +14,7 @@ use crate::{
     Error,
     registration::{
         bootstrap::{self, Identity},
-        trust::{self, TrustUpdate},
+        trust,
     },
     util::tls::ServingConfig,
 };
@@ -130,7 +131,7 @@ impl Renewal {
         }
         self.serving_config.send_modify(|config| {
             config.tls = tls;
-            config.sessions.enforce(next.trust.client_policy(&next.ca));
+            config.sessions.enforce(next.client_policy());
         });
         bootstrap::save(&self.dir, &next)?;
         self.identity = next;
@@ -146,6 +147,7 @@ fn renewal_delay(renew_at: Option<Timestamp>, now: Timestamp) -> Duration {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use api::cluster_api::{NodeJoinRequest, Trust, paths};
     use axum::{Extension, Router, routing::post};
     use client::{HttpsConfig, ListParams};
     use hyper_util::{
@@ -192,7 +194,7 @@ pub(crate) mod tests {
             serving: None,
             key: key.serialize_pem(),
             ca: ca.pem(),
-            trust: trust::Trust::default(),
+            trust: Trust::default(),
             cluster: serde_json::from_value(cluster()).expect("a cluster"),
         }
     }
@@ -209,9 +211,8 @@ pub(crate) mod tests {
                 .expect("a configuration"),
         );
         let sign = move |body: String| async move {
-            let body: Value = serde_json::from_str(&body).expect("JSON");
-            let csr = body["csr"].as_str().unwrap_or_default();
-            let signed = CertificateSigningRequestParams::from_pem(csr).expect("a request").signed_by(&*ca);
+            let NodeJoinRequest { csr, .. } = serde_json::from_str(&body).expect("a join request");
+            let signed = CertificateSigningRequestParams::from_pem(&csr).expect("a request").signed_by(&*ca);
             let mut response = cluster();
             response["certificate"] = signed.expect("a certificate").pem().into();
             response["ca"] = "another CA, which is not believed".into();
@@ -227,7 +228,7 @@ pub(crate) mod tests {
         };
         let list = || async { json!({"metadata": {"resourceVersion": "1"}, "items": []}).to_string() };
         let router = Router::new()
-            .route("/minik8s/v1/join", post(sign))
+            .route(paths::JOIN, post(sign))
             .route("/api/v1/nodes", axum::routing::get(list))
             .layer(axum::middleware::from_fn(record_request));
         while let Ok((stream, _)) = listener.accept().await {
@@ -274,7 +275,7 @@ pub(crate) mod tests {
             use rustls::pki_types::{CertificateDer, pem::PemObject};
             CertificateDer::from_pem_slice(identity.certificate.as_bytes()).expect("a certificate").to_vec()
         };
-        let expected = [("/minik8s/v1/join".to_owned(), der(&old)), ("/api/v1/nodes".to_owned(), der(&new))];
+        let expected = [(paths::JOIN.to_owned(), der(&old)), ("/api/v1/nodes".to_owned(), der(&new))];
         let mut requests = requests.lock().clone();
         requests.retain(|(path, _)| !path.starts_with("/readyz"));
         assert_eq!(requests, expected);

@@ -49,7 +49,7 @@ impl JoinedNode {
         let https = HttpsConfig { preferred, servers, ca: identity.ca.clone().into_bytes(), identity: identity.pem() };
         let HttpsClient { client, credentials, servers } = Client::https(&https).map_err(Error::Client)?;
         let serving_config = watch::Sender::new(ServingConfig::new(identity.tls()?));
-        serving_config.borrow().sessions.enforce(identity.trust.client_policy(&identity.ca));
+        serving_config.borrow().sessions.enforce(identity.client_policy());
         let node_name = node_name.to_owned();
         let renewal = Renewal { client, credentials, serving_config, identity, node_name, node_ip, dir };
         Ok(JoinedNode { renewal, servers, configured, stored })

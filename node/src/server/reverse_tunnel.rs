@@ -6,6 +6,7 @@
 
 use std::{mem, time::Duration};
 
+use api::cluster_api::paths;
 use client::{ApiServers, failover::failure_reason};
 use futures_util::FutureExt;
 use http::{StatusCode, header};
@@ -18,7 +19,6 @@ use utils::Backoff;
 
 use super::listener::Io;
 
-const REVERSE_TUNNEL_PATH: &str = "/minik8s/v1/callbacks";
 /// The response header timeout; a server abandons a dial after as long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Backoff bounds for reopening the control stream. A server waits longer than the maximum for a node to reconnect.
@@ -45,7 +45,7 @@ pub async fn run(servers: ApiServers, listener: ConnectionSender) {
         for server in &known {
             if !control_streams.iter().any(|(other, _)| other == server) {
                 let control_stream = ControlStream {
-                    url: format!("{server}{REVERSE_TUNNEL_PATH}"),
+                    url: format!("{server}{}", paths::REVERSE_TUNNEL),
                     servers: servers.clone(),
                     listener: listener.clone(),
                 };

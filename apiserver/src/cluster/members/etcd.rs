@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use api::cluster_api::{ServerJoinResponse, paths};
 use bytes::Bytes;
 use http::Method;
 use kinds::status::{Reason, Status};
@@ -10,13 +11,8 @@ use store::{
     etcd::{Cluster, ClusterChange, ClusterError, ClusterFuture},
 };
 
-use super::{
-    JoinedMember, ServerJoinRequest, add_member, forward_to_leader, has_peer_url, promote_learner, remove_member,
-    update_record,
-};
-use crate::{
-    app::App, cluster::ClusterState, error::store_failure, request::paths, storage::encryption::EncryptedStore,
-};
+use super::{add_member, forward_to_leader, has_peer_url, promote_learner, remove_member, request_for, update_record};
+use crate::{app::App, cluster::ClusterState, error::store_failure, storage::encryption::EncryptedStore};
 
 /// The cluster, for [`store::etcd::serve`].
 pub struct EtcdCluster(pub Arc<App>);
@@ -60,12 +56,11 @@ async fn add(cluster: &ClusterState, peer_urls: Vec<String>) -> Result<u64, Clus
         return Err(ClusterError::Exists);
     }
     // This reserves the address; the server that joins from it gets a new ID.
-    let join_request =
-        ServerJoinRequest { name: String::new(), url: url.clone(), ..ServerJoinRequest::of_cluster(cluster) };
+    let join_request = request_for(cluster, String::new(), url.clone());
     let body = serde_json::to_vec(&join_request).unwrap_or_default();
     match forward_to_leader(cluster, Method::POST, paths::SERVERS, body.into()).await.map_err(to_cluster_error)? {
         Some(response) => {
-            let JoinedMember { member } =
+            let ServerJoinResponse { member, .. } =
                 serde_json::from_slice(&response).map_err(|e| ClusterError::Other(e.to_string()))?;
             u64::from_str_radix(&member, 16)
                 .map_err(|_| ClusterError::Other(format!("{member:?} is not a valid member ID")))

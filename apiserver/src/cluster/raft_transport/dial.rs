@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use api::cluster_api::paths;
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{Method, Request, Response, StatusCode, Uri, header};
 use http_body::Frame;
@@ -37,7 +38,6 @@ use crate::{
         peers::{GENERATION_HEADER, MEMBER_HEADER, RECIPIENT_HEADER, URL_HEADER},
     },
     pki,
-    request::paths,
     server::cert_rotation::TlsConfigs,
     util::clock::{self, LogThrottle},
 };

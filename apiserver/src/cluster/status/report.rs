@@ -10,22 +10,28 @@ use std::{
     time::Duration,
 };
 
+use api::cluster_api::{ClusterStatus, Member, Vip, paths};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{HeaderMap, Method};
-use serde_json::{Value, json};
 use tokio::{sync::watch, time::timeout};
 
 use crate::{
     Server,
     cluster::{ClusterState, peers::is_from_peer, raft_transport::call_peer},
-    request::paths,
 };
 
 /// A peer that has just failed still counts as reachable, and delays the status by this much.
 const PEER_TIMEOUT: Duration = Duration::from_millis(750);
 /// The version of every release that does not report one.
 const UNREPORTED_VERSION: &str = "0.1.0";
+
+/// The fields of a [`Member`] that only that server knows.
+#[derive(Clone, Default)]
+pub struct Report {
+    pub version: Option<String>,
+    pub api_vips: Option<Vec<Vip>>,
+}
 
 /// What only the process around the API server knows.
 #[derive(Default)]
@@ -72,10 +78,9 @@ impl LocalReport {
         self.vips.get().map(Vec::as_slice).unwrap_or_default()
     }
 
-    fn to_json(&self) -> Value {
-        let vips: Vec<Value> =
-            self.vips().iter().map(|vip| json!({"ip": vip.ip, "held": *vip.is_held.borrow()})).collect();
-        json!({"version": self.version.get(), "apiVIPs": vips})
+    fn current(&self) -> Report {
+        let vips = self.vips().iter().map(|vip| Vip { ip: vip.ip, held: *vip.is_held.borrow() });
+        Report { version: self.version.get().map(|version| (*version).to_owned()), api_vips: Some(vips.collect()) }
     }
 }
 
@@ -84,7 +89,7 @@ pub async fn collect(
     cluster: &ClusterState,
     headers: &HeaderMap,
     active: Option<&BTreeSet<String>>,
-) -> BTreeMap<u64, Value> {
+) -> BTreeMap<u64, Report> {
     let local_id = cluster.store.raw().status().member_id;
     // A request from a peer is not fanned out again.
     let active = active.filter(|_| !is_from_peer(headers));
@@ -95,15 +100,16 @@ pub async fn collect(
         }
     }
     let responses = join_all(requests).await;
-    responses.into_iter().flatten().chain([(local_id, cluster.report.to_json())]).collect()
+    responses.into_iter().flatten().chain([(local_id, cluster.report.current())]).collect()
 }
 
-async fn ask(cluster: &ClusterState, id: u64, url: String) -> Option<(u64, Value)> {
+async fn ask(cluster: &ClusterState, id: u64, url: String) -> Option<(u64, Report)> {
     let response = timeout(PEER_TIMEOUT, call_peer(cluster, &url, Method::GET, paths::STATUS, Bytes::new())).await;
-    let status: Value = serde_json::from_slice(&response.ok()?.ok()?).ok()?;
-    let mut report = status["members"].as_array()?.iter().find(|member| member["id"] == status["id"])?.clone();
-    if report.get("version").is_none() {
-        report.as_object_mut()?.insert("version".to_owned(), UNREPORTED_VERSION.into());
+    let status: ClusterStatus = serde_json::from_slice(&response.ok()?.ok()?).ok()?;
+    let Member { mut version, api_vips, .. } = status.members.into_iter().find(|member| member.id == status.id)?;
+    // A release that reports versions always lists its own virtual IPs, even before its version is registered.
+    if version.is_none() && api_vips.is_none() {
+        version = Some(UNREPORTED_VERSION.to_owned());
     }
-    Some((id, report))
+    Some((id, Report { version, api_vips }))
 }

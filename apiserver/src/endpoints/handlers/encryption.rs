@@ -1,5 +1,6 @@
 //! Handlers for `minik8s encryption status` and `rotate`.
 
+use api::cluster_api::paths;
 use axum::body::Body;
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
@@ -7,7 +8,6 @@ use kinds::status::Status;
 
 use crate::{
     cluster::{ClusterState, members::forward_to_leader},
-    request::{negotiation::Form, paths},
     response,
     storage::Storage,
 };
@@ -18,7 +18,7 @@ pub async fn status(storage: &Storage, cluster: &ClusterState) -> Result<Respons
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
     storage.read_barrier().await?;
-    Ok(response::value(StatusCode::OK, Form::JSON, &storage.store.describe()?))
+    response::message(StatusCode::OK, &storage.store.describe()?)
 }
 
 /// Returns once the new key is active; re-encryption continues in the background.
@@ -28,5 +28,5 @@ pub async fn rotate(storage: &Storage, cluster: &ClusterState) -> Result<Respons
     }
     storage.read_barrier().await?;
     storage.store.rotate().await?;
-    Ok(response::value(StatusCode::OK, Form::JSON, &storage.store.describe()?))
+    response::message(StatusCode::OK, &storage.store.describe()?)
 }

@@ -4,11 +4,11 @@ use axum::body::Body;
 use http::{Response, StatusCode};
 use kinds::status::Status;
 
-use crate::{authn::Authentication, request::negotiation::Form, response, storage::Storage, util::clock};
+use crate::{authn::Authentication, response, storage::Storage, util::clock};
 
 pub async fn status(storage: &Storage, authn: &Authentication) -> Result<Response<Body>, Status> {
     storage.read_barrier().await?;
-    Ok(response::value(StatusCode::OK, Form::JSON, &authn.signing_keys.describe(clock::seconds())?))
+    response::message(StatusCode::OK, &authn.signing_keys.describe(clock::seconds())?)
 }
 
 /// Returns once the new key is active.
@@ -16,12 +16,12 @@ pub async fn rotate(storage: &Storage, authn: &Authentication) -> Result<Respons
     storage.read_barrier().await?;
     let now = clock::seconds();
     authn.signing_keys.rotate(now, now).await?;
-    Ok(response::value(StatusCode::OK, Form::JSON, &authn.signing_keys.describe(now)?))
+    response::message(StatusCode::OK, &authn.signing_keys.describe(now)?)
 }
 
 pub async fn forget(storage: &Storage, authn: &Authentication, id: &str) -> Result<Response<Body>, Status> {
     storage.read_barrier().await?;
     let now = clock::seconds();
     authn.signing_keys.forget(id, now).await?;
-    Ok(response::value(StatusCode::OK, Form::JSON, &authn.signing_keys.describe(now)?))
+    response::message(StatusCode::OK, &authn.signing_keys.describe(now)?)
 }

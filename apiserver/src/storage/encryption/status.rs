@@ -2,27 +2,26 @@
 
 use std::collections::BTreeMap;
 
+use api::cluster_api::{EncryptionKey, EncryptionPhase, EncryptionStatus};
 use kinds::status::Status;
-use serde_json::{Value, json};
 
 use super::{
     EncryptedStore,
     envelope::{self, Form},
-    key_ring::Phase,
+    key_ring::{DataKey, Phase},
     rotate,
 };
 
 impl EncryptedStore {
-    /// Returns the status as JSON. The values per key are counted by scanning the store on each call, so the counts
-    /// cannot drift.
-    pub fn describe(&self) -> Result<Value, Status> {
+    /// The values per key are counted by scanning the store on each call, so the counts cannot drift.
+    pub fn describe(&self) -> Result<EncryptionStatus, Status> {
         let snapshot = self.store.snapshot();
         let ring = self.keyring(&snapshot)?;
         let configured: Vec<String> = self.resources.iter().cloned().collect();
         let (phase, target_resources) = match &ring.record.phase {
-            Phase::Settled => ("Settled", &configured),
-            Phase::Rewriting { resources } => ("Rewriting", resources),
-            Phase::Retiring { .. } => ("Retiring", &configured),
+            Phase::Settled => (EncryptionPhase::Settled, &configured),
+            Phase::Rewriting { resources } => (EncryptionPhase::Rewriting, resources),
+            Phase::Retiring { .. } => (EncryptionPhase::Retiring, &configured),
         };
         let mut value_counts: BTreeMap<envelope::KeyId, usize> = BTreeMap::new();
         for kv in rotate::registry(&snapshot) {
@@ -31,19 +30,20 @@ impl EncryptedStore {
                 Form::Plain | Form::Unsupported => {}
             }
         }
-        let key = |key: &super::key_ring::DataKey| json!({"id": key.id, "created": key.created, "values": value_counts.get(&key.id).unwrap_or(&0)});
+        let key = |key: &DataKey| EncryptionKey {
+            id: key.id,
+            created: key.created.clone(),
+            values: value_counts.get(&key.id).copied().unwrap_or(0),
+        };
         let remaining = rotate::outdated(&snapshot, &ring, target_resources).count();
         let last_error = self.last_error.lock().clone();
-        Ok(json!({
-            "resources": configured,
-            "phase": phase,
-            "primary": ring.record.primary,
-            "keys": ring.record.keys.iter().map(key).collect::<Vec<_>>(),
-            "remaining": remaining,
-            "lastError": last_error,
-            // The same values under their deprecated names. `minik8s check` still reads `left`.
-            "left": remaining,
-            "trouble": last_error,
-        }))
+        Ok(EncryptionStatus {
+            resources: configured,
+            phase,
+            primary: ring.record.primary,
+            keys: ring.record.keys.iter().map(key).collect(),
+            remaining,
+            last_error,
+        })
     }
 }

@@ -6,8 +6,7 @@
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use api::meta;
-use apiserver::request::paths;
+use api::{cluster_api::paths, meta};
 use backup::{Backup, Entry, NewBackup, Repository, Writer};
 use jiff::Timestamp;
 use node::volumes::backup::protocol::{Frame, Request};

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result};
-use apiserver::request::{certificates::CaStatus, paths};
+use api::cluster_api::{CaStatus, paths};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};

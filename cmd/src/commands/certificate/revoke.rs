@@ -3,13 +3,10 @@
 use std::{path::Path, pin::pin};
 
 use anyhow::{Context, Result, bail, ensure};
-use apiserver::request::{
-    certificates::{Pending, RevokeRequest, RevokeResponse},
-    paths,
-};
+use api::cluster_api::{Pending, RevokeRequest, RevokeResponse, paths};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
-use serde_json::json;
+use serde_json::to_value;
 use tokio::time::sleep;
 
 use super::connection::{Connection, POLL_INTERVAL};
@@ -25,7 +22,7 @@ pub async fn run(flags: Revoke) -> Result<()> {
     let certificate = flags.file.as_deref().map(read).transpose()?;
     let connection = Connection::new(flags.server)?;
     let mut request = RevokeRequest { ids: flags.serials, user: flags.user, certificate, dry_run: true };
-    let selected: RevokeResponse = connection.client()?.post(paths::CERTIFICATES, json!(request), ACTION).await?;
+    let selected: RevokeResponse = connection.client()?.post(paths::CERTIFICATES, to_value(&request)?, ACTION).await?;
     if !flags.dry_run {
         ensure!(
             !selected.includes_caller || matches!(connection, Connection::Local(_)),
@@ -36,7 +33,7 @@ pub async fn run(flags: Revoke) -> Result<()> {
             request.ids = selected.certificates.iter().map(|it| it.serial.clone()).collect();
         }
         request.dry_run = false;
-        connection.retry(paths::CERTIFICATES, Some(json!(request)), ACTION).await?;
+        connection.retry(paths::CERTIFICATES, Some(to_value(&request)?), ACTION).await?;
     }
     let verb = if flags.dry_run { "would revoke" } else { "revoked" };
     for certificate in &selected.certificates {

@@ -3,12 +3,9 @@
 use std::{pin::pin, time::Duration};
 
 use anyhow::{Result, bail, ensure};
-use apiserver::request::{
-    certificates::{CaStatus, Pending, RotateRequest, Step},
-    paths,
-};
+use api::cluster_api::{CaStatus, Pending, RotateRequest, RotateResponse, Step, paths};
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::to_value;
 use tokio::time::sleep;
 
 use super::connection::{Connection, POLL_INTERVAL, is_transient};
@@ -32,7 +29,7 @@ pub async fn run(flags: RotateCa) -> Result<()> {
         RotateRequest { version, abort: flags.abort, skip_nodes: flags.skip_node, ignore_pods: flags.ignore_pods };
     if flags.abort {
         ensure!(step != Step::Done, "--abort: no CA rotation is in progress");
-        connection.client()?.post::<Value>(paths::CA, json!(request), "abort the rotation").await?;
+        connection.client()?.post::<RotateResponse>(paths::CA, to_value(&request)?, "abort the rotation").await?;
         println!("aborted the rotation; the CA is unchanged");
         return Ok(());
     }
@@ -120,7 +117,7 @@ impl Rotation {
             sleep(SETTLE_DELAY).await;
         }
         let request = RotateRequest { version: status.version, ..self.request.clone() };
-        self.connection.client()?.post::<Value>(paths::CA, json!(request), ACTION).await.map(drop)
+        self.connection.client()?.post::<RotateResponse>(paths::CA, to_value(&request)?, ACTION).await.map(drop)
     }
 }
 

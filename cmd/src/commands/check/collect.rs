@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::Result;
-use apiserver::request::paths;
+use api::cluster_api::paths;
 use reqwest::{Method, Url};
 use serde_json::Value;
 
@@ -115,12 +115,15 @@ async fn node(data_dir: &Path) -> Node {
 }
 
 pub async fn cluster(admin: &AdminClient) -> Result<Cluster> {
-    let get = |path: &'static str| admin.request_json::<Value>(Method::GET, path, "inspect the cluster");
-    let [settings, signing, encryption] =
-        [get(paths::SETTINGS).await?, get(paths::SIGNING).await?, get(paths::ENCRYPTION).await?];
-    let mut cluster = Cluster { settings, signing, encryption, ..Cluster::default() };
+    const ACTION: &str = "inspect the cluster";
+    let mut cluster = Cluster {
+        settings: admin.request_json(Method::GET, paths::SETTINGS, ACTION).await?,
+        signing: admin.request_json(Method::GET, paths::SIGNING, ACTION).await?,
+        encryption: admin.request_json(Method::GET, paths::ENCRYPTION, ACTION).await?,
+        ..Cluster::default()
+    };
     for (plural, path) in LISTS {
-        let items = get(path).await?["items"].take();
+        let items = admin.request_json::<Value>(Method::GET, path, ACTION).await?["items"].take();
         cluster.lists.insert(plural, serde_json::from_value(items)?);
     }
     cluster.probe = probe_endpoint(admin.server(), &API_SERVER_PATHS).await?;

@@ -1,6 +1,9 @@
 //! CIS benchmark sections 1 to 3: control plane components, etcd, authentication and audit logging. Pure.
 
-use api::json::{items, str_field};
+use api::{
+    cluster_api::AuditSettings,
+    json::{items, str_field},
+};
 use serde_json::Value;
 
 use super::facts::{
@@ -148,12 +151,13 @@ fn external_ips(cluster: &Cluster) -> Verdict {
 }
 
 fn events(cluster: &Cluster) -> Verdict {
-    match cluster.settings["limitsEvents"] == true {
-        true => pass("EventRateLimit is configured"),
-        false => warn(
+    if cluster.settings.event_rate_limit {
+        pass("EventRateLimit is configured")
+    } else {
+        warn(
             "event writes are not rate-limited",
             "start servers with --admission-control-config-file and configure EventRateLimit in that file",
-        ),
+        )
     }
 }
 
@@ -179,52 +183,45 @@ fn private_images(cluster: &Cluster) -> Verdict {
 const ENABLE_AUDIT_HINT: &str = "start servers with --audit-policy-file FILE";
 
 fn audit(cluster: &Cluster) -> Verdict {
-    match str_field(&cluster.settings["audit"], "log") {
-        "" => fail("no audit policy is configured", ENABLE_AUDIT_HINT),
-        log => pass(format!("logging to {log}")),
+    match &cluster.settings.audit {
+        None => fail("no audit policy is configured", ENABLE_AUDIT_HINT),
+        Some(audit) => pass(format!("logging to {}", audit.log)),
     }
 }
 
 fn audit_retention(cluster: &Cluster) -> Verdict {
-    let audit = &cluster.settings["audit"];
-    let (Some(backup_count), Some(megabytes)) = (audit["keep"].as_u64(), audit["megabytes"].as_u64()) else {
+    let Some(AuditSettings { keep: backup_count, megabytes, .. }) = cluster.settings.audit else {
         return skip("audit logging is disabled");
     };
-    match backup_count >= 10 && megabytes >= 100 {
-        true => pass(format!("{backup_count} files of {megabytes} MB are kept, with no age limit")),
-        false => fail(
+    if backup_count >= 10 && megabytes >= 100 {
+        pass(format!("{backup_count} files of {megabytes} MB are kept, with no age limit"))
+    } else {
+        fail(
             format!("only {backup_count} files of {megabytes} MB are kept"),
             "start servers with --audit-log-maxbackup 10 and --audit-log-maxsize 100, or more",
-        ),
+        )
     }
 }
 
 fn audit_coverage(cluster: &Cluster) -> Verdict {
-    let audit = &cluster.settings["audit"];
-    // `missed` lists the security-relevant requests that the audit policy does not log.
-    let missed: Vec<String> = items(audit, "missed").iter().filter_map(Value::as_str).map(str::to_owned).collect();
-    match (audit.is_null(), missed.is_empty()) {
-        (true, _) => skip("audit logging is disabled"),
-        (false, true) => pass("it logs Secret access, workload changes and exec into pods"),
-        (false, false) => warn(format!("not logged: {}", summarize(&missed)), "add them to the audit policy"),
+    match &cluster.settings.audit {
+        None => skip("audit logging is disabled"),
+        Some(audit) if audit.missed.is_empty() => pass("it logs Secret access, workload changes and exec into pods"),
+        Some(audit) => warn(format!("not logged: {}", summarize(&audit.missed)), "add them to the audit policy"),
     }
 }
 
 fn encryption(cluster: &Cluster) -> Verdict {
     let status = &cluster.encryption;
-    if !items(status, "resources").iter().any(|resource| resource == "secrets") {
+    if !status.resources.iter().any(|resource| resource == "secrets") {
         return fail(
             "encryption of Secrets is disabled",
             "start all servers with --encrypt secrets, then run: minik8s encryption rotate",
         );
     }
-    // Read `left`, the deprecated name of `remaining`, because servers of every release send it.
-    match status["left"].as_u64() {
-        Some(0) => pass("encrypted with AES-256-GCM"),
-        remaining => fail(
-            format!("{} values are unencrypted or use an old key", remaining.unwrap_or_default()),
-            "minik8s encryption rotate",
-        ),
+    match status.remaining {
+        0 => pass("encrypted with AES-256-GCM"),
+        remaining => fail(format!("{remaining} values are unencrypted or use an old key"), "minik8s encryption rotate"),
     }
 }
 
@@ -242,44 +239,44 @@ fn terminated_pods(cluster: &Cluster) -> Verdict {
 }
 
 fn etcd(cluster: &Cluster) -> Verdict {
-    let urls = items(&cluster.settings, "etcd").iter().filter_map(Value::as_str);
-    let insecure_urls: Vec<String> = urls.filter(|url| !url.starts_with("https://")).map(str::to_owned).collect();
-    match insecure_urls.is_empty() {
-        true => pass("access requires an admin certificate"),
-        false => fail(
+    let urls = cluster.settings.etcd.iter();
+    let insecure_urls: Vec<String> = urls.filter(|url| !url.starts_with("https://")).cloned().collect();
+    if insecure_urls.is_empty() {
+        pass("access requires an admin certificate")
+    } else {
+        fail(
             format!("any local user on the server can read all Secrets at {}", summarize(&insecure_urls)),
             "start servers with --etcd-listen https://127.0.0.1:2379, or without that flag",
-        ),
+        )
     }
 }
 
 fn user_authentication(cluster: &Cluster) -> Verdict {
-    // `knowsPeople` is the settings key for "an OIDC issuer or authentication webhook is configured".
-    match cluster.settings["knowsPeople"] == true {
-        true => pass("an OIDC issuer or authentication webhook is configured"),
-        false => warn(
+    if cluster.settings.user_authentication {
+        pass("an OIDC issuer or authentication webhook is configured")
+    } else {
+        warn(
             "no external authenticator is configured, and any copy of the admin kubeconfig has full access until it expires",
             "configure an OIDC issuer with --authentication-config FILE",
-        ),
+        )
     }
 }
 
 fn long_lived_tokens(cluster: &Cluster) -> Verdict {
-    let keys = items(&cluster.signing, "keys").iter();
-    let secrets = keys.flat_map(|key| items(key, "secrets")).filter_map(Value::as_str).map(str::to_owned);
-    let secrets: Vec<String> = secrets.collect();
-    match secrets.is_empty() {
-        true => pass("no Secret contains a long-lived token"),
-        false => warn(
+    let secrets: Vec<String> = cluster.signing.keys.iter().flat_map(|key| &key.secrets).cloned().collect();
+    if secrets.is_empty() {
+        pass("no Secret contains a long-lived token")
+    } else {
+        warn(
             format!("{} contain non-expiring tokens", summarize(&secrets)),
             "delete the tokens that people use, and issue tokens for programs with `kubectl create token`",
-        ),
+        )
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
     use crate::commands::check::facts::File;
@@ -313,8 +310,8 @@ mod tests {
             (etcd, json!({"etcd": ["http://127.0.0.1:2379"]}), "fail"),
         ];
         for (check, settings, want) in table {
-            let cluster = Cluster { settings, ..Cluster::default() };
-            assert_eq!(label(&check(&cluster)), want, "{}", cluster.settings);
+            let cluster = Cluster { settings: from_value(settings).unwrap(), ..Cluster::default() };
+            assert_eq!(label(&check(&cluster)), want, "{:?}", cluster.settings);
         }
     }
 
@@ -325,7 +322,7 @@ mod tests {
             (json!({"resources": ["secrets"], "left": 3}), "fail"),
             (json!({"resources": ["secrets"], "left": 0}), "pass"),
         ] {
-            let cluster = Cluster { encryption: status, ..Cluster::default() };
+            let cluster = Cluster { encryption: from_value(status).unwrap(), ..Cluster::default() };
             assert_eq!(label(&encryption(&cluster)), want);
         }
     }
@@ -349,7 +346,7 @@ mod tests {
             cluster.lists.insert(plural, vec![object]);
             assert_eq!(label(&check(&cluster)), want, "{plural}");
         }
-        let signing = json!({"keys": [{"secrets": []}, {"secrets": ["n/t"]}]});
+        let signing = from_value(json!({"keys": [{"secrets": []}, {"secrets": ["n/t"]}]})).unwrap();
         assert_eq!(label(&long_lived_tokens(&Cluster { signing, ..Cluster::default() })), "warn");
     }
 

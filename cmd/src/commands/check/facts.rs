@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use api::json::str_field;
+use api::{
+    cluster_api::{EncryptionStatus, Settings, SigningStatus},
+    json::str_field,
+};
 use serde_json::Value;
 
 /// One or more benchmark items with the same requirement.
@@ -118,12 +121,9 @@ pub struct EndpointProbe {
 /// Cluster state, read with admin credentials.
 #[derive(Default)]
 pub struct Cluster {
-    /// The response of `/minik8s/v1/settings`.
-    pub settings: Value,
-    /// The response of `/minik8s/v1/encryption`.
-    pub encryption: Value,
-    /// The response of `/minik8s/v1/signing`.
-    pub signing: Value,
+    pub settings: Settings,
+    pub encryption: EncryptionStatus,
+    pub signing: SigningStatus,
     /// Objects by resource name.
     pub lists: BTreeMap<&'static str, Vec<Value>>,
     pub probe: EndpointProbe,

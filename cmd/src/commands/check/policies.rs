@@ -347,7 +347,7 @@ fn used_namespaces(cluster: &Cluster) -> BTreeSet<&str> {
 }
 
 fn pod_security(cluster: &Cluster) -> Verdict {
-    let default_level = str_field(&cluster.settings, "podSecurity");
+    let default_level = &cluster.settings.pod_security;
     if !default_level.is_empty() && !default_level.starts_with("privileged") {
         return pass(format!("the PodSecurity default for unlabeled namespaces is {default_level}"));
     }

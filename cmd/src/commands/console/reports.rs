@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use anyhow::Result;
-use apiserver::request::paths;
+use api::cluster_api::paths;
 use axum::http::{Method, StatusCode, Uri};
 use serde_json::{Value, json};
 
@@ -42,8 +42,8 @@ async fn report(console: &Console, method: &Method, uri: &Uri) -> Result<Value> 
             serde_json::to_value(trace::trace(client, from, to).await?)?
         }
         ("GET", "/console/status") => {
-            let mut status = status::fetch_status(client).await?;
-            status["warnings"] = status::problems(&status).into();
+            let mut status: Value = status::fetch_status(client).await?;
+            status["warnings"] = status::problems(&serde_json::from_value(status.clone())?).into();
             status
         }
         ("GET", "/console/usage") => usage::collect(client, &list_nodes(client).await?).await?,
@@ -51,8 +51,8 @@ async fn report(console: &Console, method: &Method, uri: &Uri) -> Result<Value> 
         ("GET", "/console/snapshots") => snapshots(client, &console.data_dir).await?,
         ("GET", "/console/check") => check::cluster_report(client).await?,
         ("POST", "/console/join-command") => {
-            let token = token::create(client, JOIN_TOKEN_TTL, "created in the console").await?;
-            json!({"command": token.join_command(), "id": token.id, "expires": token.expires})
+            let created = token::create(client, JOIN_TOKEN_TTL, "created in the console").await?;
+            json!({"command": token::join_command(&created), "id": created.info.id, "expires": created.info.expires})
         }
         _ => return Err(Failure::not_found().into()),
     })

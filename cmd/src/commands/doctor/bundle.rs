@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use apiserver::request::paths;
+use api::cluster_api::paths;
 use doctor::{Cluster, Skipped, redact::Redactor};
 use flate2::{Compression, write::GzEncoder};
 use serde_json::{Value, json, value::RawValue};

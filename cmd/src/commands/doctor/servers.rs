@@ -3,7 +3,7 @@
 use std::{os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use anyhow::{Result, bail};
-use apiserver::request::paths;
+use api::cluster_api::paths;
 use doctor::{Cluster, ServerStatus, Skipped};
 use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use reqwest::{Method, StatusCode, header::DATE, tls::TlsInfo};

@@ -69,8 +69,8 @@ impl ControlPlane {
         let store_dir = store_dir(&config.data_dir);
         // A server that has a store is already a member.
         if let Some(token) = server_token.filter(|_| !store::store_exists(&store_dir)) {
-            let mut join_request =
-                apiserver::ServerJoinRequest { node: config.node, ..apiserver::ServerJoinRequest::of(&settings) };
+            let mut join_request = apiserver::server_join_request(&settings);
+            join_request.node = config.node;
             if let Some(datastore) = &config.datastore {
                 join_request.datastore = Some(store::external::cluster_id(datastore).await?);
             }

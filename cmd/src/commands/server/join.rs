@@ -9,7 +9,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use apiserver::{ServerJoinRequest, ServerJoinResponse, request::paths, save_join_response};
+use api::cluster_api::{ServerJoinRequest, ServerJoinResponse, paths};
+use apiserver::save_join_response;
 use node::registration::bootstrap::{JoinFailure, Token, ca_hash, post_with_token};
 use utils::AtomicFile;
 
@@ -113,11 +114,10 @@ pub async fn join(
 ) -> Result<()> {
     let trusted_ca_hash = stored_ca(data_dir)?.as_deref().and_then(ca_hash);
     let token = Token::parse(&credential.resolve(servers, trusted_ca_hash).await?)?;
-    let request = serde_json::to_value(&join_request)?;
     let mut last_reported = String::new();
     let response = 'joined: loop {
         for server in servers {
-            match post_with_token(server.trim_end_matches('/'), &token, paths::SERVERS, &request).await {
+            match post_with_token(server.trim_end_matches('/'), &token, paths::SERVERS, &join_request).await {
                 Ok(response) => break 'joined response,
                 Err(JoinFailure::Fatal(error)) => bail!("join {server}: {error}"),
                 Err(JoinFailure::WrongCluster(reason)) => bail!("join {server}: {reason}"),

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use api::cluster_api::ClusterStatus;
 use serde_json::{Value, json};
 
-use super::{members, text};
+use super::text;
 use crate::cli::output;
 
 /// Reduces a Node to its entry in the status. Returns `None` for a hollow node, which is not a machine.
@@ -18,17 +19,18 @@ pub fn summarize(node: &Value) -> Option<Value> {
 }
 
 /// Formats one row per node, and a warning if the machines' versions differ.
-pub fn describe(status: &Value, nodes: &[Value]) -> String {
+pub fn describe(status: &ClusterStatus, nodes: &[Value]) -> String {
     let row = |node: &Value| {
         let ready = if node["ready"] == true { "Ready" } else { "NotReady" };
-        [text(&node["name"]), ready.to_owned(), text(&node["version"])]
+        [text(node["name"].as_str()), ready.to_owned(), text(node["version"].as_str())]
     };
     let mut out = String::new();
     if !nodes.is_empty() {
         out = format!("\n{}", output::table(["NODE", "STATUS", "VERSION"], nodes.iter().map(row)));
     }
-    let versions: BTreeSet<&str> =
-        members(status).chain(nodes).filter_map(|machine| machine["version"].as_str()).collect();
+    let of_servers = status.members.iter().filter_map(|member| member.version.as_deref());
+    let of_nodes = nodes.iter().filter_map(|node| node["version"].as_str());
+    let versions: BTreeSet<&str> = of_servers.chain(of_nodes).collect();
     if versions.len() > 1 {
         out += &format!("the machines run {} versions: upgrade the servers first, then the agents\n", versions.len());
     }
@@ -38,6 +40,7 @@ pub fn describe(status: &Value, nodes: &[Value]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::status::tests::decode;
 
     #[test]
     fn lists_real_nodes_and_warns_about_mixed_versions() {
@@ -46,7 +49,7 @@ mod tests {
             json!({"metadata": {"name": "a"}, "status": {"nodeInfo": info}})
         };
         let nodes: Vec<Value> = ["minik8s://0.1.0", "hollow://0.1.0"].map(node).iter().filter_map(summarize).collect();
-        let with_server = |version: &str| describe(&json!({"members": [{"version": version}, {}]}), &nodes);
+        let with_server = |version: &str| describe(&decode(json!({"members": [{"version": version}, {}]})), &nodes);
         assert_eq!(with_server("0.1.0"), "\nNODE   STATUS     VERSION\na      NotReady   0.1.0\n");
         assert!(with_server("0.1.0+ab12").contains("the machines run 2 versions"));
     }

@@ -36,11 +36,11 @@ fn issued(name: &str, ip: &str) -> Identity {
         key: key.serialize_pem(),
         ca: ca.pem(),
         trust: Trust::default(),
-        cluster: Cluster {
+        cluster: NodeNetwork {
             cluster_cidr: "10.244.0.0/16".to_owned(),
             service_cidr: "10.96.0.0/16".to_owned(),
             cluster_dns: IpAddr::from([10, 96, 0, 10]),
-            cluster_domain: default_cluster_domain(),
+            cluster_domain: "cluster.local".to_owned(),
         },
     }
 }
@@ -98,7 +98,7 @@ fn remembers_joined_node_name() {
 #[test]
 fn rejoin_keeps_cluster_cidrs() {
     let with_cidr = |identity: &Identity, cidr: &str| {
-        let cluster = Cluster { cluster_cidr: cidr.to_owned(), ..identity.cluster.clone() };
+        let cluster = NodeNetwork { cluster_cidr: cidr.to_owned(), ..identity.cluster.clone() };
         Identity { cluster, ..identity.clone() }
     };
     let (current, other) = (issued("n1", "192.0.2.1"), issued("n1", "192.0.2.1"));
@@ -181,7 +181,7 @@ async fn serve_requiring_client_cert(ca: &Issuer) -> String {
             let ca = ca.clone();
             let router = axum::Router::new()
                 .route("/cacerts", axum::routing::get(|| async { ca }))
-                .route(JOIN_PATH, axum::routing::post(|| async { response }));
+                .route(paths::JOIN, axum::routing::post(|| async { response }));
             let service = hyper_util::service::TowerToHyperService::new(router);
             let builder = hyper_util::server::conn::auto::Builder::new(hyper_util::rt::TokioExecutor::new());
             tokio::spawn(async move {

@@ -1,6 +1,6 @@
-//! The paths of minik8s's own API, shared by server and clients. Pure.
+//! The paths of the routes.
 
-use crate::request::query::encode;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 pub const JOIN: &str = "/minik8s/v1/join";
 /// A GET opens a reverse tunnel control stream. A POST to `/{dial ID}` below it opens a tunnel connection.
@@ -25,13 +25,19 @@ pub const RAFT_SNAPSHOT: &str = "/minik8s/v1/raft/snapshot";
 
 /// The path of a server, by name, address or member ID.
 pub fn server(member: &str) -> String {
-    format!("{SERVERS}/{}", encode(member))
+    child(SERVERS, member)
 }
 
 pub fn signing_key(id: &str) -> String {
-    format!("{SIGNING}/{}", encode(id))
+    child(SIGNING, id)
 }
 
 pub fn token(id: &str) -> String {
-    format!("{TOKENS}/{}", encode(id))
+    child(TOKENS, id)
+}
+
+fn child(parent: &str, name: &str) -> String {
+    /// Everything but the unreserved characters of RFC 3986.
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    format!("{parent}/{}", utf8_percent_encode(name, ESCAPED))
 }

@@ -1,8 +1,8 @@
-//! The messages of certificate revocation and CA rotation, shared by server and clients. Pure.
+//! The messages of certificate revocation and CA rotation.
 
 use serde::{Deserialize, Serialize};
 
-/// A client certificate.
+/// A client certificate. Servers also keep this in the store.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Certificate {
     pub serial: String,
@@ -38,6 +38,7 @@ pub struct RevokeResponse {
 }
 
 /// The steps of a CA rotation, in order. Machines that are one step apart accept each other.
+/// Servers also keep this in the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Step {
@@ -87,6 +88,12 @@ pub struct RotateRequest {
     pub abort: bool,
     pub skip_nodes: Vec<String>,
     pub ignore_pods: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RotateResponse {
+    /// The step that the rotation has reached.
+    pub step: Step,
 }
 
 /// Keeps a message readable in a large cluster.

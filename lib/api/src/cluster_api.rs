@@ -1,0 +1,32 @@
+//! minik8s's own API below `/minik8s/v1`: its paths and JSON messages, for servers, nodes and the CLI.
+//! `docs/reference/cluster-api.md` lists the routes.
+//!
+//! Invariant: the two ends may run different releases. A key is never removed or given another type, and a key that an
+//! earlier release lacks has a default.
+//!
+//! A message that carries a secret does not implement `Debug`.
+
+mod certificates;
+mod encryption;
+mod nodes;
+pub mod paths;
+mod renamed;
+mod servers;
+mod settings;
+mod signing;
+mod status;
+mod tokens;
+
+pub use certificates::{
+    Authority, CaStatus, Certificate, Pending, RevokeRequest, RevokeResponse, RotateRequest, RotateResponse, Step,
+};
+pub use encryption::{EncryptionKey, EncryptionPhase, EncryptionStatus};
+pub use nodes::{NodeJoinRequest, NodeJoinResponse, NodeNetwork, Trust, TrustUpdate};
+pub use servers::{MemberResponse, NetworkFlags, ServerJoinRequest, ServerJoinResponse};
+pub use settings::{AuditSettings, Settings};
+pub use signing::{SigningKey, SigningStatus};
+pub use status::{ClusterStatus, Datastore, Member, StalledComponent, Vip};
+pub use tokens::{CreateTokenRequest, CreatedToken, RemovedToken, RotatedToken, TokenInfo, TokenList};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,62 @@
+//! The messages that add, update, promote and remove servers.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use serde::{Deserialize, Serialize};
+
+/// A server's request to join, or to update its address.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ServerJoinRequest {
+    pub name: String,
+    pub url: String,
+    /// The name of its embedded node.
+    pub node: Option<String>,
+    #[serde(flatten)]
+    pub networks: NetworkFlags,
+    /// The ID of the cluster that it found in its external etcd. `None` with the embedded store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub datastore: Option<String>,
+}
+
+/// The cluster-wide flags, which must match on every server. A release that lacks one omits it, and uses the default.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NetworkFlags {
+    #[serde(rename = "clusterCIDR")]
+    pub cluster_cidr: String,
+    #[serde(rename = "serviceCIDR")]
+    pub service_cidr: String,
+    #[serde(rename = "clusterDNS")]
+    pub cluster_dns: IpAddr,
+    #[serde(default)]
+    pub load_balancer_pool: String,
+    #[serde(default = "default_cluster_domain")]
+    pub cluster_domain: String,
+    #[serde(default = "default_node_port_range")]
+    pub service_node_port_range: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct ServerJoinResponse {
+    /// The member ID, in hexadecimal, because JSON numbers cannot hold 64 bits.
+    pub member: String,
+    /// The cluster's keys and certificates, by path under the data directory.
+    pub files: BTreeMap<String, String>,
+}
+
+/// The response to an update, promotion or removal of a server.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct MemberResponse {
+    /// The member ID, in hexadecimal.
+    pub member: String,
+}
+
+/// The fixed value of releases without `--cluster-domain`.
+pub(super) fn default_cluster_domain() -> String {
+    "cluster.local".to_owned()
+}
+
+/// The fixed value of releases without `--service-node-port-range`.
+fn default_node_port_range() -> String {
+    "30000-32767".to_owned()
+}

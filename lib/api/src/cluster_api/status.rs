@@ -1,0 +1,92 @@
+//! The status of one server, and of the cluster's members as that server sees them.
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::{NetworkFlags, renamed};
+
+/// Member IDs are 16 hexadecimal digits.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ClusterStatus {
+    /// The member ID of the server that responds.
+    pub id: String,
+    /// The leader's member ID. All zeros if there is none.
+    pub leader: String,
+    pub term: u64,
+    pub revision: u64,
+    pub applied_index: u64,
+    /// The number of keys in the store.
+    pub keys: usize,
+    pub log_bytes: u64,
+    /// The size of keys, values and leases, which `quota_bytes` limits.
+    pub bytes: u64,
+    pub quota_bytes: u64,
+    /// The disk has no space for the log, which is using its reserve.
+    pub disk_full: bool,
+    /// `None` with the embedded store.
+    pub datastore: Option<Datastore>,
+    /// Servers of earlier releases omit it.
+    pub networks: Option<NetworkFlags>,
+    /// The IDs of the members that have raised the alarm for a full store.
+    pub alarms: Vec<String>,
+    pub ready: bool,
+    #[serde(flatten, with = "renamed::stalled")]
+    pub stalled: Vec<StalledComponent>,
+    pub members: Vec<Member>,
+}
+
+impl ClusterStatus {
+    pub fn has_leader(&self) -> bool {
+        !self.leader.trim_matches('0').is_empty()
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Member {
+    pub id: String,
+    pub name: Option<String>,
+    pub url: Option<String>,
+    /// False for a Raft learner.
+    pub voter: bool,
+    /// `None` if the member was not asked, or did not respond.
+    pub version: Option<String>,
+    /// `None` in the same cases as `version`, and for a release that reports neither.
+    #[serde(rename = "apiVIPs")]
+    pub api_vips: Option<Vec<Vip>>,
+    /// Whether the leader has heard from the member recently. `None` if the leader could not be asked.
+    #[serde(flatten, with = "renamed::reachable")]
+    pub reachable: Option<bool>,
+}
+
+/// An address of a server's `--api-vip`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Vip {
+    pub ip: IpAddr,
+    pub held: bool,
+}
+
+/// A cache, controller or connection that has missed its heartbeat deadline.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StalledComponent {
+    #[serde(flatten, with = "renamed::component")]
+    pub component: String,
+    /// The time since its last heartbeat.
+    pub seconds: u64,
+    pub restarts: u64,
+}
+
+/// An external etcd.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Datastore {
+    pub endpoints: Vec<String>,
+    /// The endpoint in use, if any responds.
+    pub connected_to: Option<String>,
+    pub prefix: String,
+    #[serde(rename = "clusterID")]
+    pub cluster_id: String,
+}
