@@ -1,6 +1,7 @@
 //! CustomResourceDefinition controllers: name acceptance ([`naming`]) and deletion of custom resources ([`finalizer`]).
 //! Pure, except for `controller`.
 
+use api::conditions;
 use jiff::Timestamp;
 use k8s_openapi::{
     ClusterResourceScope, Metadata, Resource,
@@ -107,23 +108,15 @@ impl Crd {
     pub fn update_status(&self, mut status: Status, updates: Vec<ConditionUpdate>, now: Timestamp) -> Option<Write> {
         let conditions = status.conditions.get_or_insert_default();
         for ConditionUpdate { type_, is_true, reason, message } in updates {
-            let state = if is_true { "True" } else { "False" };
-            let index = conditions.iter().position(|existing| existing.type_ == type_);
-            let unchanged = index.map(|index| &conditions[index]).filter(|existing| existing.status == state);
             let new = Condition {
-                last_transition_time: unchanged
-                    .and_then(|existing| existing.last_transition_time.clone())
-                    .or(Some(Time(now))),
+                last_transition_time: Some(Time(now)),
                 message: Some(message),
                 observed_generation: self.metadata.generation,
                 reason: Some(reason.to_owned()),
-                status: state.to_owned(),
+                status: conditions::status(is_true).to_owned(),
                 type_: type_.to_owned(),
             };
-            match index {
-                Some(index) => conditions[index] = new,
-                None => conditions.push(new),
-            }
+            conditions::set(conditions, new);
         }
         Write::status(self, &value(&self.status), &value(&status))
     }

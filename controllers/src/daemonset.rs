@@ -11,6 +11,10 @@ use std::{
 use api::{
     meta::selector::Selector,
     scheduling::{node_affinity, taint::tolerates},
+    well_known::{
+        DISK_PRESSURE_TAINT, MEMORY_PRESSURE_TAINT, NETWORK_UNAVAILABLE_TAINT, NOT_READY_TAINT, PID_PRESSURE_TAINT,
+        UNREACHABLE_TAINT, UNSCHEDULABLE_TAINT,
+    },
 };
 use client::{DeleteOptions, object};
 use jiff::Timestamp;
@@ -50,13 +54,13 @@ const FAILED_POD_MIN_AGE: Duration = Duration::from_secs(10);
 
 /// Tolerations added to every daemon pod. The last applies only to `hostNetwork` pods.
 const DEFAULT_TOLERATIONS: [(&str, &str); 7] = [
-    ("node.kubernetes.io/not-ready", "NoExecute"),
-    ("node.kubernetes.io/unreachable", "NoExecute"),
-    ("node.kubernetes.io/disk-pressure", "NoSchedule"),
-    ("node.kubernetes.io/memory-pressure", "NoSchedule"),
-    ("node.kubernetes.io/pid-pressure", "NoSchedule"),
-    ("node.kubernetes.io/unschedulable", "NoSchedule"),
-    ("node.kubernetes.io/network-unavailable", "NoSchedule"),
+    (NOT_READY_TAINT, "NoExecute"),
+    (UNREACHABLE_TAINT, "NoExecute"),
+    (DISK_PRESSURE_TAINT, "NoSchedule"),
+    (MEMORY_PRESSURE_TAINT, "NoSchedule"),
+    (PID_PRESSURE_TAINT, "NoSchedule"),
+    (UNSCHEDULABLE_TAINT, "NoSchedule"),
+    (NETWORK_UNAVAILABLE_TAINT, "NoSchedule"),
 ];
 
 impl Revisioned for DaemonSet {

@@ -17,7 +17,7 @@ mod simulation;
 
 use std::sync::Arc;
 
-use api::meta::selector::Selector;
+use api::{meta::selector::Selector, well_known::REVISION_ANNOTATION};
 use client::{DeleteOptions, object};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
@@ -167,7 +167,7 @@ fn with_revision_annotation(deployment: &Deployment, status: Option<Write>, numb
     };
     patch["metadata"] = json!({
         "resourceVersion": deployment.metadata.resource_version,
-        "annotations": { revision::REVISION: number },
+        "annotations": { REVISION_ANNOTATION: number },
     });
     Write::merge(ObjectRef::of(deployment), Subresource::Status, patch)
 }
@@ -286,8 +286,8 @@ impl<'a> Rollout<'a> {
     /// Returns the new ReplicaSet's revision if the Deployment's annotation differs.
     fn revision(&self) -> Option<&str> {
         let set = self.created.as_ref().or_else(|| self.new_planned_set().map(|entry| &entry.set))?;
-        let number = object::annotation(set, revision::REVISION)?;
-        let is_current = object::annotation(self.deployment, revision::REVISION) == Some(number);
+        let number = object::annotation(set, REVISION_ANNOTATION)?;
+        let is_current = object::annotation(self.deployment, REVISION_ANNOTATION) == Some(number);
         (!is_current && !object::is_deleting(self.deployment)).then_some(number)
     }
 

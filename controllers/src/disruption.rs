@@ -5,6 +5,7 @@ pub(crate) mod controller;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use api::conditions;
 use client::object;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
@@ -47,7 +48,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let mut disrupted = old.disrupted_pods.clone().unwrap_or_default();
     let mut next = None;
     disrupted.retain(|name, since| {
-        let pod = input.pods.iter().find(|pod| object::name(&***pod) == name);
+        let pod = input.pods.iter().find(|pod| object::name::<Pod>(pod) == name);
         let time_left = DELETION_TIMEOUT - input.now.duration_since(since.0);
         let is_pending = pod.is_some_and(|pod| !object::is_deleting(&**pod)) && time_left.is_positive();
         if is_pending {
@@ -117,7 +118,7 @@ fn warning(input: &Input<'_>) -> Option<EventNote> {
         let message = format!("Failed to calculate the number of expected pods: {error}");
         return Some(EventNote::warning("CalculateExpectedPodCountFailed", message));
     }
-    let unmanaged = input.pods.iter().find(|pod| object::controller(&***pod).is_none())?;
+    let unmanaged = input.pods.iter().find(|pod| object::controller::<Pod>(pod).is_none())?;
     let message = format!(
         "pod {} has no controller, so the expected pod count may be wrong: set minAvailable to an \
          integer to count unmanaged pods",
@@ -128,8 +129,8 @@ fn warning(input: &Input<'_>) -> Option<EventNote> {
 
 fn count_healthy(pods: &[Arc<Pod>], disrupted: &BTreeMap<String, Time>) -> i32 {
     let is_healthy = |pod: &&Arc<Pod>| {
-        !object::is_deleting(&***pod)
-            && !disrupted.contains_key(object::name(&***pod))
+        !object::is_deleting::<Pod>(pod)
+            && !disrupted.contains_key(object::name::<Pod>(pod))
             && pod_util::ready_condition(pod).is_some_and(|ready| ready.status == "True")
     };
     i32::try_from(pods.iter().filter(is_healthy).count()).unwrap_or(i32::MAX)
@@ -143,19 +144,15 @@ fn condition(
     generation: Option<i64>,
     now: Timestamp,
 ) -> Condition {
-    let previous = old
-        .conditions
-        .iter()
-        .flatten()
-        .find(|previous| previous.type_ == DISRUPTION_ALLOWED && previous.status == status);
-    Condition {
-        last_transition_time: previous.map_or(Time(now), |previous| previous.last_transition_time.clone()),
+    let new = Condition {
+        last_transition_time: Time(now),
         message: message.to_owned(),
         observed_generation: generation,
         reason: reason.to_owned(),
         status: status.to_owned(),
         type_: DISRUPTION_ALLOWED.to_owned(),
-    }
+    };
+    conditions::keep_transition_time(new, old.conditions.iter().flatten())
 }
 
 #[cfg(test)]

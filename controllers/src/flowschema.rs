@@ -2,6 +2,7 @@
 
 pub mod controller;
 
+use api::conditions;
 use jiff::Timestamp;
 use k8s_openapi::{
     api::flowcontrol::v1::{FlowSchema, FlowSchemaCondition, FlowSchemaStatus},
@@ -25,20 +26,17 @@ pub fn plan(schema: &FlowSchema, has_level: bool, now: Timestamp) -> Plan {
     };
     let mut new = FlowSchemaStatus { conditions: old.conditions.clone() };
     let conditions = new.conditions.get_or_insert_default();
-    let previous =
-        conditions.iter().position(|condition| condition.type_ == DANGLING).map(|index| conditions.remove(index));
-    let has_changed = previous.as_ref().and_then(|previous| previous.status.as_deref()) != Some(status);
-    let since = previous.and_then(|previous| previous.last_transition_time).filter(|_| !has_changed);
     let name = priority_level_name(schema);
-    conditions.push(FlowSchemaCondition {
+    let condition = FlowSchemaCondition {
         type_: DANGLING.to_owned(),
         status: Some(status.to_owned()),
         reason: Some(reason.to_owned()),
         message: Some(format!(
             "This FlowSchema references the PriorityLevelConfiguration object named {name:?} {suffix}"
         )),
-        last_transition_time: Some(since.unwrap_or(Time(now))),
-    });
+        last_transition_time: Some(Time(now)),
+    };
+    conditions::set_last(conditions, condition);
     Plan::nothing().then(Step::parallel(Write::status(schema, &value(&old), &value(&new)).into_iter().collect()))
 }
 

@@ -13,6 +13,7 @@ use std::{
 
 use addresses::AddressInput;
 use api::{
+    conditions,
     json::{items, non_empty_str, str_field},
     meta,
     net::gateway::{
@@ -25,7 +26,7 @@ use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::Service, apimachinery::pkg::apis::meta::v1::Time};
 use serde_json::{Value, json};
 
-use crate::framework::plan::{ObjectRef, Plan, Resource, Step, Subresource, Write, merge_diff, value};
+use crate::framework::plan::{ObjectRef, Plan, Resource, Step, Subresource, Write, merge_diff};
 
 /// The supported features, by their conformance test names, sorted.
 const FEATURES: &[&str] = &[
@@ -323,12 +324,13 @@ fn conditions(object: &Value, existing: &Value, results: &[ConditionResult], now
     let is_managed =
         |condition: &Value| results.iter().any(|(condition_type, _)| str_field(condition, "type") == *condition_type);
     let managed = results.iter().map(|(condition_type, cause)| {
-        let state = if cause.is_ok() { "True" } else { "False" };
-        let previous = existing.iter().find(|condition| (str_field(condition, "type"), str_field(condition, "status")) == (*condition_type, state));
-        let since = previous.map_or_else(|| value(&Time(now)), |previous| previous["lastTransitionTime"].clone());
         let (Ok(reason) | Err(reason)) = cause;
-        json!({"type": condition_type, "status": state, "reason": reason, "message": message_for(reason), "lastTransitionTime": since,
-            "observedGeneration": meta::generation(object)})
+        let new = json!({
+            "type": condition_type, "status": conditions::status(cause.is_ok()), "reason": reason,
+            "message": message_for(reason), "lastTransitionTime": Time(now),
+            "observedGeneration": meta::generation(object),
+        });
+        conditions::keep_transition_time(new, existing)
     });
     existing.iter().filter(|condition| !is_managed(condition)).cloned().chain(managed).collect()
 }

@@ -19,7 +19,10 @@ mod tests;
 
 use std::time::Duration;
 
-use api::json::{int, non_empty_str};
+use api::{
+    json::{int, non_empty_str},
+    pod::is_terminal_phase,
+};
 use client::{DeleteOptions, Key, Propagation, object};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -120,7 +123,7 @@ fn plan(input: &Input) -> Plan {
     let command =
         if is_deleting { command::uninstall(chart) } else { command::install(chart, &input.config, &input.sources) };
     let is_job_active = input.job.as_ref().is_some_and(|job| job::state(job) == JobState::Active);
-    if is_job_active || input.pods.iter().any(|pod| !matches!(job::phase(pod), "Succeeded" | "Failed")) {
+    if is_job_active || input.pods.iter().any(|pod| !is_terminal_phase(job::phase(pod))) {
         return wait_for_job(input, command.as_ref().ok());
     }
     let is_uninstalled = is_deleting && input.revisions.is_empty();

@@ -5,6 +5,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use api::conditions;
 use client::object;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
@@ -14,11 +15,11 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
+use replica_calculator::Proposal;
 use serde_json::json;
+use shared::views::pod::Pod;
 
 use crate::framework::plan::{EventNote, ObjectRef, Plan, Step, Subresource, Write, reference, value};
-use replica_calculator::Proposal;
-use shared::views::pod::Pod;
 
 pub mod controller;
 mod replica_calculator;
@@ -138,23 +139,15 @@ impl StatusBuilder<'_> {
     }
 
     fn set_condition(&mut self, kind: &str, is_true: bool, reason: &str, message: &str) {
-        let conditions = self.status.conditions.get_or_insert_default();
-        let status = if is_true { "True" } else { "False" };
-        let index = conditions.iter().position(|item| item.type_ == kind);
-        let since = index.map(|index| &conditions[index]).filter(|item| item.status == status);
-        let since = since.and_then(|item| item.last_transition_time.clone()).unwrap_or(Time(self.input.now));
         let condition = HorizontalPodAutoscalerCondition {
-            last_transition_time: Some(since),
+            last_transition_time: Some(Time(self.input.now)),
             message: Some(message.to_owned()),
             observed_generation: None,
             reason: Some(reason.to_owned()),
-            status: status.to_owned(),
+            status: conditions::status(is_true).to_owned(),
             type_: kind.to_owned(),
         };
-        match index {
-            Some(index) => conditions[index] = condition,
-            None => conditions.push(condition),
-        }
+        conditions::set(self.status.conditions.get_or_insert_default(), condition);
     }
 
     /// Applies the stabilization windows, scaling policies and replica bounds.

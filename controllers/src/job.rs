@@ -10,7 +10,12 @@ use std::{
     time::Duration,
 };
 
-use api::{meta::selector::Selector, util::job_indexes::Indexes};
+use api::{
+    conditions,
+    meta::selector::Selector,
+    util::job_indexes::Indexes,
+    well_known::{JOB_NAME_LABEL, JOB_TRACKING_FINALIZER},
+};
 use client::{DeleteOptions, Propagation, object};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -33,9 +38,6 @@ pub(crate) mod controller;
 mod pods;
 mod policy;
 
-/// Stays on a pod until it is counted.
-const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
-const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
 const CONTROLLER_NAME: &str = "kubernetes.io/job-controller";
 
 /// The maximum number of pods that one plan creates.
@@ -62,7 +64,7 @@ pub fn name_of(pod: &Pod) -> Option<&str> {
 }
 
 fn is_tracked(pod: &Pod) -> bool {
-    pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == TRACKING_FINALIZER)
+    pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == JOB_TRACKING_FINALIZER)
 }
 
 /// Selects pods by the job name label.
@@ -78,8 +80,8 @@ pub fn remove_finalizers<'p>(pods: impl IntoIterator<Item = &'p Arc<Pod>>) -> St
 
 /// Adds or removes the tracking finalizer.
 fn set_finalizer(pod: &Pod, is_present: bool) -> Write {
-    let others = pod.metadata.finalizers.iter().flatten().filter(|finalizer| *finalizer != TRACKING_FINALIZER);
-    let tracking = is_present.then(|| TRACKING_FINALIZER.to_owned());
+    let others = pod.metadata.finalizers.iter().flatten().filter(|finalizer| *finalizer != JOB_TRACKING_FINALIZER);
+    let tracking = is_present.then(|| JOB_TRACKING_FINALIZER.to_owned());
     let finalizers: Vec<String> = others.cloned().chain(tracking).collect();
     let meta = &pod.metadata;
     let patch =
@@ -425,15 +427,15 @@ impl<'a> JobSync<'a> {
         if conditions.iter().any(|item| item.type_ == kind && item.status == status) {
             return false;
         }
-        conditions.retain(|item| item.type_ != kind);
-        conditions.push(JobCondition {
+        let condition = JobCondition {
             last_probe_time: Some(Time(self.now)),
             last_transition_time: Some(Time(self.now)),
             message: Some(message.to_owned()),
             reason: Some(reason.to_owned()),
             status: status.to_owned(),
             type_: kind.to_owned(),
-        });
+        };
+        conditions::set_last(conditions, condition);
         true
     }
 

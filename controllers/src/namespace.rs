@@ -4,7 +4,10 @@ pub(crate) mod controller;
 
 use std::collections::BTreeMap;
 
-use api::json::{is_true, items, str_field};
+use api::{
+    conditions,
+    json::{is_true, items, str_field},
+};
 use client::{Metadata, object};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -167,20 +170,14 @@ fn update_conditions(input: &Input<'_>) -> Option<Write> {
     let mut status = input.namespace.status.clone().unwrap_or_default();
     let list = status.conditions.get_or_insert_default();
     for (kind, state, reason, message) in conditions {
-        let old = list.iter().position(|c| c.type_ == kind);
-        let since =
-            old.map(|index| &list[index]).filter(|c| c.status == state).and_then(|c| c.last_transition_time.clone());
         let new = NamespaceCondition {
             type_: kind,
             status: state.to_owned(),
             reason: Some(reason),
             message: Some(message),
-            last_transition_time: since.or(Some(Time(input.now))),
+            last_transition_time: Some(Time(input.now)),
         };
-        match old {
-            Some(index) => list[index] = new,
-            None => list.push(new),
-        }
+        conditions::set(list, new);
     }
     Write::status(input.namespace, &value(&input.namespace.status), &value(&status))
 }

@@ -15,6 +15,9 @@ pub mod pod_gc;
 pub mod taint_eviction;
 pub mod zones;
 
+use api::well_known::{
+    DISK_PRESSURE_TAINT, MEMORY_PRESSURE_TAINT, NETWORK_UNAVAILABLE_TAINT, PID_PRESSURE_TAINT, UNSCHEDULABLE_TAINT,
+};
 pub use api::{
     scheduling::taint::NO_EXECUTE,
     well_known::{NOT_READY_TAINT, UNREACHABLE_TAINT},
@@ -23,12 +26,11 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 
 /// Node conditions and the `NoSchedule` taints that they cause.
 const CONDITION_TAINTS: [(&str, &str); 4] = [
-    ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
-    ("DiskPressure", "node.kubernetes.io/disk-pressure"),
-    ("PIDPressure", "node.kubernetes.io/pid-pressure"),
-    ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
+    ("MemoryPressure", MEMORY_PRESSURE_TAINT),
+    ("DiskPressure", DISK_PRESSURE_TAINT),
+    ("PIDPressure", PID_PRESSURE_TAINT),
+    ("NetworkUnavailable", NETWORK_UNAVAILABLE_TAINT),
 ];
-const UNSCHEDULABLE_TAINT: &str = "node.kubernetes.io/unschedulable";
 /// Set by an administrator to confirm that an unresponsive node is shut down.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 

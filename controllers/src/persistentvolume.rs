@@ -11,8 +11,10 @@ use api::{
     scheduling::node_affinity,
     util::hollow::HOLLOW_AGENT_LABEL,
     well_known::{
-        DEFAULT_STORAGE_CLASS_ANNOTATION, DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER,
-        PV_PROTECTION_FINALIZER, PVC_PROTECTION_FINALIZER as PVC_PROTECTION, VOLUME_NODE_LABEL,
+        BETA_STORAGE_PROVISIONER_ANNOTATION, BIND_COMPLETED_ANNOTATION, BOUND_BY_CONTROLLER_ANNOTATION,
+        DEFAULT_STORAGE_CLASS_ANNOTATION, DIRECTORY_ANNOTATION, DIRECTORY_PENDING, HOSTNAME_LABEL, LOCAL_PROVISIONER,
+        PROVISIONED_BY_ANNOTATION, PV_PROTECTION_FINALIZER, PVC_PROTECTION_FINALIZER as PVC_PROTECTION,
+        STORAGE_PROVISIONER_ANNOTATION, VOLUME_NODE_LABEL,
     },
 };
 use client::{Object, object};
@@ -32,8 +34,8 @@ use serde_json::json;
 use shared::{
     resources,
     storage::{
-        PROVISIONED_BY_ANNOTATION, SELECTED_NODE_ANNOTATION, capacity_bytes, class, data_source, fits, has_class,
-        is_bound, is_reclaimable, local_unsupported_reason, matches_node_affinity, volume_name,
+        SELECTED_NODE_ANNOTATION, capacity_bytes, class, data_source, fits, has_class, is_bound, is_reclaimable,
+        local_unsupported_reason, matches_node_affinity, volume_name,
     },
     views::pod::Pod,
 };
@@ -43,13 +45,10 @@ use crate::framework::{
     pod_util,
 };
 
-const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
-const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// The condition that says since when a claim has been without pods.
 const UNUSED_CONDITION: &str = "Unused";
 /// The annotations by which an external provisioner finds its claims: current and deprecated.
-const PROVISIONER_ANNOTATIONS: [&str; 2] =
-    ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
+const PROVISIONER_ANNOTATIONS: [&str; 2] = [STORAGE_PROVISIONER_ANNOTATION, BETA_STORAGE_PROVISIONER_ANNOTATION];
 
 /// The observed state of one claim.
 pub struct ClaimInput<'a> {
@@ -127,7 +126,7 @@ pub fn plan_claim(input: &ClaimInput<'_>) -> Plan {
 }
 
 fn has_had_volume(claim: &PersistentVolumeClaim) -> bool {
-    is_bound(claim) || object::annotation(claim, BIND_COMPLETED).is_some()
+    is_bound(claim) || object::annotation(claim, BIND_COMPLETED_ANNOTATION).is_some()
 }
 
 /// Expands a local volume by raising its capacity. The node applies the change.
@@ -143,11 +142,11 @@ fn expand(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Pl
 
 /// Sets `bind-completed` on a claim that named its volume itself.
 fn mark_bind_completed(claim: &PersistentVolumeClaim) -> Option<Plan> {
-    if object::annotation(claim, BIND_COMPLETED).is_some() {
+    if object::annotation(claim, BIND_COMPLETED_ANNOTATION).is_some() {
         return None;
     }
     let version = &claim.metadata.resource_version;
-    let patch = json!({"metadata": {"resourceVersion": version, "annotations": {BIND_COMPLETED: "yes"}}});
+    let patch = json!({"metadata": {"resourceVersion": version, "annotations": {BIND_COMPLETED_ANNOTATION: "yes"}}});
     Some(Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(claim), Subresource::Main, patch)])))
 }
 
@@ -297,9 +296,6 @@ fn request_provisioning(claim: &PersistentVolumeClaim, provisioner: &str) -> Opt
     Some(Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(claim), Subresource::Main, patch)])))
 }
 
-/// Marks a binding that the controller chose, not a user.
-const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-
 /// Sets a volume's `claimRef`.
 fn bind_volume(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Write {
     let mut patch = json!({
@@ -307,7 +303,7 @@ fn bind_volume(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Writ
         "spec": {"claimRef": reference(claim)},
     });
     if volume.spec.as_ref().is_none_or(|spec| spec.claim_ref.is_none()) {
-        patch["metadata"]["annotations"] = json!({BOUND_BY_CONTROLLER: "yes"});
+        patch["metadata"]["annotations"] = json!({BOUND_BY_CONTROLLER_ANNOTATION: "yes"});
     }
     Write::merge(ObjectRef::of(volume), Subresource::Main, patch)
 }
@@ -315,7 +311,7 @@ fn bind_volume(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Writ
 fn bind_claim(claim: &PersistentVolumeClaim, volume: &str) -> Step {
     let patch = json!({
         "metadata": {"resourceVersion": claim.metadata.resource_version,
-            "annotations": {BIND_COMPLETED: "yes", BOUND_BY_CONTROLLER: "yes"}},
+            "annotations": {BIND_COMPLETED_ANNOTATION: "yes", BOUND_BY_CONTROLLER_ANNOTATION: "yes"}},
         "spec": {"volumeName": volume},
     });
     Step::parallel(vec![Write::merge(ObjectRef::of(claim), Subresource::Main, patch)])
@@ -739,7 +735,10 @@ mod tests {
         cluster.change::<PersistentVolume>("v", &json!({"spec": {"capacity": {"storage": "1Gi"}}}));
         cluster.settle(reconcile);
         assert_eq!(phases(&cluster), (json!("Bound"), json!("Bound")));
-        assert_eq!(object::annotation(&*cluster.one::<PersistentVolumeClaim>(), BIND_COMPLETED), Some("yes"));
+        assert_eq!(
+            object::annotation(&*cluster.one::<PersistentVolumeClaim>(), BIND_COMPLETED_ANNOTATION),
+            Some("yes")
+        );
     }
 
     #[test]

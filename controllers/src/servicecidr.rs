@@ -6,7 +6,7 @@ pub mod ip_address;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use api::net::cidr::Cidr;
+use api::{conditions, net::cidr::Cidr};
 use client::object;
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -79,15 +79,15 @@ fn set_ready(service_cidr: &ServiceCIDR, status: &str, reason: &str, message: &s
     let mut new = old.clone();
     let conditions = new.conditions.get_or_insert_default();
     if !conditions.iter().any(|condition| condition.type_ == READY && condition.status == status) {
-        conditions.retain(|condition| condition.type_ != READY);
-        conditions.push(Condition {
+        let condition = Condition {
             type_: READY.to_owned(),
             status: status.to_owned(),
             reason: reason.to_owned(),
             message: message.to_owned(),
             observed_generation: None,
             last_transition_time: Time(now),
-        });
+        };
+        conditions::set_last(conditions, condition);
     }
     Plan::nothing().then(Step::parallel(Write::status(service_cidr, &value(&old), &value(&new)).into_iter().collect()))
 }

@@ -4,7 +4,10 @@ pub(crate) mod controller;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::meta::selector::Selector;
+use api::{
+    meta::selector::Selector,
+    well_known::{POD_INDEX_LABEL, POD_NAME_LABEL},
+};
 use client::{DeleteOptions, object};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -28,9 +31,6 @@ use crate::{
         pod_util::{self, Availability},
     },
 };
-
-const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
-const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
 /// The maximum number of pods that one plan creates under the `Parallel` policy. The next plan creates more.
 const MAX_CREATES_PER_SYNC: usize = 500;

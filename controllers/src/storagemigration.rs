@@ -5,6 +5,7 @@ pub mod controller;
 
 use std::{sync::Arc, time::Duration};
 
+use api::conditions;
 use client::object;
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -123,7 +124,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
 fn condition(input: &Input<'_>, kind: &str, is_true: bool, reason: &str, message: &str) -> Condition {
     Condition {
         type_: kind.to_owned(),
-        status: if is_true { "True" } else { "False" }.to_owned(),
+        status: conditions::status(is_true).to_owned(),
         reason: reason.to_owned(),
         message: message.to_owned(),
         observed_generation: input.migration.metadata.generation,
@@ -132,9 +133,7 @@ fn condition(input: &Input<'_>, kind: &str, is_true: bool, reason: &str, message
 }
 
 fn set_condition(status: &mut Status, condition: Condition) {
-    let conditions = status.conditions.get_or_insert_default();
-    conditions.retain(|old| old.type_ != condition.type_);
-    conditions.push(condition);
+    conditions::set_last(status.conditions.get_or_insert_default(), condition);
 }
 
 #[cfg(test)]

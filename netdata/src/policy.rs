@@ -14,6 +14,7 @@ use std::{
 use api::{
     metrics::{MetricType, MetricsPage},
     net::ip_family::{Dual, Family},
+    pod::is_terminal_phase,
 };
 use client::{Cache, CacheUpdate, Client, Heartbeat, Key, ListParams, Subscription, object, watchdog};
 use futures_util::FutureExt;
@@ -379,9 +380,7 @@ async fn next_change(changes: &mut Changes) -> Option<Wake> {
 
 /// Returns a pod's labels, and its IPs unless it has terminated.
 fn labels_and_ips(pod: &Pod) -> (Option<&std::collections::BTreeMap<String, String>>, Vec<&str>) {
-    let status = pod.status.as_ref();
-    let has_ended = matches!(status.and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"));
-    let status = status.filter(|_| !has_ended);
+    let status = pod.status.as_ref().filter(|status| !status.phase.as_deref().is_some_and(is_terminal_phase));
     let ips = status.into_iter().flat_map(|status| status.pod_ips.iter().flatten());
     (pod.metadata.labels.as_ref(), ips.map(|ip| &*ip.ip).collect())
 }

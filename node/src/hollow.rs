@@ -11,7 +11,11 @@ use std::{
     time::Duration,
 };
 
-use api::util::hollow::{self, HOLLOW_AGENT_LABEL};
+use api::{
+    conditions::is_node_ready,
+    util::hollow::{self, HOLLOW_AGENT_LABEL},
+    well_known::HOSTNAME_LABEL,
+};
 use client::{
     Cache, CacheUpdate, Change, Client, DeleteOptions, Heartbeat, Key, ListParams, Patch, object,
     watchdog::CONTROLLER_STALL_TIMEOUT,
@@ -189,7 +193,7 @@ impl HollowNodes {
     /// Returns a work item for a node that was deleted or marked NotReady.
     fn unready_node(&self, change: &Change<Node>) -> Option<WorkItem> {
         let (number, _) = hollow::parse_name(&change.key.name)?;
-        let healthy = change.new.as_ref().is_some_and(|node| is_ready(node));
+        let healthy = change.new.as_ref().is_some_and(|node| is_node_ready(node));
         (number < self.count && !healthy).then_some(WorkItem::Node(number))
     }
 
@@ -209,7 +213,7 @@ impl HollowNodes {
     async fn reconcile_node(&self, name: &str) -> Result<(), client::Error> {
         let cached = self.nodes.get("", name);
         let exists = cached.is_some();
-        if let Some(node) = cached.filter(|node| !is_ready(node)) {
+        if let Some(node) = cached.filter(|node| !is_node_ready(node)) {
             let old_status = node.status.clone().unwrap_or_default();
             let new_status = self.status(&self.properties_of(name), &old_status);
             let revision = node_status::patch_status(&self.client, name, &new_status, &old_status, &[]).await?;
@@ -230,7 +234,7 @@ impl HollowNodes {
 
     fn properties_of(&self, name: &str) -> NodeProperties {
         let mut properties = NodeProperties { name: name.to_owned(), ..self.properties.clone() };
-        properties.labels.insert("kubernetes.io/hostname".to_owned(), name.to_owned());
+        properties.labels.insert(HOSTNAME_LABEL.to_owned(), name.to_owned());
         properties
     }
 
@@ -280,11 +284,6 @@ impl HollowNodes {
             done => done,
         }
     }
-}
-
-fn is_ready(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 #[cfg(test)]

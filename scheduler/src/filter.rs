@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use api::scheduling::taint::tolerates;
+use api::{scheduling::taint::tolerates, well_known::UNSCHEDULABLE_TAINT};
 use k8s_openapi::api::core::v1::{NodeSelectorTerm, Taint};
 
 use crate::{
@@ -17,6 +17,8 @@ use crate::{
 pub struct Rejection {
     /// The text for the pod's condition.
     pub message: Cow<'static, str>,
+    /// The texts for further resources that are insufficient, too.
+    pub further_messages: Vec<Cow<'static, str>>,
     pub requeue_on: RequeueOn,
 }
 
@@ -31,7 +33,7 @@ pub enum RequeueOn {
 
 impl RequeueOn {
     fn reject(self, message: impl Into<Cow<'static, str>>) -> Rejection {
-        Rejection { message: message.into(), requeue_on: self }
+        Rejection { message: message.into(), further_messages: Vec::new(), requeue_on: self }
     }
 
     fn reject_unless(self, passes: bool, message: &'static str) -> Result<(), Rejection> {
@@ -81,11 +83,7 @@ fn node_name(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), R
 }
 
 fn unschedulable(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
-    let cordon = || Taint {
-        key: "node.kubernetes.io/unschedulable".to_owned(),
-        effect: "NoSchedule".to_owned(),
-        ..Taint::default()
-    };
+    let cordon = || Taint { key: UNSCHEDULABLE_TAINT.to_owned(), effect: "NoSchedule".to_owned(), ..Taint::default() };
     let passes = !facts.unschedulable || pod.tolerations.iter().any(|t| tolerates(t, &cordon()));
     RequeueOn::NodeChange.reject_unless(passes, "node(s) were unschedulable")
 }
@@ -133,8 +131,10 @@ fn volumes(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rej
 fn fits(pod: &PodInfo, Candidate { node, facts, .. }: &Candidate) -> Result<(), Rejection> {
     // `RequeueOn::NodeChange` is the lesser and wins: if one request exceeds the node's allocatable, removing pods
     // cannot help.
-    let merge = |first: Rejection, second: Rejection| {
-        first.requeue_on.min(second.requeue_on).reject(format!("{}, {}", first.message, second.message))
+    let merge = |mut first: Rejection, second: Rejection| {
+        first.requeue_on = first.requeue_on.min(second.requeue_on);
+        first.further_messages.push(second.message);
+        first
     };
     insufficient_resources(pod, node, facts).reduce(merge).map_or(Ok(()), Err)
 }

@@ -172,12 +172,6 @@ impl PodInfo {
     }
 }
 
-/// Returns whether a pod is in a terminal phase and so holds no resources.
-pub fn is_finished(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
-    matches!(phase, Some("Succeeded" | "Failed"))
-}
-
 /// Returns the pod's `schedulerName`.
 pub fn scheduler_name(pod: &Pod) -> &str {
     pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref()).unwrap_or(profile::DEFAULT_SCHEDULER_NAME)
@@ -188,7 +182,7 @@ pub fn needs_scheduling(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
     let unbound = spec.node_name.as_deref().unwrap_or_default().is_empty();
     let gated = spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty());
-    unbound && !gated && !object::is_deleting(pod) && !is_finished(pod)
+    unbound && !gated && !object::is_deleting(pod) && !pod.is_terminal()
 }
 
 fn node_affinity(spec: &PodSpec) -> Option<NodeAffinity> {

@@ -30,7 +30,7 @@ use crate::{
     filter::RequeueOn,
     node_info::NodeFacts,
     nominated::Nominated,
-    pod_info::{PodInfo, is_finished, needs_scheduling, scheduler_name},
+    pod_info::{PodInfo, needs_scheduling, scheduler_name},
     prefilter::PreFilterError,
     profile::{self, Profiles},
     queue::{PendingCounts, SchedulingQueue},
@@ -509,7 +509,7 @@ impl Scheduler {
     }
 
     fn observe(&mut self, pod: &Arc<Pod>) {
-        if is_finished(pod) {
+        if pod.is_terminal() {
             return self.remove_pod(&Key::of(&**pod));
         }
         let (info, profile) = (PodInfo::new(pod), self.profiles.named(scheduler_name(pod)));

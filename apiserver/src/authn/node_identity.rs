@@ -167,8 +167,7 @@ fn check_not_alive_elsewhere(state: &NameState, request: &NameRequest<'_>) -> Re
 }
 
 pub fn is_ready(node: &Value) -> bool {
-    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-    conditions.any(|c| c["type"] == "Ready" && c["status"] == "True")
+    api::conditions::is_ready(node)
 }
 
 /// Returns the Node's InternalIP.

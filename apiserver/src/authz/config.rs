@@ -15,8 +15,9 @@ use crate::{
     authz::rbac::Attributes,
     request::user::Identity,
     util::{
-        kubeconfig_client::{Endpoint, TtlCache},
+        kubeconfig_client::Endpoint,
         reloadable_file::{self, ConfigFile},
+        ttl_cache::TtlCache,
     },
 };
 
@@ -247,7 +248,7 @@ fn matches_conditions(conditions: &[Program], request: &Value) -> Result<bool, S
             Ok(true) => {}
             // A false condition takes precedence over an error, as in Kubernetes.
             Ok(false) => return Ok(false),
-            Err(error) => outcome = outcome.and(Err(error)),
+            Err(error) => outcome = outcome.and(Err(error.to_string())),
         }
     }
     outcome

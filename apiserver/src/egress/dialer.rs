@@ -7,6 +7,7 @@ use api::{
     json::{items, str_field},
     meta,
     net::dial::dial_error_message,
+    well_known::SERVICE_NAME_LABEL,
 };
 use kinds::{
     catalog::{built_in, core},
@@ -22,7 +23,6 @@ use crate::{
 };
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
-const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
 /// An address to dial.
 #[derive(Clone, Debug, PartialEq, Eq)]

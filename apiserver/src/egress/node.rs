@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use api::meta;
+use api::{meta, well_known::DEFAULT_CONTAINER_ANNOTATION};
 use axum::body::Body;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
@@ -273,7 +273,7 @@ fn select_container(pod: &Value, requested: Option<&str>) -> Result<String, Stat
     let (containers, init) = (names("containers"), names("initContainers"));
     let ephemeral = names("ephemeralContainers");
     let has_container = |name: &str| [&containers, &init, &ephemeral].iter().any(|list| list.contains(&name));
-    match (requested, meta::annotation(pod, "kubectl.kubernetes.io/default-container"), &containers[..]) {
+    match (requested, meta::annotation(pod, DEFAULT_CONTAINER_ANNOTATION), &containers[..]) {
         (Some(name), _, _) if has_container(name) => Ok(name.to_owned()),
         (Some(name), _, _) => {
             Err(Status::bad_request(format!("container {name} is not valid for pod {}", meta::name(pod))))

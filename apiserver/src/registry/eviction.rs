@@ -1,6 +1,7 @@
 //! The Eviction API. The PodDisruptionBudget is decremented in the transaction that deletes the pod.
 
 use api::{
+    conditions,
     json::{int, items, str_field},
     meta::{
         self,
@@ -8,6 +9,7 @@ use api::{
         selector::Selector,
         time,
     },
+    pod::is_terminal_phase,
 };
 use kinds::{
     catalog::built_in,
@@ -57,7 +59,7 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
 /// Pending, finished and terminating pods do not count against a budget.
 fn ignores_budget(pod: &Value) -> bool {
     let phase = str_field(&pod["status"], "phase");
-    matches!(phase, "Pending" | "Succeeded" | "Failed") || meta::deletion_timestamp(pod).is_some()
+    phase == "Pending" || is_terminal_phase(phase) || meta::deletion_timestamp(pod).is_some()
 }
 
 fn selects(budget: &Value, pod: &Value) -> bool {
@@ -70,8 +72,7 @@ fn selects(budget: &Value, pod: &Value) -> bool {
 pub fn consume_budget(budget: &Value, pod: &Value, now: i64) -> Result<Option<Value>, Status> {
     let (spec, status, name) = (&budget["spec"], &budget["status"], meta::name(budget));
     let count = |key: &str| int(status, key).unwrap_or_default();
-    let is_ready =
-        items(&pod["status"], "conditions").iter().any(|entry| entry["type"] == "Ready" && entry["status"] == "True");
+    let is_ready = conditions::is_ready(pod);
     let (healthy, desired) = (count("currentHealthy"), count("desiredHealthy"));
     if !is_ready
         && (str_field(spec, "unhealthyPodEvictionPolicy") == "AlwaysAllow" || healthy >= desired && desired > 0)

@@ -10,6 +10,7 @@ use api::{
         time,
     },
     validation::names,
+    well_known::LAST_APPLIED_ANNOTATION,
 };
 use kinds::{
     kind::{Kind, SubresourceAction, UpdateScope},
@@ -162,28 +163,25 @@ pub fn finish_apply(
     Ok(new)
 }
 
-/// The annotation of client-side `kubectl apply`.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-
 fn last_applied(live: &Value) -> Option<Value> {
-    serde_json::from_str(meta::annotation(live, LAST_APPLIED)?).ok()
+    serde_json::from_str(meta::annotation(live, LAST_APPLIED_ANNOTATION)?).ok()
 }
 
 /// Updates the last-applied annotation if the object has one, so that users can return to client-side apply.
 fn keep_last_applied(new: &mut Value, applied: &Value) {
-    if meta::annotation(new, LAST_APPLIED).is_none() {
+    if meta::annotation(new, LAST_APPLIED_ANNOTATION).is_none() {
         return;
     }
     let mut applied = applied.clone();
-    meta::unset_annotation(&mut applied, LAST_APPLIED);
+    meta::unset_annotation(&mut applied, LAST_APPLIED_ANNOTATION);
     let text = format!("{applied}\n");
-    let others = meta::annotations(new).into_iter().flatten().filter(|(key, _)| *key != LAST_APPLIED);
+    let others = meta::annotations(new).into_iter().flatten().filter(|(key, _)| *key != LAST_APPLIED_ANNOTATION);
     let size: usize = others.map(|(key, value)| key.len() + value.as_str().map_or(0, str::len)).sum();
     // The annotation must not make the apply fail.
-    if size + LAST_APPLIED.len() + text.len() <= names::ANNOTATIONS_LIMIT {
-        meta::set_annotation(new, LAST_APPLIED, &text);
+    if size + LAST_APPLIED_ANNOTATION.len() + text.len() <= names::ANNOTATIONS_LIMIT {
+        meta::set_annotation(new, LAST_APPLIED_ANNOTATION, &text);
     } else {
-        meta::unset_annotation(new, LAST_APPLIED);
+        meta::unset_annotation(new, LAST_APPLIED_ANNOTATION);
     }
 }
 

@@ -6,7 +6,7 @@ use api::{
     json::{copy_field, str_field},
     meta,
     net::ingress_class::{self, LEGACY_CLASS_ANNOTATION},
-    well_known::LOCAL_PROVISIONER,
+    well_known::{LOCAL_PROVISIONER, STORAGE_CLASS_ANNOTATION},
 };
 use kinds::built_in::storage::storage_class;
 use serde_json::{Value, json};
@@ -19,7 +19,6 @@ use super::{
 pub const STORAGE: GroupKind<'static> = ("storage.k8s.io", "StorageClass");
 pub const INGRESS: GroupKind<'static> = ("networking.k8s.io", "IngressClass");
 pub const GATEWAY: GroupKind<'static> = ("gateway.networking.k8s.io", "GatewayClass");
-pub const STORAGE_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// Each kind of class, with the fields and annotations that refer to one. They count at any depth, which covers claim
 /// templates, ephemeral volumes and most custom resources.

@@ -3,6 +3,12 @@
 use api::{
     json::{items, items_mut, object_mut, set_default, str_field},
     meta,
+    well_known::{
+        BETA_STORAGE_PROVISIONER_ANNOTATION, BIND_COMPLETED_ANNOTATION, BOUND_BY_CONTROLLER_ANNOTATION,
+        JOB_CONTROLLER_UID_LABEL, JOB_TRACKING_FINALIZER, LEGACY_TOKEN_TYPE, NAMESPACE_NAME_LABEL, REVISION_ANNOTATION,
+        SERVICE_ACCOUNT_UID_ANNOTATION, STORAGE_CLASS_ANNOTATION, STORAGE_PROVISIONER_ANNOTATION,
+        TRUST_VERSION_ANNOTATION,
+    },
 };
 use serde_json::{Map, Value, json};
 
@@ -10,24 +16,22 @@ use super::object::{ObjectId, RBAC, remove};
 
 const KEPT_METADATA: [&str; 4] = ["name", "namespace", "labels", "annotations"];
 const ASSIGNED_ANNOTATIONS: &[&str] = &[
-    "batch.kubernetes.io/job-tracking",
+    JOB_TRACKING_FINALIZER,
     "cni.projectcalico.org/containerID",
     "cni.projectcalico.org/podIP*",
-    "deployment.kubernetes.io/revision",
+    REVISION_ANNOTATION,
     "deprecated.daemonset.template.generation",
     "helmcharts.cattle.io/managed-by",
-    "kubernetes.io/service-account.uid",
-    "minik8s.io/trust-version",
+    SERVICE_ACCOUNT_UID_ANNOTATION,
+    TRUST_VERSION_ANNOTATION,
     "objectset.rio.cattle.io/*",
-    "pv.kubernetes.io/bind-completed",
-    "pv.kubernetes.io/bound-by-controller",
-    "volume.beta.kubernetes.io/storage-provisioner",
+    BIND_COMPLETED_ANNOTATION,
+    BOUND_BY_CONTROLLER_ANNOTATION,
+    BETA_STORAGE_PROVISIONER_ANNOTATION,
     "volume.kubernetes.io/*",
 ];
-const ASSIGNED_LABELS: &[&str] =
-    &["kubernetes.io/legacy-token-*", "kubernetes.io/metadata.name", "objectset.rio.cattle.io/*"];
-const JOB_UID_LABELS: &[&str] = &["controller-uid", "batch.kubernetes.io/controller-uid"];
-pub const TOKEN_SECRET_TYPE: &str = "kubernetes.io/service-account-token";
+const ASSIGNED_LABELS: &[&str] = &["kubernetes.io/legacy-token-*", NAMESPACE_NAME_LABEL, "objectset.rio.cattle.io/*"];
+const JOB_UID_LABELS: &[&str] = &["controller-uid", JOB_CONTROLLER_UID_LABEL];
 
 pub fn clean(object: &mut Value) {
     let id = ObjectId::of(object);
@@ -42,7 +46,7 @@ pub fn clean(object: &mut Value) {
             object_mut(object, "spec")["persistentVolumeReclaimPolicy"] = "Retain".into();
         }
         ("", "ServiceAccount") => remove_items(object, "secrets", &|secret| is_generated_token(&id.name, secret)),
-        ("", "Secret") if object["type"] == TOKEN_SECRET_TYPE => {
+        ("", "Secret") if object["type"] == LEGACY_TOKEN_TYPE => {
             remove(object, "/data", &["token", "ca.crt", "namespace"]);
         }
         ("batch", "Job") if object["spec"]["manualSelector"] != true => {
@@ -115,9 +119,9 @@ fn clean_claim(claim: &mut Value) {
     if volume.is_empty() {
         return;
     }
-    if volume.starts_with("pvc-") || meta::annotation(claim, "volume.kubernetes.io/storage-provisioner").is_some() {
+    if volume.starts_with("pvc-") || meta::annotation(claim, STORAGE_PROVISIONER_ANNOTATION).is_some() {
         remove(claim, "/spec", &["volumeName", "dataSource", "dataSourceRef"]);
-    } else if meta::annotation(claim, super::classes::STORAGE_CLASS_ANNOTATION).is_none() {
+    } else if meta::annotation(claim, STORAGE_CLASS_ANNOTATION).is_none() {
         // The default class would not match the volume.
         set_default(&mut claim["spec"], "storageClassName", "");
     }

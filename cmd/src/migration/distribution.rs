@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use api::{
     json::{items, str_field},
     meta,
-    well_known::LOCAL_PROVISIONER,
+    well_known::{AUTO_UPDATE_ANNOTATION, BOOTSTRAPPING_LABEL, LOCAL_PROVISIONER},
 };
 use serde_json::Value;
 
@@ -98,10 +98,10 @@ fn is_kubernetes_default(object: &Value) -> bool {
     match group_kind(object).0 {
         // The label is not enough: many add-ons have copied it.
         RBAC => {
-            meta::label(object, "kubernetes.io/bootstrapping") == Some("rbac-defaults")
+            meta::label(object, BOOTSTRAPPING_LABEL) == Some("rbac-defaults")
                 && DEFAULT_ROLES.iter().any(|pattern| is_match(pattern, meta::name(object)))
         }
-        "flowcontrol.apiserver.k8s.io" => meta::annotation(object, "apf.kubernetes.io/autoupdate-spec") == Some("true"),
+        "flowcontrol.apiserver.k8s.io" => meta::annotation(object, AUTO_UPDATE_ANNOTATION) == Some("true"),
         "apiregistration.k8s.io" => object["spec"]["service"].is_null(),
         _ => false,
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::{
     json::{items, non_empty_str, str_field},
     meta,
+    well_known::LAST_APPLIED_ANNOTATION,
 };
 use serde_json::Value;
 
@@ -114,7 +115,7 @@ impl Plan {
         selection.skipped.extend(charts.map(|it| (ObjectId::of(&it), Reason::Distribution("the Helm controller"))));
         let mut plan = Plan::new(selection, &options);
         for step in &mut plan.steps {
-            meta::unset_annotation(&mut step.object, "kubectl.kubernetes.io/last-applied-configuration");
+            meta::unset_annotation(&mut step.object, LAST_APPLIED_ANNOTATION);
             if meta::annotations(&step.object).is_some_and(serde_json::Map::is_empty) {
                 meta::unset(&mut step.object, "annotations");
             }

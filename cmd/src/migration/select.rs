@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, fmt};
 
 use api::{
     json::{entries, items, str_field},
-    meta,
+    meta, pod,
+    well_known::{HELM_CHART_LABEL, MIRROR_POD_ANNOTATION, PROVISIONED_BY_ANNOTATION},
 };
 use serde_json::Value;
 
@@ -154,15 +155,15 @@ fn is_generated(object: &Value) -> bool {
     let holds_state = matches!(group_kind(object), ("", "Secret" | "PersistentVolumeClaim" | "Namespace") | CRD);
     (meta::controller(object).is_some() && !holds_state)
         || meta::owner_references(object).iter().any(|owner| matches!(group_kind(owner), ("", "Pod" | "Node")))
-        || meta::annotation(object, "kubernetes.io/config.mirror").is_some()
+        || meta::annotation(object, MIRROR_POD_ANNOTATION).is_some()
         || meta::annotation(object, K3S_OWNER_KIND) == Some("helm.cattle.io/v1, Kind=HelmChart")
-        || meta::label(object, "minik8s.io/helm-chart").is_some()
+        || meta::label(object, HELM_CHART_LABEL).is_some()
         || is_unmodified_default(object)
 }
 
 fn is_finished(object: &Value) -> bool {
     match group_kind(object) {
-        ("", "Pod") => matches!(str_field(&object["status"], "phase"), "Succeeded" | "Failed"),
+        ("", "Pod") => pod::is_terminal_phase(pod::phase(object)),
         ("batch", "Job") => items(&object["status"], "conditions")
             .iter()
             .any(|it| it["status"] == "True" && FINISHED_JOB_CONDITIONS.contains(&str_field(it, "type"))),
@@ -174,7 +175,7 @@ fn is_finished(object: &Value) -> bool {
 fn is_managed_storage(object: &Value) -> bool {
     match group_kind(object) {
         ("", "PersistentVolume") => {
-            meta::annotation(object, "pv.kubernetes.io/provisioned-by").is_some()
+            meta::annotation(object, PROVISIONED_BY_ANNOTATION).is_some()
                 || matches!(str_field(&object["status"], "phase"), "Released" | "Failed")
         }
         kind => matches!(kind, ("snapshot.storage.k8s.io", "VolumeSnapshot" | "VolumeSnapshotContent")),

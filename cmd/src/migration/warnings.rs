@@ -3,13 +3,11 @@
 use api::{
     json::{entries, items},
     meta,
+    well_known::{ARCH_LABEL, LEGACY_TOKEN_TYPE, OS_LABEL},
 };
 use serde_json::Value;
 
-use super::{
-    clean::TOKEN_SECRET_TYPE,
-    object::{group_kind, pod_spec},
-};
+use super::object::{group_kind, pod_spec};
 
 /// Returns the warnings about a cleaned object.
 pub fn about(object: &Value) -> Vec<&'static str> {
@@ -31,7 +29,7 @@ pub fn about(object: &Value) -> Vec<&'static str> {
         (kind == ("batch", "Job"), "has not finished, and will run from the start"),
         (kind == ("batch", "CronJob") && spec["suspend"] != true, "will run in both clusters until you suspend one"),
         (kind == ("", "Service") && spec["type"] == "LoadBalancer", "the external address may change"),
-        (kind == ("", "Secret") && object["type"] == TOKEN_SECRET_TYPE, "gets a new token; give it to its clients"),
+        (kind == ("", "Secret") && object["type"] == LEGACY_TOKEN_TYPE, "gets a new token; give it to its clients"),
         (
             kind == ("admissionregistration.k8s.io", "MutatingWebhookConfiguration") && intercepts_pods(object),
             "is created last; restart the pods that it should change",
@@ -46,7 +44,7 @@ pub fn about(object: &Value) -> Vec<&'static str> {
 
 fn selects_nodes(pod: &Value) -> bool {
     pod["nodeName"].is_string()
-        || entries(pod, "nodeSelector").any(|(label, _)| !matches!(label, "kubernetes.io/os" | "kubernetes.io/arch"))
+        || entries(pod, "nodeSelector").any(|(label, _)| !matches!(label, OS_LABEL | ARCH_LABEL))
         || pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"].is_object()
 }
 

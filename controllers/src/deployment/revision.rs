@@ -1,6 +1,9 @@
 //! Identifies the ReplicaSet with the current template, names new ones, and assigns revisions.
 
-use api::meta::selector::Labels;
+use api::{
+    meta::selector::Labels,
+    well_known::{LAST_APPLIED_ANNOTATION, REVISION_ANNOTATION},
+};
 use client::object;
 use k8s_openapi::{
     api::{
@@ -13,7 +16,6 @@ use k8s_openapi::{
 use super::{PlannedSet, Rollout};
 use crate::framework::history::hash;
 
-pub const REVISION: &str = "deployment.kubernetes.io/revision";
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
@@ -21,8 +23,8 @@ const POD_TEMPLATE_HASH_LABEL: &str = "pod-template-hash";
 
 /// Deployment annotations that are not copied to ReplicaSets.
 const ANNOTATIONS_TO_SKIP: &[&str] = &[
-    "kubectl.kubernetes.io/last-applied-configuration",
-    REVISION,
+    LAST_APPLIED_ANNOTATION,
+    REVISION_ANNOTATION,
     REVISION_HISTORY,
     DESIRED_REPLICAS,
     MAX_REPLICAS,
@@ -61,7 +63,7 @@ fn meta_without_hash(template: &PodTemplateSpec) -> ObjectMeta {
 }
 
 pub fn revision_of(set: &ReplicaSet) -> i64 {
-    object::annotation(set, REVISION).and_then(|r| r.parse().ok()).unwrap_or(0)
+    object::annotation(set, REVISION_ANNOTATION).and_then(|r| r.parse().ok()).unwrap_or(0)
 }
 
 /// Sets the `desired-replicas` and `max-replicas` annotations.
@@ -90,7 +92,7 @@ pub fn new_set(deployment: &Deployment, size: i32, revision: i64) -> ReplicaSet 
     let mut selector = spec.selector;
     selector.match_labels.get_or_insert_default().insert(POD_TEMPLATE_HASH_LABEL.to_owned(), hash);
     let mut annotations = annotations_to_copy(deployment);
-    annotations.insert(REVISION.to_owned(), revision.to_string());
+    annotations.insert(REVISION_ANNOTATION.to_owned(), revision.to_string());
     let metadata = ObjectMeta {
         name: Some(new_name(deployment)),
         namespace: deployment.metadata.namespace.clone(),
@@ -139,7 +141,7 @@ impl Rollout<'_> {
                 let history = annotations.entry(REVISION_HISTORY.to_owned()).or_default();
                 append_history(history, previous);
             }
-            annotations.insert(REVISION.to_owned(), next.to_string());
+            annotations.insert(REVISION_ANNOTATION.to_owned(), next.to_string());
         }
         let spec = &mut set.spec;
         if spec.min_ready_seconds.filter(|s| *s != 0) != min_ready {

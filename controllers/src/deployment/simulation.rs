@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use api::well_known::REVISION_ANNOTATION;
 use client::{Object, object};
 use k8s_openapi::{
     api::apps::v1::{
@@ -274,18 +275,18 @@ fn rollback_reuses_old_set_with_new_revision() {
     let mut cluster = Cluster::new(deployment(4, quarter(), quarter()));
     cluster.deployment.metadata.annotations = Some(labels(&[("kubernetes.io/change-cause", "first")]));
     cluster.settle();
-    assert_eq!(annotation(&cluster.deployment, super::revision::REVISION), Some("1"));
+    assert_eq!(annotation(&cluster.deployment, REVISION_ANNOTATION), Some("1"));
     cluster.edit(|s| s.template = template("web", "v1"));
     cluster.settle();
-    assert_eq!(annotation(&cluster.deployment, super::revision::REVISION), Some("2"));
+    assert_eq!(annotation(&cluster.deployment, REVISION_ANNOTATION), Some("2"));
     cluster.edit(|s| s.template = template("web", "v0"));
     cluster.settle();
     assert_eq!(cluster.sizes(), [4, 0]);
     let first = &cluster.sets[0].set;
-    assert_eq!(annotation(first, super::revision::REVISION), Some("3"));
+    assert_eq!(annotation(first, REVISION_ANNOTATION), Some("3"));
     assert_eq!(annotation(first, "deployment.kubernetes.io/revision-history"), Some("1"));
     assert_eq!(annotation(first, "kubernetes.io/change-cause"), Some("first"));
-    assert_eq!(annotation(&cluster.deployment, super::revision::REVISION), Some("3"));
+    assert_eq!(annotation(&cluster.deployment, REVISION_ANNOTATION), Some("3"));
 }
 
 #[test]
@@ -424,7 +425,7 @@ fn replica_sums_and_revisions_saturate() {
             for SimulatedSet { set, .. } in &mut cluster.sets {
                 set.spec.replicas = Some(i32::MAX);
                 let annotations = set.metadata.annotations.get_or_insert_default();
-                annotations.insert(super::revision::REVISION.to_owned(), i64::MAX.to_string());
+                annotations.insert(REVISION_ANNOTATION.to_owned(), i64::MAX.to_string());
                 set.status = Some(ReplicaSetStatus {
                     replicas: i32::MAX,
                     ready_replicas: Some(i32::MAX),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::conditions;
 use jiff::Timestamp;
 use k8s_openapi::{
     api::apps::v1::{DeploymentCondition, DeploymentStatus, ReplicaSet},
@@ -152,7 +153,7 @@ fn update_progressing_condition(
         set_condition(conditions, condition(PROGRESSING, "True", NEW_SET_AVAILABLE, &message, now));
     } else if has_progressed(old, status) {
         let message = format!("ReplicaSet \"{name}\" is progressing.");
-        refresh_condition(conditions, condition(PROGRESSING, "True", "ReplicaSetUpdated", &message, now));
+        conditions::set_last(conditions, condition(PROGRESSING, "True", "ReplicaSetUpdated", &message, now));
     } else if timed_out(rollout, conditions, now) {
         let message = format!("ReplicaSet \"{name}\" has timed out progressing.");
         set_condition(conditions, condition(PROGRESSING, "False", TIMED_OUT, &message, now));
@@ -239,17 +240,6 @@ fn condition(kind: &str, status: &str, reason: &str, message: &str, now: Timesta
 fn set_condition(conditions: &mut Vec<DeploymentCondition>, new: DeploymentCondition) {
     let same = |c: &DeploymentCondition| c.type_ == new.type_ && c.status == new.status && c.reason == new.reason;
     if !conditions.iter().any(same) {
-        refresh_condition(conditions, new);
+        conditions::set_last(conditions, new);
     }
-}
-
-/// Sets a condition with a fresh update time. The transition time changes only with the status.
-fn refresh_condition(conditions: &mut Vec<DeploymentCondition>, mut new: DeploymentCondition) {
-    if let Some(index) = conditions.iter().position(|c| c.type_ == new.type_) {
-        let old = conditions.remove(index);
-        if old.status == new.status {
-            new.last_transition_time = old.last_transition_time;
-        }
-    }
-    conditions.push(new);
 }

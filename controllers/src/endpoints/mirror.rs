@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::well_known::LAST_CHANGE_ANNOTATION;
+use api::well_known::{LAST_APPLIED_ANNOTATION, LAST_CHANGE_ANNOTATION, SERVICE_NAME_LABEL, SKIP_MIRROR_LABEL};
 use client::{DeleteOptions, object};
 use k8s_openapi::{
     api::{
@@ -14,19 +14,17 @@ use k8s_openapi::{
 
 use super::{
     family_of,
-    slices::{MANAGED_BY, SERVICE_NAME_LABEL, deletes_last},
+    slices::{MANAGED_BY, deletes_last},
 };
 use crate::framework::plan::{ObjectRef, Plan, Write};
 
 /// The `managed-by` label value of mirrored slices.
 pub const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 
-/// The label that opts out of mirroring.
-const SKIP_MIRROR_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Marks Endpoints that are a leader election lock.
 const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that apply only to the Endpoints object.
-const ANNOTATIONS_TO_SKIP: [&str; 2] = ["kubectl.kubernetes.io/last-applied-configuration", LAST_CHANGE_ANNOTATION];
+const ANNOTATIONS_TO_SKIP: [&str; 2] = [LAST_APPLIED_ANNOTATION, LAST_CHANGE_ANNOTATION];
 
 /// As in Kubernetes, addresses beyond this many per subset are dropped. It also limits the size of a slice.
 const MAX_ENDPOINTS: usize = 1000;

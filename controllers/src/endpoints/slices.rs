@@ -3,7 +3,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::{meta::selector::Labels, net::ip_family::Family, well_known::LAST_CHANGE_ANNOTATION};
+use api::{
+    meta::selector::Labels,
+    net::ip_family::Family,
+    well_known::{LAST_CHANGE_ANNOTATION, SERVICE_NAME_LABEL, TOPOLOGY_HINTS_ANNOTATION, TOPOLOGY_MODE_ANNOTATION},
+};
 use client::{DeleteOptions, Key, object};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -21,15 +25,14 @@ use crate::framework::{
     pod_util,
 };
 
-pub use shared::{network_policy::MANAGED_BY, views::endpoint_slice::SERVICE_NAME_LABEL};
+pub use shared::network_policy::MANAGED_BY;
 /// The `managed-by` label value of this controller's slices.
 pub const MANAGER: &str = "endpointslice-controller.k8s.io";
 
 const MAX_ENDPOINTS: usize = 100;
 
 /// The deprecated `topology-aware-hints` is first because it takes precedence.
-const TOPOLOGY_MODE_ANNOTATIONS: [&str; 2] =
-    ["service.kubernetes.io/topology-aware-hints", "service.kubernetes.io/topology-mode"];
+const TOPOLOGY_MODE_ANNOTATIONS: [&str; 2] = [TOPOLOGY_HINTS_ANNOTATION, TOPOLOGY_MODE_ANNOTATION];
 
 pub struct Input<'a> {
     /// None when the service is gone.

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use api::meta::selector::Selector;
+use api::{meta::selector::Selector, well_known::SERVICE_NAME_LABEL};
 use client::{Cache, CheckedCache, Client, Informer, Key, ListParams, NotSynced, Object, object};
 use k8s_openapi::api::{
     admissionregistration::v1::ValidatingAdmissionPolicy,
@@ -363,7 +363,7 @@ pub fn mirrored_service(slice: &EndpointSlice) -> Option<Key> {
 
 fn service_if_managed_by(slice: &EndpointSlice, manager: &str) -> Option<Key> {
     let is_managed = object::label(slice, endpoints::slices::MANAGED_BY) == Some(manager);
-    let name = object::label(slice, endpoints::slices::SERVICE_NAME_LABEL).filter(|_| is_managed)?;
+    let name = object::label(slice, SERVICE_NAME_LABEL).filter(|_| is_managed)?;
     Some(Key::new(object::namespace(slice), name))
 }
 

@@ -25,7 +25,7 @@ pub fn is_ready(pod: &Pod) -> bool {
 
 /// Returns whether the pod is in a terminal phase.
 pub fn is_finished(pod: &Pod) -> bool {
-    matches!(phase(pod), "Succeeded" | "Failed")
+    pod.is_terminal()
 }
 
 /// Returns whether the pod counts as a replica: neither finished nor terminating.

@@ -12,6 +12,7 @@ use api::{
     json::entries,
     meta,
     net::gateway::{GROUP, Protocol, hostnames_intersect, listeners},
+    well_known::SERVICE_NAME_LABEL,
 };
 use client::{DeleteOptions, object};
 use k8s_openapi::api::{
@@ -24,7 +25,7 @@ use serde_json::{Value, json};
 use crate::{
     endpoints::{
         self,
-        slices::{DesiredEndpoints, MANAGED_BY, SERVICE_NAME_LABEL, SliceReconciler},
+        slices::{DesiredEndpoints, MANAGED_BY, SliceReconciler},
     },
     framework::plan::{ObjectRef, Subresource, Write},
     loadbalancer,

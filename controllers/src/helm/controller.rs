@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use api::meta;
+use api::{meta, well_known::HELM_CHART_LABEL};
 use client::{Change, Client, DeleteOptions, DynamicEvent, Key, ListParams, Metadata, NotSynced, Object, object};
 use http::Method;
 use jiff::Timestamp;
@@ -29,7 +29,7 @@ use super::{
     HelmChart, Input,
     command::{self, Files, Source},
     crds::{self, CHARTS, CONFIGS, GROUP, VERSION},
-    job::{self, OWNER_LABEL},
+    job,
 };
 use crate::{
     Config,
@@ -66,7 +66,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
 }
 
 fn owner<K: Object>(change: &Change<K>) -> Vec<Key> {
-    let name = change.new.iter().chain(&change.old).find_map(|changed| object::label(&**changed, OWNER_LABEL));
+    let name = change.new.iter().chain(&change.old).find_map(|changed| object::label(&**changed, HELM_CHART_LABEL));
     name.filter(|name| !name.is_empty()).map(|name| Key::new(&change.key.namespace, name)).into_iter().collect()
 }
 
@@ -152,19 +152,21 @@ impl HelmController {
     async fn read_job(&self, key: &Key, input: &mut Input) -> client::Result<()> {
         for target in job::jobs(key) {
             match self.get::<Job>(&target.namespace, &target.name).await? {
-                Some(job) if object::label(&job, OWNER_LABEL) == Some(&key.name) => input.job = Some(job),
+                Some(job) if object::label(&job, HELM_CHART_LABEL) == Some(&key.name) => input.job = Some(job),
                 Some(_) => input.name_conflict = Some(target),
                 None => {}
             }
         }
         for target in job::auxiliaries(key) {
             match self.get_json(&target).await? {
-                Some(found) if meta::label(&found, OWNER_LABEL) == Some(&key.name) => input.auxiliaries.push(target),
+                Some(found) if meta::label(&found, HELM_CHART_LABEL) == Some(&key.name) => {
+                    input.auxiliaries.push(target)
+                }
                 Some(_) => input.name_conflict = Some(target),
                 None => {}
             }
         }
-        let selector = ListParams::labels(format!("{OWNER_LABEL}={}", key.name));
+        let selector = ListParams::labels(format!("{HELM_CHART_LABEL}={}", key.name));
         input.pods = self.client.list(&key.namespace, &selector).await?.items;
         Ok(())
     }
@@ -211,9 +213,9 @@ impl HelmController {
     /// cluster-scoped object has no namespaced owner.
     async fn delete_orphaned_bindings(&self) -> client::Result<Plan> {
         let mut deletes = Vec::new();
-        for binding in self.client.list::<ClusterRoleBinding>("", &ListParams::labels(OWNER_LABEL)).await?.items {
+        for binding in self.client.list::<ClusterRoleBinding>("", &ListParams::labels(HELM_CHART_LABEL)).await?.items {
             let namespace = binding.subjects.iter().flatten().find_map(|subject| subject.namespace.as_deref());
-            let Some((namespace, name)) = namespace.zip(object::label(&binding, OWNER_LABEL)) else {
+            let Some((namespace, name)) = namespace.zip(object::label(&binding, HELM_CHART_LABEL)) else {
                 continue;
             };
             if self.get::<HelmChart>(namespace, name).await?.is_none() {

@@ -1,6 +1,9 @@
 //! Builds the Job that runs Helm and the objects that it needs, and reads its result.
 
-use api::json::{get, is_true};
+use api::{
+    json::{get, is_true},
+    well_known::{CONTROL_PLANE_LABEL, HELM_CHART_LABEL, NETWORK_UNAVAILABLE_TAINT, NOT_READY_TAINT},
+};
 use client::{Key, object};
 use jiff::Timestamp;
 use k8s_openapi::api::{
@@ -18,8 +21,6 @@ use super::{
 };
 use crate::framework::plan::{Action, EventNote, ObjectRef, Plan, Resource, Step, Write, reference};
 
-/// Marks the objects that this controller creates. The value is the HelmChart's name.
-pub const OWNER_LABEL: &str = "minik8s.io/helm-chart";
 /// The label by which k3s' users select Jobs and pods.
 const K3S_LABEL: &str = "helmcharts.helm.cattle.io/chart";
 const HASH_ANNOTATION: &str = "minik8s.io/helm-input-hash";
@@ -37,10 +38,10 @@ const NOBODY: i64 = 65534;
 
 /// The taints that a node can have until a bootstrap chart is installed, or that reserve it for such charts.
 const BOOTSTRAP_TAINTS: [&str; 5] = [
-    "node.kubernetes.io/not-ready",
-    "node.kubernetes.io/network-unavailable",
+    NOT_READY_TAINT,
+    NETWORK_UNAVAILABLE_TAINT,
     "node.cloudprovider.kubernetes.io/uninitialized",
-    "node-role.kubernetes.io/control-plane",
+    CONTROL_PLANE_LABEL,
     "CriticalAddonsOnly",
 ];
 
@@ -78,7 +79,7 @@ pub fn auxiliaries(Key { namespace, name }: &Key) -> [ObjectRef; 3] {
 pub(super) fn create(plan: Plan, input: &Input, command: &Command, retries: u32) -> Plan {
     let (chart, key) = (&input.chart, Key::of(&input.chart));
     let ([install, uninstall], [account, secret, binding]) = (jobs(&key), auxiliaries(&key));
-    let labels = json!({OWNER_LABEL: key.name, K3S_LABEL: key.name});
+    let labels = json!({HELM_CHART_LABEL: key.name, K3S_LABEL: key.name});
     let create = |target: &ObjectRef, mut body: Value| {
         body["apiVersion"] = target.resource.api_version().into();
         body["kind"] = json!(target.resource.kind);

@@ -1,6 +1,6 @@
 //! The status of a HelmChart, and the events for its changes.
 
-use api::json::items;
+use api::{conditions, json::items};
 use client::object;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
@@ -26,13 +26,11 @@ pub(super) fn update(input: &Input, state: State) -> Step {
     let chart = &input.chart;
     let old = |type_: &str| items(&chart.status, "conditions").iter().find(|condition| condition["type"] == type_);
     let condition = |type_: &str, is_true: bool, reason: &str, message: &str| -> Value {
-        let status = if is_true { "True" } else { "False" };
-        let unchanged = old(type_).filter(|old| old["status"] == status);
-        let since = unchanged.map_or_else(|| json!(Time(input.now)), |old| old["lastTransitionTime"].clone());
-        json!({
-            "type": type_, "status": status, "reason": reason, "message": message,
-            "lastTransitionTime": since, "observedGeneration": chart.metadata.generation,
-        })
+        let new = json!({
+            "type": type_, "status": conditions::status(is_true), "reason": reason, "message": message,
+            "lastTransitionTime": Time(input.now), "observedGeneration": chart.metadata.generation,
+        });
+        conditions::keep_transition_time(new, old(type_))
     };
     let (ready, failed, note) = match state {
         State::Running => {

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use api::util::job_indexes::Indexes;
+use api::{util::job_indexes::Indexes, well_known::JOB_TRACKING_FINALIZER};
 use client::object;
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -19,7 +19,7 @@ use k8s_openapi::{
 use shared::views::pod::Pod;
 use utils::backoff::exponential;
 
-use super::{TRACKING_FINALIZER, policy};
+use super::policy;
 use crate::{
     framework::pod_util,
     replicaset::deletion_order::{self, PodsPerNode},
@@ -139,7 +139,7 @@ pub fn new(job: &Job, job_spec: &JobSpec, index: Option<i64>, previous_pods: &[A
         labels: template_meta.labels,
         annotations: template_meta.annotations,
         finalizers: Some(
-            template_meta.finalizers.into_iter().flatten().chain([TRACKING_FINALIZER.to_owned()]).collect(),
+            template_meta.finalizers.into_iter().flatten().chain([JOB_TRACKING_FINALIZER.to_owned()]).collect(),
         ),
         owner_references: Some(vec![object::controller_reference(job)]),
         ..ObjectMeta::default()

@@ -265,7 +265,7 @@ fn adopted_surplus_pod_is_not_a_failure() {
 #[test]
 fn finds_job_name_of_pod() {
     let owner = json!([{"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "u", "controller": true}]);
-    let (finalizers, job_labels) = (json!([TRACKING_FINALIZER]), json!({JOB_NAME_LABEL: "n"}));
+    let (finalizers, job_labels) = (json!([JOB_TRACKING_FINALIZER]), json!({JOB_NAME_LABEL: "n"}));
     for (metadata, expected) in [
         (json!({"ownerReferences": owner}), Some("j")),
         (json!({"labels": job_labels, "finalizers": finalizers}), Some("n")),

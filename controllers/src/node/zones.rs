@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use api::well_known::{REGION_LABEL, ZONE_LABEL};
 use client::object::{label, name};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
@@ -80,7 +81,7 @@ fn eviction_interval(nodes: usize, down: usize) -> Option<Duration> {
 
 /// Nodes without these labels form one zone.
 fn zone(node: &Node) -> [Option<&str>; 2] {
-    ["topology.kubernetes.io/region", "topology.kubernetes.io/zone"].map(|key| label(node, key))
+    [REGION_LABEL, ZONE_LABEL].map(|key| label(node, key))
 }
 
 #[cfg(test)]

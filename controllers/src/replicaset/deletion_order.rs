@@ -6,12 +6,11 @@ use std::{
     sync::Arc,
 };
 
+use api::well_known::DELETION_COST_ANNOTATION;
 use jiff::Timestamp;
 use shared::views::pod::Pod;
 
 use crate::framework::pod_util;
-
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// The number of related active pods on each node. Colocated pods are deleted first.
 pub type PodsPerNode = BTreeMap<String, usize>;
@@ -65,7 +64,7 @@ struct Rank {
 
 fn rank(pod: &Pod, pods_per_node: &PodsPerNode, now: Timestamp) -> Rank {
     let node = pod_util::node(pod);
-    let cost = client::object::annotation(pod, DELETION_COST).and_then(|c| c.parse().ok()).unwrap_or(0);
+    let cost = client::object::annotation(pod, DELETION_COST_ANNOTATION).and_then(|c| c.parse().ok()).unwrap_or(0);
     Rank {
         assigned: !node.is_empty(),
         phase: match pod_util::phase(pod) {
@@ -115,7 +114,7 @@ mod tests {
             p
         };
         let cheap = |mut p: Pod| {
-            p.metadata.annotations = Some(crate::testing::labels(&[(DELETION_COST, "-5")]));
+            p.metadata.annotations = Some(crate::testing::labels(&[(DELETION_COST_ANNOTATION, "-5")]));
             p
         };
         let mut pending = pod("pending");

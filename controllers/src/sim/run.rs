@@ -15,7 +15,7 @@ use scheduler::{
     csi_nodes::CsiConstraints,
     cycle::{Cursor, Decision, decide},
     node_info::NodeFacts,
-    pod_info::{PodInfo, is_finished, needs_scheduling},
+    pod_info::{PodInfo, needs_scheduling},
     snapshot::Snapshot,
     volume_binding::{ClaimBinding, PodVolumes},
 };
@@ -339,7 +339,7 @@ impl Simulation {
         for node in self.caches.all::<Node>() {
             snapshot.set_node(NodeFacts::observed(&node));
         }
-        for other in self.caches.all::<Pod>().iter().filter(|pod| !is_finished(pod)) {
+        for other in self.caches.all::<Pod>().iter().filter(|pod| !pod.is_terminal()) {
             snapshot.set_pod(PodInfo::new(other));
         }
         self.assumed.values().for_each(|assumed| snapshot.set_pod(assumed.clone()));

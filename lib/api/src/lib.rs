@@ -2,7 +2,7 @@
 //! Pure, including its submodules.
 //!
 //! - [`json`], [`meta`]: accessors for objects that are JSON values; selectors, quantities and times
-//! - [`well_known`], [`pod`]: well-known keys; pod predicates
+//! - [`well_known`], [`pod`], [`conditions`]: well-known keys; pod predicates; status conditions
 //! - [`resource`]: what a client must know about a resource
 //! - [`schema`]: the field table, strict decoding and CRD structural schemas
 //! - [`patch`], [`protobuf`]: patch types and the protobuf encoding, both derived from the schema
@@ -18,6 +18,7 @@
 
 pub mod cel;
 pub mod cluster_api;
+pub mod conditions;
 pub mod json;
 pub mod meta;
 pub mod metrics;

@@ -7,7 +7,7 @@ mod nginx_annotations;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use api::net::ingress_class;
+use api::{net::ingress_class, well_known::DEFAULT_CERTIFICATE_ANNOTATION};
 use client::object;
 use k8s_openapi::api::{
     core::v1::Node,
@@ -25,10 +25,6 @@ pub use self::nginx_annotations::{
 
 /// On an IngressClass: "true" turns the built-in controller off. Servers set it for `--disable-ingress`.
 pub const DISABLED_ANNOTATION: &str = "minik8s.io/disabled";
-
-/// On an IngressClass of the built-in controller: `NAMESPACE/NAME` of the TLS Secret for hosts without a certificate.
-/// Servers set it for `--ingress-default-certificate`. The Node authorizer reads it too.
-pub const DEFAULT_CERTIFICATE_ANNOTATION: &str = "minik8s.io/default-certificate";
 
 /// On a Node: the ports of Ingresses and Gateways that it cannot listen on, separated by commas. The node sets it.
 pub const PORTS_TAKEN_ANNOTATION: &str = "minik8s.io/ingress-ports-taken";

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use api::{net::cidr::Cidr, well_known::SOURCE_RANGES_ANNOTATION};
+use api::{conditions::is_node_ready, net::cidr::Cidr, well_known::SOURCE_RANGES_ANNOTATION};
 use client::object;
 use k8s_openapi::api::core::v1::{Node, Service};
 
@@ -72,9 +72,7 @@ pub fn is_local(service: &Service) -> bool {
 
 /// Whether a node may receive external load balancer traffic.
 pub fn is_eligible_node(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|it| it.type_ == "Ready" && it.status == "True")
-        && object::label(node, EXCLUDE_FROM_LOAD_BALANCERS_LABEL).is_none()
+    is_node_ready(node) && object::label(node, EXCLUDE_FROM_LOAD_BALANCERS_LABEL).is_none()
 }
 
 /// Returns the addresses in `status.loadBalancer.ingress`, whichever controller set them.

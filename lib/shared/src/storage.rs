@@ -6,7 +6,9 @@ use api::{
     meta::selector::{Labels, Selector},
     pod::ephemeral_claim_name,
     scheduling::node_affinity::Node,
-    well_known::{LOCAL_PROVISIONER, REGION_LABEL, STORAGE_CLASS_ANNOTATION, ZONE_LABEL},
+    well_known::{
+        BETA_REGION_LABEL, BETA_ZONE_LABEL, LOCAL_PROVISIONER, REGION_LABEL, STORAGE_CLASS_ANNOTATION, ZONE_LABEL,
+    },
 };
 use client::{Cache, CheckedCache, Key, Object, object};
 use k8s_openapi::{
@@ -19,9 +21,6 @@ use crate::resources;
 
 /// The annotation with the node that the scheduler chose for a `WaitForFirstConsumer` claim.
 pub const SELECTED_NODE_ANNOTATION: &str = "volume.kubernetes.io/selected-node";
-
-/// The annotation that names the provisioner of a volume.
-pub const PROVISIONED_BY_ANNOTATION: &str = "pv.kubernetes.io/provisioned-by";
 
 /// Returns the volume that a claim is bound or pre-bound to.
 pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
@@ -147,8 +146,8 @@ pub fn matches_node_affinity(volume: &PersistentVolume, node: Node<'_>) -> bool 
 const TOPOLOGY_LABELS: [(&str, &str); 4] = [
     (ZONE_LABEL, ZONE_LABEL),
     (REGION_LABEL, REGION_LABEL),
-    ("failure-domain.beta.kubernetes.io/zone", ZONE_LABEL),
-    ("failure-domain.beta.kubernetes.io/region", REGION_LABEL),
+    (BETA_ZONE_LABEL, ZONE_LABEL),
+    (BETA_REGION_LABEL, REGION_LABEL),
 ];
 
 /// Whether a volume's zone and region labels match a node's (the VolumeZone filter). Multiple zones are separated by

@@ -7,6 +7,7 @@ use std::{
 };
 
 use api::{
+    conditions::is_node_ready,
     net::{
         cidr::Cidr,
         ip_family::{Family, HasIpFamily},
@@ -74,8 +75,7 @@ pub enum ProbeResult {
 /// Returns whether a node takes part in the self-test: it must be Ready and not hollow (simulated). Other nodes may
 /// have no routes.
 pub fn is_eligible(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    object::label(node, HOLLOW_AGENT_LABEL).is_none() && conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+    object::label(node, HOLLOW_AGENT_LABEL).is_none() && is_node_ready(node)
 }
 
 /// Selects the peers to probe. `local_networks` are this node's directly connected networks.

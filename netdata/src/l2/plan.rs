@@ -96,8 +96,9 @@ impl Host {
 
 #[cfg(test)]
 mod tests {
+    use api::well_known::SERVICE_NAME_LABEL;
     use serde_json::{Value, from_value, json};
-    use shared::{load_balancer::FROM_POOL_CONDITION, views::endpoint_slice::SERVICE_NAME_LABEL};
+    use shared::load_balancer::FROM_POOL_CONDITION;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use api::net::gateway::GROUP;
+use api::{net::gateway::GROUP, well_known::SERVICE_NAME_LABEL};
 use client::object;
 use k8s_openapi::api::{
     core::v1::{Namespace, Node},
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use shared::{
     load_balancer::FROM_POOL_CONDITION,
     views::{
-        endpoint_slice::{Endpoint, EndpointSlice, EndpointState, HEADLESS, SERVICE_NAME_LABEL},
+        endpoint_slice::{Endpoint, EndpointSlice, EndpointState, HEADLESS},
         service::{OTHER_PROXY_LABEL, Protocol, SCHEME_ANNOTATION, Service, ServiceKind, TrafficPolicy},
     },
 };

@@ -9,7 +9,7 @@ use std::{
 
 use api::{
     net::ip_family::{Family, HasIpFamily},
-    pod::is_sidecar,
+    pod::{is_sidecar, is_terminal},
 };
 use k8s_openapi::api::core::v1::{ContainerPort, Pod, PodSpec};
 
@@ -24,8 +24,7 @@ use crate::{
 /// Returns a local pod's rules for one IP family, or `None` if it needs none.
 pub fn pod_rules(config: &ProxyConfig, pod: &Pod) -> Option<Rules> {
     let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
-    let is_terminal = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
-    if spec.host_network == Some(true) || is_terminal || spec.node_name.as_deref() != Some(&*config.node_name) {
+    if spec.host_network == Some(true) || is_terminal(pod) || spec.node_name.as_deref() != Some(&*config.node_name) {
         return None;
     }
     let family = config.cluster_cidr.family();

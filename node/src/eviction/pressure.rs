@@ -5,13 +5,11 @@ use std::{
     time::Instant,
 };
 
-use api::scheduling::taint;
+use api::{scheduling::taint, well_known::MEMORY_PRESSURE_TAINT};
 use k8s_openapi::api::core::v1::{Pod, Taint};
 
 use super::{Config, EVICTED, Signal, is_critical};
 use crate::pod::admission::PodRejection;
-
-const MEMORY_PRESSURE_TAINT: &str = "node.kubernetes.io/memory-pressure";
 
 /// A node condition that reports pressure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

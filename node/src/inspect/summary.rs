@@ -1,6 +1,7 @@
 //! Combines a pod's checkpoint with what its shim reports. The shim wins, since the checkpoint is only as new as the
 //! agent's last write. Pure.
 
+use api::well_known::DEFAULT_CONTAINER_ANNOTATION;
 use client::object;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
@@ -13,9 +14,6 @@ use crate::{
         inspect::{LiveContainer, ShimView},
     },
 };
-
-/// Names the container that kubectl takes if none is given.
-const DEFAULT_CONTAINER_ANNOTATION: &str = "kubectl.kubernetes.io/default-container";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]

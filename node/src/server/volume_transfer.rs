@@ -4,6 +4,7 @@
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
+use api::pod::is_terminal;
 use axum::{Router, body::Body, extract::State, routing::post};
 use futures_util::{StreamExt, TryStreamExt};
 use tokio::{task::spawn_blocking, time::timeout};
@@ -91,7 +92,7 @@ fn restore(node: &NodeVolumes, request: &Restore, mut input: pipe::Reader) -> Re
     let check_unused = || {
         let users = if request.overwrite { node.users(std::slice::from_ref(&request.volume)) } else { Vec::new() };
         for pod in users {
-            if !matches!(pod.status.as_ref().and_then(|it| it.phase.as_deref()), Some("Succeeded" | "Failed")) {
+            if !is_terminal(&pod) {
                 return Err(Error::pod(&pod, "it uses the volume: scale its workload to zero, or delete it"));
             }
         }

@@ -1,6 +1,6 @@
 //! Shared accessors for Pod objects.
 
-use api::well_known::MIRROR_POD_ANNOTATION;
+use api::{conditions, pod::is_terminal_phase, well_known::MIRROR_POD_ANNOTATION};
 use client::object;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus};
 
@@ -11,11 +11,11 @@ pub fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
 
 /// Whether the pod's phase is terminal.
 pub fn is_terminal(status: &PodStatus) -> bool {
-    matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
+    status.phase.as_deref().is_some_and(is_terminal_phase)
 }
 
 pub fn is_ready(status: &PodStatus) -> bool {
-    status.conditions.iter().flatten().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    conditions::is_true(status.conditions.iter().flatten(), conditions::READY)
 }
 
 /// Whether the pod is a static pod or its mirror pod, going by the mirror pod annotation.

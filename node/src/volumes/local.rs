@@ -14,12 +14,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER};
+use api::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER, PROVISIONED_BY_ANNOTATION};
 use client::object;
 use k8s_openapi::api::core::v1::{ContainerStatus, PersistentVolume, Pod};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use shared::storage::{PROVISIONED_BY_ANNOTATION, claim_ref};
+use shared::storage::claim_ref;
 
 use crate::{
     host::{mounts, project_quota},

@@ -1,7 +1,6 @@
 //! A ReadWriteMany claim has a local volume, which only one node can mount.
 
-use api::well_known::LOCAL_PROVISIONER;
-use shared::storage::PROVISIONED_BY_ANNOTATION;
+use api::well_known::{LOCAL_PROVISIONER, PROVISIONED_BY_ANNOTATION};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},

@@ -1,5 +1,7 @@
 //! A claim gets no volume, or has lost it.
 
+use api::well_known::STORAGE_PROVISIONER_ANNOTATION;
+
 use crate::{
     diagnosis::{Diagnosis, Problem, STARTING},
     index::Index,
@@ -8,8 +10,6 @@ use crate::{
 };
 
 const FAILURES: &[&str] = &["ProvisioningFailed", "FailedBinding", "VolumeMismatch", "ClaimLost", "ClaimMisbound"];
-/// Set once a provisioner has been asked for a volume; not while the claim waits for its first consumer.
-const PROVISIONER_ANNOTATION: &str = "volume.kubernetes.io/storage-provisioner";
 const BINDING_SECONDS: i64 = 2;
 const PROVISIONING_SECONDS: i64 = 10;
 
@@ -21,7 +21,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let (spec, created) = (&claim.spec, claim.metadata.creation_timestamp);
         let event = index.last_warning(claim, FAILURES);
         let first_use = index.pods_of(claim.id()).map(|pod| pod.metadata.creation_timestamp).min().unwrap_or_default();
-        let provisioner = claim.metadata.annotations.get(PROVISIONER_ANNOTATION);
+        let provisioner = claim.metadata.annotations.get(STORAGE_PROVISIONER_ANNOTATION);
         let lacks_volume = |pod: &Pod| {
             pod.status
                 .conditions

@@ -1,5 +1,6 @@
 //! An object has been deleted, but does not go away.
 
+use api::well_known::{JOB_TRACKING_FINALIZER, PV_PROTECTION_FINALIZER, PVC_PROTECTION_FINALIZER};
 use serde_json::json;
 
 use crate::{
@@ -16,9 +17,9 @@ const BUILT_IN_SECONDS: i64 = 60;
 const BUILT_IN_FINALIZERS: &[&str] = &[
     "foregroundDeletion",
     "orphan",
-    "kubernetes.io/pvc-protection",
-    "kubernetes.io/pv-protection",
-    "batch.kubernetes.io/job-tracking",
+    PVC_PROTECTION_FINALIZER,
+    PV_PROTECTION_FINALIZER,
+    JOB_TRACKING_FINALIZER,
     "customresourcecleanup.apiextensions.k8s.io",
 ];
 

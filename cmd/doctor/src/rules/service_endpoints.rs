@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use shared::views::endpoint_slice::SERVICE_NAME_LABEL;
+use api::well_known::SERVICE_NAME_LABEL;
 
 use crate::{
     diagnosis::{Diagnosis, Problem},

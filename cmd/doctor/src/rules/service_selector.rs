@@ -1,6 +1,9 @@
 //! A Service selects no pod, and no workload would create one for it.
 
-use api::meta::selector::Selector;
+use api::{
+    meta::selector::Selector,
+    well_known::{POD_INDEX_LABEL, POD_NAME_LABEL},
+};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -10,7 +13,7 @@ use crate::{
 };
 
 /// Labels that a StatefulSet adds to each pod, and that its template therefore lacks.
-const PER_POD_LABELS: [&str; 2] = ["statefulset.kubernetes.io/pod-name", "apps.kubernetes.io/pod-index"];
+const PER_POD_LABELS: [&str; 2] = [POD_NAME_LABEL, POD_INDEX_LABEL];
 /// Bounds the search for the labels that were meant.
 const MAX_CANDIDATES: usize = 100;
 /// Two swapped letters are two edits.

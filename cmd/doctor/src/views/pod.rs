@@ -1,5 +1,6 @@
 //! Pods.
 
+use api::pod::{is_sidecar, is_terminal_phase};
 use serde::{Deserialize, de::IgnoredAny};
 
 use super::{Conditions, Labels, Object, Port, Reference, Time, View};
@@ -15,7 +16,7 @@ impl Pod {
     }
 
     pub fn is_finished(&self) -> bool {
-        matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
+        is_terminal_phase(&self.status.phase)
     }
 
     pub fn statuses(&self) -> impl Iterator<Item = &ContainerStatus> {
@@ -76,7 +77,7 @@ impl PodSpec {
 
     /// The ports of containers, then of sidecars: the order in which Kubernetes resolves names.
     pub fn ports(&self) -> impl Iterator<Item = &ContainerPort> {
-        let sidecars = self.init_containers.iter().filter(|it| it.restart_policy.as_deref() == Some("Always"));
+        let sidecars = self.init_containers.iter().filter(|it| is_sidecar(it.restart_policy.as_deref()));
         self.containers.iter().chain(sidecars).flat_map(|container| &container.ports)
     }
 

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use api::{cluster_api::paths, meta};
+use api::{cluster_api::paths, meta, well_known::CONTROL_PLANE_LABEL};
 use backup::{Backup, Entry, NewBackup, Repository, Writer};
 use jiff::Timestamp;
 use node::volumes::backup::protocol::{Frame, Request};
@@ -25,14 +25,13 @@ use super::{
 };
 use crate::{
     cli::flags::backup::CreateBackup,
-    migration::{cluster::Cluster, select::is_cluster_state},
+    migration::{cluster::Cluster, select::is_cluster_state, served_kind},
     util::{
         admin_client::AdminClient,
         progress::{Progress, size},
     },
 };
 
-const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// A cluster that provisions volumes all the time must still get its backup.
 const MAX_SNAPSHOT_ATTEMPTS: usize = 3;
 /// Enough for a node to create a new volume's directory.
@@ -64,7 +63,8 @@ pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled
     let State { snapshot, objects, plan, late_uids } = read_state(&cluster).await?;
     let Objects { lines, for_plan, unlisted } = objects;
     let left_out: Vec<String> = plan.unsupported.iter().chain(&plan.excluded).map(ToString::to_string).collect();
-    let servers = for_plan.into_iter().filter(|it| it["kind"] == "Node" && meta::label(it, SERVER_LABEL).is_some());
+    let servers =
+        for_plan.into_iter().filter(|it| it["kind"] == "Node" && meta::label(it, CONTROL_PLANE_LABEL).is_some());
     let server_nodes = servers.map(|node| meta::name(&node).to_owned()).collect();
     let mut manifest = Manifest { volumes: plan.excluded, server_nodes, unlisted };
     // Freezes no pod for a backup that is going to fail.
@@ -166,8 +166,8 @@ struct Objects {
 async fn list_objects(cluster: &Cluster) -> Result<Objects> {
     let (mut objects, mut seen) = (Objects::default(), BTreeSet::new());
     for resource in &cluster.resources {
-        let (group, kind) = resource.group_kind();
-        let is_saved = resource.is_namespaced && !is_cluster_state((group, kind)) || (group, kind) == ("", "Namespace");
+        let (group, kind) = served_kind(resource);
+        let is_saved = resource.namespaced && !is_cluster_state((group, kind)) || (group, kind) == ("", "Namespace");
         let is_planned = group.is_empty() && grouping::KINDS.contains(&kind);
         // A kind is listed once, in its preferred version.
         let is_needed = (is_saved || is_planned) && seen.insert((group, kind));

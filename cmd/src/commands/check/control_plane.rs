@@ -3,6 +3,7 @@
 use api::{
     cluster_api::AuditSettings,
     json::{items, str_field},
+    pod,
 };
 use serde_json::Value;
 
@@ -228,7 +229,7 @@ fn encryption(cluster: &Cluster) -> Verdict {
 fn terminated_pods(cluster: &Cluster) -> Verdict {
     /// This many pods take a few megabytes of a server's memory.
     const MAX_TERMINATED_PODS: usize = 1000;
-    let is_terminated = |pod: &&Value| ["Succeeded", "Failed"].contains(&str_field(&pod["status"], "phase"));
+    let is_terminated = |pod: &&Value| pod::is_terminal_phase(pod::phase(pod));
     match cluster.list("pods").iter().filter(is_terminated).count() {
         count if count <= MAX_TERMINATED_PODS => pass(format!("{count} terminated pods")),
         count => warn(

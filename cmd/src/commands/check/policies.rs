@@ -4,7 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use api::json::{is_true, items, non_empty_str, str_field};
+use api::{
+    json::{is_true, items, non_empty_str, str_field},
+    well_known::BOOTSTRAPPING_LABEL,
+};
 use serde_json::Value;
 
 use super::facts::{
@@ -143,7 +146,7 @@ const ANY: &str = "*";
 
 /// Whether the object is part of the bootstrap RBAC policy.
 fn is_bootstrap(object: &Value) -> bool {
-    object["metadata"]["labels"]["kubernetes.io/bootstrapping"] == "rbac-defaults"
+    object["metadata"]["labels"][BOOTSTRAPPING_LABEL] == "rbac-defaults"
 }
 
 fn is_user_namespace(namespace: &str) -> bool {

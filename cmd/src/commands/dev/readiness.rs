@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use api::well_known::{NETWORK_UNAVAILABLE_TAINT, NOT_READY_TAINT, UNREACHABLE_TAINT};
 use client::Client;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, ServiceAccount};
 use node::registration::node_status::RegistrationState;
@@ -13,8 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// An agent's first exit may be due to the lock of a predecessor that is still exiting.
 const MAX_AGENT_EXITS: u32 = 2;
 /// The controllers remove these shortly after a node has become Ready.
-const STARTUP_TAINTS: [&str; 3] =
-    ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable", "node.kubernetes.io/network-unavailable"];
+const STARTUP_TAINTS: [&str; 3] = [NOT_READY_TAINT, UNREACHABLE_TAINT, NETWORK_UNAVAILABLE_TAINT];
 
 pub struct Readiness<'a> {
     pub client: &'a Client,

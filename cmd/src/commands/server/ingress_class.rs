@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use api::net::ingress_class;
+use api::{net::ingress_class, well_known::DEFAULT_CERTIFICATE_ANNOTATION};
 use client::{Client, Patch, RequestContent};
 use reqwest::Method;
 use serde_json::{Value, json};
-use shared::ingress::{DEFAULT_CERTIFICATE_ANNOTATION, DISABLED_ANNOTATION};
+use shared::ingress::DISABLED_ANNOTATION;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 

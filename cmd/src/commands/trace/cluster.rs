@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail};
-use api::meta::selector::Selector;
+use api::{meta::selector::Selector, pod::is_terminal_phase};
 use client::Key;
 use netdata::{
     Cidr, Dual, Family,
@@ -132,7 +132,7 @@ fn pod_ips(pod: &Value) -> Result<Dual<IpAddr>> {
     let status = &pod["status"];
     let (name, phase) = (&pod["metadata"]["name"], status["phase"].as_str().unwrap_or("Pending"));
     let ips = status["podIPs"].as_array().into_iter().flatten().filter_map(|ip| ip["ip"].as_str()?.parse().ok());
-    let ips = Dual::from_values(ips).filter(|_| !["Succeeded", "Failed"].contains(&phase));
+    let ips = Dual::from_values(ips).filter(|_| !is_terminal_phase(phase));
     ips.with_context(|| format!("pod {} has no address: it is {phase}", name.as_str().unwrap_or_default()))
 }
 

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use api::{
+    conditions,
     json::items,
     meta::{self, selector::Selector},
+    pod::is_sidecar,
 };
 use netdata::nft::frontend::Protocol;
 use serde_json::Value;
@@ -44,13 +46,13 @@ pub fn selector(service: &Value) -> Option<Selector> {
 }
 
 pub fn is_ready(pod: &Value) -> bool {
-    pod["metadata"]["deletionTimestamp"].is_null()
-        && items(&pod["status"], "conditions").iter().any(|it| it["type"] == "Ready" && it["status"] == "True")
+    pod["metadata"]["deletionTimestamp"].is_null() && conditions::is_ready(pod)
 }
 
 /// Returns the ports of a pod's containers and sidecars.
 fn ports(pod: &Value) -> impl Iterator<Item = &Value> {
-    let sidecars = items(&pod["spec"], "initContainers").iter().filter(|init| init["restartPolicy"] == "Always");
+    let sidecars =
+        items(&pod["spec"], "initContainers").iter().filter(|init| is_sidecar(init["restartPolicy"].as_str()));
     items(&pod["spec"], "containers").iter().chain(sidecars).flat_map(|container| items(container, "ports"))
 }
 

@@ -6,7 +6,7 @@
 
 use serde_json::Value;
 
-use crate::{json::str_field, meta};
+use crate::{json::str_field, meta, pod::is_terminal_phase};
 
 /// Labels hollow nodes with their agent's name. The same key is also a field selector on pods, which selects those that
 /// the agent must start or stop: see [`pending_agent`].
@@ -42,7 +42,7 @@ pub fn may_act_for(node: &str, other: &str) -> bool {
 pub fn pending_agent(pod: &Value) -> Option<&str> {
     let (_, agent) = parse_name(str_field(pod.get("spec")?, "nodeName"))?;
     let phase = pod.get("status").map_or("", |status| str_field(status, "phase"));
-    let has_started = matches!(phase, "Running" | "Succeeded" | "Failed");
+    let has_started = phase == "Running" || is_terminal_phase(phase);
     (!has_started || meta::deletion_timestamp(pod).is_some()).then_some(agent)
 }
 

@@ -4,7 +4,10 @@ use std::net::IpAddr;
 
 use crate::{
     net::cidr,
-    well_known::{REGION_LABEL, ZONE_LABEL},
+    well_known::{
+        ARCH_LABEL, BETA_ARCH_LABEL, BETA_INSTANCE_TYPE_LABEL, BETA_OS_LABEL, BETA_REGION_LABEL, BETA_ZONE_LABEL,
+        HOSTNAME_LABEL, INSTANCE_TYPE_LABEL, OS_LABEL, REGION_LABEL, ZONE_LABEL,
+    },
 };
 
 /// The maximum bytes of a DNS label, a label value, and the name part of a label key.
@@ -15,17 +18,17 @@ pub const ANNOTATIONS_LIMIT: usize = 256 * 1024;
 
 /// Kubernetes labels that a node may set on itself.
 const KUBELET_LABELS: &[&str] = &[
-    "kubernetes.io/hostname",
-    "kubernetes.io/os",
-    "kubernetes.io/arch",
-    "beta.kubernetes.io/os",
-    "beta.kubernetes.io/arch",
-    "beta.kubernetes.io/instance-type",
-    "node.kubernetes.io/instance-type",
+    HOSTNAME_LABEL,
+    OS_LABEL,
+    ARCH_LABEL,
+    BETA_OS_LABEL,
+    BETA_ARCH_LABEL,
+    BETA_INSTANCE_TYPE_LABEL,
+    INSTANCE_TYPE_LABEL,
     ZONE_LABEL,
     REGION_LABEL,
-    "failure-domain.beta.kubernetes.io/zone",
-    "failure-domain.beta.kubernetes.io/region",
+    BETA_ZONE_LABEL,
+    BETA_REGION_LABEL,
 ];
 /// Label domains that a node may set, including subdomains.
 const KUBELET_LABEL_DOMAINS: &[&str] = &["kubelet.kubernetes.io", "node.kubernetes.io"];

@@ -9,6 +9,7 @@ use api::{
         quantity::{Notation, Quantity},
         time,
     },
+    pod,
     scheduling::pod_requests::Amounts as _,
     well_known::STORAGE_CLASS_ANNOTATION,
 };
@@ -84,8 +85,7 @@ pub fn usage(kind: &Kind, object: &Value, now: i64) -> Amounts {
 }
 
 fn is_terminal(pod: &Value, now: i64) -> bool {
-    matches!(str_field(&pod["status"], "phase"), "Succeeded" | "Failed")
-        || grace_period_end(pod).is_some_and(|end| now >= end)
+    pod::is_terminal_phase(pod::phase(pod)) || grace_period_end(pod).is_some_and(|end| now >= end)
 }
 
 /// Returns when a terminating pod stops counting, so that one stuck on a lost node does not block its replacement.

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, iter, net::IpAddr, sync::Arc};
 
 use api::{
     net::ip_family::Family,
-    well_known::{LAST_CHANGE_ANNOTATION, SERVERS_ANNOTATION},
+    well_known::{LAST_CHANGE_ANNOTATION, SERVERS_ANNOTATION, SERVICE_NAME_LABEL},
 };
 use client::{
     Cached, IdentityRef,
@@ -26,8 +26,6 @@ use crate::{
     views::service::{Protocol, port_number},
 };
 
-/// The label that names a slice's Service.
-pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// Marks the slice of a headless Service: it is used for DNS only, and no cluster IP routes to it.
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
 

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use api::{
     meta::quantity::{self, Quantity as Amount},
-    pod,
+    pod::{self, is_terminal_phase},
 };
 use client::object;
 use k8s_openapi::{
@@ -257,6 +257,10 @@ fn shrunk_list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(list: D) -> Resul
 }
 
 impl Pod {
+    pub fn is_terminal(&self) -> bool {
+        self.status.as_ref().and_then(|status| status.phase.as_deref()).is_some_and(is_terminal_phase)
+    }
+
     /// Returns the names of the PersistentVolumeClaims that the pod uses.
     pub fn claims(&self) -> impl Iterator<Item = String> {
         let volumes = self.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());

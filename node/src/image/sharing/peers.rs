@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use api::util::hollow::HOLLOW_AGENT_LABEL;
+use api::{conditions, util::hollow::HOLLOW_AGENT_LABEL};
 use client::{Client, object};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use k8s_openapi::api::core::v1::Node;
@@ -173,7 +173,7 @@ fn candidates(nodes: &[Arc<Node>], own_name: &str, repository: &str) -> Vec<Sock
     let prefix = format!("{repository}@");
     let rank = |node: &Arc<Node>| {
         let (name, status) = (object::name(&**node), node.status.as_ref()?);
-        let is_ready = status.conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True");
+        let is_ready = conditions::is_true(status.conditions.iter().flatten(), conditions::READY);
         let is_hollow = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(HOLLOW_AGENT_LABEL));
         let ip = status.addresses.iter().flatten().find(|a| a.type_ == "InternalIP")?.address.parse().ok()?;
         let port = u16::try_from(status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port).ok()?;

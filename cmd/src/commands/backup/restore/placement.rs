@@ -4,15 +4,12 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
 use api::{
-    json::items,
-    meta,
-    well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, VOLUME_NODE_LABEL},
+    conditions, meta,
+    well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, HOSTNAME_LABEL, VOLUME_NODE_LABEL},
 };
 use serde_json::{Value, json};
 
 use crate::commands::backup::manifest::{CLAIM, VOLUME};
-
-const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
 pub struct Placement {
     nodes: Vec<Value>,
@@ -71,7 +68,7 @@ pub fn volume_on(node: &Value, template: &Value, name: &str, claim: Option<&Valu
 }
 
 fn is_ready(node: &Value) -> bool {
-    items(&node["status"], "conditions").iter().any(|it| it["type"] == "Ready" && it["status"] == "True")
+    conditions::is_ready(node)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use api::{
         field::{Errors, Path},
         names,
     },
+    well_known::{JOB_CONTROLLER_UID_LABEL, JOB_NAME_LABEL},
 };
 use serde_json::{Value, json};
 
@@ -48,8 +49,8 @@ pub fn kind() -> Kind {
 }
 
 /// Labels set on a Job's pods. The unprefixed ones are legacy, but still in use.
-const UID_LABELS: [&str; 2] = ["batch.kubernetes.io/controller-uid", "controller-uid"];
-const NAME_LABELS: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
+const UID_LABELS: [&str; 2] = [JOB_CONTROLLER_UID_LABEL, "controller-uid"];
+const NAME_LABELS: [&str; 2] = [JOB_NAME_LABEL, "job-name"];
 
 /// Returns `UID_LABELS` and `NAME_LABELS` with the Job's current UID and name.
 fn generated_labels(job: &Value) -> impl Iterator<Item = (&'static str, &str)> {

@@ -9,6 +9,7 @@ use api::{
         field::{Errors, Path},
         names,
     },
+    well_known::NAMESPACE_NAME_LABEL,
 };
 use serde_json::Value;
 
@@ -45,9 +46,6 @@ pub fn kind() -> Kind {
 
 struct Namespaces;
 
-/// Lets label selectors match a namespace by name.
-const NAME_LABEL: &str = "kubernetes.io/metadata.name";
-
 /// Keeps a namespace until its contents are deleted.
 const FINALIZER: &str = "kubernetes";
 
@@ -55,7 +53,7 @@ impl Strategy for Namespaces {
     fn default(&self, object: &mut Value) {
         let name = meta::name(object).to_owned();
         if !name.is_empty() {
-            meta::set_label(object, NAME_LABEL, &name);
+            meta::set_label(object, NAMESPACE_NAME_LABEL, &name);
         }
     }
 

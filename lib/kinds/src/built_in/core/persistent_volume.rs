@@ -7,7 +7,10 @@ use api::{
         field::{Errors, Path},
         names::{self, Rule},
     },
-    well_known::{self, PV_PROTECTION_FINALIZER},
+    well_known::{
+        self, ARCH_LABEL, BETA_ARCH_LABEL, BETA_INSTANCE_TYPE_LABEL, BETA_OS_LABEL, BETA_REGION_LABEL, BETA_ZONE_LABEL,
+        INSTANCE_TYPE_LABEL, OS_LABEL, PV_PROTECTION_FINALIZER,
+    },
 };
 use serde_json::{Value, json};
 
@@ -209,11 +212,11 @@ impl Strategy for PersistentVolumes {
 
 /// The beta node labels and their successors.
 const RENAMED_LABELS: [(&str, &str); 5] = [
-    ("failure-domain.beta.kubernetes.io/zone", well_known::ZONE_LABEL),
-    ("failure-domain.beta.kubernetes.io/region", well_known::REGION_LABEL),
-    ("beta.kubernetes.io/os", "kubernetes.io/os"),
-    ("beta.kubernetes.io/arch", "kubernetes.io/arch"),
-    ("beta.kubernetes.io/instance-type", "node.kubernetes.io/instance-type"),
+    (BETA_ZONE_LABEL, well_known::ZONE_LABEL),
+    (BETA_REGION_LABEL, well_known::REGION_LABEL),
+    (BETA_OS_LABEL, OS_LABEL),
+    (BETA_ARCH_LABEL, ARCH_LABEL),
+    (BETA_INSTANCE_TYPE_LABEL, INSTANCE_TYPE_LABEL),
 ];
 
 /// Compares node affinities, or parts of them. A beta label may have been replaced by its successor.

@@ -43,6 +43,7 @@ pub fn kind() -> Kind {
     }
 }
 
+/// The deprecated predecessor of `mountOptions`.
 pub const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 
 struct PersistentVolumeClaims;

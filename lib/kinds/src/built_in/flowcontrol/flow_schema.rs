@@ -7,10 +7,10 @@ use api::{
         field::{Errors, Path},
         names,
     },
+    well_known::AUTO_UPDATE_ANNOTATION,
 };
 use serde_json::{Value, json};
 
-use super::priority_level_configuration::AUTO_UPDATE_ANNOTATION;
 use crate::{
     built_in::printer,
     kind::{Kind, Scope, Strategy, Subresource},

@@ -4,6 +4,7 @@ use api::{
     json::{int, str_field},
     meta,
     validation::field::{Errors, Path},
+    well_known::AUTO_UPDATE_ANNOTATION,
 };
 use serde_json::{Value, json};
 
@@ -31,9 +32,6 @@ pub fn kind() -> Kind {
         ..Kind::built_in("flowcontrol.apiserver.k8s.io", "PriorityLevelConfiguration", "prioritylevelconfigurations")
     }
 }
-
-/// Marks objects whose spec the API server keeps up to date.
-pub(crate) const AUTO_UPDATE_ANNOTATION: &str = "apf.kubernetes.io/autoupdate-spec";
 
 /// The suggested levels: name, shares, lendable percent, hand size and queues.
 const LEVELS: [(&str, u32, u32, [u32; 2]); 6] = [

@@ -3,6 +3,7 @@
 use api::{
     json::{int, items, non_empty_str, str_field},
     meta,
+    net::ingress_class::LEGACY_CLASS_ANNOTATION,
     validation::{
         field::{Errors, Path},
         names,
@@ -33,8 +34,6 @@ pub fn kind() -> Kind {
     }
 }
 
-/// The deprecated predecessor of `ingressClassName`.
-const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 const MAX_HOSTS_SHOWN: usize = 3;
 
 struct Ingresses;
@@ -80,19 +79,19 @@ impl Strategy for Ingresses {
     }
 
     fn validate_create(&self, errors: &mut Errors, object: &Value) {
-        if let Some(class) = meta::annotation(object, CLASS_ANNOTATION)
+        if let Some(class) = meta::annotation(object, LEGACY_CLASS_ANNOTATION)
             && object.pointer("/spec/ingressClassName").is_some_and(|class_name| class_name != class)
         {
             let detail = "must be the same as `ingressClassName`";
-            errors.invalid_str(&Path::root("annotations").child(CLASS_ANNOTATION), class, detail);
+            errors.invalid_str(&Path::root("annotations").child(LEGACY_CLASS_ANNOTATION), class, detail);
         }
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
-        let uses_annotation_only =
-            meta::annotation(object, CLASS_ANNOTATION).is_some() && object["spec"].get("ingressClassName").is_none();
+        let uses_annotation_only = meta::annotation(object, LEGACY_CLASS_ANNOTATION).is_some()
+            && object["spec"].get("ingressClassName").is_none();
         let warning = (old.is_none() && uses_annotation_only).then(|| {
-            format!("annotation {CLASS_ANNOTATION:?} is deprecated, please use 'spec.ingressClassName' instead")
+            format!("annotation {LEGACY_CLASS_ANNOTATION:?} is deprecated, please use 'spec.ingressClassName' instead")
         });
         warning.into_iter().collect()
     }

@@ -4,13 +4,13 @@ use api::{
     json::{is_true, items},
     meta, schema,
     validation::field::{Errors, Path},
+    well_known::PREFER_AVOID_PODS_ANNOTATION,
 };
 use serde_json::{Value, json};
 
 use crate::rules;
 
 const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
-const PREFER_AVOID_PODS: &str = "scheduler.alpha.kubernetes.io/preferAvoidPods";
 
 pub fn validate(errors: &mut Errors, node: &Value) {
     let path = Path::root("metadata.annotations");
@@ -20,12 +20,16 @@ pub fn validate(errors: &mut Errors, node: &Value) {
     {
         errors.invalid_str(&path, TAINTS, "must be a JSON list of taints");
     }
-    let Some(text) = annotation(PREFER_AVOID_PODS) else { return };
+    let Some(text) = annotation(PREFER_AVOID_PODS_ANNOTATION) else { return };
     // The capitalized paths are Kubernetes' spelling.
     let Some(avoided) = decode_avoided_pods(text) else {
-        return errors.invalid_str(&path.child("AvoidPods"), PREFER_AVOID_PODS, "must be an AvoidPods object in JSON");
+        return errors.invalid_str(
+            &path.child("AvoidPods"),
+            PREFER_AVOID_PODS_ANNOTATION,
+            "must be an AvoidPods object in JSON",
+        );
     };
-    let list_path = path.child(PREFER_AVOID_PODS);
+    let list_path = path.child(PREFER_AVOID_PODS_ANNOTATION);
     for (index, entry) in items(&avoided, "preferAvoidPods").iter().enumerate() {
         let path = list_path.index(index);
         match entry["podSignature"].get("podController") {

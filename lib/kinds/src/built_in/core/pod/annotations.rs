@@ -4,14 +4,13 @@ use api::{
     json::str_field,
     meta,
     validation::field::{Errors, Path},
-    well_known::MIRROR_POD_ANNOTATION,
+    well_known::{DELETION_COST_ANNOTATION, MIRROR_POD_ANNOTATION},
 };
 use serde_json::Value;
 
 use super::profile_annotations::{self, APPARMOR_CONTAINER_PREFIX, annotations};
 use crate::rules;
 
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 /// The predecessor of `spec.tolerations`. It has no effect.
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
 
@@ -25,8 +24,12 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, pod: &Value) {
     {
         errors.invalid_str(&path.key(MIRROR_POD_ANNOTATION), hash, "a mirror pod needs `spec.nodeName`");
     }
-    if let Some(cost) = meta::annotation(pod, DELETION_COST).filter(|cost| !is_deletion_cost(cost)) {
-        errors.invalid_str(&path.key(DELETION_COST), cost, "must be a 32-bit integer without '+' or leading zeros");
+    if let Some(cost) = meta::annotation(pod, DELETION_COST_ANNOTATION).filter(|cost| !is_deletion_cost(cost)) {
+        errors.invalid_str(
+            &path.key(DELETION_COST_ANNOTATION),
+            cost,
+            "must be a 32-bit integer without '+' or leading zeros",
+        );
     }
     if let Some(text) = meta::annotation(pod, TOLERATIONS).filter(|text| !text.is_empty()) {
         let list_path = path.child(TOLERATIONS);

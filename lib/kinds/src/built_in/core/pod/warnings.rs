@@ -12,6 +12,10 @@ use api::{
     meta::{self, quantity::Quantity},
     pod::SUPPORTED_VOLUME_TYPES,
     validation::{field::Path, names},
+    well_known::{
+        BETA_ARCH_LABEL, BETA_INSTANCE_TYPE_LABEL, BETA_OS_LABEL, BETA_REGION_LABEL, BETA_ZONE_LABEL,
+        PREFER_AVOID_PODS_ANNOTATION,
+    },
 };
 use serde_json::Value;
 
@@ -19,16 +23,13 @@ use super::profile_annotations::{APPARMOR_CONTAINER_PREFIX, SECCOMP_CONTAINER_PR
 
 /// Deprecated node labels and their replacements.
 const DEPRECATED_NODE_LABELS: &[(&str, &str)] = &[
-    ("beta.kubernetes.io/arch", r#"deprecated since v1.14; use "kubernetes.io/arch" instead"#),
-    ("beta.kubernetes.io/os", r#"deprecated since v1.14; use "kubernetes.io/os" instead"#),
-    (
-        "failure-domain.beta.kubernetes.io/region",
-        r#"deprecated since v1.17; use "topology.kubernetes.io/region" instead"#,
-    ),
-    ("failure-domain.beta.kubernetes.io/zone", r#"deprecated since v1.17; use "topology.kubernetes.io/zone" instead"#),
-    ("beta.kubernetes.io/instance-type", r#"deprecated since v1.17; use "node.kubernetes.io/instance-type" instead"#),
+    (BETA_ARCH_LABEL, r#"deprecated since v1.14; use "kubernetes.io/arch" instead"#),
+    (BETA_OS_LABEL, r#"deprecated since v1.14; use "kubernetes.io/os" instead"#),
+    (BETA_REGION_LABEL, r#"deprecated since v1.17; use "topology.kubernetes.io/region" instead"#),
+    (BETA_ZONE_LABEL, r#"deprecated since v1.17; use "topology.kubernetes.io/zone" instead"#),
+    (BETA_INSTANCE_TYPE_LABEL, r#"deprecated since v1.17; use "node.kubernetes.io/instance-type" instead"#),
     ("app.kubernetes.io/created-by", "deprecated since v1.9"),
-    ("scheduler.alpha.kubernetes.io/preferAvoidPods", "deprecated since v1.22; use Taints and Tolerations instead"),
+    (PREFER_AVOID_PODS_ANNOTATION, "deprecated since v1.22; use Taints and Tolerations instead"),
     ("node-role.kubernetes.io/master", r#"use "node-role.kubernetes.io/control-plane" instead"#),
 ];
 

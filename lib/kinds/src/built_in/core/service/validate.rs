@@ -10,15 +10,11 @@ use api::{
         field::{Errors, Path},
         names,
     },
-    well_known::SOURCE_RANGES_ANNOTATION,
+    well_known::{SOURCE_RANGES_ANNOTATION, TOPOLOGY_HINTS_ANNOTATION, TOPOLOGY_MODE_ANNOTATION},
 };
 use serde_json::Value;
 
 use super::{CLUSTER_IP, EXTERNAL_NAME, HEADLESS, LOAD_BALANCER, NODE_PORT, externally_accessible, has_cluster_ip};
-
-const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
-/// The deprecated name of `TOPOLOGY_MODE`.
-const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
 
 pub fn service(errors: &mut Errors, object: &Value) {
     let path = Path::root("spec");
@@ -34,11 +30,11 @@ pub fn service(errors: &mut Errors, object: &Value) {
     validate_ports(errors, &path, spec);
     validate_policies(errors, &path, spec);
     validate_source_ranges_annotation(errors, object);
-    if let Some(mode) = meta::annotation(object, TOPOLOGY_MODE)
-        && meta::annotation(object, TOPOLOGY_HINTS).is_some_and(|hints| hints != mode)
+    if let Some(mode) = meta::annotation(object, TOPOLOGY_MODE_ANNOTATION)
+        && meta::annotation(object, TOPOLOGY_HINTS_ANNOTATION).is_some_and(|hints| hints != mode)
     {
-        let detail = format!("must have the same value as {TOPOLOGY_HINTS}");
-        errors.invalid_str(&Path::root("metadata.annotations").key(TOPOLOGY_MODE), mode, &detail);
+        let detail = format!("must have the same value as {TOPOLOGY_HINTS_ANNOTATION}");
+        errors.invalid_str(&Path::root("metadata.annotations").key(TOPOLOGY_MODE_ANNOTATION), mode, &detail);
     }
 }
 
@@ -248,7 +244,7 @@ pub fn warnings(object: &Value) -> Vec<String> {
     let mut out = Vec::new();
     let mut warn_if = |applies: bool, message: &str| out.extend(applies.then(|| message.to_owned()));
     warn_if(
-        object["metadata"]["annotations"].get(TOPOLOGY_HINTS).is_some(),
+        object["metadata"]["annotations"].get(TOPOLOGY_HINTS_ANNOTATION).is_some(),
         "annotation service.kubernetes.io/topology-aware-hints is deprecated, please use service.kubernetes.io/topology-mode instead",
     );
     warn_if(
