@@ -249,6 +249,9 @@ pub struct TraceResult {
     /// selector nor all pods, so the client looks for the cause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unready_service: Option<(String, String)>,
+    /// The addresses at which the port is open, if `failure` is that the destination is not among them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listening_at: Option<BTreeSet<IpAddr>>,
     /// The nodes where the trace continues.
     #[serde(rename = "onward")]
     pub next_nodes: Vec<NextHop>,
@@ -499,10 +502,21 @@ impl Tracer<'_> {
         }
         let node = |ip: IpAddr| self.nodes.get(&ip).map_or_else(|| ip.to_string(), |name| format!("{name} at {ip}"));
         match exit {
-            RouteTarget::Host | RouteTarget::Pod => match check_listener((self.find_listeners)(packet), to.ip()) {
-                Ok(step) => steps.push(step.to_owned()),
-                Err(reason) => failure_reason = failure_reason.or(Some(reason)),
-            },
+            RouteTarget::Host | RouteTarget::Pod => {
+                let listeners = (self.find_listeners)(packet);
+                match check_listener(&listeners, to.ip()) {
+                    Ok(step) => steps.push(step.to_owned()),
+                    Err(reason) if failure_reason.is_none() => {
+                        failure_reason = Some(reason);
+                        if let Listeners::At(ips) = listeners
+                            && result.failure.is_none()
+                        {
+                            result.listening_at = Some(ips);
+                        }
+                    }
+                    Err(_) => {}
+                }
+            }
             RouteTarget::Node(ip, RouteKind::Direct) => steps.push(format!("goes to node {}", node(ip))),
             RouteTarget::Node(ip, RouteKind::Vxlan) => {
                 steps.push(format!("goes through the VXLAN tunnel to node {}", node(ip)))
@@ -552,7 +566,7 @@ fn missing_port_message(key: &Key, service: &Service, number: u16, protocol: Pro
 }
 
 /// Checks whether a process accepts connections on `ip`.
-fn check_listener(listeners: Listeners, ip: IpAddr) -> Result<&'static str, String> {
+fn check_listener(listeners: &Listeners, ip: IpAddr) -> Result<&'static str, String> {
     match listeners {
         Listeners::Unknown => Ok("ends here"),
         Listeners::NoPod => Err(format!("no pod has the address {ip}")),

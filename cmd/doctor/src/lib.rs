@@ -27,7 +27,7 @@ pub use self::{
     dry_run::{DryRun, dry_runs},
     report::{Attachment, Finding, Ref, Report, Severity, Skipped},
     table::{Coverage, Load},
-    views::servers::{ServerStatus, Servers},
+    views::servers::Servers,
 };
 use self::{diagnosis::Diagnosis, index::Index};
 

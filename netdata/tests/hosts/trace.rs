@@ -53,6 +53,8 @@ fn trace_and_metrics_match_real_traffic() {
         |port| trace(&lan.b, client.ip, Target::Address(web.ip.into()), port).failure.unwrap_or_default();
     assert_eq!(failure_on_port(8080), "");
     assert!(failure_on_port(9).ends_with("no process is listening"), "{}", failure_on_port(9));
+    let closed = trace(&lan.b, client.ip, Target::Address(web.ip.into()), 9);
+    assert_eq!(closed.listening_at, Some([].into()));
 
     // A deny-all policy, `shy`, then a second one, `other`. Counters survive the table replacement.
     lan.api.put(

@@ -1,6 +1,6 @@
 //! The state of the servers, which is not in any API object.
 
-use serde::Deserialize;
+use api::cluster_api::ClusterStatus;
 
 use crate::graph::Id;
 
@@ -12,7 +12,7 @@ pub struct Servers {
     pub connection_error: Option<String>,
     pub is_leaderless: bool,
     /// Empty if the user may not read it.
-    pub status: ServerStatus,
+    pub status: ClusterStatus,
     /// When its scheduled snapshots were written, in Unix seconds, oldest first.
     pub snapshot_times: Vec<i64>,
     /// The certificates of the connection, as PEM or DER, by role: `cluster CA`, `client` or `serving`.
@@ -23,38 +23,4 @@ impl Servers {
     pub(crate) fn id(&self) -> Id<'_> {
         Id::server(self.url.trim_start_matches("https://"))
     }
-}
-
-/// The response of `/minik8s/v1/status`, by the keys that every release sends.
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct ServerStatus {
-    pub members: Vec<Member>,
-    pub bytes: u64,
-    pub quota_bytes: u64,
-    pub disk_full: bool,
-    /// Set if the cluster is in an external etcd.
-    pub datastore: Option<serde::de::IgnoredAny>,
-    pub alarms: Vec<String>,
-    #[serde(rename = "standingStill")]
-    pub stalled: Vec<Stalled>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Member {
-    pub id: String,
-    pub name: Option<String>,
-    pub url: Option<String>,
-    pub voter: bool,
-    #[serde(rename = "heard")]
-    pub reachable: Option<bool>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Stalled {
-    #[serde(rename = "part")]
-    pub component: String,
-    pub seconds: i64,
 }

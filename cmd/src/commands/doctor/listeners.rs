@@ -38,9 +38,17 @@ async fn ask(reader: &Reader, ListenerQuery { node, ip, port, protocol }: &Liste
     let query = [("to", ip.clone()), ("port", port.to_string()), ("protocol", protocol.clone())];
     let path = with_query(format!("{node}/proxy/trace"), &query);
     let trace: TraceResult = serde_json::from_slice(&reader.get(&path, JSON, "query a node").await?)?;
-    Ok(match trace.failure {
-        None => Some(Listener::Listening),
-        Some(failure) if failure.ends_with("no process is listening") => Some(Listener::Closed),
-        Some(failure) => failure.split_once("bound only to ").map(|(_, address)| Listener::BoundTo(address.to_owned())),
+    Ok(match (trace.failure, trace.listening_at) {
+        (None, _) => Some(Listener::Listening),
+        (Some(_), Some(ips)) => Some(ips.first().map_or(Listener::Closed, |ip| Listener::BoundTo(ip.to_string()))),
+        (Some(failure), None) => from_earlier_release(&failure),
     })
+}
+
+/// Nodes up to release 00840f52 send only a text, which can no longer change.
+fn from_earlier_release(failure: &str) -> Option<Listener> {
+    if failure.ends_with("no process is listening") {
+        return Some(Listener::Closed);
+    }
+    failure.split_once("bound only to ").map(|(_, address)| Listener::BoundTo(address.to_owned()))
 }

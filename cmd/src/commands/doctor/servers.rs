@@ -3,8 +3,8 @@
 use std::{os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use anyhow::{Result, bail};
-use api::cluster_api::paths;
-use doctor::{Cluster, ServerStatus, Skipped};
+use api::cluster_api::{ClusterStatus, paths};
+use doctor::{Cluster, Skipped};
 use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use reqwest::{Method, StatusCode, header::DATE, tls::TlsInfo};
 use tokio::time::Instant;
@@ -31,7 +31,7 @@ pub async fn collect(reader: &Reader, cluster: &mut Cluster, skipped: &mut Vec<S
         return Ok(false);
     }
     let response = reader.get(paths::STATUS, JSON, "get the cluster status").await;
-    match response.and_then(|body| Ok(serde_json::from_slice::<ServerStatus>(&body)?)) {
+    match response.and_then(|body| Ok(serde_json::from_slice::<ClusterStatus>(&body)?)) {
         Ok(status) => cluster.servers.status = status,
         Err(error) => skipped.push(Skipped { check: "servers and store".to_owned(), reason: reason(&error) }),
     }
