@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use api::{
-    cel::{Activation, Program},
+    cel::{Activation, EvalError, Program},
     json::{items, str_field},
     meta::{self, group_resource::NAMESPACES, selector::Selector},
 };
@@ -225,10 +225,10 @@ impl MatchConditions {
     pub fn evaluate(&self, activation: &Activation) -> Result<bool, String> {
         let mut last_error = None;
         for condition in &self.0 {
-            match condition.as_ref().map_err(Clone::clone).and_then(|program| activation.eval_bool(program)) {
+            match condition.as_ref().map_err(EvalError::from).and_then(|program| activation.eval_bool(program)) {
                 Ok(true) => {}
                 Ok(false) => return Ok(false),
-                Err(error) => last_error = Some(error),
+                Err(error) => last_error = Some(error.to_string()),
             }
         }
         last_error.map_or(Ok(true), Err)

@@ -34,7 +34,8 @@ impl Mutation {
 
     /// Applies the mutation. Fails if it adds an unknown field or one of the wrong type.
     pub fn apply(&self, kind: &Kind, object: Value, activation: &Activation) -> Result<Value, String> {
-        let evaluated = activation.eval_json(self.program.as_ref().map_err(Clone::clone)?)?;
+        let program = self.program.as_ref().map_err(Clone::clone)?;
+        let evaluated = activation.eval_json(program).map_err(|error| error.to_string())?;
         // A subresource body may have a different kind.
         let is_other_kind = !["", &*kind.kind].contains(&str_field(&object, "kind"));
         let body_schema =
@@ -43,7 +44,7 @@ impl Mutation {
         let mutated = match self.patch {
             Patch::Json => match patch::apply(PatchKind::Json, message, object.clone(), &evaluated) {
                 // A failed `test` operation means that the patch does not apply.
-                Err(error) if error.is_failed_test() => return Ok(object),
+                Err(patch::Error::TestFailed { .. }) => return Ok(object),
                 patched => patched.map_err(|error| error.to_string())?,
             },
             Patch::Apply if !evaluated.is_object() => return Err("an ApplyConfiguration must be an object".to_owned()),

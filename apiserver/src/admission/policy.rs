@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use api::{
-    cel::{Activation, PolicyVariables, Program},
+    cel::{Activation, EvalError, PolicyVariables, Program},
     json::{items, str_field},
 };
 use kinds::{
@@ -219,7 +219,7 @@ impl BoundPolicy {
                 match validation
                     .program
                     .as_ref()
-                    .map_err(Clone::clone)
+                    .map_err(EvalError::from)
                     .and_then(|compiled| activation.eval_bool(compiled))
                 {
                     Ok(true) => continue,
@@ -233,7 +233,7 @@ impl BoundPolicy {
         }
         activation.reset_cost();
         for (key, program) in &policy.annotations {
-            match program.as_ref().map_err(Clone::clone).and_then(|program| activation.eval_json(program)) {
+            match program.as_ref().map_err(EvalError::from).and_then(|program| activation.eval_json(program)) {
                 Ok(Value::String(value)) if !value.trim().is_empty() => {
                     results.push(Finding::Annotation(format!("{}/{key}", policy.name), value.trim().to_owned()));
                 }

@@ -79,7 +79,7 @@ fn patch_failure(error: &patch::Error) -> Status {
     let message = error.to_string();
     match error {
         patch::Error::Malformed { .. } => Status::bad_request(message),
-        patch::Error::NotApplicable { .. } => Status::new(Reason::Invalid, message),
+        patch::Error::NotApplicable { .. } | patch::Error::TestFailed { .. } => Status::new(Reason::Invalid, message),
         patch::Error::TooLarge { .. } => Status::new(Reason::RequestEntityTooLarge, message),
     }
 }

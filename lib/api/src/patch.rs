@@ -25,16 +25,12 @@ pub enum Error {
     /// The patch does not fit the object: unprocessable.
     #[error("patch cannot be applied at {path}: {detail}")]
     NotApplicable { path: String, detail: String },
+    /// A `test` operation of a JSON patch failed: unprocessable.
+    #[error("patch cannot be applied at {path}: value did not match")]
+    TestFailed { path: String },
     /// The patch exceeds a limit.
     #[error("patch is too large: {detail} exceed the limit of {limit}")]
     TooLarge { detail: &'static str, limit: usize },
-}
-
-impl Error {
-    /// Returns whether a JSON patch `test` operation failed.
-    pub fn is_failed_test(&self) -> bool {
-        matches!(self, Error::NotApplicable { detail, .. } if detail == rfc6902::TEST_FAILED)
-    }
 }
 
 /// Applies a patch. `message` is the object's type, which strategic merge patches need.

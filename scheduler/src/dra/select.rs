@@ -125,7 +125,7 @@ impl SelectorCache {
         let mut result = |device: &Device| {
             let selector = selector.as_ref().map_err(String::clone)?;
             evaluator.set_device(&slice.spec.driver, device);
-            Ok(evaluator.cost() < budget && evaluator.is_selected(selector)?)
+            Ok(evaluator.cost() < budget && evaluator.is_selected(selector).map_err(|error| error.to_string())?)
         };
         let new: Matches = slice.spec.devices.iter().flatten().map(&mut result).collect();
         let budget = budget.saturating_sub(evaluator.cost());

@@ -124,6 +124,7 @@ impl Mapping {
         for (key, program) in &self.extra {
             let values = activation
                 .eval_json(program)
+                .map_err(|error| error.to_string())
                 .and_then(|item| strings(&item))
                 .map_err(|detail| format!("extra {key:?}: {detail}"))?;
             if !values.is_empty() {
@@ -212,7 +213,7 @@ impl Source {
                     strings(claims.get(name).unwrap_or(&Value::Null)).map_err(|detail| format!("{name:?} {detail}"))?;
                 Ok(found.into_iter().map(|text| format!("{prefix}{text}")).collect())
             }
-            Source::Expression(program) => strings(&activation.eval_json(program)?),
+            Source::Expression(program) => strings(&activation.eval_json(program).map_err(|error| error.to_string())?),
         }
     }
 

@@ -9,13 +9,13 @@ use std::{
 use serde_json::Value;
 
 use super::{
-    CelAuthorizer, Program,
-    cost::budget::{COST_LIMIT_EXCEEDED, Spent},
+    CelAuthorizer, EvalError, Program,
+    cost::budget::Spent,
     eval::{EvalResult, evaluate},
     library::regex_cache::PaidPatterns,
     objects::object_value,
     syntax::MAX_HEIGHT,
-    value::{Cel, NO_OVERLOAD},
+    value::Cel,
 };
 
 /// A policy's `variables` by name: each one's program or compilation error.
@@ -64,9 +64,9 @@ impl Activation {
         if let Some(result) = self.results.borrow().get(name) {
             return Some(result.clone());
         }
-        let program = self.policy_variables.get(name)?.as_ref().map_err(Clone::clone);
+        let program = self.policy_variables.get(name)?.as_ref().map_err(EvalError::from);
         let result = program.and_then(|program| self.run(program));
-        let result = result.map_err(|error| format!("{error} (in variable {name:?})"));
+        let result = result.map_err(|error| error.in_variable(name));
         self.results.borrow_mut().insert(name.to_owned(), result.clone());
         Some(result)
     }
@@ -87,14 +87,14 @@ impl Activation {
         self.patterns.clear();
     }
 
-    pub fn eval(&self, program: &Program) -> Result<Cel, String> {
-        self.run(program).map_err(|error| if self.has_secret { without_operands(error) } else { error })
+    pub fn eval(&self, program: &Program) -> Result<Cel, EvalError> {
+        self.run(program).map_err(|error| if self.has_secret { error.redacted() } else { error })
     }
 
     fn run(&self, program: &Program) -> EvalResult {
         let outer_height = self.height.get();
         if outer_height + program.0.height > MAX_HEIGHT {
-            return Err("variables are nested too deeply".to_owned());
+            return Err("variables are nested too deeply".into());
         }
         // Reading a variable takes about as much stack as two more levels.
         self.height.set(outer_height + program.0.height + 2);
@@ -103,32 +103,22 @@ impl Activation {
         result
     }
 
-    pub fn eval_bool(&self, program: &Program) -> Result<bool, String> {
+    pub fn eval_bool(&self, program: &Program) -> Result<bool, EvalError> {
         match self.eval(program)? {
             Cel::Bool(is_true) => Ok(is_true),
-            _ => Err("expression did not evaluate to a bool".to_owned()),
+            _ => Err("expression did not evaluate to a bool".into()),
         }
     }
 
-    pub fn eval_string(&self, program: &Program) -> Result<String, String> {
+    pub fn eval_string(&self, program: &Program) -> Result<String, EvalError> {
         match self.eval(program)? {
             Cel::String(text) => Ok(text.to_string()),
-            _ => Err("expression did not evaluate to a string".to_owned()),
+            _ => Err("expression did not evaluate to a string".into()),
         }
     }
 
     /// Evaluates an expression and converts the result to JSON.
-    pub fn eval_json(&self, program: &Program) -> Result<Value, String> {
-        self.eval(program)?.json().ok_or_else(|| "result cannot be converted to JSON".to_owned())
+    pub fn eval_json(&self, program: &Program) -> Result<Value, EvalError> {
+        self.eval(program)?.json().ok_or_else(|| "result cannot be converted to JSON".into())
     }
-}
-
-/// Reduces an evaluation error to the part that cannot contain a value.
-fn without_operands(error: String) -> String {
-    if error == COST_LIMIT_EXCEEDED || error == NO_OVERLOAD {
-        return error;
-    }
-    let mut classes = ["no such key", "index out of bounds", "type conversion error"].into_iter();
-    let class = classes.find(|class| error.starts_with(*class)).unwrap_or("evaluation failed");
-    format!("{class} (details are omitted because the input contains a Secret)")
 }

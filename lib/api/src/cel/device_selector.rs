@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
 
-use super::{Activation, Cel, DEVICE, Program, variable_type};
+use super::{Activation, Cel, DEVICE, EvalError, Program, variable_type};
 use crate::cel::library::standard;
 
 /// A compiled device selector.
@@ -43,7 +43,7 @@ impl DeviceEvaluator {
         self.0.set(DEVICE, Cel::object(fields.map(|(name, value)| (name.to_owned(), value))));
     }
 
-    pub fn is_selected(&self, selector: &Selector) -> Result<bool, String> {
+    pub fn is_selected(&self, selector: &Selector) -> Result<bool, EvalError> {
         self.0.eval_bool(&selector.0)
     }
 
@@ -53,21 +53,19 @@ impl DeviceEvaluator {
     }
 }
 
+/// Converts the one field of an attribute that is set.
 fn attribute(attribute: &DeviceAttribute) -> Cel {
-    let DeviceAttribute { bool, bools, int, ints, string, strings, version, versions } = attribute;
     let semver = |version: &String| parse_with("semver", version);
-    match (bool, int, string, version) {
-        (Some(value), ..) => Cel::Bool(*value),
-        (_, Some(number), ..) => Cel::Int(*number),
-        (.., Some(string), _) => Cel::string(string),
-        (.., Some(version)) => semver(version),
-        _ => match (bools, ints, strings, versions) {
-            (Some(values), ..) => Cel::list(values.iter().copied().map(Cel::Bool).collect()),
-            (_, Some(values), ..) => Cel::list(values.iter().copied().map(Cel::Int).collect()),
-            (.., Some(values), _) => Cel::list(values.iter().map(|text| Cel::string(text)).collect()),
-            (.., Some(values)) => Cel::list(values.iter().map(semver).collect()),
-            _ => Cel::Null,
-        },
+    match attribute {
+        DeviceAttribute { bool: Some(value), .. } => Cel::Bool(*value),
+        DeviceAttribute { int: Some(number), .. } => Cel::Int(*number),
+        DeviceAttribute { string: Some(text), .. } => Cel::string(text),
+        DeviceAttribute { version: Some(version), .. } => semver(version),
+        DeviceAttribute { bools: Some(values), .. } => Cel::list(values.iter().copied().map(Cel::Bool).collect()),
+        DeviceAttribute { ints: Some(numbers), .. } => Cel::list(numbers.iter().copied().map(Cel::Int).collect()),
+        DeviceAttribute { strings: Some(texts), .. } => Cel::list(texts.iter().map(|text| Cel::string(text)).collect()),
+        DeviceAttribute { versions: Some(versions), .. } => Cel::list(versions.iter().map(semver).collect()),
+        _ => Cel::Null,
     }
 }
 
@@ -126,10 +124,10 @@ mod tests {
             ("cel.bind(own, device.attributes['v.com'], own.cores > 100 && !own.shared)", Ok(true)),
             // Validation rejects this in a new selector.
             ("device.driver in ['v.com'].flatten()", Ok(true)),
-            ("device.attributes['v.com'].nothing == 1", Err("no such key: nothing")),
+            ("device.attributes['v.com'].nothing == 1", Err(EvalError::NoSuchKey("nothing".into()))),
         ] {
             let selector = Selector::compile(text).unwrap_or_else(|error| panic!("{text}: {error}"));
-            assert_eq!(devices.is_selected(&selector), expected.map_err(str::to_owned), "{text}");
+            assert_eq!(devices.is_selected(&selector), expected, "{text}");
         }
     }
 
@@ -174,7 +172,7 @@ mod tests {
         ] {
             let selector = Selector::compile(&text).unwrap_or_else(|error| panic!("{text}: {error}"));
             let selected = devices().is_selected(&selector);
-            assert_eq!(selected, Err("operation cancelled: actual cost limit exceeded".to_owned()), "{text}");
+            assert_eq!(selected, Err(EvalError::CostLimitExceeded), "{text}");
         }
         let devices = devices();
         let text = format!("{list}.exists(a, a == 1) && 'a,b'.split(',').join('-').replace('a', 'b') == 'b-b'");

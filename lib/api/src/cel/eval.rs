@@ -4,7 +4,7 @@
 use std::cell::Cell;
 
 use super::{
-    Activation,
+    Activation, EvalError,
     checker::JSON_PATCH,
     cost::{
         LIST_COST, MAP_COST, STRUCT_COST,
@@ -13,12 +13,12 @@ use super::{
     },
     library::standard,
     syntax::{Access, Call, Expr, Op, operators::*},
-    value::{Cel, NO_OVERLOAD},
+    value::Cel,
 };
 
 mod macros;
 
-pub type EvalResult = Result<Cel, String>;
+pub type EvalResult = Result<Cel, EvalError>;
 
 pub fn evaluate(expr: &Expr, activation: &Activation) -> EvalResult {
     let evaluator = Evaluator { activation, budget: Budget::new(&activation.spent) };
@@ -83,11 +83,11 @@ impl Evaluator<'_> {
         }
     }
 
-    fn eval_bool(&self, expr: &Expr, scope: Scope<'_>) -> Result<bool, String> {
+    fn eval_bool(&self, expr: &Expr, scope: Scope<'_>) -> Result<bool, EvalError> {
         self.eval(expr, scope).and_then(as_bool)
     }
 
-    fn eval_all(&self, args: &[Expr], scope: Scope<'_>) -> Result<Vec<Cel>, String> {
+    fn eval_all(&self, args: &[Expr], scope: Scope<'_>) -> Result<Vec<Cel>, EvalError> {
         let mut values = Vec::with_capacity(args.len());
         for arg in args {
             values.push(self.eval(arg, scope)?);
@@ -99,7 +99,7 @@ impl Evaluator<'_> {
         let local = std::iter::successors(scope, |local| local.outer).find(|local| local.name == name);
         self.budget.charge(local.map_or(0, |local| local.deferred_cost.take()))?;
         let value = local.map(|local| local.value).or_else(|| self.activation.variables.get(name)).cloned();
-        value.ok_or_else(|| format!("undeclared reference to '{name}'"))
+        value.ok_or_else(|| format!("undeclared reference to '{name}'").into())
     }
 
     fn select(&self, path: &Expr, operand: &Cel, name: &str, access: Access) -> EvalResult {
@@ -107,7 +107,7 @@ impl Evaluator<'_> {
             Cel::Map(map) => map.get_by_name(name).or(map.fallback().filter(|_| access != Access::Test)).cloned(),
             Cel::AuthzCheck(check) => check.field(name),
             Cel::Variables => self.activation.policy_variable(name).transpose()?,
-            Cel::List(_) | Cel::Set(..) => return Err("unsupported index type 'string' in list".to_owned()),
+            Cel::List(_) | Cel::Set(..) => return Err("unsupported index type 'string' in list".into()),
             _ => None,
         };
         if access == Access::Test {
@@ -116,7 +116,7 @@ impl Evaluator<'_> {
             self.budget.charge((!is_free).into())?;
             return Ok(Cel::Bool(found.is_some()));
         }
-        self.accessed(operand, found, access == Access::Optional)?.ok_or_else(|| format!("no such key: {name}"))
+        self.accessed(operand, found, access == Access::Optional)?.ok_or_else(|| EvalError::NoSuchKey(name.into()))
     }
 
     fn index(&self, operand: &Expr, key: &Expr, is_optional: bool, scope: Scope<'_>) -> EvalResult {
@@ -128,7 +128,7 @@ impl Evaluator<'_> {
 
     fn look_up(&self, operand: &Cel, key: &Cel, is_optional: bool) -> EvalResult {
         if !key.is_key() && key.double().is_none() {
-            return Err("unsupported key type".to_owned());
+            return Err("unsupported key type".into());
         }
         self.budget.traverse(key)?;
         let found = match (operand.unwrapped(), key) {
@@ -141,12 +141,12 @@ impl Evaluator<'_> {
             (Cel::Variables, Cel::String(name)) => self.activation.policy_variable(name).transpose()?,
             _ => None,
         };
-        let reason = if operand.items().is_some() { "index out of bounds" } else { "no such key" };
-        self.accessed(operand, found, is_optional)?.ok_or_else(|| format!("{reason}: {}", key.display_string()))
+        let not_found = if operand.items().is_some() { EvalError::IndexOutOfBounds } else { EvalError::NoSuchKey };
+        self.accessed(operand, found, is_optional)?.ok_or_else(|| not_found(key.display_string().into()))
     }
 
     /// Completes a selection or an index. Every access that follows an optional one is optional, too.
-    fn accessed(&self, operand: &Cel, found: Option<Cel>, is_optional: bool) -> Result<Option<Cel>, String> {
+    fn accessed(&self, operand: &Cel, found: Option<Cel>, is_optional: bool) -> Result<Option<Cel>, EvalError> {
         let is_optional = is_optional || matches!(operand, Cel::Optional(_));
         self.budget.charge((found.is_some() || !is_optional).into())?;
         Ok(if is_optional { Some(found.map_or(Cel::NONE, Cel::some)) } else { found })
@@ -157,7 +157,7 @@ impl Evaluator<'_> {
             Cel::Optional(None) => self.eval(default, scope),
             Cel::Optional(Some(value)) if unwraps => Ok(Cel::clone(&value)),
             some @ Cel::Optional(_) => Ok(some),
-            _ => Err(NO_OVERLOAD.to_owned()),
+            _ => Err(EvalError::NoSuchOverload),
         }
     }
 
@@ -183,7 +183,7 @@ impl Evaluator<'_> {
             let expected = format!("{name}.{field}");
             self.budget.step((expected.len() / BYTES_PER_STEP).saturating_mul(self.budget.traverse(&value)?))?;
             if let Some(found) = value.mismatched_type_name(&expected).filter(|_| name != JSON_PATCH) {
-                return Err(format!("type mismatch: unexpected type name {found:?}, expected {expected:?}"));
+                return Err(format!("type mismatch: unexpected type name {found:?}, expected {expected:?}").into());
             }
             entries.push((Cel::string(field), value));
         }
@@ -208,7 +208,7 @@ impl Evaluator<'_> {
     fn apply(&self, call: &Call, args: &[Expr], operands: Vec<EvalResult>) -> EvalResult {
         let failure = operands.iter().find_map(|operand| operand.as_ref().err().cloned());
         for error in operands.iter().filter_map(|operand| operand.as_ref().err()) {
-            self.budget.step(error.len() / BYTES_PER_STEP)?;
+            self.budget.step(error.length() / BYTES_PER_STEP)?;
         }
         let values: Vec<Cel> = operands.into_iter().map(|operand| operand.unwrap_or(Cel::Null)).collect();
         self.charge_call(call, args, &values)?;
@@ -217,7 +217,7 @@ impl Evaluator<'_> {
         result
     }
 
-    fn charge_call(&self, call: &Call, args: &[Expr], values: &[Cel]) -> Result<(), String> {
+    fn charge_call(&self, call: &Call, args: &[Expr], values: &[Cel]) -> Result<(), EvalError> {
         self.budget.step_call(&call.name, values, &self.activation.patterns)?;
         // Searching a constant list of primitives is free.
         let is_primitive = |item: &Cel| item.is_key() || item.double().is_some();
@@ -245,7 +245,7 @@ impl Evaluator<'_> {
                 Ok(value) if value == deciding_value => return Ok(Cel::Bool(value)),
                 Ok(_) => {}
                 Err(error) => {
-                    self.budget.step(error.len() / BYTES_PER_STEP)?;
+                    self.budget.step(error.length() / BYTES_PER_STEP)?;
                     failure.get_or_insert(error);
                 }
             }
@@ -280,8 +280,8 @@ fn path_start(expr: &Expr) -> &Expr {
     start
 }
 
-fn as_bool(value: Cel) -> Result<bool, String> {
-    if let Cel::Bool(value) = value { Ok(value) } else { Err(NO_OVERLOAD.to_owned()) }
+fn as_bool(value: Cel) -> Result<bool, EvalError> {
+    if let Cel::Bool(value) = value { Ok(value) } else { Err(EvalError::NoSuchOverload) }
 }
 
 pub fn list_literal(values: Vec<Cel>, marks: &[bool]) -> EvalResult {
@@ -299,10 +299,10 @@ pub fn map_literal(values: &[Cel], marks: &[bool]) -> EvalResult {
 }
 
 /// Unwraps an optional element of a literal. Returns `None` if it is to be omitted.
-fn element(value: Cel, is_optional: bool) -> Result<Option<Cel>, String> {
+fn element(value: Cel, is_optional: bool) -> Result<Option<Cel>, EvalError> {
     match value {
         value if !is_optional => Ok(Some(value)),
         Cel::Optional(value) => Ok(value.as_deref().cloned()),
-        _ => Err("an element marked with '?' must be an optional".to_owned()),
+        _ => Err("an element marked with '?' must be an optional".into()),
     }
 }

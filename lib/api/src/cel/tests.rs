@@ -287,7 +287,7 @@ fn evaluation_errors_match_cel_go() {
         ("object[[1]] == 1", "unsupported key type"),
         ("quantity('50m').asInteger() == 1", "cannot convert value to integer"),
     ] {
-        assert_eq!(activation.eval_bool(&Program::parse(text).unwrap()), Err(expected.to_owned()), "{text}");
+        assert_eq!(activation.eval_bool(&Program::parse(text).unwrap()).unwrap_err().to_string(), expected, "{text}");
     }
 }
 
@@ -300,7 +300,7 @@ fn repeated_nesting_hits_limits() {
     {
         activation.set("last", Cel::Int(1));
         let grow = |_: usize| eval(&activation, text).map(|next| activation.set("last", next)).err();
-        assert_eq!((0..1000).find_map(grow).as_deref(), Some(expected), "{text}");
+        assert_eq!((0..1000).find_map(grow).map(|error| error.to_string()).as_deref(), Some(expected), "{text}");
         activation.reset_cost();
     }
 }

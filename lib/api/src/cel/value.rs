@@ -6,20 +6,20 @@ use ipnet::IpNet;
 use serde_json::Value;
 
 use super::{
+    EvalError,
     fields::escaped,
     library::{
         authz::AuthzCheck,
-        kubernetes::{Format, Version},
+        named_format::Format,
         quantity::Amount,
+        semver::Version,
         time::{Time, format_duration},
     },
 };
 use crate::net::url::Url;
 
 /// The result of a library call: `None` if the library has no matching overload.
-pub type CallResult = Result<Option<Cel>, String>;
-
-pub const NO_OVERLOAD: &str = "no such overload";
+pub type CallResult = Result<Option<Cel>, EvalError>;
 
 #[derive(Clone, Debug)]
 pub enum Cel {
@@ -115,21 +115,21 @@ impl Cel {
     }
 
     /// Builds a map. Fails on a duplicate key or an unsupported key type.
-    pub fn map(mut entries: Vec<(Cel, Cel)>) -> Result<Cel, String> {
+    pub fn map(mut entries: Vec<(Cel, Cel)>) -> Result<Cel, EvalError> {
         if !entries.iter().all(|(key, _)| key.is_key()) {
-            return Err("unsupported key type".to_owned());
+            return Err("unsupported key type".into());
         }
         entries.sort_by(|(lhs, _), (rhs, _)| compare_keys(lhs, rhs));
         if let Some(pair) = entries.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-            return Err(format!("insert failed: key {} already exists", pair[0].0.display_string()));
+            return Err(format!("insert failed: key {} already exists", pair[0].0.display_string()).into());
         }
         Ok(Cel::Map(Arc::new(Map { entries, ..Map::default() })))
     }
 
     /// Builds a map in which the last value of each key counts. `None` removes the key.
-    pub fn map_of_updates(mut updates: Vec<(Cel, Option<Cel>)>) -> Result<Cel, String> {
+    pub fn map_of_updates(mut updates: Vec<(Cel, Option<Cel>)>) -> Result<Cel, EvalError> {
         if !updates.iter().all(|(key, _)| key.is_key()) {
-            return Err("unsupported key type".to_owned());
+            return Err("unsupported key type".into());
         }
         updates.reverse();
         updates.sort_by(|(lhs, _), (rhs, _)| compare_keys(lhs, rhs));

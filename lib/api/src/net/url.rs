@@ -10,14 +10,20 @@ pub struct Url {
     pub host: String,
     pub path: String,
     pub query: String,
-    /// What only equality depends on: the user, the opaque part and the fragment.
-    rest: [String; 3],
+    // Only equality and the size depend on the fields below.
+    user: String,
+    /// What follows the scheme if that is not a path, as in `mailto:a@b`.
+    opaque: String,
+    fragment: String,
 }
 
 impl Url {
     /// Returns the size in bytes, for CEL cost accounting.
     pub fn length(&self) -> usize {
-        self.host.len() + self.path.len() + self.query.len() + self.rest.iter().map(String::len).sum::<usize>()
+        [&self.host, &self.path, &self.query, &self.user, &self.opaque, &self.fragment]
+            .into_iter()
+            .map(String::len)
+            .sum()
     }
 
     pub fn parse(text: &str) -> Option<Url> {
@@ -39,9 +45,16 @@ impl Url {
             user.chars().all(|char| char.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(char));
         let is_valid = is_valid_user && has_valid_escapes(user) && has_valid_escapes(path);
         let is_valid = is_valid && is_host(host, matches!(&*scheme, "http" | "https"));
-        let [host, path, query] = [host, path, query].map(str::to_owned);
-        let rest = [user, if rest.starts_with('/') { "" } else { rest }, ""].map(str::to_owned);
-        is_valid.then_some(Url { scheme, host, path, query, rest })
+        let opaque = if rest.starts_with('/') { "" } else { rest };
+        is_valid.then(|| Url {
+            scheme,
+            host: host.to_owned(),
+            path: path.to_owned(),
+            query: query.to_owned(),
+            user: user.to_owned(),
+            opaque: opaque.to_owned(),
+            fragment: String::new(),
+        })
     }
 
     /// Accepts what [`Url::parse`] does, but recognizes a fragment, and a host without a scheme.
@@ -53,7 +66,7 @@ impl Url {
         } else {
             Url::parse(text)?
         };
-        url.rest[2] = fragment.to_owned();
+        url.fragment = fragment.to_owned();
         has_valid_escapes(fragment).then_some(url)
     }
 

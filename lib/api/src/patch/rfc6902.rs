@@ -43,7 +43,6 @@ const INVALID_OPERATION: &str = "an operation must be an object with `op` (add, 
 /// Why an operation does not fit the document.
 type OperationError = &'static str;
 
-pub const TEST_FAILED: OperationError = "value did not match";
 const INVALID_PATH: OperationError = "path is invalid";
 const INVALID_FROM: OperationError = "\"from\" path is invalid";
 
@@ -68,10 +67,9 @@ pub fn apply(mut document: Value, patch: &Value) -> Result<Value, Error> {
             (None, Op::Copy | Op::Move) => return Err(malformed(&location, "missing field `from`")),
             (from, _) => parse_pointer(from.as_deref().unwrap_or_default())?,
         };
-        let not_applicable = |detail: OperationError| Error::NotApplicable {
-            path: format!("{location} {}", operation.path),
-            detail: detail.into(),
-        };
+        let error_path = || format!("{location} {}", operation.path);
+        let not_applicable =
+            |detail: OperationError| Error::NotApplicable { path: error_path(), detail: detail.into() };
         let value = match operation.op {
             Op::Copy | Op::Move => {
                 let value = find(&document, &from).ok_or_else(|| not_applicable(INVALID_FROM))?.clone();
@@ -94,7 +92,7 @@ pub fn apply(mut document: Value, patch: &Value) -> Result<Value, Error> {
             Op::Replace => replace(&mut document, &path, value).map(|()| 0),
             Op::Remove => remove(&mut document, &path),
             Op::Test if find(&document, &path).ok_or_else(|| not_applicable(INVALID_PATH))? == &value => Ok(0),
-            Op::Test => Err(TEST_FAILED),
+            Op::Test => return Err(Error::TestFailed { path: error_path() }),
         };
         shifted += result.map_err(not_applicable)?;
         if shifted > MAX_SHIFTED_ITEMS {

@@ -4,12 +4,11 @@
 use std::cell::Cell;
 
 use crate::cel::{
+    EvalError,
     library::{lists::MAX_RANGE, regex_cache::PaidPatterns},
     syntax::operators::*,
     value::Cel,
 };
-
-pub const COST_LIMIT_EXCEEDED: &str = "operation cancelled: actual cost limit exceeded";
 
 const MAX_EXPRESSION_COST: u64 = 1_000_000;
 /// A few tenths of a second. Ordinary expressions reach the cost limit first.
@@ -46,39 +45,40 @@ impl<'a> Budget<'a> {
         self.own.cost.get()
     }
 
-    pub fn charge(&self, cost: u64) -> Result<(), String> {
+    pub fn charge(&self, cost: u64) -> Result<(), EvalError> {
         self.add(|spent| &spent.cost, cost.min(MAX_EXPRESSION_COST + 1))
     }
 
-    pub fn step(&self, steps: usize) -> Result<(), String> {
+    pub fn step(&self, steps: usize) -> Result<(), EvalError> {
         self.add(|spent| &spent.steps, (steps as u64).min(MAX_EXPRESSION_STEPS + 1))
     }
 
-    fn add(&self, counter: impl Fn(&Spent) -> &Cell<u64>, amount: u64) -> Result<(), String> {
-        let (own, total) = (counter(&self.own), counter(self.total));
+    fn add(&self, counter: impl Fn(&Spent) -> &Cell<u64>, amount: u64) -> Result<(), EvalError> {
+        let own = counter(&self.own);
+        let total = counter(self.total);
         own.set(own.get() + amount);
         total.set(total.get() + amount);
         self.check()
     }
 
     /// Fails if the budget is exhausted.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), EvalError> {
         let is_within = |spent: &Spent, factor: u64| {
             spent.cost.get() <= MAX_EXPRESSION_COST * factor && spent.steps.get() <= MAX_EXPRESSION_STEPS * factor
         };
         if is_within(&self.own, 1) && is_within(self.total, TOTAL_FACTOR) {
             Ok(())
         } else {
-            Err(COST_LIMIT_EXCEEDED.to_owned())
+            Err(EvalError::CostLimitExceeded)
         }
     }
 
     /// Takes the steps for traversing a whole value, and returns their number.
-    pub fn traverse(&self, value: &Cel) -> Result<usize, String> {
+    pub fn traverse(&self, value: &Cel) -> Result<usize, EvalError> {
         self.traverse_within(value, MAX_VALUE_DEPTH)
     }
 
-    fn traverse_within(&self, value: &Cel, depth: usize) -> Result<usize, String> {
+    fn traverse_within(&self, value: &Cel, depth: usize) -> Result<usize, EvalError> {
         let depth = depth.checked_sub(1).ok_or("value is nested too deeply")?;
         let mut steps = value.length() / BYTES_PER_STEP + 1;
         self.step(steps)?;
@@ -100,7 +100,7 @@ impl<'a> Budget<'a> {
     }
 
     /// Takes the steps for a call before it is made.
-    pub fn step_call(&self, name: &str, args: &[Cel], patterns: &PaidPatterns) -> Result<(), String> {
+    pub fn step_call(&self, name: &str, args: &[Cel], patterns: &PaidPatterns) -> Result<(), EvalError> {
         let steps = match (name, args) {
             ("size", [operand @ Cel::String(_)])
             | (IN, [operand, Cel::Map(_)])

@@ -2,10 +2,11 @@
 
 use super::{EvalResult, Evaluator, Local, Scope, as_bool};
 use crate::cel::{
+    EvalError,
     cost::{LIST_COST, runtime::sort_cost},
     library::lists::sorted,
     syntax::{Expr, Macro, macro_parts},
-    value::{Cel, NO_OVERLOAD},
+    value::Cel,
 };
 
 /// A macro that iterates over a list or a map.
@@ -42,10 +43,10 @@ impl Evaluator<'_> {
                     return eval_body(value, unwrap_cost)
                         .map(|value| if kind == Macro::OptMap { Cel::some(value) } else { value });
                 }
-                (Macro::OptMap | Macro::OptFlatMap, _) => return Err(NO_OVERLOAD.to_owned()),
+                (Macro::OptMap | Macro::OptFlatMap, _) => return Err(EvalError::NoSuchOverload),
                 (_, Cel::Map(map)) => Range::Entries(map.entries()),
                 (_, Cel::List(items) | Cel::Set(items, _)) => Range::Items(items),
-                (_, other) => return Err(format!("cannot iterate over a value of type {}", other.type_name())),
+                (_, other) => return Err(format!("cannot iterate over a value of type {}", other.type_name()).into()),
             };
             Comprehension { evaluator: self, names, range, scope }.run(kind, filter, body)
         })
@@ -69,7 +70,7 @@ impl Comprehension<'_> {
             Macro::TransformMapEntry => {
                 let entries = |index| match self.eval(body, index)? {
                     Cel::Map(map) => budget.step(map.entries().len() * 4).map(|()| map.entries().to_vec()),
-                    _ => Err(NO_OVERLOAD.to_owned()),
+                    _ => Err(EvalError::NoSuchOverload),
                 };
                 self.map(self.collect(filter, 2, entries)?.into_iter().flatten().collect())
             }
@@ -79,7 +80,8 @@ impl Comprehension<'_> {
     }
 
     fn quantify(&self, deciding_value: bool, body: &Expr) -> EvalResult {
-        let (budget, condition_cost) = (&self.evaluator.budget, 2 + u64::from(deciding_value));
+        let budget = &self.evaluator.budget;
+        let condition_cost = 2 + u64::from(deciding_value);
         let mut indexes = 0..self.len();
         let operands =
             indexes.by_ref().map(|index| budget.charge(condition_cost + 1).and_then(|()| self.eval(body, index)));
@@ -94,8 +96,8 @@ impl Comprehension<'_> {
         &self,
         filter: Option<&Expr>,
         cost: u64,
-        transform: impl Fn(usize) -> Result<T, String>,
-    ) -> Result<Vec<T>, String> {
+        transform: impl Fn(usize) -> Result<T, EvalError>,
+    ) -> Result<Vec<T>, EvalError> {
         let mut results = Vec::new();
         for index in 0..self.len() {
             if filter.map_or(Ok(true), |filter| self.eval(filter, index).and_then(as_bool))? {
@@ -112,7 +114,7 @@ impl Comprehension<'_> {
     }
 
     fn sort_by(&self, keys: &[Cel]) -> EvalResult {
-        let Range::Items(items) = self.range else { return Err(NO_OVERLOAD.to_owned()) };
+        let Range::Items(items) = self.range else { return Err(EvalError::NoSuchOverload) };
         keys.iter().try_for_each(|key| self.evaluator.budget.traverse(key).map(drop))?;
         self.evaluator.budget.charge(2 + sort_cost(keys))?;
         sorted(items, keys)

@@ -2,6 +2,9 @@
 
 use crate::cel::value::Cel;
 
+/// String, decimal, fixed-point, scientific, binary, hexadecimal in lower and upper case, and octal.
+const VERBS: [char; 8] = ['s', 'd', 'f', 'e', 'b', 'x', 'X', 'o'];
+
 pub enum Piece<'t> {
     Text(&'t str),
     Clause { verb: char, precision: u8 },
@@ -27,27 +30,43 @@ fn first_piece(text: &str) -> Option<(Piece<'_>, &str)> {
         (".", rest) => rest.split_at(rest.find(|char: char| !char.is_ascii_digit())?),
         _ => ("6", clause),
     };
-    let verb = rest.chars().next().filter(|verb| "sdfebxXo".contains(*verb))?;
+    let verb = rest.chars().next().filter(|verb| VERBS.contains(verb))?;
     Some((Piece::Clause { verb, precision: precision.parse().ok()? }, &rest[1..]))
 }
 
 /// Returns whether a clause may be applied to a static type.
 pub fn accepts(verb: char, type_name: &str) -> bool {
-    let verbs = match type_name {
-        "dyn" => return true,
-        "int" | "uint" => "sdbxXo",
-        "double" => "sfe",
-        "string" => "sfexX",
-        "bytes" => "sxX",
-        "bool" => "sb",
-        "list" | "map" | "timestamp" | "duration" | "type" | "null" => "s",
-        _ => "",
-    };
-    verbs.contains(verb)
+    let is_integer = matches!(type_name, "int" | "uint");
+    match verb {
+        _ if type_name == "dyn" => true,
+        's' => {
+            is_integer
+                || matches!(
+                    type_name,
+                    "double"
+                        | "string"
+                        | "bytes"
+                        | "bool"
+                        | "list"
+                        | "map"
+                        | "timestamp"
+                        | "duration"
+                        | "type"
+                        | "null"
+                )
+        }
+        'd' | 'o' => is_integer,
+        'b' => is_integer || type_name == "bool",
+        'x' | 'X' => is_integer || matches!(type_name, "string" | "bytes"),
+        // A string may be `NaN` or `Infinity`.
+        'f' | 'e' => matches!(type_name, "double" | "string"),
+        _ => false,
+    }
 }
 
 pub fn formatted(text: &str, values: &[Cel]) -> Result<String, String> {
-    let (mut out, mut values) = (String::new(), values.iter());
+    let mut out = String::new();
+    let mut values = values.iter();
     for piece in pieces(text) {
         match piece? {
             Piece::Text(text) => out += text,
@@ -100,8 +119,10 @@ fn signed(number: f64, digits: impl Fn(f64) -> Option<String>) -> Option<String>
 /// `1,234.50`
 fn fixed(number: f64, precision: usize) -> String {
     let mut text = format!("{number:.precision$}");
-    for position in (1..text.find('.').unwrap_or(text.len())).rev().skip(2).step_by(3) {
-        text.insert(position, ',');
+    let mut ungrouped_digits = text.find('.').unwrap_or(text.len());
+    while ungrouped_digits > 3 {
+        ungrouped_digits -= 3;
+        text.insert(ungrouped_digits, ',');
     }
     text
 }

@@ -3,9 +3,10 @@
 use std::cmp::Ordering;
 
 use crate::cel::{
+    EvalError,
     library::standard,
     syntax::operators::ADD,
-    value::{CallResult, Cel, NO_OVERLOAD},
+    value::{CallResult, Cel},
 };
 
 /// The longest list that `lists.range` makes.
@@ -18,7 +19,7 @@ pub fn list_functions(name: &str, args: &[Cel]) -> CallResult {
     let position = |index: Option<usize>| Cel::Int(index.map_or(-1, |index| index as i64));
     let optional = |item: Option<&Cel>| item.cloned().map_or(Cel::NONE, Cel::some);
     Ok(Some(match (name, args) {
-        ("isSorted" | "min" | "max", []) if !items.iter().all(is_comparable) => return Err(NO_OVERLOAD.to_owned()),
+        ("isSorted" | "min" | "max", []) if !items.iter().all(is_comparable) => return Err(EvalError::NoSuchOverload),
         ("isSorted", []) => Cel::Bool(items.is_sorted_by(|lhs, rhs| lhs.compare(rhs) != Some(Ordering::Greater))),
         ("sort", []) => sorted(items, items)?,
         ("min" | "max", []) => min_or_max(name, items)?,
@@ -26,7 +27,7 @@ pub fn list_functions(name: &str, args: &[Cel]) -> CallResult {
             [] => zero.first().cloned().unwrap_or(Cel::Int(0)),
             // Accept only numbers and durations. Summing strings or lists would copy the running total for every item.
             values if !values.iter().all(|item| item.double().is_some() || matches!(item, Cel::Duration(_))) => {
-                return Err(NO_OVERLOAD.to_owned());
+                return Err(EvalError::NoSuchOverload);
             }
             [first, rest @ ..] => {
                 rest.iter().try_fold(first.clone(), |sum, item| standard::call(ADD, &[sum, item.clone()]))?
@@ -56,7 +57,7 @@ pub fn list_functions(name: &str, args: &[Cel]) -> CallResult {
         ("flatten", []) => Cel::list(flatten_into(Vec::new(), items, 1)),
         ("flatten", [Cel::Int(depth)]) => match u64::try_from(*depth) {
             Ok(depth) => Cel::list(flatten_into(Vec::new(), items, depth)),
-            Err(_) => return Err("level must be non-negative".to_owned()),
+            Err(_) => return Err("level must be non-negative".into()),
         },
         _ => return Ok(None),
     }))
@@ -82,9 +83,9 @@ fn is_comparable(value: &Cel) -> bool {
 }
 
 /// Sorts items by their keys. No item moves past a NaN.
-pub fn sorted(items: &[Cel], keys: &[Cel]) -> Result<Cel, String> {
+pub fn sorted(items: &[Cel], keys: &[Cel]) -> Result<Cel, EvalError> {
     if !keys.iter().all(|key| is_comparable(key) && key.type_name() == keys[0].type_name()) {
-        return Err("list elements must be comparable".to_owned());
+        return Err("list elements must be comparable".into());
     }
     let mut keyed: Vec<_> = keys.iter().zip(items).collect();
     for run in keyed.split_mut(|(key, _)| key.double().is_some_and(f64::is_nan)) {
@@ -93,10 +94,10 @@ pub fn sorted(items: &[Cel], keys: &[Cel]) -> Result<Cel, String> {
     Ok(Cel::list(keyed.into_iter().map(|(_, item)| item.clone()).collect()))
 }
 
-fn min_or_max(name: &str, items: &[Cel]) -> Result<Cel, String> {
+fn min_or_max(name: &str, items: &[Cel]) -> Result<Cel, EvalError> {
     let better = Some(if name == "min" { Ordering::Less } else { Ordering::Greater });
     let best = items.iter().reduce(|best, item| if item.compare(best) == better { item } else { best });
-    best.cloned().ok_or_else(|| format!("{name} called on empty list"))
+    best.cloned().ok_or_else(|| format!("{name} called on empty list").into())
 }
 
 pub fn set_functions(name: &str, args: &[Cel]) -> CallResult {

@@ -11,6 +11,15 @@ use crate::{
 const MAX_EXPONENT: i32 = 400;
 /// Keeps the product of the digits and a binary suffix within an `i128`.
 const MAX_DIGITS: usize = 20;
+/// The most digits that Kubernetes holds in 64 bits: `maxInt64Factors` in apimachinery's `pkg/api/resource`.
+const MAX_COMPACT_DIGITS: usize = 18;
+/// The same for an amount with a binary suffix, whose every factor of 1024 counts as three digits. `ParseQuantity`
+/// requires that the precision, `15 - digits - bits * 3 / 10 - 1`, is not negative.
+const MAX_COMPACT_BINARY_DIGITS: usize = 14;
+/// The exponent of `n`, the smallest unit.
+const NANO: i32 = -9;
+/// Digits below this can be multiplied by ten, and added, within an `i128`.
+const SCALABLE_LIMIT: u128 = 10_u128.pow(36);
 
 /// A quantity as it was written: `digits` × 10^`exponent`. Unlike [`Quantity`] it exceeds 64 bits, and tells `1000m`
 /// from `1`, of which only the latter is an integer in Kubernetes.
@@ -32,7 +41,7 @@ impl Amount {
         let binary =
             ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"].iter().position(|unit| *unit == suffix).map(|index| index + 1);
         let power = match ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"].iter().position(|unit| *unit == suffix) {
-            Some(index) => 3 * index as i32 - 9,
+            Some(index) => NANO + 3 * index as i32,
             None => suffix.get(1..).and_then(|power| power.parse().ok()).unwrap_or(0),
         };
         let all_digits = [whole, fraction].concat();
@@ -41,14 +50,19 @@ impl Amount {
         let mut digits = kept.parse::<u128>().unwrap_or(0) << (10 * binary.unwrap_or(0));
         let mut exponent =
             power.saturating_add(dropped.len() as i32 - fraction.len() as i32).clamp(-MAX_EXPONENT, MAX_EXPONENT);
-        let is_compact =
-            exponent >= -9 && binary.map_or(length <= 18, |power| fraction.is_empty() && length + 3 * power <= 14);
+        let has_few_digits = match binary {
+            Some(power_of_1024) => fraction.is_empty() && length + 3 * power_of_1024 <= MAX_COMPACT_BINARY_DIGITS,
+            None => length <= MAX_COMPACT_DIGITS,
+        };
+        let is_compact = has_few_digits && exponent >= NANO;
         // Other amounts are rounded up to nanos.
-        while exponent < -9 {
-            (digits, exponent) = (digits.div_ceil(10), exponent + 1);
+        while exponent < NANO {
+            digits = digits.div_ceil(10);
+            exponent += 1;
         }
-        while !is_compact && exponent > -9 && digits < 10_u128.pow(36) {
-            (digits, exponent) = (digits * 10, exponent - 1);
+        while !is_compact && exponent > NANO && digits < SCALABLE_LIMIT {
+            digits *= 10;
+            exponent -= 1;
         }
         let mut amount = Amount { digits: digits as i128, exponent, is_compact };
         if binary.is_some() && amount.compare(i64::MAX.into()).is_gt() {
@@ -73,10 +87,12 @@ impl Amount {
         }
         let (mut coarse, mut fine) = if self.exponent > other.exponent { (self, other) } else { (other, self) };
         while coarse.exponent > fine.exponent {
-            if coarse.digits.unsigned_abs() < 10_u128.pow(36) {
-                (coarse.digits, coarse.exponent) = (coarse.digits * 10, coarse.exponent - 1);
+            if coarse.digits.unsigned_abs() < SCALABLE_LIMIT {
+                coarse.digits *= 10;
+                coarse.exponent -= 1;
             } else {
-                (fine.digits, fine.exponent) = (fine.digits / 10, fine.exponent + 1);
+                fine.digits /= 10;
+                fine.exponent += 1;
             }
         }
         let digits = coarse.digits.saturating_add(fine.digits);

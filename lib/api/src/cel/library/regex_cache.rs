@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use regex::Regex;
 use regex_syntax::ast::{Ast, RepetitionKind, RepetitionRange, parse::Parser};
 
-use crate::validation;
+use crate::{cel::EvalError, validation};
 
 /// The cache size. It is small because a compiled pattern may take megabytes.
 const MAX_PATTERNS: usize = 16;
@@ -101,7 +101,7 @@ pub struct PaidPatterns(RefCell<RecentPatterns<()>>);
 
 impl PaidPatterns {
     /// Passes the cost of compiling a pattern to `spend`, unless it has been paid.
-    pub fn charge(&self, source: &str, spend: impl Fn(usize) -> Result<(), String>) -> Result<(), String> {
+    pub fn charge(&self, source: &str, spend: impl Fn(usize) -> Result<(), EvalError>) -> Result<(), EvalError> {
         let mut paid = self.0.borrow_mut();
         if paid.get(source).is_none() {
             // An exhausted budget fails here, before any compiling.

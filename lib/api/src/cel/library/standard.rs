@@ -4,17 +4,19 @@
 
 use crate::{
     cel::{
+        EvalError,
         library::{
-            kubernetes, lists, quantity, strings,
+            cidr, ip, lists, named_format, quantity, semver, strings,
             time::{self, Time},
+            url,
         },
         syntax::operators::*,
-        value::{CallResult, Cel, NO_OVERLOAD},
+        value::{CallResult, Cel},
     },
     meta,
 };
 
-pub fn call(name: &str, args: &[Cel]) -> Result<Cel, String> {
+pub fn call(name: &str, args: &[Cel]) -> Result<Cel, EvalError> {
     for library in [
         operators,
         generic_functions,
@@ -24,13 +26,17 @@ pub fn call(name: &str, args: &[Cel]) -> Result<Cel, String> {
         lists::list_functions,
         lists::set_functions,
         quantity::call,
-        kubernetes::call,
+        semver::call,
+        ip::call,
+        cidr::call,
+        url::call,
+        named_format::call,
     ] {
         if let Some(found) = library(name, args)? {
             return Ok(found);
         }
     }
-    Err(NO_OVERLOAD.to_owned())
+    Err(EvalError::NoSuchOverload)
 }
 
 fn operators(name: &str, args: &[Cel]) -> CallResult {
@@ -42,10 +48,12 @@ fn operators(name: &str, args: &[Cel]) -> CallResult {
         (EQUALS, [lhs, rhs]) => Cel::Bool(lhs == rhs),
         (NOT_EQUALS, [lhs, rhs]) => Cel::Bool(lhs != rhs),
         (IN, [key, Cel::Map(map)]) => Cel::Bool(map.get(key).is_some()),
-        (IN, [item, list]) => Cel::Bool(lists::contains(list.items().ok_or(NO_OVERLOAD)?, item)),
+        (IN, [item, list]) => Cel::Bool(lists::contains(list.items().ok_or(EvalError::NoSuchOverload)?, item)),
         (LESS | LESS_EQUALS | GREATER | GREATER_EQUALS, [lhs, rhs]) => {
-            let has_nan = lhs.double().is_some_and(|lhs| lhs.is_nan() || rhs.double().is_some());
-            let order = lhs.compare(rhs).ok_or(if has_nan { "NaN values cannot be ordered" } else { NO_OVERLOAD })?;
+            let Some(order) = lhs.compare(rhs) else {
+                let has_nan = lhs.double().is_some_and(|lhs| lhs.is_nan() || rhs.double().is_some());
+                return Err(if has_nan { "NaN values cannot be ordered".into() } else { EvalError::NoSuchOverload });
+            };
             Cel::Bool(match name {
                 LESS => order.is_lt(),
                 LESS_EQUALS => order.is_le(),
@@ -58,8 +66,8 @@ fn operators(name: &str, args: &[Cel]) -> CallResult {
                 ADD => lhs.checked_add(*rhs),
                 SUBTRACT => lhs.checked_sub(*rhs),
                 MULTIPLY => lhs.checked_mul(*rhs),
-                DIVIDE if *rhs == 0 => return Err("division by zero".to_owned()),
-                MODULO if *rhs == 0 => return Err("modulus by zero".to_owned()),
+                DIVIDE if *rhs == 0 => return Err("division by zero".into()),
+                MODULO if *rhs == 0 => return Err("modulus by zero".into()),
                 DIVIDE => lhs.checked_div(*rhs),
                 MODULO => lhs.checked_rem(*rhs),
                 _ => return Ok(None),
@@ -101,19 +109,19 @@ fn generic_functions(name: &str, args: &[Cel]) -> CallResult {
         ("size", Cel::String(text)) => Cel::Int(text.chars().count() as i64),
         ("size", Cel::Bytes(bytes)) => Cel::Int(bytes.len() as i64),
         ("size", Cel::Map(map)) => Cel::Int(map.entries().len() as i64),
-        ("size", list) => Cel::Int(list.items().ok_or(NO_OVERLOAD)?.len() as i64),
+        ("size", list) => Cel::Int(list.items().ok_or(EvalError::NoSuchOverload)?.len() as i64),
         ("lists.range", Cel::Int(count @ 0..=lists::MAX_RANGE)) => Cel::list((0..*count).map(Cel::Int).collect()),
-        ("lists.range", Cel::Int(_)) => return Err(format!("lists.range takes 0 to {}", lists::MAX_RANGE)),
+        ("lists.range", Cel::Int(_)) => return Err(format!("lists.range takes 0 to {}", lists::MAX_RANGE).into()),
         ("optional.ofNonZeroValue", value) if value.is_zero() => Cel::NONE,
         ("optional.of" | "optional.ofNonZeroValue", value) => Cel::some(value.clone()),
         ("hasValue", Cel::Optional(value)) => Cel::Bool(value.is_some()),
         ("value", Cel::Optional(Some(value))) => Cel::clone(value),
-        ("value", Cel::Optional(None)) => return Err("optional.none() dereference".to_owned()),
+        ("value", Cel::Optional(None)) => return Err("optional.none() dereference".into()),
         ("optional.unwrap" | "unwrapOpt", list) => {
-            let items = list.items().ok_or(NO_OVERLOAD)?.iter();
+            let items = list.items().ok_or(EvalError::NoSuchOverload)?.iter();
             let unwrap = |item: &Cel| match item {
                 Cel::Optional(item) => item.as_deref().cloned().map(Ok),
-                _ => Some(Err(NO_OVERLOAD)),
+                _ => Some(Err(EvalError::NoSuchOverload)),
             };
             Cel::list(items.filter_map(unwrap).collect::<Result<_, _>>()?)
         }
@@ -124,7 +132,8 @@ fn generic_functions(name: &str, args: &[Cel]) -> CallResult {
 /// Type conversions, including identity conversions.
 fn conversions(name: &str, args: &[Cel]) -> CallResult {
     let [value] = args else { return Ok(None) };
-    let conversion_error = || format!("type conversion error: {} is not a valid {name}", value.display_string());
+    let conversion_error =
+        || EvalError::TypeConversion(format!("{} is not a valid {name}", value.display_string()).into());
     Ok(Some(match (name, value) {
         ("bool", Cel::Bool(_))
         | ("int", Cel::Int(_))
@@ -140,20 +149,20 @@ fn conversions(name: &str, args: &[Cel]) -> CallResult {
         },
         ("int", Cel::Uint(number)) => Cel::Int(i64::try_from(*number).map_err(|_| "integer overflow")?),
         ("int", Cel::Double(number)) if number.abs() < i64::MAX as f64 => Cel::Int(*number as i64),
-        ("int", Cel::Double(_)) => return Err("integer overflow".to_owned()),
+        ("int", Cel::Double(_)) => return Err("integer overflow".into()),
         ("int", Cel::String(text)) => Cel::Int(text.parse().map_err(|_| conversion_error())?),
         ("int", Cel::Time(time)) => Cel::Int(time.seconds),
         ("int", Cel::Duration(nanos)) => Cel::Int(*nanos),
         ("uint", Cel::Int(number)) => Cel::Uint(u64::try_from(*number).map_err(|_| "unsigned integer overflow")?),
         ("uint", Cel::Double(number)) if (0.0..u64::MAX as f64).contains(number) => Cel::Uint(*number as u64),
-        ("uint", Cel::Double(_)) => return Err("unsigned integer overflow".to_owned()),
+        ("uint", Cel::Double(_)) => return Err("unsigned integer overflow".into()),
         ("uint", Cel::String(text)) if text.starts_with('+') => return Err(conversion_error()),
         ("uint", Cel::String(text)) => Cel::Uint(text.parse().map_err(|_| conversion_error())?),
         ("double", Cel::String(text)) => {
             let is_in_range = |number: &f64| number.is_finite() || !text.contains(|char: char| char.is_ascii_digit());
             Cel::Double(text.parse().ok().filter(is_in_range).ok_or_else(conversion_error)?)
         }
-        ("double", number) => Cel::Double(number.double().ok_or(NO_OVERLOAD)?),
+        ("double", number) => Cel::Double(number.double().ok_or(EvalError::NoSuchOverload)?),
         ("bytes", Cel::String(text)) => Cel::Bytes(text.as_bytes().into()),
         ("string", Cel::Bytes(bytes)) => Cel::string(str::from_utf8(bytes).map_err(|_| "invalid UTF-8 in bytes")?),
         ("string", Cel::Bool(_) | Cel::Int(_) | Cel::Uint(_) | Cel::Double(_)) => Cel::string(&value.display_string()),

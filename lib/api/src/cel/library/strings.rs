@@ -4,15 +4,18 @@
 use std::sync::Arc;
 
 use crate::cel::{
+    EvalError,
     library::{formatting::formatted, regex_cache},
-    value::{CallResult, Cel, NO_OVERLOAD},
+    value::{CallResult, Cel},
 };
 
 /// Calls a string function. Indexes count characters, not bytes.
 pub fn call(name: &str, args: &[Cel]) -> CallResult {
     if let ("join", [list, extra_args @ ..]) = (name, args) {
-        let text = |item: &Cel| if let Cel::String(text) = item { Ok(Arc::clone(text)) } else { Err(NO_OVERLOAD) };
-        let parts = list.items().ok_or(NO_OVERLOAD)?.iter().map(text).collect::<Result<Vec<_>, _>>()?;
+        let text = |item: &Cel| {
+            if let Cel::String(text) = item { Ok(Arc::clone(text)) } else { Err(EvalError::NoSuchOverload) }
+        };
+        let parts = list.items().ok_or(EvalError::NoSuchOverload)?.iter().map(text).collect::<Result<Vec<_>, _>>()?;
         return match extra_args {
             [] => Ok(Some(Cel::string(&parts.concat()))),
             [Cel::String(separator)] => Ok(Some(Cel::string(&parts.join(&**separator)))),
@@ -84,9 +87,9 @@ pub fn call(name: &str, args: &[Cel]) -> CallResult {
             Cel::string(&text[checked_offset(*from)?..checked_offset(*to)?])
         }
         ("substring", [Cel::Int(from), Cel::Int(to)]) => {
-            return Err(format!("invalid substring range. start: {from}, end: {to}"));
+            return Err(format!("invalid substring range. start: {from}, end: {to}").into());
         }
-        ("format", [values]) => Cel::string(&formatted(text, values.items().ok_or(NO_OVERLOAD)?)?),
+        ("format", [values]) => Cel::string(&formatted(text, values.items().ok_or(EvalError::NoSuchOverload)?)?),
         ("jsonpatch.escapeKey", []) => Cel::string(&text.replace('~', "~0").replace('/', "~1")),
         _ => return Ok(None),
     }))

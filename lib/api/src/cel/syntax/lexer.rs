@@ -22,7 +22,8 @@ pub enum Token<'t> {
 
 /// Returns the tokens with their byte offsets, followed by [`Token::End`].
 pub fn tokenize(text: &str) -> Result<Vec<(usize, Token<'_>)>, Issue> {
-    let (mut tokens, mut rest) = (Vec::new(), text);
+    let mut tokens = Vec::new();
+    let mut rest = text;
     loop {
         rest = rest.trim_ascii_start();
         let offset = text.len() - rest.len();
@@ -85,7 +86,8 @@ fn string(prefix: &str, rest: &mut &str) -> Option<Cel> {
     if !["", "r", "b", "br"].contains(&prefix) {
         return None;
     }
-    let (is_raw, is_bytes) = (prefix.contains('r'), prefix.contains('b'));
+    let is_raw = prefix.contains('r');
+    let is_bytes = prefix.contains('b');
     let quote = ["'''", "\"\"\"", "'", "\""].into_iter().find(|quote| skip(rest, quote))?;
     let mut bytes = Vec::new();
     while !skip(rest, quote) {
@@ -111,19 +113,37 @@ fn string(prefix: &str, rest: &mut &str) -> Option<Cel> {
 
 /// Reads what follows a backslash.
 fn escape(rest: &mut &str) -> Option<char> {
-    let (first, count, radix) = match take_char(rest)? {
-        'x' | 'X' => (0, 2, 16),
-        'u' => (0, 4, 16),
-        'U' => (0, 8, 16),
-        digit @ '0'..='3' => (digit.to_digit(8)?, 2, 8),
-        char @ ('\\' | '?' | '"' | '\'' | '`') => return Some(char),
-        letter => return "\x07\x08\x0c\n\r\t\x0b".chars().nth("abfnrtv".find(letter)?),
-    };
-    char::from_u32((0..count).try_fold(first, |code, _| Some(code * radix + take_char(rest)?.to_digit(radix)?))?)
+    match take_char(rest)? {
+        'a' => Some('\x07'),
+        'b' => Some('\x08'),
+        'f' => Some('\x0c'),
+        'n' => Some('\n'),
+        'r' => Some('\r'),
+        't' => Some('\t'),
+        'v' => Some('\x0b'),
+        char @ ('\\' | '?' | '"' | '\'' | '`') => Some(char),
+        'x' | 'X' => char::from_u32(take_digits(rest, 2, 16)?),
+        'u' => char::from_u32(take_digits(rest, 4, 16)?),
+        'U' => char::from_u32(take_digits(rest, 8, 16)?),
+        // The first of three octal digits.
+        digit @ '0'..='3' => char::from_u32(digit.to_digit(8)? * 0o100 + take_digits(rest, 2, 8)?),
+        _ => None,
+    }
+}
+
+/// Reads a number of exactly `count` digits.
+fn take_digits(rest: &mut &str, count: usize, radix: u32) -> Option<u32> {
+    let mut number = 0;
+    for _ in 0..count {
+        number = number * radix + take_char(rest)?.to_digit(radix)?;
+    }
+    Some(number)
 }
 
 fn skip(rest: &mut &str, prefix: &str) -> bool {
-    rest.strip_prefix(prefix).map(|tail| *rest = tail).is_some()
+    let Some(tail) = rest.strip_prefix(prefix) else { return false };
+    *rest = tail;
+    true
 }
 
 fn take_char(rest: &mut &str) -> Option<char> {

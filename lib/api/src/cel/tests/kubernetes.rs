@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn eval(activation: &Activation, text: &str) -> Result<bool, String> {
+fn eval(activation: &Activation, text: &str) -> Result<bool, EvalError> {
     activation.eval_bool(&Program::parse(text)?)
 }
 
@@ -31,8 +31,29 @@ fn policy_variables_are_evaluated_once_and_on_demand() {
     for (text, error) in
         [("variables.?failing.hasValue()", "division by zero"), ("variables.cyclic", "variables are nested")]
     {
-        assert!(eval(&activation, text).unwrap_err().starts_with(error), "{text}");
+        assert!(eval(&activation, text).unwrap_err().to_string().starts_with(error), "{text}");
     }
+}
+
+#[test]
+fn errors_omit_the_values_of_a_secret() {
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "data": {"a": "hunter2"}});
+    let variables = [("key", "object.data[object.data.a]"), ("sum", "object.data.a + 1")];
+    let mut activation = Activation::new([("object", &secret)]);
+    activation
+        .set_policy_variables(&Arc::new(variables.map(|(name, text)| (name.to_owned(), Program::parse(text))).into()));
+    for (text, class) in [
+        ("object.data[object.data.a] == ''", "no such key"),
+        ("[1][size(object.data.a)] == 1", "index out of bounds"),
+        ("int(object.data.a) == 1", "type conversion error"),
+        ("ip(object.data.a).isLoopback()", "evaluation failed"),
+        ("variables.key == ''", "no such key"),
+        ("variables.sum == ''", "evaluation failed"),
+    ] {
+        let expected = format!("{class} (details are omitted because the input contains a Secret)");
+        assert_eq!(eval(&activation, text).unwrap_err().to_string(), expected, "{text}");
+    }
+    assert_eq!(eval(&activation, "object.data.a + 1 == ''"), Err(EvalError::NoSuchOverload));
 }
 
 #[test]
@@ -40,7 +61,7 @@ fn runtime_cost_limit_is_exact() {
     // The range costs 11, the loop 1, and each item 6.
     let run = |count: usize| eval(&Activation::new([]), &format!("lists.range({count}).all(x, x >= 0) || true"));
     assert_eq!(run(166_664), Ok(true));
-    assert_eq!(run(166_665), Err(cost::budget::COST_LIMIT_EXCEEDED.to_owned()));
+    assert_eq!(run(166_665), Err(EvalError::CostLimitExceeded));
 }
 
 #[test]
@@ -64,6 +85,9 @@ fn edge_cases_give_kubernetes_results() {
         "url('http://a/(x)%2F y').getEscapedPath() == '/%28x%29/%20y'",
         "!quantity('1000m').isInteger() && quantity('20E').isGreaterThan(quantity('9Ei'))",
         "'%.2f %s'.format([1234567.891, [2.5]]) == '1,234,567.89 [2.500000]'",
+        "'%.0f %.0f %.1f'.format([123.0, 1234.0, -123456.0]) == '123 1,234 -123,456.0'",
+        r"'\a\b\f\n\r\t\v' == '\x07\x08\x0c\x0a\x0d\x09\x0b' && '\101' == 'A'",
+        "quantity('99999999999Ki').isInteger() && !quantity('100000000000Ki').isInteger()",
         "!!true && {1: 2, 1: 3}[1] == 3 && !isSemver('1-rc', true) && int(duration('1ns')) == 1",
         r#""it\'s" == "it's" && {'a-b': 1}.`a-b` == 1 && b'\303\251' == bytes('\u00e9')"#,
     ] {

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{JsonType, StructuralSchema};
 use crate::{
-    cel::{Activation, Cel, Program, Type},
+    cel::{Activation, Cel, EvalError, Program, Type},
     json::{is_true, items, non_empty_str, str_field},
     meta::cause::{Cause, CauseReason},
     util::json_path::JsonPath,
@@ -137,7 +137,8 @@ impl Walk<'_> {
     }
 
     fn evaluate_rules(&mut self, path: &Path<'_>, node: Node<'_>, is_unchanged: bool) -> ControlFlow<()> {
-        let (selection, old) = (self.selection, node.old.filter(|old| !old.is_null()));
+        let selection = self.selection;
+        let old = node.old.filter(|old| !old.is_null());
         let is_selected = |rule: &&Rule| match rule.old_self {
             OldSelf::Required if old.is_none() => false,
             OldSelf::Unused if is_unchanged => selection == Selection::Ratcheted,
@@ -161,7 +162,7 @@ impl Walk<'_> {
         match rule.failure_message(self.activation) {
             Ok(None) => {}
             Ok(Some(message)) => self.errors.extend([rule.cause(path, node, &message)]),
-            Err(error) if is_cost_error(&error) => {
+            Err(error @ EvalError::CostLimitExceeded) => {
                 let detail =
                     format!("call cost exceeds limit for rule: {name}; no further validation rules will be run");
                 self.errors.invalid_str(path, type_name, &format!("'{error}': {detail}"));
@@ -171,10 +172,6 @@ impl Walk<'_> {
         }
         ControlFlow::Continue(())
     }
-}
-
-fn is_cost_error(error: &str) -> bool {
-    error.starts_with("operation cancelled")
 }
 
 impl Rules {
@@ -223,14 +220,14 @@ impl Rule {
     }
 
     /// Evaluates the rule. Returns `None` if it holds.
-    fn failure_message(&self, activation: &Activation) -> Result<Option<String>, String> {
-        if activation.eval_bool(self.program.as_ref().map_err(Clone::clone)?)? {
+    fn failure_message(&self, activation: &Activation) -> Result<Option<String>, EvalError> {
+        if activation.eval_bool(self.program.as_ref()?)? {
             return Ok(None);
         }
         let is_usable = |text: &str| (1..=MAX_MESSAGE_BYTES).contains(&text.len()) && !text.contains('\n');
         Ok(Some(match self.message_expression.as_ref().map(|program| activation.eval_string(program)) {
             Some(Ok(computed)) if is_usable(computed.trim()) => computed.trim().to_owned(),
-            Some(Err(error)) if is_cost_error(&error) => return Err(error),
+            Some(Err(error @ EvalError::CostLimitExceeded)) => return Err(error),
             _ if self.message.is_empty() => format!("failed rule: {}", self.text),
             _ => self.message.clone(),
         }))
@@ -256,7 +253,8 @@ impl Rule {
 
     /// Spells `fieldPath` as errors do: `a[b]` for a key of a map, and `a.b` for a property.
     fn relative_path(&self, mut schema: &StructuralSchema) -> String {
-        let (parsed, mut path) = (JsonPath::parse(&self.path), String::new());
+        let parsed = JsonPath::parse(&self.path);
+        let mut path = String::new();
         for name in parsed.as_ref().and_then(JsonPath::fields).unwrap_or_default() {
             path += &match schema.additional {
                 Some(_) => format!("[{name}]"),
