@@ -23,6 +23,4 @@ pub use config::{
 pub use manager::{EvictionManager, MIN_CHECK_INTERVAL, Plan};
 pub use pressure::{Condition, Observation, Pressure, Scope};
 pub use stats::{HostStats, Stats, capacity, default_reservations};
-pub use victim::{
-    ActivePod, EVICTED, Eviction, NODE_LOW_MESSAGE, PodUsage, has_critical_priority, is_critical, priority,
-};
+pub use victim::{ActivePod, EVICTED, Eviction, PodUsage, has_critical_priority, is_critical, priority};

@@ -6,12 +6,12 @@
 //! - `preemption`: making room for critical pods
 //! - [`allocation`] and [`resize`]: in-place resize; [`ephemeral_storage`]: disk usage and limits
 //! - [`restore`]: state after an agent restart; `state_update`: state after an action; `status_sync`: the next status
-//!   write; `pull_secrets`: registry credentials
+//!   write; `pull_secrets`: registry credentials; `start_failure`: why a container did not start
 //!
 //! The shell:
 //! - [`manager`]: one worker per pod; [`own_node`]: label and taint checks; `static_pods`: manifests on disk
-//! - `worker`: observes, plans and acts through `actions`, `references`, `certificates`, `pull`, `sandbox_check`,
-//!   `hooks`, `managed_files`, `probers` and `status_manager`
+//! - `worker`: observes, plans and acts through `actions`, `container_inputs`, `references`, `certificates`, `pull`,
+//!   `sandbox_check`, `hooks`, `managed_files`, `probers` and `status_manager`
 //! - `checkpoint` and `inputs`: state kept on disk for starting without an API server; `clock`: detects wall clock
 //!   steps; [`metrics`]: counts of pod starts
 
@@ -32,6 +32,7 @@ mod actions;
 mod certificates;
 pub(crate) mod checkpoint;
 mod clock;
+mod container_inputs;
 mod hooks;
 mod inputs;
 mod managed_files;
@@ -43,6 +44,7 @@ mod pull;
 mod pull_secrets;
 pub(crate) mod references;
 mod sandbox_check;
+mod start_failure;
 mod state_update;
 mod status_manager;
 mod status_sync;

@@ -11,8 +11,6 @@ use crate::{host::shutdown::CRITICAL_PRIORITY, pod::plan::termination::grace_per
 
 /// The status reason of an evicted pod.
 pub const EVICTED: &str = "Evicted";
-/// Begins the status message of a pod that was evicted for node pressure, and not for its own limits.
-pub const NODE_LOW_MESSAGE: &str = "The node was low on resource: ";
 
 /// A request to a pod's worker to stop the pod for good.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,11 +19,14 @@ pub struct Eviction {
     pub reason: &'static str,
     pub message: String,
     pub grace_seconds: i64,
+    /// Whether the pod gives way to the node's needs, as opposed to exceeding its own limits.
+    pub is_disruption: bool,
 }
 
 impl Eviction {
+    /// Evicts a pod that exceeds its own limits.
     pub fn immediate(message: String) -> Eviction {
-        Eviction { reason: EVICTED, message, grace_seconds: 0 }
+        Eviction { reason: EVICTED, message, grace_seconds: 0, is_disruption: false }
     }
 }
 
@@ -114,7 +115,7 @@ pub fn eviction(config: &Config, met: &MetThreshold, victim: &ActivePod) -> Evic
     let show = |amount: u64| requested.map_or_else(|| amount.to_string(), |_| quantity(Resource::Memory, amount).0);
     let (threshold, available, used) = (show(met.threshold), show(met.available), victim.used(met.signal));
     let mut message =
-        format!("{NODE_LOW_MESSAGE}{resource}. Threshold quantity: {threshold}, available: {available}. ");
+        format!("The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. ");
     if let Some(requested) = requested.filter(|requested| used > *requested) {
         let (name, used, requested) = (object::name(&*victim.pod), show(used), show(requested));
         message +=
@@ -126,7 +127,7 @@ pub fn eviction(config: &Config, met: &MetThreshold, victim: &ActivePod) -> Evic
         ..0 => own_grace_seconds,
         max => own_grace_seconds.min(max),
     };
-    Eviction { reason: EVICTED, message, grace_seconds }
+    Eviction { reason: EVICTED, message, grace_seconds, is_disruption: true }
 }
 
 pub fn priority(pod: &Pod) -> i32 {
@@ -213,6 +214,11 @@ pub(super) mod tests {
         let pods = [pod("small", 0, 0, 100), ActivePod { is_measuring: true, ..pod("large", 0, 0, 200) }];
         assert_eq!(selected(&met(Signal::PidAvailable, 300), &pods).as_deref(), Some("large"));
         assert_eq!(selected(&met(Signal::PidAvailable, 301), &pods), None);
+    }
+
+    #[test]
+    fn node_pressure_is_a_disruption() {
+        assert!(eviction(&Config::default(), &met(Signal::MemoryAvailable, 1), &pod("p", 0, 0, 1)).is_disruption);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use super::{
     Reference,
     inflight::{Progress, ProgressCounter},
     manifest::{self, ConfigFile, Content, Descriptor, Layer, MAX_INDEX_DEPTH, Manifest},
-    registry::{MAX_DOCUMENT_BYTES, NOT_TLS, Registry, RegistryError},
+    registry::{MAX_DOCUMENT_BYTES, Registry, RegistryError},
     size_limits::Budget,
     store::{TempEntry, run_blocking, short_digest},
 };
@@ -90,9 +90,7 @@ async fn pull(
         let is_also_plain = endpoints.iter().any(|other| other.host == endpoint.host && other.plain_http);
         match result {
             // The attempt without TLS has the real cause.
-            Err(ImageError::Pull { message, .. })
-                if !endpoint.plain_http && is_also_plain && message.ends_with(NOT_TLS) =>
-            {
+            Err(ImageError::NotTls { .. }) if !endpoint.plain_http && is_also_plain => {
                 hosts_without_tls.push(&endpoint.host);
             }
             Ok(_) | Err(ImageError::Store { .. }) => return result,
@@ -178,7 +176,7 @@ impl<'a> EndpointPull<'a> {
         }
         let digest = match self.registry.manifest_digest(self.reference.tag_or_digest()).await {
             Ok(digest) => digest,
-            Err(error @ (RegistryError::Throttled(_) | RegistryError::Other(_))) => {
+            Err(error @ (RegistryError::Throttled(_) | RegistryError::NotTls(_) | RegistryError::Other(_))) => {
                 return Err(self.request_failed(&error, ""));
             }
             // Not every registry supports HEAD, and only the response to a GET explains an error.
@@ -421,6 +419,7 @@ impl<'a> EndpointPull<'a> {
             RegistryError::CredentialsRequired | RegistryError::CredentialsRejected => {
                 ImageError::Unauthorized { image, message }
             }
+            RegistryError::NotTls(_) => ImageError::NotTls { image, message },
             _ if error.other_credentials_may_succeed() => ImageError::HttpStatus { image, message },
             _ => ImageError::Pull { image, message },
         }

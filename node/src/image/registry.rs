@@ -20,7 +20,6 @@ use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
 use super::{Auth, Endpoint, resolver::RegistryResolver};
-pub(super) use tls::NOT_TLS;
 
 /// Legitimate manifests and configs are kilobytes.
 pub(super) const MAX_DOCUMENT_BYTES: u64 = 4 << 20;
@@ -79,6 +78,9 @@ pub(super) enum RegistryError {
     /// Any other error status. Some registries deny access with a 400 or 500.
     #[error("{0}")]
     Status(String),
+    /// The TLS handshake failed, because the server does not use TLS.
+    #[error("{0}")]
+    NotTls(String),
     #[error("{0}")]
     Other(String),
 }
@@ -86,7 +88,7 @@ pub(super) enum RegistryError {
 impl RegistryError {
     /// Whether to try the next credentials: yes after any error status from the registry, or a denied token.
     pub fn other_credentials_may_succeed(&self) -> bool {
-        !matches!(self, RegistryError::Other(_))
+        !matches!(self, RegistryError::NotTls(_) | RegistryError::Other(_))
     }
 }
 
@@ -193,7 +195,7 @@ impl Registry {
             if let Some(authorization) = &authorization {
                 request = request.header(AUTHORIZATION, authorization.as_str());
             }
-            let response = self.send(request).await.map_err(RegistryError::Other)?;
+            let response = self.send(request).await?;
             if response.status() == StatusCode::UNAUTHORIZED && !challenged {
                 challenged = true;
                 if response.url().origin() == self.base.origin() {
@@ -261,7 +263,7 @@ impl Registry {
         }
         let host = url.host_str().unwrap_or_default();
         let failed = |detail: String| RegistryError::Other(format!("the token server {host} {detail}"));
-        let response = self.send(request).await.map_err(failed)?;
+        let response = self.send(request).await.map_err(|error| failed(error.to_string()))?;
         match response.status() {
             status if status.is_success() => {}
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Err(self.denied()),
@@ -279,13 +281,14 @@ impl Registry {
     }
 
     /// Sends a request, and repeats it after a transient error status or a dropped connection.
-    async fn send(&self, mut request: reqwest::RequestBuilder) -> Result<Response, String> {
+    async fn send(&self, mut request: reqwest::RequestBuilder) -> Result<Response, RegistryError> {
         let Timeouts { connect, response: limit, backoff, .. } = self.timeouts;
         let mut retries = 0;
         loop {
             let copy = request.try_clone();
-            let result =
-                timeout(limit, request.send()).await.map_err(|_| format!("did not respond within {limit:?}"))?;
+            let result = timeout(limit, request.send())
+                .await
+                .map_err(|_| RegistryError::Other(format!("did not respond within {limit:?}")))?;
             let pause = match &result {
                 Ok(response) if retry::is_transient(response.status()) => {
                     retry::pause(retries, backoff, retry::retry_after(response.headers(), Timestamp::now()))
@@ -294,11 +297,7 @@ impl Registry {
                 Ok(_) | Err(_) => None,
             };
             let Some((pause, copy)) = pause.zip(copy) else {
-                return result.map_err(|error| match (error.is_connect(), error.is_timeout()) {
-                    (true, true) => format!("cannot be reached: no connection in {connect:?}"),
-                    (true, false) => format!("cannot be reached: {}", root_cause(&error)),
-                    (false, _) => root_cause(&error),
-                });
+                return result.map_err(|error| send_error(&error, connect));
             };
             drop(result);
             tokio::time::sleep(pause).await;
@@ -554,10 +553,23 @@ async fn read(mut response: Response, limit: u64) -> (Vec<u8>, Result<(), String
     (bytes, Ok(()))
 }
 
-/// Returns the innermost cause; outer errors only say that the request failed.
+fn send_error(error: &reqwest::Error, connect_timeout: Duration) -> RegistryError {
+    let message = match (error.is_connect(), error.is_timeout()) {
+        (true, true) => format!("cannot be reached: no connection in {connect_timeout:?}"),
+        (true, false) => format!("cannot be reached: {}", root_cause(error)),
+        (false, _) => root_cause(error),
+    };
+    if tls::is_not_tls(&innermost_text(error)) { RegistryError::NotTls(message) } else { RegistryError::Other(message) }
+}
+
 fn root_cause(error: &reqwest::Error) -> String {
+    tls::explain(innermost_text(error))
+}
+
+/// Returns the innermost cause; outer errors only say that the request failed.
+fn innermost_text(error: &reqwest::Error) -> String {
     let innermost = std::iter::successors(std::error::Error::source(error), |e| e.source()).last();
-    tls::explain(innermost.map_or_else(|| error.to_string(), ToString::to_string))
+    innermost.map_or_else(|| error.to_string(), ToString::to_string)
 }
 
 /// Truncates untrusted text and strips control characters.

@@ -101,6 +101,9 @@ pub enum ImageError {
     /// An endpoint returned another error status. Some report a private image as missing.
     #[error("pull image \"{image}\": {message}")]
     HttpStatus { image: String, message: String },
+    /// An HTTPS endpoint does not use TLS. Only one attempt fails with this: the whole pull reports `Pull`.
+    #[error("pull image \"{image}\": {message}")]
+    NotTls { image: String, message: String },
     /// No endpoint delivered a usable image, for reasons other than access.
     #[error("pull image \"{image}\": {message}")]
     Pull { image: String, message: String },
@@ -134,6 +137,7 @@ impl ImageError {
         match self {
             ImageError::Unauthorized { message, .. }
             | ImageError::HttpStatus { message, .. }
+            | ImageError::NotTls { message, .. }
             | ImageError::Pull { message, .. } => message.clone(),
             ImageError::Corrupt { blob, expected, got, .. } => {
                 format!("layer {blob} is corrupt: expected {expected}, got {got}")

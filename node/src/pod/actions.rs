@@ -13,14 +13,16 @@ use tokio::{
 use utils::with_causes;
 
 use super::{
+    container_inputs::container_inputs,
     ephemeral_storage::{self, StoragePaths, Usage},
     hooks::{ContainerGone, HookTarget},
     managed_files,
     pull::{self, ImageRequest},
     references,
     resize::{ContainerResize, PodResize, memory_conflict},
-    spec::{self, ContainerInputs},
-    state_update::{ObservedContainer, StartFailure},
+    spec,
+    start_failure::{ContainerConfigError, StartFailure},
+    state_update::ObservedContainer,
     status_sync::WriteResult,
 };
 use crate::{
@@ -29,12 +31,9 @@ use crate::{
     image::{Image, ImageError},
     logs::{self, symlinks},
     plugins::csi,
-    podenv::env::{self, Sources},
+    podenv::env::Sources,
     runtime::{self, ContainerId, ContainerState, RunState, SandboxSpec},
-    util::{
-        keyed_mutex::with_permit,
-        pod_object::{containers, is_static},
-    },
+    util::{keyed_mutex::with_permit, pod_object::containers},
     volumes::{self, PreparedVolumes, VolumeError},
 };
 
@@ -284,24 +283,18 @@ pub async fn post_start(context: Arc<Context>, target: HookTarget, gone: Contain
 fn start_outcome(context: &Context, pod: &Pod, id: ContainerId, result: Result<(), StartFailure>) -> Outcome {
     let user = context.runtime.user(&id);
     let ContainerId { name: container, attempt, .. } = id;
-    let event = |note| context.events.pod(pod, Some(&container), note);
-    match &result {
-        Ok(()) | Err(StartFailure::NoSandbox | StartFailure::NoImage) => {}
-        Err(StartFailure::Retry { message, .. } | StartFailure::StartError(message)) => {
-            if attempt == 0 {
-                context.start_metrics.record_container_error(pod);
-            }
-            event(EventNote::warning("Failed", format!("Error: {message}")));
+    if let Err(failure) = &result {
+        if attempt == 0 && failure.is_container_error() {
+            context.start_metrics.record_container_error(pod);
         }
-        Err(StartFailure::Hook(message)) => {
-            event(EventNote::warning("FailedPostStartHook", format!("PostStartHook failed: {message}")));
+        if let Some(note) = failure.event() {
+            context.events.pod(pod, Some(&container), note);
         }
     }
     Outcome::Started { container, attempt, result, user }
 }
 
 async fn launch(context: &Context, start: &StartParams) -> Result<(), StartFailure> {
-    let config_error = |message: String| StartFailure::Retry { reason: "CreateContainerConfigError", message };
     let name = &start.container.name;
     let id = |attempt| ContainerId { pod_uid: uid(&start.pod).to_owned(), name: name.clone(), attempt };
     if let Some(previous) = start.previous {
@@ -314,134 +307,25 @@ async fn launch(context: &Context, start: &StartParams) -> Result<(), StartFailu
     // Containers share `MAX_PARALLEL_LAUNCHES` locks, assigned by their position in the spec.
     let launch_key = format!("{}/{}", uid(&start.pod), position.unwrap_or(0) % MAX_PARALLEL_LAUNCHES);
     let launch_guard = context.permits.launches.acquire(&launch_key).await;
-    let inputs = container_inputs(context, start).await.map_err(config_error)?;
-    let spec =
-        spec::container(&start.pod, &start.container, inputs).map_err(|error| config_error(error.to_string()))?;
+    let inputs = container_inputs(context, start).await?;
+    let spec = spec::container(&start.pod, &start.container, inputs).map_err(ContainerConfigError::Spec)?;
     let permit = context.permits.container_starts.acquire().await;
     let created = context.runtime.create_container(&spec).await;
     drop((spec, launch_guard));
-    let id = created.map_err(classify_create_error)?;
+    let id = created.map_err(StartFailure::from_create)?;
     let event = |reason, message| context.events.pod(&start.pod, Some(name), EventNote::normal(reason, message));
     event("Created", format!("Container created: {name}"));
-    let (paths, pod, task_id) = (context.paths.clone(), Arc::clone(&start.pod), id.clone());
+    let paths = context.paths.clone();
+    let pod = Arc::clone(&start.pod);
+    let task_id = id.clone();
     let linked = blocking(move || symlinks::link(&paths, &pod, &task_id).map_err(|error| error.to_string())).await;
     if let Err(error) = linked {
         tracing::warn!(container = %id, %error, "failed to create the container log symlink");
     }
-    context.runtime.start(&id).await.map_err(|error| match error {
-        runtime::Error::NoSandbox { .. } => StartFailure::NoSandbox,
-        runtime::Error::Shim { message, .. } => StartFailure::StartError(message),
-        error => StartFailure::StartError(with_causes(&error)),
-    })?;
+    context.runtime.start(&id).await.map_err(StartFailure::from_start)?;
     drop(permit);
     event("Started", format!("Container started: {name}"));
     Ok(())
-}
-
-/// Classifies a create error. Spec errors are retried. Errors from the pod's shim process, such as a missing command,
-/// count as a failed run; otherwise they would never count toward a Job's `backoffLimit`.
-fn classify_create_error(error: runtime::Error) -> StartFailure {
-    match error {
-        runtime::Error::NoSandbox { .. } => StartFailure::NoSandbox,
-        runtime::Error::NoImage(_) => StartFailure::NoImage,
-        runtime::Error::Invalid { message, .. } => {
-            StartFailure::Retry { reason: "CreateContainerConfigError", message }
-        }
-        runtime::Error::Shim { message, .. } => StartFailure::StartError(message),
-        error @ (runtime::Error::Io { .. }
-        | runtime::Error::Image(_)
-        | runtime::Error::Command { .. }
-        | runtime::Error::Timeout { .. }) => {
-            StartFailure::Retry { reason: "CreateContainerError", message: with_causes(&error) }
-        }
-    }
-}
-
-/// Environment, mounts and files of a container.
-async fn container_inputs(context: &Context, start: &StartParams) -> Result<ContainerInputs, String> {
-    let mut credentials = references::CachedCredentials::default();
-    let (maps, secrets) = env::references(&start.container);
-    // A static pod may be what makes the API server reachable, so it starts without Services if it has to.
-    let services = references::services(&context.services, &start.cached_sources).await;
-    let services = services.or_else(|| is_static(&start.pod).then(Vec::new));
-    let services = services.ok_or("cannot set service variables: no API server has listed the Services yet")?;
-    // Nothing to fetch is the common case, and then no request is made.
-    let mut sources = if maps.is_empty() && secrets.is_empty() {
-        Sources { services, node: context.node.clone(), ..Sources::default() }
-    } else {
-        let mut single_container_pod = (*start.pod).clone();
-        if let Some(spec) = &mut single_container_pod.spec {
-            spec.volumes = None;
-            spec.init_containers = None;
-            spec.containers = vec![start.container.clone()];
-        }
-        match references::sources(
-            &context.client,
-            &single_container_pod,
-            services.clone(),
-            context.node.clone(),
-            &mut credentials,
-        )
-        .await
-        {
-            Ok(sources) => sources,
-            Err(error) => {
-                tracing::debug!(pod = uid(&start.pod), %error, "failed to fetch ConfigMaps or Secrets; using the last known ones");
-                Sources { services, ..(*start.cached_sources).clone() }
-            }
-        }
-    };
-    if env::file_key_refs(&start.container).next().is_some() {
-        let (prepared, container) = (start.prepared.clone(), start.container.clone());
-        sources.env_files = blocking(move || Ok(volumes::read_env_files(&prepared, &container))).await?;
-    }
-    let mut devices = context.devices.allocate_for_container(&start.pod, &start.container).await?;
-    let block_devices = volumes::devices(&start.prepared, &start.container).map_err(|error| error.to_string())?;
-    devices.edits.device_nodes.extend(block_devices);
-    let ips: Vec<String> = start.ips.iter().map(ToString::to_string).collect();
-    let env = env::environment(&start.pod, &start.container, &sources, &ips).map_err(|error| error.to_string())?;
-    let paths = context.paths.clone();
-    let name = &start.container.name;
-    let log_path = paths.container_log(&start.pod, name, start.attempt).map_err(|error| error.to_string())?;
-    let message_path =
-        paths.termination_log(uid(&start.pod), name, start.attempt).map_err(|error| error.to_string())?;
-    // Only the current and the previous attempt appear in the status, so the termination message of the one before them
-    // is removed below.
-    let outdated_message_path =
-        start.attempt.checked_sub(2).and_then(|n| paths.termination_log(uid(&start.pod), name, n).ok());
-    let dir = paths.pod(uid(&start.pod)).map_err(|error| error.to_string())?;
-    let (pod, container, prepared) = (Arc::clone(&start.pod), start.container.clone(), start.prepared.clone());
-    let (dns, log, environment) = (context.dns.clone(), log_path.clone(), env.clone());
-    let mounts = blocking(move || {
-        let io_error = |error: io::Error| format!("prepare the container's files: {error}");
-        crate::shim::log::make_directory(&log).map_err(io_error)?;
-        if let Err(error) = logs::prune_attempts(&log) {
-            tracing::debug!(log = %log.display(), %error, "failed to remove old container logs");
-        }
-        // From the third attempt on, pruning has removed a log and left its symlink dangling.
-        if outdated_message_path.is_some() {
-            symlinks::remove_dangling(&paths);
-        }
-        let mut mounts = volumes::mounts(&dir, &prepared, &container, &environment).map_err(|e| e.to_string())?;
-        mounts.extend(symlinks::extra_mounts(&paths, &mounts));
-        mounts.extend(managed_files::etc_mounts(&dir, &pod, &container, &ips, &dns).map_err(io_error)?);
-        mounts.extend(managed_files::termination_log(&container, message_path).map_err(io_error)?);
-        // That termination message is already in the status or obsolete.
-        let _ = outdated_message_path.map(std::fs::remove_file);
-        Ok(mounts)
-    })
-    .await?;
-    let (image, node_memory, paths) = (start.image.clone(), context.node_memory_bytes, context.paths.clone());
-    Ok(ContainerInputs {
-        attempt: start.attempt,
-        image,
-        env,
-        mounts,
-        devices,
-        log_path,
-        node_memory_bytes: node_memory,
-        paths,
-    })
 }
 
 pub async fn pre_stop(context: Arc<Context>, target: HookTarget, timeout: Duration) -> Outcome {
@@ -604,31 +488,6 @@ mod tests {
             let got = last_lines(&path).await.expect("read");
             assert_eq!((got.lines().count(), got.len()), (want_lines, want_bytes), "{lines} lines of {}", text.len());
             assert!(!got.contains('\u{fffd}'));
-        }
-    }
-
-    #[test]
-    fn classifies_create_errors() {
-        let text = |s: &str| s.to_owned();
-        let retry = |reason, message| StartFailure::Retry { reason, message };
-        let table = [
-            (
-                runtime::Error::Shim {
-                    operation: "create",
-                    subject: text("u/c-0"),
-                    message: text("exec: \"x\": nowhere"),
-                },
-                StartFailure::StartError(text("exec: \"x\": nowhere")),
-            ),
-            (
-                runtime::Error::Invalid { subject: text("u/c-0"), message: text("no user") },
-                retry("CreateContainerConfigError", text("no user")),
-            ),
-            (runtime::Error::NoImage(text("i")), StartFailure::NoImage),
-            (runtime::Error::NoSandbox { uid: text("u") }, StartFailure::NoSandbox),
-        ];
-        for (error, expected) in table {
-            assert_eq!(classify_create_error(error), expected);
         }
     }
 }

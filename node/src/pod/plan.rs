@@ -219,13 +219,18 @@ fn reject_or_evict(pod: &Pod, state: &PodState, plan: &mut Plan) -> Option<Termi
     let find_rejection =
         || admission::rejection(pod, &state.sysctls, state.security_modules).or_else(|| state.rejection.clone());
     let rejection = if state.sandbox == Step::Done { None } else { find_rejection() };
+    let is_disruption = rejection.is_none() && state.eviction.as_ref().is_some_and(|eviction| eviction.is_disruption);
     let (reason, message) = match (rejection, &state.eviction) {
         (Some(rejection), _) => rejection,
         (None, Some(eviction)) => (eviction.reason, eviction.message.clone()),
         (None, None) => return None,
     };
-    let terminal =
-        TerminalStatus { phase: Phase::Failed, reason: Some(reason.to_owned()), message: Some(message.clone()) };
+    let terminal = TerminalStatus {
+        phase: Phase::Failed,
+        reason: Some(reason.to_owned()),
+        message: Some(message.clone()),
+        is_disruption,
+    };
     plan.actions.push(Action::RecordEvent { container: None, note: EventNote::warning(reason, message) });
     Some(terminal)
 }
@@ -246,6 +251,7 @@ fn terminal_state(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) 
                 phase: Phase::Failed,
                 reason: Some(reason.to_owned()),
                 message: Some(message.to_owned()),
+                is_disruption: false,
             });
         }
         plan.wake_at(deadline);
@@ -258,7 +264,7 @@ fn terminal_state(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) 
         let view = state.view(pod_container.name());
         view.exit().filter(|exit| !view.replacing && !view.restarts(pod, **pod_container, exit)).cloned()
     };
-    let failed = TerminalStatus { phase: Phase::Failed, reason: None, message: None };
+    let failed = TerminalStatus { phase: Phase::Failed, reason: None, message: None, is_disruption: false };
     let init_failed =
         all_containers.iter().filter(|m| m.role == Role::Init).filter_map(|m| final_exit(&m)).any(|e| e.code != 0);
     if init_failed {

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The status reason of a preempted pod.
-pub const PREEMPTING: &str = "Preempting";
+const PREEMPTING: &str = "Preempting";
 
 /// Returns the pods to stop so that `pod` fits. There are none if it is not critical, or if stopping pods cannot help.
 ///
@@ -49,7 +49,7 @@ pub fn victims<'a>(pod: &Pod, capacity: &NodeCapacity, admitted: impl Iterator<I
 /// A victim gets its whole grace period.
 pub fn eviction(victim: &Pod) -> Eviction {
     let message = "Preempted in order to admit critical pod".to_owned();
-    Eviction { reason: PREEMPTING, message, grace_seconds: grace_period(victim).as_secs() }
+    Eviction { reason: PREEMPTING, message, grace_seconds: grace_period(victim).as_secs(), is_disruption: true }
 }
 
 struct Candidate<'a> {

@@ -11,7 +11,7 @@ use super::{
         ContainerRunState, ContainerView, Exit, ImageStep, Phase, PodState, ProbeView, STATUS_UNKNOWN, Step,
         TerminalStatus,
     },
-    status::{CRASH_LOOP_BACK_OFF, ID_SCHEME},
+    status::{CRASH_LOOP_BACK_OFF, DISRUPTION_TARGET, ID_SCHEME, TERMINATION_BY_KUBELET},
 };
 use crate::runtime::{self, ContainerState, RunState};
 
@@ -35,8 +35,15 @@ pub fn restore_state(pod: &Pod, started_from: Option<&Pod>, runtime_pod: &Runtim
         Some("Failed") => Some(Phase::Failed),
         _ => None,
     };
-    pod_state.terminal =
-        phase.map(|phase| TerminalStatus { phase, reason: status.reason.clone(), message: status.message.clone() });
+    let is_disruption = status.conditions.iter().flatten().any(|condition| {
+        condition.type_ == DISRUPTION_TARGET && condition.reason.as_deref() == Some(TERMINATION_BY_KUBELET)
+    });
+    pod_state.terminal = phase.map(|phase| TerminalStatus {
+        phase,
+        reason: status.reason.clone(),
+        message: status.message.clone(),
+        is_disruption,
+    });
     let host_network = pod.spec.as_ref().and_then(|s| s.host_network).unwrap_or(false);
     // A sandbox without an IP was never attached to the network, and is re-created.
     let has_usable_sandbox = runtime_pod.is_sandbox_alive && (host_network || !pod_state.ips.is_empty());
@@ -255,6 +262,17 @@ mod tests {
 
     fn exit(code: i32) -> runtime::Exit {
         runtime::Exit { code, signal: None, oom_killed: code == 137, started_at: None, finished_at: second(9) }
+    }
+
+    #[test]
+    fn restores_only_the_nodes_own_disruption() {
+        for (reason, expected) in [("TerminationByKubelet", true), ("EvictionByEvictionAPI", false)] {
+            let mut pod = pod(running_status(0), "Failed");
+            let conditions = json!([{"type": "DisruptionTarget", "status": "True", "reason": reason}]);
+            pod.status.as_mut().expect("a status").conditions = serde_json::from_value(conditions).expect("conditions");
+            let pod_state = restore_state(&pod, None, &RuntimePod::default(), second(10));
+            assert_eq!(pod_state.terminal.map(|terminal| terminal.is_disruption), Some(expected), "{reason}");
+        }
     }
 
     #[test]

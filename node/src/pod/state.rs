@@ -382,6 +382,8 @@ pub struct TerminalStatus {
     pub phase: Phase,
     pub reason: Option<String>,
     pub message: Option<String>,
+    /// Whether the pod gets the `DisruptionTarget` condition.
+    pub is_disruption: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -682,7 +684,7 @@ mod tests {
         let now = Timestamp::UNIX_EPOCH;
         let terminating =
             PodState { desired: DesiredState::Stop { since: now, grace_seconds: 5 }, ..PodState::default() };
-        let failed = TerminalStatus { phase: Phase::Failed, reason: None, message: None };
+        let failed = TerminalStatus { phase: Phase::Failed, reason: None, message: None, is_disruption: false };
         let terminal = PodState { terminal: Some(failed), ..PodState::default() };
         for (policy, mut state, reason, signal, attempt) in [
             ("Always", PodState::default(), "ContainerStatusUnknown", None, 1),

@@ -13,6 +13,7 @@ use super::{
     resize::{self, PodResize},
     restore::exit_from_runtime,
     spec::same_resources,
+    start_failure::StartFailure,
     state::{Backoff, ContainerRunState, Exit, Failure, ImageStep, KillRequest, PodState, Step, StopStage},
     status::ERR_IMAGE_PULL,
 };
@@ -34,20 +35,6 @@ const START_ERROR_EXIT_CODE: i32 = 128;
 pub struct ObservedContainer {
     pub state: ContainerState,
     pub message: Option<String>,
-}
-
-#[derive(Debug, PartialEq)]
-pub enum StartFailure {
-    /// Nothing was started; `reason` is what the waiting state shows.
-    Retry { reason: &'static str, message: String },
-    /// The command could not be started: the container counts as ended with code 128.
-    StartError(String),
-    /// It runs, but its post-start hook failed.
-    Hook(String),
-    /// The sandbox is gone.
-    NoSandbox,
-    /// The image is gone.
-    NoImage,
 }
 
 impl PodState {
@@ -131,7 +118,8 @@ impl PodState {
         }
         match result {
             Ok(()) => view.start = Step::Done,
-            Err(StartFailure::Retry { reason, message }) => view.start.fail(reason, message, now),
+            Err(StartFailure::Config(error)) => view.start.fail("CreateContainerConfigError", error.to_string(), now),
+            Err(StartFailure::Create(message)) => view.start.fail("CreateContainerError", message, now),
             Err(StartFailure::StartError(message)) => {
                 view.start = Step::Done;
                 view.run_state = ContainerRunState::Exited(Exit {
@@ -292,6 +280,7 @@ fn waiting_reason(error: &ImageError) -> &'static str {
         ImageError::NeverPull(_) => "ErrImageNeverPull",
         ImageError::Unauthorized { .. }
         | ImageError::HttpStatus { .. }
+        | ImageError::NotTls { .. }
         | ImageError::Pull { .. }
         | ImageError::Corrupt { .. }
         | ImageError::Unpack { .. }
@@ -333,7 +322,7 @@ mod tests {
             (1, Ok(()), "waiting"),
             (0, Err(StartFailure::Hook(message())), "running, to be killed"),
             (0, Err(StartFailure::StartError(message())), "StartError 128"),
-            (0, Err(StartFailure::Retry { reason: "CreateContainerError", message: message() }), "backing off"),
+            (0, Err(StartFailure::Create(message())), "backing off"),
             (0, Err(StartFailure::NoImage), "waiting"),
             (0, Err(StartFailure::NoSandbox), "waiting"),
         ] {

@@ -2,6 +2,8 @@
 
 mod conditions;
 
+pub(super) use conditions::{DISRUPTION_TARGET, TERMINATION_BY_KUBELET};
+
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{

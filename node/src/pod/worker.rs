@@ -39,8 +39,8 @@ use super::{
     restore::{RuntimePod, restore_state},
     sandbox_check,
     spec::stop_signal,
+    start_failure::StartFailure,
     state::{ContainerRunState, DesiredState, ImageStep, PodState, Step},
-    state_update::StartFailure,
     status_manager,
     status_sync::StatusSync,
 };
@@ -366,7 +366,7 @@ impl Worker {
                 }
             }
             Outcome::Started { container, attempt, result, user } => {
-                let is_sandbox_lost = result == Err(StartFailure::NoSandbox);
+                let is_sandbox_lost = matches!(result, Err(StartFailure::NoSandbox));
                 let id = ContainerId { attempt, ..self.id(&container) };
                 if self.update_containers(|state| state.apply_start(&id, result, now)) {
                     self.state.view_mut(&container).user = user;

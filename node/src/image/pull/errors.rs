@@ -20,7 +20,7 @@ pub(crate) fn combine_errors(mut errors: Vec<ImageError>) -> ImageError {
         Some(ImageError::Corrupt { image, .. } | ImageError::Unpack { image, .. }) if try_next_credentials => {
             ImageError::HttpStatus { image, message }
         }
-        Some(ImageError::Pull { image, .. }) => ImageError::Pull { image, message },
+        Some(ImageError::Pull { image, .. } | ImageError::NotTls { image, .. }) => ImageError::Pull { image, message },
         Some(other) => other,
         None => ImageError::Pull { image: String::new(), message: "no endpoint was tried".to_owned() },
     }
@@ -35,7 +35,7 @@ fn rank(error: &ImageError) -> u8 {
         ImageError::Unauthorized { .. } => 1,
         ImageError::Corrupt { .. } | ImageError::Unpack { .. } => 2,
         ImageError::HttpStatus { .. } => 3,
-        ImageError::Pull { .. } => 4,
+        ImageError::Pull { .. } | ImageError::NotTls { .. } => 4,
     }
 }
 

@@ -11,8 +11,7 @@ use tls_verify::{CaBundle, Verifier};
 use crate::image::Tls;
 
 /// Why a TLS handshake with a plain HTTP server fails.
-pub(in crate::image) const NOT_TLS: &str =
-    "the registry does not use TLS; configure an http:// endpoint in registries.yaml";
+const NOT_TLS: &str = "the registry does not use TLS; configure an http:// endpoint in registries.yaml";
 
 /// Reads the files that `tls` names. A host without CA certificates is no error: plain HTTP and `ca_file` need none.
 pub(super) fn client_config(tls: &Tls) -> Result<ClientConfig, String> {
@@ -42,9 +41,14 @@ pub(super) fn client_config(tls: &Tls) -> Result<ClientConfig, String> {
     Ok(config)
 }
 
+/// Whether rustls' text says that the server responded with something other than TLS.
+pub(super) fn is_not_tls(reason: &str) -> bool {
+    reason.contains("InvalidContentType")
+}
+
 /// Replaces rustls' text for the handshake failures that a user can repair.
 pub(super) fn explain(reason: String) -> String {
-    if reason.contains("InvalidContentType") {
+    if is_not_tls(&reason) {
         NOT_TLS.to_owned()
     } else if !reason.contains("UnknownIssuer") {
         reason

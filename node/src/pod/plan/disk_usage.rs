@@ -68,7 +68,7 @@ mod tests {
         let due = || running(Some(100));
         let act = |action| Plan { actions: vec![action], ..Plan::default() };
         let reschedule = |second: Option<i64>| act(Action::ScheduleMeasurement(second.map(at)));
-        let terminal = Some(TerminalStatus { phase: Phase::Failed, reason: None, message: None });
+        let terminal = Some(TerminalStatus { phase: Phase::Failed, reason: None, message: None, is_disruption: false });
         let desired = DesiredState::Stop { since: at(0), grace_seconds: 600 };
         for (case, pod, state, expected) in [
             ("no limit", &unlimited, running(None), Plan::default()),

@@ -626,6 +626,7 @@ fn evicted_pod_gets_two_seconds() {
     assert_eq!(sim.exits("a", 137).plan(), ["teardown"]);
     let terminal = sim.state.terminal.clone().expect("a terminal state");
     assert_eq!((terminal.reason.as_deref(), terminal.message.as_deref()), (Some("Evicted"), Some("too much")));
+    assert!(!terminal.is_disruption);
 
     // A long grace period does not delay eviction.
     let mut sim = Scenario::new(json!({"containers": [{"name": "a", "image": "x"}]}));
@@ -641,10 +642,12 @@ fn soft_eviction_grants_its_grace_period() {
     let mut sim = Scenario::new(json!({"containers": [{"name": "a", "image": "x"}]}));
     sim.plan();
     sim.image("a").ready().plan();
-    sim.runs("a").state.eviction = Some(Eviction { reason: EVICTED, message: "too much".into(), grace_seconds: 7 });
+    sim.runs("a").state.eviction =
+        Some(Eviction { reason: EVICTED, message: "too much".into(), grace_seconds: 7, is_disruption: true });
     assert_eq!(sim.plan(), ["event Evicted", "finish Failed", "event Killing", "term a"]);
     assert_eq!((sim.at(6).plan(), sim.wake()), (Vec::new(), Some(7)));
     assert_eq!(sim.at(7).plan(), ["kill a"]);
+    assert!(sim.state.terminal.as_ref().is_some_and(|terminal| terminal.is_disruption));
 }
 
 #[test]

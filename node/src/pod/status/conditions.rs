@@ -6,16 +6,16 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 
-use crate::{
-    eviction::NODE_LOW_MESSAGE,
-    pod::{
-        allocation::{DEFERRED, RESIZE_PENDING, resize_pending_condition},
-        containers::{PodContainer, Role},
-        preemption::PREEMPTING,
-        resize::{RESIZE_ERROR_REASON, RESIZE_IN_PROGRESS, is_in_progress},
-        state::{ContainerRunState, Phase, PodState, RESTART_ALL, Step, init_done, ready},
-    },
+use crate::pod::{
+    allocation::{DEFERRED, RESIZE_PENDING, resize_pending_condition},
+    containers::{PodContainer, Role},
+    resize::{RESIZE_ERROR_REASON, RESIZE_IN_PROGRESS, is_in_progress},
+    state::{ContainerRunState, Phase, PodState, RESTART_ALL, Step, init_done, ready},
 };
+
+pub const DISRUPTION_TARGET: &str = "DisruptionTarget";
+/// The condition's reason for a pod that the node has evicted or preempted.
+pub const TERMINATION_BY_KUBELET: &str = "TerminationByKubelet";
 
 /// A condition before its times are filled in.
 struct DraftCondition {
@@ -124,17 +124,12 @@ fn drafts(pod: &Pod, pod_state: &PodState, all_containers: &[PodContainer<'_>], 
             is_true.then(|| "a container exited with a code that matches a RestartAllContainers rule".to_owned());
         DraftCondition { kind: "AllContainersRestarting", is_true, reason, message }
     });
-    // `DisruptionTarget` is derived from the status, which survives an agent restart. A pod evicted for
-    // exceeding its own limits does not get the condition.
-    let failure = pod_state.terminal.as_ref().filter(|_| phase == Phase::Failed);
-    let is_preempted = failure.is_some_and(|it| it.reason.as_deref() == Some(PREEMPTING));
-    let disruption =
-        failure.and_then(|it| it.message.as_ref()).filter(|it| is_preempted || it.starts_with(NODE_LOW_MESSAGE));
-    let disruption = disruption.map(|message| DraftCondition {
-        kind: "DisruptionTarget",
+    let disrupted = pod_state.terminal.as_ref().filter(|terminal| phase == Phase::Failed && terminal.is_disruption);
+    let disruption = disrupted.map(|terminal| DraftCondition {
+        kind: DISRUPTION_TARGET,
         is_true: true,
-        reason: Some("TerminationByKubelet"),
-        message: Some(message.clone()),
+        reason: Some(TERMINATION_BY_KUBELET),
+        message: terminal.message.clone(),
     });
     let has_sandbox = pod_state.sandbox == Step::Done && pod_state.teardown != Step::Done;
     let init_message = format!("containers with incomplete status: [{}]", uninitialized.join(" "));

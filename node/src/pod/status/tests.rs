@@ -2,13 +2,10 @@ use k8s_openapi::api::core::v1::PodCondition;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{
-    eviction::NODE_LOW_MESSAGE,
-    pod::{
-        allocation::{DEFERRED, RESIZE_PENDING},
-        resize::RESIZE_ERROR_REASON,
-        state::{Backoff, Failure, RESTART_ALL, TerminalStatus},
-    },
+use crate::pod::{
+    allocation::{DEFERRED, RESIZE_PENDING},
+    resize::RESIZE_ERROR_REASON,
+    state::{Backoff, Failure, RESTART_ALL, TerminalStatus},
 };
 
 /// `n` seconds after 2026-01-01T00:00:00Z.
@@ -248,7 +245,8 @@ fn derives_terminal_phase() {
     let pod = pod(
         json!({"containers": [{"name": "a", "image": "x"}, {"name": "b", "image": "x"}], "restartPolicy": "Never"}),
     );
-    let terminal = |phase| Some(TerminalStatus { phase, reason: Some("Why".into()), message: None });
+    let terminal =
+        |phase| Some(TerminalStatus { phase, reason: Some("Why".into()), message: None, is_disruption: false });
     let stop = DesiredState::Stop { since: second(0), grace_seconds: 30 };
     // (a, b, terminal, desired, phase, reason of Ready)
     let table = [
@@ -273,7 +271,7 @@ fn derives_terminal_phase() {
 fn terminal_phase_waits_for_claim_release() {
     let claims = json!([{"name": "gpu", "resourceClaimName": "gpu"}]);
     let pod = pod(json!({"containers": [{"name": "c", "image": "x"}], "resourceClaims": claims}));
-    let terminal = Some(TerminalStatus { phase: Phase::Succeeded, reason: None, message: None });
+    let terminal = Some(TerminalStatus { phase: Phase::Succeeded, reason: None, message: None, is_disruption: false });
     let mut pod_state = PodState { terminal, ..pod_state() };
     pod_state.containers.insert("c".into(), exited(0));
     for (teardown, before, expected) in [
@@ -324,14 +322,12 @@ fn termination_messages_share_twelve_kibibytes() {
 #[test]
 fn only_node_pressure_makes_a_disruption_target() {
     let pod = pod(json!({"containers": [{"name": "c", "image": "x"}]}));
-    let node_low = format!("{NODE_LOW_MESSAGE}memory. ");
-    for (message, view, expected) in [
-        (node_low.as_str(), exited(137), true),
-        (node_low.as_str(), running(), false),
-        ("Container c exceeded its local ephemeral storage limit", exited(137), false),
-    ] {
-        let (reason, message) = (Some("Evicted".to_owned()), Some(message.to_owned()));
-        let terminal = Some(TerminalStatus { phase: Phase::Failed, reason, message });
+    for (is_disruption, view, expected) in
+        [(true, exited(137), true), (true, running(), false), (false, exited(137), false)]
+    {
+        let reason = Some("Evicted".to_owned());
+        let message = Some("why".to_owned());
+        let terminal = Some(TerminalStatus { phase: Phase::Failed, reason, message, is_disruption });
         let state = PodState { terminal, containers: [("c".to_owned(), view)].into(), ..pod_state() };
         let found = conditions(&status_json(&pod, &state, 9));
         assert_eq!(found.iter().any(|it| it == "DisruptionTarget=True:TerminationByKubelet"), expected, "{found:?}");
