@@ -47,7 +47,8 @@ pub fn decide(snapshot: &Snapshot, pod: &PodInfo, cursor: &mut Cursor) -> Decisi
     let inter_pod = InterPodState::for_pod(pod, snapshot).with_preferences(pod, snapshot);
     let nominated = pod.node.as_deref().and_then(|node| snapshot.slot_of(node));
     let mut feasible: Vec<Candidate> = Vec::new();
-    let (mut reasons, mut requeue_on) = (BTreeMap::new(), RequeueOn::NodeChange);
+    let mut reasons = BTreeMap::new();
+    let mut requeue_on = RequeueOn::NodeChange;
     for slot in Cursor(nominated.unwrap_or(cursor.0)).slots_from_here(slots.len()) {
         let node = &slots[slot];
         let Some(facts) = &node.facts else { continue };
@@ -61,7 +62,9 @@ pub fn decide(snapshot: &Snapshot, pod: &PodInfo, cursor: &mut Cursor) -> Decisi
             }
             Err(rejection) => {
                 requeue_on = requeue_on.max(rejection.requeue_on);
-                *reasons.entry(rejection.message).or_default() += 1;
+                for message in std::iter::once(rejection.message).chain(rejection.further_messages) {
+                    *reasons.entry(message).or_default() += 1;
+                }
             }
         }
     }
@@ -79,14 +82,7 @@ fn unschedulable_message(node_count: usize, reasons: BTreeMap<Cow<str>, usize>) 
     if node_count == 0 {
         return "no nodes available to schedule pods".to_owned();
     }
-    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    for (reason, count) in reasons {
-        // One rejection may list several insufficient resources, which are counted separately.
-        for part in reason.split(", ") {
-            *counts.entry(part.to_owned()).or_default() += count;
-        }
-    }
-    let mut parts: Vec<String> = counts.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
+    let mut parts: Vec<String> = reasons.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
     parts.sort();
     format!("0/{node_count} nodes are available: {}.", parts.join(", "))
 }

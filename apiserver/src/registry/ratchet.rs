@@ -36,7 +36,7 @@ pub fn waive(change: &Change<'_>, causes: &mut Vec<Cause>) {
         *causes = change.kind.validate_from_template(&change.new);
     } else if is_pod_status_from_node(change) {
         // In a new sandbox, as after a reboot, init containers run again whatever the restart policy.
-        causes.retain(|cause| !pod::is_restart_error(cause));
+        pod::waive_restart_errors(causes, &change.new, &change.old);
     }
 }
 

@@ -327,24 +327,25 @@ pub fn failure_reason(error: &reqwest::Error) -> String {
     text.split(" (os error").next().unwrap_or_default().to_owned()
 }
 
-const OTHER_CLUSTER: &str = "another cluster is at this address now";
-
 /// Whether the server's certificate was signed by another cluster's CA.
 fn is_other_cluster(error: &reqwest::Error) -> bool {
-    certificate_error(error).and_then(certificate_hint) == Some(OTHER_CLUSTER)
+    certificate_error(error).is_some_and(is_from_other_ca)
+}
+
+fn is_from_other_ca(error: &CertificateError) -> bool {
+    matches!(error, CertificateError::BadSignature | CertificateError::UnknownIssuer)
 }
 
 /// Explains the certificate errors that an operator can fix.
 fn certificate_hint(error: &CertificateError) -> Option<&'static str> {
     use CertificateError::{
-        BadSignature, Expired, ExpiredContext, NotValidForName, NotValidForNameContext, NotValidYet,
-        NotValidYetContext, UnknownIssuer,
+        Expired, ExpiredContext, NotValidForName, NotValidForNameContext, NotValidYet, NotValidYetContext,
     };
     match error {
         NotValidForName | NotValidForNameContext { .. } => {
             Some("its certificate is not valid for this name or address: add it with --tls-san on that server")
         }
-        BadSignature | UnknownIssuer => Some(OTHER_CLUSTER),
+        _ if is_from_other_ca(error) => Some("another cluster is at this address now"),
         Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. } => {
             Some("its certificate is not valid now: it has expired, or one of the two machines' clocks is wrong")
         }

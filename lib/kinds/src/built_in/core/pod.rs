@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::{
     json::{int, items, str_field},
+    pod::is_terminal_phase,
     util::hollow,
     validation::field::{Errors, Path},
 };
@@ -21,7 +22,7 @@ pub(crate) use prepare::qos_class;
 
 pub use prepare::admit;
 pub use projected::TOKEN_TTL_RANGE;
-pub use status::{drop_stale_ips, is_restart_error};
+pub use status::{drop_stale_ips, waive_restart_errors};
 
 mod affinity;
 mod annotations;
@@ -153,7 +154,7 @@ impl Strategy for Pods {
         let spec = object.get("spec").unwrap_or(&Value::Null);
         let phase = object.get("status").map(|status| str_field(status, "phase")).unwrap_or_default();
         // An unscheduled or finished pod has nothing to stop.
-        if str_field(spec, "nodeName").is_empty() || matches!(phase, "Succeeded" | "Failed") {
+        if str_field(spec, "nodeName").is_empty() || is_terminal_phase(phase) {
             return 0;
         }
         let seconds = requested.or_else(|| int(spec, "terminationGracePeriodSeconds")).unwrap_or_default();

@@ -62,18 +62,18 @@ pub fn drop_stale_ips(pod: &mut Value) {
     }
 }
 
-/// Whether an error says that a terminated container has started again.
-pub fn is_restart_error(cause: &Cause) -> bool {
-    cause.message.ends_with(NO_RESTART)
+/// Removes the errors about terminated containers that have started again.
+pub fn waive_restart_errors(causes: &mut Vec<Cause>, new: &Value, old: &Value) {
+    let mut waived = Errors::new();
+    validate_restarts(&mut waived, new, old);
+    causes.retain(|cause| !waived.causes.contains(cause));
 }
 
 /// Validates what the schema rules do not.
 pub fn validate(errors: &mut Errors, new: &Value, old: &Value) {
     validate_nomination(errors, new, old);
     errors.immutable(&STATUS.child("qosClass"), get(&new["status"], "qosClass"), get(&old["status"], "qosClass"));
-    for (statuses, containers) in CONTAINER_LISTS {
-        validate_restarts(errors, new, old, statuses, containers);
-    }
+    validate_restarts(errors, new, old);
     let status = member(new, "status");
     for (index, condition) in items(status, "conditions").iter().enumerate() {
         let name = str_field(condition, "type");
@@ -216,10 +216,17 @@ fn validate_user(errors: &mut Errors, path: &Path<'_>, user: &Value, spec: &Valu
 }
 
 /// A terminated container stays terminated, unless its restart policy or rules restart it.
-fn validate_restarts(errors: &mut Errors, new: &Value, old: &Value, statuses: &str, list: &str) {
+fn validate_restarts(errors: &mut Errors, new: &Value, old: &Value) {
+    for (statuses, list) in CONTAINER_LISTS {
+        validate_restarts_in(errors, new, old, statuses, list);
+    }
+}
+
+fn validate_restarts_in(errors: &mut Errors, new: &Value, old: &Value, statuses: &str, list: &str) {
     let exit_code =
         |status: &Value| get(member(status, "state"), "terminated").map(|state| int(state, "exitCode").unwrap_or(0));
-    let (spec, previous) = (&old["spec"], items(&old["status"], statuses));
+    let spec = &old["spec"];
+    let previous = items(&old["status"], statuses);
     let all_containers = items(spec, "containers").iter().chain(items(spec, "initContainers"));
     let mut rules = all_containers.flat_map(|container| items(container, "restartPolicyRules"));
     if previous.iter().all(|status| exit_code(status).is_none())
@@ -258,6 +265,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn waives_only_restart_errors() {
+        let spec = json!({"restartPolicy": "Never", "containers": [{"name": "c"}]});
+        let pod = |state: Value, qos_class: &str| {
+            let statuses = json!([{"name": "c", "state": state}]);
+            json!({"spec": spec, "status": {"qosClass": qos_class, "containerStatuses": statuses}})
+        };
+        let old = pod(json!({"terminated": {"exitCode": 1}}), "BestEffort");
+        let new = pod(json!({"running": {}}), "Burstable");
+        let mut errors = Errors::new();
+        validate(&mut errors, &new, &old);
+        let fields = |errors: &Errors| errors.causes.iter().map(|cause| cause.field.clone()).collect::<Vec<_>>();
+        assert_eq!(fields(&errors), ["status.qosClass", "status.containerStatuses[0].state"]);
+        waive_restart_errors(&mut errors.causes, &new, &old);
+        assert_eq!(fields(&errors), ["status.qosClass"]);
+    }
 
     #[test]
     fn only_unbound_pods_can_be_nominated() {
