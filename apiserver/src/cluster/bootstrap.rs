@@ -10,7 +10,7 @@ use std::{
 
 use api::{
     net::{cidr::Cidr, ingress_class, ip_family::Dual},
-    well_known::SERVERS_ANNOTATION,
+    well_known::{SERVERS_ANNOTATION, SERVICE_NAME_LABEL, SKIP_MIRROR_LABEL},
 };
 use bytes::Bytes;
 use futures_util::future::{try_join_all, try_join3};
@@ -315,7 +315,7 @@ fn service(cluster: &ClusterState, advertised: AdvertisedAddress) -> Value {
 fn endpoints(addresses: &[IpAddr], port: u16) -> Value {
     let addresses: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip.to_string()})).collect();
     json!({
-        "metadata": {"name": "kubernetes", "labels": {"endpointslice.kubernetes.io/skip-mirror": "true"}},
+        "metadata": {"name": "kubernetes", "labels": {SKIP_MIRROR_LABEL: "true"}},
         "subsets": [{
             "addresses": addresses,
             "ports": [{"name": "https", "port": port, "protocol": "TCP"}],
@@ -327,7 +327,7 @@ fn endpoint_slice(addresses: &[IpAddr], port: u16) -> Value {
     let endpoint = |ip: &IpAddr| json!({"addresses": [ip.to_string()], "conditions": {"ready": true}});
     let endpoints: Vec<Value> = addresses.iter().map(endpoint).collect();
     json!({
-        "metadata": {"name": "kubernetes", "labels": {"kubernetes.io/service-name": "kubernetes"}},
+        "metadata": {"name": "kubernetes", "labels": {SERVICE_NAME_LABEL: "kubernetes"}},
         "addressType": if addresses.iter().all(IpAddr::is_ipv4) { "IPv4" } else { "IPv6" },
         "endpoints": endpoints,
         "ports": [{"name": "https", "port": port, "protocol": "TCP"}],

@@ -3,7 +3,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::{meta, well_known::LEGACY_TOKEN_TYPE};
+use api::{
+    meta,
+    well_known::{LEGACY_TOKEN_TYPE, TRUST_VERSION_ANNOTATION},
+};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use kinds::{
     catalog::core,
@@ -22,8 +25,6 @@ use crate::{
     write::{Payload, Write, WriteOp},
 };
 
-/// On the `kube-system` Namespace, which nodes watch anyway. It only tells them when to ask a server for the state.
-const VERSION_ANNOTATION: &str = "minik8s.io/trust-version";
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// All servers make the same updates at once, so a conflict is common and its retry finds nothing left to do.
@@ -53,8 +54,10 @@ async fn reconcile(app: &App) -> Result<(), Status> {
     if pki.state.version != 0 {
         app.lifecycle.wait_until_ready().await;
         let version = pki.state.version.to_string();
-        update(app, "namespaces", "", "kube-system", &|it| meta::set_annotation(it, VERSION_ANNOTATION, &version))
-            .await?;
+        update(app, "namespaces", "", "kube-system", &|it| {
+            meta::set_annotation(it, TRUST_VERSION_ANNOTATION, &version)
+        })
+        .await?;
         if pki.state.authorities.is_some() {
             update_ca_bundles(app, &pki).await?;
         }

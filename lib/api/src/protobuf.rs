@@ -358,7 +358,6 @@ fn time(ty: &Type, bytes: &[u8]) -> Result<Value, wire::Error> {
     Ok(Value::from(schema::write_time(ty, time)))
 }
 
-/// As Go prints it: `1h2m3.5s`, `1.5ms`.
 fn duration(bytes: &[u8]) -> Result<Value, wire::Error> {
     let mut nanos = 0;
     let mut reader = Reader::new(bytes);
@@ -367,29 +366,7 @@ fn duration(bytes: &[u8]) -> Result<Value, wire::Error> {
             nanos = wire.varint()? as i64;
         }
     }
-    let sign = if nanos < 0 { "-" } else { "" };
-    let nanos = nanos.unsigned_abs();
-    let fraction = |unit: u64, name: &str| {
-        let text = format!("{}.{:0width$}", nanos / unit, nanos % unit, width = unit.ilog10() as usize);
-        format!("{sign}{}{name}", text.trim_end_matches('0').trim_end_matches('.'))
-    };
-    Ok(Value::from(match nanos {
-        0 => "0s".to_owned(),
-        1..1_000 => format!("{sign}{nanos}ns"),
-        1_000..1_000_000 => fraction(1_000, "µs"),
-        1_000_000..1_000_000_000 => fraction(1_000_000, "ms"),
-        _ => {
-            let (seconds, rest) = (nanos / 1_000_000_000, nanos % 1_000_000_000);
-            let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
-            let text = format!("{}.{rest:09}", seconds % 60);
-            let text = text.trim_end_matches('0').trim_end_matches('.');
-            match (hours, minutes) {
-                (0, 0) => format!("{sign}{text}s"),
-                (0, _) => format!("{sign}{minutes}m{text}s"),
-                _ => format!("{sign}{hours}h{minutes}m{text}s"),
-            }
-        }
-    }))
+    Ok(Value::from(crate::meta::time::format_duration(nanos)))
 }
 
 fn int_or_string(bytes: &[u8]) -> Result<Value, wire::Error> {

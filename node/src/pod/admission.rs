@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use api::scheduling::{host_port::HostPort, node_affinity, pod_requests::Amounts, taint};
+use api::{
+    scheduling::{host_port::HostPort, node_affinity, pod_requests::Amounts, taint},
+    well_known::OS_LABEL,
+};
 use client::object;
 use k8s_openapi::{
     api::core::v1::{Node, Pod, PodSpec},
@@ -174,7 +177,7 @@ fn check_os_label(pod: &Pod) -> Option<PodRejection> {
     if has_started(pod) {
         return None;
     }
-    let os = pod.metadata.labels.as_ref()?.get("kubernetes.io/os").filter(|os| *os != "linux")?;
+    let os = pod.metadata.labels.as_ref()?.get(OS_LABEL).filter(|os| *os != "linux")?;
     Some((
         "PodOSSelectorNodeLabelDoesNotMatch",
         format!("its kubernetes.io/os label is {os:?}, but the node runs Linux"),

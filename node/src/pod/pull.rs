@@ -199,18 +199,9 @@ pub async fn volumes(
     Ok(())
 }
 
-/// Formats a duration like Go: `850ms`, `1.204s`, `2m3.5s`.
+/// Formats whole milliseconds like Go: `850ms`, `1.204s`, `2m3.5s`.
 fn format_duration(time: Duration) -> String {
-    let millis = time.as_millis();
-    let fraction = |millis: u128| {
-        let text = format!("{}.{:03}", millis / 1000, millis % 1000);
-        text.trim_end_matches('0').trim_end_matches('.').to_owned()
-    };
-    match millis {
-        ..1000 => format!("{millis}ms"),
-        1000..60_000 => format!("{}s", fraction(millis)),
-        _ => format!("{}m{}s", millis / 60_000, fraction(millis % 60_000)),
-    }
+    api::meta::time::format_duration(i64::try_from(time.as_millis() * 1_000_000).unwrap_or(i64::MAX))
 }
 
 /// Returns the progress event of a slow pull.
@@ -270,7 +261,7 @@ mod tests {
     #[test]
     fn formats_progress_events() {
         for (millis, expected) in
-            [(0, "0ms"), (850, "850ms"), (1200, "1.2s"), (3000, "3s"), (59_999, "59.999s"), (123_500, "2m3.5s")]
+            [(0, "0s"), (850, "850ms"), (1200, "1.2s"), (3000, "3s"), (59_999, "59.999s"), (123_500, "2m3.5s")]
         {
             assert_eq!(format_duration(Duration::from_millis(millis)), expected);
         }

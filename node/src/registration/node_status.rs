@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use api::{meta::quantity, well_known::PREVIOUS_UID_ANNOTATION};
+use api::{
+    conditions,
+    meta::quantity,
+    well_known::{HOSTNAME_LABEL, PREVIOUS_UID_ANNOTATION},
+};
 use client::{Cache, Client, Heartbeat, Patch};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -117,7 +121,7 @@ impl NodeProperties {
             labels.insert(format!("{prefix}/os"), "linux".to_owned());
             labels.insert(format!("{prefix}/arch"), arch.to_owned());
         }
-        labels.insert("kubernetes.io/hostname".to_owned(), name.to_owned());
+        labels.insert(HOSTNAME_LABEL.to_owned(), name.to_owned());
         labels.extend(extra_labels.iter().map(|(key, value)| (key.clone(), value.clone())));
         let release = read("/etc/os-release");
         let pretty = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
@@ -159,16 +163,15 @@ pub fn status(
     now: Timestamp,
 ) -> NodeStatus {
     let condition = |kind: &str, is_true: bool, reason: &str, message: String| {
-        let status = if is_true { "True" } else { "False" };
-        let old = previous.conditions.iter().flatten().find(|c| c.type_ == kind && c.status == status);
-        NodeCondition {
+        let new = NodeCondition {
             type_: kind.to_owned(),
-            status: status.to_owned(),
+            status: conditions::status(is_true).to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message),
             last_heartbeat_time: Some(Time(now)),
-            last_transition_time: old.and_then(|c| c.last_transition_time.clone()).or(Some(Time(now))),
-        }
+            last_transition_time: Some(Time(now)),
+        };
+        conditions::keep_transition_time(new, previous.conditions.iter().flatten())
     };
     let pressure_conditions = Condition::ALL.map(|kind| {
         let is_true = pressure.has(kind);

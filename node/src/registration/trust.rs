@@ -1,13 +1,13 @@
 //! The cluster's revocations and CA rotations, as a node follows them.
 
-use api::cluster_api::{TrustUpdate, paths};
+use api::{
+    cluster_api::{TrustUpdate, paths},
+    well_known::TRUST_VERSION_ANNOTATION,
+};
 use client::{Cache, Client, RequestContent};
 use k8s_openapi::api::core::v1::Namespace;
 
 use crate::Error;
-
-/// On the `kube-system` Namespace. Users may be able to edit it, so it only says when to ask a server.
-const VERSION_ANNOTATION: &str = "minik8s.io/trust-version";
 
 /// Reports what the node has applied, and returns what it should. The server counts a match as a confirmation.
 pub async fn exchange(client: &Client, applied: &TrustUpdate) -> Result<TrustUpdate, Error> {
@@ -21,7 +21,8 @@ pub async fn next_announcement(namespaces: &Cache<Namespace>, seen: Option<&str>
     namespaces.synced().await;
     loop {
         let namespace = namespaces.get("", "kube-system");
-        let announced = namespace.and_then(|it| it.metadata.annotations.as_ref()?.get(VERSION_ANNOTATION).cloned());
+        let announced =
+            namespace.and_then(|it| it.metadata.annotations.as_ref()?.get(TRUST_VERSION_ANNOTATION).cloned());
         if announced.as_deref() != seen {
             return announced;
         }

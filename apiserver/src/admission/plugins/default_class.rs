@@ -2,7 +2,11 @@
 
 use std::cmp::Reverse;
 
-use api::{meta, net::ingress_class, well_known};
+use api::{
+    meta,
+    net::ingress_class::{self, LEGACY_CLASS_ANNOTATION},
+    well_known::{self, STORAGE_CLASS_ANNOTATION},
+};
 use kinds::{catalog::built_in, status::Status};
 use serde_json::Value;
 
@@ -30,7 +34,7 @@ const KINDS_WITH_CLASS: [KindWithClass; 2] = [
         group: "",
         kind: "PersistentVolumeClaim",
         field: "storageClassName",
-        legacy_annotation: "volume.beta.kubernetes.io/storage-class",
+        legacy_annotation: STORAGE_CLASS_ANNOTATION,
         classes: ("storage.k8s.io", "storageclasses"),
         default_annotation: well_known::DEFAULT_STORAGE_CLASS_ANNOTATION,
     },
@@ -39,7 +43,7 @@ const KINDS_WITH_CLASS: [KindWithClass; 2] = [
         group: "networking.k8s.io",
         kind: "Ingress",
         field: "ingressClassName",
-        legacy_annotation: "kubernetes.io/ingress.class",
+        legacy_annotation: LEGACY_CLASS_ANNOTATION,
         classes: ("networking.k8s.io", "ingressclasses"),
         default_annotation: ingress_class::IS_DEFAULT_CLASS_ANNOTATION,
     },

@@ -10,6 +10,7 @@ use api::{
         ingress_class,
     },
     resource::AsApiResource,
+    well_known::DEFAULT_CERTIFICATE_ANNOTATION,
 };
 use kinds::{catalog::built_in, status::Status};
 use serde_json::Value;
@@ -22,8 +23,6 @@ use crate::{
 /// Annotations of an Ingress that name a Secret of its own namespace, as `NAME` or `NAMESPACE/NAME`.
 const SECRET_ANNOTATIONS: [&str; 2] =
     ["nginx.ingress.kubernetes.io/auth-secret", "nginx.ingress.kubernetes.io/auth-tls-secret"];
-/// On an IngressClass, as `NAMESPACE/NAME`.
-const DEFAULT_CERTIFICATE_ANNOTATION: &str = "minik8s.io/default-certificate";
 
 /// Whether an Ingress or IngressClass of the built-in controller names the Secret. Every node then needs it.
 pub fn is_ingress_secret(storage: &Storage, secret: &ReferencedObject) -> Result<bool, Status> {

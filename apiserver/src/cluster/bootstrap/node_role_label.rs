@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{meta, patch::PatchKind};
+use api::{meta, patch::PatchKind, well_known::CONTROL_PLANE_LABEL};
 use kinds::{
     catalog::core,
     status::{Reason, Status},
@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The value matches k3s.
-const ROLE: (&str, &str) = ("node-role.kubernetes.io/control-plane", "true");
+const ROLE: (&str, &str) = (CONTROL_PLANE_LABEL, "true");
 
 /// Adds the role label whenever the Node lacks it, until shutdown.
 pub async fn maintain_role_label(app: Arc<App>, name: String) {

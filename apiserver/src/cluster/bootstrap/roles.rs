@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::{json::items, meta};
+use api::{json::items, meta, well_known::BOOTSTRAPPING_LABEL};
 use kinds::status::Status;
 use serde_json::{Value, json};
 use store::{Compare, Op, Txn};
@@ -158,7 +158,7 @@ fn push(role: &mut Value, rule: Value) {
 }
 
 fn metadata(name: &str) -> Value {
-    json!({"name": name, "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"}, "annotations": {AUTO_UPDATE_ANNOTATION: "true"}})
+    json!({"name": name, "labels": {BOOTSTRAPPING_LABEL: "rbac-defaults"}, "annotations": {AUTO_UPDATE_ANNOTATION: "true"}})
 }
 
 /// Builds a role from a `role NAME MARKS...` line of the table. `NAMESPACE/NAME` gives a Role, a bare name a

@@ -94,6 +94,34 @@ pub fn duration(text: &str) -> Option<i64> {
     i64::try_from(sign * sum).ok()
 }
 
+/// Formats nanoseconds as Go does: `1h2m3.5s`, `1.5ms`.
+pub fn format_duration(nanos: i64) -> String {
+    let sign = if nanos < 0 { "-" } else { "" };
+    let nanos = nanos.unsigned_abs();
+    let fraction = |unit: u64, name: &str| {
+        let text = format!("{}.{:0width$}", nanos / unit, nanos % unit, width = unit.ilog10() as usize);
+        format!("{sign}{}{name}", text.trim_end_matches('0').trim_end_matches('.'))
+    };
+    match nanos {
+        0 => "0s".to_owned(),
+        1..1_000 => format!("{sign}{nanos}ns"),
+        1_000..1_000_000 => fraction(1_000, "µs"),
+        1_000_000..1_000_000_000 => fraction(1_000_000, "ms"),
+        _ => {
+            let seconds = nanos / 1_000_000_000;
+            let hours = seconds / 3600;
+            let minutes = seconds / 60 % 60;
+            let text = format!("{}.{:09}", seconds % 60, nanos % 1_000_000_000);
+            let text = text.trim_end_matches('0').trim_end_matches('.');
+            match (hours, minutes) {
+                (0, 0) => format!("{sign}{text}s"),
+                (0, _) => format!("{sign}{minutes}m{text}s"),
+                _ => format!("{sign}{hours}h{minutes}m{text}s"),
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
