@@ -3,19 +3,23 @@
 mod record;
 mod upgrade;
 
-use std::path::PathBuf;
+use std::{fs, path::PathBuf};
 
 use anyhow::Result;
 use clap::Parser;
+use record::Release;
 
 #[derive(Parser)]
 enum Command {
-    /// Record a release's data directory, snapshots and command line for `make test`.
+    /// Record a release's stored data, installed files, command line and messages for `make test`.
     Record {
         /// The release's binary.
         binary: PathBuf,
         /// The directory to write: e2e/testdata/releases/COMMIT.
         directory: PathBuf,
+        /// Write only messages.json, and keep the directory's other files.
+        #[arg(long)]
+        only_messages: bool,
     },
     /// Upgrade a running cluster of three servers and two nodes, one process at a time.
     Upgrade {
@@ -30,7 +34,11 @@ enum Command {
 
 fn main() -> Result<()> {
     match Command::parse() {
-        Command::Record { binary, directory } => record::run(&binary.canonicalize()?, &directory),
+        Command::Record { binary, directory, only_messages } => {
+            fs::create_dir_all(&directory)?;
+            let release = Release::new(&binary, &directory)?;
+            if only_messages { record::messages::record(&release) } else { record::run(&release) }
+        }
         Command::Upgrade { from, to } => upgrade::run(from.canonicalize()?, to.canonicalize()?),
     }
 }

@@ -1,12 +1,25 @@
-//! Records a release: a small data directory, its snapshots, every object in it, and the command line.
+//! Records a release: a small data directory, its snapshots, every object in it, and the command line. The child
+//! modules record the rest.
 
-use std::{fs, path::Path};
+mod backup;
+mod installation;
+pub mod messages;
+mod rotated_ca;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context, Result};
 use e2e::{
     Cluster,
-    compat::{COMMAND_LINE, DATA_DIR_ARCHIVE, ENCRYPTED_SNAPSHOT, OBJECTS, PASSPHRASE_FILE, SNAPSHOT, cli, objects},
-    host::sh,
+    compat::{
+        COMMAND_LINE, DATA_DIR_ARCHIVE, ENCRYPTED_SNAPSHOT, OBJECTS, PASSPHRASE_FILE, SNAPSHOT,
+        cli::{self, Entry},
+        objects::{self, Objects},
+        shell,
+    },
     wait::seconds,
 };
 use serde_json::Value;
@@ -19,42 +32,98 @@ const MANIFESTS: &str = include_str!("objects.yaml");
 /// snapshots must still open.
 const PASSPHRASE: &str = "\u{feff}correct horse battery\n";
 
-pub fn run(binary: &Path, directory: &Path) -> Result<()> {
-    fs::create_dir_all(directory)?;
-    let directory = directory.canonicalize()?;
-    let entries = cli::describe(binary, "")?;
-    let lines = entries.iter().map(|entry| Ok(serde_json::to_string(entry)? + "\n"));
-    fs::write(directory.join(COMMAND_LINE), lines.collect::<Result<String>>()?)?;
+/// The release that is being recorded.
+pub struct Release {
+    binary: PathBuf,
+    /// Where its recording goes.
+    directory: PathBuf,
+    command_line: Vec<Entry>,
+}
 
-    let mut cluster = Cluster::start_binary("record", &[], binary.to_owned())?;
-    populate(&mut cluster)?;
-    // Controllers have finished when two lists in a row are equal.
-    let mut previous = objects::Objects::new();
-    let stored = cluster.wait("stable set of objects", seconds(300), || {
-        let mut current = objects::list_all(&cluster)?;
+impl Release {
+    pub fn new(binary: &Path, directory: &Path) -> Result<Release> {
+        let binary = binary.canonicalize().with_context(|| format!("find {}", binary.display()))?;
+        let command_line = cli::describe(&binary, "")?;
+        Ok(Release { binary, directory: directory.canonicalize()?, command_line })
+    }
+
+    fn has_command(&self, command: &str) -> bool {
+        self.command_line.iter().any(|entry| entry.command == command)
+    }
+
+    fn start_cluster(&self, name: &str) -> Result<Cluster> {
+        Cluster::start_binary(name, &[], self.binary.clone())
+    }
+
+    /// The path of a file of the recording.
+    fn file(&self, name: &str) -> String {
+        self.directory.join(name).display().to_string()
+    }
+
+    /// Packs files of the cluster's directory, named by arguments of tar, into an archive of the recording.
+    fn pack(&self, cluster: &Cluster, archive: &str, members: &str) -> Result<()> {
+        shell::run(cluster, &format!("tar --sparse --numeric-owner -czf {} {members}", self.file(archive))).map(drop)
+    }
+}
+
+pub fn run(release: &Release) -> Result<()> {
+    let lines = release.command_line.iter().map(|entry| Ok(serde_json::to_string(entry)? + "\n"));
+    fs::write(release.file(COMMAND_LINE), lines.collect::<Result<String>>()?)?;
+    println!("recorded {} commands and flags", release.command_line.len());
+
+    let mut cluster = release.start_cluster("record")?;
+    record_store(release, &mut cluster)?;
+    if release.has_command("backup create") {
+        cluster.start_server()?;
+        backup::record(release, &mut cluster)?;
+    }
+    drop(cluster);
+    if release.has_command("certificate rotate-ca") {
+        rotated_ca::record(release)?;
+    }
+    if release.has_command("install") {
+        installation::record(release)?;
+    }
+    messages::record(release)
+}
+
+/// Records the objects, the snapshots and the data directory. Leaves the server stopped.
+fn record_store(release: &Release, cluster: &mut Cluster) -> Result<()> {
+    populate(cluster)?;
+    let stored = stable_objects(cluster)?;
+    fs::write(cluster.path("objects.json"), serde_json::to_vec(&stored)?)?;
+    fs::write(release.file(PASSPHRASE_FILE), PASSPHRASE)?;
+    shell::run(
+        cluster,
+        &format!(
+            "rm -f {encrypted}
+             $MINIK8S snapshot save --data-dir m snapshot; gzip -9n <snapshot >{plain}
+             $MINIK8S snapshot save --data-dir m --passphrase-file {passphrase} {encrypted}
+             gzip -9n <objects.json >{objects}",
+            plain = release.file(SNAPSHOT),
+            encrypted = release.file(ENCRYPTED_SNAPSHOT),
+            passphrase = release.file(PASSPHRASE_FILE),
+            objects = release.file(OBJECTS),
+        ),
+    )?;
+    // Kill the server instead of stopping it, so that the last writes are only in the store's write-ahead log.
+    cluster.kill_server()?;
+    release.pack(cluster, DATA_DIR_ARCHIVE, "-C m .")?;
+    println!("recorded {} objects", stored.values().flatten().count());
+    Ok(())
+}
+
+/// Lists all objects once the controllers have finished, which is when two lists in a row are equal.
+fn stable_objects(cluster: &Cluster) -> Result<Objects> {
+    let mut previous = Objects::new();
+    cluster.wait("stable set of objects", seconds(300), || {
+        let mut current = objects::list_all(cluster)?;
         // Leave Leases out of the comparison, because servers renew them all the time.
         let leases = current.remove_entry("/apis/coordination.k8s.io/v1/leases");
         let is_stable = std::mem::replace(&mut previous, current.clone()) == current;
         current.extend(leases);
         Ok(is_stable.then_some(current))
-    })?;
-    fs::write(cluster.path("objects.json"), serde_json::to_vec(&stored)?)?;
-    fs::write(directory.join(PASSPHRASE_FILE), PASSPHRASE)?;
-
-    let (scratch, output_dir) = (cluster.dir.path().display().to_string(), directory.display());
-    // `m` is the server's data directory.
-    let save = format!("{} snapshot save --data-dir {scratch}/m", binary.display());
-    cluster.server_host.sh(&format!(
-        "set -e; cd {output_dir}; rm -f {ENCRYPTED_SNAPSHOT}
-         {save} {scratch}/snapshot; gzip -9n <{scratch}/snapshot >{SNAPSHOT}
-         {save} --passphrase-file {PASSPHRASE_FILE} {ENCRYPTED_SNAPSHOT}
-         gzip -9n <{scratch}/objects.json >{OBJECTS}"
-    ))?;
-    // Kill the server instead of stopping it, so that the last writes are only in the store's write-ahead log.
-    cluster.kill_server()?;
-    sh(&format!("tar --sparse --numeric-owner -C {scratch}/m -czf {output_dir}/{DATA_DIR_ARCHIVE} ."))?;
-    println!("recorded {} objects and {} commands and flags", stored.values().flatten().count(), entries.len());
-    Ok(())
+    })
 }
 
 /// Creates each object whose kind the release serves. Then adds a restart, a key rotation, an update and deletions, so

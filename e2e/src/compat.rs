@@ -1,10 +1,13 @@
 //! What earlier releases stored and accepted, recorded in `e2e/testdata/releases/COMMIT/`.
 //!
-//! `e2e/compat` records a release and `e2e/tests/compat.rs` checks the current binary against the records. The keys and
+//! `e2e/compat` records a release and `e2e/tests/compat` checks the current binary against the records. The keys and
 //! tokens in them belong to throwaway test clusters.
 
 pub mod cli;
+pub mod machine;
 pub mod objects;
+pub mod shell;
+pub mod volume;
 
 /// The data directory of a server that was killed.
 pub const DATA_DIR_ARCHIVE: &str = "data-dir.tar.gz";
@@ -17,3 +20,23 @@ pub const PASSPHRASE_FILE: &str = "passphrase.txt";
 pub const OBJECTS: &str = "objects.json.gz";
 /// One line per command and per flag: see [`cli::Entry`].
 pub const COMMAND_LINE: &str = "cli.jsonl";
+/// The JSON responses of the routes below `/minik8s/v1`, by `METHOD PATH response`, with a placeholder for each secret.
+pub const MESSAGES: &str = "messages.json";
+
+/// For releases with `minik8s backup`. It holds the directory `backup`, with:
+///
+/// - `repository`: two backups of the server in [`DATA_DIR_ARCHIVE`] and a [`volume`], under [`PASSPHRASE_FILE`]
+/// - `ls.json`: the output of `backup ls -o json`
+/// - `objects.json`, `files.txt`: the [`objects::Objects`] and the [`volume::list_files`] of the later backup
+pub const BACKUP_ARCHIVE: &str = "backup.tar.gz";
+
+/// For releases with `minik8s certificate`. It holds `m`, the data directory of a server that was killed after a CA
+/// rotation and a revocation, and the directory `credentials`, with:
+///
+/// - `old/ca.crt`, `old/token`, `old/server-token`: the server's files before the rotation
+/// - `new/ca.crt`, `new/token`, `new/server-token`: the same afterwards
+/// - `old/user.pem`, `new/user.pem`, `new/revoked.pem`: administrators' certificates and keys, which do not expire
+pub const ROTATED_CA_ARCHIVE: &str = "rotated-ca.tar.gz";
+
+/// For releases with `minik8s install`: the files that it wrote below `/etc` for a server, by their full paths.
+pub const INSTALLATION_ARCHIVE: &str = "installation.tar.gz";

@@ -1,4 +1,8 @@
-//! Checks that the stored data and command lines of earlier releases still work.
+//! Checks that the stored data, installed files and command lines of earlier releases still work.
+
+mod backup;
+mod installation;
+mod rotated_ca;
 
 use std::{
     fs::{self, File},
@@ -20,7 +24,13 @@ use e2e::{
 use flate2::read::GzDecoder;
 
 /// Releases are named by their commit, oldest first. See docs/operate/upgrades.md.
-const RELEASES: [&str; 2] = ["b9790e8", "85c084ea"];
+const RELEASES: [&str; 3] = ["b9790e8", "85c084ea", "00840f52"];
+
+/// The releases that have a feature, given the first one. A test fails if one of them lacks its recording.
+fn releases_since(first: &str) -> &'static [&'static str] {
+    let index = RELEASES.iter().position(|release| *release == first).expect("a recorded release");
+    &RELEASES[index..]
+}
 
 fn directory(release: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/releases").join(release)
@@ -109,7 +119,8 @@ fn check_entry(host: &Host, entry: &Entry, current: &[Entry]) -> Result<()> {
         Some(default) if entry.takes_value => format!("{flag}={default}"),
         _ => flag.clone(),
     }));
-    args.push("--help".to_owned());
+    // Twice, because a flag whose values may start with a dash takes the first as its value.
+    args.extend(["--help", "--help"].map(str::to_owned));
     let output = run(host, &args)?;
     let error = String::from_utf8_lossy(&output.stderr);
     let lacks_only_value = entry.takes_value && error.contains("a value is required");
