@@ -255,11 +255,6 @@ impl Server {
         Arc::new(members::etcd::EtcdCluster(self.app.clone()))
     }
 
-    /// Returns the thread that receives Raft messages.
-    pub fn raft_thread(&self) -> StoreThread {
-        self.app.cluster.raft_thread.clone()
-    }
-
     /// Returns a getter for the etcd API's current TLS configuration.
     pub fn etcd_tls(&self) -> impl Fn() -> store::etcd::Tls + use<> {
         let tls = self.app.cluster.tls.clone();

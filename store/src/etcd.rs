@@ -32,7 +32,7 @@ pub use self::{
     api::{Cluster, ClusterChange, ClusterError, ClusterFuture, SingleMember},
     connection::Tls,
 };
-use crate::{Store, StoreThread};
+use crate::Store;
 
 /// The delay after `accept` fails, which usually means that the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -44,7 +44,6 @@ const MAX_CONNECTIONS: usize = 10_000;
 pub async fn serve(
     store: Store,
     cluster: Arc<dyn Cluster>,
-    _peer_thread: Option<StoreThread>,
     listener: TcpListener,
     tls: impl Fn() -> Option<Tls>,
     stop: impl Future<Output = ()>,

@@ -150,7 +150,8 @@ struct EventList<'a> {
 async fn send_batch(config: &Reloadable<AuditWebhookConfig>, batch: &[String]) {
     let items = batch.iter().filter_map(|line| serde_json::from_str(line).ok()).collect();
     let events = EventList { kind: "EventList", api_version: "audit.k8s.io/v1", metadata: Map::new(), items };
-    let mut backoff = Backoff::new(INITIAL_BACKOFF, Duration::MAX);
+    // Jitter shortens a delay by up to half.
+    let mut backoff = Backoff::new(2 * INITIAL_BACKOFF, Duration::MAX);
     for attempt in 1..=MAX_ATTEMPTS {
         let config = config.current();
         let Some(endpoint) = &config.0 else { return };

@@ -154,7 +154,6 @@ impl ReverseTunnels {
         }
     }
 
-    /// Nothing panics under the lock, so poisoning can be ignored.
     fn nodes(&self) -> MutexGuard<'_, HashMap<String, NodeTunnels>> {
         self.0.lock()
     }

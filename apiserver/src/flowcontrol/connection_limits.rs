@@ -77,7 +77,6 @@ impl ConnectionLimiter {
         Arc::new(ConnectionLimiter { table: Mutex::new(table), log_throttle: Mutex::default() })
     }
 
-    /// Nothing panics under the lock, so poisoning can be ignored.
     fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock()
     }

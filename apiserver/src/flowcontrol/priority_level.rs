@@ -295,7 +295,6 @@ impl SeatDispatcher {
         Arc::new(SeatDispatcher { state: Mutex::default(), max_wait })
     }
 
-    /// Nothing panics under the lock, so poisoning can be ignored.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }

@@ -82,7 +82,6 @@ impl SlowReaders {
         stalled.filter_map(|reader| reader.connection.as_ref().map(|connection| connection.disconnect())).count()
     }
 
-    /// Nothing panics under the lock, so poisoning can be ignored.
     fn readers(&self) -> MutexGuard<'_, Vec<Weak<Reader>>> {
         self.0.lock()
     }

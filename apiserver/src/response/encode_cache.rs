@@ -42,7 +42,6 @@ impl FrameCache {
         write: impl FnOnce() -> Result<Bytes, Status>,
     ) -> Result<Bytes, Status> {
         let slot = &self.slots[batch.revision as usize % FRAME_SLOTS];
-        // Nothing panics under the lock, so poisoning can be ignored.
         if let Some(frame) = slot.lock().as_ref()
             && Arc::ptr_eq(&frame.batch, batch)
             && frame.selectors == *selectors

@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn tables_match_full_decode_for_objects_with_every_field() {
-        let files = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/api/testdata/protobuf")).unwrap();
+        let files = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../lib/api/testdata/protobuf")).unwrap();
         let mut checked = 0;
         for file in files {
             let Ok(object) = serde_json::from_slice::<Value>(&fs::read(file.unwrap().path()).unwrap_or_default())

@@ -356,7 +356,6 @@ impl DecryptCache {
         open: impl FnOnce() -> Result<Arc<KeyValue>, Status>,
     ) -> Result<Cow<'a, Arc<KeyValue>>, Status> {
         let slot = &self.slots[kv.mod_revision as usize % CACHE_SLOTS];
-        // Nothing panics under the lock, so poisoning can be ignored.
         if let Some(pair) = slot.lock().as_ref()
             && Arc::ptr_eq(&pair.sealed, kv)
         {

@@ -165,7 +165,7 @@ fn yaml() -> Vec<Vec<u8>> {
 }
 
 fn protobuf() -> Vec<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("api/testdata/protobuf");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../lib/api/testdata/protobuf");
     let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|value| value == "pb")).collect();
     // Sorted, so that the same random seed replays the same run.

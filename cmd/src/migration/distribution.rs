@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use api::{
     json::{items, str_field},
     meta,
-    well_known::{AUTO_UPDATE_ANNOTATION, BOOTSTRAPPING_LABEL, LOCAL_PROVISIONER},
+    well_known::{APF_AUTO_UPDATE_ANNOTATION, BOOTSTRAPPING_LABEL, LOCAL_PROVISIONER},
 };
 use serde_json::Value;
 
@@ -101,7 +101,7 @@ fn is_kubernetes_default(object: &Value) -> bool {
             meta::label(object, BOOTSTRAPPING_LABEL) == Some("rbac-defaults")
                 && DEFAULT_ROLES.iter().any(|pattern| is_match(pattern, meta::name(object)))
         }
-        "flowcontrol.apiserver.k8s.io" => meta::annotation(object, AUTO_UPDATE_ANNOTATION) == Some("true"),
+        "flowcontrol.apiserver.k8s.io" => meta::annotation(object, APF_AUTO_UPDATE_ANNOTATION) == Some("true"),
         "apiregistration.k8s.io" => object["spec"]["service"].is_null(),
         _ => false,
     }

@@ -121,7 +121,7 @@ pub const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-co
 pub const NAMESPACE_NAME_LABEL: &str = "kubernetes.io/metadata.name";
 pub const BOOTSTRAPPING_LABEL: &str = "kubernetes.io/bootstrapping";
 /// Marks FlowSchemas and priority levels whose spec the API server keeps up to date.
-pub const AUTO_UPDATE_ANNOTATION: &str = "apf.kubernetes.io/autoupdate-spec";
+pub const APF_AUTO_UPDATE_ANNOTATION: &str = "apf.kubernetes.io/autoupdate-spec";
 /// On the `kube-system` Namespace, which nodes watch anyway. Users may be able to edit it, so it only tells nodes when
 /// to ask a server for the trust state.
 pub const TRUST_VERSION_ANNOTATION: &str = "minik8s.io/trust-version";

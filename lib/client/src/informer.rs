@@ -231,7 +231,6 @@ impl Shared {
         }
     }
 
-    // Poisoning is harmless: every change is a single insert or remove.
     fn read(&self) -> RwLockReadGuard<'_, Indexer> {
         self.objects.read()
     }

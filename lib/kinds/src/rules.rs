@@ -1,9 +1,9 @@
-//! Declarative validation and defaulting rules, from the `api` crate's `data/fields.txt` and `data/rules.txt`.
+//! Declarative validation and defaulting rules, from `data/rules.txt` and the `api` crate's `fields.txt`.
 //!
-//! The fields in `fields.txt` carry the rules that Kubernetes declares on its types. `data/rules.txt` adds, with the same marks, those
-//! that exist only in its code. There `= core.PodSpec` starts a type, `restartPolicy required enum` gives the rules of
-//! a field (possibly of an inline type), and `#` starts a comment. On a list, the values, range, length and format
-//! apply to each item. A mark is one of these words after a field:
+//! The fields in `fields.txt` carry the rules that Kubernetes declares on its types. `data/rules.txt` adds, with the
+//! same marks, those that exist only in its code. There `= core.PodSpec` starts a type, `restartPolicy required enum`
+//! gives the rules of a field (possibly of an inline type), and `#` starts a comment. On a list, the values, range,
+//! length and format apply to each item. A mark is one of these words after a field:
 //!
 //! - `required`: must be present and non-empty
 //! - `nonempty`: optional, but not empty
@@ -308,6 +308,13 @@ fn has_rules_below(ty: &Type, seen: &mut Vec<*const Message>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn decoding_keeps_an_empty_required_list() {
+        let mut rules = serde_json::json!({"policies": [], "selectPolicy": null});
+        decode(schema::message("io.k8s.api.autoscaling.v2.HPAScalingRules").unwrap(), &mut rules).unwrap();
+        assert_eq!(rules, serde_json::json!({"policies": []}));
+    }
 
     #[test]
     fn every_declared_rule_parses() {

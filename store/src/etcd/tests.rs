@@ -48,7 +48,7 @@ async fn start(cluster: impl Cluster + 'static) -> Server {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, stopped) = oneshot::channel::<()>();
-    let serving = serve(store.clone(), Arc::new(cluster), None, listener, || None, async { drop(stopped.await) });
+    let serving = serve(store.clone(), Arc::new(cluster), listener, || None, async { drop(stopped.await) });
     Server { store, address, stop, serving: tokio::spawn(serving) }
 }
 
@@ -567,8 +567,7 @@ mod tls {
             der.windows(5).any(|part| part == b"admin").then_some(revoked)
         });
         let tls = Tls { config: Arc::new(server), authorize: admits };
-        let server =
-            serve(store, Arc::new(SingleMember), None, listener, move || Some(tls.clone()), std::future::pending());
+        let server = serve(store, Arc::new(SingleMember), listener, move || Some(tls.clone()), std::future::pending());
         let serving = tokio::spawn(server);
         for (has_certificate, is_trusted, name) in
             [(true, true, "admin"), (true, true, "node"), (true, false, "admin"), (false, false, "")]

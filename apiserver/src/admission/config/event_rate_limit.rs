@@ -100,7 +100,6 @@ impl Limits {
         let mut reached = Vec::new();
         for limit in &self.0 {
             let (key, now) = (limit.limit_type.key(user, event), clock::instant().duration_since(limit.created));
-            // Poisoning is harmless: nothing panics while the lock is held.
             let mut buckets = limit.buckets.lock();
             if !buckets.take(&key, now) {
                 reached.push(format!("limit reached on type {:?} for key {key}", limit.limit_type));

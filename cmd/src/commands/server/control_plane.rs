@@ -141,13 +141,14 @@ impl ControlPlane {
         }
         let (mut etcd_tasks, stopping) = (JoinSet::new(), watch::Sender::new(false));
         if let Some((listener, listen)) = etcd {
-            let (store, cluster, raft_thread) = (store.clone(), server.etcd_cluster(), server.raft_thread());
+            let store = store.clone();
+            let cluster = server.etcd_cluster();
             let tls = server.etcd_tls();
             let tls = move || matches!(listen, EtcdListen::Tls(_)).then(&tls);
             let mut stopping = stopping.subscribe();
             etcd_tasks.spawn(async move {
                 let shutdown = async { drop(stopping.wait_for(|stopping| *stopping).await) };
-                store::etcd::serve(store, cluster, Some(raft_thread), listener, tls, shutdown).await;
+                store::etcd::serve(store, cluster, listener, tls, shutdown).await;
                 "the etcd API"
             });
         }

@@ -392,9 +392,6 @@ mod tests {
             decode(schema::message("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta").unwrap(), &mut meta).unwrap();
             assert_eq!(meta, json!({"creationTimestamp": expected}));
         }
-        let mut rules = json!({"policies": [], "selectPolicy": null});
-        decode(schema::message("io.k8s.api.autoscaling.v2.HPAScalingRules").unwrap(), &mut rules).unwrap();
-        assert_eq!(rules, json!({"policies": []}), "an empty required list is kept");
         let mut secret = json!({"data": {"a": "aG\r\nk=\n"}});
         decode(schema::message("io.k8s.api.core.v1.Secret").unwrap(), &mut secret).unwrap();
         assert_eq!(secret, json!({"metadata": {}, "data": {"a": "aGk="}}));

@@ -25,8 +25,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// An upload gets additional time at this rate.
 const MIN_UPLOAD_BYTES_PER_SECOND: usize = 64 << 10;
 /// Doubles with each retry.
-const FIRST_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The delays add up to 15 s, which outlasts a restart of the endpoint.
+const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The delays add up to at least 15 s despite their jitter, which outlasts a restart of the endpoint.
 const MAX_RETRIES: u32 = 5;
 /// An endpoint that has never responded is probably misconfigured.
 const MAX_RETRIES_AT_FIRST_CONTACT: u32 = 1;

@@ -7,7 +7,7 @@ use api::{
         field::{Errors, Path},
         names,
     },
-    well_known::AUTO_UPDATE_ANNOTATION,
+    well_known::APF_AUTO_UPDATE_ANNOTATION,
 };
 use serde_json::{Value, json};
 
@@ -131,7 +131,7 @@ pub fn defaults() -> Vec<Value> {
         ("service-accounts", 9000, "workload-low", by_user, json!([group("system:serviceaccounts")]), all_requests()),
         ("global-default", 9900, "global-default", by_user, json!([unauthenticated, authenticated]), all_requests()),
     ];
-    let schema = |name: &str, spec: Value| json!({"metadata": {"name": name, "annotations": {AUTO_UPDATE_ANNOTATION: "true"}}, "spec": spec});
+    let schema = |name: &str, spec: Value| json!({"metadata": {"name": name, "annotations": {APF_AUTO_UPDATE_ANNOTATION: "true"}}, "spec": spec});
     let suggested = table.map(|(name, precedence, level, method, subjects, (resources, urls))| {
         let mut rule = json!({"subjects": subjects});
         for (key, rules) in [("resourceRules", resources), ("nonResourceRules", urls)] {

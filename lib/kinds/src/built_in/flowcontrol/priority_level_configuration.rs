@@ -4,7 +4,7 @@ use api::{
     json::{int, str_field},
     meta,
     validation::field::{Errors, Path},
-    well_known::AUTO_UPDATE_ANNOTATION,
+    well_known::APF_AUTO_UPDATE_ANNOTATION,
 };
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ const LEVELS: [(&str, u32, u32, [u32; 2]); 6] = [
 
 /// Returns the bootstrap priority levels.
 pub fn defaults() -> Vec<Value> {
-    let level = |name: &str, spec: Value| json!({"metadata": {"name": name, "annotations": {AUTO_UPDATE_ANNOTATION: "true"}}, "spec": spec});
+    let level = |name: &str, spec: Value| json!({"metadata": {"name": name, "annotations": {APF_AUTO_UPDATE_ANNOTATION: "true"}}, "spec": spec});
     let limited = LEVELS.map(|(name, shares, lendable_percent, [hand_size, queues])| {
         let queuing = json!({"handSize": hand_size, "queues": queues, "queueLengthLimit": 50});
         let limited = json!({"nominalConcurrencyShares": shares, "lendablePercent": lendable_percent,
