@@ -12,8 +12,7 @@ use crate::{
     authn::jwt::Jwt,
     request::user::{AUTHENTICATED, ISSUER, Identity},
     util::{
-        clock,
-        http_client,
+        clock, http_client,
         kubeconfig_client::Endpoint,
         reloadable_file::{self, ConfigFile},
         ttl_cache::TtlCache,
