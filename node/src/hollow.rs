@@ -216,7 +216,7 @@ impl HollowNodes {
         if let Some(node) = cached.filter(|node| !is_node_ready(node)) {
             let old_status = node.status.clone().unwrap_or_default();
             let new_status = self.status(&self.properties_of(name), &old_status);
-            let revision = node_status::patch_status(&self.client, name, &new_status, &old_status, &[]).await?;
+            let revision = node_status::patch_status(&self.client, name, &new_status, &old_status, &[], None).await?;
             // A stale cache would cause a duplicate write.
             let _ = timeout(CACHE_WAIT_TIMEOUT, self.nodes.wait_for(revision)).await;
             self.restore_pod_readiness(name).await?;

@@ -421,12 +421,15 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
             }
         };
         if stale || !registered {
+            // A write may wait through a partition, during which the Node becomes NotReady. It must then fail, or the
+            // return to Ready would get neither an event nor a transition time. Registration changes the Node itself.
+            let version = observed.as_ref().filter(|_| registered).and_then(|n| n.metadata.resource_version.as_deref());
             let work = async {
                 if !registered {
                     register(&client, &properties, &current).await?;
                     save_flags(&mut properties);
                 }
-                patch_status(&client, &properties.name, &current, &observed_status, &removed_addresses).await
+                patch_status(&client, &properties.name, &current, &observed_status, &removed_addresses, version).await
             };
             match work.await {
                 Ok(revision) => {
@@ -445,6 +448,10 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
                     if seen.is_err() {
                         tracing::debug!("timed out waiting for the node status to reach the cache");
                     }
+                    continue;
+                }
+                Err(error) if error.is_conflict() => {
+                    let _ = tokio::time::timeout(backoff.next_delay(), changes.next()).await;
                     continue;
                 }
                 Err(error) => {
@@ -468,16 +475,20 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
     }
 }
 
-/// Patches the status and returns the new revision.
+/// Patches the status and returns the new revision. Fails with a conflict if the Node is not at `resource_version`.
 pub async fn patch_status(
     client: &Client,
     name: &str,
     status: &NodeStatus,
     observed: &NodeStatus,
     removed_addresses: &[NodeAddress],
+    resource_version: Option<&str>,
 ) -> Result<u64, client::Error> {
-    let patch = Patch::Strategic(serde_json::json!({"status": status_patch(status, observed, removed_addresses)}));
-    let written = client.patch_status::<Node>("", name, &patch).await?;
+    let mut patch = serde_json::json!({"status": status_patch(status, observed, removed_addresses)});
+    if let Some(version) = resource_version {
+        patch["metadata"] = serde_json::json!({"resourceVersion": version});
+    }
+    let written = client.patch_status::<Node>("", name, &Patch::Strategic(patch)).await?;
     Ok(client::object::revision(&written))
 }
 
