@@ -47,7 +47,7 @@ check: lint-rust nextest-setup
 test: export USER_SEED ?= 7
 # The Rust tests compile while the browser tests wait for their cluster. The second cargo command shows any errors.
 test: tools build
-	nice -n 19 cargo test --locked --workspace --no-run >/dev/null 2>&1 & \
+	nice -n 10 cargo test --locked --workspace --no-run >/dev/null 2>&1 & \
 		($(CONSOLE_TEST)); console=$$?; wait; \
 		$(NEXTEST) $(ARGS) && \
 		{ test $$console = 0 || { echo 'the console tests failed: see above, or run `make console-test`' >&2; false; }; }
