@@ -11,6 +11,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
+use kinds::catalog::is_built_in_resource;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::framework::plan::{Write, value};
@@ -93,6 +94,12 @@ impl Crd {
     pub fn is_established(&self) -> bool {
         let mut conditions = self.status.conditions.iter().flatten();
         conditions.any(|condition| condition.type_ == ESTABLISHED && condition.status == "True")
+    }
+
+    /// Returns whether it has the name of a built-in resource, which only an earlier release allowed.
+    pub fn overlaps_built_in(&self) -> bool {
+        let mut names = self.status.accepted_names.iter().chain([&self.spec.names]);
+        names.any(|names| is_built_in_resource(&self.spec.group, &names.plural))
     }
 
     /// Returns whether a storage migration is running for the current generation.

@@ -1,5 +1,7 @@
 //! Custom resources, served by the same code as built-in kinds.
 
+mod scope;
+
 use super::*;
 
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";

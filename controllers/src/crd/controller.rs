@@ -94,6 +94,9 @@ impl Controller for CrdFinalizerController {
 
 impl CrdFinalizerController {
     async fn remaining(&self, crd: &Crd) -> client::Result<finalizer::Remaining> {
+        if crd.overlaps_built_in() {
+            return Ok(finalizer::Remaining::BuiltIn);
+        }
         if !crd.is_established() {
             return Ok(finalizer::Remaining::NeverEstablished);
         }

@@ -20,6 +20,8 @@ const MAX_LISTED_FINALIZERS: usize = 5;
 pub enum Remaining {
     /// The resource was never served, so no objects exist.
     NeverEstablished,
+    /// The name is that of a built-in resource, whose objects must stay.
+    BuiltIn,
     /// The resource is not served now, so it cannot be listed.
     NotServed,
     Objects(Resource, Vec<Metadata>),
@@ -38,6 +40,9 @@ pub fn plan(input: &Input<'_>) -> Plan {
     }
     match input.remaining {
         Remaining::NeverEstablished => finish(input, "NeverEstablished", "resource was never established"),
+        Remaining::BuiltIn => {
+            finish(input, "OverlappingBuiltInResource", "instances overlap with built-in resources in storage")
+        }
         Remaining::Objects(_, objects) if objects.is_empty() => {
             finish(input, "InstanceDeletionCompleted", "removed all instances")
         }

@@ -5,6 +5,7 @@ use std::{collections::HashMap, slice, sync::Arc};
 use client::object;
 use http::Uri;
 use jiff::Timestamp;
+use kinds::catalog::is_built_in_resource;
 
 use super::{ConditionUpdate, Crd, ESTABLISHED, Names};
 use crate::framework::plan::{Plan, Step, Write};
@@ -109,6 +110,9 @@ fn name_keys(field: NameField, names: &[String]) -> impl Iterator<Item = (NameSc
 
 fn accept_names<'a>(crd: &'a Crd, owners: &mut NameOwners<'a>, now: Timestamp) -> Option<Write> {
     let desired = &crd.spec.names;
+    if is_built_in_resource(&crd.spec.group, &desired.plural) {
+        return reject_built_in_name(crd, now);
+    }
     // A conflicting field keeps its previously accepted value.
     let mut names = crd.status.accepted_names.clone().unwrap_or_default();
     names.categories.clone_from(&desired.categories);
@@ -146,6 +150,21 @@ fn accept_names<'a>(crd: &'a Crd, owners: &mut NameOwners<'a>, now: Timestamp) -
     status.accepted_names = Some(names);
     status.observed_generation = crd.metadata.generation;
     crd.update_status(status, approval(crd).into_iter().chain([accepted, established]).collect(), now)
+}
+
+/// Reports that a CRD with the name of a built-in resource is not served.
+fn reject_built_in_name(crd: &Crd, now: Timestamp) -> Option<Write> {
+    let accepted = ConditionUpdate {
+        type_: "NamesAccepted",
+        is_true: false,
+        reason: NameField::Plural.conflict_reason(),
+        message: format!("{:?} is already in use by a built-in resource; delete this CRD", crd.spec.names.plural),
+    };
+    let message = "not all names are accepted".to_owned();
+    let established = ConditionUpdate { type_: ESTABLISHED, is_true: false, reason: "NotAccepted", message };
+    let mut status = crd.status.clone();
+    status.observed_generation = crd.metadata.generation;
+    crd.update_status(status, vec![accepted, established], now)
 }
 
 /// Returns the API approval condition for a protected group. It is informational: the resource is served regardless.

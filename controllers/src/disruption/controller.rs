@@ -133,6 +133,9 @@ impl DisruptionController {
                 }
                 // Leaving it out would lower the number of pods that must stay healthy.
                 ScaleLookup::NotFound(_) => return Ok(Err(format!("{kind} {name} was not found"))),
+                ScaleLookup::ClusterScoped => {
+                    return Ok(Err(format!("{kind} {name} is not in the budget's namespace")));
+                }
                 ScaleLookup::NotScalable => {
                     return Ok(Err(format!("{kind} {name} does not implement the scale subresource")));
                 }

@@ -1,4 +1,4 @@
-//! Reads the `/scale` subresource of any kind, for the HPA and disruption controllers.
+//! Reads the `/scale` subresource of any namespaced kind, for the HPA and disruption controllers.
 
 use std::sync::Arc;
 
@@ -21,6 +21,8 @@ pub enum ScaleLookup {
     NotFound(Resource),
     /// The kind is not served, or has no scale subresource.
     NotScalable,
+    /// The kind is cluster-scoped, so a reference from a namespace must not reach it.
+    ClusterScoped,
 }
 
 pub async fn get_scale(
@@ -32,6 +34,9 @@ pub async fn get_scale(
     name: &str,
 ) -> client::Result<ScaleLookup> {
     let Some(kind) = scalable_kind(catalog, api_version, kind) else { return Ok(ScaleLookup::NotScalable) };
+    if !kind.namespaced() {
+        return Ok(ScaleLookup::ClusterScoped);
+    }
     let target = ObjectRef::named(Resource::of_kind(kind), namespace, name);
     match client.call(Method::GET, target.path() + "/scale", None).await {
         Ok(scale) => Ok(ScaleLookup::Found { target, scale }),

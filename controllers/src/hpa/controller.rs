@@ -124,6 +124,10 @@ impl HpaController {
                 let dot = if group.is_empty() { "" } else { "." };
                 return Ok(Err(format!("{plural}{dot}{group} {:?} not found", target_ref.name)));
             }
+            ScaleLookup::ClusterScoped => {
+                let kind = &target_ref.kind;
+                return Ok(Err(format!("kind {kind:?} is cluster-scoped: the target must be in the HPA's namespace")));
+            }
             ScaleLookup::NotScalable => {
                 let kind = &target_ref.kind;
                 return Ok(Err(format!("kind {kind:?} in {version:?} does not exist or has no scale subresource")));

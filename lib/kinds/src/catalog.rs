@@ -49,6 +49,21 @@ pub fn core(plural: &str) -> &'static Arc<Kind> {
     found.unwrap_or_else(|| panic!("{plural} are not built in"))
 }
 
+/// Whether a built-in resource of any version has this group and plural. Store keys have no version, so a custom
+/// resource of that name would share them.
+pub fn is_built_in_resource(group: &str, plural: &str) -> bool {
+    has_group(&BUILT_IN.by_plural, group, plural)
+}
+
+/// Whether a built-in kind of any version has this group and name.
+pub fn is_built_in_kind(group: &str, kind: &str) -> bool {
+    has_group(&BUILT_IN.by_kind, group, kind)
+}
+
+fn has_group(names: &KindsByName, group: &str, name: &str) -> bool {
+    names.get(name).is_some_and(|kinds| kinds.iter().any(|kind| kind.group == group))
+}
+
 /// Kinds by name, across groups and versions.
 type KindsByName = HashMap<String, Vec<Arc<Kind>>>;
 

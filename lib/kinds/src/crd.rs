@@ -16,13 +16,14 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use crate::{
+    catalog::is_built_in_resource,
     column::{Cell, Column},
     kind::{ConversionWebhook, FinalizerNames, GenerateNameCheck, Kind, Scale, Scope, Subresource},
 };
 
 /// The kinds that a stored CRD serves.
 pub struct ServedCrd {
-    /// One per served version; none until the CRD is established.
+    /// One per served version; none until the CRD is established, or if it has a built-in resource's name.
     pub kinds: Vec<Arc<Kind>>,
     /// A hash of the parts of the CRD that determine the kinds. Marking the CRD as terminating does not change it, so
     /// that watches stay open and see the deletions.
@@ -65,8 +66,15 @@ fn is_established(crd: &Value) -> bool {
         .any(|condition| str_field(condition, "type") == "Established" && str_field(condition, "status") == "True")
 }
 
+/// Validation refuses such a CRD, but an earlier release may have stored one.
+fn overlaps_built_in(crd: &Value) -> bool {
+    let group = str_field(&crd["spec"], "group");
+    let names = [&crd["spec"]["names"], &crd["status"]["acceptedNames"]];
+    names.into_iter().any(|names| is_built_in_resource(group, str_field(names, "plural")))
+}
+
 fn kinds(stored: &Bytes, crd: &Value) -> Vec<Arc<Kind>> {
-    if !is_established(crd) {
+    if !is_established(crd) || overlaps_built_in(crd) {
         return Vec::new();
     }
     let versions = items(&crd["spec"], "versions");

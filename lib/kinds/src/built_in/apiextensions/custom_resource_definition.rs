@@ -1,7 +1,7 @@
 //! CustomResourceDefinition (CRD).
 //!
 //! - this file: the create, update and delete strategy
-//! - [`spec`]: validation of names and versions
+//! - [`spec`]: validation of names and versions; [`built_in_names`] refuses the names of built-in kinds
 //! - [`schema`]: OpenAPI schema validation; [`structural`] checks that a schema is structural
 //! - [`expressions`]: validation of CEL rules; [`cost`] estimates their cost
 
@@ -21,6 +21,7 @@ use crate::{
     table::Column,
 };
 
+mod built_in_names;
 #[cfg(test)]
 mod cel_tests;
 mod cost;
@@ -138,11 +139,13 @@ impl Strategy for CrdStrategy {
                 errors.invalid_str(&path.child(key), name, &format!("must be {expected_name:?}"));
             }
         }
+        built_in_names::check(errors, object, &Value::Null);
         validate_stored_versions(errors, object);
         validate_approval(errors, object, None);
     }
 
     fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
+        built_in_names::check(errors, new, old);
         if scope != UpdateScope::Main {
             return;
         }
