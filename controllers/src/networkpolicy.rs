@@ -10,6 +10,7 @@ use std::{
 use api::net::ip_family::Family;
 use client::{DeleteOptions, object};
 use k8s_openapi::api::{
+    core::v1::ObjectReference,
     discovery::v1::{Endpoint, EndpointSlice},
     networking::v1::NetworkPolicy,
 };
@@ -22,7 +23,6 @@ use crate::{
     endpoints::{
         address, named_port,
         slices::{DesiredEndpoints, MANAGED_BY, Ports, SliceReconciler, deletes_last},
-        target_ref,
     },
     framework::{
         plan::{EventNote, ObjectRef, Plan, Write, reference},
@@ -43,13 +43,17 @@ pub struct Input<'a> {
 pub fn plan(input: &Input<'_>) -> Plan {
     let Input { policy, peers, slices, families } = input;
     let owner = object::controller_reference(*policy);
-    let peer_of = |slice: &EndpointSlice| object::label(slice, PEER).unwrap_or_default().to_owned();
+    let mut by_peer: BTreeMap<&str, Vec<&Arc<EndpointSlice>>> = BTreeMap::new();
+    for slice in *slices {
+        by_peer.entry(object::label(&**slice, PEER).unwrap_or_default()).or_default().push(slice);
+    }
     let mut writes = Vec::new();
     for (peer_selector, pods) in *peers {
         let labels = BTreeMap::from([(MANAGED_BY, MANAGER), (PEER, &peer_selector.peer_id)]);
         let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let peer_slices = by_peer.remove(peer_selector.peer_id.as_str()).unwrap_or_default();
         for &family in *families {
-            let mut existing: Vec<_> = slices.iter().filter(|slice| peer_of(slice) == peer_selector.peer_id).collect();
+            let mut existing = peer_slices.clone();
             existing.retain(|slice| slice.address_type == family.name());
             let desired = desired_endpoints(peer_selector, family, pods);
             // Only the primary family gets an empty placeholder slice.
@@ -60,8 +64,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
             }
         }
     }
-    let stale =
-        slices.iter().filter(|slice| !peers.iter().any(|(peer_selector, _)| peer_selector.peer_id == peer_of(slice)));
+    let stale = by_peer.into_values().flatten();
     writes.extend(stale.map(|slice| Write::delete(ObjectRef::of(&**slice), DeleteOptions::uid(object::uid(&**slice)))));
     match defect(policy) {
         None => deletes_last(writes),
@@ -77,8 +80,9 @@ fn desired_endpoints(peer_selector: &PeerSelector<'_>, family: Family, pods: &[A
         let port = |(name, protocol): &(&str, &str)| {
             Some(((*name).to_owned(), Some(named_port(pod, name, protocol)?), (*protocol).to_owned(), None))
         };
-        let endpoint =
-            Endpoint { addresses: vec![ip.to_owned()], target_ref: Some(target_ref(pod)), ..Endpoint::default() };
+        // No name or namespace: the policy's author can read the slice, and the pod may be another namespace's.
+        let target = ObjectReference { uid: pod.metadata.uid.clone(), ..ObjectReference::default() };
+        let endpoint = Endpoint { addresses: vec![ip.to_owned()], target_ref: Some(target), ..Endpoint::default() };
         // Group the ports by protocol, one slice each: port names must be unique within a slice, and a pod may use one
         // name for several protocols. `names` is sorted, so each group compares equal to the sorted ports of an
         // existing slice.
@@ -189,6 +193,17 @@ mod tests {
         let format_ports =
             |ports: &Ports| Vec::from_iter(ports.iter().map(|port| format!("{}/{}", port.0, port.2))).join(" ");
         assert_eq!(Vec::from_iter(groups.keys().map(format_ports)), ["dns/TCP web/TCP", "dns/UDP"]);
+    }
+
+    #[test]
+    fn slices_do_not_name_pods() {
+        let policy = json!({"spec": {"ingress": [{"from": [{"namespaceSelector": {}}]}]}});
+        let policy: NetworkPolicy = serde_json::from_value(policy).unwrap();
+        let mut pod = running("a", "n", Some(1));
+        pod.status.as_mut().unwrap().pod_ip = Some("10.0.0.1".to_owned());
+        let groups = desired_endpoints(&network_policy::peer_selectors(&policy)[0], Family::V4, &[Arc::new(pod)]);
+        let endpoints: Vec<&Endpoint> = groups.values().flat_map(BTreeMap::values).collect();
+        assert_eq!(json!(endpoints), json!([{"addresses": ["10.0.0.1"], "targetRef": {"uid": "a-uid"}}]));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Runs all controllers together against the fake API server.
 
+mod namespaces;
+
 use std::{collections::BTreeSet, time::Duration};
 
 use api::well_known::{SERVICE_ACCOUNT_NAME_ANNOTATION, SERVICE_ACCOUNT_UID_ANNOTATION};

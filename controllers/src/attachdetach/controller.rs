@@ -6,7 +6,7 @@ use client::{Change, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
 use shared::{
-    storage::{csi_source, volume_name},
+    storage::{csi_source, is_bound, volume_name},
     views::pod::Pod,
 };
 
@@ -81,7 +81,8 @@ impl Controller for AttachDetachController {
         for pod in caches.pods_on(name)?.into_iter().filter(|pod| !pod_util::is_finished(pod)) {
             for claim in pod.claims() {
                 let Some(claim) = caches.claims.read()?.get(object::namespace(&*pod), &claim) else { continue };
-                let Some(volume) = volume_name(&claim) else { continue };
+                // Any claim can name any volume, and any pod a node, so only the binding gives a right to the volume.
+                let Some(volume) = volume_name(&claim).filter(|_| is_bound(&claim)) else { continue };
                 let Some(volume) = caches.volumes.read()?.get("", volume) else { continue };
                 let Some(source) = csi_source(&volume) else { continue };
                 // Attachment is required unless the CSIDriver opts out.

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use client::{Key, NotSynced, object};
+use client::{Key, NotSynced};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::CronJob;
 use parking_lot::Mutex;
@@ -11,7 +11,7 @@ use crate::{
     cronjob,
     framework::{
         builder::ControllerBuilder,
-        caches::{Caches, owned},
+        caches::{Caches, owned_by},
         mappers::{all_keys, owners},
         plan::Plan,
         runner::{Controller, ReconcileError, Triggers},
@@ -63,8 +63,7 @@ impl Controller for CronJobController {
             self.schedules.lock().remove(&item.key);
             return Ok(Plan::nothing());
         };
-        let (jobs, since) =
-            (owned(self.caches.jobs.read()?, object::uid(&*cron)), self.schedule_changed_at(&cron, now));
+        let (jobs, since) = (owned_by(self.caches.jobs.read()?, &*cron), self.schedule_changed_at(&cron, now));
         Ok(cronjob::plan(&cronjob::Input { cron: &cron, jobs: &jobs, since, now }))
     }
 }

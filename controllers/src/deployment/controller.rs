@@ -12,7 +12,7 @@ use crate::{
     deployment,
     framework::{
         builder::ControllerBuilder,
-        caches::{Caches, owned, owned_or_matching},
+        caches::{Caches, owned_by, owned_or_matching},
         mappers::{all_keys, owners},
         plan::Plan,
         runner::{Controller, ReconcileError, Triggers},
@@ -47,7 +47,7 @@ impl Controller for DeploymentController {
         let mut pods = Vec::new();
         if deployment::needs_pods(&deployment) {
             for set in &sets {
-                pods.extend(owned(self.caches.pods.read()?, object::uid(&**set)));
+                pods.extend(owned_by(self.caches.pods.read()?, &**set));
             }
         }
         let same_name_set = cache.get(namespace, &deployment::new_name(&deployment));

@@ -326,7 +326,7 @@ pub enum Expectation {
 
 /// Returns the objects that an owner controls and the orphans that its selector matches.
 pub fn owned_or_matching<K: Object>(cache: &Cache<K>, namespace: &str, uid: &str, selector: &Selector) -> Vec<Arc<K>> {
-    let mut found = cache.by_index(BY_OWNER, uid);
+    let mut found = owned_in(cache, namespace, uid);
     let candidates = match selector.required_label() {
         Some((key, value)) => cache.by_index(BY_LABEL, &label_term(namespace, key, value)),
         None => cache.list_in(namespace),
@@ -340,6 +340,19 @@ pub fn owned_or_matching<K: Object>(cache: &Cache<K>, namespace: &str, uid: &str
 /// Returns the objects whose controller has this UID.
 pub fn owned<K: Object>(cache: &Cache<K>, uid: &str) -> Vec<Arc<K>> {
     cache.by_index(BY_OWNER, uid)
+}
+
+/// Returns the objects that a namespaced owner controls.
+pub fn owned_by<K: Object>(cache: &Cache<K>, owner: &impl Object) -> Vec<Arc<K>> {
+    owned_in(cache, object::namespace(owner), object::uid(owner))
+}
+
+/// Returns the objects of a namespace whose controller has this UID. An owner reference ends at its namespace: any user
+/// can write any UID into one.
+pub fn owned_in<K: Object>(cache: &Cache<K>, namespace: &str, uid: &str) -> Vec<Arc<K>> {
+    let mut found = cache.by_index(BY_OWNER, uid);
+    found.retain(|dependent| object::namespace(&**dependent) == namespace);
+    found
 }
 
 /// Returns the objects in a namespace that the selector matches. The cache must have the label index.

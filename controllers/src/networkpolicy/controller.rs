@@ -13,7 +13,7 @@ use crate::{
     endpoints::{self, slices},
     framework::{
         builder::ControllerBuilder,
-        caches::{Caches, matching, owned},
+        caches::{Caches, matching, owned_by},
         mappers::all_keys,
         plan::Plan,
         runner::{Controller, ReconcileError, Triggers},
@@ -112,7 +112,7 @@ impl Controller for NetworkPolicyController {
             };
             peers.push((peer, pods));
         }
-        let slices = owned(self.caches.slices.read()?, object::uid(&*policy));
+        let slices = owned_by(self.caches.slices.read()?, &*policy);
         let families = &self.families;
         Ok(networkpolicy::plan(&networkpolicy::Input { policy: &policy, peers: &peers, slices: &slices, families }))
     }

@@ -10,7 +10,7 @@ use shared::views::pod::Pod;
 use crate::{
     framework::{
         builder::ControllerBuilder,
-        caches::{Caches, owned, owned_or_matching},
+        caches::{Caches, owned_by, owned_in, owned_or_matching},
         mappers::{all_keys, owners, potential_adopters},
         plan::Plan,
         runner::{Controller, ReconcileError, Triggers},
@@ -55,11 +55,12 @@ impl CachedSet for ReplicaSet {
 
     fn related_pods(caches: &Caches, set: &Self) -> Result<Vec<Arc<Pod>>, NotSynced> {
         let (sets, pods) = (caches.replica_sets.read()?, caches.pods.read()?);
-        let siblings = object::controller(set).map(|o| owned(sets, &o.uid)).unwrap_or_default();
+        let siblings =
+            object::controller(set).map(|o| owned_in(sets, object::namespace(set), &o.uid)).unwrap_or_default();
         if siblings.is_empty() {
-            return Ok(owned(pods, object::uid(set)));
+            return Ok(owned_by(pods, set));
         }
-        Ok(siblings.iter().flat_map(|s| owned(pods, object::uid(&**s))).collect())
+        Ok(siblings.iter().flat_map(|s| owned_by(pods, &**s)).collect())
     }
 }
 
@@ -71,7 +72,7 @@ impl CachedSet for ReplicationController {
     }
 
     fn related_pods(caches: &Caches, set: &Self) -> Result<Vec<Arc<Pod>>, NotSynced> {
-        Ok(owned(caches.pods.read()?, object::uid(set)))
+        Ok(owned_by(caches.pods.read()?, set))
     }
 }
 

@@ -10,7 +10,7 @@ use shared::{resource_claim::consumers, views::pod::Pod};
 use crate::{
     framework::{
         builder::ControllerBuilder,
-        caches::{Caches, owned},
+        caches::{Caches, owned_by},
         mappers::all_keys,
         plan::Plan,
         runner::{Controller, ReconcileError, Triggers},
@@ -64,7 +64,7 @@ impl Controller for ClaimTemplateController {
 
     async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
         let Some(pod) = self.0.pods.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        let generated = owned(self.0.resource_claims.read()?, object::uid(&*pod));
+        let generated = owned_by(self.0.resource_claims.read()?, &*pod);
         let templates = self.0.resource_claim_templates.read()?;
         Ok(plan_pod(&pod, &generated, |name| templates.get(&item.key.namespace, name)))
     }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::well_known::LEGACY_TOKEN_TYPE;
+use api::{validation::names::dns1123_subdomain, well_known::LEGACY_TOKEN_TYPE};
 use client::{Client, Key, ListParams, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
@@ -50,15 +50,24 @@ impl Controller for TokenController {
                 secrets.entry(Key::new(object::namespace(&secret), account)).or_default().push(secret);
             }
         }
-        let mut plan = Plan::nothing();
+        let mut accounts = Vec::new();
         for (key, secrets) in secrets {
-            let account = match self.client.get::<ServiceAccount>(&key.namespace, &key.name).await {
-                Ok(account) => Some(account),
-                Err(error) if error.is_not_found() => None,
-                Err(error) => return Err(error.into()),
-            };
-            plan = plan.then(token_secret::step(account.as_ref(), &secrets));
+            accounts.push((self.account(&key).await?, secrets));
         }
-        Ok(plan)
+        Ok(token_secret::plan(&accounts))
+    }
+}
+
+impl TokenController {
+    async fn account(&self, key: &Key) -> client::Result<Option<ServiceAccount>> {
+        // The name comes from an annotation, and a request with an invalid one may fail.
+        if !dns1123_subdomain(&key.name).is_empty() {
+            return Ok(None);
+        }
+        match self.client.get(&key.namespace, &key.name).await {
+            Ok(account) => Ok(Some(account)),
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }

@@ -5,15 +5,21 @@ use client::{DeleteOptions, object};
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use serde_json::json;
 
-use crate::framework::plan::{ObjectRef, Step, Subresource, Write};
+use crate::framework::plan::{ObjectRef, Plan, Step, Subresource, Write};
 
 /// Returns the name of the ServiceAccount whose token the Secret holds.
 pub fn account_name(secret: &Secret) -> &str {
     object::annotation(secret, SERVICE_ACCOUNT_NAME_ANNOTATION).unwrap_or_default()
 }
 
-/// Reconciles the Secrets of one account, which may not exist.
-pub fn step(account: Option<&ServiceAccount>, secrets: &[Secret]) -> Step {
+/// Reconciles the Secrets of each account, which may not exist. It is a single step, so that a Secret that cannot be
+/// written holds up no other.
+pub fn plan(accounts: &[(Option<ServiceAccount>, Vec<Secret>)]) -> Plan {
+    let writes = accounts.iter().flat_map(|(account, secrets)| account_writes(account.as_ref(), secrets));
+    Plan::nothing().then(Step::parallel(writes.collect()))
+}
+
+fn account_writes(account: Option<&ServiceAccount>, secrets: &[Secret]) -> Vec<Write> {
     let writes = secrets.iter().filter_map(|secret| {
         match (object::annotation(secret, SERVICE_ACCOUNT_UID_ANNOTATION), account.map(object::uid)) {
             // The token's account was deleted. A new account with the same name does not inherit it.
@@ -30,7 +36,7 @@ pub fn step(account: Option<&ServiceAccount>, secrets: &[Secret]) -> Step {
             _ => None,
         }
     });
-    Step::parallel(writes.collect())
+    writes.collect()
 }
 
 #[cfg(test)]
@@ -56,13 +62,21 @@ mod tests {
             let uids = annotated_uid.map(|uid: &str| (SERVICE_ACCOUNT_UID_ANNOTATION.to_owned(), uid.to_owned()));
             metadata.annotations = Some(uids.into_iter().collect());
             let secret = Secret { metadata, ..Secret::default() };
-            let step = step(uid.map(account).as_ref(), &[secret]);
-            let actions = step.writes.iter().map(|write| match write.action {
+            let plan = plan(&[(uid.map(account), vec![secret])]);
+            let actions = plan.writes().map(|write| match write.action {
                 Action::Delete { .. } => "delete",
                 Action::Merge { .. } => "write",
                 _ => "else",
             });
             assert_eq!(actions.collect::<String>(), expected, "{annotated_uid:?} {uid:?}");
         }
+    }
+
+    #[test]
+    fn accounts_do_not_wait_for_each_other() {
+        let secret = Secret { metadata: testing::meta("s"), ..Secret::default() };
+        let account = (Some(ServiceAccount::default()), vec![secret]);
+        let plan = plan(&[account.clone(), account]);
+        assert_eq!((plan.steps.len(), plan.writes().count()), (1, 2));
     }
 }
