@@ -15,6 +15,7 @@ use kinds::status::Status;
 use self::{
     config::{Authorizer, Authorizers, Decision},
     denial::forbidden,
+    node::{ingress::IngressSecrets, volume_secrets::VolumeSecrets},
     node_graph::NodeGraph,
     rbac::{Attributes, RbacIndex},
 };
@@ -38,6 +39,8 @@ pub struct Authorization {
     pub modes: AuthorizationModes,
     pub rbac: WatchedIndex<RbacIndex>,
     node_graph: WatchedIndex<NodeGraph>,
+    ingress_secrets: WatchedIndex<IngressSecrets>,
+    volume_secrets: WatchedIndex<VolumeSecrets>,
 }
 
 impl Authorization {
@@ -49,6 +52,8 @@ impl Authorization {
             modes: AuthorizationModes::default(),
             rbac: WatchedIndex::default(),
             node_graph: WatchedIndex::default(),
+            ingress_secrets: WatchedIndex::default(),
+            volume_secrets: WatchedIndex::default(),
         })
     }
 

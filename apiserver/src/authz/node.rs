@@ -1,16 +1,20 @@
 //! The Node authorizer. Pure.
 //!
 //! Nodes get the kubelet's permissions, plus what the service proxy, DNS and the pod network need. [`relations`]
-//! resolves conditional verdicts. NodeRestriction admission limits what a write may change.
+//! resolves conditional verdicts. [`key_filter`] limits what a read returns, and NodeRestriction admission what a write
+//! may change.
 
-mod ingress;
+mod gateway;
+pub mod ingress;
+pub mod key_filter;
 pub mod relations;
+pub mod volume_secrets;
 
 use std::borrow::Cow;
 
 use api::{
     meta::selector::FieldSelector,
-    net::gateway,
+    net::gateway::GROUP as GATEWAY_GROUP,
     util::hollow::{self, may_act_for},
     well_known::VOLUME_NODE_LABEL,
 };
@@ -81,7 +85,7 @@ pub fn authorize(node: &str, target: &RequestInfo, query: &Query) -> Verdict {
     let resource = target.kind.resource();
     match (resource.as_str(), target.subresource(), target.verb) {
         (resource, "", Get | List | Watch) if NODE_READABLE_RESOURCES.contains(&resource) => Verdict::Allow,
-        (_, "", Get | List | Watch) if target.kind.group == gateway::GROUP => Verdict::Allow,
+        (_, "", Get | List | Watch) if target.kind.group == GATEWAY_GROUP => Verdict::Allow,
         ("nodes", "", Create) => Verdict::Allow,
         ("nodes", "" | "status", Get | Update | Patch) => Verdict::allow_if(may_act_for(node, &target.name)),
         ("pods", "", Get) => Verdict::IfPodOnNode(node.to_owned()),

@@ -1,6 +1,6 @@
 //! The Node authorizer's graph: the Secrets, ConfigMaps, ServiceAccounts and claims that each node's pods reference.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 
 use api::{json::str_field, pod::ephemeral_claim_name};
 use kinds::catalog::core;
@@ -8,7 +8,10 @@ use serde::Deserialize;
 use serde_json::Value;
 use store::KeyValue;
 
-use crate::storage::{self, keys};
+use crate::{
+    storage::{self, keys},
+    util::multimap::MultiMap,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ReferenceKind {
@@ -29,11 +32,19 @@ pub struct ReferencedObject {
     pub name: String,
 }
 
-/// Reference counts per node.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct NodeGraph(HashMap<String, HashMap<ReferencedObject, u32>>);
+impl ReferencedObject {
+    pub fn secret(namespace: &str, name: &str) -> ReferencedObject {
+        ReferencedObject { kind: ReferenceKind::Secret, namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+}
+
+/// The references of each node's pods.
+#[derive(Debug, Default)]
+pub struct NodeGraph(MultiMap<String, ReferencedObject>);
 
 impl storage::index::Index for NodeGraph {
+    const LOGS_UNDECODABLE: bool = false;
+
     fn ranges() -> Vec<keys::Range> {
         vec![keys::collection(core("pods"), "")]
     }
@@ -54,28 +65,20 @@ impl storage::index::Index for NodeGraph {
 impl NodeGraph {
     /// Whether a pod bound to the node refers to the object.
     pub fn has(&self, node: &str, reference: &ReferencedObject) -> bool {
-        self.0.get(node).is_some_and(|counts| counts.contains_key(reference))
+        self.0.contains(node, reference)
     }
 
     fn add_pod(&mut self, pod: &[u8]) {
         let Some((node, references)) = node_and_references(pod) else { return };
-        let counts = self.0.entry(node).or_default();
         for reference in references {
-            *counts.entry(reference).or_default() += 1;
+            self.0.add(node.clone(), reference);
         }
     }
 
     fn remove_pod(&mut self, pod: &[u8]) {
         let Some((node, references)) = node_and_references(pod) else { return };
-        let Some(counts) = self.0.get_mut(&node) else { return };
         for reference in references {
-            match counts.get_mut(&reference) {
-                Some(1) | None => drop(counts.remove(&reference)),
-                Some(count) => *count -= 1,
-            }
-        }
-        if counts.is_empty() {
-            self.0.remove(&node);
+            self.0.remove(&node, &reference);
         }
     }
 }
@@ -118,7 +121,8 @@ fn node_and_references(pod: &[u8]) -> Option<(String, Vec<ReferencedObject>)> {
 /// Lists the objects that the kubelet must read to run a pod.
 pub fn references(pod: &Value) -> Vec<ReferencedObject> {
     let spec = &pod["spec"];
-    let mut collector = Collector { namespace: api::meta::namespace(pod), references: Vec::new() };
+    let mut collector =
+        Collector { namespace: api::meta::namespace(pod), references: Vec::new(), seen: HashSet::new() };
     collector.add_reference(ReferenceKind::ServiceAccount, spec["serviceAccountName"].as_str());
     for secret in list(&spec["imagePullSecrets"]) {
         collector.add_reference(ReferenceKind::Secret, secret["name"].as_str());
@@ -146,13 +150,15 @@ fn list(value: &Value) -> impl Iterator<Item = &Value> {
 struct Collector<'a> {
     namespace: &'a str,
     references: Vec<ReferencedObject>,
+    /// A pod can have tens of thousands of references, and all nodes' requests wait while they are collected.
+    seen: HashSet<ReferencedObject>,
 }
 
 impl Collector<'_> {
     fn add_reference(&mut self, kind: ReferenceKind, name: Option<&str>) {
         let Some(name) = name.filter(|name| !name.is_empty()) else { return };
         let reference = ReferencedObject { kind, namespace: self.namespace.to_owned(), name: name.to_owned() };
-        if !self.references.contains(&reference) {
+        if self.seen.insert(reference.clone()) {
             self.references.push(reference);
         }
     }
@@ -232,13 +238,13 @@ mod tests {
         let reference = ReferencedObject { kind: ReferenceKind::Secret, namespace: "n".into(), name: "s".into() };
         let mut index = NodeGraph::default();
         index.add_pod(&pod(""));
-        assert_eq!(index, NodeGraph::default(), "the pod is unbound");
+        assert!(index.0.is_empty(), "the pod is unbound");
         index.add_pod(&pod("a"));
         index.add_pod(&pod("a"));
         assert!(index.has("a", &reference) && !index.has("b", &reference));
         index.remove_pod(&pod("a"));
         assert!(index.has("a", &reference));
         index.remove_pod(&pod("a"));
-        assert_eq!(index, NodeGraph::default());
+        assert!(index.0.is_empty());
     }
 }

@@ -11,13 +11,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use kinds::status::Status;
-use store::{EventKind, KeyValue, WatchError, Watcher};
+use kinds::{catalog::built_in, status::Status};
+use store::{EventKind, KeyValue, Watcher};
 use tokio::time::timeout;
 
 use crate::{
     error::store_failure,
-    storage::{encryption::EncryptedStore, keys},
+    storage::{codec, encryption::EncryptedStore, keys},
 };
 
 /// How long a query waits for the watches to catch up. Normally only a thread handoff.
@@ -25,6 +25,10 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// State that is maintained object by object.
 pub trait Index: Default + Send + 'static {
+    /// Whether to check each object against its kind's schema, and log it if it does not decode. An index of many or
+    /// often changing objects turns this off.
+    const LOGS_UNDECODABLE: bool = true;
+
     /// The key ranges whose objects are indexed.
     fn ranges() -> Vec<keys::Range>;
 
@@ -51,6 +55,9 @@ impl<I> Default for WatchedIndex<I> {
         Self { state: Mutex::default(), rebuild_lock: tokio::sync::Mutex::default() }
     }
 }
+
+/// The index must be rebuilt.
+struct Stale;
 
 struct State<I> {
     watchers: Vec<Watcher>,
@@ -98,7 +105,7 @@ impl<I: Index> WatchedIndex<I> {
     fn caught_up(&self, store: &EncryptedStore) -> MutexGuard<'_, Option<State<I>>> {
         let mut state = self.lock();
         // Discard the index if it cannot catch up, so that the query rebuilds it. That happens when it has been idle
-        // for so long that its watch revision was compacted.
+        // for so long that its watch revision was compacted, and when an object that cannot be decrypted is removed.
         state.take_if(|state| state.catch_up(store).is_err());
         state
     }
@@ -123,25 +130,29 @@ impl<I: Index> State<I> {
         };
         let watchers = ranges.iter().map(watch).collect::<Result<_, _>>()?;
         for range in &ranges {
-            // Unreadable objects are skipped.
-            for kv in snapshot.range(&range.start, &range.end).flatten() {
-                index.add(&kv);
+            for kv in snapshot.range(&range.start, &range.end) {
+                match kv {
+                    Ok(kv) => add(&mut index, &kv),
+                    Err(status) => log_undecryptable(&status),
+                }
             }
         }
         Ok(State { watchers, index })
     }
 
-    fn catch_up(&mut self, store: &EncryptedStore) -> Result<(), WatchError> {
+    fn catch_up(&mut self, store: &EncryptedStore) -> Result<(), Stale> {
         for watcher in &mut self.watchers {
-            while let Some(batch) = watcher.try_next()? {
+            while let Some(batch) = watcher.try_next().map_err(|_| Stale)? {
                 for event in &batch.events {
-                    let previous = event.previous.as_ref().and_then(|kv| store.decrypt_cached(kv).ok());
+                    // Without the previous version, the index cannot tell which entries to remove.
+                    let previous = event.previous.as_ref().map(|kv| store.decrypt_cached(kv));
+                    let previous = previous.transpose().map_err(|_| Stale)?;
                     if event.kind == EventKind::Put {
-                        let Ok(new) = store.decrypt_cached(&event.kv) else { continue };
+                        let Ok(new) = store.decrypt_cached(&event.kv).inspect_err(log_undecryptable) else { continue };
                         if previous.as_ref().is_some_and(|old| I::is_same(old, &new)) {
                             continue;
                         }
-                        self.index.add(&new);
+                        add(&mut self.index, &new);
                     }
                     if let Some(old) = previous {
                         self.index.remove(&old);
@@ -150,5 +161,50 @@ impl<I: Index> State<I> {
             }
         }
         Ok(())
+    }
+}
+
+fn add<I: Index>(index: &mut I, object: &KeyValue) {
+    if I::LOGS_UNDECODABLE
+        && let Some(error) = decode_error(object)
+    {
+        let key = String::from_utf8_lossy(&object.key);
+        tracing::error!(%key, error, "failed to decode a stored object; it is not enforced as written");
+    }
+    index.add(object);
+}
+
+fn log_undecryptable(status: &Status) {
+    tracing::error!(error = status.message, "failed to decrypt a stored object; skipping it");
+}
+
+fn decode_error(stored: &KeyValue) -> Option<String> {
+    let resource = keys::resource(&stored.key);
+    let kind = built_in().iter().find(|kind| kind.resource() == resource)?;
+    match codec::decode(&stored.value, stored.mod_revision) {
+        Ok(mut object) => kind.decode(&mut object).err().map(|error| error.to_string()),
+        Err(error) => Some(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_objects_that_do_not_decode() {
+        let key = Bytes::from_static(b"/registry/validatingwebhookconfigurations.admissionregistration.k8s.io/a");
+        for (value, expected) in [
+            (r#"{"metadata":{"name":"a"},"webhooks":[{"rules":[]}]}"#, None),
+            (r#"{"metadata":{"name":"a"},"webhooks":[{"rules":"all"}]}"#, Some("rules")),
+            (r#"{"metadata":{"#, Some("EOF")),
+        ] {
+            let value = Bytes::from_static(value.as_bytes());
+            let stored =
+                KeyValue { key: key.clone(), value, create_revision: 1, mod_revision: 1, version: 1, lease: None };
+            let error = decode_error(&stored);
+            assert_eq!(error.is_some(), expected.is_some(), "{error:?}");
+            assert!(error.unwrap_or_default().contains(expected.unwrap_or_default()));
+        }
     }
 }

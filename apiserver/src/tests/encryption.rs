@@ -409,6 +409,23 @@ async fn undecryptable_object_is_named_and_deletable() {
 }
 
 #[tokio::test]
+async fn undecryptable_policy_fails_its_list_and_ends_when_deleted() {
+    const BINDINGS: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings";
+    let cluster = Cluster::start().await;
+    access::bind_policy(&cluster, "configmaps", "false").await;
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await.code, 422);
+    let key = "/registry/validatingadmissionpolicybindings.admissionregistration.k8s.io/configmaps".into();
+    let then = vec![Op::Put { key, value: Bytes::from_static(b"m8s:aesgcm:1:"), lease: None }];
+    cluster.raw().txn(Txn { then, ..Txn::default() }).await.unwrap();
+    // The doctor relies on this.
+    let list = cluster.get(BINDINGS, "").await;
+    assert_eq!(list.code, 500);
+    assert!(list.body["message"].as_str().unwrap().contains("\"configmaps\""), "{}", list.body);
+    assert_eq!(cluster.call("DELETE", &format!("{BINDINGS}/configmaps"), json!({})).await.code, 200);
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await.code, 201);
+}
+
+#[tokio::test]
 async fn unencrypted_cluster_is_read_and_migrated() {
     let cluster = start(tempfile::tempdir().unwrap(), store().await, &[""]).await;
     for name in ["a", "b", "c"] {

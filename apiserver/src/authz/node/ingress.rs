@@ -1,100 +1,125 @@
-//! The Secrets and ConfigMaps that every node may read, because its built-in Ingress and Gateway proxy needs them.
+//! An index of the Secrets that every node may read, because its built-in proxy needs them for Ingresses. Pure.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 use api::{
     json::{items, non_empty_str, str_field},
     meta,
-    net::{
-        gateway::{self, GatewayGraph, Listener, Objects, Reference},
-        ingress_class,
-    },
-    resource::AsApiResource,
+    net::ingress_class,
     well_known::DEFAULT_CERTIFICATE_ANNOTATION,
 };
-use kinds::{catalog::built_in, status::Status};
+use kinds::catalog::built_in;
 use serde_json::Value;
+use store::KeyValue;
 
 use crate::{
-    authz::node_graph::{ReferenceKind, ReferencedObject},
-    storage::{Storage, keys},
+    authz::{node::key_filter::Usage, node_graph::ReferencedObject},
+    storage::{index::Index, keys},
+    util::multimap::MultiMap,
 };
 
-/// Annotations of an Ingress that name a Secret of its own namespace, as `NAME` or `NAMESPACE/NAME`.
-const SECRET_ANNOTATIONS: [&str; 2] =
-    ["nginx.ingress.kubernetes.io/auth-secret", "nginx.ingress.kubernetes.io/auth-tls-secret"];
+const AUTH_SECRET_ANNOTATION: &str = "nginx.ingress.kubernetes.io/auth-secret";
+const AUTH_SECRET_TYPE_ANNOTATION: &str = "nginx.ingress.kubernetes.io/auth-secret-type";
+const AUTH_TLS_SECRET_ANNOTATION: &str = "nginx.ingress.kubernetes.io/auth-tls-secret";
+/// That of a DNS subdomain.
+const MAX_CLASS_NAME_BYTES: usize = 253;
 
-/// Whether an Ingress or IngressClass of the built-in controller names the Secret. Every node then needs it.
-pub fn is_ingress_secret(storage: &Storage, secret: &ReferencedObject) -> Result<bool, Status> {
-    let kind = |plural| built_in().by_plural("networking.k8s.io", "v1", plural).expect("both kinds are built in");
-    let classes = list_stored(storage, kind("ingressclasses"), "")?;
-    let is_built_in = |name: &str| {
-        let class = classes.iter().find(|class| meta::name(class) == name);
-        class.is_some_and(|class| str_field(&class["spec"], "controller") == ingress_class::CONTROLLER)
+#[derive(Default)]
+pub struct IngressSecrets {
+    /// By Secret.
+    uses: MultiMap<ReferencedObject, SecretUse>,
+    /// The names of the IngressClasses, by controller.
+    classes: MultiMap<String, String>,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+struct SecretUse {
+    /// The class of the Ingress, or the IngressClass that has the Secret as its default certificate.
+    class: Option<String>,
+    usage: Usage,
+}
+
+impl IngressSecrets {
+    /// Returns what the built-in controller uses a Secret for.
+    pub fn usages(&self, secret: &ReferencedObject) -> BTreeSet<Usage> {
+        let has_our_controller = |class: &str| self.classes.contains(ingress_class::CONTROLLER, &class.to_owned());
+        let is_served =
+            |entry: &&SecretUse| ingress_class::is_built_in_class(entry.class.as_deref(), None, has_our_controller);
+        self.uses.get(secret).into_iter().filter(is_served).map(|entry| entry.usage).collect()
+    }
+}
+
+impl Index for IngressSecrets {
+    const LOGS_UNDECODABLE: bool = false;
+
+    fn ranges() -> Vec<keys::Range> {
+        let kind = |plural| built_in().by_plural("networking.k8s.io", "v1", plural).expect("both kinds are built in");
+        ["ingressclasses", "ingresses"].map(|plural| keys::collection(kind(plural), "")).into()
+    }
+
+    fn add(&mut self, stored: &KeyValue) {
+        let object: Value = serde_json::from_slice(&stored.value).unwrap_or_default();
+        if is_class(&object) {
+            self.classes.add(controller(&object).to_owned(), meta::name(&object).to_owned());
+        }
+        for (secret, secret_use) in secret_uses(&object) {
+            self.uses.add(secret, secret_use);
+        }
+    }
+
+    fn remove(&mut self, stored: &KeyValue) {
+        let object: Value = serde_json::from_slice(&stored.value).unwrap_or_default();
+        if is_class(&object) {
+            self.classes.remove(&controller(&object).to_owned(), &meta::name(&object).to_owned());
+        }
+        for (secret, secret_use) in secret_uses(&object) {
+            self.uses.remove(&secret, &secret_use);
+        }
+    }
+}
+
+/// An IngressClass is cluster-scoped.
+fn is_class(object: &Value) -> bool {
+    meta::namespace(object).is_empty()
+}
+
+fn controller(class: &Value) -> &str {
+    str_field(&class["spec"], "controller")
+}
+
+fn secret_uses(object: &Value) -> Vec<(ReferencedObject, SecretUse)> {
+    if is_class(object) { default_certificate(object).into_iter().collect() } else { ingress_secrets(object) }
+}
+
+fn default_certificate(class: &Value) -> Option<(ReferencedObject, SecretUse)> {
+    let (namespace, name) = meta::annotation(class, DEFAULT_CERTIFICATE_ANNOTATION)?.split_once('/')?;
+    let secret_use = SecretUse { class: Some(meta::name(class).to_owned()), usage: Usage::Certificate };
+    (controller(class) == ingress_class::CONTROLLER).then(|| (ReferencedObject::secret(namespace, name), secret_use))
+}
+
+/// All are in the namespace of the Ingress, whatever it says.
+fn ingress_secrets(ingress: &Value) -> Vec<(ReferencedObject, SecretUse)> {
+    let namespace = meta::namespace(ingress);
+    let annotation = |key: &str| meta::annotation(ingress, key).map(str::trim);
+    let certificates = items(&ingress["spec"], "tls").iter().filter_map(|tls| non_empty_str(tls, "secretName"));
+    let mut names: Vec<(&str, Usage)> = certificates.map(|name| (name, Usage::Certificate)).collect();
+    let is_map = annotation(AUTH_SECRET_TYPE_ANNOTATION) == Some("auth-map");
+    let users = if is_map { Usage::UserMap } else { Usage::UserFile };
+    for (key, usage) in [(AUTH_SECRET_ANNOTATION, users), (AUTH_TLS_SECRET_ANNOTATION, Usage::ClientCa)] {
+        let Some(text) = annotation(key) else { continue };
+        let (named_namespace, name) = text.split_once('/').unwrap_or((namespace, text));
+        if named_namespace == namespace {
+            names.push((name, usage));
+        }
+    }
+    let class = non_empty_str(&ingress["spec"], "ingressClassName")
+        .or_else(|| meta::annotation(ingress, ingress_class::LEGACY_CLASS_ANNOTATION));
+    // The legacy annotation can be far longer than the name of any class, and each entry holds a copy.
+    if class.is_some_and(|class| class.len() > MAX_CLASS_NAME_BYTES) {
+        return Vec::new();
+    }
+    let entry = |(name, usage): (&str, Usage)| {
+        (ReferencedObject::secret(namespace, name), SecretUse { class: class.map(str::to_owned), usage })
     };
-    let full_name = format!("{}/{}", secret.namespace, secret.name);
-    let is_default_of =
-        |class: &Value| meta::annotation(class, DEFAULT_CERTIFICATE_ANNOTATION) == Some(full_name.as_str());
-    if classes.iter().any(|class| is_default_of(class) && is_built_in(meta::name(class))) {
-        return Ok(true);
-    }
-    let (range, state) = (keys::collection(kind("ingresses"), &secret.namespace), storage.store.snapshot());
-    for kv in state.range(&range.start, &range.end) {
-        let kv = kv?;
-        let (ingress, names_secret) =
-            (storage.parse_cache.of(&kv), |tls: &Value| str_field(tls, "secretName") == secret.name);
-        let spec = &ingress["spec"];
-        let class = (
-            non_empty_str(spec, "ingressClassName"),
-            meta::annotation(&ingress, ingress_class::LEGACY_CLASS_ANNOTATION),
-        );
-        let mut annotated =
-            SECRET_ANNOTATIONS.into_iter().filter_map(|name| meta::annotation(&ingress, name)).map(str::trim);
-        if (items(spec, "tls").iter().any(names_secret)
-            || annotated.any(|name| name == secret.name || name == full_name))
-            && ingress_class::is_built_in_class(class.0, class.1, is_built_in)
-        {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// Whether a built-in Gateway uses the Secret (across namespaces only with a ReferenceGrant), or a BackendTLSPolicy the
-/// ConfigMap.
-pub fn is_gateway_reference(storage: &Storage, object: &ReferencedObject) -> Result<bool, Status> {
-    match object.kind {
-        ReferenceKind::Secret => {
-            let mut objects = Objects::new();
-            for plural in ["gatewayclasses", "gateways", "referencegrants"] {
-                let entries = list_stored(storage, gateway::kind(plural), "")?.into_iter();
-                let keyed =
-                    |item: Arc<Value>| ((meta::namespace(&item).to_owned(), meta::name(&item).to_owned()), item);
-                objects.insert(plural.to_owned(), entries.map(keyed).collect());
-            }
-            let graph = GatewayGraph { objects: &objects, namespaces: &[] };
-            let is_secret = |reference: &Reference<'_>| {
-                (reference.namespace, reference.name) == (&*object.namespace, &*object.name)
-            };
-            let uses_secret = |listener: &Listener<'_>| {
-                graph.certificates(listener).is_ok_and(|entries| entries.iter().any(is_secret))
-            };
-            Ok(graph.gateways().into_iter().any(|gateway| gateway::listeners(gateway).iter().any(uses_secret)))
-        }
-        ReferenceKind::ConfigMap => {
-            let policies = list_stored(storage, gateway::kind("backendtlspolicies"), &object.namespace)?;
-            let trusts = |policy: &Arc<Value>| {
-                gateway::ca_config_maps(policy).is_ok_and(|entries| entries.contains(&&*object.name))
-            };
-            Ok(policies.iter().any(trusts))
-        }
-        ReferenceKind::ServiceAccount | ReferenceKind::Claim | ReferenceKind::DeviceClaim => Ok(false),
-    }
-}
-
-/// Lists a kind in one namespace, or in all if it is empty.
-fn list_stored(storage: &Storage, kind: &impl AsApiResource, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
-    let range = keys::collection_of(&kind.api_resource(), namespace);
-    let state = storage.store.snapshot();
-    state.range(&range.start, &range.end).map(|kv| kv.map(|kv| storage.parse_cache.of(&kv))).collect()
+    names.into_iter().map(entry).collect()
 }

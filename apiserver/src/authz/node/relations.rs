@@ -1,5 +1,7 @@
 //! Resolves the Node authorizer's conditional verdicts against the store.
 
+use std::collections::BTreeSet;
+
 use api::{
     json::str_field,
     meta,
@@ -13,10 +15,7 @@ use crate::{
     admission::plugins::node_restriction,
     authz::{
         Authorization,
-        node::{
-            Verdict,
-            ingress::{is_gateway_reference, is_ingress_secret},
-        },
+        node::{Verdict, gateway::is_gateway_reference, key_filter::Usage, volume_secrets::claim_of},
         node_graph::{ReferenceKind, ReferencedObject},
         routes,
     },
@@ -75,12 +74,7 @@ pub async fn denial_reason(
         }
         (Verdict::IfReferenced { node, kind: reference_kind, name }, Route::Resource(target)) => {
             let object = ReferencedObject { kind: reference_kind, namespace: target.namespace.clone(), name };
-            let related = authz.node_graph.check(&authz.storage.store, |graph| graph.has(&node, &object)).await?
-                || reference_kind == ReferenceKind::Secret
-                    && (is_ingress_secret(&authz.storage, &object)? || is_volume_secret(authz, &node, &object).await?)
-                || is_gateway_reference(&authz.storage, &object)?
-                || reference_kind == ReferenceKind::ConfigMap
-                    && NODE_CONFIG_MAPS.contains(&(&*object.namespace, &*object.name));
+            let related = needs_whole(authz, &node, &object).await? || !proxy_usages(authz, &object).await?.is_empty();
             (node, related)
         }
         (
@@ -92,13 +86,35 @@ pub async fn denial_reason(
             _,
         ) => (node, false),
     };
-    Ok((!related).then(|| format!("no relationship found between node '{node}' and this object")))
+    Ok((!related).then(|| no_relationship(&node)))
 }
 
-fn claim_of(volume: &Value) -> ReferencedObject {
-    let claim_ref = &volume["spec"]["claimRef"];
-    let (namespace, name) = (str_field(claim_ref, "namespace").to_owned(), str_field(claim_ref, "name").to_owned());
-    ReferencedObject { kind: ReferenceKind::Claim, namespace, name }
+pub fn no_relationship(node: &str) -> String {
+    format!("no relationship found between node '{node}' and this object")
+}
+
+/// Whether a node needs all of an object: for one of its pods, or as its own configuration.
+pub async fn needs_whole(authz: &Authorization, node: &str, object: &ReferencedObject) -> Result<bool, Status> {
+    if object.kind == ReferenceKind::ConfigMap && NODE_CONFIG_MAPS.contains(&(&*object.namespace, &*object.name)) {
+        return Ok(true);
+    }
+    Ok(authz.node_graph.check(&authz.storage.store, |graph| graph.has(node, object)).await?
+        || object.kind == ReferenceKind::Secret && is_volume_secret(authz, node, object).await?)
+}
+
+/// Returns what the built-in proxy of every node uses an object for.
+pub async fn proxy_usages(authz: &Authorization, object: &ReferencedObject) -> Result<BTreeSet<Usage>, Status> {
+    let (index, store) = (&authz.ingress_secrets, &authz.storage.store);
+    let is_secret = object.kind == ReferenceKind::Secret;
+    let mut usages = BTreeSet::new();
+    if is_secret && index.check(store, |secrets| !secrets.usages(object).is_empty()).await? {
+        usages = index.query(store, |secrets| secrets.usages(object)).await?.0;
+    }
+    let gateway_usage = if is_secret { Usage::Certificate } else { Usage::BackendCa };
+    if !usages.contains(&gateway_usage) && is_gateway_reference(&authz.storage, object)? {
+        usages.insert(gateway_usage);
+    }
+    Ok(usages)
 }
 
 /// Whether a node may delete a volume and its data. The phase `Released` can be stale after an edit of the `claimRef`,
@@ -114,22 +130,10 @@ fn is_reclaimable(storage: &Storage, volume: &Value) -> Result<bool, Status> {
 
 /// Whether a CSI volume used by one of the node's pods references the Secret.
 async fn is_volume_secret(authz: &Authorization, node: &str, secret: &ReferencedObject) -> Result<bool, Status> {
-    const SECRET_REF_FIELDS: [&str; 3] = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
-    let (range, state) = (keys::collection(core("persistentvolumes"), ""), authz.storage.store.snapshot());
-    let mut claims = Vec::new();
-    for kv in state.range(&range.start, &range.end) {
-        let kv = kv?;
-        let volume = authz.storage.parse_cache.of(&kv);
-        let is_secret = |reference: &&str| {
-            let secret_ref = &volume["spec"]["csi"][*reference];
-            (str_field(secret_ref, "namespace"), str_field(secret_ref, "name")) == (&*secret.namespace, &*secret.name)
-        };
-        if SECRET_REF_FIELDS.iter().any(is_secret) {
-            claims.push(claim_of(&volume));
-        }
-    }
-    if claims.is_empty() {
+    let (index, store) = (&authz.volume_secrets, &authz.storage.store);
+    if !index.check(store, |volumes| !volumes.claims(secret).is_empty()).await? {
         return Ok(false);
     }
-    authz.node_graph.check(&authz.storage.store, |graph| claims.iter().any(|claim| graph.has(node, claim))).await
+    let (claims, _) = index.query(store, |volumes| Vec::from_iter(volumes.claims(secret).into_iter().cloned())).await?;
+    authz.node_graph.check(store, |graph| claims.iter().any(|claim| graph.has(node, claim))).await
 }

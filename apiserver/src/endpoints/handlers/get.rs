@@ -8,6 +8,7 @@ use kinds::status::{Reason, Status};
 use store::KeyValue;
 
 use crate::{
+    authz::node::key_filter::KeyFilter,
     egress::{Egress, conversion_webhook},
     request::options::{self, ListOptions, ReadConsistency},
     request_context::RequestContext,
@@ -21,12 +22,17 @@ pub async fn get(context: RequestContext) -> Result<Response<Body>, Status> {
     let snapshot = context.app.storage.snapshot(options::get(&context.query)?).await?;
     let key = keys::object(&context.target.kind, &context.target.namespace, &context.target.name);
     let kv = snapshot.get(&key)?.ok_or_else(|| Status::not_found(&context.target.kind, &context.target.name))?;
-    let kv = match conversion_webhook::is_needed(&view) {
+    let mut kv = match conversion_webhook::is_needed(&view) {
         true => {
             conversion_webhook::convert_stored(&context.app.egress, &view, vec![kv.into_owned()]).await?.swap_remove(0)
         }
         false => kv.into_owned(),
     };
+    if let Some(key_filter) =
+        KeyFilter::for_request(&context.app.authz, &context.identity, &context.target, &context.query).await?
+    {
+        kv = key_filter.entry(&kv);
+    }
     if subresource::has_object_body(context.target.action()) {
         return Ok(response::object(StatusCode::OK, &view, &kv.value, kv.mod_revision));
     }
@@ -46,8 +52,13 @@ pub async fn list(context: RequestContext) -> Result<Response<Body>, Status> {
         Err(status) if status.reason == Reason::Expired => return Ok(expired(&status, &list_options)),
         Err(status) => return Err(status),
     };
-    let (items, list_meta) =
+    let (mut items, list_meta) =
         read_page(&context.app.storage, &context.app.egress, &view, &filter, &list_options, &snapshot).await?;
+    if let Some(key_filter) =
+        KeyFilter::for_request(&context.app.authz, &context.identity, &context.target, &context.query).await?
+    {
+        items = items.iter().map(|kv| key_filter.entry(kv)).collect();
+    }
     Ok(response::list(&view, items, &list_meta, &context.app.caches.list_bodies))
 }
 

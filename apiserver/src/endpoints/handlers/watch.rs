@@ -13,6 +13,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::{
     app::App,
+    authz::node::key_filter::KeyFilter,
     cluster::members::no_leader,
     egress::conversion_webhook,
     endpoints::handlers::get,
@@ -43,6 +44,7 @@ pub async fn watch(context: RequestContext) -> Result<Response<Body>, Status> {
     if *app.cluster.partitioned.borrow() {
         return Err(no_leader());
     }
+    let key_filter = KeyFilter::for_request(&app.authz, &context.identity, &context.target, &context.query).await?;
     let (backlog, end, start_revision) = match options.start {
         WatchStart::InitialEvents { consistency, end } => {
             let snapshot = app.storage.snapshot(consistency).await?;
@@ -86,6 +88,7 @@ pub async fn watch(context: RequestContext) -> Result<Response<Body>, Status> {
         group_key: group_key(&view, &filter),
         view,
         filter,
+        key_filter,
         renderer: None,
         header: Header::Show,
     };
@@ -301,6 +304,7 @@ struct Encoder {
     app: Arc<App>,
     view: View,
     filter: Filter,
+    key_filter: Option<KeyFilter>,
     /// Equal for watches that get identical bytes.
     group_key: Arc<str>,
     /// Created by the first event that cannot be sent as stored.
@@ -311,9 +315,9 @@ struct Encoder {
 
 impl Encoder {
     /// Whether identical watches share encoded frames: only JSON that is sent as stored, and protobuf. Tables could
-    /// not, since their first event differs.
+    /// not, since their first event differs. A key filter depends on the client.
     fn is_shared(&self) -> bool {
-        self.view.is_plain() || self.view.is_protobuf()
+        self.key_filter.is_none() && (self.view.is_plain() || self.view.is_protobuf())
     }
 
     /// Encodes a batch, through the shared cache if possible.
@@ -361,6 +365,8 @@ impl Encoder {
     }
 
     fn event(&mut self, out: &mut Vec<u8>, event_type: &str, value: &Bytes, revision: u64) {
+        let filtered = self.key_filter.as_ref().map(|key_filter| key_filter.value(value));
+        let value = filtered.as_ref().unwrap_or(value);
         if self.view.is_protobuf()
             && let Ok(object) = response::protobuf::object(&self.view.kind, value, revision)
         {
