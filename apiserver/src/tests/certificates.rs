@@ -68,3 +68,39 @@ async fn rotation_waits_for_nodes_and_ends_connections_of_the_old_ca() {
     assert!(is_cut_off(watch).await);
     assert_eq!(get_as(&cluster, &admin(&cluster), PODS).await.status(), 200);
 }
+
+const ROOT_CA: &str = "/api/v1/namespaces/default/configmaps/kube-root-ca.crt";
+
+#[tokio::test]
+async fn immutable_root_ca_with_a_finalizer_is_replaced() {
+    let cluster = Cluster::start().await;
+    let metadata = json!({"name": "kube-root-ca.crt", "finalizers": ["example.org/hold"]});
+    let copy = json!({"metadata": metadata, "immutable": true, "data": {"ca.crt": "outdated"}});
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, copy).await.code, 201);
+    // They publish an empty bundle.
+    let _controllers = cluster.run_controllers();
+    cluster.wait_for_field(CONFIG_MAPS, "kube-root-ca.crt", "/data/ca.crt", json!("")).await;
+}
+
+#[tokio::test]
+async fn refused_update_of_the_root_ca_is_reported_in_an_event() {
+    const EVENTS: &str = "/api/v1/namespaces/default/events?fieldSelector=reason%3DFailedRootCAUpdate";
+    let cluster = Cluster::start().await;
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("kube-root-ca.crt", "1")).await.code, 201);
+    access::bind_policy(&cluster, "configmaps", "false").await;
+    let _controllers = cluster.run_controllers();
+    let events = wait_for(&cluster, EVENTS, |events| events["items"][0].is_object()).await;
+    assert!(events["items"][0]["message"].as_str().unwrap().contains("ValidatingAdmissionPolicy"), "{events}");
+}
+
+#[tokio::test]
+async fn overwriting_the_root_ca_does_not_hold_up_a_rotation() {
+    let cluster = Cluster::start().await;
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("kube-root-ca.crt", "1")).await.code, 201);
+    assert_eq!(cluster.call("POST", paths::CA, json!({"version": 0})).await.code, 200);
+    let status = confirmed_status(&cluster).await;
+    assert_eq!(status["pending"]["namespaces"], json!(["default"]));
+    let overwrite = json!({"immutable": true, "data": {"ca.crt": "wrong"}});
+    assert_eq!(cluster.patch(ROOT_CA, "merge-patch", overwrite).await.code, 200);
+    assert_eq!(cluster.call("POST", paths::CA, json!({"version": status["version"]})).await.code, 200);
+}

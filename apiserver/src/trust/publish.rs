@@ -1,7 +1,7 @@
 //! Follows up on each change that this server has applied: updates the API objects that contain the CA, notifies the
 //! nodes, and confirms the change.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use api::{
     meta,
@@ -29,6 +29,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// All servers make the same updates at once, so a conflict is common and its retry finds nothing left to do.
 const MAX_ATTEMPTS: usize = 4;
+/// A server updates this many token Secrets of each namespace before it confirms a change, and the others afterwards,
+/// so that no namespace delays a rotation.
+const MAX_AWAITED_TOKEN_SECRETS: usize = 100;
 
 /// Runs until the server is dropped.
 pub async fn run(app: Arc<App>) {
@@ -51,6 +54,7 @@ async fn reconcile(app: &App) -> Result<(), Status> {
     let (pki, revision) = settled(app).await?;
     let own: Vec<_> = pki.own_clients.iter().filter_map(|pem| pki.describe_client_pem(pem)).collect();
     inventory::record(app, &own).await?;
+    let mut deferred = Vec::new();
     if pki.state.version != 0 {
         app.lifecycle.wait_until_ready().await;
         let version = pki.state.version.to_string();
@@ -59,10 +63,14 @@ async fn reconcile(app: &App) -> Result<(), Status> {
         })
         .await?;
         if pki.state.authorities.is_some() {
-            update_ca_bundles(app, &pki).await?;
+            update_authentication_config_map(app, &pki).await?;
+            let mut awaited = token_secrets(app);
+            deferred = take_deferred(&mut awaited);
+            update_token_secrets(app, &pki, awaited).await;
         }
         confirmations::confirm_server(app, revision).await?;
     }
+    update_token_secrets(app, &pki, deferred).await;
     inventory::prune(app, &pki, revision).await
 }
 
@@ -79,12 +87,18 @@ async fn restore_newer_state(app: &App) -> Result<(), Status> {
     commit(app, local, revision, Vec::new()).await
 }
 
-/// Updates the copies of the CA other than `kube-root-ca.crt`, which a controller maintains.
-async fn update_ca_bundles(app: &App, pki: &Pki) -> Result<(), Status> {
+async fn update_authentication_config_map(app: &App, pki: &Pki) -> Result<(), Status> {
     let desired = aggregator::authentication_config_map(pki);
-    update(app, "configmaps", "kube-system", meta::name(&desired), &|it| it["data"] = desired["data"].clone()).await?;
+    update(app, "configmaps", "kube-system", meta::name(&desired), &|it| it["data"] = desired["data"].clone()).await
+}
+
+/// Stops when this server applies another change, which then covers all Secrets.
+async fn update_token_secrets(app: &App, pki: &Pki, secrets: Vec<(String, String)>) {
     let bundle = BASE64_STANDARD.encode(&pki.ca_pem);
-    for (namespace, name) in token_secrets(app) {
+    for (namespace, name) in secrets {
+        if app.pki().state.version != pki.state.version {
+            return;
+        }
         let result =
             update(app, "secrets", &namespace, &name, &|it| it["data"]["ca.crt"] = bundle.as_str().into()).await;
         // One user's Secret, which may be immutable, must not hold up the cluster.
@@ -92,7 +106,17 @@ async fn update_ca_bundles(app: &App, pki: &Pki) -> Result<(), Status> {
             tracing::warn!(namespace, name, error = status.message, "failed to update the CA in a token Secret");
         }
     }
-    Ok(())
+}
+
+/// Removes and returns the Secrets beyond [`MAX_AWAITED_TOKEN_SECRETS`] in each namespace.
+fn take_deferred(secrets: &mut Vec<(String, String)>) -> Vec<(String, String)> {
+    let mut counts: HashMap<String, usize> = HashMap::new();
+    let deferred = secrets.extract_if(.., |(namespace, _)| {
+        let count = counts.entry(namespace.clone()).or_default();
+        *count += 1;
+        *count > MAX_AWAITED_TOKEN_SECRETS
+    });
+    deferred.collect()
 }
 
 /// The namespaces and names of the service account token Secrets.
@@ -131,4 +155,18 @@ async fn update(
         }
     }
     Err(super::conflict())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rotation_awaits_few_token_secrets_of_each_namespace() {
+        let secret = |namespace: &str, number: usize| (namespace.to_owned(), number.to_string());
+        let mut awaited: Vec<_> = (0..=MAX_AWAITED_TOKEN_SECRETS).map(|number| secret("a", number)).collect();
+        awaited.push(secret("b", 0));
+        assert_eq!(take_deferred(&mut awaited), [secret("a", MAX_AWAITED_TOKEN_SECRETS)]);
+        assert_eq!(awaited.last(), Some(&secret("b", 0)));
+    }
 }

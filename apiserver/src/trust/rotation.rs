@@ -9,6 +9,7 @@ use axum::body::Body;
 use http::{Request, Response, StatusCode};
 use kinds::{catalog::core, status::Status};
 use serde_json::Value;
+use store::Revision;
 
 use super::{commit, confirmations, conflict, decode, delete_prefix, settled};
 use crate::{app::App, pki::Pki, response, storage::keys, util::clock};
@@ -16,14 +17,14 @@ use crate::{app::App, pki::Pki, response, storage::keys, util::clock};
 const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 
 pub async fn status(app: &App) -> Result<Response<Body>, Status> {
-    let (pki, _) = settled(app).await?;
+    let (pki, revision) = settled(app).await?;
     response::message(
         StatusCode::OK,
         &CaStatus {
             version: pki.state.version,
             step: pki.state.step(),
             authorities: pki.authorities(),
-            pending: pending(app, &pki)?,
+            pending: pending(app, &pki, revision)?,
         },
     )
 }
@@ -42,7 +43,7 @@ pub async fn step(app: &App, request: Request<Body>) -> Result<Response<Body>, S
     } else if state.step() == Step::Done {
         state = pki.begin_rotation(clock::seconds()).map_err(Status::internal)?;
     } else {
-        let mut pending = pending(app, &pki)?;
+        let mut pending = pending(app, &pki, revision)?;
         pending.waive(&request);
         if let Some(pending) = pending.describe() {
             return Err(Status::too_many_requests(format!("the rotation is waiting for {pending}"), 1));
@@ -57,15 +58,19 @@ pub async fn step(app: &App, request: Request<Body>) -> Result<Response<Body>, S
     response::message(StatusCode::OK, &RotateResponse { step })
 }
 
-fn pending(app: &App, pki: &Pki) -> Result<Pending, Status> {
+/// `revision` is that of the trust state.
+fn pending(app: &App, pki: &Pki, revision: Revision) -> Result<Pending, Status> {
     let mut pending = confirmations::pending(app);
     let Some(rotation) = pki.state.authorities.as_ref().filter(|it| it.step == Step::Trust) else { return Ok(pending) };
     let (snapshot, namespaces) = (app.storage.store.snapshot(), keys::collection(core("namespaces"), ""));
     for kv in snapshot.range(&namespaces.start, &namespaces.end) {
         let kv = kv?;
         let namespace = app.storage.parse_cache.of(&kv);
-        let config_map = app.storage.find(core("configmaps"), meta::name(&namespace), ROOT_CA_CONFIG_MAP)?;
-        let is_outdated = config_map.is_some_and(|it| str_field(&it["data"], "ca.crt") != pki.ca_pem);
+        let copy = snapshot.get(&keys::object(core("configmaps"), meta::name(&namespace), ROOT_CA_CONFIG_MAP))?;
+        // The controller also repairs a copy that has been written since. But waiting for that would let the
+        // namespace's users hold up the rotation, by overwriting the copy again and again.
+        let copy = copy.filter(|kv| kv.mod_revision < revision).map(|kv| app.storage.parse_cache.of(&kv));
+        let is_outdated = copy.is_some_and(|it| str_field(&it["data"], "ca.crt") != pki.ca_pem);
         if is_outdated && meta::deletion_timestamp(&namespace).is_none() {
             pending.namespaces.push(meta::name(&namespace).to_owned());
         }

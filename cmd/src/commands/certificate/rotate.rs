@@ -3,9 +3,13 @@
 use std::{pin::pin, time::Duration};
 
 use anyhow::{Result, bail, ensure};
-use api::cluster_api::{CaStatus, Pending, RotateRequest, RotateResponse, Step, paths};
+use api::{
+    cluster_api::{CaStatus, Pending, RotateRequest, RotateResponse, Step, paths},
+    json::{items, str_field},
+};
+use controllers::serviceaccount::FAILED_ROOT_CA_UPDATE;
 use reqwest::Method;
-use serde_json::to_value;
+use serde_json::{Value, to_value};
 use tokio::time::sleep;
 
 use super::connection::{Connection, POLL_INTERVAL, is_transient};
@@ -91,8 +95,9 @@ impl Rotation {
             }
             status.pending.waive(&self.request);
             let pods = Pending { pods: std::mem::take(&mut status.pending.pods), ..Pending::default() };
-            let problem = match (status.pending.describe().filter(|_| step != Step::Done), pods.describe()) {
-                (Some(pending), _) => format!("still waiting for {pending}. {}", advice(&status.pending)),
+            let waiting_for = status.pending.describe().filter(|_| step != Step::Done);
+            let mut problem = match (&waiting_for, pods.describe()) {
+                (Some(pending), _) => format!("still waiting for {pending}"),
                 (None, _) if is_pausing => return Ok(status),
                 (None, Some(pods)) => bail!(
                     "the old CA cannot cross-sign the new one, so a pod that read its CA only at startup would lose \
@@ -106,10 +111,24 @@ impl Rotation {
                 },
             };
             tokio::select! {
-                () = &mut deadline => bail!("the rotation is paused, and this command resumes it: {problem}"),
-                () = sleep(POLL_INTERVAL) => {}
+                () = &mut deadline => {}
+                () = sleep(POLL_INTERVAL) => continue,
             }
+            if waiting_for.is_some() {
+                let failure = self.root_ca_failure(&status.pending).await;
+                problem = format!("{problem}. {}", advice(&status.pending, failure.as_deref()));
+            }
+            bail!("the rotation is paused, and this command resumes it: {problem}");
         }
+    }
+
+    /// Returns why the controller last failed to write `kube-root-ca.crt` in the first pending namespace.
+    async fn root_ca_failure(&self, pending: &Pending) -> Option<String> {
+        let namespace = pending.namespaces.first()?;
+        let path = format!("/api/v1/namespaces/{namespace}/events?fieldSelector=reason%3D{FAILED_ROOT_CA_UPDATE}");
+        let events: Value = self.connection.client().ok()?.request_json(Method::GET, &path, ACTION).await.ok()?;
+        let latest = items(&events, "items").iter().max_by_key(|event| str_field(event, "lastTimestamp"))?;
+        Some(format!("{namespace}: {}", escape(str_field(latest, "message"))))
     }
 
     async fn advance(&self, status: &CaStatus) -> Result<()> {
@@ -121,12 +140,14 @@ impl Rotation {
     }
 }
 
-fn advice(pending: &Pending) -> &'static str {
+fn advice(pending: &Pending, root_ca_failure: Option<&str>) -> String {
     if !pending.servers.is_empty() {
-        "Start or upgrade each server, or remove it with `minik8s remove`"
+        "Start or upgrade each server, or remove it with `minik8s remove`".to_owned()
     } else if !pending.nodes.is_empty() {
-        "Start or upgrade each node, or leave it behind with --skip-node NAME"
+        "Start or upgrade each node, or leave it behind with --skip-node NAME".to_owned()
+    } else if let Some(failure) = root_ca_failure {
+        format!("In namespace {failure}. Allow that write, or delete the ConfigMap")
     } else {
-        "Check that the serviceaccount controller runs, or add --ignore-pods"
+        "Check that the serviceaccount controller runs, or add --ignore-pods".to_owned()
     }
 }
