@@ -13,6 +13,7 @@ use crate::{
         network::{Class, EndpointSlice, Gateway, Ingress, NetworkPolicy, Route, Service, TlsSecret},
         node::{Lease, Node},
         pod::Pod,
+        restriction::Unreadable,
         servers::Servers,
         storage::Claim,
         workload::{Autoscaler, DisruptionBudget, Workload},
@@ -51,6 +52,7 @@ macro_rules! cluster {
             pub servers: Servers,
             pub listeners: HashMap<ListenerQuery, Listener>,
             pub dry_run_errors: Vec<String>,
+            pub(crate) unreadable: Vec<Unreadable>,
             /// Objects of the kinds that have no table, such as custom resources.
             pub(crate) others: Table<Object<IgnoredAny, CustomStatus>>,
             $(pub(crate) $table: Table<$view>,)*
@@ -72,8 +74,8 @@ macro_rules! cluster {
     };
 }
 
-const NETWORKING: &str = "networking.k8s.io/v1";
-const ADMISSION: &str = "admissionregistration.k8s.io/v1";
+pub(crate) const NETWORKING: &str = "networking.k8s.io/v1";
+pub(crate) const ADMISSION: &str = "admissionregistration.k8s.io/v1";
 pub(crate) const GATEWAY_API: &str = "gateway.networking.k8s.io/v1";
 
 cluster! {

@@ -47,6 +47,7 @@ mod storage_class_missing;
 mod store_space;
 pub mod target_port;
 mod tls_secret_missing;
+mod unreadable_restriction;
 mod unschedulable;
 mod webhook_unavailable;
 
@@ -103,6 +104,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("ingress-annotation", ingress_annotation::check),
     ("ingress-port-taken", ingress_port_taken::check),
     ("gateway-not-accepted", gateway_not_accepted::check),
+    ("unreadable-restriction", unreadable_restriction::check),
     // What waits for any of the above.
     ("rollout-stuck", rollout_stuck::check),
     ("autoscaler", autoscaler::check),

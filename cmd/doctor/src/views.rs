@@ -5,6 +5,7 @@ pub mod extension;
 pub mod network;
 pub mod node;
 pub mod pod;
+pub mod restriction;
 pub mod servers;
 pub mod storage;
 pub mod workload;

@@ -6,6 +6,7 @@ mod listeners;
 mod objects;
 mod print;
 mod reader;
+mod restrictions;
 mod servers;
 pub mod target;
 mod webhooks;
@@ -95,6 +96,7 @@ async fn examine_objects(
     let discovery = Discovery::aggregated(reader).await?;
     let scope = target::resolve(reader, &discovery, namespace, target).await?;
     let mut skipped = objects::collect(reader, &discovery, &scope, cluster).await?;
+    skipped.extend(restrictions::collect(reader, &discovery, &scope, cluster).await);
     skipped.extend(listeners::collect(reader, &scope, cluster).await);
     skipped.extend(webhooks::collect(reader, &scope, cluster).await);
     let mut report = doctor::diagnose(cluster, &scope);

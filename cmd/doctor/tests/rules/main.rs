@@ -2,6 +2,7 @@
 
 mod fixtures;
 mod redact;
+mod restrictions;
 mod servers;
 
 use doctor::{Listener, Ref, Report, Scope};
