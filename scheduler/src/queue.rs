@@ -16,7 +16,7 @@ use crate::{filter::RequeueOn, pod_info::PodInfo};
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
-/// Higher priority first, then arrival order.
+/// Higher priority first, then in the order of arrival or, for a pod that was unschedulable, of its last attempt.
 type Position = (Reverse<i32>, u64);
 
 #[derive(Debug)]
@@ -59,7 +59,7 @@ pub struct SchedulingQueue {
     parked: usize,
     // Invariant: the parked pods with inter-pod constraints.
     parked_with_constraints: HashSet<Key>,
-    /// Counts insertions, to order pods of equal priority.
+    /// Counts insertions and failed attempts, to order pods of equal priority.
     arrivals: u64,
 }
 
@@ -122,6 +122,9 @@ impl SchedulingQueue {
     pub fn park(&mut self, key: &Key, requeue_on: RequeueOn) {
         if let Some(entry) = self.entries.get_mut(key).filter(|e| e.state == State::InFlight) {
             entry.state = State::Parked(requeue_on);
+            // If it kept its place, many pods that are woken again and again would starve every newer pod.
+            self.arrivals += 1;
+            entry.position = (entry.position.0, self.arrivals);
             self.parked += 1;
             if entry.pod.constraints.is_some() {
                 self.parked_with_constraints.insert(key.clone());
@@ -240,6 +243,20 @@ mod tests {
     }
 
     #[test]
+    fn unschedulable_pods_do_not_starve_newer_ones() {
+        let mut queue = SchedulingQueue::default();
+        for name in ["unschedulable-1", "unschedulable-2", "new"] {
+            queue.upsert(pod(name, 0));
+        }
+        for _ in 0..2 {
+            let attempted = queue.pop().expect("a pod");
+            queue.park(&attempted.key, RequeueOn::NodeOrPodChange);
+            queue.wake();
+        }
+        assert_eq!(popped(&mut queue), ["new", "unschedulable-1", "unschedulable-2"]);
+    }
+
+    #[test]
     fn retained_in_flight_pod_can_be_parked() {
         let mut queue = SchedulingQueue::default();
         ["a", "b"].iter().for_each(|name| queue.upsert(pod(name, 0)));
@@ -274,7 +291,7 @@ mod tests {
         queue.upsert(PodInfo { device_claims: claimed("x"), ..pod("a", 0) });
         queue.upsert(PodInfo { device_claims: claimed("y"), ..pod("b", 0) });
         queue.upsert(pod("c", 0));
-        for (claim, expected) in [(Some(Key::new("d", "x")), "a"), (Some(Key::new("e", "x")), ""), (None, "a b")] {
+        for (claim, expected) in [(Some(Key::new("d", "x")), "a"), (Some(Key::new("e", "x")), ""), (None, "b a")] {
             for name in popped(&mut queue) {
                 queue.park(&Key::new("d", name), RequeueOn::NodeOrPodChange);
             }
