@@ -1,6 +1,6 @@
 //! The etcd v3 gRPC API, for `etcdctl`, etcd client libraries and kube-apiserver.
 //!
-//! - `connection`: TLS and HTTP/2 for one client
+//! - `connection`: TLS and HTTP/2 for one client; `handshakes`: the limit on unauthenticated clients
 //! - Calls: `method` (routing), `api` (shared context), `grpc` (tonic with etcd's limits), `status` (etcd's errors)
 //! - Services: `kv`, `txn`, `watch`, `lease`, `cluster`, `maintenance`
 //! - `messages`: the generated protobuf types
@@ -14,6 +14,7 @@ mod api;
 mod cluster;
 mod connection;
 mod grpc;
+mod handshakes;
 mod kv;
 mod lease;
 mod maintenance;
@@ -27,7 +28,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use tokio::{net::TcpListener, sync::watch as signal, task::JoinSet};
 
-use self::api::Api;
+use self::{api::Api, handshakes::Handshakes};
 pub use self::{
     api::{Cluster, ClusterChange, ClusterError, ClusterFuture, SingleMember},
     connection::Tls,
@@ -51,6 +52,7 @@ pub async fn serve(
     let stopping = signal::Sender::new(false);
     let api = Arc::new(Api { store, cluster, stopping: stopping.subscribe() });
     let mut connections = JoinSet::new();
+    let mut handshakes = Handshakes::default();
     tokio::pin!(stop);
     loop {
         let accepted = tokio::select! {
@@ -59,8 +61,9 @@ pub async fn serve(
             accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => accepted,
         };
         match accepted {
-            Ok((stream, _)) => {
-                connections.spawn(connection::connect(api.clone(), stream, tls()));
+            Ok((stream, peer)) => {
+                let evicted = handshakes.admit(peer.ip());
+                connections.spawn(connection::connect(api.clone(), stream, tls(), evicted));
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept an etcd API connection");

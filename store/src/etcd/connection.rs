@@ -2,7 +2,13 @@
 //!
 //! This drives hyper directly, because tonic's server has no way to close one connection, as a revocation requires.
 
-use std::{convert::Infallible, io::Cursor, pin::pin, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    io::{self, Cursor},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use hyper::{server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -12,7 +18,7 @@ use tokio::{
     sync::{oneshot, watch as signal},
     time::{sleep, timeout},
 };
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 use super::{
     api::Api,
@@ -50,16 +56,19 @@ pub struct Tls {
 /// Authorizes a client certificate that TLS has verified. The connection is closed when the receiver resolves.
 type Authorize = dyn Fn(&[u8]) -> Option<oneshot::Receiver<()>> + Send + Sync;
 
-/// Authenticates a client and serves it until it disconnects.
-pub async fn connect(api: Arc<Api>, stream: TcpStream, tls: Option<Tls>) {
+/// Authenticates a client and serves it until it disconnects. `evicted` ends a TLS handshake that is still running.
+pub async fn connect(api: Arc<Api>, stream: TcpStream, tls: Option<Tls>, evicted: oneshot::Receiver<()>) {
     // Responses are small and latency-sensitive.
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "failed to set TCP_NODELAY on an etcd API connection");
         return;
     }
     let served = match tls {
-        None => serve(api, stream).await,
-        Some(tls) => match handshake_step(&api, TlsAcceptor::from(tls.config).accept(stream)).await {
+        None => {
+            drop(evicted);
+            serve(api, stream).await
+        }
+        Some(tls) => match tls_handshake(&api, tls.config, stream, evicted).await {
             Some(Ok(stream)) => {
                 let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
                 let Some(revoked) = certificate.and_then(|der| (tls.authorize)(der)) else {
@@ -77,6 +86,20 @@ pub async fn connect(api: Arc<Api>, stream: TcpStream, tls: Option<Tls>) {
     };
     if let Err(error) = served {
         tracing::debug!(%error, "etcd API connection failed");
+    }
+}
+
+/// Returns `None` on timeout, eviction or shutdown.
+async fn tls_handshake(
+    api: &Api,
+    config: Arc<rustls::ServerConfig>,
+    stream: TcpStream,
+    evicted: oneshot::Receiver<()>,
+) -> Option<io::Result<TlsStream<TcpStream>>> {
+    let handshake = TlsAcceptor::from(config).accept(stream);
+    tokio::select! {
+        done = handshake_step(api, handshake) => done,
+        _ = evicted => None,
     }
 }
 
