@@ -49,7 +49,8 @@ impl PasswordHash {
             [des] => des.len() == DES_HASH_LEN && des.bytes().all(|byte| CRYPT_ALPHABET.contains(&byte)),
             _ => false,
         };
-        (is_supported && text.is_ascii()).then(|| PasswordHash::Crypt(text.to_owned()))
+        // pwhash's decoder overflows on a control character.
+        (is_supported && text.bytes().all(|byte| byte.is_ascii_graphic())).then(|| PasswordHash::Crypt(text.to_owned()))
     }
 
     pub fn verify(&self, password: &[u8]) -> bool {
@@ -93,21 +94,27 @@ fn apr1(password: &[u8], salt: &[u8]) -> Vec<u8> {
 }
 
 #[cfg(test)]
+mod fuzz;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
+    /// Hashes of the password `secret`.
+    pub const HASHES: [&str; 8] = [
+        "$apr1$ab$jiiV6N7hIIuIoJbc1hxOE/",
+        "$1$ab$dslkcXxVH.x8LwW1W/oAB/",
+        "$5$ab$uBQPK5nh89waaCXDSRwBxzVzl.pS5fPkZnKN7HXbvj6",
+        "$6$ab$2lDVylRMp48hlYZZFOCx/xnhJEsGPynJ17rt2um9Gb8wX6ygI4uDxg3Bg43pp/Hv397hwWfT8mciHws9eE4sR/",
+        "$2y$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW",
+        "abNANd1rDfiNc",
+        "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=",
+        "{PLAIN}secret",
+    ];
+
     #[test]
     fn verifies_common_formats() {
-        for text in [
-            "$apr1$ab$jiiV6N7hIIuIoJbc1hxOE/",
-            "$1$ab$dslkcXxVH.x8LwW1W/oAB/",
-            "$5$ab$uBQPK5nh89waaCXDSRwBxzVzl.pS5fPkZnKN7HXbvj6",
-            "$6$ab$2lDVylRMp48hlYZZFOCx/xnhJEsGPynJ17rt2um9Gb8wX6ygI4uDxg3Bg43pp/Hv397hwWfT8mciHws9eE4sR/",
-            "$2y$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW",
-            "abNANd1rDfiNc",
-            "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=",
-            "{PLAIN}secret",
-        ] {
+        for text in HASHES {
             let hash = PasswordHash::parse(text).expect(text);
             assert_eq!(
                 ["secret", "Secret", ""].map(|password| hash.verify(password.as_bytes())),
@@ -119,7 +126,9 @@ mod tests {
 
     #[test]
     fn rejects_unknown_and_costly_hashes() {
-        for text in ["", "secret", "$2y$31$a", "$6$rounds=999999999$a$b", "$6$rounds=999999999$a", "_zzzzabcdefgh"] {
+        for text in
+            ["", "secret", "$2y$31$a", "$6$rounds=999999999$a$b", "$6$rounds=999999999$a", "_zzzzabcdefgh", "$1$\t$a"]
+        {
             assert!(PasswordHash::parse(text).is_none(), "{text}");
         }
     }

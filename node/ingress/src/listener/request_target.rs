@@ -172,6 +172,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for EscapingStream<S> {
 }
 
 #[cfg(test)]
+mod fuzz;
+
+#[cfg(test)]
 mod tests {
     use tokio::io::AsyncReadExt;
 
@@ -193,6 +196,7 @@ mod tests {
             "GET /@?@ HTTP/1.1|A: <|||GET /@ HTTP/1.1\n\nGET /@ HTTP/1.1||",
             "PUT / HTTP/1.1|Content-LENGTH: 19||GET /< HTTP/1.1||GET /@ HTTP/1.1||",
             "PUT / HTTP/1.1|Transfer-Encoding: chunked|Content-Length: 4||13|GET /< HTTP/1.1|||0||",
+            "PUT / HTTP/1.1|Content-Length: 1|Content-Length: 1||<GET /@ HTTP/1.1||",
             "PUT / HTTP/1.1|Content-Length: 1|Content-Length: 0||GET /< HTTP/1.1||",
             "GET /@ HTTP/1.1|Upgrade: a||GET /< HTTP/1.1||no line",
         ] {
@@ -200,6 +204,14 @@ mod tests {
             check(input.as_bytes(), expected.as_bytes()).await;
         }
         check(b"GET /?\xe4 HTTP/1.1\n\n", b"GET /?%E4 HTTP/1.1\n\n").await;
+    }
+
+    #[tokio::test]
+    async fn stops_at_a_long_line_even_if_one_read_has_all_of_it() {
+        let input = format!("GET /<{} HTTP/1.1\r\n\r\n", "a".repeat(READ_AHEAD_BYTES));
+        let mut output = Vec::with_capacity(2 * input.len());
+        EscapingStream::new(input.as_bytes(), Arc::default()).read_buf(&mut output).await.expect("a read");
+        assert!(output == input.as_bytes());
     }
 
     #[tokio::test]

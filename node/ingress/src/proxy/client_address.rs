@@ -113,6 +113,9 @@ fn parse_v2(bytes: &[u8]) -> ProxyHeader {
 }
 
 #[cfg(test)]
+mod fuzz;
+
+#[cfg(test)]
 mod tests {
     use std::net::Ipv6Addr;
 

@@ -2,14 +2,15 @@
 
 use std::iter;
 
-/// Decodes the escapes that cannot change a path's structure. Returns `None` if it has none.
+/// Decodes the escapes of characters that a URI can have, and that cannot change a path's structure. Returns `None` if
+/// the path has none.
 pub fn decoded(path: &str) -> Option<String> {
     let (start, rest) = path.split_once('%')?;
     let mut plain = start.as_bytes().to_vec();
     for chunk in rest.split('%') {
         let is_plain =
-            |byte: &u8| byte.is_ascii_alphanumeric() || !byte.is_ascii() || b"-._~!$&'()*+,=:@".contains(byte);
-        match chunk.get(..2).and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
+            |byte: &u8| byte.is_ascii_alphanumeric() || !byte.is_ascii() || b"-._~!$&'()*+,=:@\"[]^{|}".contains(byte);
+        match escaped_byte(chunk) {
             Some(byte) if is_plain(&byte) => plain.extend(iter::once(byte).chain(chunk[2..].bytes())),
             Some(_) => plain.extend("%".bytes().chain(chunk.bytes())),
             // A stray `%` must not form an escape with the decoded bytes after it.
@@ -20,24 +21,91 @@ pub fn decoded(path: &str) -> Option<String> {
     (plain != path.as_bytes()).then(|| String::from_utf8_lossy(&plain).into_owned())
 }
 
-/// Normalizes a path as many backends do: decodes needless escapes, drops `;` parameters, empty segments and `.`, and
-/// treats `\` as `/`. Returns `None` if it contains `..`.
+/// Returns the paths that backends may normalize a path to. Returns `None` if one of them contains `..`.
+///
+/// Backends differ in whether `\`, `%2F` and `%5C` separate segments, and in whether they end a `;` parameter.
+pub fn normal_forms(path: &str) -> Option<Vec<String>> {
+    let mut forms = vec![normalized(path)?];
+    if path.contains(['\\', '%']) {
+        // Servlet containers drop parameters before they decode.
+        let segments: Vec<&str> = path.split('/').map(without_parameters).collect();
+        forms.push(normalized(&segments.join("/"))?);
+        forms.push(joined(unescaped(path, ";").split('/'))?);
+        forms.dedup();
+    }
+    Some(forms)
+}
+
+/// Decodes needless escapes, drops `;` parameters, empty segments and `.`, and treats `\` as `/`. Returns `None` if the
+/// path contains `..`.
 pub fn normalized(path: &str) -> Option<String> {
+    joined(unescaped(path, ";/\\").split(['/', '\\']))
+}
+
+/// Decodes needless escapes, and those of these delimiters.
+fn unescaped(path: &str, delimiters: &str) -> String {
+    let is_decoded = |character: &char| {
+        character.is_ascii_alphanumeric() || "-._~!$&'()*+,=:@".contains(*character) || delimiters.contains(*character)
+    };
     let mut chunks = path.split('%');
-    let mut plain = chunks.next()?.to_owned();
+    let mut plain = chunks.next().unwrap_or_default().to_owned();
     for chunk in chunks {
-        let character = chunk.get(..2).and_then(|hex| u8::from_str_radix(hex, 16).ok()).map(char::from);
-        match character
-            .filter(|character| character.is_ascii_alphanumeric() || "-._~/\\!$&'()*+,;=:@".contains(*character))
-        {
+        match escaped_byte(chunk).map(char::from).filter(is_decoded) {
             Some(character) => plain.extend(iter::once(character).chain(chunk[2..].chars())),
             None => plain.extend(["%", chunk]),
         }
     }
-    let mut parts: Vec<&str> = plain.split(['/', '\\']).filter_map(|part| part.split(';').next()).collect();
+    plain
+}
+
+/// Builds a path without parameters, empty segments and `.`. Returns `None` if a segment is `..`.
+fn joined<'p>(segments: impl Iterator<Item = &'p str>) -> Option<String> {
+    let mut parts: Vec<&str> = segments.map(without_parameters).collect();
     let is_empty_segment = |part: &&str| matches!(*part, "" | ".");
     let has_trailing_slash = parts.last().is_some_and(is_empty_segment);
     parts.retain(|part| !is_empty_segment(part));
     let end = if has_trailing_slash && !parts.is_empty() { "/" } else { "" };
     (!parts.contains(&"..")).then(|| format!("/{}{end}", parts.join("/")))
+}
+
+fn without_parameters(segment: &str) -> &str {
+    segment.split_once(';').map_or(segment, |(name, _)| name)
+}
+
+/// Parses the two digits that follow a `%`. `from_str_radix` alone would accept a sign.
+fn escaped_byte(text: &str) -> Option<u8> {
+    u8::from_str_radix(text.get(..2).filter(|digits| !digits.starts_with('+'))?, 16).ok()
+}
+
+#[cfg(test)]
+mod fuzz;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn decodes_what_keeps_the_structure() {
+        for (path, expected) in [
+            ("/a%2Fb%3F%20", None),
+            ("/%61%C3%a4", Some("/a\u{e4}")),
+            ("/a%5Bb%5d%7C", Some("/a[b]|")),
+            ("/%2%46%+f", Some("/%252F%25+f")),
+        ] {
+            assert_eq!(decoded(path).as_deref(), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn lists_each_reading_of_a_separator() {
+        for (path, expected) in [
+            ("//a/./%62;c/", Some("/a/b/")),
+            ("/;a%2fb/admin", Some("/b/admin /admin")),
+            ("/;a\\b/api%2Fadmin", Some("/b/api/admin /api/admin /api%2Fadmin")),
+            ("/users/a%2Fb//keys", Some("/users/a/b/keys /users/a%2Fb/keys")),
+            ("/a/%2e.;b/c", None),
+        ] {
+            assert_eq!(normal_forms(path).map(|forms| forms.join(" ")).as_deref(), expected, "{path}");
+        }
+    }
 }

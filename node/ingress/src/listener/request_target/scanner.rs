@@ -53,10 +53,13 @@ impl Scanner {
             State::Frames => return self.frame(input, queries),
             State::Stopped => None,
             State::RequestLine if !matches!(input[0], b'A'..=b'Z' | b'\r' | b'\n') => None,
-            State::RequestLine | State::Headers { .. } => match memchr(b'\n', input) {
-                None if input.len() < READ_AHEAD_BYTES => return None,
-                end => end.map(|end| &input[..=end]),
-            },
+            // The limit is on the line, not on the input, so that the result does not depend on the size of reads.
+            State::RequestLine | State::Headers { .. } => {
+                match memchr(b'\n', &input[..input.len().min(READ_AHEAD_BYTES)]) {
+                    None if input.len() < READ_AHEAD_BYTES => return None,
+                    end => end.map(|end| &input[..=end]),
+                }
+            }
         };
         let Some(line) = line else {
             self.state = State::Stopped;
@@ -96,15 +99,17 @@ fn unchanged(length: usize) -> Step {
     Step { length, replacement: None }
 }
 
-/// Returns `None` if the end of the request does not follow from a single `Content-Length`.
+/// Returns `None` if the end of the request does not follow from its `Content-Length`.
 fn after_header(line: &[u8], mut content_length: Option<usize>) -> Option<State> {
     let value_of = |name: &[u8]| {
         line.split_at_checked(name.len()).filter(|(start, _)| start.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     };
-    if let Some(value) = value_of(b"content-length:")
-        && content_length.replace(str::from_utf8(value.trim_ascii()).ok()?.parse().ok()?).is_some()
-    {
-        return None;
+    if let Some(value) = value_of(b"content-length:") {
+        let length = str::from_utf8(value.trim_ascii()).ok()?.parse().ok()?;
+        // Like hyper, accept a repeated length.
+        if *content_length.get_or_insert(length) != length {
+            return None;
+        }
     }
     value_of(b"transfer-encoding:").or(value_of(b"upgrade:")).is_none().then_some(State::Headers { content_length })
 }

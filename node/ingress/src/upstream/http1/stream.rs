@@ -44,6 +44,9 @@ impl Exchange {
     /// Removes extra spaces before the status code. Returns how many bytes are left.
     fn trim_status_line(&mut self, bytes: &mut [u8]) -> usize {
         let Some(before) = self.before_status_code else { return bytes.len() };
+        // hyper skips empty lines before the status line.
+        let is_leading_break = |byte: &&u8| before == STATUS_CODE_OFFSET && matches!(byte, b'\r' | b'\n');
+        let before = before + bytes.iter().take_while(is_leading_break).count();
         let start = before.min(bytes.len());
         let spaces = bytes[start..].iter().take_while(|byte| **byte == b' ').count();
         self.before_status_code = (start + spaces == bytes.len()).then_some(before - start);
@@ -169,5 +172,27 @@ impl AsyncWrite for BackendStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.poll_output(context, |stream, context| stream.poll_shutdown(context)).map(|_| Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod fuzz;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trims_only_extra_spaces_before_the_status_code() {
+        for (sent, expected) in [
+            ("HTTP/1.1   200  OK", "HTTP/1.1 200  OK"),
+            ("\nHTTP/1.1 200 OK", "\nHTTP/1.1 200 OK"),
+            ("\r\nHTTP/1.1  200 OK", "\r\nHTTP/1.1 200 OK"),
+        ] {
+            let mut exchange = Exchange { request_line: None, before_status_code: Some(STATUS_CODE_OFFSET) };
+            let mut bytes = sent.as_bytes().to_vec();
+            let length = exchange.trim_status_line(&mut bytes);
+            assert_eq!(&bytes[..length], expected.as_bytes(), "{sent:?}");
+        }
     }
 }
