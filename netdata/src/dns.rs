@@ -11,6 +11,7 @@ mod metrics;
 pub mod redirect;
 pub mod resolve;
 mod server;
+mod tcp;
 
 use std::net::IpAddr;
 

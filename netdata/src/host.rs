@@ -1,5 +1,6 @@
-//! The host's links, listening ports and sysctls.
+//! The host's links, listening ports, local clients and sysctls.
 
 pub mod listeners;
+pub mod local_client;
 pub mod monitor;
 pub mod sysctl;

@@ -5,7 +5,6 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
-    fs,
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
     time::Duration,
@@ -27,8 +26,8 @@ use k8s_openapi::{
     apimachinery::pkg::api::resource::Quantity,
 };
 use netdata::Family;
-use nix::fcntl::Flock;
 use serde_json::json;
+use shared::lock_file::LockedFile;
 use tokio::{
     task::JoinSet,
     time::{MissedTickBehavior, interval, sleep, timeout},
@@ -72,7 +71,7 @@ const MAX_NAME_LEN: usize = 50;
 pub struct Hollow {
     _tasks: JoinSet<()>,
     /// Keeps a second process from using the same identity directory.
-    _lock: Flock<fs::File>,
+    _lock: LockedFile,
 }
 
 impl Hollow {

@@ -76,7 +76,7 @@ use crate::{
 };
 
 /// The kubelet's port.
-pub const PORT: u16 = 10250;
+pub const PORT: u16 = shared::agent_ports::DEFAULT_KUBELET_PORT;
 
 /// State shared by the kubelet API's handlers.
 #[derive(Clone)]

@@ -3,14 +3,20 @@
 //! - [`views`]: compact Pods, Services and EndpointSlices for informer caches
 //! - [`ingress`], [`gateway`]: Ingress selection and annotations; the watch on Gateway API objects
 //! - [`load_balancer`], [`network_policy`]: LoadBalancer Services and NetworkPolicy peers
+//! - [`port_grant`], [`agent_ports`]: the ports that Services and agents have at the node addresses
 //! - [`storage`], [`resource_claim`], [`resources`]: volumes and claims, DRA, and pod requests and node capacity
 //! - [`backup_status`]: the state of backup schedules
+//! - [`connection_limits`], [`lock_file`]: listeners and locks that no client or local user can monopolize
 
+pub mod agent_ports;
 pub mod backup_status;
+pub mod connection_limits;
 pub mod gateway;
 pub mod ingress;
 pub mod load_balancer;
+pub mod lock_file;
 pub mod network_policy;
+pub mod port_grant;
 pub mod resource_claim;
 pub mod resources;
 pub mod storage;

@@ -5,30 +5,38 @@ use std::{
     collections::HashMap,
     io,
     net::{self, SocketAddr},
-    sync::Arc,
+    sync::{Arc, LazyLock},
     time::Duration,
 };
 
 use api::net::ip_family::Family;
+use nix::sys::resource::{Resource, getrlimit};
+use shared::connection_limits::{self, Limiter, Limits, Slot};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream, UdpSocket},
     task::{AbortHandle, JoinSet},
-    time::{sleep, timeout},
+    time::timeout,
 };
 
-use crate::nft::frontend::Protocol;
+use crate::{host::local_client, nft::frontend::Protocol};
 
-/// Per socket. Further clients wait in the backlog.
-const MAX_CONNECTIONS: usize = 4096;
+/// For all sockets together.
+const MAX_CONNECTIONS: usize = 8192;
+/// A connection takes two file descriptors, so relays leave three quarters of them to the API server and the node.
+const DESCRIPTORS_PER_CONNECTION: u64 = 8;
 /// Per socket. A further client replaces the one that has been silent longest.
 const MAX_UDP_CLIENTS: usize = 128;
 const MAX_DATAGRAM_BYTES: usize = 65_535;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A UDP client that gets no response for this long is given a new flow, and so possibly another endpoint.
 const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Accepting fails when file descriptors run out.
-const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+static LIMITER: LazyLock<Limiter> = LazyLock::new(|| {
+    let descriptors = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
+    let total = MAX_CONNECTIONS.min(usize::try_from(descriptors / DESCRIPTORS_PER_CONNECTION).unwrap_or(usize::MAX));
+    Limiter::new(Limits { total, per_client: total / 2 })
+});
 
 pub enum Relay {
     Tcp(net::TcpListener),
@@ -61,20 +69,23 @@ async fn relay_tcp(listener: net::TcpListener, target: SocketAddr) -> io::Result
     listener.set_nonblocking(true)?;
     let (listener, mut connections) = (TcpListener::from_std(listener)?, JoinSet::new());
     loop {
-        tokio::select! {
-            Some(_) = connections.join_next() => {}
-            accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                Ok((client, _)) => drop(connections.spawn(relay_connection(client, target))),
-                Err(_) => sleep(ACCEPT_RETRY_INTERVAL).await,
-            },
-        }
+        let (client, peer) = connection_limits::accept(&listener).await;
+        while connections.try_join_next().is_some() {}
+        let Some(slot) = LIMITER.admit(local_client::identify(&client, peer)) else { continue };
+        connections.spawn(async move { slot.run(relay_connection(client, target, &slot)).await });
     }
 }
 
-async fn relay_connection(mut client: TcpStream, target: SocketAddr) -> io::Result<()> {
+async fn relay_connection(mut client: TcpStream, target: SocketAddr, slot: &Slot) -> io::Result<()> {
     let mut server = timeout(DIAL_TIMEOUT, TcpStream::connect(target)).await??;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
+    // A connection that has carried data may rest for long, as one to a database does.
+    tokio::select! {
+        ready = client.readable() => ready?,
+        ready = server.readable() => ready?,
+    }
+    slot.keep();
     copy_bidirectional(&mut client, &mut server).await.map(drop)
 }
 

@@ -21,6 +21,7 @@ use hickory_proto::{
     rr::{Name, RecordType},
 };
 use parking_lot::Mutex;
+use shared::connection_limits::{Limiter, Limits, Slot};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpStream, UdpSocket},
@@ -48,10 +49,10 @@ const MAX_NAMESERVERS: usize = 3;
 const UDP_BUFFER_BYTES: usize = 4096;
 
 /// Upstream queries beyond this limit are rejected, not queued.
-const MAX_IN_FLIGHT: usize = 512;
+const MAX_IN_FLIGHT: usize = 1024;
 
-/// Limits waiting clients, several of which may share one upstream query.
-const MAX_WAITERS: usize = 4096;
+/// Limits waiting queries, several of which may share one upstream query. No client can take all of [`MAX_IN_FLIGHT`].
+const WAITER_LIMITS: Limits = Limits { total: 4096, per_client: MAX_IN_FLIGHT / 2 };
 
 /// How long to wait for a fresh response before serving a stale one. Clients usually time out after five seconds.
 const STALE_FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -62,6 +63,13 @@ pub enum Transport {
     Tcp,
 }
 
+/// Where a query comes from.
+#[derive(Clone, Copy, Debug)]
+pub struct Origin {
+    pub transport: Transport,
+    pub client: IpAddr,
+}
+
 /// Resolves names outside the cluster domain.
 pub struct Forwarder {
     /// This server's address; excluded from the upstreams to avoid a loop.
@@ -70,8 +78,8 @@ pub struct Forwarder {
     resolv_conf: PathBuf,
     /// One permit per upstream query in flight.
     permits: Semaphore,
-    /// One permit per client that waits for an upstream response.
-    waiters: Semaphore,
+    /// One slot per query that waits for an upstream response.
+    waiters: Limiter,
     corefile: Mutex<Corefile>,
     /// When each currently unresponsive upstream last failed.
     unresponsive: Mutex<BTreeMap<SocketAddr, Instant>>,
@@ -105,7 +113,7 @@ impl Forwarder {
             own_ip,
             resolv_conf,
             permits: Semaphore::new(MAX_IN_FLIGHT),
-            waiters: Semaphore::new(MAX_WAITERS),
+            waiters: Limiter::new(WAITER_LIMITS),
             corefile: Mutex::default(),
             unresponsive: Mutex::default(),
             cache: Mutex::default(),
@@ -137,7 +145,7 @@ impl Forwarder {
 
     /// Resolves a query from the cache or upstream. Falls back to a stale response if upstream is slow or fails.
     /// `question` is the whole query message in wire format, starting with its ID.
-    pub async fn resolve(self: &Arc<Forwarder>, question: &[u8], transport: Transport) -> Option<Message> {
+    pub async fn resolve(self: &Arc<Forwarder>, question: &[u8], origin: Origin) -> Option<Message> {
         let count = |counter: &AtomicU64| counter.fetch_add(1, Ordering::Relaxed);
         let found = self.cache.lock().get(question.get(ID_LEN..)?, now().into_std());
         let stale = match found {
@@ -149,8 +157,8 @@ impl Forwarder {
             None => None,
         };
         count(&self.metrics.misses);
-        let Ok(_waiter) = self.waiters.try_acquire() else { return stale };
-        let pending = self.start_query(question, transport);
+        let Some(_waiter) = self.admit_waiter(origin.client) else { return stale };
+        let pending = self.start_query(question, origin.transport);
         let Some(stale) = stale else { return pending.await.map(Arc::unwrap_or_clone) };
         // After a timeout the query continues and refreshes the cache.
         let wait = if self.upstreams_down.load(Ordering::Relaxed) { Duration::ZERO } else { STALE_FALLBACK_TIMEOUT };
@@ -163,6 +171,11 @@ impl Forwarder {
                 Some(stale)
             }
         }
+    }
+
+    fn admit_waiter(&self, client: IpAddr) -> Option<Slot> {
+        // Eviction would not end the upstream query.
+        self.waiters.admit(client.into()).inspect(Slot::keep)
     }
 
     /// Starts an upstream query or joins an identical one in flight.
@@ -322,6 +335,9 @@ mod tests {
 
     use super::*;
 
+    const POD: Origin =
+        Origin { transport: Transport::Udp, client: IpAddr::V4(std::net::Ipv4Addr::new(10, 244, 0, 2)) };
+
     #[test]
     fn nameservers_exclude_own_address() {
         let own_ip = IpAddr::from([10, 96, 0, 10]);
@@ -372,7 +388,7 @@ mod tests {
         let lookup = async |kind| {
             let mut question = Message::query();
             question.add_query(Query::query(Name::from_ascii("a.example.").unwrap(), kind));
-            let response = forwarder.resolve(&question.to_vec().unwrap(), Transport::Udp).await;
+            let response = forwarder.resolve(&question.to_vec().unwrap(), POD).await;
             response.map(|response| response.answers.len())
         };
         let responses = futures_util::future::join_all((0..20).map(|_| lookup(RecordType::A))).await;
@@ -397,8 +413,9 @@ mod tests {
         response.add_answer(Record::from_rdata(Name::root(), 60, RData::A(A::new(192, 0, 2, 1))));
         let cached_at = now() - Duration::from_secs(61);
         forwarder.cache.lock().put(&question[ID_LEN..], &response, cached_at.into_std());
-        let _permits = forwarder.waiters.try_acquire_many(u32::try_from(MAX_WAITERS).unwrap()).unwrap();
-        let stale_response = forwarder.resolve(&question, Transport::Udp).await;
+        let slots: Vec<Slot> = std::iter::from_fn(|| forwarder.admit_waiter(POD.client)).collect();
+        assert!(slots.len() < MAX_IN_FLIGHT && forwarder.admit_waiter([10, 244, 0, 3].into()).is_some());
+        let stale_response = forwarder.resolve(&question, POD).await;
         assert_eq!(stale_response.map(|response| response.answers.len()), Some(1));
     }
 

@@ -27,6 +27,7 @@ use parking_lot::RwLock;
 use socket2::{SockFilter, SockRef};
 use tokio::{
     net::{TcpListener, UdpSocket},
+    task::JoinSet,
     time::{sleep, timeout},
 };
 use utils::RuntimeThread;
@@ -35,18 +36,14 @@ use super::{
     LISTEN_PORT,
     corefile::{Response, RuleOutcome},
     custom,
-    forward::{Forwarder, Transport, now, random_u64},
+    forward::{Forwarder, Origin, Transport, now, random_u64},
     resolve::{Resolution, Zone},
+    tcp,
 };
 use crate::{
     error::{Error, Result},
     proxy::index::Index,
 };
-
-const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Responses queued per TCP connection.
-const TCP_RESPONSE_QUEUE: usize = 32;
 
 /// Caps UDP responses whatever the client advertises, because fragments are often dropped.
 const MAX_UDP_RESPONSE_BYTES: u16 = 1232;
@@ -59,7 +56,9 @@ pub type SharedIndex = Arc<RwLock<Option<Index>>>;
 
 /// Running cluster DNS. Dropping it closes the listeners.
 pub struct Server {
+    /// Serves UDP.
     server: Hickory<Handler>,
+    tcp_task: JoinSet<()>,
     forwarder: Arc<Forwarder>,
     /// The thread that serves the sockets, kept for as long as the server runs.
     _worker: RuntimeThread,
@@ -79,17 +78,19 @@ impl Server {
             |protocol| move |source| Error::DnsListen { address: bind_address, protocol, source: Arc::new(source) };
         let udp = bind_with_retry(|| UdpSocket::bind(bind_address)).await.map_err(listen_error("UDP"))?;
         drop_responses(&udp).map_err(listen_error("UDP"))?;
-        let tcp = bind_with_retry(|| TcpListener::bind(bind_address)).await.map_err(listen_error("TCP"))?;
+        let listener = bind_with_retry(|| TcpListener::bind(bind_address)).await.map_err(listen_error("TCP"))?;
         let forwarder = Arc::new(Forwarder::new(address, resolv_conf));
-        let mut server = Hickory::new(Handler { zone, index, forwarder: Arc::clone(&forwarder) });
+        let handler = Handler { zone: Arc::new(zone), index, forwarder: Arc::clone(&forwarder) };
+        let mut server = Hickory::new(handler.clone());
         let worker = RuntimeThread::start("dns").map_err(listen_error("UDP"))?;
         // Re-register the sockets with the worker's runtime, so that queries are served on its thread.
         let runtime = worker.handle.enter();
         server.register_socket(udp.into_std().and_then(UdpSocket::from_std).map_err(listen_error("UDP"))?);
-        let tcp = tcp.into_std().and_then(TcpListener::from_std).map_err(listen_error("TCP"))?;
-        server.register_listener(tcp, TCP_IDLE_TIMEOUT, TCP_RESPONSE_QUEUE);
+        let listener = listener.into_std().and_then(TcpListener::from_std).map_err(listen_error("TCP"))?;
+        let mut tcp_task = JoinSet::new();
+        tcp_task.spawn(tcp::serve(listener, handler, tcp::LIMITS));
         drop(runtime);
-        Ok(Server { server, forwarder, _worker: worker })
+        Ok(Server { server, tcp_task, forwarder, _worker: worker })
     }
 
     /// Keeps the custom DNS configuration, such as stub domains, current until dropped. `last_known` persists it for a
@@ -109,6 +110,7 @@ impl Server {
 
     /// Stops the server and releases its address.
     pub async fn stop(mut self) {
+        let _ = timeout(SHUTDOWN_TIMEOUT, self.tcp_task.shutdown()).await;
         if let Ok(Err(error)) = timeout(SHUTDOWN_TIMEOUT, self.server.shutdown_gracefully()).await {
             tracing::debug!(%error, "failed to shut down cluster DNS cleanly");
         }
@@ -145,8 +147,9 @@ fn drop_responses(socket: &UdpSocket) -> std::io::Result<()> {
     ])
 }
 
+#[derive(Clone)]
 struct Handler {
-    zone: Zone,
+    zone: Arc<Zone>,
     /// `None` until the caches have synced; until then NXDOMAIN cannot be returned.
     index: SharedIndex,
     forwarder: Arc<Forwarder>,
@@ -298,23 +301,23 @@ impl Handler {
         }
         let Ok(info) = request.request_info() else { return Reply::failure(ResponseCode::FormErr) };
         let query = info.query.original();
-        let transport = transport(info.protocol);
+        let origin = Origin { transport: transport(info.protocol), client: request.src().ip() };
         if query.query_class() != DNSClass::IN {
-            return self.relay(request.as_slice(), transport).await;
+            return self.relay(request.as_slice(), origin).await;
         }
-        self.resolve(query, request.as_slice(), transport).await
+        self.resolve(query, request.as_slice(), origin).await
     }
 
     /// Resolves a query and follows its CNAME chain, because not every resolver does so itself.
-    async fn resolve(&self, query: &Query, message: &[u8], transport: Transport) -> Reply {
+    async fn resolve(&self, query: &Query, message: &[u8], origin: Origin) -> Reply {
         let kind = query.query_type();
-        let (mut reply, mut aliases) = (self.lookup(query.name(), kind, Some(message), transport).await, Vec::new());
+        let (mut reply, mut aliases) = (self.lookup(query.name(), kind, Some(message), origin).await, Vec::new());
         while let Some(target) = reply.unresolved_alias(kind) {
             aliases.append(&mut reply.answers);
             if aliases.len() >= MAX_CNAME_CHAIN {
                 break;
             }
-            reply = self.lookup(&target, kind, None, transport).await;
+            reply = self.lookup(&target, kind, None, origin).await;
         }
         reply.answers.splice(..0, aliases);
         reply
@@ -322,18 +325,18 @@ impl Handler {
 
     /// Looks up one name, after the `rewrite` and `template` rules. `message` is the client's query, if it asks for
     /// this name.
-    async fn lookup(&self, name: &Name, kind: RecordType, message: Option<&[u8]>, transport: Transport) -> Reply {
+    async fn lookup(&self, name: &Name, kind: RecordType, message: Option<&[u8]>, origin: Origin) -> Reply {
         let RuleOutcome { rewritten, response } = self.forwarder.apply_rules(name, kind);
         let Some(question) = rewritten else {
             return match response {
                 Some(response) => Reply::templated(response),
-                None => self.lookup_records(name, kind, message, transport).await,
+                None => self.lookup_records(name, kind, message, origin).await,
             };
         };
         let Ok(new_name) = Name::from_ascii(&question.name) else { return Reply::failure(ResponseCode::ServFail) };
         let mut reply = match response {
             Some(response) => Reply::templated(response),
-            None => self.lookup_records(&new_name, question.kind, None, transport).await,
+            None => self.lookup_records(&new_name, question.kind, None, origin).await,
         };
         // Resolvers discard records for a name that they did not ask for.
         for record in reply.answers.iter_mut().filter(|record| record.name == new_name) {
@@ -343,17 +346,11 @@ impl Handler {
     }
 
     /// Looks up a name in the cluster's zone, the static hosts, or upstream.
-    async fn lookup_records(
-        &self,
-        name: &Name,
-        kind: RecordType,
-        message: Option<&[u8]>,
-        transport: Transport,
-    ) -> Reply {
+    async fn lookup_records(&self, name: &Name, kind: RecordType, message: Option<&[u8]>, origin: Origin) -> Reply {
         match self.resolve_local(name, kind) {
             Resolution::OutOfZone => match message {
-                Some(message) => self.relay(message, transport).await,
-                None => self.resolve_upstream(name.clone(), kind, transport).await,
+                Some(message) => self.relay(message, origin).await,
+                None => self.resolve_upstream(name.clone(), kind, origin).await,
             },
             Resolution::Records { answers, additionals } => self.authoritative_reply(answers, additionals),
             Resolution::NxDomain => {
@@ -384,20 +381,20 @@ impl Handler {
         Reply { code, authoritative: true, truncated: false, answers, authorities, additionals }
     }
 
-    async fn relay(&self, question: &[u8], transport: Transport) -> Reply {
-        match self.forwarder.resolve(question, transport).await {
+    async fn relay(&self, question: &[u8], origin: Origin) -> Reply {
+        match self.forwarder.resolve(question, origin).await {
             Some(message) => Reply::relayed(message),
             None => Reply::failure(ResponseCode::ServFail),
         }
     }
 
     /// Resolves a CNAME target or a rewritten name upstream.
-    async fn resolve_upstream(&self, name: Name, kind: RecordType, transport: Transport) -> Reply {
+    async fn resolve_upstream(&self, name: Name, kind: RecordType, origin: Origin) -> Reply {
         let mut question = Message::query();
         question.metadata.recursion_desired = true;
         question.add_query(Query::query(name, kind));
         match question.to_vec() {
-            Ok(bytes) => self.relay(&bytes, transport).await,
+            Ok(bytes) => self.relay(&bytes, origin).await,
             Err(_) => Reply::failure(ResponseCode::ServFail),
         }
     }
@@ -433,14 +430,14 @@ mod tests {
                      template IN ANY apps.test {\nanswer \"{{ .Name }} 60 IN CNAME api.home.test.\"\n}";
         forwarder.configure(crate::dns::corefile::Corefile::parse([("home.override", rules)]));
         let zone = Zone { domain: "cluster.local".to_owned(), networks: Vec::new(), server };
-        let handler = Handler { zone, index: Arc::new(RwLock::new(Some(index))), forwarder };
+        let handler = Handler { zone: Arc::new(zone), index: Arc::new(RwLock::new(Some(index))), forwarder };
         let address = "api.home.test. 5 IN A 10.96.0.1";
         for (name, expected) in [
             ("api.home.test.", vec![address]),
             ("a.apps.test.", vec!["a.apps.test. 60 IN CNAME api.home.test.", address]),
         ] {
             let query = Query::query(Name::from_ascii(name).expect("a name"), RecordType::A);
-            let reply = handler.resolve(&query, &[], Transport::Udp).await;
+            let reply = handler.resolve(&query, &[], Origin { transport: Transport::Udp, client: server }).await;
             assert_eq!(Vec::from_iter(reply.answers.iter().map(ToString::to_string)), expected);
         }
     }
@@ -470,5 +467,31 @@ mod tests {
         let mut received = [0; 4];
         socket.recv(&mut received).await.expect("a datagram");
         assert_eq!(received, [0, 7, 0x01, 0]);
+    }
+
+    #[tokio::test]
+    async fn idle_tcp_connections_are_limited_and_lock_nobody_out() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let zone = Arc::new(Zone { domain: "cluster.local".to_owned(), networks: Vec::new(), server: address.ip() });
+        let forwarder = Arc::new(Forwarder::new(address.ip(), PathBuf::new()));
+        let handler = Handler { zone, index: Arc::new(RwLock::new(Some(Index::default()))), forwarder };
+        tokio::spawn(tcp::serve(listener, handler, shared::connection_limits::Limits { total: 2, per_client: 1 }));
+        let mut idle = tokio::net::TcpStream::connect(address).await.expect("a connection");
+        let mut stream = tokio::net::TcpStream::connect(address).await.expect("a connection");
+        assert!(matches!(idle.read(&mut [0]).await, Ok(0) | Err(_)));
+        let mut query = Message::query();
+        query.add_query(Query::query(Name::from_ascii("ns.dns.cluster.local.").expect("a name"), RecordType::A));
+        let query = query.to_vec().expect("a query");
+        for (query, expected) in [(&query[..], (ResponseCode::NoError, 1)), (&query[..14], (ResponseCode::FormErr, 0))]
+        {
+            stream.write_all(&[&[0, query.len() as u8][..], query].concat()).await.expect("sent");
+            let mut response = vec![0; stream.read_u16().await.expect("a length").into()];
+            stream.read_exact(&mut response).await.expect("a response");
+            let response = Message::from_vec(&response).expect("a message");
+            assert_eq!((response.metadata.response_code, response.answers.len()), expected);
+        }
     }
 }

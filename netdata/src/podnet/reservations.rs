@@ -20,8 +20,8 @@ use api::net::{
     cidr::Cidr,
     ip_family::{Dual, Family, HasIpFamily},
 };
-use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
+use shared::lock_file::{self, LockedFile};
 use tokio::time::sleep;
 
 use crate::{
@@ -130,7 +130,7 @@ struct DirLock {
     dir: PathBuf,
     /// The inode of this node's network namespace.
     netns: u64,
-    _lock: Flock<fs::File>,
+    _lock: LockedFile,
 }
 
 /// A granted claim, held until dropped. `release` removes it permanently.
@@ -142,7 +142,7 @@ pub struct HeldClaim {
     names: Names,
     scope: ClaimScope,
     /// The claim file. Its lock shows other nodes that this agent is running.
-    _file: Flock<fs::File>,
+    file: LockedFile,
 }
 
 impl HeldClaim {
@@ -178,8 +178,7 @@ impl HeldClaim {
             dir_lock.remove_dead_node(&links, dead).await?;
         }
         dir_lock.sweep()?;
-        let held =
-            HeldClaim { dir: dir.to_owned(), netns: dir_lock.netns, names: Names::new(&claim.id), scope, _file: file };
+        let held = HeldClaim { dir: dir.to_owned(), netns: dir_lock.netns, names: Names::new(&claim.id), scope, file };
         if live.is_empty() && !is_restart {
             // Any saved sysctls belong to an earlier namespace with the same inode.
             let _ = fs::remove_file(held.sysctl_file());
@@ -239,7 +238,7 @@ impl HeldClaim {
     fn write(&self, path: &Path, claim: &Claim) -> Result<()> {
         let contents = ClaimFile { netns: self.netns, claim: claim.clone() };
         let bytes = serde_json::to_vec(&contents).unwrap_or_default();
-        let mut file: &fs::File = &self._file;
+        let mut file: &fs::File = self.file.file();
         let written = file.set_len(0).and_then(|()| file.rewind()).and_then(|()| file.write_all(&bytes));
         written.map_err(Error::file("write", path))
     }
@@ -434,9 +433,7 @@ impl DirLock {
         for path in self.files("json")? {
             // A partial file is from a node that died before claiming anything.
             let Some(written) = read(&path) else { continue };
-            // Do not create the file: the claim may have just been released.
-            let Ok(file) = fs::File::open(&path) else { continue };
-            let agent = if try_lock(file, &path)?.is_some() { AgentState::Stopped } else { AgentState::Running };
+            let agent = if try_lock_path(&path)?.is_some() { AgentState::Stopped } else { AgentState::Running };
             found.push((written, agent));
         }
         Ok(found)
@@ -485,17 +482,8 @@ fn read(path: &Path) -> Option<ClaimFile> {
 }
 
 /// Returns `None` if another process holds the lock.
-fn try_lock_path(path: &Path) -> Result<Option<Flock<fs::File>>> {
-    let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
-    try_lock(file.map_err(Error::file("open", path))?, path)
-}
-
-fn try_lock(file: fs::File, path: &Path) -> Result<Option<Flock<fs::File>>> {
-    match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
-        Ok(locked) => Ok(Some(locked)),
-        Err((_, nix::errno::Errno::EWOULDBLOCK)) => Ok(None),
-        Err((_, errno)) => Err(Error::file("lock", path)(errno.into())),
-    }
+fn try_lock_path(path: &Path) -> Result<Option<LockedFile>> {
+    lock_file::try_lock(path).map_err(Error::file("lock", path))
 }
 
 /// Returns the inode of this thread's network namespace.
@@ -634,6 +622,22 @@ mod tests {
         check(&claims_dir, &ours, PriorState::Known).await.unwrap();
         let files: Vec<_> = fs::read_dir(&claims_dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(files, [LOCK_FILE], "a check leaves no claim");
+        fs::remove_dir_all(claims_dir).unwrap();
+    }
+
+    #[tokio::test]
+    async fn reader_of_lock_file_blocks_no_node() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let claims_dir = temp_dir("read");
+        let path = claims_dir.join(LOCK_FILE);
+        fs::write(&path, "").unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
+        fs::set_permissions(&claims_dir, fs::Permissions::from_mode(0o755)).unwrap();
+        let other_user = fs::File::open(&path).unwrap();
+        other_user.lock().unwrap();
+        DirLock::acquire(&claims_dir).await.unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
         fs::remove_dir_all(claims_dir).unwrap();
     }
 

@@ -11,11 +11,11 @@ use api::{metrics::MetricsPage, net::ip_family::Dual};
 use futures_util::future::join_all;
 use k8s_openapi::{api::core::v1::Node, jiff::Timestamp};
 use serde_json::json;
+use shared::agent_ports::HEALTHZ_PORT;
 
 use super::http::{self, Handler};
 use crate::sync::ServiceProxy;
 
-const HEALTHZ_PORT: u16 = 10256;
 /// On loopback only.
 const METRICS_PORT: u16 = 10249;
 /// The cluster autoscaler sets this taint on a node that it is about to remove.

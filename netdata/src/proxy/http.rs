@@ -1,19 +1,24 @@
 //! The HTTP server of the health check ports: one short response per connection.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
+use shared::connection_limits::{self, Limiter, Limits};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
     task::JoinSet,
     time::{sleep, timeout},
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_REQUEST_BYTES: usize = 4096;
-/// Further connections wait in the listen backlog.
-const MAX_CONNECTIONS: usize = 64;
+/// Shared by all ports, because each Service can add one.
+static LIMITER: LazyLock<Limiter> = LazyLock::new(|| Limiter::new(Limits { total: 512, per_client: 128 }));
 /// How often to retry binding a port that is in use.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -35,21 +40,14 @@ pub async fn bind(address: SocketAddr, report: impl FnOnce(io::Error)) -> TcpLis
 
 /// Serves until dropped.
 pub async fn serve(listener: TcpListener, handler: Handler) {
-    let (permits, mut connections) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), JoinSet::new());
+    let mut connections = JoinSet::new();
     loop {
+        let (stream, client) = connection_limits::accept(&listener).await;
         while connections.try_join_next().is_some() {}
-        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
-        let Ok((stream, _)) = listener.accept().await else {
-            // Probably out of file descriptors; wait for connections to close.
-            sleep(Duration::from_millis(100)).await;
-            continue;
-        };
+        let Some(slot) = LIMITER.admit(client.ip().into()) else { continue };
         let handler = Arc::clone(&handler);
-        connections.spawn(async move {
-            let _permit = permit;
-            // Errors are ignored; the load balancer probes again.
-            let _ = timeout(REQUEST_TIMEOUT, respond(stream, handler)).await;
-        });
+        // Errors are ignored; the load balancer probes again.
+        connections.spawn(async move { _ = slot.run(timeout(REQUEST_TIMEOUT, respond(stream, handler))).await });
     }
 }
 

@@ -1,18 +1,19 @@
 //! Accepts TLS connections, with limits that keep slow clients from starving others.
 
-use std::{collections::VecDeque, io, sync::Arc, time::Duration};
+use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
-use axum::Router;
+use axum::{Router, middleware::map_response, response::Response};
 use hyper::server::conn::http1;
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
+use shared::connection_limits::{self, Client, Limiter, Limits, Slot};
 use tls_verify::clients::Revocable;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpListener,
-    sync::{Semaphore, mpsc, oneshot, watch},
+    sync::{mpsc, watch},
     task::JoinSet,
     time::timeout,
 };
@@ -23,22 +24,25 @@ use crate::util::tls::{self, Caller, ServingConfig};
 /// Connection limits and timeouts.
 #[derive(Clone, Copy)]
 pub struct ConnectionLimits {
-    /// A pending handshake is dropped once this many newer connections have arrived.
-    max_pending_handshakes: usize,
-    max_master_connections: usize,
-    max_other_connections: usize,
+    pending_handshakes: Limits,
+    masters: Limits,
+    nodes: Limits,
+    /// A connection can be evicted until one of its requests is authorized.
+    others: Limits,
     handshake_timeout: Duration,
     /// The header read timeout, which also closes idle connections.
     header_timeout: Duration,
 }
 
 pub const LIMITS: ConnectionLimits = ConnectionLimits {
-    // A handshake takes some milliseconds.
-    max_pending_handshakes: 256,
+    // A handshake takes some milliseconds, but an API server may start hundreds at once.
+    pending_handshakes: Limits { total: 512, per_client: 256 },
     // For `system:masters` clients. An API server holds one connection per log, exec or attach.
-    max_master_connections: 1024,
-    // Other nodes and metrics scrapers.
-    max_other_connections: 64,
+    masters: Limits { total: 1024, per_client: 1024 },
+    // Other nodes fetch image layers.
+    nodes: Limits { total: 128, per_client: 32 },
+    // Metrics scrapers, and any pod.
+    others: Limits { total: 256, per_client: 32 },
     handshake_timeout: Duration::from_secs(10),
     header_timeout: Duration::from_secs(30),
 };
@@ -55,12 +59,36 @@ pub struct ConnectionSources {
 }
 
 impl ConnectionSources {
-    async fn next(&mut self) -> io::Result<Box<dyn Io>> {
+    async fn next(&mut self) -> (Box<dyn Io>, Client) {
         tokio::select! {
-            accepted = self.listener.accept() => Ok(Box::new(accepted?.0)),
-            Some(stream) = self.tunneled.recv() => Ok(stream),
+            (stream, peer) = connection_limits::accept(&self.listener) => (Box::new(stream), peer.ip().into()),
+            Some(stream) = self.tunneled.recv() => (stream, Client::Address(Ipv4Addr::UNSPECIFIED.into())),
         }
     }
+}
+
+/// Each kind of caller has its own limits, so that none can lock another out.
+struct Limiters {
+    masters: Limiter,
+    nodes: Limiter,
+    others: Limiter,
+}
+
+impl Limiters {
+    fn admit(&self, caller: Caller, client: Client) -> Option<Slot> {
+        match caller {
+            Caller::Master => self.masters.admit(client).inspect(Slot::keep),
+            Caller::Node => self.nodes.admit(client).inspect(Slot::keep),
+            Caller::Other | Caller::Anonymous => self.others.admit(client),
+        }
+    }
+}
+
+/// A connection before its handshake.
+struct Pending {
+    stream: Box<dyn Io>,
+    client: Client,
+    slot: Slot,
 }
 
 /// Serves until dropped. The newest configuration applies to each new connection, so certificates can be renewed.
@@ -70,45 +98,30 @@ pub async fn serve(
     router: Router,
     limits: ConnectionLimits,
 ) {
-    // Connection slots for `system:masters` clients, then for all others.
-    let slots = Arc::new([Semaphore::new(limits.max_master_connections), Semaphore::new(limits.max_other_connections)]);
+    let handshakes = Limiter::new(limits.pending_handshakes);
+    let [masters, nodes, others] = [limits.masters, limits.nodes, limits.others].map(Limiter::new);
+    let limiters = Arc::new(Limiters { masters, nodes, others });
     let mut connections = JoinSet::new();
-    let mut pending_handshakes = VecDeque::new();
     loop {
+        let (stream, client) = sources.next().await;
         while connections.try_join_next().is_some() {}
-        let stream = match sources.next().await {
-            Ok(stream) => stream,
-            Err(error) => {
-                // Out of file descriptors, most likely: they come back as connections end.
-                tracing::warn!(%error, "failed to accept connection");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-        };
-        // Dropping the guard aborts the handshake if it is still pending.
-        let (eviction_guard, evicted) = oneshot::channel::<()>();
-        pending_handshakes.push_back(eviction_guard);
-        if pending_handshakes.len() > limits.max_pending_handshakes {
-            pending_handshakes.pop_front();
-        }
+        let Some(slot) = handshakes.admit(client) else { continue };
+        let pending = Pending { stream, client, slot };
         let config = config.borrow().clone();
-        connections.spawn(serve_connection(stream, config, evicted, slots.clone(), limits, router.clone()));
+        connections.spawn(serve_connection(pending, config, Arc::clone(&limiters), limits, router.clone()));
     }
 }
 
 async fn serve_connection(
-    stream: Box<dyn Io>,
+    Pending { stream, client, slot }: Pending,
     config: ServingConfig,
-    evicted: oneshot::Receiver<()>,
-    slots: Arc<[Semaphore; 2]>,
+    limiters: Arc<Limiters>,
     limits: ConnectionLimits,
     router: Router,
 ) {
     let acceptor = TlsAcceptor::from(config.tls);
-    let handshake = tokio::select! {
-        handshake = timeout(limits.handshake_timeout, acceptor.accept(stream)) => handshake,
-        _ = evicted => return,
-    };
+    let Some(handshake) = slot.run(timeout(limits.handshake_timeout, acceptor.accept(stream))).await else { return };
+    drop(slot);
     let tls = match handshake {
         Ok(Ok(tls)) => tls,
         Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake failed"),
@@ -118,16 +131,21 @@ async fn serve_connection(
     let revocation = certificate.and_then(|der| config.sessions.admit(der));
     let caller = if revocation.is_some() { tls::caller(&tls) } else { Caller::Anonymous };
     let tls = Revocable::new(tls, revocation);
-    let [masters, others] = &*slots;
-    let pool = match caller {
-        Caller::Master => masters,
-        Caller::Node | Caller::Other | Caller::Anonymous => others,
+    let Some(slot) = limiters.admit(caller, client).map(Arc::new) else {
+        return tracing::debug!(?caller, "too many connections");
     };
-    let Ok(_slot) = pool.try_acquire() else { return tracing::debug!(?caller, "too many connections") };
-    let service = TowerToHyperService::new(router.layer(axum::Extension(caller)));
+    let authorized_slot = Arc::clone(&slot);
+    let keep_if_authorized = map_response(move |response: Response| {
+        if response.status().is_success() {
+            authorized_slot.keep();
+        }
+        std::future::ready(response)
+    });
+    let service = TowerToHyperService::new(router.layer(keep_if_authorized).layer(axum::Extension(caller)));
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(limits.header_timeout);
-    if let Err(error) = http.serve_connection(TokioIo::new(tls), service).with_upgrades().await {
+    let connection = http.serve_connection(TokioIo::new(tls), service).with_upgrades();
+    if let Some(Err(error)) = slot.run(connection).await {
         tracing::debug!(%error, "connection closed with an error");
     }
 }
@@ -214,7 +232,7 @@ mod tests {
     #[tokio::test]
     async fn evicts_oldest_pending_handshake() {
         let node = TestServer::start(ConnectionLimits {
-            max_pending_handshakes: 3,
+            pending_handshakes: Limits { total: 3, per_client: 3 },
             handshake_timeout: DEADLINE * 9,
             ..LIMITS
         })
@@ -233,8 +251,8 @@ mod tests {
     #[tokio::test]
     async fn slow_client_times_out_without_blocking_api_server() {
         let node = TestServer::start(ConnectionLimits {
-            max_other_connections: 1,
-            max_master_connections: 1,
+            nodes: Limits { total: 1, per_client: 1 },
+            masters: Limits { total: 1, per_client: 1 },
             header_timeout: Duration::from_millis(300),
             ..LIMITS
         })
@@ -245,5 +263,26 @@ mod tests {
         let trickle = async { while slow.write_all(b"y").await.is_ok() && slow.flush().await.is_ok() {} };
         timeout(DEADLINE, trickle).await.expect("it is closed");
         assert!(node.exchange("system:nodes", GET).await.ends_with("ok"), "the slow client's slot is released");
+    }
+
+    #[tokio::test]
+    async fn idle_connections_lock_out_neither_scrapers_nor_nodes() {
+        let node = TestServer::start(ConnectionLimits { header_timeout: DEADLINE * 9, ..LIMITS }).await;
+        let mut scraper = node.connect("scrapers").await;
+        scraper.write_all(b"GET / HTTP/1.1\r\nhost: n\r\n\r\n").await.expect("sent");
+        scraper.read_u8().await.expect("a response");
+        let mut idle = Vec::new();
+        for _ in 0..70 {
+            idle.push(node.connect("tenants").await);
+        }
+        let read = timeout(DEADLINE, idle[0].read(&mut [0])).await.expect("it is closed");
+        assert!(matches!(read, Ok(0) | Err(_)));
+        for organization in ["scrapers", "system:nodes"] {
+            assert!(node.exchange(organization, GET).await.ends_with("ok"), "{organization}");
+        }
+        scraper.write_all(GET.as_bytes()).await.expect("sent");
+        let mut responses = Vec::new();
+        let _ = scraper.read_to_end(&mut responses).await;
+        assert_eq!(String::from_utf8_lossy(&responses).matches("200 OK").count(), 2, "an authorized connection stays");
     }
 }

@@ -1,12 +1,8 @@
 //! Exclusive locks on an agent's directories.
 
-use std::{
-    fs,
-    os::unix::fs::{DirBuilderExt, MetadataExt},
-    path::Path,
-};
+use std::{fs, os::unix::fs::DirBuilderExt, path::Path};
 
-use nix::fcntl::{Flock, FlockArg};
+use shared::lock_file::{self, LockedFile};
 
 use crate::Error;
 
@@ -15,7 +11,7 @@ pub const FILE: &str = "agent.lock";
 
 /// Locks on the data and run directories.
 pub struct Locks {
-    _held: [Flock<fs::File>; 2],
+    _held: [LockedFile; 2],
 }
 
 impl Locks {
@@ -29,22 +25,10 @@ impl Locks {
 }
 
 /// Locks a directory, creating it if needed.
-pub fn lock(dir: &Path) -> Result<Flock<fs::File>, Error> {
+pub fn lock(dir: &Path) -> Result<LockedFile, Error> {
     fs::create_dir_all(dir).map_err(Error::io("create", dir))?;
     let path = dir.join(FILE);
-    loop {
-        let file = fs::OpenOptions::new().write(true).create(true).truncate(false).open(&path);
-        let file = file.map_err(Error::io("open", &path))?;
-        let locked = Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| match errno {
-            nix::errno::Errno::EWOULDBLOCK => Error::InUse(dir.to_owned()),
-            errno => Error::io("lock", &path)(errno.into()),
-        })?;
-        // Retry if an uninstall has unlinked the file meanwhile: a lock on an unlinked file excludes no one.
-        let locked_inode = locked.metadata().map_err(Error::io("stat", &path))?.ino();
-        if fs::metadata(&path).is_ok_and(|found| found.ino() == locked_inode) {
-            return Ok(locked);
-        }
-    }
+    lock_file::try_lock(&path).map_err(Error::io("lock", &path))?.ok_or_else(|| Error::InUse(dir.to_owned()))
 }
 
 #[cfg(test)]
@@ -55,6 +39,8 @@ mod tests {
     fn second_lock_on_directory_fails() {
         let tmp = tempfile::tempdir().expect("a directory");
         let first = lock(tmp.path()).expect("locked");
+        let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(tmp.path().join(FILE)).expect("a file"));
+        assert_eq!(mode & 0o077, 0, "no other user can open the file, and so lock it");
         assert!(matches!(lock(tmp.path()), Err(Error::InUse(_))));
         drop(first);
         assert!(lock(tmp.path()).is_ok());

@@ -7,7 +7,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
-use std::{io, path::Path, sync::Arc};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use axum::{
     body::Body,
@@ -18,11 +18,16 @@ use axum::{
 use error::Error;
 use route::{Digest, Reference, Repository, Route, UploadId};
 use serde_json::{Value, json};
+use shared::connection_limits::Limiter;
 use storage::Storage;
-use tokio::{io::AsyncReadExt, net::TcpListener};
+use tokio::{io::AsyncReadExt, net::TcpListener, time::timeout};
+
+use crate::util::loopback_http;
 
 /// The size that the specification asks registries to accept.
 const MAX_MANIFEST_BYTES: usize = 4 << 20;
+/// For a whole manifest, and for each chunk of a blob. A client may compress a layer while it uploads it.
+const BODY_TIMEOUT: Duration = Duration::from_secs(300);
 const READ_BUFFER_BYTES: usize = 256 << 10;
 const DIGEST_HEADER: &str = "docker-content-digest";
 const MANIFEST_TYPES: [&str; 4] = [
@@ -35,22 +40,24 @@ const MANIFEST_TYPES: [&str; 4] = [
 #[derive(Clone)]
 pub struct Registry {
     storage: Arc<Storage>,
+    /// Shared by the listeners on the host and in the workers.
+    limiter: Limiter,
 }
 
 impl Registry {
     /// Opens or creates the registry in `dir`, and discards unfinished uploads.
     pub fn open(dir: &Path) -> io::Result<Registry> {
-        Ok(Registry { storage: Arc::new(Storage::open(dir)?) })
+        Ok(Registry { storage: Arc::new(Storage::open(dir)?), limiter: Limiter::new(loopback_http::LIMITS) })
     }
 
     pub async fn serve(self, listener: TcpListener) {
-        let router = axum::Router::new().fallback(move |request: Request| async move {
-            let headers = [("docker-distribution-api-version", "registry/2.0"), ("x-content-type-options", "nosniff")];
-            (headers, self.handle(request).await)
-        });
-        if let Err(error) = axum::serve(listener, router).await {
-            tracing::error!(%error, "the local registry stopped");
-        }
+        let limiter = self.limiter.clone();
+        loopback_http::serve(listener, limiter, move |request| self.clone().respond(request)).await;
+    }
+
+    async fn respond(self, request: Request) -> Response {
+        let headers = [("docker-distribution-api-version", "registry/2.0"), ("x-content-type-options", "nosniff")];
+        (headers, self.handle(request).await).into_response()
     }
 
     async fn handle(&self, request: Request) -> Result<Response, Error> {
@@ -141,8 +148,9 @@ impl Registry {
         let content_type = route::header_text(headers, header::CONTENT_TYPE).and_then(|text| text.split(';').next());
         let media_type = MANIFEST_TYPES.into_iter().find(|known| content_type == Some(known));
         let media_type = media_type.ok_or(Error::InvalidManifest("Content-Type is no OCI or Docker manifest type"))?;
-        let bytes = axum::body::to_bytes(body, MAX_MANIFEST_BYTES).await;
-        let bytes = bytes.map_err(|_| Error::InvalidManifest("it is incomplete or larger than 4 MiB"))?;
+        let bytes =
+            timeout(BODY_TIMEOUT, axum::body::to_bytes(body, MAX_MANIFEST_BYTES)).await.ok().and_then(Result::ok);
+        let bytes = bytes.ok_or(Error::InvalidManifest("it is incomplete or larger than 4 MiB"))?;
         let digest = Digest::from(ring::digest::digest(&ring::digest::SHA256, &bytes));
         if matches!(reference, Reference::Digest(named) if *named != digest) {
             return Err(Error::DigestMismatch);

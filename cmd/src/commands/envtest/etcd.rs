@@ -8,15 +8,17 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use axum::{Router, http::StatusCode, routing::get};
+use axum::{extract::Request, http::StatusCode, response::IntoResponse};
 use clap::Parser;
 use serde::{Deserialize, Serialize};
+use shared::connection_limits::Limiter;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
 };
 
 use super::{foreign_flags::ForeignFlags, lifetime::Parent};
+use crate::util::loopback_http;
 
 const STORAGE_PATH: &str = "/minik8s/storage";
 /// Half of envtest's default start timeout.
@@ -100,14 +102,17 @@ pub async fn run(flags: Flags) -> Result<()> {
     let listener = TcpListener::bind(address).await;
     let listener = listener.with_context(|| format!("--listen-client-urls: cannot listen on {address}"))?;
     apiserver::create_private_dir(&storage.data_dir())?;
-    let routes = Router::new()
-        .route("/health", get(async || r#"{"health":"true"}"#))
-        .route(STORAGE_PATH, get(move || std::future::ready(body.clone())))
-        .fallback(async || (StatusCode::NOT_IMPLEMENTED, "minik8s envtest does not serve the etcd API\n"));
+    let handle = move |request: Request| {
+        std::future::ready(match request.uri().path() {
+            "/health" => r#"{"health":"true"}"#.into_response(),
+            STORAGE_PATH => body.clone().into_response(),
+            _ => (StatusCode::NOT_IMPLEMENTED, "minik8s envtest does not serve the etcd API\n").into_response(),
+        })
+    };
     tokio::select! {
         biased;
         result = parent.stop_requested() => result?,
-        result = axum::serve(listener, routes).into_future() => result.context("serve the health endpoint")?,
+        () = loopback_http::serve(listener, Limiter::new(loopback_http::LIMITS), handle) => {}
     }
     parent.clean_up(&storage.etcd_dir);
     Ok(())

@@ -87,7 +87,9 @@ impl Storage {
             return Err(Error::InvalidRange);
         }
         let (mut upload, mut chunks) = (self.take_upload(id)?, body.into_data_stream());
-        while let Some(chunk) = chunks.next().await.transpose().map_err(io::Error::other)? {
+        loop {
+            let next = tokio::time::timeout(super::BODY_TIMEOUT, chunks.next()).await.map_err(io::Error::from)?;
+            let Some(chunk) = next.transpose().map_err(io::Error::other)? else { break };
             upload.size += chunk.len() as u64;
             if upload.size > MAX_BLOB_BYTES {
                 return Err(Error::BlobTooLarge);

@@ -1,0 +1,25 @@
+//! The ports on which every node's agent listens. Pure.
+
+use client::object;
+use k8s_openapi::api::core::v1::Node;
+
+use crate::port_grant::Port;
+
+/// The default of `--kubelet-port`.
+pub const DEFAULT_KUBELET_PORT: u16 = 10250;
+/// kube-proxy's `/healthz`.
+pub const HEALTHZ_PORT: u16 = 10256;
+/// The Linux default VXLAN port, as in flannel.
+pub const VXLAN_PORT: u16 = 8472;
+
+/// The annotation of a Node that uses WireGuard: its public key and port, as `KEY:PORT`.
+pub const WIREGUARD_ANNOTATION: &str = "minik8s.io/wireguard";
+
+/// Returns the kubelet and WireGuard ports that a node reports. They say nothing about other nodes.
+pub fn reported_ports(node: &Node) -> impl Iterator<Item = Port> + use<> {
+    let endpoint = node.status.as_ref().and_then(|status| status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref());
+    let kubelet = endpoint.and_then(|endpoint| Port::new(None, endpoint.port));
+    let identity = object::annotation(node, WIREGUARD_ANNOTATION);
+    let wireguard = identity.and_then(|identity| identity.split_once(':')?.1.parse().ok()).map(Port::udp);
+    kubelet.into_iter().chain(wireguard)
+}
