@@ -1,12 +1,19 @@
 //! The built-in load balancer (ServiceLB). A `LoadBalancer` Service gets its own address from the [`pool`], or the node
-//! addresses for an IP family that the pool lacks. Pure, except for `controller`.
+//! addresses for an IP family that the pool lacks. Ports at the node addresses and at `externalIPs` need [`grants`].
+//! Pure, except for `controller`.
 
 pub(crate) mod controller;
+pub mod grants;
+pub mod listeners;
 pub mod pool;
 
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
-use api::net::ip_family::Family;
+use api::{net::ip_family::Family, well_known::SERVERS_ANNOTATION};
 use client::{Key, object};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -22,24 +29,59 @@ use crate::{
     endpoints,
     framework::plan::{EventNote, Plan, Step, Write, reference},
 };
+use grants::Review;
 use pool::{Allocations, Pool};
 use shared::{
+    agent_ports::{DEFAULT_KUBELET_PORT, HEALTHZ_PORT, reported_ports},
     ingress::taken_ports,
     load_balancer::{
         FROM_POOL_CONDITION, SourceRanges, exceeds_rule_limit, ingress_ips, is_eligible_node, is_managed, pool_ips,
     },
-    views::endpoint_slice::EndpointState,
+    port_grant::{self, Grant, Port},
+    views::{endpoint_slice::EndpointState, service::Protocol},
 };
+
+/// On the EndpointSlice of the `kubernetes` Service: the addresses of `--api-vip`, separated by commas.
+const API_VIP_ANNOTATION: &str = "minik8s.io/api-vip";
+
+/// Per address type. Each address of a node costs rules on all nodes, and too many would exceed a Service's rule limit.
+const MAX_ADDRESSES_PER_NODE: usize = 8;
 
 pub struct Input<'a> {
     pub service: &'a Service,
-    /// The addresses of the eligible nodes.
-    pub addresses: &'a [String],
-    /// The port conflict that keeps the Service off the node addresses.
-    pub port_conflict: Option<String>,
+    /// False if another controller assigns the Service's load balancer addresses.
+    pub owns_addresses: bool,
+    /// The nodes that may serve it.
+    pub nodes: &'a [Arc<Node>],
+    /// The `externalIPs` at which other namespaces hold one of its ports. A node may report one as its address.
+    pub foreign_ips: BTreeSet<IpAddr>,
+    pub review: Review,
     /// The Service's addresses from the pool.
     pub allocations: Allocations,
     pub now: Timestamp,
+}
+
+/// Where the API servers listen.
+#[derive(Debug, Default)]
+pub struct Servers {
+    pub addresses: BTreeSet<IpAddr>,
+    pub ports: BTreeSet<Port>,
+}
+
+impl Servers {
+    /// Reads the EndpointSlice of the `kubernetes` Service. Its endpoints lack the servers that are down.
+    pub fn of(slice: Option<&EndpointSlice>) -> Servers {
+        let Some(slice) = slice else { return Servers::default() };
+        let list = |annotation: &str| object::annotation(slice, annotation).unwrap_or_default().split(',');
+        let urls = list(SERVERS_ANNOTATION).filter_map(|url| url.strip_prefix("https://")?.parse::<SocketAddr>().ok());
+        let endpoints = slice.endpoints.iter().flatten().flat_map(|it| &it.addresses).map(String::as_str);
+        let addresses = endpoints.chain(list(API_VIP_ANNOTATION)).filter_map(|address| address.parse().ok());
+        let ports = slice.ports.iter().flatten().filter_map(|port| Port::new(None, port.port?));
+        Servers {
+            addresses: addresses.chain(urls.clone().map(|url| url.ip())).collect(),
+            ports: ports.chain(urls.map(|url| Port::tcp(url.port()))).collect(),
+        }
+    }
 }
 
 /// Returns whether a Service needs its ports on the node addresses.
@@ -48,12 +90,9 @@ pub fn uses_node_addresses(service: &Service, pool: &Pool) -> bool {
     is_managed(service) && !endpoints::families(service).into_iter().all(uses_pool)
 }
 
-/// Returns the addresses of all nodes and API servers, regardless of their state. `servers` is the EndpointSlice of the
-/// `kubernetes` Service.
-pub fn host_addresses(servers: Option<&EndpointSlice>, nodes: &[Arc<Node>]) -> BTreeSet<IpAddr> {
-    let servers = servers.iter().flat_map(|slice| slice.endpoints.iter().flatten()).flat_map(|item| &item.addresses);
-    let nodes = nodes.iter().flat_map(|node| &node.status).flat_map(|status| status.addresses.iter().flatten());
-    servers.chain(nodes.map(|item| &item.address)).filter_map(|address| address.parse().ok()).collect()
+/// Returns the addresses of all nodes and API servers, regardless of their state.
+pub fn host_addresses(servers: &Servers, nodes: &[Arc<Node>]) -> BTreeSet<IpAddr> {
+    nodes.iter().flat_map(|node| node_ips(node)).chain(servers.addresses.iter().copied()).collect()
 }
 
 /// Returns the addresses at which the eligible nodes serve Services, external ones first. The internal ones stay
@@ -72,55 +111,73 @@ pub fn node_addresses(nodes: &[Arc<Node>]) -> Vec<String> {
     [external, internal].concat()
 }
 
-/// Like [`node_addresses`], without the nodes on which another process is using one of `ports`.
+/// Like [`node_addresses`], without the nodes on which the kubelet or another process is using one of `ports`.
 pub fn listening_addresses(nodes: &[Arc<Node>], ports: &BTreeSet<u16>) -> Vec<String> {
-    let listening = nodes.iter().filter(|node| taken_ports(node).is_disjoint(ports));
+    let is_wanted = |port: Port| port.protocol == Protocol::Tcp && ports.contains(&port.number);
+    let listening =
+        nodes.iter().filter(|node| taken_ports(node).is_disjoint(ports) && !reported_ports(node).any(is_wanted));
     node_addresses(&listening.cloned().collect::<Vec<_>>())
 }
 
 /// Returns the eligible nodes' IP addresses of one type, sorted.
 fn addresses_of_type(nodes: &[Arc<Node>], address_type: &str) -> Vec<String> {
     let usable = nodes.iter().filter(|node| is_eligible_node(node));
-    let listed = usable.flat_map(|n| n.status.iter().flat_map(|s| s.addresses.iter().flatten()));
-    let ips = listed.filter(|a| a.type_ == address_type && api::validation::names::ip(&a.address).is_empty());
-    let mut addresses: Vec<String> = ips.map(|a| a.address.clone()).collect();
-    addresses.sort();
-    addresses.dedup();
-    addresses
+    // A machine without a network has a loopback address. Among several nodes, it would be that of each.
+    let ips = usable.flat_map(|node| node_ips_of_type(node, address_type));
+    let ips = ips.filter(|ip| nodes.len() == 1 || !ip.is_loopback());
+    ips.map(|ip| ip.to_string()).collect::<BTreeSet<String>>().into_iter().collect()
+}
+
+fn node_ips(node: &Node) -> impl Iterator<Item = IpAddr> {
+    node_ips_of_type(node, "InternalIP").chain(node_ips_of_type(node, "ExternalIP"))
+}
+
+/// Returns the addresses that a node reports, except those that no machine can have.
+fn node_ips_of_type(node: &Node, address_type: &str) -> impl Iterator<Item = IpAddr> {
+    let listed = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    let valid = listed.filter(move |it| it.type_ == address_type && api::validation::names::ip(&it.address).is_empty());
+    let ips = valid.filter_map(|it| it.address.parse::<IpAddr>().ok());
+    ips.filter(|ip| !ip.is_unspecified() && !ip.is_multicast()).take(MAX_ADDRESSES_PER_NODE)
+}
+
+/// Returns the TCP ports at the node addresses that the cluster or a Service has, and that a Gateway must avoid.
+/// `servers` is the EndpointSlice of the `kubernetes` Service.
+pub fn ports_in_use(servers: Option<&EndpointSlice>, nodes: &[Arc<Node>], services: &[Arc<Service>]) -> BTreeSet<i32> {
+    let servers = Servers::of(servers);
+    let hosts = host_addresses(&servers, nodes);
+    let mut in_use = servers.ports;
+    in_use.extend([DEFAULT_KUBELET_PORT, HEALTHZ_PORT].map(Port::tcp));
+    for service in services {
+        in_use.extend(node_ports(service));
+        match Grant::of(service) {
+            Some(grant) if grant.at_nodes || !grant.external_ips.is_disjoint(&hosts) => in_use.extend(grant.ports),
+            None if is_on_node_addresses(service) => in_use.extend(ports(service)),
+            _ => {}
+        }
+    }
+    in_use.into_iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.number.into()).collect()
 }
 
 /// Returns the ports of the API servers and kubelets.
 pub fn reserved_ports(servers: Option<&EndpointSlice>, nodes: &[Arc<Node>]) -> BTreeSet<i32> {
-    let servers = servers.iter().flat_map(|slice| slice.ports.iter().flatten().filter_map(|port| port.port));
-    let endpoint = |node: &Arc<Node>| {
-        let endpoints = node.status.as_ref()?.daemon_endpoints.as_ref()?;
-        Some(endpoints.kubelet_endpoint.as_ref()?.port)
-    };
-    servers.chain(nodes.iter().filter_map(endpoint)).collect()
+    ports_in_use(servers, nodes, &[])
 }
 
-fn ports(service: &Service) -> impl Iterator<Item = (&str, i32)> {
+fn ports(service: &Service) -> impl Iterator<Item = Port> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    ports.map(|port| (port.protocol.as_deref().unwrap_or("TCP"), port.port))
+    ports.filter_map(|port| Port::new(port.protocol.as_deref(), port.port))
 }
 
-/// Describes a port conflict on the node addresses, with the cluster itself or with an older Service.
-pub fn port_conflict(
-    service: &Service,
-    others: &[Arc<Service>],
-    reserved: &BTreeSet<i32>,
-    pool: &Pool,
-) -> Option<String> {
-    if let Some((_, port)) = ports(service).find(|(protocol, port)| *protocol == "TCP" && reserved.contains(port)) {
-        return Some(format!("port {port} is reserved for the API server or kubelet"));
-    }
-    let mut older = others
-        .iter()
-        .filter(|other| uses_node_addresses(other, pool) && creation_order(other) < creation_order(service));
-    older.find_map(|other| {
-        let (protocol, port) = ports(service).find(|requested| ports(other).any(|used| used == *requested))?;
-        Some(format!("{protocol} port {port} is in use by Service {}", Key::of(&**other)))
-    })
+/// Returns a Service's node ports, including that of its health check.
+fn node_ports(service: &Service) -> impl Iterator<Item = Port> {
+    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    let health_check = service.spec.as_ref().and_then(|spec| Port::new(None, spec.health_check_node_port?));
+    ports.filter_map(|port| Port::new(port.protocol.as_deref(), port.node_port?)).chain(health_check)
+}
+
+/// Returns whether the status has an address that is not from the pool, and so is a node address.
+fn is_on_node_addresses(service: &Service) -> bool {
+    is_managed(service) && ingress_ips(service).count() > pool_ips(service).len()
 }
 
 /// A sort key that puts older Services first.
@@ -131,19 +188,17 @@ fn creation_order(service: &Service) -> (Option<Timestamp>, &str, &str) {
 
 /// Returns a Service that occupies one of these TCP ports on the node addresses, and that port.
 pub fn port_owner(services: &[Arc<Service>], requested: &[i32]) -> Option<(i32, Key)> {
-    // Any address in the status that is not from the pool is a node address.
-    let is_on_node_addresses =
-        |service: &&Arc<Service>| is_managed(service) && ingress_ips(service).count() > pool_ips(service).len();
-    services.iter().filter(is_on_node_addresses).find_map(|service| {
-        let (_, port) = ports(service).find(|(protocol, port)| *protocol == "TCP" && requested.contains(port))?;
-        Some((port, Key::of(&**service)))
+    services.iter().filter(|service| is_on_node_addresses(service)).find_map(|service| {
+        let mut numbers = ports(service).filter(|port| port.protocol == Protocol::Tcp).map(|port| port.number.into());
+        Some((numbers.find(|number| requested.contains(number))?, Key::of(&**service)))
     })
 }
 
 pub fn plan(input: &Input<'_>) -> Plan {
-    rule_warnings(input.service)
-        .into_iter()
-        .fold(plan_status(input), |plan, note| plan.with_event(reference(input.service), note))
+    let warnings = rule_warnings(input.service).into_iter().chain(external_ip_warning(&input.review));
+    let warnings = warnings.chain(address_warnings(input));
+    let plan = Plan::nothing().then(Step::parallel(status_write(input).into_iter().collect()));
+    warnings.fold(plan, |plan, note| plan.with_event(reference(input.service), note))
 }
 
 /// Returns warnings if nodes admit fewer clients than the Service's spec suggests, because of an invalid source range
@@ -166,60 +221,87 @@ fn rule_warnings(service: &Service) -> Vec<EventNote> {
     warnings
 }
 
-fn plan_status(input: &Input<'_>) -> Plan {
-    let Input { service, allocations, port_conflict, .. } = input;
-    // Another controller owns the status of a Service with a class.
-    if service.spec.as_ref().is_some_and(|spec| spec.load_balancer_class.is_some()) {
-        return Plan::nothing();
-    }
-    let pool_addresses: Vec<String> = allocations.values().flatten().map(IpAddr::to_string).collect();
-    let mut families = endpoints::families(service);
-    let is_served = is_managed(service) && !object::is_deleting(*service) && port_conflict.is_none();
-    families.retain(|family| is_served && !allocations.contains_key(family));
-    let node_ips = input.addresses.iter().filter(|ip| families.contains(&endpoints::family_of(ip)));
-    let ingress = pool_addresses.iter().chain(node_ips).map(|ip| LoadBalancerIngress {
-        ip: Some(ip.clone()),
-        ip_mode: Some("VIP".to_owned()),
-        ..LoadBalancerIngress::default()
-    });
-    let old_status = service.status.clone().unwrap_or_default();
-    let (old_ingress, old_conditions) = (old_status.load_balancer.and_then(|item| item.ingress), old_status.conditions);
-    let conditions =
-        with_pool_condition(old_conditions.clone().unwrap_or_default(), pool_addresses.join(","), input.now);
-    let status = |ingress: Vec<LoadBalancerIngress>, conditions: Vec<Condition>| {
-        let (ingress, conditions) =
-            (Some(ingress).filter(|item| !item.is_empty()), Some(conditions).filter(|item| !item.is_empty()));
-        json!({"loadBalancer": {"ingress": ingress}, "conditions": conditions})
-    };
-    let old = status(old_ingress.unwrap_or_default(), old_conditions.unwrap_or_default());
-    let write = Write::status(*service, &old, &status(ingress.collect(), conditions));
-    let errors = allocations.values().filter_map(|allocation| allocation.as_ref().err()).chain(port_conflict);
-    let mut warnings: BTreeSet<String> = errors.map(|error| format!("Failed to assign an address: {error}")).collect();
-    warnings.extend(
-        pool::requested_addresses(service)
-            .err()
-            .filter(|_| !pool_addresses.is_empty())
-            .map(|error| format!("Keeping the current address: {error}")),
-    );
-    warnings.into_iter().fold(Plan::nothing().then(Step::parallel(write.into_iter().collect())), |plan, warning| {
-        plan.with_event(reference(*service), EventNote::warning("SyncLoadBalancerFailed", warning))
-    })
+fn external_ip_warning(review: &Review) -> Option<EventNote> {
+    let ((ip, reason), others) = review.refused_ips.split_first()?;
+    let more = if others.is_empty() { String::new() } else { format!(". {} more are refused", others.len()) };
+    Some(EventNote::warning("ExternalIPRefused", format!("Nodes do not serve the external IP {ip}: {reason}{more}")))
 }
 
-/// Sets or removes the condition that lists the pool addresses.
-fn with_pool_condition(mut conditions: Vec<Condition>, addresses: String, now: Timestamp) -> Vec<Condition> {
-    conditions.retain(|item| item.type_ != FROM_POOL_CONDITION || item.message == addresses);
-    if !addresses.is_empty() && conditions.iter().all(|item| item.type_ != FROM_POOL_CONDITION) {
-        conditions.push(Condition {
-            type_: FROM_POOL_CONDITION.to_owned(),
-            status: "True".to_owned(),
-            reason: "Allocated".to_owned(),
-            message: addresses,
-            last_transition_time: Time(now),
-            observed_generation: None,
-        });
+/// Returns warnings about load balancer addresses that the Service does not get.
+fn address_warnings(input: &Input<'_>) -> Vec<EventNote> {
+    let Input { service, allocations, review, nodes, .. } = input;
+    if !input.owns_addresses {
+        return Vec::new();
     }
-    conditions
+    let errors = allocations.values().filter_map(|allocation| allocation.as_ref().err()).chain(&review.port_conflict);
+    let mut warnings: BTreeSet<String> = errors.map(|error| format!("Failed to assign an address: {error}")).collect();
+    if let Err(error) = pool::requested_addresses(service)
+        && allocations.values().any(Result::is_ok)
+    {
+        warnings.insert(format!("Keeping the current address: {error}"));
+    }
+    if let Some(grant) = review.grant.as_ref().filter(|grant| grant.at_nodes)
+        && let Some(port) = nodes.iter().flat_map(|node| reported_ports(node)).find(|port| grant.ports.contains(port))
+    {
+        warnings.insert(format!("Leaving out the nodes on which port {port} is in use by the kubelet or WireGuard"));
+    }
+    warnings.into_iter().map(|warning| EventNote::warning("SyncLoadBalancerFailed", warning)).collect()
+}
+
+fn status_write(input: &Input<'_>) -> Option<Write> {
+    let Input { service, review, now, .. } = input;
+    let old_status = service.status.clone().unwrap_or_default();
+    let old_ingress = old_status.load_balancer.and_then(|item| item.ingress).unwrap_or_default();
+    let old_conditions = old_status.conditions.unwrap_or_default();
+    let mut ingress = old_ingress.clone();
+    let mut conditions = old_conditions.clone();
+    let condition = |type_: &str, status: &str, reason: &str, message: String| Condition {
+        type_: type_.to_owned(),
+        status: status.to_owned(),
+        reason: reason.to_owned(),
+        message,
+        last_transition_time: Time(*now),
+        observed_generation: None,
+    };
+    if input.owns_addresses {
+        let pool_addresses: Vec<String> = input.allocations.values().flatten().map(IpAddr::to_string).collect();
+        let from_pool = condition(FROM_POOL_CONDITION, "True", "Allocated", pool_addresses.join(","));
+        set_condition(&mut conditions, FROM_POOL_CONDITION, Some(from_pool).filter(|_| !pool_addresses.is_empty()));
+        let entry = |ip| LoadBalancerIngress { ip: Some(ip), ip_mode: Some("VIP".to_owned()), ..Default::default() };
+        ingress = pool_addresses.into_iter().chain(served_node_addresses(input)).map(entry).collect();
+    }
+    let is_refused = review.port_conflict.is_some() || !review.refused_ips.is_empty();
+    let (status, reason) = if is_refused { ("False", "Refused") } else { ("True", "Granted") };
+    let granted =
+        review.grant.as_ref().map(|grant| condition(port_grant::CONDITION, status, reason, grant.to_string()));
+    set_condition(&mut conditions, port_grant::CONDITION, granted);
+    let status = |ingress: Vec<LoadBalancerIngress>, conditions: Vec<Condition>| {
+        let ingress = Some(ingress).filter(|item| !item.is_empty());
+        let conditions = Some(conditions).filter(|item| !item.is_empty());
+        json!({"loadBalancer": {"ingress": ingress}, "conditions": conditions})
+    };
+    Write::status(*service, &status(old_ingress, old_conditions), &status(ingress, conditions))
+}
+
+/// Returns the node addresses at which the Service is served. A node whose agent has one of its ports is left out.
+fn served_node_addresses(input: &Input<'_>) -> Vec<String> {
+    let Some(grant) = input.review.grant.as_ref().filter(|grant| grant.at_nodes) else { return Vec::new() };
+    let mut families = endpoints::families(input.service);
+    families.retain(|family| !input.allocations.contains_key(family));
+    let mut nodes = input.nodes.to_vec();
+    nodes.retain(|node| !reported_ports(node).any(|port| grant.ports.contains(&port)));
+    let is_served = |ip: IpAddr| families.contains(&Family::of(ip)) && !input.foreign_ips.contains(&ip);
+    service_addresses(&nodes).into_iter().filter(|address| address.parse().is_ok_and(is_served)).collect()
+}
+
+/// Sets or removes a condition. One that differs only in its time stays as it is.
+fn set_condition(conditions: &mut Vec<Condition>, type_: &str, new: Option<Condition>) {
+    let is_current =
+        |old: &Condition| new.as_ref().is_some_and(|new| new.status == old.status && new.message == old.message);
+    conditions.retain(|old| old.type_ != type_ || is_current(old));
+    if conditions.iter().all(|old| old.type_ != type_) {
+        conditions.extend(new);
+    }
 }
 
 /// Returns the nodes on which a slice has a ready endpoint.
@@ -242,9 +324,40 @@ mod tests {
         testing::{TestCluster, at, meta},
     };
 
-    /// Plans without a pool.
-    fn plan(service: &Service, addresses: &[String], port_conflict: Option<String>) -> Plan {
-        super::plan(&Input { service, addresses, port_conflict, allocations: Allocations::new(), now: at(0) })
+    fn ready_node(ip: &str, kubelet_port: u16) -> Arc<Node> {
+        let status = json!({"addresses": [{"type": "InternalIP", "address": ip}],
+            "conditions": [{"type": "Ready", "status": "True"}], "daemonEndpoints": {"kubeletEndpoint": {"Port": kubelet_port}}});
+        Arc::new(serde_json::from_value(json!({"status": status})).expect("a node"))
+    }
+
+    fn ready_nodes(addresses: &[String]) -> Vec<Arc<Node>> {
+        addresses.iter().map(|ip| ready_node(ip, DEFAULT_KUBELET_PORT)).collect()
+    }
+
+    /// The input for a Service that is granted everything, without a pool.
+    fn input<'a>(service: &'a Service, nodes: &'a [Arc<Node>]) -> Input<'a> {
+        let grant = grants::Request { service, at_nodes: is_managed(service) }.full_grant();
+        Input {
+            service,
+            owns_addresses: true,
+            nodes,
+            foreign_ips: BTreeSet::new(),
+            review: Review { grant, ..Review::default() },
+            allocations: Allocations::new(),
+            now: at(0),
+        }
+    }
+
+    fn plan(service: &Service, addresses: &[String]) -> Plan {
+        super::plan(&input(service, &ready_nodes(addresses)))
+    }
+
+    /// Returns the value that a plan gives to a field of the status.
+    fn patched(plan: &Plan, pointer: &str) -> Option<Value> {
+        match &plan.writes().next()?.action {
+            Action::Merge { patch, .. } => patch["status"].pointer(pointer).cloned(),
+            other => panic!("a patch: {other:?}"),
+        }
     }
 
     fn service(kind: &str, ingress: &[&str]) -> Service {
@@ -274,12 +387,7 @@ mod tests {
             (service("ClusterIP", &[]), &nodes, None),
         ];
         for (i, (service, nodes, expected)) in cases.into_iter().enumerate() {
-            let plan = plan(&service, nodes, None);
-            let patched = plan.writes().next().map(|w| match &w.action {
-                Action::Merge { patch, .. } => patch["status"]["loadBalancer"]["ingress"].clone(),
-                other => panic!("a patch: {other:?}"),
-            });
-            assert_eq!(patched, expected, "case {i}");
+            assert_eq!(patched(&plan(&service, nodes), "/loadBalancer/ingress"), expected, "case {i}");
         }
     }
 
@@ -290,7 +398,7 @@ mod tests {
             let mut service = service("LoadBalancer", &[]);
             let names = families.iter().map(|name| (*name).to_owned()).collect();
             service.spec.get_or_insert_default().ip_families = Some(names);
-            let plan = plan(&service, &nodes, None);
+            let plan = plan(&service, &nodes);
             let Action::Merge { patch, .. } = &plan.steps[0].writes[0].action else { panic!("a patch: {plan:?}") };
             assert_eq!(
                 patch["status"]["loadBalancer"]["ingress"].as_array().map(Vec::len),
@@ -316,14 +424,9 @@ mod tests {
             (vec![], "10.0.0.1 fd00::1", "", true),
         ] {
             let (allocations, mut service) = (Allocations::from_iter(allocations), cluster.one::<Service>());
+            let nodes = ready_nodes(&addresses);
             let plan = |service: &Service, now| {
-                super::plan(&Input {
-                    service,
-                    addresses: &addresses,
-                    port_conflict: None,
-                    allocations: allocations.clone(),
-                    now,
-                })
+                super::plan(&Input { allocations: allocations.clone(), now, ..input(service, &nodes) })
             };
             for write in plan(&service, at(1)).writes() {
                 let Action::Merge { patch, .. } = &write.action else { panic!("a patch: {write:?}") };
@@ -340,38 +443,41 @@ mod tests {
                 (0, allocations.values().filter(|item| item.is_err()).count())
             );
         }
-        assert_eq!(crate::framework::plan::value(&*cluster.one::<Service>())["status"]["conditions"], json!([foreign]));
+        let mut conditions = cluster.one::<Service>().status.clone().and_then(|it| it.conditions).unwrap_or_default();
+        conditions.retain(|condition| condition.type_ != port_grant::CONDITION);
+        assert_eq!(json!(conditions), json!([foreign]));
     }
 
     #[test]
-    fn older_service_wins_port_conflict() {
-        let service = |name: &str, created: i64, port: i32| {
-            let mut service = service("LoadBalancer", &[]);
-            service.metadata = meta(name);
-            service.metadata.creation_timestamp = Some(crate::testing::time(created));
-            let ports = json!([{"port": port}]);
-            service.spec.get_or_insert_default().ports = serde_json::from_value(ports).expect("ports");
-            Arc::new(service)
+    fn refusal_withdraws_addresses_and_names_port() {
+        let service = service("LoadBalancer", &["10.0.0.1"]);
+        let review = Review {
+            grant: Some(Grant { ports: [Port::udp(8472)].into(), ..Grant::default() }),
+            port_conflict: Some("port UDP/8472 is reserved".to_owned()),
+            refused_ips: vec![([192, 0, 2, 1].into(), "port UDP/8472 is reserved".to_owned())],
         };
-        let others = [service("old", 1, 80), service("new", 3, 8080)];
-        let reserved = BTreeSet::from([6443]);
-        for (port, expected) in [
-            (80, Some("TCP port 80 is in use by Service default/old")),
-            (8080, None),
-            (6443, Some("port 6443 is reserved for the API server or kubelet")),
-        ] {
-            let candidate = service("candidate", 2, port);
-            let port_conflict = port_conflict(&candidate, &others, &reserved, &Pool::default());
-            assert_eq!(port_conflict.as_deref(), expected);
-            let plan = plan(&candidate, &["10.0.0.1".to_owned()], port_conflict);
-            assert_eq!((plan.writes().count(), plan.events.len()), if expected.is_some() { (0, 1) } else { (1, 0) });
+        let nodes = [ready_node("10.0.0.1", 10250)];
+        let plan = super::plan(&Input { review, ..input(&service, &nodes) });
+        assert_eq!(patched(&plan, "/loadBalancer/ingress"), Some(Value::Null));
+        assert_eq!(patched(&plan, "/conditions/0/message"), Some(json!("UDP/8472 at no shared address")));
+        assert_eq!(format!("{:?}", plan.events).matches("port UDP/8472 is reserved").count(), 2);
+    }
+
+    #[test]
+    fn node_status_takes_load_balancer_off_that_node_only() {
+        let mut service = service("LoadBalancer", &[]);
+        service.spec.get_or_insert_default().ports = serde_json::from_value(json!([{"port": 8443}])).expect("ports");
+        let honest = ready_node("10.0.0.1", 10250);
+        for (ip, port) in [("10.0.0.2", 8443), ("10.0.0.1", 8443), ("127.0.0.1", 10250), ("192.0.2.1", 10250)] {
+            let nodes = [Arc::clone(&honest), ready_node(ip, port)];
+            let plan = super::plan(&Input { foreign_ips: [[192, 0, 2, 1].into()].into(), ..input(&service, &nodes) });
+            let expected = json!([{"ip": "10.0.0.1", "ipMode": "VIP"}]);
+            assert_eq!(patched(&plan, "/loadBalancer/ingress"), Some(expected), "{ip}:{port}");
         }
-        let pool = Pool { ranges: vec!["10.0.0.9".parse().expect("a range")] };
-        assert_eq!(
-            port_conflict(&service("candidate", 2, 80), &others, &reserved, &pool),
-            None,
-            "the older Service uses a pool address"
-        );
+        let mut flooding = Arc::unwrap_or_clone(honest);
+        let address = |n| NodeAddress { type_: "InternalIP".into(), address: format!("10.1.0.{n}") };
+        flooding.status.get_or_insert_default().addresses = Some((1..200).map(address).collect());
+        assert_eq!(service_addresses(&[Arc::new(flooding)]).len(), MAX_ADDRESSES_PER_NODE);
     }
 
     #[test]
@@ -434,7 +540,7 @@ mod tests {
         let mut service = service("LoadBalancer", &[]);
         let annotation = "service.beta.kubernetes.io/load-balancer-source-ranges";
         service.metadata.annotations = Some([(annotation.to_owned(), "10.0.0.0/8,10.99.0.1".to_owned())].into());
-        let events = format!("{:?}", plan(&service, &[], None).events);
+        let events = format!("{:?}", plan(&service, &[]).events);
         assert!(["InvalidSourceRange", annotation, "10.99.0.1"].iter().all(|item| events.contains(item)), "{events}");
     }
 }

@@ -45,7 +45,8 @@ const MODULES: &[(&[Id], Start)] = &[
     }),
     (&[Id::NetworkPolicy], networkpolicy::controller::start),
     (&[Id::Ingress], |builder, _| ingress::controller::start(builder)),
-    (&[Id::LoadBalancer], loadbalancer::controller::start),
+    // It also grants `externalIPs`, which nodes would otherwise not serve.
+    (&[Id::LoadBalancer, Id::EndpointSlice], loadbalancer::controller::start),
     (&[Id::ServiceCidr], |builder, _| servicecidr::controller::start(builder)),
     (&[Id::Gateway], gateway::controller::start),
     (&[Id::Disruption], |builder, _| disruption::controller::start(builder)),

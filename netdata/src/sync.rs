@@ -26,6 +26,7 @@ use k8s_openapi::{
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use shared::{
     network_policy::Direction,
+    port_grant::{self, SYSTEM_NAMESPACE},
     views::{endpoint_slice::EndpointSlice, service::Service},
 };
 use tokio::{
@@ -358,6 +359,8 @@ impl ServiceProxy {
             update = changes.namespaces.next() => match update {
                 None => return false,
                 Some(CacheUpdate::Resync) => self.relist(state),
+                // It says whether `externalIPs` need a grant.
+                Some(CacheUpdate::Change(change)) if change.key.name == SYSTEM_NAMESPACE => self.relist(state),
                 Some(CacheUpdate::Change(change)) => {
                     let exists = if change.new.is_some() { Exists::Yes } else { Exists::No };
                     self.with_index(|index| index.set_namespace(&change.key.name, exists));
@@ -448,6 +451,8 @@ impl ServiceProxy {
         for namespace in self.namespaces.list() {
             fresh.set_namespace(&Key::of(&*namespace).name, Exists::Yes);
         }
+        fresh.requires_grants =
+            self.namespaces.get("", SYSTEM_NAMESPACE).is_some_and(|it| port_grant::is_required(&it));
         state.dirty.extend(fresh.services().cloned().map(Owner::Service));
         state.dirty.extend(self.pods.list().iter().map(|pod| Owner::Pod(Key::of(&**pod))));
         state.dirty.extend(self.rulesets().iter().flat_map(Ruleset::owners).cloned());
@@ -551,7 +556,7 @@ impl ServiceProxy {
         match owner {
             Owner::Service(key) => {
                 let index = index?;
-                Some(compile::service(config, zone, index.service(key)?, &index.slices(key)))
+                Some(compile::service(config, zone, &*index.served(key)?, &index.slices(key)))
             }
             Owner::Pod(key) => {
                 let pod = self.pods.by_key(key)?;

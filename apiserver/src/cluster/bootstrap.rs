@@ -162,9 +162,22 @@ async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(),
     let addresses = active_server_ips(&app.cluster, advertised);
     let mut slice = endpoint_slice(&addresses, advertised.port);
     api::meta::set_annotation(&mut slice, SERVERS_ANNOTATION, &server_urls(&app.cluster).join(","));
+    // The annotation stays while the server starts, or a waiting Service would be granted the address meanwhile.
+    let published_vips = || {
+        let stored =
+            app.storage.find(kind_of("discovery.k8s.io", "endpointslices"), "default", "kubernetes").ok()??;
+        api::meta::annotation(&stored, API_VIP_ANNOTATION).map(str::to_owned)
+    };
+    if let Some(vips) = app.cluster.report.vip_list().or_else(published_vips).filter(|vips| !vips.is_empty()) {
+        api::meta::set_annotation(&mut slice, API_VIP_ANNOTATION, &vips);
+    }
     replace(app, "", "endpoints", "default", endpoints(&addresses, advertised.port)).await?;
     replace(app, "discovery.k8s.io", "endpointslices", "default", slice).await
 }
+
+/// On the EndpointSlice of the `kubernetes` Service: the addresses of `--api-vip`, which the load balancer controller
+/// protects like those of the servers.
+const API_VIP_ANNOTATION: &str = "minik8s.io/api-vip";
 
 const SERVICE_CIDRS: (&str, &str) = ("networking.k8s.io", "servicecidrs");
 
@@ -277,6 +290,7 @@ pub async fn reconcile_forever(app: Arc<App>, advertised: AdvertisedAddress) {
             }
             event = members.next() => if let Err(store::WatchError::Closed) = event { return },
             changed = membership.changed() => if changed.is_err() { return },
+            () = app.cluster.report.vips_registered.notified() => {}
         }
     }
 }

@@ -178,3 +178,16 @@ async fn update_to_concurrently_taken_address_fails() {
     assert_eq!(update_with_race(&cluster, id, concurrent_change).await, Err(ClusterError::Exists));
     assert_eq!(cluster.member(id).peer_urls, [URL_A]);
 }
+
+#[tokio::test]
+async fn api_vip_is_published_on_kubernetes_slice() {
+    let cluster = Cluster::start().await;
+    let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+    let mut changes = cluster.watch(&format!("{slices}?watch=true")).await;
+    let is_held = tokio::sync::watch::channel(false).1;
+    cluster.server.register_vips(vec![crate::VipState { ip: [192, 0, 2, 2].into(), is_held }]);
+    let slice = format!("{slices}/kubernetes");
+    while api::meta::annotation(&cluster.get(&slice, "").await.body, "minik8s.io/api-vip") != Some("192.0.2.2") {
+        changes.next().await.expect("a change");
+    }
+}

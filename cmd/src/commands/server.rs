@@ -204,6 +204,9 @@ async fn run_server(
     rollback.commit();
     super::dev::state::disown(&data_dir)?;
     let api_vip = after_start.api_vip.map(|ips| vip::ApiVip::start(ips, &control_plane)).transpose()?;
+    if api_vip.is_none() {
+        control_plane.server.register_vips(Vec::new());
+    }
     let join_url = control_plane.server.join_url();
     vip::record_url(&data_dir, api_vip.is_some().then_some(join_url.as_str()));
     let mut tasks = after_start.apply(&control_plane.server);

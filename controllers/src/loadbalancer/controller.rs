@@ -1,13 +1,23 @@
-//! The controller that assigns addresses to `LoadBalancer` Services.
+//! The controller that assigns addresses to `LoadBalancer` Services, and grants ports at shared addresses.
 
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
+use api::net::{cidr::Cidr, ip_family::Dual};
 use client::{Change, Key, NotSynced, object};
-use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Service};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Namespace, Node, Service};
+use serde_json::json;
 use shared::{
+    agent_ports::reported_ports,
     ingress::taken_ports,
     load_balancer::{ingress_ips, is_local, is_managed},
+    port_grant::{self, Grant, Port, REVIEWED_ANNOTATION, SYSTEM_NAMESPACE},
+    views::pod::Pod,
 };
 
 use crate::{
@@ -16,56 +26,112 @@ use crate::{
         builder::ControllerBuilder,
         caches::{Caches, slice_service},
         mappers::all_keys,
-        plan::Plan,
+        plan::{ObjectRef, Plan, Step, Subresource, Write},
         runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     loadbalancer::{
-        self, Input,
+        self, Input, Servers,
+        grants::{self, ALLOW_SHARED_PORTS_ANNOTATION, Request, Review},
+        listeners::{self, Listeners},
         pool::{self, Allocations, Pool, PoolState},
     },
+    selection::ControllerId,
 };
+
+/// The upgrade ends after this time even if a Service's status cannot be written, or new Services keep arriving.
+const UPGRADE_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
     let caches = builder.caches().clone();
-    let controller =
-        Arc::new(LoadBalancerController { caches: caches.clone(), pool: config.load_balancer_pool.clone() });
-    let (for_services, for_slices, for_nodes) = (Arc::clone(&controller), caches.clone(), Arc::clone(&controller));
+    let controller = Arc::new(LoadBalancerController {
+        caches: caches.clone(),
+        pool: config.load_balancer_pool.clone(),
+        cluster_cidr: config.cluster_cidr,
+        assigns_addresses: config.controllers.contains(ControllerId::LoadBalancer),
+        started: OnceLock::new(),
+    });
+    let [for_services, for_slices, for_nodes, for_namespaces, for_pods, for_ingresses, for_classes] =
+        std::array::from_fn(|_| Arc::clone(&controller));
     let triggers = Triggers::new()
         .try_on(&caches.services, "the service changed", move |change| {
-            Ok(std::iter::once(change.key.clone()).chain(for_services.affected_others(change)?).collect())
+            Ok([vec![change.key.clone()], for_services.pool_rivals(change)?, for_services.port_rivals(change)?]
+                .concat())
         })
         .try_on(&caches.slices, "a slice changed", move |change| {
-            let cache = for_slices.services.read()?;
+            if change.key == Key::new("default", "kubernetes") {
+                return for_slices.all_affected();
+            }
+            if change.old.as_deref().is_some_and(listeners::is_of_gateway) {
+                return for_slices.waiting();
+            }
+            let cache = for_slices.caches.services.read()?;
             let services = change.old.iter().chain(&change.new).filter_map(|s| slice_service(s));
             let is_local = |key: &Key| cache.by_key(key).is_some_and(|s| is_local(&s));
             Ok(services.filter(is_local).collect::<BTreeSet<Key>>().into_iter().collect())
         })
         .try_on(&caches.nodes, "a node changed", move |change| {
-            let host_ips_in_pool = |node: &Option<Arc<Node>>| {
-                for_nodes.filter_in_pool(loadbalancer::host_addresses(None, node.as_slice()))
-            };
-            let changed =
-                node_addresses_changed(change) || host_ips_in_pool(&change.old) != host_ips_in_pool(&change.new);
-            Ok(if changed { for_nodes.keys_where(is_managed)? } else { Vec::new() })
-        });
-    builder.run(controller, triggers);
+            let ips = |node: &Option<Arc<Node>>| loadbalancer::host_addresses(&Servers::default(), node.as_slice());
+            let changed = node_addresses_changed(change) || ips(&change.old) != ips(&change.new);
+            if changed { for_nodes.all_affected() } else { Ok(Vec::new()) }
+        })
+        .try_on(&caches.namespaces, "a namespace changed", move |change| {
+            let [old, new] = [&change.old, &change.new].map(|it| it.as_deref().is_some_and(may_share_ports));
+            let mut keys = if old == new { Vec::new() } else { for_namespaces.all_affected()? };
+            keys.extend(Some(upgrade_key()).filter(|key| *key == change.key));
+            Ok(keys)
+        })
+        .try_on(&caches.pods, "a host port was released", move |change| {
+            let has_ports = |pod: &Option<Arc<Pod>>| pod.iter().any(|pod| listeners::host_ports(pod).next().is_some());
+            if has_ports(&change.old) && !has_ports(&change.new) { for_pods.waiting() } else { Ok(Vec::new()) }
+        })
+        .try_on(&caches.ingresses, "an ingress changed", move |change| {
+            if change.old.is_some() { for_ingresses.waiting() } else { Ok(Vec::new()) }
+        })
+        .try_on(&caches.ingress_classes, "an ingress class changed", move |_| for_classes.waiting());
+    if controller.assigns_addresses {
+        builder.run(controller, triggers);
+    } else {
+        builder.run(Arc::new(ExternalIpController(controller)), triggers);
+    }
 }
 
 /// Returns whether a node's load balancer addresses changed, or the ports that it cannot serve on them.
 pub fn node_addresses_changed(change: &Change<Node>) -> bool {
-    let addresses_of = |node: &Option<Arc<Node>>| {
-        (loadbalancer::service_addresses(node.as_slice()), loadbalancer::node_addresses(node.as_slice()))
+    let summary = |node: &Option<Arc<Node>>| {
+        let ports: Vec<Port> = node.iter().flat_map(|node| reported_ports(node)).collect();
+        let taken = node.as_deref().map(taken_ports).unwrap_or_default();
+        (loadbalancer::service_addresses(node.as_slice()), loadbalancer::node_addresses(node.as_slice()), ports, taken)
     };
-    addresses_of(&change.old) != addresses_of(&change.new)
-        || change.old.as_deref().map(taken_ports).unwrap_or_default()
-            != change.new.as_deref().map(taken_ports).unwrap_or_default()
+    summary(&change.old) != summary(&change.new)
 }
 
-/// Uses one worker, so that two Services cannot get the same address.
+/// Uses one worker, so that two Services cannot get the same address or port.
 struct LoadBalancerController {
     caches: Caches,
     pool: Pool,
+    cluster_cidr: Dual<Cidr>,
+    /// False if the built-in load balancer is disabled.
+    assigns_addresses: bool,
+    /// When the controller first found the upgrade unfinished.
+    started: OnceLock<Timestamp>,
+}
+
+/// Reviews only `externalIPs`, while the built-in load balancer is disabled.
+struct ExternalIpController(Arc<LoadBalancerController>);
+
+impl Controller for ExternalIpController {
+    const NAME: &'static str = "service-external-ip-controller";
+    const WORKERS: usize = 1;
+
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        self.0.keys()
+    }
+
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        self.0.plan(item, now).await
+    }
 }
 
 impl Controller for LoadBalancerController {
@@ -73,29 +139,40 @@ impl Controller for LoadBalancerController {
     const WORKERS: usize = 1;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
-        all_keys(&self.caches.services)
+        Ok([all_keys(&self.caches.services)?, vec![upgrade_key()]].concat())
     }
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        if item.key == upgrade_key() {
+            return Ok(self.finish_upgrade(now)?);
+        }
         let Some(service) = self.caches.services.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        let mut input =
-            Input { service: &service, addresses: &[], port_conflict: None, allocations: Allocations::new(), now };
-        // The common case: the Service gets no address from this controller, so skip the scans below.
-        if !is_managed(&service) {
+        let has_class = service.spec.as_ref().is_some_and(|spec| spec.load_balancer_class.is_some());
+        let mut input = Input {
+            service: &service,
+            owns_addresses: self.assigns_addresses && !has_class,
+            nodes: &[],
+            foreign_ips: BTreeSet::new(),
+            review: Review::default(),
+            allocations: Allocations::new(),
+            now,
+        };
+        // The common case: the Service needs nothing from this controller, so skip the scans below.
+        if !self.is_affected(&service) {
             return Ok(loadbalancer::plan(&input));
         }
         let (mut nodes, services) = (self.caches.nodes.read()?.list(), self.caches.services.read()?.list());
-        // The slice of the `kubernetes` Service lists the API servers.
-        let servers = self.caches.slices.read()?.get("default", "kubernetes");
-        let host_addresses = loadbalancer::host_addresses(servers.as_deref(), &nodes);
-        input.allocations = pool::allocate(
-            &service,
-            &PoolState { pool: &self.pool, services: &services, host_addresses: &host_addresses },
-        );
-        if loadbalancer::uses_node_addresses(&service, &self.pool) {
-            let reserved = loadbalancer::reserved_ports(servers.as_deref(), &nodes);
-            input.port_conflict = loadbalancer::port_conflict(&service, &services, &reserved, &self.pool);
-        }
+        let servers = Servers::of(self.caches.slices.read()?.get("default", "kubernetes").as_deref());
+        input.review = self.review(&service, &services, &nodes, &servers)?;
+        let pool_state = PoolState {
+            pool: &self.pool,
+            services: &services,
+            host_addresses: &loadbalancer::host_addresses(&servers, &nodes),
+            server_addresses: &servers.addresses,
+        };
+        input.allocations = pool::allocate(&service, &pool_state);
+        let ports: BTreeSet<Port> = loadbalancer::ports(&service).collect();
+        input.foreign_ips = grants::foreign_external_ips(&service, &services, |port| ports.contains(port));
         // With `externalTrafficPolicy: Local`, publish only the nodes that have a ready endpoint.
         if is_local(&service) {
             let slices = self.caches.slices_of(&item.key)?;
@@ -103,20 +180,87 @@ impl Controller for LoadBalancerController {
                 slices.iter().flat_map(|slice| loadbalancer::ready_endpoint_nodes(slice)).collect();
             nodes.retain(|node| hosts.contains(object::name(&**node)));
         }
-        Ok(loadbalancer::plan(&Input { addresses: &loadbalancer::service_addresses(&nodes), ..input }))
+        Ok(loadbalancer::plan(&Input { nodes: &nodes, ..input }))
     }
 }
 
 impl LoadBalancerController {
-    /// Returns the other Services that a change affects.
-    fn affected_others(&self, change: &Change<Service>) -> Result<Vec<Key>, NotSynced> {
-        let pool_ips_of =
-            |service: &Option<Arc<Service>>| self.filter_in_pool(service.iter().flat_map(|cached| ingress_ips(cached)));
+    fn request<'a>(&self, service: &'a Service) -> Request<'a> {
+        let at_nodes = self.assigns_addresses
+            && !object::is_deleting(service)
+            && loadbalancer::uses_node_addresses(service, &self.pool);
+        Request { service, at_nodes }
+    }
+
+    fn review(
+        &self,
+        service: &Service,
+        services: &[Arc<Service>],
+        nodes: &[Arc<Node>],
+        servers: &Servers,
+    ) -> Result<Review, NotSynced> {
+        let request = self.request(service);
+        if request.full_grant().is_none() {
+            return Ok(Review::default());
+        }
+        let (caches, namespace) = (&self.caches, object::namespace(service));
+        let mut listeners = BTreeMap::new();
+        // They evict no holder, so the scan of all pods is rarely needed.
+        if request.is_waiting() {
+            let all = Listeners {
+                ingresses: &caches.ingresses.read()?.list(),
+                classes: &caches.ingress_classes.read()?.list(),
+                slices: &caches.slices.read()?.list(),
+                pods: &caches.pods.read()?.list(),
+            };
+            listeners = all.ports_closed_to(namespace);
+        }
+        let service_cidrs = caches.service_cidrs.read()?.list();
+        let service_cidrs = service_cidrs.iter().flat_map(|it| &it.spec).flat_map(|spec| spec.cidrs.iter().flatten());
+        let networks: Vec<Cidr> =
+            service_cidrs.filter_map(|cidr| cidr.parse().ok()).chain(self.cluster_cidr.iter()).collect();
+        let cluster = grants::Cluster {
+            services,
+            nodes,
+            servers,
+            networks: &networks,
+            listeners: &listeners,
+            may_share_ports: caches.namespaces.read()?.get("", namespace).is_some_and(|it| may_share_ports(&it)),
+            is_upgrading: self.unmarked_system_namespace()?.is_some(),
+        };
+        Ok(grants::review(&request, &cluster))
+    }
+
+    fn unmarked_system_namespace(&self) -> Result<Option<Arc<Namespace>>, NotSynced> {
+        Ok(self.caches.namespaces.read()?.get("", SYSTEM_NAMESPACE).filter(|it| !port_grant::is_required(it)))
+    }
+
+    /// Marks the cluster once the Services of earlier releases have their grants. A new cluster has none to wait for.
+    fn finish_upgrade(&self, now: Timestamp) -> Result<Plan, NotSynced> {
+        let Some(namespace) = self.unmarked_system_namespace()? else { return Ok(Plan::nothing()) };
+        let is_unreviewed = |it: &Service| self.request(it).full_grant().is_some() && Grant::of(it).is_none();
+        let has_unreviewed = !self.keys_where(is_unreviewed)?.is_empty();
+        if has_unreviewed && now.duration_since(*self.started.get_or_init(|| now)) < UPGRADE_TIMEOUT {
+            return Ok(Plan::nothing().requeue_after(Some(UPGRADE_POLL_INTERVAL)));
+        }
+        let patch = json!({"metadata": {"annotations": {REVIEWED_ANNOTATION: "true"}}});
+        let write = Write::merge(ObjectRef::of(&*namespace), Subresource::Main, patch);
+        Ok(Plan::nothing().then(Step::parallel(vec![write])))
+    }
+
+    /// Returns the other Services whose pool addresses a change affects.
+    fn pool_rivals(&self, change: &Change<Service>) -> Result<Vec<Key>, NotSynced> {
+        let pool_ips_of = |service: &Option<Arc<Service>>| -> BTreeSet<IpAddr> {
+            let external_ips = service.as_deref().and_then(Grant::of).into_iter().flat_map(|grant| grant.external_ips);
+            let ips = service.iter().flat_map(|cached| ingress_ips(cached)).chain(external_ips);
+            ips.filter(|ip| self.pool.contains(*ip)).collect()
+        };
         let (old_ips, new_ips) = (pool_ips_of(&change.old), pool_ips_of(&change.new));
         let request_changed = change.old.as_ref().filter(|old| is_managed(old)).is_some_and(|old| {
-            change.new.as_ref().is_none_or(|new| {
-                new.spec != old.spec || pool::requested_addresses(new) != pool::requested_addresses(old)
-            })
+            change
+                .new
+                .as_ref()
+                .is_none_or(|new| !is_managed(new) || pool::requested_addresses(new) != pool::requested_addresses(old))
         });
         Ok(if request_changed || !old_ips.is_subset(&new_ips) {
             // Another Service may be waiting for what this one released.
@@ -128,19 +272,69 @@ impl LoadBalancerController {
         })
     }
 
-    fn filter_in_pool(&self, addresses: impl IntoIterator<Item = IpAddr>) -> BTreeSet<IpAddr> {
-        addresses.into_iter().filter(|ip| self.pool.contains(*ip)).collect()
+    /// Returns the Services that ask for a port or an address that a change has taken or released.
+    fn port_rivals(&self, change: &Change<Service>) -> Result<Vec<Key>, NotSynced> {
+        let (old, new) = (Holdings::of(change.old.as_deref()), Holdings::of(change.new.as_deref()));
+        if old == new {
+            return Ok(Vec::new());
+        }
+        let is_held_port = |port: Port| old.ports.contains(&port) || new.ports.contains(&port);
+        let is_held_ip = |ip: &IpAddr| old.addresses.contains(ip) || new.addresses.contains(ip);
+        self.keys_where(|other| {
+            self.is_affected(other)
+                && (loadbalancer::ports(other).any(is_held_port) || grants::external_ips(other).iter().any(is_held_ip))
+        })
+    }
+
+    /// Returns whether the Service may get an address or a grant.
+    fn is_affected(&self, service: &Service) -> bool {
+        self.assigns_addresses && is_managed(service) || !grants::external_ips(service).is_empty()
+    }
+
+    fn all_affected(&self) -> Result<Vec<Key>, NotSynced> {
+        self.keys_where(|service| self.is_affected(service))
+    }
+
+    fn waiting(&self) -> Result<Vec<Key>, NotSynced> {
+        self.keys_where(|service| self.request(service).is_waiting())
     }
 
     fn keys_where(&self, predicate: impl Fn(&Service) -> bool) -> Result<Vec<Key>, NotSynced> {
-        Ok(self
-            .caches
-            .services
-            .read()?
-            .list()
-            .iter()
-            .filter(|service| predicate(service))
-            .map(|service| Key::of(&**service))
-            .collect())
+        let services = self.caches.services.read()?.list();
+        Ok(services.iter().filter(|service| predicate(service)).map(|service| Key::of(&**service)).collect())
     }
+}
+
+/// What a Service holds that others may ask for.
+#[derive(Default, PartialEq)]
+struct Holdings {
+    grant: Option<Grant>,
+    /// Its node ports, and its ports at shared and load balancer addresses.
+    ports: BTreeSet<Port>,
+    /// Its load balancer addresses.
+    addresses: BTreeSet<IpAddr>,
+}
+
+impl Holdings {
+    fn of(service: Option<&Service>) -> Holdings {
+        let Some(service) = service else { return Holdings::default() };
+        let grant = Grant::of(service);
+        let addresses: BTreeSet<IpAddr> = ingress_ips(service).collect();
+        let mut ports: BTreeSet<Port> = loadbalancer::node_ports(service).collect();
+        ports.extend(grant.iter().flat_map(|grant| &grant.ports));
+        if !addresses.is_empty() {
+            ports.extend(loadbalancer::ports(service));
+        }
+        Holdings { grant, ports, addresses }
+    }
+}
+
+/// The work queue key of [`LoadBalancerController::finish_upgrade`]. No Service has it, because it has no namespace.
+fn upgrade_key() -> Key {
+    Key::new("", SYSTEM_NAMESPACE)
+}
+
+fn may_share_ports(namespace: &Namespace) -> bool {
+    object::name(namespace) == SYSTEM_NAMESPACE
+        || object::annotation(namespace, ALLOW_SHARED_PORTS_ANNOTATION) == Some("true")
 }

@@ -18,7 +18,7 @@ use client::{Key, object};
 use k8s_openapi::api::core::v1::Service;
 use shared::load_balancer::{ingress_ips, is_managed, pool_ips};
 
-use super::creation_order;
+use super::{creation_order, grants::foreign_external_ips};
 use crate::endpoints;
 
 /// The MetalLB annotations with which a Service requests an address per family.
@@ -49,6 +49,7 @@ pub struct PoolState<'a> {
     pub services: &'a [Arc<Service>],
     /// The addresses of nodes and servers.
     pub host_addresses: &'a BTreeSet<IpAddr>,
+    pub server_addresses: &'a BTreeSet<IpAddr>,
 }
 
 /// Allocates an address per family: the requested one, else the current one, else the first free one.
@@ -70,7 +71,7 @@ pub fn allocate(service: &Service, state: &PoolState<'_>) -> Allocations {
         Some(
             match requested_addresses(service).map(|requested| requested.into_iter().find(|ip| ip.family() == family)) {
                 Ok(Some(ip)) => state.check_available(service, ip),
-                Ok(None) => current().or_else(|| state.first_free(family)).ok_or_else(exhausted),
+                Ok(None) => current().or_else(|| state.first_free(service, family)).ok_or_else(exhausted),
                 Err(error) => current().ok_or(error),
             },
         )
@@ -103,15 +104,23 @@ impl PoolState<'_> {
         if !self.pool.contains(ip) {
             return Err(format!("{ip} is not in the pool {}", self.pool));
         }
-        if self.host_addresses.contains(&ip) {
+        // A node can report any address, so its word does not end an allocation.
+        let is_allocated = pool_ips(service).contains(&ip);
+        if self.server_addresses.contains(&ip) || !is_allocated && self.host_addresses.contains(&ip) {
             return Err(format!("{ip} is the address of a node or server"));
         }
         let holds_ip = |service: &Service| ingress_ips(service).any(|assigned| assigned == ip);
+        if !holds_ip(service) && foreign_external_ips(service, self.services, |_| true).contains(&ip) {
+            return Err(format!("{ip} is in use by a Service of another namespace"));
+        }
         match self
             .services
             .iter()
             .find(|other| holds_ip(other) && (!holds_ip(service) || creation_order(other) < creation_order(service)))
         {
+            Some(other) if object::namespace(&**other) != object::namespace(service) => {
+                Err(format!("{ip} is in use by a Service of another namespace"))
+            }
             Some(other) => Err(format!("{ip} is in use by Service {}", Key::of(&**other))),
             None => Ok(ip),
         }
@@ -119,14 +128,15 @@ impl PoolState<'_> {
 
     /// Returns the first address that is neither assigned nor requested. The cost depends on the number of taken
     /// addresses, not on the pool size.
-    fn first_free(&self, family: Family) -> Option<IpAddr> {
+    fn first_free(&self, service: &Service, family: Family) -> Option<IpAddr> {
         let assigned = self.services.iter().flat_map(|service| ingress_ips(service));
         let requested = self
             .services
             .iter()
             .filter(|candidate| is_managed(candidate))
             .flat_map(|candidate| requested_addresses(candidate).unwrap_or_default());
-        let taken: BTreeSet<IpAddr> = assigned.chain(requested).chain(self.host_addresses.iter().copied()).collect();
+        let mut taken = foreign_external_ips(service, self.services, |_| true);
+        taken.extend(assigned.chain(requested).chain(self.host_addresses.iter().copied()));
         let ranges = self.pool.ranges.iter().filter(|range| range.first.family() == family);
         ranges.flat_map(|range| range.addresses()).find(|ip| !taken.contains(ip))
     }
@@ -258,8 +268,9 @@ mod tests {
         let pool = Pool { ranges: pool.split(',').map(|range| range.parse().expect("a range")).collect() };
         let services = [others, std::slice::from_ref(candidate)].concat();
         let host_addresses = BTreeSet::from([IpAddr::from([10, 0, 0, 3])]);
-        let allocations =
-            allocate(candidate, &PoolState { pool: &pool, services: &services, host_addresses: &host_addresses });
+        let server_addresses = &BTreeSet::new();
+        let state = PoolState { pool: &pool, services: &services, host_addresses: &host_addresses, server_addresses };
+        let allocations = allocate(candidate, &state);
         let results =
             allocations.into_values().map(|allocation| allocation.map_or_else(|error| error, |ip| ip.to_string()));
         results.collect::<Vec<_>>().join("; ")
@@ -315,6 +326,26 @@ mod tests {
                 expected,
                 "{pool} {ingress_addresses:?} {patch}"
             );
+        }
+    }
+
+    #[test]
+    fn neither_node_nor_other_namespace_takes_address_in_use() {
+        let with_condition = |namespace: &str, type_: &str, message: &str| {
+            let condition = json!({"type": type_, "status": "True", "reason": "R", "message": message, "lastTransitionTime": time(1)});
+            json!({"metadata": {"namespace": namespace}, "status": {"conditions": [condition]}})
+        };
+        let pool = "10.0.0.1-10.0.0.9";
+        let from_pool = with_condition("n", shared::load_balancer::FROM_POOL_CONDITION, "10.0.0.3");
+        assert_eq!(allocated(&service("holder", 5, &["10.0.0.3"], from_pool), pool, &[]), "10.0.0.3");
+        let others = [
+            service("external", 9, &[], with_condition("other", shared::port_grant::CONDITION, "TCP/80 at 10.0.0.1")),
+            service("balancer", 9, &["10.0.0.2"], json!({"metadata": {"namespace": "other"}})),
+        ];
+        assert_eq!(allocated(&service("new", 5, &[], json!({})), pool, &others), "10.0.0.4");
+        for ip in ["10.0.0.1", "10.0.0.2"] {
+            let asking = service("old", 5, &[], json!({"spec": {"loadBalancerIP": ip}}));
+            assert_eq!(allocated(&asking, pool, &others), format!("{ip} is in use by a Service of another namespace"));
         }
     }
 }

@@ -16,6 +16,11 @@ const EXCLUDE_FROM_LOAD_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from
 const MAX_EXTERNAL_FRONTENDS: usize = 1 << 16;
 /// Each rule for a load balancer address has its own copy of the source ranges.
 const MAX_SOURCE_RANGE_COPIES: usize = 1 << 21;
+/// The bound on ports × source ranges, both of which the Service's editor chooses.
+const MAX_RANGES_TIMES_PORTS: usize = 1 << 16;
+/// `externalIPs` × ports may reach this number, or [`MAX_FRONTENDS_PER_ENTRY`] for each of these entries of the spec.
+const SMALL_FRONTEND_COUNT: usize = 1024;
+const MAX_FRONTENDS_PER_ENTRY: usize = 16;
 
 /// The clients that may connect to a load balancer. All may if both lists are empty.
 pub struct SourceRanges<'s> {
@@ -53,8 +58,10 @@ impl SourceRanges<'_> {
 pub fn exceeds_rule_limit(service: &Service, ranges: &SourceRanges<'_>) -> bool {
     let Some(spec) = &service.spec else { return false };
     let (ports, ingress_ip_count) = (spec.ports.as_ref().map_or(0, Vec::len), ingress_ips(service).count());
-    let addresses = ingress_ip_count + spec.external_ips.as_ref().map_or(0, Vec::len);
-    addresses * ports > MAX_EXTERNAL_FRONTENDS
+    let external_ips = spec.external_ips.as_ref().map_or(0, Vec::len);
+    (ingress_ip_count + external_ips) * ports > MAX_EXTERNAL_FRONTENDS
+        || external_ips * ports > SMALL_FRONTEND_COUNT.max(MAX_FRONTENDS_PER_ENTRY * (external_ips + ports))
+        || ports * ranges.valid.len() > MAX_RANGES_TIMES_PORTS
         || (ingress_ip_count.max(1) * ports).saturating_mul(ranges.valid.len()) > MAX_SOURCE_RANGE_COPIES
 }
 

@@ -13,6 +13,7 @@ use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 use shared::{
     load_balancer::FROM_POOL_CONDITION,
+    port_grant::{self, REVIEWED_ANNOTATION},
     views::{
         endpoint_slice::{Endpoint, EndpointSlice, EndpointState, HEADLESS},
         service::{OTHER_PROXY_LABEL, Protocol, SCHEME_ANNOTATION, Service, ServiceKind, TrafficPolicy},
@@ -80,10 +81,9 @@ impl Encode for Service {
             .as_ref()
             .map(|uid| json!([{"apiVersion": GROUP, "kind": "Gateway", "name": "", "uid": uid, "controller": true}]));
         let pool_ips: Vec<String> = self.pool_ips.iter().map(ToString::to_string).collect();
-        let conditions = (!pool_ips.is_empty()).then(|| {
-            json!([{"type": FROM_POOL_CONDITION, "status": "True", "reason": "Allocated", "message": pool_ips.join(","),
-                "lastTransitionTime": "1970-01-01T00:00:00Z"}])
-        });
+        let from_pool = (!pool_ips.is_empty()).then(|| condition(FROM_POOL_CONDITION, pool_ips.join(",")));
+        let grant = self.grant.as_ref().map(|grant| condition(port_grant::CONDITION, grant.to_string()));
+        let conditions = Some(Vec::from_iter(from_pool.into_iter().chain(grant))).filter(|all| !all.is_empty());
         // A pool IP that has no forwarding rule must stay out of `load_balancer_ips`, which `ipMode: Proxy` ensures.
         let unforwarded_ips = self.pool_ips.iter().filter(|ip| !self.load_balancer_ips.contains(ip));
         let unforwarded_ips = unforwarded_ips.map(|ip| json!({"ip": ip, "ipMode": "Proxy"}));
@@ -148,7 +148,8 @@ impl Encode for Endpoint {
 
 impl Encode for Namespace {
     fn encode(&self) -> Value {
-        json!({"metadata": {"name": self.metadata.name, "labels": self.metadata.labels}})
+        let annotations = object::annotation(self, REVIEWED_ANNOTATION).map(|it| json!({REVIEWED_ANNOTATION: it}));
+        json!({"metadata": {"name": self.metadata.name, "labels": self.metadata.labels, "annotations": annotations}})
     }
 }
 
@@ -171,6 +172,11 @@ impl Encode for NetworkPolicy {
             self.spec.as_ref().map(|spec| json!({"podSelector": spec.pod_selector, "policyTypes": spec.policy_types}));
         json!({"metadata": {"namespace": self.metadata.namespace, "name": self.metadata.name}, "spec": spec})
     }
+}
+
+/// Encodes a condition of which the network uses only the message.
+fn condition(type_: &str, message: String) -> Value {
+    json!({"type": type_, "status": "True", "reason": "Saved", "message": message, "lastTransitionTime": "1970-01-01T00:00:00Z"})
 }
 
 fn protocol(protocol: Protocol) -> String {
@@ -198,8 +204,9 @@ mod tests {
             "annotations": {"konghq.com/plugins": "key-auth"}});
         let condition = json!({"type": FROM_POOL_CONDITION, "status": "True", "reason": "A", "message": "192.0.2.7",
             "lastTransitionTime": "2020-01-01T00:00:00Z"});
+        let conditions = [condition, super::condition(port_grant::CONDITION, "TCP/80 at nodes,192.0.2.1".to_owned())];
         let status =
-            json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}, {"ip": "192.0.2.8"}]}, "conditions": [condition]});
+            json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}, {"ip": "192.0.2.8"}]}, "conditions": conditions});
         let ports = json!([{"name": "a", "port": 80, "nodePort": 30080, "appProtocol": "kubernetes.io/h2c"},
             {"name": "b", "port": 53, "protocol": "UDP"}]);
         for spec in [

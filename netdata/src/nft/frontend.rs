@@ -18,6 +18,22 @@ impl FrontendKind {
     pub const ALL: [FrontendKind; 4] =
         [FrontendKind::Vip, FrontendKind::VipOutside, FrontendKind::NodePort, FrontendKind::NodePortOutside];
 
+    /// Returns the kind of the same destination for clients inside the cluster.
+    pub fn inside(self) -> FrontendKind {
+        match self {
+            FrontendKind::Vip | FrontendKind::VipOutside => FrontendKind::Vip,
+            FrontendKind::NodePort | FrontendKind::NodePortOutside => FrontendKind::NodePort,
+        }
+    }
+
+    /// Returns the kind of the same destination for clients outside the cluster.
+    pub fn outside(self) -> FrontendKind {
+        match self {
+            FrontendKind::Vip | FrontendKind::VipOutside => FrontendKind::VipOutside,
+            FrontendKind::NodePort | FrontendKind::NodePortOutside => FrontendKind::NodePortOutside,
+        }
+    }
+
     /// Returns the verdict map's name, which also prefixes the related chains and maps.
     pub fn name(self) -> &'static str {
         match self {

@@ -15,9 +15,12 @@ use api::net::{
     cidr::Cidr,
     ip_family::{Family, HasIpFamily},
 };
-use shared::views::{
-    endpoint_slice::{Endpoint, EndpointSlice, EndpointState},
-    service::{Port, Service, ServiceKind, TrafficPolicy},
+use shared::{
+    port_grant,
+    views::{
+        endpoint_slice::{Endpoint, EndpointSlice, EndpointState},
+        service::{Port, Service, ServiceKind, TrafficPolicy},
+    },
 };
 
 use crate::{
@@ -32,6 +35,8 @@ use crate::{
 /// together would exceed this number, each is truncated. It allows 5,000 endpoints on 100 ports, with one ClusterIP and
 /// the node port.
 const MAX_ENDPOINT_COPIES: usize = 1_000_000;
+/// With session affinity, each copy takes a chain and a set. This bounds those that the Service's spec multiplies.
+const MAX_AFFINITY_COPIES: usize = 10_000;
 
 /// This node's proxy configuration for one IP family.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,9 +72,7 @@ pub fn service(config: &ProxyConfig, zone: Option<&str>, service: &Service, slic
         return rules;
     }
     let mut ready_local = BTreeSet::new();
-    // The node port counts as one address.
-    let addresses = service.cluster_ips.len() + service.external_ips.len() + service.load_balancer_ips.len() + 1;
-    let max_endpoints = (MAX_ENDPOINT_COPIES / (addresses * service.ports.len()).max(1)).max(1);
+    let max_endpoints = max_endpoints(service);
     for port in &service.ports {
         let mut selected = select_endpoints(config, zone, port, slices);
         selected.cluster.truncate(max_endpoints);
@@ -81,7 +84,7 @@ pub fn service(config: &ProxyConfig, zone: Option<&str>, service: &Service, slic
         ready_local.extend(selected.ready_local.iter().copied());
         let endpoints = selected.cluster.iter().map(SocketAddr::ip);
         rules.external_endpoint_ips.extend(endpoints.filter(|ip| !config.cluster_cidr.contains(*ip)));
-        for (frontend, action) in frontends(service, port, family, &selected) {
+        for (frontend, action) in frontends(config, service, port, &selected) {
             if frontend.ip != config.cluster_dns {
                 rules.frontends.insert(frontend, action);
             }
@@ -94,12 +97,29 @@ pub fn service(config: &ProxyConfig, zone: Option<&str>, service: &Service, slic
     rules
 }
 
+/// Returns how many endpoints of each port the rules may hold.
+fn max_endpoints(service: &Service) -> usize {
+    let share = |copies: usize, addresses: usize| (copies / (addresses * service.ports.len()).max(1)).max(1);
+    // The node port counts as one address.
+    let in_spec = service.cluster_ips.len() + service.external_ips.len() + 1;
+    let limit = share(MAX_ENDPOINT_COPIES, in_spec + service.load_balancer_ips.len());
+    if service.affinity_seconds.is_some() { limit.min(share(MAX_AFFINITY_COPIES, in_spec)) } else { limit }
+}
+
+/// Returns whether a Service may have a port at an external or load balancer address.
+fn may_serve(config: &ProxyConfig, service: &Service, port: &Port, ip: IpAddr) -> bool {
+    let port = port_grant::Port { protocol: port.protocol, number: port.number };
+    let is_granted = service.grant.as_ref().is_none_or(|grant| grant.ports.contains(&port));
+    is_granted && !config.cluster_cidr.contains(ip) && !config.service_cidr.contains(ip)
+}
+
 fn frontends(
+    config: &ProxyConfig,
     service: &Service,
     port: &Port,
-    family: Family,
     selected: &SelectedEndpoints,
 ) -> Vec<(Frontend, FrontendAction)> {
+    let family = config.cluster_cidr.family();
     let mut items = Vec::new();
     let &Port { protocol, number, node_port, .. } = port;
     let action =
@@ -121,7 +141,7 @@ fn frontends(
     // If all source ranges belong to the other family, no client of this family is allowed.
     let only_other_family = sources.is_empty() && !service.source_ranges.is_empty();
     let ingress_ips = ingress_ips.filter(|_| !only_other_family);
-    for (ip, sources) in external_ips.chain(ingress_ips) {
+    for (ip, sources) in external_ips.chain(ingress_ips).filter(|(ip, _)| may_serve(config, service, port, *ip)) {
         items.push((frontend_at(FrontendKind::Vip, ip, number), action(&selected.cluster, sources)));
         if external_local {
             items.push((

@@ -1,6 +1,7 @@
 //! Indexes Services and EndpointSlices by Service and by IP, for the proxy and DNS. Pure.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeSet, HashMap},
     net::IpAddr,
     sync::Arc,
@@ -20,6 +21,8 @@ pub struct Index {
     /// Headless Services only; other endpoints have no PTR records.
     by_endpoint_ip: ByAddress,
     namespaces: BTreeSet<String>,
+    /// Whether the controller grants `externalIPs`. One of an earlier release does not.
+    pub requires_grants: bool,
 }
 
 /// A Service and its slices. Slices may exist without the Service.
@@ -52,6 +55,15 @@ impl ServiceEntry {
 impl Index {
     pub fn service(&self, key: &Key) -> Option<&Arc<Service>> {
         self.entries.get(key)?.service.as_ref()
+    }
+
+    /// Returns a Service as the rules serve it: without `externalIPs` while it waits for its first review.
+    pub fn served(&self, key: &Key) -> Option<Cow<'_, Service>> {
+        let service: &Service = self.service(key)?;
+        if self.requires_grants && service.grant.is_none() && !service.external_ips.is_empty() {
+            return Some(Cow::Owned(Service { external_ips: Box::default(), ..service.clone() }));
+        }
+        Some(Cow::Borrowed(service))
     }
 
     pub fn services(&self) -> impl Iterator<Item = &Key> {
@@ -134,5 +146,21 @@ impl ByAddress {
             self.0.remove(&(*ip, Arc::clone(&key)));
         }
         self.0.extend(new.difference(old).map(|ip| (*ip, Arc::clone(&key))));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn external_ips_wait_for_review_once_grants_are_required() {
+        let service = serde_json::json!({"spec": {"externalIPs": ["192.0.2.1"]}});
+        let key = Key::new("n", "web");
+        for (requires_grants, expected) in [(false, 1), (true, 0)] {
+            let mut index = Index { requires_grants, ..Index::default() };
+            index.set_service(&key, Some(Arc::new(serde_json::from_value(service.clone()).unwrap())));
+            assert_eq!(index.served(&key).unwrap().external_ips.len(), expected);
+        }
     }
 }

@@ -123,6 +123,8 @@ pub struct Change {
 enum Precedence {
     /// The IP is allocated to the owner. Sorts first, and so wins.
     Allocated,
+    /// Only a privileged namespace may have a host port, while any may choose a node port.
+    HostPort,
     Unallocated,
 }
 
@@ -255,19 +257,17 @@ impl Ruleset {
         self.winning_claim(frontend).map(|(_, action)| action)
     }
 
-    /// Returns a frontend's winning owner and action.
+    /// Returns a frontend's winning owner and action. Clients outside the cluster reach the same owner as those inside.
     pub fn winning_claim(&self, frontend: &Frontend) -> Option<(&Owner, &FrontendAction)> {
-        self.claims.get(frontend)?.first().map(|claim| (&claim.owner, &claim.action))
+        let claims = self.claims.get(frontend)?;
+        let inside = self.claims.get(&Frontend { kind: frontend.kind.inside(), ..*frontend }).unwrap_or(claims);
+        let winner = &inside.first()?.owner;
+        claims.iter().find(|claim| claim.owner == *winner).map(|claim| (&claim.owner, &claim.action))
     }
 
     /// Returns the valid endpoints for a frontend's flows, from inside or outside the cluster.
     fn serving_udp(&self, frontend: &Frontend) -> BTreeSet<SocketAddr> {
-        let kinds = match frontend.kind {
-            FrontendKind::Vip | FrontendKind::VipOutside => [FrontendKind::Vip, FrontendKind::VipOutside],
-            FrontendKind::NodePort | FrontendKind::NodePortOutside => {
-                [FrontendKind::NodePort, FrontendKind::NodePortOutside]
-            }
-        };
+        let kinds = [frontend.kind.inside(), frontend.kind.outside()];
         let mut serving_udp = BTreeSet::new();
         for (owner, action) in kinds.into_iter().filter_map(|kind| self.winning_claim(&Frontend { kind, ..*frontend }))
         {
@@ -301,6 +301,11 @@ impl Ruleset {
         };
         for frontend in old.frontends.iter().chain(new.frontends.keys()) {
             previous.actions.entry(*frontend).or_insert_with(|| self.action(frontend).cloned());
+            // Its winner follows that of this frontend.
+            let outside = Frontend { kind: frontend.kind.outside(), ..*frontend };
+            if self.claims.contains_key(&outside) {
+                previous.actions.entry(outside).or_insert_with(|| self.action(&outside).cloned());
+            }
         }
         for member in old.members.iter().copied().chain(new.members()) {
             previous.members.entry(member).or_insert_with(|| self.members.contains_key(&member));
@@ -320,8 +325,11 @@ impl Ruleset {
             decrement(&mut self.members, member);
         }
         for (frontend, action) in new.frontends {
-            let precedence =
-                if new.allocated_ips.contains(&frontend.ip) { Precedence::Allocated } else { Precedence::Unallocated };
+            let precedence = match owner {
+                Owner::Pod(_) => Precedence::HostPort,
+                Owner::Service(_) if new.allocated_ips.contains(&frontend.ip) => Precedence::Allocated,
+                Owner::Service(_) => Precedence::Unallocated,
+            };
             // Reserve room for only one claim, since two owners rarely claim the same frontend.
             let claims = self.claims.entry(frontend).or_insert_with(|| Vec::with_capacity(1));
             let position = claims.partition_point(|other| (other.precedence, &other.owner) < (precedence, &owner));

@@ -14,7 +14,10 @@ use api::cluster_api::{ClusterStatus, Member, Vip, paths};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{HeaderMap, Method};
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::{Notify, watch},
+    time::timeout,
+};
 
 use crate::{
     Server,
@@ -38,6 +41,7 @@ pub struct Report {
 pub struct LocalReport {
     version: OnceLock<&'static str>,
     vips: OnceLock<Vec<VipState>>,
+    pub vips_registered: Notify,
 }
 
 /// An address of `--api-vip`.
@@ -55,6 +59,7 @@ impl Server {
     /// Sets the virtual IPs for the cluster status and join commands. Only the first call has an effect.
     pub fn register_vips(&self, vips: Vec<VipState>) {
         let _ = self.app.cluster.report.vips.set(vips);
+        self.app.cluster.report.vips_registered.notify_one();
     }
 
     /// The URL for join commands.
@@ -74,6 +79,11 @@ impl ClusterState {
 }
 
 impl LocalReport {
+    /// Returns the virtual IPs, separated by commas, or `None` until they are registered.
+    pub fn vip_list(&self) -> Option<String> {
+        Some(self.vips.get()?.iter().map(|vip| vip.ip.to_string()).collect::<Vec<_>>().join(","))
+    }
+
     fn vips(&self) -> &[VipState] {
         self.vips.get().map(Vec::as_slice).unwrap_or_default()
     }

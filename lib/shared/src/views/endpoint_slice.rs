@@ -29,6 +29,9 @@ use crate::{
 /// Marks the slice of a headless Service: it is used for DNS only, and no cluster IP routes to it.
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
 
+/// The `managed-by` label value on the slices of Gateway Services.
+pub const GATEWAY_MANAGER: &str = "gateway-controller.minik8s.io";
+
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(from = "full::EndpointSlice")]
 pub struct EndpointSlice {
@@ -39,6 +42,8 @@ pub struct EndpointSlice {
     pub peer: Option<Box<PolicyPeerRef>>,
     /// Whether the slice has the [`HEADLESS`] label.
     pub is_headless: bool,
+    /// Whether the slice lists a Gateway's ports on the nodes.
+    pub is_of_gateway: bool,
     /// `None` for FQDN slices. Their endpoints are dropped, so that a name such as `127.0.0.1` is not mistaken for an
     /// IP address.
     pub family: Option<Family>,
@@ -123,6 +128,7 @@ impl From<full::EndpointSlice> for EndpointSlice {
                 Box::new(PolicyPeerRef { policy_uid: policy.uid.clone(), peer_id: name.to_owned() })
             }),
             is_headless: object::label(&full, HEADLESS).is_some(),
+            is_of_gateway: object::label(&full, MANAGED_BY) == Some(GATEWAY_MANAGER),
             family,
             ports: full.ports.iter().flatten().filter_map(port).collect(),
             last_change_time: object::annotation(&full, LAST_CHANGE_ANNOTATION).and_then(|time| time.parse().ok()),

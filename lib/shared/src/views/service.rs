@@ -14,6 +14,7 @@ use crate::{
     gateway,
     ingress::service_guards,
     load_balancer::{self, SourceRanges},
+    port_grant::Grant,
 };
 
 /// The label that assigns a Service to a service proxy other than the built-in one.
@@ -32,7 +33,10 @@ pub struct Service {
     /// The primary family comes first.
     pub cluster_ips: Box<[IpAddr]>,
     pub ports: Box<[Port]>,
+    /// The `externalIPs`, except those that [`Service::grant`] lacks.
     pub external_ips: Box<[IpAddr]>,
+    /// If set, only its ports are served at the external and load balancer addresses.
+    pub grant: Option<Box<Grant>>,
     /// The load balancer's ingress addresses, except those with `ipMode: Proxy`. Empty if the source ranges admit no
     /// client.
     pub load_balancer_ips: Box<[IpAddr]>,
@@ -151,12 +155,16 @@ impl From<full::Service> for Service {
         // A Service that would need too many routing rules gets no external or load balancer addresses.
         let is_within_limit = !load_balancer::exceeds_rule_limit(&full, &ranges);
         let ingress = ingress.filter(|_| is_within_limit && !ranges.admit_no_client());
+        let grant = Grant::of(&full).map(Box::new);
+        let mut external_ips = addresses(spec.external_ips.iter().flatten().filter(|_| is_within_limit)).into_vec();
+        external_ips.retain(|ip| grant.as_ref().is_none_or(|grant| grant.external_ips.contains(ip)));
         Service {
             identity: ObjectIdentity::of(&full),
             kind,
             cluster_ips: primary_ip.chain(spec.cluster_ips.iter().flatten()).filter_map(|ip| ip.parse().ok()).collect(),
             ports: spec.ports.iter().flatten().filter_map(Port::of).collect(),
-            external_ips: addresses(spec.external_ips.iter().flatten().filter(|_| is_within_limit)),
+            external_ips: external_ips.into(),
+            grant,
             load_balancer_ips: addresses(ingress.filter_map(|it| it.ip.as_ref())),
             pool_ips: load_balancer::pool_ips(&full).into_iter().collect(),
             source_ranges: ranges.valid.iter().copied().filter(|_| is_within_limit).collect(),

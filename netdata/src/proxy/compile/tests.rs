@@ -334,3 +334,31 @@ fn frontends_times_endpoints_is_bounded() {
     // 2,000 external IPs and the ClusterIP.
     assert!(actual.frontends.len() == 2001 && (2001..=MAX_ENDPOINT_COPIES).contains(&elements), "{elements}");
 }
+
+#[test]
+fn serves_only_granted_ports_and_external_ips() {
+    let grant = json!({"type": port_grant::CONDITION, "status": "False", "reason": "Refused",
+        "message": "TCP/80 at nodes,192.0.2.1", "lastTransitionTime": "2020-01-01T00:00:00Z"});
+    let status = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.9"}]}, "conditions": [grant]});
+    let spec =
+        json!({"externalIPs": ["192.0.2.1", "192.0.2.2"], "ports": [{"port": 80}, {"port": 6443}], "status": status});
+    let expected = [vip(CLUSTER_IP, 80), vip(CLUSTER_IP, 6443), vip("192.0.2.1", 80), vip("192.0.2.9", 80)];
+    assert_eq!(Vec::from_iter(rules(spec, two_endpoints()).frontends.into_keys()), expected);
+}
+
+#[test]
+fn external_address_is_never_pod_or_cluster_ip() {
+    let status = json!({"loadBalancer": {"ingress": [{"ip": "10.244.2.3"}]}});
+    let actual = rules(json!({"externalIPs": ["10.244.2.2", "10.96.5.5"], "status": status}), two_endpoints());
+    assert_eq!(Vec::from_iter(actual.frontends.into_keys()), [vip(CLUSTER_IP, 80)]);
+}
+
+#[test]
+fn rules_are_in_proportion_to_service() {
+    let ips: Vec<String> = (1..=250).map(|n| format!("198.18.0.{n}")).collect();
+    let ports: Vec<Value> = (1..=250).map(|port| json!({"port": port})).collect();
+    assert_eq!(rules(json!({"externalIPs": ips, "ports": ports}), two_endpoints()).frontends.len(), 250);
+    let endpoints: Value = (1..=100).map(|n| endpoint(&format!("10.244.2.{n}"), "b", json!({}))).collect();
+    let sticky = rules(json!({"externalIPs": ips, "sessionAffinity": "ClientIP"}), endpoints);
+    assert!(sticky.frontends.values().map(|action| action.endpoints().len()).sum::<usize>() <= MAX_AFFINITY_COPIES);
+}

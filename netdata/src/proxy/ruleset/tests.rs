@@ -298,3 +298,20 @@ proptest! {
         prop_assert_eq!(kernel, Kernel::new());
     }
 }
+
+#[test]
+fn node_port_takes_no_host_port_even_for_outside_clients() {
+    let at = |kind| Frontend { kind, ip: [0, 0, 0, 0].into(), protocol: Protocol::Tcp, port: 30080 };
+    let [inside, outside] = [FrontendKind::NodePort, FrontendKind::NodePortOutside].map(at);
+    let claiming = |frontends: &[Frontend]| {
+        let frontends = frontends.iter().map(|frontend| (*frontend, FrontendAction::Reject)).collect();
+        Some(Rules { frontends, ..Rules::default() })
+    };
+    let pod = Owner::Pod(Key::new("other", "pod"));
+    let mut ruleset = Ruleset::default();
+    ruleset.apply([(Owner::Service(Key::new("a", "a")), claiming(&[inside, outside]))]);
+    assert!(!ruleset.apply([(pod.clone(), claiming(&[inside]))]).batch.is_empty(), "the outside element is deleted");
+    assert_eq!(ruleset.winning_claim(&inside).map(|(owner, _)| owner), Some(&pod));
+    assert_eq!(ruleset.action(&outside), None);
+    assert!(!ruleset.apply([(pod, None)]).batch.is_empty() && ruleset.action(&outside).is_some());
+}

@@ -1,0 +1,295 @@
+//! Decides which ports a Service may have at the node addresses and at its `externalIPs`. Pure.
+//!
+//! The holder of a port keeps it, whatever the age of a later claimant. Messages name no object of another namespace.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
+
+use api::net::cidr::Cidr;
+use client::{Key, object};
+use k8s_openapi::api::core::v1::{Node, Service};
+use shared::{
+    agent_ports::{DEFAULT_KUBELET_PORT, HEALTHZ_PORT, VXLAN_PORT, reported_ports},
+    load_balancer::{SourceRanges, exceeds_rule_limit, ingress_ips, pool_ips},
+    port_grant::{Grant, Port},
+};
+
+use super::{Servers, creation_order, host_addresses, is_on_node_addresses, node_ips, node_ports, ports};
+
+/// On a Namespace: "true" lets its Services take the ports of Ingresses, Gateways and host ports. Roles that are bound
+/// in a namespace, other than `cluster-admin`, cannot change its Namespace object.
+pub const ALLOW_SHARED_PORTS_ANNOTATION: &str = "minik8s.io/allow-shared-ports";
+
+/// A holder keeps a lower port against a later node port, which only an unusual `--service-node-port-range` permits.
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
+
+/// The cluster state that the review of one Service depends on.
+pub struct Cluster<'a> {
+    pub services: &'a [Arc<Service>],
+    pub nodes: &'a [Arc<Node>],
+    pub servers: &'a Servers,
+    /// The pod and Service CIDRs.
+    pub networks: &'a [Cidr],
+    /// The ports of Ingresses, Gateways and pods that the Service must not take, each with a description of its user.
+    pub listeners: &'a BTreeMap<Port, &'static str>,
+    /// Whether the Service's namespace has [`ALLOW_SHARED_PORTS_ANNOTATION`], or is `kube-system`.
+    pub may_share_ports: bool,
+    /// Whether Services without a grant are those of an earlier release.
+    pub is_upgrading: bool,
+}
+
+/// What a Service asks for.
+pub struct Request<'a> {
+    pub service: &'a Service,
+    /// Whether the built-in load balancer would serve it at the node addresses.
+    pub at_nodes: bool,
+}
+
+#[derive(Debug, Default)]
+pub struct Review {
+    /// `None` if the Service asks for no shared address.
+    pub grant: Option<Grant>,
+    /// Why the Service may not use the node addresses.
+    pub port_conflict: Option<String>,
+    /// The refused `externalIPs`, each with the reason.
+    pub refused_ips: Vec<(IpAddr, String)>,
+}
+
+impl Request<'_> {
+    /// Returns the grant that refuses nothing, or `None` if the Service needs no grant.
+    pub fn full_grant(&self) -> Option<Grant> {
+        let external_ips = external_ips(self.service);
+        let is_needed = self.at_nodes || !external_ips.is_empty();
+        is_needed.then(|| Grant { ports: ports(self.service).collect(), at_nodes: self.at_nodes, external_ips })
+    }
+
+    /// Returns whether the Service asks for something that it does not hold.
+    pub fn is_waiting(&self) -> bool {
+        self.full_grant().is_some_and(|full| Grant::of(self.service) != Some(full))
+    }
+}
+
+pub fn review(request: &Request<'_>, cluster: &Cluster<'_>) -> Review {
+    let Some(mut grant) = request.full_grant() else { return Review::default() };
+    let service = request.service;
+    if exceeds_rule_limit(service, &SourceRanges::of(service)) {
+        // Nodes would not serve them, and another event says so.
+        grant.external_ips.clear();
+    }
+    let reviewer = Reviewer::new(service, cluster);
+    let port_conflict = if grant.at_nodes { reviewer.conflict(Place::Nodes, &grant.ports) } else { None };
+    let refusal = |ip: &IpAddr| Some((*ip, reviewer.conflict(Place::ExternalIp(*ip), &grant.ports)?));
+    let refused_ips: Vec<(IpAddr, String)> = grant.external_ips.iter().filter_map(refusal).collect();
+    grant.at_nodes &= port_conflict.is_none();
+    for (ip, _) in &refused_ips {
+        grant.external_ips.remove(ip);
+    }
+    Review { grant: Some(grant), port_conflict, refused_ips }
+}
+
+/// Returns the `externalIPs` that Services of other namespaces hold, for a port that `is_relevant` accepts.
+pub fn foreign_external_ips(
+    service: &Service,
+    services: &[Arc<Service>],
+    is_relevant: impl Fn(&Port) -> bool,
+) -> BTreeSet<IpAddr> {
+    let others = services.iter().filter(|other| object::namespace(&***other) != object::namespace(service));
+    let grants = others.filter_map(|other| Grant::of(other)).filter(|grant| grant.ports.iter().any(&is_relevant));
+    grants.flat_map(|grant| grant.external_ips).collect()
+}
+
+pub fn external_ips(service: &Service) -> BTreeSet<IpAddr> {
+    let listed = service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten());
+    listed.filter_map(|ip| ip.parse().ok()).collect()
+}
+
+/// Where a Service asks for its ports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    Nodes,
+    ExternalIp(IpAddr),
+}
+
+impl Place {
+    fn is_in(self, grant: &Grant) -> bool {
+        match self {
+            Place::Nodes => grant.at_nodes,
+            Place::ExternalIp(ip) => grant.external_ips.contains(&ip),
+        }
+    }
+}
+
+/// The strength of a Service's claim to one port at one place, weakest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Standing {
+    New,
+    /// It had the port before the upgrade, or its namespace may share ports.
+    Trusted,
+    /// It has been granted the port.
+    Holder,
+}
+
+/// What another Service holds.
+struct Rival<'a> {
+    service: &'a Service,
+    is_foreign: bool,
+    grant: Grant,
+    /// Its load balancer addresses, other than those of nodes.
+    own_ips: BTreeSet<IpAddr>,
+}
+
+struct Reviewer<'a> {
+    service: &'a Service,
+    cluster: &'a Cluster<'a>,
+    held: Option<Grant>,
+    rivals: Vec<Rival<'a>>,
+    /// The node ports of other namespaces.
+    node_ports: BTreeSet<Port>,
+    host_addresses: BTreeSet<IpAddr>,
+    /// The kubelet and WireGuard ports at each node address.
+    agent_ports: BTreeSet<(IpAddr, Port)>,
+}
+
+impl<'a> Reviewer<'a> {
+    fn new(service: &'a Service, cluster: &'a Cluster<'a>) -> Reviewer<'a> {
+        let key = Key::of(service);
+        let is_foreign = |other: &Service| object::namespace(other) != object::namespace(service);
+        let others = cluster.services.iter().map(|other| &**other);
+        let others = others.filter(|other| is_foreign(other) || object::name(*other) != object::name(service));
+        let hosts = host_addresses(cluster.servers, cluster.nodes);
+        let rival = |other: &'a Service| {
+            let from_pool = pool_ips(other);
+            let is_node_address = |ip: &IpAddr| hosts.contains(ip) && !from_pool.contains(ip);
+            let grant = Grant::of(other).unwrap_or_else(|| {
+                // Nodes of earlier releases gave an external IP and port to the first Service by name.
+                let is_first = cluster.is_upgrading && Key::of(other) < key;
+                let external_ips = if is_first { external_ips(other) } else { BTreeSet::new() };
+                let at_nodes = ingress_ips(other).any(|ip| is_node_address(&ip));
+                Grant { ports: ports(other).collect(), at_nodes, external_ips }
+            });
+            let own_ips: BTreeSet<IpAddr> = ingress_ips(other).filter(|ip| !is_node_address(ip)).collect();
+            let holds_any = grant.at_nodes || !grant.external_ips.is_empty() || !own_ips.is_empty();
+            holds_any.then(|| Rival { service: other, is_foreign: is_foreign(other), grant, own_ips })
+        };
+        let rivals = others.clone().filter_map(rival).collect();
+        let mut agent_ports = BTreeSet::new();
+        for node in cluster.nodes {
+            agent_ports.extend(node_ips(node).flat_map(|ip| reported_ports(node).map(move |port| (ip, port))));
+        }
+        Reviewer {
+            service,
+            cluster,
+            held: Grant::of(service),
+            rivals,
+            node_ports: others.filter(|other| is_foreign(other)).flat_map(node_ports).collect(),
+            host_addresses: hosts,
+            agent_ports,
+        }
+    }
+
+    /// Returns why the Service may not have all of `ports` at a place.
+    fn conflict(&self, place: Place, ports: &BTreeSet<Port>) -> Option<String> {
+        if let Place::ExternalIp(ip) = place
+            && self.cluster.networks.iter().any(|network| network.contains(ip))
+        {
+            return Some("it is in the range of pod or cluster IPs".to_owned());
+        }
+        let with_cluster = ports.iter().find_map(|port| self.cluster_conflict(place, *port));
+        with_cluster.or_else(|| self.rivals.iter().find_map(|rival| self.rival_conflict(rival, place, ports)))
+    }
+
+    fn standing(&self, place: Place, port: Port) -> Standing {
+        let is_legacy = self.cluster.is_upgrading || place == Place::Nodes && is_on_node_addresses(self.service);
+        match &self.held {
+            Some(held) if place.is_in(held) && held.ports.contains(&port) => Standing::Holder,
+            None if is_legacy => Standing::Trusted,
+            _ if self.cluster.may_share_ports => Standing::Trusted,
+            _ => Standing::New,
+        }
+    }
+
+    fn is_host(&self, place: Place) -> bool {
+        match place {
+            Place::Nodes => true,
+            Place::ExternalIp(ip) => self.host_addresses.contains(&ip),
+        }
+    }
+
+    /// Checks a port against everything but the grants of other Services.
+    fn cluster_conflict(&self, place: Place, port: Port) -> Option<String> {
+        let standing = self.standing(place, port);
+        if let Some(component) = self.reserving_component(place, port, standing) {
+            return Some(format!("port {port} is reserved for {component}"));
+        }
+        if !self.is_host(place) {
+            return None;
+        }
+        // The API server allocates node ports without regard to grants. If the holder stayed, it could wait for them.
+        let yields =
+            standing < Standing::Holder || port.number >= FIRST_UNPRIVILEGED_PORT && !self.cluster.may_share_ports;
+        if yields && self.node_ports.contains(&port) {
+            return Some(format!("port {port} is a node port of another namespace"));
+        }
+        let user = self.cluster.listeners.get(&port).filter(|_| standing == Standing::New)?;
+        Some(format!(
+            "port {port} is in use by {user}; to take it, an administrator can annotate this Service's namespace with \
+             {ALLOW_SHARED_PORTS_ANNOTATION}=true"
+        ))
+    }
+
+    fn reserving_component(&self, place: Place, port: Port, standing: Standing) -> Option<&'static str> {
+        let fixed = match port {
+            _ if self.cluster.servers.ports.contains(&port) => Some("the API server"),
+            _ if port == Port::udp(VXLAN_PORT) => Some("the pod network"),
+            _ if port == Port::tcp(HEALTHZ_PORT) => Some("the nodes' health checks"),
+            _ => None,
+        };
+        // The load balancer leaves out a node whose agent has the port.
+        let Place::ExternalIp(ip) = place else { return fixed };
+        let is_agent_port = self.agent_ports.contains(&(ip, port));
+        let agent = Some("a node's kubelet or WireGuard");
+        match standing {
+            // Any address may lead to a server, or belong to a node later.
+            Standing::New => fixed.or(agent.filter(|_| is_agent_port || port == Port::tcp(DEFAULT_KUBELET_PORT))),
+            Standing::Trusted => fixed.filter(|_| self.is_host(place)).or(agent.filter(|_| is_agent_port)),
+            // What a node reports about itself evicts no holder.
+            Standing::Holder => fixed.filter(|_| self.cluster.servers.addresses.contains(&ip)),
+        }
+    }
+
+    fn rival_conflict(&self, rival: &Rival<'_>, place: Place, ports: &BTreeSet<Port>) -> Option<String> {
+        let standing = |port: &Port| self.standing(place, *port);
+        // The strongest standing that yields to the rival on the ports that both have.
+        let yielding = match place {
+            Place::ExternalIp(_) if !rival.is_foreign => return None,
+            Place::ExternalIp(ip) if rival.own_ips.contains(&ip) => {
+                if ports.iter().any(|port| standing(port) == Standing::New) {
+                    return Some("it is the load balancer address of another namespace".to_owned());
+                }
+                Standing::Holder
+            }
+            // Two holders result only from a late write by a former leader. The older one stays.
+            _ if place.is_in(&rival.grant) && creation_order(rival.service) < creation_order(self.service) => {
+                Standing::Holder
+            }
+            _ if place.is_in(&rival.grant) => Standing::Trusted,
+            Place::ExternalIp(_) if self.is_host(place) && rival.grant.at_nodes => Standing::Trusted,
+            Place::Nodes if rival.is_foreign && !rival.grant.external_ips.is_disjoint(&self.host_addresses) => {
+                Standing::New
+            }
+            Place::Nodes | Place::ExternalIp(_) => return None,
+        };
+        let port = ports.intersection(&rival.grant.ports).find(|port| standing(port) <= yielding)?;
+        Some(if rival.is_foreign {
+            format!("port {port} is in use by a Service of another namespace")
+        } else {
+            format!("port {port} is in use by Service {}", Key::of(rival.service))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,210 @@
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use shared::{
+    agent_ports::WIREGUARD_ANNOTATION, load_balancer::is_managed, network_policy::MANAGED_BY, port_grant,
+    views::endpoint_slice::GATEWAY_MANAGER,
+};
+
+use super::*;
+use crate::{
+    loadbalancer::{API_VIP_ANNOTATION, listeners::Listeners, ports_in_use},
+    testing::{merge, time},
+};
+
+const SERVER: &str = "192.0.2.1";
+const API_VIP: &str = "192.0.2.2";
+const NODE: &str = "192.0.2.3";
+const UNUSED: &str = "198.51.100.1";
+const POOL_IP: &str = "198.51.100.2";
+const HELD_IP: &str = "198.51.100.3";
+
+fn parse<K: DeserializeOwned>(object: Value) -> Arc<K> {
+    Arc::new(serde_json::from_value(object).expect("an object"))
+}
+
+fn port_list(port: &str) -> Value {
+    let (protocol, number) = port.split_once('/').expect("a port");
+    json!([{"protocol": protocol, "port": number.parse::<u16>().expect("a number")}])
+}
+
+/// A Service that asks for a port at `nodes`, or at an external IP.
+fn claim(port: &str, place: &str) -> Value {
+    let spec = if place == "nodes" { json!({"type": "LoadBalancer"}) } else { json!({"externalIPs": [place]}) };
+    with(json!({"spec": spec}), &json!({"spec": {"ports": port_list(port)}}))
+}
+
+fn with(mut service: Value, patch: &Value) -> Value {
+    merge(&mut service, patch);
+    service
+}
+
+fn granted(message: &str) -> Value {
+    let condition = json!({"type": port_grant::CONDITION, "status": "True", "reason": "Granted", "message": message,
+        "lastTransitionTime": time(0)});
+    json!({"status": {"conditions": [condition]}})
+}
+
+fn holder(port: &str, place: &str) -> Value {
+    with(claim(port, place), &granted(&format!("{port} at {place}")))
+}
+
+fn published(ip: &str) -> Value {
+    json!({"status": {"loadBalancer": {"ingress": [{"ip": ip}]}}})
+}
+
+fn servers() -> k8s_openapi::api::discovery::v1::EndpointSlice {
+    let slice = json!({"metadata": {"annotations": {API_VIP_ANNOTATION: API_VIP}}, "addressType": "IPv4",
+        "endpoints": [{"addresses": [SERVER]}], "ports": [{"port": 6443}]});
+    Arc::unwrap_or_clone(parse(slice))
+}
+
+fn nodes() -> [Arc<Node>; 1] {
+    let status = json!({"addresses": [{"type": "InternalIP", "address": NODE}],
+        "daemonEndpoints": {"kubeletEndpoint": {"Port": 10300}}});
+    [parse(json!({"metadata": {"annotations": {WIREGUARD_ANNOTATION: "key:51820"}}, "status": status}))]
+}
+
+/// The Services of the namespace `other`. All are younger than the Service under review.
+fn others() -> Vec<Arc<Service>> {
+    let node_port = json!({"spec": {"type": "NodePort", "ports": [{"port": 80, "nodePort": 30080}]}});
+    let own_address = with(claim("TCP/5432", "nodes"), &json!({"spec": {"loadBalancerClass": "other"}}));
+    let services = [
+        node_port,
+        holder("TCP/8443", "nodes"),
+        holder("TCP/25", HELD_IP),
+        holder("TCP/2525", NODE),
+        with(own_address, &published(POOL_IP)),
+        with(claim("TCP/7000", "nodes"), &granted("TCP/7000 at no shared address")),
+    ];
+    let metadata = json!({"metadata": {"namespace": "other", "name": "secret", "creationTimestamp": time(9)}});
+    services.into_iter().map(|service| parse(with(service, &metadata))).collect()
+}
+
+/// Returns the reason for which a Service is refused, or an empty string.
+fn refusal(service: Value, namespace: &str, is_upgrading: bool) -> String {
+    let metadata = json!({"metadata": {"namespace": namespace, "name": "s", "creationTimestamp": time(1)}});
+    let service: Arc<Service> = parse(with(service, &metadata));
+    let pod = json!({"metadata": {"namespace": "other"},
+        "spec": {"containers": [{"name": "c", "ports": [{"containerPort": 1, "hostPort": 9100}]}]}});
+    let gateway = json!({"metadata": {"labels": {MANAGED_BY: GATEWAY_MANAGER}}, "addressType": "IPv4", "endpoints": [],
+        "ports": [{"port": 8080}]});
+    let listeners = Listeners {
+        ingresses: &[parse(json!({"metadata": {"namespace": "other"}}))],
+        classes: &[],
+        slices: &[parse(gateway)],
+        pods: &[parse(pod)],
+    };
+    let cluster = Cluster {
+        services: &[others(), vec![Arc::clone(&service)]].concat(),
+        nodes: &nodes(),
+        servers: &Servers::of(Some(&servers())),
+        networks: &["10.244.0.0/16", "10.96.0.0/16"].map(|cidr| cidr.parse().expect("a CIDR")),
+        listeners: &listeners.ports_closed_to(namespace),
+        may_share_ports: namespace == "kube-system",
+        is_upgrading,
+    };
+    let request = Request { service: &service, at_nodes: is_managed(&service) };
+    let Review { grant, port_conflict, mut refused_ips } = review(&request, &cluster);
+    let reason = port_conflict.or(refused_ips.pop().map(|(_, reason)| reason)).unwrap_or_default();
+    assert_eq!(grant == request.full_grant(), reason.is_empty(), "{grant:?} {reason}");
+    assert!(!reason.contains("secret"), "{reason}");
+    reason
+}
+
+fn assert_refusal(reason: &str, expected: &str, case: &str) {
+    assert!(reason.contains(expected) && reason.is_empty() == expected.is_empty(), "{case}: {reason:?}");
+}
+
+#[test]
+fn service_takes_no_port_of_cluster_or_other_namespace() {
+    for (port, expected) in [
+        ("TCP/6443", "port TCP/6443 is reserved for the API server"),
+        ("UDP/8472", "the pod network"),
+        ("TCP/10256", "health checks"),
+        ("TCP/30080", "a node port of another namespace"),
+        ("TCP/8443", "port TCP/8443 is in use by a Service of another namespace"),
+        ("TCP/80", "the Ingresses of another namespace"),
+        ("TCP/443", ALLOW_SHARED_PORTS_ANNOTATION),
+        ("TCP/8080", "a Gateway"),
+        ("TCP/9100", "a pod of another namespace"),
+        ("UDP/8443", ""),
+        // A refused Service holds nothing.
+        ("TCP/7000", ""),
+    ] {
+        for place in ["nodes", NODE, SERVER, API_VIP] {
+            let case = format!("{port} at {place}");
+            assert_refusal(&refusal(claim(port, place), "tenant", false), expected, &case);
+            let edited = with(claim(port, place), &granted(&format!("TCP/1 at {place}")));
+            assert_refusal(&refusal(with(edited, &published(NODE)), "tenant", false), expected, &case);
+        }
+    }
+    assert_refusal(&refusal(claim("TCP/2525", "nodes"), "tenant", false), "another namespace", "an external IP");
+}
+
+#[test]
+fn external_ip_takes_no_address_of_cluster_or_other_namespace() {
+    for (port, ip, expected) in [
+        ("TCP/80", "10.244.1.2", "pod or cluster IPs"),
+        ("UDP/53", "10.96.0.10", "pod or cluster IPs"),
+        ("TCP/10300", NODE, "kubelet"),
+        ("UDP/51820", NODE, "WireGuard"),
+        ("TCP/10250", UNUSED, "kubelet"),
+        ("TCP/6443", UNUSED, "the API server"),
+        ("TCP/1", POOL_IP, "the load balancer address of another namespace"),
+        ("TCP/25", HELD_IP, "a Service of another namespace"),
+        ("TCP/26", HELD_IP, ""),
+        ("TCP/80", UNUSED, ""),
+    ] {
+        assert_refusal(&refusal(claim(port, ip), "tenant", false), expected, &format!("{port} at {ip}"));
+    }
+}
+
+#[test]
+fn holder_keeps_its_port_against_later_users() {
+    for (port, place, expected) in [
+        ("TCP/80", "nodes", ""),
+        ("TCP/9100", NODE, ""),
+        // A node has reported the address, or the port.
+        ("TCP/10300", NODE, ""),
+        ("TCP/10300", "nodes", ""),
+        ("TCP/8443", NODE, ""),
+        ("TCP/30080", "nodes", "a node port"),
+        ("TCP/6443", SERVER, "the API server"),
+    ] {
+        assert_refusal(&refusal(holder(port, place), "tenant", false), expected, &format!("{port} at {place}"));
+    }
+}
+
+#[test]
+fn ingress_controller_gets_ports_80_and_443() {
+    for port in ["TCP/80", "TCP/443"] {
+        for namespace in ["kube-system", "other"] {
+            assert_eq!(refusal(claim(port, "nodes"), namespace, false), "", "{port} in {namespace}");
+        }
+    }
+    assert_refusal(&refusal(claim("UDP/8472", "nodes"), "kube-system", false), "the pod network", "VXLAN");
+}
+
+#[test]
+fn upgrade_keeps_only_legitimate_ports() {
+    for (port, place, expected) in [
+        ("TCP/80", "nodes", ""),
+        ("TCP/443", NODE, ""),
+        ("TCP/6443", UNUSED, ""),
+        ("TCP/1", POOL_IP, ""),
+        ("UDP/8472", "nodes", "the pod network"),
+        ("TCP/30080", "nodes", "a node port"),
+        ("TCP/6443", API_VIP, "the API server"),
+        ("TCP/10300", NODE, "kubelet"),
+        ("TCP/8443", NODE, "another namespace"),
+        ("TCP/5432", POOL_IP, "another namespace"),
+    ] {
+        assert_refusal(&refusal(claim(port, place), "tenant", true), expected, &format!("{port} at {place}"));
+    }
+}
+
+#[test]
+fn gateways_avoid_only_ports_that_are_held() {
+    let ports = ports_in_use(Some(&servers()), &nodes(), &others());
+    assert_eq!(Vec::from_iter(ports), [2525, 6443, 8443, 10250, 10256, 30080]);
+}
