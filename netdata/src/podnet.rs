@@ -202,7 +202,9 @@ impl PodNetworkController {
             self.ensure_network(pod_cidrs).await?;
         }
         let Some(network) = *self.network.borrow() else { return Ok(()) };
-        let nodes = self.nodes.list();
+        let mut nodes = self.nodes.list();
+        // Where the addresses of two nodes conflict, the older one is routed.
+        nodes.sort_by_key(|node| node.metadata.creation_timestamp.as_ref().map(|created| created.0));
         let other_nodes = nodes.iter().filter(|node| node.metadata.name.as_deref() != Some(&*self.config.node_name));
         let subnets = RouteSyncer::local_networks(&self.links).await?;
         let mut results = Vec::new();

@@ -20,6 +20,7 @@ use rtnetlink::{
         route::{RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteScope},
     },
 };
+pub use shared::agent_ports::VXLAN_PORT;
 
 use crate::{
     error::{Error, Result},
@@ -34,9 +35,6 @@ use crate::{
 /// The route protocol that identifies our routes across restarts. Values below 4 are reserved, and routing daemons use
 /// others (/etc/iproute2/rt_protos).
 const ROUTE_PROTOCOL: RouteProtocol = RouteProtocol::Other(109);
-
-/// The Linux default VXLAN port, as in flannel.
-pub const VXLAN_PORT: u16 = 8472;
 
 /// Returns the VXLAN overhead: outer Ethernet, IP, UDP and VXLAN headers.
 pub fn overhead(family: Family) -> u32 {
@@ -129,10 +127,20 @@ impl RouteSyncer {
             self.mtu = self.tunnel_mtu(links).await?.unwrap_or(DEFAULT_MTU - overhead(self.network.family()));
             self.vxlan_index = Some(ensure_vxlan(links, &self.network, gateway, self.mtu).await?);
         }
+        let mut installed = desired.clone();
+        let mut results = Vec::new();
         for step in Routes::diff(&self.routes, desired) {
-            self.apply_step(links, &step, gateway).await?;
+            match (self.apply_step(links, &step, gateway).await, step) {
+                // A node reports its own address. One that the kernel refuses cuts off only that node.
+                (Err(error), Step::AddTunnel(node) | Step::AddRoute { node, .. }) if is_invalid_address(&error) => {
+                    tracing::warn!(%error, %node, "failed to route to a node's pods; check the node's InternalIP");
+                    installed.to.retain(|_, (other, _)| *other != node);
+                }
+                (result, _) => results.push(result),
+            }
         }
-        self.routes = desired.clone();
+        results.into_iter().collect::<Result<()>>()?;
+        self.routes = installed;
         Ok(())
     }
 
@@ -197,6 +205,10 @@ impl RouteSyncer {
             _ => route.build(),
         }
     }
+}
+
+fn is_invalid_address(error: &Error) -> bool {
+    matches!(error, Error::Netlink { source, .. } if source.raw_os_error() == Some(libc::EINVAL))
 }
 
 /// Returns a node's next-hop address inside the tunnel. IPv6 rejects a gateway that is routed elsewhere, so it uses a

@@ -12,6 +12,8 @@ use std::{
 
 use k8s_openapi::api::core::v1::Node;
 
+use crate::podnet::links::mac_of;
+
 /// Another node's IP and podCIDR in one family.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
@@ -79,14 +81,29 @@ impl Routes {
 }
 
 /// Plans this node's routes. `local_networks` are its directly connected networks.
+///
+/// A tunnel's MAC address is a hash of an IPv6 address, so a node could report one with the MAC of another. The earlier
+/// of two such peers is routed.
 pub fn plan(peers: &[Peer], node_ip: IpAddr, local_networks: &[Cidr]) -> Routes {
     let mut routes = Routes::default();
+    let mut ip_by_mac = BTreeMap::new();
     // A peer with this node's IP is this node, possibly under an old name.
-    for peer in peers.iter().filter(|peer| peer.ip != node_ip) {
+    for peer in peers.iter().filter(|peer| peer.ip != node_ip && is_unicast(peer.ip, local_networks)) {
+        if *ip_by_mac.entry(mac_of(peer.ip)).or_insert(peer.ip) != peer.ip {
+            continue;
+        }
         let on_link = local_networks.iter().any(|subnet| subnet.contains(peer.ip));
         routes.to.insert(peer.pod_cidr, (peer.ip, if on_link { RouteKind::Direct } else { RouteKind::Vxlan }));
     }
     routes
+}
+
+/// Returns whether an address can be that of another machine.
+fn is_unicast(ip: IpAddr, local_networks: &[Cidr]) -> bool {
+    /// A longer IPv4 prefix has no broadcast address (RFC 3021).
+    const MAX_BROADCAST_PREFIX: u8 = 30;
+    let is_broadcast = |subnet: &Cidr| ip.is_ipv4() && subnet.prefix() <= MAX_BROADCAST_PREFIX && subnet.last() == ip;
+    !ip.is_unspecified() && !ip.is_loopback() && !ip.is_multicast() && !local_networks.iter().any(is_broadcast)
 }
 
 /// Returns a Node's IP and podCIDR in `family`, once it has both.
@@ -179,5 +196,15 @@ mod tests {
         assert_eq!(peer(&dual_stack, Family::V4), Some(peer_at([192, 168, 1, 2], "10.244.1.0/24")));
         let expected = Peer { ip: "fd00::2".parse().unwrap(), pod_cidr: cidr("fd00:1::/64") };
         assert_eq!(peer(&dual_stack, Family::V6), Some(expected));
+    }
+
+    #[test]
+    fn address_that_no_machine_can_have_gets_no_route() {
+        let honest = peer_at([192, 168, 1, 2], "10.244.2.0/24");
+        let routes = |peers: &[Peer]| plan(peers, [192, 168, 1, 1].into(), &[cidr("192.168.1.0/24")]);
+        for ip in [[0, 0, 0, 0], [127, 0, 0, 1], [224, 0, 0, 1], [192, 168, 1, 255]] {
+            let peers = [peer_at(ip, "10.244.1.0/24"), honest.clone()];
+            assert_eq!(routes(&peers), routes(&peers[1..]), "{ip:?}");
+        }
     }
 }

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The annotation of a Node that uses WireGuard: its [`Identity`].
-pub const ANNOTATION: &str = "minik8s.io/wireguard";
+pub const ANNOTATION: &str = shared::agent_ports::WIREGUARD_ANNOTATION;
 
 /// A public key.
 pub type Key = [u8; 32];
@@ -88,7 +88,9 @@ pub enum Step {
 pub fn plan<'a>(own_key: &Key, others: impl Iterator<Item = &'a Node>, family: Family) -> Plan {
     // Hollow (simulated) nodes have no pod network.
     let mut others: Vec<&Node> = others.filter(|node| object::label(*node, HOLLOW_AGENT_LABEL).is_none()).collect();
-    others.sort_by_key(|node| object::name(*node));
+    // The older of two such nodes gives the first endpoint: a name is the newcomer's choice.
+    others
+        .sort_by_key(|node| (node.metadata.creation_timestamp.as_ref().map(|created| created.0), object::name(*node)));
     let mut plan = Plan::default();
     for node in others {
         let (Some(peer), Some(pod_cidrs)) = (routes::peer(node, family), routes::pod_cidrs(node)) else { continue };
