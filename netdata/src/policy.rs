@@ -1,6 +1,7 @@
 //! Enforces NetworkPolicies in nftables, and holds new pods until their rules are applied.
 
-pub(crate) mod chain;
+pub(crate) mod budget;
+mod chain;
 pub mod compile;
 pub mod ingress_peer;
 
@@ -23,10 +24,7 @@ use k8s_openapi::api::{
     networking::v1::NetworkPolicy,
 };
 use parking_lot::Mutex;
-use shared::{
-    network_policy::Direction,
-    views::{endpoint_slice::EndpointSlice, service::Service},
-};
+use shared::{network_policy::Direction, views::endpoint_slice::EndpointSlice};
 use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval, sleep, timeout},
@@ -105,7 +103,6 @@ pub struct PolicyController {
     slices: Arc<Cache<EndpointSlice>>,
     nodes: Arc<Cache<Node>>,
     namespaces: Arc<Cache<Namespace>>,
-    services: Arc<Cache<Service>>,
     /// Pods on this node.
     pods: Arc<Cache<Pod>>,
     gate: PolicyGate,
@@ -131,7 +128,6 @@ struct Changes {
     pods: Subscription<Pod>,
     nodes: Subscription<Node>,
     namespaces: Subscription<Namespace>,
-    services: Subscription<Service>,
     requested: watch::Receiver<u64>,
 }
 
@@ -155,7 +151,6 @@ impl PolicyController {
             slices: client.cache(),
             nodes: client.cache(),
             namespaces: client.cache(),
-            services: client.cache(),
             pods: client.cache_with_selectors(on_node),
             gate,
             heartbeat: client.watchdog().register("loop/policies", watchdog::CONTROLLER_STALL_TIMEOUT),
@@ -186,11 +181,17 @@ impl PolicyController {
             Direction::Ingress => (packet.to.ip(), packet.from),
             Direction::Egress => (packet.from, packet.to.ip()),
         };
-        let local_pod = self.local_pods(Family::of(pod_ip)).into_iter().find(|local_pod| local_pod.ip == pod_ip);
-        let Some(local_pod) = local_pod else { return PolicyVerdict::default() };
+        let local_pods = self.local_pods(Family::of(pod_ip));
+        let policies = self.policies.list();
+        let mut groups = budget::groups(&local_pods, &policies);
+        groups.retain(|group| group.profile.direction == direction && group.pods.iter().any(|it| it.ip == pod_ip));
+        let Some(group) = groups.pop() else { return PolicyVerdict::default() };
+        if group.is_over_budget {
+            return PolicyVerdict { selecting: group.profile.policies, allowed_by: None };
+        }
         let connection = compile::Connection { direction, peer, protocol: packet.protocol, port: packet.to.port() };
         let ingress = self.ingress_peer(Family::of(pod_ip));
-        compile::evaluate(&local_pod, connection, &self.policies.list(), &self.slices.list(), &ingress)
+        compile::evaluate(group.pods[0], connection, &policies, &self.slices.list(), &ingress)
     }
 
     pub fn write_metrics(&self, page: &mut MetricsPage) {
@@ -241,7 +242,7 @@ impl PolicyController {
     async fn run_loop(&self) {
         let synced = async {
             tokio::join!(self.policies.synced(), self.slices.synced(), self.pods.synced());
-            tokio::join!(self.nodes.synced(), self.namespaces.synced(), self.services.synced());
+            tokio::join!(self.nodes.synced(), self.namespaces.synced());
         };
         self.heartbeat.while_waiting(synced).await;
         let mut changes = Changes {
@@ -250,7 +251,6 @@ impl PolicyController {
             pods: self.pods.subscribe(),
             nodes: self.nodes.subscribe(),
             namespaces: self.namespaces.subscribe(),
-            services: self.services.subscribe(),
             requested: self.gate.requested.subscribe(),
         };
         // A fixed interval, so that other events do not postpone the check.
@@ -269,6 +269,10 @@ impl PolicyController {
             };
             let desired: Vec<CompiledPolicies> = self.families.iter().copied().map(compile_family).collect();
             if applied.as_ref() != Some(&desired) {
+                if let Some(pod) = desired.iter().find_map(|table| table.over_budget.first()) {
+                    let limit = budget::MAX_COMBINATIONS_PER_NAMESPACE;
+                    tracing::warn!(%pod, limit, "a namespace's NetworkPolicies have too many peers and ports; isolating pods");
+                }
                 let result = self.replace(&desired).await;
                 self.health.record(NetworkComponent::Policies, &result);
                 applied = result.is_ok().then_some(desired);
@@ -305,7 +309,7 @@ impl PolicyController {
 
     fn ingress_peer(&self, family: Family) -> IngressPeer {
         let labels = self.namespaces.get("", ingress_peer::NAMESPACE).and_then(|it| it.metadata.labels.clone());
-        IngressPeer::new(family, self.network_mode, &self.nodes.list(), &self.services.list(), labels)
+        IngressPeer::new(family, self.network_mode, &self.nodes.list(), &self.slices.list(), labels)
     }
 
     fn local_pods(&self, family: Family) -> Vec<LocalPod> {
@@ -353,8 +357,8 @@ async fn next_change(changes: &mut Changes) -> Option<Wake> {
             update = changes.policies.next() => update.map(|_| true),
             update = changes.slices.next() => update.map(|update| match update {
                 CacheUpdate::Resync => true,
-                // Only the slices that list a policy peer's addresses matter, not those of Services.
-                CacheUpdate::Change(change) => change.old.iter().chain(&change.new).any(|slice| slice.peer.is_some()),
+                // Only the slices that list a policy peer's addresses or a Gateway's ports matter.
+                CacheUpdate::Change(change) => change.old.iter().chain(&change.new).any(|it| it.peer.is_some() || it.is_of_gateway),
             }),
             update = changes.pods.next() => update.map(|update| match update {
                 CacheUpdate::Resync => true,
@@ -366,9 +370,6 @@ async fn next_change(changes: &mut Changes) -> Option<Wake> {
             }),
             update = changes.namespaces.next() => update.map(|update| {
                 update.change().is_none_or(|it| &*it.key.name == ingress_peer::NAMESPACE)
-            }),
-            update = changes.services.next() => update.map(|update| {
-                update.change().is_none_or(|it| it.old.iter().chain(&it.new).any(|service| service.gateway.is_some()))
             }),
             requested = changes.requested.changed() => requested.ok().map(|()| true),
         };

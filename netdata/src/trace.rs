@@ -472,8 +472,8 @@ impl Tracer<'_> {
     }
 
     fn is_to_ingress_port(&self, packet: &Packet) -> bool {
-        let services = self.index.services().filter_map(|key| self.index.service(key));
-        packet.protocol == Protocol::Tcp && ingress_peer::listening_ports(services).contains(&packet.to.port())
+        let slices = self.index.services().flat_map(|key| self.index.slices(key));
+        packet.protocol == Protocol::Tcp && ingress_peer::listening_ports(slices).contains(&packet.to.port())
     }
 
     /// Traces a packet after DNAT: host firewalls, policies, routing and masquerading.

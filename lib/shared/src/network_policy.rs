@@ -91,8 +91,7 @@ fn disabling_defect(policy: &NetworkPolicy, rules: &[Rule<'_>]) -> Option<Policy
     let (mut combinations, mut selectors) = (0, 0);
     for rule in rules {
         let blocks = rule.peers.iter().filter_map(|peer| peer.ip_block.as_ref());
-        let excepts: usize = blocks.clone().map(|block| block.except.as_ref().map_or(0, Vec::len)).sum();
-        combinations += (rule.peers.len().max(1) + excepts) * rule.ports.len().max(1);
+        combinations += rule.combinations();
         // A rule without peers counts as one selector, because named ports make it select all pods.
         selectors += rule.peers.len().max(1) - blocks.count();
     }
@@ -134,6 +133,13 @@ pub fn port_name(port: &NetworkPolicyPort) -> Option<PortName<'_>> {
 }
 
 impl Rule<'_> {
+    /// Returns the number of its peers and their `except` entries, times that of its ports.
+    pub fn combinations(&self) -> usize {
+        let blocks = self.peers.iter().filter_map(|peer| peer.ip_block.as_ref());
+        let excepts: usize = blocks.map(|block| block.except.as_ref().map_or(0, Vec::len)).sum();
+        (self.peers.len().max(1) + excepts) * self.ports.len().max(1)
+    }
+
     /// Returns the [`PEER`] label value for a peer, or for all pods if the rule has no peers. It is derived from the
     /// selectors, not the position, so that an edited policy never matches the stale slices of a different peer.
     pub fn peer_id(&self, index: usize) -> String {

@@ -38,6 +38,7 @@ use crate::{
     },
     podnet::cni::NetworkMode,
     policy::{
+        budget::{self, Group},
         chain::{Allowance, Chain, Peer, Port, join},
         ingress_peer::IngressPeer,
     },
@@ -57,6 +58,8 @@ pub struct CompiledPolicies {
     pub script: String,
     /// The policies behind each drop counter, by counter name.
     pub counters: BTreeMap<String, CounterOwners>,
+    /// The pods for which nothing is allowed in a direction, because their namespace's policies are too large.
+    pub over_budget: BTreeSet<Key>,
 }
 
 /// A direction and the policies that isolate a pod in it.
@@ -76,10 +79,12 @@ pub fn compile(
     let table = Table { family, name: &name };
     let delete_table = format!("add table {table}\ndelete table {table}\n");
     let mut rules = Rules::new(family, slices, ingress);
-    for local_pod in local_pods {
-        for direction in [Direction::Ingress, Direction::Egress] {
-            rules.add(local_pod, direction, policies);
+    let mut over_budget = BTreeSet::new();
+    for group in budget::groups(local_pods, policies) {
+        if group.is_over_budget {
+            over_budget.extend(group.pods.iter().map(|local_pod| Key::of(&*local_pod.pod)));
         }
+        rules.add(group, policies);
     }
     let counters = rules
         .chains
@@ -89,7 +94,7 @@ pub fn compile(
     // CNI interface names are unknown, so pods are then matched by IP alone.
     let bridge = (network_mode == NetworkMode::Bridge).then_some(&*names.bridge);
     let script = if rules.verdicts.is_empty() { delete_table } else { delete_table + &rules.render(table, bridge) };
-    CompiledPolicies { script, counters }
+    CompiledPolicies { script, counters, over_budget }
 }
 
 /// Returns whether a `script` creates the table, rather than only deleting it. Every table has a `forward` chain.
@@ -153,7 +158,7 @@ pub fn is_isolated(pod: &Pod, policies: &[Arc<NetworkPolicy>]) -> bool {
 }
 
 /// Returns the policies that isolate a pod in `direction`.
-fn selecting_policies<'p>(
+pub(super) fn selecting_policies<'p>(
     pod: &'p Pod,
     direction: Direction,
     policies: &'p [Arc<NetworkPolicy>],
@@ -185,7 +190,7 @@ type PeerSlices<'s> = HashMap<(Owner<'s>, &'s str), Vec<&'s EndpointSlice>>;
 /// A policy's namespace and UID. Slices in other namespaces cannot add peers to it.
 type Owner<'s> = (&'s str, &'s str);
 
-/// Collects the sets and chains of one family's table, one local pod at a time.
+/// Collects the sets and chains of one family's table, one group of local pods at a time.
 struct Rules<'s> {
     family: Family,
     ingress: &'s IngressPeer,
@@ -223,18 +228,17 @@ impl<'s> Rules<'s> {
         }
     }
 
-    fn add(&mut self, local_pod: &LocalPod, direction: Direction, policies: &[Arc<NetworkPolicy>]) {
-        let (mut selecting, mut allowed) = (BTreeSet::new(), BTreeSet::new());
-        for policy in selecting_policies(&local_pod.pod, direction, policies) {
-            selecting.insert(Key::of(&**policy));
-            allowed.extend(self.allowances(local_pod, direction, policy));
-        }
-        if selecting.is_empty() {
-            return;
+    fn add(&mut self, Group { profile, pods, is_over_budget }: Group<'_>, policies: &[Arc<NetworkPolicy>]) {
+        let direction = profile.direction;
+        let mut allowed = BTreeSet::new();
+        if let Some(local_pod) = pods.first().filter(|_| !is_over_budget) {
+            for policy in selecting_policies(&local_pod.pod, direction, policies) {
+                allowed.extend(self.allowances(local_pod, direction, policy));
+            }
         }
         let next = self.chains.len();
-        let chain = *self.chains.entry((direction, selecting, allowed)).or_insert(next);
-        self.verdicts.insert((direction, local_pod.ip), chain);
+        let chain = *self.chains.entry((direction, profile.policies, allowed)).or_insert(next);
+        self.verdicts.extend(pods.iter().map(|local_pod| ((direction, local_pod.ip), chain)));
     }
 
     /// Returns what one policy allows for a pod.
@@ -423,7 +427,7 @@ fn numeric_port(port: &NetworkPolicyPort) -> Option<Port> {
     }
 }
 
-fn container_port(pod: &Pod, (name, protocol): PortName<'_>) -> Option<i32> {
+pub(super) fn container_port(pod: &Pod, (name, protocol): PortName<'_>) -> Option<i32> {
     let spec = pod.spec.as_ref()?;
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     let mut ports = containers.flat_map(|container| container.ports.iter().flatten());

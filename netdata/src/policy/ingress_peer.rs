@@ -7,7 +7,7 @@ use api::{
     net::ip_family::Family,
 };
 use k8s_openapi::api::{core::v1::Node, networking::v1::NetworkPolicyPeer};
-use shared::views::service::{Service, ServiceKind};
+use shared::views::endpoint_slice::EndpointSlice;
 
 use crate::podnet::{cni::NetworkMode, ipam, routes};
 
@@ -33,7 +33,7 @@ impl IngressPeer {
         family: Family,
         network_mode: NetworkMode,
         nodes: &[Arc<Node>],
-        services: &[Arc<Service>],
+        slices: &[Arc<EndpointSlice>],
         namespace_labels: Option<Labels>,
     ) -> IngressPeer {
         let peers: Vec<routes::Peer> = nodes.iter().filter_map(|node| routes::peer(node, family)).collect();
@@ -43,7 +43,7 @@ impl IngressPeer {
             namespace_labels,
             sources: with_bridge.map(|peer| ipam::gateways(peer.pod_cidr.into()).first()).collect(),
             destinations: peers.iter().map(|peer| peer.ip).collect(),
-            ports: listening_ports(services.iter()),
+            ports: listening_ports(slices.iter().map(Arc::as_ref)),
         }
     }
 
@@ -58,12 +58,27 @@ impl IngressPeer {
     }
 }
 
-/// Returns the node's TCP ports for Ingresses and Gateways.
-pub fn listening_ports<'s>(services: impl Iterator<Item = &'s Arc<Service>>) -> BTreeSet<u16> {
-    let mut ports = BTreeSet::from(INGRESS_PORTS);
-    for service in services.filter(|service| service.gateway.is_some()) {
-        let is_dedicated = service.kind == ServiceKind::NodePort;
-        ports.extend(service.ports.iter().map(|port| port.node_port.filter(|_| is_dedicated).unwrap_or(port.number)));
+/// Returns the node's TCP ports for Ingresses and Gateways. They come from the Gateway controller's slices, because the
+/// editor of any Service can give it a Gateway as its owner.
+pub fn listening_ports<'s>(slices: impl Iterator<Item = &'s EndpointSlice>) -> BTreeSet<u16> {
+    let gateway_ports = slices.filter(|slice| slice.is_of_gateway).flat_map(|slice| &slice.ports);
+    gateway_ports.filter_map(|port| port.number).chain(INGRESS_PORTS).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use shared::{network_policy::MANAGED_BY, views::endpoint_slice::GATEWAY_MANAGER};
+
+    use super::*;
+
+    #[test]
+    fn only_gateway_controller_adds_ingress_ports() {
+        let slices = [(GATEWAY_MANAGER, 8080), ("endpointslice-controller.k8s.io", 6443)].map(|(manager, port)| {
+            let slice =
+                json!({"metadata": {"labels": {MANAGED_BY: manager}}, "addressType": "IPv4", "ports": [{"port": port}]});
+            serde_json::from_value::<EndpointSlice>(slice).unwrap()
+        });
+        assert_eq!(listening_ports(slices.iter()), BTreeSet::from([80, 443, 8080]));
     }
-    ports
 }
