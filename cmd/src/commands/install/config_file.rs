@@ -56,12 +56,50 @@ pub fn update(text: &str, settings: &[Setting]) -> Result<String> {
     Ok(updated)
 }
 
-/// Hides the tokens.
+/// Hides the tokens, and the credentials in URLs, also in comments.
 pub fn redact(text: &str) -> Result<String> {
     let document = input::document(text)?;
-    let keys = document.as_map().unwrap_or_default().iter().filter_map(|(key, _)| key.as_text());
-    let secrets = keys.filter(|key| is_secret(key)).map(|key| (key.to_owned(), vec![REDACTED.to_owned()]));
-    Ok(update(text, &secrets.collect::<Vec<_>>()).unwrap_or_else(|_| format!("{REDACTED}\n")))
+    let mut settings: Vec<Setting> = Vec::new();
+    for (key, value) in document.as_map().unwrap_or_default() {
+        let Some(key) = key.as_text() else { continue };
+        let values = match value.to_value() {
+            Ok(Value::Array(items)) => items,
+            value => Vec::from_iter(value),
+        };
+        let as_text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let values: Vec<String> = values.iter().map(as_text).collect();
+        let redacted: Vec<String> = values.iter().map(|value| redact_url(value)).collect();
+        if is_secret(key) {
+            settings.push((key.to_owned(), vec![REDACTED.to_owned()]));
+        } else if redacted != values {
+            settings.push((key.to_owned(), redacted));
+        }
+    }
+    let text = update(text, &settings).unwrap_or_else(|_| format!("{REDACTED}\n"));
+    let redact_comment = |line: &str| match line.split_once('#') {
+        Some((code, comment)) => format!("{code}#{}\n", redact_url(comment)),
+        None => format!("{line}\n"),
+    };
+    Ok(text.lines().map(redact_comment).collect())
+}
+
+/// Hides the user information and the query of a URL. The text is not parsed, because a password is often not escaped,
+/// and the address of a database or a proxy often is no valid URL.
+fn redact_url(text: &str) -> String {
+    let (scheme, rest) = text.split_at(text.find("://").map_or(0, |index| index + "://".len()));
+    let is_url = !scheme.is_empty();
+    let (user, address) = match rest.rsplit_once('@') {
+        // An image reference has a digest after the `@`.
+        Some((user, address)) if (is_url || user.contains(':')) && !address.starts_with("sha256:") => {
+            // The `@` may be in the query.
+            (format!("{REDACTED}@"), if user.contains('?') { REDACTED } else { address })
+        }
+        _ => (String::new(), rest),
+    };
+    match address.split_once('?').filter(|_| is_url) {
+        Some((address, _)) => format!("{scheme}{user}{address}?{REDACTED}"),
+        None => format!("{scheme}{user}{address}"),
+    }
 }
 
 fn replaces((new_key, _): &Setting, old_key: &str) -> bool {
@@ -111,5 +149,25 @@ mod tests {
         for text in ["token+: secret\n", "agent-token: >\n  secret\nnode: true\n", "{node: true, token: secret}"] {
             assert!(!redact(text).expect(text).contains("secret"), "{text}");
         }
+    }
+
+    #[test]
+    fn redacts_credentials_in_urls() {
+        for text in [
+            "datastore-endpoint: postgres://user:secret@db/k3s\n",
+            "datastore-endpoint: \"mysql://user:a@secret/#?secret@tcp(db:3306)/k3s\"\n",
+            "datastore-endpoint: postgres://db/k3s?password=secret\n",
+            "datastore-endpoint: https://a:secret@a:2379,https://b:secret@b:2379\n",
+            "etcd-s3-proxy: user:secret@proxy:3128\n",
+            "kube-apiserver-arg:\n- oidc-issuer-url=https://secret@issuer\n",
+            "server: >-\n  https://user:a\n  secret@server\n",
+            "# server: https://user:secret@server\n",
+        ] {
+            let redacted = redact(text).expect(text);
+            assert!(!redacted.contains("secret") && redacted.contains(REDACTED), "{redacted}");
+        }
+        let harmless =
+            format!("{HEADER}acme-email: a@b.org\nhelm-job-image: helm:3@sha256:ab\nserver: https://a:6443\n");
+        assert_eq!(redact(&harmless).expect("a file"), harmless);
     }
 }
