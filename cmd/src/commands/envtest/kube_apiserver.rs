@@ -189,7 +189,7 @@ mod tests {
             ("--etcd-servers=https://127.0.0.1:1", "without TLS"),
             ("--authorization-mode=Node,AlwaysAllow", "AlwaysAllow"),
             ("--authorization-config=a", "cannot be combined"),
-            ("--enable-admission-plugins=AlwaysPullImages", "AlwaysPullImages: minik8s does not have"),
+            ("--enable-admission-plugins=ImagePolicyWebhook", "ImagePolicyWebhook: minik8s does not have"),
             ("--enable-admission-plugins=EventRateLimit", "needs limits"),
             ("--enable-admission-plugins=Priority --disable-admission-plugins=Priority", "is also in"),
             ("--disable-admission-plugins=CertificateSigning", "cannot disable"),
