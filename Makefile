@@ -43,8 +43,9 @@ check test: export MODEL_SEEDS ?= 100
 check: lint-rust nextest-setup
 	.ci/check $(if $(ALL),--all)
 
-# The same random user, who never meets quite the same cluster.
+# The same random user and tenant, who never meet quite the same cluster.
 test: export USER_SEED ?= 7
+test: export TENANT_SEED ?= 7
 # The Rust tests compile while the browser tests wait for their cluster. The second cargo command shows any errors.
 test: tools build
 	nice -n 10 cargo test --locked --workspace --no-run >/dev/null 2>&1 & \
