@@ -42,32 +42,55 @@ pub async fn run(client: Client, node: String, paths: Paths, heartbeat: Arc<Hear
     let storage = paths.storage();
     spawn_blocking(move || staging::remove_abandoned(&storage));
     let volumes = local_volumes_cache(&client, &node);
-    let mut changes = volumes.subscribe();
     heartbeat.while_waiting(volumes.synced()).await;
+    // Separately, because removing millions of files must not delay the volumes of other namespaces.
+    tokio::join!(sync_all(&client, &volumes, &paths, &heartbeat), delete_released(&client, &volumes, &paths));
+}
+
+async fn sync_all(client: &Client, volumes: &Cache<PersistentVolume>, paths: &Paths, heartbeat: &Heartbeat) {
+    let mut changes = volumes.subscribe();
     loop {
         heartbeat.beat();
         changes.skip();
-        let (all_volumes, mut wait) = (volumes.list(), HEARTBEAT_INTERVAL);
-        for volume in &all_volumes {
-            let Some(handle) = local::handle(volume) else { continue };
-            let result = if is_reclaimable(volume) {
-                delete(&client, volume, unshared_handle(handle, &all_volumes), &paths).await
-            } else {
-                sync(&client, volume, &paths).await
-            };
-            match result {
-                Ok(()) => {}
-                // The cache is behind, and its next change starts another pass.
-                Err(Error::Api(error)) if error.is_not_found() || error.is_conflict() => {}
-                Err(error) => {
-                    let (volume, error) = (object::name(&**volume), with_causes(&error));
-                    tracing::warn!(volume, error, "failed to reconcile a local volume; retrying");
-                    wait = RETRY_DELAY;
-                }
+        let mut wait = HEARTBEAT_INTERVAL;
+        for listed in volumes.list() {
+            // It may have been released during this pass.
+            let Some(volume) = volumes.get("", object::name(&*listed)) else { continue };
+            if local::handle(&volume).is_some() && !is_reclaimable(&volume) {
+                wait = wait.min(delay_after(sync(client, &volume, paths).await, &volume));
             }
         }
         // Reconcile all volumes on any change; there are few.
         let _ = tokio::time::timeout(wait, changes.next()).await;
+    }
+}
+
+async fn delete_released(client: &Client, volumes: &Cache<PersistentVolume>, paths: &Paths) {
+    let mut changes = volumes.subscribe();
+    loop {
+        changes.skip();
+        let mut wait = HEARTBEAT_INTERVAL;
+        for volume in volumes.list() {
+            if let Some(handle) = local::handle(&volume).filter(|_| is_reclaimable(&volume)) {
+                let handle = unshared_handle(handle, &volumes.list());
+                wait = wait.min(delay_after(delete(client, &volume, handle, paths).await, &volume));
+            }
+        }
+        let _ = tokio::time::timeout(wait, changes.next()).await;
+    }
+}
+
+/// Logs a failure, and returns how long the next pass may wait.
+fn delay_after(result: Result<(), Error>, volume: &PersistentVolume) -> Duration {
+    match result {
+        Ok(()) => HEARTBEAT_INTERVAL,
+        // The cache is behind, and its next change starts another pass.
+        Err(Error::Api(error)) if error.is_not_found() || error.is_conflict() => HEARTBEAT_INTERVAL,
+        Err(error) => {
+            let error = with_causes(&error);
+            tracing::warn!(volume = object::name(volume), error, "failed to reconcile a local volume; retrying");
+            RETRY_DELAY
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use nix::{
-    fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2},
+    fcntl::{OFlag, OpenHow, ResolveFlag, open, openat, openat2},
     mount::{MsFlags, mount},
     sys::stat::{Mode, mkdirat},
 };
@@ -56,8 +56,9 @@ pub fn open_or_create(root: &Path, path: &Path, mode: u32) -> io::Result<OwnedFd
                 let parent_fd = parent.as_ref().unwrap_or(&root);
                 match mkdirat(parent_fd, name, Mode::from_bits_truncate(mode)) {
                     Ok(()) => {
-                        // Restore the bits that the umask removed. The directory is new, so it is not a symlink.
-                        let created = open_beneath(&prefix)?;
+                        // Restore the bits that the umask removed. A container may have put a symlink in its place.
+                        let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+                        let created = openat(parent_fd, name, flags, Mode::empty())?;
                         let path = format!("/proc/self/fd/{}", created.as_raw_fd());
                         std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
                         created
