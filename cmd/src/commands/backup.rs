@@ -2,16 +2,22 @@
 //!
 //! - [`create`], `restore`, `inspect`: the subcommands; [`schedule`]: a server's scheduled backups
 //! - `manifest`: what a backup contains; `grouping`: which volumes are captured together
-//! - `node_client`: transfers to and from nodes; `entries`: their files in the repository
+//! - `capture`: saves each group, or records why not; `hook_admission`: submits its hooks to admission
+//! - `node_client`: transfers to and from nodes; `entries`: their files in the repository; `holes`: sparse files
+//! - `shared_writer`: the backup in progress
 
+mod capture;
 pub mod create;
 mod entries;
 mod grouping;
+mod holes;
+mod hook_admission;
 mod inspect;
 mod manifest;
 mod node_client;
 mod restore;
 pub mod schedule;
+mod shared_writer;
 
 use crate::cli::flags::backup::BackupAction;
 

@@ -1,11 +1,16 @@
 //! The entries of a backup, and their form in restic's trees. Pure.
 
-use std::path::{Component, Path, PathBuf};
+use std::{
+    ops::Range,
+    path::{Component, Path, PathBuf},
+};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use jiff::Timestamp;
 use rustic_core::repofile::{Metadata, Node, NodeType};
 use serde_json::json;
+
+use crate::sparse;
 
 // restic stores Go's `fs.FileMode`.
 const GO_DIRECTORY: u32 = 1 << 31;
@@ -40,6 +45,11 @@ pub enum Kind {
     File {
         size: u64,
     },
+    /// Its content is the data of its extents, which ascend. The rest of it is holes.
+    SparseFile {
+        size: u64,
+        extents: Vec<Range<u64>>,
+    },
     Symlink {
         target: PathBuf,
     },
@@ -63,8 +73,13 @@ impl Entry {
         Entry { path, kind, mode: 0o600, uid: 0, gid: 0, mtime: Timestamp::UNIX_EPOCH, xattrs: Vec::new() }
     }
 
+    /// Returns the length of its content.
     pub(crate) fn size(&self) -> u64 {
-        if let Kind::File { size } = self.kind { size } else { 0 }
+        match &self.kind {
+            Kind::File { size } => *size,
+            Kind::SparseFile { extents, .. } => sparse::data_bytes(extents),
+            _ => 0,
+        }
     }
 
     pub(crate) fn validate(&self, previous: Option<&Entry>) -> Result<(), &'static str> {
@@ -77,6 +92,10 @@ impl Entry {
             (_, Kind::HardLink { target }) if !is_plain(target) || *target >= self.path => {
                 Err("a hard link must refer to an earlier file")
             }
+            (_, Kind::SparseFile { size, extents }) if !sparse::are_valid(*size, extents) => {
+                Err("its extents must ascend within its size")
+            }
+            _ if self.xattrs.iter().any(|(name, _)| name == sparse::MARK) => Err("it has a reserved attribute"),
             _ => Ok(()),
         }
     }
@@ -84,7 +103,7 @@ impl Entry {
     pub(crate) fn to_node(&self) -> serde_json::Result<Node> {
         let (node_type, type_bits) = match &self.kind {
             Kind::Directory => (NodeType::Dir, GO_DIRECTORY),
-            Kind::File { .. } => (NodeType::File, 0),
+            Kind::File { .. } | Kind::SparseFile { .. } => (NodeType::File, 0),
             Kind::Symlink { target } => (NodeType::from_link(target), GO_SYMLINK),
             Kind::HardLink { target } => {
                 let root: PathBuf = self.path.components().skip(1).map(|_| Component::ParentDir).collect();

@@ -29,8 +29,8 @@ pub enum Error {
     PathNotFound(PathBuf),
     #[error("cannot {operation} {path:?}: {reason}")]
     Entry { operation: &'static str, path: PathBuf, reason: String },
-    #[error("the backup is incomplete, and was not saved")]
-    Incomplete,
+    #[error("the backup was aborted, and nothing was saved")]
+    Aborted,
 }
 
 impl Error {

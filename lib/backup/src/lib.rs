@@ -11,10 +11,12 @@ mod reader;
 mod repository;
 mod retention;
 mod session;
+mod sparse;
 mod storage;
 #[cfg(test)]
 mod tests;
 mod verify;
+mod volumes;
 mod writer;
 
 pub use backup::{Backup, Listing, NewBackup};
@@ -29,4 +31,5 @@ pub use storage::{
     s3::{BucketLookup, S3Config},
 };
 pub use verify::Verification;
+pub use volumes::{MissingVolume, Volumes};
 pub use writer::Writer;

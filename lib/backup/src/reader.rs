@@ -1,35 +1,36 @@
 //! Reads a backup as a stream of entries. Needs no lock, and so no write access.
 
 use std::{
-    io::{self, Read},
+    io::{self, BufRead, Read},
     path::Path,
     slice,
     sync::Arc,
 };
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use rustic_core::{
     DataId, FileType, Id, IndexedFullStatus, TreeId,
     repofile::{BlobType, Node, NodeType, Tree},
 };
 
 use crate::{
-    Backup, Entry, Error, Repository, Result,
+    Backup, Entry, Error, Kind, Repository, Result,
     repository::Library,
     session::{Session, hash, key},
+    sparse,
 };
 
 /// Receives an entry and its content.
 pub type Visitor<'a> = dyn FnMut(&Entry, &mut dyn Read) -> io::Result<()> + 'a;
 
 pub struct Reader {
-    blobs: Blobs,
+    blobs: Arc<Blobs>,
     root: TreeId,
 }
 
 impl Repository {
     pub fn reader(&self, backup: &Backup) -> Result<Reader> {
-        Ok(Reader { blobs: self.blobs()?, root: backup.tree })
+        Ok(Reader { blobs: Arc::new(self.blobs()?), root: backup.tree })
     }
 
     pub(crate) fn blobs(&self) -> Result<Blobs> {
@@ -41,6 +42,11 @@ impl Repository {
 }
 
 impl Reader {
+    /// Returns a reader of a backup that existed when this one was created. They share the index.
+    pub fn of(&self, backup: &Backup) -> Reader {
+        Reader { blobs: Arc::clone(&self.blobs), root: backup.tree }
+    }
+
     /// Reads one file into memory.
     pub fn read(&self, path: &Path) -> Result<Vec<u8>> {
         let mut all = Vec::new();
@@ -55,10 +61,15 @@ impl Reader {
         let mut pending = vec![(path.to_owned(), self.find(path)?)];
         while let Some((path, node)) = pending.pop() {
             let invalid = || Error::Damaged { object: format!("{path:?}"), problem: "is not valid" };
-            let entry = Entry::from_node(path.clone(), &node).ok_or_else(invalid)?;
+            let mut entry = Entry::from_node(path.clone(), &node).ok_or_else(invalid)?;
             let chunks = node.content.as_deref().unwrap_or_default().iter();
             let mut content = Content { blobs: &self.blobs, chunks, current: Bytes::new(), failure: None };
-            let visited = visit(&entry, &mut content);
+            if let Some((_, mark)) = entry.xattrs.pop_if(|(name, _)| name == sparse::MARK) {
+                let header = sparse::read_header(&mark, &mut content);
+                let (size, extents) = header.ok_or_else(|| content.failure.take().unwrap_or_else(invalid))?;
+                entry.kind = Kind::SparseFile { size, extents };
+            }
+            let visited = visit(&entry, &mut Read::take(&mut content, entry.size()));
             content.failure.map_or(Ok(()), Err)?;
             visited.map_err(|it| Error::Entry { operation: "restore", path: entry.path, reason: it.to_string() })?;
             for child in self.children(&node)?.into_iter().rev() {
@@ -121,8 +132,8 @@ struct Content<'a> {
     failure: Option<Error>,
 }
 
-impl Read for Content<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+impl BufRead for Content<'_> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
         while self.current.is_empty() {
             if let Some(error) = &self.failure {
                 return Err(io::Error::other(error.clone()));
@@ -130,11 +141,21 @@ impl Read for Content<'_> {
             match self.chunks.next().map(|chunk| self.blobs.read(chunk)) {
                 Some(Ok(content)) => self.current = content,
                 Some(Err(error)) => self.failure = Some(error),
-                None => return Ok(0),
+                None => break,
             }
         }
-        let part = self.current.split_to(buffer.len().min(self.current.len()));
-        buffer[..part.len()].copy_from_slice(&part);
-        Ok(part.len())
+        Ok(&self.current)
+    }
+
+    fn consume(&mut self, amount: usize) {
+        self.current.advance(amount);
+    }
+}
+
+impl Read for Content<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.fill_buf()?.read(buffer)?;
+        self.consume(count);
+        Ok(count)
     }
 }

@@ -9,7 +9,7 @@ use rustic_core::{
 
 use crate::{
     Backup, Error, Listing, Result, Storage,
-    backup::TAG,
+    backup::{INCOMPLETE_TAG, TAG},
     error::catch_damage,
     lock::{self, Lock, Mode},
     session::{CONFIG, Session, key},
@@ -58,7 +58,7 @@ impl Repository {
             let key = key(FileType::Snapshot, &id);
             let snapshot = library.get_file::<SnapshotFile>(&id.into());
             match catch_damage(snapshot.map_err(|error| session.explain(&error, &key)))? {
-                Ok(snapshot) if !snapshot.tags.contains(TAG) => {}
+                Ok(snapshot) if !snapshot.tags.contains(TAG) && !snapshot.tags.contains(INCOMPLETE_TAG) => {}
                 Ok(snapshot) => listing.backups.push(Backup::of(SnapshotFile { id: id.into(), ..snapshot })),
                 // It expired after it was listed.
                 Err(error) if error == Error::missing(&key) => {}
@@ -69,10 +69,9 @@ impl Repository {
         Ok(listing)
     }
 
-    /// Finds a backup by the start of its ID, or else the latest one of `cluster`, or of the only cluster.
+    /// See [`Listing::find`].
     pub fn find(&self, id: Option<&str>, cluster: Option<&str>) -> Result<Backup> {
-        let listing = self.list()?;
-        id.map_or_else(|| listing.latest(cluster), |id| listing.by_id(id)).cloned()
+        self.list()?.find(id, cluster).cloned()
     }
 
     /// Returns `None` if another process is creating the repository, or has just done so.

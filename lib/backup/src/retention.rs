@@ -15,7 +15,7 @@ const MAX_UNUSED_PERCENT: u64 = 20;
 const MAX_REPACK_PERCENT: u64 = 25;
 
 impl Repository {
-    /// Keeps `keep` scheduled backups of `latest`'s cluster, `latest` among them, and deletes the older ones.
+    /// Deletes the scheduled backups of `latest`'s cluster that have expired, and prunes the repository.
     pub fn retain(&self, latest: &Backup, keep: usize) -> Result<()> {
         for backup in self.list()?.expired(latest, keep) {
             self.storage.delete(&format!("snapshots/{}", backup.id))?;

@@ -65,11 +65,11 @@ impl Session {
         if self.lock.is_some() { self.fail(damaged()) } else { self.state().failure.take().unwrap_or_else(damaged) }
     }
 
-    /// Writes the snapshot file that was held back.
-    pub fn publish(&self) -> Result<()> {
+    /// Writes the snapshot file that was held back, and returns its ID.
+    pub fn publish(&self) -> Result<Id> {
         self.check_writable()?;
-        let (id, content) = self.state().snapshot.take().ok_or(Error::Incomplete)?;
-        self.storage.put(&key(FileType::Snapshot, &id), content)
+        let (id, content) = self.state().snapshot.take().ok_or(Error::Aborted)?;
+        self.storage.put(&key(FileType::Snapshot, &id), content).map(|()| id)
     }
 
     /// Frees space after a failure.

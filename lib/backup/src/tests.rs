@@ -82,7 +82,7 @@ fn start(repository: &Repository, mut content: &[u8]) -> Result<Writer> {
 }
 
 fn back_up(repository: &Repository, content: &[u8]) -> Result<Backup> {
-    start(repository, content)?.commit()
+    start(repository, content)?.commit(&Volumes::default())
 }
 
 fn restore(repository: &Repository, backup: &Backup) -> Result<Vec<u8>> {
@@ -112,12 +112,13 @@ fn entries_are_read_back_unchanged() {
         entry(b"v/fifo", Kind::Fifo),
         entry(b"v/hard", Kind::HardLink { target: "v/a/large".into() }),
         entry(b"v/soft", Kind::Symlink { target: OsStr::from_bytes(b"../\xff").into() }),
+        entry(b"v/sparse", Kind::SparseFile { size: 4000 << 30, extents: vec![0..2 << 20, 5 << 30..(5 << 30) + 1] }),
         entry(b"v/\xff\"\\\n", Kind::File { size: 5 }),
     ];
     let content = random(0, 1 << 14).repeat(200);
     let mut writer = start(&repository, b"").unwrap();
     entries.iter().for_each(|entry| writer.add(entry, &mut &content[..]).unwrap());
-    let backup = writer.commit().unwrap();
+    let backup = writer.commit(&Volumes::default()).unwrap();
     assert_eq!(repository.find(None, None).as_ref(), Ok(&backup));
     let mut seen = Vec::new();
     let walked = repository.reader(&backup).unwrap().walk(Path::new("v"), &mut |entry, reader| {
@@ -136,10 +137,34 @@ fn bad_entry_leaves_no_backup() {
     for (path, size) in [("short", 1), ("earlier", 0), ("file", 0), ("file/child", 0), ("x/../y", 0), ("/x", 0)] {
         let mut writer = start(&repository, b"content").unwrap();
         let error = writer.add(&Entry::file(path, size), &mut io::empty()).unwrap_err();
-        assert_eq!(writer.commit(), Err(error));
+        assert_eq!(writer.commit(&Volumes::default()), Err(error));
     }
     drop(start(&repository, b"content").unwrap());
     assert_eq!(repository.storage.list("").unwrap().len(), 1, "only the config remains");
+}
+
+#[test]
+fn backup_continues_after_a_bad_entry_and_is_hidden_from_earlier_releases() {
+    let (repository, _, _dir) = create();
+    let mut writer = start(&repository, b"content").unwrap();
+    for (path, size, available) in [("earlier", 0, 0), ("short/a", 1, 0), ("short/b", 3 << 20, (1 << 20) + 5)] {
+        let added = writer.try_add(&Entry::file(path, size), &mut &vec![1; available][..]);
+        assert!(matches!(added, Err(Error::Entry { .. })), "{path}");
+    }
+    writer.add(&Entry::file("z", 1), &mut &b"z"[..]).unwrap();
+    let missing = MissingVolume { volume: "b".into(), namespace: "n".into(), claim: "c".into(), reason: "r".into() };
+    let backup = writer.commit(&Volumes { saved: vec!["a".into()], missing: vec![missing.clone()] }).unwrap();
+
+    assert_eq!(repository.find(None, None).as_ref(), Ok(&backup));
+    assert!(backup.incomplete && backup.may_have("a") && !backup.may_have("b"));
+    assert_eq!(backup.missing_volumes(), [missing]);
+    let reader = repository.reader(&backup).unwrap();
+    assert_eq!(reader.read(Path::new("z")).unwrap(), b"z");
+    assert!(matches!(reader.read(Path::new("short/b")), Err(Error::PathNotFound(_))));
+    assert!(repository.verify(None).unwrap().is_intact());
+    let (_, library) = repository.session(None, Vec::new()).unwrap();
+    let snapshots = library.get_all_snapshots().unwrap();
+    assert!(snapshots.len() == 1 && !snapshots[0].tags.contains("minik8s"));
 }
 
 #[test]
@@ -196,7 +221,7 @@ fn prune_keeps_data_that_a_running_backup_reuses() {
     let running = start(&repository, b"reused").unwrap();
     repository.retain(&back_up(&repository, b"other").unwrap(), 1).unwrap();
     assert_eq!(repository.prune(Span::new()), Ok(false));
-    assert_eq!(restore(&repository, &running.commit().unwrap()).unwrap(), b"reused");
+    assert_eq!(restore(&repository, &running.commit(&Volumes::default()).unwrap()).unwrap(), b"reused");
     assert_eq!(repository.prune(Span::new()), Ok(true));
 }
 

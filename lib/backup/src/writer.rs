@@ -18,11 +18,12 @@ use rustic_core::{
 };
 
 use crate::{
-    Backup, Entry, Error, Kind, NewBackup, Repository, Result,
-    backup::{SCHEDULED_TAG, TAG},
+    Backup, Entry, Error, Kind, NewBackup, Repository, Result, Volumes,
+    backup::{INCOMPLETE_TAG, SCHEDULED_TAG, TAG},
     lock::{self, Lock, Mode},
     repository::Library,
     session::{Session, key},
+    sparse,
 };
 
 /// A file's content reaches the archiver in blocks of this size, one at a time.
@@ -30,7 +31,7 @@ const BLOCK_BYTES: u64 = 1 << 20;
 
 type Item = RusticResult<ReadSourceEntry<Content>>;
 
-/// A backup in progress. It exists only after [`Writer::commit`], which fails if anything else has.
+/// A backup in progress. It exists only after [`Writer::commit`], which fails if the repository has.
 pub struct Writer {
     session: Arc<Session>,
     archiver: Option<Archiver>,
@@ -42,7 +43,7 @@ pub struct Writer {
 
 struct Archiver {
     items: SyncSender<Item>,
-    thread: JoinHandle<RusticResult<SnapshotFile>>,
+    thread: JoinHandle<RusticResult<(SnapshotFile, Library<IndexedIdsStatus>)>>,
 }
 
 impl Repository {
@@ -55,7 +56,6 @@ impl Repository {
             hostname: backup.cluster,
             ..SnapshotFile::default()
         };
-        snapshot.tags.add(TAG.to_owned());
         if backup.scheduled {
             snapshot.tags.add(SCHEDULED_TAG.to_owned());
         }
@@ -63,7 +63,8 @@ impl Repository {
         let thread = thread::spawn(move || {
             // Without `force`, a file with its former size and time would count as unchanged.
             let options = BackupOptions::default().parent_opts(ParentOptions::default().force(true));
-            library.archive(&options, &Source(Mutex::new(Some(receiver))), snapshot, &["/".into()])
+            let archived = library.archive(&options, &Source(Mutex::new(Some(receiver))), snapshot, &["/".into()]);
+            archived.map(|snapshot| (snapshot, library))
         });
         let archiver = Some(Archiver { items, thread });
         Ok(Writer { session, archiver, lock: Some(lock), previous: None, files: 0, bytes: 0 })
@@ -71,64 +72,85 @@ impl Repository {
 }
 
 impl Writer {
-    /// Adds an entry, and reads exactly a file's size from `content`. Paths must ascend; missing parents are implied.
+    /// Adds an entry, and reads exactly its length from `content`. Paths must ascend; missing parents are implied.
+    /// Any error fails the backup.
     pub fn add(&mut self, entry: &Entry, content: &mut dyn Read) -> Result<()> {
-        self.send(entry, content).map_err(|error| self.session.fail(error))?;
-        self.files += u64::from(entry.kind != Kind::Directory);
-        self.bytes += entry.size();
+        self.try_add(entry, content).map_err(|error| self.session.fail(error))
+    }
+
+    /// Like [`Writer::add`], but after [`Error::Entry`] the backup continues without the entry.
+    pub fn try_add(&mut self, entry: &Entry, content: &mut dyn Read) -> Result<()> {
+        entry.validate(self.previous.as_ref()).map_err(|reason| entry_error(entry, reason))?;
+        // Even an entry that fails has implied its parents.
         self.previous = Some(entry.clone());
-        Ok(())
+        let Kind::SparseFile { size, extents } = &entry.kind else { return self.send(entry, content) };
+        let sparse::Archive { header, trailer, mark } = sparse::Archive::of(*size, extents);
+        let size = (header.len() + trailer.len()) as u64 + entry.size();
+        let mut archive = Entry { kind: Kind::File { size }, ..entry.clone() };
+        archive.xattrs.push((sparse::MARK.to_owned(), mark));
+        self.send(&archive, &mut header.as_slice().chain(content.take(entry.size())).chain(trailer.as_slice()))
     }
 
-    pub fn commit(mut self) -> Result<Backup> {
+    /// Saves the backup, which is incomplete if `volumes` has missing ones.
+    pub fn commit(mut self, volumes: &Volumes) -> Result<Backup> {
+        let finished = self.finish();
+        let aborted = || self.session.fail(Error::Aborted);
+        let (mut snapshot, library) = finished.ok_or_else(aborted)?;
+        snapshot.tags.add(if volumes.missing.is_empty() { TAG } else { INCOMPLETE_TAG }.to_owned());
+        snapshot.description = Some(volumes.to_description());
+        let backup = Backup::of(snapshot.clone());
         // The archiver skips a file that it fails to store.
-        let backup = self.finish().filter(|backup| (backup.files, backup.bytes) == (self.files, self.bytes));
-        let backup = backup.ok_or_else(|| self.session.fail(Error::Incomplete))?;
-        self.session.publish().map_err(|error| self.session.fail(error))?;
-        Ok(backup)
+        if (backup.files, backup.bytes) != (self.files, self.bytes) {
+            return Err(aborted());
+        }
+        // Replaces the snapshot file that the session holds back.
+        library.save_snapshots(vec![snapshot]).map_err(|_| aborted())?;
+        let id = self.session.publish().map_err(|error| self.session.fail(error))?;
+        Ok(Backup { id: id.to_hex().as_str().to_owned(), ..backup })
     }
 
-    fn send(&self, entry: &Entry, content: &mut dyn Read) -> Result<()> {
-        let failed = |reason: String| Error::Entry { operation: "back up", path: entry.path.clone(), reason };
-        entry.validate(self.previous.as_ref()).map_err(|reason| failed(reason.to_owned()))?;
-        let node = entry.to_node().map_err(|error| failed(error.to_string()))?;
-        let archiver = self.archiver.as_ref().ok_or(Error::Incomplete)?;
+    fn send(&mut self, entry: &Entry, content: &mut dyn Read) -> Result<()> {
+        let aborted = || self.session.fail(Error::Aborted);
+        let node = entry.to_node().map_err(|error| entry_error(entry, error))?;
+        let archiver = self.archiver.as_ref().ok_or_else(aborted)?;
         let send_item = |open| {
             let item = ReadSourceEntry { path: entry.path.clone(), node: node.clone(), open };
-            archiver.items.send(Ok(item)).map_err(|_| Error::Incomplete)
+            archiver.items.send(Ok(item)).map_err(|_| aborted())
         };
         let mut read_block = |offset: u64| -> Result<Vec<u8>> {
             self.session.check()?;
             let mut block = vec![0; BLOCK_BYTES.min(entry.size() - offset) as usize];
             content.read_exact(&mut block).map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => failed("its data ended early".to_owned()),
-                _ => failed(error.to_string()),
+                io::ErrorKind::UnexpectedEof => entry_error(entry, "its data ended early"),
+                _ => entry_error(entry, error),
             })?;
             Ok(block)
         };
         let (blocks, rest) = mpsc::sync_channel(1);
-        send_item(Some(Content { block: Cursor::new(read_block(0)?), rest }))?;
+        send_item(Some(Content { block: Cursor::new(read_block(0)?), rest, unread_bytes: entry.size() }))?;
         if entry.size() > BLOCK_BYTES {
             // The archiver looks one item ahead before it reads a file, but the next entry comes only after this
             // content. A file without content satisfies it, and is then skipped.
             send_item(None)?;
         }
         for offset in (BLOCK_BYTES..entry.size()).step_by(BLOCK_BYTES as usize) {
-            blocks.send(read_block(offset)?).map_err(|_| Error::Incomplete)?;
+            blocks.send(read_block(offset)?).map_err(|_| aborted())?;
         }
+        self.files += u64::from(entry.kind != Kind::Directory);
+        self.bytes += entry.size();
         Ok(())
     }
 
-    fn finish(&mut self) -> Option<Backup> {
+    fn finish(&mut self) -> Option<(SnapshotFile, Library<IndexedIdsStatus>)> {
         let Archiver { items, thread } = self.archiver.take()?;
         drop(items);
-        thread.join().ok()?.inspect_err(|error| tracing::debug!("{}", error.display_log())).ok().map(Backup::of)
+        thread.join().ok()?.inspect_err(|error| tracing::debug!("{}", error.display_log())).ok()
     }
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        let is_unreachable = matches!(self.session.fail(Error::Incomplete), Error::Unreachable { .. });
+        let is_unreachable = matches!(self.session.fail(Error::Aborted), Error::Unreachable { .. });
         self.finish();
         match self.lock.take() {
             Some(lock) if is_unreachable => lock.release_in_background(),
@@ -136,6 +158,10 @@ impl Drop for Writer {
             _ => drop(self.session.delete_unindexed_packs()),
         }
     }
+}
+
+fn entry_error(entry: &Entry, reason: impl ToString) -> Error {
+    Error::Entry { operation: "back up", path: entry.path.clone(), reason: reason.to_string() }
 }
 
 /// Fails if the index lists a pack that is missing or truncated, because the new backup would rely on it.
@@ -173,13 +199,17 @@ impl ReadSource for Source {
 struct Content {
     block: Cursor<Vec<u8>>,
     rest: Receiver<Vec<u8>>,
+    unread_bytes: u64,
 }
 
 impl Read for Content {
+    /// Fails if the content ends early, so that the archiver leaves the file out.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.block.position() == self.block.get_ref().len() as u64 {
-            self.block = Cursor::new(self.rest.recv().unwrap_or_default());
+        if self.unread_bytes > 0 && self.block.position() == self.block.get_ref().len() as u64 {
+            self.block = Cursor::new(self.rest.recv().map_err(io::Error::other)?);
         }
-        self.block.read(buffer)
+        let count = self.block.read(buffer)?;
+        self.unread_bytes -= count as u64;
+        Ok(count)
     }
 }

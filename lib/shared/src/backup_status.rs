@@ -21,8 +21,12 @@ pub struct BackupStatus {
     /// When the last successful run began.
     pub last_success: i64,
     pub last_failure: i64,
-    /// Failed runs since the last successful one.
+    /// Failed runs since the last successful one. A run that saves an incomplete backup counts as failed.
     pub failures: i64,
+    /// When the last run began that saved an incomplete backup.
+    pub last_incomplete: i64,
+    /// How many volumes the backup of the last run lacks. 0 if that saved none.
+    pub missing_volumes: i64,
     /// Why the last run failed. Without `failures`, why it could not delete what has expired.
     pub error: String,
     /// Identifies the run in progress, if there is one.
@@ -41,6 +45,8 @@ impl BackupStatus {
             last_success: time("last-success-time"),
             last_failure: time("last-failure-time"),
             failures: number("failures"),
+            last_incomplete: time("last-incomplete-time"),
+            missing_volumes: number("missing-volumes"),
             error: text("error"),
             holder: text("holder"),
             renewed_at: time("renew-time"),
@@ -55,6 +61,8 @@ impl BackupStatus {
             ("last-success-time", time(self.last_success)),
             ("last-failure-time", time(self.last_failure)),
             ("failures", self.failures.to_string()),
+            ("last-incomplete-time", time(self.last_incomplete)),
+            ("missing-volumes", self.missing_volumes.to_string()),
             ("error", self.error.clone()),
             ("holder", self.holder.clone()),
             ("renew-time", time(self.renewed_at)),
@@ -68,7 +76,12 @@ impl BackupStatus {
         }
     }
 
-    /// Since when changes are in no backup.
+    /// Whether the last run saved an incomplete backup. A server of an earlier release resets only `failures`.
+    pub fn is_incomplete(&self) -> bool {
+        self.failures > 0 && self.missing_volumes > 0
+    }
+
+    /// Since when changes are in no complete backup.
     pub fn unprotected_since(&self) -> i64 {
         if self.last_success == 0 { self.enabled_at } else { self.last_success }
     }

@@ -15,7 +15,7 @@ use crate::volumes::{
         Error,
         capture::{Capture, NodeVolumes},
         pipe,
-        protocol::{self, Frame, Request, Restore, Summary},
+        protocol::{self, Frame, Limits, Request, Restore, Summary, Volume},
         unpack::Unpacker,
     },
     local,
@@ -66,26 +66,35 @@ async fn serve(
     let summary = match request {
         Request::Status { handle } => {
             let exists = local::directory(&node.storage, &handle)?.try_exists().map_err(Error::Transfer)?;
-            Some(Summary { exists, ..Summary::default() })
+            Some(Summary { exists, version: protocol::VERSION, ..Summary::default() })
         }
-        Request::Capture(volumes) => {
-            let capture = Capture::new(response.clone());
-            let staged = with_heartbeats(response, capture.stage(&node, &volumes)).await;
-            let log = |error: &Error| tracing::warn!(%error, "failed to send a volume");
-            let send = move || (staged.map(|it| capture.send().inspect_err(log).is_ok().then_some(it)), capture);
-            let (sent, capture) = spawn_blocking(send).await?;
-            let removed = spawn_blocking(move || drop(capture));
-            if !matches!(sent, Ok(None)) {
-                with_heartbeats(response, removed).await?;
-            }
-            sent?
-        }
+        Request::Capture(volumes) => capture(&node, &volumes, None, response).await?,
+        Request::CaptureWithLimits { volumes, limits } => capture(&node, &volumes, Some(&limits), response).await?,
         Request::Restore(request) => {
             with_heartbeats(response, spawn_blocking(move || restore(&node, &request, input))).await??;
             Some(Summary::default())
         }
     };
     Ok(summary.map(Frame::End))
+}
+
+/// Returns `None` if sending broke off.
+async fn capture(
+    node: &NodeVolumes,
+    volumes: &[Volume],
+    limits: Option<&Limits>,
+    response: &pipe::Sender,
+) -> Result<Option<Summary>, Error> {
+    let capture = Capture::new(response.clone());
+    let staged = with_heartbeats(response, capture.stage(node, volumes, limits)).await;
+    let log = |error: &Error| tracing::warn!(%error, "failed to send a volume");
+    let send = move || (staged.map(|it| capture.send().inspect_err(log).is_ok().then_some(it)), capture);
+    let (sent, capture) = spawn_blocking(send).await?;
+    let removed = spawn_blocking(move || drop(capture));
+    if !matches!(sent, Ok(None)) {
+        with_heartbeats(response, removed).await?;
+    }
+    sent
 }
 
 fn restore(node: &NodeVolumes, request: &Restore, mut input: pipe::Reader) -> Result<(), Error> {

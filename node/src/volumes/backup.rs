@@ -1,16 +1,20 @@
 //! Captures local volumes for backups, and restores them. A node never sees the repository or its credentials.
 //!
 //! - [`protocol`]: the requests and the stream of files; [`pipe`]: connects blocking code to HTTP bodies
-//! - `capture`: the passes over the volumes, and the freeze; `hooks`: the commands that replace a freeze
+//! - `capture`: the passes over the volumes, and the freeze; [`hooks`]: the commands that replace a freeze
 //! - `mirror`: the staged copy of one volume; `file_copy`: of one file; `staging`: its directory and disk space
+//! - `extents`: the data of a sparse file
 //! - [`unpack`]: writes a restored volume
 //! - `tree`: opens files without following symlinks
 //!
 //! Invariant: no symlink in a volume is followed. A restored volume appears whole or not at all.
 
 pub(crate) mod capture;
+mod extents;
 mod file_copy;
-mod hooks;
+#[cfg(test)]
+mod fuzz;
+pub mod hooks;
 mod mirror;
 pub mod pipe;
 pub mod protocol;

@@ -1,4 +1,4 @@
-//! Scheduled backups, or snapshots to S3, fail or are overdue.
+//! Scheduled backups, or snapshots to S3, fail, are incomplete or are overdue.
 
 use shared::backup_status::{BACKUPS, BackupStatus, NAMESPACE, S3_SNAPSHOTS};
 
@@ -14,8 +14,11 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let Some(object) = index.cluster.config_maps.get(NAMESPACE, name) else { continue };
         let status = BackupStatus::parse(&object.metadata.annotations);
         let is_overdue = status.is_overdue(index.cluster.now);
-        let cause = if is_overdue {
-            let elapsed = index.elapsed(Time(status.unprotected_since()));
+        let elapsed = index.elapsed(Time(status.unprotected_since()));
+        let cause = if status.is_incomplete() {
+            let count = status.missing_volumes;
+            format!("The last scheduled {noun} lacks {count} of the volumes: none has been complete for {elapsed}")
+        } else if is_overdue {
             format!("The scheduled {noun} is overdue: none has succeeded for {elapsed}")
         } else if status.failures > 0 {
             format!("The last scheduled {noun} failed")

@@ -1,27 +1,23 @@
 //! `minik8s backup create`.
 //!
-//! Invariant: a backup is complete or does not exist. So the latest one can always be restored, and retention never
-//! replaces the last copy of a lost node's volumes with backups that lack them.
+//! Invariant: a backup has the store, and each volume either whole or listed as missing.
 
-use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use api::{cluster_api::paths, meta, well_known::CONTROL_PLANE_LABEL};
-use backup::{Backup, Entry, NewBackup, Repository, Writer};
+use backup::{Backup, NewBackup, Repository};
 use jiff::Timestamp;
-use node::volumes::backup::protocol::{Frame, Request};
 use reqwest::Method;
 use serde_json::Value;
 use store::SnapshotSummary;
 use tokio::task::spawn_blocking;
 
 use super::{
-    entries,
-    grouping::{self, EXCLUDE_ANNOTATION, Plan, was_created},
-    manifest::{
-        MANIFEST_FILE, Manifest, OBJECTS_FILE, SNAPSHOT_FILE, SavedVolume, VOLUME, VOLUMES_DIR, is_reclaimed, reference,
-    },
-    node_client::NodeClient,
+    capture::capture_all,
+    grouping::{self, EXCLUDE_ANNOTATION, Plan},
+    manifest::{MANIFEST_FILE, Manifest, OBJECTS_FILE, SNAPSHOT_FILE, VOLUME, reference},
+    shared_writer::SharedWriter,
 };
 use crate::{
     cli::flags::backup::CreateBackup,
@@ -51,11 +47,23 @@ pub async fn run(CreateBackup { repository, server }: CreateBackup) -> Result<()
     cluster_id(&server).await?;
     let repository = spawn_blocking(move || repository.open_or_init()).await??;
     let backup = create(&server, Arc::new(repository), false).await?.backup;
-    println!("created backup {}: {}, {} uploaded", backup.short_id(), size(backup.bytes), size(backup.added_bytes));
+    let missing = backup.missing_volumes();
+    for volume in missing {
+        eprintln!("cannot back up {volume}");
+    }
+    let kind = if backup.incomplete { "incomplete backup" } else { "backup" };
+    println!("created {kind} {}: {}, {} uploaded", backup.short_id(), size(backup.bytes), size(backup.added_bytes));
+    ensure!(
+        missing.is_empty(),
+        "backup {} is incomplete: it lacks {} of the volumes, and has the store and all others. To leave a volume out \
+         for good, annotate its claim with {EXCLUDE_ANNOTATION}=true",
+        backup.short_id(),
+        missing.len()
+    );
     Ok(())
 }
 
-/// Prints nothing if `scheduled`. Dropping the future aborts the backup.
+/// Prints nothing if `scheduled`. The backup may be incomplete. Dropping the future aborts the backup.
 pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled: bool) -> Result<Created> {
     let progress = (!scheduled).then(|| Progress::start("backing up the store", 0));
     let new = NewBackup { cluster: cluster_id(server).await?, time: Timestamp::now(), scheduled };
@@ -67,24 +75,24 @@ pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled
         for_plan.into_iter().filter(|it| it["kind"] == "Node" && meta::label(it, CONTROL_PLANE_LABEL).is_some());
     let server_nodes = servers.map(|node| meta::name(&node).to_owned()).collect();
     let mut manifest = Manifest { volumes: plan.excluded, server_nodes, unlisted };
-    // Freezes no pod for a backup that is going to fail.
-    for volume in plan.groups.iter().flatten() {
-        let hint = || format!("cannot back up {volume} (to leave it out, annotate it with {EXCLUDE_ANNOTATION}=true)");
-        check_available(&cluster, volume).await.with_context(hint)?;
-    }
-    let mut writer = spawn_blocking(move || {
+    let (writer, snapshot) = spawn_blocking(move || {
         let image = apiserver::Snapshot::read(&snapshot).map_err(anyhow::Error::msg)?.image;
         SnapshotSummary::of(image).map_err(anyhow::Error::msg)?;
-        let mut writer = repository.writer(new)?;
-        add_file(&mut writer, OBJECTS_FILE, &lines)?;
-        add_file(&mut writer, SNAPSHOT_FILE, &snapshot).map(|()| IdleWriter(Some(writer)))
+        anyhow::Ok((SharedWriter::new(repository.writer(new)?), snapshot))
     })
     .await??;
-    drop(progress);
-    for (index, mut group) in plan.groups.into_iter().enumerate() {
-        writer = capture(&cluster, writer, index, &mut group, scheduled).await?;
-        manifest.volumes.extend(group);
+    let backup = async {
+        writer.add_file(OBJECTS_FILE, lines).await?;
+        writer.add_file(SNAPSHOT_FILE, snapshot).await?;
+        drop(progress);
+        manifest.volumes.extend(capture_all(server, &writer, plan.groups, scheduled).await?);
+        let _progress = (!scheduled).then(|| Progress::start("completing the backup", 0));
+        writer.add_file(MANIFEST_FILE, serde_json::to_vec(&manifest)?).await?;
+        writer.commit(manifest.summary()).await
     }
+    .await;
+    writer.close().await;
+    let backup = backup?;
     for volume in &plan.unsupported {
         warn(scheduled, &format!("the data of {volume} is not backed up: it is not of the local provisioner"));
     }
@@ -95,13 +103,7 @@ pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled
             late.push(volume.to_string());
         }
     }
-    let _progress = (!scheduled).then(|| Progress::start("completing the backup", 0));
-    spawn_blocking(move || {
-        let mut writer = writer.into_inner();
-        add_file(&mut writer, MANIFEST_FILE, &serde_json::to_vec(&manifest)?)?;
-        Ok(Created { backup: writer.commit()?, left_out, late })
-    })
-    .await?
+    Ok(Created { backup, left_out, late })
 }
 
 /// Returns the UID of the namespace `kube-system`, which neither a restore nor a new CA changes.
@@ -109,23 +111,6 @@ pub async fn cluster_id(server: &AdminClient) -> Result<String> {
     let namespace: Value =
         server.request_json(Method::GET, "/api/v1/namespaces/kube-system", "identify the cluster").await?;
     Ok(meta::uid(&namespace).to_owned())
-}
-
-/// A writer between two blocking steps. Dropping a writer accesses the repository, which must not block the runtime.
-struct IdleWriter(Option<Writer>);
-
-impl IdleWriter {
-    fn into_inner(mut self) -> Writer {
-        self.0.take().expect("only this method and `drop` take the writer")
-    }
-}
-
-impl Drop for IdleWriter {
-    fn drop(&mut self) {
-        if let Some(writer) = self.0.take() {
-            std::thread::spawn(move || drop(writer));
-        }
-    }
 }
 
 struct State {
@@ -196,69 +181,10 @@ async fn list_objects(cluster: &Cluster) -> Result<Objects> {
     Ok(objects)
 }
 
-async fn check_available(cluster: &Cluster, volume: &SavedVolume) -> Result<()> {
-    let exists = NodeClient { server: &cluster.admin, node: volume.node() }.has_volume(volume).await?;
-    ensure!(
-        exists || !was_created(&volume.persistent_volume) || is_deleted(cluster, volume).await?,
-        "its directory is missing on node {}: run `minik8s backup restore --volumes`",
-        volume.node()
-    );
-    Ok(())
-}
-
-async fn capture(
-    cluster: &Cluster,
-    writer: IdleWriter,
-    index: usize,
-    group: &mut Vec<SavedVolume>,
-    scheduled: bool,
-) -> Result<IdleWriter> {
-    let node = group.first().map(SavedVolume::node).unwrap_or_default().to_owned();
-    let subject = format!("{} on node {node}", group.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "));
-    let progress = (!scheduled).then(|| Progress::start(&format!("backing up {subject}"), 0));
-    let done = progress.as_ref().map(|progress| Arc::clone(&progress.done)).unwrap_or_default();
-    let request = Frame::Request(Request::Capture(group.iter().map(SavedVolume::id).collect()));
-    // Numbered, because the repository takes paths in ascending order.
-    let (dir, mut volumes) = (Path::new(VOLUMES_DIR).join(format!("{index:06}")), std::mem::take(group));
-    let client = NodeClient { server: &cluster.admin, node: &node };
-    let stored = client.call(request.encode().into(), move |input| {
-        let mut writer = writer.into_inner();
-        let summary = entries::store(input, &mut writer, &dir, &mut volumes, &done)?;
-        Ok((IdleWriter(Some(writer)), volumes, summary))
-    });
-    let (writer, volumes, summary) = stored.await.with_context(|| format!("cannot back up {subject}"))?;
-    for mut volume in volumes {
-        if is_deleted(cluster, &volume).await? {
-            // Its node may have been removing the files while they were copied.
-            (volume.path, volume.bytes) = (None, 0);
-        } else {
-            ensure!(
-                volume.path.is_some() || !was_created(&volume.persistent_volume),
-                "cannot back up {volume}: its directory is missing"
-            );
-        }
-        group.push(volume);
-    }
-    drop(progress);
-    if !scheduled {
-        let frozen = summary.frozen_millis.map(|millis| format!(", frozen for {millis} ms")).unwrap_or_default();
-        println!("{subject}: {}{frozen}", size(group.iter().map(|volume| volume.bytes).sum()));
-    }
-    Ok(writer)
-}
-
 fn warn(scheduled: bool, warning: &str) {
     if scheduled {
         tracing::warn!("{warning}");
     } else {
         eprintln!("warning: {warning}");
     }
-}
-
-async fn is_deleted(cluster: &Cluster, volume: &SavedVolume) -> Result<bool> {
-    Ok(cluster.get(&volume.persistent_volume).await?.is_none_or(|current| is_reclaimed(&current)))
-}
-
-fn add_file(writer: &mut Writer, name: &str, mut content: &[u8]) -> Result<()> {
-    Ok(writer.add(&Entry::file(name, content.len() as u64), &mut content)?)
 }

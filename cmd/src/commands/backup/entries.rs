@@ -10,10 +10,18 @@ use backup::{Kind as StoredKind, Reader, Writer};
 use jiff::Timestamp;
 use node::volumes::backup::protocol::{self, Entry, Kind, Summary, Visitor};
 
-use super::manifest::{SavedVolume, local_handle};
+use super::{
+    holes::{self, EXTRA_ZERO_BYTES, Filled},
+    manifest::{SavedVolume, local_handle},
+};
+
+/// A directory's entries are in memory until it ends, in a server's for a scheduled backup.
+const MAX_OPEN_DIRECTORY_BYTES: usize = 1 << 30;
+/// An entry in memory, without its names and attributes.
+const BYTES_PER_ENTRY: usize = 400;
 
 /// Stores a node's stream in `dir`, and records the path and size of each volume in it. A node can write only to the
-/// volumes that it was asked for.
+/// volumes that it was asked for. Only a failure of the repository keeps `writer` from being used further.
 pub fn store(
     input: &mut dyn Read,
     writer: &mut Writer,
@@ -21,7 +29,10 @@ pub fn store(
     volumes: &mut [SavedVolume],
     progress: &AtomicU64,
 ) -> io::Result<Summary> {
+    let mut zero_allowance = EXTRA_ZERO_BYTES;
+    let mut open_dirs = OpenDirectories::default();
     protocol::read_entries(input, &mut |entry, content| {
+        open_dirs.add(&entry)?;
         let is_in = |handle: &str| {
             Path::new(&entry.path).starts_with(handle)
                 && !matches!(&entry.kind, Kind::HardLink(target) if !Path::new(target).starts_with(handle))
@@ -32,7 +43,15 @@ pub fn store(
             volume.path = Some(dir.join(volume.id().handle));
         }
         volume.bytes = volume.bytes.saturating_add(entry.size());
-        writer.add(&to_stored(entry, dir), &mut Counted { content, progress }).map_err(io::Error::other)
+        let content = &mut Counted { content, progress };
+        let added = match &entry.kind {
+            Kind::SparseFile { size, extents } if holes::fit(*size, entry.size(), &mut zero_allowance) => {
+                let plain = Entry { kind: Kind::File(*size), ..entry.clone() };
+                writer.try_add(&to_stored(plain, dir), &mut Filled::new(content, *size, extents))
+            }
+            _ => writer.try_add(&to_stored(entry, dir), content),
+        };
+        added.map_err(io::Error::other)
     })
 }
 
@@ -49,6 +68,7 @@ fn to_stored(entry: Entry, dir: &Path) -> backup::Entry {
     let kind = match kind {
         Kind::Directory => StoredKind::Directory,
         Kind::File(size) => StoredKind::File { size },
+        Kind::SparseFile { size, extents } => StoredKind::SparseFile { size, extents },
         Kind::Symlink(target) => StoredKind::Symlink { target: target.into() },
         Kind::HardLink(target) => StoredKind::HardLink { target: dir.join(target) },
         Kind::Fifo => StoredKind::Fifo,
@@ -69,6 +89,7 @@ fn from_stored(entry: &backup::Entry, root: &Path) -> io::Result<Entry> {
     let kind = match &entry.kind {
         StoredKind::Directory => Kind::Directory,
         StoredKind::File { size } => Kind::File(*size),
+        StoredKind::SparseFile { size, extents } => Kind::SparseFile { size: *size, extents: extents.clone() },
         StoredKind::Symlink { target } => Kind::Symlink(target.into()),
         StoredKind::HardLink { target } => Kind::HardLink(relative(target)?),
         StoredKind::Fifo => Kind::Fifo,
@@ -81,6 +102,36 @@ fn from_stored(entry: &backup::Entry, root: &Path) -> io::Result<Entry> {
     Ok(Entry { path: relative(&entry.path)?, kind, mode: *mode, uid: *uid, gid: *gid, mtime, xattrs })
 }
 
+/// Estimates the memory that the entries of the latest entry's ancestors take.
+#[derive(Default)]
+struct OpenDirectories {
+    /// For each depth, the sum for it and all above it.
+    bytes: Vec<usize>,
+}
+
+impl OpenDirectories {
+    fn add(&mut self, entry: &Entry) -> io::Result<()> {
+        let path = Path::new(&entry.path);
+        let depth = path.iter().count();
+        let target_bytes = match &entry.kind {
+            Kind::Symlink(target) => target.len(),
+            Kind::HardLink(target) => target.len() + depth * "../".len(),
+            _ => 0,
+        };
+        let xattr_bytes: usize = entry.xattrs.iter().map(|it| size_of_val(it) + it.0.len() + it.1.len()).sum();
+        let name_bytes = path.file_name().unwrap_or_default().len();
+        self.bytes.truncate(depth);
+        let earlier = self.bytes.last().copied().unwrap_or_default();
+        let total = earlier + BYTES_PER_ENTRY + name_bytes + target_bytes + xattr_bytes;
+        self.bytes.resize(depth.saturating_sub(1), earlier);
+        self.bytes.push(total);
+        if total > MAX_OPEN_DIRECTORY_BYTES {
+            return Err(io::Error::other(format!("the directory of {path:?} has too many entries or attributes")));
+        }
+        Ok(())
+    }
+}
+
 struct Counted<'a> {
     content: &'a mut dyn Read,
     progress: &'a AtomicU64,
@@ -91,5 +142,28 @@ impl Read for Counted<'_> {
         let count = self.content.read(buffer)?;
         self.progress.fetch_add(count as u64, Ordering::Relaxed);
         Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_open_directories_count_against_the_memory_limit() {
+        for (spread_over, fits) in [(1, false), (2, true)] {
+            let xattrs = vec![("user.a".to_owned(), vec![0; 1 << 20])];
+            let mut entry =
+                Entry { path: "v".into(), kind: Kind::Fifo, mode: 0, uid: 0, gid: 0, mtime: (0, 0), xattrs };
+            let mut open_dirs = OpenDirectories::default();
+            let added = (0..spread_over).try_for_each(|dir| {
+                let files = (0..1500 / spread_over).map(|file| format!("v/{dir}/{file}"));
+                [format!("v/{dir}")].into_iter().chain(files).try_for_each(|path| {
+                    entry.path = path.into();
+                    open_dirs.add(&entry)
+                })
+            });
+            assert_eq!(added.is_ok(), fits);
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! `minik8s backup ls` and `minik8s backup verify`. Neither needs a cluster.
 
 use anyhow::{Result, ensure};
-use backup::{Backup, Listing, Verification};
+use backup::{Backup, Listing, MissingVolume, Verification};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
@@ -24,7 +24,11 @@ pub async fn list(ListBackups { repository, output }: ListBackups) -> Result<()>
         }
         Output::Text if backups.is_empty() => println!("the repository has no backups"),
         Output::Text => {
-            print!("{}", table(["ID", "TIME", "TYPE", "FILES", "SIZE", "ADDED", "CLUSTER"], backups.iter().map(row)));
+            let header = ["ID", "TIME", "TYPE", "FILES", "SIZE", "ADDED", "CLUSTER", "STATUS"];
+            print!("{}", table(header, backups.iter().map(row)));
+            for volume in backups.last().iter().flat_map(|latest| latest.missing_volumes()) {
+                eprintln!("warning: the latest backup lacks {}", escape(&volume.to_string()));
+            }
         }
     }
     for id in damaged {
@@ -41,7 +45,8 @@ pub async fn verify(flags: VerifyBackups) -> Result<()> {
         println!("{damage}");
     }
     let rows = verification.backups.iter().map(|(backup, damage)| {
-        let status = damage.as_ref().map_or_else(|| "ok".to_owned(), ToString::to_string);
+        let intact = if backup.incomplete { "intact, but incomplete" } else { "ok" };
+        let status = damage.as_ref().map_or_else(|| intact.to_owned(), ToString::to_string);
         [backup.short_id().to_owned(), time(backup), status]
     });
     print!("{}", table(["ID", "TIME", "STATUS"], rows));
@@ -60,7 +65,7 @@ fn read_all(flags: &VerifyBackups) -> Result<Verification> {
     Ok(repository.verify(backup.as_ref())?)
 }
 
-fn row(backup: &Backup) -> [String; 7] {
+fn row(backup: &Backup) -> [String; 8] {
     [
         backup.short_id().to_owned(),
         time(backup),
@@ -69,6 +74,7 @@ fn row(backup: &Backup) -> [String; 7] {
         size(backup.bytes),
         size(backup.added_bytes),
         escape(&backup.cluster),
+        if backup.incomplete { "incomplete" } else { "complete" }.to_owned(),
     ]
 }
 
@@ -81,6 +87,8 @@ fn to_json(backup: &Backup) -> Value {
         "files": backup.files,
         "bytes": backup.bytes,
         "addedBytes": backup.added_bytes,
+        "complete": !backup.incomplete,
+        "missingVolumes": Vec::from_iter(backup.missing_volumes().iter().map(MissingVolume::to_json)),
     })
 }
 

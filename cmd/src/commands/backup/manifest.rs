@@ -6,6 +6,7 @@ use api::{
     meta::{self, quantity::Quantity},
     well_known::{LOCAL_PROVISIONER, VOLUME_NODE_LABEL},
 };
+use backup::{MissingVolume, Volumes};
 use node::volumes::backup::protocol::{Restore, Volume};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -39,12 +40,57 @@ pub struct SavedVolume {
     pub claim: String,
     /// Its directory in the backup; `None` if the backup has no data of it.
     pub path: Option<PathBuf>,
-    /// The total size of its files.
+    /// The total size of its files, without holes.
     pub bytes: u64,
+    /// Why its data could not be saved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing: Option<String>,
+    /// In a restore, the ID of the earlier backup that `path` refers to.
+    #[serde(skip)]
+    pub earlier_backup: Option<String>,
     pub persistent_volume: Value,
 }
 
+impl Manifest {
+    pub fn summary(&self) -> Volumes {
+        let saved = self.volumes.iter().filter(|volume| volume.path.is_some()).map(|volume| volume.name().to_owned());
+        let missing = self.volumes.iter().filter_map(|volume| {
+            Some(MissingVolume {
+                reason: volume.missing.clone()?,
+                volume: volume.name().to_owned(),
+                namespace: volume.namespace.clone(),
+                claim: volume.claim.clone(),
+            })
+        });
+        Volumes { saved: saved.collect(), missing: missing.collect() }
+    }
+}
+
 impl SavedVolume {
+    /// Identifies the volume among backups. Unlike the name of a claim, no user of a namespace can choose it.
+    pub fn name(&self) -> &str {
+        meta::name(&self.persistent_volume)
+    }
+
+    /// Takes missing data from an earlier backup. Returns false if that has none, or had it for another namespace.
+    pub fn take_data_from(&mut self, earlier: &Manifest, id: &str) -> bool {
+        let is_own =
+            |copy: &SavedVolume| copy.namespace == self.namespace || self.claim.is_empty() || copy.claim.is_empty();
+        let copy =
+            earlier.volumes.iter().find(|copy| copy.name() == self.name() && copy.path.is_some() && is_own(copy));
+        let Some(copy) = copy else { return false };
+        self.path.clone_from(&copy.path);
+        self.bytes = copy.bytes;
+        self.missing = None;
+        self.earlier_backup = Some(id.to_owned());
+        true
+    }
+
+    pub fn capacity_bytes(&self) -> u64 {
+        let capacity = Quantity::from_value(&self.persistent_volume["spec"]["capacity"]["storage"]);
+        capacity.map_or(0, |quantity| quantity.units().unsigned_abs())
+    }
+
     pub fn node(&self) -> &str {
         node_of(&self.persistent_volume)
     }
@@ -56,8 +102,7 @@ impl SavedVolume {
     }
 
     pub fn restore_request(&self, overwrite: bool) -> Restore {
-        let capacity = Quantity::from_value(&self.persistent_volume["spec"]["capacity"]["storage"]);
-        let capacity = capacity.map_or(0, |quantity| quantity.units().unsigned_abs());
+        let capacity = self.capacity_bytes();
         // A volume that outgrew its capacity on a disk without quotas must still fit, with its directories.
         let quota_bytes = if self.bytes > capacity { self.bytes.saturating_mul(2) } else { capacity };
         Restore { volume: self.id(), quota_bytes, overwrite }
@@ -67,7 +112,7 @@ impl SavedVolume {
 impl std::fmt::Display for SavedVolume {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.claim.as_str() {
-            "" => write!(f, "volume {}", meta::name(&self.persistent_volume)),
+            "" => write!(f, "volume {}", self.name()),
             claim => write!(f, "claim {}/{claim}", self.namespace),
         }
     }
@@ -96,4 +141,31 @@ pub fn is_ephemeral(claim: &Value) -> bool {
 /// Returns enough of an object of the core group to request it.
 pub fn reference(kind: &str, namespace: &str, name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": kind, "metadata": {"namespace": namespace, "name": name}})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_data_comes_only_from_a_copy_of_the_same_volume() {
+        let volume = |name: &str, namespace: &str, path: Option<&str>| SavedVolume {
+            namespace: namespace.to_owned(),
+            claim: "data".to_owned(),
+            path: path.map(PathBuf::from),
+            missing: path.is_none().then(|| "failed".to_owned()),
+            persistent_volume: reference(VOLUME, "", name),
+            ..SavedVolume::default()
+        };
+        for (copy, expected) in [
+            (volume("v", "a", Some("dir")), true),
+            (volume("v", "a", None), false),
+            (volume("w", "a", Some("dir")), false),
+            (volume("v", "b", Some("dir")), false),
+        ] {
+            let mut missing = volume("v", "a", None);
+            let is_taken = missing.take_data_from(&Manifest { volumes: vec![copy], ..Manifest::default() }, "id");
+            assert_eq!([is_taken, missing.path.is_some(), missing.missing.is_none()], [expected; 3]);
+        }
+    }
 }

@@ -11,13 +11,17 @@ use backup::Reader;
 use futures_util::{StreamExt, TryStreamExt};
 use node::volumes::backup::{
     pipe::{self, Chunks},
-    protocol::{self, Frame, Request, Summary},
+    protocol::{self, Entry, Frame, Kind, Request, Summary},
 };
 use reqwest::{Body, Method, StatusCode};
 use serde_json::Value;
 use tokio::{task::spawn_blocking, time::timeout};
 
-use super::{entries, manifest::SavedVolume};
+use super::{
+    entries,
+    holes::{self, Filled, MAX_TRANSFERRED_ZERO_BYTES},
+    manifest::SavedVolume,
+};
 use crate::util::{
     admin_client::{AdminClient, Transport},
     progress::Progress,
@@ -44,12 +48,14 @@ impl NodeClient<'_> {
         Ok(result??)
     }
 
-    pub async fn has_volume(&self, volume: &SavedVolume) -> Result<bool> {
+    pub async fn status(&self, volume: &SavedVolume) -> Result<Summary> {
         let request = Frame::Request(Request::Status { handle: volume.id().handle });
-        Ok(self.call(request.encode().into(), read_summary).await?.exists)
+        let status = timeout(STALL_TIMEOUT, self.call(request.encode().into(), read_summary)).await;
+        status.ok().context("the node does not respond")?
     }
 
-    pub async fn restore(&self, reader: &Arc<Reader>, volume: &SavedVolume, overwrite: bool) -> Result<()> {
+    /// Replaces the volume's directory if `status` says that it exists.
+    pub async fn restore(&self, reader: &Arc<Reader>, volume: &SavedVolume, status: Summary) -> Result<()> {
         let progress = Progress::start(&format!("restoring {volume}"), volume.bytes);
         let (reader, volume, done) = (Arc::clone(reader), volume.clone(), Arc::clone(&progress.done));
         let (sender, chunks) = pipe::outgoing();
@@ -57,8 +63,12 @@ impl NodeClient<'_> {
         let body = sender.clone();
         let upload = spawn_blocking(move || {
             let mut out = pipe::writer(sender);
-            out.write_all(&Frame::Request(Request::Restore(volume.restore_request(overwrite))).encode())?;
-            entries::load(&reader, &volume, &done, &mut |entry, content| entry.write(content, &mut out))?;
+            out.write_all(&Frame::Request(Request::Restore(volume.restore_request(status.exists))).encode())?;
+            let mut zero_allowance = MAX_TRANSFERRED_ZERO_BYTES;
+            entries::load(&reader, &volume, &done, &mut |entry, content| match status.version {
+                0 => write_without_holes(entry, content, &mut out, &mut zero_allowance),
+                _ => entry.write(content, &mut out),
+            })?;
             out.write_all(&Frame::End(Summary::default()).encode())?;
             out.flush()
         });
@@ -85,6 +95,20 @@ impl NodeClient<'_> {
         }
         bail!("{message}")
     }
+}
+
+/// Writes an entry for a node of an earlier release, which makes holes of the zeros again.
+fn write_without_holes(
+    entry: Entry,
+    content: &mut dyn Read,
+    out: &mut dyn Write,
+    allowance: &mut u64,
+) -> io::Result<()> {
+    let Kind::SparseFile { size, extents } = &entry.kind else { return entry.write(content, out) };
+    if !holes::fit(*size, entry.size(), allowance) {
+        return Err(io::Error::other("its holes are too large to be sent as zeros: upgrade the node"));
+    }
+    Entry { kind: Kind::File(*size), ..entry.clone() }.write(&mut Filled::new(content, *size, extents), out)
 }
 
 fn read_summary(input: &mut dyn Read) -> io::Result<Summary> {

@@ -63,6 +63,12 @@ pub fn write_metrics(schedules: &[Schedule], page: &mut MetricsPage) {
     };
     gauge("minik8s_backup_last_success_timestamp_seconds", "Start of the last successful run.", |it| it.last_success);
     gauge("minik8s_backup_consecutive_failures", "Failed runs since the last successful one.", |it| it.failures);
+    gauge("minik8s_backup_last_incomplete_timestamp_seconds", "Start of the last incomplete backup.", |it| {
+        it.last_incomplete
+    });
+    gauge("minik8s_backup_missing_volumes", "Volumes that the backup of the last run lacks.", |it| {
+        if it.is_incomplete() { it.missing_volumes } else { 0 }
+    });
     gauge("minik8s_backup_overdue", "1 if no run has succeeded for two intervals.", |it| it.is_overdue(now()).into());
 }
 

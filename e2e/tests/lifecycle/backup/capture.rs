@@ -8,7 +8,7 @@ use e2e::{
     host::{Running, sh},
     wait::seconds,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Backups, exec, stateful_set, volume_dir};
 
@@ -33,6 +33,11 @@ fn signal_freezer(cluster: &Cluster, signal: &str) -> Result<String> {
     sh(&format!("kill -{signal} {pid}")).map(|()| pid)
 }
 
+fn complete_backups(cluster: &Cluster, backups: &Backups) -> Result<Vec<Value>> {
+    let listing: Value = serde_json::from_str(&backups.run(cluster, "ls -o json")?)?;
+    Ok(listing["backups"].as_array().into_iter().flatten().filter(|it| it["complete"] == true).cloned().collect())
+}
+
 fn wait_for_cleanup(cluster: &Cluster) -> Result<()> {
     let list = format!("ls -A {}", cluster.path("a/agent/storage").display());
     cluster.wait("cleanup", seconds(60), || Ok((!cluster.server_host.sh(&list)?.contains(".staging")).then_some(())))
@@ -48,7 +53,7 @@ fn no_kill_leaves_a_pod_frozen_or_restarts_it() -> Result<()> {
     cluster.create(&[set])?;
     exec(&cluster, "app-0", "echo kept >/data/file")?;
     backups.run(&cluster, "create")?;
-    let listed = backups.run(&cluster, "ls -o json")?;
+    let listed = complete_backups(&cluster, &backups)?;
     // Many files make the freeze long enough to be hit. Its time limit must not be what ends it.
     exec(&cluster, "app-0", "cd /data; seq 20000 | xargs touch")?;
     annotate(&cluster, "timeout-seconds=3600")?;
@@ -101,7 +106,7 @@ fn no_kill_leaves_a_pod_frozen_or_restarts_it() -> Result<()> {
     wait_for_freezer(&cluster, false).and(sh(&format!("kill -CONT {}", cluster.agent_pid(0)?)))?;
     ensure!(!command.0.wait()?.success());
 
-    assert_eq!(backups.run(&cluster, "ls -o json")?, listed);
+    assert_eq!(complete_backups(&cluster, &backups)?, listed);
     backups.run(&cluster, "verify")?;
     backups.run(&cluster, "restore -n default --claim data-app-0 --to-claim copy")?;
     assert_eq!(fs::read_to_string(volume_dir(&cluster, "copy")?.join("file"))?, "kept\n");
@@ -131,6 +136,51 @@ fn volumes_of_a_pod_are_of_one_instant_unless_it_has_hooks() -> Result<()> {
     assert_eq!(saved("one", "log")?, "pre");
     assert_eq!(exec(cluster, "app-0", "cat /one/log")?, "pre\npost\npost");
     Ok(())
+}
+
+#[test]
+fn failing_hook_costs_only_its_volume_and_holes_cost_nothing() -> Result<()> {
+    let cluster = &Cluster::start("backup-part", &["a"])?;
+    let backups = Backups::in_directory(cluster)?;
+    cluster.create(&["app", "other"].map(|name| stateful_set(name, &["data"], "sleep 9999")))?;
+    exec(cluster, "app-0", "echo first >/data/file")?;
+    exec(cluster, "other-0", "truncate -s 4000G /data/file; echo first >>/data/file")?;
+    let restored = |claim: &str| {
+        backups.run(cluster, &format!("restore -n default --claim data-{claim}-0 --to-claim {claim} --overwrite"))?;
+        cluster.server_host.sh(&format!("tail -c 6 {}/file", volume_dir(cluster, claim)?.display()))
+    };
+
+    annotate(cluster, r#"pre-hook=["false"]"#)?;
+    backups.fails(cluster, "create", "cannot back up claim default/data-app-0")?;
+    backups.fails(cluster, "restore -n default --claim data-app-0 --to-claim app", "has no data")?;
+    annotate(cluster, r#"pre-hook=["true"]"#)?;
+    backups.run(cluster, "create")?;
+
+    exec(cluster, "app-0", "echo later >/data/file")?;
+    exec(cluster, "other-0", "echo later >>/data/file")?;
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CONNECT"], "resources": ["pods/exec"]});
+    let validation = json!({"expression": "object.command[0] != 'true'"});
+    let object = |kind: &str, spec: Value| json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": "exec"}, "spec": spec});
+    cluster.create(&[
+        object(
+            "ValidatingAdmissionPolicy",
+            json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]}),
+        ),
+        object("ValidatingAdmissionPolicyBinding", json!({"policyName": "exec", "validationActions": ["Deny"]})),
+    ])?;
+    cluster.wait("denial", seconds(60), || Ok(cluster.kubectl(&["exec", "app-0", "--", "true"]).err()))?;
+    backups.fails(cluster, "create", "its hook may not run")?;
+    assert_eq!(complete_backups(cluster, &backups)?.len(), 1);
+    assert_eq!([restored("app")?.trim(), restored("other")?.trim()], ["first", "later"]);
+    ensure!(fs::metadata(volume_dir(cluster, "other")?.join("file"))?.len() > 4000 << 30);
+
+    cluster.kubectl(&["create", "namespace", "late"])?;
+    backups.fails(cluster, "create", "is incomplete")?;
+    backups.run(cluster, "restore -n late")?;
+    backups.run(cluster, "verify")?;
+    let restic = e2e::tools::find("restic")?;
+    let dir = cluster.dir.path().display();
+    sh(&format!("{restic} --no-cache -q -p {dir}/passphrase -r {dir}/repository check --read-data"))
 }
 
 #[test]

@@ -14,10 +14,10 @@ use tokio::task::spawn_blocking;
 
 use super::{
     Error,
-    hooks::{self, Hooks},
+    hooks::{self, HookRunner},
     mirror::{Mirror, Pass},
     pipe,
-    protocol::{Summary, Volume},
+    protocol::{Limits, Summary, Volume},
 };
 use crate::{eviction, paths::StorageDirs, runtime::Runtime, volumes::local};
 
@@ -65,25 +65,31 @@ impl Capture {
     }
 
     /// Stages the volumes. Must run to its end, so that post hooks run; it fails soon after the client has gone.
-    pub async fn stage(&self, node: &NodeVolumes, volumes: &[Volume]) -> Result<Summary, Error> {
+    pub async fn stage(
+        &self,
+        node: &NodeVolumes,
+        volumes: &[Volume],
+        limits: Option<&Limits>,
+    ) -> Result<Summary, Error> {
         let _exclusive = node.capture_lock.lock().await;
         for volume in volumes {
             let dir = local::directory(&node.storage, &volume.handle)?;
             if dir.try_exists().map_err(Error::io("read", &dir))? {
-                self.mirrors.lock().push(Mirror::new(&volume.handle, &dir, &node.eviction)?);
+                self.mirrors.lock().push(Mirror::new(&volume.handle, &dir, &node.eviction, limits)?);
             }
         }
         for _ in 0..LIVE_PASSES {
             self.pass(Pass::Live, Duration::MAX).await?;
         }
+        let mut runner = HookRunner::new(limits);
         let mut passes = 0;
         loop {
             let pods = node.running_users(volumes);
-            let summary = self.final_pass(&node.runtime, &pods).await?;
+            let summary = self.final_pass(&node.runtime, &pods, &mut runner).await?;
             passes += 1;
             let is_new = |pod: &Arc<Pod>| pods.iter().all(|known| known.metadata.uid != pod.metadata.uid);
             match node.running_users(volumes).into_iter().find(is_new) {
-                None => return Ok(summary),
+                None => return Ok(Summary { hook_millis: runner.elapsed.as_millis() as u64, ..summary }),
                 Some(pod) if passes == MAX_FINAL_PASSES => {
                     return Err(Error::pod(&pod, "it started while its volume was copied: try again"));
                 }
@@ -99,13 +105,19 @@ impl Capture {
         sent.and_then(|()| out.flush()).map_err(Error::Transfer)
     }
 
-    async fn final_pass(&self, runtime: &Runtime, pods: &[Arc<Pod>]) -> Result<Summary, Error> {
+    async fn final_pass(
+        &self,
+        runtime: &Runtime,
+        pods: &[Arc<Pod>],
+        runner: &mut HookRunner<'_>,
+    ) -> Result<Summary, Error> {
         let mut reached = Vec::new();
         let mut result = async {
             let (mut to_freeze, mut timeout) = (Vec::new(), Duration::ZERO);
             for pod in pods {
-                let hooks = Hooks::of(pod)?;
-                let (prepared, pod_timeout) = (hooks.run(hooks.pre.as_ref(), pod, runtime).await, hooks.timeout);
+                let hooks = runner.hooks_of(pod)?;
+                let (prepared, pod_timeout) =
+                    (runner.run(&hooks, hooks.pre.as_ref(), pod, runtime).await, hooks.timeout);
                 reached.push((pod, hooks));
                 if !prepared? {
                     to_freeze.push(object::uid(&**pod).to_owned());
@@ -117,7 +129,7 @@ impl Capture {
         .await;
         // A pre hook that failed may still have taken a lock.
         while let Some((pod, hooks)) = reached.pop() {
-            let released = hooks.run(hooks.post.as_ref(), pod, runtime).await;
+            let released = runner.run(&hooks, hooks.post.as_ref(), pod, runtime).await;
             result = result.and_then(|summary| released.map(|_| summary));
         }
         result

@@ -5,18 +5,19 @@ use std::{
     io,
     os::{
         fd::AsRawFd,
-        unix::fs::{FileExt, MetadataExt},
+        unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
     },
     path::Path,
+    time::Duration,
 };
 
 use nix::{libc, sys::statfs};
-use rustix::{
-    fs::{SeekFrom, ioctl_ficlone, seek},
-    io::Errno,
-};
+use rustix::fs::ioctl_ficlone;
+
+use super::extents::{next_data, next_hole};
 
 const BLOCK_BYTES: u64 = 256 << 10;
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const SECOND: i128 = 1_000_000_000;
 /// File times advance in steps of up to 10 ms, and in whole seconds on ext4 with small inodes.
 const FINE_GRANULARITY: i128 = SECOND / 10;
@@ -48,6 +49,20 @@ pub fn tracks_mapped_writes(dir: &Path) -> bool {
     statfs::statfs(dir).is_ok_and(|it| known.contains(&it.filesystem_type()))
 }
 
+/// Opens a file for reading. A process with a lease on it would make that block for 45 seconds. Here, the wait is
+/// taken from `wait_left`, and `check` can abort it.
+pub fn open(path: &Path, wait_left: &mut Duration, check: &dyn Fn() -> io::Result<()>) -> io::Result<File> {
+    loop {
+        match File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => check()?,
+            opened => return opened,
+        }
+        let rest = wait_left.checked_sub(LEASE_POLL_INTERVAL);
+        *wait_left = rest.ok_or_else(|| io::Error::other("a process does not give up its lease on the file"))?;
+        std::thread::sleep(LEASE_POLL_INTERVAL);
+    }
+}
+
 /// Writes a file's dirty pages back. A program can write to a dirty mapped page without changing the file's times.
 pub fn write_back(file: &File) -> io::Result<()> {
     let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
@@ -66,13 +81,18 @@ pub fn update(source: &File, copy: &File, size: u64, check: &dyn Fn() -> io::Res
     }
     let mut buffers = [(); 2].map(|()| vec![0; size.min(BLOCK_BYTES) as usize]);
     let mut offset = 0;
+    let mut data_end = 0;
     loop {
-        offset = next_data(source, offset).min(next_data(copy, offset));
-        if offset >= size {
-            return Ok(());
+        if offset >= data_end {
+            offset = next_data(source, offset).min(next_data(copy, offset));
+            if offset >= size {
+                return Ok(());
+            }
+            // A running pod may have punched a hole here meanwhile.
+            data_end = next_hole(source, offset).max(next_hole(copy, offset)).clamp(offset + 1, size);
         }
         check()?;
-        let length = (size - offset).min(BLOCK_BYTES);
+        let length = (data_end - offset).min(BLOCK_BYTES);
         let [new, old] = buffers.each_mut().map(|buffer| &mut buffer[..length as usize]);
         match source.read_exact_at(new, offset) {
             // A running pod has truncated the file, which the next pass sees.
@@ -84,13 +104,5 @@ pub fn update(source: &File, copy: &File, size: u64, check: &dyn Fn() -> io::Res
             copy.write_all_at(new, offset)?;
         }
         offset += length;
-    }
-}
-
-/// Skips a hole.
-fn next_data(file: &File, offset: u64) -> u64 {
-    match seek(file, SeekFrom::Data(offset)) {
-        Err(Errno::NXIO) => u64::MAX,
-        found => found.unwrap_or(offset),
     }
 }

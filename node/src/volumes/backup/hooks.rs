@@ -1,12 +1,15 @@
 //! The backup annotations of a pod: commands that run before and after the final pass, in place of a freeze.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use client::object;
 use k8s_openapi::api::core::v1::Pod;
 use utils::with_causes;
 
-use super::Error;
+use super::{
+    Error,
+    protocol::{HookCommand, Limits},
+};
 use crate::{backend::ContainerRuntime, runtime::RunState, util::pod_object::containers};
 
 const PRE_HOOK: &str = "backup.minik8s.io/pre-hook";
@@ -16,6 +19,8 @@ pub const TIMEOUT: &str = "backup.minik8s.io/timeout-seconds";
 /// Shorter than the timeout of calls to a shim, which waits while it starts a process in a frozen pod.
 const DEFAULT_TIMEOUT_SECONDS: u64 = 20;
 const MAX_TIMEOUT_SECONDS: u64 = 3600;
+/// For all hooks of a namespace in one backup, which waits for them.
+pub const MAX_TOTAL_TIME: Duration = Duration::from_secs(MAX_TIMEOUT_SECONDS);
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Hooks {
@@ -30,6 +35,13 @@ pub struct Hooks {
 pub struct Hook {
     annotation: &'static str,
     command: Vec<String>,
+}
+
+/// Runs the hooks of one capture, within its limits.
+pub(super) struct HookRunner<'a> {
+    /// `None` for a client of an earlier release.
+    limits: Option<&'a Limits>,
+    pub elapsed: Duration,
 }
 
 impl Hooks {
@@ -53,22 +65,78 @@ impl Hooks {
         Ok(Hooks { pre: hook(PRE_HOOK)?, post: hook(POST_HOOK)?, container, timeout: Duration::from_secs(seconds) })
     }
 
+    /// Returns what the hooks would run in their pod.
+    pub fn commands(&self, pod: &Pod) -> Vec<HookCommand> {
+        self.pre.iter().chain(&self.post).map(|hook| self.command(hook, pod)).collect()
+    }
+
+    fn command(&self, hook: &Hook, pod: &Pod) -> HookCommand {
+        let pod_uid = object::uid(pod).to_owned();
+        HookCommand { pod_uid, container: self.container.clone(), command: hook.command.clone() }
+    }
+}
+
+impl<'a> HookRunner<'a> {
+    pub fn new(limits: Option<&'a Limits>) -> HookRunner<'a> {
+        HookRunner { limits, elapsed: Duration::ZERO }
+    }
+
+    /// Parses a pod's hooks, and fails unless they may run.
+    pub fn hooks_of(&self, pod: &Pod) -> Result<Hooks, Error> {
+        let hooks = Hooks::of(pod)?;
+        let commands = hooks.commands(pod);
+        if self.limits.is_some_and(|limits| commands.iter().any(|it| !limits.admitted_hooks.contains(it))) {
+            return Err(Error::pod(pod, "it started or changed its hooks during the backup: try again"));
+        }
+        if !commands.is_empty() && self.time_left().is_zero() {
+            return Err(Error::pod(pod, format!("its hooks are not run, since {}", out_of_time())));
+        }
+        Ok(hooks)
+    }
+
     /// Returns `false` if there is no hook, or its container is not running. Errors omit the command and its output,
     /// which may hold passwords.
-    pub async fn run(&self, hook: Option<&Hook>, pod: &Pod, runtime: &dyn ContainerRuntime) -> Result<bool, Error> {
+    pub async fn run(
+        &mut self,
+        hooks: &Hooks,
+        hook: Option<&Hook>,
+        pod: &Pod,
+        runtime: &dyn ContainerRuntime,
+    ) -> Result<bool, Error> {
         let Some(Hook { annotation, command }) = hook else { return Ok(false) };
         let states = runtime.status(object::uid(pod)).await.map_err(|error| Error::pod(pod, with_causes(&error)))?;
         let running =
-            states.iter().find(|it| it.id.name == self.container && matches!(it.state, RunState::Running { .. }));
+            states.iter().find(|it| it.id.name == hooks.container && matches!(it.state, RunState::Running { .. }));
         let Some(container) = running else { return Ok(false) };
-        let problem = match runtime.exec_sync(&container.id, command, self.timeout).await {
+        let timeout = self.timeout(hooks);
+        let started = Instant::now();
+        let result = runtime.exec_sync(&container.id, command, timeout).await;
+        self.elapsed += started.elapsed();
+        let problem = match result {
             Ok(output) if output.status.code == 0 => return Ok(true),
             Ok(output) => format!("exited with {}", output.status.code),
+            Err(crate::runtime::Error::Timeout { .. }) if timeout < hooks.timeout => {
+                format!("was stopped, since {}", out_of_time())
+            }
             Err(crate::runtime::Error::Timeout { .. }) => format!("timed out: raise {TIMEOUT}"),
             Err(error) => format!("failed: {}", with_causes(&error)),
         };
         Err(Error::pod(pod, format!("the command in {annotation} {problem}")))
     }
+
+    /// When the time is up, a post hook still gets the default, to release what its pre hook has locked.
+    fn timeout(&self, hooks: &Hooks) -> Duration {
+        hooks.timeout.min(self.time_left().max(Duration::from_secs(DEFAULT_TIMEOUT_SECONDS)))
+    }
+
+    fn time_left(&self) -> Duration {
+        let total = self.limits.map_or(MAX_TOTAL_TIME, |limits| Duration::from_secs(limits.hook_seconds));
+        total.saturating_sub(self.elapsed)
+    }
+}
+
+fn out_of_time() -> String {
+    format!("the hooks of a namespace may take only {} s in total", MAX_TOTAL_TIME.as_secs())
 }
 
 #[cfg(test)]
@@ -76,6 +144,45 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn pod(uid: &str, annotations: serde_json::Value) -> Pod {
+        let spec = json!({"containers": [{"name": "c"}, {"name": "d"}]});
+        serde_json::from_value(json!({"metadata": {"uid": uid, "annotations": annotations}, "spec": spec}))
+            .expect("a pod")
+    }
+
+    fn admitting(pod: &Pod, hook_seconds: u64) -> Limits {
+        Limits { admitted_hooks: Hooks::of(pod).expect("valid").commands(pod), hook_seconds, ..Limits::default() }
+    }
+
+    #[test]
+    fn only_admitted_hooks_run() {
+        let limits = admitting(&pod("u", json!({PRE_HOOK: r#"["a"]"#})), 1);
+        for (uid, annotations, expected) in [
+            ("u", json!({PRE_HOOK: r#"["a"]"#}), true),
+            ("other", json!({}), true),
+            ("other", json!({PRE_HOOK: r#"["a"]"#}), false),
+            ("u", json!({PRE_HOOK: r#"["b"]"#}), false),
+            ("u", json!({PRE_HOOK: r#"["a"]"#, POST_HOOK: r#"["b"]"#}), false),
+            ("u", json!({PRE_HOOK: r#"["a"]"#, CONTAINER: "d"}), false),
+        ] {
+            let hooks = HookRunner::new(Some(&limits)).hooks_of(&pod(uid, annotations.clone()));
+            assert_eq!(hooks.is_ok(), expected, "{uid} {annotations}");
+        }
+    }
+
+    #[test]
+    fn hooks_share_one_time_limit() {
+        let slow = pod("u", json!({PRE_HOOK: r#"["a"]"#, TIMEOUT: "3600"}));
+        let limits = admitting(&slow, 1000);
+        let hooks = Hooks::of(&slow).expect("valid");
+        for (elapsed, may_start, timeout) in [(0, true, 1000), (900, true, 100), (1000, false, 20)] {
+            let runner = HookRunner { limits: Some(&limits), elapsed: Duration::from_secs(elapsed) };
+            assert_eq!(runner.hooks_of(&slow).is_ok(), may_start, "{elapsed}");
+            assert_eq!(runner.timeout(&hooks).as_secs(), timeout);
+            assert!(runner.hooks_of(&pod("frozen", json!({}))).is_ok());
+        }
+    }
 
     #[test]
     fn invalid_annotations_are_named() {

@@ -6,14 +6,16 @@ use std::{
     io::{self, BufRead, BufReader, BufWriter, Write},
     os::unix::fs::{FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
+    slice,
+    time::Duration,
 };
 
 use nix::libc::{ELOOP, ENOENT, ENOTDIR, EXDEV};
 
 use super::{
-    Error,
+    Error, extents,
     file_copy::{self, Version},
-    protocol::{Entry, Frame, Kind},
+    protocol::{Entry, Frame, Kind, Limits, MAX_EXTENTS},
     staging::Staging,
     tree::Inode,
 };
@@ -22,6 +24,18 @@ use crate::eviction;
 /// Bounds the agent's memory, which holds about 100 bytes for each file, and some paths.
 const MAX_MEMORY_BYTES: usize = 512 << 20;
 const BYTES_PER_FILE: usize = 100;
+/// Ends a pass over a tree that grows as fast as it is listed.
+const MAX_ENTRIES: u64 = 10_000_000;
+/// Bounds the paths, link targets and extended attributes of a volume, which can be far larger than they are on disk.
+const MAX_LIST_BYTES: usize = 4_000_000_000;
+/// How often the list is checked against the free space.
+const SPACE_CHECK_BYTES: usize = 1 << 20;
+/// A volume may have this many times its disk's size in data. Compression explains that much, but not shared extents.
+const MAX_DISK_MULTIPLE: u64 = 2;
+/// For all files of a volume. The kernel breaks one lease after 45 seconds.
+const MAX_LEASE_WAIT: Duration = Duration::from_secs(60);
+/// The unit of `st_blocks`.
+const STAT_BLOCK_BYTES: u64 = 512;
 /// Holds the entries of the latest pass, as frames.
 const ENTRIES_FILE: &str = "entries";
 
@@ -43,7 +57,17 @@ pub struct Mirror {
     /// The staged files that equal their source for as long as it has this version.
     versions: HashMap<FileId, Version>,
     /// The regular files in `ENTRIES_FILE`, in its order.
-    files: Vec<FileId>,
+    files: Vec<StagedFile>,
+    /// False for a client of an earlier release.
+    skips_holes: bool,
+    max_data_bytes: u64,
+    lease_wait_left: Duration,
+}
+
+struct StagedFile {
+    id: FileId,
+    /// Whether holes are looked for. The copy has them also where the source has zeros.
+    is_sparse: bool,
 }
 
 /// The state of one pass.
@@ -56,17 +80,33 @@ struct Walk<'a> {
     links: HashMap<FileId, PathBuf>,
     /// An estimate for `pending` and `links`.
     memory_bytes: usize,
+    entries: u64,
+    /// An estimate of what has to be sent.
+    data_bytes: u64,
 }
 
 impl Mirror {
-    pub fn new(handle: &str, dir: &Path, eviction: &eviction::Config) -> Result<Mirror, Error> {
+    /// A client of an earlier release sends no `limits`.
+    pub fn new(
+        handle: &str,
+        dir: &Path,
+        eviction: &eviction::Config,
+        limits: Option<&Limits>,
+    ) -> Result<Mirror, Error> {
+        let staging = Staging::beside(dir, eviction).map_err(Error::io("stage a copy of", dir))?;
+        // A file system may not know its size.
+        let disk_bytes = staging.disk_bytes().ok().filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
+        let capacity_bytes = limits.map_or(0, |limits| limits.capacity_bytes);
         Ok(Mirror {
             handle: handle.into(),
             root: Inode::root(dir).map_err(Error::io("open", dir))?,
-            staging: Staging::beside(dir, eviction).map_err(Error::io("stage a copy of", dir))?,
+            staging,
             tracks_mapped_writes: file_copy::tracks_mapped_writes(dir),
             versions: HashMap::new(),
             files: Vec::new(),
+            skips_holes: limits.is_some(),
+            max_data_bytes: disk_bytes.saturating_mul(MAX_DISK_MULTIPLE).max(capacity_bytes),
+            lease_wait_left: MAX_LEASE_WAIT,
         })
     }
 
@@ -76,13 +116,25 @@ impl Mirror {
         // Before it truncates a file, ext4 may wait for the disk.
         let _ = fs::remove_file(&list);
         let mut entries = BufWriter::new(File::create(&list).map_err(Error::io("create", &list))?);
-        let mut walk = Walk { pass, check, pending: vec![PathBuf::new()], links: HashMap::new(), memory_bytes: 0 };
+        let mut walk = Walk {
+            pass,
+            check,
+            pending: vec![PathBuf::new()],
+            links: HashMap::new(),
+            memory_bytes: 0,
+            entries: 0,
+            data_bytes: 0,
+        };
+        let mut list_bytes = 0;
         self.files.clear();
         while let Some(path) = walk.pending.pop() {
             walk.memory_bytes = walk.memory_bytes.saturating_sub(memory_of(&path));
             let entry = self.visit(&path, &mut walk).map_err(Error::io("copy", self.handle.join(&path)))?;
             if let Some(entry) = entry.filter(|_| pass == Pass::Final) {
-                entries.write_all(&Frame::Entry(entry).encode()).map_err(Error::io("write", &list))?;
+                let frame = Frame::Entry(entry).encode();
+                self.check_list(list_bytes, frame.len()).map_err(Error::io("list", &self.handle))?;
+                entries.write_all(&frame).map_err(Error::io("write", &list))?;
+                list_bytes += frame.len();
             }
         }
         entries.flush().map_err(Error::io("write", &list))
@@ -94,12 +146,39 @@ impl Mirror {
         let mut files = self.files.iter();
         while !entries.fill_buf()?.is_empty() {
             let Frame::Entry(entry) = Frame::read(&mut entries)? else { return Err(io::ErrorKind::InvalidData.into()) };
-            match matches!(entry.kind, Kind::File(_)).then(|| files.next()).flatten() {
-                Some(id) => entry.write(&mut File::open(self.staged_path(*id))?, out)?,
-                None => entry.write(&mut io::empty(), out)?,
+            match entry.kind {
+                Kind::File(size) => {
+                    self.send_file(entry, size, files.next().ok_or(io::ErrorKind::InvalidData)?, out)?
+                }
+                _ => entry.write(&mut io::empty(), out)?,
             }
         }
         Ok(())
+    }
+
+    fn send_file(&self, mut entry: Entry, size: u64, staged: &StagedFile, out: &mut dyn Write) -> io::Result<()> {
+        let file = File::open(self.staged_path(staged.id))?;
+        let whole = 0..size;
+        if !staged.is_sparse {
+            return entry.write(&mut extents::Reader::new(file, slice::from_ref(&whole)), out);
+        }
+        let found = extents::find(&file, size, MAX_EXTENTS).inspect_err(|error| {
+            // Between two entries, the client can still be told why the stream ends.
+            let _ = out.write_all(&Frame::Error(format!("cannot copy {:?}: {error}", entry.path)).encode());
+        })?;
+        let mut content = extents::Reader::new(file, &found);
+        if found.first() != Some(&whole) {
+            entry.kind = Kind::SparseFile { size, extents: found };
+        }
+        entry.write(&mut content, out)
+    }
+
+    fn check_list(&self, list_bytes: usize, added_bytes: usize) -> io::Result<()> {
+        if list_bytes + added_bytes > MAX_LIST_BYTES {
+            return Err(io::Error::other("the paths, links and extended attributes of the volume are too large"));
+        }
+        let is_due = list_bytes % SPACE_CHECK_BYTES + added_bytes >= SPACE_CHECK_BYTES;
+        if is_due { self.staging.check_space() } else { Ok(()) }
     }
 
     /// Returns `None` for a socket, a mount point, or a file that is gone.
@@ -119,6 +198,7 @@ impl Mirror {
             kind if kind.is_block_device() => Kind::BlockDevice(meta.rdev()),
             _ => return Ok(None),
         };
+        let xattrs = if matches!(kind, Kind::HardLink(_)) { Vec::new() } else { inode.xattrs()? };
         Ok(Some(Entry {
             path: full_path.into(),
             kind,
@@ -126,7 +206,7 @@ impl Mirror {
             uid: meta.uid(),
             gid: meta.gid(),
             mtime: (meta.mtime(), meta.mtime_nsec()),
-            xattrs: inode.xattrs()?,
+            xattrs,
         }))
     }
 
@@ -135,7 +215,8 @@ impl Mirror {
         for entry in fs::read_dir(dir.path())? {
             let child = path.join(entry?.file_name());
             walk.memory_bytes += memory_of(&child);
-            if walk.memory_bytes + self.files.len() * BYTES_PER_FILE > MAX_MEMORY_BYTES {
+            walk.entries += 1;
+            if walk.memory_bytes + self.files.len() * BYTES_PER_FILE > MAX_MEMORY_BYTES || walk.entries > MAX_ENTRIES {
                 return Err(io::Error::other("the volume has too many files"));
             }
             walk.pending.push(child);
@@ -153,10 +234,13 @@ impl Mirror {
             walk.memory_bytes += memory_of(path);
             walk.links.insert(id, path.to_owned());
         }
-        self.files.push(id);
+        let allocated_bytes = meta.blocks().saturating_mul(STAT_BLOCK_BYTES);
+        let is_sparse = self.skips_holes && allocated_bytes < version.size;
+        self.count_data(if is_sparse { allocated_bytes } else { version.size }, walk)?;
+        self.files.push(StagedFile { id, is_sparse });
         if self.versions.get(&id) != Some(&version) {
             self.versions.remove(&id);
-            let source = File::open(inode.path())?;
+            let source = file_copy::open(&inode.path(), &mut self.lease_wait_left, walk.check)?;
             let now = jiff::Timestamp::now().as_nanosecond();
             if walk.pass == Pass::Live && self.tracks_mapped_writes && version.is_settled(now) {
                 file_copy::write_back(&source)?;
@@ -168,6 +252,15 @@ impl Mirror {
             file_copy::update(&source, &copy, version.size, &check)?;
         }
         Ok(Kind::File(version.size))
+    }
+
+    fn count_data(&self, bytes: u64, walk: &mut Walk<'_>) -> io::Result<()> {
+        walk.data_bytes = walk.data_bytes.saturating_add(bytes);
+        if walk.data_bytes <= self.max_data_bytes {
+            return Ok(());
+        }
+        let hint = if self.skips_holes { "" } else { ": a later release of `minik8s backup` skips holes" };
+        Err(io::Error::other(format!("the volume's files are far larger than its disk{hint}")))
     }
 
     fn staged_path(&self, (device, inode): FileId) -> PathBuf {

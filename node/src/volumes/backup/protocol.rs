@@ -6,6 +6,7 @@
 use std::{
     ffi::OsString,
     io::{self, Read, Write},
+    ops::Range,
     path::{Component, Path},
 };
 
@@ -13,7 +14,13 @@ use serde::{Deserialize, Serialize};
 
 /// The path in the kubelet API.
 pub const PATH: &str = "/volumes/transfer";
-/// Holds a path and a megabyte of extended attributes.
+/// Version 1 adds [`Request::CaptureWithLimits`] and [`Kind::SparseFile`].
+pub const VERSION: u32 = 1;
+/// With more, the entry of a sparse file would not fit in a frame.
+pub const MAX_EXTENTS: usize = 1 << 16;
+/// `PATH_MAX`, after a volume's handle.
+const MAX_PATH_BYTES: usize = 4096 + 256;
+/// Holds a path, extents, and a megabyte of extended attributes.
 const MAX_FRAME_BYTES: usize = 8 << 20;
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +40,8 @@ pub enum Request {
     Status { handle: String },
     /// Asks for the files of volumes, as of one instant. Paths begin with the handle. Missing volumes are omitted.
     Capture(Vec<Volume>),
+    /// Like `Capture`, and the response may have sparse files.
+    CaptureWithLimits { volumes: Vec<Volume>, limits: Limits },
     /// The volume's entries follow, with paths relative to its root.
     Restore(Restore),
 }
@@ -43,6 +52,23 @@ pub struct Volume {
     pub namespace: String,
     /// Empty if the volume is not bound.
     pub claim: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limits {
+    /// The largest capacity among the volumes. That much data is never out of proportion.
+    pub capacity_bytes: u64,
+    /// For all hooks together.
+    pub hook_seconds: u64,
+    /// The hooks that have passed admission. No other runs.
+    pub admitted_hooks: Vec<HookCommand>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HookCommand {
+    pub pod_uid: String,
+    pub container: String,
+    pub command: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,8 +83,12 @@ pub struct Restore {
 pub struct Summary {
     /// For [`Request::Status`].
     pub exists: bool,
+    /// For [`Request::Status`]: the node's [`VERSION`].
+    pub version: u32,
     /// For [`Request::Capture`], if it froze pods.
     pub frozen_millis: Option<u64>,
+    /// For [`Request::Capture`]: how long hooks ran.
+    pub hook_millis: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +108,11 @@ pub enum Kind {
     Directory,
     /// With its size.
     File(u64),
+    /// Its content is the data of its extents, which ascend. The rest of it is holes.
+    SparseFile {
+        size: u64,
+        extents: Vec<Range<u64>>,
+    },
     Symlink(OsString),
     /// With the path of an earlier file.
     HardLink(OsString),
@@ -109,8 +144,13 @@ impl Frame {
 }
 
 impl Entry {
+    /// Returns the length of its content.
     pub fn size(&self) -> u64 {
-        if let Kind::File(size) = self.kind { size } else { 0 }
+        match &self.kind {
+            Kind::File(size) => *size,
+            Kind::SparseFile { extents, .. } => extents.iter().map(|extent| extent.end - extent.start).sum(),
+            _ => 0,
+        }
     }
 
     pub fn write(self, content: &mut dyn Read, out: &mut dyn Write) -> io::Result<()> {
@@ -119,9 +159,20 @@ impl Entry {
         if io::copy(&mut content.take(size), out)? == size { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
-    fn has_relative_paths(&self) -> bool {
-        let is_relative = |path: &OsString| Path::new(path).components().all(|it| matches!(it, Component::Normal(_)));
-        is_relative(&self.path) && !matches!(&self.kind, Kind::HardLink(target) if !is_relative(target))
+    fn validate(&self) -> io::Result<()> {
+        validate_path(self.path.as_ref())?;
+        let is_valid = match &self.kind {
+            Kind::HardLink(target) => return validate_path(target.as_ref()),
+            Kind::File(size) => i64::try_from(*size).is_ok(),
+            Kind::SparseFile { size, extents } => {
+                i64::try_from(*size).is_ok()
+                    && extents.len() <= MAX_EXTENTS
+                    && extents.iter().all(|extent| extent.start < extent.end && extent.end <= *size)
+                    && extents.windows(2).all(|pair| pair[0].end <= pair[1].start)
+            }
+            _ => true,
+        };
+        if is_valid { Ok(()) } else { Err(io::Error::other(format!("{:?} has an invalid size or extent", self.path))) }
     }
 }
 
@@ -130,14 +181,24 @@ pub fn read_entries(input: &mut dyn Read, visit: &mut Visitor<'_>) -> io::Result
     loop {
         match Frame::read(input)? {
             Frame::Heartbeat => {}
-            Frame::Entry(entry) if entry.has_relative_paths() => {
+            Frame::Entry(entry) => {
+                entry.validate()?;
                 let mut content = Read::take(&mut *input, entry.size());
                 visit(entry, &mut content)?;
             }
-            Frame::Entry(entry) => return Err(io::Error::other(format!("{:?} leads out of the volume", entry.path))),
             Frame::Request(_) => return Err(io::Error::other("unexpected request")),
             Frame::Error(message) => return Err(io::Error::other(message)),
             Frame::End(summary) => return Ok(summary),
         }
     }
+}
+
+fn validate_path(path: &Path) -> io::Result<()> {
+    if path.as_os_str().len() > MAX_PATH_BYTES {
+        return Err(io::Error::other(format!("a path is longer than {MAX_PATH_BYTES} bytes")));
+    }
+    if !path.components().all(|it| matches!(it, Component::Normal(_))) {
+        return Err(io::Error::other(format!("{path:?} leads out of the volume")));
+    }
+    Ok(())
 }

@@ -7,7 +7,7 @@ use std::{
 use super::{
     file_copy::Version,
     mirror::{Mirror, Pass},
-    protocol::{Entry, Frame, Kind, Restore, Summary, Volume, read_entries},
+    protocol::{Entry, Frame, Kind, Limits, Restore, Summary, Volume, read_entries},
     unpack::Unpacker,
 };
 use crate::{
@@ -33,6 +33,10 @@ fn sh(dir: &Path, script: &str) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
+fn stage(volume: &Path) -> Mirror {
+    Mirror::new("v", volume, &keeping_free(0), Some(&Limits::default())).expect("staged")
+}
+
 fn finish(mut mirror: Mirror) -> Vec<u8> {
     let mut stream = Vec::new();
     mirror.update(Pass::Final, &|| Ok(())).expect("copied");
@@ -55,13 +59,56 @@ fn restored_volume_equals_the_source_at_the_final_pass() {
     const LIST: &str = r"find . -printf '%p %y %m %U:%G %n %T@ %l\n' | sort; find . -type f -exec cksum {} + | sort";
     let (storage, volume) = storage();
     sh(&volume, "mkdir a b; echo 1 >a/f; echo 2 >gone; yes | head -c 600000 >big; echo 3 >a.same; ln -s .. out");
-    let mut mirror = Mirror::new("v", &volume, &keeping_free(0)).expect("staged");
+    let mut mirror = stage(&volume);
     mirror.update(Pass::Live, &|| Ok(())).expect("copied");
     sh(&volume, "rm gone; mv a c; ln c/f b/link; chown 7:8 c/f b; chmod 4750 c/f; echo 4 >a.same; mkfifo fifo");
     sh(&volume, r"truncate -s 10 big; truncate -s 700000 big; touch $(printf '\377')");
     restore(storage.path(), &finish(mirror), false).expect("restored");
     assert_eq!(sh(&storage.path().join("restored/v"), LIST), sh(&volume, LIST));
     assert_eq!(sh(storage.path(), "ls -A"), "restored\nv\n");
+}
+
+#[test]
+fn holes_are_neither_sent_nor_restored() {
+    const READ: &str =
+        "stat -c %s empty f; head -c 99999 f | cksum; tail -c +$((1 << 30)) f | head -c 9 | cksum; tail -c 9 f";
+    let (storage, volume) = storage();
+    sh(&volume, "echo first >f; truncate -s 1G f; echo second >>f; truncate -s 4000G f empty; echo last >>f");
+    let stream = finish(stage(&volume));
+    assert!(stream.len() < 1 << 20, "{}", stream.len());
+    restore(storage.path(), &stream, false).expect("restored");
+    let restored = storage.path().join("restored/v");
+    assert_eq!(sh(&restored, READ), sh(&volume, READ));
+    sh(&restored, "test $(du -sk . | cut -f1) -lt 1024");
+}
+
+#[test]
+fn earlier_client_gets_zeros_for_holes_unless_they_dwarf_the_disk() {
+    let (_storage, volume) = storage();
+    let stage = || Mirror::new("v", &volume, &keeping_free(0), None).expect("staged");
+    sh(&volume, "truncate -s 1M f");
+    assert!(finish(stage()).len() > 1 << 20);
+    sh(&volume, "truncate -s 4000G $(seq 200)");
+    let error = stage().update(Pass::Live, &|| Ok(())).expect_err("too large");
+    assert!(error.to_string().contains("far larger than its disk"), "{error}");
+}
+
+#[test]
+fn leased_file_does_not_block_the_copy() {
+    use std::os::fd::AsRawFd;
+
+    use nix::libc;
+    let (_storage, volume) = storage();
+    let file = fs::File::create(volume.join("f")).expect("created");
+    // SAFETY: the descriptor is open, and ignoring a signal runs no code.
+    let leased = unsafe {
+        libc::signal(libc::SIGIO, libc::SIG_IGN);
+        libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK)
+    };
+    assert_eq!(leased, 0);
+    let mut wait_left = std::time::Duration::from_millis(20);
+    let error = super::file_copy::open(&volume.join("f"), &mut wait_left, &|| Ok(())).expect_err("leased");
+    assert!(error.to_string().contains("lease"), "{error}");
 }
 
 #[test]
@@ -79,7 +126,7 @@ fn write_to_a_dirty_mapped_page_is_captured() {
     let version = Version::of(&file.metadata().expect("found"));
     let is_settled = || Ok(version.is_settled(jiff::Timestamp::now().as_nanosecond()).then_some(()));
     e2e::wait::wait("settled file", e2e::wait::seconds(30), is_settled).expect("settled");
-    let mut mirror = Mirror::new("v", &volume, &keeping_free(0)).expect("staged");
+    let mut mirror = stage(&volume);
     mirror.update(Pass::Live, &|| Ok(())).expect("copied");
     write(b'2');
     restore(storage.path(), &finish(mirror), false).expect("restored");
@@ -100,7 +147,7 @@ fn recent_change_times_are_not_trusted() {
 fn copy_stops_before_the_eviction_threshold() {
     let (_storage, volume) = storage();
     sh(&volume, "echo 1 >f");
-    let mut mirror = Mirror::new("v", &volume, &keeping_free(u64::MAX)).expect("staged");
+    let mut mirror = Mirror::new("v", &volume, &keeping_free(u64::MAX), None).expect("staged");
     let error = mirror.update(Pass::Live, &|| Ok(())).expect_err("full");
     assert!(error.to_string().contains("not enough disk space"), "{error}");
 }
@@ -109,7 +156,7 @@ fn copy_stops_before_the_eviction_threshold() {
 fn existing_data_is_replaced_only_on_request_and_by_a_complete_stream() {
     let (storage, volume) = storage();
     sh(storage.path(), "mkdir restored; touch restored/old");
-    let stream = finish(Mirror::new("v", &volume, &keeping_free(0)).expect("staged"));
+    let stream = finish(stage(&volume));
     for (cut, overwrite, expected) in [(0, false, "old\n"), (1, true, "old\n"), (0, true, "v\n")] {
         assert_eq!(restore(storage.path(), &stream[..stream.len() - cut], overwrite).is_ok(), expected == "v\n");
         assert_eq!(sh(storage.path(), "ls restored"), expected);

@@ -3,6 +3,7 @@
 use std::{
     fs::{self, File, Permissions},
     io::{self, Read},
+    ops::Range,
     os::unix::fs::{FileExt, PermissionsExt, lchown, symlink},
     path::{Path, PathBuf},
 };
@@ -91,7 +92,8 @@ impl Unpacker {
                 let (_target_parent, target) = self.resolve(target.as_ref())?;
                 return fs::hard_link(target, path);
             }
-            Kind::File(size) => self.write_sparse(&File::create_new(&path)?, content, *size)?,
+            Kind::File(size) => self.write_file(&path, *size, std::slice::from_ref(&(0..*size)), content)?,
+            Kind::SparseFile { size, extents } => self.write_file(&path, *size, extents, content)?,
             Kind::Symlink(target) => symlink(target, &path)?,
             Kind::Fifo => mknod(&path, SFlag::S_IFIFO, Mode::empty(), 0)?,
             Kind::CharDevice(device) => mknod(&path, SFlag::S_IFCHR, Mode::empty(), *device)?,
@@ -119,14 +121,17 @@ impl Unpacker {
         Ok(())
     }
 
-    fn write_sparse(&self, file: &File, content: &mut dyn Read, size: u64) -> io::Result<()> {
+    fn write_file(&self, path: &Path, size: u64, extents: &[Range<u64>], content: &mut dyn Read) -> io::Result<()> {
+        let file = File::create_new(path)?;
         let [mut buffer, zeros] = [(); 2].map(|()| vec![0_u8; size.min(BLOCK_BYTES) as usize]);
-        for offset in (0..size).step_by(BLOCK_BYTES as usize) {
-            let block = &mut buffer[..(size - offset).min(BLOCK_BYTES) as usize];
-            content.read_exact(block)?;
-            if !zeros.starts_with(block) {
-                self.staging.check_space()?;
-                file.write_all_at(block, offset)?;
+        for extent in extents {
+            for offset in extent.clone().step_by(BLOCK_BYTES as usize) {
+                let block = &mut buffer[..(extent.end - offset).min(BLOCK_BYTES) as usize];
+                content.read_exact(block)?;
+                if !zeros.starts_with(block) {
+                    self.staging.check_space()?;
+                    file.write_all_at(block, offset)?;
+                }
             }
         }
         file.set_len(size)

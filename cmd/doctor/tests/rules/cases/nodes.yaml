@@ -113,6 +113,19 @@
           schedule.minik8s.io/failures: "1"
           schedule.minik8s.io/error: no space left
   findings: [Warning backup-schedule .. backup failed .. no space left]
+- name: an incomplete backup
+  objects:
+  - ConfigMap:
+      metadata:
+        namespace: kube-system
+        name: minik8s-backup
+        annotations:
+          schedule.minik8s.io/interval-seconds: "3600"
+          schedule.minik8s.io/last-success-time: 4000s ago
+          schedule.minik8s.io/failures: "1"
+          schedule.minik8s.io/missing-volumes: "2"
+          schedule.minik8s.io/error: claim shop/data
+  findings: [Warning backup-schedule .. lacks 2 of the volumes .. claim shop/data]
 - name: no snapshot has ever reached S3
   objects:
   - ConfigMap:

@@ -7,7 +7,7 @@ use api::{json::str_field, meta};
 use backup::Reader;
 use serde_json::{Value, json};
 
-use super::{report, volumes::Restorer};
+use super::{report, report_with_advice, source::NoData, volumes::Restorer};
 use crate::{
     cli::output,
     commands::backup::manifest::{CLAIM, OBJECTS_FILE, SavedVolume, is_ephemeral, reference},
@@ -48,8 +48,13 @@ pub async fn restore(restorer: &Restorer, scope: &Scope) -> Result<()> {
     if get_unless_deleting(&restorer.cluster, namespace).await?.is_none() {
         restorer.cluster.create(&cleaned(namespace)).await?;
     }
+    let mut without_data = Vec::new();
     for (claim, saved) in claims {
-        restore_claim(restorer, scope, claim, saved).await.with_context(|| format!("cannot restore {saved}"))?;
+        match restore_claim(restorer, scope, claim, saved).await.with_context(|| format!("cannot restore {saved}")) {
+            // The claim names a volume without a directory, so its pods wait, and the others can start.
+            Err(error) if error.is::<NoData>() => without_data.push(error),
+            restored => restored?,
+        }
     }
     if scope.claim.is_some() {
         return Ok(());
@@ -57,7 +62,8 @@ pub async fn restore(restorer: &Restorer, scope: &Scope) -> Result<()> {
     for kind in &source.manifest.unlisted {
         eprintln!("warning: objects of {kind} are not restored, since the backup could not list them");
     }
-    create_missing(&restorer.cluster, objects).await
+    let created = create_missing(&restorer.cluster, objects).await;
+    created.and(report_with_advice(&without_data, "volumes", "see `minik8s backup ls` for a later backup"))
 }
 
 fn read_objects(reader: &Reader, namespace: &str) -> Result<Vec<Value>> {
@@ -101,6 +107,10 @@ async fn restore_claim(restorer: &Restorer, scope: &Scope, saved_claim: &Value, 
             "{name} already has a volume: replace its data with --overwrite, or restore a copy with --to-claim NAME"
         );
         println!("{target}: not restored, since it has a volume; --overwrite replaces its data");
+    }
+    // The volume exists, and would otherwise pass for overwritten.
+    if scope.overwrite && saved.missing.is_some() {
+        println!("{target}: kept its data, since no backup has any");
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use node::{
     volumes::{backup::unpack::Unpacker, local},
 };
 
-use super::{Source, print_restored};
+use super::{Source, print_restored, report_with_advice};
 use crate::{
     commands::{
         backup::{
@@ -46,16 +46,18 @@ impl Target {
         Ok(Target { storage: StorageDirs { configured_dir, ..Paths::new(&data_dir).storage() }, data_dir })
     }
 
-    /// The store comes last, so that an interrupted restore can be repeated.
+    /// The store comes last, so that an interrupted restore can be repeated. A volume that fails stops nothing else.
     pub fn restore(&self, source: &Source) -> Result<()> {
         let archive = Progress::during("reading the store", || source.reader.read(Path::new(SNAPSHOT_FILE)))?;
         let snapshot = apiserver::Snapshot::read(&archive).map_err(anyhow::Error::msg)?;
         // Of several servers, it is not known which one this machine replaces.
         let own_node = if let [node] = &source.manifest.server_nodes[..] { Some(node.as_str()) } else { None };
         let mut other_nodes = BTreeSet::new();
+        let mut errors = Vec::new();
         for volume in &source.manifest.volumes {
             if Some(volume.node()) == own_node {
-                self.restore_volume(source, volume).with_context(|| format!("cannot restore {volume}"))?;
+                let restored = self.restore_volume(source, volume);
+                errors.extend(restored.with_context(|| format!("cannot restore {volume}")).err());
             } else {
                 other_nodes.insert(volume.node());
             }
@@ -74,7 +76,8 @@ impl Target {
             println!("then join the nodes that had volumes: {}", Vec::from_iter(other_nodes).join(", "));
             println!("and run, with the same flags as now:  minik8s backup restore {} --volumes", source.id);
         }
-        Ok(())
+        let advice = format!("start the server, then run `minik8s backup restore {} --volumes`", source.id);
+        report_with_advice(&errors, "volumes", &advice)
     }
 
     fn restore_volume(&self, source: &Source, volume: &SavedVolume) -> Result<()> {
@@ -84,9 +87,10 @@ impl Target {
             println!("{volume}: kept the data in {}", dir.display());
             return Ok(());
         }
+        let reader = source.reader_of(volume)?;
         let progress = Progress::start(&format!("restoring {volume}"), volume.bytes);
         let mut unpacker = Unpacker::new(&self.storage, &request, &eviction::Config::default())?;
-        entries::load(&source.reader, volume, &progress.done, &mut |entry, content| {
+        entries::load(reader, volume, &progress.done, &mut |entry, content| {
             unpacker.add(entry, content).map_err(io::Error::other)
         })?;
         unpacker.commit(&|| Ok(()))?;

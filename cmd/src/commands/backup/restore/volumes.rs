@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use api::{
     json::{items, str_field},
     meta,
+    validation::names,
 };
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -57,11 +58,11 @@ impl Restorer {
             errors
                 .extend(self.restore_if_missing(saved).await.with_context(|| format!("cannot restore {saved}")).err());
         }
-        report(&errors, "volumes")?;
+        // A claim that cannot be restored must not keep the pods of others on a node that is gone.
         for old in self.placement.mapping.keys() {
-            self.delete_node(old).await?;
+            errors.extend(self.delete_node(old).await.err());
         }
-        Ok(())
+        report(&errors, "volumes")
     }
 
     /// Returns the PersistentVolume that a claim names. Creates it if it is missing.
@@ -74,11 +75,12 @@ impl Restorer {
             ensure!(is_own, "its volume {name} is not bound to it");
             return Ok(volume);
         }
+        check_new_name(name, saved, &self.source.manifest.volumes)?;
         let volume = volume_on(self.placement.choose(saved.node())?, &saved.persistent_volume, name, Some(claim));
         // The name also selects a directory, which may have outlived another volume.
         let target = SavedVolume { persistent_volume: volume, ..saved.clone() };
         let is_foreign =
-            name != meta::name(&saved.persistent_volume) && self.client(&target).has_volume(&target).await?;
+            name != meta::name(&saved.persistent_volume) && self.client(&target).status(&target).await?.exists;
         ensure!(!is_foreign, "it names the missing volume {name}, whose directory exists: delete the claim");
         ensure!(self.cluster.create(&target.persistent_volume).await?, "its volume {name} was created meanwhile");
         Ok(target.persistent_volume)
@@ -89,11 +91,11 @@ impl Restorer {
         ensure!(local_handle(&target.persistent_volume).is_some(), "its volume is not of the local provisioner");
         let (client, node) = (self.client(target), target.node());
         let hint = || format!("join node {node}, or replace it with --volumes --map-node {node}=NODE");
-        let exists = client.has_volume(target).await.map_err(|error| anyhow::anyhow!("{error:#}; {}", hint()))?;
-        if exists && !(overwrite && target.path.is_some()) {
+        let status = client.status(target).await.map_err(|error| anyhow::anyhow!("{error:#}; {}", hint()))?;
+        if status.exists && !(overwrite && target.path.is_some()) {
             return Ok(false);
         }
-        client.restore(&self.source.reader, target, exists).await?;
+        client.restore(self.source.reader_of(target)?, target, status).await?;
         print_restored(target);
         Ok(true)
     }
@@ -115,6 +117,11 @@ impl Restorer {
             println!("{saved}: skipped, since the cluster no longer has its volume");
             return Ok(());
         };
+        let owner = str_field(&current["spec"]["claimRef"], "namespace");
+        if !saved.claim.is_empty() && !owner.is_empty() && owner != saved.namespace {
+            println!("{saved}: skipped, since its volume now belongs to the namespace {owner}");
+            return Ok(());
+        }
         let old_uid = meta::uid(&current).to_owned();
         let moved = self.placement.mapped(node_of(&current));
         let moved = moved.map(|node| volume_on(node, &current, meta::name(&current), None));
@@ -219,6 +226,17 @@ impl Restorer {
     }
 }
 
+/// The author of a claim chooses the name of its volume, which is then created with an administrator's permissions.
+fn check_new_name(name: &str, saved: &SavedVolume, all: &[SavedVolume]) -> Result<()> {
+    if name == saved.name() {
+        return Ok(());
+    }
+    ensure!(names::dns1123_subdomain(name).is_empty(), "its spec.volumeName is not a valid name: delete the claim");
+    let is_taken = all.iter().any(|other| other.name() == name || other.id().handle == name);
+    ensure!(!is_taken, "it names the volume {name} of another claim: delete the claim");
+    Ok(())
+}
+
 fn replacement_record(old_uid: &str, volume: &Value) -> Value {
     let mut record = reference("ConfigMap", RECORD_NAMESPACE, &format!("minik8s-restore-{old_uid}"));
     record["metadata"]["labels"] = json!({RECORD_LABEL: "true"});
@@ -241,6 +259,15 @@ fn ignore_not_found(result: Result<()>) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn claim_cannot_take_the_name_of_another_saved_volume() {
+        let all = ["own", "other"]
+            .map(|name| SavedVolume { persistent_volume: reference(VOLUME, "", name), ..SavedVolume::default() });
+        for (name, expected) in [("own", true), ("pvc-restored-1", true), ("other", false), ("../nodes/a", false)] {
+            assert_eq!(check_new_name(name, &all[0], &all).is_ok(), expected, "{name}");
+        }
+    }
 
     #[test]
     fn record_yields_only_a_local_volume() {

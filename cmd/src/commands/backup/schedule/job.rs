@@ -39,6 +39,7 @@ pub struct LocalServer {
 
 pub struct Saved {
     pub message: String,
+    pub missing_volumes: usize,
     pub retention: Result<()>,
 }
 
@@ -63,9 +64,16 @@ async fn back_up(args: RepositoryArgs, server: &LocalServer, keep: usize, has_su
     let create::Created { backup, left_out, late } =
         create::create(&admin_client::open(&server.kubeconfig)?, repository.clone(), true).await?;
     let (total, added) = (size(backup.bytes), size(backup.added_bytes));
-    let message = format!("Saved backup {} of {total}, which added {added} to the repository", backup.short_id());
-    let message = [message, volume_note("Left out", &left_out), volume_note("Newer than the snapshot", &late)].concat();
-    Ok(Saved { message, retention: on_thread(move || Ok(repository.retain(&backup, keep)?)).await })
+    let kind = if backup.incomplete { "incomplete backup" } else { "backup" };
+    let missing = Vec::from_iter(backup.missing_volumes().iter().map(ToString::to_string));
+    let message = [
+        format!("Saved {kind} {} of {total}, which added {added} to the repository", backup.short_id()),
+        volume_note("Missing", &missing),
+        volume_note("Left out", &left_out),
+        volume_note("Newer than the snapshot", &late),
+    ];
+    let retention = on_thread(move || Ok(repository.retain(&backup, keep)?)).await;
+    Ok(Saved { message: message.concat(), missing_volumes: missing.len(), retention })
 }
 
 /// A directory that has lost its repository is probably an empty mount point, on the disk that is to be backed up.
@@ -94,7 +102,11 @@ async fn upload_snapshot(destination: Destination, server: &LocalServer, keep: u
     let snapshot = server.snapshots.take().await.map_err(anyhow::Error::msg)?;
     on_thread(move || {
         let file = destination.upload(&cluster, snapshot)?;
-        Ok(Saved { message: format!("Saved {}", file.url()), retention: file.retain(&cluster, keep) })
+        Ok(Saved {
+            message: format!("Saved {}", file.url()),
+            missing_volumes: 0,
+            retention: file.retain(&cluster, keep),
+        })
     })
     .await
 }

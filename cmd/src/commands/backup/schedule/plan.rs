@@ -7,6 +7,8 @@ const HOLD_SECONDS: i64 = 60;
 /// Doubles with each failure, because every attempt freezes pods.
 const FIRST_RETRY_SECONDS: i64 = 60;
 const MAX_RETRY_DOUBLINGS: i64 = 6;
+/// Enough for a node to restart. A lasting failure must not freeze all pods, and expire a backup, every hour.
+const MAX_INCOMPLETE_RETRIES: i64 = 3;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
@@ -23,6 +25,8 @@ pub fn next_step(status: &BackupStatus, interval: i64, now: i64) -> Step {
     }
     let is_due = if status.failures == 0 {
         has_passed(status.last_success, interval)
+    } else if status.is_incomplete() && status.failures > MAX_INCOMPLETE_RETRIES {
+        has_passed(status.last_incomplete, interval)
     } else {
         let delay = FIRST_RETRY_SECONDS << (status.failures - 1).min(MAX_RETRY_DOUBLINGS);
         has_passed(status.last_failure, delay.min(interval))
@@ -32,11 +36,15 @@ pub fn next_step(status: &BackupStatus, interval: i64, now: i64) -> Step {
 
 /// `error` says why expired backups were not deleted, or is empty.
 pub fn succeeded(status: BackupStatus, started: i64, error: String) -> BackupStatus {
-    BackupStatus { last_success: started, failures: 0, error, ..released(status) }
+    BackupStatus { last_success: started, failures: 0, missing_volumes: 0, error, ..released(status) }
 }
 
 pub fn failed(status: BackupStatus, now: i64, error: String) -> BackupStatus {
-    BackupStatus { last_failure: now, failures: status.failures + 1, error, ..released(status) }
+    BackupStatus { last_failure: now, failures: status.failures + 1, missing_volumes: 0, error, ..released(status) }
+}
+
+pub fn incomplete(status: BackupStatus, started: i64, now: i64, missing_volumes: i64, error: String) -> BackupStatus {
+    BackupStatus { last_incomplete: started, missing_volumes, ..failed(status, now, error) }
 }
 
 fn released(status: BackupStatus) -> BackupStatus {
@@ -57,6 +65,7 @@ mod tests {
         let running = BackupStatus { holder: "a".into(), renewed_at: THEN, ..BackupStatus::default() };
         let done = succeeded(running.clone(), THEN, String::new());
         let failing = |count: u32| (0..count).fold(running.clone(), |status, _| failed(status, THEN, "down".into()));
+        let lacking = |count: u32| incomplete(failing(count - 1), THEN, THEN, 2, "a hook failed".into());
         for (status, elapsed, step) in [
             (BackupStatus::default(), 0, Step::Start),
             (running.clone(), 59, Step::Wait),
@@ -68,6 +77,10 @@ mod tests {
             (failing(1), 60, Step::Start),
             (failing(2), 119, Step::Wait),
             (failing(99), 3840, Step::Start),
+            (lacking(1), 60, Step::Start),
+            (lacking(4), DAY - 1, Step::Wait),
+            (lacking(4), DAY, Step::Start),
+            (failed(lacking(4), THEN, "down".into()), 3840, Step::Start),
         ] {
             let mut annotations = BTreeMap::new();
             status.write(&mut annotations);

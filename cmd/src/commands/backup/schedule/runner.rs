@@ -71,7 +71,7 @@ impl Runner {
             }
             Step::Start => {
                 let holder = format!("{:016x}", fastrand::u64(..));
-                let has_succeeded = status.last_success != 0;
+                let has_succeeded = status.last_success != 0 || status.last_incomplete != 0;
                 let claimed = BackupStatus { holder: holder.clone(), renewed_at: started, ..status };
                 let object = self.write(object, claimed).await?;
                 self.run_job(&object, &holder, started, has_succeeded).await
@@ -84,14 +84,12 @@ impl Runner {
             result = self.schedule.job.clone().run(&self.server, self.schedule.keep, has_succeeded) => result,
             () = self.renew_until_lost(holder) => return Ok(()),
         };
-        let is_saved = result.is_ok();
+        let missing_volumes = result.as_ref().ok().map(|saved| saved.missing_volumes as i64);
         let error = self.report(object, result);
-        let finish = |status| {
-            if is_saved {
-                plan::succeeded(status, started, error.clone())
-            } else {
-                plan::failed(status, now(), error.clone())
-            }
+        let finish = |status| match missing_volumes {
+            Some(0) => plan::succeeded(status, started, error.clone()),
+            Some(count) => plan::incomplete(status, started, now(), count, error.clone()),
+            None => plan::failed(status, now(), error.clone()),
         };
         for _ in 1..RECORD_ATTEMPTS {
             if self.update_held(holder, &finish).await.is_ok() {
@@ -104,17 +102,22 @@ impl Runner {
 
     /// Records the events of a run. Returns its error, or an empty string.
     fn report(&self, object: &ConfigMap, result: anyhow::Result<Saved>) -> String {
-        let (reason, error) = match result {
-            Ok(Saved { message, retention }) => {
-                self.record(object, EventNote::normal("BackupSucceeded", message));
-                let Err(error) = retention else { return String::new() };
-                ("BackupPruneFailed", error)
-            }
-            Err(error) => ("BackupFailed", error),
+        let warn = |reason, message: String| {
+            let message: String = message.chars().take(MAX_ERROR_CHARS).collect();
+            self.warn(object, reason, &message);
+            message
         };
-        let message: String = one_line(&error).chars().take(MAX_ERROR_CHARS).collect();
-        self.warn(object, reason, &message);
-        message
+        let Saved { message, missing_volumes, retention } = match result {
+            Ok(saved) => saved,
+            Err(error) => return warn("BackupFailed", one_line(&error)),
+        };
+        let mut errors = Vec::from_iter(retention.err().map(|error| warn("BackupPruneFailed", one_line(&error))));
+        if missing_volumes == 0 {
+            self.record(object, EventNote::normal("BackupSucceeded", message));
+        } else {
+            errors.push(warn("BackupIncomplete", message));
+        }
+        errors.join(". ")
     }
 
     async fn renew_until_lost(&self, holder: &str) {

@@ -1,0 +1,232 @@
+//! Saves groups of volumes from their nodes.
+//!
+//! Invariant: only a failure of the repository ends a backup. Any other costs one group, and a bounded time.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::BTreeMap,
+    io::{self, Read},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Result, bail, ensure};
+use api::meta;
+use node::volumes::backup::{
+    hooks,
+    protocol::{Frame, Limits, Request, Summary},
+};
+use reqwest::{Method, StatusCode};
+use serde_json::Value;
+
+use super::{
+    entries,
+    grouping::was_created,
+    holes::{EXTRA_ZERO_BYTES, MAX_TRANSFERRED_ZERO_BYTES, ZeroLimited},
+    hook_admission,
+    manifest::{SavedVolume, VOLUMES_DIR, is_reclaimed},
+    node_client::NodeClient,
+    shared_writer::SharedWriter,
+};
+use crate::{
+    cli::output::escape,
+    util::{
+        admin_client::{AdminClient, status_of},
+        progress::{Progress, size},
+    },
+};
+
+/// A node that takes longer to fail a status request is not asked again.
+const SLOW_STATUS: Duration = Duration::from_secs(5);
+/// After this many captures that each took [`SLOW_FAILURE`] to fail, the rest of a namespace is left out.
+const MAX_SLOW_FAILURES: usize = 3;
+const SLOW_FAILURE: Duration = Duration::from_secs(60);
+/// How long a node may keep a capture waiting: enough for its hooks, and to stage a terabyte. Each MiB adds a second.
+const MAX_WAIT: Duration = Duration::from_secs(6 * 3600);
+/// Pods choose the paths in a reason.
+const MAX_REASON_CHARS: usize = 400;
+
+/// Returns all volumes, each with its data or the reason why that is missing. Prints nothing if `is_quiet`.
+pub async fn capture_all(
+    server: &AdminClient,
+    writer: &SharedWriter,
+    groups: Vec<Vec<SavedVolume>>,
+    is_quiet: bool,
+) -> Result<Vec<SavedVolume>> {
+    let mut capturer = Capturer { server, writer, is_quiet, failed_nodes: BTreeMap::new(), costs: BTreeMap::new() };
+    let mut volumes = Vec::new();
+    for (index, group) in groups.into_iter().enumerate() {
+        // Numbered, because the repository takes paths in ascending order.
+        let dir = format!("{VOLUMES_DIR}/{index:06}");
+        match capturer.capture(&group, dir.as_ref()).await {
+            Ok(saved) => volumes.extend(saved),
+            Err(error) => {
+                let reason = reason(&error);
+                // Tells a user of restic not to trust what the directory has.
+                writer.add_file(&format!("{dir}.incomplete"), format!("{reason}\n").into_bytes()).await?;
+                volumes.extend(group.into_iter().map(|volume| SavedVolume { missing: Some(reason.clone()), ..volume }));
+            }
+        }
+    }
+    Ok(volumes)
+}
+
+struct Capturer<'a> {
+    server: &'a AdminClient,
+    writer: &'a SharedWriter,
+    is_quiet: bool,
+    /// With the reason.
+    failed_nodes: BTreeMap<String, String>,
+    /// By namespace.
+    costs: BTreeMap<String, Cost>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Cost {
+    hook_time: Duration,
+    slow_failures: usize,
+}
+
+impl Capturer<'_> {
+    /// The volumes of a group are of one instant, so none is saved without the others.
+    async fn capture(&mut self, group: &[SavedVolume], dir: &Path) -> Result<Vec<SavedVolume>> {
+        let Some(first) = group.first() else { return Ok(Vec::new()) };
+        let cost = self.costs.get(&first.namespace).copied().unwrap_or_default();
+        ensure!(cost.slow_failures < MAX_SLOW_FAILURES, "other volumes of its namespace took too long to fail");
+        let mut version = 0;
+        // Freezes no pod for a capture that is going to fail.
+        for volume in group {
+            version = self.check_available(volume).await?;
+        }
+        let limits = Limits {
+            capacity_bytes: group.iter().map(SavedVolume::capacity_bytes).max().unwrap_or_default(),
+            hook_seconds: hooks::MAX_TOTAL_TIME.saturating_sub(cost.hook_time).as_secs(),
+            admitted_hooks: hook_admission::admit(self.server, group).await?,
+        };
+        let has_hooks = !limits.admitted_hooks.is_empty();
+
+        let names = Vec::from_iter(group.iter().map(ToString::to_string));
+        let subject = format!("{} on node {}", names.join(", "), first.node());
+        let started = Instant::now();
+        let transferred = self.transfer(group, dir.to_owned(), limits, version, &subject).await;
+        let elapsed = started.elapsed();
+        let cost = self.costs.entry(first.namespace.clone()).or_default();
+        match &transferred {
+            Ok((_, summary)) => cost.hook_time += Duration::from_millis(summary.hook_millis).min(elapsed),
+            Err(error) if elapsed >= MAX_WAIT => {
+                self.failed_nodes.insert(first.node().to_owned(), reason(error));
+            }
+            Err(_) => {
+                cost.hook_time += if has_hooks { elapsed } else { Duration::ZERO };
+                cost.slow_failures += usize::from(elapsed >= SLOW_FAILURE);
+            }
+        }
+        let (mut volumes, summary) = transferred?;
+
+        for volume in &mut volumes {
+            if self.is_deleted(volume).await? {
+                // Its node may have been removing the files while they were copied.
+                volume.path = None;
+                volume.bytes = 0;
+            } else if volume.path.is_none() && was_created(&volume.persistent_volume) {
+                bail!(missing_directory(volume));
+            }
+        }
+        if !self.is_quiet {
+            let frozen = summary.frozen_millis.map(|millis| format!(", frozen for {millis} ms")).unwrap_or_default();
+            println!("{subject}: {}{frozen}", size(volumes.iter().map(|volume| volume.bytes).sum()));
+        }
+        Ok(volumes)
+    }
+
+    /// Returns the protocol version of the volume's node.
+    async fn check_available(&mut self, volume: &SavedVolume) -> Result<u32> {
+        let node = volume.node();
+        if let Some(reason) = self.failed_nodes.get(node) {
+            bail!("node {node}: {reason}");
+        }
+        let started = Instant::now();
+        let status = match (NodeClient { server: self.server, node }).status(volume).await {
+            Ok(status) => status,
+            Err(error) => {
+                if started.elapsed() >= SLOW_STATUS {
+                    self.failed_nodes.insert(node.to_owned(), reason(&error));
+                }
+                return Err(error.context(format!("node {node}")));
+            }
+        };
+        if !status.exists && was_created(&volume.persistent_volume) && !self.is_deleted(volume).await? {
+            bail!(missing_directory(volume));
+        }
+        Ok(status.version)
+    }
+
+    async fn transfer(
+        &self,
+        group: &[SavedVolume],
+        dir: PathBuf,
+        limits: Limits,
+        version: u32,
+        subject: &str,
+    ) -> Result<(Vec<SavedVolume>, Summary)> {
+        let progress = (!self.is_quiet).then(|| Progress::start(&format!("backing up {subject}"), 0));
+        let done = progress.as_ref().map(|progress| Arc::clone(&progress.done)).unwrap_or_default();
+        let allowance = limits.capacity_bytes.min(MAX_TRANSFERRED_ZERO_BYTES) + EXTRA_ZERO_BYTES;
+        let ids = group.iter().map(SavedVolume::id).collect();
+        let skips_holes = version > 0;
+        let request =
+            if skips_holes { Request::CaptureWithLimits { volumes: ids, limits } } else { Request::Capture(ids) };
+        let writer = self.writer.clone();
+        let mut volumes = group.to_vec();
+        let client = NodeClient { server: self.server, node: group.first().map(SavedVolume::node).unwrap_or_default() };
+        let stored = client.call(Frame::Request(request).encode().into(), move |input| {
+            let input = &mut WaitLimited { input, time_left: MAX_WAIT };
+            let input: &mut dyn Read = if skips_holes { input } else { &mut ZeroLimited { input, allowance } };
+            let summary = writer.with(|writer| entries::store(input, writer, &dir, &mut volumes, &done));
+            Ok((volumes, summary.map_err(io::Error::other)??))
+        });
+        stored.await
+    }
+
+    async fn is_deleted(&self, volume: &SavedVolume) -> Result<bool> {
+        let path = format!("/api/v1/persistentvolumes/{}", meta::name(&volume.persistent_volume));
+        match self.server.request_json::<Value>(Method::GET, &path, "get the PersistentVolume").await {
+            Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => Ok(true),
+            current => Ok(is_reclaimed(&current?)),
+        }
+    }
+}
+
+/// Fails once reads have waited for too long. Time that the repository takes does not count.
+struct WaitLimited<'a> {
+    input: &'a mut dyn Read,
+    time_left: Duration,
+}
+
+impl Read for WaitLimited<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let started = Instant::now();
+        let count = self.input.read(buffer)?;
+        let earned = Duration::from_secs(count as u64) / (1 << 20);
+        let time_left = (self.time_left + earned).checked_sub(started.elapsed());
+        self.time_left = time_left.ok_or_else(|| io::Error::other("the node takes too long to send the files"))?;
+        Ok(count)
+    }
+}
+
+fn missing_directory(volume: &SavedVolume) -> String {
+    format!("{volume}: its directory is missing on node {}: run `minik8s backup restore --volumes`", volume.node())
+}
+
+/// Returns one short line. The cause is at the end of a message, so its middle is cut out.
+fn reason(error: &anyhow::Error) -> String {
+    let mut characters: Vec<char> = format!("{error:#}").chars().collect();
+    if characters.len() > MAX_REASON_CHARS {
+        let middle = MAX_REASON_CHARS / 2..characters.len() - MAX_REASON_CHARS / 2;
+        drop(characters.splice(middle, "...".chars()));
+    }
+    escape(&String::from_iter(characters))
+}

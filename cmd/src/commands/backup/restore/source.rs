@@ -1,0 +1,136 @@
+//! The backup that is restored, with the earlier ones that have the volumes it lacks. Everything blocks.
+
+use std::{collections::BTreeMap, path::Path, sync::Arc};
+
+use anyhow::{Context, Result, bail};
+use backup::{Backup, Listing, Reader, Repository};
+
+use crate::{
+    cli::output,
+    commands::backup::manifest::{MANIFEST_FILE, Manifest, SavedVolume},
+};
+
+pub struct Source {
+    pub id: String,
+    pub reader: Arc<Reader>,
+    pub manifest: Manifest,
+    /// By [`SavedVolume::earlier_backup`].
+    earlier: BTreeMap<String, Arc<Reader>>,
+}
+
+/// With the ID of the backup.
+#[derive(Debug, thiserror::Error)]
+#[error("neither backup {0} nor an earlier one has its data: the events of its pods say how to continue without")]
+pub struct NoData(String);
+
+impl Source {
+    /// Without an ID, opens the latest backup of `cluster`, or else of the repository's only cluster.
+    pub fn open(repository: &Repository, id: Option<&str>, cluster: Option<&str>) -> Result<Source> {
+        let listing = repository.list()?;
+        let cluster = cluster.filter(|cluster| id.is_none() && listing.backups.iter().any(|it| it.cluster == *cluster));
+        let backup = listing.find(id, cluster)?;
+        let reader = Arc::new(repository.reader(backup)?);
+        let manifest = read_manifest(&reader, backup)?;
+        println!("restoring from {}", describe(backup));
+        let mut source = Source { id: backup.short_id().to_owned(), reader, manifest, earlier: BTreeMap::new() };
+        if backup.incomplete {
+            source.add_earlier_data(&listing, backup);
+        }
+        Ok(source)
+    }
+
+    /// Returns the reader that has a volume's files. Fails if they are missing, so that no empty volume replaces them.
+    pub fn reader_of(&self, volume: &SavedVolume) -> Result<&Arc<Reader>> {
+        if volume.missing.is_some() {
+            bail!(NoData(self.id.clone()));
+        }
+        Ok(volume.earlier_backup.as_ref().and_then(|id| self.earlier.get(id)).unwrap_or(&self.reader))
+    }
+
+    fn add_earlier_data(&mut self, listing: &Listing, backup: &Backup) {
+        let complete = listing.before(backup).find(|earlier| !earlier.incomplete);
+        let complete = complete.map_or_else(|| "none".to_owned(), describe);
+        eprintln!("warning: backup {} is incomplete. The last complete one before it is {complete}", self.id);
+        for earlier in listing.before(backup) {
+            let is_wanted = |volume: &SavedVolume| volume.missing.is_some() && earlier.may_have(volume.name());
+            if !self.manifest.volumes.iter().any(is_wanted) {
+                continue;
+            }
+            let reader = self.reader.of(earlier);
+            let read = read_manifest(&reader, earlier);
+            let Ok(manifest) = read.inspect_err(|error| eprintln!("warning: {}", output::one_line(error))) else {
+                continue;
+            };
+            for volume in self.manifest.volumes.iter_mut().filter(|volume| volume.missing.is_some()) {
+                if volume.take_data_from(&manifest, earlier.short_id()) {
+                    eprintln!("warning: it lacks {volume}, whose latest data is in {}", describe(earlier));
+                }
+            }
+            self.earlier.insert(earlier.short_id().to_owned(), Arc::new(reader));
+        }
+        for volume in &self.manifest.volumes {
+            if let Some(reason) = &volume.missing {
+                eprintln!("warning: it lacks {volume}, and so do all earlier backups: {}", output::escape(reason));
+            }
+        }
+    }
+}
+
+fn read_manifest(reader: &Reader, backup: &Backup) -> Result<Manifest> {
+    let failed = || format!("cannot read {MANIFEST_FILE} of backup {}", backup.short_id());
+    serde_json::from_slice(&reader.read(Path::new(MANIFEST_FILE)).with_context(failed)?).with_context(failed)
+}
+
+fn describe(backup: &Backup) -> String {
+    format!("backup {} of {:.0}", backup.short_id(), backup.time)
+}
+
+#[cfg(test)]
+mod tests {
+    use backup::{Entry, NewBackup, Storage};
+
+    use super::*;
+    use crate::commands::backup::manifest::{VOLUME, reference};
+
+    /// Saves the volumes `a`, `b` and `c`, except the missing ones. Each is a file that holds `time`.
+    fn back_up(repository: &Repository, cluster: &str, time: u8, missing: &str) -> Backup {
+        let timestamp = jiff::Timestamp::from_second(time.into()).expect("a time");
+        let new = NewBackup { cluster: cluster.to_owned(), time: timestamp, scheduled: false };
+        let mut writer = repository.writer(new).expect("started");
+        let mut manifest = Manifest::default();
+        for name in ["a", "b", "c"] {
+            let mut volume = SavedVolume { persistent_volume: reference(VOLUME, "", name), ..SavedVolume::default() };
+            if missing.contains(name) {
+                volume.missing = Some("a hook failed".to_owned());
+            } else {
+                volume.path = Some(name.into());
+                writer.add(&Entry::file(name, 1), &mut &[time][..]).expect("added");
+            }
+            manifest.volumes.push(volume);
+        }
+        let json = serde_json::to_vec(&manifest).expect("JSON");
+        writer.add(&Entry::file(MANIFEST_FILE, json.len() as u64), &mut &json[..]).expect("added");
+        writer.commit(&manifest.summary()).expect("committed")
+    }
+
+    #[test]
+    fn missing_volume_comes_from_the_newest_earlier_backup_or_fails() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let storage = Storage::directory(dir.path().into());
+        let repository = Repository::open_or_init(&storage, "passphrase").expect("created");
+        back_up(&repository, "own", 1, "c");
+        back_up(&repository, "own", 2, "c");
+        back_up(&repository, "other", 3, "");
+        let chosen = back_up(&repository, "own", 4, "bc");
+        back_up(&repository, "own", 5, "a");
+        for (id, expected) in [(Some(chosen.short_id()), [Some(4), Some(2), None]), (None, [Some(4), Some(5), Some(5)])]
+        {
+            let source = Source::open(&repository, id, Some("own")).expect("opened");
+            let time = |volume: &SavedVolume| {
+                let reader = source.reader_of(volume).ok()?;
+                Some(reader.read(volume.path.as_ref().expect("a path")).expect("read")[0])
+            };
+            assert_eq!(Vec::from_iter(source.manifest.volumes.iter().map(time)), expected);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Stores a sparse file without its holes. Pure.
+//!
+//! restic's format has no holes: each 16 KiB of zeros costs a chunk ID. So the file is stored as a tar archive in GNU's
+//! sparse format 1.0, which `tar -x` unpacks after a restore with restic.
+
+use std::{
+    io::{self, BufRead, Read},
+    ops::Range,
+};
+
+/// The extended attribute that marks such a file. Its value is the file's size and the position of the map. No file
+/// system accepts the name, so an earlier release fails instead of restoring the archive, and restic skips it.
+pub const MARK: &str = "minik8s.sparse-file-needs-a-later-release";
+const TAR_BLOCK_BYTES: usize = 512;
+/// The data begins at a chunk boundary, so that a longer map does not change its chunks.
+const ALIGNMENT_BYTES: usize = 16 << 10;
+/// The 20 digits of a `u64`, and a line break.
+const MAX_LINE_BYTES: u64 = 21;
+
+/// What surrounds a file's data in the archive.
+pub struct Archive {
+    pub header: Vec<u8>,
+    pub trailer: Vec<u8>,
+    /// The value of [`MARK`].
+    pub mark: Vec<u8>,
+}
+
+impl Archive {
+    pub fn of(size: u64, extents: &[Range<u64>]) -> Archive {
+        let final_hole = extents.last().is_none_or(|last| last.end < size).then_some(size..size);
+        let mut map = format!("{}\n", extents.len() + usize::from(final_hole.is_some())).into_bytes();
+        for extent in extents.iter().chain(&final_hole) {
+            map.extend(format!("{}\n{}\n", extent.start, extent.end - extent.start).bytes());
+        }
+        map.resize(map.len().next_multiple_of(TAR_BLOCK_BYTES), 0);
+
+        let data_bytes = data_bytes(extents);
+        let member_bytes = map.len() as u64 + data_bytes;
+        let map_offset = (3 * TAR_BLOCK_BYTES + map.len()).next_multiple_of(ALIGNMENT_BYTES) - map.len();
+        let records_bytes = map_offset - 2 * TAR_BLOCK_BYTES;
+        let mut records = [
+            pax_record("GNU.sparse.major=1"),
+            pax_record("GNU.sparse.minor=0"),
+            pax_record("GNU.sparse.name=sparse-file"),
+            pax_record(&format!("GNU.sparse.realsize={size}")),
+            pax_record(&format!("size={member_bytes}")),
+        ]
+        .concat();
+        let padding = records_bytes - records.len();
+        records += &format!("{:width$}\n", format!("{padding} comment="), width = padding - 1);
+
+        let header =
+            [tar_header(b'x', records_bytes as u64), records.into_bytes(), tar_header(b'0', member_bytes), map];
+        let last_block = (data_bytes % TAR_BLOCK_BYTES as u64) as usize;
+        let trailer = vec![0; (TAR_BLOCK_BYTES - last_block) % TAR_BLOCK_BYTES + 2 * TAR_BLOCK_BYTES];
+        Archive { header: header.concat(), trailer, mark: format!("{size} {map_offset}").into_bytes() }
+    }
+}
+
+/// Reads an archive up to its data. Returns the file's size and extents, or `None` if the archive is not valid.
+pub fn read_header(mark: &[u8], archive: &mut dyn BufRead) -> Option<(u64, Vec<Range<u64>>)> {
+    let (size, map_offset) = str::from_utf8(mark).ok()?.split_once(' ')?;
+    let size = size.parse().ok()?;
+    skip(archive, map_offset.parse().ok()?)?;
+    let mut map_bytes = 0;
+    let mut number = || {
+        let mut line = String::new();
+        map_bytes += Read::take(&mut *archive, MAX_LINE_BYTES).read_line(&mut line).ok()?;
+        line.trim_end().parse::<u64>().ok()
+    };
+    let mut extents = Vec::new();
+    for _ in 0..number()? {
+        let start = number()?;
+        extents.push(start..start.checked_add(number()?)?);
+    }
+    extents.pop_if(|last| last.is_empty());
+    skip(archive, (map_bytes.next_multiple_of(TAR_BLOCK_BYTES) - map_bytes) as u64)?;
+    are_valid(size, &extents).then_some((size, extents))
+}
+
+pub fn are_valid(size: u64, extents: &[Range<u64>]) -> bool {
+    extents.iter().all(|extent| extent.start < extent.end && extent.end <= size)
+        && extents.windows(2).all(|pair| pair[0].end <= pair[1].start)
+        && i64::try_from(size).is_ok()
+}
+
+pub fn data_bytes(extents: &[Range<u64>]) -> u64 {
+    extents.iter().map(|extent| extent.end - extent.start).sum()
+}
+
+fn skip(input: &mut dyn BufRead, bytes: u64) -> Option<()> {
+    (io::copy(&mut Read::take(input, bytes), &mut io::sink()).ok()? == bytes).then_some(())
+}
+
+/// A record begins with its own length, which has two digits for all of ours.
+fn pax_record(text: &str) -> String {
+    format!("{} {text}\n", text.len() + "00 \n".len())
+}
+
+/// Returns a ustar header. The `size` record overrides a size that is too large for it.
+fn tar_header(type_flag: u8, size: u64) -> Vec<u8> {
+    const MAX_SIZE: u64 = 0o77_777_777_777;
+    let field = |text: &str, width: usize| format!("{text:\0<width$}").into_bytes();
+    let name = field("sparse-file", 100);
+    let mode_and_owner = b"0000600\x000000000\x000000000\x00".to_vec();
+    let size = field(&format!("{:011o}", if size > MAX_SIZE { 0 } else { size }), 12);
+    let mtime = field("00000000000", 12);
+    let before_checksum = [name, mode_and_owner, size, mtime].concat();
+    let link_name = field("", 100);
+    let after_checksum = [vec![type_flag], link_name, field("ustar\x0000", 255)].concat();
+    // The checksum counts its own field as spaces.
+    let sum: u32 = before_checksum.iter().chain(&[b' '; 8]).chain(&after_checksum).map(|byte| u32::from(*byte)).sum();
+    [before_checksum, format!("{sum:06o}\0 ").into_bytes(), after_checksum].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, process::Command};
+
+    use super::*;
+
+    #[test]
+    fn archive_is_read_by_us_and_by_tar() {
+        let many = Vec::from_iter((0..2000).map(|index| index * 1024..index * 1024 + 512));
+        for (size, extents) in [(9000, Vec::new()), (9000, vec![0..512, 8192..9000]), (3 << 20, many)] {
+            let Archive { header, trailer, mark } = Archive::of(size, &extents);
+            assert_eq!(header.len() % ALIGNMENT_BYTES, 0);
+            let mut rest = &header[..];
+            assert_eq!(read_header(&mark, &mut rest), Some((size, extents.clone())));
+            assert!(rest.is_empty());
+
+            let dir = tempfile::tempdir().unwrap();
+            let data = vec![7; data_bytes(&extents) as usize];
+            fs::write(dir.path().join("archive"), [header, data, trailer].concat()).unwrap();
+            assert!(Command::new("tar").args(["-xf", "archive"]).current_dir(&dir).status().unwrap().success());
+            let mut expected = vec![0; size as usize];
+            extents.iter().for_each(|extent| expected[extent.start as usize..extent.end as usize].fill(7));
+            assert!(fs::read(dir.path().join("sparse-file")).unwrap() == expected, "{size}");
+        }
+    }
+}
