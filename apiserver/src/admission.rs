@@ -46,9 +46,10 @@ pub struct Admission {
 
 impl Admission {
     pub fn load(access: &AccessControlFiles) -> Result<Admission, Error> {
-        let plugin_config = Reloadable::load(access.admission.clone())?;
+        let plugin_config = Reloadable::<Plugins>::load(access.admission.clone())?;
+        access.admission_plugins.check_config(&plugin_config.current())?;
         Ok(Admission {
-            plugins: AdmissionPlugins::default(),
+            plugins: access.admission_plugins.clone(),
             plugin_config,
             webhooks: WatchedIndex::default(),
             policies: WatchedIndex::default(),

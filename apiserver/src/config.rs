@@ -70,6 +70,7 @@ pub struct AccessControlFiles {
     pub authorization: Option<PathBuf>,
     /// An `AdmissionConfiguration`.
     pub admission: Option<PathBuf>,
+    pub admission_plugins: crate::AdmissionPlugins,
     /// `None` disables auditing.
     pub audit: Option<AuditOptions>,
     pub shared_secrets: SharedSecrets,

@@ -1,4 +1,4 @@
-//! The `AdmissionConfiguration` file: settings for the EventRateLimit and PodSecurity plugins.
+//! The `AdmissionConfiguration` file: the settings of the plugins that have any.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,10 @@ use kinds::policy::pod_security::{DefaultStandards, Standard};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 
-use crate::util::reloadable_file::{self, ConfigFile};
+use crate::{
+    admission::plugins::{pod_node_selector, pod_toleration_restriction},
+    util::reloadable_file::{self, ConfigFile},
+};
 
 pub mod event_rate_limit;
 
@@ -18,6 +21,9 @@ use event_rate_limit::Limits;
 pub struct Plugins {
     pub event_rate_limits: Limits,
     pub pod_security: PodSecuritySettings,
+    /// Settings for one of these two plugins also enable it, so that a restriction is never ignored.
+    pub pod_node_selector: Option<pod_node_selector::Settings>,
+    pub pod_toleration_restriction: Option<pod_toleration_restriction::Settings>,
     /// The files that the plugins' `path` fields refer to.
     files: Vec<PathBuf>,
 }
@@ -42,7 +48,10 @@ struct PluginConfiguration {
 }
 
 const EVENT_RATE_LIMIT: &str = "EventRateLimit";
+const POD_NODE_SELECTOR: &str = "PodNodeSelector";
 const POD_SECURITY: &str = "PodSecurity";
+const POD_TOLERATION_RESTRICTION: &str = "PodTolerationRestriction";
+const CONFIGURABLE: [&str; 4] = [EVENT_RATE_LIMIT, POD_NODE_SELECTOR, POD_SECURITY, POD_TOLERATION_RESTRICTION];
 
 impl ConfigFile for Plugins {
     const FLAG: &'static str = "admission-control-config-file";
@@ -77,9 +86,10 @@ impl ConfigFile for Plugins {
 
 impl Plugins {
     fn add(&mut self, plugin: PluginConfiguration, inline: Option<&Node>, dir: &Path) -> Result<(), String> {
-        if ![EVENT_RATE_LIMIT, POD_SECURITY].contains(&plugin.name.as_str()) {
+        if !CONFIGURABLE.contains(&plugin.name.as_str()) {
             return Err(format!(
-                "unknown or unconfigurable plugin; only {EVENT_RATE_LIMIT} and {POD_SECURITY} can be configured"
+                "unknown or unconfigurable plugin; only {} can be configured",
+                CONFIGURABLE.join(", ")
             ));
         }
         if inline.is_some() || plugin.path.is_empty() {
@@ -103,6 +113,12 @@ impl Plugins {
                     Limits::new(reloadable_file::parse_node(configuration, group, &["v1alpha1"], "Configuration")?)?;
             }
             (_, None) => {}
+            (POD_NODE_SELECTOR, Some(configuration)) => {
+                self.pod_node_selector = Some(pod_node_selector::Settings::read(configuration)?);
+            }
+            (POD_TOLERATION_RESTRICTION, Some(configuration)) => {
+                self.pod_toleration_restriction = Some(pod_toleration_restriction::Settings::read(configuration)?);
+            }
             (_, Some(configuration)) => {
                 let (group, versions) = ("pod-security.admission.config.k8s.io", &["v1", "v1beta1", "v1alpha1"]);
                 let parsed = reloadable_file::parse_node(configuration, group, versions, "PodSecurityConfiguration")?;
@@ -206,6 +222,15 @@ mod tests {
         format!("{{name: PodSecurity, configuration: {{{type_meta}, {fields}}}}}")
     }
 
+    fn node_selector_plugin(selectors: &str) -> String {
+        format!("{{name: PodNodeSelector, configuration: {{podNodeSelectorPluginConfig: {{{selectors}}}}}}}")
+    }
+
+    fn toleration_plugin(fields: &str) -> String {
+        let type_meta = "apiVersion: podtolerationrestriction.admission.k8s.io/v1alpha1, kind: Configuration";
+        format!("{{name: PodTolerationRestriction, configuration: {{{type_meta}, {fields}}}}}")
+    }
+
     #[test]
     fn errors_name_the_invalid_field() {
         assert!(read("").is_ok() && read("{name: PodSecurity}").is_ok());
@@ -224,6 +249,10 @@ mod tests {
             (&*pod_security_plugin("defaults: {audit-version: '1.30'}"), "defaults.audit-version: "),
             (&*pod_security_plugin("exemptions: {namespaces: [a, B]}"), "exemptions.namespaces[1]: "),
             (&*pod_security_plugin("exemption: {}"), "exemption"),
+            (&*node_selector_plugin("shop: 'a!=b'"), "podNodeSelectorPluginConfig.shop: invalid selector"),
+            (&*node_selector_plugin("clusterDefault: a=b"), "podNodeSelectorPluginConfig.clusterDefault: "),
+            (&*toleration_plugin("default: [{key: a, operator: Is}]"), "default[0].operator: "),
+            (&*toleration_plugin("whitelist: [{key: a, efect: NoSchedule}]"), "efect"),
         ] {
             let error = read(plugins).err().unwrap_or_default();
             assert!(error.contains(want), "{plugins}: {error}");

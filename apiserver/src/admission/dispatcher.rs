@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 use crate::{
     admission::{
         AdmissionRequest, Phase,
-        plugins::{self, limit_ranger, preserved_fields::PreservedFields, selection::Plugin},
+        plugins::{self, helm, limit_ranger, preserved_fields::PreservedFields, selection::Plugin},
         policy::{BoundPolicy, Finding, PolicyDenial},
         webhook::{AdmissionWebhook, WebhookVerdict},
     },
@@ -282,11 +282,11 @@ async fn run_mutating(app: &App, change: &mut Change<'_>, matched: MatchedAdmiss
     change.write.target.kind.to_stored(&mut change.new);
     ratchet::default(change);
     // Injected containers need the same defaults as the others.
-    if plugins::is_new_pod(change) {
-        plugins::admit_new_pod(app, change).await?;
-    }
     if app.admission.plugins.is_enabled(Plugin::LimitRanger) {
         limit_ranger::apply_defaults(app, change)?;
+    }
+    if plugins::is_pod_write(change) {
+        plugins::admit_pod(app, change).await?;
     }
     Ok(())
 }
@@ -363,6 +363,7 @@ pub async fn admit_transient(
 /// Runs both phases on an object that is not stored.
 async fn run_both_phases(app: &App, request: &AdmissionRequest<'_>, body: &mut Value) -> Result<Vec<String>, Status> {
     let target = request.target;
+    helm::job::check_request(&app.authz, request.user, target).await?;
     let mutating = MatchedAdmission::of(app, Phase::Mutating, request).await?;
     let validating = MatchedAdmission::of(app, Phase::Validating, request).await?;
     if mutating.is_empty() && validating.is_empty() {

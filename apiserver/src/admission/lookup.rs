@@ -25,7 +25,7 @@ pub fn get_cached(storage: &Storage, snapshot: &PlainSnapshot<'_>, key: &[u8]) -
     snapshot.get(key)?.map(|kv| parsed(storage, &kv)).transpose()
 }
 
-fn parsed(storage: &Storage, kv: &KeyValue) -> Result<Arc<Value>, Status> {
+pub fn parsed(storage: &Storage, kv: &KeyValue) -> Result<Arc<Value>, Status> {
     let found = Some(storage.parse_cache.of(kv)).filter(|found| !found.is_null());
     found.ok_or_else(|| {
         Status::internal(format!("failed to decode the stored object {}", String::from_utf8_lossy(&kv.key)))

@@ -2,23 +2,34 @@
 
 use api::meta::{self, group_resource::PODS};
 use futures_util::future::BoxFuture;
-use kinds::status::Status;
+use kinds::{policy::tolerations, status::Status};
 
 use self::selection::Plugin;
-use crate::{app::App, registry::change::Change};
+use crate::{
+    app::App,
+    registry::change::{Change, WriteOp},
+};
 
+pub mod always_pull_images;
+pub mod anti_affinity;
+pub mod backup_hooks;
 pub mod certificates;
 pub mod crd_terminating;
 pub mod default_class;
+pub mod deny_external_ips;
 pub mod dra_admin_access;
 pub mod event_rate_limit;
 pub mod field_authorization;
+pub mod helm;
 pub mod limit_ranger;
+pub mod namespace_exists;
 pub mod namespace_lifecycle;
 pub mod node_restriction;
 pub mod owner_references;
+pub mod pod_node_selector;
 pub mod pod_resize;
 pub mod pod_security;
+pub mod pod_toleration_restriction;
 pub mod pod_topology_labels;
 pub mod preserved_fields;
 mod priority;
@@ -34,18 +45,34 @@ pub fn is_new_pod(change: &Change<'_>) -> bool {
     change.is_new() && change.kind.is(PODS)
 }
 
-/// Runs the ServiceAccount, Priority and RuntimeClass plugins on a new pod. They share one stage of the write, because
-/// they run again together after a webhook or policy has changed the pod.
-pub fn admit_new_pod<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+/// Whether a write creates or updates a pod, other than through a subresource.
+pub fn is_pod_write(change: &Change<'_>) -> bool {
+    change.kind.is(PODS)
+        && change.write.target.subresource_spec.is_none()
+        && !matches!(change.write.op, WriteOp::Delete(_))
+}
+
+/// Runs the plugins that mutate a pod after LimitRanger, in kube-apiserver's order. They share one stage of the write,
+/// because they run again together after a webhook or policy has changed the pod.
+pub fn admit_pod<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         let plugins = &app.admission.plugins;
-        if plugins.is_enabled(Plugin::ServiceAccount) {
+        let is_new = change.is_new();
+        if is_new && plugins.is_enabled(Plugin::ServiceAccount) {
             service_account::admit(&app.storage, change).await?;
         }
-        if plugins.is_enabled(Plugin::Priority) {
+        if plugins.is_enabled(Plugin::AlwaysPullImages) {
+            always_pull_images::admit(change);
+        }
+        pod_node_selector::admit(app, change)?;
+        if is_new && plugins.is_enabled(Plugin::Priority) {
             priority::admit(&app.storage, change).await?;
         }
-        if plugins.is_enabled(Plugin::RuntimeClass) {
+        pod_toleration_restriction::admit(app, change)?;
+        if plugins.is_enabled(Plugin::ExtendedResourceToleration) {
+            tolerations::add_for_extended_resources(&mut change.new).map_err(Status::internal)?;
+        }
+        if is_new && plugins.is_enabled(Plugin::RuntimeClass) {
             runtime_class::admit(&app.storage, change).await?;
         }
         Ok(())

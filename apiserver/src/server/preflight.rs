@@ -1,7 +1,7 @@
 //! Checks of a server's flags and files that write nothing, so that a refused start changes no data directory.
 
 use crate::{
-    admission::config::Plugins,
+    admission::Admission,
     audit::Audit,
     authn::oidc::{AuthenticationConfig, TokenWebhook},
     authz::config::Authorizers,
@@ -30,7 +30,7 @@ impl Config {
         Reloadable::<AuthenticationConfig>::load(access.authentication.clone())?;
         Reloadable::<TokenWebhook>::load(access.token_webhook.clone())?;
         Reloadable::<Authorizers>::load(access.authorization.clone())?;
-        Reloadable::<Plugins>::load(access.admission.clone())?;
+        Admission::load(access)?;
         access.audit.as_ref().map_or(Ok(()), Audit::validate)
     }
 

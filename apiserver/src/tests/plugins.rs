@@ -1,13 +1,58 @@
-//! The AdmissionConfiguration file.
+//! The AdmissionConfiguration file, and the plugins that minik8s adds or leaves off.
 
 use std::fs;
 
 use super::*;
 
+mod backup_hooks;
+mod helm;
+mod optional;
+
 const EVENTS: &str = "/api/v1/namespaces/default/events";
 
 fn event(name: &str) -> Value {
     json!({"metadata": {"name": name}, "involvedObject": {"kind": "Pod", "name": "p", "namespace": "default"}})
+}
+
+fn user(name: &str) -> Identity {
+    Identity { user: name.to_owned(), groups: vec!["system:authenticated".to_owned()], ..Identity::default() }
+}
+
+impl Cluster {
+    async fn must_create(&self, uri: &str, object: Value) -> Value {
+        let response = self.call("POST", uri, object).await;
+        assert_eq!(response.code, 201, "{uri}: {}", response.body);
+        response.body
+    }
+
+    /// Lets a user do `verbs` to `resources` of any API group, in a namespace.
+    async fn grant_in(&self, namespace: &str, user: &str, verbs: &[&str], resources: &[&str]) {
+        let rbac = format!("/apis/rbac.authorization.k8s.io/v1/namespaces/{namespace}");
+        let metadata = json!({"generateName": "grant-"});
+        let rules = json!([{"verbs": verbs, "apiGroups": ["*"], "resources": resources}]);
+        let role = self.must_create(&format!("{rbac}/roles"), json!({"metadata": metadata, "rules": rules})).await;
+        let binding = json!({"metadata": metadata, "subjects": [{"kind": "User", "name": user}],
+            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": role["metadata"]["name"]}});
+        self.must_create(&format!("{rbac}/rolebindings"), binding).await;
+    }
+
+    /// Sends a request as the user `name`. A PATCH is a merge patch.
+    async fn as_user(&self, name: &str, method: &str, uri: &str, body: Value) -> TestResponse {
+        let content_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+        self.call_as(user(name), method, uri, content_type, body.to_string()).await
+    }
+}
+
+#[track_caller]
+fn assert_allowed(response: TestResponse) -> Value {
+    assert!(response.code < 300, "{}", response.body);
+    response.body
+}
+
+#[track_caller]
+fn assert_forbidden(response: TestResponse, reason: &str) {
+    let message = response.body["message"].as_str().unwrap_or_default();
+    assert!(response.code == 403 && message.contains(reason), "{}", response.body);
 }
 
 /// Starts a cluster with this plugin configuration. Also returns the file's directory.

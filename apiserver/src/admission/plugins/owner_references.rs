@@ -1,5 +1,6 @@
 //! The OwnerReferencesPermissionEnforcement admission plugin. An owner reference can get an object deleted, or delay
 //! the deletion of its owner, so it needs the permission to do that directly.
+//! Messages start as kube-apiserver's.
 
 use api::{
     json::str_field,
@@ -12,10 +13,11 @@ use serde_json::Value;
 use super::selection::Plugin;
 use crate::{
     app::App,
-    authz::{is_allowed, rbac::Attributes},
+    authz::{denial_reason, is_allowed, rbac::Attributes},
     registry::change::{Change, WriteOp},
     request::{
-        info::{RequestInfo, Verb},
+        info::{RequestInfo, Route, Verb},
+        query::Query,
         user::MASTERS,
     },
 };
@@ -34,28 +36,54 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
             return Ok(());
         }
         let (identity, target, name) = (&change.write.identity, &change.write.target, meta::name(&change.new));
-        let delete = RequestInfo { verb: Verb::Delete, ..target.clone() };
-        if !change.is_new() && !is_allowed(&app.authz, identity, &Attributes::of(&delete, name)).await? {
-            let message = "cannot change ownerReferences without permission to delete the object";
-            return Err(Status::forbidden(change.kind, name, message));
+        if !change.is_new() {
+            // With a route, the Node authorizer is asked too: a node may delete its Lease.
+            let delete = RequestInfo { verb: Verb::Delete, ..target.clone() };
+            let route = Route::Resource(delete.clone());
+            let attributes = Attributes::of(&delete, name);
+            if denial_reason(&app.authz, identity, &route, &Query::parse(None), &attributes).await?.is_some() {
+                let message = "cannot set an ownerRef on a resource you can't delete";
+                return Err(Status::forbidden(change.kind, name, message));
+            }
+        }
+        let owners = newly_blocked_owners(&change.new, &change.old);
+        let finalize_anything = Attributes::Resource {
+            verb: "update",
+            group: "*",
+            version: "*",
+            resource: "*",
+            subresource: "finalizers",
+            namespace: "",
+            name: "*",
+        };
+        if owners.is_empty() || is_allowed(&app.authz, identity, &finalize_anything).await? {
+            return Ok(());
         }
         let catalog = app.kinds.catalog();
-        for owner in newly_blocked_owners(&change.new, &change.old) {
-            // An owner of an unknown kind needs the permission on all resources.
-            let kind = catalog.by_kind(str_field(owner, "apiVersion"), str_field(owner, "kind"));
-            let (resource, owner_name) = (kind.map_or("*", |kind| &kind.plural), str_field(owner, "name"));
+        for owner in owners {
+            let api_version = str_field(owner, "apiVersion");
+            let kind_name = str_field(owner, "kind");
+            let Some(kind) = catalog.by_kind(api_version, kind_name) else {
+                let message = format!(
+                    "cannot set blockOwnerDeletion in this case because cannot find RESTMapping for APIVersion \
+                     {api_version} Kind {kind_name}"
+                );
+                return Err(Status::forbidden(change.kind, name, &message));
+            };
             let finalize = Attributes::Resource {
                 verb: "update",
-                group: kind.map_or("*", |kind| &kind.group),
-                version: kind.map_or("*", |kind| &kind.version),
-                resource,
+                group: &kind.group,
+                version: &kind.version,
+                resource: &kind.plural,
                 subresource: "finalizers",
-                namespace: if kind.is_some_and(|kind| kind.namespaced()) { &target.namespace } else { "" },
-                name: owner_name,
+                namespace: if kind.namespaced() { &target.namespace } else { "" },
+                name: str_field(owner, "name"),
             };
             if !is_allowed(&app.authz, identity, &finalize).await? {
                 let message = format!(
-                    "cannot set blockOwnerDeletion without permission to update {resource}/finalizers of {owner_name:?}"
+                    "cannot set blockOwnerDeletion if an ownerReference refers to a resource you can't set finalizers \
+                     on: this needs permission to update {}/finalizers",
+                    kind.plural
                 );
                 return Err(Status::forbidden(change.kind, name, &message));
             }

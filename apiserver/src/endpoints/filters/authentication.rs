@@ -6,6 +6,7 @@ use http::HeaderMap;
 use kinds::status::Status;
 
 use crate::{
+    admission::plugins::helm,
     authn::{self, Authentication, Peer},
     authz::{Authorization, impersonation},
     endpoints::{
@@ -49,7 +50,14 @@ pub async fn impersonate(
     headers: &HeaderMap,
 ) -> Result<Users, Status> {
     let authenticated = user?;
-    let effective = impersonation::impersonate(authz, authenticated.clone(), headers).await;
+    let mut effective = impersonation::impersonate(authz, authenticated.clone(), headers).await;
+    if let Ok(target) = &effective
+        && !Arc::ptr_eq(target, &authenticated)
+    {
+        // Boxed, because this future is part of every request's.
+        let allowed = Box::pin(helm::job::check_impersonation(authz, &authenticated, &target.user)).await;
+        effective = allowed.and(effective);
+    }
     Ok(Users { authenticated, effective })
 }
 

@@ -5,8 +5,8 @@ use std::{ffi::OsString, net::SocketAddr, path::PathBuf, time::Duration};
 use clap::{ArgMatches, Args, FromArgMatches, Subcommand, parser::ValueSource, value_parser};
 
 use super::{
-    Access, ConfigFile, Controllers, DataDir, Encrypt, LocalCluster, Networks, Node, Output, Scheduling, Uninstall,
-    values::duration,
+    ClusterAccess, ConfigFile, Controllers, DataDir, Encrypt, LocalCluster, Networks, Node, Output, Scheduling,
+    Uninstall, values::duration,
 };
 
 /// The data directory of the cluster without a name.
@@ -65,7 +65,7 @@ pub struct Dev {
     #[command(flatten)]
     pub encrypt: Encrypt,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ClusterAccess,
     #[command(flatten)]
     pub scheduling: Scheduling,
     #[command(flatten)]

@@ -143,7 +143,7 @@ pub struct Server {
     #[command(flatten)]
     pub encrypt: Encrypt,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ClusterAccess,
     #[command(flatten)]
     pub scheduling: Scheduling,
     #[command(flatten)]
@@ -218,6 +218,25 @@ impl Scheduling {
     }
 }
 
+// The access control of a cluster. A standalone API server chooses its admission plugins differently.
+#[derive(Args, Clone, Debug)]
+pub struct ClusterAccess {
+    #[command(flatten)]
+    files: Access,
+    /// Admission plugins to enable besides the defaults, such as AlwaysPullImages,DenyServiceExternalIPs. Use the same
+    /// value on all servers.
+    #[arg(long, env = "MINIK8S_ENABLE_ADMISSION_PLUGINS", value_name = "NAME", value_delimiter = ',')]
+    enable_admission_plugins: Vec<String>,
+}
+
+impl ClusterAccess {
+    pub fn resolve(self, data_dir: &Path) -> Result<apiserver::AccessControlFiles, String> {
+        let plugins = apiserver::AdmissionPlugins::default().enable(&self.enable_admission_plugins);
+        let admission_plugins = plugins.map_err(|error| error.to_string())?;
+        Ok(apiserver::AccessControlFiles { admission_plugins, ..self.files.resolve(data_dir)? })
+    }
+}
+
 #[derive(Args, Clone, Debug)]
 pub struct Access {
     /// AuthenticationConfiguration file with OIDC (JWT) issuers and the paths that allow anonymous access.
@@ -229,7 +248,8 @@ pub struct Access {
     /// AuthorizationConfiguration file with authorization webhooks.
     #[arg(long, env = "MINIK8S_AUTHORIZATION_CONFIG", value_name = "FILE")]
     pub authorization_config: Option<PathBuf>,
-    /// AdmissionConfiguration file for the EventRateLimit plugin and the cluster-wide PodSecurity defaults.
+    /// AdmissionConfiguration file with the cluster's default Pod Security Standard, and the settings of
+    /// EventRateLimit, PodNodeSelector and PodTolerationRestriction.
     #[arg(long, env = "MINIK8S_ADMISSION_CONTROL_CONFIG_FILE", value_name = "FILE")]
     pub admission_control_config_file: Option<PathBuf>,
     /// Audit Policy file that selects the requests to log. Enables audit logging.

@@ -40,6 +40,10 @@ fn translates_flags_and_variables() {
         ("server --etcd-snapshot-schedule-cron @daily --etcd-disable-snapshots", "node=true snapshot-interval=0"),
         ("server -s u -i 10.0.0.1 -i fd00::1", "advertise-address=10.0.0.1 join=u node-ip=10.0.0.1,fd00::1 node=true"),
         ("agent --kubelet-arg max-pods=5 --kubelet-arg --max-pods=6 --kubelet-arg=port=7", "kubelet-port=7 max-pods=6"),
+        (
+            "server --kube-apiserver-arg enable-admission-plugins=NodeRestriction,AlwaysPullImages",
+            "enable-admission-plugins=NodeRestriction,AlwaysPullImages node=true",
+        ),
         ("agent --flannel-backend wireguard-native --flannel-iface eth1", "node-interface=eth1 wireguard=true"),
     ] {
         assert_eq!(translated(line).as_deref(), Ok(expected), "{line}");

@@ -149,6 +149,7 @@ pub(super) const APISERVER_FLAGS: &[&str] = &[
     "authentication-config",
     "authentication-token-webhook-config-file",
     "authorization-config",
+    "enable-admission-plugins",
     "service-node-port-range",
 ];
 
@@ -156,13 +157,13 @@ pub(super) fn apiserver_arg(argument: &str) -> Vec<Effect> {
     let apiserver = Component {
         same: APISERVER_FLAGS,
         renamed: &[("service-cluster-ip-range", "service-cidr")],
-        already_true: &["authorization-mode=Node,RBAC", "enable-admission-plugins=NodeRestriction", "profiling=false"],
+        already_true: &["authorization-mode=Node,RBAC", "profiling=false"],
         advice: &[
             ("oidc-", "describe the issuer in --authentication-config"),
             ("anonymous-auth", "set `anonymous` in --authentication-config"),
             ("authorization-", "use --authorization-config"),
             ("audit-log-maxage", "limit the log with --audit-log-maxsize and --audit-log-maxbackup"),
-            ("enable-admission-plugins", "configure EventRateLimit and PodSecurity in --admission-control-config-file"),
+            ("disable-admission-plugins", "the default admission plugins cannot be disabled; remove it"),
             ("encryption-provider-config", "use --encrypt"),
         ],
     };

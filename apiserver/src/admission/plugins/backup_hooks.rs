@@ -1,0 +1,60 @@
+//! A backup runs the commands in a pod's hook annotations, so setting one on an existing pod needs `pods/exec`.
+//!
+//! The creator of a pod or of a pod template chooses its commands anyway. No built-in controller copies annotations to
+//! an existing pod. The `status` and `binding` subresources can change them, and are checked too.
+
+use api::meta::{self, group_resource::PODS};
+use futures_util::future::BoxFuture;
+use kinds::status::Status;
+
+use crate::{
+    app::App,
+    authz::{is_allowed, rbac::Attributes},
+    registry::change::Change,
+    request::user::MASTERS,
+};
+
+/// The annotations with a command, and with the container that runs it: ours, then Velero's.
+const HOOKS: [(&str, &str); 6] = [
+    ("backup.minik8s.io/pre-hook", "backup.minik8s.io/hook-container"),
+    ("backup.minik8s.io/post-hook", "backup.minik8s.io/hook-container"),
+    ("pre.hook.backup.velero.io/command", "pre.hook.backup.velero.io/container"),
+    ("post.hook.backup.velero.io/command", "post.hook.backup.velero.io/container"),
+    ("hook.backup.velero.io/command", "hook.backup.velero.io/container"),
+    ("post.hook.restore.velero.io/command", "post.hook.restore.velero.io/container"),
+];
+
+pub fn applies(change: &Change<'_>) -> bool {
+    change.kind.is(PODS)
+        && !change.is_new()
+        && !change.write.identity.in_group(MASTERS)
+        && changed_annotation(change).is_some()
+}
+
+pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+    Box::pin(async move {
+        let name = meta::name(&change.old);
+        let exec = Attributes::Resource {
+            verb: "create",
+            group: "",
+            version: "v1",
+            resource: "pods",
+            subresource: "exec",
+            namespace: &change.write.target.namespace,
+            name,
+        };
+        if is_allowed(&app.authz, &change.write.identity, &exec).await? {
+            return Ok(());
+        }
+        let key = changed_annotation(change).unwrap_or_default();
+        let message = format!("changing the annotation {key} needs permission to create pods/exec: it runs a command");
+        Err(Status::forbidden(change.kind, name, &message))
+    })
+}
+
+/// Returns an annotation that gives a hook a new command or container. Removing a hook runs nothing.
+fn changed_annotation(change: &Change<'_>) -> Option<&'static str> {
+    let hooks = HOOKS.into_iter().filter(|(command, _)| meta::annotation(&change.new, command).is_some());
+    let mut keys = hooks.flat_map(|(command, container)| [command, container]);
+    keys.find(|key| meta::annotation(&change.new, key) != meta::annotation(&change.old, key))
+}
