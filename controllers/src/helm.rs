@@ -7,7 +7,9 @@
 //! - A HelmChart claims its release in `status.releaseNamespace` before it runs Helm. A release has one claim.
 //! - A Job is one attempt, and is created only after every earlier pod of the HelmChart has finished.
 //! - The ServiceAccount, its binding and the input Secret are deleted when their Job has finished.
+//! - A Job gets no input from a user with fewer rights. The API server's admission protects or annotates the inputs.
 
+mod access;
 mod command;
 pub(crate) mod controller;
 mod crds;
@@ -17,7 +19,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use api::{
     json::{int, non_empty_str},
@@ -28,7 +30,7 @@ use jiff::Timestamp;
 use k8s_openapi::{
     api::{
         batch::v1::Job,
-        core::v1::{Namespace, Pod as WholePod, Secret},
+        core::v1::{Namespace, Node, Pod as WholePod, Secret},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
@@ -63,6 +65,8 @@ struct Input {
     chart: HelmChart,
     /// The spec of the HelmChartConfig with the same name, or null.
     config: Value,
+    /// The namespace that the HelmChartConfig's writer was limited to.
+    config_writer: Option<String>,
     sources: Sources,
     /// Another HelmChart that has claimed the release in the target namespace.
     claimed_by: Option<Key>,
@@ -74,8 +78,12 @@ struct Input {
     pods: Vec<WholePod>,
     /// Those of [`job::auxiliaries`] that exist.
     auxiliaries: Vec<ObjectRef>,
-    /// An object that has a name that a Job needs, and that this controller did not create.
+    /// An object that has or uses a name that a Job needs, and that this controller did not create.
     name_conflict: Option<ObjectRef>,
+    /// The ServiceAccount that the HelmChart names does not exist.
+    is_account_missing: bool,
+    /// The nodes with the control plane's label, if the Job is cluster-admin.
+    server_nodes: Vec<Arc<Node>>,
     is_namespace_terminating: bool,
     is_crd_terminating: bool,
     default_image: String,
@@ -192,12 +200,9 @@ fn run(plan: Plan, input: &Input, command: &Command) -> Plan {
 }
 
 fn start_job(mut plan: Plan, input: &Input, command: &Command, retries: u32) -> Plan {
-    if let Some(ObjectRef { resource, name, .. }) = &input.name_conflict {
-        let message = format!("{} {name} exists and does not belong to this HelmChart: delete it", resource.kind);
-        // The object is not watched.
-        return plan
-            .then(status::update(input, State::Failed("NameConflict", message)))
-            .requeue_after(Some(INITIAL_BACKOFF));
+    if let Some(failure) = access::obstacle(input) {
+        // The objects in question are not watched.
+        return plan.then(status::update(input, failure)).requeue_after(Some(INITIAL_BACKOFF));
     }
     if let Some(error) = &input.failure {
         plan = plan.then(status::update(input, State::Failed("FailedCreate", error.clone())));

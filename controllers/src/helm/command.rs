@@ -2,7 +2,7 @@
 //!
 //! Users' text appears only in files, after the `=` of an option, and in operands.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use api::{
     json::{get, is_true, items, non_empty_str, str_field},
@@ -13,6 +13,7 @@ use k8s_openapi::{
     ByteString,
     api::core::v1::{PodSecurityContext, SecurityContext},
 };
+use kinds::policy::helm_chart::{JOB_OBJECT_PREFIX, Source};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -35,13 +36,6 @@ pub type Files = BTreeMap<String, ByteString>;
 /// The data of the referenced objects that exist.
 pub type Sources = BTreeMap<Source, Files>;
 
-/// A referenced object in the HelmChart's namespace.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Source {
-    Secret(String),
-    ConfigMap(String),
-}
-
 #[derive(Default)]
 pub struct Command {
     /// The subcommand and its options.
@@ -51,14 +45,6 @@ pub struct Command {
     pub timeout_seconds: i64,
     /// Covers only what users wrote, so that a new minik8s version does not upgrade releases.
     pub input_hash: String,
-}
-
-/// Returns the objects that the specs of a HelmChart and its HelmChartConfig refer to.
-pub fn references(spec: &Value, config: &Value) -> BTreeSet<Source> {
-    let name = |reference: &Value| non_empty_str(reference, "name").map(str::to_owned);
-    let values = items(spec, "valuesSecrets").iter().chain(items(config, "valuesSecrets"));
-    let secrets = values.chain([&spec["authSecret"], &spec["dockerRegistrySecret"]]).filter_map(name);
-    secrets.map(Source::Secret).chain(name(&spec["repoCAConfigMap"]).map(Source::ConfigMap)).collect()
 }
 
 pub fn install(chart: &HelmChart, config: &Value, sources: &Sources) -> Result<Command, String> {
@@ -104,6 +90,9 @@ impl Builder {
     fn new(chart: &HelmChart, subcommand: &[&str], namespace: &str) -> Result<Builder, String> {
         check_fields::<PodSecurityContext>(&chart.spec, "podSecurityContext")?;
         check_fields::<SecurityContext>(&chart.spec, "securityContext")?;
+        if chart.service_account().is_some_and(|name| name.starts_with(JOB_OBJECT_PREFIX)) {
+            return Err(format!("spec.serviceAccountName: names that start with {JOB_OBJECT_PREFIX} are reserved"));
+        }
         let timeout = non_empty_str(&chart.spec, "timeout").unwrap_or(DEFAULT_TIMEOUT);
         let nanoseconds = time::duration(timeout).filter(|nanoseconds| *nanoseconds > 0);
         let nanoseconds = nanoseconds.ok_or("spec.timeout: must be a positive duration, such as 300s")?;

@@ -5,7 +5,10 @@ use std::{
     sync::Arc,
 };
 
-use api::{meta, well_known::HELM_CHART_LABEL};
+use api::{
+    meta,
+    well_known::{CONTROL_PLANE_LABEL, HELM_CHART_LABEL},
+};
 use client::{Change, Client, DeleteOptions, DynamicEvent, Key, ListParams, Metadata, NotSynced, Object, object};
 use http::Method;
 use jiff::Timestamp;
@@ -13,13 +16,14 @@ use k8s_openapi::{
     ByteString,
     api::{
         batch::v1::Job,
-        core::v1::{ConfigMap, Secret},
+        core::v1::{ConfigMap, Pod as WholePod, Secret, ServiceAccount},
         rbac::v1::ClusterRoleBinding,
     },
 };
 use kinds::{
     catalog::{Catalog, core},
     kind::Kind,
+    policy::helm_chart::{self, CHARTS, CONFIGS, GROUP, JOB_OBJECT_PREFIX, Source, WRITER_NAMESPACE_ANNOTATION},
 };
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -27,8 +31,8 @@ use tokio::sync::{mpsc, watch};
 
 use super::{
     HelmChart, Input,
-    command::{self, Files, Source},
-    crds::{self, CHARTS, CONFIGS, GROUP, VERSION},
+    command::Files,
+    crds::{self, VERSION},
     job,
 };
 use crate::{
@@ -142,6 +146,13 @@ impl Controller for HelmController {
         } else {
             self.read_sources(key, &mut input).await?;
         }
+        match input.chart.service_account() {
+            Some(name) => input.is_account_missing = self.get::<ServiceAccount>(&key.namespace, name).await?.is_none(),
+            None => {
+                input.server_nodes = self.caches.nodes.read()?.list();
+                input.server_nodes.retain(|node| object::label(&**node, CONTROL_PLANE_LABEL).is_some());
+            }
+        }
         // After the Job, so that the release includes everything that a finished Job wrote.
         self.read_release(key, &mut input).await?;
         Ok(super::plan(&input))
@@ -159,6 +170,8 @@ impl HelmController {
         }
         for target in job::auxiliaries(key) {
             match self.get_json(&target).await? {
+                // A user's finalizer keeps it, so it cannot be replaced by a new one.
+                Some(found) if meta::deletion_timestamp(&found).is_some() => input.name_conflict = Some(target),
                 Some(found) if meta::label(&found, HELM_CHART_LABEL) == Some(&key.name) => {
                     input.auxiliaries.push(target)
                 }
@@ -168,6 +181,12 @@ impl HelmController {
         }
         let selector = ListParams::labels(format!("{HELM_CHART_LABEL}={}", key.name));
         input.pods = self.client.list(&key.namespace, &selector).await?.items;
+        // Such a pod would get a token of the next Job's ServiceAccount.
+        let selector = ListParams::fields(format!("spec.serviceAccountName={JOB_OBJECT_PREFIX}{}", key.name));
+        let users = self.client.list::<WholePod>(&key.namespace, &selector).await?.items;
+        if let Some(pod) = users.iter().find(|pod| object::label(*pod, HELM_CHART_LABEL) != Some(&key.name)) {
+            input.name_conflict = Some(ObjectRef::of(pod));
+        }
         Ok(())
     }
 
@@ -175,8 +194,10 @@ impl HelmController {
         let resource =
             Resource { kind: "HelmChartConfig".into(), plural: CONFIGS.into(), ..Resource::of::<HelmChart>() };
         let config = self.get_json(&ObjectRef::named(resource, &key.namespace, &key.name)).await?;
-        input.config = config.map(|mut config| config["spec"].take()).unwrap_or_default();
-        let references = command::references(&input.chart.spec, &input.config);
+        let mut config = config.unwrap_or_default();
+        input.config_writer = meta::annotation(&config, WRITER_NAMESPACE_ANNOTATION).map(str::to_owned);
+        input.config = config["spec"].take();
+        let references = helm_chart::references(&input.chart.spec, &input.config);
         // Record the references before reading them, so that no change is missed.
         self.charts.lock().entry(key.clone()).and_modify(|recorded| recorded.clone_from(&references));
         for source in references {

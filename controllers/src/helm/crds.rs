@@ -5,6 +5,7 @@ use std::sync::Arc;
 use api::json::non_empty_str;
 use client::object;
 use k8s_openapi::{Metadata, NamespaceResourceScope, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use kinds::policy::helm_chart::{self, CHARTS, CONFIGS, GROUP};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -13,15 +14,12 @@ use crate::{
     framework::plan::{Action, ObjectRef, Plan, Resource, Step, Subresource, Write},
 };
 
-pub const GROUP: &str = "helm.cattle.io";
 pub const VERSION: &str = "v1";
-pub const CHARTS: &str = "helmcharts";
-pub const CONFIGS: &str = "helmchartconfigs";
 
 /// Marks the CRDs that this controller installed. The value is their [`SCHEMA_REVISION`].
 const SCHEMA_LABEL: &str = "minik8s.io/helm-schema";
 /// Increase it with every change to the CRDs. A server never replaces a later revision.
-const SCHEMA_REVISION: u32 = 1;
+const SCHEMA_REVISION: u32 = 2;
 /// Helm's limit.
 const MAX_RELEASE_NAME_BYTES: usize = 53;
 /// Limits the Secrets that one reconcile reads, and the keys of each.
@@ -38,6 +36,11 @@ pub struct HelmChart {
 impl HelmChart {
     pub fn target_namespace(&self) -> &str {
         non_empty_str(&self.spec, "targetNamespace").unwrap_or(object::namespace(self))
+    }
+
+    /// Returns the ServiceAccount that Helm runs as. Without one, it runs as cluster-admin.
+    pub fn service_account(&self) -> Option<&str> {
+        helm_chart::service_account(&self.spec)
     }
 
     /// Returns the namespace of the release that this HelmChart has claimed.
@@ -115,6 +118,7 @@ enum Type {
     Boolean,
     Count,
     Enum(&'static [&'static str]),
+    Name,
     Namespace,
     Object,
     Reference,
@@ -136,6 +140,7 @@ const CHART_FIELDS: &[Field] = &[
     ("chartContent", Type::String, "A chart archive in base64. Overrides chart, repo and version."),
     ("targetNamespace", Type::Namespace, "The release's namespace. Defaults to that of the HelmChart."),
     ("createNamespace", Type::Boolean, "Create the target namespace."),
+    ("serviceAccountName", Type::Name, "A ServiceAccount in this namespace to run Helm as. Defaults to cluster-admin."),
     ("set", Type::Scalars, "Single values by path. They override all other values."),
     ("authSecret", Type::Reference, "A Secret with the repository's username and password."),
     ("authPassCredentials", Type::Boolean, "Send the credentials to every host that the repository refers to."),
@@ -163,6 +168,7 @@ impl Type {
             Type::Boolean => json!({"type": "boolean"}),
             Type::Count => json!({"type": "integer", "format": "int32", "minimum": 0}),
             Type::Enum(values) => json!({"type": "string", "enum": values}),
+            Type::Name => name,
             Type::Namespace => {
                 json!({"type": "string", "maxLength": 63, "pattern": "^[-a-z0-9]*$"})
             }

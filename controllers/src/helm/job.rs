@@ -11,11 +11,12 @@ use k8s_openapi::api::{
     core::v1::{ContainerState, Pod as WholePod, Secret, ServiceAccount},
     rbac::v1::ClusterRoleBinding,
 };
+use kinds::policy::helm_chart::{JOB_OBJECT_PREFIX, binding_name};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::{
-    Input,
+    Input, access,
     command::{CREDENTIALS, Command, INPUT_DIR},
     release::RUN_LABEL,
 };
@@ -67,11 +68,11 @@ pub fn jobs(chart: &Key) -> [ObjectRef; 2] {
 
 /// Returns a Job's ServiceAccount, input Secret and ClusterRoleBinding.
 pub fn auxiliaries(Key { namespace, name }: &Key) -> [ObjectRef; 3] {
-    let job_name = format!("helm-job-{name}");
+    let job_name = format!("{JOB_OBJECT_PREFIX}{name}");
     [
         ObjectRef::named(Resource::of::<ServiceAccount>(), namespace, &job_name),
         ObjectRef::named(Resource::of::<Secret>(), namespace, &job_name),
-        ObjectRef::named(Resource::of::<ClusterRoleBinding>(), "", &format!("minik8s:helm:{namespace}:{name}")),
+        ObjectRef::named(Resource::of::<ClusterRoleBinding>(), "", &binding_name(namespace, name)),
     ]
 }
 
@@ -106,13 +107,17 @@ pub(super) fn create(plan: Plan, input: &Input, command: &Command, retries: u32)
     });
     let job = create(if object::is_deleting(chart) { &uninstall } else { &install }, job);
     let note = EventNote::normal("JobCreated", "Created Job {}");
+    let job = Step::parallel(vec![job.with_events(reference(chart), Some(note), None)]);
+    let files = create(&secret, json!({"immutable": true, "data": command.files}));
+    if chart.service_account().is_some() {
+        return plan.then(Step::parallel(vec![files])).then(job);
+    }
     let grant = json!({
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
         "subjects": [{"kind": "ServiceAccount", "namespace": account.namespace, "name": account.name}],
     });
-    let files = json!({"immutable": true, "data": command.files});
-    plan.then(Step::parallel(vec![create(&account, json!({})), create(&secret, files)]))
-        .then(Step::parallel(vec![job.with_events(reference(chart), Some(note), None)]))
+    plan.then(Step::parallel(vec![create(&account, json!({})), files]))
+        .then(job)
         .then(Step::parallel(vec![create(&binding, grant)]))
 }
 
@@ -141,7 +146,8 @@ fn pod_spec(input: &Input, command: &Command, account: &ObjectRef, secret: &Obje
     });
     let mut pod = json!({
         "restartPolicy": "Never",
-        "serviceAccountName": account.name,
+        "serviceAccountName": input.chart.service_account().unwrap_or(&account.name),
+        "automountServiceAccountToken": true,
         // A Service named `helm` would set variables with Helm's prefix.
         "enableServiceLinks": false,
         "securityContext": with_overrides(pod_context, get(spec, "podSecurityContext")),
@@ -164,6 +170,7 @@ fn pod_spec(input: &Input, command: &Command, account: &ObjectRef, secret: &Obje
         pod["dnsPolicy"] = "Default".into();
         pod["tolerations"] = json!(BOOTSTRAP_TAINTS.map(|key| json!({"key": key, "operator": "Exists"})));
     }
+    access::keep_off_workers(&mut pod, &input.server_nodes);
     pod
 }
 
@@ -206,10 +213,14 @@ pub fn phase(pod: &WholePod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")
 }
 
-/// Describes what an unfinished Job waits for, such as an image.
+/// Describes what an unfinished Job waits for, such as a node or an image.
 pub(super) fn progress(input: &Input) -> &str {
     let waiting = container_states(input).find_map(|state| state.waiting.as_ref()?.message.as_deref());
-    waiting.unwrap_or("Waiting for the Job to finish")
+    let mut conditions = pods(input).filter_map(|pod| pod.status.as_ref()?.conditions.as_ref()).flatten();
+    let unscheduled = conditions.find(|condition| condition.type_ == "PodScheduled" && condition.status == "False");
+    waiting
+        .or(unscheduled.and_then(|condition| condition.message.as_deref()))
+        .unwrap_or("Waiting for the Job to finish")
 }
 
 /// Returns Helm's error, or why the Job ended without one.

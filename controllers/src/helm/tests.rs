@@ -1,9 +1,8 @@
-use std::sync::Arc;
-
 use k8s_openapi::ByteString;
+use kinds::policy::helm_chart::{CHARTS, Source, WRITER_NAMESPACE_ANNOTATION};
 use serde::de::DeserializeOwned;
 
-use super::{command::Source, *};
+use super::*;
 use crate::{
     framework::plan::Action,
     testing::{at, merge, time},
@@ -173,6 +172,51 @@ fn recovery_discards_only_unfinished_revisions_of_jobs() {
 }
 
 #[test]
+fn job_with_a_service_account_is_bound_to_nothing() {
+    let mut input = input(&json!({"serviceAccountName": "deployer"}));
+    set_history(&mut input, &[("deployed", "1")]);
+    for deletion_timestamp in [None, Some(time(1))] {
+        input.chart.metadata.deletion_timestamp = deletion_timestamp;
+        assert_eq!(summary(&plan(&input)), "+Secret +Job");
+        assert_eq!(created_job(&input)["spec"]["template"]["spec"]["serviceAccountName"], "deployer");
+    }
+    input.is_account_missing = true;
+    assert_eq!(summary(&plan(&input)), "InvalidSpec");
+}
+
+#[test]
+fn job_gets_no_input_from_a_writer_with_fewer_rights() {
+    let limited = json!({"serviceAccountName": "deployer"});
+    for (spec, writer_namespace, expected) in
+        [(&json!({}), "a", "UntrustedInput"), (&limited, "b", "UntrustedInput"), (&limited, "a", "+Secret +Job")]
+    {
+        let mut input = input(spec);
+        input.config_writer = Some(writer_namespace.to_owned());
+        assert_eq!(summary(&plan(&input)), expected, "{spec}");
+
+        input.config_writer = None;
+        set_history(&mut input, &[("superseded", "1"), ("deployed", "2")]);
+        input.revisions[0].metadata.annotations = typed(json!({WRITER_NAMESPACE_ANNOTATION: writer_namespace}));
+        assert_eq!(summary(&plan(&input)), expected, "{spec}");
+        input.chart.metadata.deletion_timestamp = Some(time(1));
+        assert_eq!(summary(&plan(&input)), expected, "uninstall of {spec}");
+    }
+}
+
+#[test]
+fn cluster_admin_job_runs_only_on_servers() {
+    let mut input = input(&json!({}));
+    assert_eq!(created_job(&input)["spec"]["template"]["spec"].get("affinity"), None);
+    let taint = |key: &str| json!({"key": key, "effect": "NoSchedule"});
+    let taints = [taint("dedicated"), taint("node.kubernetes.io/disk-pressure")];
+    input.server_nodes = vec![Arc::new(typed(json!({"metadata": {}, "spec": {"taints": taints}})))];
+    let pod = created_job(&input)["spec"]["template"]["spec"].take();
+    let required = &pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+    assert_eq!(required["nodeSelectorTerms"][0]["matchExpressions"][0]["key"], "node-role.kubernetes.io/control-plane");
+    assert_eq!(pod["tolerations"], json!([{"key": "dedicated", "operator": "Exists"}]));
+}
+
+#[test]
 fn fields_become_arguments_and_text_stays_text() {
     for (spec, expected) in [
         (json!({"chart": "--debug", "repo": "https://r"}), " -- web --debug"),
@@ -198,6 +242,7 @@ fn errors_name_the_field() {
         (json!({"chart": "/etc"}), "spec.repo:"),
         (json!({"chart": "https://%{KUBERNETES_API}%/static/a.tgz"}), "spec.chart:"),
         (json!({"chartContent": "?"}), "spec.chartContent:"),
+        (json!({"serviceAccountName": "helm-job-other"}), "spec.serviceAccountName:"),
         (json!({"timeout": "soon"}), "spec.timeout:"),
         (json!({"set": {"a=1,b": 1}}), "spec.set:"),
         (json!({"serverSide": "true"}), "spec.serverSide:"),
@@ -221,7 +266,7 @@ fn crds_of_other_controllers_and_later_versions_are_kept() {
         (json!({"minik8s.io/helm-schema": "0"}), "+CustomResourceDefinition patch"),
         (json!({"minik8s.io/helm-schema": "99"}), "+CustomResourceDefinition"),
     ] {
-        let crd = typed(json!({"metadata": {"labels": labels}, "spec": {"names": {"plural": crds::CHARTS}}}));
+        let crd = typed(json!({"metadata": {"labels": labels}, "spec": {"names": {"plural": CHARTS}}}));
         assert_eq!(summary(&crds::plan(&[Arc::new(crd)])), expected, "{labels}");
     }
 }

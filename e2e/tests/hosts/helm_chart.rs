@@ -38,6 +38,12 @@ fn helm_chart_installs_upgrades_survives_failures_and_uninstalls() -> Result<()>
     cluster.create(&[object("HelmChart", "default", "web", &web), object("HelmChart", "default", "oci", &oci)])?;
     let inline = object("HelmChart", "team", "inline", &json!({"chartContent": archive}));
     fs::write(cluster.path("m/manifests/inline.json"), inline.to_string())?;
+    cluster.kubectl(&["-n", "team", "create", "serviceaccount", "deployer"])?;
+    let grant =
+        ["-n", "team", "create", "rolebinding", "deployer", "--clusterrole=edit", "--serviceaccount=team:deployer"];
+    cluster.kubectl(&grant)?;
+    let limited = json!({"chartContent": archive, "serviceAccountName": "deployer"});
+    cluster.create(&[object("HelmChart", "team", "limited", &limited)])?;
 
     wait_for_failure(&cluster, "spec.authSecret")?;
     cluster.kubectl(&[
@@ -83,7 +89,7 @@ fn helm_chart_installs_upgrades_survives_failures_and_uninstalls() -> Result<()>
     patch(json!({"set": {"hang": null}}))?;
     ensure!(wait_for_release(&cluster, "recovered")?["metadata"]["uid"] == installed["metadata"]["uid"]);
 
-    for query in ["helmchart oci", "-n team helmchart inline"] {
+    for query in ["helmchart oci", "-n team helmchart inline", "-n team helmchart limited"] {
         wait_for(&cluster, query, |chart| condition(chart, "Ready") == "True")?;
     }
     ensure!(cluster.get("-A clusterrolebindings,serviceaccounts,secrets -l minik8s.io/helm-chart")?.is_empty());
