@@ -192,14 +192,13 @@ fn run_node_planning(pod: &Pod) {
     }
     for container in pod_spec.init_containers.iter().flatten().chain(&pod_spec.containers) {
         let env = env::environment(pod, container, &sources, &[]).unwrap_or_default();
-        let (image, log_path) = (String::new(), PathBuf::new());
         let inputs = spec::ContainerInputs {
             attempt: 0,
-            image,
+            image: Default::default(),
             env,
             mounts: Vec::new(),
             devices: Default::default(),
-            log_path,
+            log_path: PathBuf::new(),
             node_memory_bytes: 1 << 30,
             paths: node::paths::Paths::new(Path::new("/data")),
         };
