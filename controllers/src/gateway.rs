@@ -23,10 +23,17 @@ use api::{
     resource::ApiResource,
 };
 use jiff::Timestamp;
-use k8s_openapi::{api::core::v1::Service, apimachinery::pkg::apis::meta::v1::Time};
+use k8s_openapi::{
+    api::core::v1::{ObjectReference, Service},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
 use serde_json::{Value, json};
+use shared::ingress::{
+    hosts::{CONFLICT_REASON, conflict_message, gateway_host},
+    is_ingress_port,
+};
 
-use crate::framework::plan::{ObjectRef, Plan, Resource, Step, Subresource, Write, merge_diff};
+use crate::framework::plan::{EventNote, ObjectRef, Plan, Resource, Step, Subresource, Write, merge_diff};
 
 /// The supported features, by their conformance test names, sorted.
 const FEATURES: &[&str] = &[
@@ -83,6 +90,8 @@ pub type CertificateRef = (&'static str, String, String);
 
 pub struct Input<'a> {
     pub graph: GatewayGraph<'a>,
+    /// The UIDs of the routes with an invalid regular expression.
+    pub invalid_routes: &'a BTreeSet<&'a str>,
     pub cluster: AddressInput<'a>,
     /// The [`certificate_refs`] that exist and contain certificates.
     pub valid_certificates: &'a BTreeSet<CertificateRef>,
@@ -130,7 +139,11 @@ pub fn plan(input: &Input<'_>) -> Plan {
         let new = status_of_gateway(input, &route_index, gateway, assigned_addresses);
         writes.extend(update_status(kind("gateways"), gateway, &new));
     }
-    Plan::nothing().then(Step::parallel(writes))
+    let mut plan = Plan::nothing().then(Step::parallel(writes));
+    for (route, host) in route_index.lost_hosts {
+        plan = plan.with_event(route, EventNote::warning(CONFLICT_REASON, conflict_message(&host)));
+    }
+    plan
 }
 
 /// Creates the default GatewayClass if it is missing, and accepts this controller's classes.
@@ -156,6 +169,8 @@ struct RouteIndex<'a> {
     attached: BTreeMap<(&'a str, &'a str, &'a str), usize>,
     /// The Gateways that route to each Service. Both are identified by namespace and name.
     gateways_by_service: BTreeMap<(&'a str, &'a str), BTreeSet<(&'a str, &'a str)>>,
+    /// The first host of each route that belongs to another namespace than its Gateway's.
+    lost_hosts: Vec<(ObjectReference, String)>,
 }
 
 impl<'a> RouteIndex<'a> {
@@ -163,13 +178,17 @@ impl<'a> RouteIndex<'a> {
     fn route(&mut self, input: &Input<'a>, route: Route<'a>) -> Option<Write> {
         let (graph, mut entries, mut attached_listeners) = (input.graph, Vec::new(), BTreeSet::new());
         let resolved = resolved_refs_reason(input, route);
+        let is_invalid = input.invalid_routes.contains(meta::uid(route.object));
+        let mut lost_host = None;
         for (parent, gateway) in graph.parents(route) {
-            let attached = graph.attach(route, (parent, gateway));
+            let attached = if is_invalid { Err("UnsupportedValue") } else { graph.attach(route, (parent, gateway)) };
+            lost_host = lost_host.or_else(|| attached.iter().flatten().find_map(|it| foreign_host(input, route, it)));
             let gateway = (meta::namespace(gateway), meta::name(gateway));
             attached_listeners.extend(attached.iter().flatten().map(|listener| (gateway.0, gateway.1, listener.name)));
             entries
                 .push((parent.clone(), vec![("Accepted", attached.map(|_| "Accepted")), ("ResolvedRefs", resolved)]));
         }
+        self.lost_hosts.extend(lost_host.map(|host| (shared::gateway::reference(route), host)));
         for target in route.rules().iter().flat_map(|rule| items(rule, "backendRefs")) {
             let Ok((target, _)) = graph.service(route, target) else { continue };
             let gateways = attached_listeners.iter().map(|(namespace, name, _)| (*namespace, *name));
@@ -178,6 +197,16 @@ impl<'a> RouteIndex<'a> {
         attached_listeners.into_iter().for_each(|listener| *self.attached.entry(listener).or_default() += 1);
         update_controller_entries(input, route.kind, route.object, "parents", "parentRef", entries)
     }
+}
+
+/// Returns a host of a route that nodes do not serve on a listener, because it belongs to another namespace.
+fn foreign_host(input: &Input<'_>, route: Route<'_>, listener: &Listener<'_>) -> Option<String> {
+    let cluster = &input.cluster;
+    if !is_ingress_port(listener.port) || !listener.host.is_empty() || !cluster.is_on_node_addresses(listener.gateway) {
+        return None;
+    }
+    let mut hosts = route.hosts().into_iter().map(gateway_host);
+    hosts.find(|host| cluster.owners.conflict(meta::namespace(listener.gateway), host).is_some())
 }
 
 /// Returns a route's `ResolvedRefs` reason.

@@ -2,6 +2,7 @@
 //! references. Pure.
 
 pub(crate) mod controller;
+mod host_owners;
 mod references;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -16,7 +17,11 @@ use k8s_openapi::api::{
     },
 };
 use shared::{
-    ingress::{Annotations, AuthServer, is_served, service_guards, taken_ports},
+    ingress::{
+        Annotations, AuthServer,
+        hosts::{ANY_HOST, CONFLICT_REASON, HostOwners, conflict_message, ingress_hosts},
+        is_served, service_guards, taken_ports,
+    },
     load_balancer::is_eligible_node,
 };
 
@@ -30,6 +35,8 @@ pub const INGRESS_PORTS: [i32; 2] = [80, 443];
 
 /// The most `InvalidPath` events per reconcile, because an Ingress can have thousands of invalid paths.
 const MAX_PATH_EVENTS: usize = 16;
+/// The same for `HostConflict`.
+const MAX_HOST_EVENTS: usize = 8;
 
 /// The cluster state that affects an Ingress.
 #[derive(Default)]
@@ -57,7 +64,15 @@ pub fn plan(
     }
     let annotations = Annotations::of(ingress);
     let ports = needed_ports(ingress, &annotations);
-    let mut plan = update_status(ingress, &loadbalancer::listening_addresses(nodes, &ports));
+    let hosts = ingress_hosts(ingress);
+    let lost = lost_hosts(ingress, &hosts, &HostOwners::recorded(classes));
+    // An address would make external-dns publish the hosts.
+    let has_lost_all = !lost.is_empty() && hosts.iter().all(|host| host == ANY_HOST || lost.contains(&host.as_str()));
+    let addresses = if has_lost_all { Vec::new() } else { loadbalancer::listening_addresses(nodes, &ports) };
+    let mut plan = update_status(ingress, &addresses);
+    for host in lost.iter().take(MAX_HOST_EVENTS) {
+        plan = plan.with_event(reference(ingress), EventNote::warning(CONFLICT_REASON, conflict_message(host)));
+    }
     plan = references::report(plan, ingress, references::missing_backends(ingress, services), *now);
     for note in ports.iter().filter_map(|port| taken_port_warning(nodes, *port)) {
         plan = plan.with_event(reference(ingress), note);
@@ -114,6 +129,14 @@ pub fn plan(
         }
     }
     plan
+}
+
+/// Returns those of an Ingress's hosts that belong to other namespaces.
+fn lost_hosts<'h>(ingress: &Ingress, hosts: &'h BTreeSet<String>, owners: &HostOwners) -> Vec<&'h str> {
+    // A default backend still serves the hosts of its Ingress.
+    let needs_any_host = hosts.len() == 1 || rules(ingress).any(|rule| rule.host.as_ref().is_none_or(String::is_empty));
+    let needed = hosts.iter().map(String::as_str).filter(|host| *host != ANY_HOST || needs_any_host);
+    needed.filter(|host| owners.conflict(object::namespace(ingress), host).is_some()).collect()
 }
 
 /// Returns the ports that clients of the Ingress use. Nodes also serve an Ingress without TLS on port 443, but it works
@@ -246,6 +269,24 @@ mod tests {
             assert_eq!(written(class).as_ref(), expected, "{class:?}");
             let recorded = plan(&ingress(class), &context(Some((80, Key::new("shop", "web"))))).events;
             assert_eq!(format!("{recorded:?}").contains("port 80"), expected.is_some(), "{class:?}: {recorded:?}");
+        }
+    }
+
+    #[test]
+    fn host_of_another_namespace_gets_an_event_and_no_address() {
+        let annotations = json!({"minik8s.io/host-owners": r#"{"shop": ["_", "shop.org"]}"#});
+        let class = serde_json::from_value(json!({"metadata": {"name": "minik8s", "annotations": annotations}}));
+        let classes = &[class.expect("a class")];
+        let nodes = &[node("10.0.0.1", "")];
+        for (spec, expected) in [
+            (json!({"rules": [{"host": "shop.org"}]}), (1_usize, 0_usize)),
+            (json!({"rules": [{"host": "*.org"}, {"host": "own.com"}]}), (1, 1)),
+            (json!({"defaultBackend": {}}), (1, 0)),
+            (json!({"defaultBackend": {}, "rules": [{"host": "own.com"}]}), (0, 1)),
+        ] {
+            let ingress = Ingress { metadata: meta("web"), spec: serde_json::from_value(spec).ok(), status: None };
+            let plan = plan(&ingress, &IngressContext { classes, nodes, ..IngressContext::default() });
+            assert_eq!((plan.events.len(), plan.writes().count()), expected, "{:?}", ingress.spec);
         }
     }
 

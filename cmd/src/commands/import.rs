@@ -1,6 +1,7 @@
 //! `minik8s import`: copies the workloads of another cluster into this one.
 
 mod apply;
+mod shared_hosts;
 
 use std::{
     collections::BTreeSet,
@@ -8,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use api::{meta, net::ingress_class};
+use api::meta;
 
 use crate::{
     cli::{
@@ -52,6 +53,7 @@ pub async fn run(flags: Import) -> Result<()> {
         if !flags.yes {
             confirm(writes.len())?;
         }
+        shared_hosts::share(&source, &target, &plan).await?;
         let failed = apply::apply(target, &writes).await.context("the import stopped; run it again to continue")?;
         println!("Imported {}. `minik8s doctor` shows what does not run yet.", count(writes.len() - failed));
         ensure!(failed == 0, "{} failed: fix the causes above, and run the import again", count(failed));
@@ -66,11 +68,8 @@ pub async fn run(flags: Import) -> Result<()> {
 
 /// Keeps swapped flags or a stale KUBECONFIG from causing writes to the cluster that the user is leaving.
 async fn check_direction(source: &Cluster, target: &Cluster) -> Result<()> {
-    let mut class = ingress_class::built_in_class();
-    class["apiVersion"] = "networking.k8s.io/v1".into();
-    class["kind"] = "IngressClass".into();
     ensure!(
-        target.get(&class).await?.is_some(),
+        target.get(&shared_hosts::built_in_class()).await?.is_some(),
         "the target at {} is not a minik8s cluster: select one with --data-dir, --name or --target-kubeconfig",
         target.admin.server()
     );

@@ -9,7 +9,12 @@ use api::{
 };
 use client::object;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use shared::ingress::{Annotations, acme::ALLOW_ANNOTATION, is_served};
+use shared::ingress::{
+    Annotations,
+    acme::ALLOW_ANNOTATION,
+    hosts::{HostOwners, www_counterpart},
+    is_served,
+};
 
 #[derive(Default)]
 pub struct HostUsers<'a> {
@@ -17,6 +22,7 @@ pub struct HostUsers<'a> {
     by_host: BTreeMap<String, Vec<Arc<HostUser<'a>>>>,
     /// By namespace and host, the creation time of the oldest served object with a rule or listener for it.
     claims: BTreeMap<&'a str, BTreeMap<&'a str, String>>,
+    owners: HostOwners,
 }
 
 pub struct HostUser<'a> {
@@ -37,7 +43,7 @@ impl<'a> HostUser<'a> {
 
 impl<'a> HostUsers<'a> {
     pub fn new(ingresses: &'a [Arc<Ingress>], classes: &[Arc<IngressClass>], graph: GatewayGraph<'a>) -> HostUsers<'a> {
-        let mut users = HostUsers::default();
+        let mut users = HostUsers { owners: HostOwners::recorded(classes), ..HostUsers::default() };
         for ingress in ingresses.iter().map(Arc::as_ref).filter(|ingress| !object::is_deleting(*ingress)) {
             let created = ingress.metadata.creation_timestamp.as_ref();
             let created = created.map(|time| rfc3339(time.0.as_second())).unwrap_or_default();
@@ -72,10 +78,14 @@ impl<'a> HostUsers<'a> {
         users
     }
 
-    /// Returns a user of the host that does not allow `namespace` a certificate. As in routing, an object that is
-    /// newer than the namespace's own claim does not count.
+    /// Returns a user of the host that does not allow `namespace` a certificate. The owner of a host needs no
+    /// permission. If the host has no owner, an object that is newer than the namespace's own claim does not count.
     pub fn conflict(&self, host: &str, namespace: &str) -> Option<&HostUser<'a>> {
+        if self.owners.owns(namespace, host) {
+            return None;
+        }
         let claimed = self.claims.get(namespace).and_then(|hosts| hosts.get(host));
+        let claimed = claimed.filter(|_| self.owners.conflict(namespace, host).is_none());
         let is_newer = |created: &str| claimed.is_some_and(|claimed| created > claimed.as_str());
         let wildcards = host.match_indices('.').map(|(offset, _)| format!("*{}", &host[offset..]));
         std::iter::once(host.to_owned()).chain(wildcards).enumerate().find_map(|(wildcard_labels, pattern)| {
@@ -110,8 +120,7 @@ fn ingress_hosts(ingress: &Ingress) -> Vec<String> {
     let annotations = Annotations::of(ingress);
     let mut hosts: Vec<String> = rule_hosts(ingress).map(str::to_owned).collect();
     if annotations.redirects_www {
-        let counterpart = |host: &str| host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned);
-        hosts.extend(rule_hosts(ingress).map(counterpart));
+        hosts.extend(rule_hosts(ingress).filter_map(www_counterpart));
     }
     // A wildcard in `spec.tls` describes a certificate, and serves no host by itself.
     let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());

@@ -10,7 +10,10 @@ use api::{
 use client::Key;
 use k8s_openapi::{
     ByteString,
-    api::{core::v1::Secret, networking::v1::Ingress},
+    api::{
+        core::v1::Secret,
+        networking::v1::{Ingress, IngressClass},
+    },
 };
 use serde_json::{Value, from_value, json};
 use shared::ingress::acme::{ALLOW_ANNOTATION, ISSUER_LABEL, REQUEST_ANNOTATION};
@@ -47,6 +50,10 @@ fn route(host: &str, parent_namespace: &str) -> Value {
 }
 
 fn collect(all: &[Value]) -> Requests {
+    collect_with_classes(all, &[])
+}
+
+fn collect_with_classes(all: &[Value], classes: &[Arc<IngressClass>]) -> Requests {
     let class = json!({"kind": "GatewayClass", "metadata": {"name": "c"}, "spec": {"controllerName": CONTROLLER}});
     let (mut ingresses, mut objects) = (Vec::<Arc<Ingress>>::new(), Objects::new());
     for object in all.iter().chain([&class]) {
@@ -58,7 +65,7 @@ fn collect(all: &[Value]) -> Requests {
             None => ingresses.push(Arc::new(from_value(object.clone()).expect("an Ingress"))),
         }
     }
-    requests::collect(&ingresses, &[], GatewayGraph { objects: &objects, namespaces: &[] })
+    requests::collect(&ingresses, classes, GatewayGraph { objects: &objects, namespaces: &[] })
 }
 
 fn request(namespace: &str, host: &str) -> Request {
@@ -105,6 +112,19 @@ fn only_the_oldest_routed_claim_gets_a_certificate() {
         let objects = [newer, older];
         let granted: String = collect(&objects).by_secret.keys().map(|key| key.namespace.as_str()).collect();
         assert_eq!(granted, expected, "{objects:?}");
+    }
+}
+
+#[test]
+fn edited_older_object_neither_gets_nor_blocks_a_certificate() {
+    let annotations = json!({"minik8s.io/host-owners": r#"{"shop": ["a.test"]}"#});
+    let classes = [from_value(json!({"metadata": {"name": "minik8s", "annotations": annotations}})).expect("a class")];
+    for mut older in [annotated("other", "a.test"), gateway("other", "a.test", "other"), route("*.test", "infra")] {
+        let mut owner = annotated("shop", "a.test");
+        older["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
+        owner["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:01Z");
+        let requests = collect_with_classes(&[older, owner], &classes);
+        assert_eq!(Vec::from_iter(requests.by_secret.into_keys()), [Key::new("shop", "tls")]);
     }
 }
 

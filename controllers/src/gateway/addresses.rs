@@ -1,7 +1,8 @@
 //! Assigns addresses to Gateways. Each has a Service that routes to the proxy on the receiving node.
 //!
 //! Gateways share the node addresses with each other and with Ingresses, unless two need the same hostname on the same
-//! port. The later one then uses its Service's address inside the cluster, and its node ports from outside.
+//! port. The later one then uses its Service's address inside the cluster, and its node ports from outside. So does a
+//! Gateway with a listener for another namespace's host.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,6 +22,11 @@ use k8s_openapi::api::{
 };
 use kinds::catalog::core;
 use serde_json::{Value, json};
+use shared::ingress::{
+    conflicts_with_ingresses,
+    hosts::{HostOwners, gateway_host},
+    is_ingress_port,
+};
 
 use crate::{
     endpoints::{
@@ -32,7 +38,7 @@ use crate::{
 };
 
 /// The `managed-by` label value on the slices of Gateway Services.
-pub const MANAGER: &str = "gateway-controller.minik8s.io";
+pub const MANAGER: &str = shared::views::endpoint_slice::GATEWAY_MANAGER;
 /// The label that names a Service's Gateway.
 const GATEWAY_NAME_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
 /// The maximum length of a label value.
@@ -45,6 +51,15 @@ pub struct AddressInput<'a> {
     pub reserved_ports: &'a BTreeSet<i32>,
     /// Each Gateway's Service and its slices, by Gateway UID.
     pub services: &'a BTreeMap<String, (Arc<Service>, Vec<Arc<EndpointSlice>>)>,
+    pub owners: &'a HostOwners,
+}
+
+impl AddressInput<'_> {
+    /// Whether a Gateway's Service puts it on the node addresses.
+    pub fn is_on_node_addresses(&self, gateway: &Value) -> bool {
+        let spec = self.services.get(meta::uid(gateway)).and_then(|(service, _)| service.spec.as_ref());
+        spec.and_then(|spec| spec.type_.as_deref()) == Some(Exposure::Shared.service_type())
+    }
 }
 
 /// A listener's claim to a port on the node addresses.
@@ -61,14 +76,11 @@ impl PortClaim<'_> {
         self.port == other.port && (tls_differs || hostnames_intersect(self.host, other.host))
     }
 
-    /// Returns whether this conflicts with Ingresses, which serve all unclaimed hostnames on ports 80 and 443.
-    fn conflicts_with_ingresses(&self) -> bool {
-        match self.port {
-            80 => self.protocol != Protocol::Http,
-            // Port 443 must speak TLS, and a TLS listener without a hostname would take all Ingress traffic.
-            443 => self.protocol == Protocol::Http || self.protocol != Protocol::Https && self.host.is_empty(),
-            _ => false,
-        }
+    /// Returns whether the host belongs to another namespace than `namespace`.
+    fn has_foreign_host(&self, namespace: &str, owners: &HostOwners) -> bool {
+        is_ingress_port(self.port)
+            && !self.host.is_empty()
+            && owners.conflict(namespace, &gateway_host(self.host)).is_some()
     }
 }
 
@@ -85,17 +97,14 @@ fn claims(gateway: &Value) -> Vec<PortClaim<'_>> {
 /// precedence, then older ones.
 pub fn plan(gateways: &[&Value], cluster: &AddressInput<'_>) -> (BTreeMap<String, Vec<String>>, Vec<Write>) {
     let (mut shared_claims, mut addresses, mut writes) = (Vec::new(), BTreeMap::new(), Vec::new());
-    let service_type_of = |gateway: &Value| {
-        cluster.services.get(meta::uid(gateway)).and_then(|(service, _)| service.spec.as_ref()?.type_.clone())
-    };
-    let (already_shared, others): (Vec<&Value>, Vec<&Value>) = gateways
-        .iter()
-        .partition(|gateway| service_type_of(gateway).as_deref() == Some(Exposure::Shared.service_type()));
+    let (already_shared, others): (Vec<&Value>, Vec<&Value>) =
+        gateways.iter().partition(|gateway| cluster.is_on_node_addresses(gateway));
     for gateway in already_shared.into_iter().chain(others) {
         let claims = claims(gateway);
         let is_taken = |claim: &PortClaim<'_>| {
             cluster.reserved_ports.contains(&i32::from(claim.port))
-                || claim.conflicts_with_ingresses()
+                || conflicts_with_ingresses(claim.port, claim.protocol, claim.host)
+                || claim.has_foreign_host(meta::namespace(gateway), cluster.owners)
                 || shared_claims.iter().any(|other: &PortClaim<'_>| other.conflicts_with(claim))
         };
         let exposure = if claims.iter().any(is_taken) { Exposure::Dedicated } else { Exposure::Shared };

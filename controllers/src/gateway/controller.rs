@@ -6,6 +6,7 @@ use std::{
 };
 
 use api::{
+    meta,
     net::gateway::{GatewayGraph, kinds},
     resource::ApiResource,
 };
@@ -17,28 +18,32 @@ use kinds::{
     kind::Kind,
 };
 use parking_lot::Mutex;
-use shared::gateway::{GatewayCache, owner_uid};
+use shared::{
+    gateway::{GatewayCache, owner_uid},
+    ingress::hosts::HostOwners,
+    port_grant::Grant,
+};
 use tokio::sync::mpsc;
 
 use crate::{
     Config,
     framework::{
         builder::ControllerBuilder,
-        caches::{Caches, owned},
+        caches::{Caches, owned_by},
         executor::Executor,
         plan::Plan,
         runner::{self, Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     gateway::{self, CertificateRef, Input, addresses},
-    loadbalancer::{self, controller::node_addresses_changed, pool::Pool},
+    loadbalancer::{self, controller::node_addresses_changed},
 };
 
 /// Capacity of the channel of Secret and ConfigMap changes.
 const EVENT_BUFFER: usize = 256;
 
-pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
-    let (executor, pool) = (builder.executor.clone(), config.load_balancer_pool.clone());
+pub fn start(builder: &mut ControllerBuilder<'_>, _: &Config) {
+    let executor = builder.executor.clone();
     builder.tasks.spawn(async move {
         let mut catalog = executor.caches.catalog();
         loop {
@@ -55,7 +60,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
                 continue;
             }
             tokio::select! {
-                () = run(&executor, &served_kinds, pool.clone()) => {}
+                () = run(&executor, &served_kinds) => {}
                 () = kinds_changed => {}
             }
         }
@@ -69,30 +74,33 @@ pub fn served_plurals(catalog: &Catalog) -> Vec<&'static str> {
 }
 
 /// All Gateway API objects are interdependent, so there is a single key.
-fn single_key() -> Vec<Key> {
+pub fn single_key() -> Vec<Key> {
     vec![Key::default()]
 }
 
 /// Returns the key if a part of the object changed.
-fn key_if_changed<K, T: PartialEq>(change: &Change<K>, part: impl Fn(&K) -> T) -> Vec<Key> {
+pub fn key_if_changed<K, T: PartialEq>(change: &Change<K>, part: impl Fn(&K) -> T) -> Vec<Key> {
     let part_of = |object: &Option<Arc<K>>| object.as_deref().map(&part);
     if part_of(&change.old) == part_of(&change.new) { Vec::new() } else { single_key() }
 }
 
-async fn run(executor: &Executor, served: &[&str], pool: Pool) {
+async fn run(executor: &Executor, served: &[&str]) {
     let gateways = GatewayCache::start(&executor.client, served);
     let (mut objects, caches) = (gateways.subscribe(), executor.caches.clone());
     let triggers =
         Triggers::new()
-            .on(&caches.services, "a service changed", |change| key_if_changed(change, |service| service.spec.clone()))
+            .on(&caches.services, "a service changed", |change| {
+                key_if_changed(change, |service| (service.spec.clone(), Grant::of(service)))
+            })
             .on(&caches.namespaces, "a namespace changed", |change| {
                 key_if_changed(change, |namespace| namespace.metadata.labels.clone())
             })
+            .on(&caches.ingress_classes, "the owner of a host changed", |_| single_key())
             .on(&caches.nodes, "a node changed", |change| {
                 if node_addresses_changed(change) { single_key() } else { Vec::new() }
             });
     let (client, referenced) = (executor.client.clone(), Mutex::default());
-    let controller = Arc::new(GatewayController { client, caches, gateways, pool, referenced });
+    let controller = Arc::new(GatewayController { client, caches, gateways, referenced, patterns: Mutex::default() });
     let (event_sender, mut certificate_events) = mpsc::channel::<(Arc<Kind>, DynamicEvent<Metadata>)>(EVENT_BUFFER);
     let (sender, forward_controller) = (triggers.sender(), Arc::clone(&controller));
     let forward = async move {
@@ -122,9 +130,10 @@ struct GatewayController {
     client: Client,
     caches: Caches,
     gateways: GatewayCache,
-    pool: Pool,
     /// The certificate references as of the last reconcile.
     referenced: Mutex<BTreeSet<CertificateRef>>,
+    /// Whether the patterns of a route compile, by its UID and generation. Every reconcile covers all routes.
+    patterns: Mutex<BTreeMap<(String, i64), bool>>,
 }
 
 impl GatewayController {
@@ -141,6 +150,23 @@ impl GatewayController {
             DynamicEvent::Listed(_) => !referenced.is_empty(),
             DynamicEvent::ListFailed => false,
         }
+    }
+
+    /// Returns the UIDs of the routes with an invalid pattern.
+    fn invalid_routes<'a>(&self, graph: GatewayGraph<'a>) -> BTreeSet<&'a str> {
+        let mut patterns = self.patterns.lock();
+        let previous = std::mem::take(&mut *patterns);
+        let mut invalid = BTreeSet::new();
+        for route in graph.routes() {
+            let key = (meta::uid(route.object).to_owned(), meta::generation(route.object));
+            let compiles = || route.has_valid_patterns(|text, budget| budget.compile(text).is_some());
+            let is_valid = previous.get(&key).copied().unwrap_or_else(compiles);
+            patterns.insert(key, is_valid);
+            if !is_valid {
+                invalid.insert(meta::uid(route.object));
+            }
+        }
+        invalid
     }
 
     /// Returns the references that exist and contain certificates.
@@ -194,27 +220,32 @@ impl Controller for GatewayController {
         let (service_cache, slice_cache) = (caches.services.read()?, caches.slices.read()?);
         let (nodes, services) = (caches.nodes.read()?.list(), service_cache.list());
         let api_server_slice = slice_cache.get("default", "kubernetes");
-        let mut reserved_ports = loadbalancer::reserved_ports(api_server_slice.as_deref(), &nodes);
-        for service in &services {
-            let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-            for port in ports.filter(|port| port.protocol.as_deref() != Some("UDP")) {
-                reserved_ports.extend(port.node_port);
-                reserved_ports
-                    .extend(Some(port.port).filter(|_| loadbalancer::uses_node_addresses(service, &self.pool)));
-            }
-        }
+        let reserved_ports = loadbalancer::ports_in_use(api_server_slice.as_deref(), &nodes, &services);
+        let gateways = graph.list_objects("gateways").into_iter();
+        let namespace_of: BTreeMap<&str, &str> = gateways.map(|it| (meta::uid(it), meta::namespace(it))).collect();
         let by_gateway = services.iter().filter_map(|service| {
             let gateway = owner_uid(service)?.to_owned();
-            let mut slices = owned(slice_cache, object::uid(&**service));
+            // Any namespace's Service can name the UID.
+            if namespace_of.get(&*gateway).is_some_and(|namespace| *namespace != object::namespace(&**service)) {
+                return None;
+            }
+            let mut slices = owned_by(slice_cache, &**service);
             slices.retain(|slice| {
                 object::label(&**slice, shared::network_policy::MANAGED_BY) == Some(addresses::MANAGER)
             });
             Some((gateway, (Arc::clone(service), slices)))
         });
         let by_gateway: BTreeMap<_, _> = by_gateway.collect();
+        let owners = HostOwners::recorded(&caches.ingress_classes.read()?.list());
         Ok(gateway::plan(&Input {
             graph,
-            cluster: addresses::AddressInput { nodes: &nodes, reserved_ports: &reserved_ports, services: &by_gateway },
+            invalid_routes: &self.invalid_routes(graph),
+            cluster: addresses::AddressInput {
+                nodes: &nodes,
+                reserved_ports: &reserved_ports,
+                services: &by_gateway,
+                owners: &owners,
+            },
             valid_certificates: &valid,
             service: &|namespace, name| service_cache.get(namespace, name),
             now,

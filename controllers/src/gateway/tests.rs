@@ -4,6 +4,7 @@ use k8s_openapi::api::{
     discovery::v1::EndpointSlice,
 };
 use serde_json::from_value;
+use shared::ingress::hosts::{HostOwners, OWNERS_ANNOTATION};
 
 use super::*;
 use crate::{framework::plan::Action, testing::at};
@@ -58,9 +59,12 @@ fn reconcile_with_ips(
     let namespaces: [Arc<Namespace>; 0] = [];
     let (reserved_ports, services) = (BTreeSet::from([6443]), services.iter().cloned().collect());
     let web = Arc::new(from_value(json!({"metadata": {}, "spec": {"ports": [{"port": 80}]}})).expect("a service"));
+    let class = json!({"metadata": {"name": "minik8s", "annotations": {OWNERS_ANNOTATION: r#"{"x": ["x.test"]}"#}}});
+    let owners = HostOwners::recorded(&[from_value(class).expect("a class")]);
     let input = Input {
+        invalid_routes: &BTreeSet::new(),
         graph: GatewayGraph { objects: &objects, namespaces: &namespaces },
-        cluster: AddressInput { nodes: &nodes, reserved_ports: &reserved_ports, services: &services },
+        cluster: AddressInput { nodes: &nodes, reserved_ports: &reserved_ports, services: &services, owners: &owners },
         valid_certificates: &valid_refs,
         service: &|_, name| Some(Arc::clone(&web)).filter(|_| name == "web"),
         now: at(0),
@@ -244,5 +248,21 @@ fn policy_status_lists_ancestors() {
         let status = status_of(&reconcile(&manifests, &[], valid_refs.as_slice()), name);
         assert_eq!(summarize(&status["ancestors"][0]["conditions"]), expected, "{name}");
         assert!(expected.is_empty() || status["ancestors"][0]["ancestorRef"]["name"] == "g");
+    }
+}
+
+#[test]
+fn host_of_another_namespace_is_not_served_on_the_node_addresses() {
+    let services = [service("g-1", "ClusterIP", "10.96.0.9", json!([{"port": 80}]))];
+    let route = json!({"metadata": {"name": "r", "namespace": "n"},
+        "spec": {"parentRefs": [{"name": "g"}], "hostnames": ["x.test"]}});
+    for (host, address, events) in [("", "10.0.0.1", 1_usize), ("own.test", "10.0.0.1", 0), ("*.test", "10.96.0.9", 0)]
+    {
+        let listeners = json!([{"name": "http", "port": 80, "protocol": "HTTP", "hostname": host}]);
+        let manifests =
+            json!({"gatewayclasses": [class()], "gateways": [gateway("g", 30, listeners)], "httproutes": [route]});
+        let plan = reconcile(&manifests, &services, &[]);
+        assert_eq!(status_of(&plan, "g")["addresses"][0]["value"], address, "{host}");
+        assert_eq!(plan.events.len(), events, "{host}");
     }
 }

@@ -4,8 +4,14 @@ use std::sync::Arc;
 
 use client::{Change, Key, NotSynced};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Service;
-use shared::{ingress::service_guards, load_balancer::is_managed};
+use k8s_openapi::api::{core::v1::Service, networking::v1::IngressClass};
+use shared::{
+    ingress::{
+        hosts::{HostOwners, ingress_hosts, is_record_update},
+        service_guards,
+    },
+    load_balancer::is_managed,
+};
 
 use crate::{
     framework::{
@@ -34,11 +40,28 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
                 ingresses_with_backend(&for_services, change)?
             })
         })
-        .try_on(&caches.ingress_classes, "a class changed", move |_| all_keys(&for_classes.ingresses))
+        .try_on(&caches.ingress_classes, "a class changed", move |change| ingresses_affected_by(&for_classes, change))
         .try_on(&caches.nodes, "a node changed", move |change| {
             Ok(if node_addresses_changed(change) { all_keys(&for_nodes.ingresses)? } else { Vec::new() })
         });
     builder.run(Arc::new(IngressController { caches }), triggers);
+    ingress::host_owners::start(builder);
+}
+
+/// Returns the Ingresses to reconcile after a change of a class. The record changes with every new host, and then
+/// affects only those that win or lose one.
+fn ingresses_affected_by(caches: &Caches, change: &Change<IngressClass>) -> Result<Vec<Key>, NotSynced> {
+    let (Some(old), Some(new)) = (&change.old, &change.new) else { return all_keys(&caches.ingresses) };
+    if !is_record_update(old, new) {
+        return all_keys(&caches.ingresses);
+    }
+    let [old, new] = [old, new].map(|class| HostOwners::recorded(std::slice::from_ref(class)));
+    let mut ingresses = caches.ingresses.read()?.list();
+    ingresses.retain(|item| {
+        let hosts = ingress_hosts(item);
+        ingress::lost_hosts(item, &hosts, &old) != ingress::lost_hosts(item, &hosts, &new)
+    });
+    Ok(ingresses.iter().map(|item| Key::of(&**item)).collect())
 }
 
 /// Returns the Ingresses that route to a Service whose spec has changed.

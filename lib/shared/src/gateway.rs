@@ -6,7 +6,7 @@ use std::sync::Arc;
 use api::{
     json::{items, str_field},
     meta,
-    net::gateway::{GROUP, Objects, kind, kinds},
+    net::gateway::{GROUP, Objects, Route, kind, kinds},
     resource::ApiResource,
 };
 use client::{
@@ -15,7 +15,7 @@ use client::{
     error::{Error, Result},
     object,
 };
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use serde_json::Value;
 use tokio::{
     sync::{mpsc, watch},
@@ -122,6 +122,18 @@ pub fn owner_uid(service: &Service) -> Option<&str> {
     let owner = object::controller(service)?;
     let is_gateway = owner.kind == "Gateway" && owner.api_version.starts_with(GROUP);
     is_gateway.then_some(&*owner.uid)
+}
+
+/// Returns the reference to a route for its events.
+pub fn reference(route: Route<'_>) -> ObjectReference {
+    ObjectReference {
+        api_version: Some(format!("{GROUP}/{}", route.kind.version)),
+        kind: Some(route.kind.kind.to_string()),
+        namespace: Some(route.namespace().to_owned()),
+        name: Some(meta::name(route.object).to_owned()),
+        uid: Some(meta::uid(route.object).to_owned()),
+        ..ObjectReference::default()
+    }
 }
 
 #[cfg(test)]

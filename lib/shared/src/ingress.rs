@@ -3,11 +3,15 @@
 
 pub mod acme;
 mod guards;
+pub mod hosts;
 mod nginx_annotations;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use api::{net::ingress_class, well_known::DEFAULT_CERTIFICATE_ANNOTATION};
+use api::{
+    net::{gateway::Protocol, ingress_class},
+    well_known::DEFAULT_CERTIFICATE_ANNOTATION,
+};
 use client::object;
 use k8s_openapi::api::{
     core::v1::Node,
@@ -28,6 +32,23 @@ pub const DISABLED_ANNOTATION: &str = "minik8s.io/disabled";
 
 /// On a Node: the ports of Ingresses and Gateways that it cannot listen on, separated by commas. The node sets it.
 pub const PORTS_TAKEN_ANNOTATION: &str = "minik8s.io/ingress-ports-taken";
+
+/// The event reason for an Ingress or route that nodes do not serve in full, because its namespace has too many.
+pub const LIMIT_REASON: &str = "NamespaceLimitExceeded";
+
+pub fn is_ingress_port(port: u16) -> bool {
+    matches!(port, 80 | 443)
+}
+
+/// Returns whether a Gateway listener on the node addresses would break the Ingresses on its port.
+pub fn conflicts_with_ingresses(port: u16, protocol: Protocol, host: &str) -> bool {
+    match port {
+        80 => protocol != Protocol::Http,
+        // Port 443 must speak TLS, and a TLS listener without a hostname would take all Ingress traffic.
+        443 => protocol == Protocol::Http || protocol != Protocol::Https && host.is_empty(),
+        _ => false,
+    }
+}
 
 /// Parses a node's [`PORTS_TAKEN_ANNOTATION`].
 pub fn taken_ports(node: &Node) -> BTreeSet<u16> {
@@ -61,4 +82,11 @@ pub fn is_served(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> bool {
         object::annotation(ingress, ingress_class::LEGACY_CLASS_ANNOTATION),
         |name| classes.iter().any(|class| object::name(&**class) == name && has_built_in_controller(class)),
     )
+}
+
+/// Returns an annotation of the built-in IngressClass.
+fn class_annotation<'a>(classes: &'a [Arc<IngressClass>], name: &str) -> Option<&'a str> {
+    let built_in = acme::class_name();
+    let class = classes.iter().find(|class| object::name(&***class) == built_in)?;
+    object::annotation(&**class, name)
 }

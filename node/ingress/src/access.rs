@@ -5,3 +5,4 @@ pub mod client_certificate;
 mod password;
 pub mod rate_limit;
 pub mod secrets;
+pub mod slots;

@@ -2,6 +2,7 @@
 //!
 //! - `listener`: the node's listening ports, TLS termination and SNI.
 //! - `routing`: compiles Ingresses, Gateways and annotations into a route table.
+//! - `loader`: reads the Secrets and CA bundles that the table references.
 //! - `proxy`: request handling, filters, external auth and forwarded headers.
 //! - `access`: basic authentication, client certificates and rate limits.
 //! - `upstream`: endpoint selection, connection pools and HTTP/1.1 to backends.
@@ -12,6 +13,7 @@
 mod access;
 mod error;
 mod listener;
+mod loader;
 mod proxy;
 mod routing;
 mod telemetry;
@@ -34,7 +36,7 @@ use client::{
 };
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::{
-    core::v1::{Namespace, Node},
+    core::v1::{Namespace, Node, ObjectReference},
     networking::v1::{Ingress, IngressClass},
 };
 use netdata::{Cidr, Dual, last_known::SERVER_GRACE};
@@ -46,9 +48,10 @@ use tokio::{
 pub use telemetry::metrics::IngressMetrics;
 
 use crate::routing::{gateway, last_known};
-use listener::{PortListeners, closed, sni::Certificates};
+use listener::{PortListeners, closed};
+use loader::{Loader, Progress};
 use proxy::{ProxyState, client_address::TrustedProxies};
-use routing::{last_known::LastKnown, table::RouteTable};
+use routing::{Sources, last_known::LastKnown, patterns::Patterns, table::RouteTable};
 use shared::{
     gateway::{GatewayCache, served_resources},
     ingress::is_served,
@@ -56,7 +59,7 @@ use shared::{
 };
 use telemetry::{
     access_log::AccessLog,
-    events::{LoadErrors, Reported, is_reporter},
+    events::{Reported, is_reporter},
     taken_ports,
 };
 use upstream::external_name::ExternalNames;
@@ -69,6 +72,12 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 /// How long clients wait for a restarted agent's caches to sync. After that the API server is probably unreachable, and
 /// other nodes may do better.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a new table's ports stay closed while its Secrets load. Its routes are used at once.
+const LOAD_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Batches the events and saves that follow from loading many Secrets.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Settings {
     pub client: Client,
@@ -114,16 +123,25 @@ async fn serve_and_close(settings: Arc<Settings>, heartbeat: Arc<Heartbeat>) {
         settings.client.cache(),
     );
     let proxy = Arc::new(proxy);
-    let certificates = Arc::new(Certificates::new());
-    let mut listeners = PortListeners::new(Arc::clone(&proxy), Arc::clone(&certificates), settings.dir.clone());
+    let mut listeners = PortListeners::new(Arc::clone(&proxy), settings.dir.clone());
     let mut closing = settings.closing.clone();
     let last_known = LastKnown::new(&settings.dir);
+    let (tables, table_updates) = watch::channel(Arc::default());
+    let (progress_updates, progress) = watch::channel(Progress::default());
+    let loader = LoaderHandle { tables, progress };
     tokio::select! {
-        () = serve(&settings, &heartbeat, &proxy, &certificates, &last_known, &mut listeners) => {}
+        () = serve(&settings, &heartbeat, &proxy, loader, &last_known, &mut listeners) => {}
+        () = Loader::new(&settings.client, &proxy).run(table_updates, progress_updates) => {}
         () = last_known.run() => {}
         () = closed(&mut closing) => {}
     }
     tokio::join!(listeners.close(), last_known.flush());
+}
+
+/// The channels to and from the [`Loader`].
+struct LoaderHandle {
+    tables: watch::Sender<Arc<RouteTable>>,
+    progress: watch::Receiver<Progress>,
 }
 
 /// Serves until dropped.
@@ -131,7 +149,7 @@ async fn serve(
     settings: &Settings,
     heartbeat: &Heartbeat,
     proxy: &ProxyState,
-    certificates: &Certificates,
+    mut loader: LoaderHandle,
     last_known: &LastKnown,
     listeners: &mut PortListeners,
 ) {
@@ -152,14 +170,19 @@ async fn serve(
         tokio::select! {
             biased;
             _ = synced => {}
-            () = serve_last_known(settings, proxy, certificates, last_known, listeners, &mut gateway_watch) => {}
+            () = serve_last_known(settings, proxy, last_known, listeners, &mut gateway_watch) => {}
         }
     };
     heartbeat.while_waiting(until_synced).await;
     // Bound the wait, because servers of earlier minik8s releases do not let nodes list IngressClasses. Until they are
     // upgraded, Ingresses that need a custom IngressClass are not served.
     let _ = heartbeat.while_waiting(timeout(SYNC_TIMEOUT, classes.synced())).await;
-    let (mut reported, mut ticker, mut is_periodic) = (Reported::default(), interval(HEARTBEAT_INTERVAL), true);
+    let mut reported = Reported::default();
+    let mut patterns = Patterns::default();
+    let mut ticker = interval(HEARTBEAT_INTERVAL);
+    let mut is_periodic = true;
+    // After a restart, clients wait in the backlog, which is better than a fallback certificate.
+    let mut load_timeout = SYNC_TIMEOUT;
     loop {
         heartbeat.beat();
         changes.skip();
@@ -167,50 +190,72 @@ async fn serve(
         heartbeat.while_waiting(gateway_watch.refresh(client, !services_by_gateway.is_empty(), is_periodic)).await;
         let (mut ingresses, classes) = (ingresses.list(), classes.list());
         ingresses.retain(|ingress| is_served(ingress, &classes));
-        let table =
-            build_table(&ingresses, &classes, gateway_watch.objects.as_deref(), &namespaces, &services_by_gateway);
-        // Also reload periodically, to pick up renewed certificates. An unreachable API server is not fatal here.
-        let errors = LoadErrors {
-            certificates: heartbeat.while_waiting(certificates.load(client, &table, is_periodic)).await,
-            backend_policies: heartbeat.while_waiting(proxy.backends.prepare(client, &table, is_periodic)).await,
-            auth_secrets: heartbeat
-                .while_waiting(proxy.auth_secrets.load(client, &table.auth_secrets, is_periodic))
-                .await,
+        let gateway_objects = gateway_watch.objects.clone();
+        let sources = Sources {
+            ingresses: &ingresses,
+            classes: &classes,
+            graph: GatewayGraph {
+                objects: &gateway_objects.clone().unwrap_or_default(),
+                namespaces: &namespaces.list(),
+            },
+            gateway_services: &services_by_gateway,
         };
-        let (node, mut to_report) = (settings.own_node.list().pop(), ingresses.clone());
-        to_report.retain(|ingress| node.as_ref().is_some_and(|node| is_reporter(node, ingress)));
-        for (involved, note) in reported.update(&errors, &to_report) {
-            if let Some(ingress) = involved {
-                settings.recorder.record("ingress", ingress, note);
-            } else {
-                tracing::warn!(reason = note.reason, "{}", note.message);
-                (settings.record_event)(note);
-            }
-        }
-        last_known.update(last_known::State {
-            ingresses,
-            classes,
-            gateway_objects: gateway_watch.objects.as_deref().map(last_known::to_lists),
-            key_pairs: certificates.key_pairs(),
-            ca_bundles: proxy.backends.ca_bundles(),
-            auth_secrets: proxy.auth_secrets.to_saved(),
-        });
-        publish(settings, proxy, listeners, &table).await;
+        let table = Arc::new(routing::build(&sources, &mut patterns));
+        proxy.set_table(&table);
+        loader.tables.send_replace(Arc::clone(&table));
+        let loaded = loader.progress.wait_for(|progress| Arc::ptr_eq(&progress.table, &table));
+        drop(timeout(load_timeout, loaded).await);
+        load_timeout = LOAD_TIMEOUT;
+        listen(settings, listeners, &table).await;
+        let node = settings.own_node.list().pop();
         if let Some(node) = &node {
             let ports = listeners.taken_ports();
             taken_ports::annotate(client, node, &ports).await;
         }
         if is_periodic {
             ticker.reset();
+            proxy.backends.expire();
             proxy.rate_limiter.prune(Instant::now());
         }
-        is_periodic = tokio::select! {
-            _ = ticker.tick() => true,
-            () = changes.next() => false,
-            () = gateway_watch.changed() => false,
+        let mut to_report = ingresses.clone();
+        to_report.retain(|ingress| node.as_ref().is_some_and(|node| is_reporter(node, ingress)));
+        // Reports and saves what the loader finds, until the table must be rebuilt.
+        is_periodic = loop {
+            let events = reported.update(&loader.progress.borrow_and_update().errors, &to_report, &table.over_limit);
+            record_events(settings, events);
+            last_known.update(last_known::State {
+                ingresses: ingresses.clone(),
+                classes: classes.clone(),
+                gateway_objects: gateway_objects.as_deref().map(last_known::to_lists),
+                key_pairs: proxy.certificates.key_pairs(),
+                ca_bundles: proxy.backends.ca_bundles(),
+                auth_secrets: proxy.auth_secrets.to_saved(),
+            });
+            let loaded_more = async {
+                sleep(REPORT_INTERVAL).await;
+                loader.progress.changed().await
+            };
+            tokio::select! {
+                _ = ticker.tick() => break true,
+                () = changes.next() => break false,
+                () = gateway_watch.changed() => break false,
+                Ok(()) = loaded_more => {}
+            }
         };
         if !is_periodic {
             sleep(DEBOUNCE).await;
+        }
+    }
+}
+
+/// Records events on their objects, or on the Node if they have none.
+fn record_events(settings: &Settings, events: Vec<(Option<ObjectReference>, EventNote)>) {
+    for (involved, note) in events {
+        if let Some(object) = involved {
+            settings.recorder.record("ingress", object, note);
+        } else {
+            tracing::warn!(reason = note.reason, "{}", note.message);
+            (settings.record_event)(note);
         }
     }
 }
@@ -219,7 +264,6 @@ async fn serve(
 async fn serve_last_known(
     settings: &Settings,
     proxy: &ProxyState,
-    certificates: &Certificates,
     last_known: &LastKnown,
     listeners: &mut PortListeners,
     gateway_watch: &mut GatewayWatch,
@@ -236,49 +280,36 @@ async fn serve_last_known(
         services.usable().await;
     }
     gateway_watch.objects = state.gateway_objects.map(|lists| Arc::new(last_known::from_lists(lists)));
-    let (namespaces, services_by_gateway) = (settings.client.cache::<Namespace>(), gateway_services(&services));
-    let table = build_table(
-        &state.ingresses,
-        &state.classes,
-        gateway_watch.objects.as_deref(),
-        &namespaces,
-        &services_by_gateway,
-    );
-    certificates.restore(&table, state.key_pairs);
+    let sources = Sources {
+        ingresses: &state.ingresses,
+        classes: &state.classes,
+        graph: GatewayGraph {
+            objects: &gateway_watch.objects.clone().unwrap_or_default(),
+            namespaces: &settings.client.cache::<Namespace>().list(),
+        },
+        gateway_services: &gateway_services(&services),
+    };
+    let table = Arc::new(routing::build(&sources, &mut Patterns::default()));
+    proxy.certificates.restore(state.key_pairs);
     proxy.backends.restore(&table, state.ca_bundles);
     proxy.auth_secrets.restore(state.auth_secrets);
     if !table.ports.is_empty() {
         tracing::warn!("no server has answered yet; serving the last known Ingresses and Gateways");
     }
-    publish(settings, proxy, listeners, &table).await;
+    proxy.set_table(&table);
+    listen(settings, listeners, &table).await;
     pending().await
 }
 
-/// Returns the Services that Gateways own, by the Gateway's UID.
+/// Returns the Services that Gateways own.
 fn gateway_services(services: &Cache<Service>) -> gateway::GatewayServices {
-    services.list().into_iter().filter_map(|service| Some((service.gateway.as_deref()?.to_owned(), service))).collect()
+    let key =
+        |service: &Service| Some((service.identity.key.namespace.clone(), service.gateway.as_deref()?.to_owned()));
+    services.list().into_iter().filter_map(|service| Some((key(&service)?, service))).collect()
 }
 
-fn build_table(
-    ingresses: &[Arc<Ingress>],
-    classes: &[Arc<IngressClass>],
-    gateway_objects: Option<&Objects>,
-    namespaces: &Cache<Namespace>,
-    gateway_services: &gateway::GatewayServices,
-) -> Arc<RouteTable> {
-    let mut table = RouteTable::default();
-    routing::ingress::add(&mut table, ingresses, classes);
-    if let Some(objects) = gateway_objects {
-        gateway::add(&mut table, GatewayGraph { objects, namespaces: &namespaces.list() }, gateway_services);
-    }
-    routing::acme::add(&mut table, ingresses, classes, gateway_objects);
-    Arc::new(table.sorted())
-}
-
-/// Routes requests by a new table, and listens on its ports.
-async fn publish(settings: &Settings, proxy: &ProxyState, listeners: &mut PortListeners, table: &Arc<RouteTable>) {
-    *proxy.table.write() = Arc::clone(table);
-    proxy.metrics.retain(table.meters().chain([&proxy.unrouted]));
+/// Listens on the ports of a table.
+async fn listen(settings: &Settings, listeners: &mut PortListeners, table: &RouteTable) {
     let ports = table.ports.keys().copied();
     let addresses = ports.flat_map(|port| settings.node_ips.iter().map(move |ip| SocketAddr::new(ip, port)));
     for address in listeners.open(&addresses.collect()).await {

@@ -15,7 +15,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -32,10 +32,11 @@ use rustls::{
     crypto::ring::Ticketer,
     server::{Acceptor, NoServerSessionStorage},
 };
+use shared::connection_limits::accept;
 use tokio::{
     io::{AsyncReadExt, copy_bidirectional},
     net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    sync::watch,
     task::JoinSet,
     time::timeout,
 };
@@ -44,12 +45,15 @@ use utils::AtomicFile;
 
 use self::{
     request_target::{EscapingStream, RawQueries},
-    sni::{Certificates, SniResolver},
+    sni::SniResolver,
 };
 use crate::{
-    access::client_certificate::{CertificateRequest, ClientCa, PeerCertificate},
+    access::{
+        client_certificate::{CertificateRequest, ClientCa, PeerCertificate},
+        slots::{Slot, Slots},
+    },
     proxy::{CONNECT_ATTEMPTS, Downstream, ProxyState, client_address::ProxyHeader, handle_request},
-    routing::table::{PortRoutes, Rule, pick_backend},
+    routing::table::{PortRoutes, Rule, normalize_host, pick_backend},
     upstream::{
         endpoints::SelectedEndpoint,
         pool::{READ_AHEAD_BYTES, Stream, connect, enable_keepalive},
@@ -60,11 +64,16 @@ use crate::{
 
 /// Per port.
 const MAX_CONNECTIONS: usize = 10_000;
+/// What a client may still get when most connections are taken.
+const CLIENT_RESERVE_SHARE: usize = 16;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Fits most ClientHellos.
 const HELLO_BUFFER_BYTES: usize = 4096;
 /// Also bounds how long a connection may stay idle.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// A connection without a new request for this many header timeouts ends once its requests have. HTTP/2 has no other
+/// idle timeout.
+const IDLE_HEADER_TIMEOUTS: u32 = 10;
 /// Per HTTP/2 connection. Each stream may buffer a limited amount of unread response.
 const MAX_H2_STREAMS: u32 = 100;
 /// The file that lists the last listening addresses. Its name is kept for existing data directories.
@@ -72,7 +81,6 @@ const ADDRESSES_FILE: &str = "doors";
 
 pub struct PortListeners {
     proxy: Arc<ProxyState>,
-    certificates: Arc<Certificates>,
     workers: Arc<WorkerPool>,
     /// The accept loop of each address, which owns its connections.
     accept_loops: BTreeMap<SocketAddr, JoinSet<()>>,
@@ -89,12 +97,11 @@ pub struct PortListeners {
 }
 
 impl PortListeners {
-    pub fn new(proxy: Arc<ProxyState>, certificates: Arc<Certificates>, dir: PathBuf) -> PortListeners {
+    pub fn new(proxy: Arc<ProxyState>, dir: PathBuf) -> PortListeners {
         let (accept_loops, in_use, rebound) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         let (workers, closing) = (Arc::new(WorkerPool::new()), watch::Sender::new(false));
         PortListeners {
             proxy,
-            certificates,
             workers,
             accept_loops,
             in_use,
@@ -186,7 +193,7 @@ impl PortListeners {
     }
 
     fn port_state(&self, port: u16) -> PortState {
-        let certificates = Arc::new(SniResolver { port, certificates: Arc::clone(&self.certificates) });
+        let certificates = Arc::new(SniResolver { port, certificates: Arc::clone(&self.proxy.certificates) });
         let mut stream_config = ServerConfig::builder().with_no_client_auth().with_cert_resolver(certificates);
         // Stateless session tickets allow resumption for any number of clients.
         if let Ok(ticketer) = Ticketer::new() {
@@ -223,30 +230,27 @@ struct PortState {
 }
 
 async fn serve(listener: TcpListener, state: Arc<PortState>) {
-    let (mut connections, permits) = (JoinSet::new(), Arc::new(Semaphore::new(MAX_CONNECTIONS)));
+    let mut connections = JoinSet::new();
+    let slots = Slots::new(MAX_CONNECTIONS, CLIENT_RESERVE_SHARE);
     let mut closing = state.closing.subscribe();
     loop {
         while connections.try_join_next().is_some() {}
-        let next = async { (permits.clone().acquire_owned().await, listener.accept().await) };
-        let (permit, accepted) = tokio::select! {
-            next = next => next,
+        let (stream, from) = tokio::select! {
+            accepted = accept(&listener) => accepted,
             () = closed(&mut closing) => break,
         };
-        let (stream, from) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                // Probably out of file descriptors; wait for connections to close.
-                tracing::warn!(%error, "failed to accept connection");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            }
+        // A trusted proxy stands for many clients, whose requests are limited one by one.
+        let client = Some(from.ip()).filter(|ip| !state.proxy.trusted_proxies.contains(*ip));
+        let Some(slot) = slots.acquire(client.as_ref()) else {
+            tracing::debug!(%from, "closed a connection: too many are open");
+            continue;
         };
         let (worker, state, stream) = (state.workers.next(), Arc::clone(&state), stream.into_std());
         let connection = async move {
             // Register the socket with the worker thread's reactor.
             let stream = TcpStream::from_std(stream?)?;
             let _ = stream.set_nodelay(true);
-            state.handle_connection(stream, from.ip(), permit.ok()).await
+            state.handle_connection(stream, from.ip(), slot).await
         };
         let log_failure = move |error| tracing::debug!(%from, %error, "handshake failed");
         connections.spawn_on(connection.unwrap_or_else(log_failure), &worker);
@@ -262,12 +266,7 @@ pub async fn closed(closing: &mut watch::Receiver<bool>) {
 
 impl PortState {
     /// Determines the client's address and serves the connection.
-    async fn handle_connection(
-        &self,
-        mut stream: TcpStream,
-        from: IpAddr,
-        permit: Option<OwnedSemaphorePermit>,
-    ) -> io::Result<()> {
+    async fn handle_connection(&self, mut stream: TcpStream, from: IpAddr, slot: Slot<IpAddr>) -> io::Result<()> {
         let (proxies, mut prefix) = (&self.proxy.trusted_proxies, Vec::new());
         let client = match proxies.contains(from) {
             true => timeout(self.header_timeout, read_proxy_header(&mut stream, from, &mut prefix)).await??,
@@ -276,7 +275,8 @@ impl PortState {
         let mut downstream = Downstream::new(client.unwrap_or(from), self.port);
         // Trust `X-Forwarded-*` headers only if `client` is itself a trusted proxy. A proxy that speaks the PROXY
         // protocol passes on its client's headers unchecked.
-        (downstream.is_proxy, downstream.permit) = (client.is_some_and(|client| proxies.contains(client)), permit);
+        downstream.is_proxy = client.is_some_and(|client| proxies.contains(client));
+        downstream.slot = Some(slot);
         if self.proxy.table().ports.get(&self.port).is_some_and(PortRoutes::is_secure) {
             return self.serve_tls(stream, prefix, downstream).await;
         }
@@ -353,18 +353,19 @@ impl PortState {
                 Ok(stream) => return Ok(stream),
                 Err(error) => last_error = error,
             }
-            resolver.avoid(peer.address);
+            resolver.avoid(to, peer.address);
         }
         Err(last_error)
     }
 
     async fn serve_http(&self, stream: impl Stream + 'static, downstream: Downstream) {
-        let (downstream, has_request) = (Arc::new(downstream), AtomicBool::default());
+        let downstream = Arc::new(downstream);
+        let requests = AtomicU64::default();
         let queries = Arc::new(RawQueries::default());
         let stream = EscapingStream::new(stream, Arc::clone(&queries));
         let service = service_fn(|mut request| {
             queries.attach(&mut request);
-            has_request.store(true, Ordering::Relaxed);
+            requests.fetch_add(1, Ordering::Relaxed);
             let (proxy, downstream) = (Arc::clone(&self.proxy), Arc::clone(&downstream));
             async move { Ok::<_, Infallible>(handle_request(&proxy, &downstream, request).await) }
         });
@@ -383,12 +384,14 @@ impl PortState {
             .max_header_list_size(READ_AHEAD_BYTES as u32);
         let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
         let mut closing = self.closing.subscribe();
-        // Resolves at shutdown, or if no request arrives within the header timeout. hyper's own timeout starts only
-        // once it has detected the HTTP version.
+        // Resolves at shutdown, if no first request arrives within the header timeout, or when the connection is idle.
+        // hyper's own timeout starts only once it has detected the HTTP version.
         let shutdown = async {
-            if timeout(self.header_timeout, closed(&mut closing)).await.is_err() && has_request.load(Ordering::Relaxed)
-            {
-                closed(&mut closing).await;
+            let mut limit = self.header_timeout;
+            let mut seen = 0;
+            while timeout(limit, closed(&mut closing)).await.is_err() && requests.load(Ordering::Relaxed) > seen {
+                seen = requests.load(Ordering::Relaxed);
+                limit = self.header_timeout * IDLE_HEADER_TIMEOUTS;
             }
         };
         // `FuturesUnordered` polls this only when woken, not on every request.
@@ -397,7 +400,7 @@ impl PortState {
             biased;
             result = &mut connection => result,
             _ = shutdown.next() => {
-                if !has_request.load(Ordering::Relaxed) {
+                if requests.load(Ordering::Relaxed) == 0 {
                     return;
                 }
                 connection.as_mut().graceful_shutdown();
@@ -438,7 +441,9 @@ async fn read_sni(stream: &mut TcpStream, prefix: &mut Vec<u8>) -> io::Result<St
         }
         consumed = prefix.len();
         match acceptor.accept() {
-            Ok(Some(accepted)) => return Ok(accepted.client_hello().server_name().unwrap_or_default().to_lowercase()),
+            Ok(Some(accepted)) => {
+                return Ok(normalize_host(accepted.client_hello().server_name().unwrap_or_default()).into_owned());
+            }
             Ok(None) => read_more(stream, prefix).await?,
             Err((error, _)) => return Err(io::Error::new(ErrorKind::InvalidData, error)),
         }
@@ -466,7 +471,7 @@ mod tests {
     use tokio_rustls::TlsConnector;
 
     use super::*;
-    use crate::routing::table::RouteTable;
+    use crate::{loader::load_all, routing::table::RouteTable};
 
     /// An API server that never responds.
     struct UnresponsiveServer;
@@ -481,15 +486,16 @@ mod tests {
     async fn idle_clients_time_out_and_excess_requests_get_503() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
-        let mut state =
-            PortListeners::new(Arc::clone(&proxy), Arc::new(Certificates::new()), PathBuf::new()).port_state(80);
+        let mut state = PortListeners::new(Arc::clone(&proxy), PathBuf::new()).port_state(80);
         state.header_timeout = Duration::from_millis(50);
         let get = "GET / HTTP/1.1\r\n\r\n";
         // "PRI" starts the HTTP/2 preface, so hyper cannot tell the HTTP version yet.
-        for (request, permits, expected) in
+        let mut taken = Vec::new();
+        for (request, free_slots, expected) in
             [("", 1, ""), ("PRI", 1, ""), (get, 1, "HTTP/1.1 404"), (get, 1, "HTTP/1.1 404"), (get, 0, "HTTP/1.1 503")]
         {
-            proxy.request_permits.forget_permits(proxy.request_permits.available_permits() - permits);
+            taken.extend(std::iter::from_fn(|| proxy.client_slots.acquire::<IpAddr>(None)));
+            taken.truncate(taken.len() - free_slots);
             let ((mut client, stream), mut response) = (duplex(4096), String::new());
             client.write_all(request.as_bytes()).await.expect("write the request");
             let downstream = Downstream::new(Ipv4Addr::LOCALHOST.into(), 80);
@@ -504,6 +510,23 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn idle_http2_connection_is_closed() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
+        let mut state = PortListeners::new(proxy, PathBuf::new()).port_state(80);
+        state.header_timeout = Duration::from_millis(20);
+        let (client, stream) = duplex(4096);
+        let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client));
+        let (mut sender, connection) = handshake.await.expect("a handshake");
+        tokio::spawn(connection);
+        let request = http::Request::get("http://a/").body(Full::new(Bytes::new())).expect("a request");
+        let response = sender.send_request(request);
+        let served = state.serve_http(stream, Downstream::new(Ipv4Addr::LOCALHOST.into(), 80));
+        let both = async { tokio::join!(response.map_ok(drop), served) };
+        assert!(timeout(HEADER_TIMEOUT, both).await.is_ok(), "the connection stays open");
+    }
+
+    #[tokio::test]
     async fn shutdown_waits_only_for_in_flight_responses() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
@@ -515,7 +538,7 @@ mod tests {
             (get, 4096, "host and path\n", "host and path\n"),
             (get, 16, "HTTP/1.1", "host and path\n"),
         ] {
-            let listeners = PortListeners::new(Arc::clone(&proxy), Arc::new(Certificates::new()), PathBuf::new());
+            let listeners = PortListeners::new(Arc::clone(&proxy), PathBuf::new());
             let (state, (mut client, stream), mut response) =
                 (listeners.port_state(80), duplex(buffer_size), Vec::new());
             let downstream = Downstream::new(Ipv4Addr::LOCALHOST.into(), 80);
@@ -540,7 +563,7 @@ mod tests {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let dir = tempfile::tempdir().expect("a directory");
         let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
-        let listeners = || PortListeners::new(Arc::clone(&proxy), Arc::new(Certificates::new()), dir.path().to_owned());
+        let listeners = || PortListeners::new(Arc::clone(&proxy), dir.path().to_owned());
         // No other test binds this IP address, so none takes the port while it is closed.
         let address = TcpListener::bind("127.0.80.1:0").await.and_then(|it| it.local_addr()).expect("a port");
         let addresses = BTreeSet::from([address]);
@@ -593,15 +616,13 @@ mod tests {
         let api = Client::new(FixedResponse(serde_json::to_vec(&secret).expect("a secret").into()));
         let mut table = RouteTable::default();
         let listener = table.listener(443, "", 443, Protocol::Https);
-        listener.add_certificate("foo.bar.com", ("n".to_owned(), "tls".to_owned()));
-        let (table, certificates) = (Arc::new(table), Arc::new(Certificates::new()));
-        assert_eq!(certificates.load(&api, &table, true).await, BTreeMap::new());
+        listener.add_certificate("foo.bar.com", &"n".into(), ("n".to_owned(), "tls".to_owned()));
         let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
-        *proxy.table.write() = table;
+        assert_eq!(load_all(&api, &proxy, table).await.certificates, BTreeMap::new());
 
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        let state = PortListeners::new(proxy, certificates, PathBuf::new()).port_state(443);
+        let state = PortListeners::new(proxy, PathBuf::new()).port_state(443);
         let serving = tokio::spawn(serve(listener, Arc::new(state)));
         let mut roots = RootCertStore::empty();
         roots.add(generated.cert.der().clone()).expect("a root");

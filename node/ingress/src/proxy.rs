@@ -24,7 +24,7 @@ use parking_lot::RwLock;
 use shared::ingress::Cookie;
 use tokio::{
     io::{AsyncWriteExt, copy_bidirectional},
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::Semaphore,
     time::{sleep, timeout},
 };
 
@@ -37,19 +37,22 @@ use crate::{
         client_certificate::PeerCertificate,
         rate_limit::{RateLimiter, RequestSlot},
         secrets::AuthSecrets,
+        slots::{Slot, Slots},
     },
     error::ProxyError,
+    listener::sni::Certificates,
     routing::{
         filters::{Mirror, RequestContext},
+        ingress::ACME_PATH,
         sticky_cookie::{self, endpoint_hash},
-        table::{Backend, Listener, Route, RouteTable, Rule, Target, split_port, spread},
+        table::{Backend, Listener, Login, Route, RouteTable, Rule, Target, normalize_host, split_port, spread},
     },
     telemetry::{
         access_log::{AccessLog, RequestRecord},
         metrics::{IngressMetrics, Meter},
     },
     upstream::{
-        body::{ClientBody, Progress, RequestBody, ResponseBody},
+        body::{ClientBody, HeldSlots, Progress, RequestBody, ResponseBody},
         endpoints::BackendResolver,
         http1::{self, Upgraded},
         pool::{SendError, UpstreamRequest},
@@ -68,6 +71,22 @@ const MAX_MIRROR_REQUESTS: usize = 256;
 const MAX_HASHING_THREADS: usize = 1;
 /// Across all connections. Each request may buffer part of its response.
 const MAX_REQUESTS: usize = 10_000;
+/// What a client or a namespace may still get when most slots are taken.
+const CLIENT_RESERVE_SHARE: usize = 32;
+const NAMESPACE_RESERVE_SHARE: usize = 256;
+const MIRROR_RESERVE_SHARE: usize = 8;
+/// The headers that the proxy sets.
+const FORWARDING_HEADERS: [&str; 5] =
+    ["x-forwarded-for", "x-forwarded-host", "x-forwarded-port", "x-forwarded-proto", "x-real-ip"];
+/// The headers that backends trust just as much, and that the proxy only removes.
+const OTHER_FORWARDING_HEADERS: [&str; 6] = [
+    "forwarded",
+    "x-forwarded-prefix",
+    "x-forwarded-protocol",
+    "x-forwarded-scheme",
+    "x-forwarded-server",
+    "x-forwarded-ssl",
+];
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
@@ -75,11 +94,14 @@ const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 /// The state shared by all connections.
 pub struct ProxyState {
     pub table: RwLock<Arc<RouteTable>>,
+    pub certificates: Arc<Certificates>,
     pub backends: BackendResolver,
-    /// Limits concurrent requests.
-    pub request_permits: Arc<Semaphore>,
-    /// Limits concurrent mirror requests.
-    pub mirror_permits: Arc<Semaphore>,
+    /// Limits concurrent requests, by client.
+    pub client_slots: Arc<Slots<IpAddr>>,
+    /// Limits the same requests by the namespace of their route, whose backends may never respond.
+    pub namespace_slots: Arc<Slots<String>>,
+    /// Limits concurrent mirror requests, by namespace.
+    pub mirror_slots: Arc<Slots<String>>,
     pub hashing_permits: Arc<Semaphore>,
     pub auth_secrets: AuthSecrets,
     pub rate_limiter: RateLimiter,
@@ -105,7 +127,7 @@ pub struct Downstream {
     pub was_certificate_requested: bool,
     pub certificate: Option<Box<PeerCertificate>>,
     /// The connection's slot, held until all its requests and upgrades end.
-    pub permit: Option<OwnedSemaphorePermit>,
+    pub slot: Option<Slot<IpAddr>>,
 }
 
 /// The original client of a request.
@@ -126,7 +148,7 @@ impl Downstream {
             sni: None,
             was_certificate_requested: false,
             certificate: None,
-            permit: None,
+            slot: None,
         }
     }
 
@@ -159,14 +181,14 @@ fn ip_header(ip: IpAddr) -> HeaderValue {
 
 impl ProxyState {
     pub fn new(client: &Client) -> ProxyState {
-        let [request_permits, mirror_permits] =
-            [MAX_REQUESTS, MAX_MIRROR_REQUESTS].map(|max| Arc::new(Semaphore::new(max)));
         let (table, proxies, metrics, unrouted) = Default::default();
         ProxyState {
             table,
             backends: BackendResolver::new(client),
-            request_permits,
-            mirror_permits,
+            certificates: Arc::new(Certificates::new()),
+            client_slots: Slots::new(MAX_REQUESTS, CLIENT_RESERVE_SHARE),
+            namespace_slots: Slots::new(MAX_REQUESTS, NAMESPACE_RESERVE_SHARE),
+            mirror_slots: Slots::new(MAX_MIRROR_REQUESTS, MIRROR_RESERVE_SHARE),
             trusted_proxies: proxies,
             hashing_permits: Arc::new(Semaphore::new(MAX_HASHING_THREADS)),
             auth_secrets: AuthSecrets::default(),
@@ -180,6 +202,24 @@ impl ProxyState {
     pub fn table(&self) -> Arc<RouteTable> {
         Arc::clone(&self.table.read())
     }
+
+    /// Routes requests by a new table. What it references may not be loaded yet.
+    pub fn set_table(&self, table: &Arc<RouteTable>) {
+        self.backends.set_table(table);
+        self.certificates.set_table(table);
+        *self.table.write() = Arc::clone(table);
+        self.metrics.retain(table.meters().chain([&self.unrouted]));
+    }
+
+    /// Returns whether a request over plain HTTP must not be asked for a password.
+    fn needs_https_login(&self, rule: &Rule, context: &RequestContext<'_>) -> bool {
+        !context.is_secure
+            && match rule.login {
+                Login::AnyScheme => false,
+                Login::HttpsIfCertified => self.certificates.has_tls(&normalize_host(context.host)),
+                Login::Https => true,
+            }
+    }
 }
 
 pub async fn handle_request(
@@ -189,18 +229,16 @@ pub async fn handle_request(
 ) -> Response<ResponseBody> {
     let original_client = downstream.original_client(&state.trusted_proxies, request.headers());
     let mut record = RequestRecord::begin(state.log.as_ref(), original_client.ip, &request);
-    let permit = Arc::clone(&state.request_permits).try_acquire_owned().ok();
-    let mut slot = None;
-    let mut response = match permit {
-        Some(_) => route_request(state, downstream, &original_client, request, &mut record, &mut slot)
+    let mut slots = HeldSlots { client: state.client_slots.acquire(Some(&original_client.ip)), ..HeldSlots::default() };
+    let mut response = match slots.client {
+        Some(_) => route_request(state, downstream, &original_client, request, &mut record, &mut slots)
             .await
             .unwrap_or_else(error_response),
         None => error_response(ProxyError::TooManyRequests),
     };
     record.counts.get_or_insert_with(|| Arc::clone(state.metrics.counts_for(&state.unrouted)));
     (record.status, record.endpoint) = (response.status().as_u16(), response.body().endpoint);
-    response.body_mut().rate_limit_slot = slot;
-    response.body_mut().hold(permit, record);
+    response.body_mut().hold(slots, record);
     response
 }
 
@@ -210,7 +248,7 @@ async fn route_request(
     original_client: &OriginalClient,
     request: Request<Incoming>,
     record: &mut RequestRecord,
-    slot: &mut Option<RequestSlot>,
+    slots: &mut HeldSlots,
 ) -> Result<Response<ResponseBody>, ProxyError> {
     // This is not a forward proxy.
     if request.method() == Method::CONNECT {
@@ -241,17 +279,25 @@ async fn route_request(
     if let Some(response) = backend.filters.local_response(&context) {
         return Ok(response.map(|()| ResponseBody::buffered(Bytes::new())));
     }
+    let needs_https = state.needs_https_login(rule, &context);
+    // A CA sends no password, so its requests are redirected only if they would be denied.
+    if needs_https && !parts.uri.path().starts_with(ACME_PATH) {
+        return https_redirect(&context);
+    }
+    slots.namespace =
+        Some(state.namespace_slots.acquire(Some(rule.meter.namespace())).ok_or(ProxyError::TooManyRequests)?);
     if rule.limits.body_size.is_some_and(|max| body.size_hint().lower() > max) {
         return Err(ProxyError::RequestTooLarge);
     }
     let origin = [&rule.filters, &backend.filters].into_iter().find_map(|filters| filters.origin(&parts.headers));
     if let Some(limits) = &rule.rate_limits {
-        *slot = state.rate_limiter.admit(limits, original_client.ip, Instant::now())?;
+        slots.rate_limit = state.rate_limiter.admit(limits, original_client.ip, Instant::now())?;
     }
     let (forwarding, mut cookies) = (Forwarding { state, table: &table, rule }, Vec::new());
     if rule.has_authentication() {
         match Box::pin(forwarding.authorize(downstream, original_client.ip, &context)).await? {
             Decision::Allowed(grant) => cookies = grant.apply(rule, &mut parts.headers),
+            Decision::Denied(_) if needs_https => return https_redirect(&context),
             Decision::Denied(mut response) => {
                 rule.filters.apply_to_response(origin.as_ref(), response.headers_mut());
                 return Ok(response.map(|()| ResponseBody::buffered(Bytes::new())));
@@ -271,7 +317,7 @@ async fn route_request(
         let upgrades = upstream_request.parts.extensions.remove().zip(response.extensions_mut().remove());
         let (client_upgrade, backend_upgrade) =
             upgrades.filter(|_| is_upgrade(&upstream_request.parts.headers)).ok_or(ProxyError::UnexpectedUpgrade)?;
-        tokio::spawn(relay_upgraded(client_upgrade, backend_upgrade, Arc::clone(downstream), slot.take()));
+        tokio::spawn(relay_upgraded(client_upgrade, backend_upgrade, Arc::clone(downstream), slots.rate_limit.take()));
     } else if response.headers().keys().any(is_hop_by_hop) {
         remove_hop_by_hop(response.headers_mut());
     }
@@ -283,6 +329,11 @@ async fn route_request(
         filters.apply_to_response(origin.as_ref(), response.headers_mut());
     }
     Ok(response)
+}
+
+fn https_redirect(context: &RequestContext<'_>) -> Result<Response<ResponseBody>, ProxyError> {
+    let response = context.https_redirect().ok_or(ProxyError::InvalidHost)?;
+    Ok(response.map(|()| ResponseBody::buffered(Bytes::new())))
 }
 
 /// Applies HTTPS redirects, source ranges, redirect filters and CORS preflights, which need no backend or auth server.
@@ -428,7 +479,7 @@ impl Forwarding<'_> {
                 Ok(response) => return Ok(response),
                 Err(SendError::Unsent(error)) => {
                     tracing::debug!(%address, error = &*error, "failed to connect to backend");
-                    resolver.avoid(address);
+                    resolver.avoid(to, address);
                     if tls::is_incompatible(&*error) {
                         failure = ProxyError::IncompatibleTls;
                     }
@@ -444,10 +495,10 @@ impl Forwarding<'_> {
 
     /// Sends a mirror request and discards the response. Skipped if too many are pending.
     fn mirror(&self, to: &Target, mut upstream_request: UpstreamRequest) {
-        let Ok(permit) = Arc::clone(&self.state.mirror_permits).try_acquire_owned() else { return };
+        let Some(slot) = self.state.mirror_slots.acquire(Some(self.rule.meter.namespace())) else { return };
         if let Ok(endpoint) = self.state.backends.find(self.table, to, None) {
             tokio::spawn(async move {
-                let _permit = permit;
+                let _slot = slot;
                 let _ = timeout(MIRROR_TIMEOUT, endpoint.pool.send(endpoint.peer, &mut upstream_request)).await;
             });
         }
@@ -496,8 +547,15 @@ fn is_hop_by_hop(name: &HeaderName) -> bool {
 
 /// Returns whether this is a forwarding header that the proxy does not overwrite, and that a client could forge.
 fn is_forwarding_header(name: &HeaderName) -> bool {
-    let rest = name.as_str().strip_prefix("x-forwarded-");
-    name == header::FORWARDED || matches!(rest, Some("prefix" | "protocol" | "scheme" | "server" | "ssl"))
+    OTHER_FORWARDING_HEADERS.iter().any(|other| is_spelling_of(name, other))
+        || FORWARDING_HEADERS.iter().any(|own| is_spelling_of(name, own) && name.as_str() != *own)
+}
+
+/// Returns whether a backend may read two header names as the same. CGI turns `-` into `_`, and some servers do so with
+/// all punctuation.
+fn is_spelling_of(name: &HeaderName, other: &str) -> bool {
+    let is_same = |(a, b): (u8, u8)| a == b || !a.is_ascii_alphanumeric() && !b.is_ascii_alphanumeric();
+    name.as_str().len() == other.len() && name.as_str().bytes().zip(other.bytes()).all(is_same)
 }
 
 fn remove_hop_by_hop(headers: &mut HeaderMap) {
@@ -572,6 +630,7 @@ mod tests {
         for (sent, expected) in [
             ("te: trailers, transfer-encoding: chunked, x-real-ip: 1.1.1.1", "te: trailers"),
             ("x-forwarded-for: 1.1.1.1, x-forwarded-proto: http", ""),
+            ("x_forwarded_prefix: /a, x-forwarded_for: 1.1.1.1, x.real.ip: 1.1.1.1, x_other: 1", "x_other: 1"),
             ("cookie: a=1, cookie: b=2", "cookie: a=1; b=2"),
             ("connection: upgrade, upgrade: websocket", "connection: upgrade, upgrade: websocket"),
             ("connection: upgrade, upgrade: x, upgrade: H2C, http2-settings: A", "http2-settings: A"),

@@ -161,15 +161,13 @@ impl<'a> GatewayGraph<'a> {
         items(&route.object["spec"], "parentRefs").iter().filter_map(parent).collect()
     }
 
-    /// Returns the listeners that accept a route, or the reason why none does.
+    /// Returns the listeners that accept a route, or the reason why none does. The caller also checks
+    /// [`Route::has_valid_patterns`], which is too costly to repeat for each parent.
     pub fn attach(
         self,
         route: Route<'a>,
         (parent, gateway): (&Value, &'a Value),
     ) -> Result<Vec<Listener<'a>>, &'static str> {
-        if !route.has_valid_patterns() {
-            return Err("UnsupportedValue");
-        }
         let (section, port, hosts) = (non_empty_str(parent, "sectionName"), int(parent, "port"), route.hosts());
         let mut candidates = listeners(gateway);
         candidates.retain(|listener| {
@@ -279,11 +277,11 @@ impl<'a> Route<'a> {
         validation::regex::Budget::shared_by(self.pattern_matches().count())
     }
 
-    /// Whether all its regular expressions compile within the budget.
-    fn has_valid_patterns(self) -> bool {
+    /// Whether all its regular expressions compile within the budget, according to `compiles`.
+    pub fn has_valid_patterns(self, mut compiles: impl FnMut(&str, validation::regex::Budget) -> bool) -> bool {
         let budget = self.pattern_budget();
         self.pattern_matches().all(|matcher| {
-            budget.compile(&anchored_pattern(matcher)).is_some()
+            compiles(&anchored_pattern(matcher), budget)
                 && ["value", "service", "method"]
                     .iter()
                     .all(|key| validation::regex::is_valid_pattern(str_field(matcher, key)))
@@ -510,8 +508,7 @@ mod tests {
         let route = json!({"metadata": {"name": "r", "namespace": "n"}, "spec": {"parentRefs": [{"name": "g"}], "rules": invalid}});
         let entries = objects(json!({"gateways": [gateway], "httproutes": [route]}));
         let graph = GatewayGraph { objects: &entries, namespaces: &namespaces };
-        let parents = graph.parents(graph.routes()[0]);
-        assert_eq!(graph.attach(graph.routes()[0], parents[0]).map(|entries| entries.len()), Err("UnsupportedValue"));
+        assert!(!graph.routes()[0].has_valid_patterns(|text, budget| budget.compile(text).is_some()));
         let other = json!({"metadata": {"name": "g", "namespace": "n"}, "spec": {"gatewayClassName": "nginx"}});
         let objects = objects(json!({"gateways": [other]}));
         assert!(

@@ -24,7 +24,7 @@ pub fn compile_pattern(text: &str) -> Option<Regex> {
 
 /// The limits for one of the patterns of an Ingress or a route. Every node compiles all of them, and ten bytes such as
 /// `\pL{1,100}` compile to megabytes, so the patterns of one object share a fixed amount equally.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Budget {
     text_bytes: usize,
     compiled_bytes: usize,
@@ -35,6 +35,9 @@ impl Budget {
     const PER_PATTERN: Budget = Budget { text_bytes: 4 << 10, compiled_bytes: 1 << 20 };
     /// Enough for a thousand usual patterns.
     const PER_OBJECT: Budget = Budget { text_bytes: 128 << 10, compiled_bytes: 16 << 20 };
+
+    /// The smallest size that [`Budget::compile_and_measure`] reports. Most path patterns fit.
+    const MIN_MEASURED_BYTES: usize = 8 << 10;
 
     pub fn shared_by(patterns: usize) -> Budget {
         let (per_pattern, per_object, patterns) = (Budget::PER_PATTERN, Budget::PER_OBJECT, patterns.max(1));
@@ -49,6 +52,24 @@ impl Budget {
         let text = (text.len() <= self.text_bytes).then(|| translate(text))?;
         parse_ast(&text)?;
         RegexBuilder::new(&text).size_limit(self.compiled_bytes).dfa_size_limit(self.compiled_bytes).build().ok()
+    }
+
+    /// Like [`Budget::compile`]. Also returns the compiled size in bytes, rounded up to a power of two, or the size at
+    /// which compilation was given up. The `regex` crate reveals a size only through its limit.
+    pub fn compile_and_measure(self, text: &str) -> (Option<Regex>, usize) {
+        let mut size = Budget::MIN_MEASURED_BYTES.min(self.compiled_bytes);
+        let text = (text.len() <= self.text_bytes).then(|| translate(text));
+        let Some(text) = text.filter(|text| parse_ast(text).is_some()) else { return (None, size) };
+        loop {
+            // Matching fills a cache of this size on each thread.
+            let cache_bytes = (size * 8).min(self.compiled_bytes);
+            match RegexBuilder::new(&text).size_limit(size).dfa_size_limit(cache_bytes).build() {
+                Err(regex::Error::CompiledTooBig(_)) if size < self.compiled_bytes => {
+                    size = (size * 2).min(self.compiled_bytes);
+                }
+                result => return (result.ok(), size),
+            }
+        }
     }
 }
 

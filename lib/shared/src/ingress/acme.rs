@@ -3,8 +3,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use api::net::ingress_class;
-use client::object;
 use k8s_openapi::api::networking::v1::IngressClass;
+
+use super::class_annotation;
 
 /// On an Ingress or Gateway: "true" requests certificates for its TLS Secrets.
 pub const REQUEST_ANNOTATION: &str = "minik8s.io/acme";
@@ -51,10 +52,4 @@ pub fn is_enabled(classes: &[Arc<IngressClass>]) -> bool {
 pub fn challenges(classes: &[Arc<IngressClass>]) -> Challenges {
     let json = class_annotation(classes, CHALLENGES_ANNOTATION).filter(|_| is_enabled(classes));
     json.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
-}
-
-fn class_annotation<'a>(classes: &'a [Arc<IngressClass>], name: &str) -> Option<&'a str> {
-    let built_in = class_name();
-    let class = classes.iter().find(|class| object::name(&***class) == built_in)?;
-    object::annotation(&**class, name)
 }

@@ -10,7 +10,10 @@ use std::{collections::BTreeMap, fmt, net::IpAddr, time::Duration};
 
 use api::{
     net::cidr::Cidr,
-    validation::{names, regex::Budget},
+    validation::{
+        names,
+        regex::{Budget, is_valid_pattern},
+    },
 };
 use client::Key;
 use http::{HeaderName, HeaderValue, Method, Uri, uri::PathAndQuery};
@@ -104,8 +107,10 @@ const OTHERS: &[&str] = &[
     "x-forwarded-prefix",
 ];
 
-/// Each alias repeats the routes of a host.
+/// Far more names than a site has.
 const MAX_ALIASES: usize = 64;
+/// The limit of [`Budget`] for one pattern.
+const MAX_PATTERN_BYTES: usize = 4 << 10;
 /// Keeps a quoted entry within the size of an Event's message.
 const MAX_ENTRY_CHARS: usize = 100;
 
@@ -148,7 +153,9 @@ pub struct Annotations {
     /// What the access restrictions of other ingress controllers imply for this Ingress.
     pub guards: Guards,
     /// How many paths the Ingress has.
-    path_count: usize,
+    pub path_count: usize,
+    /// The size of the values, of which nodes keep a copy for each path, times `path_count`.
+    pub copied_bytes: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -259,23 +266,27 @@ impl Annotations {
         let parsed = Annotations::parse(&effective, client::object::namespace(ingress), paths);
         let sizes =
             effective.iter().filter(|(name, _)| name.starts_with(PREFIX)).map(|(name, value)| (value.len(), *name));
-        let total: usize = sizes.clone().map(|(bytes, _)| bytes).sum();
+        let copied_bytes = sizes.clone().map(|(bytes, _)| bytes).sum::<usize>() * paths;
         // If the annotations are too large, fail closed and name the largest one.
-        match sizes.max().filter(|_| total * paths * (1 + parsed.aliases.len()) > MAX_ANNOTATION_BYTES_TIMES_PATHS) {
-            None => parsed,
-            Some((_, largest)) => {
-                let (use_regex, mut guards) = (parsed.has_patterns(), parsed.guards);
-                guards.fail_closed(largest, "is too large for an Ingress with so many paths");
-                Annotations {
-                    use_regex,
-                    guards,
-                    canary: parsed.canary,
-                    aliases: parsed.aliases,
-                    access: parsed.access,
-                    path_count: paths,
-                    ..Annotations::default()
-                }
-            }
+        match sizes.max().filter(|_| copied_bytes > MAX_ANNOTATION_BYTES_TIMES_PATHS) {
+            None => Annotations { copied_bytes, ..parsed },
+            Some((_, largest)) => parsed.into_refused(largest, "is too large for an Ingress with so many paths"),
+        }
+    }
+
+    /// Makes the Ingress refuse all requests, and drops the values that nodes would copy for each path.
+    pub fn into_refused(self, annotation: &str, reason: &'static str) -> Annotations {
+        let use_regex = self.has_patterns();
+        let mut guards = self.guards;
+        guards.fail_closed(annotation, reason);
+        Annotations {
+            use_regex,
+            guards,
+            canary: self.canary,
+            aliases: self.aliases,
+            access: self.access,
+            path_count: self.path_count,
+            ..Annotations::default()
         }
     }
 
@@ -315,6 +326,7 @@ impl Annotations {
             invalid: reader.invalid,
             guards: Guards::from_annotations(effective),
             path_count: paths,
+            copied_bytes: 0,
         }
     }
 
@@ -532,8 +544,10 @@ fn number(text: &str) -> Parsed<u32> {
     text.parse().map_err(|_| "must be a whole number")
 }
 
+/// Checks only the syntax, because annotations are parsed far more often than nodes compile a pattern.
 fn regular_expression(text: &str) -> Parsed<String> {
-    Budget::shared_by(1).compile(text).map(|_| text.to_owned()).ok_or("must be an RE2 regular expression")
+    let is_valid = text.len() <= MAX_PATTERN_BYTES && is_valid_pattern(text);
+    require(is_valid, "must be an RE2 regular expression").map(|()| text.to_owned())
 }
 
 fn rewrite_target(text: &str) -> Parsed<String> {

@@ -71,8 +71,14 @@ impl Users {
         Users { by_name, warning, waiting: Semaphore::new(MAX_WAITING), turn: Semaphore::new(1) }
     }
 
-    /// Returns whether a request has a user's password. `hashing` limits the threads that compute hashes.
-    pub async fn authenticate(&self, headers: &HeaderMap, hashing: &Arc<Semaphore>) -> Result<bool, ProxyError> {
+    /// Returns whether a request has a user's password. `hashing` limits the threads that compute hashes, and
+    /// `namespace_turn` returns the permit for which the Secrets of this namespace compete first.
+    pub async fn authenticate(
+        &self,
+        headers: &HeaderMap,
+        hashing: &Arc<Semaphore>,
+        namespace_turn: impl FnOnce() -> Arc<Semaphore>,
+    ) -> Result<bool, ProxyError> {
         let Some((name, password)) = credentials(headers) else { return Ok(false) };
         let Some(user) = self.by_name.get(&name) else { return Ok(false) };
         let fingerprint = digest(&SHA256, &password).as_ref().to_vec();
@@ -85,6 +91,7 @@ impl Users {
         if was_accepted() {
             return Ok(true);
         }
+        let _namespace_turn = namespace_turn().acquire_owned().await;
         let (permit, hash) = (Arc::clone(hashing).acquire_owned().await, user.hash.clone());
         // The thread holds the permit, because it continues if the client disconnects.
         let verification = spawn_blocking(move || {

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use api::validation::regex::Budget;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
@@ -74,8 +73,9 @@ struct Verification {
 }
 
 impl ClientPolicy {
-    pub fn new(settings: &ClientAuth) -> ClientPolicy {
-        let subject_pattern = settings.subject_pattern.as_ref().and_then(|text| Budget::shared_by(1).compile(text));
+    /// If `compile` fails, no subject matches.
+    pub fn new(settings: &ClientAuth, compile: impl FnOnce(&str) -> Option<Regex>) -> ClientPolicy {
+        let subject_pattern = settings.subject_pattern.as_deref().and_then(compile);
         ClientPolicy { settings: settings.clone(), subject_pattern }
     }
 
@@ -264,6 +264,9 @@ fn escaped_pem(der: &[u8]) -> String {
     let pem = format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n");
     utf8_percent_encode(&pem, ESCAPED_IN_PEM).to_string()
 }
+
+#[cfg(test)]
+mod fuzz;
 
 #[cfg(test)]
 mod tests {

@@ -13,8 +13,8 @@ use shared::ingress::RateLimits;
 
 use crate::error::ProxyError;
 
-/// About 10 MB. At this size the rates of all idle clients are forgotten; refusing new clients would let a client
-/// with many addresses lock out everyone.
+/// About 10 MB. At this size the namespace with the most idle clients loses their rates; refusing new clients would
+/// let a client with many addresses lock out everyone.
 const MAX_CLIENTS: usize = 50_000;
 
 /// Held by each request in progress, so that the reference count gives their number.
@@ -48,7 +48,13 @@ impl RateLimiter {
         }
         let mut clients = self.0.lock();
         if clients.len() >= MAX_CLIENTS {
-            clients.retain(|_, usage| usage.in_progress() > 0);
+            let mut idle: HashMap<&str, usize> = HashMap::new();
+            for ((ingress, _), _) in clients.iter().filter(|(_, usage)| usage.in_progress() == 0) {
+                *idle.entry(&ingress.namespace).or_default() += 1;
+            }
+            let largest = idle.into_iter().max_by_key(|(_, count)| *count).map(|(namespace, _)| namespace.to_owned());
+            clients
+                .retain(|(ingress, _), usage| usage.in_progress() > 0 || Some(&ingress.namespace) != largest.as_ref());
         }
         let usage = clients
             .entry((Arc::clone(ingress), client))
@@ -86,6 +92,22 @@ impl Usage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn full_table_resets_only_the_largest_namespace() {
+        let [shop, tenant] = ["shop", "tenant"].map(|namespace| IngressLimits {
+            ingress: Arc::new(Key::new(namespace, "web")),
+            limits: RateLimits { per_minute: 1, ..RateLimits::default() },
+        });
+        let limiter = RateLimiter::default();
+        let now = Instant::now();
+        let guesser = [192, 0, 2, 1].into();
+        assert!(limiter.admit(&shop, guesser, now).is_ok());
+        for index in 0..=MAX_CLIENTS as u32 {
+            assert!(limiter.admit(&tenant, index.to_be_bytes().into(), now).is_ok());
+        }
+        assert!(limiter.admit(&shop, guesser, now).is_err() && limiter.0.lock().len() < MAX_CLIENTS);
+    }
 
     #[test]
     fn limits_rate_and_concurrency() {

@@ -10,9 +10,11 @@ use k8s_openapi::{ByteString, api::core::v1::Secret};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shared::ingress::{BasicAuth, ClientAuth};
+use tokio::sync::Semaphore;
 use utils::with_causes;
 
 use super::{basic_auth::Users, client_certificate::ClientCa};
+use crate::loader::LoadFailure;
 
 pub type SecretData = BTreeMap<String, ByteString>;
 
@@ -32,7 +34,11 @@ enum Format {
 }
 
 #[derive(Default)]
-pub struct AuthSecrets(Mutex<BTreeMap<SecretRef, Loaded>>);
+pub struct AuthSecrets {
+    loaded: Mutex<BTreeMap<SecretRef, Loaded>>,
+    /// By namespace. See [`AuthSecrets::hashing_turn`].
+    hashing_turns: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+}
 
 #[derive(Clone)]
 struct Loaded {
@@ -55,6 +61,10 @@ impl SecretRef {
     pub fn client_ca(auth: &ClientAuth) -> Option<SecretRef> {
         let Key { namespace, name } = auth.secret.clone()?;
         Some(SecretRef { namespace, name, format: Format::ClientCa })
+    }
+
+    pub fn namespace(&self) -> &str {
+        &self.namespace
     }
 
     fn parse(&self, data: Arc<SecretData>) -> Result<Loaded, String> {
@@ -80,55 +90,55 @@ impl SecretRef {
 
 impl AuthSecrets {
     pub fn users(&self, auth: &BasicAuth) -> Option<Arc<Users>> {
-        match &self.0.lock().get(&SecretRef::users(auth))?.content {
+        match &self.loaded.lock().get(&SecretRef::users(auth))?.content {
             Content::Users(users) => Some(Arc::clone(users)),
             Content::ClientCa(_) => None,
         }
     }
 
     pub fn client_ca(&self, auth: &ClientAuth) -> Option<Arc<ClientCa>> {
-        match &self.0.lock().get(&SecretRef::client_ca(auth)?)?.content {
+        match &self.loaded.lock().get(&SecretRef::client_ca(auth)?)?.content {
             Content::ClientCa(ca) => Some(Arc::clone(ca)),
             Content::Users(_) => None,
         }
     }
 
-    /// Loads exactly these Secrets. Known ones are refetched only if `refresh` is set. Returns the error messages.
-    pub async fn load(
-        &self,
-        client: &Client,
-        secrets: &BTreeSet<SecretRef>,
-        refresh: bool,
-    ) -> BTreeMap<SecretRef, String> {
-        let (mut all, mut errors) = (BTreeMap::new(), BTreeMap::new());
-        for secret in secrets {
-            let cached = self.0.lock().get(secret).cloned();
-            let result = match cached {
-                Some(cached) if !refresh => Ok(cached),
-                cached => secret.fetch(client, cached).await,
-            };
-            let error = match &result {
-                Ok(Loaded { content: Content::Users(users), .. }) => users.warning.as_deref(),
-                Ok(_) => None,
-                Err(error) => Some(error.as_str()),
-            };
-            let SecretRef { namespace, name, .. } = secret;
-            errors.extend(error.map(|error| {
-                (secret.clone(), format!("Authentication with Secret {namespace}/{name} fails: {error}"))
-            }));
-            all.extend(result.map(|loaded| (secret.clone(), loaded)));
-        }
-        *self.0.lock() = all;
-        errors
+    /// Returns the permit that a namespace's requests need to compete for the hashing thread. Otherwise a namespace
+    /// with many Secrets would get most of its time.
+    pub fn hashing_turn(&self, namespace: &str) -> Arc<Semaphore> {
+        let mut turns = self.hashing_turns.lock();
+        Arc::clone(turns.entry(namespace.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(1))))
+    }
+
+    /// Drops all other Secrets.
+    pub fn retain(&self, secrets: &BTreeSet<SecretRef>) {
+        self.loaded.lock().retain(|secret, _| secrets.contains(secret));
+        self.hashing_turns.lock().retain(|_, turn| Arc::strong_count(turn) > 1);
+    }
+
+    pub async fn load(&self, client: &Client, secret: &SecretRef) -> Result<(), LoadFailure> {
+        let SecretRef { namespace, name, .. } = secret;
+        let describe = |error: &str| format!("Authentication with Secret {namespace}/{name} fails: {error}");
+        let cached = self.loaded.lock().get(secret).cloned();
+        let loaded = secret.fetch(client, cached).await.map_err(|error| {
+            self.loaded.lock().remove(secret);
+            LoadFailure::new(describe(&error))
+        })?;
+        let message = match &loaded.content {
+            Content::Users(users) => users.warning.as_deref().map(describe),
+            Content::ClientCa(_) => None,
+        };
+        self.loaded.lock().insert(secret.clone(), loaded);
+        if message.is_some() { Err(LoadFailure { message, is_partial: true }) } else { Ok(()) }
     }
 
     pub fn to_saved(&self) -> Vec<(SecretRef, Arc<SecretData>)> {
-        self.0.lock().iter().map(|(secret, loaded)| (secret.clone(), Arc::clone(&loaded.data))).collect()
+        self.loaded.lock().iter().map(|(secret, loaded)| (secret.clone(), Arc::clone(&loaded.data))).collect()
     }
 
     /// Like [`AuthSecrets::load`], with saved data in place of a server.
     pub fn restore(&self, saved: Vec<(SecretRef, Arc<SecretData>)>) {
-        *self.0.lock() =
+        *self.loaded.lock() =
             saved.into_iter().filter_map(|(secret, data)| Some((secret.clone(), secret.parse(data).ok()?))).collect();
     }
 }

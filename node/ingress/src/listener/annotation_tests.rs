@@ -2,6 +2,7 @@
 
 use std::future::pending;
 
+use api::net::gateway::{GatewayGraph, Objects};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use client::{Client, Transport, transport};
@@ -12,12 +13,18 @@ use rustls::{
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use serde_json::{Value, from_value, json};
-use shared::views::{endpoint_slice::EndpointSlice, service::Service};
+use shared::{
+    ingress::hosts::OWNERS_ANNOTATION,
+    views::{endpoint_slice::EndpointSlice, service::Service},
+};
 use tokio::io::AsyncWriteExt;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::*;
-use crate::routing::{ingress, table::RouteTable};
+use crate::{
+    loader::load_all,
+    routing::{self, Sources, patterns::Patterns},
+};
 
 /// An API server that serves only Secrets, given as their text by name and key.
 struct Secrets(Value);
@@ -75,28 +82,28 @@ async fn start(ingresses: &[Value], secrets: Value) -> (SocketAddr, SocketAddr) 
         slices.push(json!({"metadata": metadata, "addressType": "IPv4", "ports": [{"port": address.port()}],
             "endpoints": [{"addresses": [address.ip()]}]}));
     }
-    let (proxy, certificates) = (Arc::new(ProxyState::new(&client)), Arc::new(Certificates::new()));
+    let proxy = Arc::new(ProxyState::new(&client));
     client.cache::<Service>().preload(from_value(services.into()).expect("services"));
     client.cache::<EndpointSlice>().preload(from_value(slices.into()).expect("slices"));
-    let class = json!({"metadata": {"annotations": {"minik8s.io/default-certificate": "n/default"}},
+    let annotations = json!({"minik8s.io/default-certificate": "n/default", OWNERS_ANNOTATION: "{}"});
+    let class = json!({"metadata": {"name": "minik8s", "annotations": annotations},
         "spec": {"controller": "minik8s.io/ingress"}});
-    let mut table = RouteTable::default();
-    ingress::add(
-        &mut table,
-        &from_value::<Vec<_>>(json!(ingresses)).expect("ingresses"),
-        &[from_value(class).expect("a class")],
-    );
-    let table = Arc::new(table.sorted());
-    certificates.load(&client, &table, true).await;
-    proxy.backends.prepare(&client, &table, true).await;
-    proxy.auth_secrets.load(&client, &table.auth_secrets, true).await;
+    let sources = Sources {
+        ingresses: &from_value::<Vec<_>>(json!(ingresses)).expect("ingresses"),
+        classes: &[from_value(class).expect("a class")],
+        graph: GatewayGraph { objects: &Objects::new(), namespaces: &[] },
+        gateway_services: &BTreeMap::new(),
+    };
+    load_all(&client, &proxy, routing::build(&sources, &mut Patterns::default())).await;
     proxy.auth_secrets.restore(from_value(json!(proxy.auth_secrets.to_saved())).expect("saved secrets"));
-    *proxy.table.write() = table;
-    let (listeners, http, https) =
-        (PortListeners::new(proxy, certificates, PathBuf::new()), listen().await, listen().await);
+    let (listeners, http, https) = (PortListeners::new(proxy, PathBuf::new()), listen().await, listen().await);
     tokio::spawn(serve(http.0, Arc::new(listeners.port_state(80))));
     tokio::spawn(serve(https.0, Arc::new(listeners.port_state(443))));
     (http.1, https.1)
+}
+
+fn secret(pair: &rcgen::CertifiedKey<KeyPair>) -> Value {
+    json!({"tls.crt": pair.cert.pem(), "tls.key": pair.signing_key.serialize_pem()})
 }
 
 /// Sends a request. The response must contain each `|`-separated part of `expected`, or lack it after a `!`.
@@ -223,10 +230,6 @@ async fn canary_is_selected_by_header_then_cookie_then_weight() {
 async fn certificate_is_selected_by_its_names() {
     let [shared, default] = [["one.test", "*.two.test"], ["x", "y"]]
         .map(|names| rcgen::generate_simple_self_signed(names.map(str::to_owned)).expect("a certificate"));
-    let secret = |pair: &rcgen::CertifiedKey<KeyPair>| {
-        let key = pair.signing_key.serialize_pem();
-        json!({"tls.crt": pair.cert.pem(), "tls.key": key})
-    };
     let mut one = ingress("one.test/", "");
     one["spec"]["tls"] = json!([{"hosts": ["main.test"], "secretName": "shared"}, {"hosts": ["a.two.test"]}]);
     let (_, https) = start(&[one], json!({"shared": secret(&shared), "default": secret(&default)})).await;
@@ -236,6 +239,56 @@ async fn certificate_is_selected_by_its_names() {
         let stream = connect_tls(https, name, None).await;
         assert!(stream.get_ref().1.peer_certificates().expect("a chain")[0] == *expected.cert.der(), "{name}");
     }
+}
+
+#[tokio::test]
+async fn certificate_of_another_namespace_does_not_replace_the_default() {
+    let [forged, default] = [["shop.test", "own.test"], ["*.test", "test"]]
+        .map(|names| rcgen::generate_simple_self_signed(names.map(str::to_owned)).expect("a certificate"));
+    for hosts in [json!(["own.test"]), json!(["own.test", "shop.test"]), json!(["*.test"]), json!([])] {
+        let mut tenant = ingress("own.test/", "");
+        tenant["metadata"]["namespace"] = json!("tenant");
+        tenant["spec"]["tls"] = json!([{"hosts": hosts, "secretName": "forged"}]);
+        let secrets = json!({"forged": secret(&forged), "default": secret(&default)});
+        let (_, https) = start(&[ingress("shop.test/", ""), tenant], secrets).await;
+        for (name, expected) in [("shop.test", &default), ("own.test", &forged)] {
+            let stream = connect_tls(https, name, None).await;
+            let chain = stream.get_ref().1.peer_certificates().expect("a chain");
+            assert!(chain[0] == *expected.cert.der(), "{name} with {hosts}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn password_is_not_asked_for_over_http_if_the_host_has_tls() {
+    let default = rcgen::generate_simple_self_signed(["*.default.test".to_owned()]).expect("a certificate");
+    let basic = "auth-type=basic auth-secret=users";
+    let mut ingresses = [
+        ingress("listed/", &format!("{basic} ssl-redirect=false")),
+        ingress("external/", "auth-url=http://web.n.svc:8080"),
+        ingress("sibling/", ""),
+        ingress("sibling/admin", basic),
+        ingress("a.default.test/", basic),
+        ingress("plain/", basic),
+    ];
+    for with_tls in &mut ingresses[..3] {
+        let host = with_tls["spec"]["rules"][0]["host"].clone();
+        with_tls["spec"]["tls"] = json!([{"hosts": [host], "secretName": "missing"}]);
+    }
+    let (http, https) = start(&ingresses, json!({"default": secret(&default), "users": {"auth": "a:{PLAIN}b"}})).await;
+    for (url, expected) in [
+        ("listed/a?b", "308 P|location: https://listed/a?b|!www-authenticate"),
+        ("listed/.well-known/acme-challenge/x", "308 P"),
+        ("external/", "308 P"),
+        ("external/.well-known/acme-challenge/x", "200 OK"),
+        ("sibling/", "200 OK"),
+        ("sibling/admin", "308 P"),
+        ("a.default.test/", "308 P"),
+        ("plain/", "401 U"),
+    ] {
+        check(TcpStream::connect(http).await.expect("a connection"), url, "x-forwarded-proto: https", expected).await;
+    }
+    check(connect_tls(https, "listed", None).await, "listed/", "", "401 U").await;
 }
 
 #[tokio::test]

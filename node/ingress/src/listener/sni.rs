@@ -20,7 +20,15 @@ use shared::ingress::acme::DISABLED_MESSAGE;
 use utils::with_causes;
 use x509_parser::extensions::GeneralName;
 
-use crate::routing::table::{NamespacedName, RouteTable};
+use crate::{
+    loader::LoadFailure,
+    routing::{
+        acme::Acme,
+        table::{NamespacedName, RouteTable, normalize_host},
+    },
+};
+
+const HTTPS_PORT: u16 = 443;
 
 /// The loaded certificates, and a self-signed fallback for hosts without one.
 pub struct Certificates {
@@ -33,12 +41,15 @@ struct LoadedCertificates {
     /// Maps hosts to Secrets.
     table: Arc<RouteTable>,
     keys: BTreeMap<NamespacedName, LoadedKeyPair>,
-    /// The Secrets of Ingresses by the DNS names in their certificates, in order of preference.
+    /// The Secrets of Ingresses by the DNS names in their certificates, in order of preference, and one for each
+    /// namespace.
     by_name: BTreeMap<String, Vec<NamespacedName>>,
+    /// Whether `keys` has changed since `by_name` was built.
+    is_stale: bool,
 }
 
 /// `tls.crt` and `tls.key` of a Secret.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub struct KeyPair {
     certificate: ByteString,
     key: ByteString,
@@ -73,44 +84,56 @@ impl Certificates {
         Certificates { loaded: RwLock::default(), fallback: fallback.ok().map(Arc::new) }
     }
 
-    /// Loads the table's certificates. Known ones are refetched only if `refresh` is set. Returns the errors by Secret.
-    pub async fn load(
-        &self,
-        client: &Client,
-        table: &Arc<RouteTable>,
-        refresh: bool,
-    ) -> BTreeMap<NamespacedName, String> {
-        let previous = self.loaded.read().keys.clone();
-        let (mut keys, mut errors) = (BTreeMap::new(), BTreeMap::new());
-        for secret in table.certificates() {
-            let ((namespace, name), cached) = (secret, previous.get(secret));
-            let key = match cached.filter(|_| !refresh) {
-                Some(cached) => Ok(cached.clone()),
-                None => match client.get::<Secret>(namespace, name).await {
-                    Ok(secret) => load_secret(&secret),
-                    Err(error) if error.is_not_found() && table.acme.requested.contains(secret) => {
-                        if table.acme.is_enabled {
-                            // The ACME controller reports on the Secrets that it has yet to create.
-                            continue;
-                        }
-                        Err(format!("it does not exist. {DISABLED_MESSAGE}"))
-                    }
-                    // Keep the previous certificate while the API server is unreachable.
-                    Err(error) => cached.filter(|_| !error.is_not_found()).cloned().ok_or_else(|| with_causes(&error)),
-                },
-            };
-            match key {
-                Ok(key) => drop(keys.insert(secret.clone(), key)),
-                Err(error) => {
-                    let message = format!(
-                        "Cannot load TLS Secret {namespace}/{name}: {error}. Clients get a fallback certificate"
-                    );
-                    errors.insert(secret.clone(), message);
-                }
-            }
-        }
+    /// Selects certificates by a new table, and drops those that it does not reference.
+    pub fn set_table(&self, table: &Arc<RouteTable>) {
+        let referenced = table.certificates();
+        let mut keys = self.loaded.read().keys.clone();
+        keys.retain(|secret, _| referenced.contains(secret));
         *self.loaded.write() = LoadedCertificates::new(table, keys);
-        errors
+    }
+
+    /// Reads one Secret. Call [`Certificates::index_names`] after a batch of them.
+    pub async fn load(&self, client: &Client, secret: &NamespacedName, acme: &Acme) -> Result<(), LoadFailure> {
+        let (namespace, name) = secret;
+        let fetched = client.get::<Secret>(namespace, name).await;
+        let cached = self.loaded.read().keys.get(secret).cloned();
+        let result = match fetched {
+            Ok(object) => load_secret(&object, cached.as_ref()).map_err(Some),
+            // The ACME controller reports on the Secrets that it has yet to create.
+            Err(error) if error.is_not_found() && acme.requested.contains(secret) => {
+                Err((!acme.is_enabled).then(|| format!("it does not exist. {DISABLED_MESSAGE}")))
+            }
+            // Keep the previous certificate while the API server is unreachable.
+            Err(error) => cached.clone().filter(|_| !error.is_not_found()).ok_or_else(|| Some(with_causes(&error))),
+        };
+        let identity = |loaded: &LoadedKeyPair| Arc::as_ptr(&loaded.pem);
+        if result.as_ref().ok().map(identity) != cached.as_ref().map(identity) {
+            let mut loaded = self.loaded.write();
+            loaded.is_stale = true;
+            match &result {
+                Ok(key) => loaded.keys.insert(secret.clone(), key.clone()),
+                Err(_) => loaded.keys.remove(secret),
+            };
+        }
+        let describe =
+            |error| format!("Cannot load TLS Secret {namespace}/{name}: {error}. Clients get a fallback certificate");
+        result.map(drop).map_err(|error| LoadFailure { message: error.map(describe), is_partial: false })
+    }
+
+    /// Makes newly loaded certificates available to the hosts that they name.
+    pub fn index_names(&self) {
+        let table = Some(self.loaded.read()).filter(|loaded| loaded.is_stale).map(|loaded| Arc::clone(&loaded.table));
+        if let Some(table) = table {
+            self.set_table(&table);
+        }
+    }
+
+    /// Returns whether a Secret is listed for a host on port 443, or the certificate that it gets names it.
+    pub fn has_tls(&self, host: &str) -> bool {
+        let loaded = self.loaded.read();
+        let listener = loaded.table.ports.get(&HTTPS_PORT).and_then(|routes| routes.listener(host));
+        listener.is_some_and(|listener| listener.lists_certificate_for(host))
+            || loaded.select(HTTPS_PORT, host).is_some_and(|selected| selected.has_any(&names_for(host)))
     }
 
     /// The key pairs in use, by Secret.
@@ -119,10 +142,10 @@ impl Certificates {
         current.keys.iter().map(|(secret, loaded)| (secret.clone(), Arc::clone(&loaded.pem))).collect()
     }
 
-    /// Like [`Certificates::load`], with saved key pairs in place of a server.
-    pub fn restore(&self, table: &Arc<RouteTable>, pairs: Vec<(NamespacedName, Arc<KeyPair>)>) {
+    /// Adds saved key pairs in place of a server. Call [`Certificates::set_table`] afterwards.
+    pub fn restore(&self, pairs: Vec<(NamespacedName, Arc<KeyPair>)>) {
         let keys = pairs.into_iter().filter_map(|(secret, pem)| Some((secret, parse(pem).ok()?))).collect();
-        *self.loaded.write() = LoadedCertificates::new(table, keys);
+        self.loaded.write().keys = keys;
     }
 }
 
@@ -132,34 +155,52 @@ impl LoadedCertificates {
         let mut unseen: BTreeMap<_, _> = keys.iter().collect();
         for secret in table.default_certificate.iter().chain(&table.ingress_certificates) {
             for name in unseen.remove(secret).iter().flat_map(|loaded| loaded.names.iter()) {
-                by_name.entry(name.clone()).or_default().push(secret.clone());
+                let secrets = by_name.entry(name.clone()).or_default();
+                if secrets.iter().all(|other| other.0 != secret.0) {
+                    secrets.push(secret.clone());
+                }
             }
         }
-        LoadedCertificates { table: Arc::clone(table), keys, by_name }
+        LoadedCertificates { table: Arc::clone(table), keys, by_name, is_stale: false }
     }
 
-    /// Prefers the Secret that is listed for the host, then a certificate that names it, then a default.
+    /// Prefers the Secret that is listed for the host, then a certificate that names it, then a default. Anyone can
+    /// make a certificate that names a host, so only those of the namespaces that route the host count, and last those
+    /// of the namespaces that lend theirs.
     fn select(&self, port: u16, host: &str) -> Option<&LoadedKeyPair> {
-        let listener = self.table.ports.get(&port)?.listener(host)?;
+        let RouteTable { ports, default_certificate, owners, .. } = &*self.table;
+        let listener = ports.get(&port)?.listener(host)?;
         let listed = listener.certificate(host).and_then(|secret| self.keys.get_key_value(secret));
-        let names = [host.to_owned(), format!("*.{}", host.split_once('.').map_or("", |(_, parent)| parent))];
-        if !listener.has_ingresses
-            || listed.is_some_and(|(_, loaded)| names.iter().any(|name| loaded.names.contains(name)))
-        {
+        let names = names_for(host);
+        if !listener.has_ingresses || listed.is_some_and(|(_, loaded)| loaded.has_any(&names)) {
             return listed.map(|(_, loaded)| loaded);
         }
-        let mut named = names.iter().filter_map(|name| self.by_name.get(name)).flatten();
+        let named = || names.iter().filter_map(|name| self.by_name.get(name)).flatten();
         let secret = match listed.map(|(secret, _)| secret) {
             // Another namespace cannot replace the certificate that an Ingress lists for its host.
             Some(listed) if listener.lists_certificate_for(host) => {
-                named.find(|other| other.0 == listed.0).or(Some(listed))
+                named().find(|other| other.0 == listed.0).or(Some(listed))
             }
             listed => {
-                named.chain(&self.table.default_certificate).find(|secret| self.keys.contains_key(*secret)).or(listed)
+                let is_default = |secret: &NamespacedName| default_certificate.as_ref() == Some(secret);
+                let own = named().filter(|secret| is_default(secret) || owners.routes(&secret.0, host));
+                let lent = named().filter(|secret| owners.sharing().lends_certificates(&secret.0));
+                own.chain(lent).chain(default_certificate).find(|secret| self.keys.contains_key(*secret)).or(listed)
             }
         };
         self.keys.get(secret?)
     }
+}
+
+impl LoadedKeyPair {
+    fn has_any(&self, names: &[String]) -> bool {
+        names.iter().any(|name| self.names.contains(name))
+    }
+}
+
+/// Returns the names in a certificate that match a host.
+fn names_for(host: &str) -> [String; 2] {
+    [host.to_owned(), format!("*.{}", host.split_once('.').map_or("", |(_, parent)| parent))]
 }
 
 fn generate_fallback() -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), rcgen::Error> {
@@ -184,12 +225,14 @@ fn dns_names(key: &CertifiedKey) -> Vec<String> {
     }
 }
 
-fn load_secret(secret: &Secret) -> Result<LoadedKeyPair, String> {
+/// Returns `cached` if the Secret has not changed.
+fn load_secret(secret: &Secret, cached: Option<&LoadedKeyPair>) -> Result<LoadedKeyPair, String> {
     let field = |key: &str| {
         let data = secret.data.as_ref().and_then(|data| data.get(key));
         data.cloned().ok_or_else(|| format!("{key} is missing"))
     };
-    parse(Arc::new(KeyPair { certificate: field("tls.crt")?, key: field("tls.key")? }))
+    let pem = KeyPair { certificate: field("tls.crt")?, key: field("tls.key")? };
+    cached.filter(|cached| *cached.pem == pem).cloned().map_or_else(|| parse(Arc::new(pem)), Ok)
 }
 
 /// The PEM parser's own errors are dropped: they quote the offending line, which may be the whole key.
@@ -216,7 +259,7 @@ fn certified(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -
 impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let current = self.certificates.loaded.read();
-        let host = hello.server_name().unwrap_or_default().to_lowercase();
+        let host = normalize_host(hello.server_name().unwrap_or_default());
         current.select(self.port, &host).map(|loaded| &loaded.key).or(self.certificates.fallback.as_ref()).cloned()
     }
 }
@@ -254,8 +297,9 @@ mod tests {
         ] {
             let data = [("tls.crt", certificate), ("tls.key", key)];
             let data = data.map(|(name, text)| (name.to_owned(), ByteString(text.into_bytes())));
-            let error =
-                load_secret(&Secret { data: Some(data.into()), ..Secret::default() }).map(drop).expect_err("no PEM");
+            let error = load_secret(&Secret { data: Some(data.into()), ..Secret::default() }, None)
+                .map(drop)
+                .expect_err("no PEM");
             assert!(error.starts_with(field) && error.len() < 100, "{error}");
         }
     }

@@ -50,7 +50,9 @@ impl Grant {
 
     fn set_certificate_headers(&self, request: &mut HeaderMap) {
         if !self.certificate_headers.is_empty() {
-            remove(request, |name| name.as_str().split(['-', '_']).take(2).eq(["ssl", "client"]));
+            remove(request, |name| {
+                name.as_str().split(|it: char| !it.is_ascii_alphanumeric()).take(2).eq(["ssl", "client"])
+            });
             request.extend(self.certificate_headers.clone());
         }
     }
@@ -82,8 +84,9 @@ impl Forwarding<'_> {
         }
         if let Some(basic) = &rule.basic_auth {
             let users = secrets.users(basic).ok_or(ProxyError::NoAuthSecret)?;
+            let turn = || secrets.hashing_turn(&basic.secret.namespace);
             match (
-                users.authenticate(&context.parts.headers, &self.state.hashing_permits).await?,
+                users.authenticate(&context.parts.headers, &self.state.hashing_permits, turn).await?,
                 rule.is_any_sufficient,
             ) {
                 (true, true) => return Ok(Decision::Allowed(grant)),
@@ -127,6 +130,12 @@ impl Forwarding<'_> {
                     .table
                     .auth_route(port, &auth_config.backend, &upstream_request)
                     .ok_or(ProxyError::NoAuthRoute)?;
+                // A rule without a host also serves its namespace's hosts while the routes without one are another's.
+                if let AuthBackend::SameHost(host) = &auth_config.backend
+                    && !self.table.owners.grants(self.rule.meter.namespace(), host)
+                {
+                    return Err(ProxyError::NoAuthRoute);
+                }
                 // The client has passed only its own route's certificate check.
                 let own = self.rule.client_policy.as_ref().map(|policy| &policy.settings);
                 if rule.client_policy.as_ref().is_some_and(|policy| Some(&policy.settings) != own) {

@@ -7,6 +7,7 @@ use http::{
 };
 use shared::ingress::{Auth, SIGNIN_VARIABLES};
 
+use super::{is_spelling_of, remove};
 use crate::routing::{filters::RequestContext, table::normalize_host};
 
 /// The subrequest has no body and no upgrade.
@@ -45,6 +46,7 @@ pub fn subrequest(auth: &Auth, context: &RequestContext<'_>) -> Option<Parts> {
         ("x-forwarded-method", method),
         ("x-auth-request-redirect", uri),
     ] {
+        remove(&mut request.headers, |other| is_spelling_of(other, name));
         request.headers.insert(name, value.parse().ok()?);
     }
     Some(request)
@@ -71,12 +73,7 @@ pub fn verdict(auth: &Auth, context: &RequestContext<'_>, status: StatusCode, au
 /// Copies the auth response headers into the request. The client's own values are removed first, including `_`
 /// spellings, which many backends treat as `-`.
 pub fn apply_auth_headers(auth: &Auth, auth_headers: &HeaderMap, request: &mut HeaderMap) {
-    let dashed = |name: &HeaderName| name.as_str().replace('_', "-");
-    let names: Vec<String> = auth.response_headers.iter().map(dashed).collect();
-    let forged: Vec<HeaderName> = request.keys().filter(|name| names.contains(&dashed(name))).cloned().collect();
-    for name in forged {
-        request.remove(name);
-    }
+    remove(request, |name| auth.response_headers.iter().any(|listed| is_spelling_of(name, listed.as_str())));
     copy_headers(&auth.response_headers, auth_headers, request);
 }
 
@@ -140,7 +137,8 @@ mod tests {
 
     fn with_context<T>(host: &str, test: impl FnOnce(&RequestContext<'_>) -> T) -> T {
         let (mut parts, ()) = Request::post("/a?b=$host&c").body(()).expect("a request").into_parts();
-        parts.headers = headers("cookie: s=1, content-length: 5, x-original-url: https://public.org/");
+        parts.headers =
+            headers("cookie: s=1, content-length: 5, x-original-url: https://public.org/, x_original_uri: /");
         test(&RequestContext { parts: &parts, host, port: 443, is_secure: true, matched: &Path::Prefix(String::new()) })
     }
 

@@ -17,7 +17,7 @@ pub struct Acme {
     pub is_enabled: bool,
     /// The TLS Secrets of annotated Ingresses and Gateways.
     pub requested: BTreeSet<NamespacedName>,
-    challenges: Challenges,
+    pub challenges: Challenges,
 }
 
 impl Acme {

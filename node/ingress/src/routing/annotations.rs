@@ -52,6 +52,9 @@ fn redirect(Redirect { to, keeps_path, code }: &Redirect) -> Value {
 }
 
 #[cfg(test)]
+mod fuzz;
+
+#[cfg(test)]
 mod tests {
     use http::{Request, header};
     use k8s_openapi::api::networking::v1::Ingress;

@@ -1,6 +1,5 @@
 //! Decides which requests go to the backend of an ingress-nginx canary. Pure.
 
-use api::validation::regex::Budget;
 use http::HeaderMap;
 use regex::Regex;
 use shared::ingress::Canary;
@@ -14,8 +13,8 @@ pub struct CanarySelector {
 }
 
 impl CanarySelector {
-    pub fn new(settings: &Canary) -> CanarySelector {
-        let header_pattern = settings.header_pattern.as_ref().and_then(|text| Budget::shared_by(1).compile(text));
+    pub fn new(settings: &Canary, compile: impl FnOnce(&str) -> Option<Regex>) -> CanarySelector {
+        let header_pattern = settings.header_pattern.as_deref().and_then(compile);
         CanarySelector { settings: settings.clone(), header_pattern }
     }
 

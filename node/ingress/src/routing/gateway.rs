@@ -1,6 +1,10 @@
 //! Compiles Gateways, their routes and BackendTLSPolicies into the route table. Pure.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use api::{
     json::{int, items, non_empty_str, str_field},
@@ -8,18 +12,24 @@ use api::{
     net::gateway::{
         GatewayGraph, Listener, Protocol, anchored_pattern, ca_config_maps, hostnames_intersect, listeners, targets,
     },
-    validation::regex::Budget,
 };
 use client::Key;
+use regex::Regex;
 use serde_json::Value;
 use shared::{
-    ingress::BackendProtocol,
+    gateway::reference,
+    ingress::{
+        BackendProtocol, conflicts_with_ingresses,
+        hosts::{HostOwners, gateway_host},
+        is_ingress_port,
+    },
     views::service::{Service, ServiceKind},
 };
 
 use crate::{
     routing::{
         filters::Filters,
+        patterns::Patterns,
         table::{
             Backend, BackendTls, Identity, Path, Port, RetryPolicy, Route, RouteMatch, RouteTable, Rule, Target,
             ValueMatch,
@@ -31,30 +41,56 @@ use crate::{
 /// The schema has no limit, and retries without a backoff turn one request into a flood.
 const MAX_RETRIES: u64 = 16;
 
-/// Each Gateway's Service, by Gateway UID.
-pub type GatewayServices = BTreeMap<String, Arc<Service>>;
+/// The combinations of listeners, hostnames and matches in one namespace: four times the limit of one route.
+const MAX_NAMESPACE_ENTRIES: usize = 200_000;
 
-pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewayServices) {
+/// Each Gateway's Service, by namespace and Gateway UID. Any namespace's Service can name the UID.
+pub type GatewayServices = BTreeMap<(String, String), Arc<Service>>;
+
+/// Compiles a pattern of one route.
+type Compile<'c> = dyn FnMut(&str) -> Option<Regex> + 'c;
+
+pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewayServices, patterns: &mut Patterns) {
+    let owners = Arc::clone(&table.owners);
     for gateway in graph.gateways() {
+        let namespace: Arc<str> = meta::namespace(gateway).into();
         for listener in listeners(gateway).iter().filter(|listener| listener.rejection.is_none()) {
-            let Some((listen_port, protocol)) = listen_port_and_protocol(services, listener) else { continue };
+            let Some((listen_port, protocol)) = listen_port_and_protocol(services, &owners, listener) else { continue };
             // A listener claims its hostname even without routes.
             let table_listener = table.listener(listen_port, listener.host, listener.port, protocol);
             let certificate = graph.certificates(listener).ok().and_then(|secrets| secrets.first().copied());
             if let Some(secret) = certificate.filter(|_| matches!(protocol, Protocol::Https | Protocol::TlsTerminate)) {
-                table_listener.add_certificate("", (secret.namespace.to_owned(), secret.name.to_owned()));
+                table_listener.add_certificate("", &namespace, (secret.namespace.to_owned(), secret.name.to_owned()));
             }
         }
     }
+    let mut entries_by_namespace: BTreeMap<&str, usize> = BTreeMap::new();
     for route in graph.routes() {
-        let compiled_routes: Vec<Route> = route.rules().iter().flat_map(|rule| routes(graph, route, rule)).collect();
-        let attached = graph.parents(route).into_iter().filter_map(|parent| graph.attach(route, parent).ok());
-        for listener in attached.flatten() {
-            let Some((listen_port, protocol)) = listen_port_and_protocol(services, &listener) else { continue };
+        let attachments = attachments(graph, services, &owners, route);
+        let compiles = |text: &str, budget| patterns.compile(route.namespace(), text, budget).is_some();
+        if attachments.is_empty() || !route.has_valid_patterns(compiles) {
+            table.note_refused_patterns(patterns, || reference(route));
+            continue;
+        }
+        let budget = route.pattern_budget();
+        let mut compile = |text: &str| patterns.compile(route.namespace(), text, budget);
+        let compiled: Vec<Arc<Route>> =
+            route.rules().iter().flat_map(|rule| routes(graph, route, rule, &mut compile)).map(Arc::new).collect();
+        let used = entries_by_namespace.entry(route.namespace()).or_default();
+        let entries = compiled.len() * attachments.len();
+        if *used + entries > MAX_NAMESPACE_ENTRIES {
+            let message = format!(
+                "The route is not served: a namespace may have at most {MAX_NAMESPACE_ENTRIES} combinations of \
+                 listeners, hostnames and matches"
+            );
+            table.over_limit.push((reference(route), message));
+            continue;
+        }
+        *used += entries;
+        for Attachment { listen_port, protocol, listener, host } in attachments {
+            let namespace: Arc<str> = meta::namespace(listener.gateway).into();
             let table_listener = table.listener(listen_port, listener.host, listener.port, protocol);
-            for host in route.hosts().into_iter().filter(|host| hostnames_intersect(host, listener.host)) {
-                compiled_routes.iter().for_each(|route| table_listener.add(host, route.clone()));
-            }
+            compiled.iter().for_each(|route| table_listener.add(host, &namespace, Arc::clone(route)));
         }
     }
     for policy in graph.list_objects("backendtlspolicies") {
@@ -66,16 +102,62 @@ pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewaySe
     }
 }
 
+/// One hostname of a route on one listener.
+struct Attachment<'a> {
+    listen_port: u16,
+    protocol: Protocol,
+    listener: Listener<'a>,
+    host: &'a str,
+}
+
+/// Returns where a route is served. It leaves out hosts that belong to another namespace than the Gateway's.
+fn attachments<'a>(
+    graph: GatewayGraph<'a>,
+    services: &GatewayServices,
+    owners: &HostOwners,
+    route: api::net::gateway::Route<'a>,
+) -> Vec<Attachment<'a>> {
+    let mut attachments = Vec::new();
+    let mut seen = BTreeSet::new();
+    let attached = graph.parents(route).into_iter().filter_map(|parent| graph.attach(route, parent).ok());
+    for listener in attached.flatten() {
+        let Some((listen_port, protocol)) = listen_port_and_protocol(services, owners, &listener) else { continue };
+        let is_shared = is_ingress_port(listen_port) && listener.host.is_empty();
+        for host in route.hosts().into_iter().filter(|host| hostnames_intersect(host, listener.host)) {
+            let is_granted = || owners.grants(meta::namespace(listener.gateway), &gateway_host(host));
+            if (!is_shared || host.is_empty() || is_granted()) && seen.insert((listen_port, listener.host, host)) {
+                attachments.push(Attachment { listen_port, protocol, listener, host });
+            }
+        }
+    }
+    attachments
+}
+
 /// Returns the port that nodes open for a listener: its own port, or the NodePort of the Gateway's Service.
-fn listen_port_and_protocol(services: &GatewayServices, listener: &Listener<'_>) -> Option<(u16, Protocol)> {
-    let service = services.get(meta::uid(listener.gateway))?;
+fn listen_port_and_protocol(
+    services: &GatewayServices,
+    owners: &HostOwners,
+    listener: &Listener<'_>,
+) -> Option<(u16, Protocol)> {
+    let namespace = meta::namespace(listener.gateway);
+    let service = services.get(&(namespace.to_owned(), meta::uid(listener.gateway).to_owned()))?;
     let port = service.ports.iter().find(|port| port.number == listener.port)?;
-    let node_port = port.node_port.filter(|_| service.kind == ServiceKind::NodePort);
-    Some((node_port.unwrap_or(port.number), listener.protocol?))
+    let listen_port = port.node_port.filter(|_| service.kind == ServiceKind::NodePort).unwrap_or(port.number);
+    let protocol = listener.protocol?;
+    // The controller moves such a Gateway to node ports, but only after the edit, and its namespace can edit the Service.
+    let has_foreign_host = || !listener.host.is_empty() && !owners.grants(namespace, &gateway_host(listener.host));
+    let must_move = conflicts_with_ingresses(listen_port, protocol, listener.host)
+        || is_ingress_port(listen_port) && has_foreign_host();
+    (!must_move).then_some((listen_port, protocol))
 }
 
 /// Expands a rule into one route per match.
-fn routes(graph: GatewayGraph<'_>, route: api::net::gateway::Route<'_>, spec: &Value) -> Vec<Route> {
+fn routes(
+    graph: GatewayGraph<'_>,
+    route: api::net::gateway::Route<'_>,
+    spec: &Value,
+    compile: &mut Compile<'_>,
+) -> Vec<Route> {
     let is_grpc = route.kind.kind == "GRPCRoute";
     let target = |spec: &Value| {
         let (to, port) = graph.service(route, spec).ok()?;
@@ -115,9 +197,9 @@ fn routes(graph: GatewayGraph<'_>, route: api::net::gateway::Route<'_>, spec: &V
     let (matches, match_all) = (items(spec, "matches"), [Value::Null]);
     // A rule without matches applies to every request.
     let match_specs = if matches.is_empty() { &match_all[..] } else { matches };
-    let budget = route.pattern_budget();
-    let conditions =
-        match_specs.iter().filter_map(|spec| if is_grpc { grpc_match(spec, budget) } else { http_match(spec, budget) });
+    let conditions = match_specs
+        .iter()
+        .filter_map(|spec| if is_grpc { grpc_match(spec, compile) } else { http_match(spec, compile) });
     conditions.map(|matcher| Route { matcher, rule: Arc::clone(&rule) }).collect()
 }
 
@@ -131,14 +213,10 @@ fn is_pattern(spec: &Value) -> bool {
     str_field(spec, "type") == "RegularExpression"
 }
 
-fn compile(spec: &Value, budget: Budget) -> Option<regex::Regex> {
-    budget.compile(&anchored_pattern(spec))
-}
-
-fn name_value_match<N: for<'n> TryFrom<&'n str>>(spec: &Value, budget: Budget) -> Option<(N, ValueMatch)> {
+fn name_value_match<N: for<'n> TryFrom<&'n str>>(spec: &Value, compile: &mut Compile<'_>) -> Option<(N, ValueMatch)> {
     let (name, value) = (N::try_from(str_field(spec, "name")).ok()?, str_field(spec, "value"));
     let value = if is_pattern(spec) {
-        ValueMatch::Pattern(compile(spec, budget)?)
+        ValueMatch::Pattern(compile(&anchored_pattern(spec))?)
     } else {
         ValueMatch::Exact(value.to_owned())
     };
@@ -146,37 +224,43 @@ fn name_value_match<N: for<'n> TryFrom<&'n str>>(spec: &Value, budget: Budget) -
 }
 
 /// Compiles an HTTPRouteMatch. Returns `None` if it is invalid; such a route is rejected as a whole.
-fn http_match(spec: &Value, budget: Budget) -> Option<RouteMatch> {
+fn http_match(spec: &Value, compile: &mut Compile<'_>) -> Option<RouteMatch> {
     let path = &spec["path"];
     let value = non_empty_str(path, "value").unwrap_or("/");
     let path = match str_field(path, "type") {
         "Exact" => Path::Exact(value.to_owned()),
-        "RegularExpression" => Path::Pattern(compile(path, budget)?),
+        "RegularExpression" => Path::Pattern(compile(&anchored_pattern(path))?),
         _ => Path::Prefix(value.to_owned()),
     };
     Some(RouteMatch {
         method: non_empty_str(spec, "method").map(str::parse).transpose().ok()?,
-        headers: items(spec, "headers").iter().map(|header| name_value_match(header, budget)).collect::<Option<_>>()?,
+        headers: items(spec, "headers")
+            .iter()
+            .map(|header| name_value_match(header, compile))
+            .collect::<Option<_>>()?,
         query: items(spec, "queryParams")
             .iter()
-            .map(|parameter| name_value_match(parameter, budget))
+            .map(|parameter| name_value_match(parameter, compile))
             .collect::<Option<_>>()?,
         ..RouteMatch::path(path)
     })
 }
 
 /// Compiles a GRPCRouteMatch. A gRPC call is a request for `/service/method`.
-fn grpc_match(spec: &Value, budget: Budget) -> Option<RouteMatch> {
+fn grpc_match(spec: &Value, compile: &mut Compile<'_>) -> Option<RouteMatch> {
     let method = &spec["method"];
     let path = match (non_empty_str(method, "service"), non_empty_str(method, "method")) {
         (None, None) => Path::Prefix("/".to_owned()),
-        _ if is_pattern(method) => Path::Pattern(compile(method, budget)?),
+        _ if is_pattern(method) => Path::Pattern(compile(&anchored_pattern(method))?),
         (Some(service), Some(name)) => Path::Exact(format!("/{service}/{name}")),
         (Some(service), None) => Path::Prefix(format!("/{service}")),
         (None, Some(name)) => Path::Method(name.to_owned()),
     };
     Some(RouteMatch {
-        headers: items(spec, "headers").iter().map(|header| name_value_match(header, budget)).collect::<Option<_>>()?,
+        headers: items(spec, "headers")
+            .iter()
+            .map(|header| name_value_match(header, compile))
+            .collect::<Option<_>>()?,
         ..RouteMatch::path(path)
     })
 }
@@ -267,6 +351,10 @@ mod tests {
             .collect()
     }
 
+    fn key(uid: &str) -> (String, String) {
+        ("n".to_owned(), uid.to_owned())
+    }
+
     fn service(kind: &str, ports: Value) -> Arc<Service> {
         Arc::new(from_value(json!({"spec": {"type": kind, "ports": ports}})).expect("a service"))
     }
@@ -275,10 +363,10 @@ mod tests {
     fn gateway_routes_select_backends() {
         let (objects, mut table) = (objects(), RouteTable::default());
         let services = GatewayServices::from([
-            ("first".to_owned(), service("ClusterIP", json!([{"port": 80}, {"port": 443}]))),
-            ("late".to_owned(), service("NodePort", json!([{"port": 80, "nodePort": 30080}]))),
+            (key("first"), service("ClusterIP", json!([{"port": 80}, {"port": 443}]))),
+            (key("late"), service("NodePort", json!([{"port": 80, "nodePort": 30080}]))),
         ]);
-        add(&mut table, GatewayGraph { objects: &objects, namespaces: &[] }, &services);
+        add(&mut table, GatewayGraph { objects: &objects, namespaces: &[] }, &services, &mut Patterns::default());
         let table = table.sorted();
         assert_eq!(
             table.ports.keys().copied().collect::<Vec<_>>(),
@@ -332,12 +420,12 @@ mod tests {
 
     #[test]
     fn route_expansion_and_retries_are_bounded() {
-        let services = GatewayServices::from([("first".to_owned(), service("ClusterIP", json!([{"port": 80}])))]);
+        let services = GatewayServices::from([(key("first"), service("ClusterIP", json!([{"port": 80}])))]);
         let attempts = |spec: Value| {
             let route = json!({"metadata": {"name": "r", "namespace": "n"}, "spec": spec});
             let (mut objects, mut table) = (objects(), RouteTable::default());
             objects.insert("httproutes".to_owned(), [(("n".to_owned(), "r".to_owned()), Arc::new(route))].into());
-            add(&mut table, GatewayGraph { objects: &objects, namespaces: &[] }, &services);
+            add(&mut table, GatewayGraph { objects: &objects, namespaces: &[] }, &services, &mut Patterns::default());
             let (request, ()) = Request::get("/a").body(()).expect("a request").into_parts();
             table.sorted().ports[&80].find(None, "a.org", &request).ok().map(|(_, route)| route.rule.retry.max_retries)
         };

@@ -4,23 +4,34 @@
 //! enforced is refused: it keeps its routes, but every request to them fails.
 
 mod hosts;
+mod limits;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::net::{gateway::Protocol, ingress_class::LEGACY_CLASS_ANNOTATION};
 use client::{Key, object};
-use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressRule};
-use shared::ingress::{AuthServer, BackendProtocol, Cookie, Ports, VerifyClient, default_certificate, is_served};
+use k8s_openapi::api::networking::v1::{
+    HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressRule, IngressTLS,
+};
+use shared::ingress::{
+    Annotations, AuthServer, BackendProtocol, Cookie, VerifyClient, default_certificate, hosts::www_counterpart,
+    is_served,
+};
 
-use self::hosts::{Host, Served};
+use self::{
+    hosts::{Host, Served},
+    limits::NamespaceLimits,
+};
 use crate::{
     access::{rate_limit::IngressLimits, secrets::SecretRef},
     routing::{
         annotations,
         filters::Filters,
+        path_forms::decoded,
+        patterns::Patterns,
         table::{
-            AuthBackend, Availability, Backend, ExternalAuth, Listener, Path, Port, Route, RouteMatch, RouteTable,
-            Rule, Target, host_matches,
+            AuthBackend, Availability, Backend, ExternalAuth, Listener, Login, Path, Port, Route, RouteMatch,
+            RouteTable, Rule, Target, host_key, host_keys,
         },
     },
     telemetry::metrics::Meter,
@@ -29,65 +40,70 @@ use crate::{
 const INGRESS_PORTS: [(u16, Protocol); 2] = [(80, Protocol::Http), (443, Protocol::Https)];
 
 /// Certificate authorities fetch paths below this one over plain HTTP, and without a client certificate.
-const ACME_PATH: &str = "/.well-known/acme-challenge";
+pub const ACME_PATH: &str = "/.well-known/acme-challenge";
 
-/// Adds the served Ingresses to the table. On conflict, the older one wins.
-pub fn add(table: &mut RouteTable, ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>]) {
+/// Adds the served Ingresses to the table, without the hosts that belong to other namespaces. Among equally specific
+/// routes, the older one wins.
+pub fn add(table: &mut RouteTable, ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], patterns: &mut Patterns) {
     let is_ours = |ingress: &&Arc<Ingress>| is_served(ingress, classes) && !object::is_deleting(&***ingress);
-    let mut served: Vec<&Arc<Ingress>> = ingresses.iter().filter(is_ours).collect();
-    served.sort_by_key(|ingress| (ingress.metadata.creation_timestamp.clone(), Key::of(&***ingress)));
-    let served: Vec<Served<'_>> = served.into_iter().map(|ingress| Served::new(ingress)).collect();
-    let (hosts, no_host, mut default_backends) = (hosts::by_name(&served), Host::default(), Vec::new());
+    let mut by_age: Vec<&Arc<Ingress>> = ingresses.iter().filter(is_ours).collect();
+    by_age.sort_by_cached_key(|ingress| (ingress.metadata.creation_timestamp.clone(), Key::of(&***ingress)));
+    let owners = Arc::clone(&table.owners);
+    let mut limits = NamespaceLimits::default();
+    let mut served = Vec::new();
+    for (seniority, ingress) in by_age.into_iter().map(Arc::as_ref).enumerate() {
+        let mut settings = Annotations::of(ingress);
+        let admitted = limits.admit(ingress, &settings);
+        if let Err(limit) = &admitted {
+            let message = format!("All requests to the Ingress are refused: a namespace may have at most {limit}");
+            table.over_limit.push((object::reference(ingress), message));
+            settings = settings.into_refused("", "exceeds a limit of the namespace");
+        }
+        let mut one = Served::new(ingress, settings, seniority, &owners, patterns);
+        one.is_over_limit = admitted.is_err();
+        table.note_refused_patterns(patterns, || object::reference(ingress));
+        served.push(one);
+    }
+    let hosts = hosts::by_name(&served);
+    let no_host = Host::default();
+    let mut default_backends = Vec::new();
     for served in served.iter().filter(|served| served.canary.is_none()) {
         let Served { ingress, settings, .. } = served;
-        let (namespace, Some(spec)) = (object::namespace(*ingress), &ingress.spec) else { continue };
-        table.auth_secrets.extend(settings.access.basic_auth.as_ref().map(SecretRef::users));
-        table.auth_secrets.extend(settings.access.client_auth.as_ref().and_then(SecretRef::client_ca));
-        let any_host = IngressHost { served, host: &no_host, name: "", redirects_to_https: false };
-        default_backends.extend(
-            spec.default_backend
-                .as_ref()
-                .and_then(|backend| Some((any_host.backend_rule("", backend)?, settings.guards.ports))),
-        );
+        let Some(spec) = &ingress.spec else { continue };
+        let any_host = IngressHost { served, host: &no_host, name: "", has_tls: false, redirects_to_https: false };
+        let tls_hosts = tls_host_keys(ingress);
+        if let Some(rule) = spec.default_backend.as_ref().and_then(|backend| any_host.backend_rule("", backend)) {
+            default_backends.push((served, rule));
+        }
         for (name, rule) in served.rules() {
-            let covers_host =
-                |hosts: &Vec<String>| hosts.is_empty() || hosts.iter().any(|tls_host| host_matches(tls_host, name));
-            let has_certificate = spec.tls.iter().flatten().any(|tls| tls.hosts.as_ref().is_none_or(covers_host));
-            let redirects_to_https = settings.force_ssl_redirect || settings.ssl_redirect && has_certificate;
-            IngressHost { served, host: &hosts[name], name, redirects_to_https }.add(table, rule);
-            if settings.redirects_www && !name.is_empty() && !name.starts_with('*') {
-                let other = name.strip_prefix("www.").map_or_else(|| format!("www.{name}"), str::to_owned);
-                if !hosts.contains_key(other.as_str()) {
-                    let rule = Rule {
-                        filters: annotations::host_redirect(name).into(),
-                        meter: any_host.meter(""),
-                        ..Rule::default()
-                    };
-                    add_route(
-                        table,
-                        &other,
-                        settings.guards.ports,
-                        RouteMatch::path(Path::Prefix(String::new())),
-                        &Arc::new(rule),
-                    );
-                }
+            let has_tls = host_keys(&host_key(name)).any(|key| tls_hosts.contains(key));
+            let redirects_to_https = settings.force_ssl_redirect || settings.ssl_redirect && has_tls;
+            IngressHost { served, host: &hosts[name], name, has_tls, redirects_to_https }.add(table, rule, patterns);
+            let other = www_counterpart(name).filter(|_| settings.redirects_www);
+            if let Some(other) = other.filter(|other| !hosts.contains_key(other.as_str()) && served.may_use(other)) {
+                let filters = annotations::host_redirect(name).into();
+                let rule = Arc::new(Rule { filters, meter: any_host.meter(""), ..Rule::default() });
+                add_route(table, served, &other, RouteMatch::path(Path::Prefix(String::new())), &rule);
             }
         }
-        for tls in spec.tls.iter().flatten() {
-            let Some(secret) = tls.secret_name.clone().filter(|name| !name.is_empty()) else { continue };
-            table.ingress_certificates.push((namespace.to_owned(), secret.clone()));
-            let hosts = tls.hosts.clone().filter(|hosts| !hosts.is_empty());
-            // Without hosts, this is the default certificate.
-            for host in hosts.unwrap_or_else(|| vec![String::new()]) {
-                https_listener(table).add_certificate(&host, (namespace.to_owned(), secret.clone()));
+        table.note_refused_patterns(patterns, || object::reference(*ingress));
+        if !served.is_over_limit {
+            add_secrets(table, served);
+        }
+    }
+    for (name, host) in &hosts {
+        for alias in &host.aliases {
+            for (port, protocol) in INGRESS_PORTS {
+                table.listener(port, "", port, protocol).add_alias(alias, name);
             }
         }
     }
     if served.iter().any(|served| served.client_policy.is_some()) {
-        let default = default_backends.first().and_then(|(rule, _)| rule.client_policy.clone());
-        https_listener(table).set_client_policy("", default);
-        for (name, host) in &hosts {
-            https_listener(table).set_client_policy(name, host.client_policy.clone());
+        let default = default_backends.iter().find(|(served, _)| served.may_use(""));
+        https_listener(table).set_client_policy("", default.and_then(|(_, rule)| rule.client_policy.clone()));
+        for (name, host) in hosts.iter().filter(|(name, host)| !name.is_empty() || host.handshake_policy("").is_some())
+        {
+            https_listener(table).set_client_policy(name, host.handshake_policy(name).cloned());
         }
     }
     if !served.is_empty() {
@@ -95,8 +111,36 @@ pub fn add(table: &mut RouteTable, ingresses: &[Arc<Ingress>], classes: &[Arc<In
             default_certificate(classes).map(|(namespace, name)| (namespace.to_owned(), name.to_owned()));
     }
     // Default backends come last.
-    for (rule, ports) in default_backends {
-        add_route(table, "", ports, RouteMatch::path(Path::Prefix(String::new())), &rule);
+    for (served, rule) in default_backends {
+        add_route(table, served, "", RouteMatch::path(Path::Prefix(String::new())), &rule);
+    }
+}
+
+/// Returns the keys of the hosts in `spec.tls`. An entry without hosts covers all.
+fn tls_host_keys(ingress: &Ingress) -> BTreeSet<String> {
+    let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
+    entries.flat_map(tls_hosts).map(host_key).collect()
+}
+
+fn tls_hosts(entry: &IngressTLS) -> Vec<&str> {
+    let hosts: Vec<&str> = entry.hosts.iter().flatten().map(|host| host.trim_end_matches('.')).collect();
+    if hosts.is_empty() { vec![""] } else { hosts }
+}
+
+fn add_secrets(table: &mut RouteTable, served: &Served<'_>) {
+    let access = &served.settings.access;
+    table.auth_secrets.extend(access.basic_auth.as_ref().map(SecretRef::users));
+    table.auth_secrets.extend(access.client_auth.as_ref().and_then(SecretRef::client_ca));
+    for entry in served.ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
+        let Some(name) = entry.secret_name.clone().filter(|name| !name.is_empty()) else { continue };
+        let secret = (served.namespace.to_string(), name);
+        // The listener decides for each host whether a wildcard, or an entry without hosts, applies.
+        let is_pattern = |host: &str| host.is_empty() || host.starts_with('*');
+        for host in tls_hosts(entry).into_iter().filter(|host| is_pattern(host) || served.may_use(&host.to_lowercase()))
+        {
+            https_listener(table).add_certificate(host, &served.namespace, secret.clone());
+        }
+        table.ingress_certificates.push(secret);
     }
 }
 
@@ -105,17 +149,20 @@ fn https_listener(table: &mut RouteTable) -> &mut Listener {
     table.listener(port, "", port, protocol)
 }
 
-fn add_route(table: &mut RouteTable, host: &str, ports: Ports, matcher: RouteMatch, rule: &Arc<Rule>) {
+fn add_route(table: &mut RouteTable, served: &Served<'_>, host: &str, matcher: RouteMatch, rule: &Arc<Rule>) {
     // An Ingress wildcard matches exactly one label.
     let dots = host.starts_with('*').then(|| host.matches('.').count());
-    let matcher = RouteMatch { host_dots: dots, ..matcher };
+    let route = Arc::new(Route { matcher: RouteMatch { host_dots: dots, ..matcher }, rule: Arc::clone(rule) });
+    let ports = served.settings.guards.ports;
     for (port, protocol) in INGRESS_PORTS {
         let is_served = if protocol.is_secure() { ports.https } else { ports.http };
-        let placeholder = || Arc::new(Rule { availability: Availability::OtherPortOnly, ..Rule::default() });
-        let rule = if is_served { Arc::clone(rule) } else { placeholder() };
+        let placeholder = || {
+            let rule = Arc::new(Rule { availability: Availability::OtherPortOnly, ..Rule::default() });
+            Arc::new(Route { matcher: route.matcher.clone(), rule })
+        };
         let listener = table.listener(port, "", port, protocol);
         listener.has_ingresses = true;
-        listener.add(host, Route { matcher: matcher.clone(), rule });
+        listener.add(host, &served.namespace, if is_served { Arc::clone(&route) } else { placeholder() });
     }
 }
 
@@ -126,11 +173,13 @@ struct IngressHost<'i> {
     host: &'i Host<'i>,
     /// The hostname; empty for any host.
     name: &'i str,
+    /// Whether the Ingress's `spec.tls` covers the host.
+    has_tls: bool,
     redirects_to_https: bool,
 }
 
 impl IngressHost<'_> {
-    fn add(self, table: &mut RouteTable, spec: &IngressRule) {
+    fn add(self, table: &mut RouteTable, spec: &IngressRule, patterns: &mut Patterns) {
         // Consecutive paths to one backend share a rule, unless something else differs by path.
         let has_acme_path = spec
             .http
@@ -148,14 +197,18 @@ impl IngressHost<'_> {
             let Some(rule) = self.backend_rule(group[0].path.as_deref().unwrap_or_default(), &group[0].backend) else {
                 continue;
             };
-            paths.extend(group.iter().filter_map(|path| self.route(path, Arc::clone(&rule))));
+            paths.extend(group.iter().filter_map(|path| self.route(path, Arc::clone(&rule), patterns)));
         }
+        let guarded = paths.iter().filter(|(_, rule)| rule.has_access_restriction());
+        let unescaped: Vec<_> =
+            guarded.filter_map(|(matcher, rule)| Some((without_escapes(matcher)?, Arc::clone(rule)))).collect();
+        paths.extend(unescaped);
         let ports = self.served.settings.guards.ports;
         let is_passthrough = self.served.settings.ssl_passthrough
             && ports.https
             && !self.served.settings.is_refused()
             && !self.name.is_empty()
-            && self.host.client_policy.is_none();
+            && self.host.client_policy_for(self.name, self.served).is_none();
         if let Some((_, first)) = paths.first().filter(|_| is_passthrough) {
             https_listener(table).add_passthrough(self.name, Arc::clone(first));
         }
@@ -164,21 +217,21 @@ impl IngressHost<'_> {
         for (matcher, rule) in
             root.map(|rule| (RouteMatch::path(Path::Exact("/".to_owned())), rule)).into_iter().chain(paths)
         {
-            for name in self.host.aliases.iter().chain([&self.name]) {
-                add_route(table, name, ports, matcher.clone(), &rule);
-            }
+            add_route(table, self.served, self.name, matcher, &rule);
         }
     }
 
-    fn route(self, spec: &HTTPIngressPath, mut rule: Arc<Rule>) -> Option<(RouteMatch, Arc<Rule>)> {
+    fn route(
+        self,
+        spec: &HTTPIngressPath,
+        mut rule: Arc<Rule>,
+        patterns: &mut Patterns,
+    ) -> Option<(RouteMatch, Arc<Rule>)> {
         let text = spec.path.as_deref().unwrap_or_default();
         let literal = || text.replace(' ', "%20");
-        let path = match self
-            .served
-            .settings
-            .pattern(spec)
-            .map(|pattern| self.served.settings.pattern_budget().compile(&pattern))
-        {
+        let Served { namespace, settings, .. } = self.served;
+        let compile = |pattern: String| patterns.compile(namespace, &pattern, settings.pattern_budget());
+        let path = match settings.pattern(spec).map(compile) {
             None if spec.path_type == "Exact" => Path::Exact(literal()),
             // The Ingress is refused, for example because it has another controller's access control annotation. That
             // controller may match this path type by string prefix, wildcard or regex, so refuse every path that starts
@@ -262,10 +315,19 @@ impl IngressHost<'_> {
             ExternalAuth { auth, backend }
         });
         let (access, rate_limits) = (&self.served.settings.access, self.served.settings.rate_limits.clone());
-        let client_policy = self.served.client_policy.as_ref().or(self.host.client_policy.as_ref()).cloned();
+        let client_policy =
+            self.served.client_policy.as_ref().or(self.host.client_policy_for(self.name, self.served)).cloned();
         let needs_certificate = client_policy.as_ref().is_some_and(|policy| policy.settings.verify == VerifyClient::On);
         let (sources, limits) = (self.served.settings.sources.clone(), self.served.settings.limits);
+        let settings = &self.served.settings;
+        // An Ingress that is restricted to port 80 has nowhere to redirect to.
+        let can_move_login = (access.basic_auth.is_some() || external_auth.is_some()) && settings.guards.ports.https;
         Rule {
+            login: match (can_move_login, self.has_tls) {
+                (false, _) => Login::AnyScheme,
+                (true, false) => Login::HttpsIfCertified,
+                (true, true) => Login::Https,
+            },
             availability: if self.served.settings.is_refused() { Availability::Refused } else { Availability::Served },
             redirects_to_https: self.redirects_to_https || needs_certificate,
             client_policy,
@@ -284,6 +346,17 @@ impl IngressHost<'_> {
     fn meter(self, service: &str) -> Meter {
         Meter::new("Ingress", Key::of(self.served.ingress), service)
     }
+}
+
+/// Returns the match for the other spellings of a literal path that is itself written with escapes.
+fn without_escapes(matcher: &RouteMatch) -> Option<RouteMatch> {
+    let path = match &matcher.path {
+        Path::Exact(path) => Path::Exact(decoded(path)?),
+        Path::Prefix(path) => Path::Prefix(decoded(path)?),
+        Path::StringPrefix(path) => Path::StringPrefix(decoded(path)?),
+        Path::Pattern(_) | Path::Method(_) => return None,
+    };
+    Some(RouteMatch { path, ..matcher.clone() })
 }
 
 /// Returns whether an Ingress was written for ingress-nginx, which uses TLS only if `backend-protocol` says so.
@@ -319,6 +392,10 @@ mod tests {
 
     use super::*;
     use crate::routing::table::normalize_host;
+
+    pub(super) fn add(table: &mut RouteTable, ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>]) {
+        super::add(table, ingresses, classes, &mut Patterns::default());
+    }
 
     /// `created` is the last two digits of the creation year, so a lower number is an older Ingress.
     fn ingress(name: &str, created: u32, spec: Value) -> Arc<Ingress> {
@@ -441,10 +518,19 @@ mod tests {
             ("/x/../admin//../secret", None),
             ("/x/..;/admin", None),
             ("/admin;x", None),
+            ("/;a%2fb/admin", None),
             ("/%5cadmin", None),
             ("/a;b/..c", Some("s0")),
         ] {
             assert_eq!(routed_service(&table, 80, "a.org", path), service, "{path}");
+        }
+    }
+
+    #[test]
+    fn guarded_path_with_escapes_matches_other_spellings() {
+        let table = annotated(&[("a.org", "/", ""), ("a.org", "/caf%C3%A9", "denylist-source-range=0.0.0.0/0")]);
+        for path in ["/caf%C3%A9", "/caf%c3%a9", "/%63af%C3%A9/x"] {
+            assert_eq!(routed_service(&table, 80, "a.org", path), Some("s1"), "{path}");
         }
     }
 

@@ -4,6 +4,7 @@ use std::{
     borrow::Cow,
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, HashMap},
+    hash::{BuildHasher, RandomState},
     iter, ptr,
     sync::Arc,
     time::Duration,
@@ -12,8 +13,9 @@ use std::{
 use api::net::gateway::Protocol;
 use client::Key;
 use http::{HeaderMap, HeaderName, Method, Uri, request::Parts};
+use k8s_openapi::api::core::v1::ObjectReference;
 use regex::Regex;
-use shared::ingress::{Auth, BackendProtocol, BasicAuth, Cookie, Limits, Sources};
+use shared::ingress::{Auth, BackendProtocol, BasicAuth, Cookie, Limits, Sources, hosts::HostOwners, is_ingress_port};
 
 use crate::{
     access::{client_certificate::ClientPolicy, rate_limit::IngressLimits, secrets::SecretRef},
@@ -22,7 +24,8 @@ use crate::{
         acme::Acme,
         canary::CanarySelector,
         filters::CompactFilters,
-        path_forms::{decoded, normalized},
+        path_forms::{decoded, normal_forms},
+        patterns::Patterns,
     },
     telemetry::metrics::Meter,
 };
@@ -46,6 +49,9 @@ pub struct RouteTable {
     pub default_certificate: Option<NamespacedName>,
     pub auth_secrets: BTreeSet<SecretRef>,
     pub acme: Acme,
+    pub owners: Arc<HostOwners>,
+    /// The objects that exceed a limit of their namespace, with the message of their event.
+    pub over_limit: Vec<(ObjectReference, String)>,
 }
 
 /// The listeners of one port, by [`host_key`].
@@ -59,31 +65,44 @@ pub struct Listener {
     pub protocol: Protocol,
     /// By host key.
     hosts: HashMap<String, Routes>,
+    /// The key of the host whose routes each alias uses, by host key.
+    aliases: HashMap<String, String>,
     /// Ingress hosts with TLS passthrough.
     passthrough: HashMap<String, Arc<Rule>>,
-    /// TLS Secrets by host key.
-    certificates: HashMap<String, NamespacedName>,
+    /// By host key, the first TLS Secret that each namespace lists, oldest first.
+    certificates: HashMap<String, Vec<(Arc<str>, NamespacedName)>>,
     /// The hosts that ask for a client certificate, by host key. `None` exempts a host from a wildcard's policy.
     client_policies: HashMap<String, Option<Arc<ClientPolicy>>>,
     pub has_ingresses: bool,
+    /// Set on the listener that all namespaces share. Any other belongs to one Gateway.
+    owners: Option<Arc<HostOwners>>,
 }
 
 /// The routes of one host.
 #[derive(Debug, Default)]
 struct Routes {
     /// In match order.
-    ordered: Vec<Route>,
+    ordered: Vec<Entry>,
     /// Built only for hosts with many routes.
     index: Option<Index>,
-    /// Whether any route has a guard: an access restriction, as defined by [`Rule::has_access_restriction`].
-    has_guard: bool,
+    /// The namespaces with a guard: an access restriction, as defined by [`Rule::has_access_restriction`].
+    guarded: BTreeSet<Arc<str>>,
+}
+
+#[derive(Clone, Debug)]
+struct Entry {
+    /// That of the Ingress or Gateway.
+    namespace: Arc<str>,
+    /// Shared by all of its hosts and listeners.
+    route: Arc<Route>,
 }
 
 /// Positions in a host's route list, ascending.
 #[derive(Debug, Default)]
 struct Index {
-    /// Exact and prefix routes.
-    by_path: HashMap<String, Vec<usize>>,
+    /// Exact and prefix routes, by the hash of their path. Many hosts can share one long path.
+    by_path: BTreeMap<u64, Vec<usize>>,
+    hasher: RandomState,
     /// The longest indexed path. Bounds the lookups for a request path full of slashes.
     longest_path_len: usize,
     /// The routes that cannot be indexed by path, such as patterns.
@@ -134,6 +153,7 @@ pub struct Rule {
     pub filters: CompactFilters,
     /// Whether plain HTTP requests are redirected to HTTPS.
     pub redirects_to_https: bool,
+    pub login: Login,
     /// The client address ranges that are allowed and denied.
     pub sources: Sources,
     pub external_auth: Option<Box<ExternalAuth>>,
@@ -155,11 +175,21 @@ pub struct Rule {
     pub retry: RetryPolicy,
 }
 
-/// Whether the Ingress of a rule is served. Among equally specific routes, the order of these variants decides.
+/// Over which scheme clients may be asked for a password.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Login {
+    #[default]
+    AnyScheme,
+    /// Only over HTTPS, if the request's host has a certificate.
+    HttpsIfCertified,
+    Https,
+}
+
+/// Whether the Ingress of a rule is served. It decides among equally specific routes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Availability {
-    /// It has an access restriction that cannot be enforced. It sorts first, so that no other Ingress serves the same
-    /// path in its place.
+    /// It has an access restriction that cannot be enforced. It sorts first among those of its namespace, so that no
+    /// other serves the same path in its place. It displaces no older route of another namespace.
     Refused,
     #[default]
     Served,
@@ -224,7 +254,7 @@ pub enum Port {
 }
 
 /// A BackendTLSPolicy.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BackendTls {
     pub policy: NamespacedName,
     /// The SNI name. The certificate must match one of `identities`.
@@ -235,7 +265,7 @@ pub struct BackendTls {
 }
 
 /// A subject alternative name in a backend's certificate.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Identity {
     Host(String),
     Uri(String),
@@ -245,17 +275,26 @@ impl RouteTable {
     /// Returns or creates the listener for a host. An Ingress and a Gateway may share it. The node listens on
     /// `listen_port`; `port` is the port that clients see, which differs for a Gateway behind a NodePort Service.
     pub fn listener(&mut self, listen_port: u16, host: &str, port: u16, protocol: Protocol) -> &mut Listener {
-        let (hosts, passthrough, certificates) = Default::default();
         let listener = || Listener {
             port,
             protocol,
-            hosts,
-            passthrough,
-            certificates,
+            hosts: HashMap::new(),
+            aliases: HashMap::new(),
+            passthrough: HashMap::new(),
+            certificates: HashMap::new(),
             client_policies: HashMap::new(),
             has_ingresses: false,
+            owners: (is_ingress_port(listen_port) && host.is_empty()).then(|| Arc::clone(&self.owners)),
         };
         self.ports.entry(listen_port).or_default().0.entry(host_key(host)).or_insert_with(listener)
+    }
+
+    /// Records an event for the object that was just compiled, if its namespace has no room for its patterns.
+    pub fn note_refused_patterns(&mut self, patterns: &mut Patterns, object: impl FnOnce() -> ObjectReference) {
+        if patterns.take_refusal() {
+            let message = "Some regular expressions match no request: those of the namespace are too many or too large";
+            self.over_limit.push((object(), message.to_owned()));
+        }
     }
 
     /// Returns the BackendTLSPolicy of a Service port.
@@ -268,7 +307,7 @@ impl RouteTable {
     pub fn certificates(&self) -> BTreeSet<&NamespacedName> {
         let listeners = self.ports.values().flat_map(|port_routes| port_routes.0.values());
         listeners
-            .flat_map(|listener| listener.certificates.values())
+            .flat_map(|listener| listener.certificates.values().flatten().map(|(_, secret)| secret))
             .chain(&self.ingress_certificates)
             .chain(&self.default_certificate)
             .collect()
@@ -281,7 +320,7 @@ impl RouteTable {
             .values()
             .flat_map(|port_routes| port_routes.0.values())
             .flat_map(|listener| listener.hosts.values());
-        let rules = hosts.flat_map(|routes| &routes.ordered).map(|route| &route.rule);
+        let rules = hosts.flat_map(|routes| &routes.ordered).map(|entry| &entry.route.rule);
         rules.flat_map(|rule| rule.backends.iter().map(|backend| &backend.meter).chain([&rule.meter]))
     }
 
@@ -290,8 +329,7 @@ impl RouteTable {
     /// the auth server's route is deleted.
     pub fn auth_route(&self, port: u16, auth: &AuthBackend, request: &Parts) -> Option<&Route> {
         let (AuthBackend::Host(host) | AuthBackend::SameHost(host)) = auth else { return None };
-        let routes = self.ports.get(&port)?.listener(host)?.hosts.get(&host_key(host))?;
-        let route = routes.find(request, dots(host))?;
+        let route = self.ports.get(&port)?.listener(host)?.find_by_key(&host_key(host), host, request)?;
         let is_catch_all = matches!(auth, AuthBackend::SameHost(_)) && route.matcher.path.matches("/");
         (route.rule.external_auth.is_none()
             && route.rule.basic_auth.is_none()
@@ -345,8 +383,13 @@ impl PortRoutes {
 }
 
 impl Listener {
-    pub fn add(&mut self, host: &str, route: Route) {
-        self.hosts.entry(host_key(host)).or_default().ordered.push(route);
+    pub fn add(&mut self, host: &str, namespace: &Arc<str>, route: Arc<Route>) {
+        let entry = Entry { namespace: Arc::clone(namespace), route };
+        self.hosts.entry(host_key(host)).or_default().ordered.push(entry);
+    }
+
+    pub fn add_alias(&mut self, alias: &str, host: &str) {
+        self.aliases.insert(host_key(alias), host_key(host));
     }
 
     /// Enables TLS passthrough for a host, unless it already has routes.
@@ -356,9 +399,12 @@ impl Listener {
         }
     }
 
-    /// Sets the TLS Secret for a host pattern. The first one wins.
-    pub fn add_certificate(&mut self, host: &str, secret: NamespacedName) {
-        self.certificates.entry(host_key(host)).or_insert(secret);
+    /// Sets the TLS Secret for a host pattern. `namespace` is that of the Ingress or Gateway, and its first wins.
+    pub fn add_certificate(&mut self, host: &str, namespace: &Arc<str>, secret: NamespacedName) {
+        let listed = self.certificates.entry(host_key(host)).or_default();
+        if listed.iter().all(|(other, _)| other != namespace) {
+            listed.push((Arc::clone(namespace), secret));
+        }
     }
 
     pub fn set_client_policy(&mut self, host: &str, policy: Option<Arc<ClientPolicy>>) {
@@ -389,8 +435,36 @@ impl Listener {
     }
 
     fn find_literal(&self, host: &str, request: &Parts) -> Option<&Route> {
-        let dots = dots(host);
-        host_keys(host).find_map(|name| self.hosts.get(name)?.find(request, dots))
+        host_keys(host).find_map(|key| self.find_by_key(key, host, request))
+    }
+
+    /// Finds a route among those of one of the host's keys.
+    fn find_by_key(&self, key: &str, host: &str, request: &Parts) -> Option<&Route> {
+        let through_alias = || {
+            // As a wildcard, an alias matches one label.
+            let target = self.aliases.get(key).filter(|_| dots(key) == dots(host))?;
+            self.find_among(target, host, dots(target), request)
+        };
+        // A Gateway may also have routes for an alias.
+        through_alias().or_else(|| self.find_among(key, host, dots(host), request))
+    }
+
+    fn find_among(&self, key: &str, host: &str, dots: usize, request: &Parts) -> Option<&Route> {
+        // A wildcard is in the table only if it may serve all hosts that it covers.
+        let owners = self.owners.as_ref().filter(|_| key.is_empty());
+        let is_match = |entry: &Entry| {
+            entry.route.matcher.matches(request, dots) && owners.is_none_or(|it| it.may_catch(&entry.namespace, host))
+        };
+        self.hosts.get(key)?.find(request.uri.path(), is_match)
+    }
+
+    fn has_guard(&self, host: &str) -> bool {
+        let keys = host_keys(host).flat_map(|key| iter::once(key).chain(self.aliases.get(key).map(String::as_str)));
+        let mut all = keys.filter_map(|key| Some((key, self.hosts.get(key)?)));
+        all.any(|(key, routes)| match self.owners.as_ref().filter(|_| key.is_empty()) {
+            Some(owners) => routes.guarded.iter().any(|namespace| owners.may_catch(namespace, host)),
+            None => !routes.guarded.is_empty(),
+        })
     }
 
     /// Returns whether a backend might normalize the path to one that another route guards. Backends resolve `..` in
@@ -399,16 +473,19 @@ impl Listener {
         let path = request.uri.path();
         let is_unusual = path.bytes().any(|byte| matches!(byte, b'%' | b';' | b'\\'))
             || path.as_bytes().windows(2).any(|pair| matches!(pair, b"//" | b"/."));
-        if !is_unusual || !host_keys(host).filter_map(|name| self.hosts.get(name)).any(|routes| routes.has_guard) {
+        if !is_unusual || !self.has_guard(host) {
             return false;
         }
-        // Decoding can make a path too long for a URI, which would hide its route from `find`.
-        let is_decodable = |path: &String| decoded(path).is_none_or(|plain| plain.parse::<Uri>().is_ok());
-        let Some(uri) = normalized(path).filter(is_decodable).and_then(|path| path.parse().ok()) else { return true };
-        let mut normalized_request = request.clone();
-        normalized_request.uri = uri;
-        self.find(host, &normalized_request).is_some_and(|normalized_route| {
-            normalized_route.rule.has_access_restriction() && !Arc::ptr_eq(&normalized_route.rule, &route.rule)
+        let Some(forms) = normal_forms(path) else { return true };
+        forms.iter().any(|form| {
+            // Decoding can make a path too long for a URI, which would hide its route from `find`.
+            let is_decodable = decoded(form).is_none_or(|plain| plain.parse::<Uri>().is_ok());
+            let (true, Ok(uri)) = (is_decodable, form.parse()) else { return true };
+            let mut normalized_request = request.clone();
+            normalized_request.uri = uri;
+            self.find(host, &normalized_request).is_some_and(|normalized_route| {
+                normalized_route.rule.has_access_restriction() && !Arc::ptr_eq(&normalized_route.rule, &route.rule)
+            })
         })
     }
 
@@ -416,51 +493,79 @@ impl Listener {
     pub fn stream_route(&self, host: &str) -> (Protocol, Option<&Arc<Rule>>) {
         match self.passthrough.get(host) {
             Some(rule) => (Protocol::TlsPassthrough, Some(rule)),
-            None => {
-                (self.protocol, host_keys(host).find_map(|name| Some(&self.hosts.get(name)?.ordered.first()?.rule)))
-            }
+            None => (
+                self.protocol,
+                host_keys(host).find_map(|name| Some(&self.hosts.get(name)?.ordered.first()?.route.rule)),
+            ),
         }
     }
 
     /// Returns whether [`Listener::certificate`] is listed for this host or its wildcard, and not for all hosts.
     pub fn lists_certificate_for(&self, host: &str) -> bool {
-        host_keys(host).any(|name| !name.is_empty() && self.certificates.contains_key(name))
+        self.listed_certificate(host).is_some_and(|(key, _)| !key.is_empty())
     }
 
     pub fn certificate(&self, host: &str) -> Option<&NamespacedName> {
-        host_keys(host).find_map(|name| self.certificates.get(name))
+        self.listed_certificate(host).map(|(_, secret)| secret)
+    }
+
+    /// Returns the most specific Secret of a namespace that routes the host, or else of one that lends its own.
+    fn listed_certificate<'h>(&self, host: &'h str) -> Option<(&'h str, &NamespacedName)> {
+        let find = |is_allowed: &dyn Fn(&str) -> bool| {
+            host_keys(host).find_map(|key| {
+                let (_, secret) = self.certificates.get(key)?.iter().find(|(namespace, _)| is_allowed(namespace))?;
+                Some((key, secret))
+            })
+        };
+        let Some(owners) = &self.owners else { return find(&|_| true) };
+        find(&|namespace| owners.routes(namespace, host))
+            .or_else(|| find(&|namespace| owners.sharing().lends_certificates(namespace)))
     }
 }
 
 impl Routes {
     fn sort(&mut self) {
-        self.ordered.sort_by_key(|route| (route.matcher.rank(), route.rule.availability));
-        self.has_guard = self.ordered.iter().any(|route| route.rule.has_access_restriction());
+        let mut first_of_namespace = BTreeMap::new();
+        let mut keyed = Vec::with_capacity(self.ordered.len());
+        for (position, entry) in self.ordered.drain(..).enumerate() {
+            let Route { matcher, rule } = &*entry.route;
+            if rule.has_access_restriction() {
+                self.guarded.insert(Arc::clone(&entry.namespace));
+            }
+            let first = *first_of_namespace.entry((matcher.rank(), Arc::clone(&entry.namespace))).or_insert(position);
+            let position = match rule.availability {
+                Availability::Refused => first,
+                Availability::Served => position,
+                Availability::OtherPortOnly => usize::MAX,
+            };
+            keyed.push(((matcher.rank(), position, rule.availability), entry));
+        }
+        keyed.sort_by(|(a, _), (b, _)| a.cmp(b));
+        self.ordered.extend(keyed.into_iter().map(|(_, entry)| entry));
         self.index = (self.ordered.len() > MAX_LINEAR_ROUTES).then(|| Index::of(&self.ordered));
     }
 
-    fn find(&self, request: &Parts, dots: usize) -> Option<&Route> {
+    fn find(&self, path: &str, is_match: impl Fn(&Entry) -> bool) -> Option<&Route> {
         let Some(index) = &self.index else {
-            return self.ordered.iter().find(|route| route.matcher.matches(request, dots));
+            return self.ordered.iter().find(|entry| is_match(entry)).map(|entry| &*entry.route);
         };
-        let (path, is_match) =
-            (request.uri.path(), |position: &&usize| self.ordered[**position].matcher.matches(request, dots));
+        let is_match = |position: &&usize| is_match(&self.ordered[**position]);
         let ends = (0..path.len()).filter(|offset| path.as_bytes()[*offset] == b'/').chain([path.len()]);
-        let candidates =
-            ends.take_while(|end| *end <= index.longest_path_len).filter_map(|end| index.by_path.get(&path[..end]));
+        let prefixes = ends.take_while(|end| *end <= index.longest_path_len).map(|end| &path[..end]);
+        let candidates = prefixes.filter_map(|prefix| index.by_path.get(&index.hasher.hash_one(prefix)));
         let first = candidates.filter_map(|positions| positions.iter().find(is_match)).min();
         let other =
             index.others.iter().take_while(|position| first.is_none_or(|first| *position < first)).find(is_match);
-        other.or(first).map(|position| &self.ordered[*position])
+        other.or(first).map(|position| &*self.ordered[*position].route)
     }
 }
 
 impl Index {
-    fn of(routes: &[Route]) -> Index {
+    fn of(entries: &[Entry]) -> Index {
         let mut index = Index::default();
-        for (position, route) in routes.iter().enumerate() {
-            let path = match &route.matcher.path {
-                Path::Exact(path) => path,
+        for (position, entry) in entries.iter().enumerate() {
+            let path = match &entry.route.matcher.path {
+                Path::Exact(path) => path.as_str(),
                 Path::Prefix(path) => path.trim_end_matches('/'),
                 Path::Pattern(_) | Path::StringPrefix(_) | Path::Method(_) => {
                     index.others.push(position);
@@ -468,7 +573,7 @@ impl Index {
                 }
             };
             index.longest_path_len = index.longest_path_len.max(path.len());
-            index.by_path.entry(path.to_owned()).or_default().push(position);
+            index.by_path.entry(index.hasher.hash_one(path)).or_default().push(position);
         }
         index
     }
@@ -513,20 +618,14 @@ impl Target {
 }
 
 /// Returns the key of a host pattern: `a.example.com`, `.example.com` for a wildcard, or empty for any host.
-fn host_key(host: &str) -> String {
+pub fn host_key(host: &str) -> String {
     host.strip_prefix('*').unwrap_or(host).to_lowercase()
 }
 
 /// Returns the keys that may match a host, most specific first.
-fn host_keys(host: &str) -> impl Iterator<Item = &str> {
+pub fn host_keys(host: &str) -> impl Iterator<Item = &str> {
     let ends = (0..host.len()).filter(|offset| host.as_bytes()[*offset] == b'.').map(|offset| &host[offset..]);
     iter::once(host).chain(ends).chain(Some(""))
-}
-
-/// Returns whether a pattern such as `*.example.com` covers `host`.
-pub fn host_matches(pattern: &str, host: &str) -> bool {
-    let pattern_key = host_key(pattern);
-    host_keys(&host_key(host)).any(|name| name == pattern_key)
 }
 
 fn dots(host: &str) -> usize {
@@ -657,6 +756,10 @@ mod tests {
 
     use super::*;
 
+    fn entry(matcher: RouteMatch) -> Entry {
+        Entry { namespace: Arc::default(), route: Arc::new(Route { matcher, rule: rule() }) }
+    }
+
     fn rule() -> Arc<Rule> {
         Arc::default()
     }
@@ -688,7 +791,7 @@ mod tests {
         let mut table = RouteTable::default();
         for ((_, host, matcher), (_, rule)) in all.into_iter().zip(&rules) {
             let listener = table.listener(80, "", 80, Protocol::Http);
-            listener.add(host, Route { matcher, rule: Arc::clone(rule) });
+            listener.add(host, &Arc::default(), Arc::new(Route { matcher, rule: Arc::clone(rule) }));
         }
         let table = table.sorted();
         for (method, uri, version, expected) in [
@@ -729,14 +832,15 @@ mod tests {
         let matchers: Vec<RouteMatch> =
             matchers.map(RouteMatch::path).chain([pattern, RouteMatch::path(Path::Method("b".into()))]).collect();
         for left_out in 0..matchers.len() - MAX_LINEAR_ROUTES {
-            let all = matchers[left_out..].iter().map(|matcher| Route { matcher: matcher.clone(), rule: rule() });
+            let all = matchers[left_out..].iter().cloned().map(entry);
             let mut indexed = Routes { ordered: all.collect(), ..Routes::default() };
             indexed.sort();
             let scanned = Routes { ordered: indexed.ordered.clone(), ..Routes::default() };
             for path in paths[1..].iter().chain(&["/x", "/x/b", "/a/x", "/a//b", "/a/b/c/d/e/f", "//", "*"]) {
                 let (request, ()) = Request::get(*path).body(()).expect("a request").into_parts();
+                let is_match = |entry: &Entry| entry.route.matcher.matches(&request, 0);
                 let [from_index, from_scan] =
-                    [&indexed, &scanned].map(|it| it.find(&request, 0).map(|it| Arc::as_ptr(&it.rule)));
+                    [&indexed, &scanned].map(|it| it.find(path, is_match).map(|it| Arc::as_ptr(&it.rule)));
                 assert!(indexed.index.is_some() && from_index == from_scan, "{path} without {left_out}");
             }
         }
@@ -747,9 +851,11 @@ mod tests {
         let mut table = RouteTable::default();
         // The port number only identifies the listener.
         for (port, host) in [(1, ""), (2, "*.example.com"), (3, "*.b.example.com"), (4, "a.b.example.com")] {
-            table
-                .listener(443, host, port, Protocol::TlsPassthrough)
-                .add("", Route { matcher: RouteMatch::path(Path::Exact("".into())), rule: rule() });
+            table.listener(443, host, port, Protocol::TlsPassthrough).add(
+                "",
+                &Arc::default(),
+                entry(RouteMatch::path(Path::Exact("".into()))).route,
+            );
         }
         for (host, expected) in [
             ("example.com", 1),
@@ -769,8 +875,8 @@ mod tests {
         let mut table = RouteTable::default();
         let listener = table.listener(443, "", 443, Protocol::Https);
         for host in ["", "*.Example.com", "a.example.com"] {
-            listener.add_certificate(host, ("n".to_owned(), host.to_owned()));
-            listener.add_certificate(host, ("n".to_owned(), "late".to_owned()));
+            listener.add_certificate(host, &Arc::default(), ("n".to_owned(), host.to_owned()));
+            listener.add_certificate(host, &Arc::default(), ("n".to_owned(), "late".to_owned()));
         }
         let dots = ".".repeat(100_000);
         for (host, name, expected_secret) in [
@@ -793,7 +899,7 @@ mod tests {
         for (host, protocol) in [("", Protocol::Https), ("a.org", Protocol::Https), ("b.org", Protocol::TlsPassthrough)]
         {
             let matcher = RouteMatch::path(Path::Prefix("/here".to_owned()));
-            table.listener(443, host, 443, protocol).add("", Route { matcher, rule: rule() });
+            table.listener(443, host, 443, protocol).add("", &Arc::default(), entry(matcher).route);
         }
         for (sni, host, path, expected) in [
             (Some("a.org"), "a.org:443", "/here", Ok(())),

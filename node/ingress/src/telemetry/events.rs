@@ -1,4 +1,5 @@
-//! Turns failures to load Secrets and CA bundles into events on the Node and on the affected Ingresses. Pure.
+//! Turns failures to load Secrets and CA bundles, and exceeded limits, into events on the Node and on the
+//! affected objects. Pure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +11,7 @@ use k8s_openapi::api::{
     core::v1::{Node, ObjectReference},
     networking::v1::Ingress,
 };
-use shared::ingress::Annotations;
+use shared::ingress::{Annotations, LIMIT_REASON};
 
 use crate::{access::secrets::SecretRef, routing::table::NamespacedName};
 
@@ -18,13 +19,14 @@ const INVALID_CERTIFICATE: &str = "InvalidCertificate";
 const INVALID_AUTH_SECRET: &str = "InvalidAuthSecret";
 /// An Ingress can list thousands of missing Secrets.
 const MAX_CERTIFICATE_EVENTS: usize = 8;
-/// These events go through the queue of the node's pod events, and many Ingresses can share one Secret.
-const MAX_REPORTED_INGRESSES: usize = 32;
+/// For each namespace, and each kind of event. These go through the queue of the node's pod events.
+const MAX_REPORTED: usize = 32;
 
 /// Error messages, by what failed to load.
+#[derive(Default)]
 pub struct LoadErrors {
     pub certificates: BTreeMap<NamespacedName, String>,
-    pub backend_policies: BTreeMap<String, String>,
+    pub backend_policies: BTreeMap<NamespacedName, String>,
     pub auth_secrets: BTreeMap<SecretRef, String>,
 }
 
@@ -38,14 +40,19 @@ impl Reported {
         &mut self,
         errors: &LoadErrors,
         ingresses: &[Arc<Ingress>],
+        over_limit: &[(ObjectReference, String)],
     ) -> Vec<(Option<ObjectReference>, EventNote)> {
         let mut events: Vec<(Option<ObjectReference>, EventNote)> =
             errors.for_node().into_iter().map(|note| (None, note)).collect();
         if !events.is_empty() {
-            let affected = ingresses.iter().map(|ingress| (ingress, errors.for_ingress(ingress)));
-            for (ingress, notes) in affected.filter(|(_, notes)| !notes.is_empty()).take(MAX_REPORTED_INGRESSES) {
+            let affected = ingresses.iter().map(|it| (object::namespace(&**it), (it, errors.for_ingress(it))));
+            for (ingress, notes) in first_of_each_namespace(affected.filter(|(_, (_, notes))| !notes.is_empty())) {
                 events.extend(notes.into_iter().map(|note| (Some(object::reference(&**ingress)), note)));
             }
+        }
+        let over_limit = over_limit.iter().map(|entry| (entry.0.namespace.as_deref().unwrap_or_default(), entry));
+        for (object, message) in first_of_each_namespace(over_limit) {
+            events.push((Some(object.clone()), EventNote::warning(LIMIT_REASON, message)));
         }
         let previous = std::mem::take(&mut self.0);
         events.retain(|(involved, note)| {
@@ -67,9 +74,10 @@ pub fn is_reporter(node: &Node, ingress: &Ingress) -> bool {
 
 impl LoadErrors {
     fn for_node(&self) -> Vec<EventNote> {
-        let policies = self.backend_policies.iter().map(|(policy, error)| format!("Cannot apply {policy}: {error}"));
-        let tls = self.certificates.values().cloned().chain(policies);
-        let auth = self.auth_secrets.values().map(|message| EventNote::warning(INVALID_AUTH_SECRET, message));
+        let tls = self.certificates.iter().chain(&self.backend_policies);
+        let tls = first_of_each_namespace(tls.map(|((namespace, _), message)| (namespace.as_str(), message)));
+        let auth = first_of_each_namespace(self.auth_secrets.iter().map(|(it, message)| (it.namespace(), message)));
+        let auth = auth.map(|message| EventNote::warning(INVALID_AUTH_SECRET, message));
         tls.map(|message| EventNote::warning(INVALID_CERTIFICATE, message)).chain(auth).collect()
     }
 
@@ -87,6 +95,16 @@ impl LoadErrors {
         let auth = secrets.into_iter().flatten().filter_map(|secret| self.auth_secrets.get(&secret));
         tls.chain(auth.map(|message| EventNote::warning(INVALID_AUTH_SECRET, message))).collect()
     }
+}
+
+/// Keeps [`MAX_REPORTED`] items of each namespace, so that one namespace's errors hide no other's.
+fn first_of_each_namespace<'n, T>(items: impl Iterator<Item = (&'n str, T)>) -> impl Iterator<Item = T> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    items.filter_map(move |(namespace, item)| {
+        let count = counts.entry(namespace).or_default();
+        *count += 1;
+        (*count <= MAX_REPORTED).then_some(item)
+    })
 }
 
 #[cfg(test)]
@@ -113,12 +131,12 @@ mod tests {
         };
         let mut reported = Reported::default();
         for (count, expected) in [(1_usize, ":tls :ca a:tls a:ca"), (2, ""), (3, "c:tls c:ca")] {
-            let events = reported.update(&errors, &ingresses[..count]).into_iter().map(|(involved, note)| {
+            let events = reported.update(&errors, &ingresses[..count], &[]).into_iter().map(|(involved, note)| {
                 format!("{}:{}", involved.and_then(|ingress| ingress.name).unwrap_or_default(), note.message)
             });
             assert_eq!(events.collect::<Vec<_>>().join(" "), expected, "{count}");
         }
         let many: Vec<_> = (0..100).map(|index| ingress("n", &index.to_string())).collect();
-        assert_eq!(reported.update(&errors, &many).len(), 2 * MAX_REPORTED_INGRESSES);
+        assert_eq!(reported.update(&errors, &many, &[]).len(), 2 * MAX_REPORTED);
     }
 }

@@ -62,6 +62,10 @@ impl Meter {
             RouteLabels { kind, namespace: route.namespace, name: route.name, service: service.to_owned() };
         Meter { route_labels: Box::new(route_labels), counts: OnceLock::new() }
     }
+
+    pub fn namespace(&self) -> &str {
+        &self.route_labels.namespace
+    }
 }
 
 impl Counts {

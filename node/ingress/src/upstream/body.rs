@@ -3,7 +3,7 @@
 use std::{
     fmt,
     future::pending,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     pin::Pin,
     sync::{Arc, Weak, atomic::Ordering},
     task::{Context, Poll, ready},
@@ -17,12 +17,12 @@ use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use shared::ingress::Limits;
 use tokio::{
     runtime::Handle,
-    sync::{OwnedSemaphorePermit, watch},
+    sync::watch,
     time::{Sleep, sleep, timeout},
 };
 
 use crate::{
-    access::rate_limit::RequestSlot,
+    access::{rate_limit::RequestSlot, slots::Slot},
     telemetry::{access_log::RequestRecord, metrics::Counts},
     upstream::pool::{PooledConnection, StreamSlot},
 };
@@ -97,8 +97,15 @@ pub struct ResponseBody {
     /// Runs while a read is pending.
     read_timer: Option<Pin<Box<Sleep>>>,
     record: Option<RequestRecord>,
-    pub rate_limit_slot: Option<RequestSlot>,
-    _permit: Option<OwnedSemaphorePermit>,
+    _slots: HeldSlots,
+}
+
+/// What a request counts against until its response ends.
+#[derive(Default)]
+pub struct HeldSlots {
+    pub client: Option<Slot<IpAddr>>,
+    pub namespace: Option<Slot<String>>,
+    pub rate_limit: Option<RequestSlot>,
 }
 
 enum Source {
@@ -253,9 +260,10 @@ impl ResponseBody {
         ResponseBody::of(Source::Http2 { body, _slot: slot })
     }
 
-    /// Keeps the request's permit and record until the body is dropped.
-    pub fn hold(&mut self, permit: Option<OwnedSemaphorePermit>, record: RequestRecord) {
-        (self._permit, self.record) = (permit, Some(record));
+    /// Keeps the request's slots and record until the body is dropped.
+    pub fn hold(&mut self, slots: HeldSlots, record: RequestRecord) {
+        self._slots = slots;
+        self.record = Some(record);
     }
 
     fn of(source: Source) -> ResponseBody {
@@ -265,8 +273,7 @@ impl ResponseBody {
             read_timeout: None,
             read_timer: None,
             record: None,
-            rate_limit_slot: None,
-            _permit: None,
+            _slots: HeldSlots::default(),
         }
     }
 }

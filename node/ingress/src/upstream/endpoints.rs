@@ -24,6 +24,7 @@ use utils::with_causes;
 
 use crate::{
     error::ProxyError,
+    loader::LoadFailure,
     routing::{
         sticky_cookie::endpoint_hash,
         table::{BackendTls, NamespacedName, Port, RouteTable, Target, spread},
@@ -54,8 +55,9 @@ pub struct BackendResolver {
     /// TLS pools by BackendTLSPolicy.
     tls_pools: RwLock<BTreeMap<NamespacedName, TlsPool>>,
     endpoints: RwLock<Endpoints>,
-    /// Recently unreachable endpoints, which are tried last.
-    avoided: RwLock<BTreeSet<SocketAddr>>,
+    /// Recently unreachable endpoints, which are tried last. By the Service's namespace, because another namespace can
+    /// make its own connections to the same address fail.
+    avoided: RwLock<BTreeMap<String, BTreeSet<SocketAddr>>>,
     counter: AtomicU64,
 }
 
@@ -128,7 +130,7 @@ impl BackendResolver {
             (None, Port::Number(number)) => u16::try_from(*number).map_err(|_| ProxyError::BackendNotFound)?,
             (None, Port::Name(_)) => return Err(ProxyError::BackendNotFound),
         };
-        let address = self.pick(&self.external_names.resolve(name, number, table).await?, sticky_hash);
+        let address = self.pick(to, &self.external_names.resolve(name, number, table).await?, sticky_hash);
         self.with_pool(table, to, port.map_or("", |port| &port.name), protocol(&service, port, to), address)
     }
 
@@ -157,7 +159,7 @@ impl BackendResolver {
         let uses_cluster_ip = !protocol.is_grpc && to.cookie.is_none() && needs_cluster_ip(&service);
         let address = match service.cluster_ips.first().filter(|_| uses_cluster_ip) {
             Some(ip) => Some(SocketAddr::new(*ip, port.number)),
-            None => self.pick(&self.endpoints(&service, port), sticky_hash),
+            None => self.pick(to, &self.endpoints(&service, port), sticky_hash),
         };
         self.with_pool(table, to, &port.name, protocol, address)
     }
@@ -189,15 +191,17 @@ impl BackendResolver {
         })
     }
 
-    /// Marks an endpoint as unreachable, so that it is tried last until the next refresh by `prepare`.
-    pub fn avoid(&self, address: SocketAddr) {
-        self.avoided.write().insert(address);
+    /// Marks an endpoint as unreachable, so that it is tried last until the next `expire`.
+    pub fn avoid(&self, to: &Target, address: SocketAddr) {
+        self.avoided.write().entry(to.service.namespace.clone()).or_default().insert(address);
     }
 
-    fn pick(&self, addresses: &[SocketAddr], sticky_hash: Option<u64>) -> Option<SocketAddr> {
+    fn pick(&self, to: &Target, addresses: &[SocketAddr], sticky_hash: Option<u64>) -> Option<SocketAddr> {
         let (first, avoided) = (spread(self.next_counter(), addresses.len() as u64) as usize, self.avoided.read());
+        let avoided = avoided.get(&to.service.namespace);
         let (before, after) = addresses.split_at(first);
-        let mut reachable = after.iter().chain(before).filter(|address| !avoided.contains(*address));
+        let mut reachable =
+            after.iter().chain(before).filter(|address| avoided.is_none_or(|avoided| !avoided.contains(*address)));
         let sticky = sticky_hash
             .and_then(|sticky_hash| reachable.clone().find(|address| endpoint_hash(**address) == sticky_hash));
         sticky.or_else(|| reachable.next()).or(addresses.get(first)).copied()
@@ -225,9 +229,8 @@ impl BackendResolver {
         self.tls_pools.read().iter().map(|(policy, tls_pool)| (policy.clone(), tls_pool.ca_bundle.clone())).collect()
     }
 
-    /// Like `prepare`, with saved CA bundles in place of the API server.
+    /// Like `load_policy`, with saved CA bundles in place of the API server.
     pub fn restore(&self, table: &RouteTable, bundles: Vec<(NamespacedName, Option<String>)>) {
-        self.index_slices(table);
         let mut bundles = BTreeMap::from_iter(bundles);
         let restored = table.backend_tls.values().flat_map(BTreeMap::values).filter_map(|backend_tls| {
             let ca_bundle = bundles.remove(&backend_tls.policy)?;
@@ -237,44 +240,35 @@ impl BackendResolver {
         *self.tls_pools.write() = restored.collect();
     }
 
-    fn index_slices(&self, table: &RouteTable) {
+    /// Prepares for a new table, and drops the pools of the policies that it does not have.
+    pub fn set_table(&self, table: &RouteTable) {
         if !table.ports.is_empty() {
             self.slices.add_index(BY_SERVICE, |slice| slice.service().iter().map(Key::to_string).collect());
         }
+        let policies: BTreeSet<&NamespacedName> =
+            table.backend_tls.values().flat_map(BTreeMap::values).map(|backend_tls| &backend_tls.policy).collect();
+        self.tls_pools.write().retain(|policy, _| policies.contains(policy));
     }
 
-    /// Loads the CA bundles that a table needs. Returns the errors by policy. With `refresh`, also refetches known
-    /// bundles, closes idle connections, and forgets which endpoints were unreachable.
-    pub async fn prepare(&self, client: &Client, table: &RouteTable, refresh: bool) -> BTreeMap<String, String> {
-        self.index_slices(table);
-        let previous = self.tls_pools.read().clone();
-        let (mut pools_by_policy, mut errors) = (BTreeMap::new(), BTreeMap::new());
-        for backend_tls in table.backend_tls.values().flat_map(BTreeMap::values) {
-            let cached = previous.get(&backend_tls.policy).filter(|cached| cached.backend_tls == *backend_tls);
-            if pools_by_policy.contains_key(&backend_tls.policy) || errors.contains_key(&backend_tls.policy) {
-                continue;
-            }
-            match cached.filter(|_| !refresh) {
-                Some(cached) => drop(pools_by_policy.insert(backend_tls.policy.clone(), cached.clone())),
-                None => match load_tls_pool(client, backend_tls, cached).await {
-                    Ok(tls_pool) => drop(pools_by_policy.insert(backend_tls.policy.clone(), tls_pool)),
-                    Err(error) => drop(errors.insert(backend_tls.policy.clone(), error)),
-                },
-            }
-        }
-        if refresh {
-            let pools = pools_by_policy.values().map(|tls_pool| &tls_pool.pool);
-            pools
-                .chain([&self.plaintext_pool])
-                .chain(self.unverified_tls_pool.get())
-                .for_each(|pool| pool.close_idle());
-            self.avoided.write().clear();
-        }
-        *self.tls_pools.write() = pools_by_policy;
-        errors
-            .into_iter()
-            .map(|((namespace, name), error)| (format!("BackendTLSPolicy {namespace}/{name}"), error))
-            .collect()
+    /// Reads the CA bundle of a BackendTLSPolicy.
+    pub async fn load_policy(&self, client: &Client, backend_tls: &Arc<BackendTls>) -> Result<(), LoadFailure> {
+        let policy = &backend_tls.policy;
+        let cached = self.tls_pools.read().get(policy).filter(|cached| cached.backend_tls == *backend_tls).cloned();
+        let tls_pool = load_tls_pool(client, backend_tls, cached.as_ref()).await.map_err(|error| {
+            self.tls_pools.write().remove(policy);
+            let (namespace, name) = policy;
+            LoadFailure::new(format!("Cannot apply BackendTLSPolicy {namespace}/{name}: {error}"))
+        })?;
+        self.tls_pools.write().insert(policy.clone(), tls_pool);
+        Ok(())
+    }
+
+    /// Closes idle connections, and forgets which endpoints were unreachable.
+    pub fn expire(&self) {
+        let tls_pools = self.tls_pools.read();
+        let pools = tls_pools.values().map(|tls_pool| &tls_pool.pool);
+        pools.chain([&self.plaintext_pool]).chain(self.unverified_tls_pool.get()).for_each(|pool| pool.close_idle());
+        self.avoided.write().clear();
     }
 }
 

@@ -3,7 +3,7 @@
 use http::Request;
 use serde_json::{Value, from_value, json};
 
-use super::*;
+use super::{tests::add, *};
 
 const MIDDLEWARES: &str = "traefik.ingress.kubernetes.io/router.middlewares";
 const ENTRY_POINTS: &str = "traefik.ingress.kubernetes.io/router.entrypoints";

@@ -5,16 +5,26 @@ use std::{
     sync::Arc,
 };
 
+use api::validation::regex::Budget;
 use client::object;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressRule};
-use shared::ingress::Annotations;
+use shared::ingress::{Annotations, hosts::HostOwners};
 
-use crate::{access::client_certificate::ClientPolicy, routing::canary::CanarySelector};
+use crate::{
+    access::client_certificate::ClientPolicy,
+    routing::{canary::CanarySelector, patterns::Patterns},
+};
 
 /// An Ingress with its parsed annotations.
 pub struct Served<'i> {
     pub ingress: &'i Ingress,
+    pub namespace: Arc<str>,
+    /// How many Ingresses are older.
+    seniority: usize,
+    owners: &'i HostOwners,
     pub settings: Annotations,
+    /// Whether it exceeds a limit of its namespace. It is then refused, and its Secrets are not loaded.
+    pub is_over_limit: bool,
     pub client_policy: Option<Arc<ClientPolicy>>,
     pub canary: Option<Arc<CanarySelector>>,
 }
@@ -23,28 +33,59 @@ pub struct Served<'i> {
 pub struct Host<'i> {
     /// All Ingresses of the host are served under these too, so that an alias bypasses no guarded path.
     pub aliases: Vec<&'i str>,
-    /// That of the oldest Ingress with one.
-    pub client_policy: Option<Arc<ClientPolicy>>,
+    /// The oldest Ingress of each namespace with a client policy, oldest first.
+    with_client_policy: Vec<&'i Served<'i>>,
     /// By namespace and path. The oldest wins.
     canaries: BTreeMap<(&'i str, &'i str), (&'i Served<'i>, &'i IngressBackend)>,
 }
 
 impl<'i> Served<'i> {
-    pub fn new(ingress: &'i Ingress) -> Served<'i> {
-        let settings = Annotations::of(ingress);
-        let client_policy = settings.access.client_auth.as_ref().map(ClientPolicy::new).map(Arc::new);
-        let canary = settings.canary.as_ref().map(CanarySelector::new).map(Arc::new);
-        Served { ingress, settings, client_policy, canary }
+    pub fn new(
+        ingress: &'i Ingress,
+        settings: Annotations,
+        seniority: usize,
+        owners: &'i HostOwners,
+        patterns: &mut Patterns,
+    ) -> Served<'i> {
+        let namespace: Arc<str> = object::namespace(ingress).into();
+        let mut compile = |text: &str| patterns.compile(&namespace, text, Budget::shared_by(1));
+        let client_auth = settings.access.client_auth.as_ref();
+        let client_policy = client_auth.map(|auth| Arc::new(ClientPolicy::new(auth, &mut compile)));
+        let canary = settings.canary.as_ref().map(|canary| Arc::new(CanarySelector::new(canary, &mut compile)));
+        Served { ingress, namespace, seniority, owners, settings, is_over_limit: false, client_policy, canary }
     }
 
-    /// The rules with their hosts.
-    pub fn rules(&self) -> impl Iterator<Item = (&'i str, &'i IngressRule)> + use<'i> {
+    pub fn may_use(&self, host: &str) -> bool {
+        self.owners.grants(&self.namespace, host)
+    }
+
+    /// The rules with their hosts, except those of other namespaces. A rule without a host always serves at least the
+    /// hosts of its own namespace.
+    pub fn rules(&self) -> impl Iterator<Item = (&'i str, &'i IngressRule)> {
+        self.all_rules().filter(|(name, _)| name.is_empty() || self.may_use(name))
+    }
+
+    fn all_rules(&self) -> impl Iterator<Item = (&'i str, &'i IngressRule)> + use<'i> {
         let rules = self.ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
         rules.map(|rule| (rule.host.as_deref().unwrap_or_default(), rule))
     }
 }
 
 impl<'i> Host<'i> {
+    /// Returns the policy whose CAs are named in the TLS handshake.
+    pub fn handshake_policy(&self, name: &str) -> Option<&'i Arc<ClientPolicy>> {
+        self.with_client_policy.iter().find(|one| one.may_use(name))?.client_policy.as_ref()
+    }
+
+    /// Returns the policy that another Ingress of the host imposes on `served`. A newer one of another namespace
+    /// imposes none, because it could then lock out all clients.
+    pub fn client_policy_for(&self, name: &str, served: &Served<'_>) -> Option<&'i Arc<ClientPolicy>> {
+        let applies = |one: &&&Served<'_>| {
+            one.namespace == served.namespace || one.seniority < served.seniority && one.may_use(name)
+        };
+        self.with_client_policy.iter().find(applies)?.client_policy.as_ref()
+    }
+
     pub fn has_canaries(&self) -> bool {
         !self.canaries.is_empty()
     }
@@ -61,7 +102,10 @@ pub fn by_name<'i>(served: &'i [Served<'i>]) -> BTreeMap<&'i str, Host<'i>> {
     for one in served.iter().filter(|one| one.canary.is_none()) {
         for (name, _) in one.rules() {
             let host = hosts.entry(name).or_default();
-            host.client_policy = host.client_policy.take().or_else(|| one.client_policy.clone());
+            let is_first = || host.with_client_policy.iter().all(|other| other.namespace != one.namespace);
+            if one.client_policy.is_some() && is_first() {
+                host.with_client_policy.push(one);
+            }
         }
     }
     for one in served.iter().filter(|one| one.canary.is_some()) {
@@ -76,11 +120,14 @@ pub fn by_name<'i>(served: &'i [Served<'i>]) -> BTreeMap<&'i str, Host<'i>> {
     }
     for one in served.iter().filter(|one| one.canary.is_none()) {
         // Only one Ingress sets a host's aliases, which bounds their number.
-        let Some((name, _)) = one.rules().next().filter(|(name, _)| hosts[name].aliases.is_empty()) else { continue };
-        for alias in &one.settings.aliases {
-            let client_policy = hosts[name].client_policy.clone();
+        let Some((name, _)) = one.all_rules().next() else { continue };
+        if !one.may_use(name) || !hosts[name].aliases.is_empty() {
+            continue;
+        }
+        for alias in one.settings.aliases.iter().filter(|alias| one.may_use(alias)) {
+            let with_client_policy = hosts[name].with_client_policy.clone();
             if let Entry::Vacant(entry) = hosts.entry(alias) {
-                entry.insert(Host { client_policy, ..Host::default() });
+                entry.insert(Host { with_client_policy, ..Host::default() });
                 hosts.entry(name).or_default().aliases.push(alias);
             }
         }

@@ -1,0 +1,173 @@
+//! Records on the built-in IngressClass which namespace owns each host.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use api::net::gateway::GatewayGraph;
+use client::{Client, Key, NotSynced, object};
+use jiff::Timestamp;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use serde_json::json;
+use shared::{
+    gateway::GatewayCache,
+    ingress::{
+        acme::class_name,
+        hosts::{HostOwners, OWNERS_ANNOTATION, Sharing, claims},
+    },
+};
+
+use crate::{
+    framework::{
+        builder::ControllerBuilder,
+        caches::Caches,
+        executor::Executor,
+        plan::{ObjectRef, Plan, Step, Subresource, Write},
+        runner::{self, Controller, Enqueue, ReconcileError, Triggers},
+        workqueue::WorkItem,
+    },
+    gateway::controller::{key_if_changed, served_plurals, single_key},
+};
+
+/// Updates the record. A cluster without one is new, or comes from a release in which hosts had no owners: what its
+/// namespaces share so far is first declared as shared.
+pub fn plan(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph: GatewayGraph<'_>) -> Plan {
+    let built_in = class_name();
+    let Some(class) = classes.iter().find(|class| object::name(&***class) == built_in) else { return Plan::nothing() };
+    let claims = claims(ingresses, classes, graph);
+    let annotations = match object::annotation(&**class, OWNERS_ANNOTATION) {
+        Some(recorded) => {
+            let record = HostOwners::decide(classes, &claims).to_record();
+            if record == recorded {
+                return Plan::nothing();
+            }
+            BTreeMap::from([(OWNERS_ANNOTATION, record)])
+        }
+        None => {
+            let mut sharing = Sharing::of(classes);
+            sharing.adopt(&claims, ingresses, classes);
+            let mut annotations = sharing.to_annotations();
+            annotations.insert(OWNERS_ANNOTATION, HostOwners::default().to_record());
+            annotations
+        }
+    };
+    let patch = json!({"metadata": {"resourceVersion": class.metadata.resource_version, "annotations": annotations}});
+    Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(&**class), Subresource::Main, patch)]))
+}
+
+/// Runs the controller, and restarts it when Gateway API CRDs are installed or removed.
+pub fn start(builder: &mut ControllerBuilder<'_>) {
+    let executor = builder.executor.clone();
+    builder.tasks.spawn(async move {
+        let mut catalog = executor.caches.catalog();
+        loop {
+            let plurals = served_plurals(&catalog.borrow_and_update());
+            let plurals_changed = async {
+                if catalog.wait_for(|catalog| served_plurals(catalog) != plurals).await.is_err() {
+                    // The catalog no longer changes.
+                    std::future::pending::<()>().await;
+                }
+            };
+            tokio::select! {
+                () = run(&executor, &plurals) => {}
+                () = plurals_changed => {}
+            }
+        }
+    });
+}
+
+async fn run(executor: &Executor, plurals: &[&str]) {
+    let controller = Arc::new(HostOwnersController::new(&executor.client, executor.caches.clone(), plurals));
+    let caches = &executor.caches;
+    let triggers = Triggers::new()
+        .on(&caches.ingresses, "an ingress changed", |_| single_key())
+        .on(&caches.ingress_classes, "a class changed", |_| single_key())
+        .on(&caches.namespaces, "a namespace changed", |change| {
+            key_if_changed(change, |namespace| namespace.metadata.labels.clone())
+        });
+    let sender = triggers.sender();
+    let gateways = controller.gateways.as_ref().map(GatewayCache::subscribe);
+    let forward = async move {
+        let Some(mut gateways) = gateways else { return };
+        loop {
+            gateways.changed().await;
+            // The controller stops together with this future.
+            let _ = sender.send(Enqueue::Key(Key::default(), "a Gateway API object changed")).await;
+        }
+    };
+    tokio::join!(runner::run_controller(controller, executor.clone(), triggers), forward);
+}
+
+struct HostOwnersController {
+    caches: Caches,
+    /// `None` without the Gateway API's CRDs.
+    gateways: Option<GatewayCache>,
+}
+
+impl HostOwnersController {
+    fn new(client: &Client, caches: Caches, plurals: &[&str]) -> HostOwnersController {
+        HostOwnersController { caches, gateways: (!plurals.is_empty()).then(|| GatewayCache::start(client, plurals)) }
+    }
+}
+
+impl Controller for HostOwnersController {
+    const NAME: &'static str = "ingress-host-controller";
+    const WORKERS: usize = 1;
+
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        Ok(single_key())
+    }
+
+    async fn plan(&self, _: &WorkItem, _: Timestamp) -> Result<Plan, ReconcileError> {
+        let objects = self.gateways.as_ref().map_or(Some(Arc::default()), GatewayCache::snapshot);
+        // Without the Gateways, their hosts would seem unused.
+        let Some(objects) = objects else { return Ok(Plan::nothing()) };
+        let namespaces = self.caches.namespaces.read()?.list();
+        let ingresses = self.caches.ingresses.read()?.list();
+        let classes = self.caches.ingress_classes.read()?.list();
+        Ok(plan(&ingresses, &classes, GatewayGraph { objects: &objects, namespaces: &namespaces }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::net::gateway::Objects;
+    use serde_json::{Value, from_value};
+    use shared::ingress::hosts::SHARED_HOSTS_ANNOTATION;
+
+    use super::*;
+    use crate::framework::plan::Action;
+
+    /// Applies plans for `(namespace, host)` Ingresses, oldest first, until nothing changes.
+    fn settle(annotations: &mut Value, ingresses: &[(&str, &str)]) {
+        let ingress = |((namespace, host), year): (&(&str, &str), u32)| {
+            let metadata = json!({"namespace": namespace, "creationTimestamp": format!("{year}-01-01T00:00:00Z")});
+            from_value(json!({"metadata": metadata, "spec": {"rules": [{"host": host}]}})).expect("an Ingress")
+        };
+        let ingresses: Vec<Arc<Ingress>> = ingresses.iter().zip(2000..).map(ingress).collect();
+        for _ in 0..3 {
+            let class = from_value(json!({"metadata": {"name": "minik8s", "annotations": annotations}}));
+            let graph = GatewayGraph { objects: &Objects::new(), namespaces: &[] };
+            let plan = plan(&ingresses, &[class.expect("a class")], graph);
+            let Some(Action::Merge { patch, .. }) = plan.writes().next().map(|write| &write.action) else { return };
+            for (name, value) in patch["metadata"]["annotations"].as_object().expect("annotations") {
+                annotations[name] = value.clone();
+            }
+        }
+        panic!("the record does not settle: {annotations}");
+    }
+
+    #[test]
+    fn edited_older_ingress_does_not_take_a_host() {
+        let mut annotations = json!({});
+        settle(&mut annotations, &[("tenant", "own.org"), ("shop", "shop.org")]);
+        settle(&mut annotations, &[("tenant", "shop.org"), ("shop", "shop.org")]);
+        assert_eq!(annotations, json!({OWNERS_ANNOTATION: r#"{"shop":["shop.org"]}"#}));
+    }
+
+    #[test]
+    fn upgrade_shares_only_the_hosts_that_were_shared() {
+        let mut annotations = json!({});
+        settle(&mut annotations, &[("a", "both.org"), ("b", "both.org"), ("a", "a.org")]);
+        settle(&mut annotations, &[("a", "both.org"), ("c", "both.org"), ("b", "a.org"), ("a", "a.org")]);
+        assert_eq!(annotations, json!({OWNERS_ANNOTATION: r#"{"a":["a.org"]}"#, SHARED_HOSTS_ANNOTATION: "both.org"}));
+    }
+}

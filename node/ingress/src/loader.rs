@@ -1,0 +1,177 @@
+//! Loads the Secrets and CA bundles that the route table references, in the background and namespace by namespace.
+
+mod schedule;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Instant,
+};
+
+use client::Client;
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
+use tokio::{sync::watch, time::sleep_until};
+
+use self::schedule::Schedule;
+use crate::{
+    access::secrets::SecretRef,
+    proxy::ProxyState,
+    routing::table::{BackendTls, NamespacedName, RouteTable},
+    telemetry::events::LoadErrors,
+};
+
+/// Hides most of the latency of the API server, without taking many of its seats.
+const CONCURRENT_READS: usize = 4;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Reference {
+    Certificate(NamespacedName),
+    Auth(SecretRef),
+    BackendTls(Arc<BackendTls>),
+}
+
+/// Why a reference is not usable, or not in full.
+pub struct LoadFailure {
+    /// The message of its event, if it gets one.
+    pub message: Option<String>,
+    /// Whether some of it is in use, such as the valid lines of a password file.
+    pub is_partial: bool,
+}
+
+/// What the loader has done so far.
+#[derive(Default)]
+pub struct Progress {
+    /// The last table of which every reference has been tried, as far as the limits allow.
+    pub table: Arc<RouteTable>,
+    pub errors: LoadErrors,
+}
+
+pub struct Loader<'a> {
+    client: &'a Client,
+    proxy: &'a ProxyState,
+    table: Arc<RouteTable>,
+    schedule: Schedule<Reference>,
+    errors: BTreeMap<Reference, String>,
+}
+
+impl<'a> Loader<'a> {
+    pub fn new(client: &'a Client, proxy: &'a ProxyState) -> Loader<'a> {
+        Loader { client, proxy, table: Arc::default(), schedule: Schedule::default(), errors: BTreeMap::new() }
+    }
+
+    /// Follows the tables until their sender is dropped.
+    pub async fn run(mut self, mut tables: watch::Receiver<Arc<RouteTable>>, progress: watch::Sender<Progress>) {
+        loop {
+            if tables.has_changed().unwrap_or(false) {
+                let table = Arc::clone(&tables.borrow_and_update());
+                self.set_table(table);
+            }
+            let has_loaded = self.load_batch().await;
+            let is_complete = !self.schedule.has_untried(Instant::now());
+            let errors = self.errors();
+            progress.send_modify(|progress| {
+                progress.errors = errors;
+                if is_complete {
+                    progress.table = Arc::clone(&self.table);
+                }
+            });
+            if has_loaded {
+                continue;
+            }
+            let has_new_table = tokio::select! {
+                result = tables.changed() => if result.is_ok() { true } else { return },
+                () = sleep_until(self.schedule.next_due(Instant::now()).into()) => false,
+            };
+            if has_new_table {
+                tables.mark_changed();
+            }
+        }
+    }
+
+    pub fn set_table(&mut self, table: Arc<RouteTable>) {
+        let certificates = table.certificates().into_iter().cloned().map(Reference::Certificate);
+        let auth = table.auth_secrets.iter().cloned().map(Reference::Auth);
+        let policies = table.backend_tls.values().flat_map(BTreeMap::values).cloned().map(Reference::BackendTls);
+        let references: BTreeSet<Reference> = certificates.chain(auth).chain(policies).collect();
+        self.errors.retain(|reference, _| references.contains(reference));
+        self.schedule.set(references.into_iter().map(|reference| (reference.namespace().to_owned(), reference)));
+        // The ACME controller withdraws its challenges after it has written a Secret.
+        if table.acme.challenges != self.table.acme.challenges {
+            for secret in &table.acme.requested {
+                self.schedule.retry_failed(&secret.0, &Reference::Certificate(secret.clone()));
+            }
+        }
+        self.proxy.auth_secrets.retain(&table.auth_secrets);
+        self.table = table;
+    }
+
+    /// Reads some of the references that are due. Returns whether there were any.
+    pub async fn load_batch(&mut self) -> bool {
+        let batch = self.schedule.next_batch(Instant::now());
+        if batch.is_empty() {
+            return false;
+        }
+        let reads: Vec<BoxFuture<'_, _>> = batch.into_iter().map(|reference| self.load(reference).boxed()).collect();
+        let results: Vec<_> = stream::iter(reads).buffer_unordered(CONCURRENT_READS).collect().await;
+        for (reference, result) in results {
+            let is_loaded = result.as_ref().err().is_none_or(|failure| failure.is_partial);
+            self.schedule.record(reference.namespace(), &reference, is_loaded, Instant::now());
+            match result.err().and_then(|failure| failure.message) {
+                Some(message) => self.errors.insert(reference, message),
+                None => self.errors.remove(&reference),
+            };
+        }
+        self.proxy.certificates.index_names();
+        true
+    }
+
+    async fn load(&self, reference: Reference) -> (Reference, Result<(), LoadFailure>) {
+        let result = match &reference {
+            Reference::Certificate(secret) => self.proxy.certificates.load(self.client, secret, &self.table.acme).await,
+            Reference::Auth(secret) => self.proxy.auth_secrets.load(self.client, secret).await,
+            Reference::BackendTls(policy) => self.proxy.backends.load_policy(self.client, policy).await,
+        };
+        (reference, result)
+    }
+
+    fn errors(&self) -> LoadErrors {
+        let mut errors = LoadErrors::default();
+        for (reference, message) in &self.errors {
+            match reference {
+                Reference::Certificate(secret) => errors.certificates.insert(secret.clone(), message.clone()),
+                Reference::Auth(secret) => errors.auth_secrets.insert(secret.clone(), message.clone()),
+                Reference::BackendTls(tls) => errors.backend_policies.insert(tls.policy.clone(), message.clone()),
+            };
+        }
+        errors
+    }
+}
+
+impl Reference {
+    fn namespace(&self) -> &str {
+        match self {
+            Reference::Certificate((namespace, _)) => namespace,
+            Reference::Auth(secret) => secret.namespace(),
+            Reference::BackendTls(backend_tls) => &backend_tls.policy.0,
+        }
+    }
+}
+
+impl LoadFailure {
+    pub fn new(message: String) -> LoadFailure {
+        LoadFailure { message: Some(message), is_partial: false }
+    }
+}
+
+/// Publishes a table and loads all that it references.
+#[cfg(test)]
+pub async fn load_all(client: &Client, proxy: &ProxyState, table: RouteTable) -> LoadErrors {
+    let table = Arc::new(table);
+    proxy.set_table(&table);
+    let mut loader = Loader::new(client, proxy);
+    loader.set_table(table);
+    while loader.schedule.has_untried(Instant::now()) {
+        loader.load_batch().await;
+    }
+    loader.errors()
+}

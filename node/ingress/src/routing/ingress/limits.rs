@@ -1,0 +1,47 @@
+//! Limits what the Ingresses of one namespace cost on every node. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::object;
+use k8s_openapi::api::networking::v1::Ingress;
+use shared::ingress::Annotations;
+
+/// Each takes about a kilobyte.
+const MAX_PATHS: usize = 20_000;
+/// Each is read again every 20 seconds.
+const MAX_TLS_SECRETS: usize = 5_000;
+/// Four times the limit of one Ingress.
+const MAX_COPIED_BYTES: usize = 32 << 20;
+
+#[derive(Default)]
+pub struct NamespaceLimits<'i>(BTreeMap<&'i str, Usage<'i>>);
+
+#[derive(Default)]
+struct Usage<'i> {
+    paths: usize,
+    copied_bytes: usize,
+    secrets: BTreeSet<&'i str>,
+}
+
+impl<'i> NamespaceLimits<'i> {
+    /// Counts an Ingress, or returns the limit that it exceeds.
+    pub fn admit(&mut self, ingress: &'i Ingress, annotations: &Annotations) -> Result<(), String> {
+        let usage = self.0.entry(object::namespace(ingress)).or_default();
+        let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
+        let secrets = entries.filter_map(|entry| entry.secret_name.as_deref());
+        let new_secrets: BTreeSet<&str> = secrets.filter(|name| !usage.secrets.contains(name)).collect();
+        if usage.paths + annotations.path_count > MAX_PATHS {
+            return Err(format!("{MAX_PATHS} paths"));
+        }
+        if usage.secrets.len() + new_secrets.len() > MAX_TLS_SECRETS {
+            return Err(format!("{MAX_TLS_SECRETS} TLS Secrets"));
+        }
+        if usage.copied_bytes + annotations.copied_bytes > MAX_COPIED_BYTES {
+            return Err(format!("{} MiB of annotations, counted once for each path", MAX_COPIED_BYTES >> 20));
+        }
+        usage.paths += annotations.path_count;
+        usage.copied_bytes += annotations.copied_bytes;
+        usage.secrets.extend(new_secrets);
+        Ok(())
+    }
+}

@@ -1,0 +1,173 @@
+//! One namespace's Ingresses and Gateways do not change how another's requests are routed.
+
+use api::net::gateway::{CONTROLLER, Objects};
+use http::Request;
+use serde_json::{Value, from_value, json};
+use shared::ingress::hosts::{CATCH_ALL_ANNOTATION, OWNERS_ANNOTATION, SHARED_HOSTS_ANNOTATION};
+
+use super::{table::Route, *};
+
+/// Builds an Ingress from `HOST/PATH` and space-separated `name=value` annotations of ingress-nginx.
+fn ingress(namespace: &str, url: &str, annotations: &str) -> Value {
+    let (host, path) = url.split_at(url.find('/').expect("a path"));
+    let pairs = annotations.split(' ').filter_map(|pair| pair.split_once('='));
+    let annotations: Value =
+        pairs.map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), value)).collect();
+    let paths = json!([{"path": path, "pathType": "Prefix", "backend": backend()}]);
+    json!({"metadata": {"namespace": namespace, "name": url, "annotations": annotations},
+        "spec": {"rules": [{"host": host, "http": {"paths": paths}}]}})
+}
+
+fn backend() -> Value {
+    json!({"service": {"name": "web", "port": {"number": 80}}})
+}
+
+/// Builds a table from Ingresses, oldest first. The namespace `shop` is the recorded owner of `www.shop.org`.
+fn table(ingresses: &[Value], mut annotations: Value, objects: &Objects) -> RouteTable {
+    annotations[OWNERS_ANNOTATION] = json!(r#"{"shop": ["www.shop.org"]}"#);
+    let dated = |(ingress, year): (&Value, u32)| {
+        let mut ingress = ingress.clone();
+        ingress["metadata"]["creationTimestamp"] = json!(format!("{year}-01-01T00:00:00Z"));
+        from_value(ingress).expect("an Ingress")
+    };
+    let service = json!({"spec": {"type": "ClusterIP", "ports": [{"port": 80}, {"port": 443}]}});
+    let sources = Sources {
+        ingresses: &ingresses.iter().zip(2000..).map(dated).collect::<Vec<_>>(),
+        classes: &[from_value(json!({"metadata": {"name": "minik8s", "annotations": annotations}})).expect("a class")],
+        graph: GatewayGraph { objects, namespaces: &[] },
+        gateway_services: &[(("tenant".to_owned(), "x".to_owned()), from_value(service).expect("a Service"))].into(),
+    };
+    build(&sources, &mut Patterns::default())
+}
+
+fn find<'t>(table: &'t RouteTable, port: u16, url: &str) -> Result<&'t Route, String> {
+    let (host, path) = url.split_at(url.find('/').expect("a path"));
+    let (request, ()) = Request::get(path).body(()).expect("a request").into_parts();
+    let found = table.ports[&port].find(None, host, &request);
+    found.map(|(_, route)| route).map_err(|error| error.status().as_str().to_owned())
+}
+
+/// The namespace that gets a request on both ports, or what the proxy does in its place.
+fn outcome(table: &RouteTable, url: &str) -> String {
+    let [http, https] = [80, 443].map(|port| match find(table, port, url) {
+        Err(status) => status,
+        Ok(route) if route.rule.filters.is_unsupported => "500".to_owned(),
+        Ok(route) if route.rule.client_policy.is_some() => "certificate".to_owned(),
+        Ok(route) => route.rule.meter.namespace().to_owned(),
+    });
+    assert_eq!(http, https, "{url}");
+    http
+}
+
+fn assert_shop_is_unaffected(table: &RouteTable, cause: &Value) {
+    let urls = ["www.shop.org/app", "WWW.shop.org./app/../x", "www.shop.org/other"];
+    assert_eq!(urls.map(|url| outcome(table, url)), ["shop", "shop", "404"], "{cause}");
+    let listener = table.ports[&443].listener("www.shop.org").expect("a listener");
+    assert!(listener.client_policy("www.shop.org").is_none() && listener.certificate("www.shop.org").is_none());
+    assert!(table.ports[&443].is_secure() && !table.ports[&80].is_secure(), "{cause}");
+}
+
+#[test]
+fn ingress_cannot_take_or_disable_a_host_of_another_namespace() {
+    let mut with_default = ingress("tenant", "own.org/", "");
+    with_default["spec"]["defaultBackend"] = backend();
+    with_default["spec"]["tls"] =
+        json!([{"secretName": "s"}, {"hosts": ["*.shop.org", "www.shop.org"], "secretName": "s"}]);
+    for tenant in [
+        ingress("tenant", "www.shop.org/.*", "use-regex=true"),
+        ingress("tenant", "www.shop.org/app", "server-snippet=x"),
+        ingress("tenant", "www.shop.org/other", "auth-tls-secret=ca"),
+        ingress("tenant", "www.shop.org/", "ssl-passthrough=true server-alias=own.org"),
+        ingress("tenant", "www.shop.org/app", "canary=true canary-weight=100"),
+        ingress("tenant", "*.shop.org/", ""),
+        ingress("tenant", "/", "auth-tls-secret=ca"),
+        ingress("tenant", "own.org/", "server-alias=WWW.shop.org,*.shop.org"),
+        ingress("tenant", "shop.org/", "from-to-www-redirect=true"),
+        with_default,
+    ] {
+        // The tenant's Ingress may be newer, or older and edited.
+        let mut ingresses = [ingress("shop", "www.shop.org/app", ""), tenant.clone()];
+        for _ in 0..2 {
+            assert_shop_is_unaffected(&table(&ingresses, json!({}), &Objects::new()), &tenant);
+            ingresses.reverse();
+        }
+    }
+}
+
+#[test]
+fn gateway_cannot_take_a_host_of_another_namespace() {
+    for (protocol, listener_host, route_hosts, own) in [
+        ("HTTP", "www.shop.org", json!([]), "404"),
+        ("HTTP", "*.org", json!([]), "404"),
+        ("HTTPS", "own.org", json!([]), "404"),
+        ("HTTP", "", json!(["www.shop.org", "*.org", "own.org"]), "tenant"),
+        ("HTTP", "", json!([]), "tenant"),
+    ] {
+        let listeners = json!([{"port": 80, "protocol": protocol, "hostname": listener_host}]);
+        let route = json!({"parentRefs": [{"name": "x"}], "hostnames": route_hosts, "rules": [{}]});
+        let mut objects = Objects::new();
+        for (plural, namespace, spec) in [
+            ("gatewayclasses", "", json!({"controllerName": CONTROLLER})),
+            ("gateways", "tenant", json!({"gatewayClassName": "x", "listeners": listeners})),
+            ("httproutes", "tenant", route),
+        ] {
+            let object = json!({"metadata": {"namespace": namespace, "name": "x", "uid": "x"}, "spec": spec});
+            objects.insert(plural.to_owned(), [((namespace.to_owned(), "x".to_owned()), Arc::new(object))].into());
+        }
+        let table = table(&[ingress("shop", "www.shop.org/app", "")], json!({}), &objects);
+        assert_shop_is_unaffected(&table, &listeners);
+        let found = find(&table, 80, "own.org/").map(|route| route.rule.meter.namespace().to_owned());
+        assert_eq!(found.unwrap_or_else(|status| status), own, "{listeners}");
+    }
+}
+
+#[test]
+fn newer_ingress_does_not_disable_an_older_route_of_a_shared_host() {
+    for (url, annotations, other) in [
+        ("www.shop.org/app", "server-snippet=x", "404"),
+        ("www.shop.org/other", "auth-tls-secret=ca", "certificate"),
+        ("www.shop.org/other", "", "tenant"),
+    ] {
+        let ingresses = [ingress("shop", "www.shop.org/app", ""), ingress("tenant", url, annotations)];
+        let table = table(&ingresses, json!({SHARED_HOSTS_ANNOTATION: "www.shop.org"}), &Objects::new());
+        assert_eq!(["www.shop.org/app", "www.shop.org/other"].map(|url| outcome(&table, url)), ["shop", other]);
+    }
+}
+
+#[test]
+fn routes_without_a_host_serve_their_own_namespace_or_all_of_a_catch_all() {
+    let ingresses = [
+        ingress("errors", "/", ""),
+        ingress("shop", "www.shop.org/app", ""),
+        ingress("blog", "blog.org/app", ""),
+        ingress("blog", "/own", ""),
+    ];
+    let urls = ["www.shop.org/own", "blog.org/own", "unknown.org/own"];
+    for (catch_all, expected) in [("", ["404", "blog", "errors"]), ("errors", ["errors", "blog", "errors"])] {
+        let table = table(&ingresses, json!({CATCH_ALL_ANNOTATION: catch_all}), &Objects::new());
+        assert_eq!(urls.map(|url| outcome(&table, url)), expected);
+    }
+}
+
+#[test]
+fn aliases_add_no_routes() {
+    let aliases: String = (0..63).map(|index| format!("{index}.own.org,")).collect();
+    let aliased = ingress("tenant", "own.org/a", &format!("server-alias={aliases}*.any.org"));
+    let [without, with] = [ingress("tenant", "own.org/a", ""), aliased]
+        .map(|first| table(&[first, ingress("tenant", "own.org/b", "")], json!({}), &Objects::new()));
+    assert_eq!(with.meters().count(), without.meters().count());
+    let urls = ["7.own.org/b", "x.any.org/b", "y.x.any.org/b"];
+    assert_eq!(urls.map(|url| outcome(&with, url)), ["tenant", "tenant", "404"]);
+}
+
+#[test]
+fn ingress_beyond_a_limit_of_its_namespace_fails_closed() {
+    let mut large = ingress("tenant", "own.org/admin", "");
+    large["spec"]["tls"] = (0..=5000).map(|index| json!({"secretName": index.to_string()})).collect();
+    let ingresses = [ingress("tenant", "own.org/", ""), large, ingress("shop", "www.shop.org/app", "")];
+    let table = table(&ingresses, json!({}), &Objects::new());
+    let urls = ["own.org/", "own.org/admin", "www.shop.org/app"];
+    assert_eq!(urls.map(|url| outcome(&table, url)), ["tenant", "500", "shop"]);
+    assert!(table.certificates().is_empty());
+    assert!(matches!(&table.over_limit[..], [(_, message)] if message.contains("5000 TLS Secrets")));
+}
