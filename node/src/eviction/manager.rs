@@ -24,6 +24,8 @@ const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long eviction for disk space or inodes waits for unused images to be removed, which needs the list of pods from
 /// an API server.
 const IMAGE_GC_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long it waits for pods to be measured again. Pods with many files can keep some measurement running for ever.
+const REMEASUREMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct EvictionManager {
     config: Config,
@@ -43,6 +45,8 @@ struct State {
     last_victim: Option<(String, Instant)>,
     /// Until when the removal of unused images is awaited. Set for as long as a disk eviction is due.
     image_gc_deadline: Option<Instant>,
+    /// Since when a disk eviction has been due.
+    disk_due_since: Option<Instant>,
 }
 
 /// What the pod manager does after a check.
@@ -122,6 +126,13 @@ impl EvictionManager {
         }
         state.image_gc_deadline = is_disk_due.then(|| state.image_gc_deadline.unwrap_or(now + IMAGE_GC_TIMEOUT));
         let awaits_image_gc = state.image_gc_deadline.is_some_and(|deadline| now < deadline);
+        state.disk_due_since = is_disk_due.then(|| state.disk_due_since.unwrap_or(now));
+        if state.disk_due_since.is_some_and(|since| now >= since + REMEASUREMENT_TIMEOUT) {
+            // Rank by the last result. A pod that has none may be the cause, so eviction still waits for it.
+            for pod in pods.iter_mut().filter(|pod| pod.usage.inodes > 0) {
+                pod.is_measuring = false;
+            }
+        }
         let mut due =
             due.iter().filter(|met| may_evict && !(awaits_image_gc && Condition::of(met.signal) == Condition::Disk));
         if let Some((met, victim)) = due.find_map(|met| Some((met, victim::select(met, &pods)?))) {
@@ -312,5 +323,17 @@ mod tests {
         let (manager, stats) = manager(FakeHost { ceiling_faults: 2, ..FakeHost::default() });
         (0..5).for_each(|_| drop(manager.check(Vec::new(), Instant::now())));
         assert_eq!(stats.0.lock().ceiling_attempts, 3);
+    }
+
+    #[test]
+    fn endless_measurements_do_not_prevent_disk_eviction() {
+        let (manager, _) = manager(FakeHost { free_inodes: Some(10), ..FakeHost::default() });
+        let start = Instant::now();
+        // (seconds elapsed, inodes in the last measurement of the slow pod, whether a pod is evicted)
+        for (second, inodes, evicts) in [(0, 900, false), (59, 900, false), (60, 0, false), (61, 900, true)] {
+            let pods = vec![pod("other", 0, 0, 100), ActivePod { is_measuring: true, ..pod("slow", 0, 0, inodes) }];
+            let plan = manager.check(pods, start + Duration::from_secs(second));
+            assert_eq!(plan.evict.map(|(uid, _)| uid).as_deref(), evicts.then_some("slow"), "at {second} s");
+        }
     }
 }

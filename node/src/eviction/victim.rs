@@ -76,6 +76,12 @@ pub fn is_critical(pod: &Pod) -> bool {
     is_static(pod) || has_critical_priority(pod)
 }
 
+/// Whether a pod is never evicted. The agent deletes a pod that has the mirror pod annotation but no file, and such a
+/// pod must not stay exempt through a grace period of its own choosing.
+fn is_exempt(pod: &Pod) -> bool {
+    if object::is_deleting(pod) { has_critical_priority(pod) } else { is_critical(pod) }
+}
+
 /// Whether a pod may preempt others and exceed its storage limits. Being static is not enough: any user can set the
 /// mirror pod annotation, while a ResourceQuota can restrict priority classes.
 pub fn has_critical_priority(pod: &Pod) -> bool {
@@ -86,7 +92,7 @@ pub fn has_critical_priority(pod: &Pod) -> bool {
 /// over its request.
 pub fn select<'a>(met: &MetThreshold, pods: &'a [ActivePod]) -> Option<&'a ActivePod> {
     let signal = met.signal;
-    let evictable = pods.iter().filter(|it| !it.is_evicted && !is_critical(&it.pod));
+    let evictable = pods.iter().filter(|it| !it.is_evicted && !is_exempt(&it.pod));
     if Condition::of(signal) == Condition::Disk && evictable.clone().any(|pod| pod.is_measuring) {
         return None;
     }
@@ -242,5 +248,13 @@ pub(super) mod tests {
             let met = MetThreshold { is_soft, ..met(Signal::MemoryAvailable, 1) };
             assert_eq!(eviction(&config, &met, &pod("p", 0, 0, 1)).grace_seconds, expected, "{max_pod_grace_seconds}");
         }
+    }
+
+    #[test]
+    fn mirror_pod_annotation_does_not_exempt_a_terminating_pod() {
+        let mut pods = [pod("bystander", 0, 0, 1), pod("static", 0, 0, 9000)];
+        let deleted_at = serde_json::from_value(json!("2026-01-01T00:00:00Z")).expect("a time");
+        Arc::make_mut(&mut pods[1].pod).metadata.deletion_timestamp = deleted_at;
+        assert_eq!(selected(&met(Signal::MemoryAvailable, 1), &pods).as_deref(), Some("static"));
     }
 }
