@@ -8,6 +8,9 @@ use serde_json::Value;
 
 use crate::image::{Auth, PullSecret, Reference, match_length};
 
+/// Each costs an attempt to pull, and one Secret has room for tens of thousands.
+const MAX_CREDENTIALS: usize = 100;
+
 /// Returns the matching credentials from Docker config files, given with their Secret UIDs, most specific first. One
 /// registry may have several entries for different paths.
 pub fn for_image(files: &[(String, Vec<u8>)], image: &Reference) -> Vec<PullSecret> {
@@ -21,7 +24,7 @@ pub fn for_image(files: &[(String, Vec<u8>)], image: &Reference) -> Vec<PullSecr
     found.sort_by_key(|(length, _)| Reverse(*length));
     let mut secrets: Vec<PullSecret> = Vec::new();
     for (_, secret) in found {
-        if !secrets.iter().any(|other| other.auth == secret.auth) {
+        if secrets.len() < MAX_CREDENTIALS && !secrets.iter().any(|other| other.auth == secret.auth) {
             secrets.push(secret);
         }
     }
@@ -110,5 +113,12 @@ mod tests {
     fn auths_key_matches_in_any_case() {
         let file = br#"{"Auths": {"ghcr.io": {"auth": "YTpi"}}}"#;
         assert_eq!(entries(file, &Reference::parse("ghcr.io/x").expect("a name")).len(), 1);
+    }
+
+    #[test]
+    fn bounds_credentials_for_one_image() {
+        let file = |number: usize| serde_json::json!({"ghcr.io": {"registrytoken": number.to_string()}}).to_string();
+        let files: Vec<_> = (0..=MAX_CREDENTIALS).map(|number| (String::new(), file(number).into_bytes())).collect();
+        assert_eq!(for_image(&files, &Reference::parse("ghcr.io/x").expect("a name")).len(), MAX_CREDENTIALS);
     }
 }

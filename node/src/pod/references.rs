@@ -177,7 +177,12 @@ pub async fn pull_secrets(client: &Client, pod: &Pod, image: &str) -> (Vec<PullS
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let Ok(image) = Reference::parse(image) else { return Default::default() };
     let (mut files, mut missing) = (Vec::new(), Vec::new());
+    let mut seen = BTreeSet::new();
     for secret_ref in pod.spec.iter().flat_map(|s| s.image_pull_secrets.iter().flatten()) {
+        // A pod can list one large Secret thousands of times.
+        if !seen.insert(&secret_ref.name) {
+            continue;
+        }
         match client.get::<Secret>(namespace, &secret_ref.name).await {
             Ok(secret) => {
                 let uid = object::uid(&secret).to_owned();
