@@ -31,8 +31,10 @@ pub type BackendFuture<'a, T, E = Error> = Pin<Box<dyn Future<Output = Result<T,
 
 /// Manages images, sandboxes and containers. Every method may be retried after a failure.
 pub trait ContainerRuntime: Send + Sync + 'static {
+    /// Pulls an image for a pod of `namespace`.
     fn pull<'a>(
         &'a self,
+        namespace: &'a str,
         image: &'a str,
         secret: Option<PullSecret>,
         policy: PullPolicy,
@@ -95,11 +97,12 @@ pub trait ContainerRuntime: Send + Sync + 'static {
 impl ContainerRuntime for Runtime {
     fn pull<'a>(
         &'a self,
+        namespace: &'a str,
         image: &'a str,
         secret: Option<PullSecret>,
         policy: PullPolicy,
     ) -> BackendFuture<'a, Image, ImageError> {
-        Box::pin(self.images().pull(image, secret, policy))
+        Box::pin(self.images().pull_for(namespace, image, secret, policy))
     }
 
     fn pull_progress(&self, image: &str) -> Option<Progress> {

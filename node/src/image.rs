@@ -4,11 +4,15 @@
 //! - Credentials: `pattern`, `credential_provider`, `pull_authorization`.
 //! - Unpacking: `rooted_fs`, `tar_entries`, `sparse`, `overlay_xattrs`, `unpack`, `size_limits`, `layer`,
 //!   `implicit_dirs`.
-//! - Storage: `store`, `leases` (what is in use), `inflight` (running pulls).
+//! - Storage: `store`, `index`, `layer_records`, `repair`, `leases` (what is in use), `inflight` (running pulls),
+//!   `pull_slots`.
 //! - Sources: `registry_config`, `resolver`, `registry`, `pull`, `import`, `preload`, `sharing`.
 //!
 //! Invariant: a directory under `layers/` is complete. It was unpacked elsewhere from digest-verified bytes and renamed
 //! into place. Nothing else is ever mounted.
+//!
+//! Invariant: an image ID fixes the content of the image's layers. An image is recorded only if each layer has the diff
+//! ID that its configuration lists, and a record without that proof is never found by its ID.
 
 mod pattern;
 mod pull_authorization;
@@ -18,17 +22,23 @@ mod rooted_fs;
 mod types;
 
 mod credential_provider;
+#[cfg(test)]
+mod fuzz;
 mod go_json;
 mod implicit_dirs;
 mod import;
+mod index;
 mod inflight;
 mod layer;
+mod layer_records;
 mod leases;
 mod manifest;
 mod overlay_xattrs;
 mod preload;
 mod pull;
+mod pull_slots;
 mod registry;
+mod repair;
 mod resolver;
 mod sharing;
 mod size_limits;

@@ -108,7 +108,12 @@ pub async fn run(
             {
                 cache.clear_if_on_disk_of(runtime.images().root());
             }
-            free_space(&runtime, &pods, policy)
+            let protected = || {
+                let mut ids = pod_image_ids(runtime.images(), pods.list().iter().map(AsRef::as_ref));
+                ids.append(&mut runtime.unleased_images());
+                ids
+            };
+            free_space(runtime.images(), protected, policy)
         };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(work).await {
             // The next tick tries again.
@@ -120,18 +125,24 @@ pub async fn run(
     }
 }
 
-/// If disk usage is above the high threshold, removes images until it is down to the low one.
-fn free_space(runtime: &Runtime, pods: &Cache<Pod>, policy: Policy) -> Result<(), ImageError> {
-    let images = runtime.images();
+/// If disk usage is above the high threshold, removes images until it is down to the low one. `protected` returns the
+/// IDs of the images that pods need.
+fn free_space(
+    images: &ImageStore,
+    protected: impl FnOnce() -> BTreeSet<String>,
+    policy: Policy,
+) -> Result<(), ImageError> {
     let disk_usage = || Disk::of(images.root()).map_err(ImageError::io("get disk usage of", images.root()));
     if !disk_usage()?.is_above_percent(policy.high_threshold_percent.into()) {
         return Ok(());
     }
     images.remove_shared_blobs();
-    let assigned = pods.list();
-    let mut protected = pod_image_ids(images, assigned.iter().map(AsRef::as_ref));
-    protected.append(&mut runtime.unleased_images());
+    let mut protected = protected();
     protected.append(&mut images.preloaded_ids());
+    // The layers of failed pulls belong to no image, and can fill the disk even if every image is in use. Untagged
+    // images are left to the loop, which knows their age.
+    let recorded = images.list()?.into_iter().map(|image| image.id);
+    images.gc(&recorded.chain(protected.iter().cloned()).collect(), GcScope::Unreferenced)?;
     // One round per image is enough: every round but the last removes an image or adds one to `protected`.
     for _ in 0..=images.list()?.len() {
         let disk = disk_usage()?;
@@ -193,5 +204,15 @@ mod tests {
             assert_eq!(next_victim(&images, &in_use, Policy::default().min_age), expected, "{in_use:?}");
         }
         assert_eq!(next_victim(&images, &BTreeSet::new(), Duration::from_secs(901)), None);
+    }
+
+    #[test]
+    fn collects_layers_of_failed_pulls_without_an_unused_image() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let images = ImageStore::open(dir.path(), crate::image::Registries::default()).expect("a store");
+        let layer = images.root().join("layers/0123");
+        std::fs::create_dir(&layer).expect("a layer");
+        free_space(&images, BTreeSet::new, Policy::default().under_disk_pressure()).expect("collected");
+        assert!(!layer.exists());
     }
 }

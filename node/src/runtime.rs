@@ -44,11 +44,11 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Semaphore, SemaphorePermit, broadcast};
+use tokio::sync::{Semaphore, broadcast};
 
 pub use cdi_edits::{CdiMount, DeviceNode, Edits};
 pub use error::Error;
@@ -64,6 +64,7 @@ pub use crate::protocol::{Exit, LogRotation, Qos, Resources, RunState, SandboxSp
 
 use crate::image::ImageStore;
 use crate::paths::{component, create_private_dir};
+use crate::util::keyed_mutex::with_permit;
 use features::HostFeatures;
 use pod_cgroups::CgroupTree;
 use sealed_exe::SealedExe;
@@ -73,6 +74,9 @@ use seccomp_cache::SeccompCache;
 const EVENT_CAPACITY: usize = 1024;
 /// Concurrent container operations. Each is a few milliseconds of kernel CPU time, so more only add latency.
 const MAX_CONCURRENT_OPS: usize = 8;
+/// An operation that takes this long releases its permit. A pod can make its own operations slow, with a tiny CPU limit
+/// or millions of files to remove, and must not hold up those of other pods.
+pub(crate) const OPERATION_PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The node's container runtime. Cheap to clone.
 #[derive(Clone)]
@@ -144,6 +148,9 @@ impl Runtime {
         let runtime = Runtime { inner: Arc::new(inner) };
         runtime.thaw_all();
         runtime.restore_leases()?;
+        if let Err(error) = runtime.images().repair_index() {
+            tracing::warn!(%error, "failed to check the image index; the next start tries again");
+        }
         Ok(runtime)
     }
 
@@ -178,9 +185,8 @@ impl Runtime {
         self.inner.watched_pods.lock()
     }
 
-    async fn permit(&self) -> Option<SemaphorePermit<'_>> {
-        // The semaphore is never closed; without a permit the work is just not throttled.
-        self.inner.operation_permits.acquire().await.ok()
+    async fn throttled<T>(&self, operation: impl Future<Output = T>) -> T {
+        with_permit(&self.inner.operation_permits, OPERATION_PERMIT_TIMEOUT, Box::pin(operation)).await
     }
 
     /// Logs a host limitation once, not per pod.

@@ -59,7 +59,7 @@ async fn assert_devices_unusable(host: &Host) {
         for d in /dev/null /dev/zero /dev/urandom; do head -c 1 $d >/dev/null && echo usable; done; true";
     for (attempt, uid) in [(0, 0), (1, 1234)] {
         let spec = ContainerSpec {
-            image: image.id.clone(),
+            image: image.clone().into(),
             attempt,
             user: UserSpec { uid: Some(uid), ..Default::default() },
             security: Security { capabilities_add: strings(&["MKNOD"]), ..Default::default() },
@@ -297,12 +297,12 @@ async fn orders_mounts_and_protects_proc() {
     let archive = host.dir.join("links.tar");
     let layers: [&[u8]; 2] = [&common::busybox_layer(), &tar.into_inner().unwrap()];
     fs::write(&archive, common::docker_archive("links:1", &layers, "")).unwrap();
-    let image = host.runtime.images().import(&archive).await.unwrap().remove(0).id;
+    let image = host.runtime.images().import(&archive).await.unwrap().remove(0);
     // Without a /proc, libcontainer fails before it can report the cause.
     for (attempt, container_path, expected) in
         [(10, "/all", ""), (11, "/some", "a mount covers /proc/sys, which belongs to the kernel")]
     {
-        let (image, mounts) = (image.clone(), vec![mount(&inner, container_path)]);
+        let (image, mounts) = (image.clone().into(), vec![mount(&inner, container_path)]);
         let spec = ContainerSpec { attempt, image, mounts, ..base.clone() };
         let error = host.runtime.create_container(&spec).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{container_path}: {error}");
@@ -326,7 +326,7 @@ async fn image_volumes_are_writable_with_read_only_root() {
     assert_eq!(image.config.volumes.as_deref().unwrap_or_default(), ["/bin/../etc", "/made/here", "/root"]);
     host.runtime.create_sandbox(&host.sandbox("volumes")).await.unwrap();
     let spec = ContainerSpec {
-        image: image.id,
+        image: image.into(),
         security: Security { read_only_rootfs: true, ..Default::default() },
         ..host.container(
             "volumes",
@@ -547,7 +547,7 @@ async fn creates_mount_points_behind_symlinks_and_in_projected_volumes() {
     let layers: [&[u8]; 2] = [&common::busybox_layer(), &tar.into_inner().unwrap()];
     fs::write(&archive, common::docker_archive("links:1", &layers, "")).unwrap();
     let spec = ContainerSpec {
-        image: host.runtime.images().import(&archive).await.unwrap().remove(0).id,
+        image: host.runtime.images().import(&archive).await.unwrap().remove(0).into(),
         mounts: vec![
             bind(&inner, "/var/run/secrets/kubernetes.io/account", Access::Read),
             bind(&config, "/run/secrets", Access::Projected),

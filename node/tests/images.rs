@@ -232,7 +232,7 @@ async fn pulls_image_through_mirror_and_runs_it() {
     let spec = ContainerSpec {
         pod_uid: uid.into(),
         name: "c".into(),
-        image: image.id.clone(),
+        image: image.clone().into(),
         command,
         log_path: log_path.clone(),
         ..Default::default()

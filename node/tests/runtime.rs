@@ -338,7 +338,13 @@ async fn failed_create_reports_cause_and_leaves_nothing() {
         (ContainerSpec { resources: limit(100_000), ..base.clone() }, "memory limit of 100000 bytes is too small"),
         (ContainerSpec { command: vec!["/no/such".into()], ..base.clone() }, "no such file"),
         (ContainerSpec { command: vec!["nothing-here".into()], ..base.clone() }, "executable file not found in $PATH"),
-        (ContainerSpec { image: "sha256:00".into(), ..base.clone() }, "not on this node"),
+        (
+            ContainerSpec {
+                image: node::image::Image { layers: vec!["sha256:00".into()], ..host.image.clone() }.into(),
+                ..base.clone()
+            },
+            "not on this node",
+        ),
         (
             ContainerSpec { user: UserSpec { run_as_non_root: true, ..Default::default() }, ..base.clone() },
             "runAsNonRoot",
@@ -595,7 +601,7 @@ async fn hostile_images_do_not_reach_the_node() {
                 propagation: Propagation::None,
             };
             let spec = ContainerSpec {
-                image: image.id,
+                image: image.into(),
                 mounts: vec![mount],
                 attempt: (n * 10 + m) as u32,
                 ..host.container("u13", "true")

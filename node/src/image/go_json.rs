@@ -15,6 +15,9 @@ use serde::{
 };
 use serde_json::{Error, value::RawValue};
 
+/// Bounds memory: an item of three bytes decodes to a struct of hundreds.
+pub(super) const MAX_LIST_ITEMS: usize = 20_000;
+
 pub(super) fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     let text = String::from_utf8_lossy(bytes);
     T::deserialize(Node::new("the document", serde_json::from_str(&text)?))
@@ -87,6 +90,9 @@ impl<'de> Deserializer<'de> for Node<'de> {
             Some(value) => serde_json::from_str(value.get()).map_err(|_| self.invalid("a list"))?,
             None => Vec::new(),
         };
+        if items.len() > MAX_LIST_ITEMS {
+            return Err(Error::custom(format_args!("{} has more than {MAX_LIST_ITEMS} items", self.field)));
+        }
         visitor.visit_seq(SeqDeserializer::<_, Error>::new(items.into_iter().map(|item| Node::new(self.field, item))))
     }
 

@@ -17,8 +17,14 @@ use sha2::{Digest, Sha256};
 use super::{
     ImageError,
     manifest::Layer,
+    size_limits::{MAX_PATH_BYTES, path_cost, too_many_directories},
     store::{ImageStore, TempEntry},
 };
+
+/// Bound the work for an image: each component of a path is looked up in each layer. Directories beyond these limits,
+/// the deepest ones, keep the default owner and mode.
+const MAX_LOOKUPS: usize = 10_000_000;
+const MAX_DEPTH: usize = 64;
 
 /// An unpacked layer and its implicit directories.
 struct StackedLayer {
@@ -36,15 +42,24 @@ impl ImageStore {
     /// Returns the layers to mount, creating the fix-up layer if needed. All layers must be installed.
     pub(super) fn layers_to_mount(&self, image: &str, layers: &[Layer]) -> Result<Vec<String>, ImageError> {
         let digests: Vec<String> = layers.iter().map(|l| l.digest.clone()).collect();
+        let failed = |message: String| ImageError::Unpack {
+            image: image.to_owned(),
+            layer: "of implied directories".to_owned(),
+            message,
+        };
         let mut stack = Vec::new();
+        // Stored layers are not charged to the pull's budget.
+        let mut path_bytes = 0;
         for digest in &digests {
-            stack.push(StackedLayer {
-                dir: self.layer_dir(digest),
-                implicit_dirs: self.read_implicit_dirs(digest)?.unwrap_or_default(),
-            });
+            let implicit_dirs = self.read_implicit_dirs(digest)?.unwrap_or_default();
+            path_bytes += implicit_dirs.iter().map(|path| path_cost(path)).sum::<u64>();
+            if path_bytes > MAX_PATH_BYTES {
+                return Err(failed(too_many_directories()));
+            }
+            stack.push(StackedLayer { dir: self.layer_dir(digest), implicit_dirs });
         }
-        let implicit_dirs: BTreeSet<&PathBuf> = stack.iter().flat_map(|layer| &layer.implicit_dirs).collect();
-        let shadowing_dirs: Vec<&PathBuf> = implicit_dirs.into_iter().filter(|path| shadows(&stack, path)).collect();
+        let mut shadowing_dirs = dirs_to_check(&stack, MAX_LOOKUPS);
+        shadowing_dirs.retain(|path| shadows(&stack, path));
         if shadowing_dirs.is_empty() {
             return Ok(digests);
         }
@@ -56,31 +71,10 @@ impl ImageStore {
                 fs::set_permissions(&fixup_dir.0, fs::Permissions::from_mode(0o755))?;
                 shadowing_dirs.iter().try_for_each(|path| restore(&stack, path, &fixup_dir.0))
             };
-            make().map_err(|e| ImageError::Unpack {
-                image: image.to_owned(),
-                layer: "of implied directories".to_owned(),
-                message: e.to_string(),
-            })?;
+            make().map_err(|e| failed(e.to_string()))?;
             self.commit_layer(&fixup_dir.0, &top)?;
         }
         Ok(digests.into_iter().chain([top]).collect())
-    }
-
-    /// Returns the layers that must be fetched again to learn their implicit directories. An earlier minik8s
-    /// release unpacked them without recording those, and one of their directories looks implicit and shadows a lower
-    /// one.
-    pub(super) fn layers_to_refetch(&self, layers: &[Layer]) -> Result<Vec<Layer>, ImageError> {
-        let (mut stack, mut lacks_record) = (Vec::new(), Vec::new());
-        for layer in layers {
-            let (dir, implicit_dirs) = (self.layer_dir(&layer.digest), self.read_implicit_dirs(&layer.digest)?);
-            lacks_record.push(implicit_dirs.is_none());
-            let implicit_dirs = implicit_dirs.unwrap_or_else(|| dirs_with_default_metadata(&dir));
-            stack.push(StackedLayer { implicit_dirs, dir });
-        }
-        let needs_refetch = |index: &usize| {
-            lacks_record[*index] && stack[*index].implicit_dirs.iter().any(|path| shadows(&stack, path))
-        };
-        Ok((0..layers.len()).filter(needs_refetch).map(|index| layers[index].clone()).collect())
     }
 
     /// Records a layer's implicit directories. Call before the layer is renamed into place.
@@ -104,20 +98,20 @@ impl ImageStore {
     }
 }
 
-/// Returns the directories that have the default metadata of implicit ones.
-fn dirs_with_default_metadata(layer: &Path) -> BTreeSet<PathBuf> {
-    let (mut out, mut pending) = (BTreeSet::new(), vec![PathBuf::new()]);
-    while let Some(current) = pending.pop() {
-        for entry in fs::read_dir(layer.join(&current)).into_iter().flatten().flatten() {
-            let Some(meta) = entry.metadata().ok().filter(fs::Metadata::is_dir) else { continue };
-            let path = current.join(entry.file_name());
-            if (meta.mode() & 0o7777, meta.uid(), meta.gid()) == (0o755, 0, 0) {
-                out.insert(path.clone());
-            }
-            pending.push(path);
+/// Returns the implicit directories that `max_lookups` suffice for, the shallowest first.
+fn dirs_to_check(stack: &[StackedLayer], max_lookups: usize) -> Vec<&PathBuf> {
+    let all = stack.iter().flat_map(|layer| &layer.implicit_dirs);
+    let by_depth: BTreeSet<(usize, &PathBuf)> = all.map(|path| (path.components().count(), path)).collect();
+    let mut lookups = 0;
+    let mut dirs = Vec::new();
+    for (depth, path) in by_depth {
+        lookups += depth * stack.len();
+        if depth > MAX_DEPTH || lookups > max_lookups {
+            break;
         }
+        dirs.push(path);
     }
-    out
+    dirs
 }
 
 /// Returns the digest of the fix-up layer for these layers.
@@ -177,17 +171,18 @@ fn shadows(stack: &[StackedLayer], path: &Path) -> bool {
 /// Creates a directory and its parents with the metadata of the topmost layer that lists each.
 fn restore(stack: &[StackedLayer], path: &Path, into: &Path) -> io::Result<()> {
     for path in path.ancestors().collect::<Vec<_>>().into_iter().rev().filter(|p| !p.as_os_str().is_empty()) {
+        let to = into.join(path);
+        if to.exists() {
+            continue;
+        }
         let mut merged = merged_layers(stack, path).peekable();
         let first = merged.peek().map(|layer| layer.dir.clone());
         let Some(from) = merged.find(|layer| !layer.implicit_dirs.contains(path)).map(|l| l.dir.clone()).or(first)
         else {
             return Ok(());
         };
-        let (from, to) = (fs::metadata(from.join(path))?, into.join(path));
-        match fs::create_dir(&to) {
-            Err(e) if e.kind() == io::ErrorKind::AlreadyExists => continue,
-            result => result?,
-        }
+        let from = fs::metadata(from.join(path))?;
+        fs::create_dir(&to)?;
         std::os::unix::fs::chown(&to, Some(from.uid()), Some(from.gid()))?;
         fs::set_permissions(&to, from.permissions())?;
     }
@@ -197,7 +192,7 @@ fn restore(stack: &[StackedLayer], path: &Path, into: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::image::{Registries, manifest::Content, size_limits::Budget};
+    use crate::image::{Registries, layer_records::LAYER_RECORDS_DIR, manifest::Content, size_limits::Budget};
 
     /// Installs a layer of directories (trailing slash) and files, owned by 7:7.
     fn install(store: &ImageStore, name: &str, members: &[(&str, u32)]) -> Layer {
@@ -267,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn refetches_only_unrecorded_layers_that_may_shadow_a_directory() {
+    fn layer_of_an_earlier_release_is_unpacked_again_for_its_implicit_directories() {
         let tmp = tempfile::tempdir().unwrap();
         let store = ImageStore::open(tmp.path(), Registries::default()).unwrap();
         let make = || {
@@ -278,15 +273,26 @@ mod tests {
             ]
         };
         let layers = make();
-        let names = |layers: Vec<Layer>| layers.into_iter().map(|l| l.digest).collect::<Vec<_>>();
-        assert_eq!(names(store.layers_to_refetch(&layers).unwrap()), [""; 0]);
-        // Delete the records of implicit directories, as if an earlier release had unpacked the layers.
-        fs::remove_dir_all(store.root().join("implied")).unwrap();
-        assert_eq!(names(store.layers_to_refetch(&layers).unwrap()), [layers[2].digest.as_str()]);
+        for dir in ["implied", LAYER_RECORDS_DIR] {
+            crate::util::fs_tree::clear(&store.root().join(dir)).unwrap();
+        }
         assert_eq!(store.layers_to_mount("x", &layers).unwrap().len(), 3, "no fix-up layer without a record");
         // Installing the layers again writes the records.
         make();
-        assert_eq!(names(store.layers_to_refetch(&layers).unwrap()), [""; 0]);
         assert_eq!(store.layers_to_mount("x", &layers).unwrap().len(), 4);
+    }
+
+    #[test]
+    fn checks_shallow_directories_first_within_limits() {
+        let deep = "d/".repeat(MAX_DEPTH + 1);
+        let layer = |paths: &[&str]| StackedLayer {
+            dir: PathBuf::new(),
+            implicit_dirs: paths.iter().map(PathBuf::from).collect(),
+        };
+        let stack = [layer(&["a", "a/b", &deep]), layer(&["a", "z"])];
+        for (max_lookups, expected) in [(MAX_LOOKUPS, &["a", "z", "a/b"][..]), (7, &["a", "z"])] {
+            let dirs: Vec<_> = dirs_to_check(&stack, max_lookups).iter().filter_map(|path| path.to_str()).collect();
+            assert_eq!(dirs, expected);
+        }
     }
 }

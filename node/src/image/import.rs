@@ -16,6 +16,7 @@ use sha2::{Digest, Sha256};
 
 use super::{
     Image, ImageError, ImageStore, Reference, go_json,
+    index::Origin,
     leases::LayerPin,
     manifest::{ConfigFile, Descriptor, Layer, MAX_INDEX_DEPTH, Manifest},
     pull_authorization::Access,
@@ -154,7 +155,7 @@ impl Import<'_> {
         for staged in &mut staged {
             staged.images.retain(|image| only.is_none_or(|name| image.reference == name));
             for image in &staged.images {
-                self.store.record_with_documents(&staged.documents, image.clone())?;
+                self.store.record_with_documents(&staged.documents, image.clone(), Origin::Import)?;
             }
         }
         Ok(staged.into_iter().flat_map(|r| r.images).collect())

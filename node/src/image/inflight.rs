@@ -29,7 +29,7 @@ pub(super) struct ProgressCounter {
 type Pull = BoxFuture<'static, Result<Image, ImageError>>;
 
 /// Image and credentials. Pulls with different credentials are not shared, so no pod benefits from another's secret.
-type Key = (String, Option<PullSecret>);
+pub(super) type Key = (String, Option<PullSecret>);
 
 /// An in-flight pull and its progress.
 type InflightPull = (WeakShared<Pull>, Arc<ProgressCounter>);

@@ -6,7 +6,8 @@ use std::io;
 use std::path::Path;
 
 use super::{
-    ImageError,
+    Access, ImageError,
+    layer_records::LayerRecord,
     manifest::{Content, Layer},
     rooted_fs::{Root, split},
     size_limits::Budget,
@@ -15,23 +16,23 @@ use super::{
 };
 
 impl ImageStore {
-    /// Unpacks a digest-verified file. An existing layer is kept; only its implicit directories are recorded if
-    /// missing.
+    /// Installs an imported, digest-verified file, unless the layer is stored and has a record.
     pub(super) fn install(&self, image: &str, layer: &Layer, file: &Path, budget: &Budget) -> Result<(), ImageError> {
-        let target = self.layer_dir(&layer.digest);
-        if target.exists() && self.implicit_dirs_file(&layer.digest).exists() {
-            return Ok(());
+        match self.stored_layer(&layer.digest) {
+            Some(record) => record.check(image, layer),
+            None => self.unpack_layer(image, layer, file, budget, Access::Public),
         }
-        self.unpack_layer(image, layer, file, budget)
     }
 
-    /// Like [`ImageStore::install`], but fails for an invalid file even if the layer exists.
+    /// Unpacks a digest-verified file that was obtained with `access`, and records the layer. Fails for an invalid file
+    /// even if the layer exists.
     pub(super) fn unpack_layer(
         &self,
         image: &str,
         layer: &Layer,
         file: &Path,
         budget: &Budget,
+        access: Access,
     ) -> Result<(), ImageError> {
         let tmp = TempEntry(self.tmp_path("layer"));
         let tmp = &tmp.0;
@@ -48,10 +49,14 @@ impl ImageStore {
             layer: layer.digest.clone(),
             message,
         })?;
-        if let Some(expected) = layer.diff_id.as_ref().filter(|d| **d != unpacked.digest) {
-            return Err(ImageError::corrupt(image, &layer.digest, expected, &unpacked.digest));
-        }
+        let diff_id = (layer.content == Content::Archive).then_some(unpacked.digest);
+        let record = match self.stored_layer(&layer.digest) {
+            Some(stored) => LayerRecord { access: stored.access.merge(access), ..stored },
+            None => LayerRecord { diff_id, access },
+        };
+        record.check(image, layer)?;
         self.record_implicit_dirs(&layer.digest, &unpacked.implicit_dirs)?;
+        self.write_layer_record(&layer.digest, &record)?;
         self.commit_layer(tmp, &layer.digest)
     }
 
@@ -82,7 +87,7 @@ fn install_file(mut source: fs::File, name: &Path, budget: &Budget, dest: &Path)
         io::copy(&mut source, &mut to).map(drop)
     };
     copy().map_err(|e| format!("{}: {e}", name.display()))?;
-    // An artifact's layer has no `diff_id`, so this digest is never compared.
+    // A file has no diff ID, so this digest is never recorded.
     Ok(Unpacked { digest: String::new(), implicit_dirs: BTreeSet::new() })
 }
 

@@ -75,7 +75,7 @@ impl Layer {
 pub(super) struct ConfigFile {
     architecture: String,
     config: Option<Config>,
-    rootfs: RootFs,
+    rootfs: Option<RootFs>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -132,7 +132,7 @@ fn rank(platform: &Platform, architectures: &[&str]) -> Option<(usize, i32)> {
     let architecture = normalize_architecture(&platform.architecture);
     let preference = architectures.iter().position(|supported| *supported == architecture);
     let is_linux = platform.os.is_empty() || platform.os.eq_ignore_ascii_case("linux");
-    let version = platform.variant.trim_start_matches('v').parse().unwrap_or(0);
+    let version = i32::from(platform.variant.trim_start_matches('v').parse::<u16>().unwrap_or(0));
     // Prefer the lowest variant of the native architecture, which every CPU runs, and the highest of the 32-bit one.
     preference.filter(|_| is_linux).map(|preference| (preference, if preference == 0 { version } else { -version }))
 }
@@ -223,18 +223,24 @@ impl ConfigFile {
         Ok(file)
     }
 
+    /// Returns `None` for a document that is not an image's configuration.
+    pub fn diff_ids(&self) -> Option<&[String]> {
+        self.rootfs.as_ref().map(|rootfs| rootfs.diff_ids.as_slice())
+    }
+
     /// Whether the config lists none of these layers, as for an artifact.
     pub fn is_artifact(&self, descriptors: &[Descriptor]) -> bool {
-        self.rootfs.diff_ids.is_empty() && !descriptors.is_empty()
+        self.diff_ids().is_none_or(<[String]>::is_empty) && !descriptors.is_empty()
     }
 
     /// Layers with the digests they must unpack to.
     pub fn layers(&self, descriptors: &[Descriptor]) -> Result<Vec<Layer>, String> {
         check_layer_count(descriptors)?;
-        let ids = &self.rootfs.diff_ids;
-        if ids.is_empty() && !descriptors.is_empty() {
+        // Even without layers, or a manifest could give its image any ID: that of a document that it does not supply, or
+        // the digest of another manifest.
+        let Some(ids) = self.diff_ids().filter(|_| !self.is_artifact(descriptors)) else {
             return Err("not a container image: its config lists no layers".to_owned());
-        }
+        };
         if ids.len() != descriptors.len() {
             return Err(format!("its manifest has {} layers and its configuration {}", descriptors.len(), ids.len()));
         }
@@ -367,8 +373,14 @@ mod tests {
 
     #[test]
     fn layer_limit_applies_to_archives_too() {
-        let file = ConfigFile { rootfs: RootFs { diff_ids: vec![String::new(); 499] }, ..ConfigFile::default() };
+        let file = ConfigFile { rootfs: Some(RootFs { diff_ids: vec![String::new(); 499] }), ..ConfigFile::default() };
         let error = file.layers(&vec![Descriptor::default(); 499]).map(drop).expect_err("too many");
         assert!(error.contains("more than 498 layers"), "{error}");
+    }
+
+    #[test]
+    fn rejects_endless_lists() {
+        let text = format!(r#"{{"manifests": [{}{{}}]}}"#, "{},".repeat(go_json::MAX_LIST_ITEMS));
+        assert!(Manifest::parse(text.as_bytes()).expect_err("too long").contains("manifests has more than"));
     }
 }

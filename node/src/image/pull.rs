@@ -18,10 +18,12 @@ use tokio::io::{AsyncWriteExt, BufWriter};
 use super::{
     Access, BlobKind, Endpoint, Image, ImageCache, ImageConfig, ImageError, ImageStore, PullPolicy, PullSecret,
     Reference,
+    index::{Origin, encoded_len},
     inflight::{Progress, ProgressCounter},
-    manifest::{self, ConfigFile, Content, Descriptor, Layer, MAX_INDEX_DEPTH, Manifest},
+    layer_records::{LayerRecord, Verdict},
+    manifest::{self, ConfigFile, Descriptor, Layer, MAX_INDEX_DEPTH, Manifest},
     registry::{MAX_DOCUMENT_BYTES, Registry, RegistryError},
-    size_limits::Budget,
+    size_limits::{Budget, CancelOnDrop},
     store::{TempEntry, run_blocking, short_digest},
 };
 pub(crate) use errors::combine_errors;
@@ -30,8 +32,23 @@ pub(crate) use errors::combine_errors;
 const CONCURRENT_LAYERS: usize = 3;
 /// Every write to a file is a round trip to the blocking pool, and TLS delivers a download in chunks of 16 KiB.
 const DOWNLOAD_BUFFER_BYTES: usize = 256 << 10;
+/// Bounds the part of a configuration that is kept in the index, which every pod's start reads. Linux limits a single
+/// argument or variable to half of this.
+const MAX_CONFIG_BYTES: usize = 256 << 10;
 
 impl ImageStore {
+    /// Like [`ImageStore::pull`], but first waits while the pods of `namespace` pull too many other images.
+    pub(crate) async fn pull_for(
+        &self,
+        namespace: &str,
+        name: &str,
+        secret: Option<PullSecret>,
+        policy: PullPolicy,
+    ) -> Result<Image, ImageError> {
+        let _slot = self.inner.pull_slots.acquire(namespace, (name.to_owned(), secret.clone())).await;
+        self.pull(name, secret, policy).await
+    }
+
     /// Returns the image, pulling it if the policy requires. Concurrent pulls of one name are shared.
     pub async fn pull(&self, name: &str, secret: Option<PullSecret>, policy: PullPolicy) -> Result<Image, ImageError> {
         let reference = Reference::parse(name)?;
@@ -114,15 +131,11 @@ async fn pull_from_cache(store: &ImageStore, reference: &Reference) -> Option<Im
     None
 }
 
-/// Returns the stored layers that belong only to images that `secret` gives no access to, by their short digests,
-/// since any digest with that prefix names the same directory.
-fn restricted_layers(images: Vec<Image>, secret: Option<&PullSecret>) -> BTreeSet<String> {
-    let (allowed, denied): (Vec<_>, Vec<_>) =
-        images.into_iter().partition(|image| image.access.allows(secret.cloned().as_slice()));
-    let layers = |images: &[Image]| -> BTreeSet<String> {
-        images.iter().flat_map(|image| &image.layers).map(|layer| short_digest(layer).to_owned()).collect()
-    };
-    &layers(&denied) - &layers(&allowed)
+/// Returns the layers of the images that `secret` gives access to, by their short digests, since any digest with that
+/// prefix names the same directory.
+fn accessible_layers(images: &[Image], secret: Option<&PullSecret>) -> BTreeSet<String> {
+    let allowed = images.iter().filter(|image| image.access.allows(secret.cloned().as_slice()));
+    allowed.flat_map(|image| &image.layers).map(|layer| short_digest(layer).to_owned()).collect()
 }
 
 /// A pull of one image from one endpoint.
@@ -215,48 +228,33 @@ impl<'a> EndpointPull<'a> {
             file.layers(descriptors)
         };
         let layers = layers.map_err(|m| self.pull_error(m))?;
+        let config = ImageConfig { artifact, ..file.config() };
+        if encoded_len(&config) > MAX_CONFIG_BYTES {
+            let message = format!("its command, environment and volumes are longer than {MAX_CONFIG_BYTES} bytes");
+            return Err(self.pull_error(message));
+        }
         let mut pin = store.pin()?;
         pin.add_layers(store, store.digests_to_pin(&layers))?;
         let size = total_size(layers.iter());
         self.counter.total.store(size, Ordering::Relaxed);
         let budget = Arc::new(Budget::of_image(size, store.root()));
-        let missing = total_size(layers.iter().filter(|l| !store.layer_dir(&l.digest).exists()));
+        let _stop_unpacking = CancelOnDrop(&budget);
+        let accessible = accessible_layers(&store.list()?, self.secret);
+        let missing = total_size(layers.iter().filter(|layer| self.reusable_layer(layer, &accessible).is_none()));
         // An image that is already present needs no space.
         if missing > 0 {
             budget.disk_guard().check(missing).map_err(|m| self.pull_error(m))?;
         }
-        let (budget, restricted) = (&budget, &restricted_layers(store.list()?, self.secret));
+        let (budget, accessible) = (&budget, &accessible);
         let fetches =
-            layers.clone().into_iter().map(|layer| async move { self.ensure_layer(&layer, restricted, budget).await });
+            layers.clone().into_iter().map(|layer| async move { self.ensure_layer(&layer, accessible, budget).await });
         stream::iter(fetches).buffer_unordered(CONCURRENT_LAYERS).try_collect::<Vec<()>>().await?;
-        // A layer's archive may omit a parent directory, whose owner and mode must then come from a lower layer (see
-        // `implicit_dirs`). Only the archive shows which directories it omits, and it is not kept. So a layer that was
-        // installed without a record of them is fetched again if one may hide a lower layer's directory.
-        let layers_to_refetch = {
-            let (store, layers) = (store.clone(), layers.clone());
-            run_blocking(move || store.layers_to_refetch(&layers)).await?
-        };
-        for layer in layers_to_refetch {
-            let tmp = TempEntry(store.tmp_path("blob"));
-            if let Err(error) = self.fetch(&layer, &tmp.0, budget).await {
-                // Not fatal: the layer is already installed.
-                tracing::warn!(%error, "modes of some of the image's directories may be wrong");
-            }
-        }
         let digests = {
             let (store, name) = (store.clone(), self.name.clone());
             run_blocking(move || store.layers_to_mount(&name, &layers)).await?
         };
-        let image = Image {
-            id,
-            digest,
-            reference: self.name.clone(),
-            config: ImageConfig { artifact, ..file.config() },
-            size,
-            layers: digests,
-            access,
-        };
-        store.record_with_documents(&documents, image.clone())?;
+        let image = Image { id, digest, reference: self.name.clone(), config, size, layers: digests, access };
+        store.record_with_documents(&documents, image.clone(), Origin::Pull)?;
         drop(pin);
         self.record_in_cache(&documents);
         Ok(image)
@@ -323,18 +321,27 @@ impl<'a> EndpointPull<'a> {
         Ok(bytes)
     }
 
-    /// Fetches, verifies and unpacks a layer unless it exists. A `restricted` layer is fetched even then, because to
-    /// know its digest is no proof of access.
+    /// Returns the record of a stored layer if the pull's credentials have downloaded it, or give access to an image
+    /// that has it.
+    fn reusable_layer(&self, layer: &Layer, accessible: &BTreeSet<String>) -> Option<LayerRecord> {
+        self.store.stored_layer(&layer.digest).filter(|record| {
+            accessible.contains(short_digest(&layer.digest)) || record.access.allows(self.secret.cloned().as_slice())
+        })
+    }
+
+    /// Reuses a stored layer, or fetches and unpacks it. Either way, its diff ID is checked.
     async fn ensure_layer(
         &self,
         layer: &Layer,
-        restricted: &BTreeSet<String>,
+        accessible: &BTreeSet<String>,
         budget: &Arc<Budget>,
     ) -> Result<(), ImageError> {
-        let _guard = self.store.inner.layer_locks.acquire(&layer.digest).await;
-        if self.store.layer_dir(&layer.digest).exists() && !restricted.contains(short_digest(&layer.digest)) {
+        // Any registry can list the digest and then stall, so a pull waits only for downloads from its own.
+        let key = format!("{} {}", self.reference.registry, layer.digest);
+        let _guard = self.store.inner.layer_locks.acquire(&key).await;
+        if let Some(record) = self.reusable_layer(layer, accessible) {
             self.counter.done.fetch_add(layer.size, Ordering::Relaxed);
-            return Ok(());
+            return record.check(&self.name, layer);
         }
         // Also removed if the pull is cancelled.
         let tmp = TempEntry(self.store.tmp_path("blob"));
@@ -356,11 +363,12 @@ impl<'a> EndpointPull<'a> {
             self.store.share_layer(layer.blob().to_owned(), path.to_owned()).await;
         }
         drop(download_lock);
-        // Unpack through an open descriptor, because unpacking continues if the pull is cancelled.
+        // Unpack through an open descriptor, because unpacking outlasts a cancelled pull by a moment.
         let file = std::fs::File::open(path).map_err(ImageError::io("open", path))?;
         let (store, name, layer, budget) = (self.store.clone(), self.name.clone(), layer.clone(), Arc::clone(budget));
+        let access = Access::pulled_with(self.secret);
         // Even a stored layer is unpacked: the text that names an artifact's file has that layer's digest too.
-        run_blocking(move || store.unpack_layer(&name, &layer, &fd_path(&file), &budget)).await
+        run_blocking(move || store.unpack_layer(&name, &layer, &fd_path(&file), &budget, access)).await
     }
 
     /// A pull with credentials asks no peer, which would learn the digests of private layers.
@@ -436,14 +444,12 @@ impl<'a> EndpointPull<'a> {
 fn record_if_intact(store: &ImageStore, image: Image) -> Result<Option<Image>, ImageError> {
     let mut pin = store.pin()?;
     pin.add_layers(store, image.layers.clone())?;
-    let layer = |digest: &String| Layer { digest: digest.clone(), size: 0, diff_id: None, content: Content::Archive };
-    let layers: Vec<Layer> = image.layers.iter().map(layer).collect();
-    if !store.is_complete(&image) || !store.layers_to_refetch(&layers)?.is_empty() {
+    if !store.is_complete(&image) || store.verify(&image) != Verdict::Verified {
         return Ok(None);
     }
     let document = |digest: &String| Some((digest.clone(), store.read_blob(digest)?));
     let (Some(manifest), Some(config)) = (document(&image.digest), document(&image.id)) else { return Ok(None) };
-    store.record_with_documents(&[manifest, config], image.clone())?;
+    store.record_with_documents(&[manifest, config], image.clone(), Origin::Pull)?;
     Ok(Some(image))
 }
 

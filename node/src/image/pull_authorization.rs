@@ -44,6 +44,11 @@ pub enum Access {
 }
 
 impl Access {
+    /// Returns the access that allows no pod.
+    pub(super) fn nobody() -> Access {
+        Access::Secrets(BTreeMap::new())
+    }
+
     /// Returns the access for an image pulled with `secret`.
     pub fn pulled_with(secret: Option<&PullSecret>) -> Access {
         let Some(secret @ PullSecret { uid: Some(uid), .. }) = secret else { return Access::Public };

@@ -469,14 +469,14 @@ impl StallDetector {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Challenge {
+pub(super) enum Challenge {
     Basic,
     Bearer { realm: String, service: Option<String>, scope: Option<String> },
 }
 
 impl Challenge {
     /// `Bearer realm="https://auth.example.org/token",service="example.org"`
-    fn parse(header: &str) -> Option<Challenge> {
+    pub fn parse(header: &str) -> Option<Challenge> {
         let (scheme, rest) = header.trim().split_once(' ').unwrap_or((header.trim(), ""));
         if scheme.eq_ignore_ascii_case("basic") {
             return Some(Challenge::Basic);
@@ -506,7 +506,7 @@ impl Challenge {
 
 /// Validates a token realm. Credentials are sent there, so it must be HTTPS unless the registry is configured as plain
 /// HTTP.
-fn token_server(realm: &str, plain_http: bool) -> Result<Url, String> {
+pub(super) fn token_server(realm: &str, plain_http: bool) -> Result<Url, String> {
     let url: Url =
         realm.parse().map_err(|_| format!("the registry sent an invalid token realm: {:?}", printable(realm)))?;
     let allowed = match url.scheme() {

@@ -89,8 +89,12 @@ impl ImageStore {
         BlobDir { dir: self.root().join("shared").join(kind.name()), max_bytes: MAX_SHARED_BYTES }
     }
 
-    /// Puts a verified layer from the machine's cache at `path`. Returns `false` if the cache lacks it.
+    /// Puts a verified layer at `path`, from what the node keeps for its peers or from the machine's cache. Returns
+    /// `false` if both lack it.
     pub(super) async fn copy_cached_layer(&self, digest: &str, path: &Path) -> bool {
+        if self.shared_blobs(BlobKind::Layer).copy_verified(digest, path).await {
+            return true;
+        }
         match self.cache() {
             Some(cache) => cache.blobs.clone().copy_verified(digest, path).await,
             None => false,

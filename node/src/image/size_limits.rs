@@ -1,4 +1,4 @@
-//! Disk limits for unpacking images, against decompression bombs and full disks.
+//! Disk and memory limits for unpacking images, against decompression bombs and full disks.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,6 +9,10 @@ const MAX_RATIO: u64 = 100;
 const MIN_BUDGET_BYTES: u64 = 2 << 30;
 /// Files per image; the largest real images have a quarter of this.
 const MAX_ENTRIES: u64 = 1_000_000;
+/// Bounds the paths of an image's directories, which are held in memory. It is room for 400,000 usual ones.
+pub(super) const MAX_PATH_BYTES: u64 = 64 << 20;
+/// What a collection needs for a path, beyond its text.
+const PATH_OVERHEAD_BYTES: u64 = 64;
 /// Space that images never fill, so the node can still persist its state. Small disks reserve a fraction instead.
 const RESERVED_BYTES: u64 = 1 << 30;
 const RESERVE_DIVISOR: u64 = 20;
@@ -23,6 +27,7 @@ const CHECK_INTERVAL_ENTRIES: u64 = 4096;
 pub(super) struct Budget {
     bytes: AtomicU64,
     entries: AtomicU64,
+    path_bytes: AtomicU64,
     disk_guard: DiskGuard,
 }
 
@@ -37,14 +42,24 @@ impl Budget {
             bytes: 0,
             entries: 0,
         };
-        Budget { bytes: AtomicU64::new(bytes), entries: AtomicU64::new(MAX_ENTRIES), disk_guard }
+        Budget {
+            bytes: AtomicU64::new(bytes),
+            entries: AtomicU64::new(MAX_ENTRIES),
+            path_bytes: AtomicU64::new(MAX_PATH_BYTES),
+            disk_guard,
+        }
     }
 
     /// Creates a budget with an explicit size and disk reserve.
     #[cfg(test)]
     pub fn of(bytes: u64, reserved_bytes: u64, disk: &Path) -> Budget {
         let disk_guard = DiskGuard { disk: disk.to_owned(), reserved_bytes, bytes: 0, entries: 0 };
-        Budget { bytes: AtomicU64::new(bytes), entries: AtomicU64::new(MAX_ENTRIES), disk_guard }
+        Budget {
+            bytes: AtomicU64::new(bytes),
+            entries: AtomicU64::new(MAX_ENTRIES),
+            path_bytes: AtomicU64::new(MAX_PATH_BYTES),
+            disk_guard,
+        }
     }
 
     pub fn disk_guard(&self) -> DiskGuard {
@@ -63,6 +78,32 @@ impl Budget {
         let remaining =
             self.entries.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1));
         remaining.map(drop).map_err(|_| format!("the image has more than {MAX_ENTRIES} files"))
+    }
+
+    /// Charges the [`path_cost`] of directories.
+    pub fn charge_paths(&self, bytes: u64) -> Result<(), String> {
+        let remaining = self
+            .path_bytes
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(bytes));
+        remaining.map(drop).map_err(|_| too_many_directories())
+    }
+}
+
+/// Returns the memory that it takes to keep a path.
+pub(super) fn path_cost(path: &Path) -> u64 {
+    path.as_os_str().len() as u64 + PATH_OVERHEAD_BYTES
+}
+
+pub(super) fn too_many_directories() -> String {
+    format!("the paths of the image's directories are longer than {} MiB in total", MAX_PATH_BYTES >> 20)
+}
+
+/// Uses up a budget when dropped. That stops the threads that unpack for a cancelled pull.
+pub(super) struct CancelOnDrop<'a>(pub &'a Budget);
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.bytes.store(0, Ordering::Relaxed);
     }
 }
 

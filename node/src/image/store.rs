@@ -1,6 +1,7 @@
 //! The on-disk image store: `blobs/sha256/<hex>` (manifests and configs), `layers/<short digest>/` (unpacked layers),
-//! `implied/` (each layer's implicit directories, see `implicit_dirs`), `index.json` (names), `uses/` (leases, which
-//! list what containers and pulls use), `shared/` (blobs for other nodes, see `sharing`) and `tmp/`.
+//! `implied/` (each layer's implicit directories, see `implicit_dirs`), `layer-records/` (see `layer_records`),
+//! `index.json` (names), `uses/` (leases, which list what containers and pulls use), `shared/` (blobs for other nodes,
+//! see `sharing`) and `tmp/`.
 //!
 //! The CLI and the agent share the directory: the index is read under a file lock, and every change is a rename.
 //!
@@ -20,12 +21,16 @@ use std::{
 };
 
 use nix::fcntl::{Flock, FlockArg};
-use serde::{Deserialize, Serialize};
 use utils::AtomicFile;
 
 use super::{
-    BlobKind, GcOutcome, GcScope, Image, ImageConfig, ImageError, Reference, Registries, Sharing, inflight::Pulls,
-    manifest::ConfigFile, registry_config::RegistriesFile,
+    Access, BlobKind, GcOutcome, GcScope, Image, ImageConfig, ImageError, Reference, Registries, Sharing,
+    index::{Index, Origin, Record},
+    inflight::Pulls,
+    layer_records::{LAYER_RECORDS_DIR, Verdict},
+    manifest::ConfigFile,
+    pull_slots::PullSlots,
+    registry_config::RegistriesFile,
 };
 use crate::util::{fs_tree, keyed_mutex::KeyedMutex};
 
@@ -43,7 +48,8 @@ pub(super) struct Inner {
     pub(super) root: PathBuf,
     pub(super) registries: RegistriesFile,
     pub(super) pulls: Pulls,
-    /// Per-layer locks, so that images with a common base fetch it once.
+    pub(super) pull_slots: PullSlots,
+    /// Locks by registry and layer, so that images with a common base fetch it once.
     pub(super) layer_locks: KeyedMutex,
     pub(super) sharing: OnceLock<Sharing>,
     tmp_serial: AtomicU64,
@@ -53,19 +59,11 @@ pub(super) struct Inner {
 /// for `User`.
 const CONFIG_VERSION: u32 = 1;
 
-#[derive(Default, Serialize, Deserialize)]
-struct Index {
-    /// The [`CONFIG_VERSION`] with which the images' configurations were parsed.
-    #[serde(default)]
-    config_version: u32,
-    images: Vec<Image>,
-}
-
 impl ImageStore {
     /// Opens `<data-dir>/images`, and clears what an interrupted pull left in `tmp/` and the leases of earlier boots.
     pub fn open(data_dir: &Path, registries: Registries) -> Result<ImageStore, ImageError> {
         let root = data_dir.join("images");
-        for dir in ["blobs/sha256", "layers", "tmp"] {
+        for dir in ["blobs/sha256", "layers", LAYER_RECORDS_DIR, "tmp"] {
             let dir = root.join(dir);
             fs::create_dir_all(&dir).map_err(ImageError::io("create directory", &dir))?;
         }
@@ -78,6 +76,7 @@ impl ImageStore {
                 root,
                 registries: RegistriesFile::new(registries),
                 pulls: Pulls::default(),
+                pull_slots: PullSlots::default(),
                 layer_locks: KeyedMutex::default(),
                 sharing: OnceLock::new(),
                 tmp_serial: AtomicU64::new(0),
@@ -91,20 +90,23 @@ impl ImageStore {
         Ok(store)
     }
 
-    /// By name, by id (`sha256:..`) or by `name@digest`.
+    /// Returns a complete image by name, by `name@digest`, or by its ID or its manifest's digest (`sha256:..`).
     pub fn get(&self, name: &str) -> Option<Image> {
-        if super::is_digest(name) {
-            // The same image can exist twice with different layers; prefer an intact one.
-            let matches_digest = |i: &Image| i.id == name || i.digest == name;
-            let images: Vec<Image> = self.list().ok()?.into_iter().filter(matches_digest).collect();
-            return images.iter().find(|i| self.is_complete(i)).or(images.first()).cloned();
+        if !super::is_digest(name) {
+            return self.find(&Reference::parse(name).ok()?).ok()?;
         }
-        self.find(&Reference::parse(name).ok()?).ok()?
+        let mut images = self.list().ok()?;
+        images.retain(|image| (image.id == name || image.digest == name) && self.is_complete(image));
+        let ranked = images.into_iter().filter_map(|image| {
+            let is_verified = self.verify(&image) == Verdict::Verified;
+            let rank = (image.access != Access::Public, !is_verified);
+            (is_verified || image.digest == name).then_some((rank, image))
+        });
+        ranked.min_by_key(|(rank, _)| *rank).map(|(_, image)| image)
     }
 
     pub fn list(&self) -> Result<Vec<Image>, ImageError> {
-        let _lock = self.lock(FlockArg::LockShared)?;
-        Ok(self.read_index()?.images)
+        Ok(self.index()?.records.into_iter().map(|record| record.image).collect())
     }
 
     pub fn root(&self) -> &Path {
@@ -125,18 +127,19 @@ impl ImageStore {
         let _gc_lock = self.lock_for_gc()?;
         let leases = self.leases()?;
         self.update_index(|index| {
-            let (removed, kept): (Vec<Image>, Vec<Image>) =
-                index.images.iter().cloned().partition(|i| match &requested {
-                    Some(reference) => i.reference == *reference,
-                    None => i.id == name || i.digest == name,
+            let (removed, kept): (Vec<Record>, Vec<Record>) =
+                index.records.iter().cloned().partition(|Record { image, .. }| match &requested {
+                    Some(reference) => image.reference == *reference,
+                    None => image.id == name || image.digest == name,
                 });
-            let loses_last_name = |id: &str| removed.iter().any(|i| i.id == id) && kept.iter().all(|i| i.id != id);
+            let has_id = |records: &[Record], id: &str| records.iter().any(|record| record.image.id == id);
+            let loses_last_name = |id: &str| has_id(&removed, id) && !has_id(&kept, id);
             let users: BTreeSet<String> =
                 leases.into_iter().filter(|u| loses_last_name(&u.image)).map(|u| u.holder).collect();
             if !users.is_empty() {
                 return Err(ImageError::InUse { image: name.to_owned(), pods: users.into_iter().collect() });
             }
-            index.images = kept;
+            index.records = kept;
             Ok(!removed.is_empty())
         })?
     }
@@ -149,24 +152,30 @@ impl ImageStore {
         let mut index = self.read_index()?;
         let mut out = GcOutcome::default();
         let needed = |i: &Image| spared.contains(&i.id) || leases.iter().any(|u| u.image == i.id);
-        let (keep, removed): (Vec<Image>, Vec<Image>) = index
-            .images
-            .drain(..)
-            .partition(|i| needed(i) || (collect == GcScope::Unreferenced && !i.reference.is_empty()));
-        out.images = removed.into_iter().map(|i| if i.reference.is_empty() { i.id } else { i.reference }).collect();
-        index.images = keep;
-        self.write_index(&index)?;
-        let named = index.images.iter().flat_map(|i| &i.layers).chain(leases.iter().flat_map(|u| &u.layers));
+        let (keep, removed): (Vec<Record>, Vec<Record>) =
+            index.records.drain(..).partition(|Record { image, .. }| {
+                needed(image) || (collect == GcScope::Unreferenced && !image.reference.is_empty())
+            });
+        let removed = removed.into_iter().map(|record| record.image);
+        out.images = removed.map(|i| if i.reference.is_empty() { i.id } else { i.reference }).collect();
+        index.records = keep;
+        if !out.images.is_empty() {
+            self.write_index(&index)?;
+        }
+        let images: Vec<Image> = index.records.into_iter().map(|record| record.image).collect();
+        let named = images.iter().flat_map(|i| &i.layers).chain(leases.iter().flat_map(|u| &u.layers));
         let layers: BTreeSet<String> = named.map(|d| short_digest(d).to_owned()).collect();
         let blobs: BTreeSet<&str> =
-            index.images.iter().flat_map(|i| [&i.id, &i.digest]).filter_map(|d| d.strip_prefix("sha256:")).collect();
-        let mut trash = self.move_to_trash(&self.inner.root.join("layers"), |name| layers.contains(name))?;
-        trash.append(&mut self.move_to_trash(&self.inner.root.join("implied"), |name| layers.contains(name))?);
+            images.iter().flat_map(|i| [&i.id, &i.digest]).filter_map(|d| d.strip_prefix("sha256:")).collect();
+        let mut trash = Vec::new();
+        for dir in [LAYER_RECORDS_DIR, "layers", "implied"] {
+            trash.append(&mut self.move_to_trash(&self.inner.root.join(dir), |name| layers.contains(name))?);
+        }
         trash.append(&mut self.move_to_trash(&self.inner.root.join("blobs/sha256"), |name| blobs.contains(name))?);
         // Delete without the locks, so that containers need not wait.
         drop((lock, gc_lock));
         out.bytes += self.shared_blobs(BlobKind::Layer).retain(|name| layers.contains(short_digest(name)));
-        out.bytes += self.remove_unused_archives(&index.images);
+        out.bytes += self.remove_unused_archives(&images);
         for path in trash {
             out.bytes += fs_tree::usage(&path).ok().flatten().unwrap_or(0);
             remove_tree(&path);
@@ -211,10 +220,9 @@ impl ImageStore {
 
     pub(super) fn find(&self, requested: &Reference) -> Result<Option<Image>, ImageError> {
         // An image with missing layers counts as absent and is pulled again.
-        let mut images = self.list()?;
-        images.retain(|i| self.is_complete(i));
+        let images = self.list()?;
         let name = requested.to_string();
-        if let Some(exact) = images.iter().find(|i| i.reference == name) {
+        if let Some(exact) = images.iter().find(|i| i.reference == name && self.is_complete(i)) {
             return Ok(Some(exact.clone()));
         }
         let Some(digest) = &requested.digest else { return Ok(None) };
@@ -223,32 +231,7 @@ impl ImageStore {
                 && Reference::parse(&i.reference)
                     .is_ok_and(|r| r.registry == requested.registry && r.repository == requested.repository)
         };
-        Ok(images.iter().find(same_repository).cloned())
-    }
-
-    /// Moves the name to `image`. If the same image had it, its pull authorization is kept.
-    fn record(&self, mut image: Image) -> Result<(), ImageError> {
-        self.update_index(|index| {
-            for other in index.images.iter_mut().filter(|i| i.reference == image.reference) {
-                if other.id == image.id {
-                    image.access = std::mem::take(&mut other.access).merge(std::mem::take(&mut image.access));
-                }
-                other.reference.clear();
-            }
-            let named: BTreeSet<String> = index
-                .images
-                .iter()
-                .filter(|i| !i.reference.is_empty())
-                .map(|i| i.id.clone())
-                .chain([image.id.clone()])
-                .collect();
-            // An untagged entry stays only if its image has no name left, and only once per ID.
-            let mut untagged = BTreeSet::new();
-            index
-                .images
-                .retain(|i| !i.reference.is_empty() || (!named.contains(&i.id) && untagged.insert(i.id.clone())));
-            index.images.push(image);
-        })
+        Ok(images.iter().filter(same_repository).find(|i| self.is_complete(i)).cloned())
     }
 
     /// Records an image and its manifest and config, each as (digest, bytes). Blocks garbage collection, which would
@@ -257,10 +240,17 @@ impl ImageStore {
         &self,
         documents: &[(String, Vec<u8>)],
         image: Image,
+        origin: Origin,
     ) -> Result<(), ImageError> {
         let _gc_guard = self.block_gc()?;
         documents.iter().try_for_each(|(digest, bytes)| self.write_blob(digest, bytes))?;
-        self.record(image)
+        self.update_index(|index| {
+            index.insert(Record { image, origin });
+            if index.is_too_large() {
+                index.prune(&self.in_use()?);
+            }
+            Ok(())
+        })?
     }
 
     /// Returns a stored manifest or config.
@@ -282,7 +272,7 @@ impl ImageStore {
     /// configurations again on every call.
     fn upgrade_index(&self) -> Result<(), ImageError> {
         let stored = self.read_stored_index()?;
-        if stored.config_version < CONFIG_VERSION && !stored.images.is_empty() {
+        if stored.config_version < CONFIG_VERSION && !stored.records.is_empty() {
             self.update_index(|_| ())
         } else {
             Ok(())
@@ -309,7 +299,12 @@ impl ImageStore {
         Ok(())
     }
 
-    fn update_index<T>(&self, edit: impl FnOnce(&mut Index) -> T) -> Result<T, ImageError> {
+    pub(super) fn index(&self) -> Result<Index, ImageError> {
+        let _lock = self.lock(FlockArg::LockShared)?;
+        self.read_index()
+    }
+
+    pub(super) fn update_index<T>(&self, edit: impl FnOnce(&mut Index) -> T) -> Result<T, ImageError> {
         let _lock = self.lock(FlockArg::LockExclusive)?;
         let mut index = self.read_index()?;
         let out = edit(&mut index);
@@ -323,7 +318,7 @@ impl ImageStore {
     }
 
     /// Blocks new leases while garbage is selected.
-    fn lock_for_gc(&self) -> Result<Flock<OwnedFd>, ImageError> {
+    pub(super) fn lock_for_gc(&self) -> Result<Flock<OwnedFd>, ImageError> {
         self.lock_file("pull.lock", FlockArg::LockExclusive)
     }
 
@@ -347,7 +342,7 @@ impl ImageStore {
     fn read_index(&self) -> Result<Index, ImageError> {
         let mut index = self.read_stored_index()?;
         if index.config_version < CONFIG_VERSION {
-            for image in &mut index.images {
+            for Record { image, .. } in &mut index.records {
                 if let Some(file) = self.read_blob(&image.id).and_then(|bytes| ConfigFile::parse(&bytes).ok()) {
                     image.config = ImageConfig { artifact: image.config.artifact, ..file.config() };
                 }

@@ -8,6 +8,8 @@ use tokio::{
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
 };
 
+use super::import::bytes_digest;
+
 /// Ends a response head.
 pub const CLOSE: &str = "connection: close\r\n\r\n";
 
@@ -75,4 +77,50 @@ pub fn is_rerun_under(wrapper: &[&str]) -> bool {
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success() && stdout.contains(" 1 passed"), "{stdout}{stderr}");
     false
+}
+
+/// Returns an uncompressed layer with one file, `file`. The current user owns it, so unpacking needs no root.
+pub fn layer_with(content: &str) -> String {
+    let mut header = tar::Header::new_gnu();
+    header.set_mode(0o644);
+    header.set_uid(nix::unistd::geteuid().as_raw().into());
+    header.set_gid(nix::unistd::getegid().as_raw().into());
+    header.set_mtime(1);
+    header.set_size(content.len() as u64);
+    let mut tar = tar::Builder::new(Vec::new());
+    tar.append_data(&mut header, "file", content.as_bytes()).unwrap();
+    String::from_utf8(tar.into_inner().unwrap()).unwrap()
+}
+
+/// Returns the content of the file of an image that has one [`layer_with`].
+pub fn content_of(store: &super::ImageStore, image: &super::Image) -> String {
+    std::fs::read_to_string(store.layer_dirs(image)[0].join("file")).unwrap()
+}
+
+/// Returns the configuration of an image with these uncompressed layers.
+pub fn config_of(layers: &[&str]) -> String {
+    let diff_ids: Vec<String> = layers.iter().map(|layer| bytes_digest(layer.as_bytes())).collect();
+    serde_json::json!({"rootfs": {"diff_ids": diff_ids}}).to_string()
+}
+
+pub fn manifest_of(config: &str, layers: &[&str]) -> String {
+    let describe = |text: &str| serde_json::json!({"digest": bytes_digest(text.as_bytes()), "size": text.len()});
+    let layers: Vec<_> = layers.iter().map(|layer| describe(layer)).collect();
+    serde_json::json!({"config": describe(config), "layers": layers}).to_string()
+}
+
+/// Starts a registry that has only these blobs, and returns a name for the manifest.
+pub async fn serve_image(manifest: &str, blobs: &[&str]) -> String {
+    let manifest = manifest.to_owned();
+    let blobs: Vec<String> = blobs.iter().map(|blob| (*blob).to_owned()).collect();
+    let respond = move |head: &str| {
+        if head.contains("/manifests/") {
+            let headers = format!("docker-content-digest: {}\r\n", bytes_digest(manifest.as_bytes()));
+            return response(200, &headers, if head.starts_with("HEAD") { "" } else { &manifest });
+        }
+        let blob = blobs.iter().find(|blob| head.contains(&bytes_digest(blob.as_bytes())));
+        blob.map_or_else(|| response(404, "", ""), |blob| response(200, "", blob))
+    };
+    let (host, _) = fake_registry(move |head| (respond(head), 0)).await;
+    format!("{host}/app:latest")
 }

@@ -25,7 +25,7 @@ pub struct ImageConfig {
 }
 
 /// An image whose layers are all unpacked on this node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
     /// The configuration's digest, `sha256:..`. A container status shows [`Image::repo_digest`] instead.
     pub id: String,

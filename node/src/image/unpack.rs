@@ -27,6 +27,7 @@ use nix::{
     },
     unistd::{Gid, Uid, UnlinkatFlags, fchown, fchownat, linkat, symlinkat, unlinkat},
 };
+use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 use tar::EntryType;
 
@@ -34,7 +35,7 @@ use super::{
     is_in_user_namespace,
     overlay_xattrs::opaque_attribute,
     rooted_fs::{Root, split},
-    size_limits::{Budget, DiskGuard},
+    size_limits::{Budget, DiskGuard, path_cost},
     sparse::SparseMap,
     tar_entries::TarEntries,
 };
@@ -43,6 +44,10 @@ use super::{
 const MAX_HEADER_BYTES: u64 = 1 << 20;
 /// The buffers before and after decompression. Inflating and writing are both slow in small pieces.
 const BUFFER_BYTES: usize = 128 << 10;
+/// A zstd decoder fills its window, of up to 128 MiB, before it returns anything, and a few kilobytes can demand that.
+/// A window of more blocks than this, 32 MiB, needs [`LARGE_ZSTD_WINDOW`]. The usual levels need at most 8 MiB.
+const MAX_SMALL_WINDOW_BLOCKS: usize = 256;
+static LARGE_ZSTD_WINDOW: Mutex<()> = Mutex::new(());
 
 const WHITEOUT_PREFIX: &str = ".wh.";
 const OPAQUE_MARKER: &str = ".wh..wh..opq";
@@ -62,7 +67,14 @@ pub(super) fn unpack(layer: impl Read, budget: &Budget, dest: &Path) -> Result<U
     let mut source = HashingReader { inner: plain, hash: Sha256::new(), budget, disk_guard: budget.disk_guard() };
     let dest = fs::canonicalize(dest).map_err(|e| e.to_string())?;
     let root = Root::open(&dest).map_err(|e| e.to_string())?;
-    let mut unpacker = Unpacker { root, dest, dirs: Vec::new(), parent: None, implicit_dirs: BTreeSet::new() };
+    let mut unpacker = Unpacker {
+        root,
+        dest,
+        dirs: Vec::new(),
+        parent: None,
+        implicit_dirs: BTreeSet::new(),
+        uncharged: Uncharged::default(),
+    };
     unpacker.unpack_all(TarEntries::new(BufReader::with_capacity(BUFFER_BYTES, &mut source)), budget)?;
     unpacker.finish()?;
     // Padding behind the archive's end is part of what the digest covers. What was buffered is already hashed.
@@ -79,14 +91,16 @@ pub(super) fn is_tar(source: impl Read) -> io::Result<bool> {
 }
 
 /// Detects gzip, zstd or no compression by magic bytes, and rejects bzip2, xz and lz4.
-fn decompressed<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+pub(super) fn decompressed<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut source = BufReader::with_capacity(BUFFER_BYTES, source);
     let head = source.fill_buf()?;
     Ok(match head {
         // gzip.
         [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(source)),
         // A zstd frame, or a skippable one.
-        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Box::new(Zstd { source, decoder: None }),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
+            Box::new(Zstd { source, decoder: None, has_output: false, large_window: None })
+        }
         [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..]
         | [0xfd, b'7', b'z', b'X', b'Z', ..]
         | [4, 0x22, 0x4d, 0x18, ..] => {
@@ -103,6 +117,9 @@ struct Zstd<R> {
     source: R,
     /// `None` between frames.
     decoder: Option<ruzstd::decoding::FrameDecoder>,
+    /// Whether the current frame's window is full.
+    has_output: bool,
+    large_window: Option<MutexGuard<'static, ()>>,
 }
 
 impl<R: BufRead> Read for Zstd<R> {
@@ -112,15 +129,22 @@ impl<R: BufRead> Read for Zstd<R> {
         loop {
             if let Some(decoder) = &mut self.decoder {
                 while decoder.can_collect() < buf.len() && !decoder.is_finished() {
+                    let is_large = !self.has_output && decoder.blocks_decoded() > MAX_SMALL_WINDOW_BLOCKS;
+                    if is_large && self.large_window.is_none() {
+                        self.large_window = Some(LARGE_ZSTD_WINDOW.lock());
+                    }
                     decoder
                         .decode_blocks(&mut self.source, BlockDecodingStrategy::UptoBytes(buf.len()))
                         .map_err(io::Error::other)?;
                 }
                 let n = decoder.read(buf)?;
                 if n > 0 || buf.is_empty() {
+                    self.has_output |= n > 0;
                     return Ok(n);
                 }
                 self.decoder = None;
+                self.has_output = false;
+                self.large_window = None;
             }
             if self.source.fill_buf()?.is_empty() {
                 return Ok(0);
@@ -192,6 +216,14 @@ struct Unpacker {
     /// change.
     parent: Option<(PathBuf, OwnedFd)>,
     implicit_dirs: BTreeSet<PathBuf>,
+    uncharged: Uncharged,
+}
+
+/// What the current entry has cost beyond itself. One path can imply two thousand directories.
+#[derive(Default)]
+struct Uncharged {
+    implicit_dirs: u64,
+    path_bytes: u64,
 }
 
 impl Unpacker {
@@ -219,6 +251,11 @@ impl Unpacker {
                     let tar_entry = parse_entry(&header, std::mem::take(&mut extensions))?;
                     let display_path = tar_entry.path.display().to_string();
                     self.unpack_entry(tar_entry, &mut archive).map_err(|e| format!("{display_path}: {e}"))?;
+                    let uncharged = std::mem::take(&mut self.uncharged);
+                    budget.charge_paths(uncharged.path_bytes)?;
+                    for _ in 0..uncharged.implicit_dirs {
+                        budget.charge_entry().and_then(|()| disk_guard.charge_entry())?;
+                    }
                 }
             }
         }
@@ -264,6 +301,7 @@ impl Unpacker {
             {
                 self.implicit_dirs.remove(&explicit_path);
             }
+            self.uncharged.path_bytes += path_cost(&path);
             self.dirs.push((path, tar_entry.mtime));
             return Ok(());
         }
@@ -341,13 +379,14 @@ impl Unpacker {
             Err(Errno::ENOENT) => {}
             result => return result,
         }
-        let mut ancestors: Vec<&Path> = dir.ancestors().filter(|p| !p.as_os_str().is_empty()).collect();
-        ancestors.reverse();
-        for part in ancestors {
-            if let Err(Errno::ENOENT) = self.root.open_at(part, flags) {
-                let created = self.root.make_dirs(part)?;
-                self.implicit_dirs.extend(self.real_path(&created));
-            }
+        let is_missing = |part: &&Path| matches!(self.root.open_at(part, flags), Err(Errno::ENOENT));
+        let missing: Vec<&Path> = dir.ancestors().take_while(is_missing).collect();
+        for part in missing.into_iter().rev() {
+            let created = self.root.make_dirs(part)?;
+            let path = self.real_path(&created);
+            self.uncharged.implicit_dirs += 1;
+            self.uncharged.path_bytes += path.as_deref().map_or(0, path_cost);
+            self.implicit_dirs.extend(path);
         }
         self.root.open_at(dir, flags)
     }
@@ -574,4 +613,4 @@ fn keeps_xattr(name: &[u8]) -> bool {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -32,7 +32,7 @@ use crate::{
     logs::{self, symlinks},
     plugins::csi,
     podenv::env::Sources,
-    runtime::{self, ContainerId, ContainerState, RunState, SandboxSpec},
+    runtime::{self, ContainerId, ContainerState, OPERATION_PERMIT_TIMEOUT, RunState, SandboxSpec},
     util::{keyed_mutex::with_permit, pod_object::containers},
     volumes::{self, PreparedVolumes, VolumeError},
 };
@@ -248,7 +248,8 @@ pub struct StartParams {
     pub pod: Arc<Pod>,
     pub container: Container,
     pub attempt: u32,
-    pub image: String,
+    /// `None` if the image is gone.
+    pub image: Option<Arc<Image>>,
     pub prepared: PreparedVolumes,
     /// The ConfigMaps, Secrets and Services as last fetched, used while the API server is unreachable.
     pub cached_sources: Arc<Sources>,
@@ -303,27 +304,29 @@ async fn launch(context: &Context, start: &StartParams) -> Result<(), StartFailu
             tracing::debug!(pod = uid(&start.pod), container = name, %error, "failed to remove the previous container");
         }
     }
+    let image = start.image.clone().ok_or(StartFailure::NoImage)?;
     let position = start.pod.spec.iter().flat_map(containers).position(|container| container.name == *name);
     // Containers share `MAX_PARALLEL_LAUNCHES` locks, assigned by their position in the spec.
     let launch_key = format!("{}/{}", uid(&start.pod), position.unwrap_or(0) % MAX_PARALLEL_LAUNCHES);
     let launch_guard = context.permits.launches.acquire(&launch_key).await;
-    let inputs = container_inputs(context, start).await?;
+    let inputs = container_inputs(context, start, image).await?;
     let spec = spec::container(&start.pod, &start.container, inputs).map_err(ContainerConfigError::Spec)?;
-    let permit = context.permits.container_starts.acquire().await;
-    let created = context.runtime.create_container(&spec).await;
-    drop((spec, launch_guard));
-    let id = created.map_err(StartFailure::from_create)?;
     let event = |reason, message| context.events.pod(&start.pod, Some(name), EventNote::normal(reason, message));
-    event("Created", format!("Container created: {name}"));
-    let paths = context.paths.clone();
-    let pod = Arc::clone(&start.pod);
-    let task_id = id.clone();
-    let linked = blocking(move || symlinks::link(&paths, &pod, &task_id).map_err(|error| error.to_string())).await;
-    if let Err(error) = linked {
-        tracing::warn!(container = %id, %error, "failed to create the container log symlink");
-    }
-    context.runtime.start(&id).await.map_err(StartFailure::from_start)?;
-    drop(permit);
+    let create_and_start = async move {
+        let created = context.runtime.create_container(&spec).await;
+        drop((spec, launch_guard));
+        let id = created.map_err(StartFailure::from_create)?;
+        event("Created", format!("Container created: {name}"));
+        let paths = context.paths.clone();
+        let pod = Arc::clone(&start.pod);
+        let task_id = id.clone();
+        let linked = blocking(move || symlinks::link(&paths, &pod, &task_id).map_err(|error| error.to_string())).await;
+        if let Err(error) = linked {
+            tracing::warn!(container = %id, %error, "failed to create the container log symlink");
+        }
+        context.runtime.start(&id).await.map_err(StartFailure::from_start)
+    };
+    with_permit(&context.permits.container_starts, OPERATION_PERMIT_TIMEOUT, Box::pin(create_and_start)).await?;
     event("Started", format!("Container started: {name}"));
     Ok(())
 }

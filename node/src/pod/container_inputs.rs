@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     context::Context,
+    image::Image,
     logs::{self, symlinks},
     paths::Paths,
     plugins::devices::DeviceEdits,
@@ -26,7 +27,11 @@ use crate::{
     volumes::{self, PreparedVolumes},
 };
 
-pub async fn container_inputs(context: &Context, start: &StartParams) -> Result<ContainerInputs, ContainerConfigError> {
+pub async fn container_inputs(
+    context: &Context,
+    start: &StartParams,
+    image: Arc<Image>,
+) -> Result<ContainerInputs, ContainerConfigError> {
     let sources = fetch_sources(context, start).await?;
     let devices = allocate_devices(context, start).await?;
     let ips: Vec<String> = start.ips.iter().map(ToString::to_string).collect();
@@ -40,7 +45,7 @@ pub async fn container_inputs(context: &Context, start: &StartParams) -> Result<
     let mounts = written.await.map_err(ContainerConfigError::Panicked)??;
     Ok(ContainerInputs {
         attempt: start.attempt,
-        image: start.image.clone(),
+        image,
         env,
         mounts,
         devices,

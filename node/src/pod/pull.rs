@@ -1,6 +1,6 @@
 //! Pulls a pod's images and records the events.
 
-use std::{path::Path, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use client::{events::EventNote, object};
 use k8s_openapi::api::core::v1::Pod;
@@ -11,7 +11,7 @@ use crate::{
     context::Context,
     host::mounts,
     image::{Access, Image, ImageError, Progress, PullPolicy, PullSecret, Reference, combine_errors},
-    pod::references,
+    pod::{references, state::ImageStep},
     runtime::ImageMount,
     volumes::{self, VolumeError},
 };
@@ -120,6 +120,17 @@ pub async fn runnable(context: &Context, pod: &Pod, request: ImageRequest<'_>) -
     Err(error)
 }
 
+/// Returns the record that a container's image was resolved to. After a restart of the agent, `look_up` finds it by the
+/// manifest's digest in the container's status, which fixes the layers even if the store has not verified the image ID.
+pub fn present_image(step: &ImageStep, look_up: impl Fn(&str) -> Option<Image>) -> Option<Arc<Image>> {
+    let ImageStep::Present { id, record, reference } = step else { return None };
+    record.clone().or_else(|| {
+        let by_manifest = reference.split_once('@').and_then(|(_, digest)| look_up(digest));
+        // The status may predate the container.
+        by_manifest.filter(|image| image.id == *id).or_else(|| look_up(id)).map(Arc::new)
+    })
+}
+
 /// Whether the container has run this exact image before. Lets it restart after a reboot, before its secrets can be
 /// fetched.
 fn has_run(pod: &Pod, container: Option<&str>, image: &Image) -> bool {
@@ -157,7 +168,7 @@ async fn pull_with_progress(
 ) -> Result<Image, ImageError> {
     let ImageRequest { container, image, policy } = request;
     let started = tokio::time::Instant::now();
-    let mut pulling = context.runtime.pull(image, secret, policy);
+    let mut pulling = context.runtime.pull(object::namespace(pod), image, secret, policy);
     let mut interval = PROGRESS_INTERVAL_MIN;
     loop {
         match tokio::time::timeout(interval, &mut pulling).await {
@@ -209,7 +220,9 @@ fn progress_message(image: &str, time: Duration, progress: Option<Progress>) -> 
     let elapsed = format_duration(Duration::from_secs(time.as_secs()));
     match progress {
         Some(Progress { done, total }) if total > 0 => {
-            format!("Pulling image {image:?}: {done} of {total} bytes ({}%) after {elapsed}", done * 100 / total)
+            // A manifest can give a stored layer any size.
+            let percent = u128::from(done) * 100 / u128::from(total);
+            format!("Pulling image {image:?}: {done} of {total} bytes ({percent}%) after {elapsed}")
         }
         _ => format!("Pulling image {image:?}: waiting for the registry's response for {elapsed}"),
     }
@@ -272,6 +285,26 @@ mod tests {
             (None, "Pulling image \"x\": waiting for the registry's response for 1m10s"),
         ] {
             assert_eq!(progress_message("x", Duration::from_millis(70_400), progress), expected);
+        }
+    }
+
+    #[test]
+    fn container_is_created_from_the_resolved_record() {
+        let image = |id: &str, digest: &str| Image { id: id.to_owned(), digest: digest.to_owned(), ..Image::default() };
+        let stored = [image("id", "first"), image("id", "second"), image("other", "earlier")];
+        let look_up = |name: &str| stored.iter().find(|image| image.id == name || image.digest == name).cloned();
+        for (record, reference, expected) in [
+            (Some(image("id", "resolved")), "x@second", "resolved"),
+            (None, "x@second", "second"),
+            (None, "x@earlier", "first"),
+            (None, "id", "first"),
+        ] {
+            let step = ImageStep::Present {
+                id: "id".to_owned(),
+                record: record.map(Arc::new),
+                reference: reference.to_owned(),
+            };
+            assert_eq!(present_image(&step, look_up).expect("an image").digest, expected, "{reference}");
         }
     }
 }

@@ -140,7 +140,7 @@ fn view(
     // The saved status may predate the container and have no image ID. Use the runtime's then.
     let reference =
         reported.map(|s| &s.image_id).filter(|reported| !reported.is_empty()).unwrap_or(&current.image).clone();
-    view.image = ImageStep::Present { id: current.image.clone(), reference };
+    view.image = ImageStep::Present { id: current.image.clone(), record: None, reference };
     match &current.state {
         // It was never started; the worker removes it and starts the same attempt again.
         RunState::Created => {}
@@ -392,7 +392,8 @@ mod tests {
                 let runtime_pod = RuntimePod { is_sandbox_alive: sandbox, containers: Vec::new() };
                 let mut pod_state = restore_state(&pod, Some(&pod), &runtime_pod, second(10));
                 (pod_state.volumes, pod_state.sandbox) = (Step::Done, Step::Done);
-                pod_state.view_mut("c").image = ImageStep::Present { id: "sha256:1".into(), reference: "x@1".into() };
+                pod_state.view_mut("c").image =
+                    ImageStep::Present { id: "sha256:1".into(), record: None, reference: "x@1".into() };
                 let start = Action::StartContainer { container: "c".to_owned(), attempt: next };
                 assert_eq!(plan(&pod, &pod_state, second(10)).actions, [start], "{state} {sandbox}");
             }

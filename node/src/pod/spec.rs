@@ -3,7 +3,7 @@
 mod resources;
 mod security;
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use nix::sys::signal::Signal;
@@ -13,6 +13,7 @@ pub(super) use security::{needs_selinux_label, requires_apparmor};
 use security::{security, user};
 
 use crate::{
+    image::Image,
     paths::Paths,
     plugins::devices::DeviceEdits,
     podenv::{
@@ -61,7 +62,7 @@ pub fn sandbox(pod: &Pod, log_dir: PathBuf, domain: &str) -> Result<SandboxSpec,
 /// A container's inputs other than its spec.
 pub struct ContainerInputs {
     pub attempt: u32,
-    pub image: String,
+    pub image: Arc<Image>,
     pub env: Environment,
     pub mounts: Vec<Mount>,
     pub devices: DeviceEdits,
@@ -139,7 +140,7 @@ mod tests {
     fn inputs() -> ContainerInputs {
         ContainerInputs {
             attempt: 2,
-            image: "sha256:1".to_owned(),
+            image: Arc::default(),
             env: Environment::default(),
             mounts: Vec::new(),
             devices: DeviceEdits::default(),

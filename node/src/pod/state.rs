@@ -3,7 +3,7 @@
 //! A [`PodState`] is a plain value. The worker marks the actions that it starts, and applies their outcomes through
 //! `state_update`.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{LinuxContainerUser, Pod, ResourceRequirements};
@@ -18,6 +18,7 @@ use super::{
 use crate::{
     eviction::Eviction,
     host::lsm::SecurityModules,
+    image::Image,
     runtime::{Resources, sysctl::AllowedSysctls},
 };
 
@@ -138,8 +139,10 @@ pub enum ImageStep {
         previous_failure: Option<Failure>,
     },
     Present {
-        /// Digest of the image's configuration, what a container is created from.
+        /// Digest of the image's configuration.
         id: String,
+        /// What a container is created from. `None` if an earlier run of the agent resolved the image.
+        record: Option<Arc<Image>>,
         /// `name@sha256:...`, what status shows.
         reference: String,
     },

@@ -1,6 +1,6 @@
 //! Applies spec changes, action outcomes, runtime observations and probe reports to a pod's state. Pure.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use client::events::EventNote;
 use jiff::{SignedDuration, Timestamp};
@@ -103,7 +103,11 @@ impl PodState {
         }
         let tries = view.image.failure().map_or(0, |failure| failure.tries);
         view.image = match result {
-            Ok(image) => ImageStep::Present { reference: image.repo_digest(), id: image.id },
+            Ok(image) => ImageStep::Present {
+                reference: image.repo_digest(),
+                id: image.id.clone(),
+                record: Some(Arc::new(image)),
+            },
             Err(error) => ImageStep::Failed(Failure::pull(waiting_reason(&error), error.detail(), tries, now)),
         };
         let image = view.image_name.as_deref().unwrap_or_default();

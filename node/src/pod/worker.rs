@@ -36,6 +36,7 @@ use super::{
     managed_files,
     plan::{Action, ActiveProbe, Plan, disk_usage, plan, probes, termination},
     probers::Probers,
+    pull::present_image,
     restore::{RuntimePod, restore_state},
     sandbox_check,
     spec::stop_signal,
@@ -519,11 +520,9 @@ impl Worker {
                 }
             }
             Action::Terminate { container, .. } => {
-                let image_signal = match self.state.view(&container).image {
-                    ImageStep::Present { id, .. } => context.runtime.image(&id).map(|image| image.config.stop_signal),
-                    ImageStep::Unknown | ImageStep::Pulling { .. } | ImageStep::Failed(_) => None,
-                };
-                let image_signal = image_signal.as_deref().filter(|s| !s.is_empty());
+                let image = present_image(&self.state.view(&container).image, |name| context.runtime.image(name));
+                let image_signal =
+                    image.as_ref().map(|image| image.config.stop_signal.as_str()).filter(|s| !s.is_empty());
                 let number =
                     self.container(&container).map_or(Signal::SIGTERM as i32, |it| stop_signal(it.spec, image_signal));
                 self.spawn(actions::signal(context, self.id(&container), number));
@@ -546,12 +545,12 @@ impl Worker {
     fn start_container(&mut self, container: &str, attempt: u32) {
         let Some(pod_container) = self.container(container) else { return };
         let view = self.state.view(container);
-        let ImageStep::Present { id, .. } = view.image else { return };
+        let ImageStep::Present { .. } = view.image else { return };
         let start = StartParams {
             container: pod_container.spec.clone(),
             pod: Arc::clone(&self.pod),
             attempt,
-            image: id,
+            image: present_image(&view.image, |name| self.context.runtime.image(name)),
             prepared: self.volumes.prepared.clone(),
             cached_sources: Arc::clone(&self.volumes.sources),
             ips: self.state.ips.clone(),

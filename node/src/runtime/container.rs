@@ -77,7 +77,6 @@ impl Runtime {
             Some(name) => Some(self.target_pid_of(&id, name).await?),
             None => None,
         };
-        let _permit = self.permit().await;
         let create = Create {
             container: id.local_name(),
             name: spec.name.clone(),
@@ -91,21 +90,16 @@ impl Runtime {
             oom_score_adj: spec.oom_score_adj.unwrap_or(0),
             for_external_runtime: sandbox.external_runtime.is_some(),
         };
-        let result = async {
-            let (runtime, spec, id) = (self.clone(), spec.clone(), id.clone());
+        let work = async {
+            let (runtime, spec, task_id) = (self.clone(), spec.clone(), id.clone());
             let cgroup = create.cgroup.clone();
-            let prepare = move || runtime.prepare(&sandbox, &spec, &id, &cgroup, target_pid);
+            let prepare = move || runtime.prepare(&sandbox, &spec, &task_id, &cgroup, target_pid);
             tokio::task::spawn_blocking(prepare)
                 .await
                 .map_err(|e| Error::io("prepare", &bundle)(io::Error::other(e)))??;
-            Ok(())
+            self.call_shim(&id, "create", &Request::Create(create)).await.map(drop)
         };
-        let result: Result<(), Error> = result.await;
-        let result = match result {
-            Ok(()) => self.call_shim(&id, "create", &Request::Create(create)).await.map(drop),
-            failed => failed,
-        };
-        if let Err(e) = result {
+        if let Err(e) = self.throttled(work).await {
             if let Err(cleanup_error) = self.remove_files(&id).await {
                 tracing::warn!(container = %id, error = %cleanup_error, "failed to clean up a partially created container; it is removed with its pod");
             }
@@ -160,8 +154,10 @@ impl Runtime {
         // Block garbage collection until the image is leased.
         let images = &self.inner.images;
         let gc_guard = images.block_gc()?;
-        let image = images.get(&spec.image).filter(|i| images.is_complete(i));
-        let image = &image.ok_or_else(|| Error::NoImage(spec.image.clone()))?;
+        let image = &*spec.image;
+        if !images.is_complete(image) {
+            return Err(Error::NoImage(image.id.clone()));
+        }
         let local = id.local_name();
         let holder = LeaseHolder { pod_uid: &id.pod_uid, container: &local };
         images.acquire_lease(holder, format!("{}/{}", sandbox.namespace, sandbox.name), image)?;
@@ -307,8 +303,7 @@ impl Runtime {
     }
 
     pub async fn start(&self, id: &ContainerId) -> Result<(), Error> {
-        let _permit = self.permit().await;
-        self.call_shim(id, "start", &Request::Start { container: id.local_name() }).await.map(drop)
+        self.throttled(self.call_shim(id, "start", &Request::Start { container: id.local_name() })).await.map(drop)
     }
 
     /// Sends a signal to the container's init process. It is not an error if the process has exited.
@@ -318,12 +313,14 @@ impl Runtime {
 
     /// Kills what is left of the container and removes its root file system and cgroup; its log stays. Idempotent.
     pub async fn remove(&self, id: &ContainerId) -> Result<(), Error> {
-        let _permit = self.permit().await;
-        match self.call_shim(id, "remove", &Request::Remove { container: id.local_name() }).await {
-            // Without a shim, clean up from the files.
-            Ok(_) | Err(Error::NoSandbox { .. }) => self.remove_files(id).await,
-            Err(e) => Err(e),
-        }
+        let work = async {
+            match self.call_shim(id, "remove", &Request::Remove { container: id.local_name() }).await {
+                // Without a shim, clean up from the files.
+                Ok(_) | Err(Error::NoSandbox { .. }) => self.remove_files(id).await,
+                Err(e) => Err(e),
+            }
+        };
+        self.throttled(work).await
     }
 
     async fn remove_files(&self, id: &ContainerId) -> Result<(), Error> {
@@ -399,7 +396,13 @@ impl Runtime {
                 let id = ContainerId { pod_uid: uid.clone(), name: record.name, attempt: record.attempt };
                 let local = id.local_name();
                 let holder = LeaseHolder { pod_uid: &uid, container: &local };
-                let Some(image) = images.get(&record.image).filter(|_| !images.is_used_by(holder)) else { continue };
+                if images.is_used_by(holder) {
+                    continue;
+                }
+                // Several records can have the ID, and the container may use the layers of any.
+                let candidates = images.list().unwrap_or_default().into_iter().filter(|image| image.id == record.image);
+                let layers: Vec<String> = candidates.flat_map(|image| image.layers).collect();
+                let image = Image { id: record.image, layers, ..Image::default() };
                 if let Err(error) =
                     images.acquire_lease(holder, format!("{}/{}", sandbox.namespace, sandbox.name), &image)
                 {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -107,8 +108,8 @@ pub struct ContainerSpec {
     pub name: String,
     /// The restart count; with the name it is the container's identity within the pod.
     pub attempt: u32,
-    /// The id of an image in the store (`Image::id`).
-    pub image: String,
+    /// The record that the pod has resolved its image name to.
+    pub image: Arc<Image>,
     /// The pod's `command`, expanded; empty takes the image's entrypoint.
     pub command: Vec<String>,
     /// The pod's `args`, expanded; empty takes the image's arguments unless `command` is given.

@@ -84,7 +84,7 @@ impl Host {
         ContainerSpec {
             pod_uid: uid.to_owned(),
             name: "main".into(),
-            image: self.image.id.clone(),
+            image: self.image.clone().into(),
             command: vec!["/bin/sh".into(), "-c".into(), script.into()],
             log_path: self.log(uid),
             ..Default::default()

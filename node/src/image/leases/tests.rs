@@ -1,7 +1,7 @@
 //! Tests that leased layers survive removal and garbage collection.
 
 use super::*;
-use crate::image::{Access, GcScope, ImageConfig, Registries};
+use crate::image::{Access, GcScope, ImageConfig, Registries, index::Origin, layer_records::LayerRecord};
 
 const WEB: LeaseHolder<'static> = LeaseHolder { pod_uid: "u1", container: "main_0" };
 
@@ -29,7 +29,7 @@ fn image(store: &ImageStore, reference: &str, id: &str, layers: &[&str]) -> Imag
         size: 1,
         access: Access::Public,
     };
-    store.record_with_documents(&[(digest(id), id.as_bytes().to_vec())], image.clone()).unwrap();
+    store.record_with_documents(&[(digest(id), id.as_bytes().to_vec())], image.clone(), Origin::Pull).unwrap();
     image
 }
 
@@ -191,6 +191,8 @@ async fn existing_layers_need_no_free_space() {
     let error = pull().await.unwrap_err().to_string();
     assert!(error.contains("stopped before the disk"), "{error}");
     fs::create_dir(store.layer_dir(&digest("never"))).unwrap();
+    let record = LayerRecord { diff_id: Some(digest("never")), access: Access::Public };
+    store.write_layer_record(&digest("never"), &record).unwrap();
     assert_eq!(pull().await.unwrap().size, 1 << 60);
 }
 

@@ -1,5 +1,7 @@
 //! Whole pulls from mock registries.
 
+mod isolation;
+
 use parking_lot::Mutex;
 use serde_json::json;
 

@@ -4,21 +4,24 @@ use std::io::Write;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 
 use super::*;
-use crate::image::testing::is_rerun_under;
+use crate::image::{
+    size_limits::{CancelOnDrop, MAX_PATH_BYTES},
+    testing::is_rerun_under,
+};
 
 /// A tar written by hand, because libraries refuse to write what attackers send.
 #[derive(Default)]
-struct Tar(Vec<u8>);
+pub(in crate::image) struct Tar(Vec<u8>);
 
 impl Tar {
     /// `kind` is the tar type flag: `0` file, `1` hard link, `2` symlink, `3` character device, `5` directory, `6`
     /// FIFO, `x` PAX header, `L` and `K` GNU long name and link, `S` GNU sparse file.
-    fn add(mut self, path: &str, kind: u8, link: &str, data: &[u8]) -> Tar {
+    pub fn add(mut self, path: &str, kind: u8, link: &str, data: &[u8]) -> Tar {
         self.member(path, kind, link, data, 0o644, (0, 0));
         self
     }
 
-    fn file(self, path: &str, data: &str) -> Tar {
+    pub fn file(self, path: &str, data: &str) -> Tar {
         self.add(path, b'0', "", data.as_bytes())
     }
 
@@ -48,7 +51,7 @@ impl Tar {
         self.0.resize(self.0.len().next_multiple_of(512), 0);
     }
 
-    fn pax(self, records: &[(&str, &[u8])]) -> Tar {
+    pub fn pax(self, records: &[(&str, &[u8])]) -> Tar {
         let mut body = Vec::new();
         for (key, value) in records {
             let rest = key.len() + value.len() + 3;
@@ -63,7 +66,7 @@ impl Tar {
         self.add("pax", b'x', "", &body)
     }
 
-    fn end(mut self) -> Vec<u8> {
+    pub fn end(mut self) -> Vec<u8> {
         self.0.resize(self.0.len() + 1024, 0);
         self.0
     }
@@ -103,7 +106,7 @@ impl UnpackDir {
     }
 }
 
-fn gzip(bytes: &[u8]) -> Vec<u8> {
+pub(in crate::image) fn gzip(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     encoder.write_all(bytes).unwrap();
     encoder.finish().unwrap()
@@ -390,5 +393,48 @@ fn rejects_sparse_maps_that_do_not_match_their_data() {
         let records = [("GNU.sparse.size", &b"100"[..]), ("GNU.sparse.map", map.as_bytes())];
         let error = UnpackDir::new().unpack(&Tar::default().pax(&records).file("f", "data").end()).expect_err(map);
         assert!(error.contains("sparse"), "{map}: {error}");
+    }
+}
+
+#[test]
+fn directories_count_against_the_budget() {
+    let name = "d".repeat(90);
+    let implicit = Tar::default().pax(&[("path", format!("{name}/").repeat(10).as_bytes())]).file("x", "");
+    let listed = (0..20).fold(Tar::default(), |tar, _| tar.dir(&name));
+    for layer in [implicit, listed] {
+        let dest = UnpackDir::new();
+        let budget = Budget::of_image(0, &dest.inside());
+        budget.charge_paths(MAX_PATH_BYTES - 2000).unwrap();
+        let error = unpack(layer.end().as_slice(), &budget, &dest.inside()).unwrap_err();
+        assert!(error.contains("paths of the image's directories"), "{error}");
+    }
+}
+
+#[test]
+fn cancelled_pull_stops_unpacking() {
+    let dest = UnpackDir::new();
+    let budget = Budget::of_image(0, &dest.inside());
+    drop(CancelOnDrop(&budget));
+    assert!(unpack(Tar::default().file("x", "").end().as_slice(), &budget, &dest.inside()).is_err());
+    assert!(!dest.inside().join("x").exists());
+}
+
+#[test]
+fn only_one_large_zstd_window_is_filled_at_a_time() {
+    // A frame is the magic number, no flags, the window's size and blocks. Each block here repeats a zero 1024 times.
+    let frame = |window_descriptor: u8| {
+        let blocks = [0x02, 0x20, 0, 0].repeat(2 * MAX_SMALL_WINDOW_BLOCKS);
+        [&[0x28, 0xb5, 0x2f, 0xfd, 0, window_descriptor][..], &blocks, &[0x03, 0x20, 0, 0]].concat()
+    };
+    // The windows have 1 KiB and 128 MiB.
+    for (window_descriptor, is_large) in [(0, false), (17 << 3, true)] {
+        let frame = frame(window_descriptor);
+        let mut reader = Zstd { source: frame.as_slice(), decoder: None, has_output: false, large_window: None };
+        for _ in 0..MAX_SMALL_WINDOW_BLOCKS + 10 {
+            reader.read_exact(&mut [0; 1024]).unwrap();
+        }
+        assert_eq!(reader.large_window.is_some(), is_large);
+        io::copy(&mut reader, &mut io::sink()).unwrap();
+        assert!(reader.large_window.is_none());
     }
 }

@@ -63,7 +63,8 @@ impl Scenario {
 
     /// Marks a container's image as pulled.
     fn image(&mut self, name: &str) -> &mut Scenario {
-        self.state.view_mut(name).image = ImageStep::Present { id: "sha256:1".into(), reference: "r".into() };
+        self.state.view_mut(name).image =
+            ImageStep::Present { id: "sha256:1".into(), record: None, reference: "r".into() };
         self
     }
 

@@ -31,7 +31,7 @@ fn running() -> ContainerView {
     ContainerView {
         run_state: ContainerRunState::Running { id: "abc".into(), started_at: second(1) },
         start: Step::Done,
-        image: ImageStep::Present { id: "sha256:1".into(), reference: "x@sha256:2".into() },
+        image: ImageStep::Present { id: "sha256:1".into(), record: None, reference: "x@sha256:2".into() },
         ..ContainerView::default()
     }
 }

@@ -153,6 +153,7 @@ fn image_of(access: Access) -> Image {
 impl ContainerRuntime for FakeRuntime {
     fn pull<'a>(
         &'a self,
+        _namespace: &'a str,
         image: &'a str,
         _: Option<PullSecret>,
         _: PullPolicy,
